@@ -1,28 +1,28 @@
-//! Names of users and groups, and how a call says whose it is.
+//! User and group names, and the gRPC metadata that names a call's user.
 //!
-//! Nobody proves a name: it is believed as it comes.
+//! The name in that metadata is not authenticated: the receiver takes it as given.
 
 use crate::limits::ACCOUNT_BYTES_MAX;
 
-/// The gRPC metadata that names the user of a call.
+/// The gRPC metadata key that carries the calling user's name.
 pub const USER_KEY: &str = "doldam-user";
-/// The gRPC metadata in which a gateway names the address of its own caller, as `IP:PORT`.
+/// The gRPC metadata key with which a gateway forwards its own caller's address, as `IP:PORT`.
 pub const FORWARDED_FOR_KEY: &str = "doldam-forwarded-for";
-/// The user of a call that names none.
+/// The user name for a call that does not specify one.
 pub const NOBODY: &str = "nobody";
 
-/// Not the name of a user or group.
+/// The error for an invalid user or group name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
     "a user or group name must have 1 to {ACCOUNT_BYTES_MAX} ASCII letters, digits or symbols, without `:` and `,`"
 )]
 pub struct BadAccount;
 
-/// Checks the name of a user or group: visible ASCII, so that it can stand in headers, logs and lists, and none of the
-/// signs that separate such names.
+/// Validates a user or group name. It must be visible ASCII, so that it is safe in headers, logs and lists, and must
+/// not contain the separators `:` and `,`.
 ///
 /// # Errors
-/// If it is none.
+/// Fails if the name is empty, too long or has a forbidden character.
 pub fn check_account(name: &str) -> Result<(), BadAccount> {
     let fits = |byte: u8| byte.is_ascii_graphic() && byte != b':' && byte != b',';
     let is_good = (1..=ACCOUNT_BYTES_MAX).contains(&name.len()) && name.bytes().all(fits);

@@ -1,4 +1,4 @@
-//! Blocks as they are allocated, committed and located.
+//! Types that describe blocks as they are allocated, committed and located.
 
 use crate::digest::{ChainingValue, FileDigest};
 use crate::id::{BlockId, Generation, NodeId};
@@ -10,68 +10,68 @@ use crate::node::NodeAddress;
 pub struct BlockBytes(u64);
 
 impl BlockBytes {
-    /// Accepts a power of two from 64 KiB to 1 GiB.
+    /// Returns `None` unless `bytes` is a power of two from 64 KiB to 1 GiB.
     pub fn new(bytes: u64) -> Option<Self> {
         let in_range = (BLOCK_BYTES_MIN..=BLOCK_BYTES_MAX).contains(&bytes);
         (bytes.is_power_of_two() && in_range).then_some(Self(bytes))
     }
 
-    /// The number of bytes.
+    /// Returns the block size in bytes.
     pub fn get(self) -> u64 {
         self.0
     }
 
-    /// How many blocks a file of `length` bytes has.
+    /// Returns the number of blocks in a file of `length` bytes.
     pub fn blocks_of(self, length: u64) -> u64 {
         length.div_ceil(self.0)
     }
 }
 
-/// A block to write: where, and under which identity.
+/// A newly allocated block, with the pipeline to write it to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AllocatedBlock {
-    /// Its id.
+    /// The block's id.
     pub id: BlockId,
-    /// The attempt.
+    /// The generation stamp to write the block under.
     pub generation: Generation,
-    /// Position in the file.
+    /// The block's index within its file.
     pub index: u32,
-    /// The pipeline in order. May be shorter than the replication, never empty.
+    /// The pipeline's datanodes in order. There is at least one, but there may be fewer than the replication factor.
     pub targets: Vec<NodeAddress>,
 }
 
-/// What a writer knows of a block once its pipeline has acknowledged all of it.
+/// A writer's report of a finished block, sent once the pipeline has acknowledged all of its bytes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BlockCommit {
-    /// Its id.
+    /// The block's id.
     pub id: BlockId,
-    /// The attempt.
+    /// The generation stamp that the block was written under.
     pub generation: Generation,
-    /// In bytes, not 0; full for all but the last block of a file.
+    /// The length in bytes, never 0. Only a file's last block may be shorter than the block size.
     pub length: u64,
-    /// The block's non-root value in the tree of its file.
+    /// The block's hash, as a non-root node of its file's BLAKE3 tree.
     pub chaining_value: ChainingValue,
-    /// Block 0 only: the digest of the file if the file ends with this block.
+    /// Only for block 0: the file's digest if the file ends with this block.
     pub root_value: Option<FileDigest>,
-    /// Who acknowledged it; never empty.
+    /// The datanodes that acknowledged the block. Never empty.
     pub nodes: Vec<NodeId>,
 }
 
-/// A block to read.
+/// A block with its replica locations, as sent to a reader.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LocatedBlock {
-    /// Its id.
+    /// The block's id.
     pub id: BlockId,
-    /// The generation that was committed.
+    /// The block's committed generation stamp.
     pub generation: Generation,
-    /// Position in the file.
+    /// The block's index within its file.
     pub index: u32,
-    /// Where it starts in the file.
+    /// The block's byte offset in its file.
     pub offset: u64,
-    /// In bytes, not 0.
+    /// The length in bytes, never 0.
     pub length: u64,
-    /// What every byte read is verified against.
+    /// The block's hash, against which the reader verifies every byte.
     pub chaining_value: ChainingValue,
-    /// Holders, best first; empty if none is known to be good.
+    /// The datanodes with a replica, best first. Empty if no good replica is known.
     pub replicas: Vec<NodeAddress>,
 }

@@ -1,4 +1,5 @@
-//! From wire to domain and back. Only the receiver checks; senders convert infallibly.
+//! Conversions between wire messages and domain types. Only the receiver validates, so conversions to the wire cannot
+//! fail.
 
 pub mod block_stream;
 pub mod compose;
@@ -9,14 +10,14 @@ pub mod types;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{field}: {why}")]
 pub struct BadMessage {
-    /// Which field.
+    /// The name of the invalid field.
     pub field: &'static str,
-    /// What is wrong with it.
+    /// The reason why the field is invalid.
     pub why: String,
 }
 
 impl BadMessage {
-    /// `field` is wrong because of `why`.
+    /// Creates an error for `field`, with the reason `why`.
     pub fn new(field: &'static str, why: impl Into<String>) -> Self {
         Self { field, why: why.into() }
     }

@@ -1,14 +1,14 @@
-//! One BLAKE3 tree from the sector to `b3sum`.
+//! File checksums: one BLAKE3 tree that covers everything from a checksum group to the whole file.
 //!
-//! BLAKE3 is a Merkle tree over chunks of 1 KiB (BLAKE3 paper, sections 2.1 and 2.7), so the value of any
-//! aligned subtree can be kept and merged later. A block is cut in groups of 64 KiB; a group's
-//! [`ChainingValue`] is taken at its offset in the *file*; groups merge to the value of the block, blocks to
-//! the [`FileDigest`], which is what the public `b3sum` prints.
+//! BLAKE3 is a Merkle tree over 1 KiB chunks (BLAKE3 paper, sections 2.1 and 2.7), so the hash of any aligned subtree
+//! can be stored and merged later. A block is divided into *groups* of 64 KiB. A group's hash, a [`ChainingValue`],
+//! depends on its offset in the *file*. Group hashes merge into the block's hash, and block hashes into the
+//! [`FileDigest`], which equals the output of the standard `b3sum` tool.
 //!
-//! * [`group`]: from bytes to the value of a group.
-//! * [`block`]: from groups to a block, its stored tree, and the merge of any left-balanced tree.
-//! * [`file`](mod@file): from blocks to the digest of the file.
-//! * [`proof`]: the values that tie a range of groups to the value of their block.
+//! - [`group`]: hashes one group.
+//! - [`block`]: merges group hashes into a block's hash and its stored tree. Also merges any left-balanced tree.
+//! - [`file`](mod@file): merges block hashes into the file's digest.
+//! - [`proof`]: Merkle proofs that a range of groups belongs to a block's hash.
 
 pub mod block;
 pub mod file;
@@ -23,52 +23,52 @@ use std::fmt;
 pub use block::{BlockDigest, BlockTree};
 pub use group::GroupValue;
 
-/// Bytes of a chaining value and of a digest.
+/// The length in bytes of a chaining value or a file digest.
 pub const VALUE_BYTES: usize = 32;
 
-/// Value of a subtree that is not the root of its tree.
+/// The BLAKE3 hash of a non-root subtree, such as a checksum group or a block.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct ChainingValue(pub [u8; VALUE_BYTES]);
 
-/// Digest of a whole file, as `b3sum` prints it.
+/// The BLAKE3 hash of a whole file, as `b3sum` prints it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct FileDigest(pub [u8; VALUE_BYTES]);
 
 impl ChainingValue {
-    /// Reads a value from `bytes`; `None` unless there are exactly 32.
+    /// Reads a hash from `bytes`. Returns `None` unless there are exactly 32 bytes.
     pub fn from_slice(bytes: &[u8]) -> Option<Self> {
         bytes.try_into().ok().map(Self)
     }
 
-    /// The value as a message field.
+    /// Returns the hash as bytes for a protobuf field.
     pub fn to_bytes(self) -> bytes::Bytes {
         bytes::Bytes::copy_from_slice(&self.0)
     }
 }
 
 impl FileDigest {
-    /// Digest of the empty file.
+    /// Returns the digest of an empty file.
     pub fn empty() -> Self {
         Self(*blake3::hash(b"").as_bytes())
     }
 
-    /// Reads a digest from `bytes`; `None` unless there are exactly 32.
+    /// Reads a digest from `bytes`. Returns `None` unless there are exactly 32 bytes.
     pub fn from_slice(bytes: &[u8]) -> Option<Self> {
         bytes.try_into().ok().map(Self)
     }
 
-    /// Reads the 64 hexadecimal digits that `b3sum` prints.
+    /// Parses the 64 hexadecimal digits that `b3sum` prints.
     pub fn from_hex(text: &str) -> Option<Self> {
         bytes_from_hex(text).map(Self)
     }
 
-    /// The digest as a message field.
+    /// Returns the digest as bytes for a protobuf field.
     pub fn to_bytes(self) -> bytes::Bytes {
         bytes::Bytes::copy_from_slice(&self.0)
     }
 }
 
-/// Reads exactly `2 * N` hexadecimal digits.
+/// Parses exactly `2 * N` hexadecimal digits into `N` bytes.
 pub fn bytes_from_hex<const N: usize>(text: &str) -> Option<[u8; N]> {
     if text.len() != 2 * N || !text.is_ascii() {
         return None;

@@ -1,6 +1,7 @@
-//! What the namenode answers when it does not do as asked.
+//! The errors that the namenode returns.
 //!
-//! A variant carries what the caller needs to act on it. [`FsError::kind`] sorts them by what to do next.
+//! Each variant carries the details that the caller needs to act on it. [`FsError::kind`] classifies the errors by how
+//! the caller should respond.
 
 pub mod status;
 
@@ -15,105 +16,105 @@ use serde::{Deserialize, Serialize};
 
 use crate::permissions::{Access, Permissions};
 
-/// What the caller does next.
+/// The category of an error, which tells the caller how to respond.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum ErrorKind {
-    /// The request is wrong, or wrong in this state of the namespace: a retry gives the same answer.
+    /// The request is invalid, or invalid in the current state of the namespace. A retry gives the same error.
     Request,
-    /// The cluster cannot right now; a later retry may succeed.
+    /// The cluster cannot handle the request right now. A later retry may succeed.
     Unavailable,
-    /// This writer or reader is out of date: start over.
+    /// The writer's or reader's view of the file is out of date. It must start over.
     Stale,
-    /// Client and cluster do not belong together.
+    /// The caller belongs to another cluster or uses another protocol version.
     Mismatch,
-    /// The caller lacks the right: an owner or a superuser can give it.
+    /// The caller lacks permission, which an owner or a superuser can grant.
     Denied,
-    /// Data or state is damaged: an administrator must look.
+    /// Data or metadata is damaged. An administrator must investigate.
     Damaged,
 }
 
-/// Why a node was passed over in placement.
+/// The reason why block placement rejected a datanode.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlacementRejection {
-    /// The datanode's address; in the last of very many, how many more there are.
+    /// The datanode's address. In a shortened list, the last entry instead gives the number of further datanodes.
     pub node: String,
-    /// For people: "suspect", "full", ...
+    /// A human-readable reason, such as "suspect" or "full".
     pub reason: String,
 }
 
-/// A refusal or failure of the namenode.
+/// An error returned by the namenode.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[serde(tag = "reason", rename_all = "SCREAMING_SNAKE_CASE", rename_all_fields = "snake_case")]
 pub enum FsError {
-    /// Nothing at `path`, or one of its parents is missing.
+    /// The path, or one of its parents, does not exist.
     #[error("{path}: no such file or directory")]
     NotFound {
-        /// As asked for.
+        /// The path as given in the request.
         path: String,
     },
-    /// Something is at `path` already.
+    /// A file or directory already exists at the path.
     #[error("{path}: already exists")]
     AlreadyExists {
-        /// As asked for.
+        /// The path as given in the request.
         path: String,
     },
-    /// A file where a directory is needed.
+    /// A directory is required, but the path is a file.
     #[error("{path}: not a directory")]
     NotADirectory {
-        /// The file.
+        /// The path of the file.
         path: String,
     },
-    /// A directory where a file is needed.
+    /// A file is required, but the path is a directory.
     #[error("{path}: is a directory")]
     IsADirectory {
-        /// The directory.
+        /// The path of the directory.
         path: String,
     },
-    /// Deleting or replacing needs an empty directory, or the recursive option.
+    /// A non-empty directory cannot be replaced, or deleted without the recursive option.
     #[error("{path}: directory not empty")]
     DirectoryNotEmpty {
-        /// The directory.
+        /// The path of the directory.
         path: String,
     },
-    /// Renaming a directory into itself, or touching the root.
+    /// The operation is forbidden, such as moving a directory into itself or deleting the root.
     #[error("{path}: {why}")]
     NotAllowed {
-        /// What the request is about.
+        /// The path or other object that the request refers to.
         path: String,
-        /// The rule.
+        /// The reason why the operation is forbidden.
         why: String,
     },
     /// The path breaks a rule of [`crate::path`].
     #[error("{path:?}: {why}")]
     InvalidPath {
-        /// As sent, shortened.
+        /// The path as sent, shortened if it is long.
         path: String,
-        /// The rule.
+        /// The rule that the path violates.
         why: String,
     },
-    /// A field of the request is out of range.
+    /// A field of the request is invalid or out of range.
     #[error("{field}: {why}")]
     InvalidArgument {
-        /// Which.
+        /// The name of the field.
         field: String,
-        /// The rule, with both numbers.
+        /// The reason, including the value and the limit where they apply.
         why: String,
     },
-    /// A directory above has a quota of names that leaves no room for more.
+    /// The operation would exceed the name quota of an ancestor directory.
     #[error(
         "{path}: name quota of {quota} exceeded: {used} used, {asked} more requested; only a superuser may raise it"
     )]
     NamesQuotaExceeded {
         /// The directory with the quota.
         path: String,
-        /// Most files, directories and unfinished writes below it.
+        /// The maximum number of files, directories and unfinished writes under that directory.
         quota: u64,
-        /// How many there are.
+        /// The number of names currently in use.
         used: u64,
-        /// How many more there would be.
+        /// The number of names that the operation would add.
         asked: u64,
     },
-    /// A directory above has a quota of space that leaves no room for more.
+    /// The operation would exceed the space quota of an ancestor directory.
     #[error(
         "{path}: space quota of {quota} bytes (including replicas) exceeded: {used} used, {asked} more requested; only \
          a superuser may raise it"
@@ -121,139 +122,140 @@ pub enum FsError {
     SpaceQuotaExceeded {
         /// The directory with the quota.
         path: String,
-        /// Most bytes of all wanted replicas below it.
+        /// The maximum number of bytes under that directory, counting all replicas.
         quota: u64,
-        /// How many there are.
+        /// The number of bytes currently in use.
         used: u64,
-        /// How many more there would be, at the least.
+        /// The minimum number of bytes that the operation would add.
         asked: u64,
     },
-    /// Another client is writing `path`. The lease is free again after `ends_in_secs` without a renewal.
+    /// Another client holds the lease on `path`. The lease expires after `ends_in_secs` unless it is renewed.
     #[error(
         "{path}: being written by {holder}, whose lease expires in {ends_in_secs} s unless renewed"
     )]
     LeaseHeld {
-        /// The target of both.
+        /// The path that both clients want to write.
         path: String,
-        /// Who writes, for people.
+        /// A human-readable description of the lease holder.
         holder: String,
-        /// Seconds.
+        /// The number of seconds until the lease expires.
         ends_in_secs: u64,
     },
-    /// This write was given up or taken over: its handle is no longer valid.
+    /// The writer no longer holds the lease, because the write was abandoned, completed or taken over.
     #[error("the write of inode {inode} was abandoned, completed or taken over by another client")]
     LeaseLost {
-        /// The handle.
+        /// The inode id that identifies the write.
         inode: u64,
     },
-    /// A block of this write is unknown, of another generation or not where it should be.
+    /// A block in the request is unknown, has another generation stamp, or is at an unexpected position in the file.
     #[error("block {block} (generation {generation}): {why}")]
     BlockMismatch {
-        /// The block.
+        /// The block's id.
         block: u64,
-        /// As the client named it.
+        /// The generation stamp that the client sent.
         generation: u64,
-        /// What does not fit.
+        /// A description of the mismatch.
         why: String,
     },
-    /// The path names another file than when it was opened.
+    /// The file at the path was replaced or changed after the caller opened it.
     #[error("{path}: replaced or changed by another writer")]
     FileChanged {
-        /// As asked for.
+        /// The path as given in the request.
         path: String,
     },
-    /// No datanode can take a block.
+    /// No datanode can accept a block.
     #[error("no datanode can accept a block of {path}: {}", list(refusals))]
     NoDatanodes {
-        /// The file.
+        /// The path of the file being written.
         path: String,
-        /// Each candidate with its reason; empty if none ever registered.
+        /// The reason why each datanode was rejected. Empty if no datanode has ever registered.
         refusals: Vec<PlacementRejection>,
     },
-    /// This namenode may not decide; the one at `leader` may.
+    /// This namenode is not the leader (active namenode). The caller should retry at `leader`.
     #[error("{}", not_leader(leader))]
     NotLeader {
-        /// `HOST:PORT`, empty if unknown.
+        /// The leader's `HOST:PORT`, or empty if it is unknown.
         leader: String,
     },
-    /// Too much is waiting already, or the server is stopping: the request was not accepted.
+    /// The request was not accepted, because the namenode is overloaded or stopping.
     #[error("the namenode is busy or stopping: {why}")]
     Unavailable {
-        /// Which limit.
+        /// The reason, such as the limit that was reached.
         why: String,
     },
-    /// The request was accepted, and then the namenode failed. A change may have been made, or be made by the next
-    /// start: the answer to the same request, sent again, tells.
+    /// The namenode accepted the request and then failed. The change may have been applied, or may be applied when the
+    /// namenode restarts. Resend the same request to learn its outcome.
     #[error("the namenode failed before it could respond")]
     AnswerLost,
-    /// A datanode or client of another cluster.
+    /// The calling datanode or client belongs to another cluster.
     #[error("this is cluster {expected}, but the peer belongs to {found}")]
     WrongCluster {
-        /// The namenode's.
+        /// The namenode's cluster id.
         expected: String,
-        /// The peer's.
+        /// The peer's cluster id.
         found: String,
     },
-    /// The peers speak different protocols.
+    /// The peer uses another protocol version.
     #[error("protocol version {found}, expected {expected}; use the same release on both sides")]
     WrongVersion {
-        /// The namenode's.
+        /// The namenode's protocol version.
         expected: u32,
-        /// The peer's.
+        /// The peer's protocol version.
         found: u32,
     },
-    /// A datanode that must register (again) before it may heartbeat.
+    /// The datanode must register, or register again, before it may send heartbeats.
     #[error("datanode {node} is not registered in this epoch")]
     NotRegistered {
-        /// Its id.
+        /// The datanode's id.
         node: u32,
     },
-    /// An extended attribute of `path` is not there, is there already, or is one too many.
+    /// An extended attribute of `path` does not exist, already exists, or would exceed the limit per inode.
     #[error("{path}: the attribute {name} {why}")]
     XattrRefused {
-        /// The file or directory.
+        /// The path of the file or directory.
         path: String,
-        /// The attribute.
+        /// The attribute's name.
         name: String,
-        /// What is wrong.
+        /// The reason for the refusal.
         why: String,
     },
-    /// The permissions of `path`, which the request is about or which is on the way, do not let `user` do this.
+    /// The permissions of `path`, which is the request's target or one of its ancestors, deny `user` the required
+    /// access.
     #[error(
         "{path}: {user} may not {wanted}: owner {owner}, group {group}, permissions {permissions}"
     )]
     AccessDenied {
-        /// Who asked.
+        /// The user who made the request.
         user: String,
-        /// What for.
+        /// The access that was required.
         wanted: Access,
-        /// What refused it.
+        /// The file or directory whose permissions denied the access.
         path: String,
-        /// Whose that is; `-` for nobody's in particular.
+        /// The owner of `path`, or `-` if it has none.
         owner: String,
-        /// Its group; `-` for none.
+        /// The group of `path`, or `-` if it has none.
         group: String,
-        /// What it lets others do.
+        /// The permission bits of `path`.
         permissions: Permissions,
     },
-    /// Only a superuser may do this.
+    /// The operation requires a superuser.
     #[error("{user} is not a superuser and may not {what}")]
     SuperuserOnly {
-        /// Who asked.
+        /// The user who made the request.
         user: String,
-        /// What for.
+        /// A description of the attempted operation.
         what: String,
     },
-    /// State that cannot be: a bug or a damaged store.
+    /// An invariant is violated, because of a bug or a damaged metadata store.
     #[error("internal error at the namenode: {what}")]
     Internal {
-        /// For the log and the bug report.
+        /// A description for logs and bug reports.
         what: String,
     },
 }
 
 impl FsError {
-    /// What the caller does next.
+    /// Returns the error's category, which tells the caller how to respond.
     pub fn kind(&self) -> ErrorKind {
         match self {
             Self::NotFound { .. }

@@ -6,31 +6,32 @@ use crate::digest::FileDigest;
 use crate::id::InodeId;
 use crate::permissions::Permissions;
 
-/// File or directory.
+/// Whether an inode is a file or a directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FileKind {
-    /// Holds names.
+    /// A directory.
     Directory,
-    /// Holds bytes.
+    /// A regular file.
     File,
 }
 
-/// How many replicas are on stable storage before a write is acknowledged.
+/// How many replicas must be synced to disk before a write is acknowledged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Durability {
-    /// All of the pipeline: survives a power loss of every node.
+    /// Every datanode in the pipeline syncs. The data survives a power failure of all nodes.
     #[default]
     All,
-    /// The first of the pipeline; the others follow within seconds.
+    /// Only the first datanode syncs before acknowledging. The others sync within seconds.
     One,
-    /// None: survives the death of processes, not a power loss of all nodes at once.
+    /// No datanode syncs before acknowledging. The data survives process crashes, but not a simultaneous power failure
+    /// of all nodes.
     Memory,
 }
 
 impl Durability {
-    /// Whether the datanode at `position` of the pipeline syncs before it acknowledges.
+    /// Returns whether the datanode at `position` in the pipeline syncs before it acknowledges.
     pub fn syncs_at(self, position: u32) -> bool {
         match self {
             Self::All => true,
@@ -50,93 +51,94 @@ impl std::fmt::Display for Durability {
     }
 }
 
-/// What `stat` tells.
+/// The metadata of a file or directory, as returned by `stat`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FileStatus {
-    /// As asked for; in a listing the entry's name only.
+    /// The path as given in the request. In a directory listing, only the entry's name.
     pub path: String,
-    /// Names this very file, whatever happens to its path.
+    /// The inode id, which identifies the file even if it is renamed.
     pub inode: InodeId,
-    /// File or directory.
+    /// Whether this is a file or a directory.
     pub kind: FileKind,
-    /// In bytes; 0 for a directory.
+    /// The length in bytes, or 0 for a directory.
     pub length: u64,
-    /// Wanted replicas; 0 for a directory.
+    /// The replication factor, or 0 for a directory.
     pub replication: u32,
-    /// Block size; 0 for a directory.
+    /// The block size in bytes, or 0 for a directory.
     pub block_bytes: u64,
-    /// Last change, in milliseconds since the Unix epoch.
+    /// The modification time, in milliseconds since the Unix epoch.
     pub modified_ms: u64,
-    /// Creation, in milliseconds since the Unix epoch.
+    /// The creation time, in milliseconds since the Unix epoch.
     pub created_ms: u64,
-    /// What `b3sum` prints for the content; `None` for a directory.
+    /// The BLAKE3 hash of the contents, as `b3sum` prints it. `None` for a directory.
     pub digest: Option<FileDigest>,
-    /// What the file was closed with; `None` for a directory.
+    /// The durability level with which the file was closed. `None` for a directory.
     pub durability: Option<Durability>,
-    /// Whether somebody writes it: made visible by a flush, or open for append. Length and digest may change.
+    /// Whether the file is open for writing, after a flush or for an append. Its length and digest may still change.
     pub being_written: bool,
-    /// Whose it is; empty for nobody's in particular.
+    /// The owner's user name, or empty if there is no owner.
     pub owner: String,
-    /// The group whose members have rights of their own; empty for none.
+    /// The owning group's name, or empty if there is none.
     pub group: String,
-    /// Who may do what with it.
+    /// The permission bits.
     pub permissions: Permissions,
-    /// When it was last read, in milliseconds since the Unix epoch, to the precision that the namenode is set to; 0 if
-    /// that was not noted.
+    /// The access time in milliseconds since the Unix epoch, at the namenode's configured precision. It is 0 if no
+    /// access was recorded.
     pub accessed_ms: u64,
-    /// What is below it; `None` for a file.
+    /// A directory's content summary. `None` for a file.
     pub below: Option<DirectoryTotals>,
-    /// What is set for it; nothing for a file.
+    /// A directory's quotas and defaults for new files. Empty for a file.
     pub policy: DirectoryPolicy,
-    /// Tells whether names or bytes changed below a directory: see [`is_same_below`](Self::is_same_below). `None` for a
-    /// file, and where that is not known.
+    /// A marker that shows whether any name or data under a directory changed between snapshots: see
+    /// [`is_same_below`](Self::is_same_below). `None` for a file, or if it is unknown.
     pub changed_below: Option<u64>,
 }
 
-/// What is below a directory at any depth, itself not counted.
+/// A directory's content summary: recursive totals that exclude the directory itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct DirectoryTotals {
-    /// Files with a name.
+    /// The number of visible files.
     pub files: u64,
-    /// Directories.
+    /// The number of directories.
     pub directories: u64,
-    /// Unfinished writes that have no name yet. They count as names for a quota.
+    /// The number of files that are being written and are not visible yet. They count towards the name quota.
     pub writes: u64,
-    /// Bytes of the files, as readers see them.
+    /// The total length of the files in bytes, as visible to readers.
     pub bytes: u64,
-    /// Bytes of all wanted replicas; of what is being written as far as it is committed.
+    /// The space in bytes at each file's full replication factor. For a file being written, this includes its committed
+    /// blocks.
     pub space: u64,
 }
 
 impl DirectoryTotals {
-    /// All that counts for a quota of names.
+    /// Returns the number of entries that count towards the name quota.
     pub fn names(&self) -> u64 {
         self.files.saturating_add(self.directories).saturating_add(self.writes)
     }
 }
 
-/// What is set for a directory. It holds for all that is below it.
+/// A directory's quotas and defaults for new files, which apply to its whole subtree.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct DirectoryPolicy {
-    /// Most names below it.
+    /// The maximum number of names in the subtree.
     pub names_quota: Option<u64>,
-    /// Most bytes below it, all wanted replicas counted.
+    /// The maximum number of bytes in the subtree, counting all replicas.
     pub space_quota: Option<u64>,
-    /// Replicas of a new file whose creator does not choose.
+    /// The default replication factor for new files.
     pub replication: Option<u32>,
-    /// Block size of a new file whose creator does not choose.
+    /// The default block size for new files.
     pub block_bytes: Option<u64>,
 }
 
 impl FileStatus {
-    /// Whether it is a directory.
+    /// Returns whether this is a directory.
     pub fn is_dir(&self) -> bool {
         self.kind == FileKind::Directory
     }
 
-    /// Whether all that is below a directory has the same names, lengths and digests in `other`. One of the two is
-    /// from a snapshot, the other from another snapshot of the same directory, or what is there now. `false` also if
-    /// that is not known.
+    /// Returns whether a directory's subtree is known to have the same names, lengths and digests in `other`. One
+    /// status must be from a snapshot, and the other from another snapshot of the same directory or from the live
+    /// namespace.
     pub fn is_same_below(&self, other: &Self) -> bool {
         self.inode == other.inode
             && self.changed_below.is_some()

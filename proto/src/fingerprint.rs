@@ -1,42 +1,44 @@
-//! Set hash of a datanode's replicas: a report of a few bytes instead of millions of rows.
+//! Fingerprints: a set hash over a datanode's replicas, which replaces a full block report of millions of entries with
+//! a few bytes.
 //!
-//! Each replica (block, generation, length) is hashed with keyed BLAKE3, and the values are added modulo 2^256.
-//! Addition, unlike exclusive or, is collision resistant for sets an attacker may choose (Bellare and Micciancio,
-//! "A New Paradigm for Collision-Free Hashing", 1997: `AdHash`), and lets a replica leave again by subtraction.
+//! Each replica's block id, generation stamp and length are hashed with keyed BLAKE3, and the hashes are added modulo
+//! 2^256. Addition, unlike exclusive or, is collision resistant for sets that an attacker may choose (Bellare and
+//! Micciancio, "A New Paradigm for Collision-Free Hashing", 1997: `AdHash`). A replica is removed from the set by
+//! subtraction.
 
 use crate::id::{BlockId, Generation};
 use crate::limits::REPORT_BUCKETS;
 
-/// Fixed key, so that these values never equal a hash taken for another purpose.
+/// A fixed BLAKE3 key for domain separation, so that these hashes never equal those computed for another purpose.
 const KEY: &[u8; 32] = b"doldam replica fingerprint v1\0\0\0";
 
-/// A final replica as both sides must agree on it.
+/// The identity of a finalized replica, on which the datanode and the namenode must agree.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReplicaId {
-    /// The block.
+    /// The block's id.
     pub block: BlockId,
-    /// Its generation.
+    /// The replica's generation stamp.
     pub generation: Generation,
-    /// Its length in bytes.
+    /// The replica's length in bytes.
     pub length: u64,
 }
 
-/// Which bucket of the report a block belongs to.
+/// Returns the block report bucket that a block belongs to.
 pub fn bucket_of(block: BlockId) -> u32 {
     (block.0 % u64::from(REPORT_BUCKETS)) as u32
 }
 
-/// Sum over a set of replicas; equal for equal sets, whatever the order of changes.
+/// An order-independent hash of a set of replicas. Equal sets have equal fingerprints.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Fingerprint([u64; 4]);
 
 impl Fingerprint {
-    /// Takes `replica` into the set. It must not be in it.
+    /// Adds `replica` to the set, which must not contain it yet.
     pub fn add(&mut self, replica: &ReplicaId) {
         self.merge(&Self::of(replica));
     }
 
-    /// Takes `replica` out of the set. It must be in it.
+    /// Removes `replica` from the set, which must contain it.
     pub fn remove(&mut self, replica: &ReplicaId) {
         let mut borrow = false;
         for (word, other) in self.0.iter_mut().zip(Self::of(replica).0) {
@@ -46,7 +48,7 @@ impl Fingerprint {
         }
     }
 
-    /// Unites with a disjoint set: buckets add up to the whole node.
+    /// Adds all replicas of a disjoint set. Merging all buckets gives the fingerprint of the whole datanode.
     pub fn merge(&mut self, other: &Self) {
         let mut carry = false;
         for (word, other) in self.0.iter_mut().zip(other.0) {
@@ -56,12 +58,12 @@ impl Fingerprint {
         }
     }
 
-    /// Whether nothing is in the set.
+    /// Returns whether the set is empty.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 
-    /// 32 bytes, little-endian.
+    /// Encodes the fingerprint as 32 little-endian bytes.
     pub fn to_bytes(self) -> [u8; 32] {
         let mut bytes = [0; 32];
         for (chunk, word) in bytes.chunks_exact_mut(8).zip(self.0) {
@@ -70,7 +72,7 @@ impl Fingerprint {
         bytes
     }
 
-    /// Reads what [`to_bytes`](Self::to_bytes) wrote; `None` unless there are exactly 32 bytes.
+    /// Decodes the output of [`to_bytes`](Self::to_bytes). Returns `None` unless there are exactly 32 bytes.
     pub fn from_slice(bytes: &[u8]) -> Option<Self> {
         let bytes: [u8; 32] = bytes.try_into().ok()?;
         let mut words = [0; 4];
@@ -118,7 +120,7 @@ mod tests {
             };
             prop_assert_eq!(sum(&first) == sum(&second), first == second);
 
-            // Walk from the first set to the second by single changes, in descending order.
+            // Transform the first set into the second one replica at a time, in descending order.
             let mut walked = sum(&first);
             let (leaving, joining): (Vec<_>, Vec<_>) =
                 (first.difference(&second).collect(), second.difference(&first).collect());

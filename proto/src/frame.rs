@@ -1,8 +1,9 @@
-//! The block stream, as bytes: see `docs/protocol.md` for the whole conversation. No socket in here.
+//! The wire format of the block stream, Doldam's data transfer protocol. `docs/protocol.md` describes the whole
+//! exchange. This module does no I/O.
 //!
-//! * [`handshake`]: the first bytes each way.
-//! * [`header`]: what precedes the payload of a frame.
-//! * [`codec`]: length-prefixed messages.
+//! - [`handshake`]: the first bytes in each direction.
+//! - [`header`]: the header that precedes a frame's payload.
+//! - [`codec`]: length-prefixed messages.
 
 pub mod codec;
 pub mod handshake;
@@ -11,50 +12,50 @@ pub mod header;
 #[cfg(test)]
 mod tests;
 
-/// What a peer sent is not the protocol.
+/// A violation of the block stream protocol.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
-    /// Not Doldam at all.
+    /// The handshake does not start with Doldam's magic bytes.
     #[error(
         "the peer does not use the Doldam block stream protocol (its first bytes are {found:02x?})"
     )]
     BadMagic {
-        /// What came instead.
+        /// The first four bytes that the peer sent.
         found: [u8; 4],
     },
-    /// Another version of the protocol.
+    /// The peer uses another version of the block stream protocol.
     #[error("block stream version {found}, expected {expected}")]
     WrongVersion {
-        /// Ours.
+        /// This process's protocol version.
         expected: u16,
-        /// The peer's.
+        /// The peer's protocol version.
         found: u16,
     },
-    /// Another cluster.
+    /// The peer belongs to another cluster.
     #[error("the peer belongs to cluster {found}, not {expected}")]
     WrongCluster {
-        /// Ours.
+        /// This process's cluster id.
         expected: crate::id::ClusterId,
-        /// The peer's.
+        /// The peer's cluster id.
         found: crate::id::ClusterId,
     },
-    /// An unknown kind of frame, a reserved bit set, or the like.
+    /// A frame is malformed, for example because its kind is unknown or a reserved bit is set.
     #[error("malformed frame: {what}")]
     Malformed {
-        /// Which rule.
+        /// A description of the violation.
         what: &'static str,
     },
-    /// Larger than the protocol allows.
+    /// A frame or message exceeds its size limit.
     #[error("{what} of {found} bytes exceeds the limit of {max}")]
     TooLarge {
-        /// Frame payload or message.
+        /// The kind of item that is too large: a frame payload or a message.
         what: &'static str,
-        /// As announced.
+        /// The announced size in bytes.
         found: u64,
-        /// The limit.
+        /// The maximum size in bytes.
         max: u64,
     },
-    /// The protobuf message does not decode.
+    /// A protobuf message cannot be decoded.
     #[error("malformed message")]
     BadMessage(#[from] prost::DecodeError),
 }

@@ -1,4 +1,4 @@
-//! Identifiers. Each is a type of its own, so that a block id is never taken for an inode id.
+//! Identifiers. Each has its own type, so that a block id cannot be mistaken for an inode id.
 
 use std::fmt;
 
@@ -22,41 +22,40 @@ macro_rules! number_id {
 }
 
 number_id! {
-    /// A file or directory, for ever; 1 is the root directory, 0 names none.
+    /// The id of a file or directory, which is never reused. 1 is the root directory, and 0 means none.
     InodeId(u64)
 }
 number_id! {
-    /// A block, for ever; 0 names none.
+    /// The id of a block, which is never reused. 0 means none.
     BlockId(u64)
 }
 number_id! {
-    /// Generation stamp: counts the attempts to write one block; a replica of an older one is stale.
+    /// A generation stamp, which increases with each attempt to write a block. A replica with an older stamp is stale.
     Generation(u64)
 }
 number_id! {
-    /// Short id of a datanode, given by the namenode when the node first registers and never reused;
-    /// 0 names none.
+    /// The short id of a datanode. The namenode assigns it at the first registration and never reuses it. 0 means none.
     NodeId(u32)
 }
 number_id! {
-    /// Place of a command in the journal, counted from 1 without gaps; 0 is before the first.
+    /// The position of a command in the journal (edit log), counted from 1 without gaps. 0 precedes the first command.
     JournalIndex(u64)
 }
 number_id! {
-    /// A run of a namenode, or a time in which one leads: each has a larger one than those before it, and what another
-    /// one ordered is refused.
+    /// Identifies one run of a lone namenode, or one period of leadership. Epochs increase, and datanodes reject
+    /// commands from another epoch.
     Epoch(u64)
 }
 
 impl JournalIndex {
-    /// The place after this one.
+    /// Returns the next index.
     #[must_use]
     pub const fn next(self) -> Self {
         Self(self.0 + 1)
     }
 }
 
-/// The root directory.
+/// The inode id of the root directory.
 pub const ROOT_INODE: InodeId = InodeId(1);
 
 macro_rules! random_id {
@@ -66,17 +65,17 @@ macro_rules! random_id {
         pub struct $name(pub [u8; 16]);
 
         impl $name {
-            /// Reads the id from `bytes`; `None` unless there are exactly 16.
+            /// Reads the id from `bytes`. Returns `None` unless there are exactly 16 bytes.
             pub fn from_slice(bytes: &[u8]) -> Option<Self> {
                 bytes.try_into().ok().map(Self)
             }
 
-            /// The bytes as a message field.
+            /// Returns the id as bytes for a protobuf field.
             pub fn to_bytes(self) -> bytes::Bytes {
                 bytes::Bytes::copy_from_slice(&self.0)
             }
 
-            /// Reads what [`Display`](fmt::Display) prints: 32 hexadecimal digits.
+            /// Parses the 32 hexadecimal digits that [`Display`](fmt::Display) prints.
             pub fn from_hex(text: &str) -> Option<Self> {
                 crate::digest::bytes_from_hex(text).map(Self)
             }
@@ -97,18 +96,19 @@ macro_rules! random_id {
 }
 
 random_id! {
-    /// A cluster: chosen when its namenode is formatted, kept by every datanode.
+    /// The id of a cluster. It is chosen when the namenode is formatted, and every datanode stores it.
     ClusterId
 }
 random_id! {
-    /// A group of namenodes that replicate one namespace: chosen when the first member joins a lone namenode.
+    /// The id of a group of namenodes that replicate one namespace. It is chosen when the first member joins a lone
+    /// namenode.
     GroupId
 }
 random_id! {
-    /// A datanode as it knows itself: chosen at its first start, kept in its data folders.
+    /// The UUID of a datanode. It is chosen at the datanode's first start and stored in its data directories.
     NodeUuid
 }
 random_id! {
-    /// A client process: chosen when it starts; holds leases and numbers requests.
+    /// The id of a client process, chosen when it starts. It identifies the client's leases and requests.
     ClientId
 }

@@ -1,8 +1,8 @@
-//! What all processes of Doldam must agree on, and nothing that runs: wire types, identifiers, paths,
-//! the digest tree, block-stream frames, protocol limits and typed errors.
+//! The definitions that all Doldam processes must agree on: wire types, identifiers, paths, the hash tree, block stream
+//! frames, protocol limits and typed errors.
 //!
-//! Everything here is pure: no I/O, no clock, no async. Messages from peers are checked once, by the
-//! receiver, on their way from [`wire`] to the domain types ([`convert`]).
+//! This crate has no I/O, clock or async code. The receiver validates each message from a peer once, when it converts
+//! the [`wire`] type to a domain type ([`convert`]).
 
 pub mod account;
 pub mod block;

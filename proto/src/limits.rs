@@ -1,77 +1,79 @@
-//! Every limit of the protocol, by unit. Peers refuse what exceeds them before they allocate for it.
+//! All limits of the protocol. A receiver rejects a message that exceeds one before allocating memory for it.
 
 use std::time::Duration;
 
-/// Version of every protocol and message in `wire/`; both sides must name the same.
+/// The version of all protocols and messages in `wire/`. Both sides of a connection must have the same version.
 pub const PROTOCOL_VERSION: u32 = 2;
 
-/// Bytes of one checksum group: the unit of verification.
+/// The size of a checksum group, the unit of verification, in bytes.
 pub const GROUP_BYTES: u64 = 64 * 1024;
-/// Smallest block size; one group.
+/// The minimum block size: one checksum group.
 pub const BLOCK_BYTES_MIN: u64 = GROUP_BYTES;
-/// Largest block size. Its chaining values (512 KiB) still fit one frame.
+/// The maximum block size. The group hashes of such a block (512 KiB) still fit in one frame.
 pub const BLOCK_BYTES_MAX: u64 = 1 << 30;
-/// Block size of a file whose creator does not choose one.
+/// The default block size.
 pub const BLOCK_BYTES_DEFAULT: u64 = 128 << 20;
 
-/// Most replicas one may ask for.
+/// The maximum replication factor.
 pub const REPLICATION_MAX: u32 = 16;
-/// Replicas of a file whose creator does not choose.
+/// The default replication factor.
 pub const REPLICATION_DEFAULT: u32 = 3;
 
-/// Payload of a frame on the bulk path; measured best (docs/benchmarks.md).
+/// The frame payload size for bulk transfers. It performed best in the measurements in docs/benchmarks.md.
 pub const FRAME_PAYLOAD_BYTES: usize = 1 << 20;
-/// Largest payload of a frame that is accepted.
+/// The maximum frame payload that a receiver accepts.
 pub const FRAME_PAYLOAD_BYTES_MAX: usize = 4 << 20;
-/// Largest protobuf message on a block stream.
+/// The maximum size of a protobuf message on a block stream.
 pub const STREAM_MESSAGE_BYTES_MAX: usize = 64 << 10;
-/// Most pieces of a composed block that are named in one message; with three holders each they take half of it.
+/// The maximum number of source ranges of a composed block per message. With three replica locations each, they fill
+/// half of the message size limit.
 pub const BLOCK_PIECES_MAX: usize = 64;
-/// Most unacknowledged bytes a writer keeps in flight on one pipeline.
+/// The maximum number of unacknowledged bytes that a writer has in flight on one pipeline.
 pub const WRITE_WINDOW_BYTES: u64 = 8 << 20;
 
-/// Most snapshots of one directory.
+/// The maximum number of snapshots per directory.
 pub const SNAPSHOTS_MAX: u32 = 1000;
-/// Longest path, in bytes of UTF-8.
+/// The maximum length of a path, in bytes of UTF-8.
 pub const PATH_BYTES_MAX: usize = 4096;
-/// Longest component of a path, in bytes of UTF-8.
+/// The maximum length of a path component, in bytes of UTF-8.
 pub const NAME_BYTES_MAX: usize = 255;
-/// Deepest path, in components.
+/// The maximum number of components in a path.
 pub const PATH_DEPTH_MAX: usize = 256;
-/// Most files whose access times are noted by one command.
+/// The maximum number of files whose access times one journal command updates.
 pub const READS_NOTED_MAX: usize = 1000;
-/// Longest name of an extended attribute, in bytes, `user.` included.
+/// The maximum length of an extended attribute's name in bytes, including the `user.` prefix.
 pub const XATTR_NAME_BYTES_MAX: usize = 255;
-/// Longest value of an extended attribute, in bytes.
+/// The maximum length of an extended attribute's value in bytes.
 pub const XATTR_VALUE_BYTES_MAX: usize = 64 << 10;
-/// Most extended attributes of a file or directory.
+/// The maximum number of extended attributes per file or directory.
 pub const XATTRS_MAX: u32 = 32;
-/// Longest name of a user or group, in bytes.
+/// The maximum length of a user or group name in bytes.
 pub const ACCOUNT_BYTES_MAX: usize = 64;
 
-/// Most entries of one page of a listing.
+/// The maximum number of entries in one page of a directory listing.
 pub const LIST_ENTRIES_MAX: u32 = 1000;
-/// Most blocks in one answer to `Locate`, and most commits in one request.
+/// The maximum number of blocks in one `Locate` response, and of block commits in one request.
 pub const LOCATE_BLOCKS_MAX: u32 = 1000;
-/// Most files that are joined to another in one step.
+/// The maximum number of source files in one concat.
 pub const CONCAT_SOURCES_MAX: usize = 1000;
-/// Most paths in one `StatBatch`.
+/// The maximum number of paths in one `StatBatch` request.
 pub const STAT_BATCH_MAX: usize = 1000;
-/// Most blocks of one file.
+/// The maximum number of blocks per file.
 pub const FILE_BLOCKS_MAX: u32 = 1 << 24;
-/// Largest gRPC message either side accepts.
+/// The maximum size of a gRPC message in either direction.
 pub const GRPC_MESSAGE_BYTES_MAX: usize = 8 << 20;
-/// Longest free text (holder, reason) a peer may send, in bytes.
+/// The maximum length in bytes of a free-text field, such as a lease holder's name or a failure reason.
 pub const TEXT_BYTES_MAX: usize = 1024;
 
-/// Buckets of a datanode's replica report (power of two).
+/// The number of buckets into which a datanode's block report is divided. It must be a power of two.
 pub const REPORT_BUCKETS: u32 = 1024;
-/// Ids of the orders by which files are closed whose writers are gone begin here; those of all others are below.
+/// The first id of the datanode commands for lease recovery. All other commands have lower ids.
 pub const RECOVERY_ORDERS_FROM: u64 = 1 << 63;
 
-/// Silence of a writing client after which another writer may take its path.
+/// The lease soft limit: after this long without a renewal, another writer may take over the path.
 pub const LEASE_SOFT: Duration = Duration::from_mins(1);
-/// Silence of a writing client after which its unfinished files are collected.
+/// The lease hard limit: after this long without a renewal, the namenode closes or discards the client's unfinished
+/// files.
 pub const LEASE_HARD: Duration = Duration::from_mins(5);
 
 const _: () = assert!(

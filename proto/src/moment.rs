@@ -1,24 +1,24 @@
-//! Moments for people: UTC, since a cluster's users do not share a time zone.
+//! Calendar dates and times for display. They are in UTC, because a cluster's users may be in different time zones.
 
-/// A second as a calendar and a clock show it, in UTC.
+/// A UTC date and time with a resolution of one second.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Moment {
-    /// Of the Gregorian calendar.
+    /// The year in the Gregorian calendar.
     pub year: u64,
-    /// 1 to 12.
+    /// The month, from 1 to 12.
     pub month: u64,
-    /// 1 to 31.
+    /// The day of the month, from 1 to 31.
     pub day: u64,
-    /// 0 to 23.
+    /// The hour, from 0 to 23.
     pub hour: u64,
-    /// 0 to 59.
+    /// The minute, from 0 to 59.
     pub minute: u64,
-    /// 0 to 59.
+    /// The second, from 0 to 59.
     pub second: u64,
 }
 
 impl Moment {
-    /// Of milliseconds since the Unix epoch.
+    /// Converts from milliseconds since the Unix epoch.
     pub fn of(milliseconds: u64) -> Self {
         let seconds = milliseconds / 1000;
         let (year, month, day) = civil_date(seconds / 86_400);
@@ -28,10 +28,10 @@ impl Moment {
     }
 }
 
-/// Year, month and day of a number of days since 1970-01-01, in the Gregorian calendar.
+/// Converts a number of days since 1970-01-01 to a Gregorian year, month and day.
 ///
-/// Counts from 0000-03-01, so that the leap day is the last of its year (Howard Hinnant,
-/// "chrono-Compatible Low-Level Date Algorithms", `civil_from_days`).
+/// Counts from 0000-03-01, so that the leap day is the last day of its year (Howard Hinnant, "chrono-Compatible
+/// Low-Level Date Algorithms", `civil_from_days`).
 fn civil_date(days_since_epoch: u64) -> (u64, u64, u64) {
     const DAYS_BEFORE_EPOCH: u64 = 719_468;
     const DAYS_OF_ERA: u64 = 146_097;

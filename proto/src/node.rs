@@ -1,4 +1,4 @@
-//! Datanodes as others see them.
+//! The address, liveness state and network locality of a datanode.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,41 +8,42 @@ use crate::id::NodeId;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum NodeState {
-    /// It has sent a heartbeat recently.
+    /// The datanode has sent a heartbeat recently.
     Live,
-    /// It is disconnected or unresponsive (stale in HDFS): it gets no new blocks and is read last.
+    /// The datanode is disconnected or unresponsive (stale in HDFS). It gets no new blocks and is read last.
     Suspect,
-    /// It has been unresponsive for `dead_after`, so its blocks are re-replicated.
+    /// The datanode has been unresponsive for `dead_after`, so its blocks are re-replicated.
     Dead,
 }
 
 /// The identity and address of a datanode.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct NodeAddress {
-    /// Short id.
+    /// The datanode's short id.
     pub id: NodeId,
-    /// `HOST:PORT` of its block stream server.
+    /// The `HOST:PORT` of the datanode's block stream server.
     pub address: String,
-    /// Its rack, such as `/r1`.
+    /// The datanode's rack, such as `/r1`.
     pub rack: String,
-    /// Its state when the namenode responded.
+    /// The datanode's liveness state when the namenode responded.
     pub state: NodeState,
 }
 
-/// How near a node is to a client.
+/// How near a datanode is to a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Locality {
     /// On the client's own host.
     SameHost,
     /// On the client's own rack.
     SameRack,
-    /// Anywhere else, or nothing is known of the client.
+    /// On another rack, or the client's location is unknown.
     Elsewhere,
 }
 
 impl NodeAddress {
-    /// How near the node is to a client on `rack` whose host is called by one of `hosts`, a list with commas; either
-    /// is empty if it is not known. The namenode and the clients both go by this.
+    /// Returns how near this datanode is to a client on `rack` whose host has one of the comma-separated names in
+    /// `hosts`. Either argument is empty if it is unknown. Both the namenode and clients sort replicas with this
+    /// function.
     pub fn nearness(&self, hosts: &str, rack: &str) -> Locality {
         if is_on_host(&self.address, hosts) {
             Locality::SameHost
@@ -54,12 +55,12 @@ impl NodeAddress {
     }
 }
 
-/// Whether the host of `address` is one of `hosts`, a list with commas.
+/// Returns whether the host of `address` is in the comma-separated list `hosts`.
 pub fn is_on_host(address: &str, hosts: &str) -> bool {
     host_of(address).is_some_and(|host| hosts.split(',').any(|name| name == host))
 }
 
-/// The host of `HOST:PORT` or `[HOST]:PORT`; `None` unless both parts are there and the port is a number.
+/// Returns the host of `HOST:PORT` or `[HOST]:PORT`, or `None` unless both parts are present and valid.
 pub fn host_of(address: &str) -> Option<&str> {
     let (host, port) = address.rsplit_once(':')?;
     port.parse::<u16>().ok().filter(|port| *port != 0)?;

@@ -15,50 +15,50 @@ pub const SNAPSHOT_DIR: &str = ".snapshot";
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FsPath(String);
 
-/// Which rule a path breaks.
+/// The reason why a path is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PathError {
-    /// Relative or empty.
+    /// The path is relative or empty.
     #[error("a path in the cluster starts with `/`")]
     NotAbsolute,
-    /// Longer than [`PATH_BYTES_MAX`].
+    /// The path is longer than [`PATH_BYTES_MAX`].
     #[error("the path has {bytes} bytes; the limit is {PATH_BYTES_MAX}")]
     TooLong {
-        /// Its length.
+        /// The path's length in bytes.
         bytes: usize,
     },
-    /// A component longer than [`NAME_BYTES_MAX`].
+    /// A component is longer than [`NAME_BYTES_MAX`].
     #[error("a name has {bytes} bytes; the limit is {NAME_BYTES_MAX}")]
     NameTooLong {
-        /// The length of the component.
+        /// The component's length in bytes.
         bytes: usize,
     },
-    /// More than [`PATH_DEPTH_MAX`] components.
+    /// The path has more than [`PATH_DEPTH_MAX`] components.
     #[error("more than {PATH_DEPTH_MAX} directories deep")]
     TooDeep,
-    /// `.` or `..`.
+    /// A component is `.` or `..`.
     #[error("`.` and `..` are not resolved in the cluster; specify the full path")]
     DotComponent,
-    /// NUL or another control character.
+    /// The path contains NUL or another control character.
     #[error("control characters are not allowed in names")]
     ControlCharacter,
 }
 
 impl FsPath {
-    /// Whether any component is [`SNAPSHOT_DIR`].
+    /// Returns whether any component is [`SNAPSHOT_DIR`].
     pub fn has_snapshot(&self) -> bool {
         self.components().any(|name| name == SNAPSHOT_DIR)
     }
 
-    /// The root directory.
+    /// Returns the path of the root directory.
     pub fn root() -> Self {
         Self("/".to_owned())
     }
 
-    /// Checks `text` and brings it into normal form.
+    /// Validates and normalizes `text`.
     ///
     /// # Errors
-    /// The first rule that `text` breaks.
+    /// Fails with the first rule that `text` violates.
     pub fn parse(text: &str) -> Result<Self, PathError> {
         if text.len() > PATH_BYTES_MAX {
             return Err(PathError::TooLong { bytes: text.len() });
@@ -81,36 +81,36 @@ impl FsPath {
         Ok(Self(normal))
     }
 
-    /// The path as text.
+    /// Returns the path as a string.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// Whether this is `/`.
+    /// Returns whether this is `/`.
     pub fn is_root(&self) -> bool {
         self.0 == "/"
     }
 
-    /// The names on the way down from the root; none for `/`.
+    /// Returns the path's components, starting below the root. There are none for `/`.
     pub fn components(&self) -> impl DoubleEndedIterator<Item = &str> {
         self.0.split('/').filter(|name| !name.is_empty())
     }
 
-    /// The last component; `None` for `/`.
+    /// Returns the last component, or `None` for `/`.
     pub fn name(&self) -> Option<&str> {
         self.components().next_back()
     }
 
-    /// The parent directory; `None` for `/`.
+    /// Returns the parent directory, or `None` for `/`.
     pub fn parent(&self) -> Option<Self> {
         let cut = if self.is_root() { return None } else { self.0.rfind('/')? };
         Some(if cut == 0 { Self::root() } else { Self(self.0[..cut].to_owned()) })
     }
 
-    /// This path with `name` below it.
+    /// Returns this path with `name` appended.
     ///
     /// # Errors
-    /// If `name` is no valid component or the result is too long or too deep.
+    /// Fails if `name` has an invalid component, or the result is too long or too deep.
     pub fn join(&self, name: &str) -> Result<Self, PathError> {
         if name.is_empty() || name.contains('/') {
             return Self::parse(&format!("{}/{name}", self.0));
@@ -118,14 +118,14 @@ impl FsPath {
         Self::parse(&format!("{}/{name}", self.0.trim_end_matches('/')))
     }
 
-    /// Whether `self` is `ancestor` or lies below it.
+    /// Returns whether this path equals `ancestor` or is a descendant of it.
     pub fn starts_with(&self, ancestor: &Self) -> bool {
         ancestor.is_root()
             || self.0.strip_prefix(&ancestor.0).is_some_and(|r| r.is_empty() || r.starts_with('/'))
     }
 }
 
-/// Checks one component.
+/// Validates one path component.
 fn check_name(name: &str) -> Result<(), PathError> {
     if name.len() > NAME_BYTES_MAX {
         Err(PathError::NameTooLong { bytes: name.len() })

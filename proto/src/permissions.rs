@@ -1,43 +1,43 @@
-//! What may be done with a file or directory, and by whom: POSIX's nine bits, and the sticky one.
+//! File and directory permissions: the nine POSIX permission bits and the sticky bit.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// The bits of a file or directory: read, write and enter for its owner, for its group and for others. In a *sticky*
-/// directory only the owner of an entry, or of the directory, may delete or rename it.
+/// The permission bits of a file or directory: read, write and execute for the owner, the group and others. In a
+/// *sticky* directory, only the owner of an entry or of the directory may delete or rename that entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(try_from = "u32", into = "u32")]
 pub struct Permissions(u32);
 
-/// The right to delete and rename in a directory only what is one's own.
+/// The sticky bit, which restricts deleting and renaming in a directory to owners.
 const STICKY: u32 = 0o1000;
 
 impl Permissions {
-    /// Of a new file whose creator does not choose.
+    /// The default permissions of a new file.
     pub const FILE: Self = Self(0o644);
-    /// Of a new directory whose creator does not choose.
+    /// The default permissions of a new directory.
     pub const DIRECTORY: Self = Self(0o755);
-    /// Of a file from before files had permissions: everybody's.
+    /// The permissions of a file created before Doldam stored permissions: open to all users.
     pub const OLD_FILE: Self = Self(0o666);
-    /// Of a directory from before directories had permissions: everybody's.
+    /// The permissions of a directory created before Doldam stored permissions: open to all users.
     pub const OLD_DIRECTORY: Self = Self(0o777);
-    /// Of a directory that is its owner's alone.
+    /// The permissions of a directory that only its owner can access.
     pub const PRIVATE: Self = Self(0o700);
-    /// Of the root of a new cluster: everybody may put something there, and delete only that.
+    /// The permissions of a new cluster's root directory: any user may create entries, and delete only their own.
     pub const ROOT: Self = Self(0o1777);
 
-    /// The permissions with these bits, if there are no others in them.
+    /// Returns the permissions with these bits, or `None` if an unsupported bit is set.
     pub const fn new(bits: u32) -> Option<Self> {
         if bits <= 0o1777 { Some(Self(bits)) } else { None }
     }
 
-    /// As `chmod` takes them, in octal.
+    /// Returns the numeric mode, as `chmod` takes it.
     pub const fn bits(self) -> u32 {
         self.0
     }
 
-    /// Whether these let `who` do what `bit` stands for in `rwx`: 4, 2 or 1.
+    /// Returns whether the class `who` has the permission `bit`: 4 for read, 2 for write or 1 for execute.
     pub const fn allow(self, who: PermissionClass, bit: u32) -> bool {
         let shift = match who {
             PermissionClass::Owner => 6,
@@ -47,20 +47,21 @@ impl Permissions {
         (self.0 >> shift) & bit != 0
     }
 
-    /// Whether this is a directory where everybody deletes only what is theirs.
+    /// Returns whether the sticky bit is set.
     pub const fn is_sticky(self) -> bool {
         self.0 & STICKY != 0
     }
 }
 
-/// In which relation somebody stands to a file. Who is its owner has the owner's rights only, also if others have more.
+/// The class of permission bits that applies to a user. Only one class applies: the owner gets only the owner's bits,
+/// even if another class has more.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PermissionClass {
-    /// It is theirs.
+    /// The user owns the file.
     Owner,
-    /// They are in its group.
+    /// The user is in the file's group.
     Group,
-    /// Neither.
+    /// The user is neither the owner nor in the file's group.
     Others,
 }
 
@@ -79,7 +80,7 @@ impl From<Permissions> for u32 {
 }
 
 impl fmt::Display for Permissions {
-    /// As `ls -l` does: `rwxr-xr-t`.
+    /// Formats the permissions as `ls -l` does: `rwxr-xr-t`.
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         for position in (0..9).rev() {
             let letter = match ((self.0 >> position) & 1 != 0, position) {
@@ -93,21 +94,21 @@ impl fmt::Display for Permissions {
     }
 }
 
-/// What somebody wants to do with a file or directory.
+/// The kind of access that an operation needs to a file or directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Access {
-    /// Read its bytes, or the names in it.
+    /// Read a file's contents, or list a directory.
     Read,
-    /// Change its bytes, or the names in it.
+    /// Modify a file's contents, or a directory's entries.
     Write,
-    /// Reach what is below a directory.
+    /// Traverse a directory (execute permission).
     Enter,
-    /// Take away its name in a sticky directory.
+    /// Delete or rename an entry in a sticky directory.
     Remove,
-    /// Change its permissions, or its group to another of one's own.
+    /// Change the permissions, or change the group to one of the caller's own groups.
     Change,
-    /// Make it somebody else's.
+    /// Change the owner, or change the group to one that the caller is not in.
     GiveAway,
 }
 

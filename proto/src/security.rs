@@ -17,29 +17,31 @@ use crate::account::check_account;
 use crate::id::{ClusterId, NodeId};
 pub use crate::wire::ServerRole;
 
-/// The gRPC metadata and HTTP header that carries `Bearer` and an access key or a join token.
+/// The gRPC metadata key and HTTP header that carries `Bearer` followed by an access key or a join token.
 pub const AUTHORIZATION_KEY: &str = "authorization";
-/// The gRPC metadata in which a namenode names the user for whom it copies data.
+/// The gRPC metadata key in which a namenode names the user on whose behalf it copies data.
 pub const ACTING_AS_KEY: &str = "doldam-acting-as";
-/// The superuser as whom a namenode acts for its operator, who has access to its directory. It has no access keys.
+/// The built-in superuser that a namenode uses on behalf of an operator with access to its directory. This user has no
+/// access keys.
 pub const NAMENODE_USER: &str = "doldam-namenode";
 
 const ACCESS_KEY_PREFIX: &str = "doldam-key-1.";
 const JOIN_TOKEN_PREFIX: &str = "doldam-join-1.";
-/// Longer text is neither an access key nor a join token.
+/// The maximum length of the encoded part of an access key or a join token.
 const TEXT_BYTES_MAX: usize = 256;
 
-/// 256 secret bits. They are never shown by `Debug`, and are compared in constant time.
+/// A 256-bit secret. `Debug` never shows it, and it is compared in constant time.
 #[derive(Clone)]
 pub struct Secret(pub [u8; 32]);
 
 impl Secret {
-    /// Returns `None` unless there are 32 bytes.
+    /// Reads a secret from `bytes`. Returns `None` unless there are exactly 32 bytes.
     pub fn from_slice(bytes: &[u8]) -> Option<Self> {
         bytes.try_into().ok().map(Self)
     }
 
-    /// What the namenode stores instead of the secret. Comparing it with bytes takes constant time.
+    /// Returns the hash that the namenode stores instead of the secret. Comparing this hash with bytes takes constant
+    /// time.
     pub fn hash(&self) -> blake3::Hash {
         blake3::derive_key("doldam secret hash 1", &self.0).into()
     }
@@ -59,13 +61,13 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// Text that is not the expected kind of secret. The message never repeats the text.
+/// The error for text that is not a valid access key or join token. The message never includes the text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum BadSecret {
-    /// Not an access key.
+    /// The text is not a valid access key.
     #[error("invalid access key: expected the complete text that starts with {ACCESS_KEY_PREFIX}")]
     AccessKey,
-    /// Not a join token.
+    /// The text is not a valid join token.
     #[error(
         "invalid join token: expected the complete line that `doldam admin join-token` printed"
     )]
@@ -75,19 +77,19 @@ pub enum BadSecret {
 /// A user's credential.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AccessKey {
-    /// Whose key it is.
+    /// The name of the user who owns the key.
     pub user: String,
-    /// Known only to the user.
+    /// The secret, which only that user knows.
     pub secret: Secret,
 }
 
 impl AccessKey {
-    /// The public name of this key in listings.
+    /// Returns the key's public id, as shown in listings.
     pub fn id(&self) -> String {
         short_id(self.secret.hash().as_bytes())
     }
 
-    /// The key as text, including its secret.
+    /// Returns the key as text, including its secret.
     pub fn expose(&self) -> String {
         encode(ACCESS_KEY_PREFIX, &[&self.secret.0, self.user.as_bytes()])
     }
@@ -107,21 +109,21 @@ impl FromStr for AccessKey {
     }
 }
 
-/// Lets a new server recognize the cluster and prove that it was invited.
+/// A token with which a new server verifies the cluster's CA and proves that it may join.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JoinToken {
     /// The cluster to join.
     pub cluster: ClusterId,
     /// The hash of the name and public key of the cluster's CA.
     pub pin: [u8; 32],
-    /// The role that it grants.
+    /// The server role that the token grants.
     pub role: ServerRole,
-    /// Sent only to a namenode whose certificate matches the pin.
+    /// The secret, which is sent only to a namenode whose CA matches `pin`.
     pub secret: Secret,
 }
 
 impl JoinToken {
-    /// The token as text, including its secret.
+    /// Returns the token as text, including its secret.
     pub fn expose(&self) -> String {
         encode(JOIN_TOKEN_PREFIX, &[&self.cluster.0, &self.pin, &self.secret.0, &[self.role as u8]])
     }
@@ -143,7 +145,8 @@ impl FromStr for JoinToken {
     }
 }
 
-/// Ends with four bytes of a hash, so that a mistyped or truncated secret is reported as such.
+/// Encodes `parts` in Base64 after `prefix`. Four checksum bytes are appended, so that a mistyped or truncated secret
+/// is reported as such.
 fn encode(prefix: &str, parts: &[&[u8]]) -> String {
     let mut bytes = parts.concat();
     bytes.extend_from_slice(&blake3::hash(&bytes).as_bytes()[..4]);
@@ -158,19 +161,19 @@ fn decode(prefix: &str, text: &str) -> Option<Vec<u8>> {
     blake3::hash(content).as_bytes().starts_with(check).then(|| content.to_vec())
 }
 
-/// The secret in the value of an `authorization` header.
+/// Extracts the bearer token from the value of an `authorization` header.
 pub fn bearer(value: &str) -> Option<&str> {
     let (scheme, secret) = value.split_once(' ')?;
     scheme.eq_ignore_ascii_case("bearer").then_some(secret)
 }
 
-/// The first twelve hexadecimal digits of a hash, which name an access key or a server's key.
+/// Returns the first twelve hexadecimal digits of a hash, which serve as the id of an access key or a server's key.
 pub fn short_id(hash: &[u8]) -> String {
     hash.iter().take(6).map(|byte| format!("{byte:02x}")).collect()
 }
 
 impl ServerRole {
-    /// The role in messages and certificates.
+    /// Returns the role's name, as used in messages and certificates.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Unspecified => "server",
@@ -181,20 +184,20 @@ impl ServerRole {
     }
 }
 
-/// The name in the certificate of every server with this role. No real host has it.
+/// Returns the DNS name in the certificate of every server with this role. No real host has this name.
 pub fn role_name(cluster: ClusterId, role: ServerRole) -> String {
     format!("{}.{cluster}.doldam.invalid", role.name())
 }
 
-/// The name in the certificate of one datanode.
+/// Returns the DNS name that identifies one datanode in its certificate.
 pub fn datanode_name(cluster: ClusterId, node: NodeId) -> String {
     format!("n{node}.{}", role_name(cluster, ServerRole::Datanode))
 }
 
-/// Checks the names and IP addresses that a server wants in its certificate for HTTPS.
+/// Validates the host names and IP addresses that a server requests in its HTTPS certificate.
 ///
 /// # Errors
-/// If there are more than 32, or one is malformed, a wildcard, or could be the name of a role.
+/// Fails if there are more than 32, or if one is malformed, is a wildcard, or could be mistaken for a role name.
 pub fn check_host_names(names: &[String]) -> Result<(), String> {
     if names.len() > 32 {
         return Err(format!("{} host names exceed the limit of 32", names.len()));
@@ -207,7 +210,7 @@ pub fn check_host_names(names: &[String]) -> Result<(), String> {
     }
 }
 
-/// Whether `name` is an IP address, or a host name that a certificate may contain.
+/// Returns whether `name` is an IP address, or a host name that a certificate may contain.
 pub fn is_host_name(name: &str) -> bool {
     let is_label = |label: &str| {
         (1..=63).contains(&label.len())

@@ -1,24 +1,25 @@
-//! Where deleted files wait to be had back, or to be gone: `/.trash/USER/WHEN/original/path`.
+//! The layout of the trash, where deleted files stay until they are restored or expire:
+//! `/.trash/USER/WHEN/original/path`.
 
 use crate::path::FsPath;
 
-/// Name of the trash in the root directory.
+/// The name of the trash directory in the root directory.
 pub const TRASH_NAME: &str = ".trash";
 
-/// Directories above an original path in the trash.
+/// The number of path components before the original path: `.trash`, the user and the time.
 const LEVELS_ABOVE: usize = 3;
 
-/// The directory of what `user` deleted. A name with a slash gets another sign there.
+/// Returns the trash directory of `user`. A slash in the user name is replaced by an underscore.
 pub fn trash_of(user: &str) -> String {
     format!("/{TRASH_NAME}/{}", user.replace('/', "_"))
 }
 
-/// Whether `path` is the trash or lies in it.
+/// Returns whether `path` is the trash directory or is under it.
 pub fn is_in_trash(path: &FsPath) -> bool {
     path.components().next() == Some(TRASH_NAME)
 }
 
-/// The path that something in the trash had; `None` if `path` is no such thing.
+/// Returns the original path of an entry in the trash, or `None` if `path` is not such an entry.
 pub fn original_path(path: &FsPath) -> Option<FsPath> {
     if !is_in_trash(path) {
         return None;

@@ -1,4 +1,4 @@
-//! Generated code, and nothing else: see `wire/doldam/v1/*.proto` for units and rules.
+//! The code generated from `wire/doldam/v1/*.proto`. Those files document the units and rules.
 
 #![allow(
     missing_docs,

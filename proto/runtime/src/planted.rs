@@ -23,7 +23,7 @@ pub enum Bug {
     DroppedAck,
     /// The namenode responds before its journal is synced.
     AnswerBeforeJournal,
-    /// A leader responds before its entry is committed.
+    /// A leader responds before its Raft log entry is committed.
     AnswerBeforeCommit,
     /// A leader serves reads without confirming its leadership with a quorum.
     ReadWithoutQuorum,
@@ -33,7 +33,7 @@ pub enum Bug {
     KeepSpeculativeState,
     /// A leader writes uncommitted changes to a checkpoint.
     CheckpointUncommitted,
-    /// A member sends its vote without storing it.
+    /// A group member sends its Raft vote without storing it.
     VoteNotSynced,
 }
 

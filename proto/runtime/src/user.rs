@@ -1,12 +1,13 @@
-//! Under which name this process acts.
+//! Determines the name of the operating system user that runs this process.
 
 use crate::tasks::inline;
 
-/// Where the system keeps its users.
+/// The system's user database.
 const ACCOUNTS_FILE: &str = "/etc/passwd";
 
-/// The name of the user that runs this process, as `id -un` prints it; without such a file, or for users from a
-/// directory service, what `LOGNAME` or `USER` say; else the user's number. Under a simulator always the same.
+/// Returns the name of the user that runs this process, as `id -un` prints it. If the user is not in `/etc/passwd`,
+/// such as one from a directory service, falls back to `LOGNAME` or `USER`, and then to the numeric user id. The
+/// simulator always gets the same name.
 pub fn system_user() -> String {
     if inline::is_entered() {
         return "simulator".to_owned();
@@ -23,7 +24,7 @@ pub fn system_user() -> String {
         .unwrap_or_else(|| if id.is_root() { "root".to_owned() } else { id.as_raw().to_string() })
 }
 
-/// The name of the user `id` in lines of `name:password:id:...`.
+/// Finds the name of the user `id` in `/etc/passwd` lines (`name:password:id:...`).
 fn name_in<'a>(accounts: &'a str, id: &str) -> Option<&'a str> {
     accounts.lines().find_map(|line| {
         let mut fields = line.split(':');

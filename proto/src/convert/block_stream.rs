@@ -1,4 +1,4 @@
-//! What a datanode is asked on a block stream.
+//! Validated forms of the requests that a datanode receives on a block stream.
 
 use super::BadMessage;
 use super::compose::ComposeBlock;
@@ -11,86 +11,89 @@ use crate::limits::{BLOCK_BYTES_MAX, REPLICATION_MAX};
 use crate::node::NodeAddress;
 use crate::wire;
 
-/// One request on a block stream.
+/// A validated request on a block stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BlockRequest {
-    /// Id of the request this belongs to, for the logs.
+    /// The trace id, which identifies the request in every node's log.
     pub trace: String,
-    /// What is asked.
+    /// The requested operation.
     pub operation: BlockOperation,
 }
 
-/// What is asked of a datanode.
+/// An operation that a datanode performs on a block stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BlockOperation {
-    /// To store a block, and to forward it.
+    /// Store a block and forward it down the pipeline.
     Write(WriteBlock),
-    /// To send a range of a replica.
+    /// Send a byte range of a replica.
     Read(ReadBlock),
-    /// To make a block of bytes that the cluster has.
+    /// Build a new block from parts of existing blocks.
     Compose(ComposeBlock),
 }
 
-/// A block to store; data frames follow at once.
+/// A request to write a block. Data frames follow immediately.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WriteBlock {
-    /// The block.
+    /// The block's id.
     pub id: BlockId,
-    /// The attempt.
+    /// The generation stamp to write the block under.
     pub generation: Generation,
-    /// Where the block starts in its file; a multiple of the block size.
+    /// The block's byte offset in its file, a multiple of the block size.
     pub file_offset: u64,
-    /// The most that may come.
+    /// The file's block size, which limits how many bytes may be sent.
     pub block_bytes: BlockBytes,
-    /// Of the write as a whole.
+    /// The durability level of the whole pipeline.
     pub durability: Durability,
-    /// Nodes to forward to: to the first of them, with the rest.
+    /// The rest of the pipeline. The request is forwarded to the first of these datanodes, with the others as its
+    /// `downstream`.
     pub downstream: Vec<NodeAddress>,
-    /// In the pipeline; 0 is the first datanode.
+    /// The receiving datanode's position in the pipeline, starting at 0.
     pub position: u32,
-    /// Who writes, for people.
+    /// A human-readable description of the writer.
     pub writer: String,
-    /// For a copy ordered by the namenode: what it must turn out to be.
+    /// For a re-replication copy, the length and hash that the block must have.
     pub repair: Option<ExpectedBlock>,
-    /// Set if the write goes on behind bytes that some of the nodes have.
+    /// Set if the write resumes after bytes that some of the pipeline's datanodes already have.
     pub resume: Option<Resume>,
 }
 
-/// Where a write goes on, and who has what comes before.
+/// The prefix of a block after which a write resumes, and the datanodes that have it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Resume {
-    /// Bytes before, not 0.
+    /// The length of the prefix in bytes, never 0.
     pub length: u64,
-    /// Value of the tree over them.
+    /// The hash of the prefix.
     pub chaining_value: ChainingValue,
-    /// The first nodes of the pipeline, which have them; never empty. The others get them from the node before.
+    /// The first datanodes of the pipeline, which have the prefix. Never empty. Each later datanode receives the prefix
+    /// from the one before it.
     pub holders: Vec<NodeId>,
 }
 
-/// What a repair copy must turn out to be.
+/// The length and hash that a re-replicated block must have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ExpectedBlock {
-    /// In bytes, not 0.
+    /// The length in bytes, never 0.
     pub length: u64,
-    /// The block's value.
+    /// The block's hash.
     pub chaining_value: ChainingValue,
 }
 
-/// A range of a replica to send.
+/// A request to read a byte range of a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReadBlock {
-    /// The block.
+    /// The block's id.
     pub id: BlockId,
-    /// The attempt.
+    /// The block's generation stamp.
     pub generation: Generation,
-    /// In the block.
+    /// The offset of the range within the block.
     pub offset: u64,
-    /// In bytes, not 0.
+    /// The length of the range in bytes, never 0.
     pub length: u64,
-    /// What the reader knows the block's length to be: the proof is for the tree over so many bytes, and another
-    /// generation may answer. `None`: the replica's own length, and this generation only.
+    /// The block length that the reader expects. The hash proof then covers that many bytes, and a replica with another
+    /// generation stamp may serve the read. With `None`, the replica's own length applies and its generation stamp must
+    /// match.
     pub block_length: Option<u64>,
-    /// The proof alone, without the bytes.
+    /// Whether to send only the hash proof, without the data.
     pub values_only: bool,
 }
 

@@ -1,4 +1,4 @@
-//! What a datanode is asked to make a block of: bytes that the cluster has.
+//! Validated forms of compose requests, which build a new block from parts of existing blocks.
 
 use super::BadMessage;
 use super::block_stream::block_id;
@@ -7,45 +7,45 @@ use crate::id::{BlockId, Generation};
 use crate::limits::BLOCK_PIECES_MAX;
 use crate::wire;
 
-/// A block to be made here of bytes that the cluster has.
+/// A request to build a new block on this datanode from parts of existing blocks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ComposeBlock {
-    /// The new block.
+    /// The new block's id.
     pub id: BlockId,
-    /// The attempt.
+    /// The new block's generation stamp.
     pub generation: Generation,
-    /// Where the block starts in its file; a multiple of the block size.
+    /// The new block's byte offset in its file, a multiple of the block size.
     pub file_offset: u64,
-    /// The most it may have.
+    /// The file's block size, which limits the new block's length.
     pub block_bytes: BlockBytes,
-    /// Whether it is on stable storage before it is acknowledged.
+    /// Whether the block must be synced to disk before it is acknowledged.
     pub sync: bool,
-    /// What it consists of.
+    /// The source ranges that make up the block.
     pub pieces: BlockPieces,
 }
 
-/// Pieces of a block, in order.
+/// A batch of the source ranges of a composed block, in order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BlockPieces {
-    /// Never empty.
+    /// The source ranges. Never empty.
     pub pieces: Vec<BlockPiece>,
-    /// Whether others follow in another message.
+    /// Whether more ranges follow in another message.
     pub more: bool,
 }
 
-/// A part of a block of some file.
+/// A byte range of an existing block, to be copied into a composed block.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BlockPiece {
-    /// The block as readers see it, and where it can be read.
+    /// The source block, with its hash and replica locations.
     pub source: LocatedBlock,
-    /// First byte, in the block.
+    /// The offset of the range within the source block.
     pub start: u64,
-    /// In bytes, not 0.
+    /// The length of the range in bytes, never 0.
     pub length: u64,
 }
 
 impl BlockPiece {
-    /// All of a block.
+    /// Returns the piece that covers all of `source`.
     pub fn whole(source: LocatedBlock) -> Self {
         let length = source.length;
         Self { source, start: 0, length }

@@ -1,4 +1,4 @@
-//! What the namenode orders of a datanode.
+//! Validated forms of datanode commands (orders), which the namenode sends to datanodes.
 
 use std::time::Duration;
 
@@ -11,115 +11,115 @@ use crate::limits::{BLOCK_BYTES_MAX, GROUP_BYTES, REPLICATION_MAX};
 use crate::node::NodeAddress;
 use crate::wire;
 
-/// Something a datanode is to do.
+/// A command from the namenode to a datanode.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Order {
-    /// Names the order within the epoch of the message it came in.
+    /// The command's id, unique within the namenode epoch in which it was sent.
     pub id: u64,
-    /// From its receipt; what is not done by then is not done at all.
+    /// The timeout, counted from receipt. A command that is not done by then is abandoned.
     pub deadline: Duration,
-    /// What to do.
+    /// The action to perform.
     pub kind: OrderKind,
 }
 
-/// What a datanode is to do.
+/// The action of a datanode command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum OrderKind {
-    /// Send a replica to other nodes.
+    /// Copy a replica to other datanodes.
     Copy(CopyOrder),
-    /// Remove a replica.
+    /// Delete a replica.
     Drop {
-        /// Whether a replica that the node holds for good is to stay.
+        /// Whether to delete the replica only if the datanode still considers it corrupt.
         only_bad: bool,
-        /// The block.
+        /// The block's id.
         block: BlockId,
-        /// Its generation; a replica of another one stays.
+        /// The generation stamp to delete. A replica with another stamp is kept.
         generation: Generation,
     },
-    /// Read a replica and its sidecar and compare them with the namenode's value.
+    /// Read a replica and its checksum file (sidecar), and verify them against the namenode's hash.
     Verify(VerifyOrder),
-    /// Send the fingerprints of all buckets.
+    /// Send the fingerprint (set hash) of each block report bucket.
     ReportBuckets,
-    /// List what is in these buckets.
+    /// List the replicas in these block report buckets.
     ListBuckets(Vec<u32>),
-    /// Fence off the writers of a block and say what is there.
+    /// Start block recovery: fence the block's writers and report the local replica.
     Recover(RecoverOrder),
-    /// Make a replica of what is there.
+    /// Finish block recovery: finalize a prefix of the local replica.
     Finish(FinishOrder),
-    /// End the copy of this order, if it has not ended.
+    /// Cancel the copy command with this id, unless it has already finished.
     Cancel(u64),
 }
 
-/// A block whose writer left: nobody may go on with it under an older generation.
+/// A command to recover a block whose writer is gone. It fences writers with older generation stamps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RecoverOrder {
-    /// The block.
+    /// The block's id.
     pub block: BlockId,
-    /// Writers under an older one are fenced off.
+    /// The recovery's new generation stamp. Writers with an older one are fenced.
     pub generation: Generation,
-    /// Where the block starts in its file.
+    /// The block's byte offset in its file.
     pub file_offset: u64,
-    /// Block size of the file.
+    /// The file's block size.
     pub block_bytes: BlockBytes,
-    /// What readers see: of several copies one that has it is told of.
+    /// The prefix that is visible to readers. A datanode with several copies of the block reports one that contains it.
     pub shown: Option<BlockStart>,
-    /// What is on stable storage somewhere: if none has the other, a copy that has this is told of.
+    /// The prefix that is known to be synced. If no copy contains `shown`, the datanode reports one that contains this.
     pub floor: Option<BlockStart>,
 }
 
-/// The first bytes of a block.
+/// A prefix of a block, identified by its length and hash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BlockStart {
-    /// How many, not 0.
+    /// The length of the prefix in bytes, never 0.
     pub length: u64,
-    /// What they must lead to.
+    /// The hash of the prefix.
     pub chaining_value: ChainingValue,
 }
 
-/// A replica to be made of the start of a block that is there.
+/// A command that ends block recovery by finalizing a prefix of the datanode's copy as a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FinishOrder {
-    /// The block.
+    /// The block's id.
     pub block: BlockId,
-    /// The replica's.
+    /// The generation stamp of the finalized replica.
     pub generation: Generation,
-    /// Where the block starts in its file; a multiple of a group.
+    /// The block's byte offset in its file, a multiple of the checksum group size.
     pub file_offset: u64,
-    /// Bytes to keep, not 0.
+    /// The number of bytes to keep, never 0.
     pub length: u64,
-    /// What they must lead to.
+    /// The hash that the kept bytes must have.
     pub chaining_value: ChainingValue,
 }
 
-/// A replica to send to other nodes.
+/// A command to copy a replica to other datanodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CopyOrder {
-    /// The block.
+    /// The block's id.
     pub block: BlockId,
-    /// Its generation.
+    /// The block's generation stamp.
     pub generation: Generation,
-    /// In bytes, not 0.
+    /// The block's length in bytes, never 0.
     pub length: u64,
-    /// What the source must have and the targets must get.
+    /// The block's hash, which both the source and the targets verify.
     pub chaining_value: ChainingValue,
-    /// Where the block starts in its file.
+    /// The block's byte offset in its file.
     pub file_offset: u64,
-    /// Block size of the file.
+    /// The file's block size.
     pub block_bytes: BlockBytes,
-    /// The pipeline to send it through; not empty.
+    /// The target datanodes, in pipeline order. Never empty.
     pub targets: Vec<NodeAddress>,
 }
 
-/// A replica to check.
+/// A command to verify a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct VerifyOrder {
-    /// The block.
+    /// The block's id.
     pub block: BlockId,
-    /// Its generation.
+    /// The block's generation stamp.
     pub generation: Generation,
-    /// In bytes.
+    /// The block's length in bytes.
     pub length: u64,
-    /// What the bytes must lead to.
+    /// The hash that the replica must have.
     pub chaining_value: ChainingValue,
 }
 

@@ -1,4 +1,4 @@
-//! Conversions of what `types.proto` shares between services.
+//! Conversions of the shared messages in `types.proto`.
 
 use super::BadMessage;
 use crate::block::{AllocatedBlock, BlockBytes, BlockCommit, LocatedBlock};
@@ -17,10 +17,10 @@ pub(crate) fn value32(field: &'static str, bytes: &[u8]) -> Result<[u8; 32], Bad
         .map_err(|_| BadMessage::new(field, format!("{} bytes, expected 32", bytes.len())))
 }
 
-/// Refuses a text longer than the protocol allows.
+/// Returns `text` if it is within the protocol's length limit.
 ///
 /// # Errors
-/// Names the field.
+/// Fails with an error that names `field` if the text is too long.
 pub fn short_text(field: &'static str, text: String) -> Result<String, BadMessage> {
     if text.len() > TEXT_BYTES_MAX {
         return Err(BadMessage::new(field, format!("longer than {TEXT_BYTES_MAX} bytes")));

@@ -1,4 +1,4 @@
-//! From groups to a block: the left-balanced merge, and the stored tree.
+//! Merges group hashes into a block's hash as a left-balanced tree, and defines the order in which that tree is stored.
 
 use blake3::hazmat::{Mode, merge_subtrees_non_root, merge_subtrees_root};
 
@@ -6,36 +6,36 @@ use super::group::{GroupValue, group_value};
 use super::{ChainingValue, FileDigest};
 use crate::limits::{BLOCK_BYTES_MAX, GROUP_BYTES};
 
-/// Most groups of one block: the most leaves of any tree in the protocol.
+/// The maximum number of checksum groups in a block, and so the maximum number of leaves of a block's tree.
 pub const GROUPS_MAX: usize = (BLOCK_BYTES_MAX / GROUP_BYTES) as usize;
 
-/// What identifies the content of a block at its place in its file.
+/// The hashes that identify a block's contents at its position in its file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BlockDigest {
-    /// The block's non-root value.
+    /// The block's hash, as a non-root node of the file's tree.
     pub chaining_value: ChainingValue,
-    /// For block 0 of a file: the digest of the file if it ends with this block.
+    /// Only for block 0: the file's digest if the file ends with this block.
     pub root_value: Option<FileDigest>,
 }
 
-/// Merges two neighbouring subtrees that are not the whole file.
+/// Merges the hashes of two adjacent subtrees into their parent, which must not be the root of the file's tree.
 pub fn merge(left: &ChainingValue, right: &ChainingValue) -> ChainingValue {
     ChainingValue(merge_subtrees_non_root(&left.0, &right.0, Mode::Hash))
 }
 
-/// Merges the two halves of a whole file.
+/// Merges the hashes of the root's two subtrees into the file's digest.
 pub fn merge_root(left: &ChainingValue, right: &ChainingValue) -> FileDigest {
     FileDigest(*merge_subtrees_root(&left.0, &right.0, Mode::Hash).as_bytes())
 }
 
-/// How many of `leaves` (at least 2) go to the left: the largest power of two below it.
+/// Returns how many of a tree's `leaves` (at least 2) are in its left subtree: the largest power of two below `leaves`.
 pub(crate) fn left_leaves(leaves: usize) -> usize {
     leaves.next_power_of_two() / 2
 }
 
-/// The tree of one block: the value of every group, in order.
+/// The hash tree of one block, kept as the list of its group hashes.
 ///
-/// A writer pushes each group as it is sent, a datanode as it is received; both end with the same value.
+/// A writer pushes each group as it sends it, and a datanode as it receives it. Both arrive at the same block hash.
 #[derive(Debug, Clone)]
 pub struct BlockTree {
     file_offset: u64,
@@ -45,20 +45,21 @@ pub struct BlockTree {
 }
 
 impl BlockTree {
-    /// An empty block that starts at `file_offset`, a multiple of the group size.
+    /// Creates the tree of an empty block that starts at `file_offset`.
     ///
     /// # Panics
-    /// If it is not.
+    /// Panics if `file_offset` is not a multiple of the group size.
     pub fn new(file_offset: u64) -> Self {
         assert!(file_offset.is_multiple_of(GROUP_BYTES), "blocks start at a multiple of a group");
         Self { file_offset, groups: Vec::new(), first_root: None, length: 0 }
     }
 
-    /// A block of which full groups are known by their values, to be gone on with. `first_root` is the root value of
-    /// the group at offset 0 of the file, without which a file of just that group has no digest.
+    /// Creates a tree from the hashes of a block's full groups, so that a write can resume after them. `first_root` is
+    /// the root hash of the group at file offset 0. It is needed for the digest of a file that consists of only that
+    /// group.
     ///
     /// # Panics
-    /// If `file_offset` is not a multiple of the group size.
+    /// Panics if `file_offset` is not a multiple of the group size.
     pub fn from_full_groups(
         file_offset: u64,
         groups: Vec<ChainingValue>,
@@ -68,10 +69,10 @@ impl BlockTree {
         Self { groups, first_root, length, ..Self::new(file_offset) }
     }
 
-    /// Forgets all but the first `count` groups, which must be full.
+    /// Truncates the tree to its first `count` groups, which must be full.
     ///
     /// # Panics
-    /// If there are fewer full groups.
+    /// Panics if the tree has fewer than `count` full groups.
     pub fn keep_groups(&mut self, count: usize) {
         let length = count as u64 * GROUP_BYTES;
         assert!(length <= self.length, "{count} full groups of {} bytes", self.length);
@@ -79,15 +80,15 @@ impl BlockTree {
         self.length = length;
     }
 
-    /// Root value of the group at offset 0 of the file, if it is among the groups and known.
+    /// Returns the root hash of the group at file offset 0, if this tree contains that group and the hash is known.
     pub fn first_root(&self) -> Option<FileDigest> {
         self.first_root.filter(|_| !self.groups.is_empty())
     }
 
-    /// Hashes the next group and appends it; returns its value. Only the last may be short.
+    /// Hashes and appends the next group, and returns its hash. Only the last group may be short.
     ///
     /// # Panics
-    /// If `bytes` is no group (empty, too long), or follows a short one.
+    /// Panics if `bytes` is empty, is longer than a group, or follows a short group.
     pub fn push_group(&mut self, bytes: &[u8]) -> ChainingValue {
         assert!(self.length.is_multiple_of(GROUP_BYTES), "only the last group may be short");
         let GroupValue { chaining_value, root_value } =
@@ -100,22 +101,22 @@ impl BlockTree {
         chaining_value
     }
 
-    /// Bytes pushed so far.
+    /// Returns the number of bytes that the tree covers.
     pub fn length(&self) -> u64 {
         self.length
     }
 
-    /// Where the block starts in its file.
+    /// Returns the block's byte offset in its file.
     pub fn file_offset(&self) -> u64 {
         self.file_offset
     }
 
-    /// The values of the groups so far.
+    /// Returns the hashes of the groups pushed so far.
     pub fn groups(&self) -> &[ChainingValue] {
         &self.groups
     }
 
-    /// What identifies the bytes pushed so far; `None` for an empty block, which does not exist.
+    /// Returns the digest of the bytes pushed so far, or `None` if there are none. Blocks are never empty.
     pub fn digest(&self) -> Option<BlockDigest> {
         let chaining_value = subtree_value(&self.groups)?;
         let root_value = (self.file_offset == 0).then(|| match self.groups.len() {
@@ -128,13 +129,14 @@ impl BlockTree {
         Some(BlockDigest { chaining_value, root_value: root_value.flatten() })
     }
 
-    /// All nodes of the tree in order, as the sidecar stores them: see [`node_count`].
+    /// Returns all nodes of the tree in the order in which the replica's checksum file (sidecar) stores them. See
+    /// [`node_count`].
     pub fn nodes(&self) -> Vec<ChainingValue> {
         stored_nodes(&self.groups)
     }
 }
 
-/// Value of the left-balanced tree over `leaves`; `None` if there are none.
+/// Returns the hash of the left-balanced tree over `leaves`, or `None` if there are no leaves.
 pub fn subtree_value(leaves: &[ChainingValue]) -> Option<ChainingValue> {
     match leaves {
         [] => None,
@@ -146,15 +148,15 @@ pub fn subtree_value(leaves: &[ChainingValue]) -> Option<ChainingValue> {
     }
 }
 
-/// Number of nodes of a tree over `leaves` groups.
+/// Returns the number of nodes in a tree over `leaves` groups.
 ///
-/// They are stored in order: leaf `i` at `2 * i`, and the node whose right half starts with leaf `m` at
-/// `2 * m - 1`. So every node has a place of its own, found without pointers.
+/// Nodes are stored in in-order sequence: leaf `i` is at index `2 * i`, and the inner node whose right subtree starts
+/// with leaf `m` is at `2 * m - 1`. So each node has a unique index that can be computed without pointers.
 pub fn node_count(leaves: usize) -> usize {
     (2 * leaves).saturating_sub(1)
 }
 
-/// The tree over `leaves` in stored order.
+/// Returns all nodes of the tree over `leaves`, in stored order.
 pub fn stored_nodes(leaves: &[ChainingValue]) -> Vec<ChainingValue> {
     let mut nodes = vec![ChainingValue([0; 32]); node_count(leaves.len())];
     if !leaves.is_empty() {
@@ -163,7 +165,7 @@ pub fn stored_nodes(leaves: &[ChainingValue]) -> Vec<ChainingValue> {
     nodes
 }
 
-/// Stores the tree over `leaves`, the first of which is leaf `start`; returns its value.
+/// Writes the subtree over `leaves` into `nodes`, and returns its hash. `start` is the index of its first leaf.
 fn store_subtree(
     leaves: &[ChainingValue],
     start: usize,
@@ -180,7 +182,8 @@ fn store_subtree(
     value
 }
 
-/// Place of the node that covers the leaves `start..end` (not empty, a subtree of the left-balanced tree).
+/// Returns the stored index of the node that covers the leaves `start..end`, which must form a non-empty subtree of the
+/// left-balanced tree.
 pub fn node_place(start: usize, end: usize) -> usize {
     if end - start == 1 { 2 * start } else { 2 * (start + left_leaves(end - start)) - 1 }
 }

@@ -1,13 +1,13 @@
-//! From blocks to the digest of the file, which is what `b3sum` prints.
+//! Merges block hashes into the file's digest, which equals the output of `b3sum`.
 
 use super::block::{BlockDigest, left_leaves, merge, merge_root, subtree_value};
 use super::{ChainingValue, FileDigest};
 
-/// Digest of the file whose blocks have these values, in order.
+/// Computes a file's digest from its block hashes.
 ///
-/// `first` is the digest of block 0, absent for an empty file; all blocks but the last must be full
-/// and of a power-of-two size, which the namenode checks at commit. `None` if block 0 lacks its
-/// root value.
+/// `first` is the digest of block 0, or `None` for an empty file, and `rest` holds the later blocks' hashes in order.
+/// All blocks but the last must be full and of a power-of-two size, which the namenode checks at commit. Returns `None`
+/// if the file has only block 0 and that block lacks its root hash.
 pub fn file_digest(first: Option<&BlockDigest>, rest: &[ChainingValue]) -> Option<FileDigest> {
     let Some(first) = first else { return Some(FileDigest::empty()) };
     if rest.is_empty() {
@@ -20,11 +20,10 @@ pub fn file_digest(first: Option<&BlockDigest>, rest: &[ChainingValue]) -> Optio
     Some(merge_root(&subtree_value(left)?, &subtree_value(right)?))
 }
 
-/// The digest of a file taken block by block: [`file_digest`] without all values in memory at once.
+/// Computes a file's digest block by block. Unlike [`file_digest`], it does not need all block hashes in memory.
 ///
-/// Keeps one value for each full subtree (Merkle mountain range): two neighbours of equal size are
-/// merged only when the next block shows that they are not the whole file, since the last merge is
-/// the root's.
+/// It keeps one hash for each full subtree (a Merkle mountain range). Two adjacent subtrees of equal size are merged
+/// only when the next block shows that they are not the whole file, because the root is merged with a different flag.
 #[derive(Debug, Clone, Default)]
 pub struct FileTree {
     root_of_first: Option<FileDigest>,
@@ -33,12 +32,12 @@ pub struct FileTree {
 }
 
 impl FileTree {
-    /// An empty file.
+    /// Creates the tree of an empty file.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Appends the next block. All but the last must be full, of the same power-of-two size.
+    /// Appends the next block. All blocks but the last must be full and of the same power-of-two size.
     pub fn push(&mut self, block: &BlockDigest) {
         if self.blocks == 0 {
             self.root_of_first = block.root_value;
@@ -50,7 +49,7 @@ impl FileTree {
         self.blocks += 1;
     }
 
-    /// The digest of the file; `None` if block 0 lacks its root value and is the whole file.
+    /// Returns the file's digest, or `None` if the file has only block 0 and that block lacks its root hash.
     pub fn finish(mut self) -> Option<FileDigest> {
         match self.subtrees[..] {
             [] => Some(FileDigest::empty()),

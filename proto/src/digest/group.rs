@@ -1,25 +1,25 @@
-//! From bytes to the value of a group, the unit of verification.
+//! Hashes one checksum group (64 KiB), the unit of verification.
 
 use blake3::hazmat::HasherExt;
 
 use super::{ChainingValue, FileDigest};
 use crate::limits::GROUP_BYTES;
 
-/// Value of a group. The first group of a file has a second one, for a file that ends with it:
-/// only the root flag differs, and a non-root value cannot be turned into a root value later.
+/// The hashes of a checksum group. A file's first group also gets a root hash, in case the file ends with it. The two
+/// differ only in BLAKE3's root flag, but the root hash cannot be derived from the other later.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct GroupValue {
-    /// What the tree is built from.
+    /// The group's hash, as a leaf of the file's tree.
     pub chaining_value: ChainingValue,
-    /// For the group at offset 0 of the file: its digest if the file is no longer than this group.
+    /// Only for the group at file offset 0: the file's digest if the file ends with this group.
     pub root_value: Option<FileDigest>,
 }
 
 /// Hashes one group that starts at `file_offset`.
 ///
 /// # Panics
-/// If `bytes` is empty or longer than a group, or `file_offset` is no multiple of the group size:
-/// callers check what comes from a peer first.
+/// Panics if `bytes` is empty or longer than a group, or `file_offset` is not a multiple of the group size. Callers
+/// must validate input from peers first.
 pub fn group_value(file_offset: u64, bytes: &[u8]) -> GroupValue {
     assert!(file_offset.is_multiple_of(GROUP_BYTES), "a group starts at a multiple of its size");
     assert!(!bytes.is_empty() && bytes.len() as u64 <= GROUP_BYTES, "a group has 1..=64 KiB");
@@ -31,10 +31,10 @@ pub fn group_value(file_offset: u64, bytes: &[u8]) -> GroupValue {
     }
 }
 
-/// The chaining value alone, for whoever verifies.
+/// Computes only a group's non-root hash, which is all that verification needs.
 ///
 /// # Panics
-/// As [`group_value`].
+/// Panics in the same cases as [`group_value`].
 pub fn group_chaining_value(file_offset: u64, bytes: &[u8]) -> ChainingValue {
     assert!(file_offset.is_multiple_of(GROUP_BYTES), "a group starts at a multiple of its size");
     assert!(!bytes.is_empty() && bytes.len() as u64 <= GROUP_BYTES, "a group has 1..=64 KiB");

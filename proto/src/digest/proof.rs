@@ -1,38 +1,39 @@
-//! What ties a range of groups to the value of their block.
+//! Merkle proofs that a range of checksum groups belongs to a block's hash.
 //!
-//! A proof for the groups `first..end` of a block is the values of those groups, in order, followed by the
-//! values of the largest subtrees outside the range, in order. With the number of groups, which follows from
-//! the length of the block, the shape of the tree is known, so nothing else is sent, and the verifier rebuilds
-//! the block's value from it. Groups are then checked one by one as their bytes arrive.
+//! A proof for the groups `first..end` of a block consists of those groups' hashes in order, followed by the hashes of
+//! the largest subtrees outside the range, in order. The block's length gives the number of groups and so the shape of
+//! the tree. Nothing else needs to be sent for the verifier to recompute the block's hash. The groups are then checked
+//! one by one as their bytes arrive.
 
 use std::ops::Range;
 
 use super::block::{GROUPS_MAX, left_leaves, merge, node_place};
 use super::{ChainingValue, VALUE_BYTES};
 
-/// Why a proof does not prove.
+/// The reason why a proof is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ProofError {
-    /// The range is empty or beyond the block, or the block is larger than any may be.
+    /// The range is empty or extends beyond the block, or the block exceeds the maximum size.
     #[error("the range of groups is empty or beyond the block")]
     BadRange,
-    /// Too few or too many values for this range of this block.
+    /// The proof has too few or too many hashes for this range of this block.
     #[error("the proof has {found} bytes, expected {expected}")]
     WrongLength {
-        /// Bytes needed.
+        /// The required length of the proof in bytes.
         expected: usize,
-        /// Bytes given.
+        /// The actual length of the proof in bytes.
         found: usize,
     },
-    /// The values do not lead to the value of the block.
+    /// The proof's hashes do not combine to the block's hash.
     #[error("the hashes do not match the block's hash")]
     Mismatch,
 }
 
-/// Places, in the stored order of [`node_count`](super::block::node_count), of a proof's values.
+/// Returns the indexes of the tree nodes that make up the proof for `range`, in the stored order described at
+/// [`node_count`](super::block::node_count).
 ///
 /// # Errors
-/// [`ProofError::BadRange`].
+/// Fails with [`ProofError::BadRange`] if the range or the number of leaves is invalid.
 pub fn proof_places(leaves: usize, range: Range<usize>) -> Result<Vec<usize>, ProofError> {
     if range.is_empty() || range.end > leaves || leaves > GROUPS_MAX {
         return Err(ProofError::BadRange);
@@ -42,7 +43,7 @@ pub fn proof_places(leaves: usize, range: Range<usize>) -> Result<Vec<usize>, Pr
     Ok(places)
 }
 
-/// Calls `visit` for each largest subtree of `start..end` without a leaf in `range`, in order.
+/// Calls `visit`, in order, for each maximal subtree of `start..end` that has no leaf in `range`.
 fn outside(start: usize, end: usize, range: &Range<usize>, visit: &mut impl FnMut(usize, usize)) {
     if end <= range.start || start >= range.end {
         visit(start, end);
@@ -53,13 +54,14 @@ fn outside(start: usize, end: usize, range: &Range<usize>, visit: &mut impl FnMu
     }
 }
 
-/// Checks `proof` against the value of a block of `leaves` groups; returns the values of the groups in `range`.
+/// Verifies `proof` against the hash of a block with `leaves` groups, and returns the hashes of the groups in `range`.
 ///
-/// `block` and `leaves` must come from whoever is trusted (the namenode's value and length of the block), never
-/// from the peer that sent the proof.
+/// `block` and `leaves` must come from a trusted source (the namenode's hash and length of the block), never from the
+/// peer that sent the proof.
 ///
 /// # Errors
-/// If the range or the length is wrong, or the values do not lead to `block`. Never panics, whatever the peer sent.
+/// Fails if the range or the proof's length is wrong, or the hashes do not combine to `block`. No input from the peer
+/// causes a panic.
 pub fn verify_proof(
     block: &ChainingValue,
     leaves: usize,

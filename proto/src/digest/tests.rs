@@ -1,4 +1,4 @@
-//! The composed digest against `blake3::hash` of the same bytes, which is what `b3sum` prints.
+//! Tests that the digest merged from groups and blocks equals `blake3::hash` of the same bytes, as printed by `b3sum`.
 
 use proptest::prelude::*;
 
@@ -11,7 +11,7 @@ use crate::limits::GROUP_BYTES;
 const KIB: usize = 1024;
 const BLOCK_SIZES: [usize; 3] = [64 * KIB, 128 * KIB, 1024 * KIB];
 
-/// The same unrepeating bytes for the same length and seed.
+/// Returns `length` deterministic pseudo-random bytes for `seed`.
 fn bytes(length: usize, seed: u64) -> Vec<u8> {
     let mut bytes = vec![0; length];
     let mut hasher = blake3::Hasher::new();
@@ -19,7 +19,7 @@ fn bytes(length: usize, seed: u64) -> Vec<u8> {
     bytes
 }
 
-/// Digest of one block, pushed group by group as writers and datanodes do.
+/// Computes a block's digest group by group, as writers and datanodes do.
 fn block_digest(file_offset: usize, block: &[u8]) -> BlockDigest {
     let mut tree = BlockTree::new(file_offset as u64);
     for group in block.chunks(GROUP_BYTES as usize) {
@@ -30,7 +30,7 @@ fn block_digest(file_offset: usize, block: &[u8]) -> BlockDigest {
     tree.digest().unwrap()
 }
 
-/// Digest of a file as the namenode computes it: from the values of its blocks alone.
+/// Computes a file's digest from only its block hashes, as the namenode does.
 fn composed(bytes: &[u8], block_bytes: usize) -> FileDigest {
     let blocks: Vec<BlockDigest> = bytes
         .chunks(block_bytes)

@@ -1,10 +1,10 @@
-//! The one place where typed errors meet gRPC.
+//! Converts typed errors to and from gRPC statuses. No other module does.
 //!
-//! An [`FsError`] becomes a status code (what may any gRPC client do?) and a standard `ErrorInfo` whose reason
-//! names the variant and whose metadata holds its fields as JSON values. So our client gets the same enum back and
-//! never reads meaning out of prose, and a stranger's tools still see a standard error.
+//! An [`FsError`] becomes a status code, which any gRPC client understands, and a standard `ErrorInfo`. The
+//! `ErrorInfo`'s reason names the variant, and its metadata holds the variant's fields as JSON values. So Doldam's
+//! client recovers the same enum without parsing message text, and third-party tools still see a standard error.
 //!
-//! All of it travels in HTTP/2 headers, of which peers accept 16 KiB, so the prose and lists are cut to fit.
+//! The whole status is sent in HTTP/2 headers, which peers limit to 16 KiB, so messages and lists are truncated to fit.
 
 use std::collections::BTreeMap;
 
@@ -16,13 +16,13 @@ use super::FsError;
 
 const DOMAIN: &str = "doldam";
 const TAG: &str = "reason";
-/// Longest prose; every byte may take three in the header, and it is sent twice.
+/// The maximum length of the message text. Percent-encoding can triple its size in the header, and it is sent twice.
 const MESSAGE_BYTES_MAX: usize = 400;
 const REFUSALS_MAX: usize = 16;
 const REFUSAL_TEXT_BYTES_MAX: usize = 64;
 
 impl FsError {
-    /// What a client that knows nothing but gRPC may conclude.
+    /// Returns the standard gRPC status code for this error.
     pub fn code(&self) -> Code {
         match self {
             Self::NotFound { .. } => Code::NotFound,
@@ -44,7 +44,7 @@ impl FsError {
             | Self::NamesQuotaExceeded { .. }
             | Self::SpaceQuotaExceeded { .. } => Code::ResourceExhausted,
             Self::AccessDenied { .. } | Self::SuperuserOnly { .. } => Code::PermissionDenied,
-            // Who does not know `AnswerLost` takes it for the end of the connection, which is right.
+            // A client that does not know `AnswerLost` treats it like a lost connection, which is the correct handling.
             Self::NotLeader { .. } | Self::Unavailable { .. } | Self::AnswerLost => {
                 Code::Unavailable
             }
@@ -52,12 +52,12 @@ impl FsError {
         }
     }
 
-    /// Which variant a status carries, such as `NOT_FOUND`; `None` if it does not carry one of ours.
+    /// Returns the name of the error variant in `status`, such as `NOT_FOUND`, or `None` if it is not a Doldam error.
     pub fn reason_of(status: &Status) -> Option<String> {
         Some(error_info(status)?.reason)
     }
 
-    /// Reads the error back from a status; `None` if the status does not carry one of ours.
+    /// Decodes the error in `status`. Returns `None` if it is not a Doldam error.
     pub fn from_status(status: &Status) -> Option<Self> {
         let info = error_info(status)?;
         let mut fields = Map::new();
@@ -74,7 +74,7 @@ impl From<FsError> for Status {
         let (code, error) = (error.code(), bounded(error));
         let mut message = error.to_string();
         shorten(&mut message, MESSAGE_BYTES_MAX);
-        // An enum of structs of strings and numbers always serialises to an object.
+        // This match cannot fail: an enum of structs with string and number fields always serialises to an object.
         let Ok(Value::Object(mut fields)) = serde_json::to_value(&error) else {
             return Self::new(code, message);
         };
@@ -98,9 +98,9 @@ fn error_info(status: &Status) -> Option<ErrorInfo> {
     ErrorInfo::decode(&detail.value[..]).ok().filter(|info| info.domain == DOMAIN)
 }
 
-/// The refusal of a caller that did not prove its identity.
+/// Returns the `Unauthenticated` status for a caller without valid credentials.
 ///
-/// It also carries a `NotAllowed`, so that clients that do not know this code show the reason.
+/// The status also carries a `NotAllowed` error, so that clients that do not handle this code still show the reason.
 pub fn unauthenticated(why: &str) -> Status {
     let refusal = FsError::NotAllowed { path: "authentication failed".into(), why: why.into() };
     let details = Status::from(refusal).details().to_vec();
@@ -109,10 +109,10 @@ pub fn unauthenticated(why: &str) -> Status {
     Status::with_details(Code::Unauthenticated, why, details.encode_to_vec().into())
 }
 
-/// Type of the detail that carries an error.
+/// The type URL of the status detail that carries the error.
 const ERROR_INFO: &str = "type.googleapis.com/google.rpc.ErrorInfo";
 
-/// `google.rpc.Status`.
+/// The protobuf message `google.rpc.Status`.
 #[derive(Clone, PartialEq, Message)]
 struct RichStatus {
     #[prost(int32, tag = "1")]
@@ -123,7 +123,7 @@ struct RichStatus {
     details: Vec<Any>,
 }
 
-/// `google.protobuf.Any`.
+/// The protobuf message `google.protobuf.Any`.
 #[derive(Clone, PartialEq, Message)]
 struct Any {
     #[prost(string, tag = "1")]
@@ -132,7 +132,8 @@ struct Any {
     value: Vec<u8>,
 }
 
-/// `google.rpc.ErrorInfo`, with its fields in order: one error has one encoding, which a simulation relies on.
+/// The protobuf message `google.rpc.ErrorInfo`. Its metadata is sorted, so that the encoding is deterministic, as the
+/// simulator requires.
 #[derive(Clone, PartialEq, Message)]
 struct ErrorInfo {
     #[prost(string, tag = "1")]
@@ -143,7 +144,8 @@ struct ErrorInfo {
     metadata: BTreeMap<String, String>,
 }
 
-/// As many of `refusals` as a status has room for: they are for people.
+/// Truncates the placement rejections in a `NoDatanodes` error so that it fits in a status. They are only
+/// informational.
 fn bounded(error: FsError) -> FsError {
     let FsError::NoDatanodes { path, mut refusals } = error else { return error };
     refusals.truncate(REFUSALS_MAX);
@@ -154,7 +156,7 @@ fn bounded(error: FsError) -> FsError {
     FsError::NoDatanodes { path, refusals }
 }
 
-/// Cuts `text` to at most `bytes_max` bytes, at the end of a character.
+/// Truncates `text` to at most `bytes_max` bytes, at a character boundary.
 fn shorten(text: &mut String, bytes_max: usize) {
     text.truncate(text.floor_char_boundary(bytes_max));
 }

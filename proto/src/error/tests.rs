@@ -1,4 +1,5 @@
-//! Errors over gRPC: every variant comes back, whatever its size, and nothing else passes for one.
+//! Tests that every error variant survives a round trip through a gRPC status at any size, and that other statuses are
+//! not decoded as Doldam errors.
 
 use std::collections::HashMap;
 
@@ -10,14 +11,14 @@ use super::{ErrorKind, FsError, PlacementRejection};
 use crate::limits::{PATH_BYTES_MAX, TEXT_BYTES_MAX};
 use crate::permissions::{Access, Permissions};
 
-/// What HTTP/2 peers accept for all headers of an answer together.
+/// The limit of HTTP/2 peers on the total size of a response's headers.
 const HEADERS_BYTES_MAX: usize = 16 << 10;
 
 fn refusals(count: usize, text: &str) -> Vec<PlacementRejection> {
     vec![PlacementRejection { node: text.to_owned(), reason: text.to_owned() }; count]
 }
 
-/// Every variant, with `path` and `text` for what it holds, its code and its kind.
+/// Returns every error variant, filled in with `path` and `text`, together with its expected gRPC code and kind.
 fn every_error(path: &str, text: &str) -> Vec<(Code, ErrorKind, FsError)> {
     let (path, text) = (|| path.to_owned(), || text.to_owned());
     let precondition = Code::FailedPrecondition;

@@ -1,4 +1,4 @@
-//! Length-prefixed protobuf messages between frames: a little-endian u32, then so many bytes.
+//! Length-prefixed protobuf messages on a block stream: a little-endian `u32` length, followed by the encoded message.
 
 use bytes::{BufMut, BytesMut};
 use prost::Message;
@@ -6,13 +6,13 @@ use prost::Message;
 use super::FrameError;
 use crate::limits::STREAM_MESSAGE_BYTES_MAX;
 
-/// Length of the prefix.
+/// The size of the length prefix in bytes.
 pub const PREFIX_BYTES: usize = 4;
 
-/// Appends `message` with its prefix to `buffer`.
+/// Appends `message` with its length prefix to `buffer`.
 ///
 /// # Errors
-/// If it is larger than the protocol allows.
+/// Fails if the message exceeds the protocol's size limit.
 pub fn encode_message(message: &impl Message, buffer: &mut BytesMut) -> Result<(), FrameError> {
     let bytes = message.encoded_len();
     check_length(bytes)?;
@@ -22,20 +22,20 @@ pub fn encode_message(message: &impl Message, buffer: &mut BytesMut) -> Result<(
     Ok(())
 }
 
-/// The length announced by a prefix.
+/// Decodes the message length from a prefix.
 ///
 /// # Errors
-/// If it is larger than the protocol allows: nothing may be allocated for it.
+/// Fails if the length exceeds the protocol's limit, so that the caller never allocates that much memory.
 pub fn decode_prefix(prefix: [u8; PREFIX_BYTES]) -> Result<usize, FrameError> {
     let bytes = u32::from_le_bytes(prefix) as usize;
     check_length(bytes)?;
     Ok(bytes)
 }
 
-/// Decodes the bytes behind a prefix.
+/// Decodes the message that follows a length prefix.
 ///
 /// # Errors
-/// If they are no such message.
+/// Fails if `bytes` is not a valid encoding of `M`.
 pub fn decode_message<M: Message + Default>(bytes: &[u8]) -> Result<M, FrameError> {
     Ok(M::decode(bytes)?)
 }

@@ -1,4 +1,4 @@
-//! The first bytes of a block stream, each way, 24 bytes:
+//! The handshake: the first 24 bytes of a block stream in each direction.
 //!
 //! | offset | bytes | field |
 //! |---|---|---|
@@ -7,18 +7,19 @@
 //! | 6 | 2 | reserved, 0 |
 //! | 8 | 16 | cluster id |
 //!
-//! Both sides send theirs at once and check the other's; neither waits, so it costs no round trip.
+//! Each side sends its handshake and checks the other's. The client sends its first request without waiting for the
+//! datanode's handshake, so the handshake costs no round trip.
 
 use super::FrameError;
 use crate::id::ClusterId;
 
-/// Length of the handshake.
+/// The length of the handshake in bytes.
 pub const HANDSHAKE_BYTES: usize = 24;
-/// Version of the block stream.
+/// The version of the block stream protocol.
 pub const STREAM_VERSION: u16 = 3;
 const MAGIC: [u8; 4] = *b"DLDM";
 
-/// What this side sends first.
+/// Encodes the handshake of a process that belongs to `cluster`.
 pub fn encode(cluster: ClusterId) -> [u8; HANDSHAKE_BYTES] {
     let mut bytes = [0; HANDSHAKE_BYTES];
     bytes[..4].copy_from_slice(&MAGIC);
@@ -27,10 +28,10 @@ pub fn encode(cluster: ClusterId) -> [u8; HANDSHAKE_BYTES] {
     bytes
 }
 
-/// Checks what the peer sent.
+/// Validates the peer's handshake.
 ///
 /// # Errors
-/// If it speaks something else, another version, or belongs to another cluster than `expected`.
+/// Fails if the peer uses another protocol or version, or does not belong to the cluster `expected`.
 pub fn check(bytes: &[u8; HANDSHAKE_BYTES], expected: ClusterId) -> Result<(), FrameError> {
     let found = [bytes[0], bytes[1], bytes[2], bytes[3]];
     if found != MAGIC {

@@ -1,4 +1,4 @@
-//! Header of a frame, 16 bytes, all numbers little-endian:
+//! The 16-byte header of a frame. All numbers are little-endian.
 //!
 //! | offset | bytes | field |
 //! |---|---|---|
@@ -8,12 +8,16 @@
 //! | 4 | 4 | payload bytes |
 //! | 8 | 8 | offset of the payload in the block; a multiple of 64 KiB (0 for proof and error) |
 //!
-//! After the header of a *write's* data frame come the 32-byte values of its groups (one per started 64 KiB), then
-//! the payload; after the payload of the one with LAST, the 32-byte value of the block. With SYNC all that came so far
-//! is put on stable storage before `WriteProgress.synced` says so. With LAST or SYNC the payload may be empty.
-//! A *read's* data frames carry the payload alone: a proof frame before them holds the values, whole ones.
-//! The payload of an error frame is a `BlockFailure` message, no longer than any message; the connection is closed
-//! after it.
+//! In a *write*, a data frame's header is followed by the 32-byte hash of each checksum group (one per full or partial
+//! 64 KiB), and then by the payload. In the frame with LAST, the block's 32-byte hash follows the payload. SYNC makes
+//! the datanodes sync all data received so far, which `WriteProgress.synced` then confirms. A frame with LAST or SYNC
+//! may have an empty payload.
+//!
+//! In a *read*, data frames carry only the payload. A preceding proof frame holds the hashes, in a whole number of
+//! 32-byte entries.
+//!
+//! The payload of an error frame is a `BlockFailure` message, within the usual message size limit. The connection is
+//! closed after it.
 
 use super::FrameError;
 use crate::digest::VALUE_BYTES;
@@ -21,67 +25,68 @@ use crate::limits::{
     BLOCK_BYTES_MAX, FRAME_PAYLOAD_BYTES_MAX, GROUP_BYTES, STREAM_MESSAGE_BYTES_MAX,
 };
 
-/// Length of the header.
+/// The length of a frame header in bytes.
 pub const HEADER_BYTES: usize = 16;
 const FLAG_LAST: u8 = 1;
 const FLAG_SYNC: u8 = 2;
 
-/// What a frame carries.
+/// The kind of payload in a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FrameKind {
-    /// Bytes of the block.
+    /// Block data.
     Data,
-    /// Values that prove the data frames behind it.
+    /// The hashes that verify the following data frames.
     Proof,
-    /// A `BlockFailure`: nothing follows.
+    /// A `BlockFailure` message, which ends the stream.
     Error,
 }
 
-/// The checked header of a frame.
+/// A validated frame header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FrameHeader {
-    /// What it carries.
+    /// The kind of payload.
     pub kind: FrameKind,
-    /// Whether it ends a write.
+    /// Whether this is the last frame of a write.
     pub last: bool,
-    /// Whether everything up to its end is to be put on stable storage, while the write goes on.
+    /// Whether all data up to the end of this frame must be synced to disk. The write continues afterwards.
     pub sync: bool,
-    /// Bytes of payload, values not counted.
+    /// The length of the payload in bytes, excluding hashes.
     pub payload_bytes: u32,
-    /// Where the payload belongs in the block.
+    /// The payload's offset within the block.
     pub offset: u64,
 }
 
 impl FrameHeader {
-    /// Header of a data frame.
+    /// Creates the header of a data frame.
     pub fn data(offset: u64, payload_bytes: usize, last: bool) -> Self {
         let payload_bytes = payload_bytes as u32;
         Self { kind: FrameKind::Data, last, sync: false, payload_bytes, offset }
     }
 
-    /// Header of a data frame after which everything sent so far is to be put on stable storage.
+    /// Creates the header of a data frame that requests a sync of all data sent so far.
     pub fn sync(offset: u64, payload_bytes: usize) -> Self {
         Self { sync: true, ..Self::data(offset, payload_bytes, false) }
     }
 
-    /// Header of a proof or error frame.
+    /// Creates the header of a proof or error frame.
     pub fn plain(kind: FrameKind, payload_bytes: usize) -> Self {
         Self { kind, last: false, sync: false, payload_bytes: payload_bytes as u32, offset: 0 }
     }
 
-    /// Number of groups the payload of a data frame has a share in.
+    /// Returns the number of full or partial checksum groups in a data frame's payload.
     pub fn groups(&self) -> usize {
         (self.payload_bytes as usize).div_ceil(GROUP_BYTES as usize)
     }
 
-    /// Bytes that follow the header of a *write's* data frame: values, payload, and the block's value with LAST.
+    /// Returns the number of bytes after the header of a *write's* data frame: the group hashes, the payload, and with
+    /// LAST the block's hash.
     pub fn write_body_bytes(&self) -> usize {
         self.groups() * VALUE_BYTES
             + self.payload_bytes as usize
             + if self.last { VALUE_BYTES } else { 0 }
     }
 
-    /// The bytes on the wire.
+    /// Encodes the header for sending.
     pub fn encode(&self) -> [u8; HEADER_BYTES] {
         let mut bytes = [0; HEADER_BYTES];
         bytes[0] = match self.kind {
@@ -95,10 +100,10 @@ impl FrameHeader {
         bytes
     }
 
-    /// Checks what a peer sent, before anything is allocated for it.
+    /// Decodes and validates a header from a peer, before any memory is allocated for its payload.
     ///
     /// # Errors
-    /// If any field breaks the rules above.
+    /// Fails if a field violates the format in the module documentation.
     pub fn decode(bytes: &[u8; HEADER_BYTES]) -> Result<Self, FrameError> {
         let kind = match bytes[0] {
             1 => FrameKind::Data,

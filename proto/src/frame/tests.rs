@@ -1,4 +1,4 @@
-//! Round trips, limits, and one flipped bit at every place of what goes over a block stream.
+//! Tests of the block stream's encodings: round trips, size limits, and a flipped bit at every position.
 
 use bytes::BytesMut;
 use proptest::prelude::*;

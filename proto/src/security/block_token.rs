@@ -14,9 +14,10 @@ use crate::node::NodeAddress;
 pub use crate::wire::access_claims::Operation;
 use crate::wire::{AccessClaims, AccessToken, BlockKey};
 
-/// The most datanodes in a token. A block can have more replicas than wanted.
+/// The maximum number of datanodes in a token. It exceeds the maximum replication factor, because a block can be
+/// over-replicated.
 pub const NODES_MAX: usize = 2 * REPLICATION_MAX as usize;
-/// No datanode has this id, so it names the shared key.
+/// The node id from which the shared key is derived. No datanode has this id.
 const SHARED: u32 = 0;
 
 /// Why a block token does not allow a request.
@@ -46,9 +47,9 @@ pub enum TokenError {
 /// The namenode's key, from which the datanodes' keys are derived.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MasterKey {
-    /// Grows with each rotation.
+    /// The key's id, which increases with each rotation.
     pub id: u32,
-    /// Never leaves the namenodes.
+    /// The key material, which never leaves the namenodes.
     pub secret: Secret,
 }
 
@@ -57,7 +58,7 @@ impl MasterKey {
         blake3::keyed_hash(&self.secret.0, &node.to_le_bytes()).into()
     }
 
-    /// The keys with which `node` verifies tokens.
+    /// Derives the keys with which `node` verifies tokens.
     pub fn for_node(&self, node: NodeId) -> BlockKey {
         let [own, shared] = [node.0, SHARED].map(|node| self.derive(node).to_vec().into());
         BlockKey { id: self.id, own, shared }
@@ -75,24 +76,24 @@ impl MasterKey {
         AccessToken { claims: encoded.into(), macs, shared_mac }.encode_to_vec().into()
     }
 
-    /// Checks that this key signed `token` for every one of its datanodes. It may have expired.
+    /// Checks that this key signed `token` for each of its datanodes. Does not check expiry.
     ///
     /// # Errors
-    /// If any MAC is wrong.
+    /// Fails if any MAC is wrong.
     pub fn verify(&self, token: &Token) -> Result<(), TokenError> {
         let mut macs = token.claims.nodes.iter().zip(&token.signed.macs);
         macs.try_for_each(|(node, mac)| token.check_mac(&self.derive(node.node_id), mac))
     }
 }
 
-/// What a request needs its token to allow.
+/// The access that a request needs its block token to allow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Wanted {
-    /// Read, write or copy.
+    /// The operation: read, write or copy.
     pub operation: Operation,
-    /// The block.
+    /// The id of the block being accessed.
     pub block: BlockId,
-    /// The generation stamp and the block size, unless it reads.
+    /// The generation stamp and the block size for a write or copy. `None` for a read.
     pub write: Option<(Generation, u64)>,
 }
 
@@ -104,10 +105,10 @@ pub struct Token {
 }
 
 impl Token {
-    /// Decodes a token.
+    /// Decodes a token without verifying it.
     ///
     /// # Errors
-    /// If it is empty or malformed.
+    /// Fails if `bytes` is empty or malformed.
     pub fn decode(bytes: &Bytes) -> Result<Self, TokenError> {
         if bytes.is_empty() {
             return Err(TokenError::Missing);
@@ -121,12 +122,12 @@ impl Token {
         if is_valid { Ok(Self { claims, signed }) } else { Err(TokenError::Malformed) }
     }
 
-    /// What the token says. Trust it only after a successful check.
+    /// Returns the token's claims. Trust them only after a successful check.
     pub fn claims(&self) -> &AccessClaims {
         &self.claims
     }
 
-    /// Whether the token lists this datanode with this address.
+    /// Returns whether the token lists this datanode with this address.
     pub fn lists(&self, node: &NodeAddress) -> bool {
         self.claims.nodes.iter().any(|it| it.node_id == node.id.0 && it.address == node.address)
     }
@@ -134,7 +135,7 @@ impl Token {
     /// Checks that the token allows `wanted` on the datanode `node`, which has `keys`, at the namenode's time `now_ms`.
     ///
     /// # Errors
-    /// The first reason why it does not.
+    /// Fails with the first reason why the token does not allow the request.
     pub fn check(
         &self,
         wanted: Wanted,
@@ -148,10 +149,11 @@ impl Token {
         self.check_claims(wanted, now_ms)
     }
 
-    /// Checks that a datanode with `keys` may present the token to the listed datanodes.
+    /// Verifies the token with the shared key, so that a datanode with `keys` can trust the listed addresses and
+    /// present the token to those datanodes.
     ///
     /// # Errors
-    /// The first reason why it may not.
+    /// Fails if the shared MAC is invalid, the token does not allow `wanted`, or it has expired.
     pub fn check_addresses(
         &self,
         wanted: Wanted,

@@ -1,4 +1,4 @@
-//! Access keys, join tokens and block tokens.
+//! Tests of access keys, join tokens and block tokens.
 
 use bytes::Bytes;
 

@@ -7,7 +7,7 @@ use prost::Message;
 
 use crate::disk::{Disk, create_dir_durably, read_file_bounded, write_private_file};
 
-/// The subdirectory of a server's directory that holds these files.
+/// The subdirectory of a server's directory that holds its key files.
 pub const DIRECTORY: &str = "security";
 const FILE_BYTES_MAX: u64 = 1 << 20;
 

@@ -5,17 +5,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 static DROPPED_LINES: AtomicU64 = AtomicU64::new(0);
 
-/// Lines that this process has dropped because its log could not be written.
+/// Returns the number of lines that this process has dropped because its log could not be written.
 pub fn dropped_log_lines() -> u64 {
     DROPPED_LINES.load(Ordering::Relaxed)
 }
 
-/// Writes to an unbuffered writer and never fails. See [`dropped_log_lines`].
+/// A wrapper around an unbuffered writer that counts write errors instead of returning them. See [`dropped_log_lines`].
 #[derive(Debug)]
 pub struct LossyWriter<W>(W);
 
 impl<W: Write> LossyWriter<W> {
-    /// Wraps `writer`.
+    /// Creates a writer that counts and ignores the errors of `writer`.
     pub fn new(writer: W) -> Self {
         Self(writer)
     }
@@ -31,7 +31,7 @@ impl<W: Write> Write for LossyWriter<W> {
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        // The writer is unbuffered, so `write` has counted every loss.
+        // Ignore flush errors. The writer is unbuffered, so `write` has already counted every lost line.
         _ = self.0.flush();
         Ok(())
     }

@@ -1,8 +1,8 @@
-//! The spans of requests, for a collector that speaks OTLP over gRPC.
+//! Exports request spans to an OpenTelemetry collector with OTLP over gRPC.
 //!
-//! Each span `request{trace, what}` is sent under the trace id that crosses the wire, so what one request did on all
-//! nodes is one trace. One with the field `failed` has the status of an error. Nothing waits for the collector: spans
-//! that it does not take in time are dropped.
+//! Each `request{trace, what}` span is exported under the trace id that is passed between nodes, so one request's work
+//! on all nodes forms one trace. A span with the field `failed` gets an error status. No request waits for the
+//! collector: spans that it does not accept in time are dropped.
 
 use std::fmt::Debug;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -30,20 +30,20 @@ use tracing_subscriber::registry::LookupSpan;
 use crate::clock::{Clock, SystemClock};
 use crate::tasks::spawn_detached;
 
-/// Spans that wait for the collector; more are dropped.
+/// The maximum number of spans queued for export. Further spans are dropped.
 const WAITING_MAX: usize = 4096;
-/// Spans sent at once.
+/// The maximum number of spans per export request.
 const BATCH_MAX: usize = 512;
-/// Time that spans may gather before they are sent.
+/// How long spans accumulate before they are exported.
 const GATHER: Duration = Duration::from_millis(500);
-/// Longest wait for the collector to take a batch.
+/// The timeout for exporting one batch.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Spans that ended and are yet to be sent.
+/// The queue of finished spans that have not been exported yet.
 #[derive(Debug)]
 pub struct Traces(mpsc::Receiver<SpanData>);
 
-/// The way to the collector.
+/// A handle to the background task that exports spans to the collector.
 #[derive(Debug)]
 pub struct Collector {
     stopping: CancellationToken,
@@ -51,11 +51,11 @@ pub struct Collector {
 }
 
 impl Traces {
-    /// Sends them to the collector at `endpoint`, such as `http://127.0.0.1:4317`, as those of `service`, from now on.
-    /// Must be called on a runtime.
+    /// Starts exporting spans to the collector at `endpoint`, such as `http://127.0.0.1:4317`, under the service name
+    /// `service`. Must be called inside a Tokio runtime.
     ///
     /// # Errors
-    /// If the endpoint is no URL.
+    /// Fails if `endpoint` is not a valid URL.
     pub fn send_to(self, endpoint: &str, service: String) -> Result<Collector, ExporterBuildError> {
         let exporter = SpanExporter::builder().with_tonic().with_endpoint(endpoint);
         let mut exporter = exporter.with_timeout(TIMEOUT).build()?;
@@ -67,7 +67,7 @@ impl Traces {
 }
 
 impl Collector {
-    /// Sends what is left, and gives that up after `within`.
+    /// Exports the remaining spans, waiting at most `within`.
     pub async fn finish(self, within: Duration) {
         self.stopping.cancel();
         if timeout(within, self.sending).await.is_err() {
@@ -76,8 +76,8 @@ impl Collector {
     }
 }
 
-/// Who sends: `service`, and which one of several, by its host and process. `OTEL_RESOURCE_ATTRIBUTES` may name it
-/// otherwise.
+/// Builds the OpenTelemetry resource that identifies this process: the name `service`, and an instance id made of the
+/// host name and process id. `OTEL_RESOURCE_ATTRIBUTES` can override the instance id.
 fn sender(service: String) -> Resource {
     let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
     let instance = format!("{host}:{}", std::process::id());
@@ -122,7 +122,7 @@ async fn send(
     }
 }
 
-/// What takes note of spans, and where they come out.
+/// Returns the tracing layer that records request spans, and the queue that receives them when they finish.
 pub(super) fn layer<S>() -> (impl Layer<S>, Traces)
 where
     S: Subscriber + for<'a> LookupSpan<'a>,
@@ -139,7 +139,7 @@ where
 struct Notes {
     ended: mpsc::Sender<SpanData>,
     clock: SystemClock,
-    /// When the clock was made.
+    /// The wall-clock time at which `clock` was created.
     started: SystemTime,
     scope: InstrumentationScope,
 }
@@ -150,7 +150,7 @@ impl Notes {
     }
 }
 
-/// A span that is under way.
+/// The export data of a span that has started but not yet finished.
 struct Begun {
     context: SpanContext,
     parent: SpanId,
@@ -159,7 +159,7 @@ struct Begun {
     failure: Option<String>,
 }
 
-/// The fields of the span of a request.
+/// The fields of a `request` span.
 #[derive(Default)]
 struct Fields {
     trace: String,
@@ -183,7 +183,7 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Notes {
         let Some(span) = context.span(id) else { return };
         let mut fields = Fields::default();
         attributes.record(&mut fields);
-        // Peers may use ids that no collector takes.
+        // Skip the span if a peer sent a trace id that is not valid in OTLP.
         let Some(trace) = trace_of(&fields.trace) else { return };
         let around = span.parent().and_then(|parent| {
             let extensions = parent.extensions();
@@ -229,11 +229,11 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Notes {
             status: begun.failure.map_or(Status::Unset, Status::error),
             instrumentation_scope: self.scope.clone(),
         };
-        drop(self.ended.try_send(ended)); // Full: the collector is too slow, and nobody waits for it.
+        drop(self.ended.try_send(ended)); // If the queue is full, drop the span instead of waiting.
     }
 }
 
-/// Our ids have 16 hexadecimal digits, those of collectors 32.
+/// Converts a Doldam trace id (16 hexadecimal digits) to an OTLP trace id (32 digits).
 fn trace_of(text: &str) -> Option<TraceId> {
     let id = u128::from_str_radix(text, 16).ok().filter(|id| *id != 0)?;
     Some(TraceId::from(id))
@@ -247,12 +247,12 @@ mod tests {
     use super::*;
     use crate::telemetry::{self, request_span};
 
-    /// What is noted of the spans that `work` makes.
+    /// Runs `work`, and returns the spans that it produced.
     fn noted(work: impl FnOnce()) -> Traces {
         let (layer, traces) = layer();
         tracing::subscriber::with_default(tracing_subscriber::registry().with(layer), || {
-            // The first who makes such a span decides for all threads whether anybody wants them. That may just have
-            // been another test, which does not.
+            // `tracing` caches for all threads whether a callsite is enabled, on its first use. Another test without a
+            // subscriber may have disabled it, so register the callsite and rebuild the cache.
             drop(request_span(&telemetry::TraceId::default(), "without an id"));
             tracing::callsite::rebuild_interest_cache();
             work();

@@ -1,4 +1,4 @@
-//! What a sender wrote comes back whole; what breaks a rule is refused under the name of its field.
+//! Tests that messages survive a round trip, and that an invalid field is rejected with an error that names it.
 
 use proptest::prelude::*;
 
@@ -139,10 +139,11 @@ fn wire_status() -> wire::FileStatus {
     }
 }
 
-/// The field that a change breaks, and the change.
+/// A field's name, and a mutation that makes that field invalid.
 type Change<'a, W> = (&'a str, &'a dyn Fn(&mut W));
 
-/// Asserts that each change to the good `message` is refused under the name of the field beside it.
+/// Asserts that `message` is valid, and that each mutation in `changes` is rejected with an error that names the paired
+/// field.
 fn refused<W: Clone, D: TryFrom<W, Error = BadMessage> + std::fmt::Debug>(
     message: &W,
     changes: &[Change<'_, W>],

@@ -1,4 +1,4 @@
-//! Every proof of every small tree, and everything that must not pass for one.
+//! Exhaustive tests of the proofs of small trees, and tests that invalid proofs are rejected.
 
 use std::ops::Range;
 
@@ -116,8 +116,8 @@ fn a_proof_cut_short_or_extended_fails() {
     }
 }
 
-/// A proof taken for another range may still be made of the right values (`0..1` and `0..2` of two leaves are
-/// proved by the same two); what must never happen is that it yields a leaf that is not at that place.
+/// A proof for one range can also be valid for another: in a tree of two leaves, `0..1` and `0..2` have the same proof.
+/// But it must never yield a wrong hash for any leaf.
 #[test]
 fn a_proof_for_another_range_never_yields_a_wrong_leaf() {
     let mut refused = 0;
@@ -137,8 +137,8 @@ fn a_proof_for_another_range_never_yields_a_wrong_leaf() {
     assert!(refused > 1000, "most are refused, {refused} were");
 }
 
-/// The number of leaves comes from the length that the namenode committed, never from the peer. Even if it were
-/// wrong, no foreign value could pass: what is proved is a node of this very tree.
+/// The number of leaves comes from the namenode's committed length, never from the peer. Even with a wrong number,
+/// every hash that passes verification is a node of the real tree.
 #[test]
 fn a_wrong_number_of_leaves_never_lets_a_foreign_value_pass() {
     let mut refused = 0;
@@ -204,7 +204,7 @@ proptest! {
         let proof = values.concat();
         let proof = &proof[..proof.len().saturating_sub(cut)];
         let verified = verify_proof(&ChainingValue(block), count, start..end, proof);
-        // Alone the one leaf of a tree is its own proof.
+        // In a tree with one leaf, the block's hash is its own valid proof.
         prop_assert!(verified.is_err() || (count == 1 && proof == block));
     }
 
