@@ -158,9 +158,9 @@ impl CommandError {
 
     /// Whether the whole cluster is unreachable or rejects all writes, so that further operations would fail too. This
     /// is false for a single file that is unreadable or changes during a read.
-    pub(crate) fn is_cluster_away(&self) -> bool {
+    pub(crate) fn is_cluster_unavailable(&self) -> bool {
         match self {
-            Self::Cluster { source, .. } => is_away(source),
+            Self::Cluster { source, .. } => is_unavailable(source),
             Self::Server { .. } | Self::Unmet { .. } => true,
             Self::Hdfs { failure, .. } => *failure == HdfsFailure::Unreachable,
             Self::Local { .. } | Self::Request { .. } | Self::NoMatch { .. } | Self::Output(_) => {
@@ -286,10 +286,10 @@ impl ErrorRecord {
     }
 }
 
-fn is_away(error: &ClientError) -> bool {
+fn is_unavailable(error: &ClientError) -> bool {
     match error {
         ClientError::Unreachable { .. } | ClientError::BlockUnwritable { .. } => true,
-        ClientError::Earlier(cause) => is_away(cause),
+        ClientError::Earlier(cause) => is_unavailable(cause),
         _ => error.refusal().is_some_and(|refusal| refusal.kind() == ErrorKind::Unavailable),
     }
 }

@@ -131,13 +131,13 @@ async fn run(command: Command, global: &GlobalArgs, progress: &Progress) -> Comm
         return result.inspect_err(|error| name_variables(&session, error));
     }
     let mut signals = Signals::listen()?;
-    signals::leave_when_stuck()?;
+    signals::start_exit_watchdog()?;
     let (messages, resumption) = (session.messages.clone(), command.resumption());
     let result = tokio::select! {
         result = Box::pin(command.run(&mut session, Cli::command)) => Some(result),
         signal = signals.next() => {
             progress.finish();
-            let done = progress.what_is_done().into_iter();
+            let done = progress.summary_so_far().into_iter();
             let told: Vec<String> = done.chain(resumption.map(ToOwned::to_owned)).collect();
             // Stay silent if nothing was changed, as when `tail -f` is stopped.
             if !told.is_empty() {
@@ -153,11 +153,11 @@ async fn run(command: Command, global: &GlobalArgs, progress: &Progress) -> Comm
     }
     let Some(result) = result else { return Ok(ExitCode::Interrupted) };
     // A closed pipe during the final flush does not change the exit code.
-    session.output.outlive_reader();
+    session.output.ignore_closed_pipe();
     let flushed = session.output.flush();
     let code = match result {
         // A closed pipe must not hide earlier failures.
-        Err(error) if error.is_closed_pipe() && messages.have_told_error() => ExitCode::Partial,
+        Err(error) if error.is_closed_pipe() && messages.has_reported_error() => ExitCode::Partial,
         result => result?,
     };
     flushed?;

@@ -3,7 +3,7 @@
 /// A data directory that syncs a block within this many microseconds is never reported as slow.
 pub(crate) const SYNC_US_FLOOR: u64 = 200_000;
 /// A datanode that responds within this many microseconds is never reported as slow.
-pub(crate) const ANSWER_US_FLOOR: u64 = 20_000;
+pub(crate) const RESPONSE_US_FLOOR: u64 = 20_000;
 /// A node is slow if it takes more than this many times the median.
 const FACTOR: u64 = 4;
 

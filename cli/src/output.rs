@@ -49,7 +49,7 @@ pub(crate) struct Output {
     /// Whether the output is a terminal, where each record is escaped and flushed immediately.
     is_terminal: bool,
     /// Whether a closed pipe is ignored instead of stopping the command.
-    outlives_reader: bool,
+    ignores_closed_pipe: bool,
 }
 
 impl Output {
@@ -63,14 +63,14 @@ impl Output {
             writer: Box::new(BufWriter::with_capacity(BUFFER_BYTES, raw_stdout()?)),
             format,
             is_terminal,
-            outlives_reader: false,
+            ignores_closed_pipe: false,
         })
     }
 
     /// Makes the command continue silently if the reader of the pipe closes it. Use this when the command's effect or
     /// exit code matters even if its output is not read.
-    pub(crate) fn outlive_reader(&mut self) {
-        self.outlives_reader = true;
+    pub(crate) fn ignore_closed_pipe(&mut self) {
+        self.ignores_closed_pipe = true;
     }
 
     /// Whether records are printed as JSON.
@@ -155,7 +155,7 @@ impl Output {
 
     fn check(&self, written: io::Result<()>) -> Result<(), CommandError> {
         match written.map_err(CommandError::Output) {
-            Err(error) if self.outlives_reader && error.is_closed_pipe() => Ok(()),
+            Err(error) if self.ignores_closed_pipe && error.is_closed_pipe() => Ok(()),
             checked => checked,
         }
     }
@@ -203,7 +203,7 @@ pub(crate) mod testing {
         /// Returns an output that writes into this buffer.
         pub(crate) fn output(&self, format: Format) -> Output {
             let writer = Box::new(self.clone());
-            Output { writer, format, is_terminal: true, outlives_reader: false }
+            Output { writer, format, is_terminal: true, ignores_closed_pipe: false }
         }
 
         /// Returns everything that was printed so far.

@@ -21,7 +21,7 @@ use crate::transfer::shortfalls::Shortfalls;
 use crate::tree::glob;
 
 /// How long an interrupted command may take to abort its writes.
-const SETTLE_WITHIN: Duration = Duration::from_secs(2);
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The settings, output streams and cluster connection of a running command.
 pub(crate) struct Session {
@@ -223,7 +223,7 @@ impl Session {
     /// Waits briefly until the cluster has been notified of aborted writes.
     pub(crate) async fn wait_for_cleanup(&self) {
         if let Some(client) = self.client.get() {
-            client.wait_for_cleanup(SETTLE_WITHIN).await;
+            client.wait_for_cleanup(CLEANUP_TIMEOUT).await;
         }
     }
 
@@ -242,7 +242,7 @@ impl Session {
         record: &R,
     ) -> Result<(), CommandError> {
         self.progress.path_changed();
-        self.output.outlive_reader();
+        self.output.ignore_closed_pipe();
         if self.output.is_json() || self.global.verbose > 0 {
             self.output.record(record)?;
         }

@@ -30,7 +30,7 @@ impl Signals {
         Ok(Self {
             interrupt: listen(SignalKind::interrupt())?,
             terminate: listen(SignalKind::terminate())?,
-            hang_up: ends_with_terminal().then(|| listen(SignalKind::hangup())).transpose()?,
+            hang_up: should_handle_sighup().then(|| listen(SignalKind::hangup())).transpose()?,
         })
     }
 
@@ -57,7 +57,7 @@ impl Signals {
 
 /// Whether to listen for SIGHUP. False if the parent process set it to be ignored, as `nohup` does, because a handler
 /// would undo that. Also false if `/proc` does not show the setting; the signal then keeps its inherited behaviour.
-fn ends_with_terminal() -> bool {
+fn should_handle_sighup() -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     let ignored = ignored.and_then(|signals| u64::from_str_radix(signals.trim(), 16).ok());
@@ -70,7 +70,7 @@ fn ends_with_terminal() -> bool {
 ///
 /// # Errors
 /// Fails if a signal handler cannot be installed.
-pub(crate) fn leave_when_stuck() -> Result<(), CommandError> {
+pub(crate) fn start_exit_watchdog() -> Result<(), CommandError> {
     // Use a separate thread and runtime, because the blocked thread may be the only one in the command's runtime.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     // Leak the runtime: it lives as long as the process, and must not be dropped inside the command's runtime.

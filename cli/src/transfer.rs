@@ -61,7 +61,7 @@ where
     let mut failures = Failures::new(messages);
     let mut free = slots;
     let mut waiting: Option<(J, usize)> = None;
-    while !failures.are_hopeless() {
+    while !failures.should_abort() {
         let wants_job = waiting.is_none() && !jobs.is_done();
         tokio::select! {
             job = jobs.next(), if wants_job => match job {
@@ -113,17 +113,17 @@ impl<'a> Failures<'a> {
 
     fn add(&mut self, error: &CommandError) {
         self.of_cluster_in_a_row =
-            if error.is_cluster_away() { self.of_cluster_in_a_row + 1 } else { 0 };
+            if error.is_cluster_unavailable() { self.of_cluster_in_a_row + 1 } else { 0 };
         self.tally.add_failure(error.exit_code());
-        self.messages.one_of_many(error, self.tally.failed());
-        if self.are_hopeless() {
+        self.messages.report_failure(error, self.tally.failed());
+        if self.should_abort() {
             self.messages.warn(
                 "aborted after repeated cluster failures; the remaining files were not attempted",
             );
         }
     }
 
-    fn are_hopeless(&self) -> bool {
+    fn should_abort(&self) -> bool {
         self.of_cluster_in_a_row >= FAILURES_IN_A_ROW_MAX
     }
 }

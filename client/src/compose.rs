@@ -40,7 +40,7 @@ use crate::write::driver::OpenWrite;
 /// The maximum number of replica locations of a source block that are sent to the datanode that builds the new block.
 const SOURCES_MAX: usize = 3;
 /// The number of blocks that are committed in one namenode call.
-const COMMITS_AT_ONCE: usize = 256;
+const COMMITS_PER_CALL: usize = 256;
 
 /// A byte range within one block of a source file.
 struct Part {
@@ -145,7 +145,7 @@ impl Part {
 }
 
 /// The result of building the blocks of a file.
-pub(crate) struct Made {
+pub(crate) struct ComposedBlocks {
     /// The commits that have not been sent to the namenode yet.
     pub(crate) commits: Vec<BlockCommit>,
     /// The digest of a file that consists of these blocks; `None` unless they include block 0.
@@ -160,7 +160,7 @@ pub(crate) async fn make_blocks(
     planner: &Arc<Mutex<Planner>>,
     parallel: usize,
     progress: Option<&Progress>,
-) -> Result<Made, ClientError> {
+) -> Result<ComposedBlocks, ClientError> {
     // The planner is shared rather than borrowed, because with a borrow the compiler cannot prove that the future is
     // `Send`.
     let plans = try_unfold(Arc::clone(planner), async |planner| {
@@ -180,13 +180,13 @@ pub(crate) async fn make_blocks(
         let BlockCommit { chaining_value, root_value, .. } = commit;
         tree.push(&BlockDigest { chaining_value, root_value });
         rewritten += u32::from(attempts > 0);
-        if commits.len() == COMMITS_AT_ONCE {
+        if commits.len() == COMMITS_PER_CALL {
             let told = std::mem::take(&mut commits);
             write.inner.metadata.commit_blocks(write.inode, told, &write.trace).await?;
         }
         commits.push(commit);
     }
-    Ok(Made { commits, digest: tree.finish(), rewritten })
+    Ok(ComposedBlocks { commits, digest: tree.finish(), rewritten })
 }
 
 /// Has the datanodes build one block. Returns its commit and the number of failed attempts.
@@ -216,9 +216,9 @@ async fn make_block(write: &OpenWrite, plan: Plan) -> Result<(BlockCommit, u32),
         };
         let mut is_shared = is_whole_block(&pieces);
         if is_shared && (attempts > 0 || attempts_max == 1 || block.targets.len() == 1) {
-            (pieces, is_shared) = (to_be_read(&pieces[0]), false);
+            (pieces, is_shared) = (split_to_force_verification(&pieces[0]), false);
         }
-        let made = ask_all(write, &block, &pieces, &mut tried).await;
+        let made = compose_on_all_targets(write, &block, &pieces, &mut tried).await;
         let nodes = match made {
             // A block that shares its data with the source is not read or verified. The data may be corrupt on one
             // datanode, so a single replica is not enough.
@@ -240,7 +240,7 @@ fn is_whole_block(pieces: &[BlockPiece]) -> bool {
 }
 
 /// Splits a whole block into two pieces, which forces the datanode to read and verify the data instead of linking it.
-fn to_be_read(whole: &BlockPiece) -> Vec<BlockPiece> {
+fn split_to_force_verification(whole: &BlockPiece) -> Vec<BlockPiece> {
     let half = (whole.length / 2).next_multiple_of(GROUP_BYTES);
     let first = BlockPiece { length: half, ..whole.clone() };
     let second = BlockPiece { start: half, length: whole.length - half, ..whole.clone() };
@@ -254,7 +254,7 @@ fn largest(pieces: &[BlockPiece]) -> Option<BlockId> {
 
 /// Asks each target datanode to build the block independently, and returns the combined commit, or `None` if all fail.
 /// After the first success, the others have `write_timeout` to finish.
-async fn ask_all(
+async fn compose_on_all_targets(
     write: &OpenWrite,
     block: &AllocatedBlock,
     pieces: &[BlockPiece],

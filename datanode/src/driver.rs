@@ -24,7 +24,7 @@ use tracing::{Instrument, warn};
 
 use crate::blocks::StoreError;
 use crate::engine::orders::{Action, NO_EPOCH, OrderBook, OrderLimits};
-use crate::engine::receive::Ordered;
+use crate::engine::receive::ExpectedReplica;
 use crate::engine::replica::ReplicaKey;
 use crate::incremental_block_report::Report;
 use crate::node::Node;
@@ -276,7 +276,7 @@ async fn within(
 /// incremental block report, and the command still succeeds.
 fn verify_replica(node: &Node, order: VerifyOrder) -> Result<(), String> {
     let key = ReplicaKey { block: order.block, generation: order.generation };
-    let expected = Ordered { length: order.length, value: order.chaining_value };
+    let expected = ExpectedReplica { length: order.length, value: order.chaining_value };
     match node.store.verify(key, Some(expected)) {
         Ok(()) | Err(StoreError::Damaged { .. }) => Ok(()),
         Err(StoreError::Quarantined { .. }) => {

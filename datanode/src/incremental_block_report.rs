@@ -62,7 +62,7 @@ impl PendingReports {
     }
 
     /// Returns whether the replica has an event that the namenode may not have received.
-    pub(crate) fn has_news_of(&self, key: ReplicaKey) -> bool {
+    pub(crate) fn has_pending_event(&self, key: ReplicaKey) -> bool {
         self.outbox.lock().contains(key)
     }
 

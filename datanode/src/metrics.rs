@@ -278,7 +278,13 @@ impl Metrics {
     }
 
     /// Updates the scrubber's progress metrics for one data directory.
-    pub(crate) fn scrubber_at(&self, folder: &str, passes: u64, pass_bytes: u64, oldest_ms: u64) {
+    pub(crate) fn scrub_progress(
+        &self,
+        folder: &str,
+        passes: u64,
+        pass_bytes: u64,
+        oldest_ms: u64,
+    ) {
         let labels = FolderLabels { folder: folder.to_owned() };
         let number = |count: u64| i64::try_from(count).unwrap_or(i64::MAX);
         let counted = self.scrub_passes.get_or_create_owned(&labels);

@@ -284,7 +284,7 @@ impl Link<'_> {
         if driver.send(LinkEvent::Registered(registration.epoch)).await.is_err() {
             return Err(End::Stopping); // The driver ends only when the server stops.
         }
-        tell_what_may_go(node);
+        report_deletable_replicas(node);
         self.backoff.reset();
         let session = async { Err(session::run(node, driver, &mut client, registration).await) };
         unless_left(namenodes, session).await
@@ -410,10 +410,10 @@ async fn join(node: &Arc<Node>, namenode: &str, cluster: ClusterId) -> Result<()
 /// Reports corrupt replicas and abandoned open blocks, so that the namenode can command their deletion once it no
 /// longer needs them. They may have been reported before, but they are few and repeating is harmless. A pending, more
 /// detailed report of a corrupt replica is not replaced.
-fn tell_what_may_go(node: &Node) {
-    node.store.tell_open();
+fn report_deletable_replicas(node: &Node) {
+    node.store.report_abandoned();
     let bad: Vec<_> = node.store.state().inventory.quarantined().map(|(key, _)| key).collect();
-    for key in bad.into_iter().filter(|key| !node.store.pending_reports().has_news_of(*key)) {
+    for key in bad.into_iter().filter(|key| !node.store.pending_reports().has_pending_event(*key)) {
         node.store.report_bad(key, "already known to be corrupt");
     }
 }

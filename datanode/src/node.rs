@@ -100,30 +100,30 @@ impl Repairs {
     }
 
     /// Counts an outgoing copy until the returned guard is dropped.
-    pub(crate) fn send(&self) -> UnderWay<'_> {
-        UnderWay::enter(&self.sending)
+    pub(crate) fn send(&self) -> RepairGuard<'_> {
+        RepairGuard::enter(&self.sending)
     }
 
     /// Counts an incoming copy until the returned guard is dropped.
-    pub(crate) fn receive(&self) -> UnderWay<'_> {
-        UnderWay::enter(&self.receiving)
+    pub(crate) fn receive(&self) -> RepairGuard<'_> {
+        RepairGuard::enter(&self.receiving)
     }
 }
 
 /// A guard that counts a re-replication copy as in progress.
 #[derive(Debug)]
-pub(crate) struct UnderWay<'a> {
+pub(crate) struct RepairGuard<'a> {
     count: &'a AtomicUsize,
 }
 
-impl<'a> UnderWay<'a> {
+impl<'a> RepairGuard<'a> {
     fn enter(count: &'a AtomicUsize) -> Self {
         count.fetch_add(1, Ordering::Relaxed);
         Self { count }
     }
 }
 
-impl Drop for UnderWay<'_> {
+impl Drop for RepairGuard<'_> {
     fn drop(&mut self) {
         self.count.fetch_sub(1, Ordering::Relaxed);
     }

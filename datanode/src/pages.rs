@@ -128,7 +128,7 @@ mod tests {
         let node = TestNode::start(1).await;
         node.node.membership.set_connected(true);
         assert!(health(&node.node).healthy);
-        node.store.volumes()[0].give_up_silent(Duration::from_secs(30));
+        node.store.volumes()[0].mark_unresponsive(Duration::from_secs(30));
         let health = health(&node.node);
         assert!(!health.healthy);
         let folder = node.dir.path().display().to_string();
@@ -144,7 +144,7 @@ mod tests {
         assert!(!ready().healthy);
         assert!(started.set(Arc::clone(&node.node)).is_ok());
         assert_eq!((ready().healthy, (pages.health)().healthy), (true, false));
-        node.store.volumes()[0].give_up_silent(Duration::from_secs(30));
+        node.store.volumes()[0].mark_unresponsive(Duration::from_secs(30));
         assert!(!ready().healthy);
     }
 

@@ -26,14 +26,14 @@ use crate::node::Node;
 use crate::stream::failure::chain;
 
 /// The longest time that an idle scrubber sleeps before it checks for work again.
-const LOOK_INTERVAL: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Minimum time between the starts of two passes. Without it, a scrubber with no replicas would spin.
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// How often the position is saved during a pass. After a crash, the replicas since the last save are read again.
 const SAVE_INTERVAL: Duration = Duration::from_mins(1);
 
 /// Verifies the replicas of all data directories until the server stops.
-pub(crate) async fn scrub_folders(node: Arc<Node>) -> Result<(), Infallible> {
+pub(crate) async fn scrub_volumes(node: Arc<Node>) -> Result<(), Infallible> {
     let volumes = node.store.volumes().iter().map(Arc::clone);
     join_all(volumes.map(|volume| async {
         let (of, node) = (Arc::clone(&volume), Arc::clone(&node));
@@ -78,7 +78,7 @@ impl Scrubber {
     async fn run(mut self) {
         while !self.node.stopping.is_cancelled() {
             if self.volume.has_failed() {
-                self.pause(LOOK_INTERVAL).await;
+                self.pause(POLL_INTERVAL).await;
                 continue;
             }
             let now_ms = self.node.seams.clock.wall_ms();
@@ -101,7 +101,7 @@ impl Scrubber {
                     info!(%folder, passes, bytes, "finished a scrub pass over a data directory");
                     self.save().await;
                 }
-                Step::Wait(wait) => self.pause(wait.min(LOOK_INTERVAL)).await,
+                Step::Wait(wait) => self.pause(wait.min(POLL_INTERVAL)).await,
             }
             self.show();
         }
@@ -173,7 +173,7 @@ impl Scrubber {
         self.volume.note_scrub(self.position);
         let folder = self.volume.layout().root().display().to_string();
         let ScrubPosition { passes, pass_bytes, .. } = self.position;
-        self.node.metrics.scrubber_at(&folder, passes, pass_bytes, oldest_ms);
+        self.node.metrics.scrub_progress(&folder, passes, pass_bytes, oldest_ms);
     }
 
     async fn save(&mut self) {

@@ -18,7 +18,7 @@ use tracing::{info, warn};
 use crate::blocks::format::layout::Layout;
 use crate::blocks::format::version_file::FolderIdentity;
 use crate::blocks::startup::{
-    Duplicate, Scan, judge_duplicate, open_layouts, remove_duplicate, require_one, scan,
+    Duplicate, Scan, open_layouts, remove_duplicate, require_one, resolve_duplicate, scan,
 };
 use crate::blocks::store::BlockStore;
 use crate::blocks::volume::{FolderError, Volume};
@@ -33,14 +33,14 @@ use crate::namenode_link::{LinkError, keep_link};
 use crate::node::{Membership, Node, Repairs};
 use crate::pages::{Started, pages};
 use crate::quarantine_checker::check_quarantine;
-use crate::scrubber::scrub_folders;
+use crate::scrubber::scrub_volumes;
 use crate::security::Security;
 use crate::stream::buffers::BufferPool;
 use crate::stream::failure::chain;
 use crate::stream::listener::listen;
 use crate::stream::slots::StreamSlots;
-use crate::sync_worker::sync_late;
-use crate::volume_checker::watch_folders;
+use crate::sync_worker::sync_all_deferred;
+use crate::volume_checker::watch_volumes;
 
 /// Blocking threads of each data runtime: syncs, bulk writes and uncached reads that may run concurrently.
 const BLOCKING_THREADS: usize = 32;
@@ -226,10 +226,10 @@ fn start_tasks(
         let ended: Result<(), LinkError> = link.await;
         ended.map_err(|cause| failure.get_or_init(|| chain(&cause)).clone())
     });
-    tasks.spawn_critical("late syncer", sync_late(Arc::clone(node)));
-    tasks.spawn_critical("directory watch", watch_folders(Arc::clone(node)));
+    tasks.spawn_critical("late syncer", sync_all_deferred(Arc::clone(node)));
+    tasks.spawn_critical("directory watch", watch_volumes(Arc::clone(node)));
     tasks.spawn_critical("quarantine checker", check_quarantine(Arc::clone(node)));
-    tasks.spawn_critical("scrubber", scrub_folders(Arc::clone(node)));
+    tasks.spawn_critical("scrubber", scrub_volumes(Arc::clone(node)));
 }
 
 async fn bind_if(
@@ -295,7 +295,7 @@ async fn open_store(
         }
     }
     require_one(&volumes).map_err(failed)?;
-    let store = in_thread(move || take_in(volumes, found)).await?;
+    let store = in_thread(move || build_store(volumes, found)).await?;
     let took = seams.clock.now().saturating_sub(started);
     let replicas = store.state().inventory.len();
     info!(node = %identity.node, replicas, ?took, "scanned the data directories");
@@ -310,7 +310,7 @@ async fn in_thread<T: Send + 'static>(
 }
 
 /// Builds the block store from the startup scans of all data directories.
-pub(crate) fn take_in(volumes: Vec<Arc<Volume>>, found: Vec<Scan>) -> Arc<BlockStore> {
+pub(crate) fn build_store(volumes: Vec<Arc<Volume>>, found: Vec<Scan>) -> Arc<BlockStore> {
     let mut inventory = Inventory::new();
     let (mut duplicates, mut damage, mut open) = (Vec::new(), Vec::new(), Vec::new());
     let mut unsynced = BTreeSet::new();
@@ -338,16 +338,16 @@ pub(crate) fn take_in(volumes: Vec<Arc<Volume>>, found: Vec<Scan>) -> Arc<BlockS
     let store = Arc::new(BlockStore::new(volumes, inventory, Arc::new(PendingReports::default())));
     let left: Vec<ReplicaKey> = open.iter().map(|(_, found)| found.key).collect();
     for (volume, found) in open {
-        store.take_in_open(&volume, found);
+        store.register_open_block(&volume, found);
     }
     for (key, replica) in duplicates {
         settle_duplicate(&store, key, replica);
         unsynced.insert(key); // The copy that was kept may be unsynced.
     }
     for key in left {
-        store.remove_left_beside(key);
+        store.remove_superseded_open(key);
     }
-    store.sync_found(unsynced);
+    store.queue_found_unsynced(unsynced);
     for (key, what) in damage {
         store.report_bad(key, &what);
     }
@@ -367,11 +367,11 @@ fn settle_duplicate(store: &Arc<BlockStore>, key: ReplicaKey, mut second: Replic
         std::mem::swap(&mut first, &mut second);
         store.state().inventory.insert(key, first);
     }
-    let mut judged = judge_duplicate(&first, &second, || store.verify(key, None).is_ok());
+    let mut judged = resolve_duplicate(&first, &second, || store.verify(key, None).is_ok());
     // If the first copy failed verification, it is now in quarantine, and the second may replace it.
     let first = held(store).unwrap_or(first);
     if judged == Duplicate::LeaveSecond && !first.is_good() {
-        judged = judge_duplicate(&first, &second, || false);
+        judged = resolve_duplicate(&first, &second, || false);
     }
     let (kept, other) = (folder(&first), folder(&second));
     let (kept, other) = (kept.display(), other.display());

@@ -21,7 +21,7 @@ const PARTS_MAX: usize = 8;
 const PART_LENGTH_MIN: usize = 8;
 /// Bytes of unsynced replicas found at startup that are rewritten per batch in one data directory. Each batch is
 /// confirmed separately, so that another crash does not lose the progress, and new replicas get synced in between.
-const FOUND_BYTES: u64 = 256 << 20;
+const REWRITE_BATCH_BYTES: u64 = 256 << 20;
 /// Replicas recorded in the small-block log are already durable, so they are synced only once in this many rounds,
 /// unless their log space is needed.
 const LOGGED_ROUNDS: u32 = 15;
@@ -34,13 +34,13 @@ struct SyncWorker {
 }
 
 /// Runs deferred syncs until the server stops, and then runs a final round.
-pub(crate) async fn sync_late(node: Arc<Node>) -> Result<(), Infallible> {
+pub(crate) async fn sync_all_deferred(node: Arc<Node>) -> Result<(), Infallible> {
     let mut syncer =
         SyncWorker { store: Arc::clone(&node.store), running: BTreeMap::new(), rounds: 0 };
     loop {
         tokio::select! {
             biased;
-            () = node.store.late_syncs().arrived() => {}
+            () = node.store.deferred_syncs().arrived() => {}
             () = node.stopping.cancelled() => {}
         }
         // Wait so that more replicas can join the batch. A replica waits no longer than this for the next round.
@@ -63,11 +63,11 @@ pub(crate) async fn sync_late(node: Arc<Node>) -> Result<(), Infallible> {
 impl SyncWorker {
     /// Starts a sync batch in each data directory, except in those whose previous batch is still running.
     async fn begin(&mut self, all_logged: bool) {
-        for (index, batch) in self.store.take_late(FOUND_BYTES, all_logged) {
+        for (index, batch) in self.store.take_deferred(REWRITE_BATCH_BYTES, all_logged) {
             if let Some(running) = self.running.remove(&index) {
                 if !running.is_finished() {
                     self.running.insert(index, running);
-                    self.store.late_syncs().put_back(batch);
+                    self.store.deferred_syncs().put_back(batch);
                     continue;
                 }
                 end(running).await;
@@ -80,7 +80,7 @@ impl SyncWorker {
     /// Waits for the running batches, except those on unresponsive disks.
     async fn finish(&mut self) {
         for (index, running) in std::mem::take(&mut self.running) {
-            if running.is_finished() || !self.store.volume(index).is_silent() {
+            if running.is_finished() || !self.store.volume(index).is_unresponsive() {
                 end(running).await;
             }
         }
@@ -146,9 +146,9 @@ mod tests {
         assert_eq!(state(2).state, ReplicaState::Final);
         assert_eq!(state(1).state, ReplicaState::Unsynced);
         // A sync that is queued for the blocked directory meanwhile is not lost.
-        store.late_syncs().push(key(1), false);
+        store.deferred_syncs().push(key(1), false);
         syncer.begin(true).await;
-        assert_eq!(store.take_late(0, true).len(), 1);
+        assert_eq!(store.take_deferred(0, true).len(), 1);
         disk.release_syncs();
         syncer.finish().await;
         assert_eq!(state(1).state, ReplicaState::Final);

@@ -76,7 +76,7 @@ fn store_over(disk: Arc<dyn Disk>, layouts: impl IntoIterator<Item = Layout>) ->
     }
     let store = Arc::new(BlockStore::new(volumes, inventory, Arc::new(PendingReports::default())));
     for (volume, found) in open {
-        store.take_in_open(&volume, found);
+        store.register_open_block(&volume, found);
     }
     store
 }

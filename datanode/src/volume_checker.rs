@@ -24,7 +24,7 @@ use crate::stream::failure::chain;
 use doldam_runtime::tasks::run_blocking;
 
 /// The interval between two polls of a data directory.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Re-verification of a failed data directory stops after this many consecutive unreadable replicas.
 const UNREADABLE_MAX: u32 = 16;
 /// The timeout for verifying a replica, as a multiple of `disk_timeout`. It is longer because a whole block may be
@@ -32,7 +32,7 @@ const UNREADABLE_MAX: u32 = 16;
 const VERIFY_TIMEOUT_FACTOR: u32 = 10;
 
 /// Monitors all data directories until the server stops.
-pub(crate) async fn watch_folders(node: Arc<Node>) -> Result<(), Infallible> {
+pub(crate) async fn watch_volumes(node: Arc<Node>) -> Result<(), Infallible> {
     let volumes = node.store.volumes().iter().map(Arc::clone);
     let watching = volumes.map(|volume| Watch::new(Arc::clone(&node), volume).run());
     tokio::select! {
@@ -64,9 +64,9 @@ impl Watch {
     async fn run(mut self) {
         while !self.volume.has_failed() {
             self.look().await;
-            tokio::time::sleep(LOOK_INTERVAL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
-        self.take_out().await;
+        self.withdraw_replicas().await;
         let mut let_go = GracePeriod::default();
         loop {
             let (now, heard) = (self.node.seams.clock.now(), self.node.membership.is_connected());
@@ -74,9 +74,9 @@ impl Watch {
             if let_go.is_over(now, heard, left) {
                 break;
             }
-            tokio::time::sleep(LOOK_INTERVAL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
-        self.look_again().await;
+        self.reverify_withdrawn().await;
     }
 
     /// Refreshes the directory's free space, and runs the full health check if it is due.
@@ -87,7 +87,7 @@ impl Watch {
         let (volume, uuid) = (Arc::clone(&self.volume), self.node.membership.uuid);
         let store = Arc::clone(&self.node.store);
         let question = move || {
-            store.expire_kept(volume.index(), now);
+            store.expire_partial_copies(volume.index(), now);
             volume.space();
             if is_due {
                 volume.check(uuid);
@@ -112,15 +112,15 @@ impl Watch {
                 Err(Silent)
             }
             Err(_elapsed) => {
-                self.volume.give_up_silent(timeout);
+                self.volume.mark_unresponsive(timeout);
                 Err(Silent)
             }
         }
     }
 
-    async fn take_out(&self) {
+    async fn withdraw_replicas(&self) {
         let (store, index) = (Arc::clone(&self.node.store), self.volume.index());
-        let taken_out = run_blocking(move || store.take_out(index)).await;
+        let taken_out = run_blocking(move || store.withdraw_replicas(index)).await;
         let replicas = taken_out.unwrap_or_default();
         let folder = self.volume.layout().root().display();
         warn!(%folder, replicas, "its replicas are unavailable; the namenode re-replicates them");
@@ -131,8 +131,8 @@ impl Watch {
 
     /// Verifies the replicas of a failed directory that the namenode has not deleted, and reports the good ones again.
     /// Does nothing if the directory is unreadable.
-    async fn look_again(&self) {
-        if self.volume.is_silent() {
+    async fn reverify_withdrawn(&self) {
+        if self.volume.is_unresponsive() {
             return;
         }
         let (volume, uuid) = (Arc::clone(&self.volume), self.node.membership.uuid);
@@ -151,7 +151,7 @@ impl Watch {
             let (store, index) = (Arc::clone(&self.node.store), self.volume.index());
             let question = move || {
                 let key = store.next_withdrawn(index, after)?;
-                Some((key, store.vouch_again(key)))
+                Some((key, store.restore_withdrawn(key)))
             };
             match self.ask(timeout, question).await {
                 Ok(Some((key, outcome))) => {

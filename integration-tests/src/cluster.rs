@@ -238,7 +238,7 @@ impl Cluster {
     pub async fn wait_until_healed(&self, path: &str) -> Vec<FsckFile> {
         let what = format!("everything under {path} has its replicas");
         self.until(&what, || async {
-            self.fsck(path).await.filter(|files| files.iter().all(is_whole))
+            self.fsck(path).await.filter(|files| files.iter().all(is_fully_replicated))
         })
         .await
     }
@@ -286,7 +286,7 @@ impl Cluster {
         let findings: Vec<FsckFile> = findings
             .unwrap_or_default()
             .into_iter()
-            .filter(|file| !is_whole(file))
+            .filter(|file| !is_fully_replicated(file))
             .take(3)
             .collect();
         let views = self.describe_views().await;
@@ -312,7 +312,7 @@ pub fn live(report: &ClusterReport) -> usize {
 
 /// Returns whether each block of `file` has exactly its configured number of replicas, all healthy and on live
 /// datanodes.
-pub fn is_whole(file: &FsckFile) -> bool {
+pub fn is_fully_replicated(file: &FsckFile) -> bool {
     let blocks_are_whole = file.blocks.iter().all(|block| {
         block.health == BlockHealth::Healthy
             && block.bad_replicas.is_empty()

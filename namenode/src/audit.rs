@@ -34,9 +34,9 @@ use crate::rpc::User;
 /// Maximum number of lines queued for writing.
 const LINES_WAITING_MAX: usize = 4096;
 /// Maximum number of lines in one write.
-const LINES_AT_ONCE: usize = 512;
+const BATCH_LINES_MAX: usize = 512;
 /// Maximum number of paths logged per call. Further paths are only counted.
-const PATHS_NAMED_MAX: usize = 4;
+const PATHS_LOGGED_MAX: usize = 4;
 
 /// The log entry for one call. The field names are part of the log format and must not change.
 #[derive(Debug, Serialize)]
@@ -74,37 +74,37 @@ fn is_zero(number: &usize) -> bool {
 }
 
 /// A request field that holds paths or an inode id for the audit log.
-pub(crate) trait Named {
+pub(crate) trait AuditPaths {
     /// Appends this field's paths to `paths`.
-    fn name_to(&self, paths: &mut Vec<String>);
+    fn append_paths(&self, paths: &mut Vec<String>);
 }
 
-impl Named for String {
-    fn name_to(&self, paths: &mut Vec<String>) {
+impl AuditPaths for String {
+    fn append_paths(&self, paths: &mut Vec<String>) {
         paths.push(self.clone());
     }
 }
 
-impl Named for Vec<String> {
-    fn name_to(&self, paths: &mut Vec<String>) {
+impl AuditPaths for Vec<String> {
+    fn append_paths(&self, paths: &mut Vec<String>) {
         paths.extend(self.iter().cloned());
     }
 }
 
-impl Named for u64 {
-    fn name_to(&self, paths: &mut Vec<String>) {
+impl AuditPaths for u64 {
+    fn append_paths(&self, paths: &mut Vec<String>) {
         paths.push(format!("inode {self}"));
     }
 }
 
-impl Named for Option<ConcatFile> {
-    fn name_to(&self, paths: &mut Vec<String>) {
+impl AuditPaths for Option<ConcatFile> {
+    fn append_paths(&self, paths: &mut Vec<String>) {
         paths.extend(self.iter().map(|file| file.path.clone()));
     }
 }
 
-impl Named for Vec<ConcatFile> {
-    fn name_to(&self, paths: &mut Vec<String>) {
+impl AuditPaths for Vec<ConcatFile> {
+    fn append_paths(&self, paths: &mut Vec<String>) {
         paths.extend(self.iter().map(|file| file.path.clone()));
     }
 }
@@ -139,8 +139,8 @@ impl Origin {
     }
 }
 
-impl Named for Option<String> {
-    fn name_to(&self, paths: &mut Vec<String>) {
+impl AuditPaths for Option<String> {
+    fn append_paths(&self, paths: &mut Vec<String>) {
         paths.extend(self.clone());
     }
 }
@@ -154,7 +154,7 @@ pub(crate) struct AuditLog {
 
 /// A call in progress, with its unfinished log line.
 #[derive(Debug)]
-pub(crate) struct Begun {
+pub(crate) struct AuditedCall {
     line: Line,
     started: Uptime,
 }
@@ -186,17 +186,22 @@ impl AuditLog {
         method: Method,
         metadata: &MetadataMap,
         extensions: &Extensions,
-        named: &[&dyn Named],
-    ) -> Begun {
+        named: &[&dyn AuditPaths],
+    ) -> AuditedCall {
         let mut paths = Vec::new();
         for named in named {
-            named.name_to(&mut paths);
+            named.append_paths(&mut paths);
         }
         self.begin_for(method, Origin::of_call(metadata, extensions), paths)
     }
 
     /// Starts the log line for a call from `origin` that refers to `paths`.
-    pub(crate) fn begin_for(&self, method: Method, origin: Origin, paths: Vec<String>) -> Begun {
+    pub(crate) fn begin_for(
+        &self,
+        method: Method,
+        origin: Origin,
+        paths: Vec<String>,
+    ) -> AuditedCall {
         self.begin_named(method.name().into(), origin, paths)
     }
 
@@ -206,9 +211,9 @@ impl AuditLog {
         call: Cow<'static, str>,
         origin: Origin,
         mut paths: Vec<String>,
-    ) -> Begun {
-        let more_paths = paths.len().saturating_sub(PATHS_NAMED_MAX);
-        paths.truncate(PATHS_NAMED_MAX);
+    ) -> AuditedCall {
+        let more_paths = paths.len().saturating_sub(PATHS_LOGGED_MAX);
+        paths.truncate(PATHS_LOGGED_MAX);
         for path in &mut paths {
             // Paths are not validated yet, and an invalid one may be as long as a whole message.
             path.truncate(path.floor_char_boundary(PATH_BYTES_MAX));
@@ -227,11 +232,11 @@ impl AuditLog {
             took_us: 0,
             trace,
         };
-        Begun { line, started: self.clock.now() }
+        AuditedCall { line, started: self.clock.now() }
     }
 
     /// Adds the call's result and duration to its line, and queues the line. Never blocks.
-    pub(crate) fn end(&self, begun: Begun, refusal: Option<&Status>) {
+    pub(crate) fn end(&self, begun: AuditedCall, refusal: Option<&Status>) {
         let result = match refusal {
             None => "ok".to_owned(),
             Some(status) if status.code() == tonic::Code::Unauthenticated => {
@@ -251,13 +256,13 @@ impl AuditLog {
 async fn write_all(mut file: LogFile, mut lines: mpsc::Receiver<Line>, dropped: Counter) {
     let mut is_failing = false;
     loop {
-        let mut batch = Vec::with_capacity(LINES_AT_ONCE);
-        if lines.recv_many(&mut batch, LINES_AT_ONCE).await == 0 {
+        let mut batch = Vec::with_capacity(BATCH_LINES_MAX);
+        if lines.recv_many(&mut batch, BATCH_LINES_MAX).await == 0 {
             return;
         }
         let count = batch.len() as u64;
         let written = inline::run_blocking(move || {
-            let result = file.append(&text_of(&batch));
+            let result = file.append(&encode_lines(&batch));
             (file, result)
         });
         // This fails only if the closure panicked, and the panic is already logged.
@@ -274,7 +279,7 @@ async fn write_all(mut file: LogFile, mut lines: mpsc::Receiver<Line>, dropped: 
     }
 }
 
-fn text_of(lines: &[Line]) -> Vec<u8> {
+fn encode_lines(lines: &[Line]) -> Vec<u8> {
     let mut text = Vec::new();
     for line in lines {
         // Serializing strings and numbers cannot fail.
@@ -303,7 +308,7 @@ impl LogFile {
         };
         if end > 0 && end + text.len() as u64 > self.bytes_max {
             drop(file);
-            self.make_room()?;
+            self.rotate()?;
             (file, end) = self.open()?;
         }
         file.write_all_at(text, end)?;
@@ -323,7 +328,7 @@ impl LogFile {
     }
 
     /// Rotates the log: renames each file to the next number, which overwrites the oldest.
-    fn make_room(&self) -> io::Result<()> {
+    fn rotate(&self) -> io::Result<()> {
         for number in (0..self.files_max).rev() {
             match self.disk.rename(&self.numbered(number), &self.numbered(number + 1)) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}

@@ -21,7 +21,7 @@ pub(crate) struct Callers {
     /// The owner of the root directory of a new namespace.
     founder: Caller,
     /// Whether permissions are enforced.
-    are_checked: bool,
+    permissions_enabled: bool,
     superusers: BTreeSet<String>,
     /// The groups of each user, sorted by name.
     groups: BTreeMap<String, Vec<String>>,
@@ -46,7 +46,7 @@ impl Callers {
             superuser: true,
             authenticated: false,
         };
-        Self { founder, are_checked: config.permissions, superusers, groups }
+        Self { founder, permissions_enabled: config.permissions, superusers, groups }
     }
 
     /// Returns the caller of the request with `metadata`, or the user `nobody` if the request names no user.
@@ -73,7 +73,7 @@ impl Callers {
         Caller {
             user: user.to_owned(),
             groups: self.groups.get(user).cloned().unwrap_or_default(),
-            superuser: !self.are_checked || self.superusers.contains(user),
+            superuser: !self.permissions_enabled || self.superusers.contains(user),
             authenticated: false,
         }
     }

@@ -53,7 +53,7 @@ const TICK: Duration = Duration::from_millis(100);
 /// The shorter interval used while the repair planner has deferred work to keep each iteration short.
 const BUSY_TICK: Duration = Duration::from_millis(5);
 /// The maximum number of datanode messages handled in one iteration of the loop.
-const MESSAGES_AT_ONCE: usize = 256;
+const MESSAGES_PER_ITERATION: usize = 256;
 /// The maximum number of metadata changes that the loop has in flight.
 const PROPOSALS_MAX: usize = 128;
 
@@ -151,7 +151,7 @@ impl Control {
         let transitions = self.cluster_state.take_transitions();
         self.wanted.extend(transitions.iter().filter_map(end_of_maintenance));
         let (actions, index) = self.plan(now, transitions, events);
-        let orders = self.sort_out(actions);
+        let orders = self.route_actions(actions);
         if !orders.is_empty() {
             self.outgoing.push_back((self.driver.fence(index), orders));
         }
@@ -202,7 +202,7 @@ impl Control {
     }
 
     /// Queues the proposed metadata changes, and returns the datanode commands grouped by node.
-    fn sort_out(&mut self, actions: Vec<Action>) -> Orders {
+    fn route_actions(&mut self, actions: Vec<Action>) -> Orders {
         let mut orders: Orders = BTreeMap::new();
         for action in actions {
             match action {
@@ -228,7 +228,7 @@ impl Control {
     }
 
     fn take_messages(&mut self, first: NodeMessage, events: &mut Vec<Event>) {
-        for message in with_waiting(first, &mut self.messages, MESSAGES_AT_ONCE) {
+        for message in drain_batch(first, &mut self.messages, MESSAGES_PER_ITERATION) {
             self.take_message(message, events);
         }
     }
@@ -241,7 +241,7 @@ impl Control {
         if !touched.is_empty() {
             events.push(Event::BlocksChanged(touched));
         }
-        let reported = self.cluster_state.take_doubtful();
+        let reported = self.cluster_state.take_repair_checks();
         if !reported.is_empty() {
             events.push(Event::BlocksChanged(reported));
         }
@@ -383,7 +383,7 @@ fn proposed(change: Change, outcome: Result<Outcome, FsError>) -> Event {
 }
 
 /// Returns `first` and the messages queued after it, up to `count_max` in total. The rest stay in the queue.
-fn with_waiting<T>(first: T, waiting: &mut mpsc::Receiver<T>, count_max: usize) -> Vec<T> {
+fn drain_batch<T>(first: T, waiting: &mut mpsc::Receiver<T>, count_max: usize) -> Vec<T> {
     let mut all = vec![first];
     while all.len() < count_max {
         let Ok(next) = waiting.try_recv() else { break };
@@ -400,8 +400,8 @@ mod tests {
     fn more_messages_than_are_handled_at_once_go_on_waiting_and_none_is_lost() {
         let (sender, mut waiting) = mpsc::channel(8);
         (1..=6).for_each(|number| sender.try_send(number).unwrap());
-        assert_eq!(with_waiting(0, &mut waiting, 4), [0, 1, 2, 3]);
+        assert_eq!(drain_batch(0, &mut waiting, 4), [0, 1, 2, 3]);
         let next = waiting.try_recv().unwrap();
-        assert_eq!(with_waiting(next, &mut waiting, 4), [4, 5, 6]);
+        assert_eq!(drain_batch(next, &mut waiting, 4), [4, 5, 6]);
     }
 }

@@ -12,7 +12,7 @@ use tracing::warn;
 use crate::metrics::Metrics;
 
 /// The interval between free space checks.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Updates the disk space metrics periodically until the future is dropped. Each check runs on a blocking thread, so a
 /// hung disk stalls nothing else and the metrics keep their last values.
@@ -34,6 +34,6 @@ pub(crate) async fn watch(disk: Arc<dyn Disk>, folder: PathBuf, metrics: Arc<Met
                 is_failing = true;
             }
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(CHECK_INTERVAL).await;
     }
 }

@@ -279,7 +279,7 @@ impl Metrics {
     }
 
     /// Returns the last recorded disk capacity and free space, or zeros before the first check.
-    pub(crate) fn seen_disk(&self) -> Space {
+    pub(crate) fn last_disk_space(&self) -> Space {
         let bytes = |gauge: &Gauge| u64::try_from(gauge.get()).unwrap_or(0);
         Space { total: bytes(&self.disk_capacity), available: bytes(&self.disk_available) }
     }

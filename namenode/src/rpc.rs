@@ -187,7 +187,7 @@ impl Context {
 
     /// Asks the repair planner to check each newly committed block that is mis-replicated, or that has a replica on a
     /// datanode that is not live or not in service.
-    fn look_at_commits(&self, commits: &[wire::BlockCommit]) {
+    fn queue_suspect_commits(&self, commits: &[wire::BlockCommit]) {
         let cluster = self.cluster_state.cluster();
         let is_sound = |node: &NodeId| {
             cluster.standing(*node).is_live() && cluster.mode(*node).is_in_service()
@@ -200,7 +200,7 @@ impl Context {
         let doubtful: Vec<BlockId> = doubtful.collect();
         drop(cluster);
         for block in doubtful {
-            self.cluster_state.note_doubtful(block);
+            self.cluster_state.queue_repair_check(block);
         }
     }
 }

@@ -7,7 +7,7 @@ use doldam_client::Permissions;
 /// The sticky bit.
 const STICKY: u32 = 0o1000;
 /// The `rwx` bits of the owner, the group and others.
-const EVERYBODY: u32 = 0o777;
+const ALL_RWX: u32 = 0o777;
 
 /// A new mode, or a change of the current one.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -68,12 +68,12 @@ impl Step {
                         'u' => 0o700,
                         'g' => 0o070,
                         'o' => 0o007,
-                        'a' => EVERYBODY,
+                        'a' => ALL_RWX,
                         _ => return None,
                     },
             )
         })?;
-        let whose = if whose == 0 { EVERYBODY } else { whose };
+        let whose = if whose == 0 { ALL_RWX } else { whose };
         let mut steps = Vec::new();
         while let Some(sign) = rest.chars().next() {
             let letters = &rest[1..];

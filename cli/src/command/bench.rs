@@ -49,11 +49,11 @@ pub(crate) async fn run(session: &mut Session, command: BenchCommand) -> Command
 }
 
 /// A temporary directory in the cluster for one benchmark run.
-struct Workplace {
+struct ScratchDirectory {
     path: FsPath,
 }
 
-impl Workplace {
+impl ScratchDirectory {
     /// Creates a directory with a random name under `parent`.
     async fn make(session: &Session, client: &Client, parent: &str) -> Result<Self, CommandError> {
         let name = format!("doldam-bench-{:016x}", session.seams.random.next_u64());

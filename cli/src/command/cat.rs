@@ -28,14 +28,14 @@ pub(crate) struct CatArgs {
 /// # Errors
 /// Fails if the cluster is unreachable or standard output cannot be written.
 pub(crate) async fn run(session: &mut Session, args: CatArgs) -> CommandResult {
-    pour(session, &args.paths).await
+    stream_out(session, &args.paths).await
 }
 
 /// Writes the content of all files that match the paths or patterns in `typed` to standard output.
 ///
 /// # Errors
 /// Fails in the same cases as [`run`].
-pub(crate) async fn pour(session: &mut Session, typed: &[String]) -> CommandResult {
+pub(crate) async fn stream_out(session: &mut Session, typed: &[String]) -> CommandResult {
     let client = session.connect().await?;
     let mut outcomes = Outcomes::default();
     session.progress.start_beside_content("read");
@@ -43,7 +43,7 @@ pub(crate) async fn pour(session: &mut Session, typed: &[String]) -> CommandResu
     let mut found = expand_files(&client, "read", typed);
     while let Some(entry) = outcomes.next(session, &mut found).await {
         session.progress.expect_file(entry.status.length);
-        let poured = pour_one(session, &client, &entry, &mut sink).await;
+        let poured = stream_file(session, &client, &entry, &mut sink).await;
         if outcomes.take(session, poured)? == Some(false) {
             break;
         }
@@ -53,7 +53,7 @@ pub(crate) async fn pour(session: &mut Session, typed: &[String]) -> CommandResu
 }
 
 /// Writes one file to `sink`. Returns false if the reader of standard output has closed it.
-async fn pour_one(
+async fn stream_file(
     session: &Session,
     client: &Client,
     entry: &RemoteEntry,
@@ -63,7 +63,7 @@ async fn pour_one(
     let progress = session.progress.start_file(entry.path.as_str(), Some(entry.status.length));
     let opened = client.open(&entry.path).await;
     let mut reader = opened.map_err(CommandError::cluster("read", &entry.path))?;
-    let poured = sink.pour(&mut reader, &*progress.advance()).await;
+    let poured = sink.stream_out(&mut reader, &*progress.advance()).await;
     let verification = VerificationRecord::from(&reader.verification());
     for text in verification.warnings(entry.path.as_str()) {
         session.messages.warn(&text);

@@ -17,7 +17,7 @@ use crate::exit_code::ExitCode;
 use crate::session::Session;
 use crate::transfer::destination::remote_path;
 use crate::tree::expansion::expand_files;
-use crate::tree::remote_tree::{RemoteEntry, RemoteWalk, look_at_all};
+use crate::tree::remote_tree::{RemoteEntry, RemoteWalk, stat_all};
 use crate::tree::sources::{Outcomes, must_be_file};
 use list::Listed;
 
@@ -161,7 +161,7 @@ async fn check(session: &mut Session, path: &Path, base: Option<FsPath>) -> Comm
     let lines = list::read(path, base)?;
     let client = session.connect().await?;
     // The exit code must be right even if standard output is closed early.
-    session.output.outlive_reader();
+    session.output.ignore_closed_pipe();
     let (mut outcomes, mut compared, mut failed) = (Outcomes::default(), 0_u64, 0_u64);
     let answers = lines.chunks(STAT_BATCH_MAX).map(|listed| compare(&client, listed));
     let mut answers = pin!(answers.buffered(REQUESTS_MAX));
@@ -204,7 +204,7 @@ async fn compare(
     listed: Vec<Result<Listed, CommandError>>,
 ) -> Result<Vec<Result<CheckRecord, CommandError>>, ClientError> {
     let paths: Vec<FsPath> = listed.iter().flatten().map(|listed| listed.path.clone()).collect();
-    let mut found = look_at_all(client, &paths).await?.into_iter();
+    let mut found = stat_all(client, &paths).await?.into_iter();
     let records = listed.into_iter().map(|listed| {
         let Listed { path, expected } = listed?;
         let status = found.next().transpose().map_err(CommandError::cluster("checksum", &path))?;

@@ -1,7 +1,7 @@
 //! `chgrp`: changes the group of files and directories.
 
 use crate::args::parse_account;
-use crate::command::chown::{NewOwner, give};
+use crate::command::chown::{NewOwner, change_owner};
 use crate::error::CommandResult;
 use crate::session::Session;
 use crate::tree::tree_change::TreeArgs;
@@ -28,5 +28,5 @@ pub(crate) struct ChgrpArgs {
 /// # Errors
 /// Fails if the cluster is unreachable or standard output cannot be written.
 pub(crate) async fn run(session: &mut Session, args: ChgrpArgs) -> CommandResult {
-    give(session, &args.tree, NewOwner::group(args.group)).await
+    change_owner(session, &args.tree, NewOwner::group(args.group)).await
 }

@@ -81,14 +81,18 @@ impl fmt::Display for ChownRecord {
 /// # Errors
 /// Fails if the cluster is unreachable or standard output cannot be written.
 pub(crate) async fn run(session: &mut Session, args: ChownArgs) -> CommandResult {
-    give(session, &args.tree, args.to).await
+    change_owner(session, &args.tree, args.to).await
 }
 
 /// Sets the owner and group of all paths that `tree` selects.
 ///
 /// # Errors
 /// Fails in the same cases as [`run`].
-pub(crate) async fn give(session: &mut Session, tree: &TreeArgs, to: NewOwner) -> CommandResult {
+pub(crate) async fn change_owner(
+    session: &mut Session,
+    tree: &TreeArgs,
+    to: NewOwner,
+) -> CommandResult {
     let NewOwner { owner, group } = to;
     change_each(session, tree, async |client, entry| {
         let given = client.set_owner(&entry.path, owner.as_deref(), group.as_deref()).await;

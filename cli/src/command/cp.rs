@@ -102,10 +102,10 @@ pub(crate) async fn run(session: &mut Session, args: CpArgs) -> CommandResult {
     let typed = if first[0].status.is_dir() { target.as_str() } else { &args.target };
     let placement = place(typed, existing, count)?;
     let names = Names::new("copy", target.as_str(), args.overwrite);
-    outcomes.keep_apart(session, &mut sources, count, &args.sources, names).await;
+    outcomes.reject_name_collisions(session, &mut sources, count, &args.sources, names).await;
 
     session.progress.start("copy");
-    session.output.outlive_reader();
+    session.output.ignore_closed_pipe();
     let umask = session.client_config().umask;
     let tree = Tree::new(&client, sources, target, placement, umask);
     let jobs = tree.into_jobs(session.progress.clone());

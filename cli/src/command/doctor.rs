@@ -127,7 +127,7 @@ pub(crate) async fn run(session: &mut Session, _args: DoctorArgs) -> CommandResu
         session.credentials.is_some(),
     ));
     examined.findings.sort_by_key(|finding| finding.severity);
-    session.output.outlive_reader();
+    session.output.ignore_closed_pipe();
     session.output.record(&examined)?;
     Ok(code)
 }

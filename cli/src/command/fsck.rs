@@ -163,7 +163,7 @@ pub(crate) async fn run(session: &mut Session, args: FsckArgs) -> CommandResult 
         return Ok(outcomes.exit_code());
     }
     if !session.output.is_json() && !session.global.quiet {
-        session.output.outlive_reader();
+        session.output.ignore_closed_pipe();
         session.output.text(&findings.in_words(path.as_str()))?;
     }
     Ok(if findings.any() { ExitCode::AnswerIsNo } else { ExitCode::Done })

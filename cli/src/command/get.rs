@@ -109,7 +109,7 @@ impl fmt::Display for FetchedRecord {
             human_bytes(self.bytes),
             human_seconds(self.seconds),
             human_rate(self.bytes - self.saved_bytes, self.seconds),
-            self.verification.detours(),
+            self.verification.failover_summary(),
         )?;
         match &self.digest {
             Some(digest) => write!(formatter, ", blake3 {digest}"),
@@ -124,7 +124,7 @@ impl fmt::Display for FetchedRecord {
 /// Fails if the download cannot start. Failures of individual files are reported and affect only the exit code.
 pub(crate) async fn run(session: &mut Session, args: GetArgs) -> CommandResult {
     if !args.is_resumable() {
-        return cat::pour(session, &args.operands.sources).await;
+        return cat::stream_out(session, &args.operands.sources).await;
     }
     let start = session.now();
     let settings = session.settings.clone().with_parallel(&args.parallel);
@@ -138,11 +138,13 @@ pub(crate) async fn run(session: &mut Session, args: GetArgs) -> CommandResult {
     let count = outcomes.count_sources(&args.operands.sources, &first);
     let placement = find_place(&client, &args, &first, count).await?;
     let names = Names::new("get", &args.operands.target, args.overwrite);
-    outcomes.keep_apart(session, &mut sources, count, &args.operands.sources, names).await;
+    outcomes
+        .reject_name_collisions(session, &mut sources, count, &args.operands.sources, names)
+        .await;
     let several = count > 1 || first[0].status.is_dir();
 
     session.progress.start("get");
-    session.output.outlive_reader();
+    session.output.ignore_closed_pipe();
     let (way, filling) = preserve::way();
     let way = args.preserve.then_some(way);
     let tree = Tree::new(&client, sources, args.operands.target.clone(), placement, way);

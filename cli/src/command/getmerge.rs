@@ -200,7 +200,8 @@ impl<'a> Merge<'a> {
         self.session.progress.expect_file(length);
         let progress = self.session.progress.start_file(entry.path.as_str(), Some(length));
         let mut reader = self.client.open(&entry.path).await.map_err(failed())?;
-        let goes_on = self.sink.pour(&mut reader, &*progress.advance()).await.map_err(failed())?;
+        let goes_on =
+            self.sink.stream_out(&mut reader, &*progress.advance()).await.map_err(failed())?;
         self.bytes += reader.status().length;
         self.files += 1;
         let ends_line = self.args.nl && !(self.args.skip_empty_file && length == 0);

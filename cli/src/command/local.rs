@@ -30,7 +30,7 @@ const DATANODES_DEFAULT: usize = 3;
 /// The timeout for all datanodes to become live.
 const LIVE_WITHIN: Duration = Duration::from_secs(30);
 /// How often the datanodes are polled while waiting for them to become live.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Run a whole cluster, with its namenodes and datanodes, in one process on this machine.
 ///
@@ -302,6 +302,6 @@ async fn wait_until_live(session: &Session, cluster: &Cluster) -> Result<(), Com
                 next_step: "run with -v and check the log".to_owned(),
             });
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -9,14 +9,14 @@ use crate::args::parse_remote;
 use crate::error::{CommandError, CommandResult};
 use crate::output::entry::{EntryRecord, EntryStyle};
 use crate::session::Session;
-use crate::tree::expansion::{expand, second_look};
+use crate::tree::expansion::{expand, skip_reported_errors};
 use crate::tree::remote_tree::{
     Order, RemoteEntry, RemoteWalk, SortKey, entries_of, is_trash, joined,
 };
 use crate::tree::sources::Outcomes;
 
 /// The number of files whose live replica counts are requested concurrently for `--live`.
-const QUESTIONS_MAX: usize = 16;
+const REQUESTS_MAX: usize = 16;
 
 /// List directory contents.
 ///
@@ -134,7 +134,7 @@ pub(crate) async fn run(session: &mut Session, args: LsArgs) -> CommandResult {
     // Directories are listed after the files. There may be too many to keep in memory, so the arguments are expanded
     // again.
     let mut found = if first.len() > 1 {
-        second_look(expand(&client, "list", &args.paths)).boxed_local()
+        skip_reported_errors(expand(&client, "list", &args.paths)).boxed_local()
     } else {
         stream::iter(first).map(Ok).boxed_local()
     };
@@ -217,7 +217,7 @@ async fn print(
         }
         Ok::<_, CommandError>(record)
     });
-    let mut entries = std::pin::pin!(entries.buffered(QUESTIONS_MAX));
+    let mut entries = std::pin::pin!(entries.buffered(REQUESTS_MAX));
     let mut is_any = false;
     while let Some(record) = entries.next().await {
         if let Some(record) = outcomes.take(session, record)? {

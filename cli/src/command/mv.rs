@@ -77,7 +77,7 @@ pub(crate) async fn run(session: &mut Session, args: MvArgs) -> CommandResult {
     let typed = if first[0].status.is_dir() { target.as_str() } else { &args.target };
     let placement = place(typed, existing, count)?;
     let names = Names::new("move", target.as_str(), args.replace);
-    outcomes.keep_apart(session, &mut sources, count, &args.sources, names).await;
+    outcomes.reject_name_collisions(session, &mut sources, count, &args.sources, names).await;
     // Move sources sequentially unless they are known to be independent: a later one may have the same destination as
     // an earlier one, or be inside it.
     let moves_max = if are_apart(&args.sources) { CHANGES_MAX } else { 1 };

@@ -178,10 +178,10 @@ pub(crate) async fn run(session: &mut Session, args: PutArgs) -> CommandResult {
     let count = outcomes.count_sources(&args.sources, &first);
     let placement = find_place(&store.client, &args, &first, &target, count).await?;
     let names = Names::new("store", target.as_str(), args.overwrite);
-    outcomes.keep_apart(session, &mut sources, count, &args.sources, names).await;
+    outcomes.reject_name_collisions(session, &mut sources, count, &args.sources, names).await;
 
     session.progress.start("put");
-    session.output.outlive_reader();
+    session.output.ignore_closed_pipe();
     let (way, filling) = preserve::way();
     let way = args.preserve.then_some(way);
     let tree = Tree::new(&store.client, sources, target, placement, args.parents, way);
@@ -348,8 +348,11 @@ impl Store {
         let report = if let LocalKind::File(bytes) = job.kind {
             options.resume = resume::choose(self.resumes, bytes);
             let put = || self.client.put_prefix(&job.source, &job.target, options.clone());
-            let stored =
-                if self.resumes { self.lease_wait.outlast(put).await } else { put().await };
+            let stored = if self.resumes {
+                self.lease_wait.retry_until_lease_expires(put).await
+            } else {
+                put().await
+            };
             let (report, prefix) = stored.map_err(CommandError::cluster("store", &job.target))?;
             growth::warn(&self.messages, &job.source, prefix);
             report

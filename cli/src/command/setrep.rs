@@ -14,13 +14,13 @@ use crate::error::{CommandError, CommandResult};
 use crate::failover::Failovers;
 use crate::output::size::human_seconds;
 use crate::session::Session;
-use crate::tree::expansion::{expand, second_look};
+use crate::tree::expansion::{expand, skip_reported_errors};
 use crate::tree::remote_tree::RemoteEntry;
 use crate::tree::sources::{Outcomes, must_be_file};
 use crate::tree::tree_change::{change_all, walk_all};
 
 /// How often `-w` polls a file that has not reached its replication factor.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Set the replication factor of files.
 ///
@@ -126,7 +126,7 @@ async fn wait_for_all(
     let deadline = session.now() + args.wait_max;
     let mut failovers = Failovers::detect(client).await;
     let found = walk_all(client, expand(client, "wait for", &args.paths), args.recursive);
-    let mut found = pin!(second_look(found));
+    let mut found = pin!(skip_reported_errors(found));
     while let Some(RemoteEntry { path, status }) = outcomes.next(session, &mut found).await {
         // Skip files with another replication factor: either changing them failed, which was reported, or they were
         // created since.
@@ -176,6 +176,6 @@ async fn wait(
                         .to_owned(),
             });
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -28,7 +28,7 @@ use crate::transfer::destination::remote_path;
 use crate::transfer::{self, SLOTS_DEFAULT, preserve};
 use change::{Action, ChangeRecord, Step};
 use directories::Directories;
-use endpoints::Towards;
+use endpoints::TargetSide;
 use filter::Filter;
 use hdfs::Metadata;
 pub(crate) use hdfs::is_hdfs_source;
@@ -164,7 +164,7 @@ pub(crate) async fn run(session: &mut Session, mut args: SyncArgs) -> CommandRes
     let counts = Arc::new(Counts::default());
     session.progress.start("sync");
     if !args.dry_run {
-        session.output.outlive_reader();
+        session.output.ignore_closed_pipe();
     }
     let (stack, filling) = preserve::way();
     let mut open =
@@ -215,15 +215,15 @@ pub(crate) async fn run(session: &mut Session, mut args: SyncArgs) -> CommandRes
 }
 
 /// Returns the local directory, the cluster directory, and which of the two is the target.
-fn find_ends(source: &str, target: &str) -> Result<(PathBuf, FsPath, Towards), CommandError> {
+fn find_ends(source: &str, target: &str) -> Result<(PathBuf, FsPath, TargetSide), CommandError> {
     for typed in [source, target] {
         parse_local(typed).map_err(|why| {
             CommandError::request(format!("{typed}: {why}"), "write a cluster path as :/PATH")
         })?;
     }
     match (source.strip_prefix(':'), target.strip_prefix(':')) {
-        (None, Some(remote)) => Ok((source.into(), remote_path(remote)?, Towards::Cluster)),
-        (Some(remote), None) => Ok((target.into(), remote_path(remote)?, Towards::ThisMachine)),
+        (None, Some(remote)) => Ok((source.into(), remote_path(remote)?, TargetSide::Cluster)),
+        (Some(remote), None) => Ok((target.into(), remote_path(remote)?, TargetSide::ThisMachine)),
         (None, None) => Err(CommandError::request(
             format!("neither {source} nor {target} is in the cluster"),
             "prefix the cluster path with a colon, such as :/archive/photos",
@@ -286,8 +286,8 @@ mod tests {
     fn exactly_one_end_is_in_the_cluster() {
         let (local, remote, towards) = find_ends("photos", ":/a").unwrap();
         assert_eq!((local.as_path(), remote.as_str()), ("photos".as_ref(), "/a"));
-        assert_eq!(towards, Towards::Cluster);
-        assert_eq!(find_ends(":/a", "/photos").unwrap().2, Towards::ThisMachine);
+        assert_eq!(towards, TargetSide::Cluster);
+        assert_eq!(find_ends(":/a", "/photos").unwrap().2, TargetSide::ThisMachine);
         assert!(find_ends("/a", "/b").unwrap_err().next_step().contains("colon"));
         assert!(find_ends(":/a", ":/b").unwrap_err().next_step().contains("doldam cp"));
         assert!(find_ends("a", ":b").is_err(), "a relative path in the cluster");

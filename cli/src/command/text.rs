@@ -64,7 +64,7 @@ async fn print(client: &Client, entry: &RemoteEntry) -> Result<(), CommandError>
     let stdout = raw_stdout().map_err(CommandError::Output)?;
     let path = entry.path.to_string();
     let unpacking = tokio::task::spawn_blocking(move || {
-        unpack(&path, Chunks { receiver, chunk: Bytes::new() }, stdout)
+        decompress(&path, Chunks { receiver, chunk: Bytes::new() }, stdout)
     });
     let mut read = Ok(());
     loop {
@@ -111,7 +111,7 @@ enum Failure {
 }
 
 /// The compression format of a file.
-enum Packing {
+enum CompressionFormat {
     Nothing,
     Gzip,
     Zstd,
@@ -122,7 +122,7 @@ enum Packing {
     Hadoop(&'static str),
 }
 
-impl Packing {
+impl CompressionFormat {
     /// Detects the format from the file's first bytes, `start`. Formats without a magic number are detected by the
     /// extension of `path`, as in HDFS.
     fn of(start: &[u8], path: &str) -> Self {
@@ -150,26 +150,26 @@ impl Packing {
 }
 
 /// Copies `packed`, the content of the file at `path`, to `output`, decompressing it if it is compressed.
-fn unpack(path: &str, mut packed: impl Read, output: impl Write) -> Result<(), Failure> {
+fn decompress(path: &str, mut packed: impl Read, output: impl Write) -> Result<(), Failure> {
     let mut start = Vec::new();
     packed.by_ref().take(MAGIC_BYTES).read_to_end(&mut start).map_err(Failure::Packed)?;
-    let packing = Packing::of(&start, path);
+    let packing = CompressionFormat::of(&start, path);
     let packed =
         BufReader::with_capacity(BUFFER_BYTES, Read::chain(io::Cursor::new(start), packed));
     match packing {
-        Packing::Nothing => copy(packed, output),
-        Packing::Gzip => copy(MultiGzDecoder::new(packed), output),
-        Packing::Zstd => unpack_zstd(packed, output),
-        Packing::Deflate => unpack_deflate(packed, output),
-        Packing::Bzip2 => Err(Failure::Foreign {
+        CompressionFormat::Nothing => copy(packed, output),
+        CompressionFormat::Gzip => copy(MultiGzDecoder::new(packed), output),
+        CompressionFormat::Zstd => decompress_zstd(packed, output),
+        CompressionFormat::Deflate => decompress_deflate(packed, output),
+        CompressionFormat::Bzip2 => Err(Failure::Foreign {
             packer: "bzip2",
             next_step: "decompress it in a pipe: `doldam cat FILE | bzip2 -d`",
         }),
-        Packing::Lz4 => Err(Failure::Foreign {
+        CompressionFormat::Lz4 => Err(Failure::Foreign {
             packer: "lz4",
             next_step: "decompress it in a pipe: `doldam cat FILE | lz4 -d`",
         }),
-        Packing::Hadoop(packer) => Err(Failure::Foreign {
+        CompressionFormat::Hadoop(packer) => Err(Failure::Foreign {
             packer,
             next_step: "download it with `doldam get`, and print it with `hadoop fs -text file:///DIR/FILE`",
         }),
@@ -177,7 +177,7 @@ fn unpack(path: &str, mut packed: impl Read, output: impl Write) -> Result<(), F
 }
 
 /// Decompresses one or more concatenated zlib streams.
-fn unpack_deflate(mut packed: impl BufRead, mut output: impl Write) -> Result<(), Failure> {
+fn decompress_deflate(mut packed: impl BufRead, mut output: impl Write) -> Result<(), Failure> {
     while !packed.fill_buf().map_err(Failure::Packed)?.is_empty() {
         copy(ZlibDecoder::new(&mut packed), &mut output)?;
     }
@@ -186,7 +186,7 @@ fn unpack_deflate(mut packed: impl BufRead, mut output: impl Write) -> Result<()
 
 /// Decompresses all frames, because `zstd` and `pzstd` may write several. Skippable frames, which hold lengths or an
 /// index, are ignored.
-fn unpack_zstd(mut packed: impl BufRead, mut output: impl Write) -> Result<(), Failure> {
+fn decompress_zstd(mut packed: impl BufRead, mut output: impl Write) -> Result<(), Failure> {
     while !packed.fill_buf().map_err(Failure::Packed)?.is_empty() {
         let length: u64 = match StreamingDecoder::new(&mut packed) {
             Ok(frame) => {
@@ -250,7 +250,7 @@ mod tests {
 
     fn unpacked_from(path: &str, packed: &[u8]) -> Option<Vec<u8>> {
         let mut output = Vec::new();
-        unpack(path, packed, &mut output).ok().map(|()| output)
+        decompress(path, packed, &mut output).ok().map(|()| output)
     }
 
     #[test]

@@ -11,7 +11,7 @@ use std::time::Duration;
 use doldam_client::{Client, ClusterStatus, NodeState, RepairReport};
 use tokio::time::sleep;
 
-use self::answers::Answers;
+use self::answers::ResponseTimes;
 use self::rates::Rates;
 use self::screen::{Screen, quit_key};
 use self::view::{TopRecord, frame};
@@ -30,7 +30,7 @@ const TIMEOUT_WITH_NODES: Duration = Duration::from_secs(1);
 const COPIES_MAX: u32 = 5;
 /// The maximum number of polls for `--once`, which waits for two heartbeats from every live datanode to compute its
 /// rates.
-const LOOKS_MAX: u32 = 5;
+const POLLS_MAX: u32 = 5;
 
 /// Show a live view of namenodes, datanodes, throughput and re-replication.
 ///
@@ -90,12 +90,12 @@ async fn once(session: &mut Session, client: &Client, every: Duration) -> Comman
         rates.note(session.now(), &status.report, status.group.term);
         looks += 1;
         let live = status.report.datanodes.iter().filter(|node| node.node.state == NodeState::Live);
-        if looks == LOOKS_MAX || live.clone().all(|node| rates.of_node(node.node.id).is_some()) {
+        if looks == POLLS_MAX || live.clone().all(|node| rates.of_node(node.node.id).is_some()) {
             break (status, repair);
         }
         sleep(every).await;
     };
-    let mut answers = Answers::default();
+    let mut answers = ResponseTimes::default();
     answers.ask(&report, client, TIMEOUT, &session.seams).await;
     session.output.record(&TopRecord::new(&report, group, &repair, &rates, &answers))?;
     Ok(ExitCode::Done)
@@ -104,7 +104,7 @@ async fn once(session: &mut Session, client: &Client, every: Duration) -> Comman
 /// Refreshes the view until this future is dropped or the terminal is closed.
 async fn watch(session: &mut Session, client: &Client, every: Duration) -> CommandResult {
     let colors = session.colors_output();
-    let (mut rates, mut answers) = (Rates::default(), Answers::default());
+    let (mut rates, mut answers) = (Rates::default(), ResponseTimes::default());
     let mut last: Option<TopRecord> = None;
     loop {
         let trouble = match look(session, client).await {

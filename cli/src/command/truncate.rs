@@ -19,7 +19,7 @@ use crate::tree::tree_change::change_apart;
 
 /// The number of files that are truncated concurrently. It is small, because each may hold its last block in memory
 /// while that block is rewritten.
-const CUTS_MAX: usize = 4;
+const TRUNCATIONS_MAX: usize = 4;
 
 /// Truncate files to LENGTH bytes.
 ///
@@ -76,7 +76,7 @@ pub(crate) async fn run(session: &mut Session, args: TruncateArgs) -> CommandRes
     // Arguments are processed in order, because two of them may name the same file.
     for typed in &args.paths {
         let found = expand_files(&client, "truncate", slice::from_ref(typed));
-        let mut cuts = pin!(change_apart(found, CUTS_MAX, &truncate));
+        let mut cuts = pin!(change_apart(found, TRUNCATIONS_MAX, &truncate));
         while let Some(truncated) = cuts.next().await {
             if let Some(record) = outcomes.take(session, truncated)? {
                 session.changed(&record)?;

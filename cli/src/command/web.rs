@@ -20,7 +20,7 @@ use crate::session::Session;
 use crate::signals::Signals;
 
 /// How long the server waits at shutdown for its interrupted uploads to be aborted in the cluster.
-const SETTLE_WITHIN: Duration = Duration::from_secs(2);
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Serve the web UI and HTTP file access in the foreground.
 ///
@@ -111,7 +111,7 @@ pub(crate) async fn run(session: &mut Session, args: WebArgs) -> CommandResult {
     })?;
     session.output.flush()?;
     let result = server::serve(session, "web", &tasks, &mut signals).await;
-    web.settle(SETTLE_WITHIN).await;
+    web.settle(CLEANUP_TIMEOUT).await;
     result
 }
 

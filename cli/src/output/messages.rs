@@ -26,7 +26,7 @@ pub(crate) struct Messages {
     color: bool,
     progress: Progress,
     /// Whether this value or any of its clones has reported an error.
-    has_told_error: Arc<AtomicBool>,
+    error_reported: Arc<AtomicBool>,
 }
 
 /// A warning, printed on standard error.
@@ -52,13 +52,13 @@ impl Messages {
             quiet: global.quiet,
             color,
             progress,
-            has_told_error: Arc::default(),
+            error_reported: Arc::default(),
         }
     }
 
     /// Prints an error with its causes and the suggested next step.
     pub(crate) fn error(&self, error: &CommandError) {
-        self.has_told_error.store(true, Ordering::Relaxed);
+        self.error_reported.store(true, Ordering::Relaxed);
         if self.json {
             self.json_line(&ErrorRecord::new(self.command, error));
             return;
@@ -73,13 +73,13 @@ impl Messages {
     }
 
     /// Whether any error has been reported so far.
-    pub(crate) fn have_told_error(&self) -> bool {
-        self.has_told_error.load(Ordering::Relaxed)
+    pub(crate) fn has_reported_error(&self) -> bool {
+        self.error_reported.load(Ordering::Relaxed)
     }
 
     /// Reports failure number `count` of a command that handles several files. In text mode, only the first includes
     /// the next step.
-    pub(crate) fn one_of_many(&self, error: &CommandError, count: u64) {
+    pub(crate) fn report_failure(&self, error: &CommandError, count: u64) {
         if count == 1 {
             self.error(error);
         } else if self.json {
@@ -158,7 +158,7 @@ pub(crate) mod testing {
             quiet: true,
             color: false,
             progress: Progress::new(false),
-            has_told_error: Arc::default(),
+            error_reported: Arc::default(),
         }
     }
 }

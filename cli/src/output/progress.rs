@@ -122,7 +122,7 @@ impl Progress {
 
     /// Summarizes the work done so far, or returns `None` if there is none. For example:
     /// `3 of 7 files done, 1.2 GiB sent or received; 152 paths changed so far`.
-    pub(crate) fn what_is_done(&self) -> Option<String> {
+    pub(crate) fn summary_so_far(&self) -> Option<String> {
         let expected = self.counts.files_expected.load(Ordering::Relaxed);
         let transferred = (expected > 0).then(|| {
             let done = self.counts.files_done.load(Ordering::Relaxed);
@@ -196,9 +196,9 @@ mod tests {
     #[test]
     fn what_is_done_counts_files_and_bytes_without_a_terminal() {
         let progress = Progress::new(false);
-        assert_eq!(progress.what_is_done(), None);
+        assert_eq!(progress.summary_so_far(), None);
         progress.path_changed();
-        assert_eq!(progress.what_is_done().as_deref(), Some("1 path changed so far"));
+        assert_eq!(progress.summary_so_far().as_deref(), Some("1 path changed so far"));
         progress.start("put");
         progress.expect_file(10);
         progress.expect_file(3 << 20);
@@ -209,7 +209,7 @@ mod tests {
         second.advance()(1 << 20);
         drop(second);
         assert_eq!(
-            progress.what_is_done().as_deref(),
+            progress.summary_so_far().as_deref(),
             Some("1 of 2 files done, 1.0 MiB sent or received; 1 path changed so far")
         );
     }

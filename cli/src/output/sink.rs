@@ -59,7 +59,7 @@ impl Sink {
     ///
     /// # Errors
     /// Fails if the file cannot be read to its end.
-    pub(crate) async fn pour(
+    pub(crate) async fn stream_out(
         &mut self,
         reader: &mut FileReader,
         advance: &(dyn Fn(u64) + Send + Sync),

@@ -102,7 +102,7 @@ impl From<&Verification> for VerificationRecord {
 
 impl VerificationRecord {
     /// Describes the failovers and hedged reads as a suffix for the result line. It is empty if there were none.
-    pub(crate) fn detours(&self) -> String {
+    pub(crate) fn failover_summary(&self) -> String {
         let mut text = String::new();
         if self.failovers > 0 {
             let times = counted(self.failovers, "time", "times");
@@ -135,10 +135,10 @@ mod tests {
     #[test]
     fn detours_are_told_only_if_there_were_any() {
         let mut record = VerificationRecord::default();
-        assert_eq!(record.detours(), "");
+        assert_eq!(record.failover_summary(), "");
         (record.failovers, record.hedges, record.hedges_won) = (1, 2, 1);
         let told = ", switched to another replica 1 time, 2 hedged reads (1 won)";
-        assert_eq!(record.detours(), told);
+        assert_eq!(record.failover_summary(), told);
     }
 
     #[test]

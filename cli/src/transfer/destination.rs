@@ -6,7 +6,7 @@ mod names;
 use doldam_proto::path::{FsPath, PathError};
 
 use crate::error::CommandError;
-pub(crate) use names::{Claim, Names, Source, are_apart, end_alike};
+pub(crate) use names::{Claim, Names, Source, are_apart, share_last_component};
 
 /// The type of the existing entry at the target path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

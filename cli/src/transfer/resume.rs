@@ -17,7 +17,7 @@ use crate::output::size::human_bytes;
 
 /// Files larger than this keep their partial data after an interruption, even without `--resume`. The cost, three small
 /// requests, is negligible compared with the transfer.
-const KEPT_BYTES_MIN: u64 = 128 << 20;
+const RESUMABLE_BYTES_MIN: u64 = 128 << 20;
 /// The extra time to wait beyond the lease expiry that was first reported, because lease recovery may still have to
 /// close the file.
 const GRACE: Duration = Duration::from_secs(10);
@@ -26,7 +26,7 @@ const GRACE: Duration = Duration::from_secs(10);
 pub(crate) fn choose(asked: bool, bytes: u64) -> Resume {
     match asked {
         true => Resume::Now,
-        false if bytes > KEPT_BYTES_MIN => Resume::Later,
+        false if bytes > RESUMABLE_BYTES_MIN => Resume::Later,
         false => Resume::Never,
     }
 }
@@ -54,7 +54,10 @@ impl LeaseWait {
     ///
     /// # Errors
     /// Returns the error of the last attempt, which is the lease conflict if the other writer is still alive.
-    pub(crate) async fn outlast<T, F>(&self, attempt: impl Fn() -> F) -> Result<T, ClientError>
+    pub(crate) async fn retry_until_lease_expires<T, F>(
+        &self,
+        attempt: impl Fn() -> F,
+    ) -> Result<T, ClientError>
     where
         F: Future<Output = Result<T, ClientError>>,
     {
@@ -90,8 +93,8 @@ mod tests {
 
     #[test]
     fn only_large_files_are_kept_unasked() {
-        assert_eq!(choose(false, KEPT_BYTES_MIN), Resume::Never);
-        assert_eq!(choose(false, KEPT_BYTES_MIN + 1), Resume::Later);
+        assert_eq!(choose(false, RESUMABLE_BYTES_MIN), Resume::Never);
+        assert_eq!(choose(false, RESUMABLE_BYTES_MIN + 1), Resume::Later);
         assert_eq!(choose(true, 0), Resume::Now);
     }
 
@@ -108,9 +111,9 @@ mod tests {
             0 => Err(ClientError::from(held(0))),
             _ => Ok(7),
         };
-        assert_eq!(lease_wait.outlast(attempt).await.unwrap(), 7);
+        assert_eq!(lease_wait.retry_until_lease_expires(attempt).await.unwrap(), 7);
         assert_eq!(attempts.load(Ordering::Relaxed), 2);
         let missing = async || Err::<(), _>(FsError::NotFound { path: "/a".to_owned() }.into());
-        assert!(lease_wait.outlast(missing).await.unwrap_err().is_not_found());
+        assert!(lease_wait.retry_until_lease_expires(missing).await.unwrap_err().is_not_found());
     }
 }

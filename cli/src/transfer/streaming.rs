@@ -31,7 +31,7 @@ pub(crate) async fn store(
     advance: &Advance,
 ) -> Result<WriteReport, StreamFailure> {
     if let Err(failure) = feed(source, &mut writer, advance).await {
-        return Err(give_up(writer, failure).await);
+        return Err(abort_write(writer, failure).await);
     }
     writer.close().await.map_err(StreamFailure::Cluster)
 }
@@ -62,7 +62,7 @@ async fn write(
     Ok(())
 }
 
-async fn give_up(writer: FileWriter, failure: StreamFailure) -> StreamFailure {
+async fn abort_write(writer: FileWriter, failure: StreamFailure) -> StreamFailure {
     // If aborting fails too, the write is discarded when the lease expires. Report the original failure.
     drop(writer.abandon().await);
     failure

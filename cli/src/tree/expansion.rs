@@ -43,15 +43,15 @@ pub(crate) async fn for_target(
     target: &FsPath,
 ) -> Result<Found, CommandError> {
     let is_alone = typed.len() == 1;
-    if typed.iter().any(|typed| looks_into(typed, target, is_alone)) {
-        return found_beforehand(found, target, SOURCES_MAX).await;
+    if typed.iter().any(|typed| may_match_in_target(typed, target, is_alone)) {
+        return buffer_matches(found, target, SOURCES_MAX).await;
     }
     Ok(found)
 }
 
 /// Filters a second expansion of the same paths. Drops the errors for missing and forbidden paths, which the first
 /// expansion has already reported.
-pub(crate) fn second_look(
+pub(crate) fn skip_reported_errors(
     found: impl Stream<Item = Result<RemoteEntry, CommandError>>,
 ) -> impl Stream<Item = Result<RemoteEntry, CommandError>> {
     found.filter(|found| {
@@ -61,7 +61,7 @@ pub(crate) fn second_look(
 }
 
 /// Whether `typed` is a pattern that could match entries that the command creates under `target`.
-fn looks_into(typed: &str, target: &FsPath, is_alone: bool) -> bool {
+fn may_match_in_target(typed: &str, target: &FsPath, is_alone: bool) -> bool {
     let Ok(steps) = glob::parse(typed) else { return false };
     let names = steps.iter().take_while(|step| matches!(step, Step::Name(_))).count();
     // A single pattern whose literal prefix is below the target is safe: its matches cannot replace their own
@@ -71,11 +71,7 @@ fn looks_into(typed: &str, target: &FsPath, is_alone: bool) -> bool {
         && glob::descend_all(&steps, target.components()).iter().any(|steps| !steps.is_empty())
 }
 
-async fn found_beforehand(
-    found: Found,
-    target: &FsPath,
-    max: usize,
-) -> Result<Found, CommandError> {
+async fn buffer_matches(found: Found, target: &FsPath, max: usize) -> Result<Found, CommandError> {
     let all: Vec<_> = found.take(max + 1).collect().await;
     if all.len() > max {
         return Err(CommandError::request(
@@ -268,10 +264,18 @@ mod tests {
             ("/**/x", "/out/below", true),
             ("/in/**", "/out", false),
         ] {
-            assert_eq!(looks_into(pattern, &path(target), true), expected, "{pattern} {target}");
+            assert_eq!(
+                may_match_in_target(pattern, &path(target), true),
+                expected,
+                "{pattern} {target}"
+            );
         }
         for (pattern, expected) in [("/d/sub/*", true), ("/d/sub", false), ("/e/sub/*", false)] {
-            assert_eq!(looks_into(pattern, &path("/d"), false), expected, "{pattern} and others");
+            assert_eq!(
+                may_match_in_target(pattern, &path("/d"), false),
+                expected,
+                "{pattern} and others"
+            );
         }
     }
 
@@ -281,10 +285,10 @@ mod tests {
             Ok::<_, CommandError>(RemoteEntry { path: path(name), status: file_status(1) })
         };
         let found = || stream::iter([entry("/a"), entry("/b"), entry("/c")]).boxed_local();
-        let all = found_beforehand(found(), &path("/t"), 3).await.unwrap();
+        let all = buffer_matches(found(), &path("/t"), 3).await.unwrap();
         let all: Vec<String> = all.map(|found| found.unwrap().path.to_string()).collect().await;
         assert_eq!(all, ["/a", "/b", "/c"]);
-        let refused = found_beforehand(found(), &path("/t"), 2).await.err().unwrap().to_string();
+        let refused = buffer_matches(found(), &path("/t"), 2).await.err().unwrap().to_string();
         assert!(refused.contains("more than 2 paths match"), "{refused}");
     }
 }

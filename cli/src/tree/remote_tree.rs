@@ -41,7 +41,7 @@ pub(crate) fn joined(folder: &FsPath, name: &str) -> Result<FsPath, CommandError
 ///
 /// # Errors
 /// Fails if the cluster does not respond.
-pub(crate) async fn look_at_all<P: AsRef<str>>(
+pub(crate) async fn stat_all<P: AsRef<str>>(
     client: &Client,
     paths: &[P],
 ) -> Result<Vec<Result<Option<FileStatus>, ClientError>>, ClientError> {

@@ -7,7 +7,7 @@ use futures::stream::{self, LocalBoxStream, Stream, StreamExt};
 use crate::error::CommandError;
 use crate::exit_code::{ExitCode, Tally};
 use crate::session::Session;
-use crate::transfer::destination::{Names, Source, are_apart, end_alike};
+use crate::transfer::destination::{Names, Source, are_apart, share_last_component};
 use crate::tree::remote_tree::RemoteEntry;
 
 /// Counts the results for several paths, and reports each failure immediately.
@@ -42,7 +42,7 @@ impl Outcomes {
     /// Reports and counts a failure.
     pub(crate) fn fail(&mut self, session: &Session, error: &CommandError) {
         self.tally.add_failure(error.exit_code());
-        session.messages.one_of_many(error, self.tally.failed());
+        session.messages.report_failure(error, self.tally.failed());
     }
 
     /// Counts a directory, even an empty one, as a success if the number of failures is still `failed`.
@@ -101,7 +101,7 @@ impl Outcomes {
 
     /// Turns each source in `found` whose name collides with another one in the target into an error. If two arguments
     /// have the same last component, collisions are reported before anything is copied.
-    pub(crate) async fn keep_apart<S: Source + Clone + 'static>(
+    pub(crate) async fn reject_name_collisions<S: Source + Clone + 'static>(
         &mut self,
         session: &Session,
         found: &mut LocalBoxStream<'static, Result<S, CommandError>>,
@@ -115,7 +115,7 @@ impl Outcomes {
         }
         let all = std::mem::replace(found, stream::empty().boxed_local());
         *found = names.admit_all(all);
-        if end_alike(typed) {
+        if share_last_component(typed) {
             self.look_at_first(typed.len(), session, found).await;
         }
     }

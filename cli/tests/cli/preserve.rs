@@ -29,7 +29,7 @@ fn make_tree(home: &Home, root: &str) {
 }
 
 /// Returns the permissions and modification times of a local tree, in the order of [`TREE`].
-fn kept_here(root: &Path) -> Vec<(u32, u64)> {
+fn local_attributes(root: &Path) -> Vec<(u32, u64)> {
     let kept = |name: &str| {
         let found = fs::metadata(root.join(name)).unwrap();
         let modified = found.modified().unwrap().duration_since(UNIX_EPOCH).unwrap();
@@ -39,7 +39,7 @@ fn kept_here(root: &Path) -> Vec<(u32, u64)> {
 }
 
 /// Returns the permissions and modification times of a tree in the cluster.
-fn kept_in(cluster: &Cluster, root: &str) -> Vec<(u32, u64)> {
+fn cluster_attributes(cluster: &Cluster, root: &str) -> Vec<(u32, u64)> {
     let kept = |name: &str| {
         let path = format!("{root}/{name}");
         let path = path.trim_end_matches("/.");
@@ -60,28 +60,28 @@ fn a_tree_keeps_its_permissions_and_times_there_and_back() {
     // exists.
     for _ in 0..2 {
         cluster.run(&["--user", "ann", "put", "--preserve", "--resume", "t", "/t"]).ok();
-        assert_eq!(kept_in(&cluster, "/t"), expected);
+        assert_eq!(cluster_attributes(&cluster, "/t"), expected);
     }
     for _ in 0..2 {
         cluster.run(&["get", "--preserve", "--resume", "/t", "back"]).ok();
-        assert_eq!(kept_here(&home.path("back")), expected);
+        assert_eq!(local_attributes(&home.path("back")), expected);
     }
 
     // A missing file is restored even though its directory is read-only.
     cluster.run(&["rm", "/t/closed/read-only"]).ok();
     cluster.run(&["--user", "ann", "put", "--preserve", "--resume", "t", "/t"]).ok();
-    assert_eq!(kept_in(&cluster, "/t"), expected);
+    assert_eq!(cluster_attributes(&cluster, "/t"), expected);
     let closed = home.path("back/closed");
     fs::set_permissions(&closed, Permissions::from_mode(0o700)).unwrap();
     fs::remove_file(closed.join("read-only")).unwrap();
     fs::set_permissions(&closed, Permissions::from_mode(0o550)).unwrap();
     cluster.run(&["get", "--preserve", "--resume", "/t", "back"]).ok();
-    assert_eq!(kept_here(&home.path("back")), expected);
+    assert_eq!(local_attributes(&home.path("back")), expected);
 
     // With `t/.`, only the contents are copied, so the target directory keeps its own permissions.
     cluster.run(&["mkdir", "/flat"]).ok();
     cluster.run(&["put", "--preserve", "t/.", "/flat"]).ok();
-    let flat = kept_in(&cluster, "/flat");
+    let flat = cluster_attributes(&cluster, "/flat");
     assert_eq!(flat[..3], expected[..3]);
     assert_eq!(flat[3].0, 0o755);
 
@@ -114,8 +114,8 @@ fn sync_preserves_a_tree_there_and_back_and_follows_changes() {
             assert_eq!(sync(&["--preserve", "--dry-run"], from, to), changes);
             assert_eq!(sync(&["--preserve"], from, to), changes);
         }
-        assert_eq!(kept_in(&cluster, "/t"), expected);
-        assert_eq!(kept_here(&home.path("back")), expected);
+        assert_eq!(cluster_attributes(&cluster, "/t"), expected);
+        assert_eq!(local_attributes(&home.path("back")), expected);
     };
     there_and_back(&["copy closed/read-only", "copy script"], &expected);
     there_and_back(&[], &expected);
@@ -132,7 +132,7 @@ fn sync_preserves_a_tree_there_and_back_and_follows_changes() {
     chmod("t/closed/read-only", 0o644);
     home.write("t/closed/read-only", "new content");
     chmod("t/closed/read-only", 0o444);
-    expected[0] = kept_here(&home.path("t"))[0];
+    expected[0] = local_attributes(&home.path("t"))[0];
     there_and_back(&["copy closed/read-only"], &expected);
     assert_eq!(fs::read(home.path("back/closed/read-only")).unwrap(), b"new content");
 

@@ -138,7 +138,7 @@ fn on_a_terminal_it_goes_on_until_q_and_gives_everything_back() {
     let mut terminal = Terminal::start(command);
     terminal.see("3 live of 3, ");
     terminal.see(", 0 files");
-    assert!(!terminal.takes_lines(), "keys come at once, and are not shown");
+    assert!(!terminal.is_canonical_with_echo(), "keys come at once, and are not shown");
     cluster.store("/file", "content");
     terminal.see(", 1 file");
     terminal.press("q");
@@ -146,7 +146,7 @@ fn on_a_terminal_it_goes_on_until_q_and_gives_everything_back() {
     // `top` switches to the terminal's alternate screen, and switches back when it exits.
     assert!(shown.text().starts_with("\x1b[?1049h"), "{:?}", shown.text());
     assert!(shown.text().ends_with("\x1b[?1049l"), "{:?}", shown.text());
-    assert!(terminal.takes_lines());
+    assert!(terminal.is_canonical_with_echo());
 }
 
 #[test]

@@ -8,15 +8,15 @@ use object_store::path::Path;
 const STORE: &str = "Doldam";
 
 /// Converts the error of a read, delete or listing. A directory is not an object, so it is reported as `NotFound`.
-pub(crate) fn of_reading(location: &Path, error: ClientError) -> Error {
+pub(crate) fn read_error(location: &Path, error: ClientError) -> Error {
     if is_gone(&error) {
         return Error::NotFound { path: location.to_string(), source: error.into() };
     }
-    of_writing(location, error)
+    write_error(location, error)
 }
 
 /// Converts the error of a write.
-pub(crate) fn of_writing(location: &Path, error: ClientError) -> Error {
+pub(crate) fn write_error(location: &Path, error: ClientError) -> Error {
     let path = location.to_string();
     match error.refusal() {
         None if matches!(error, ClientError::Unauthenticated { .. }) => {

@@ -9,11 +9,11 @@ use futures::{StreamExt, TryStreamExt};
 use object_store::path::Path;
 use object_store::{Extensions, ListResult, ObjectMeta, Result};
 
-use crate::error::{is_gone, is_replaced, of_reading};
+use crate::error::{is_gone, is_replaced, read_error};
 use crate::location::{object_at, path_of};
 
 /// The maximum number of directories that are checked for objects concurrently.
-const LOOKS_PARALLEL: usize = 16;
+const DIRECTORY_CHECKS_PARALLEL: usize = 16;
 
 /// Lists the objects under `prefix` recursively. With `offset`, only those that sort after it are returned.
 pub(crate) fn list(
@@ -43,7 +43,7 @@ impl Listing {
             let status = match self.walk.next().await? {
                 Ok(status) => status,
                 Err(error) if was_removed(&error) => continue,
-                Err(error) => return Some(Err(of_reading(&self.prefix, error))),
+                Err(error) => return Some(Err(read_error(&self.prefix, error))),
             };
             if is_hidden(&status.path, &self.prefix) {
                 if status.is_dir() {
@@ -102,7 +102,7 @@ pub(crate) async fn list_with_delimiter(
         let status = match entry {
             Ok(status) => status,
             Err(error) if was_removed(&error) => break,
-            Err(error) => return Err(of_reading(&prefix, error)),
+            Err(error) => return Err(read_error(&prefix, error)),
         };
         let path = format!("{prefix}/{}", status.path);
         if is_hidden(&path, &prefix) {
@@ -119,7 +119,7 @@ pub(crate) async fn list_with_delimiter(
         let first = list(client, Some(&directory), None).try_next().await;
         first.map(|first| first.map(|_| directory))
     });
-    let looks = stream::iter(looks).buffered(LOOKS_PARALLEL);
+    let looks = stream::iter(looks).buffered(DIRECTORY_CHECKS_PARALLEL);
     found.common_prefixes = looks.try_filter_map(async |prefix| Ok(prefix)).try_collect().await?;
     Ok(found)
 }

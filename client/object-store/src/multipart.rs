@@ -16,7 +16,7 @@ use object_store::{MultipartUpload, PutPayload, PutResult, Result, UploadPart};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 
-use crate::error::{generic, of_writing};
+use crate::error::{generic, write_error};
 use crate::write::result;
 
 /// A multipart upload in progress. Dropping it before completion aborts the upload and leaves no data behind.
@@ -71,7 +71,7 @@ impl MultipartUpload for Upload {
         _ = self.steps.send(Step::Part(payload, written));
         let wait = async move {
             match answer.await {
-                Ok(written) => written.map_err(|error| of_writing(&location, error)),
+                Ok(written) => written.map_err(|error| write_error(&location, error)),
                 Err(_) => Err(ended(&location)),
             }
         };
@@ -82,7 +82,7 @@ impl MultipartUpload for Upload {
         let writing = self.writing.take().ok_or_else(|| ended(&self.location))?;
         _ = self.steps.send(Step::Complete);
         let report = writing.await.unwrap_or(Err(ClientError::Stopped { operation: "upload" }));
-        report.map(result).map_err(|error| of_writing(&self.location, error))
+        report.map(result).map_err(|error| write_error(&self.location, error))
     }
 
     async fn abort(&mut self) -> Result<()> {

@@ -12,12 +12,12 @@ use object_store::{
     Result,
 };
 
-use crate::error::{generic, is_replaced, of_reading};
+use crate::error::{generic, is_replaced, read_error};
 use crate::location::{object, path_of};
 
 /// Ranges up to this size are read before `get` returns. If the object is replaced during that read, `get` retries with
 /// the new object.
-const READ_AT_ONCE_BYTES: u64 = 1 << 20;
+const EAGER_READ_BYTES: u64 = 1 << 20;
 /// The maximum number of times that `get` retries because the object was replaced during the read.
 const REPLACED_MAX: u32 = 100;
 
@@ -42,24 +42,24 @@ pub(crate) async fn get(
             Some(range) => range.as_range(meta.size).map_err(generic)?,
             None => 0..meta.size,
         };
-        if range.end - range.start > READ_AT_ONCE_BYTES {
+        if range.end - range.start > EAGER_READ_BYTES {
             let location = location.clone();
             let bytes = file.stream(range.clone());
-            let bytes = bytes.map_err(move |error| of_reading(&location, error)).boxed();
+            let bytes = bytes.map_err(move |error| read_error(&location, error)).boxed();
             return Ok(result(bytes, meta, range));
         }
         let length = (range.end - range.start) as usize;
         match file.read_at(range.start, length).await {
             Ok(bytes) => return Ok(result(stream::iter([Ok(bytes)]).boxed(), meta, range)),
             Err(error) if is_replaced(&error) && replaced < REPLACED_MAX => replaced += 1,
-            Err(error) => return Err(of_reading(location, error)),
+            Err(error) => return Err(read_error(location, error)),
         }
     }
 }
 
 async fn head(client: &Client, location: &Path, options: &GetOptions) -> Result<GetResult> {
     let status = client.stat(path_of(location)?).await;
-    let status = status.map_err(|error| of_reading(location, error))?;
+    let status = status.map_err(|error| read_error(location, error))?;
     if status.is_dir() {
         return Err(no_object(location));
     }
@@ -82,14 +82,14 @@ pub(crate) async fn get_ranges(
         match file.read_ranges(&ranges).await {
             Ok(found) => return Ok(found),
             Err(error) if is_replaced(&error) && replaced < REPLACED_MAX => replaced += 1,
-            Err(error) => return Err(of_reading(location, error)),
+            Err(error) => return Err(read_error(location, error)),
         }
     }
 }
 
 async fn open(client: &Client, location: &Path) -> Result<(FileReader, ObjectMeta)> {
     let file = client.open(path_of(location)?).await;
-    let file = file.map_err(|error| of_reading(location, error))?;
+    let file = file.map_err(|error| read_error(location, error))?;
     let meta = object(location.clone(), file.status());
     Ok((file, meta))
 }

@@ -7,7 +7,7 @@ use object_store::path::Path;
 use object_store::{Attributes, Error, Extensions, PutMode, PutPayload, PutResult, Result};
 
 use crate::DoldamStore;
-use crate::error::{generic, of_reading, of_writing};
+use crate::error::{generic, read_error, write_error};
 use crate::location::path_of;
 use crate::read::no_object;
 
@@ -74,7 +74,7 @@ fn options(store: &DoldamStore, location: &Path, mode: &PutMode) -> Result<Write
 /// Converts the error of a put. A conditional update of a missing object is a failed precondition, like an update with
 /// the wrong e-tag.
 fn refused(location: &Path, mode: &PutMode, error: ClientError) -> Error {
-    match (of_writing(location, error), mode) {
+    match (write_error(location, error), mode) {
         (Error::NotFound { path, source }, PutMode::Update(_)) => {
             Error::Precondition { path, source }
         }
@@ -94,14 +94,14 @@ pub(crate) fn result(report: WriteReport) -> PutResult {
 pub(crate) async fn delete(client: &Client, location: &Path) -> Result<()> {
     let path = path_of(location)?;
     require_object(client, location).await?;
-    client.delete(path, false).await.map_err(|error| of_reading(location, error))
+    client.delete(path, false).await.map_err(|error| read_error(location, error))
 }
 
 /// Fails unless `location` is an object. If a directory replaces the object right after this check, the following
 /// non-recursive delete can remove that directory only if it is empty.
 async fn require_object(client: &Client, location: &Path) -> Result<()> {
     let status = client.stat(path_of(location)?).await;
-    let status = status.map_err(|error| of_reading(location, error))?;
+    let status = status.map_err(|error| read_error(location, error))?;
     if status.is_dir() { Err(no_object(location)) } else { Ok(()) }
 }
 
@@ -115,9 +115,9 @@ pub(crate) async fn copy(client: &Client, from: &Path, to: &Path, overwrite: boo
         Some(FsError::NotFound { path } | FsError::IsADirectory { path })
             if path == source.as_str() =>
         {
-            of_reading(from, error)
+            read_error(from, error)
         }
-        _ => of_writing(to, error),
+        _ => write_error(to, error),
     })
 }
 
@@ -128,12 +128,12 @@ pub(crate) async fn rename(client: &Client, from: &Path, to: &Path, replace: boo
     let renamed = client.rename(&from_path, &to_path, replace).await;
     let renamed = match (renamed, to_path.parent()) {
         (Err(error), Some(parent)) if error.is_not_found() => {
-            client.mkdir(parent, true).await.map_err(|error| of_writing(to, error))?;
+            client.mkdir(parent, true).await.map_err(|error| write_error(to, error))?;
             client.rename(&from_path, &to_path, replace).await
         }
         (renamed, _) => renamed,
     };
     renamed.map_err(|error| {
-        if error.is_not_found() { of_reading(from, error) } else { of_writing(to, error) }
+        if error.is_not_found() { read_error(from, error) } else { write_error(to, error) }
     })
 }

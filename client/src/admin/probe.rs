@@ -152,7 +152,7 @@ impl Probe {
         let request = async {
             match expected {
                 Some(node) => verify_identity(&mut connection, node).await,
-                None => ask_for_nothing(&mut connection).await,
+                None => request_missing_block(&mut connection).await,
             }
         };
         match timeout(within, request).await {
@@ -161,7 +161,7 @@ impl Probe {
                 return probe.failed(ProbeStep::Handshake, source.to_string());
             }
             Ok(Err(error)) => return probe.failed(ProbeStep::Handshake, with_causes(&error)),
-            Err(_elapsed) => return probe.failed(ProbeStep::Handshake, too_late(within)),
+            Err(_elapsed) => return probe.failed(ProbeStep::Handshake, timeout_message(within)),
         }
         probe
     }
@@ -283,7 +283,7 @@ fn signed<Q>(message: Q, key: Option<&AccessKey>) -> tonic::Request<Q> {
 }
 
 /// Requests a block that does not exist. Any response proves that the datanode is serving.
-async fn ask_for_nothing(connection: &mut BlockConnection) -> Result<(), StreamError> {
+async fn request_missing_block(connection: &mut BlockConnection) -> Result<(), StreamError> {
     let operation = BlockOperation::Read(ReadBlock {
         id: NO_BLOCK,
         generation: Generation(1),
@@ -303,11 +303,11 @@ async fn step<T>(
 ) -> Result<T, String> {
     match timeout(within, doing).await {
         Ok(done) => done.map_err(|error| error.to_string()),
-        Err(_elapsed) => Err(too_late(within)),
+        Err(_elapsed) => Err(timeout_message(within)),
     }
 }
 
-fn too_late(within: Duration) -> String {
+fn timeout_message(within: Duration) -> String {
     format!("no response within {:.1} s", within.as_secs_f64())
 }
 

@@ -12,13 +12,13 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{Instant, timeout_at};
 
 use super::{StreamFailure, Streams, with_causes};
-use crate::engine::stall_detector::Answers;
+use crate::engine::stall_detector::ProbeResponses;
 
 /// Probes all datanodes of the block's pipeline, and returns a failure for the first unresponsive one. Returns `None`
 /// if all respond or the result is inconclusive.
 pub(super) async fn find_stuck(streams: &Streams, block: &AllocatedBlock) -> Option<StreamFailure> {
     let asked_at = Instant::now();
-    let mut answers = Answers::default();
+    let mut answers = ProbeResponses::default();
     let mut waiting: Vec<&NodeAddress> = block.targets.iter().collect();
     let asking = |node| async move { (node, probe(streams, node).await) };
     let mut probes: FuturesUnordered<_> = block.targets.iter().map(asking).collect();
@@ -31,7 +31,7 @@ pub(super) async fn find_stuck(streams: &Streams, block: &AllocatedBlock) -> Opt
                 waiting.retain(|other| other.id != node.id);
             }
             Ok(Some((node, Err(cause)))) => return Some(stuck(node, cause)),
-            Err(_elapsed) if !answers.is_proof(asked_at.elapsed()) => return None,
+            Err(_elapsed) if !answers.is_conclusive(asked_at.elapsed()) => return None,
             Err(_elapsed) => {
                 let node = *waiting.first()?;
                 return Some(stuck(node, format!("{node} did not respond within {limit:?}")));

@@ -40,7 +40,7 @@ use window::Window;
 /// How long to wait for an error message after a datanode stops accepting data.
 const REASON_WAIT: Duration = Duration::from_secs(1);
 /// How many times the pipeline's progress is checked per `probe_after` interval.
-const LOOKS_PER_WAIT: u32 = 4;
+const CHECKS_PER_PROBE_INTERVAL: u32 = 4;
 
 /// A block to send, with its pipeline and write settings.
 #[derive(Debug)]
@@ -76,7 +76,7 @@ pub(crate) struct SentBlock {
 
 impl SentBlock {
     /// Rewinds to the first `length` bytes and returns their hash, or `None` if `length` is 0.
-    fn go_back(
+    fn rewind(
         &mut self,
         length: u64,
         source: &BlockSource,
@@ -190,7 +190,7 @@ async fn send_over(
     watch: &dyn SendWatch,
 ) -> Result<wire::WriteDone, Failure> {
     let start = outgoing.start();
-    let value = sent.go_back(start, source).map_err(SendFailure::from)?;
+    let value = sent.rewind(start, source).map_err(SendFailure::from)?;
     let (reader, writer) = connection.halves();
     let nodes = outgoing.block.targets.len() as u32;
     writer.set_progress_deadline(streams.write_timeout * nodes);
@@ -204,9 +204,11 @@ async fn send_over(
 
     let tree = &mut sent.tree;
     let outcome = {
-        let stuck =
-            std::pin::pin!(watch_silence(streams, outgoing, || (window.heard(), window.is_owed())));
-        let left = std::pin::pin!(until_left(streams, outgoing, &window));
+        let stuck = std::pin::pin!(watch_for_stuck_datanode(streams, outgoing, || (
+            window.heard(),
+            window.is_ack_pending()
+        )));
+        let left = std::pin::pin!(until_closed_on_request(streams, outgoing, &window));
         let exchange = exchange(streams, reader, writer, outgoing, source, tree, &window, watch);
         match select(std::pin::pin!(exchange), select(stuck, left)).await {
             Either::Left((done, _)) => done,
@@ -224,7 +226,7 @@ async fn connect(
     outgoing: &Outgoing,
     connecting: impl Future<Output = Result<PooledConnection, StreamError>>,
 ) -> Result<PooledConnection, SendFailure> {
-    let stuck = std::pin::pin!(watch_silence(streams, outgoing, || (0, true)));
+    let stuck = std::pin::pin!(watch_for_stuck_datanode(streams, outgoing, || (0, true)));
     match select(std::pin::pin!(connecting), stuck).await {
         Either::Left((connected, _)) => connected.map_err(stream_error),
         Either::Right((stuck, _)) => Err(pipeline(stuck)),
@@ -233,7 +235,7 @@ async fn connect(
 
 /// Resolves when a datanode of the pipeline is found to be stuck. `heard` returns the pipeline's progress counter and
 /// whether any acknowledgement is outstanding.
-async fn watch_silence(
+async fn watch_for_stuck_datanode(
     streams: &Streams,
     outgoing: &Outgoing,
     heard: impl Fn() -> (u64, bool),
@@ -241,23 +243,23 @@ async fn watch_silence(
     let began = Instant::now();
     let mut silence = StallDetector::new(streams.probe_after);
     loop {
-        let (answers, is_owed) = heard();
-        if silence.handle(began.elapsed(), answers, is_owed)
+        let (answers, is_ack_pending) = heard();
+        if silence.handle(began.elapsed(), answers, is_ack_pending)
             && let Some(stuck) = find_stuck(streams, &outgoing.block).await
             && heard().0 == answers
         {
             return stuck;
         }
-        tokio::time::sleep(streams.probe_after / LOOKS_PER_WAIT).await;
+        tokio::time::sleep(streams.probe_after / CHECKS_PER_PROBE_INTERVAL).await;
     }
 }
 
 /// Resolves once closing the pipeline has been requested, all sent data is acknowledged, and the end of the block has
 /// not been sent.
-async fn until_left(streams: &Streams, outgoing: &Outgoing, window: &Window) {
+async fn until_closed_on_request(streams: &Streams, outgoing: &Outgoing, window: &Window) {
     outgoing.leave.notified().await;
-    while window.is_owed() {
-        tokio::time::sleep(streams.probe_after / LOOKS_PER_WAIT).await;
+    while window.is_ack_pending() {
+        tokio::time::sleep(streams.probe_after / CHECKS_PER_PROBE_INTERVAL).await;
     }
 }
 

@@ -12,7 +12,7 @@ use tracing::Instrument;
 
 use crate::Progress;
 use crate::client::Inner;
-use crate::compose::{Made, Planner, make_blocks};
+use crate::compose::{ComposedBlocks, Planner, make_blocks};
 use crate::error::ClientError;
 use crate::read::open_file::OpenFile;
 use crate::write::create::WriteOptions;
@@ -95,7 +95,7 @@ async fn join(
     let planner = Arc::new(Mutex::new(planner));
     let (parallel, progress) = (options.parallel, options.progress.as_ref());
     let made = make_blocks(write, &planner, parallel, progress).await?;
-    let Made { commits, rewritten, .. } = made;
+    let ComposedBlocks { commits, rewritten, .. } = made;
     let planner = planner.lock().await;
     let length = planner.length();
     let (status, under_replicated_blocks) =

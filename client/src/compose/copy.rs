@@ -13,7 +13,7 @@ use tracing::Instrument;
 
 use crate::Progress;
 use crate::client::Inner;
-use crate::compose::{Made, Planner, make_blocks};
+use crate::compose::{ComposedBlocks, Planner, make_blocks};
 use crate::error::ClientError;
 use crate::read::open_file::OpenFile;
 use crate::write::create::{WriteOptions, check_options};
@@ -115,7 +115,7 @@ async fn copy_blocks(
     let planner = Arc::new(Mutex::new(planner));
     let (parallel, progress) = (options.parallel, options.progress.as_ref());
     let made = make_blocks(write, &planner, parallel, progress).await?;
-    let Made { commits, digest, rewritten } = made;
+    let ComposedBlocks { commits, digest, rewritten } = made;
     if digest != file.status.digest {
         // Corrupt data is never copied, so a different digest means that the source file changed.
         return Err(FsError::FileChanged { path: file.path().to_string() }.into());

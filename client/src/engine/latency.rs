@@ -34,12 +34,12 @@ const PIECE_BYTES_MIN: u64 = 256 << 10;
 /// The observed performance of all datanodes.
 #[derive(Debug, Default)]
 pub(crate) struct Latencies {
-    nodes: BTreeMap<NodeId, Seen>,
+    nodes: BTreeMap<NodeId, NodeStats>,
 }
 
 /// The observed performance of one datanode. Averages are in microseconds.
 #[derive(Debug, Clone, Copy, Default)]
-struct Seen {
+struct NodeStats {
     /// The average time from a request to the first byte of its response.
     first_byte: Option<u64>,
     /// The average time to receive one MiB in the middle of a stream.
@@ -49,7 +49,7 @@ struct Seen {
     /// The number of failures since the datanode last delivered data.
     failures: u32,
     /// The datanode is tried last until this time.
-    held_until: Uptime,
+    penalized_until: Uptime,
     /// The datanode gets no new blocks until this time.
     excluded_until: Uptime,
 }
@@ -80,7 +80,8 @@ impl Latencies {
         now: Uptime,
     ) {
         let seen = self.seen(node, now);
-        (seen.failures, seen.held_until, seen.excluded_until) = (0, Uptime::ZERO, Uptime::ZERO);
+        (seen.failures, seen.penalized_until, seen.excluded_until) =
+            (0, Uptime::ZERO, Uptime::ZERO);
         if let Some(took) = took.filter(|_| bytes >= PIECE_BYTES_MIN) {
             add_sample(&mut seen.mebibyte, micros(took).saturating_mul(1 << 20) / bytes);
         }
@@ -91,26 +92,26 @@ impl Latencies {
         let seen = self.seen(node, now);
         let doubled = HOLD_MIN.saturating_mul(1 << seen.failures.min(16));
         seen.failures = seen.failures.saturating_add(1);
-        seen.held_until = now + doubled.min(HOLD_MAX);
+        seen.penalized_until = now + doubled.min(HOLD_MAX);
     }
 
     /// Records that `node` did not respond to a writer's probe, so that it also gets no new blocks for some time.
     pub(crate) fn stuck(&mut self, node: NodeId, now: Uptime) {
         self.failed(node, now);
         let seen = self.seen(node, now);
-        seen.excluded_until = seen.held_until;
+        seen.excluded_until = seen.penalized_until;
     }
 
     /// Returns the datanodes to exclude from new blocks: those that recently failed a probe and have delivered no data
     /// since.
-    pub(crate) fn shunned(&self, now: Uptime) -> Vec<NodeId> {
-        let shunned = self.nodes.iter().filter(|(_, seen)| now < seen.excluded_until);
-        shunned.map(|(node, _)| *node).collect()
+    pub(crate) fn excluded_from_writes(&self, now: Uptime) -> Vec<NodeId> {
+        let excluded_from_writes = self.nodes.iter().filter(|(_, seen)| now < seen.excluded_until);
+        excluded_from_writes.map(|(node, _)| *node).collect()
     }
 
     /// Returns whether `node` recently failed or was late, and is therefore tried last.
-    pub(crate) fn is_held(&self, node: NodeId, now: Uptime) -> bool {
-        self.nodes.get(&node).is_some_and(|seen| now < seen.held_until)
+    pub(crate) fn is_penalized(&self, node: NodeId, now: Uptime) -> bool {
+        self.nodes.get(&node).is_some_and(|seen| now < seen.penalized_until)
     }
 
     /// Sorts the replicas of a block, best first. Replicas of equal rank keep their order.
@@ -121,7 +122,7 @@ impl Latencies {
         now: Uptime,
     ) {
         let known = |node: &NodeAddress| self.nodes.get(&node.id);
-        let least = |part: fn(&Seen) -> Option<u64>| {
+        let least = |part: fn(&NodeStats) -> Option<u64>| {
             replicas.iter().filter_map(|node| part(known(node)?)).min().unwrap_or(0)
         };
         let (first_byte, mebibyte) = (least(|seen| seen.first_byte), least(|seen| seen.mebibyte));
@@ -136,7 +137,7 @@ impl Latencies {
             class_of(excess.unwrap_or(0), best)
         };
         replicas.sort_by_cached_key(|node| Rank {
-            held: self.is_held(node.id, now),
+            held: self.is_penalized(node.id, now),
             state: node.state,
             nearness: nearness(node),
             class: class(node),
@@ -144,7 +145,7 @@ impl Latencies {
     }
 
     /// Returns the entry of `node`, creating it if necessary, and marks it as observed at `now`.
-    fn seen(&mut self, node: NodeId, now: Uptime) -> &mut Seen {
+    fn seen(&mut self, node: NodeId, now: Uptime) -> &mut NodeStats {
         if self.nodes.len() >= NODES_MAX && !self.nodes.contains_key(&node) {
             let oldest = self.nodes.iter().min_by_key(|(_, seen)| seen.at).map(|(id, _)| *id);
             oldest.map(|id| self.nodes.remove(&id));

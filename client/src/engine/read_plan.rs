@@ -145,7 +145,7 @@ impl ReadPlan {
     }
 
     /// Returns the queued replicas, so that the caller can sort them again by the latest observations.
-    pub(crate) fn line_mut(&mut self) -> &mut [NodeAddress] {
+    pub(crate) fn queue_mut(&mut self) -> &mut [NodeAddress] {
         self.line.make_contiguous()
     }
 
@@ -172,7 +172,7 @@ impl ReadPlan {
             None => LateStep::Hedge(node),
             Some(second) => {
                 if let Some(late) = self.current.replace(second) {
-                    self.is_out(late, silence(silent_for), false);
+                    self.record_failure(late, silence(silent_for), false);
                 }
                 LateStep::Replace(node)
             }
@@ -198,7 +198,7 @@ impl ReadPlan {
     }
 
     /// Cancels the hedged request, and returns its replica to the front of the queue.
-    pub(crate) fn call_off(&mut self) {
+    pub(crate) fn cancel_hedge(&mut self) {
         if let Some(second) = self.second.take() {
             self.line.push_front(second.node);
         }
@@ -212,11 +212,11 @@ impl ReadPlan {
             Side::Second => self.second.take(),
         };
         if let Some(failed) = failed {
-            self.is_out(failed, cause, bad_data);
+            self.record_failure(failed, cause, bad_data);
         }
     }
 
-    fn is_out(&mut self, Turn { node, progressed }: Turn, cause: String, bad_data: bool) {
+    fn record_failure(&mut self, Turn { node, progressed }: Turn, cause: String, bad_data: bool) {
         if bad_data {
             self.bad.insert(node.id);
         } else if progressed {

@@ -31,12 +31,13 @@ impl StallDetector {
         Self { first_wait, wait: first_wait, since: None }
     }
 
-    /// Returns whether to probe the pipeline at `now`. `heard` is its progress counter, and `is_owed` is whether any
+    /// Returns whether to probe the pipeline at `now`. `heard` is its progress counter, and `is_ack_pending` is whether any
     /// acknowledgement is outstanding.
-    pub(crate) fn handle(&mut self, now: Duration, heard: u64, is_owed: bool) -> bool {
-        let Some((since, _)) = self.since.filter(|(_, before)| is_owed && *before == heard) else {
+    pub(crate) fn handle(&mut self, now: Duration, heard: u64, is_ack_pending: bool) -> bool {
+        let Some((since, _)) = self.since.filter(|(_, before)| is_ack_pending && *before == heard)
+        else {
             self.wait = self.first_wait;
-            self.since = is_owed.then_some((now, heard));
+            self.since = is_ack_pending.then_some((now, heard));
             return false;
         };
         if now.saturating_sub(since) < self.wait {
@@ -50,11 +51,11 @@ impl StallDetector {
 
 /// The response times from probing all datanodes of a pipeline concurrently.
 #[derive(Debug, Default)]
-pub(crate) struct Answers {
+pub(crate) struct ProbeResponses {
     slowest: Option<Duration>,
 }
 
-impl Answers {
+impl ProbeResponses {
     /// Records that a datanode responded after `took`.
     pub(crate) fn answered(&mut self, took: Duration) {
         self.slowest = self.slowest.max(Some(took));
@@ -68,7 +69,7 @@ impl Answers {
 
     /// Returns whether a timeout that was noticed after `waited` shows that a datanode is stuck. If it was noticed much
     /// too late, this process was itself paused, and the responses may be waiting unread.
-    pub(crate) fn is_proof(&self, waited: Duration) -> bool {
+    pub(crate) fn is_conclusive(&self, waited: Duration) -> bool {
         let limit = self.limit();
         (limit..=limit + limit / 4).contains(&waited)
     }
@@ -112,7 +113,7 @@ mod tests {
 
     #[test]
     fn a_node_is_stuck_beside_others_that_answer_and_not_where_all_are_slow() {
-        let mut answers = Answers::default();
+        let mut answers = ProbeResponses::default();
         assert_eq!(answers.limit(), ms(3000), "nobody answers: it may be us");
         answers.answered(ms(5));
         assert_eq!(answers.limit(), ms(1000));
@@ -125,10 +126,10 @@ mod tests {
 
     #[test]
     fn a_client_that_was_kept_from_running_proves_nothing() {
-        let mut answers = Answers::default();
+        let mut answers = ProbeResponses::default();
         answers.answered(ms(5));
-        assert!(!answers.is_proof(ms(999)));
-        assert!(answers.is_proof(ms(1000)) && answers.is_proof(ms(1250)));
-        assert!(!answers.is_proof(ms(1251)));
+        assert!(!answers.is_conclusive(ms(999)));
+        assert!(answers.is_conclusive(ms(1000)) && answers.is_conclusive(ms(1250)));
+        assert!(!answers.is_conclusive(ms(1251)));
     }
 }

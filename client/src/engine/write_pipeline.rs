@@ -24,7 +24,7 @@
 //!   open block's current pipeline count.
 //! - Too many consecutive pipeline failures fail the write. The count restarts when a pipeline acknowledges a byte that
 //!   was never acknowledged before.
-//! - A block that stays open gets replacements for the replicas that it lost ([`renewal`]).
+//! - A block that stays open gets replacements for the replicas that it lost ([`replace_datanode`]).
 
 mod block;
 mod flush;
@@ -41,7 +41,7 @@ use doldam_proto::id::NodeId;
 use doldam_runtime::clock::Uptime;
 
 use block::{Block, Stage};
-use flush::Wanted;
+use flush::PendingFlush;
 pub(crate) use messages::{
     Allocation, Flush, OpenTail, Recovery, ResumeAt, WriteAction, WriteEvent, WriteLimits,
     WriteStart,
@@ -84,7 +84,7 @@ pub(crate) struct WritePipeline {
     whole: u32,
     filled: u64,
     length: Option<u64>,
-    wanted: Option<Wanted>,
+    wanted: Option<PendingFlush>,
     /// The index of the open block, if it has too few replicas and more datanodes are available.
     short: Option<u32>,
     /// The failed datanodes, each with the number of finished blocks and the time at its failure.
@@ -94,7 +94,7 @@ pub(crate) struct WritePipeline {
     /// The commits of finished blocks that have not been sent to the namenode yet.
     commits: Vec<BlockCommit>,
     /// The commits carried by the in-flight namenode request.
-    telling: Vec<BlockCommit>,
+    commits_in_flight: Vec<BlockCommit>,
     /// The in-flight namenode request.
     request: Option<Request>,
     values: BTreeMap<u32, ChainingValue>,
@@ -130,7 +130,7 @@ impl WritePipeline {
             excluded: BTreeMap::new(),
             blamed_since: Vec::new(),
             commits: Vec::new(),
-            telling: Vec::new(),
+            commits_in_flight: Vec::new(),
             request: None,
             values: BTreeMap::new(),
             first_root: None,
@@ -176,7 +176,9 @@ impl WritePipeline {
                 self.filled = filled;
             }
             WriteEvent::Ended { length } => self.length = Some(length),
-            WriteEvent::FlushWanted { length, sync } => self.wanted = Some(Wanted { length, sync }),
+            WriteEvent::FlushWanted { length, sync } => {
+                self.wanted = Some(PendingFlush { length, sync })
+            }
             WriteEvent::Allocated { block } => self.allocated(block),
             WriteEvent::Recovered { block, length, holders } => {
                 self.recovered(block, length, holders);
@@ -227,7 +229,7 @@ impl WritePipeline {
         self.take_ready(now)
             .or_else(|| self.poll_pipeline(now))
             .or_else(|| self.poll_flush(now))
-            .or_else(|| self.poll_renewal())
+            .or_else(|| self.poll_replacement())
             .or_else(|| self.poll_complete())
     }
 
@@ -286,14 +288,14 @@ impl WritePipeline {
         if let Some(recovery) = block.recovery(index, excluded.clone(), rounds) {
             return Some(WriteAction::Recover(recovery));
         }
-        self.telling = std::mem::take(&mut self.commits);
-        let commits = self.telling.clone();
+        self.commits_in_flight = std::mem::take(&mut self.commits);
+        let commits = self.commits_in_flight.clone();
         Some(WriteAction::Allocate(block.allocation(index, commits, excluded, rounds)))
     }
 
     /// Closes the pipeline of an open block so that it can resume with more datanodes, unless the block is about to end
     /// anyway.
-    fn poll_renewal(&mut self) -> Option<WriteAction> {
+    fn poll_replacement(&mut self) -> Option<WriteAction> {
         let index = self.short.take()?;
         if index < self.whole || self.length.is_some() {
             return None;
@@ -328,13 +330,13 @@ impl WritePipeline {
             for node in blamed {
                 block.avoid(node);
             }
-            self.telling.clear();
+            self.commits_in_flight.clear();
         }
     }
 
     fn recovered(&mut self, recovered: AllocatedBlock, length: u64, holders: Vec<NodeId>) {
         if let Some(block) = self.answered(recovered.index) {
-            block.go_on(recovered, length, holders);
+            block.resume_after(recovered, length, holders);
         }
     }
 
@@ -342,7 +344,8 @@ impl WritePipeline {
         let Some(Request::Block(index)) = self.request else { return };
         self.request = None;
         // The refused request changed nothing, so its commits must be sent again, before any newer ones.
-        let newer = std::mem::replace(&mut self.commits, std::mem::take(&mut self.telling));
+        let newer =
+            std::mem::replace(&mut self.commits, std::mem::take(&mut self.commits_in_flight));
         self.commits.extend(newer);
         self.excluded.clear();
         if let Some(block) = self.blocks.get_mut(&index) {

@@ -136,7 +136,7 @@ impl Metadata {
                 let from = former.unwrap_or(response.from);
                 return Ok(wire::HandoverResponse { from, to: response.to });
             }
-            former = former.or(leader.filter(|_| retry.is_open()));
+            former = former.or(leader.filter(|_| retry.is_outcome_unknown()));
         }
     }
 
@@ -161,7 +161,8 @@ impl Metadata {
         // The request has no id. After a lost response, "unknown address" may mean that the earlier attempt removed the
         // member.
         let is_unknown = matches!(error.refusal(), Some(FsError::InvalidArgument { .. }));
-        let member = member_at(&before, address).filter(|_| is_unknown && retry.is_open());
+        let member =
+            member_at(&before, address).filter(|_| is_unknown && retry.is_outcome_unknown());
         let Some(member) = member else { return Err(error) };
         let after = self.confirmed_view(&trace).await.map_err(|_| FsError::AnswerLost)?;
         let remains =

@@ -147,7 +147,7 @@ pub(super) struct Retry<'a> {
     is_change: bool,
     /// Whether the outcome is unknown: an attempt may have applied the change, and no later response says whether it
     /// did.
-    is_open: bool,
+    is_outcome_unknown: bool,
 }
 
 impl<'a> Retry<'a> {
@@ -168,7 +168,7 @@ impl<'a> Retry<'a> {
             tried: Vec::new(),
             refusal: None,
             is_change: false,
-            is_open: false,
+            is_outcome_unknown: false,
         }
     }
 
@@ -193,7 +193,7 @@ impl<'a> Retry<'a> {
         }
         let left = self.timeouts.total.saturating_sub(self.waited());
         if left.is_zero() {
-            return Err(self.give_up());
+            return Err(self.final_error());
         }
         let route = self.metadata.endpoints.route();
         // Divide the timeout, so that an unresponsive namenode leaves time for the others. In a group, polling finds
@@ -224,7 +224,7 @@ impl<'a> Retry<'a> {
         let backoff = if is_group { &mut self.group_backoff } else { &mut self.backoff };
         let pause = backoff.next_pause(&*self.metadata.seams.random);
         if pause >= self.timeouts.total.saturating_sub(self.waited()) {
-            return Err(self.give_up());
+            return Err(self.final_error());
         }
         if is_group {
             let _elapsed = tokio::time::timeout(pause, self.metadata.other_leader(failed)).await;
@@ -235,8 +235,8 @@ impl<'a> Retry<'a> {
     }
 
     /// Returns whether the outcome is unknown, because an attempt without a response may have applied the change.
-    pub(super) fn is_open(&self) -> bool {
-        self.is_open
+    pub(super) fn is_outcome_unknown(&self) -> bool {
+        self.is_outcome_unknown
     }
 
     /// Records a failed attempt.
@@ -250,10 +250,10 @@ impl<'a> Retry<'a> {
     ) -> Result<(), ClientError> {
         let verdict = judge(&endpoint.address, status);
         match &verdict {
-            Verdict::Lost { .. } => self.is_open = self.is_change,
+            Verdict::Lost { .. } => self.is_outcome_unknown = self.is_change,
             // Callers act on this refusal, so treat it as definite. An allocation is invisible to readers even if it
             // was applied.
-            Verdict::Later(FsError::NoDatanodes { .. }) => self.is_open = false,
+            Verdict::Later(FsError::NoDatanodes { .. }) => self.is_outcome_unknown = false,
             Verdict::Later(_) | Verdict::Redirect { .. } | Verdict::Final(_) => {}
         }
         self.handle(endpoint, verdict)
@@ -277,9 +277,9 @@ impl<'a> Retry<'a> {
                 Ok(())
             }
             // A refused handshake says nothing about a request that was sent earlier, so its outcome stays unknown.
-            Verdict::Final(error) if self.is_open => {
+            Verdict::Final(error) if self.is_outcome_unknown => {
                 self.note(&endpoint.address, Failure::Refused, error.to_string());
-                Err(self.give_up())
+                Err(self.final_error())
             }
             verdict => self.handle(endpoint, verdict),
         }
@@ -350,7 +350,7 @@ impl<'a> Retry<'a> {
 
     /// Returns the final error of the call. A refusal implies that nothing was changed, so it is reported as
     /// `Unreachable` instead while the outcome is unknown.
-    fn give_up(&mut self) -> ClientError {
+    fn final_error(&mut self) -> ClientError {
         let (leaderless, is_group) = self
             .metadata
             .endpoints
@@ -369,7 +369,7 @@ impl<'a> Retry<'a> {
         );
         let foreign = self.foreign.take().filter(|_| !is_group);
         match self.refusal.take().map(ClientError::from).or(foreign) {
-            Some(refusal) if !self.is_open => refusal,
+            Some(refusal) if !self.is_outcome_unknown => refusal,
             Some(_) | None => ClientError::Unreachable {
                 operation: self.operation,
                 tried: self.tried.drain(..).map(NamenodeFailure::from).collect(),
@@ -398,7 +398,7 @@ mod tests {
         for status in tries {
             retry.failed(&metadata.endpoints.route().endpoint, status).unwrap();
         }
-        retry.give_up()
+        retry.final_error()
     }
 
     #[test]

@@ -77,7 +77,7 @@ impl BlockReader {
         buffer: &mut BytesMut,
     ) -> Result<Option<Bytes>, ClientError> {
         while self.position < self.end {
-            if self.turn_to_replica().await?
+            if self.select_replica().await?
                 && let Some((start, bytes)) = self.race(buffer).await
             {
                 return Ok(Some(self.accept(start, bytes)));
@@ -115,11 +115,11 @@ impl BlockReader {
 
     /// Selects a replica to read if there is none. Returns false if the block's locations had to be fetched again
     /// instead.
-    async fn turn_to_replica(&mut self) -> Result<bool, ClientError> {
+    async fn select_replica(&mut self) -> Result<bool, ClientError> {
         if self.plan.current().is_some() {
             return Ok(true);
         }
-        self.file.order(self.plan.line_mut());
+        self.file.order(self.plan.queue_mut());
         match self.plan.next() {
             ReadStep::Read(_) => {
                 if std::mem::take(&mut self.failed_over) {

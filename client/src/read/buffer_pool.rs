@@ -6,7 +6,7 @@ use bytes::BytesMut;
 
 /// The maximum number of pooled buffers. It exceeds the number held by a consumer that writes one piece while the next
 /// ones arrive.
-const ROOMS_MAX: usize = 6;
+const BUFFERS_MAX: usize = 6;
 
 /// Buffers whose contents were returned to the caller. A buffer is reused once the caller has dropped its bytes, which
 /// avoids freeing the memory and faulting it in again page by page.
@@ -22,7 +22,7 @@ impl BufferPool {
 
     /// Returns a buffer to the pool. Bytes that were split off from it may still be in use.
     pub(crate) fn put_back(&mut self, room: BytesMut) {
-        if self.0.len() == ROOMS_MAX {
+        if self.0.len() == BUFFERS_MAX {
             self.0.pop_front();
         }
         self.0.push_back(room);
@@ -63,6 +63,6 @@ mod tests {
     fn of_a_consumer_that_keeps_everything_little_is_remembered() {
         let mut buffer_pool = BufferPool::default();
         let kept: Vec<Bytes> = (0..100).map(|_| read(&mut buffer_pool)).collect();
-        assert_eq!((kept.len(), buffer_pool.0.len()), (100, ROOMS_MAX));
+        assert_eq!((kept.len(), buffer_pool.0.len()), (100, BUFFERS_MAX));
     }
 }

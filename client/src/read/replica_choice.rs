@@ -87,13 +87,13 @@ impl ReplicaChoice {
     }
 
     /// Returns the datanodes that are temporarily excluded from new blocks.
-    pub(crate) fn shunned(&self) -> Vec<NodeId> {
-        self.seen.lock().0.shunned(self.now())
+    pub(crate) fn excluded_from_writes(&self) -> Vec<NodeId> {
+        self.seen.lock().0.excluded_from_writes(self.now())
     }
 
     /// Returns whether a datanode recently failed or was late.
-    pub(crate) fn is_held(&self, node: NodeId) -> bool {
-        self.seen.lock().0.is_held(node, self.now())
+    pub(crate) fn is_penalized(&self, node: NodeId) -> bool {
+        self.seen.lock().0.is_penalized(node, self.now())
     }
 }
 

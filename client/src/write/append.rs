@@ -63,13 +63,13 @@ async fn open(
     let (source, first) = (write.path.clone(), appended.length);
     let mut writer = FileWriter::append(write, first, tail, bound);
     if appended.again > 0 {
-        write_again(inner, source, &mut writer, &appended).await?;
+        rewrite_snapshot_tail(inner, source, &mut writer, &appended).await?;
     }
     Ok((writer, appended))
 }
 
 /// Copies the remaining bytes of a truncated block into a new block, because a snapshot still needs the original.
-async fn write_again(
+async fn rewrite_snapshot_tail(
     inner: &Arc<Inner>,
     path: FsPath,
     writer: &mut FileWriter,

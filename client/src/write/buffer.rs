@@ -23,7 +23,7 @@ pub(crate) struct WriteBuffer {
     /// Limits the retained memory. It is closed when the driver has ended.
     permits: Arc<Semaphore>,
     /// Whether the application is blocked waiting for memory.
-    pressed: AtomicBool,
+    is_waiting_for_memory: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -55,8 +55,8 @@ impl WriteBuffer {
             abandoned: false,
         };
         let (state, changed) = (Mutex::new(state), Notify::new());
-        let (buffers, pressed) = (Buffers::default(), AtomicBool::new(false));
-        Self { state, changed, buffers, permits, pressed }
+        let (buffers, is_waiting_for_memory) = (Buffers::default(), AtomicBool::new(false));
+        Self { state, changed, buffers, permits, is_waiting_for_memory }
     }
 
     /// Returns the pool of reusable buffers from acknowledged blocks.
@@ -131,8 +131,8 @@ impl WriteBuffer {
 
     /// Signals that the application is waiting for memory, so that acknowledged data is released as needed.
     pub(crate) fn press(&self) {
-        self.pressed.store(true, Ordering::SeqCst);
-        self.give_up();
+        self.is_waiting_for_memory.store(true, Ordering::SeqCst);
+        self.release_piece_if_needed();
     }
 
     /// Releases one acknowledged piece, if that is the only way to free memory.
@@ -140,12 +140,12 @@ impl WriteBuffer {
     /// A complete block frees all its memory when it finishes, and until then can be resent even if all its datanodes
     /// fail, so it is better to wait for it. Only a block that exceeds the memory limit must release its start. Once it
     /// has, releasing more of it costs nothing.
-    fn give_up(&self) {
+    fn release_piece_if_needed(&self) {
         let state = self.state.lock();
         let filling = |index: u32| index >= state.whole && state.blocks.len() == 1;
         for (index, block) in &state.blocks {
-            if (filling(*index) || block.is_shortened()) && block.give_up_piece() {
-                self.pressed.store(false, Ordering::SeqCst);
+            if (filling(*index) || block.is_shortened()) && block.release_first_piece() {
+                self.is_waiting_for_memory.store(false, Ordering::SeqCst);
                 return;
             }
         }
@@ -206,8 +206,8 @@ impl BlockProvider for WriteBuffer {
         if let Some(block) = block {
             block.acknowledged(bytes);
         }
-        if self.pressed.load(Ordering::SeqCst) {
-            self.give_up();
+        if self.is_waiting_for_memory.load(Ordering::SeqCst) {
+            self.release_piece_if_needed();
         }
     }
 
@@ -216,8 +216,8 @@ impl BlockProvider for WriteBuffer {
         if let Some(block) = block {
             block.release(&self.buffers);
         }
-        if self.pressed.load(Ordering::SeqCst) {
-            self.give_up();
+        if self.is_waiting_for_memory.load(Ordering::SeqCst) {
+            self.release_piece_if_needed();
         }
     }
 

@@ -101,12 +101,15 @@ impl OpenWrite {
         // With a minimum replication above 1, a possibly unresponsive datanode is better than a pipeline that is
         // certainly too short.
         let may_exclude = allocate_first && inner.config.min_replication == 1;
-        let shunned = if may_exclude { inner.choice.shunned() } else { Vec::new() };
+        let excluded_from_writes =
+            if may_exclude { inner.choice.excluded_from_writes() } else { Vec::new() };
         let create =
             |excluded| inner.metadata.create(&path, options, allocate_first, excluded, &trace);
-        let created = match create(&shunned).await {
+        let created = match create(&excluded_from_writes).await {
             // Retry without exclusions: a possibly unresponsive datanode is better than none.
-            Err(ClientError::Refused(FsError::NoDatanodes { .. })) if !shunned.is_empty() => {
+            Err(ClientError::Refused(FsError::NoDatanodes { .. }))
+                if !excluded_from_writes.is_empty() =>
+            {
                 create(&[]).await?
             }
             created => created?,
@@ -347,7 +350,7 @@ impl<S: BlockProvider + 'static> WriteDriver<S> {
     }
 
     fn allocate(&mut self, mut allocation: Allocation) {
-        self.shun(allocation.rounds, &mut allocation.excluded, &[]);
+        self.exclude_unresponsive(allocation.rounds, &mut allocation.excluded, &[]);
         let (inner, inode) = (Arc::clone(&self.write.inner), self.write.inode);
         let trace = self.write.trace.clone();
         self.request = Some(Box::pin(async move {
@@ -362,17 +365,18 @@ impl<S: BlockProvider + 'static> WriteDriver<S> {
 
     /// Adds the datanodes that other writes of this client found unresponsive to `excluded`, unless there are no
     /// alternatives.
-    fn shun(&self, rounds: u32, excluded: &mut Vec<NodeId>, survivors: &[NodeId]) {
+    fn exclude_unresponsive(&self, rounds: u32, excluded: &mut Vec<NodeId>, survivors: &[NodeId]) {
         if rounds == 0 && self.write.inner.config.min_replication == 1 {
-            let shunned = self.write.inner.choice.shunned();
-            excluded.extend(shunned.into_iter().filter(|node| !survivors.contains(node)));
+            let excluded_from_writes = self.write.inner.choice.excluded_from_writes();
+            excluded
+                .extend(excluded_from_writes.into_iter().filter(|node| !survivors.contains(node)));
             excluded.sort_unstable();
             excluded.dedup();
         }
     }
 
     fn recover(&mut self, mut recovery: Recovery) {
-        self.shun(recovery.rounds, &mut recovery.excluded, &recovery.survivors);
+        self.exclude_unresponsive(recovery.rounds, &mut recovery.excluded, &recovery.survivors);
         let (inner, inode) = (Arc::clone(&self.write.inner), self.write.inode);
         let trace = self.write.trace.clone();
         self.request = Some(Box::pin(async move {

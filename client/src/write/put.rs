@@ -96,11 +96,11 @@ async fn put_opened(
     if options.resume != Resume::Never && is_plain {
         return resumed::put(inner, file, target, options).await;
     }
-    put_at_once(inner, file, target, options).await
+    put_directly(inner, file, target, options).await
 }
 
 /// Writes the target directly, without a partial file.
-async fn put_at_once(
+async fn put_directly(
     inner: &Arc<Inner>,
     file: Arc<LocalFile>,
     target: FsPath,
@@ -134,7 +134,7 @@ struct FileBlockProvider {
     file: Arc<LocalFile>,
     block_bytes: u64,
     /// For a resumable upload, tracks which finished blocks the namenode has recorded.
-    kept: Option<Kept>,
+    kept: Option<ResumeProgress>,
     /// Whether the blocks go to a partial file. The source is then verified later, before that file is renamed.
     is_partial: bool,
 }
@@ -144,10 +144,10 @@ struct FileBlockProvider {
 /// Once part of a file is visible, the namenode keeps all finished blocks that it knows of, even if the upload is
 /// interrupted. It learns of finished blocks with each block allocation. After the last allocation, it learns of them
 /// through flushes that do not extend the visible length.
-struct Kept {
+struct ResumeProgress {
     /// The length to make visible: the end of the first new block.
-    shown: u64,
-    is_shown: AtomicBool,
+    visible_length: u64,
+    is_visible: AtomicBool,
     /// The number of blocks to send. `finished` counts the acknowledged ones, and `told` those that a flush has
     /// reported to the namenode.
     blocks: u32,
@@ -160,14 +160,14 @@ struct Kept {
     is_last_begun: AtomicBool,
 }
 
-impl Kept {
+impl ResumeProgress {
     /// Creates the state for uploading a file of `bytes` bytes from offset `length`. Returns `None` if only one block
     /// remains.
     fn behind(length: u64, bytes: u64, block_bytes: u64) -> Option<Self> {
-        let shown = length + block_bytes;
-        (shown < bytes).then(|| Self {
-            shown,
-            is_shown: AtomicBool::new(false),
+        let visible_length = length + block_bytes;
+        (visible_length < bytes).then(|| Self {
+            visible_length,
+            is_visible: AtomicBool::new(false),
             blocks: (bytes - length).div_ceil(block_bytes) as u32,
             finished: AtomicU32::new(0),
             told: AtomicU32::new(0),
@@ -180,16 +180,16 @@ impl Kept {
     fn next(&self) -> Option<WriteEvent> {
         let finished = self.finished.load(Ordering::Acquire);
         let told = self.told.load(Ordering::Acquire);
-        let is_due = !self.is_shown.load(Ordering::Acquire)
+        let is_due = !self.is_visible.load(Ordering::Acquire)
             || (finished > told && self.is_last_begun.load(Ordering::Acquire));
         if is_due && self.telling.load(Ordering::Acquire) == told {
             self.telling.store(finished, Ordering::Release);
         }
-        is_due.then_some(WriteEvent::FlushWanted { length: self.shown, sync: false })
+        is_due.then_some(WriteEvent::FlushWanted { length: self.visible_length, sync: false })
     }
 
     fn flushed(&self) {
-        self.is_shown.store(true, Ordering::Release);
+        self.is_visible.store(true, Ordering::Release);
         self.told.store(self.telling.load(Ordering::Acquire), Ordering::Release);
     }
 
@@ -197,7 +197,7 @@ impl Kept {
     /// because completion may fail too.
     fn is_finished(&self) -> bool {
         self.finished.load(Ordering::Acquire) == self.blocks
-            && self.is_shown.load(Ordering::Acquire)
+            && self.is_visible.load(Ordering::Acquire)
     }
 }
 
@@ -250,8 +250,8 @@ impl BlockProvider for FileBlockProvider {
 mod tests {
     use super::*;
 
-    fn of_three_blocks(finished: u32) -> Kept {
-        let kept = Kept::behind(0, 30, 10).unwrap();
+    fn of_three_blocks(finished: u32) -> ResumeProgress {
+        let kept = ResumeProgress::behind(0, 30, 10).unwrap();
         kept.is_last_begun.store(true, Ordering::Release);
         kept.finished.store(finished, Ordering::Release);
         kept

@@ -129,8 +129,8 @@ async fn an_append_survives_the_failure_of_its_pipeline() {
         let content = bytes((2 << 20) + 100_000);
         cluster.add_file("/f", &content[..100_000], 4 << 20, nodes);
         // The two reads that open the append succeed, so that the fault hits the write.
-        cluster.datanode(1).next_is_well();
-        cluster.datanode(1).next_is_well();
+        cluster.datanode(1).next_succeeds();
+        cluster.datanode(1).next_succeeds();
         cluster.datanode(1).next_fails(fault.clone());
         let mut file = client.append("/f").open().await.unwrap();
         file.write_all(&content[100_000..]).await.unwrap();

@@ -309,7 +309,7 @@ async fn reads_right_or_says_why(faults: &[Vec<Option<Fault>>], frozen: Option<u
         for fault in faults {
             match fault {
                 Some(fault) => cluster.datanode(id).next_fails(fault.clone()),
-                None => cluster.datanode(id).next_is_well(),
+                None => cluster.datanode(id).next_succeeds(),
             }
         }
     }

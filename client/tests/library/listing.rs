@@ -46,7 +46,7 @@ async fn an_error_is_an_item_and_the_last_one() {
     let cluster = cluster_with(10, 4).await;
     let client = cluster.client().await;
     let gone = FsError::NotFound { path: "/d".into() };
-    cluster.namenode.answer_next("list", Answer::Well);
+    cluster.namenode.answer_next("list", Answer::Normal);
     cluster.namenode.answer_next("list", Answer::Refuse(gone.clone()));
     let entries: Vec<_> = client.list("/d").collect().await;
     assert_eq!(entries.len(), 5);
@@ -81,7 +81,7 @@ async fn a_walk_leaves_out_what_it_is_told_to_and_goes_on_after_an_error() {
     }
     let client = cluster.client().await;
     let gone = FsError::NotFound { path: "/b".into() };
-    cluster.namenode.answer_next("list", Answer::Well);
+    cluster.namenode.answer_next("list", Answer::Normal);
     cluster.namenode.answer_next("list", Answer::Refuse(gone.clone()));
     let mut entries = client.walk("/");
     let mut found = Vec::new();

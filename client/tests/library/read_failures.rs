@@ -166,7 +166,7 @@ async fn a_block_that_nobody_can_send_names_every_node_with_its_cause() {
     let located = cluster.namenode.call_names().into_iter().filter(|name| *name == "locate");
     assert_eq!(located.count(), 3);
     // The same read can succeed later.
-    cluster.datanode(3).next_is_well();
+    cluster.datanode(3).next_succeeds();
     assert_eq!(file.read_at(0, 10).await.unwrap(), bytes(100)[..10]);
 }
 
@@ -206,7 +206,7 @@ async fn a_file_that_is_replaced_during_the_last_try_is_not_called_damaged() {
     cluster.datanode(1).next_fails(Fault::Fail { frame: 0, code: Code::Stopping, node: 0 });
     cluster.datanode(1).next_fails(Fault::Fail { frame: 0, code: Code::NotFound, node: 0 });
     let changed = FsError::FileChanged { path: "/f".to_owned() };
-    cluster.namenode.answer_next("locate", Answer::Well);
+    cluster.namenode.answer_next("locate", Answer::Normal);
     cluster.namenode.answer_next("locate", Answer::Refuse(changed.clone()));
     assert_eq!(file.read_at(0, 3).await.unwrap_err().refusal(), Some(&changed));
     assert_eq!(cluster.datanode(1).requests().1, 2);

@@ -71,7 +71,7 @@ async fn the_namenode_hears_of_each_finished_block_before_the_last_is() {
     let options = PutOptions { parallel: 1, resume: Resume::Later, ..PutOptions::default() };
     let cluster = &setting.cluster;
     for _ in 0..4 {
-        cluster.datanode(1).next_is_well();
+        cluster.datanode(1).next_succeeds();
     }
     cluster.datanode(1).next_fails(Fault::NeverDone);
     let told = |call| match call {

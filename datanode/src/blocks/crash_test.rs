@@ -23,11 +23,11 @@ use super::startup::{Refused, open_folders, open_layouts, scan};
 use super::store::BlockStore;
 use super::write::clone::CloneRequest;
 use super::write::takeover::Start;
-use crate::engine::receive::Ordered;
+use crate::engine::receive::ExpectedReplica;
 use crate::engine::replica::{Replica, ReplicaKey, ReplicaState};
 use crate::engine::scrub_plan::ScrubPosition;
 use crate::engine::startup_plan::Place;
-use crate::start::take_in;
+use crate::start::build_store;
 use crate::testing::cluster::key;
 use crate::testing::open::LOSSES;
 use crate::testing::{bytes, folder, healthy_disk, tree_of, try_store_block};
@@ -55,7 +55,7 @@ const SEGMENT_BYTES: u64 = 4 << 10;
 
 /// The guarantees that must still hold after the fault.
 #[derive(Debug, Clone)]
-struct Promises {
+struct Guarantees {
     /// Blocks that must be intact after any crash, including a power failure.
     durable: BTreeSet<u64>,
     /// Blocks that must be intact if only the process crashed.
@@ -68,7 +68,7 @@ struct Promises {
 
 struct Scenario {
     /// Runs the operations under test, and adds or removes guarantees according to their results.
-    run: fn(&Arc<BlockStore>, &mut Promises),
+    run: fn(&Arc<BlockStore>, &mut Guarantees),
 }
 
 const SYNCED_WRITE: Scenario = Scenario {
@@ -153,7 +153,7 @@ const QUARANTINE: Scenario = Scenario {
 
 const LATE_SYNC: Scenario = Scenario {
     run: |store, promises| {
-        store.sync_late();
+        store.sync_all_deferred();
         let held = store.state().inventory.get(key(UNSYNCED));
         if held.is_some_and(|held| held.state == ReplicaState::Final) {
             promises.durable.insert(UNSYNCED);
@@ -219,7 +219,7 @@ const LOGGED_AGAIN: Scenario = Scenario {
             }
             // Both segments are full by this point, so one block has bypassed the log and synced its own files.
             if block == NEW_SMALL + 3 {
-                store.sync_late();
+                store.sync_all_deferred();
             }
         }
     },
@@ -282,7 +282,7 @@ fn has_crashed(store: &BlockStore) -> bool {
     other.disk().list(other.layout().root()).is_err_and(|cause| cause.raw_os_error().is_none())
 }
 
-impl Promises {
+impl Guarantees {
     fn take_back(&mut self, block: u64) {
         self.durable.remove(&block);
         self.volatile.remove(&block);
@@ -295,7 +295,7 @@ struct World {
     root: TempDir,
     disk: UnreliableDisk,
     store: Arc<BlockStore>,
-    promises: Promises,
+    promises: Guarantees,
 }
 
 fn content(block: u64) -> Vec<u8> {
@@ -335,7 +335,7 @@ fn start(disk: Arc<dyn Disk>, root: &Path) -> Result<Arc<BlockStore>, Refused> {
             }
         }
     }
-    let store = take_in(volumes, found);
+    let store = build_store(volumes, found);
     store.volumes().iter().for_each(|volume| volume.small_log().set_segment_bytes(SEGMENT_BYTES));
     Ok(store)
 }
@@ -358,7 +358,7 @@ fn world(folders: usize) -> World {
     write(&store, LOGGED, true).unwrap();
     assert!(store.volumes()[0].small_log().covers(key(LOGGED)));
     disk.strike_below(&dirs(root.path())[0]);
-    let promises = Promises {
+    let promises = Guarantees {
         durable: [HELD, LOGGED].into(),
         volatile: [UNSYNCED].into(),
         kept: [BAD].into(),
@@ -378,7 +378,7 @@ fn operations_of(scenario: &Scenario, folders: usize) -> (u64, u64) {
 fn assert_whole(store: &Arc<BlockStore>, block: u64, when: &str) {
     let content = content(block);
     let value = tree_of(0, &content).1.chaining_value;
-    let expected = Ordered { length: content.len() as u64, value };
+    let expected = ExpectedReplica { length: content.len() as u64, value };
     if let Err(failure) = store.verify(key(block), Some(expected)) {
         panic!("{when}: {failure}");
     }
@@ -435,12 +435,12 @@ fn assert_accounted(store: &BlockStore, root: &Path, when: &str) {
 
 /// Restarts the store on the remaining files and checks the guarantees. It does so twice, because start-up itself must
 /// not break any.
-fn check_after_start(root: &Path, promises: &Promises, process_only: bool, when: &str) {
+fn check_after_start(root: &Path, promises: &Guarantees, process_only: bool, when: &str) {
     let mut before = None;
     for _ in 0..2 {
         let store = restart(root);
         assert!(load_position(&store.volumes()[0]).passes >= promises.scrub_passes, "{when}");
-        store.sync_late(); // This verifies the replicas that were never synced.
+        store.sync_all_deferred(); // This verifies the replicas that were never synced.
         promises.durable.iter().for_each(|block| assert_whole(&store, *block, when));
         if process_only {
             promises.volatile.iter().for_each(|block| assert_whole(&store, *block, when));
@@ -463,7 +463,7 @@ fn check_after_start(root: &Path, promises: &Promises, process_only: bool, when:
 }
 
 /// Checks that an open block that was appended to a durable replica still starts with all of that replica's bytes.
-fn assert_open_is_not_less(store: &BlockStore, promises: &Promises, when: &str) {
+fn assert_open_is_not_less(store: &BlockStore, promises: &Guarantees, when: &str) {
     let state = store.state();
     for (key, file) in state.open.without_writer() {
         if promises.durable.contains(&key.block.0) {

@@ -16,10 +16,10 @@ use super::StoreError;
 use super::format::layout::ReplicaName;
 use super::read::verify::Verification;
 use super::removal::move_files;
-use super::store::{BlockStore, Claim, no_answer};
+use super::store::{BlockStore, Claim, unresponsive_error};
 use crate::engine::open_blocks::Claimed;
 use crate::engine::outbox::ReplicaEvent;
-use crate::engine::receive::Ordered;
+use crate::engine::receive::ExpectedReplica;
 use crate::engine::replica::{Replica, ReplicaKey, ReplicaState};
 use crate::engine::startup_plan::Place;
 
@@ -63,7 +63,7 @@ impl BlockStore {
     pub(crate) fn reinstate(
         self: &Arc<Self>,
         key: ReplicaKey,
-        expected: Ordered,
+        expected: ExpectedReplica,
     ) -> Result<(), StoreError> {
         // Claim the replica, so that re-replication cannot finalize a new copy under the same file names.
         let taken = self.state().open.take(key, Claimed::Taken);
@@ -107,11 +107,11 @@ impl BlockStore {
         &self,
         key: ReplicaKey,
         replica: Replica,
-        expected: Option<Ordered>,
+        expected: Option<ExpectedReplica>,
     ) -> Result<ChainingValue, StoreError> {
         let volume = self.volume(replica.volume);
-        if volume.has_failed() || volume.is_silent() {
-            return Err(no_answer(volume));
+        if volume.has_failed() || volume.is_unresponsive() {
+            return Err(unresponsive_error(volume));
         }
         // Taking this lock waits for any move of the files into `quarantine/` to finish.
         let moving = self.quarantining(replica.volume);
@@ -157,11 +157,12 @@ mod tests {
         events.into_iter().map(|(_, event)| event).collect()
     }
 
-    fn quarantined(dir: &std::path::Path) -> (Arc<BlockStore>, Ordered) {
+    fn quarantined(dir: &std::path::Path) -> (Arc<BlockStore>, ExpectedReplica) {
         let store = open_store(FaultyDisk::default().handle(), &[dir]);
         store_block(&store, key(1), &bytes(100), true);
-        let right = Ordered { length: 100, value: tree_of(0, &bytes(100)).1.chaining_value };
-        let wrong = Ordered { value: ChainingValue([7; 32]), ..right };
+        let right =
+            ExpectedReplica { length: 100, value: tree_of(0, &bytes(100)).1.chaining_value };
+        let wrong = ExpectedReplica { value: ChainingValue([7; 32]), ..right };
         assert!(store.verify(key(1), Some(wrong)).is_err());
         assert!(matches!(events(&store)[..], [ReplicaEvent::Bad { .. }]));
         (store, right)
@@ -171,13 +172,13 @@ mod tests {
     fn an_intact_replica_is_reported_and_returns_only_for_the_right_hash() {
         let dir = tempfile::tempdir().unwrap();
         let (store, right) = quarantined(dir.path());
-        let Ordered { length, value } = right;
+        let ExpectedReplica { length, value } = right;
         assert_eq!(store.to_recheck(10), [key(1)]);
         store.recheck(key(1));
         assert_eq!(events(&store), [ReplicaEvent::Intact { length, value }]);
         assert_eq!(store.to_recheck(10), []);
 
-        store.reinstate(key(1), Ordered { value: ChainingValue([7; 32]), length }).unwrap();
+        store.reinstate(key(1), ExpectedReplica { value: ChainingValue([7; 32]), length }).unwrap();
         assert!(matches!(store.find(key(1)), Err(StoreError::Quarantined { .. })));
         store.reinstate(key(1), right).unwrap();
         assert_eq!(events(&store), [ReplicaEvent::Stored { length, value }]);

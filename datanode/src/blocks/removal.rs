@@ -17,7 +17,7 @@ use tracing::warn;
 
 use super::StoreError;
 use super::format::layout::{FileKind, ReplicaName};
-use super::store::{BlockStore, Claim, no_answer};
+use super::store::{BlockStore, Claim, unresponsive_error};
 use super::volume::Volume;
 use crate::engine::open_blocks::Claimed;
 use crate::engine::outbox::ReplicaEvent;
@@ -48,7 +48,7 @@ impl BlockStore {
             state.rechecked.remove(&key);
             replica
         };
-        self.close_kept(key);
+        self.evict_handle(key);
         let volume = self.volume(replica.volume);
         warn!(block = %key.block, generation = %key.generation,
             folder = %volume.layout().root().display(), what, "quarantined a corrupt replica");
@@ -112,7 +112,7 @@ impl BlockStore {
             inventory.is_withdrawn(key) && inventory.remove(key).is_some()
         };
         if forgotten {
-            self.close_kept(key);
+            self.evict_handle(key);
             self.pending_reports().event(key, ReplicaEvent::Dropped);
             return Ok(true);
         }
@@ -136,12 +136,12 @@ impl BlockStore {
             let claimed = state.open.take(key, Claimed::Taken).is_ok();
             (replica, withdrawn, claimed.then(|| Claim::held(Arc::clone(self), key)))
         };
-        self.close_kept(key);
+        self.evict_handle(key);
         let name = ReplicaName::whole(key, replica.length);
         let volume = self.volume(replica.volume);
-        if volume.is_silent() {
-            self.take_back_in(key, replica, withdrawn);
-            return Err(no_answer(volume));
+        if volume.is_unresponsive() {
+            self.restore_to_inventory(key, replica, withdrawn);
+            return Err(unresponsive_error(volume));
         }
         // Wait for any concurrent move of the files into quarantine.
         let is_bad = replica.state == ReplicaState::Quarantined;
@@ -159,14 +159,14 @@ impl BlockStore {
             // fails.
             let moved = move_file(volume, &name, FileKind::Data, *place, Place::Trash);
             if moved.as_ref().is_err_and(StoreError::is_full) {
-                remove_at_once(volume, &name, *place);
+                unlink_in_place(volume, &name, *place);
             } else if let Err(failure) = moved {
                 volume.note_error(&failure);
-                self.take_back_in(key, replica, withdrawn);
+                self.restore_to_inventory(key, replica, withdrawn);
                 return Err(failure);
             }
             match move_files(volume, &name, *place, Place::Trash) {
-                Err(failure) if failure.is_full() => remove_at_once(volume, &name, *place),
+                Err(failure) if failure.is_full() => unlink_in_place(volume, &name, *place),
                 Err(failure) => {
                     volume.note_error(&failure);
                     warn!(%failure, "cannot fully remove a deleted replica; the next start will retry");
@@ -192,12 +192,12 @@ impl BlockStore {
         let others = self.state().other_bad.remove(&key).unwrap_or_default();
         for other in others {
             let (volume, name) = (self.volume(other.volume), ReplicaName::whole(key, other.length));
-            if volume.has_failed() || volume.is_silent() {
+            if volume.has_failed() || volume.is_unresponsive() {
                 continue; // Start-up will find this copy once the data directory works again.
             }
             match move_files(volume, &name, Place::Quarantine, Place::Trash) {
                 Err(failure) if failure.is_full() => {
-                    remove_at_once(volume, &name, Place::Quarantine);
+                    unlink_in_place(volume, &name, Place::Quarantine);
                 }
                 Err(failure) => warn!(%failure, "cannot remove another bad copy of a replica"),
                 Ok(()) => {}
@@ -211,8 +211,8 @@ impl BlockStore {
         let (file, claim) = {
             let mut state = self.state();
             let Some(file) = state.open.get(key).cloned() else { return Ok(false) };
-            if file.volume.is_silent() {
-                return Err(no_answer(&file.volume));
+            if file.volume.is_unresponsive() {
+                return Err(unresponsive_error(&file.volume));
             }
             let taken = state.open.take(key, Claimed::Taken);
             taken.map_err(|refusal| StoreError::refused(key, refusal))?;
@@ -240,7 +240,7 @@ impl BlockStore {
         Ok(true)
     }
 
-    fn take_back_in(&self, key: ReplicaKey, replica: Replica, withdrawn: bool) {
+    fn restore_to_inventory(&self, key: ReplicaKey, replica: Replica, withdrawn: bool) {
         let inventory = &mut self.state().inventory;
         inventory.insert(key, replica);
         if withdrawn {
@@ -299,7 +299,7 @@ fn move_file(
 
 /// Unlinks a replica's files in place, for a disk that is too full even for a new directory entry in `trash/`. A crash
 /// in between leaves a partial replica, which start-up quarantines and the namenode deletes again.
-fn remove_at_once(volume: &Volume, name: &ReplicaName, place: Place) {
+fn unlink_in_place(volume: &Volume, name: &ReplicaName, place: Place) {
     for kind in KINDS {
         let path = volume.layout().file(place, name, kind);
         match volume.disk().remove_file(&path) {

@@ -403,7 +403,7 @@ pub(crate) enum Duplicate {
 /// Decides which copy to keep of a replica that was found in two data directories. A corrupt copy is deleted if the
 /// other is healthy, and a healthy copy only if the other passes verification. Duplicates arise when a data directory
 /// fails, its replicas are re-replicated, and it then works again.
-pub(crate) fn judge_duplicate(
+pub(crate) fn resolve_duplicate(
     first: &Replica,
     second: &Replica,
     first_is_verified: impl FnOnce() -> bool,

@@ -39,8 +39,8 @@ pub(crate) struct BlockStore {
     /// One lock per data directory, held while files move into or out of its quarantine, so that no file is orphaned
     /// there.
     quarantining: Vec<Mutex<()>>,
-    late_syncs: DeferredSyncs,
-    kept_copies: PartialCopies,
+    deferred_syncs: DeferredSyncs,
+    copy_prefixes: PartialCopies,
     pending_reports: Arc<PendingReports>,
     /// Notified whenever a claim on a block is released.
     released: Notify,
@@ -91,10 +91,18 @@ impl BlockStore {
         let read_history = ReadHistory::default();
         let state = State { inventory, open, handle_cache, read_history, other_bad, rechecked };
         let quarantining = volumes.iter().map(|_| Mutex::default()).collect();
-        let late_syncs = DeferredSyncs::default();
-        let (kept_copies, released) = (PartialCopies::default(), Notify::new());
+        let deferred_syncs = DeferredSyncs::default();
+        let (copy_prefixes, released) = (PartialCopies::default(), Notify::new());
         let state = Mutex::new(state);
-        Self { volumes, state, quarantining, late_syncs, kept_copies, pending_reports, released }
+        Self {
+            volumes,
+            state,
+            quarantining,
+            deferred_syncs,
+            copy_prefixes,
+            pending_reports,
+            released,
+        }
     }
 
     /// Returns the data directories in their configured order.
@@ -119,13 +127,13 @@ impl BlockStore {
     }
 
     /// Returns the queue of replicas that wait for a deferred sync.
-    pub(crate) fn late_syncs(&self) -> &DeferredSyncs {
-        &self.late_syncs
+    pub(crate) fn deferred_syncs(&self) -> &DeferredSyncs {
+        &self.deferred_syncs
     }
 
     /// Returns the prefixes that are kept from interrupted re-replications.
-    pub(super) fn kept_copies(&self) -> &PartialCopies {
-        &self.kept_copies
+    pub(super) fn copy_prefixes(&self) -> &PartialCopies {
+        &self.copy_prefixes
     }
 
     /// Returns the queue of incremental block reports for the namenode.
@@ -158,8 +166,8 @@ impl BlockStore {
     pub(crate) fn open(&self, key: ReplicaKey) -> Result<OpenReplica, StoreError> {
         let replica = self.find(key)?;
         let volume = self.volume(replica.volume);
-        if volume.is_silent() {
-            return Err(no_answer(volume));
+        if volume.is_unresponsive() {
+            return Err(unresponsive_error(volume));
         }
         match self.open_files(key, replica) {
             Ok(open) => Ok(open),
@@ -238,7 +246,7 @@ impl BlockStore {
     /// # Errors
     ///
     /// Fails if the replica already exists or is being written, or if a newer generation stamp exists.
-    pub(crate) fn claim_anew(
+    pub(crate) fn claim_for_new_write(
         self: &Arc<Self>,
         key: ReplicaKey,
         fenced: &CancellationToken,
@@ -246,7 +254,7 @@ impl BlockStore {
         let mut state = self.state();
         state.check_absent(key)?;
         let stored = state.inventory.newest(key.block);
-        let claimed = state.open.claim_anew(key, fenced.clone(), stored);
+        let claimed = state.open.claim_for_new_write(key, fenced.clone(), stored);
         claimed.map_err(|refusal| StoreError::refused(key, refusal))?;
         state.fence(key);
         drop(state);
@@ -257,7 +265,7 @@ impl BlockStore {
     ///
     /// # Errors
     ///
-    /// Fails like `claim_anew`, except that an abandoned open block does not prevent the claim.
+    /// Fails like `claim_for_new_write`, except that an abandoned open block does not prevent the claim.
     pub(crate) fn claim_copy(self: &Arc<Self>, key: ReplicaKey) -> Result<Claim, StoreError> {
         let mut state = self.state();
         state.check_absent(key)?;
@@ -275,7 +283,7 @@ impl BlockStore {
 }
 
 /// Returns the timeout error that is reported for an unresponsive data directory instead of accessing it again.
-pub(super) fn no_answer(volume: &Volume) -> StoreError {
+pub(super) fn unresponsive_error(volume: &Volume) -> StoreError {
     StoreError::Disk {
         path: volume.layout().root().to_owned(),
         during: "accessing an unresponsive data directory",

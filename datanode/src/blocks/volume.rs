@@ -115,7 +115,7 @@ pub(crate) struct Volume {
     reserve_bytes: u64,
     file_system_id: Option<u64>,
     /// Space that writers have reserved but not written yet.
-    promised_bytes: Mutex<u64>,
+    writers_reserved_bytes: Mutex<u64>,
     writers: AtomicU64,
     recent_publish: RecentTime,
     /// The position of this directory's block scanner.
@@ -197,7 +197,7 @@ impl Volume {
             disk,
             reserve_bytes,
             file_system_id: None,
-            promised_bytes: Mutex::new(0),
+            writers_reserved_bytes: Mutex::new(0),
             writers: AtomicU64::new(0),
             recent_publish: RecentTime::default(),
             scrub: Mutex::default(),
@@ -273,8 +273,8 @@ impl Volume {
     /// Returns the disk's size and available space from the last query. It does no I/O, so it cannot hang on a bad
     /// disk.
     pub(crate) fn seen_space(&self) -> Space {
-        let promised = *self.promised_bytes.lock();
-        let space = self.space_beside(promised);
+        let promised = *self.writers_reserved_bytes.lock();
+        let space = self.space_excluding(promised);
         if self.lacks_inodes() { Space { available: 0, ..space } } else { space }
     }
 
@@ -289,7 +289,7 @@ impl Volume {
         self.seen_usage().inodes.is_some_and(|inodes| !fits_replica(inodes, writers))
     }
 
-    fn space_beside(&self, promised: u64) -> Space {
+    fn space_excluding(&self, promised: u64) -> Space {
         let space = self.seen_usage().space;
         let reserve = self.reserve_bytes.min(space.total / 100 * RESERVE_PERCENT_MAX);
         let kept = reserve.saturating_add(promised);
@@ -338,12 +338,12 @@ impl Volume {
     }
 
     /// Returns whether the data directory was marked as failed because it is unresponsive.
-    pub(crate) fn is_silent(&self) -> bool {
+    pub(crate) fn is_unresponsive(&self) -> bool {
         self.failure.lock().as_ref().is_some_and(|failure| failure.silent)
     }
 
     /// Marks the data directory as failed because it has not responded for `waited`.
-    pub(crate) fn give_up_silent(&self, waited: Duration) {
+    pub(crate) fn mark_unresponsive(&self, waited: Duration) {
         let mut failure = self.failure.lock();
         if !failure.as_ref().is_some_and(|failure| failure.silent) {
             let folder = self.layout.root().display();
@@ -453,8 +453,8 @@ impl Reservation {
         // two in the meantime.
         self.volume.space();
         let sidecar = sidecar_bytes(bytes);
-        let mut promised = self.volume.promised_bytes.lock();
-        let available = self.volume.space_beside(*promised).available;
+        let mut promised = self.volume.writers_reserved_bytes.lock();
+        let available = self.volume.space_excluding(*promised).available;
         let fits = !self.volume.has_failed() && available >= bytes.saturating_add(sidecar);
         if fits {
             *promised += bytes + sidecar;
@@ -473,13 +473,13 @@ impl Reservation {
     pub(crate) fn used(&mut self, bytes: u64) {
         let used = bytes.min(self.outstanding);
         self.outstanding -= used;
-        *self.volume.promised_bytes.lock() -= used;
+        *self.volume.writers_reserved_bytes.lock() -= used;
     }
 }
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        *self.volume.promised_bytes.lock() -= self.outstanding + self.sidecar;
+        *self.volume.writers_reserved_bytes.lock() -= self.outstanding + self.sidecar;
         self.volume.writers.fetch_sub(1, Ordering::Relaxed);
     }
 }

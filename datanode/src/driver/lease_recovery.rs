@@ -29,7 +29,7 @@ pub(super) async fn recover(
 ) -> Result<(), StoreError> {
     let key = ReplicaKey { block: order.block, generation: order.generation };
     let take = node.store.begin_recovery(key)?;
-    node.store.writers_out(key, node.config.downstream_timeout.0).await?;
+    node.store.wait_for_older_writers(key, node.config.downstream_timeout.0).await?;
     let store = Arc::clone(&node.store);
     let recovered = in_thread(move || store.recover(&take, order)).await?;
     let report = Report::Recovered(epoch, report_of(order_id, key, recovered));
@@ -84,7 +84,7 @@ pub(super) async fn finish(node: Arc<Node>, order: FinishOrder) -> Result<(), St
         }
         begun => begun?,
     };
-    node.store.writers_out(key, node.config.downstream_timeout.0).await?;
+    node.store.wait_for_older_writers(key, node.config.downstream_timeout.0).await?;
     let store = Arc::clone(&node.store);
     in_thread(move || store.finish(take, order)).await
 }

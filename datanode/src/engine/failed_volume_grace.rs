@@ -10,7 +10,7 @@ use doldam_runtime::clock::Uptime;
 
 /// The grace period ends once the namenode has been connected for this long without deleting a replica of the failed
 /// directory.
-pub(crate) const LET_GO_TIME: Duration = Duration::from_mins(1);
+pub(crate) const GRACE_TIME: Duration = Duration::from_mins(1);
 
 /// The grace period of one failed data directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -28,7 +28,7 @@ impl GracePeriod {
             return false;
         }
         match self.quiet {
-            Some((since, before)) if left >= before => now.saturating_sub(since) >= LET_GO_TIME,
+            Some((since, before)) if left >= before => now.saturating_sub(since) >= GRACE_TIME,
             Some(_) | None => {
                 self.quiet = Some((now, left));
                 false
@@ -48,12 +48,12 @@ mod tests {
     fn only_time_with_an_unbroken_stream_counts() {
         let mut wait = GracePeriod::default();
         assert!(!wait.is_over(START, false, 5));
-        assert!(!wait.is_over(START + LET_GO_TIME, true, 5));
-        assert!(!wait.is_over(START + LET_GO_TIME + ALMOST, true, 5));
-        assert!(!wait.is_over(START + LET_GO_TIME * 2, false, 5));
-        assert!(!wait.is_over(START + LET_GO_TIME * 3, true, 5));
-        assert!(!wait.is_over(START + LET_GO_TIME * 3 + ALMOST, true, 5));
-        assert!(wait.is_over(START + LET_GO_TIME * 4, true, 5));
+        assert!(!wait.is_over(START + GRACE_TIME, true, 5));
+        assert!(!wait.is_over(START + GRACE_TIME + ALMOST, true, 5));
+        assert!(!wait.is_over(START + GRACE_TIME * 2, false, 5));
+        assert!(!wait.is_over(START + GRACE_TIME * 3, true, 5));
+        assert!(!wait.is_over(START + GRACE_TIME * 3 + ALMOST, true, 5));
+        assert!(wait.is_over(START + GRACE_TIME * 4, true, 5));
     }
 
     #[test]
@@ -65,6 +65,6 @@ mod tests {
         }
         let last = START + ALMOST * 9;
         assert!(!wait.is_over(last + ALMOST, true, 91));
-        assert!(wait.is_over(last + LET_GO_TIME, true, 91));
+        assert!(wait.is_over(last + GRACE_TIME, true, 91));
     }
 }

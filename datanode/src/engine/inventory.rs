@@ -46,7 +46,7 @@ impl Inventory {
     /// Adds a replica, and returns the replica that it replaces, if any.
     pub(crate) fn insert(&mut self, key: ReplicaKey, replica: Replica) -> Option<Replica> {
         let replaced = self.remove(key);
-        self.vouch(key, &replica);
+        self.add_to_fingerprints(key, &replica);
         *self.stored_bytes.entry(replica.volume).or_default() += replica.length;
         self.quarantined += u64::from(!replica.is_good());
         self.replicas.insert(key, replica);
@@ -56,7 +56,7 @@ impl Inventory {
     /// Removes and returns a replica, if it exists.
     pub(crate) fn remove(&mut self, key: ReplicaKey) -> Option<Replica> {
         let replica = self.replicas.remove(&key)?;
-        self.take_back(key, &replica);
+        self.remove_from_fingerprints(key, &replica);
         self.withdrawn.remove(&key);
         if let Some(bytes) = self.stored_bytes.get_mut(&replica.volume) {
             *bytes -= replica.length;
@@ -69,11 +69,11 @@ impl Inventory {
     pub(crate) fn set_state(&mut self, key: ReplicaKey, state: ReplicaState) -> bool {
         let Some(before) = self.get(key) else { return false };
         let after = Replica { state, ..before };
-        self.take_back(key, &before);
+        self.remove_from_fingerprints(key, &before);
         if !after.is_good() {
             self.withdrawn.remove(&key);
         }
-        self.vouch(key, &after);
+        self.add_to_fingerprints(key, &after);
         self.quarantined -= u64::from(!before.is_good());
         self.quarantined += u64::from(!after.is_good());
         self.replicas.insert(key, after);
@@ -83,15 +83,15 @@ impl Inventory {
     /// Excludes a good replica from block reports. Returns whether it was included before.
     pub(crate) fn withdraw(&mut self, key: ReplicaKey) -> bool {
         let Some(replica) = self.get(key).filter(Replica::is_good) else { return false };
-        self.take_back(key, &replica);
+        self.remove_from_fingerprints(key, &replica);
         self.withdrawn.insert(key)
     }
 
     /// Includes a withdrawn replica in block reports again. Returns whether it was withdrawn.
-    pub(crate) fn vouch_again(&mut self, key: ReplicaKey) -> bool {
+    pub(crate) fn restore_withdrawn(&mut self, key: ReplicaKey) -> bool {
         let was_withdrawn = self.withdrawn.remove(&key);
         if let Some(replica) = self.get(key).filter(|_| was_withdrawn) {
-            self.vouch(key, &replica);
+            self.add_to_fingerprints(key, &replica);
         }
         was_withdrawn
     }
@@ -112,7 +112,7 @@ impl Inventory {
     }
 
     /// Adds a replica to the fingerprints, unless it is corrupt or withdrawn.
-    fn vouch(&mut self, key: ReplicaKey, replica: &Replica) {
+    fn add_to_fingerprints(&mut self, key: ReplicaKey, replica: &Replica) {
         if self.is_vouched_for(key, replica) {
             self.buckets[bucket_of(key.block) as usize].add(&replica.id(key));
             self.root.add(&replica.id(key));
@@ -120,7 +120,7 @@ impl Inventory {
     }
 
     /// Removes a replica from the fingerprints, if they include it.
-    fn take_back(&mut self, key: ReplicaKey, replica: &Replica) {
+    fn remove_from_fingerprints(&mut self, key: ReplicaKey, replica: &Replica) {
         if self.is_vouched_for(key, replica) {
             self.buckets[bucket_of(key.block) as usize].remove(&replica.id(key));
             self.root.remove(&replica.id(key));
@@ -327,7 +327,7 @@ mod tests {
                     }
                     Change::VouchAgain(block, generation) => {
                         let key = ReplicaKey::new(block, generation);
-                        prop_assert_eq!(inventory.vouch_again(key), withdrawn.remove(&key));
+                        prop_assert_eq!(inventory.restore_withdrawn(key), withdrawn.remove(&key));
                     }
                 }
             }

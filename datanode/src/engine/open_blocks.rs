@@ -62,14 +62,14 @@ pub(crate) struct OpenBlocks<F, S> {
     /// The keys of `fences` in insertion order, so that the oldest can be evicted.
     fenced: VecDeque<BlockId>,
     /// The paths of open blocks that exist on disk but could not be loaded at startup.
-    left_out: BTreeMap<BlockId, PathBuf>,
+    unloadable: BTreeMap<BlockId, PathBuf>,
 }
 
 impl<F, S> Default for OpenBlocks<F, S> {
     fn default() -> Self {
         let (open, claims) = (BTreeMap::new(), BTreeMap::new());
-        let (fences, left_out) = (BTreeMap::new(), BTreeMap::new());
-        Self { open, claims, fences, fenced: VecDeque::new(), left_out }
+        let (fences, unloadable) = (BTreeMap::new(), BTreeMap::new());
+        Self { open, claims, fences, fenced: VecDeque::new(), unloadable }
     }
 }
 
@@ -141,7 +141,7 @@ impl<F, S> OpenBlocks<F, S> {
     ///
     /// # Errors
     /// Fails as `claim` does, and also if an abandoned open block has the same generation stamp.
-    pub(crate) fn claim_anew(
+    pub(crate) fn claim_for_new_write(
         &mut self,
         key: ReplicaKey,
         signal: S,
@@ -198,8 +198,8 @@ impl<F, S> OpenBlocks<F, S> {
         let open = self.open.last_key_value().map(|(key, _)| key.block);
         let claimed = self.claims.last_key_value().map(|(key, _)| key.block);
         let fenced = self.fences.last_key_value().map(|(block, _)| *block);
-        let left_out = self.left_out.last_key_value().map(|(block, _)| *block);
-        open.max(claimed).max(fenced).max(left_out)
+        let unloadable = self.unloadable.last_key_value().map(|(block, _)| *block);
+        open.max(claimed).max(fenced).max(unloadable)
     }
 
     /// Registers an open block, and returns the entry that it replaces, if any.
@@ -208,13 +208,13 @@ impl<F, S> OpenBlocks<F, S> {
     }
 
     /// Records an open block at `path` that could not be loaded, so its contents are unknown.
-    pub(crate) fn leave_out(&mut self, block: BlockId, path: PathBuf) {
-        self.left_out.insert(block, path);
+    pub(crate) fn mark_unloadable(&mut self, block: BlockId, path: PathBuf) {
+        self.unloadable.insert(block, path);
     }
 
     /// Returns the path of the block's open file if that file could not be loaded.
-    pub(crate) fn left_out(&self, block: BlockId) -> Option<&Path> {
-        self.left_out.get(&block).map(PathBuf::as_path)
+    pub(crate) fn unloadable(&self, block: BlockId) -> Option<&Path> {
+        self.unloadable.get(&block).map(PathBuf::as_path)
     }
 
     /// Unregisters an open block, and returns its state.

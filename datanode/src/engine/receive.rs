@@ -43,7 +43,7 @@ pub(crate) enum ReceiveError {
     },
     /// A partial checksum group was sent again, and its bytes differ from those received before.
     #[error("the resent bytes at offset {offset} differ from those received before")]
-    NotTheSame {
+    ResentBytesDiffer {
         /// The offset of the resent bytes in the block.
         offset: u64,
     },
@@ -59,7 +59,7 @@ pub(crate) enum ReceiveError {
     #[error(
         "the copy has {found_length} bytes with hash {found}, expected {length} bytes with hash {value}"
     )]
-    NotAsOrdered {
+    UnexpectedCopy {
         /// The expected length.
         length: u64,
         /// The expected hash.
@@ -76,9 +76,9 @@ impl ReceiveError {
     pub(crate) fn is_checksum(&self) -> bool {
         match self {
             Self::BadGroup { .. }
-            | Self::NotTheSame { .. }
+            | Self::ResentBytesDiffer { .. }
             | Self::BadBlock { .. }
-            | Self::NotAsOrdered { .. } => true,
+            | Self::UnexpectedCopy { .. } => true,
             Self::Protocol { .. } | Self::OutOfOrder { .. } | Self::TooLong { .. } => false,
         }
     }
@@ -86,7 +86,7 @@ impl ReceiveError {
 
 /// The length and hash that a replica must have according to the namenode's command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Ordered {
+pub(crate) struct ExpectedReplica {
     /// The block's length in bytes.
     pub(crate) length: u64,
     /// The block's hash.
@@ -98,7 +98,7 @@ pub(crate) struct Ordered {
 pub(crate) struct BlockReceiver {
     tree: BlockTree,
     length_max: u64,
-    ordered: Option<Ordered>,
+    ordered: Option<ExpectedReplica>,
 }
 
 /// A frame that was verified.
@@ -120,7 +120,7 @@ impl BlockReceiver {
     pub(crate) fn new(
         file_offset: u64,
         length_max: u64,
-        ordered: Option<Ordered>,
+        ordered: Option<ExpectedReplica>,
     ) -> Result<Self, ReceiveError> {
         let end = file_offset.checked_add(length_max);
         if !file_offset.is_multiple_of(GROUP_BYTES) || end.is_none() {
@@ -136,7 +136,7 @@ impl BlockReceiver {
     pub(crate) fn resumed(
         tree: BlockTree,
         length_max: u64,
-        ordered: Option<Ordered>,
+        ordered: Option<ExpectedReplica>,
     ) -> Result<Self, ReceiveError> {
         let found = tree.length();
         if found > length_max {
@@ -266,10 +266,10 @@ impl BlockReceiver {
     /// rewritten, so the resent bytes must match them.
     fn reopen_last_group(&mut self, payload: &[u8], known: usize) -> Result<(), ReceiveError> {
         let offset = self.next_offset();
-        let again = payload.get(..known).ok_or(ReceiveError::NotTheSame { offset })?;
+        let again = payload.get(..known).ok_or(ReceiveError::ResentBytesDiffer { offset })?;
         let value = group_chaining_value(self.tree.file_offset() + offset, again);
         if self.tree.groups().last() != Some(&value) {
-            return Err(ReceiveError::NotTheSame { offset });
+            return Err(ReceiveError::ResentBytesDiffer { offset });
         }
         self.tree.keep_groups((offset / GROUP_BYTES) as usize);
         Ok(())
@@ -287,8 +287,8 @@ impl BlockReceiver {
         }
         let found_length = self.tree.length();
         match self.ordered {
-            Some(Ordered { length, value }) if (length, value) != (found_length, found) => {
-                Err(ReceiveError::NotAsOrdered { length, value, found_length, found })
+            Some(ExpectedReplica { length, value }) if (length, value) != (found_length, found) => {
+                Err(ReceiveError::UnexpectedCopy { length, value, found_length, found })
             }
             _ => Ok(digest),
         }

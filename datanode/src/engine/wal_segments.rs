@@ -90,7 +90,7 @@ impl WalSegments {
     }
 
     /// Returns whether the segment's file exists.
-    pub(crate) fn is_there(&self, segment: usize) -> bool {
+    pub(crate) fn has_file(&self, segment: usize) -> bool {
         self.segments[segment].capacity > 0
     }
 

@@ -288,7 +288,7 @@ impl<'a> Framer<'a> {
         let stored = self.frame_offset().saturating_sub(head.offset) as usize;
         let position = head.offset.saturating_sub(self.frame_offset()) as usize;
         if !self.unsent()[position..].starts_with(repeated.get(stored..).unwrap_or_default()) {
-            return Err(ReceiveError::NotTheSame { offset: head.offset }.into());
+            return Err(ReceiveError::ResentBytesDiffer { offset: head.offset }.into());
         }
         while !data.is_empty() {
             let mut frame = self.take_frame().await?;

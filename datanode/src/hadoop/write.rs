@@ -34,12 +34,12 @@ use crate::security::access::Relay;
 use crate::stream::failure::{Code, Failure};
 use crate::stream::serve::After;
 use crate::stream::write::ack::AckTracker;
-use crate::stream::write::pipeline_recovery::{Begun, begin, open_next};
+use crate::stream::write::pipeline_recovery::{BegunWrite, begin, open_next};
 use crate::stream::write::{Incoming, Next, check_open_files, fenced_error, forward};
 
 /// The local open block of a write, and the connection to the next datanode.
 struct Pipeline {
-    begun: Begun,
+    begun: BegunWrite,
     next: Option<Next>,
     durability: Durability,
 }
@@ -225,7 +225,7 @@ async fn resume_of(
 async fn store(
     node: &Arc<Node>,
     shared: &SharedWrite,
-    Pipeline { begun: Begun { partial, receiver }, mut next, durability }: Pipeline,
+    Pipeline { begun: BegunWrite { partial, receiver }, mut next, durability }: Pipeline,
     input: &mut Input,
     checksum: PacketChecksum,
 ) -> Result<(), Failure> {

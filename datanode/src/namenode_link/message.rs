@@ -55,7 +55,7 @@ pub(crate) fn compose(
         active_streams: active_streams as u32,
         fingerprint: fingerprint.to_bytes().to_vec().into(),
         replica_count: replicas,
-        unverified: node.store.late_syncs().unverified(),
+        unverified: node.store.deferred_syncs().unverified(),
         events: bundle.events.into_iter().map(event).collect(),
         results: answers.map(result).collect(),
         wall_ms: node.seams.clock.wall_ms(),

@@ -16,7 +16,7 @@ use tonic::{Status, Streaming};
 use tracing::warn;
 
 use super::message::compose;
-use super::{End, Registration, tell_what_may_go};
+use super::{End, Registration, report_deletable_replicas};
 use crate::driver::LinkEvent;
 use crate::engine::orders::Answer;
 use crate::node::Node;
@@ -27,7 +27,7 @@ const OUTGOING_MAX: usize = 4;
 const EVENTS_PER_MESSAGE: usize = 1000;
 /// How often corrupt replicas and abandoned open blocks are reported again. The namenode may have missed the report, or
 /// its reason to keep them may no longer apply.
-const TELL_AGAIN_INTERVAL: Duration = Duration::from_mins(1);
+const REREPORT_INTERVAL: Duration = Duration::from_mins(1);
 /// Timeout for opening the heartbeat stream, and for queueing a message on it.
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -133,9 +133,9 @@ impl Session<'_> {
         let now = self.node.seams.clock.now();
         let pending_reports = self.node.store.pending_reports();
         pending_reports.stream_alive(now);
-        if now.saturating_sub(self.told_at) >= TELL_AGAIN_INTERVAL {
+        if now.saturating_sub(self.told_at) >= REREPORT_INTERVAL {
             self.told_at = now;
-            tell_what_may_go(self.node);
+            report_deletable_replicas(self.node);
         }
         let mut bundle = pending_reports.take(now, EVENTS_PER_MESSAGE);
         for answer in &mut bundle.answers {

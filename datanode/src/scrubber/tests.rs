@@ -22,7 +22,7 @@ fn saved(node: &TestNode) -> ScrubPosition {
 
 /// Runs the scrubber until it has completed one pass, stops it, and returns the saved position.
 async fn one_pass(node: &TestNode) -> ScrubPosition {
-    let scrubbing = scrub_folders(Arc::clone(&node.node));
+    let scrubbing = scrub_volumes(Arc::clone(&node.node));
     let running = doldam_runtime::tasks::spawn_detached("scrubber", scrubbing);
     node.until(|node| node.dir.path().join("SCRUB").exists() && saved(node).passes > 0).await;
     node.tasks.stop();
@@ -116,10 +116,10 @@ async fn each_folder_is_walked_by_itself_and_a_failed_one_not_at_all() {
     store_block(&node.store, key(1), &bytes(100), true);
     assert_eq!(next_good(&node.store, VolumeIndex(0), None), Some(key(1)));
     assert_eq!(next_good(&node.store, VolumeIndex(1), None), None);
-    node.store.volumes()[0].give_up_silent(Duration::from_secs(1));
+    node.store.volumes()[0].mark_unresponsive(Duration::from_secs(1));
     let path = node.dir.path().join("blocks/01/0000000000000001_1_100.data");
     std::fs::write(path, vec![0; 100]).unwrap();
-    let scrubbing = scrub_folders(Arc::clone(&node.node));
+    let scrubbing = scrub_volumes(Arc::clone(&node.node));
     let running = doldam_runtime::tasks::spawn_detached("scrubber", scrubbing);
     tokio::task::yield_now().await;
     node.tasks.stop();
@@ -144,7 +144,7 @@ async fn slow_node() -> TestNode {
 #[tokio::test(start_paused = true)]
 async fn a_pass_takes_as_long_as_its_rate_says_and_its_place_is_saved_once_a_minute() {
     let node = slow_node().await;
-    let scrubbing = scrub_folders(Arc::clone(&node.node));
+    let scrubbing = scrub_volumes(Arc::clone(&node.node));
     let running = doldam_runtime::tasks::spawn_detached("scrubber", scrubbing);
     let started = tokio::time::Instant::now();
     let at = async |secs| {
@@ -164,7 +164,7 @@ async fn a_pass_takes_as_long_as_its_rate_says_and_its_place_is_saved_once_a_min
 async fn while_a_client_is_served_a_replica_takes_four_times_as_long() {
     let node = slow_node().await;
     let client = node.node.streams.enter();
-    let scrubbing = scrub_folders(Arc::clone(&node.node));
+    let scrubbing = scrub_volumes(Arc::clone(&node.node));
     let running = doldam_runtime::tasks::spawn_detached("scrubber", scrubbing);
     let started = tokio::time::Instant::now();
     let at = async |secs| {

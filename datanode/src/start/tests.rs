@@ -129,7 +129,7 @@ async fn what_stands_in_for_a_bad_copy_gets_its_late_sync_and_is_not_called_bad(
     assert_eq!(store.find(key(1)).unwrap().state, ReplicaState::Unsynced);
     let events = store.pending_reports().take(Duration::ZERO, 10).events;
     assert!(events.is_empty(), "{events:?}");
-    store.sync_late();
+    store.sync_all_deferred();
     assert_eq!(store.find(key(1)).unwrap().state, ReplicaState::Final);
 }
 
@@ -170,7 +170,7 @@ async fn what_a_writer_left_goes_once_a_replica_is_there_of_it_and_durable() {
     let (first, second, left) = with_left(&content, false);
     let store = opened(&[&first, &second]).await;
     assert!(left.exists(), "its bytes may be the last if the power goes now");
-    store.sync_late();
+    store.sync_all_deferred();
     assert!(!left.exists());
     store.verify(key(1), None).unwrap();
 }

@@ -32,14 +32,14 @@ use crate::node::Node;
 use crate::security::access::{PieceAccess, Relay, piece_tokens};
 
 /// The interval between progress messages to the requester. None is sent if there was no progress.
-const TELL_INTERVAL: Duration = Duration::from_millis(500);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The reason why composing a block failed.
 enum Stop {
     /// An error that must be sent to the requester.
     Failed(Failure),
     /// The connection to the requester failed.
-    AskerGone(StreamError),
+    RequesterGone(StreamError),
 }
 
 impl<F: Into<Failure>> From<F> for Stop {
@@ -72,7 +72,7 @@ pub(crate) async fn serve_compose(
             info!(%key, peer = connection.peer(), %failure, "cannot compose a block");
             refuse(node, connection, &failure).await
         }
-        Err(Stop::AskerGone(cause)) => {
+        Err(Stop::RequesterGone(cause)) => {
             let failure = Failure::of_client(&cause);
             node.metrics.request(Operation::Compose, Some(failure.code));
             info!(%key, cause = chain(&cause), "cannot compose a block");
@@ -112,7 +112,7 @@ async fn compose(
         root_value: made.digest.root_value.map(FileDigest::to_bytes).unwrap_or_default(),
     };
     let done = wire::BlockResponse { kind: Some(Kind::Done(done)) };
-    connection.send_message(&done).await.map_err(Stop::AskerGone)?;
+    connection.send_message(&done).await.map_err(Stop::RequesterGone)?;
     Ok(made.length)
 }
 
@@ -142,7 +142,7 @@ async fn clone_replica(
     let (store, sync, copied) = (Arc::clone(&node.store), request.sync, Arc::default());
     let progress = Arc::clone(&copied);
     let making = run_blocking(move || store.clone_replica(&twin, sync, &copied));
-    match telling(connection, &progress, making).await? {
+    match with_progress(connection, &progress, making).await? {
         Ok(Ok(made)) => Ok(Some(made)),
         Ok(Err(failure @ (StoreError::Exists { .. } | StoreError::BeingWritten { .. }))) => {
             Err(failure.into())
@@ -184,31 +184,32 @@ async fn assemble(
                     let message = format!("{key} was aborted");
                     return Err(Failure::here(Code::StaleGeneration, message).into());
                 }
-                read = telling(connection, &progress, reading) => read??,
+                read = with_progress(connection, &progress, reading) => read??,
             }
         }
         if !pieces.more {
             break;
         }
         tell(connection, assembly.length()).await?;
-        let next: wire::BlockPieces = connection.recv_message().await.map_err(Stop::AskerGone)?;
+        let next: wire::BlockPieces =
+            connection.recv_message().await.map_err(Stop::RequesterGone)?;
         let tokens = piece_tokens(Some(&next));
         pieces = next.try_into()?;
         access = node.authorize_pieces(relay, &mut pieces.pieces, tokens).await?;
     }
     let publishing = run_blocking(move || assembly.publish(sync));
-    let published = telling(connection, &progress, publishing).await?;
+    let published = with_progress(connection, &progress, publishing).await?;
     Ok(published
         .map_err(|_panicked| Failure::here(Code::Disk, "publishing the block failed"))??)
 }
 
 /// Runs `work`, and periodically sends the value of `progress` to the requester.
-async fn telling<T>(
+async fn with_progress<T>(
     connection: &mut BlockConnection,
     progress: &AtomicU64,
     work: impl Future<Output = T>,
 ) -> Result<T, Stop> {
-    let mut ticks = tokio::time::interval_at(Instant::now() + TELL_INTERVAL, TELL_INTERVAL);
+    let mut ticks = tokio::time::interval_at(Instant::now() + PROGRESS_INTERVAL, PROGRESS_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (mut work, mut told) = (pin!(work), 0);
     loop {
@@ -229,7 +230,7 @@ async fn tell(connection: &mut BlockConnection, received: u64) -> Result<(), Sto
     let progress = wire::WriteProgress { received, ..wire::WriteProgress::default() };
     let kind = Some(Kind::Progress(progress));
     let told = connection.send_message(&wire::BlockResponse { kind }).await;
-    told.map_err(Stop::AskerGone)
+    told.map_err(Stop::RequesterGone)
 }
 
 #[cfg(test)]

@@ -93,7 +93,8 @@ async fn send_copy(
         Relay { trace: trace.clone(), token: node.security.copy_token(order.block, next.id) };
     let mut connection = forward::open(node, &next, request, &relay).await?;
     let done = {
-        let here = forward::what_is_there(&mut connection, &next, order.length, timeouts).await?;
+        let here =
+            forward::request_resume_offset(&mut connection, &next, order.length, timeouts).await?;
         let exchange = AckTracker::new(here, Some(here));
         let (answers, frames) = connection.halves();
         let sending = pin!(send_frames(node, &replica, here, frames, &exchange, &next));

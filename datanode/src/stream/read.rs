@@ -29,7 +29,7 @@ use crate::node::Node;
 use doldam_runtime::tasks::run_blocking;
 
 /// Why a read did not finish.
-enum Cut {
+enum ReadAbort {
     /// It failed before anything was sent, so the connection stays usable.
     Refused(Failure),
     /// The rest of the replica cannot be read.
@@ -58,7 +58,7 @@ pub(crate) async fn serve_read(
     let slot = node.streams.for_read();
     let sent = match prepare_anywhere(node, key, request).await {
         Ok(prepared) => send(node, connection, prepared, request.values_only, slot.is_some()).await,
-        Err(failure) => Err(Cut::Refused(failure)),
+        Err(failure) => Err(ReadAbort::Refused(failure)),
     };
     match sent {
         Ok(()) => {
@@ -67,16 +67,16 @@ pub(crate) async fn serve_read(
             node.metrics.served(Operation::Read, took);
             After::Next
         }
-        Err(Cut::Refused(failure)) => {
+        Err(ReadAbort::Refused(failure)) => {
             node.metrics.request(Operation::Read, Some(failure.code));
             refuse_read(node, connection, &failure).await
         }
-        Err(Cut::ReaderGone(cause)) => {
+        Err(ReadAbort::ReaderGone(cause)) => {
             node.metrics.request(Operation::Read, Some(Code::Unspecified));
             debug!(%key, cause = chain(&cause), "the reader disconnected");
             After::Close
         }
-        Err(Cut::Failed(failure)) => {
+        Err(ReadAbort::Failed(failure)) => {
             let failure = Failure::from(failure);
             node.metrics.request(Operation::Read, Some(failure.code));
             info!(%key, peer = connection.peer(), %failure, "read ended early");
@@ -131,7 +131,7 @@ async fn send(
     Prepared { readable, block_length, range, proof }: Prepared,
     values_only: bool,
     has_slot: bool,
-) -> Result<(), Cut> {
+) -> Result<(), ReadAbort> {
     let proof_header = FrameHeader::plain(FrameKind::Proof, proof.len()).encode();
     let kind = Some(wire::block_response::Kind::Read(wire::ReadStart {
         offset: range.start,
@@ -142,23 +142,26 @@ async fn send(
     }));
     let (start, (_, writer)) = (wire::BlockResponse { kind }, connection.halves());
     if values_only {
-        writer.queue_message(&start).map_err(Cut::ReaderGone)?;
-        return writer.write_all_vectored(&[&proof_header, &proof]).await.map_err(Cut::ReaderGone);
+        writer.queue_message(&start).map_err(ReadAbort::ReaderGone)?;
+        return writer
+            .write_all_vectored(&[&proof_header, &proof])
+            .await
+            .map_err(ReadAbort::ReaderGone);
     }
     let frame_bytes = if has_slot { FRAME_PAYLOAD_BYTES as u64 } else { GROUP_BYTES };
     let mut frames =
         ReadAhead::new(node, readable, range.clone(), frame_bytes, Caching::IfRepeated);
-    let first = frames.next().await.map_err(|failure| Cut::Refused(failure.into()))?;
+    let first = frames.next().await.map_err(|failure| ReadAbort::Refused(failure.into()))?;
     let header = FrameHeader::data(range.start, first.len(), false).encode();
-    writer.queue_message(&start).map_err(Cut::ReaderGone)?;
+    writer.queue_message(&start).map_err(ReadAbort::ReaderGone)?;
     let parts: [&[u8]; 4] = [&proof_header, &proof, &header, first];
-    writer.write_all_vectored(&parts).await.map_err(Cut::ReaderGone)?;
+    writer.write_all_vectored(&parts).await.map_err(ReadAbort::ReaderGone)?;
     node.metrics.sent(first.len() as u64);
     let mut offset = range.start + first.len() as u64;
     while offset < range.end {
-        let frame = frames.next().await.map_err(Cut::Failed)?;
+        let frame = frames.next().await.map_err(ReadAbort::Failed)?;
         let header = FrameHeader::data(offset, frame.len(), false).encode();
-        writer.write_all_vectored(&[&header, frame]).await.map_err(Cut::ReaderGone)?;
+        writer.write_all_vectored(&[&header, frame]).await.map_err(ReadAbort::ReaderGone)?;
         offset += frame.len() as u64;
         node.metrics.sent(frame.len() as u64);
     }

@@ -50,12 +50,12 @@ impl<'a> Peer<'a> {
 
     /// Returns whether the peer needs a block token and has not presented a valid one. Such a peer's requests never
     /// count as activity, so its connection is the first to be evicted.
-    fn is_stranger(&self, node: &Node) -> bool {
+    fn is_unauthenticated(&self, node: &Node) -> bool {
         !self.is_trusted && (self.session.is_some() || node.security.identity.is_required())
     }
 
-    async fn overstayed(&self, node: &Node) {
-        if self.is_stranger(node) {
+    async fn authentication_timeout(&self, node: &Node) {
+        if self.is_unauthenticated(node) {
             sleep_until(self.deadline).await;
         } else {
             std::future::pending::<()>().await;
@@ -71,11 +71,12 @@ pub(crate) async fn serve(node: &Arc<Node>, mut connection: BlockConnection, mut
         let received = tokio::select! {
             biased;
             () = node.stopping.cancelled() => return,
-            () = peer.overstayed(node) => return,
+            () = peer.authentication_timeout(node) => return,
             received = connection.recv_request::<wire::BlockRequest>() => received,
             () = admitted.evicted() => return evict(node, connection).await,
         };
-        let _request = (!peer.is_stranger(node)).then(|| admitted.activity().begin_request());
+        let _request =
+            (!peer.is_unauthenticated(node)).then(|| admitted.activity().begin_request());
         let request = match received {
             Ok(Some(request)) => request,
             Ok(None) => return,

@@ -39,7 +39,7 @@ use self::ack::AckTracker;
 use self::catch_up::{Source, feed};
 use self::disk_queue::{DiskQueue, Payload};
 use self::forward::Timeouts;
-use self::pipeline_recovery::{Begun, begin, open_next};
+use self::pipeline_recovery::{BegunWrite, begin, open_next};
 use super::failure::{Code, Failure, chain};
 use super::serve::{After, refuse};
 use super::slots::Slot;
@@ -47,7 +47,7 @@ use crate::blocks::StoreError;
 use crate::blocks::write::open::OpenFile;
 use crate::blocks::write::partial::PartialReplica;
 use crate::engine::outbox::ReplicaEvent;
-use crate::engine::receive::{BlockReceiver, Ordered};
+use crate::engine::receive::{BlockReceiver, ExpectedReplica};
 use crate::engine::replica::ReplicaKey;
 use crate::metrics::Operation;
 use crate::node::Node;
@@ -134,20 +134,21 @@ async fn receive_block(
         check_open_files(node)?;
     }
     let downstream = request.downstream.len();
-    let ordered = request
-        .repair
-        .map(|expected| Ordered { length: expected.length, value: expected.chaining_value });
-    let Begun { partial, receiver } = match begin(node, &request, here, key, ordered).await {
+    let ordered = request.repair.map(|expected| ExpectedReplica {
+        length: expected.length,
+        value: expected.chaining_value,
+    });
+    let BegunWrite { partial, receiver } = match begin(node, &request, here, key, ordered).await {
         Ok(begun) => begun,
         Err(failure) => {
-            tell_again_if_stored(node, key, ordered, &failure);
+            report_again_if_stored(node, key, ordered, &failure);
             return Err(failure.into());
         }
     };
     let sync = request.durability.syncs_at(request.position);
     let fenced = partial.fenced();
     if ordered.is_some() {
-        say_what_is_here(connection, receiver.length()).await.map_err(Stop::SenderGone)?;
+        send_resume_offset(connection, receiver.length()).await.map_err(Stop::SenderGone)?;
     }
     let mut next = tokio::select! {
         biased;
@@ -155,7 +156,7 @@ async fn receive_block(
         next = open_next(node, request, relay) => next?,
     };
 
-    let begun = Begun { partial, receiver };
+    let begun = BegunWrite { partial, receiver };
     let (stored, receipts) =
         receive_frames(node, connection, begun, next.as_mut(), (here, sync, downstream)).await?;
     if let Some(next) = next {
@@ -188,7 +189,10 @@ pub(crate) fn check_open_files(node: &Node) -> Result<(), Failure> {
 }
 
 /// Tells the source of a re-replication how many bytes are already here, so that it sends only the rest.
-async fn say_what_is_here(connection: &mut BlockConnection, here: u64) -> Result<(), StreamError> {
+async fn send_resume_offset(
+    connection: &mut BlockConnection,
+    here: u64,
+) -> Result<(), StreamError> {
     let progress = wire::WriteProgress { received: here, ..wire::WriteProgress::default() };
     let kind = Some(wire::block_response::Kind::Progress(progress));
     connection.send_message(&wire::BlockResponse { kind }).await
@@ -198,7 +202,7 @@ async fn say_what_is_here(connection: &mut BlockConnection, here: u64) -> Result
 async fn receive_frames(
     node: &Arc<Node>,
     connection: &mut BlockConnection,
-    Begun { partial, receiver }: Begun,
+    BegunWrite { partial, receiver }: BegunWrite,
     next: Option<&mut Next>,
     (here, sync, downstream): (NodeId, bool, usize),
 ) -> Result<(Stored, Vec<wire::ReplicaReceipt>), Stop> {
@@ -237,7 +241,7 @@ async fn receive_frames(
             stored = storing => stored,
         }
     };
-    side_by_side(&tracker, storing, acknowledging).await
+    store_and_acknowledge(&tracker, storing, acknowledging).await
 }
 
 /// Returns the error for a writer that was fenced by a newer generation stamp.
@@ -248,7 +252,7 @@ pub(crate) fn fenced_error(key: ReplicaKey) -> Failure {
 
 /// Runs `storing` to completion while `acknowledging` sends acknowledgements. An acknowledgement is never interrupted
 /// midway, so the final response can still be sent on the same connection.
-async fn side_by_side<T>(
+async fn store_and_acknowledge<T>(
     tracker: &AckTracker,
     storing: impl Future<Output = Result<T, Stop>>,
     acknowledging: impl Future<Output = Result<(), StreamError>>,
@@ -481,8 +485,15 @@ pub(crate) async fn sync_open(file: Arc<OpenFile>) -> Result<(), Failure> {
 
 /// Reports the replica again if a re-replication failed because an identical replica already exists. The namenode
 /// apparently does not know of it.
-fn tell_again_if_stored(node: &Node, key: ReplicaKey, ordered: Option<Ordered>, failure: &Failure) {
-    let (Code::Exists, Some(Ordered { length, value })) = (failure.code, ordered) else { return };
+fn report_again_if_stored(
+    node: &Node,
+    key: ReplicaKey,
+    ordered: Option<ExpectedReplica>,
+    failure: &Failure,
+) {
+    let (Code::Exists, Some(ExpectedReplica { length, value })) = (failure.code, ordered) else {
+        return;
+    };
     if let Ok(held) = node.store.open(key)
         && held.length == length
         && held.sidecar.header().value == value

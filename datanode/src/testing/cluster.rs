@@ -206,11 +206,11 @@ pub(crate) fn request(operation: BlockOperation) -> wire::BlockRequest {
 
 /// Splits a block into valid, encoded frames.
 pub(crate) fn frames(file_offset: u64, block: &[u8], frame_bytes: usize) -> Vec<Vec<u8>> {
-    frames_behind(file_offset, block, 0, frame_bytes)
+    frames_after(file_offset, block, 0, frame_bytes)
 }
 
 /// Encodes the frames that resume a block whose first `there` bytes are already stored.
-pub(crate) fn frames_behind(
+pub(crate) fn frames_after(
     file_offset: u64,
     block: &[u8],
     there: u64,

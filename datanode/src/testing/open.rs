@@ -161,7 +161,7 @@ pub(crate) struct Stop {
 
 impl Stop {
     /// Returns whether only the process crashed, so that no unsynced data was lost.
-    pub(crate) fn is_of_process(&self) -> bool {
+    pub(crate) fn is_process_crash(&self) -> bool {
         self.lost == LOSSES[0]
     }
 }
@@ -175,7 +175,7 @@ impl std::fmt::Display for Stop {
 
 /// Simulates a crash at each disk change that `work` makes, with each kind of data loss, and then reopens the store for
 /// `check`. `work` returns the guarantees that it had received before the crash.
-pub(crate) fn at_every_step<T>(
+pub(crate) fn crash_at_every_step<T>(
     setup: impl Fn(&Arc<BlockStore>),
     work: impl Fn(&Arc<BlockStore>) -> T,
     check: impl Fn(&Arc<BlockStore>, T, Stop),

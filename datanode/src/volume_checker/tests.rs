@@ -81,10 +81,10 @@ async fn a_disk_that_does_not_answer_is_given_up_and_asked_nothing_more() {
     watch(&node).look().await;
     assert!(failure(&node).unwrap().contains("no response"), "{:?}", failure(&node));
     let volume = &node.store.volumes()[0];
-    assert!(volume.is_silent() && volume.space().available == 0);
+    assert!(volume.is_unresponsive() && volume.space().available == 0);
     let watch = watch(&node);
-    watch.take_out().await;
-    watch.look_again().await; // Must skip the hung disk, or it would block forever.
+    watch.withdraw_replicas().await;
+    watch.reverify_withdrawn().await; // Must skip the hung disk, or it would block forever.
     node.disk.release_syncs();
 }
 
@@ -97,10 +97,10 @@ async fn last_copies_on_a_folder_that_can_only_be_read_are_vouched_for_again() {
     node.disk.fail(Fault { operation: Operation::Create, path: "", after: 0, errno: 30 });
     assert!(try_store_block(&node.store, key(9), &bytes(10), true).is_err());
     let watch = watch(&node);
-    watch.take_out().await;
+    watch.withdraw_replicas().await;
     assert!(node.store.state().inventory.root().is_empty());
     assert!(node.store.drop_bad_replica(key(1)).unwrap());
-    watch.look_again().await;
+    watch.reverify_withdrawn().await;
     let inventory = &node.store.state().inventory;
     assert_eq!((inventory.len(), inventory.withdrawn_count()), (2, 0));
     assert!(!inventory.root().is_empty());
@@ -113,8 +113,8 @@ async fn a_folder_that_is_gone_is_not_searched_for_last_copies() {
     std::fs::remove_dir_all(node.dir.path()).unwrap();
     let mut watch = watch(&node);
     watch.look().await;
-    watch.take_out().await;
-    watch.look_again().await;
+    watch.withdraw_replicas().await;
+    watch.reverify_withdrawn().await;
     let inventory = &node.store.state().inventory;
     assert_eq!((inventory.withdrawn_count(), inventory.quarantined_count()), (1, 0));
 }

@@ -6,8 +6,8 @@ mod membership;
 use doldam_client::{ClusterReport, DatanodeReport, NodeMode, NodeState, RepairReport};
 use serde::Serialize;
 
-/// Free space raises an alarm when it falls below `1 / ROOM_PARTS` of the capacity.
-const ROOM_PARTS: u64 = 10;
+/// Free space raises an alarm when it falls below `1 / LOW_SPACE_DIVISOR` of the capacity.
+const LOW_SPACE_DIVISOR: u64 = 10;
 /// This much free space on the namenode's disk never raises an alarm, however large the disk is.
 const NAMENODE_BYTES_ENOUGH: u64 = 10_000_000_000;
 /// The journal sync latency, in microseconds, above which an alarm is raised. Every metadata change waits for this
@@ -159,7 +159,7 @@ fn datanodes(report: &ClusterReport, say: &mut impl FnMut(Severity, String, &str
 
 fn room(report: &ClusterReport, say: &mut impl FnMut(Severity, String, &str)) {
     let all = report.used.saturating_add(report.available);
-    if report.datanodes.is_empty() || report.available > all / ROOM_PARTS {
+    if report.datanodes.is_empty() || report.available > all / LOW_SPACE_DIVISOR {
         return;
     }
     let percent = u128::from(report.available) * 100 / u128::from(all).max(1);
@@ -169,7 +169,7 @@ fn room(report: &ClusterReport, say: &mut impl FnMut(Severity, String, &str)) {
 
 fn namenode_disk(report: &ClusterReport, say: &mut impl FnMut(Severity, String, &str)) {
     let (left, capacity) = (report.namenode_available, report.namenode_capacity);
-    if left < (capacity / ROOM_PARTS).min(NAMENODE_BYTES_ENOUGH) {
+    if left < (capacity / LOW_SPACE_DIVISOR).min(NAMENODE_BYTES_ENOUGH) {
         let what = format!(
             "only {:.1} GB are free on the namenode's disk; the namenode stops when it is full",
             left as f64 / 1e9

@@ -97,7 +97,7 @@ impl Target<'_> {
     /// Evaluates the preconditions of a modifying request. Returns the status that they were checked against, or `None`
     /// if there are no preconditions or the path does not exist.
     async fn check_change(&self) -> Result<Option<FileStatus>, HttpError> {
-        if !self.conditions.guard_a_change() {
+        if !self.conditions.has_write_precondition() {
             return Ok(None);
         }
         let current = self.client().await?.try_stat(&self.path).await?;

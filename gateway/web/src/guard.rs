@@ -12,13 +12,13 @@ use axum::http::{HeaderMap, StatusCode, header};
 use crate::error::HttpError;
 
 /// Domain suffixes that cannot be registered in the public DNS.
-const PRIVATE_ENDS: &[&str] = &[".localhost", ".local", ".internal", ".home.arpa"];
+const PRIVATE_SUFFIXES: &[&str] = &[".localhost", ".local", ".internal", ".home.arpa"];
 
 /// The configured host names that requests may use in their `Host` header.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct OwnNames(Vec<String>);
+pub(crate) struct AllowedHosts(Vec<String>);
 
-impl OwnNames {
+impl AllowedHosts {
     /// Allows `names`, in addition to IP addresses and names that cannot be registered publicly.
     pub(crate) fn new(names: Vec<String>) -> Self {
         Self(names.into_iter().map(|name| name.to_ascii_lowercase()).collect())
@@ -48,7 +48,7 @@ impl OwnNames {
         let name = host(called).to_ascii_lowercase();
         // A missing `Host` header also passes, because browsers always send one.
         let nobody_elses =
-            !name.contains('.') || PRIVATE_ENDS.iter().any(|end| name.ends_with(end));
+            !name.contains('.') || PRIVATE_SUFFIXES.iter().any(|end| name.ends_with(end));
         nobody_elses || name.parse::<std::net::Ipv4Addr>().is_ok() || self.0.contains(&name)
     }
 }
@@ -97,7 +97,7 @@ mod tests {
         let pairs = pairs.iter().map(|(name, value)| {
             (header::HeaderName::from_static(name), HeaderValue::from_static(value))
         });
-        let names = OwnNames::new(vec!["Files.example.com".to_owned()]);
+        let names = AllowedHosts::new(vec!["Files.example.com".to_owned()]);
         let headers = pairs.collect();
         let site = if changes { check_site(&headers) } else { Ok(()) };
         names.check(&headers).and(site).map_or_else(|error| error.status.as_u16(), |()| 200)

@@ -56,7 +56,7 @@ use crate::cluster::Snapshot;
 use crate::error::{HttpError, bad_request};
 use crate::files::conditions;
 use crate::gateway::{Transfer, acquire};
-use crate::guard::OwnNames;
+use crate::guard::AllowedHosts;
 use crate::metrics::Metrics;
 use crate::outage::Outage;
 
@@ -80,7 +80,7 @@ pub struct Web {
 }
 
 struct Shared {
-    names: OwnNames,
+    names: AllowedHosts,
     config: ClientConfig,
     namenodes: OnceLock<Vec<String>>,
     /// The client for requests without credentials.
@@ -107,7 +107,7 @@ impl Web {
         // Discard any configured credentials, because every anonymous visitor would otherwise act with them.
         config.credentials = None;
         let shared = Shared {
-            names: OwnNames::new(names),
+            names: AllowedHosts::new(names),
             config,
             namenodes: OnceLock::new(),
             client: OnceCell::new(),

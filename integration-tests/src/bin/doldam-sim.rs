@@ -24,7 +24,7 @@ doldam-sim: a whole cluster under one seed
 ";
 
 /// The parsed command line.
-struct Asked {
+struct Arguments {
     seeds: Range<u64>,
     trace: bool,
     options: Options,
@@ -32,8 +32,8 @@ struct Asked {
 
 /// Parses the command line. Returns `None` for any invalid argument, because a run with no seeds, or without the
 /// intended bug, would pass unnoticed.
-fn parse(mut words: impl Iterator<Item = String>) -> Option<Asked> {
-    let mut asked = Asked { seeds: 0..0, trace: false, options: Options::new(0) };
+fn parse(mut words: impl Iterator<Item = String>) -> Option<Arguments> {
+    let mut asked = Arguments { seeds: 0..0, trace: false, options: Options::new(0) };
     while let Some(word) = words.next() {
         match word.as_str() {
             "--seed" => {
@@ -69,7 +69,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Option<Asked> {
 }
 
 fn main() -> ExitCode {
-    let Some(Asked { seeds, trace, options }) = parse(std::env::args().skip(1)) else {
+    let Some(Arguments { seeds, trace, options }) = parse(std::env::args().skip(1)) else {
         eprintln!("{USAGE}\nPatterns: {:?}\nBugs: {:?}", Pattern::ALL, Bug::ALL);
         return ExitCode::from(2);
     };

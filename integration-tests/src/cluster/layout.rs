@@ -67,7 +67,7 @@ impl Layout {
     }
 
     /// Uses the servers' built-in default settings instead of the shortened test settings.
-    pub fn as_shipped(mut self) -> Self {
+    pub fn with_default_settings(mut self) -> Self {
         "[datanode]\n[namenode]\n".clone_into(&mut self.settings);
         self
     }

@@ -76,7 +76,7 @@ impl Disk {
     }
 
     /// Fills the disk completely with a file, as another program might. Dropping the result frees the space.
-    pub fn fill(&self) -> Filling {
+    pub fn fill(&self) -> FillerFile {
         let path = self.path.join("filling");
         let mut file = File::create(&path).unwrap();
         for bytes in [1 << 20, 1 << 16, 1 << 12, 1 << 9] {
@@ -91,17 +91,17 @@ impl Disk {
         }
         // Sync so that all space is allocated. Otherwise some space might turn out to be free later.
         file.sync_all().unwrap();
-        Filling { path }
+        FillerFile { path }
     }
 }
 
 /// A file that occupies all free space of a [`Disk`] until it is dropped.
 #[derive(Debug)]
-pub struct Filling {
+pub struct FillerFile {
     path: PathBuf,
 }
 
-impl Drop for Filling {
+impl Drop for FillerFile {
     fn drop(&mut self) {
         fs::remove_file(&self.path).unwrap();
     }

@@ -19,7 +19,7 @@ const PIECES_MAX: usize = 1024;
 const PIECE_BYTES: usize = 16 << 10;
 /// The socket receive buffer of a bandwidth-limited relay. A larger buffer could absorb a writer's whole send window,
 /// and the writer would then not notice the limit.
-const NARROW_BUFFER_BYTES: usize = 256 << 10;
+const THROTTLED_BUFFER_BYTES: usize = 256 << 10;
 
 /// The properties of the simulated link. They apply to each direction of each connection separately.
 #[derive(Debug, Clone, Copy)]
@@ -47,9 +47,9 @@ impl Relay {
 
     /// Starts a relay to `target` that limits each direction of each connection to `bytes_per_sec`. It listens on
     /// 127.0.0.2, so `target` appears to be on a different host from all other servers.
-    pub fn start_narrow(target: &str, bytes_per_sec: u64) -> Self {
+    pub fn start_throttled(target: &str, bytes_per_sec: u64) -> Self {
         let listener = StdListener::bind("127.0.0.2:0").unwrap();
-        set_socket_recv_buffer_size(&listener, NARROW_BUFFER_BYTES).unwrap();
+        set_socket_recv_buffer_size(&listener, THROTTLED_BUFFER_BYTES).unwrap();
         let bytes_per_sec = Some(bytes_per_sec);
         Self::over(listener, target, Wire { delay: Duration::ZERO, bytes_per_sec })
     }

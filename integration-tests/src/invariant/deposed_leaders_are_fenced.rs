@@ -45,7 +45,7 @@ async fn probe_one(world: &World, number: usize) -> Result<(), Violation> {
     let address = namenode_address(number);
     let mut client = DatanodeServiceClient::new(grpc::channel(net, &address, TIMEOUT).unwrap());
     let mut refresh_at = Duration::ZERO;
-    while world.is_troubled.get() {
+    while world.is_injecting_faults.get() {
         sleep(INTERVAL).await;
         let committed = world.group.observed.borrow().committed().term;
         let is_deposed = world.group.last_term_served(number) < committed;

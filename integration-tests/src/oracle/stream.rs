@@ -16,7 +16,7 @@ use doldam_client::FileStatus;
 
 /// A state of the path that a reader may observe.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Sight {
+pub enum PossibleState {
     /// The path does not exist.
     Absent,
     /// A file whose content is a prefix of `bytes` that is at least `least` bytes long.
@@ -30,7 +30,7 @@ pub enum Sight {
         /// The length of the prefix that survives a power failure.
         durable: usize,
         /// Whether a power failure may have lost unsynced bytes, so that a later read may see a shorter file.
-        is_shaky: bool,
+        may_shrink: bool,
     },
 }
 
@@ -62,7 +62,7 @@ pub struct Session {
 #[derive(Debug)]
 pub struct StreamFile {
     /// The history of the possible states, oldest first. Each entry lists all states that were possible at that moment.
-    sights: Vec<Arc<Vec<Sight>>>,
+    sights: Vec<Arc<Vec<PossibleState>>>,
     sessions: u64,
     /// The truncations in progress: each target length, with the value of `writer` when the truncation was requested.
     cutting: Vec<(usize, u64)>,
@@ -74,7 +74,7 @@ pub struct StreamFile {
 
 impl Default for StreamFile {
     fn default() -> Self {
-        let sights = vec![Arc::new(vec![Sight::Absent])];
+        let sights = vec![Arc::new(vec![PossibleState::Absent])];
         let (sessions, writer, cutting) = (0, 0, Vec::new());
         Self { sights, sessions, cutting, writer, losses: 0 }
     }
@@ -89,7 +89,7 @@ impl Seen {
     }
 }
 
-impl Sight {
+impl PossibleState {
     fn shows(&self, seen: Option<Seen>) -> bool {
         match (self, seen) {
             (Self::Absent, None) => true,
@@ -108,22 +108,22 @@ impl StreamFile {
     }
 
     /// Returns the states that are currently possible.
-    pub fn possible(&self) -> &[Sight] {
+    pub fn possible(&self) -> &[PossibleState] {
         self.sights.last().map_or(&[], |sights| sights)
     }
 
     /// Returns the shortest length that is currently possible, or `None` if the file may not exist.
     pub fn least(&self) -> Option<usize> {
         let least = self.possible().iter().map(|sight| match sight {
-            Sight::Absent => None,
-            Sight::File { least, .. } => Some(*least),
+            PossibleState::Absent => None,
+            PossibleState::File { least, .. } => Some(*least),
         });
         least.min().flatten()
     }
 
-    fn set(&mut self, mut sights: Vec<Sight>) {
+    fn set(&mut self, mut sights: Vec<PossibleState>) {
         for (length, _) in &self.cutting {
-            for sight in cut_to(&sights, *length) {
+            for sight in truncated_states(&sights, *length) {
                 if !sights.contains(&sight) {
                     sights.push(sight);
                 }
@@ -147,21 +147,21 @@ impl StreamFile {
             return Err(format!("{seen:?}, but possible was only {possible:?}"));
         };
         let bytes = match found {
-            Sight::Absent => Vec::new(),
-            Sight::File { bytes, .. } => bytes[..length].to_vec(),
+            PossibleState::Absent => Vec::new(),
+            PossibleState::File { bytes, .. } => bytes[..length].to_vec(),
         };
         if since == self.moment() {
             let mut sights = self.possible().to_vec();
             for sight in &mut sights {
                 // Keep the states that do not match, because a change that was tried may still take effect.
-                if let Sight::File { bytes: of, least, durable, is_shaky, .. } = sight
+                if let PossibleState::File { bytes: of, least, durable, may_shrink, .. } = sight
                     && of.get(..length) == Some(&bytes[..])
                 {
                     let is_closed = seen.is_some_and(|seen| seen.is_closed);
                     if is_closed {
-                        (*durable, *is_shaky) = (length.max(*durable), false);
+                        (*durable, *may_shrink) = (length.max(*durable), false);
                     }
-                    if !*is_shaky {
+                    if !*may_shrink {
                         *least = length.max(*least);
                     }
                 }
@@ -174,7 +174,7 @@ impl StreamFile {
     /// Returns whether the file may have been `length` bytes long at some time since `since`.
     pub fn allows_length(&self, since: usize, length: usize) -> bool {
         self.sights[since..].iter().flat_map(|sights| sights.iter()).any(|sight| {
-            matches!(sight, Sight::File { bytes, least, .. } if (*least..=bytes.len()).contains(&length))
+            matches!(sight, PossibleState::File { bytes, least, .. } if (*least..=bytes.len()).contains(&length))
         })
     }
 
@@ -188,7 +188,7 @@ impl StreamFile {
     ///
     /// # Errors
     /// Fails if `seen` was not possible at any time since `since`.
-    pub fn opened_behind(&mut self, since: usize, seen: Seen) -> Result<Session, String> {
+    pub fn opened_for_append(&mut self, since: usize, seen: Seen) -> Result<Session, String> {
         let bytes = Arc::new(self.saw(since, Some(seen))?);
         let session = self.opened(bytes, seen.length);
         self.set(vec![session.sight()]);
@@ -216,7 +216,7 @@ impl StreamFile {
         if session.is_shown && !self.is_over(session) {
             let mut sights = self.possible().to_vec();
             for sight in &mut sights {
-                if let Sight::File { session: of, bytes, .. } = sight
+                if let PossibleState::File { session: of, bytes, .. } = sight
                     && *of == session.number
                     && session.bytes.starts_with(bytes)
                 {
@@ -254,7 +254,7 @@ impl StreamFile {
         }
         self.set(vec![session.sight()]);
         if session.losses != self.losses {
-            self.may_be_less();
+            self.allow_unsynced_loss();
         }
     }
 
@@ -267,7 +267,7 @@ impl StreamFile {
     /// Records the end of a truncation. `cut_since` is the moment when it was requested if it succeeded, or `None` if
     /// it failed and will not take effect. If it succeeded and nothing else has happened since, only the truncated
     /// states remain possible.
-    pub fn ends_cut(&mut self, length: usize, cut_since: Option<usize>) {
+    pub fn finish_truncate(&mut self, length: usize, cut_since: Option<usize>) {
         let position = self.cutting.iter().position(|(cutting, _)| *cutting == length);
         if let Some((_, writer)) = position.map(|position| self.cutting.remove(position))
             && cut_since.is_some()
@@ -279,25 +279,25 @@ impl StreamFile {
             self.writer = self.sessions;
         }
         if cut_since == Some(self.moment()) {
-            self.set(cut_to(self.possible(), length));
+            self.set(truncated_states(self.possible(), length));
         }
     }
 
     /// Records that some node lost power, or otherwise lost unsynced data.
     pub fn memory_lost(&mut self) {
         self.losses += 1;
-        self.may_be_less();
+        self.allow_unsynced_loss();
     }
 
-    fn may_be_less(&mut self) {
+    fn allow_unsynced_loss(&mut self) {
         let mut sights = self.possible().to_vec();
         for sight in &mut sights {
             // This applies even if only the synced bytes are required to exist. An unacknowledged flush may make more
             // bytes visible until their loss is detected.
-            if let Sight::File { bytes, least, durable, is_shaky, .. } = sight
+            if let PossibleState::File { bytes, least, durable, may_shrink, .. } = sight
                 && *durable < bytes.len()
             {
-                (*least, *is_shaky) = (*durable, true);
+                (*least, *may_shrink) = (*durable, true);
             }
         }
         self.set(sights);
@@ -305,22 +305,23 @@ impl StreamFile {
 }
 
 impl Session {
-    fn sight(&self) -> Sight {
+    fn sight(&self) -> PossibleState {
         let (bytes, least) = (Arc::clone(&self.bytes), self.bytes.len());
-        let (session, durable, is_shaky) = (self.number, self.durable, false);
-        Sight::File { session, bytes, least, durable, is_shaky }
+        let (session, durable, may_shrink) = (self.number, self.durable, false);
+        PossibleState::File { session, bytes, least, durable, may_shrink }
     }
 }
 
-fn cut_to(sights: &[Sight], length: usize) -> Vec<Sight> {
+fn truncated_states(sights: &[PossibleState], length: usize) -> Vec<PossibleState> {
     let mut cut = Vec::new();
     for sight in sights {
-        if let Sight::File { session, bytes, .. } = sight
+        if let PossibleState::File { session, bytes, .. } = sight
             && let Some(bytes) = bytes.get(..length)
         {
             let bytes = Arc::new(bytes.to_vec());
-            let (session, is_shaky) = (*session, false);
-            let sight = Sight::File { session, bytes, least: length, durable: length, is_shaky };
+            let (session, may_shrink) = (*session, false);
+            let sight =
+                PossibleState::File { session, bytes, least: length, durable: length, may_shrink };
             if !cut.contains(&sight) {
                 cut.push(sight);
             }
@@ -329,10 +330,10 @@ fn cut_to(sights: &[Sight], length: usize) -> Vec<Sight> {
     cut
 }
 
-fn told(sight: &Sight) -> String {
+fn told(sight: &PossibleState) -> String {
     match sight {
-        Sight::Absent => "nothing".to_owned(),
-        Sight::File { session, bytes, least, durable, .. } => {
+        PossibleState::Absent => "nothing".to_owned(),
+        PossibleState::File { session, bytes, least, durable, .. } => {
             format!("{least}..={} bytes of session {session}, {durable} synced", bytes.len())
         }
     }
@@ -353,7 +354,7 @@ mod tests {
         file.writes(&mut session, b"abc");
         file.cuts(2);
         file.tries(&mut session);
-        file.ends_cut(2, Some(0));
+        file.finish_truncate(2, Some(0));
         file.done(&mut session, true);
         let closed = Seen { is_closed: true, ..seen(b"ab") };
         file.saw(file.moment(), Some(closed)).unwrap();
@@ -404,7 +405,7 @@ mod tests {
         file.tries(&mut session);
         file.done(&mut session, true);
         let now = file.moment();
-        let mut other = file.opened_behind(now, seen(b"abc")).unwrap();
+        let mut other = file.opened_for_append(now, seen(b"abc")).unwrap();
         file.writes(&mut other, b"d");
         assert!(file.saw(file.moment(), Some(seen(b"abcd"))).is_err());
         file.tries(&mut session);
@@ -428,7 +429,7 @@ mod tests {
         file.saw(before, Some(seen(b"a"))).unwrap();
         file.saw(before, Some(seen(b"abc"))).unwrap();
         assert!(file.saw(file.moment(), Some(seen(b"ab"))).is_err());
-        file.ends_cut(1, Some(file.moment()));
+        file.finish_truncate(1, Some(file.moment()));
         assert!(file.saw(file.moment(), Some(seen(b"abc"))).is_err());
     }
 

@@ -8,7 +8,7 @@ use doldam_proto::id::{ClusterId, NodeUuid};
 use doldam_runtime::disk::RealDisk;
 
 use super::member::{self, member_version};
-use super::memory_folder::in_empty_folder;
+use super::memory_folder::in_empty_dir;
 
 /// The number of bytes that precede the checksum in a datanode's `VERSION` and `SCRUB` files.
 const CHECKED_BYTES: usize = 40;
@@ -22,17 +22,17 @@ const MEMBER_VERSION_FILE: u8 = 4;
 const MEMBER_VERSION_LINES: u8 = 5;
 /// A flag in the kind byte that makes the harness fix the checksum. Otherwise random mutations would never pass the
 /// checksum test.
-const MEND: u8 = 0x80;
+const FIX_CHECKSUMS: u8 = 0x80;
 
 /// Parses a small file or a file name. The first input byte selects the kind.
 pub fn folder_file(bytes: &[u8]) {
     let Some((kind, bytes)) = bytes.split_first() else { return };
     let mut file = bytes.to_vec();
-    if kind & MEND != 0 && file.len() >= CHECKED_BYTES + 8 {
+    if kind & FIX_CHECKSUMS != 0 && file.len() >= CHECKED_BYTES + 8 {
         let hash = blake3::hash(&file[..CHECKED_BYTES]);
         file[CHECKED_BYTES..CHECKED_BYTES + 8].copy_from_slice(&hash.as_bytes()[..8]);
     }
-    match kind & !MEND {
+    match kind & !FIX_CHECKSUMS {
         VERSION_FILE => {
             if let Ok((node, cluster)) = inspect::version_file(&file) {
                 assert_eq!(file.len(), CHECKED_BYTES + 8);
@@ -63,7 +63,7 @@ pub fn folder_file(bytes: &[u8]) {
 /// Opens a namenode directory with `file` as its `VERSION` file. The directory must be refused or keep the cluster id
 /// in that file.
 fn namenode_version(file: &[u8]) {
-    in_empty_folder(|folder| {
+    in_empty_dir(|folder| {
         let path = folder.join(identity::FILE_NAME);
         fs::write(&path, file).unwrap();
         let chosen = || panic!("the folder has an identity");
@@ -84,7 +84,8 @@ pub(super) fn folder_file_seeds() -> Vec<Vec<u8>> {
     for number in [5_u64, 1, 3, 1_700_000_000_000] {
         scrub.extend(number.to_le_bytes());
     }
-    let with_checksum = |kind: u8, file: Vec<u8>| [&[kind | MEND][..], &file, &[0; 8]].concat();
+    let with_checksum =
+        |kind: u8, file: Vec<u8>| [&[kind | FIX_CHECKSUMS][..], &file, &[0; 8]].concat();
     let text = |kind: u8, text: &str| [&[kind][..], text.as_bytes()].concat();
     let namenode = "doldam namenode\nformat 1\ncluster 0123456789abcdef0123456789abcdef\n";
     vec![

@@ -8,7 +8,7 @@ use doldam_namenode::journal::Replay;
 use doldam_proto::id::JournalIndex;
 use doldam_runtime::disk::RealDisk;
 
-use super::memory_folder::in_empty_folder;
+use super::memory_folder::in_empty_dir;
 
 const GRAIN_BYTES: usize = 4096;
 const SEGMENT_BYTES_MAX: usize = 64 << 10;
@@ -19,9 +19,9 @@ const MARKS: [usize; 2] = [512, 1024];
 const MARK_BYTES: usize = 32;
 /// Flags in the first input byte that make the harness fix the checksums of the segment header, the records or the
 /// marks.
-const MEND_HEADER: u8 = 1;
-const MEND_RECORDS: u8 = 2;
-const MEND_MARKS: u8 = 4;
+const FIX_HEADER: u8 = 1;
+const FIX_RECORDS: u8 = 2;
+const FIX_MARKS: u8 = 4;
 
 /// Replays the input as a journal's only segment. The segment must be replayed in order to its end, or be refused.
 ///
@@ -30,16 +30,16 @@ pub fn journal_segment(bytes: &[u8]) {
     let Some((mend, bytes)) = bytes.split_first() else { return };
     let mut segment = bytes[..bytes.len().min(SEGMENT_BYTES_MAX)].to_vec();
     segment.resize(segment.len().next_multiple_of(GRAIN_BYTES).max(2 * GRAIN_BYTES), 0);
-    if mend & MEND_HEADER != 0 {
-        mend_header(&mut segment);
+    if mend & FIX_HEADER != 0 {
+        fix_header_checksum(&mut segment);
     }
-    if mend & MEND_RECORDS != 0 {
-        mend_records(&mut segment);
+    if mend & FIX_RECORDS != 0 {
+        fix_record_checksums(&mut segment);
     }
-    if mend & MEND_MARKS != 0 {
-        mend_marks(&mut segment);
+    if mend & FIX_MARKS != 0 {
+        fix_mark_checksums(&mut segment);
     }
-    in_empty_folder(|folder| {
+    in_empty_dir(|folder| {
         fs::write(folder.join(format!("{:016x}.journal", 1)), &segment).unwrap();
         replay(folder);
     });
@@ -64,7 +64,7 @@ fn replay(folder: &Path) {
     }
 }
 
-fn mend_header(segment: &mut [u8]) {
+fn fix_header_checksum(segment: &mut [u8]) {
     let length = segment.len() as u64;
     segment[..4].copy_from_slice(b"DLDJ");
     segment[4..8].copy_from_slice(&1_u32.to_le_bytes());
@@ -75,7 +75,7 @@ fn mend_header(segment: &mut [u8]) {
     segment[508..512].copy_from_slice(&crc.to_le_bytes());
 }
 
-fn mend_records(segment: &mut [u8]) {
+fn fix_record_checksums(segment: &mut [u8]) {
     let mut at = RECORDS_START;
     while let Some(header) = segment.get(at..at + RECORD_HEADER_BYTES) {
         if header.iter().all(|byte| *byte == 0) {
@@ -95,7 +95,7 @@ fn mend_records(segment: &mut [u8]) {
 }
 
 /// Fixes the magic number and checksum of each mark, unless it is all zeros, which means that it was never written.
-fn mend_marks(segment: &mut [u8]) {
+fn fix_mark_checksums(segment: &mut [u8]) {
     for at in MARKS {
         let mark = &mut segment[at..at + MARK_BYTES];
         if mark.iter().any(|byte| *byte != 0) {
@@ -110,8 +110,8 @@ fn mend_marks(segment: &mut [u8]) {
 pub(super) fn intact_segment(payloads: &[&[u8]]) -> Vec<u8> {
     let mut segment = without_checksums(payloads);
     segment.resize(segment.len().next_multiple_of(GRAIN_BYTES) + GRAIN_BYTES, 0);
-    mend_header(&mut segment);
-    mend_records(&mut segment);
+    fix_header_checksum(&mut segment);
+    fix_record_checksums(&mut segment);
     segment
 }
 
@@ -140,8 +140,8 @@ pub(super) fn journal_segment_seeds() -> Vec<Vec<u8>> {
         marked[at + 16] = 1;
     }
     [
-        (MEND_HEADER | MEND_RECORDS, segment.clone()),
-        (MEND_HEADER, segment),
+        (FIX_HEADER | FIX_RECORDS, segment.clone()),
+        (FIX_HEADER, segment),
         (3, torn),
         (3, Vec::new()),
         (7, marked),

@@ -11,15 +11,15 @@ const HEADER_BYTES: usize = 56;
 const SIDECAR_BYTES: usize = 160;
 /// The value of the first input byte that makes the harness fix the checksums. Otherwise random mutations would never
 /// pass them.
-const MEND: u8 = 1;
+const FIX_CHECKSUMS: u8 = 1;
 
 /// Parses a log segment. The records found must fit in the segment, and appending a sector of zeros must not change
 /// them.
 pub fn log_segment(bytes: &[u8]) {
     let Some((mend, bytes)) = bytes.split_first() else { return };
     let mut segment = bytes.to_vec();
-    if *mend == MEND {
-        mend_segment(&mut segment);
+    if *mend == FIX_CHECKSUMS {
+        fix_segment_checksums(&mut segment);
     }
     let found = inspect::log_segment(&segment);
     let longest = found.iter().map(|logged| logged.data.len()).max().unwrap_or(1);
@@ -35,7 +35,7 @@ pub fn log_segment(bytes: &[u8]) {
 }
 
 /// Fixes the checksums of the segment header and of every record.
-fn mend_segment(segment: &mut [u8]) {
+fn fix_segment_checksums(segment: &mut [u8]) {
     if segment.len() < SECTOR_BYTES {
         return;
     }
@@ -65,7 +65,7 @@ pub(super) fn log_segment_seeds() -> Vec<Vec<u8>> {
         for (number, length) in (1..).zip(lengths) {
             record(&mut segment, number, *length);
         }
-        [&[MEND][..], &segment].concat()
+        [&[FIX_CHECKSUMS][..], &segment].concat()
     };
     vec![seed(&[]), seed(&[1]), seed(&[296, 297]), seed(&[5000, 1, 807]), seed(&[65_536])]
 }
@@ -104,7 +104,7 @@ mod tests {
     fn the_seeds_are_segments_once_they_are_mended() {
         let found = log_segment_seeds().into_iter().map(|seed| {
             let mut segment = seed[1..].to_vec();
-            mend_segment(&mut segment);
+            fix_segment_checksums(&mut segment);
             inspect::log_segment(&segment).iter().map(|it| it.data.len()).collect::<Vec<_>>()
         });
         let expected = [vec![], vec![1], vec![296, 297], vec![5000, 1, 807], vec![65_536]];

@@ -16,7 +16,7 @@ use prost::Message;
 use tempfile::TempDir;
 
 use super::journal::intact_segment;
-use super::memory_folder::{in_empty_folder, new_folder};
+use super::memory_folder::{in_empty_dir, new_memory_dir};
 
 /// A `VERSION` file of format 3, without its final checksum line.
 pub(super) const VERSION: &str = "\
@@ -33,7 +33,7 @@ const RECORDS_MAX: usize = 64;
 thread_local! {
     /// A member directory with an empty store. Verification does not modify it, so all inputs share it.
     static MEMBER: TempDir = {
-        let dir = new_folder();
+        let dir = new_memory_dir();
         fs::write(dir.path().join(identity::FILE_NAME), with_checksum(VERSION.as_bytes())).unwrap();
         for name in ["store", "raft"] {
             fs::create_dir(dir.path().join(name)).unwrap();
@@ -53,7 +53,7 @@ pub(super) fn with_checksum(lines: &[u8]) -> Vec<u8> {
 
 /// Checks that a `VERSION` file of format 3 is accepted only if it has all its lines and ends with their checksum.
 pub(super) fn member_version(file: &[u8]) {
-    in_empty_folder(|dir| {
+    in_empty_dir(|dir| {
         fs::write(dir.join(identity::FILE_NAME), file).unwrap();
         let Ok(Some(found)) = identity::read(&RealDisk, dir) else { return };
         // Verification always fails, because the directory has no store. Any error but `Identity` means that the file

@@ -6,15 +6,15 @@ use std::path::Path;
 use tempfile::TempDir;
 
 thread_local! {
-    static FOLDER: TempDir = new_folder();
+    static FOLDER: TempDir = new_memory_dir();
 }
 
-pub(super) fn new_folder() -> TempDir {
+pub(super) fn new_memory_dir() -> TempDir {
     tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap()
 }
 
 /// Runs `body` in this thread's directory, after removing the files that earlier inputs left there.
-pub(super) fn in_empty_folder(body: impl FnOnce(&Path)) {
+pub(super) fn in_empty_dir(body: impl FnOnce(&Path)) {
     FOLDER.with(|folder| {
         for entry in fs::read_dir(folder.path()).unwrap() {
             fs::remove_file(entry.unwrap().path()).unwrap();

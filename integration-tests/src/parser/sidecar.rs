@@ -5,8 +5,8 @@ use doldam_proto::limits::{BLOCK_BYTES_MAX, GROUP_BYTES};
 
 const HEADER_BYTES: usize = 128;
 /// Flags in the first input byte that make the harness fix the hash of the tree nodes or the header checksum.
-const MEND_NODES: u8 = 1;
-const MEND_HEADER: u8 = 2;
+const FIX_NODES: u8 = 1;
+const FIX_HEADER: u8 = 2;
 
 /// Parses a sidecar. An accepted sidecar must describe a valid block and have the size that the block's length
 /// requires.
@@ -16,11 +16,11 @@ pub fn sidecar(bytes: &[u8]) {
     let Some((mend, bytes)) = bytes.split_first() else { return };
     let mut file = bytes.to_vec();
     if file.len() >= HEADER_BYTES {
-        if mend & MEND_NODES != 0 {
+        if mend & FIX_NODES != 0 {
             let hash = blake3::hash(&file[HEADER_BYTES..]);
             file[72..104].copy_from_slice(hash.as_bytes());
         }
-        if mend & MEND_HEADER != 0 {
+        if mend & FIX_HEADER != 0 {
             let hash = blake3::hash(&file[..104]);
             file[104..HEADER_BYTES].copy_from_slice(&hash.as_bytes()[..24]);
         }
@@ -49,7 +49,7 @@ pub(super) fn sidecar_seeds() -> Vec<Vec<u8>> {
         file.extend(digest.chaining_value.0);
         file.resize(HEADER_BYTES, 0);
         file.extend(tree.nodes().into_iter().flat_map(|node| node.0));
-        seeds.push([&[MEND_NODES | MEND_HEADER][..], &file].concat());
+        seeds.push([&[FIX_NODES | FIX_HEADER][..], &file].concat());
     }
     seeds
 }

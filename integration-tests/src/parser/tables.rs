@@ -19,7 +19,7 @@ use doldam_proto::wire::{
 };
 use doldam_runtime::disk::{Disk, RealDisk};
 
-use super::memory_folder::in_empty_folder;
+use super::memory_folder::in_empty_dir;
 
 const ENTRIES_MAX: usize = 200;
 
@@ -221,7 +221,7 @@ pub fn store_damage(bytes: &[u8]) {
             *byte = patch[4];
         }
     }
-    in_empty_folder(|folder| {
+    in_empty_dir(|folder| {
         fs::write(folder.join(STORE_FILE), &file).expect("a folder in memory takes a file");
         if check & 2 == 0 {
             fs::write(folder.join(CHECKSUM_FILE), &store_files()[1]).expect("a writable directory");
@@ -270,7 +270,7 @@ mod tests {
             assert_eq!(tables, state(deleted));
             assert_eq!(invariant::check(&tables), []);
         }
-        in_empty_folder(|folder| {
+        in_empty_dir(|folder| {
             fs::write(folder.join(STORE_FILE), &store_files()[0]).unwrap();
             read_store(folder, true).unwrap();
         });

@@ -11,7 +11,7 @@ use super::workload::Actor;
 use super::world::chain;
 use crate::simulation::oracle::content::ContentId;
 use crate::simulation::oracle::history::Answer;
-use crate::simulation::oracle::tree::{Change, Node, chosen_for};
+use crate::simulation::oracle::tree::{Change, Node, defaults_for};
 
 impl Actor {
     /// Requests `change`, which affects only paths that no other client changes, and returns its outcome.
@@ -108,7 +108,7 @@ impl Actor {
     fn is_default(&self, path: &str, block_bytes: u64) -> bool {
         let histories = self.world().histories.borrow();
         let mut states = histories[self.number()].states().iter();
-        states.all(|state| chosen_for(state, path).1 == block_bytes)
+        states.all(|state| defaults_for(state, path).1 == block_bytes)
     }
 
     /// Returns the contents that `change` may duplicate. The result is empty unless it is a copy.

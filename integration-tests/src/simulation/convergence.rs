@@ -40,7 +40,7 @@ pub async fn check(world: &Rc<World>) -> Result<(), Violation> {
     }
     for (actor, client) in &actors {
         actor.settle(client, deadline).await?;
-        actor.give_up_lost(client, deadline).await?;
+        actor.delete_lost_files(client, deadline).await?;
     }
     actors[0].0.settle_quota(&actors[0].1, deadline).await?;
     for file in 0..world.stream_count() {
@@ -82,7 +82,7 @@ async fn expire_trash(world: &World, actors: &[(Actor, Client)]) -> Result<(), V
         actor.see_trash_expire(client, deadline).await?;
     }
     for (actor, client) in actors {
-        actor.look_everywhere(client, deadline).await?;
+        actor.check_all_directories(client, deadline).await?;
     }
     Ok(())
 }
@@ -180,7 +180,7 @@ async fn last_puts(world: &World, actor: &Actor, client: &Client) -> Result<(), 
 impl Actor {
     /// Reads the client's namespace until the oracle has only one possible state left, and fails if several remain.
     async fn settle(&self, client: &Client, deadline: Instant) -> Result<(), Violation> {
-        self.look_everywhere(client, deadline).await?;
+        self.check_all_directories(client, deadline).await?;
         match self.world().histories.borrow()[self.number()].states() {
             [state] => {
                 self.world().summary.borrow_mut().files += state.len() as u64 - 1;
@@ -191,10 +191,14 @@ impl Actor {
     }
 
     /// Reads the trash, the home directory and every directory that may exist, and reports the results to the oracle.
-    async fn look_everywhere(&self, client: &Client, deadline: Instant) -> Result<(), Violation> {
-        while !(self.look_into_trash(client).await?
+    async fn check_all_directories(
+        &self,
+        client: &Client,
+        deadline: Instant,
+    ) -> Result<(), Violation> {
+        while !(self.check_trash(client).await?
             && self.read_note(client).await?
-            && self.look_at_home(client).await?)
+            && self.check_home_status(client).await?)
         {
             if Instant::now() >= deadline {
                 return Err(unhealthy("the trash or the home cannot be looked at"));
@@ -227,7 +231,7 @@ impl Actor {
     }
 
     /// Deletes the unreadable files whose durability level allowed a power failure to lose them, as their owner would.
-    async fn give_up_lost(&self, client: &Client, deadline: Instant) -> Result<(), Violation> {
+    async fn delete_lost_files(&self, client: &Client, deadline: Instant) -> Result<(), Violation> {
         let mut gone = BTreeSet::new();
         for (path, content) in self.files() {
             let facts = self.world().contents.borrow().get(content).clone();
@@ -252,13 +256,13 @@ impl Actor {
             if let Change::DeleteSnapshot { path, name } = &change {
                 gone.insert((path.clone(), name.clone()));
             }
-            self.insist(client, &change, deadline).await?;
+            self.retry_deletion(client, &change, deadline).await?;
         }
         Ok(())
     }
 
     /// Retries the deletion `change` until it succeeds. Fails at `deadline` or on an unknown outcome.
-    async fn insist(
+    async fn retry_deletion(
         &self,
         client: &Client,
         change: &Change,
@@ -281,7 +285,7 @@ impl Actor {
         let mut gone = BTreeSet::new();
         for path in self.states_paths() {
             if snapshot_of(&path).is_some_and(|it| gone.insert(it)) {
-                self.insist(client, &deletion(&path), Instant::now() + PUT_MAX).await?;
+                self.retry_deletion(client, &deletion(&path), Instant::now() + PUT_MAX).await?;
             }
         }
         Ok(())

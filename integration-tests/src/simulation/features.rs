@@ -96,7 +96,7 @@ impl Actor {
                 return tokio::select! {
                     biased;
                     () = incarnation.died() => Ok(()),
-                    result = self.crowd(client) => result,
+                    result = self.use_quota_directory(client) => result,
                 };
             }
             Some(Feature::Rights) => {
@@ -112,7 +112,7 @@ impl Actor {
         }
         let looked = async {
             if features.get(roll) == Some(&Feature::Trash) {
-                return self.look_into_trash(client).await.map(drop);
+                return self.check_trash(client).await.map(drop);
             }
             let directory = self.any_snapshot();
             if self.chance().below(2) == 0 {

@@ -117,7 +117,7 @@ impl<'a> Actor<'a> {
     }
 
     async fn work(self) -> Result<(), Violation> {
-        while self.world.is_troubled.get() {
+        while self.world.is_injecting_faults.get() {
             sleep(Duration::from_millis(self.chance.below(1000))).await;
             let client = self.client(true);
             let operation = async {

@@ -235,21 +235,21 @@ impl Network {
     /// Randomly decides whether the current write resets its connection.
     fn resets(&self) -> bool {
         let resets = self.state.lock().faults.resets;
-        self.strikes(resets, Fault::Reset)
+        self.draws_fault(resets, Fault::Reset)
     }
 
     fn refuses(&self) -> bool {
         let refused = self.state.lock().faults.refused;
-        self.strikes(refused, Fault::Refusal)
+        self.draws_fault(refused, Fault::Refusal)
     }
 
     /// Returns true with a probability of `per_mille` in a thousand, and then records `fault` in the trace.
-    fn strikes(&self, per_mille: u64, fault: Fault) -> bool {
-        let strikes = per_mille > 0 && self.chance.below(1000) < per_mille;
-        if strikes {
+    fn draws_fault(&self, per_mille: u64, fault: Fault) -> bool {
+        let draws_fault = per_mille > 0 && self.chance.below(1000) < per_mille;
+        if draws_fault {
             self.trace.met(fault);
         }
-        strikes
+        draws_fault
     }
 
     /// Waits until the two machines can reach each other in both directions, and then for one round trip time.

@@ -9,7 +9,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, sleep};
 
 use super::Violation;
-use super::rights::make_common;
+use super::rights::make_world_writable;
 use super::workload::Actor;
 use super::world::chain;
 use crate::simulation::oracle::content::bytes_of;
@@ -34,7 +34,7 @@ fn path_of(name: u64) -> String {
 }
 
 async fn make(client: &Client) -> Result<(), ClientError> {
-    make_common(client, DIRECTORY).await?;
+    make_world_writable(client, DIRECTORY).await?;
     let quotas = PolicyChange {
         names_quota: Some(QUOTA),
         space_quota: Some(SPACE_QUOTA),
@@ -60,7 +60,7 @@ impl Actor {
     ///
     /// # Errors
     /// Fails if the directory exceeds a quota.
-    pub(super) async fn crowd(&self, client: &Client) -> Result<(), Violation> {
+    pub(super) async fn use_quota_directory(&self, client: &Client) -> Result<(), Violation> {
         let name = self.chance().below(NAMES);
         let done = match self.chance().below(8) {
             _ if !self.world().has_quota.get() => {

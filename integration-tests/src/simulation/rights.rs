@@ -26,7 +26,10 @@ fn private() -> Permissions {
 }
 
 /// Creates a directory in which all users have full permissions.
-pub(super) async fn make_common(client: &Client, directory: &str) -> Result<(), ClientError> {
+pub(super) async fn make_world_writable(
+    client: &Client,
+    directory: &str,
+) -> Result<(), ClientError> {
     client.mkdir(directory, true).await?;
     client.set_permissions(directory, Permissions::OLD_DIRECTORY).await
 }

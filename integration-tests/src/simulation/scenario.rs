@@ -27,12 +27,12 @@ pub async fn run(world: &Rc<World>, skips_recovery: bool) -> Result<Summary, Vio
     });
     let mut parts: Vec<LocalBoxFuture<'_, Result<Summary, Violation>>> = servers.collect();
     parts.push(world.group.first_violation().map(Err).boxed_local());
-    parts.push(story(world, skips_recovery).boxed_local());
+    parts.push(run_phases(world, skips_recovery).boxed_local());
     let (result, _, _) = select_all(parts).await;
     result
 }
 
-async fn story(world: &Rc<World>, skips_recovery: bool) -> Result<Summary, Violation> {
+async fn run_phases(world: &Rc<World>, skips_recovery: bool) -> Result<Summary, Violation> {
     start(world).await.map_err(|why| Violation::new("the cluster starts", why))?;
     let mut actors: Vec<Actor> =
         (0..world.settings.clients).map(|number| Actor::new(world, number)).collect();

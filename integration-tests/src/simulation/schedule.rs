@@ -19,7 +19,7 @@ const HOUR_MS: i64 = 3_600_000;
 
 /// The kinds of faults that the schedule can inject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Trouble {
+enum FaultKind {
     KillDatanode,
     KillNamenode,
     KillClient,
@@ -42,27 +42,27 @@ enum Trouble {
     Calm,
 }
 
-const TROUBLES: [Trouble; 20] = [
-    Trouble::KillDatanode,
-    Trouble::KillNamenode,
-    Trouble::KillClient,
-    Trouble::DieAtDisk,
-    Trouble::PowerOfOne,
-    Trouble::PowerOfAll,
-    Trouble::StopServer,
-    Trouble::Partition,
-    Trouble::OneWay,
-    Trouble::SlowLinks,
-    Trouble::SlowMachine,
-    Trouble::Resets,
-    Trouble::Watermarks,
-    Trouble::Flip,
-    Trouble::ReadErrors,
-    Trouble::SyncError,
-    Trouble::FullDisk,
-    Trouble::SlowDisk,
-    Trouble::ClockJump,
-    Trouble::Calm,
+const FAULT_KINDS: [FaultKind; 20] = [
+    FaultKind::KillDatanode,
+    FaultKind::KillNamenode,
+    FaultKind::KillClient,
+    FaultKind::DieAtDisk,
+    FaultKind::PowerOfOne,
+    FaultKind::PowerOfAll,
+    FaultKind::StopServer,
+    FaultKind::Partition,
+    FaultKind::OneWay,
+    FaultKind::SlowLinks,
+    FaultKind::SlowMachine,
+    FaultKind::Resets,
+    FaultKind::Watermarks,
+    FaultKind::Flip,
+    FaultKind::ReadErrors,
+    FaultKind::SyncError,
+    FaultKind::FullDisk,
+    FaultKind::SlowDisk,
+    FaultKind::ClockJump,
+    FaultKind::Calm,
 ];
 
 /// Injects random faults for the duration `settings.trouble`, and checks the invariants after each.
@@ -72,13 +72,13 @@ const TROUBLES: [Trouble; 20] = [
 pub async fn run(world: &Rc<World>) -> Result<(), Violation> {
     let chance = world.chance("schedule");
     // Use a random subset of the fault kinds, because one kind can mask a bug that shows without it.
-    let mut mix: Vec<Trouble> = TROUBLES.into_iter().filter(|_| chance.below(3) > 0).collect();
+    let mut mix: Vec<FaultKind> = FAULT_KINDS.into_iter().filter(|_| chance.below(3) > 0).collect();
     match world.settings.group {
         None => {}
         Some(group) if group.pattern.is_some() => mix.clear(),
         // Faults accumulate until a `Calm` clears them. A group also suffers its own fault patterns, and would rarely
         // have a quorum without extra `Calm` entries.
-        Some(_) => mix.extend(vec![Trouble::Calm; mix.len() / 3]),
+        Some(_) => mix.extend(vec![FaultKind::Calm; mix.len() / 3]),
     }
     world.trace.line("world", format_args!("mix: {mix:?}"));
     let rot = world.chance("metadata rot");
@@ -105,7 +105,7 @@ pub fn heal(world: &World) {
     calm(world);
     world.metadata_rot.repair(world);
     world.allow_all();
-    world.is_troubled.set(false);
+    world.is_injecting_faults.set(false);
 }
 
 /// Clears all injected network and disk faults. Damage that they have already caused remains.
@@ -116,7 +116,7 @@ fn calm(world: &World) {
     }
 }
 
-fn make(world: &World, trouble: Trouble, chance: &SeededRandom) {
+fn make(world: &World, trouble: FaultKind, chance: &SeededRandom) {
     let datanodes = world.settings.datanodes;
     let servers = world.servers.borrow().len();
     let enabled = (0..servers).filter(|index| world.servers.borrow()[*index].is_enabled);
@@ -124,44 +124,44 @@ fn make(world: &World, trouble: Trouble, chance: &SeededRandom) {
     let datanode = 1 + chance.below(datanodes as u64) as usize;
     let down = Duration::from_millis(chance.below(15_000));
     match trouble {
-        Trouble::KillDatanode => world.kill(datanode, false, down),
-        Trouble::KillNamenode => {
+        FaultKind::KillDatanode => world.kill(datanode, false, down),
+        FaultKind::KillNamenode => {
             world.kill(world.settings.server_of(world.any_namenode(chance)), false, down / 4);
         }
-        Trouble::KillClient => {
+        FaultKind::KillClient => {
             let clients = world.clients.borrow();
             let client = &clients[chance.below(clients.len() as u64) as usize];
             world.trace.line(client.name(), format_args!("is killed"));
             client.die();
             world.network.drop_process(client, true);
         }
-        Trouble::PowerOfOne => world.kill(server, true, down),
-        Trouble::PowerOfAll => {
+        FaultKind::PowerOfOne => world.kill(server, true, down),
+        FaultKind::PowerOfAll => {
             for index in 0..servers {
                 world.kill(index, true, down / 4);
             }
         }
-        Trouble::StopServer => world.stop(server),
-        Trouble::Partition
-        | Trouble::OneWay
-        | Trouble::SlowLinks
-        | Trouble::SlowMachine
-        | Trouble::Resets
-        | Trouble::Watermarks => trouble_network(world, trouble, chance),
-        Trouble::Flip => flip(world, chance),
-        Trouble::ClockJump => {
+        FaultKind::StopServer => world.stop(server),
+        FaultKind::Partition
+        | FaultKind::OneWay
+        | FaultKind::SlowLinks
+        | FaultKind::SlowMachine
+        | FaultKind::Resets
+        | FaultKind::Watermarks => trouble_network(world, trouble, chance),
+        FaultKind::Flip => flip(world, chance),
+        FaultKind::ClockJump => {
             world.jump(server, HOUR_MS - i64::from(chance.below(7_200_000) as u32));
         }
-        Trouble::DieAtDisk
-        | Trouble::ReadErrors
-        | Trouble::SyncError
-        | Trouble::FullDisk
-        | Trouble::SlowDisk => trouble_disk(world, trouble, chance, server),
-        Trouble::Calm => calm(world),
+        FaultKind::DieAtDisk
+        | FaultKind::ReadErrors
+        | FaultKind::SyncError
+        | FaultKind::FullDisk
+        | FaultKind::SlowDisk => trouble_disk(world, trouble, chance, server),
+        FaultKind::Calm => calm(world),
     }
 }
 
-fn trouble_network(world: &World, trouble: Trouble, chance: &SeededRandom) {
+fn trouble_network(world: &World, trouble: FaultKind, chance: &SeededRandom) {
     let servers = world.servers.borrow();
     let enabled = servers.iter().filter(|server| server.is_enabled);
     let mut machines: Vec<&str> = enabled.map(|server| server.name.as_str()).collect();
@@ -172,7 +172,7 @@ fn trouble_network(world: &World, trouble: Trouble, chance: &SeededRandom) {
     machines.extend(world.settings.group.map(|_| group::operator::MACHINE));
     let any = || machines[chance.below(machines.len() as u64) as usize];
     match trouble {
-        Trouble::Partition => {
+        FaultKind::Partition => {
             let cut: Vec<bool> = machines.iter().map(|_| chance.below(3) == 0).collect();
             for (from, from_is_cut) in machines.iter().zip(&cut) {
                 for (to, to_is_cut) in machines.iter().zip(&cut) {
@@ -182,15 +182,15 @@ fn trouble_network(world: &World, trouble: Trouble, chance: &SeededRandom) {
                 }
             }
         }
-        Trouble::OneWay => world.network.block(any(), any()),
-        Trouble::SlowMachine => {
+        FaultKind::OneWay => world.network.block(any(), any()),
+        FaultKind::SlowMachine => {
             world.network.set_slow(any(), Duration::from_millis(50 + chance.below(3000)));
         }
-        Trouble::SlowLinks => {
+        FaultKind::SlowLinks => {
             let latency_max_ms = 10 + chance.below(500);
             world.network.set_faults(LinkFaults { latency_max_ms, ..LinkFaults::default() });
         }
-        Trouble::Watermarks => {
+        FaultKind::Watermarks => {
             let refused = 100 + chance.below(800);
             world.network.set_faults(LinkFaults { refused, ..LinkFaults::default() });
         }
@@ -202,18 +202,18 @@ fn trouble_network(world: &World, trouble: Trouble, chance: &SeededRandom) {
     }
 }
 
-fn trouble_disk(world: &World, trouble: Trouble, chance: &SeededRandom, server: usize) {
+fn trouble_disk(world: &World, trouble: FaultKind, chance: &SeededRandom, server: usize) {
     let faults = match trouble {
-        Trouble::DieAtDisk => {
-            world.dies_by_power(server, chance.below(2) == 0);
+        FaultKind::DieAtDisk => {
+            world.set_power_loss_on_crash(server, chance.below(2) == 0);
             Faults { crash_after: Some(chance.below(60)), ..Faults::default() }
         }
-        Trouble::ReadErrors => Faults { read_errors: 1 + chance.below(100), ..Faults::default() },
-        Trouble::SyncError => {
-            world.drops_memory.set(true);
+        FaultKind::ReadErrors => Faults { read_errors: 1 + chance.below(100), ..Faults::default() },
+        FaultKind::SyncError => {
+            world.may_have_failed_sync.set(true);
             Faults { sync_fails_after: Some(chance.below(10)), ..Faults::default() }
         }
-        Trouble::FullDisk => Faults { room: Some(chance.below(400_000)), ..Faults::default() },
+        FaultKind::FullDisk => Faults { room: Some(chance.below(400_000)), ..Faults::default() },
         _ => Faults { slow: Duration::from_millis(20 + chance.below(4000)), ..Faults::default() },
     };
     world.servers.borrow()[server].machine.set_faults(faults);

@@ -54,7 +54,7 @@ impl SharedClient<'_> {
         // namenode does not.
         let pause_max_ms = if self.world.settings.group.is_some() { 400 } else { 3000 };
         let mut value = self.number as u64;
-        while self.world.is_troubled.get() {
+        while self.world.is_injecting_faults.get() {
             sleep(Duration::from_millis(self.chance.below(pause_max_ms))).await;
             value += MACHINES.len() as u64;
             self.perform(&client, self.choose(value)).await?;

@@ -29,11 +29,11 @@ type Listing = BTreeMap<String, (u64, String, u32)>;
 #[derive(Debug, Default)]
 pub struct StreamSnapshot {
     /// Whether the request that creates the snapshot is still in progress.
-    is_coming: bool,
+    is_being_created: bool,
     /// Whether the snapshot's creation was acknowledged, or a client has listed it.
     is_there: bool,
     /// Whether a client has requested the snapshot's deletion.
-    is_going: bool,
+    is_being_deleted: bool,
     /// The snapshot's contents when it was first listed.
     shown: Option<Listing>,
 }
@@ -68,14 +68,14 @@ impl Actor {
             (0..3, _) | (_, None) if names.len() < SNAPSHOTS_MAX => {
                 let name = format!("n{}", self.chance().next_u64());
                 let snapshots = &self.world().stream_snapshots;
-                let coming = StreamSnapshot { is_coming: true, ..StreamSnapshot::default() };
+                let coming = StreamSnapshot { is_being_created: true, ..StreamSnapshot::default() };
                 snapshots.borrow_mut().insert(name.clone(), coming);
                 let made = client.create_snapshot(DIRECTORY, &name).await;
                 self.tell_snapshot(&name, "is made", made.as_ref().err());
                 let mut snapshots = snapshots.borrow_mut();
                 // Another client may have seen and deleted the snapshot before this response arrived.
                 let Some(snapshot) = snapshots.get_mut(&name) else { return Ok(()) };
-                snapshot.is_coming = false;
+                snapshot.is_being_created = false;
                 match made.as_ref().map_err(answer_of) {
                     Ok(()) => snapshot.is_there = true,
                     Err(Answer::Refused | Answer::Failed) => {
@@ -89,7 +89,7 @@ impl Actor {
                 self.delete_stream_snapshot(client, name).await;
                 Ok(())
             }
-            (_, Some(name)) => self.look_at_snapshot(client, name).await.map(drop),
+            (_, Some(name)) => self.check_snapshot(client, name).await.map(drop),
             (_, None) => Ok(()),
         }
     }
@@ -104,13 +104,15 @@ impl Actor {
     async fn delete_stream_snapshot(&self, client: &Client, name: &str) -> bool {
         let snapshots = &self.world().stream_snapshots;
         if let Some(snapshot) = snapshots.borrow_mut().get_mut(name) {
-            snapshot.is_going = true;
+            snapshot.is_being_deleted = true;
         }
         let gone = client.delete_snapshot(DIRECTORY, name).await;
         self.tell_snapshot(name, "is deleted", gone.as_ref().err());
         let mut snapshots = snapshots.borrow_mut();
-        let is_coming = snapshots.get(name).is_some_and(|snapshot| snapshot.is_coming);
-        let is_gone = gone.map_or_else(|error| error.is_not_found() && !is_coming, |()| true);
+        let is_being_created =
+            snapshots.get(name).is_some_and(|snapshot| snapshot.is_being_created);
+        let is_gone =
+            gone.map_or_else(|error| error.is_not_found() && !is_being_created, |()| true);
         if is_gone {
             snapshots.remove(name);
         }
@@ -118,7 +120,7 @@ impl Actor {
     }
 
     /// Lists the snapshot `name` and compares the result with its first listing. Returns `None` if the request failed.
-    async fn look_at_snapshot(
+    async fn check_snapshot(
         &self,
         client: &Client,
         name: &str,
@@ -135,10 +137,10 @@ impl Actor {
         let mut snapshots = self.world().stream_snapshots.borrow_mut();
         let Some(known) = snapshots.get_mut(name) else { return Ok(Some(Listing::new())) };
         let Some(listing) = listing else {
-            if was_there && !known.is_going {
+            if was_there && !known.is_being_deleted {
                 return Err(Violation::new(PROMISE, format!("{} is gone", path_of(name))));
             }
-            if known.is_going && !known.is_coming {
+            if known.is_being_deleted && !known.is_being_created {
                 snapshots.remove(name); // The deletion succeeded, but its response was lost.
             }
             return Ok(Some(Listing::new()));
@@ -165,7 +167,7 @@ impl Actor {
     ) -> Result<(), Violation> {
         for name in self.world().stream_snapshot_names() {
             loop {
-                let is_read = match self.look_at_snapshot(client, &name).await? {
+                let is_read = match self.check_snapshot(client, &name).await? {
                     Some(listing) => self.read_snapshot(client, &name, &listing).await,
                     None => false,
                 };

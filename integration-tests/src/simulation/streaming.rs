@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 use super::Violation;
 use super::oracle::content::{ContentId, bytes_of};
 use super::process::Incarnation;
-use super::rights::make_common;
+use super::rights::make_world_writable;
 use super::stream_snapshots::DIRECTORY;
 use super::workload::{Actor, SIZES};
 use super::world::{World, chain};
@@ -27,7 +27,7 @@ pub(super) fn path_of(file: usize) -> String {
 }
 
 /// The result of looking up a streamed file.
-enum Looked {
+enum ReadOutcome {
     /// The file exists, open or closed. Holds its status, its observed state, and the bytes that the oracle expects.
     File(Box<FileStatus>, Seen, Vec<u8>),
     /// The file does not exist.
@@ -47,7 +47,7 @@ impl Actor {
         incarnation: &Arc<Incarnation>,
     ) -> Result<(), Violation> {
         if !self.world().has_streams.get() {
-            match make_common(client, DIRECTORY).await {
+            match make_world_writable(client, DIRECTORY).await {
                 Ok(()) => self.world().has_streams.set(true),
                 Err(error) => self.tell(0, &format!("make {DIRECTORY}: {}", chain(&error))),
             }
@@ -57,12 +57,12 @@ impl Actor {
         let file = self.chance().below(count) as usize;
         match self.chance().below(10) {
             0..4 => match self.look_at(client, file).await? {
-                Looked::File(_, seen, _) if seen.length as u64 > LENGTH_MAX => {
+                ReadOutcome::File(_, seen, _) if seen.length as u64 > LENGTH_MAX => {
                     self.create(client, file, incarnation).await
                 }
-                Looked::File(..) => self.append(client, file, incarnation).await,
-                Looked::Absent => self.create(client, file, incarnation).await,
-                Looked::Unknown => Ok(()),
+                ReadOutcome::File(..) => self.append(client, file, incarnation).await,
+                ReadOutcome::Absent => self.create(client, file, incarnation).await,
+                ReadOutcome::Unknown => Ok(()),
             },
             4..6 => self.create(client, file, incarnation).await,
             6 => self.cut(client, file).await,
@@ -79,22 +79,22 @@ impl Actor {
         self.tell(file, &format!("{during}: {}", chain(error)));
     }
 
-    async fn look_at(&self, client: &Client, file: usize) -> Result<Looked, Violation> {
+    async fn look_at(&self, client: &Client, file: usize) -> Result<ReadOutcome, Violation> {
         let since = self.world().streams.borrow()[file].moment();
         let status = client.try_stat(path_of(file)).await;
         let status = match status {
             Ok(status) => status,
             Err(error) => {
                 self.failed(file, "look", &error);
-                return Ok(Looked::Unknown);
+                return Ok(ReadOutcome::Unknown);
             }
         };
         let seen = status.as_ref().and_then(Seen::of);
         let bytes = self.world().streams.borrow_mut()[file].saw(since, seen);
         let bytes = bytes.map_err(|what| broken("what is flushed is seen", file, &what))?;
         Ok(match (status, seen) {
-            (Some(status), Some(seen)) => Looked::File(Box::new(status), seen, bytes),
-            _ => Looked::Absent,
+            (Some(status), Some(seen)) => ReadOutcome::File(Box::new(status), seen, bytes),
+            _ => ReadOutcome::Absent,
         })
     }
 
@@ -170,7 +170,9 @@ impl Actor {
         };
         // No other client can change the file while this client holds the lease and writes nothing.
         let since = self.world().streams.borrow()[file].moment();
-        let Looked::File(_, seen, _) = self.look_at(client, file).await? else { return Ok(()) };
+        let ReadOutcome::File(_, seen, _) = self.look_at(client, file).await? else {
+            return Ok(());
+        };
         if seen.length as u64 != writer.length() {
             // The lease may have expired or been taken by another client, possibly before a delayed append response
             // arrived. The writer would notice that at its first flush.
@@ -179,7 +181,7 @@ impl Actor {
             self.tell(file, &what);
             return if taken_over { Ok(()) } else { Err(broken("one writer", file, &what)) };
         }
-        let opened = self.world().streams.borrow_mut()[file].opened_behind(since, seen);
+        let opened = self.world().streams.borrow_mut()[file].opened_for_append(since, seen);
         let session = opened.map_err(|what| broken("what is flushed is seen", file, &what))?;
         self.tell(file, &format!("is written on behind {}", seen.length));
         self.write(file, writer, session, incarnation).await;
@@ -251,7 +253,7 @@ impl Actor {
 
     fn tries(&self, file: usize, session: &mut Session) {
         self.world().streams.borrow_mut()[file].tries(session);
-        if self.world().drops_memory.get() {
+        if self.world().may_have_failed_sync.get() {
             self.world().lose_memory();
         }
     }
@@ -273,11 +275,12 @@ impl Actor {
         match client.truncate(path_of(file), length).await {
             Ok(_) => {
                 self.tell(file, &format!("is cut to {length}"));
-                self.world().streams.borrow_mut()[file].ends_cut(length as usize, Some(since));
+                self.world().streams.borrow_mut()[file]
+                    .finish_truncate(length as usize, Some(since));
             }
             Err(error) => {
                 self.failed(file, "cut", &error);
-                self.world().streams.borrow_mut()[file].ends_cut(length as usize, None);
+                self.world().streams.borrow_mut()[file].finish_truncate(length as usize, None);
             }
         }
         Ok(())
@@ -296,15 +299,15 @@ impl Actor {
         loop {
             let looked = self.look_at(client, file).await?;
             let is_closed = match looked {
-                Looked::Absent => return Ok(()),
-                Looked::File(status, _, bytes) if !status.being_written => {
+                ReadOutcome::Absent => return Ok(()),
+                ReadOutcome::File(status, _, bytes) if !status.being_written => {
                     self.world().contents.borrow_mut().knows(&bytes, BLOCK_BYTES);
                     if self.read_stream(client, file).await? {
                         return Ok(());
                     }
                     true
                 }
-                Looked::File(..) | Looked::Unknown => false,
+                ReadOutcome::File(..) | ReadOutcome::Unknown => false,
             };
             if Instant::now() >= deadline {
                 let promise = if is_closed {

@@ -106,7 +106,7 @@ impl Actor {
     ///
     /// # Errors
     /// Fails if the listing contradicts the oracle.
-    pub(super) async fn look_into_trash(&self, client: &Client) -> Result<bool, Violation> {
+    pub(super) async fn check_trash(&self, client: &Client) -> Result<bool, Violation> {
         let mut found = match list(client).await {
             Ok(found) => found,
             Err(error) => {

@@ -48,7 +48,7 @@ impl Actor {
     /// # Errors
     /// Returns the first violated guarantee.
     pub async fn work(&mut self) -> Result<(), Violation> {
-        while self.world.is_troubled.get() {
+        while self.world.is_injecting_faults.get() {
             sleep(Duration::from_millis(self.chance.below(600))).await;
             let died = match self.client().await {
                 None => continue,
@@ -301,7 +301,7 @@ impl Actor {
     ///
     /// # Errors
     /// Fails if the result contradicts the oracle.
-    pub(super) async fn look_at_home(&self, client: &Client) -> Result<bool, Violation> {
+    pub(super) async fn check_home_status(&self, client: &Client) -> Result<bool, Violation> {
         let path = home(self.number);
         let Ok(status) = client.try_stat(&path).await else { return Ok(false) };
         let node = status.map(|status| self.node(&status)).transpose()?;
@@ -311,7 +311,7 @@ impl Actor {
 
     /// Checks the home directory's status, and lists the home directory and one random directory.
     async fn look(&self, client: &Client) -> Result<(), Violation> {
-        self.look_at_home(client).await?;
+        self.check_home_status(client).await?;
         for path in [home(self.number), self.folder()] {
             self.list(client, &path).await?;
         }

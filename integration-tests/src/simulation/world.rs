@@ -159,7 +159,7 @@ pub struct World {
     /// Whether unsynced data may have been lost at any time in this run.
     pub memory_lost: Cell<bool>,
     /// Whether a failed disk sync may have dropped unsynced data.
-    pub drops_memory: Cell<bool>,
+    pub may_have_failed_sync: Cell<bool>,
     /// The run's statistics.
     pub summary: RefCell<Summary>,
     /// A cache of replica hashes, by file id, file version and length.
@@ -177,7 +177,7 @@ pub struct World {
     /// The files and events of Hadoop clients.
     pub hadoop: Hadoop,
     /// Whether faults are still being injected.
-    pub is_troubled: Cell<bool>,
+    pub is_injecting_faults: Cell<bool>,
     began: Instant,
     allowed: Notify,
 }
@@ -228,7 +228,7 @@ impl World {
             has_quota: Cell::new(false),
             stream_snapshots: RefCell::default(),
             memory_lost: Cell::new(false),
-            drops_memory: Cell::new(false),
+            may_have_failed_sync: Cell::new(false),
             summary: RefCell::default(),
             hashes: RefCell::default(),
             logged: RefCell::default(),
@@ -237,7 +237,7 @@ impl World {
             group: Group::default(),
             shared_history: RefCell::default(),
             hadoop: Hadoop::default(),
-            is_troubled: Cell::new(true),
+            is_injecting_faults: Cell::new(true),
             began: Instant::now(),
             allowed: Notify::new(),
         })
@@ -266,7 +266,7 @@ impl World {
     }
 
     /// Sets whether the machine also loses power when the server crashes at a disk operation.
-    pub fn dies_by_power(&self, index: usize, loses_power: bool) {
+    pub fn set_power_loss_on_crash(&self, index: usize, loses_power: bool) {
         self.servers.borrow_mut()[index].loses_power = loses_power;
     }
 

@@ -97,7 +97,7 @@ pub async fn obey(namenode: &str) {
     for line in std::io::stdin().lines() {
         let line = line.unwrap();
         let order = Order::parse(&line).unwrap_or_else(|| panic!("no order: {line}"));
-        match carry_out(&client, &mut open, order).await {
+        match execute_order(&client, &mut open, order).await {
             Ok(length) => println!("done {length}"),
             Err(why) => {
                 open = None;
@@ -107,7 +107,7 @@ pub async fn obey(namenode: &str) {
     }
 }
 
-async fn carry_out(
+async fn execute_order(
     client: &Client,
     open: &mut Option<FileWriter>,
     order: Order,

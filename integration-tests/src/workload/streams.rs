@@ -47,7 +47,7 @@ struct File {
 }
 
 /// The result of reading a streamed file.
-enum Looked {
+enum ReadOutcome {
     At(Seen),
     Absent,
     /// The file could not be read completely.
@@ -79,9 +79,9 @@ impl Streams {
         for file in 0..FILES {
             let what = format!("{} is closed and read", path_of(file));
             let is_settled = async || match self.look(&client, file).await {
-                Ok(Looked::At(seen)) => seen.is_closed.then_some(()),
-                Ok(Looked::Absent) => Some(()),
-                Ok(Looked::Unknown) => None,
+                Ok(ReadOutcome::At(seen)) => seen.is_closed.then_some(()),
+                Ok(ReadOutcome::Absent) => Some(()),
+                Ok(ReadOutcome::Unknown) => None,
                 Err(violation) => panic!("{violation}"),
             };
             cluster.until(&what, is_settled).await;
@@ -93,7 +93,7 @@ impl Streams {
     }
 
     /// Reads a whole file and verifies every byte.
-    async fn look(&self, client: &Client, file: usize) -> Result<Looked, Violation> {
+    async fn look(&self, client: &Client, file: usize) -> Result<ReadOutcome, Violation> {
         let since = self.known(file).moment();
         let (reader, seen) = match client.open(path_of(file)).await {
             Ok(reader) => {
@@ -101,19 +101,19 @@ impl Streams {
                 (Some(reader), seen)
             }
             Err(error) if error.is_not_found() => (None, None),
-            Err(_) => return Ok(Looked::Unknown),
+            Err(_) => return Ok(ReadOutcome::Unknown),
         };
         let expected = self.known(file).saw(since, seen).map_err(|what| broken(file, what))?;
-        let (Some(reader), Some(seen)) = (reader, seen) else { return Ok(Looked::Absent) };
+        let (Some(reader), Some(seen)) = (reader, seen) else { return Ok(ReadOutcome::Absent) };
         // Request one extra byte, to check that the file ends at its reported length.
         match reader.read_at(0, expected.len() + 1).await {
-            Ok(bytes) if bytes == expected => Ok(Looked::At(seen)),
+            Ok(bytes) if bytes == expected => Ok(ReadOutcome::At(seen)),
             Ok(bytes) => {
                 let what = format!("{} bytes came as {} others", expected.len(), bytes.len());
                 Err(broken(file, what))
             }
             // Tolerated: too many nodes may be down, or the file was replaced or truncated during the read.
-            Err(_) => Ok(Looked::Unknown),
+            Err(_) => Ok(ReadOutcome::Unknown),
         }
     }
 }
@@ -172,14 +172,14 @@ impl Streamer {
     /// Creates the file or appends to it. The file may end up closed, abandoned or still open.
     async fn write(&mut self, shared: &Shared) -> Result<(), Violation> {
         let may_append = match self.streams.look(&self.client, self.file).await? {
-            Looked::At(seen) => seen.length < LENGTH_MAX,
-            Looked::Absent => false,
-            Looked::Unknown => return Ok(()),
+            ReadOutcome::At(seen) => seen.length < LENGTH_MAX,
+            ReadOutcome::Absent => false,
+            ReadOutcome::Unknown => return Ok(()),
         };
         let mut session = if may_append && self.random.below(4) > 0 {
             let append = Order::Append(path_of(self.file));
             let Answer::Done(length) = self.ask(shared, &append).await else { return Ok(()) };
-            let Some(session) = self.opened_behind(length).await? else { return Ok(()) };
+            let Some(session) = self.opened_for_append(length).await? else { return Ok(()) };
             session
         } else {
             let create = Order::Create(path_of(self.file));
@@ -193,15 +193,15 @@ impl Streamer {
     /// Starts the oracle's session for an append, after checking that the file has the `length` that the writer
     /// reported. The writer's lease keeps the file from changing meanwhile. Returns `None` if the file could not be
     /// read.
-    async fn opened_behind(&self, length: u64) -> Result<Option<Session>, Violation> {
+    async fn opened_for_append(&self, length: u64) -> Result<Option<Session>, Violation> {
         let since = self.streams.known(self.file).moment();
         let looked = self.streams.look(&self.client, self.file).await?;
-        let Looked::At(seen) = looked else { return Ok(None) };
+        let ReadOutcome::At(seen) = looked else { return Ok(None) };
         if seen.length as u64 != length {
             let what = format!("{} bytes are seen, {length} written on", seen.length);
             return Err(broken(self.file, what));
         }
-        let opened = self.streams.known(self.file).opened_behind(since, seen);
+        let opened = self.streams.known(self.file).opened_for_append(since, seen);
         opened.map(Some).map_err(|what| broken(self.file, what))
     }
 
@@ -250,7 +250,7 @@ impl Streamer {
         let order = Order::Truncate(path_of(self.file), length);
         let is_done = matches!(self.ask(shared, &order).await, Answer::Done(_));
         let since = is_done.then_some(since);
-        self.streams.known(self.file).ends_cut(length as usize, since);
+        self.streams.known(self.file).finish_truncate(length as usize, since);
     }
 
     /// Sends `order` to this file's writer process, after starting one if none is running.

@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use super::writer::{directory, snapshots};
 use super::{Load, read};
 use crate::cluster::disk_fault::files_below;
-use crate::cluster::{Cluster, POLL_INTERVAL, is_whole};
+use crate::cluster::{Cluster, POLL_INTERVAL, is_fully_replicated};
 use crate::oracle::{Content, History};
 
 /// Returns a client configuration whose timeouts are long enough to outlast server restarts.
@@ -36,7 +36,7 @@ pub async fn patient_client(cluster: &Cluster) -> Client {
 pub async fn check(cluster: &Cluster, history: &History, load: Load) {
     cluster.wait_until_live(cluster.datanodes.len()).await;
     let files = cluster.wait_until_healed("/").await;
-    assert!(files.iter().all(is_whole));
+    assert!(files.iter().all(is_fully_replicated));
     let client = patient_client(cluster).await;
     let found = everything(&client, load.writers).await;
     let violations = history.check_all(&found).err().unwrap_or_default();

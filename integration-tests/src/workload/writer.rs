@@ -92,7 +92,7 @@ impl Writer {
         match answer {
             Ok(()) => shared.done(ticket),
             Err(error) if is_open(&error) => self.settle(shared, ticket, &error, &[path]).await,
-            Err(error) if error.kind() == ErrorKind::Damaged || is_confused(&error) => {
+            Err(error) if error.kind() == ErrorKind::Damaged || is_block_mismatch(&error) => {
                 shared.violation(&path, format!("a writer was told: {error}"));
             }
             // The client library guarantees that a failed write leaves nothing visible. Later reads verify that.
@@ -204,7 +204,7 @@ impl Writer {
 
 /// Returns whether `error` means that the client and the namenode disagree about a file's blocks, although no other
 /// client writes it.
-fn is_confused(error: &ClientError) -> bool {
+fn is_block_mismatch(error: &ClientError) -> bool {
     matches!(error.refusal(), Some(FsError::BlockMismatch { .. }))
 }
 

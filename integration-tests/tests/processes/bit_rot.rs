@@ -9,7 +9,7 @@ use doldam_integration_tests::cluster::content::bytes;
 use doldam_integration_tests::cluster::disk_fault::{
     ReplicaFile, files_below, flip_bit, replica_file,
 };
-use doldam_integration_tests::cluster::{Cluster, is_whole};
+use doldam_integration_tests::cluster::{Cluster, is_fully_replicated};
 use tokio::io::AsyncWriteExt;
 
 const BLOCK_BYTES: u64 = 1 << 20;
@@ -59,7 +59,7 @@ fn stored(cluster: &Cluster, block: BlockId) -> Vec<(PathBuf, Vec<u8>)> {
 
 /// Corrupts one replica of one block, and reads until a reader detects it. Then waits until the disks hold exactly
 /// three replicas of the block, each identical to the original.
-async fn damage_is_found_and_mended(which: ReplicaFile, offset_from_end: u64, seed: u64) {
+async fn assert_damage_is_repaired(which: ReplicaFile, offset_from_end: u64, seed: u64) {
     let cluster = Cluster::start(4).await;
     put(&cluster, "/file", seed).await;
     let block = blocks(&cluster, "/file").await.remove(1);
@@ -86,7 +86,7 @@ async fn damage_is_found_and_mended(which: ReplicaFile, offset_from_end: u64, se
             let stored = stored(&cluster, block.id);
             let is_good = |bytes: &Vec<u8>| *bytes == data[0] || *bytes == sidecar[0];
             let all_good = stored.len() == 6 && stored.iter().all(|(_, bytes)| is_good(bytes));
-            (all_good && files.iter().all(is_whole)).then_some(())
+            (all_good && files.iter().all(is_fully_replicated)).then_some(())
         })
         .await;
     let client = cluster.client().await;
@@ -104,17 +104,17 @@ async fn damage_is_found_and_mended(which: ReplicaFile, offset_from_end: u64, se
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_flipped_bit_in_a_block_is_never_read_and_mended() {
-    damage_is_found_and_mended(ReplicaFile::Data, BLOCK_BYTES / 2 + 17, 1).await;
+    assert_damage_is_repaired(ReplicaFile::Data, BLOCK_BYTES / 2 + 17, 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_flipped_bit_at_the_end_of_a_block_is_never_read_and_mended() {
-    damage_is_found_and_mended(ReplicaFile::Data, 1, 2).await;
+    assert_damage_is_repaired(ReplicaFile::Data, 1, 2).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_flipped_bit_in_a_sidecar_is_never_read_and_mended() {
-    damage_is_found_and_mended(ReplicaFile::Sidecar, 200, 3).await;
+    assert_damage_is_repaired(ReplicaFile::Sidecar, 200, 3).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

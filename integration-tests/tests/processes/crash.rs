@@ -13,7 +13,7 @@ use doldam_client::{BlockId, Client, ClientConfig, GetOptions, PutOptions};
 use doldam_integration_tests::cluster::content::{b3sum, bytes, write_file};
 use doldam_integration_tests::cluster::disk_fault::{ReplicaFile, files_below, replica_file};
 use doldam_integration_tests::cluster::midway::{self, Midway};
-use doldam_integration_tests::cluster::{Cluster, Datanode, is_whole, live};
+use doldam_integration_tests::cluster::{Cluster, Datanode, is_fully_replicated, live};
 use futures::{StreamExt, TryStreamExt};
 use tokio::io::AsyncWriteExt;
 
@@ -214,7 +214,7 @@ async fn all_servers_killed_at_once_come_back_with_every_acknowledged_file() {
         assert_eq!(reader.read_at(0, 300_000).await.unwrap(), small(*seed), "{path}");
     }
     let files = cluster.wait_until_healed("/").await;
-    assert!(files.len() >= acknowledged.len() && files.iter().all(is_whole));
+    assert!(files.len() >= acknowledged.len() && files.iter().all(is_fully_replicated));
 }
 
 #[tokio::test(flavor = "multi_thread")]

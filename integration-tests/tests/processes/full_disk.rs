@@ -38,7 +38,7 @@ fn small_disks(parent: &TempDir, count: usize) -> Vec<Disk> {
 }
 
 /// Connects a client with short timeouts, so that writes to a full cluster fail quickly.
-async fn hasty_client(cluster: &Cluster) -> Client {
+async fn short_timeout_client(cluster: &Cluster) -> Client {
     let config = ClientConfig {
         operation_timeout: Duration::from_secs(10),
         placement_timeout: Duration::from_secs(1),
@@ -79,7 +79,7 @@ fn full_datanodes_refuse_with_a_reason_and_take_blocks_again_when_there_is_room(
         let parent = temporary();
         let disks = small_disks(&parent, 3);
         let cluster = cluster_on(&disks, 3).await;
-        let client = hasty_client(&cluster).await;
+        let client = short_timeout_client(&cluster).await;
         let (mut kept, mut refusal) = (Vec::new(), None);
         let count = DISK_BYTES / FILE_BYTES as u64 + 1;
         for index in 0..count {
@@ -165,7 +165,7 @@ fn a_namenode_whose_disk_is_full_loses_no_acknowledged_change() {
         let settings = "overlay_bytes = \"256KiB\"\ncheckpoint_interval = \"2s\"";
         let layout = Layout::new(2).settings(settings).namenode_dir(disk.path().join("namenode"));
         let mut cluster = Cluster::start_as(layout).await;
-        let client = hasty_client(&cluster).await;
+        let client = short_timeout_client(&cluster).await;
         let filling = disk.fill();
         let (made, refused) = make_directories(&client).await;
         assert_eq!(refused.kind(), ErrorKind::Unavailable, "{refused}");

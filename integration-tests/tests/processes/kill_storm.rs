@@ -22,7 +22,7 @@ const STEPS_MIN: u64 = 3;
 const STEPS_MORE: u64 = 40;
 
 /// The chaos test's driver, which kills and restarts servers and kills clients.
-struct Storm {
+struct KillDriver {
     cluster: Cluster,
     random: SeededRandom,
     workload: Workload,
@@ -32,10 +32,10 @@ struct Storm {
     down: Vec<usize>,
 }
 
-impl Storm {
-    async fn rage(&mut self, kills: u64) {
+impl KillDriver {
+    async fn run_kills(&mut self, kills: u64) {
         while self.kills < kills {
-            self.let_work().await;
+            self.wait_for_operations().await;
             self.workload.assert_no_violation();
             match self.random.below(20) {
                 0..=2 => self.restart_namenode(),
@@ -65,7 +65,7 @@ impl Storm {
     }
 
     /// Waits until the clients have completed a random number of further operations.
-    async fn let_work(&self) {
+    async fn wait_for_operations(&self) {
         let steps = STEPS_MIN + self.random.below(STEPS_MORE);
         let done = || self.workload.changes() + self.workload.reads();
         let goal = done() + steps;
@@ -122,9 +122,9 @@ async fn a_storm_of_kills_loses_nothing_that_was_acknowledged() {
     let streams = Streams::new(env!("CARGO_BIN_EXE_doldam-writer"), cluster.address());
     workload.stream(seed, &streams, client).await;
     let random = SeededRandom::new(seed);
-    let mut storm = Storm { cluster, random, workload, streams, kills: 0, down: Vec::new() };
-    storm.rage(kills).await;
-    let Storm { cluster, workload, streams, .. } = storm;
+    let mut storm = KillDriver { cluster, random, workload, streams, kills: 0, down: Vec::new() };
+    storm.run_kills(kills).await;
+    let KillDriver { cluster, workload, streams, .. } = storm;
     let (changes, reads, failures) = (workload.changes(), workload.reads(), workload.failures());
     let history = workload.stop().await;
     let (acknowledged, unknown) = history.counts();

@@ -82,7 +82,7 @@ async fn start_with_pages(namenode: &ReservedPort, datanode: &ReservedPort) -> C
 
 /// Returns the `/metrics` output of both servers with every metric present. It runs some operations first, because a
 /// labelled metric appears only once it has a series.
-async fn whole_pages(
+async fn complete_metric_pages(
     cluster: &Cluster,
     namenode: &ReservedPort,
     datanode: &ReservedPort,
@@ -107,7 +107,7 @@ async fn whole_pages(
 async fn dashboard_and_alerts_ask_for_metrics_that_there_are() {
     let (namenode, datanode) = (ReservedPort::take(), ReservedPort::take());
     let cluster = start_with_pages(&namenode, &datanode).await;
-    let there = names(&whole_pages(&cluster, &namenode, &datanode).await.concat());
+    let there = names(&complete_metric_pages(&cluster, &namenode, &datanode).await.concat());
     assert!(there.len() > 40, "the pages were read");
     for file in ["grafana-dashboard.json", "alerts.yml", "alerts_test.yml"] {
         let asked = names(&shipped(file));
@@ -156,7 +156,7 @@ fn rows(page: &str, starts: &[&str]) -> String {
 async fn the_reference_of_metrics_is_what_the_servers_say() {
     let (namenode, datanode) = (ReservedPort::take(), ReservedPort::take());
     let cluster = start_with_pages(&namenode, &datanode).await;
-    let pages = whole_pages(&cluster, &namenode, &datanode).await;
+    let pages = complete_metric_pages(&cluster, &namenode, &datanode).await;
     let mut text =
         format!("# Metrics\n\n<!-- Made from the code: {WRITE_REFERENCE} -->\n\n{INTRODUCTION}");
     for (title, starts) in SECTIONS {

@@ -216,7 +216,8 @@ const SMALL_FILES: usize = 48;
 #[ignore = "takes a minute and prints times, which stand in docs/reliability.md"]
 fn how_soon_a_datanode_is_avoided_that_nothing_answers_for() {
     sandbox::run(sandbox::NETWORK, || async {
-        let layout = Layout::new(DATANODES).as_shipped().network(Network::build(DATANODES));
+        let layout =
+            Layout::new(DATANODES).with_default_settings().network(Network::build(DATANODES));
         let cluster = Cluster::start_as(layout).await;
         let clock = &SystemClock::default();
         for _ in 0..3 {
@@ -226,14 +227,14 @@ fn how_soon_a_datanode_is_avoided_that_nothing_answers_for() {
             }
             cut_off(&cluster, Host::Datanode(0));
             let cut = clock.now();
-            let writes = last_met(clock, cut, |index| {
+            let writes = time_of_last_hit(clock, cut, |index| {
                 let (writer, path) = (writer.clone(), format!("/new/{}", index % SMALL_FILES));
                 async move {
                     let report = write_small(&writer, &path).await.unwrap();
                     report.rewritten_blocks + report.recovered_blocks > 0
                 }
             });
-            let reads = last_met(clock, cut, |index| {
+            let reads = time_of_last_hit(clock, cut, |index| {
                 let (reader, path) = (reader.clone(), format!("/small/{}", index % SMALL_FILES));
                 let slow = clock.now() + SLOW;
                 async move {
@@ -266,7 +267,7 @@ async fn write_small(client: &Client, path: &str) -> Result<WriteReport, ClientE
 
 /// Repeats `operation`, which returns whether it hit the unreachable datanode, for `WATCHED_FOR`. Returns the time from
 /// `cut` until the last such operation ended.
-async fn last_met<F: Future<Output = bool>>(
+async fn time_of_last_hit<F: Future<Output = bool>>(
     clock: &SystemClock,
     cut: Uptime,
     operation: impl Fn(usize) -> F,

@@ -83,7 +83,7 @@ impl Machines {
 }
 
 /// Waits until the clients have completed `steps` more operations.
-async fn let_work(machines: &Machines, workload: &Workload, steps: u64) {
+async fn wait_for_operations(machines: &Machines, workload: &Workload, steps: u64) {
     let done = || workload.changes() + workload.reads();
     let goal = done() + steps;
     machines
@@ -106,7 +106,7 @@ async fn cut_again_and_again(options: &'static str) {
     let workload =
         Workload::start(seed, load, async || patient_client(&machines.cluster).await).await;
     for cut in 0..CUTS {
-        let_work(&machines, &workload, STEPS_MIN + random.below(STEPS_MORE)).await;
+        wait_for_operations(&machines, &workload, STEPS_MIN + random.below(STEPS_MORE)).await;
         let victims: Vec<usize> = match cut % 4 {
             // In every second round, all machines lose power.
             0 | 2 => (0..=DATANODES).collect(),
@@ -116,7 +116,7 @@ async fn cut_again_and_again(options: &'static str) {
         workload.during_disk_outage(|| machines.cut_power(&victims));
         machines.power_on(&victims);
     }
-    let_work(&machines, &workload, STEPS_MIN).await;
+    wait_for_operations(&machines, &workload, STEPS_MIN).await;
     let history = workload.stop().await;
     let (acknowledged, unknown) = history.counts();
     eprintln!("{acknowledged} changes acknowledged, {unknown} without an answer");

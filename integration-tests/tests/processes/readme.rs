@@ -130,14 +130,14 @@ const REMOTE: &[&str] = &[
 ];
 
 /// Extracts the `doldam` commands from the second column of the tables that map HDFS commands to Doldam's.
-fn of_tables(text: &str) -> Vec<String> {
+fn commands_in_tables(text: &str) -> Vec<String> {
     let cells = text.lines().filter_map(|line| line.strip_prefix("| `")?.split(" | ").nth(1));
     let code = cells.filter_map(|cell| cell.strip_prefix('`')?.split('`').next());
     code.filter(|code| code.starts_with("doldam ")).map(str::to_owned).collect()
 }
 
 /// Extracts the `doldam` commands that act on a running cluster from a document's shell blocks.
-fn of_blocks(text: &str) -> Vec<String> {
+fn commands_in_blocks(text: &str) -> Vec<String> {
     let blocks = code(text, "sh");
     let lines = blocks.iter().flat_map(|block| block.lines());
     let starts_a_server = ["doldam namenode", "doldam datanode", "doldam admin health"];
@@ -149,7 +149,7 @@ fn of_blocks(text: &str) -> Vec<String> {
 }
 
 /// Returns whether preparing and running `line` leaves the cluster's files unchanged.
-fn leaves_files(line: &str) -> bool {
+fn leaves_files_unchanged(line: &str) -> bool {
     const VERBS: &str =
         "admin cat checksum count df doctor du find fsck get getmerge head ls stat tail test text";
     let is_harmless =
@@ -236,17 +236,17 @@ async fn every_command_that_is_shown_for_a_running_cluster_does_what_it_should()
     let settings = format!("audit_log = \"{}/audit.log\"", logs.path().display());
     let layout = Layout::new(4).settings(&settings);
     let mut stage = Stage { cluster: Cluster::start_as(layout).await };
-    let mut commands = of_tables(&document("docs/switching.md"));
+    let mut commands = commands_in_tables(&document("docs/switching.md"));
     assert!(commands.len() > 50, "{commands:#?}");
-    commands.extend(of_blocks(&document("docs/operations.md")));
-    commands.extend(of_blocks(&document("docs/json.md")));
+    commands.extend(commands_in_blocks(&document("docs/operations.md")));
+    commands.extend(commands_in_blocks(&document("docs/json.md")));
     // Skip the commands that need `jq` if it is missing. `.ci/run` installs it.
     let has_jq = Command::new("jq").arg("--version").output().is_ok();
     commands.retain(|command| has_jq || !command.contains("| jq "));
     let (mut failed, mut was_changed) = (Vec::new(), true);
     for command in &commands {
         stage.prepare(command, was_changed);
-        was_changed = !leaves_files(command);
+        was_changed = !leaves_files_unchanged(command);
         let line = command.replace("10.0.0.11:8030", &stage.cluster.datanodes[3].address);
         // The cluster also stands in for the old HDFS.
         let line = line.replace("old:8020/logs", &format!("{}/projects", stage.cluster.address()));
@@ -447,7 +447,7 @@ async fn the_commands_that_restore_a_backup_bring_back_the_namespace() {
 
 /// Adds `addresses` to the sandbox's loopback interface, so that one machine can stand in for several. They are
 /// invisible outside the sandbox.
-fn take_addresses(addresses: &[&str]) {
+fn add_loopback_addresses(addresses: &[&str]) {
     let ip = |arguments: &[&str]| {
         let output = Command::new("ip").args(arguments).output().unwrap();
         assert!(output.status.success(), "ip {arguments:?}: {output:?}");
@@ -459,7 +459,7 @@ fn take_addresses(addresses: &[&str]) {
 }
 
 /// Waits until the namenode responds and knows at least `datanodes` datanodes. Returns false on timeout.
-async fn until_there_are(datanodes: usize, namenode: &str) -> bool {
+async fn wait_for_datanodes(datanodes: usize, namenode: &str) -> bool {
     let are_there = async || {
         let report = Client::connect(namenode).await?.report().await?;
         Ok::<_, ClientError>(report.datanodes.len() >= datanodes)
@@ -478,7 +478,7 @@ const CURL: &str = "set -e\ncurl() { command curl -sSf \"$@\"; }";
 #[test]
 fn the_commands_for_several_machines_make_a_cluster() {
     sandbox::run(sandbox::NETWORK, || async {
-        take_addresses(&["10.0.0.1", "10.0.0.11"]);
+        add_loopback_addresses(&["10.0.0.1", "10.0.0.11"]);
         let readme = document("README.md");
         let (_, section) = readme.split_once("\n## A cluster of several machines\n").unwrap();
         let commands = code(section, "sh").remove(0);
@@ -514,7 +514,7 @@ fn the_commands_for_several_machines_make_a_cluster() {
         };
         let servers: Vec<Server> = servers.iter().map(start).collect();
         assert_eq!(servers.len(), 2);
-        assert!(until_there_are(1, "10.0.0.1:8020").await, "{}", servers[1].log());
+        assert!(wait_for_datanodes(1, "10.0.0.1:8020").await, "{}", servers[1].log());
         let others = [others, pages].concat().join("\n");
         let rest = format!("{CURL}\n{others}\ndoldam cat /backups/a");
         let output = shell(&rest).output().unwrap();

@@ -70,7 +70,10 @@ async fn write_concurrently(client: &Client, count: u64, length: usize) {
 /// Returns a layout of three datanodes, with timeouts long enough that a loaded machine does not make them appear dead.
 fn three_datanodes(settings: &str) -> Layout {
     let settings = format!("small_log_bytes = \"2MiB\"\n{settings}");
-    Layout::new(3).as_shipped().datanode_settings(&settings).settings("suspect_after = \"20s\"")
+    Layout::new(3)
+        .with_default_settings()
+        .datanode_settings(&settings)
+        .settings("suspect_after = \"20s\"")
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -64,7 +64,7 @@ async fn a_datanode_far_slower_than_the_others_of_its_pipeline_is_left_out_of_a_
     // The relay makes this datanode appear on another host. The first replica goes to the writer's own host, so the
     // slow datanode is never first in the pipeline.
     let mut advertise =
-        |listen: &str| wire.insert(Relay::start_narrow(listen, 1 << 20)).address().to_owned();
+        |listen: &str| wire.insert(Relay::start_throttled(listen, 1 << 20)).address().to_owned();
     cluster.add_datanode_with("/r1", &namenode, Some(&mut advertise));
     cluster.wait_until_live(3).await;
     let report = cluster.until("the namenode reports", || cluster.report()).await;

@@ -156,7 +156,7 @@ async fn a_namenode_that_pauses_delays_a_put_and_spoils_nothing() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_namenode_that_pauses_for_longer_than_leases_last_takes_no_file_from_its_writer() {
     let leases = "lease_soft = \"3s\"\nlease_hard = \"6s\"";
-    let cluster = Cluster::start_as(Layout::new(3).as_shipped().settings(leases)).await;
+    let cluster = Cluster::start_as(Layout::new(3).with_default_settings().settings(leases)).await;
     let mut files = Vec::new();
     // Use several clients, each with its own lease, because some may renew before the resumed namenode checks their
     // leases.

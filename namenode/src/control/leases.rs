@@ -29,7 +29,7 @@ pub(crate) struct Leases {
 struct Lease {
     renewed_at: Duration,
     /// Whether the client has renewed its lease since this namenode started.
-    is_heard: bool,
+    is_renewed: bool,
 }
 
 impl Leases {
@@ -43,20 +43,20 @@ impl Leases {
     /// Adds a lease for a client that was already writing when this namenode started.
     pub(crate) fn inherit(&mut self, client: ClientId, now: Uptime) {
         let renewed_at = self.time_at(now);
-        self.by_client.insert(client, Lease { renewed_at, is_heard: false });
+        self.by_client.insert(client, Lease { renewed_at, is_renewed: false });
     }
 
     /// Creates or renews the client's lease.
     pub(crate) fn renew(&mut self, client: ClientId, now: Uptime) {
         let renewed_at = self.time_at(now);
-        self.by_client.insert(client, Lease { renewed_at, is_heard: true });
+        self.by_client.insert(client, Lease { renewed_at, is_renewed: true });
     }
 
     /// Renews the client's lease. Returns false if the client has none.
     pub(crate) fn renew_known(&mut self, client: ClientId, now: Uptime) -> bool {
         let renewed_at = self.time_at(now);
         let Some(lease) = self.by_client.get_mut(&client) else { return false };
-        *lease = Lease { renewed_at, is_heard: true };
+        *lease = Lease { renewed_at, is_renewed: true };
         true
     }
 
@@ -72,7 +72,7 @@ impl Leases {
     pub(crate) fn take_expired(&mut self, now: Uptime, spares_unheard: bool) -> Vec<ClientId> {
         let (time, hard) = (self.time_at(now), self.hard);
         let has_expired = |_: &ClientId, lease: &mut Lease| {
-            lease.renewed_at + hard <= time && (lease.is_heard || !spares_unheard)
+            lease.renewed_at + hard <= time && (lease.is_renewed || !spares_unheard)
         };
         self.by_client.extract_if(.., has_expired).map(|(client, _)| client).collect()
     }

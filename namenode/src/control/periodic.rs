@@ -30,11 +30,11 @@ const GARBAGE_ITEMS: u32 = 500;
 /// Garbage collection pauses while more replica deletions than this are queued for the datanodes.
 const DROPS_WAITING_MAX: usize = 20_000;
 /// The maximum number of retry cache entries that one expiry command examines.
-const FORGET_ITEMS: u32 = 1000;
+const RETRY_CACHE_EXPIRY_ITEMS: u32 = 1000;
 /// The interval between two rounds of retry cache expiry.
-const FORGET_EVERY: Duration = Duration::from_mins(10);
+const RETRY_CACHE_EXPIRY_INTERVAL: Duration = Duration::from_mins(10);
 /// The interval at which batched access time updates are written.
-const NOTE_READS_EVERY: Duration = Duration::from_secs(5);
+const ACCESS_TIME_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval between two updates of the metrics.
 const MEASURE_EVERY: Duration = Duration::from_secs(1);
 
@@ -70,7 +70,7 @@ impl PeriodicTasks {
             trash: TrashKeeper::new(config.trash_keep.0, started),
             collecting: false,
             forgetting: false,
-            forget_at: started + FORGET_EVERY,
+            forget_at: started + RETRY_CACHE_EXPIRY_INTERVAL,
             aged_to: started,
             measure_at: started,
             note_reads_at: started,
@@ -89,13 +89,13 @@ impl PeriodicTasks {
         changes.extend(self.collect(driver, cluster_state));
         changes.extend(self.trash.tick(now));
         if now >= self.forget_at && !self.forgetting {
-            self.forget_at = now + FORGET_EVERY;
+            self.forget_at = now + RETRY_CACHE_EXPIRY_INTERVAL;
             changes.push(self.forget(now));
         }
         if now >= self.note_reads_at {
             // After a batch, check again at the next tick, because more updates may be pending.
             let noted = cluster_state.reads.take();
-            self.note_reads_at = if noted.is_some() { now } else { now + NOTE_READS_EVERY };
+            self.note_reads_at = if noted.is_some() { now } else { now + ACCESS_TIME_INTERVAL };
             changes.extend(noted);
         }
         if now >= self.measure_at {
@@ -160,11 +160,11 @@ impl PeriodicTasks {
     /// rounds, and the retention is extended by that much.
     fn forget(&mut self, now: Uptime) -> Change {
         self.forgetting = true;
-        let passed = now.saturating_sub(self.aged_to).min(FORGET_EVERY);
+        let passed = now.saturating_sub(self.aged_to).min(RETRY_CACHE_EXPIRY_INTERVAL);
         self.aged_to = now;
-        let retention = self.retention.saturating_add(2 * FORGET_EVERY);
+        let retention = self.retention.saturating_add(2 * RETRY_CACHE_EXPIRY_INTERVAL);
         Change::ForgetRequests(ForgetRequestsCommand {
-            max_items: FORGET_ITEMS,
+            max_items: RETRY_CACHE_EXPIRY_ITEMS,
             passed_ms: passed.as_millis() as u64,
             retention_ms: retention.as_millis() as u64,
         })
@@ -181,8 +181,8 @@ impl PeriodicTasks {
             set(&gauges.nodes_foreign, foreign as u64);
             set(&gauges.nodes_conflicting, (cluster.refused().count() - foreign) as u64);
         }
-        measure_room(gauges, cluster_state);
-        measure_leaving(gauges, driver, cluster_state);
+        measure_capacity(gauges, cluster_state);
+        measure_admin_states(gauges, driver, cluster_state);
         let repair = cluster_state.repair();
         set(&gauges.disputed, repair.disputed as u64);
         set(&gauges.repair_todo_bytes, repair.todo_bytes);
@@ -228,7 +228,7 @@ fn set(gauge: &Gauge, value: u64) {
 }
 
 /// Updates the capacity and free space gauges. Like the admin report, they sum over all nodes that are not dead.
-fn measure_room(gauges: &Gauges, cluster_state: &ClusterState) {
+fn measure_capacity(gauges: &Gauges, cluster_state: &ClusterState) {
     let (mut capacity, mut available) = (0_u64, 0_u64);
     for node in
         cluster_state.cluster().nodes().filter(|node| node.standing().state() != NodeState::Dead)
@@ -242,7 +242,7 @@ fn measure_room(gauges: &Gauges, cluster_state: &ClusterState) {
 
 /// Updates the gauges for draining nodes, their remaining replicas, nodes in maintenance and dead nodes. A node that is
 /// fully decommissioned or in maintenance may be offline, so it does not count as dead.
-fn measure_leaving(gauges: &Gauges, driver: &Driver, cluster_state: &ClusterState) {
+fn measure_admin_states(gauges: &Gauges, driver: &Driver, cluster_state: &ClusterState) {
     let (mut draining, mut in_maintenance, mut dead) = (Vec::new(), 0, 0);
     for node in cluster_state.cluster().nodes() {
         let is_dead = node.standing().state() == NodeState::Dead;

@@ -47,7 +47,7 @@ pub(crate) struct NodeMessage {
 }
 
 /// The maximum number of newly committed blocks that are queued for a repair check.
-const DOUBTFUL_MAX: usize = 100_000;
+const REPAIR_CHECKS_MAX: usize = 100_000;
 
 /// The in-memory state that the RPC services share with the control loop.
 pub(crate) struct ClusterState {
@@ -267,14 +267,14 @@ impl ClusterState {
 
     /// Queues a repair check for a block that was committed with poor placement, or on a node that is not live or not
     /// in service. The planner's scans may have passed the block before the commit.
-    pub(crate) fn note_doubtful(&self, block: BlockId) {
+    pub(crate) fn queue_repair_check(&self, block: BlockId) {
         let mut doubtful = self.doubtful.lock();
-        if doubtful.len() < DOUBTFUL_MAX {
+        if doubtful.len() < REPAIR_CHECKS_MAX {
             doubtful.push(block);
         }
     }
 
-    pub(crate) fn take_doubtful(&self) -> Vec<BlockId> {
+    pub(crate) fn take_repair_checks(&self) -> Vec<BlockId> {
         std::mem::take(&mut *self.doubtful.lock())
     }
 
@@ -343,14 +343,14 @@ impl ClusterState {
 
     /// Queues an event that did not come from a datanode. Returns false if the control loop has stopped.
     pub(crate) async fn tell(&self, event: Event) -> bool {
-        let message = NodeMessage::of_nobody(event);
+        let message = NodeMessage::from_event(event);
         self.deliver(message).await
     }
 }
 
 impl NodeMessage {
     /// Wraps an event that did not come from a datanode, using placeholders for the other fields.
-    fn of_nobody(event: Event) -> Self {
+    fn from_event(event: Event) -> Self {
         Self {
             node: NodeId(0),
             session: Session(0),

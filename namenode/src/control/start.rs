@@ -22,7 +22,7 @@ use crate::engine::namespace::view;
 use crate::server::Server;
 
 /// The number of lease holders read from the store per batch.
-const LEASES_AT_ONCE: usize = 1000;
+const LEASES_PER_BATCH: usize = 1000;
 /// How long writes wait for a datanode that the previous leader already considered offline.
 const LOST_DATANODE_WAIT: Duration = Duration::from_millis(100);
 
@@ -90,13 +90,13 @@ async fn inherit_leases(
     let mut leases = Leases::new(config.lease_soft.0, config.lease_hard.0);
     let mut after = None;
     loop {
-        let read = driver.read(|tables| Ok(view::lease_holders(tables, after, LEASES_AT_ONCE)?));
+        let read = driver.read(|tables| Ok(view::lease_holders(tables, after, LEASES_PER_BATCH)?));
         let writers = read.await?;
         for client in &writers {
             leases.inherit(*client, now);
         }
         match writers.last() {
-            Some(last) if writers.len() == LEASES_AT_ONCE => after = Some(*last),
+            Some(last) if writers.len() == LEASES_PER_BATCH => after = Some(*last),
             Some(_) | None => break,
         }
     }

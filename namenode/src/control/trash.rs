@@ -13,7 +13,7 @@ use doldam_runtime::clock::Uptime;
 use tracing::info;
 
 /// The maximum number of trash directories that one command examines.
-const FOLDERS_AT_ONCE: u32 = 200;
+const DIRECTORIES_PER_COMMAND: u32 = 200;
 /// The number of expiry rounds per retention period. `EVERY` bounds the resulting interval.
 const ROUNDS: u32 = 72;
 const EVERY: (Duration, Duration) = (Duration::from_millis(500), Duration::from_mins(10));
@@ -66,7 +66,7 @@ impl TrashKeeper {
             keep_ms: keep.as_millis() as u64,
             after_user,
             after_name,
-            max_items: FOLDERS_AT_ONCE,
+            max_items: DIRECTORIES_PER_COMMAND,
         })
     }
 }

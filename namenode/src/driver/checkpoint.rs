@@ -48,7 +48,7 @@ pub(super) fn checkpoints(policy: CheckpointPolicy, now: Uptime) -> (Checkpoints
 
 impl Checkpoints {
     /// Starts a checkpoint if one is due. If the overlay is full, waits for the running checkpoint first.
-    pub(super) async fn keep_up(&mut self, shared: &Shared) -> Result<(), WriterError> {
+    pub(super) async fn checkpoint_if_due(&mut self, shared: &Shared) -> Result<(), WriterError> {
         self.note_finished()?;
         let now = shared.seams.clock.now();
         let load = shared.store.read().load();

@@ -39,10 +39,10 @@ pub(crate) const STORE_DIR: &str = "store";
 /// The lock file of a namenode directory.
 pub(crate) const LOCK_FILE: &str = "LOCK";
 /// The number of inodes that one `CountTotals` command processes.
-const INODES_AT_ONCE: u32 = 10_000;
+const COUNT_BATCH_INODES: u32 = 10_000;
 /// The upper bound of the random gap between two epochs. A namenode restored from an old copy must not reuse an epoch
 /// that datanodes remember, or they would mistake its commands for ones that they have already executed.
-const EPOCHS_APART: u64 = 1 << 32;
+const EPOCH_GAP_MAX: u64 = 1 << 32;
 
 /// Settings of the driver.
 #[derive(Debug, Clone)]
@@ -260,7 +260,7 @@ async fn count_totals(driver: &Driver) -> Result<(), FsError> {
     info!("computing the totals of each directory; this is done only once");
     let mut counted = 0_u64;
     loop {
-        let change = Change::CountTotals(CountTotalsCommand { max_items: INODES_AT_ONCE });
+        let change = Change::CountTotals(CountTotalsCommand { max_items: COUNT_BATCH_INODES });
         let Some(outcome::Kind::Garbage(slice)) = driver.propose(None, change).await?.kind else {
             return Err(FsError::Internal {
                 what: "computing the totals returned an unexpected outcome".to_owned(),
@@ -389,7 +389,7 @@ fn start_threads(
     metrics: Arc<Metrics>,
 ) -> Result<Driver, StartError> {
     let Opened { lock, cluster, store, end } = opened;
-    let epoch = Epoch(end.last_epoch().0 + 1 + seams.random.below(EPOCHS_APART));
+    let epoch = Epoch(end.last_epoch().0 + 1 + seams.random.below(EPOCH_GAP_MAX));
     let (applied, journal_metrics) = (store.applied_index(), Arc::clone(&metrics));
     let on_batch = Box::new(move |batch| journal_metrics.journal_batch(batch));
     let clock = Arc::clone(&seams.clock);
@@ -416,20 +416,20 @@ fn start_threads(
     let failed = StartError::io("starting a thread for", &options.dir);
     let on_journal = Arc::downgrade(&shared);
     let threads = || -> io::Result<()> {
-        tasks.spawn_critical_loop("journal", async move { told(commit_loop.work().await) })?;
+        tasks
+            .spawn_critical_loop("journal", async move { error_chain(commit_loop.work().await) })?;
         if !inline::is_entered() {
             // Without this thread, journal segments are preallocated on demand.
-            tasks.spawn_critical_thread("journal segments", move || told(keeper.run()))?;
+            tasks.spawn_critical_thread("journal segments", move || error_chain(keeper.run()))?;
         }
         let flushing = Arc::clone(&shared);
-        tasks.spawn_critical_loop(
-            "checkpoints",
-            async move { told(flusher.run(&flushing).await) },
-        )?;
+        tasks.spawn_critical_loop("checkpoints", async move {
+            error_chain(flusher.run(&flushing).await)
+        })?;
         let writing = Arc::clone(&shared);
         tasks.spawn_critical_loop("driver", async move {
             let _lock = lock; // Held until the last checkpoint is written.
-            told(writer::run(&writing, checkpoints).await)
+            error_chain(writer::run(&writing, checkpoints).await)
         })
     };
     threads().map_err(failed)?;
@@ -446,6 +446,6 @@ fn start_threads(
 
 /// Formats a thread's error with all its causes for the final log line. The root cause, such as a full disk, may be
 /// several levels below the journal's error.
-fn told<E: Error + 'static>(ended: Result<(), E>) -> Result<(), String> {
+fn error_chain<E: Error + 'static>(ended: Result<(), E>) -> Result<(), String> {
     ended.map_err(|error| with_causes(&error))
 }

@@ -63,9 +63,9 @@ async fn work(shared: &Arc<Shared>, mut checkpoints: Checkpoints) -> Result<(), 
                         },
                     )?;
                     append(shared, records)?;
-                    checkpoints.keep_up(shared).await?;
+                    checkpoints.checkpoint_if_due(shared).await?;
                 }
-                checkpoints.keep_up(shared).await?;
+                checkpoints.checkpoint_if_due(shared).await?;
             }
             Taken::Closed => return checkpoints.finish(shared).await,
         }

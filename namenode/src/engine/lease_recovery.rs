@@ -27,7 +27,7 @@ use doldam_proto::wire::{
     RecoverOrder, order,
 };
 
-use self::common_prefix::{Agreed, agree};
+use self::common_prefix::{RecoveredPrefix, agree};
 use self::phase::{Asking, Finishing, Phase, Stuck};
 use self::salvage::{SalvagedLength, remains};
 use super::cluster::{Cluster, Node, Uptime};
@@ -147,7 +147,7 @@ impl LeaseRecoveryPlanner {
                 continue;
             }
             self.timers.remove(&(until, inode));
-            self.time_is_up(now, inode);
+            self.handle_deadline(now, inode);
         }
         Ok(std::mem::take(&mut self.actions))
     }
@@ -164,7 +164,7 @@ impl LeaseRecoveryPlanner {
         tables: &dyn Tables,
     ) -> Result<(), StoreError> {
         match event {
-            Event::NodeLive(node) => self.node_came(now, *node),
+            Event::NodeLive(node) => self.retry_for_node(now, *node),
             Event::NodeSuspect(node) | Event::NodeDead(node) | Event::NodeRegistered(node) => {
                 self.node_left(now, *node);
             }
@@ -280,7 +280,7 @@ impl LeaseRecoveryPlanner {
         Ok(())
     }
 
-    fn time_is_up(&mut self, now: Uptime, inode: InodeId) {
+    fn handle_deadline(&mut self, now: Uptime, inode: InodeId) {
         match self.files.get(&inode) {
             Some(Phase::Waiting { .. }) => {
                 let command = BeginRecoveryCommand { inode_id: inode.0 };
@@ -361,7 +361,7 @@ impl LeaseRecoveryPlanner {
     }
 
     /// Commands the chosen datanodes to finalize their replicas at the agreed length.
-    fn finish(&mut self, now: Uptime, inode: InodeId, what: Recovering, agreed: Agreed) {
+    fn finish(&mut self, now: Uptime, inode: InodeId, what: Recovering, agreed: RecoveredPrefix) {
         let timeout = ANSWER_MAX + Duration::from_secs(what.block_bytes / READ_RATE_MIN);
         let kind = order::Kind::Finish(FinishOrder {
             block_id: what.block.0,
@@ -459,7 +459,7 @@ impl LeaseRecoveryPlanner {
         let found = self.files.iter().find(|(_, phase)| phase.order_of(node) == Some(order));
         let found = found.map(|(inode, _)| *inode);
         if let Some(inode) = found {
-            self.give_up_on(now, node, inode);
+            self.stop_waiting_for(now, node, inode);
         }
     }
 
@@ -468,12 +468,12 @@ impl LeaseRecoveryPlanner {
         let files = self.files.iter().filter(|(_, phase)| phase.order_of(node).is_some());
         let files: Vec<InodeId> = files.map(|(inode, _)| *inode).collect();
         for inode in files {
-            self.give_up_on(now, node, inode);
+            self.stop_waiting_for(now, node, inode);
         }
     }
 
     /// Stops waiting for the node's response about this file.
-    fn give_up_on(&mut self, now: Uptime, node: NodeId, inode: InodeId) {
+    fn stop_waiting_for(&mut self, now: Uptime, node: NodeId, inode: InodeId) {
         match self.files.get_mut(&inode) {
             Some(Phase::Asking(asking)) => {
                 asking.asked.remove(&node);
@@ -492,7 +492,7 @@ impl LeaseRecoveryPlanner {
     }
 
     /// Schedules an immediate retry for the files that were waiting for this node.
-    fn node_came(&mut self, now: Uptime, node: NodeId) {
+    fn retry_for_node(&mut self, now: Uptime, node: NodeId) {
         let waits = |phase: &Phase| phase.stuck().is_some_and(|stuck| stuck.nodes.contains(&node));
         let files = self.files.iter().filter(|(_, phase)| waits(phase));
         let files: Vec<InodeId> = files.map(|(inode, _)| *inode).collect();

@@ -221,7 +221,7 @@ pub struct RepairPlanner {
     /// The replica removals that were proposed and have no result yet, at most one per block.
     removing: BTreeMap<BlockId, Removal>,
     /// Replicas reported lost or corrupt whose metadata update is in flight. No decision may rely on them.
-    doubted: BTreeSet<(BlockId, NodeId, SuspectedFault)>,
+    suspected_faults: BTreeSet<(BlockId, NodeId, SuspectedFault)>,
     /// The source and target of each block's last failed copy, so that the retry can choose other nodes.
     failed: BTreeMap<BlockId, (NodeId, NodeId)>,
     /// The target of each block's interrupted copy. It keeps the partial data for a while, so one retry goes there.
@@ -254,7 +254,7 @@ const SLICE_BLOCKS: usize = 128;
 /// The maximum number of ready blocks planned per poll.
 const PLANNED_MAX: usize = 256;
 /// The maximum number of deletion commands issued per poll.
-const DROPS_AT_ONCE: usize = 1024;
+const DELETIONS_PER_POLL: usize = 1024;
 /// The timeout for deleting or verifying a replica.
 const SHORT_ORDER_TIMEOUT: Duration = Duration::from_mins(1);
 
@@ -273,7 +273,7 @@ impl RepairPlanner {
             pending_removals: PendingRemovals::default(),
             disputes: disputes::Disputes::default(),
             removing: BTreeMap::new(),
-            doubted: BTreeSet::new(),
+            suspected_faults: BTreeSet::new(),
             failed: BTreeMap::new(),
             resumable: BTreeMap::new(),
             actions: Vec::new(),
@@ -300,7 +300,7 @@ impl RepairPlanner {
         around: &PlannerContext<'_>,
         rng: &mut SeededRng,
     ) -> Result<Vec<Action>, StoreError> {
-        self.give_up_overdue(now, around)?;
+        self.fail_overdue_copies(now, around)?;
         let has_stream = |node| around.cluster.node(node).is_some_and(Node::has_stream);
         for block in self.drops.expire(now, has_stream) {
             self.queue.unpark(block); // The node can be a copy target for this block again.
@@ -341,7 +341,7 @@ impl RepairPlanner {
                 self.plan(now, block, around, rng)?;
             }
         }
-        self.hand_out_drops(now, around)?;
+        self.issue_deletions(now, around)?;
         self.balance(now, around)?;
         Ok(std::mem::take(&mut self.actions))
     }

@@ -136,7 +136,7 @@ impl Replay {
     /// journal starts after `from` or ends before the checkpoint does. The journal is unchanged then.
     pub fn open(disk: Arc<dyn Disk>, dir: &Path, from: JournalIndex) -> Result<Self, JournalError> {
         let mut replay = Self::at_end(disk, dir, from, OpenMode::Write)?;
-        replay.mend_end()?;
+        replay.repair_end()?;
         let needed = replay.segments.partition_point(|(_, first)| *first <= from);
         replay.go_to(needed.saturating_sub(1))?;
         Ok(replay)
@@ -212,7 +212,7 @@ impl Replay {
         Ok(())
     }
 
-    fn mend_end(&mut self) -> Result<(), JournalError> {
+    fn repair_end(&mut self) -> Result<(), JournalError> {
         let (Some(segment), Some(end)) = (&self.segment, self.end) else { return Ok(()) };
         let is_sure = self.acknowledged >= self.last_index;
         if is_sure && end.leftover == end.position {
@@ -220,7 +220,7 @@ impl Replay {
         }
         let again = if is_sure { end.position } else { self.batch_start };
         let file = segment.file.as_ref();
-        tail::write_again(file, again, end.position)
+        tail::rewrite(file, again, end.position)
             .and_then(|()| tail::erase(file, end.position, end.leftover))
             .and_then(|()| file.sync_data())
             .map_err(JournalError::io("repairing the end of", &segment.path))?;
@@ -308,7 +308,7 @@ impl Replay {
                     Stop::Empty | Stop::Torn => "records before the next segment are missing",
                 }));
             } else {
-                let leftover = self.judge_tail(stop)?;
+                let leftover = self.check_tail(stop)?;
                 self.end = Some(End { position: self.position, leftover });
             }
         }
@@ -375,7 +375,7 @@ impl Replay {
         JournalError::damaged(path, self.position, self.expected, what)
     }
 
-    fn judge_tail(&self, stop: Stop) -> Result<u64, JournalError> {
+    fn check_tail(&self, stop: Stop) -> Result<u64, JournalError> {
         let Some(segment) = &self.segment else { unreachable!("a tail is part of a segment") };
         if segment.mark.sealed {
             let what = "the segment was sealed, but there is no next one";

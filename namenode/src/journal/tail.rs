@@ -109,7 +109,7 @@ pub(super) fn erase(file: &dyn DiskFile, from: u64, to: u64) -> std::io::Result<
 
 /// Rewrites the bytes `from..to` with their current contents. After a failed sync, data may exist only in the page
 /// cache while the kernel considers it clean. Only rewriting it makes the next sync store it on disk.
-pub(super) fn write_again(file: &dyn DiskFile, from: u64, to: u64) -> std::io::Result<()> {
+pub(super) fn rewrite(file: &dyn DiskFile, from: u64, to: u64) -> std::io::Result<()> {
     let mut chunk = vec![0; CHUNK_BYTES.min((to - from) as usize)];
     let mut offset = from;
     while offset < to {

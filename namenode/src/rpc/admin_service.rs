@@ -148,7 +148,7 @@ impl Context {
         let datanodes = self.reports_of(|_| true).await?;
         let unknown_replicas = self.unknown_replicas().await?;
         let replaced = self.replaced_datanodes().await?;
-        let disk = self.metrics.seen_disk();
+        let disk = self.metrics.last_disk_space();
         let sum = |of: fn(&wire::DatanodeReport) -> u64| -> u64 {
             datanodes
                 .iter()

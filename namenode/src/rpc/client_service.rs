@@ -14,14 +14,14 @@ use doldam_proto::wire::{self, Caller};
 use tonic::{Request, Response, Status};
 
 use super::{Context, check_text, request_of, wrong_outcome};
-use crate::audit::Named;
+use crate::audit::AuditPaths;
 use crate::engine::namespace::view;
 use crate::engine::repair::Event;
 use crate::member::address::is_loopback;
 use crate::metrics::Method;
 
 /// The number of paths that a batched stat looks up per acquisition of the namespace lock.
-const STATS_AT_ONCE: usize = 64;
+const STATS_PER_LOCK: usize = 64;
 
 /// Implements the gRPC `ClientService`.
 pub(super) struct ClientApi(pub(super) Arc<Context>);
@@ -91,7 +91,7 @@ impl Context {
         let paths: Vec<FsPath> =
             request.paths.iter().map(|path| view::parse_path(path)).collect::<Result<_, _>>()?;
         let mut entries = Vec::with_capacity(paths.len());
-        for paths in paths.chunks(STATS_AT_ONCE) {
+        for paths in paths.chunks(STATS_PER_LOCK) {
             let read = self.driver.read(|tables| {
                 let stat = |path| {
                     view::check_read(tables, &caller, path, None)?;
@@ -228,7 +228,7 @@ macro_rules! calls {
                 ) -> Result<Response<wire::$response>, Status> {
                     let (metadata, extensions, message) = request.into_parts();
                     let begun = self.0.audit.as_ref().and_then(|audit| {
-                        let about: &[&dyn Named] = &[$(&message.$about),*];
+                        let about: &[&dyn AuditPaths] = &[$(&message.$about),*];
                         let begin = || audit.begin(Method::$method, &metadata, &extensions, about);
                         (!about.is_empty()).then(|| (audit, begin()))
                     });

@@ -152,7 +152,7 @@ impl Context {
             return Err(wrong_outcome());
         };
         let id = NodeId(registered.node_id);
-        self.heed_newer_blocks(id, BlockId(request.last_block)).await?;
+        self.skip_newer_block_ids(id, BlockId(request.last_block)).await?;
         info!(node = %id, address, rack, %uuid, "a datanode registered");
         self.cluster_state.register(
             NodeIdentity { id, uuid, address, rack },

@@ -19,9 +19,9 @@ use crate::engine::namespace::view::{self, Block, WalkCursor};
 use crate::engine::repair::assess::Assessment;
 
 /// The number of directory entries visited per acquisition of the namespace lock.
-const ENTRIES_AT_ONCE: usize = 128;
+const ENTRIES_PER_LOCK: usize = 128;
 /// The number of blocks checked per acquisition of the namespace lock.
-const BLOCKS_AT_ONCE: usize = 256;
+const BLOCKS_PER_LOCK: usize = 256;
 /// The maximum number of blocks listed for one file. Further blocks are only counted.
 const BLOCKS_LISTED_MAX: usize = 10_000;
 
@@ -90,7 +90,7 @@ impl Walk {
             let walk = self
                 .context
                 .driver
-                .read(|tables| view::walk(tables, path, cursor, ENTRIES_AT_ONCE));
+                .read(|tables| view::walk(tables, path, cursor, ENTRIES_PER_LOCK));
             let slice = walk.await?;
             self.ahead.extend(slice.files);
             if let Some(cursor) = slice.next {
@@ -140,10 +140,10 @@ impl Walk {
         while let Some(from) = first {
             let (path, inode) = (&self.path, status.inode);
             let read = self.context.driver.read(|tables| {
-                Ok(view::file_blocks_below(tables, path, inode, from, BLOCKS_AT_ONCE)?)
+                Ok(view::file_blocks_below(tables, path, inode, from, BLOCKS_PER_LOCK)?)
             });
             let blocks = read.await?;
-            let is_full = blocks.len() == BLOCKS_AT_ONCE;
+            let is_full = blocks.len() == BLOCKS_PER_LOCK;
             first = blocks.last().filter(|_| is_full).map(|block| block.index + 1);
             let cluster = self.context.cluster_state.cluster();
             for block in blocks {

@@ -17,7 +17,7 @@ use crate::engine::namespace::view::{self, Decision};
 const MAINTENANCE_MAX: Duration = Duration::from_hours(24 * 365);
 /// The maximum number of a datanode's blocks that are checked before decommissioning starts. They are read in batches
 /// of `SLICE_BLOCKS`.
-const BLOCKS_LOOKED_AT: usize = 100_000;
+const BLOCKS_CHECKED_MAX: usize = 100_000;
 const SLICE_BLOCKS: usize = 1000;
 /// The maximum number of datanodes listed in an error message.
 const NODES_NAMED_MAX: usize = 20;
@@ -44,7 +44,7 @@ impl Context {
             NodeMode::Draining => {
                 let is_draining = self.cluster_state.cluster().mode(node).is_draining();
                 if !request.force && !is_draining {
-                    self.check_enough_stay(node).await?;
+                    self.check_enough_nodes_remain(node).await?;
                 }
                 command.accept_fewer = request.force || self.accepts_fewer(node);
             }
@@ -74,7 +74,7 @@ impl Context {
 
     /// Refuses to decommission a datanode if the remaining datanodes are too few for the replication factor of one of
     /// its blocks.
-    async fn check_enough_stay(&self, node: NodeId) -> Result<(), FsError> {
+    async fn check_enough_nodes_remain(&self, node: NodeId) -> Result<(), FsError> {
         let (stay, address) = {
             let cluster = self.cluster_state.cluster();
             let mode = cluster.mode(node);
@@ -83,7 +83,7 @@ impl Context {
             (cluster.nodes_in_service() - usize::from(counts), address)
         };
         let mut after: Option<BlockId> = None;
-        for _ in 0..BLOCKS_LOOKED_AT / SLICE_BLOCKS {
+        for _ in 0..BLOCKS_CHECKED_MAX / SLICE_BLOCKS {
             let (last, wanted) = self
                 .driver
                 .read(|tables| {

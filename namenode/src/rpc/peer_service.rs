@@ -117,13 +117,13 @@ impl PeerApi {
     }
 
     /// Returns the response to a group member that contacts this namenode while it is not running as a member.
-    fn turn_away(&self, status: PeerStatus) -> Verdict {
+    fn reject_peer(&self, status: PeerStatus) -> Verdict {
         let view = self.gate.view();
         if view.cluster_id == status.cluster_id && view.retired_groups.contains(&status.group_id) {
             return Verdict::Retired;
         }
         if let Some(serving) = self.gate.serving().filter(|_| view.group_id.is_empty()) {
-            self.suspect_mistake(&serving.context, &status);
+            self.check_wiped_member(&serving.context, &status);
         }
         self.gate.note_caller(status);
         Verdict::Stranger
@@ -131,7 +131,7 @@ impl PeerApi {
 
     /// Handles a group that expects a member at this lone namenode's address. If this namenode is empty, it is probably
     /// a wiped member that was started by mistake, and it stops. Otherwise it logs an error.
-    fn suspect_mistake(&self, context: &Context, status: &PeerStatus) {
+    fn check_wiped_member(&self, context: &Context, status: &PeerStatus) {
         let (totals, _) = context.driver.peek(|tables| Ok(view::totals(tables)?));
         let is_empty = totals.is_ok_and(|totals| totals.files == 0 && totals.directories <= 1);
         let now = context.seams.clock.now();
@@ -245,7 +245,7 @@ impl PeerService for PeerApi {
         check_status(&status)?;
         let ack = |verdict: Verdict| Ok(PeerAck { verdict: verdict.into() });
         let Some(member) = self.gate.member() else {
-            return Ok(Response::new(stream::iter([ack(self.turn_away(status))]).boxed()));
+            return Ok(Response::new(stream::iter([ack(self.reject_peer(status))]).boxed()));
         };
         let exchange = Exchange {
             gate: Arc::clone(&self.gate),

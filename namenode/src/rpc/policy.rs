@@ -29,7 +29,7 @@ impl Context {
 
     /// Returns the replication factor and block size for a new file at `path`. A value of 0 is replaced by the default
     /// of an ancestor directory, or else by the cluster's default.
-    pub(super) fn chosen_for(
+    pub(super) fn resolve_file_defaults(
         &self,
         path: &FsPath,
         replication: u32,

@@ -21,7 +21,7 @@ impl Context {
     /// Checks the highest block id, `last_block`, of a datanode that is about to register. If the current metadata did
     /// not allocate that block, future allocations skip past it. This happens before the datanode can receive any new
     /// block.
-    pub(super) async fn heed_newer_blocks(
+    pub(super) async fn skip_newer_block_ids(
         &self,
         node: NodeId,
         last_block: BlockId,

@@ -169,7 +169,7 @@ impl Server {
 
     /// Advances the clock without renewing any writer's lease. It uses small steps, because the namenode treats a large
     /// jump as a pause of its own process, which expires no lease.
-    async fn pass_in_silence(&self, time: Duration) {
+    async fn advance_without_renewal(&self, time: Duration) {
         let mut left = time;
         while !left.is_zero() {
             let step = left.min(Duration::from_secs(10));

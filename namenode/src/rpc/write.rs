@@ -54,7 +54,7 @@ impl Context {
             |take_over| Change::Create(wire::CreateCommand { take_over, ..command.clone() });
         let outcome = match nobody {
             None => self.propose_or_take_over(asked, client, &path, propose).await?,
-            Some(nobody) => self.propose_in_vain(asked, propose(false), nobody).await?,
+            Some(nobody) => self.propose_without_targets(asked, propose(false), nobody).await?,
         };
         let Some(outcome::Kind::Create(created)) = outcome.kind else {
             return Err(wrong_outcome());
@@ -84,7 +84,7 @@ impl Context {
         check_text("replaced_name", &request.replaced_name)?;
         check_placement_fields(&request.client_host, &request.excluded_nodes)?;
         let (replication, block_bytes) =
-            self.chosen_for(path, request.replication, request.block_bytes)?;
+            self.resolve_file_defaults(path, request.replication, request.block_bytes)?;
         if replication > REPLICATION_MAX {
             let why = format!("{replication} exceeds the limit of {REPLICATION_MAX}");
             return Err(FsError::InvalidArgument { field: "replication".to_owned(), why });
@@ -119,7 +119,7 @@ impl Context {
     /// Proposes a change although block placement failed with the error `nobody`. The change may be a retry of one that
     /// succeeded earlier and whose response was lost, or it may be invalid for another reason. In both cases the client
     /// should get that result instead of the placement error.
-    async fn propose_in_vain(
+    async fn propose_without_targets(
         &self,
         asked: RequestContext,
         change: Change,
@@ -169,7 +169,7 @@ impl Context {
         };
         let outcome = match placed {
             Ok(targets) => self.driver.propose(Some(asked), change(targets)).await?,
-            Err(nobody) => self.propose_in_vain(asked, change(Vec::new()), nobody).await?,
+            Err(nobody) => self.propose_without_targets(asked, change(Vec::new()), nobody).await?,
         };
         let Some(outcome::Kind::Allocate(allocated)) = outcome.kind else {
             return Err(wrong_outcome());
@@ -213,7 +213,7 @@ impl Context {
         let Some(outcome::Kind::Complete(completed)) = outcome.kind else {
             return Err(wrong_outcome());
         };
-        self.look_at_commits(&commits);
+        self.queue_suspect_commits(&commits);
         self.cluster_state.release_write(InodeId(inode_id));
         Ok(wire::CompleteResponse {
             status: completed.status,
@@ -242,7 +242,7 @@ impl Context {
         let status = flushed.status;
         let written = status.as_ref().zip(holders);
         let more_nodes =
-            written.is_some_and(|(file, holders)| self.could_have_more(file, &holders));
+            written.is_some_and(|(file, holders)| self.can_extend_pipeline(file, &holders));
         Ok(wire::FlushResponse { status, more_nodes })
     }
 
@@ -281,7 +281,7 @@ impl Context {
     }
 
     pub(super) fn committed(&self, inode: InodeId, commits: &[wire::BlockCommit]) {
-        self.look_at_commits(commits);
+        self.queue_suspect_commits(commits);
         let blocks = commits.iter().map(|commit| BlockId(commit.block_id));
         self.cluster_state.release_blocks(inode, blocks);
     }

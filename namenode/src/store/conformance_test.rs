@@ -20,7 +20,7 @@ type Model = BTreeMap<(Table, Vec<u8>), Vec<u8>>;
 trait Subject {
     fn new() -> Self;
     fn apply(&mut self, changes: Changes);
-    fn keep_house(&mut self, choice: u8);
+    fn run_housekeeping(&mut self, choice: u8);
     fn with_tables(&self, look: &mut dyn FnMut(&dyn Tables));
 }
 
@@ -33,7 +33,7 @@ impl Subject for MemoryTables {
         self.apply_changes(changes);
     }
 
-    fn keep_house(&mut self, _choice: u8) {}
+    fn run_housekeeping(&mut self, _choice: u8) {}
 
     fn with_tables(&self, look: &mut dyn FnMut(&dyn Tables)) {
         look(self);
@@ -55,7 +55,7 @@ impl Subject for GatheredChanges {
         self.gathered.merge(changes);
     }
 
-    fn keep_house(&mut self, _choice: u8) {
+    fn run_housekeeping(&mut self, _choice: u8) {
         self.base.apply_changes(std::mem::take(&mut self.gathered));
     }
 
@@ -109,7 +109,7 @@ impl Subject for JournaledStore {
         self.store.as_mut().unwrap().commit(changes, last);
     }
 
-    fn keep_house(&mut self, choice: u8) {
+    fn run_housekeeping(&mut self, choice: u8) {
         let durable = self.last();
         if choice.is_multiple_of(4) {
             // Reopen the store, even with a flush pending. Drop it first, to close its file.
@@ -223,7 +223,7 @@ fn behaves_like_ordered_maps<S: Subject>(steps: Vec<Step>) {
                 }
                 subject.apply(changes);
             }
-            Step::KeepHouse(choice) => subject.keep_house(choice),
+            Step::KeepHouse(choice) => subject.run_housekeeping(choice),
             Step::Scan(table, from, count) => subject.with_tables(&mut |tables| {
                 let from = from.as_ref().map(Vec::as_slice);
                 assert_eq!(scan(tables, table, from, count), expected(&model, table, from, count));

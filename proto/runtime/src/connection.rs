@@ -150,7 +150,7 @@ impl BlockConnection {
         cluster: ClusterId,
         deadlines: Deadlines,
     ) -> Self {
-        Self::silent_over(stream, peer.into(), cluster, deadlines)
+        Self::over_without_handshake(stream, peer.into(), cluster, deadlines)
     }
 
     /// Closes a connection whose handshake failed with `refusal`. A peer that uses this protocol gets time to read our
@@ -175,13 +175,13 @@ impl BlockConnection {
 
     /// Wraps `stream` and queues our handshake. Either side of a connection may use this.
     fn over(stream: BoxStream, peer: Arc<str>, cluster: ClusterId, deadlines: Deadlines) -> Self {
-        let mut connection = Self::silent_over(stream, peer, cluster, deadlines);
+        let mut connection = Self::over_without_handshake(stream, peer, cluster, deadlines);
         connection.writer.queue_bytes(&handshake::encode(cluster));
         connection
     }
 
     /// Wraps `stream` without queuing our handshake.
-    fn silent_over(
+    fn over_without_handshake(
         stream: BoxStream,
         peer: Arc<str>,
         cluster: ClusterId,

@@ -155,18 +155,18 @@ pub fn write_at_once(stream: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io
 pub struct RealNet;
 
 /// The idle time before the first TCP keepalive probe.
-const PEER_ASKED_AFTER: Duration = Duration::from_secs(2);
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(2);
 /// The time between TCP keepalive probes.
-const PEER_ASKED_EVERY: Duration = Duration::from_secs(1);
+const KEEPALIVE_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of unanswered keepalive probes after which the connection is considered broken.
-const PEER_ASKED_TIMES: u32 = 2;
+const KEEPALIVE_PROBES: u32 = 2;
 
 fn set_up(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let questions = TcpKeepalive::new()
-        .with_time(PEER_ASKED_AFTER)
-        .with_interval(PEER_ASKED_EVERY)
-        .with_retries(PEER_ASKED_TIMES);
+        .with_time(KEEPALIVE_IDLE)
+        .with_interval(KEEPALIVE_PROBE_INTERVAL)
+        .with_retries(KEEPALIVE_PROBES);
     SockRef::from(stream).set_tcp_keepalive(&questions)
 }
 

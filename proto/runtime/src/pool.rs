@@ -235,7 +235,7 @@ impl ConnectionPool {
     fn take_idle(&self, address: &str) -> Option<BlockConnection> {
         let runtime = Handle::current().id();
         let mut idle = self.shared.idle.lock();
-        self.shared.drop_aged(&mut idle);
+        self.shared.drop_expired(&mut idle);
         loop {
             let fits = |idle: &Idle| {
                 (idle.runtime, idle.node) == (runtime, self.node)
@@ -251,7 +251,7 @@ impl ConnectionPool {
 }
 
 impl Shared {
-    fn drop_aged(&self, idle: &mut VecDeque<Idle>) {
+    fn drop_expired(&self, idle: &mut VecDeque<Idle>) {
         while idle.front().is_some_and(|idle| idle.since.elapsed() >= self.limits.idle_age_max) {
             idle.pop_front();
         }
@@ -260,7 +260,7 @@ impl Shared {
     fn put_back(&self, connection: BlockConnection, node: Option<NodeId>) {
         let (runtime, since) = (Handle::current().id(), Instant::now());
         let mut idle = self.idle.lock();
-        self.drop_aged(&mut idle);
+        self.drop_expired(&mut idle);
         let same =
             |idle: &&Idle| idle.runtime == runtime && idle.connection.peer() == connection.peer();
         if idle.iter().filter(same).count() >= self.limits.idle_per_peer_max {

@@ -13,9 +13,9 @@ use crate::output::size::{counted, human_bytes, human_seconds};
 use crate::session::Session;
 
 /// How often `--wait` polls the balancer's status.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How often `--wait` prints a progress line.
-const TELL_EVERY: Duration = Duration::from_secs(5);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// One percent, in parts per million.
 const PERCENT_PPM: f64 = 10_000.0;
 
@@ -142,11 +142,11 @@ async fn wait(
                         .to_owned(),
             });
         }
-        if session.now().saturating_sub(told_at) >= TELL_EVERY {
+        if session.now().saturating_sub(told_at) >= PROGRESS_INTERVAL {
             told_at = session.now();
             session.messages.note(&BalanceRecord(report).to_string());
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         report = client.balance().await.map_err(failed())?;
     }
 }

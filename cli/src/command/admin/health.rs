@@ -18,7 +18,7 @@ use crate::session::Session;
 /// The timeout for the whole response, unless `--timeout` is given.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(3);
 /// The maximum number of response bytes that are read.
-const ANSWER_BYTES_MAX: u64 = 64 << 10;
+const RESPONSE_BYTES_MAX: u64 = 64 << 10;
 
 /// Check the health of one server, and exit with 0 if it is healthy or 1 if it is not.
 ///
@@ -98,7 +98,7 @@ async fn ask(session: &Session, address: &str, path: &str) -> io::Result<Vec<u8>
     let request = format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await?;
     let mut answer = Vec::new();
-    stream.take(ANSWER_BYTES_MAX).read_to_end(&mut answer).await?;
+    stream.take(RESPONSE_BYTES_MAX).read_to_end(&mut answer).await?;
     Ok(answer)
 }
 

@@ -16,9 +16,9 @@ use crate::session::Session;
 use crate::tree::sources::Outcomes;
 
 /// How often `--wait` polls a datanode's state.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How often `--wait` prints a progress line.
-const TELL_EVERY: Duration = Duration::from_secs(5);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The datanodes to operate on.
 #[derive(Debug, clap::Args)]
@@ -137,11 +137,11 @@ async fn wait_for(
                         .to_owned(),
             });
         }
-        if session.now().saturating_sub(told_at) >= TELL_EVERY {
+        if session.now().saturating_sub(told_at) >= PROGRESS_INTERVAL {
             told_at = session.now();
             session.messages.note(&format!("{name}: {}", progress(&report)));
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         report = look(session, client, id).await?;
     }
     Ok(report)

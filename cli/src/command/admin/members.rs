@@ -44,7 +44,7 @@ pub(crate) async fn run(session: &mut Session, _args: MembersArgs) -> CommandRes
     let builder = Client::builder().namenodes(namenodes).config(session.client_config());
     let group = builder.members().await;
     let group = group.map_err(CommandError::cluster("reach", session.cluster_name()))?;
-    session.output.outlive_reader();
+    session.output.ignore_closed_pipe();
     if session.output.is_json() {
         for member in &group.members {
             session.output.record(&MemberRecord(member))?;

@@ -92,7 +92,7 @@ impl fmt::Display for SecurityChangeRecord {
 
 /// Prints that `name` was changed.
 pub(super) fn changed(session: &mut Session, name: &str, change: String) -> CommandResult {
-    session.output.outlive_reader();
+    session.output.ignore_closed_pipe();
     session.output.record(&SecurityChangeRecord { name: name.to_owned(), change })?;
     Ok(ExitCode::Done)
 }
@@ -150,7 +150,7 @@ pub(crate) async fn run(session: &mut Session, command: SecurityCommand) -> Comm
     };
     client.change_security(action).await.map_err(explain(verb, object))?;
     let status = await_servers(session, &client).await?;
-    session.output.outlive_reader();
+    session.output.ignore_closed_pipe();
     if session.output.is_json() {
         session.output.record(&StatusRecord(status))?;
     } else {

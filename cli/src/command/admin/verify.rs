@@ -128,7 +128,7 @@ pub(crate) async fn run(session: &mut Session, args: VerifyArgs) -> CommandResul
     let check = if is_dir { check_directory } else { check_backup };
     let mut record = in_thread(move || check(&disk, &checked, !checksums_only)).await?;
     (record.path, record.intact) = (path.display().to_string(), record.problems.is_empty());
-    session.output.outlive_reader();
+    session.output.ignore_closed_pipe();
     session.output.record(&record)?;
     Ok(if record.intact { ExitCode::Done } else { ExitCode::AnswerIsNo })
 }

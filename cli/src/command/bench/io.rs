@@ -9,7 +9,7 @@ use std::time::Duration;
 use doldam_client::{Client, GetOptions, PutOptions, WriteOptions};
 use serde::Serialize;
 
-use super::{Workplace, median, pattern, write_file};
+use super::{ScratchDirectory, median, pattern, write_file};
 use crate::args::{ParallelArgs, WriteArgs, parse_bytes, parse_duration, parse_remote};
 use crate::command::put::write_options;
 use crate::error::{CommandError, CommandResult};
@@ -115,7 +115,7 @@ pub(crate) async fn run(session: &mut Session, args: IoArgs) -> CommandResult {
     let settings = session.settings.clone().with_write(&args.write).with_parallel(&args.parallel);
     let folder = local_folder(&args)?;
     let client = session.connect().await?;
-    let workplace = Workplace::make(session, &client, &args.path).await?;
+    let workplace = ScratchDirectory::make(session, &client, &args.path).await?;
     session.progress.start("bench");
     let bench = Bench {
         session,

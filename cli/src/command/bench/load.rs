@@ -20,7 +20,7 @@ use tokio::sync::{Semaphore, mpsc};
 
 use super::small::{put_small, read_small};
 use super::workers::{Latencies, LatencySummary, stopped, whole_rate};
-use super::{Workplace, pattern};
+use super::{ScratchDirectory, pattern};
 use crate::args::{WriteArgs, parse_bytes, parse_remote};
 use crate::command::put::write_options;
 use crate::error::{CommandError, CommandResult};
@@ -32,7 +32,7 @@ use crate::session::Session;
 /// A timer may fire this late. Such a delay is caused by this program, so it is not counted as cluster latency.
 const TIMER_SLACK: Duration = Duration::from_millis(2);
 /// The number of distinct values from which a random fraction is drawn.
-const CHANCE: u64 = 1 << 32;
+const RANDOM_RANGE: u64 = 1 << 32;
 
 /// Measure the latency of a mixed workload at a fixed rate.
 ///
@@ -201,7 +201,7 @@ impl fmt::Display for LoadRecord {
 pub(crate) async fn run(session: &mut Session, args: LoadArgs) -> CommandResult {
     let settings = session.settings.clone().with_write(&args.write);
     let client = session.connect().await?;
-    let workplace = Workplace::make(session, &client, &args.path).await?;
+    let workplace = ScratchDirectory::make(session, &client, &args.path).await?;
     let target = prepare(session, &client, &workplace, &args, write_options(&settings)).await;
     let outcome = match target {
         Ok(target) => load(session, &Arc::new(target), &args).await,
@@ -225,7 +225,7 @@ struct Target {
 async fn prepare(
     session: &Session,
     client: &Client,
-    workplace: &Workplace,
+    workplace: &ScratchDirectory,
     args: &LoadArgs,
     options: WriteOptions,
 ) -> Result<Target, CommandError> {
@@ -269,7 +269,7 @@ impl Target {
 }
 
 /// A finished call: its operation, its latency and its result.
-type Ended = (Operation, Duration, Result<(), CommandError>);
+type FinishedCall = (Operation, Duration, Result<(), CommandError>);
 
 /// Starts each operation at its scheduled time and collects the results.
 async fn load(
@@ -297,7 +297,7 @@ async fn begin_all(
     target: &Arc<Target>,
     args: &LoadArgs,
     start: Uptime,
-    ended: mpsc::UnboundedSender<Ended>,
+    ended: mpsc::UnboundedSender<FinishedCall>,
 ) {
     let (clock, random) = (&session.seams.clock, &session.seams.random);
     let in_flight = Arc::new(Semaphore::new(args.in_flight as usize));
@@ -306,7 +306,7 @@ async fn begin_all(
         let waiting = (start + due).saturating_sub(clock.now());
         tokio::time::sleep(waiting).await;
         let permit = Arc::clone(&in_flight).acquire_owned().await;
-        let begun = counts_from(start + due, clock.now());
+        let begun = latency_start(start + due, clock.now());
         let (operation, file) = (args.mix.draw(&**random), random.below(args.files));
         let (target, clock, ended) = (Arc::clone(target), Arc::clone(clock), ended.clone());
         spawn_detached("bench", async move {
@@ -322,7 +322,7 @@ async fn begin_all(
 
 /// Returns the time from which a call's latency is measured: its scheduled time `due`, or `now` if the call is late by
 /// no more than `TIMER_SLACK`.
-fn counts_from(due: Uptime, now: Uptime) -> Uptime {
+fn latency_start(due: Uptime, now: Uptime) -> Uptime {
     if now.saturating_sub(due) <= TIMER_SLACK { now } else { due }
 }
 
@@ -332,12 +332,12 @@ fn took(clock: &dyn Clock, begun: Uptime) -> Duration {
 
 /// Returns a random, exponentially distributed delay until the next operation.
 fn gap(random: &dyn Random, rate: u32) -> Duration {
-    let chance = (random.below(CHANCE) + 1) as f64 / CHANCE as f64;
+    let chance = (random.below(RANDOM_RANGE) + 1) as f64 / RANDOM_RANGE as f64;
     Duration::from_secs_f64(-chance.ln() / f64::from(rate))
 }
 
 async fn gather(
-    mut results: mpsc::UnboundedReceiver<Ended>,
+    mut results: mpsc::UnboundedReceiver<FinishedCall>,
 ) -> (Vec<Measured>, Option<CommandError>) {
     let mut found: BTreeMap<Operation, (u64, u64, Latencies)> = BTreeMap::new();
     let mut failure = None;
@@ -396,7 +396,7 @@ mod tests {
     #[test]
     fn what_a_stall_delays_counts_from_when_it_was_due() {
         let at = |millis| Uptime::ZERO + Duration::from_millis(millis);
-        assert_eq!(counts_from(at(10), at(11)), at(11));
-        assert_eq!(counts_from(at(10), at(500)), at(10));
+        assert_eq!(latency_start(at(10), at(11)), at(11));
+        assert_eq!(latency_start(at(10), at(500)), at(10));
     }
 }

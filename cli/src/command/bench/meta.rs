@@ -7,7 +7,7 @@ use doldam_client::{Client, ClientError, WriteOptions};
 use futures::StreamExt;
 use serde::Serialize;
 
-use super::Workplace;
+use super::ScratchDirectory;
 use super::workers::{LatencySummary, whole_rate, work};
 use crate::args::parse_remote;
 use crate::error::{CommandError, CommandResult};
@@ -102,7 +102,7 @@ impl fmt::Display for MetaRecord {
 pub(crate) async fn run(session: &mut Session, args: MetaArgs) -> CommandResult {
     let channels = usize::from(args.connections);
     let client = session.connect_with(|config| config.metadata_channels = channels).await?;
-    let workplace = Workplace::make(session, &client, &args.path).await?;
+    let workplace = ScratchDirectory::make(session, &client, &args.path).await?;
     let measured = measure(session, &client, &workplace, &args).await;
     let removed = workplace.remove(&client).await;
     let operations = measured?;
@@ -115,7 +115,7 @@ pub(crate) async fn run(session: &mut Session, args: MetaArgs) -> CommandResult 
 async fn measure(
     session: &Session,
     client: &Client,
-    workplace: &Workplace,
+    workplace: &ScratchDirectory,
     args: &MetaArgs,
 ) -> Result<Vec<Measured>, CommandError> {
     let clients = u64::from(args.clients);

@@ -8,7 +8,7 @@ use doldam_runtime::random::{Random, SeededRandom};
 use serde::Serialize;
 
 use super::workers::{LatencySummary, whole_rate, work};
-use super::{Workplace, pattern, write_file};
+use super::{ScratchDirectory, pattern, write_file};
 use crate::args::{WriteArgs, parse_bytes, parse_remote};
 use crate::command::put::write_options;
 use crate::error::{CommandError, CommandResult};
@@ -106,7 +106,7 @@ impl fmt::Display for PreadRecord {
 pub(crate) async fn run(session: &mut Session, args: PreadArgs) -> CommandResult {
     let settings = session.settings.clone().with_write(&args.write);
     let client = session.connect().await?;
-    let workplace = Workplace::make(session, &client, &args.path).await?;
+    let workplace = ScratchDirectory::make(session, &client, &args.path).await?;
     let measured = measure(session, &client, &workplace, &args, write_options(&settings)).await;
     let removed = workplace.remove(&client).await;
     let sizes = measured?;
@@ -118,7 +118,7 @@ pub(crate) async fn run(session: &mut Session, args: PreadArgs) -> CommandResult
 async fn measure(
     session: &Session,
     client: &Client,
-    workplace: &Workplace,
+    workplace: &ScratchDirectory,
     args: &PreadArgs,
     options: WriteOptions,
 ) -> Result<Vec<Measured>, CommandError> {

@@ -8,7 +8,7 @@ use serde::Serialize;
 use tokio::io::AsyncWriteExt;
 
 use super::workers::{LatencySummary, whole_rate, work};
-use super::{Workplace, pattern};
+use super::{ScratchDirectory, pattern};
 use crate::args::{WriteArgs, parse_bytes, parse_remote};
 use crate::command::put::write_options;
 use crate::error::{CommandError, CommandResult};
@@ -111,7 +111,7 @@ pub(crate) async fn run(session: &mut Session, args: SmallArgs) -> CommandResult
     }
     let settings = session.settings.clone().with_write(&args.write);
     let client = session.connect().await?;
-    let workplace = Workplace::make(session, &client, &args.path).await?;
+    let workplace = ScratchDirectory::make(session, &client, &args.path).await?;
     let options = write_options(&settings);
     let durability = options.durability.to_string();
     let measured = measure(session, &client, &workplace, &args, options).await;
@@ -131,7 +131,7 @@ pub(crate) async fn run(session: &mut Session, args: SmallArgs) -> CommandResult
 async fn measure(
     session: &Session,
     client: &Client,
-    workplace: &Workplace,
+    workplace: &ScratchDirectory,
     args: &SmallArgs,
     options: WriteOptions,
 ) -> Result<Vec<Measured>, CommandError> {

@@ -85,13 +85,13 @@ pub(super) fn whole_rate(per_second: f64) -> String {
 
 /// The timing of all calls that a set of concurrent workers made.
 #[derive(Debug)]
-pub(super) struct Worked {
+pub(super) struct WorkerTimings {
     /// The time from the start of the first call to the end of the last.
     pub(super) seconds: f64,
     pub(super) latencies: Latencies,
 }
 
-impl Worked {
+impl WorkerTimings {
     /// Returns the rate per second, given that `calls` calls were made.
     pub(super) fn per_second(&self, calls: u64) -> f64 {
         calls as f64 / self.seconds.max(1e-9)
@@ -109,7 +109,7 @@ pub(super) async fn work<F>(
     calls: u64,
     what: &'static str,
     call: impl Fn(u64, u64) -> F + Clone + Send + 'static,
-) -> Result<Worked, CommandError>
+) -> Result<WorkerTimings, CommandError>
 where
     F: Future<Output = Result<(), CommandError>> + Send,
 {
@@ -143,7 +143,7 @@ where
         }
     }
     let seconds = seams.clock.now().saturating_sub(start).as_secs_f64();
-    failure.map_or(Ok(Worked { seconds, latencies }), Err)
+    failure.map_or(Ok(WorkerTimings { seconds, latencies }), Err)
 }
 
 /// Returns the error for a benchmark task that panicked. The panic itself is logged.

@@ -52,7 +52,7 @@ impl Failure {
     pub(super) fn is_fatal(&self) -> bool {
         match self {
             Self::Usage(_) | Self::Command(CommandError::Output(_)) => true,
-            Self::Command(error) => error.is_cluster_away(),
+            Self::Command(error) => error.is_cluster_unavailable(),
             Self::Missing(_) | Self::Message(_) => false,
         }
     }

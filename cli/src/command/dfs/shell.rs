@@ -267,7 +267,7 @@ impl<'a> Shell<'a> {
     /// Like [`check`](Self::check), but for the result of a modification. The verb then continues even if standard
     /// output is closed.
     pub(super) fn changed<T>(&mut self, result: Outcome<T>) -> Outcome<Option<T>> {
-        self.session.output.outlive_reader();
+        self.session.output.ignore_closed_pipe();
         if result.is_ok() {
             self.session.progress.path_changed();
         }

@@ -9,13 +9,13 @@ use doldam_client::{
 use doldam_web::{Alarm, Severity};
 
 use crate::error::CommandError;
-use crate::outliers::{ANSWER_US_FLOOR, SYNC_US_FLOOR, slow_above};
+use crate::outliers::{RESPONSE_US_FLOOR, SYNC_US_FLOOR, slow_above};
 use crate::output::size::{counted, human_bytes, human_millis, human_seconds};
 
 /// The largest clock difference that is not reported.
 const CLOCK_MS_MAX: u64 = 1_000;
 /// A disk counts as nearly full when its free space is below its capacity divided by this number.
-const ROOM_PARTS: u64 = 10;
+const LOW_SPACE_DIVISOR: u64 = 10;
 /// The maximum number of servers that one finding lists.
 const NAMES_MAX: usize = 5;
 
@@ -201,7 +201,7 @@ fn speed(nodes: &[(&DatanodeReport, &Probe)], found: &mut Vec<Alarm>) {
     }
     let answers =
         nodes.iter().map(|(node, probe)| (address(node).to_owned(), probe.answer_us.unwrap_or(0)));
-    if let Some(names) = named(answers.collect(), ANSWER_US_FLOOR) {
+    if let Some(names) = named(answers.collect(), RESPONSE_US_FLOOR) {
         let what = format!("much slower than the others to respond: {names}");
         let next_step = "check the network and the load of that machine; reads use other replicas";
         found.push(alarm(Severity::Notice, what, next_step));
@@ -237,7 +237,7 @@ fn room(report: &ClusterReport, found: &mut Vec<Alarm>) {
 }
 
 fn is_short(available: u64, capacity: u64) -> bool {
-    available < capacity / ROOM_PARTS
+    available < capacity / LOW_SPACE_DIVISOR
 }
 
 /// Formats a name with its free space, such as `dn1:8030 (1.0 GiB left)`.

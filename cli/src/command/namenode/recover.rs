@@ -82,7 +82,7 @@ pub(crate) async fn run(session: &mut Session, args: RecoverArgs) -> CommandResu
             recovered.former_members.join(", ")
         ));
     }
-    session.output.outlive_reader();
+    session.output.ignore_closed_pipe();
     session.output.record(&RecoveredRecord {
         dir: dir.display().to_string(),
         cluster_id: recovered.cluster.to_string(),

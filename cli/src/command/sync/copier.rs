@@ -11,7 +11,7 @@ use doldam_client::{
 
 use super::SyncArgs;
 use super::change::{Action, ChangeRecord, Entry};
-use super::endpoints::{Towards, cluster_path};
+use super::endpoints::{TargetSide, cluster_path};
 use super::local_side::below;
 use crate::command::put::write_options;
 use crate::config::Settings;
@@ -30,7 +30,7 @@ pub(super) struct Roots {
     pub(super) client: Client,
     pub(super) local: PathBuf,
     pub(super) remote: FsPath,
-    pub(super) towards: Towards,
+    pub(super) towards: TargetSide,
 }
 
 impl Roots {
@@ -164,7 +164,7 @@ impl Copier {
         if self.dry_run {
             return Ok(action);
         }
-        if self.preserve && self.roots.towards == Towards::Cluster {
+        if self.preserve && self.roots.towards == TargetSide::Cluster {
             let (client, path) = (&self.roots.client, self.roots.remote_path(&source.relative)?);
             let now = client.stat(&path).await.map_err(CommandError::cluster("stat", &path))?;
             preserved(source).set_in_cluster(client, &path, &now).await?;
@@ -195,11 +195,11 @@ impl Copier {
             Resume::Later | Resume::Now => Resume::Now,
         };
         match self.roots.towards {
-            Towards::Cluster => {
+            TargetSide::Cluster => {
                 let options = PutOptions { resume, progress: Some(advance), ..self.put.clone() };
                 Box::pin(self.upload(source, target, options)).await
             }
-            Towards::ThisMachine => {
+            TargetSide::ThisMachine => {
                 let options = GetOptions { resume, progress: Some(advance), ..self.get.clone() };
                 Box::pin(self.download(source, options)).await
             }
@@ -223,7 +223,7 @@ impl Copier {
             set.map_err(CommandError::cluster("set the permissions of", &remote))?;
         }
         let put = || client.put_prefix(&local, &remote, options.clone());
-        let stored = self.lease_wait.outlast(put).await;
+        let stored = self.lease_wait.retry_until_lease_expires(put).await;
         if let (Err(_), Some(old)) = (&stored, read_only) {
             // The upload's error is the one to report, and the next sync corrects the permissions.
             drop(client.set_permissions(&remote, old).await);
@@ -262,12 +262,12 @@ impl Copier {
     /// Gives the copy the modification time of its source, so that the next sync need not read its content.
     async fn set_time(&self, source: &Entry) -> Result<(), CommandError> {
         match self.roots.towards {
-            Towards::Cluster => {
+            TargetSide::Cluster => {
                 let path = self.roots.remote_path(&source.relative)?;
                 let set = self.roots.client.set_modified(&path, source.modified_ms).await;
                 set.map_err(CommandError::cluster("set the time of", &path))
             }
-            Towards::ThisMachine => {
+            TargetSide::ThisMachine => {
                 let path = self.roots.local_path(&source.relative);
                 let time = UNIX_EPOCH + Duration::from_millis(source.modified_ms);
                 let set = File::open(&path).and_then(|file| file.set_modified(time));

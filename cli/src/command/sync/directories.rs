@@ -11,7 +11,7 @@ use std::rc::Rc;
 use doldam_client::Permissions;
 
 use super::copier::Roots;
-use super::endpoints::Towards;
+use super::endpoints::TargetSide;
 use super::route::{Pending, Route};
 use crate::error::CommandError;
 use crate::transfer::preserve::{DirectoryGuard, DirectoryStack, PreservedAttributes};
@@ -62,7 +62,7 @@ pub(super) async fn open(
         Permissions::new(kept.permissions.bits() | 0o700).unwrap_or(kept.permissions)
     };
     match roots.towards {
-        Towards::Cluster => {
+        TargetSide::Cluster => {
             let kept = PreservedAttributes::of_local(&local)?;
             let now =
                 client.try_stat(&remote).await.map_err(CommandError::cluster("stat", &remote))?;
@@ -77,7 +77,7 @@ pub(super) async fn open(
             }
             Ok(kept)
         }
-        Towards::ThisMachine => {
+        TargetSide::ThisMachine => {
             let source =
                 client.stat(&remote).await.map_err(CommandError::cluster("stat", &remote))?;
             let kept = PreservedAttributes::from(&source);
@@ -101,13 +101,13 @@ pub(super) async fn finish(
     kept: PreservedAttributes,
 ) -> Result<(), CommandError> {
     match roots.towards {
-        Towards::Cluster => {
+        TargetSide::Cluster => {
             let path = roots.remote_path(relative)?;
             let now =
                 roots.client.stat(&path).await.map_err(CommandError::cluster("stat", &path))?;
             kept.set_in_cluster(&roots.client, &path, &now).await
         }
-        Towards::ThisMachine => {
+        TargetSide::ThisMachine => {
             let path = roots.local_path(relative);
             if PreservedAttributes::of_local(&path)? == kept {
                 return Ok(());

@@ -16,7 +16,7 @@ use crate::tree::remote_tree::{RemoteEntry, RemoteWalk};
 
 /// The side that the sync modifies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Towards {
+pub(super) enum TargetSide {
     Cluster,
     ThisMachine,
 }

@@ -29,17 +29,17 @@ pub(super) enum Links {
 }
 
 /// The next entry of a walk, or the failure to read it.
-pub(super) type Found = Result<Entry, Missed>;
+pub(super) type Found = Result<Entry, UnreadableEntry>;
 
 /// An entry or a listing that cannot be read or copied.
 #[derive(Debug)]
-pub(super) struct Missed {
+pub(super) struct UnreadableEntry {
     /// The entry's path relative to the root, or `None` if the failure affects the rest of a directory.
     pub(super) relative: Option<String>,
     pub(super) why: CommandError,
 }
 
-impl From<CommandError> for Missed {
+impl From<CommandError> for UnreadableEntry {
     fn from(why: CommandError) -> Self {
         Self { relative: None, why }
     }
@@ -178,7 +178,7 @@ fn read_folder(
     let found = |name: OsString| {
         entry(&name).map_err(|why| {
             let relative = Some(joined(&relative, &name.to_string_lossy()));
-            Missed { relative, why }
+            UnreadableEntry { relative, why }
         })
     };
     let entries: Vec<Found> = names.into_iter().map(found).collect();

@@ -8,7 +8,7 @@ use doldam_client::{FsPath, is_partial};
 use super::change::{Entry, Kind, Ownership};
 use super::filter::{Filter, Verdict};
 use super::hdfs::HdfsSide;
-use super::local_side::{Found, LocalSide, Missed};
+use super::local_side::{Found, LocalSide, UnreadableEntry};
 use crate::error::CommandError;
 use crate::transfer::preserve::portable;
 use crate::tree::remote_tree::RemoteWalk;
@@ -46,7 +46,7 @@ impl Place {
 
 /// A failure to read a part of the source or the target.
 #[derive(Debug)]
-pub(super) enum Trouble {
+pub(super) enum ReadFailure {
     /// A part of the source is unreadable, so a later entry that seems to be missing from it may in fact exist.
     Source(CommandError),
     Target(CommandError),
@@ -115,7 +115,7 @@ impl Side {
             let entry = match found {
                 Ok(entry) => entry,
                 // An excluded entry does not need to be readable.
-                Err(Missed { relative: Some(relative), .. })
+                Err(UnreadableEntry { relative: Some(relative), .. })
                     if filter.judge(&relative, false) == Verdict::Leave =>
                 {
                     left_out.get_or_insert(relative);
@@ -148,17 +148,17 @@ impl Merge {
     }
 
     /// Returns the next path from either side. A path that exists on both sides is returned once.
-    pub(super) async fn next(&mut self) -> Option<Result<Place, Trouble>> {
+    pub(super) async fn next(&mut self) -> Option<Result<Place, ReadFailure>> {
         if self.next_source.is_none() {
             match self.source.next_taken(&self.filter).await {
                 Ok((next, _)) => self.next_source = next,
-                Err(error) => return Some(Err(Trouble::Source(error))),
+                Err(error) => return Some(Err(ReadFailure::Source(error))),
             }
         }
         if self.next_target.is_none() {
             match self.target.next_taken(&self.filter).await {
                 Ok(found) => (self.next_target, self.left_out) = found,
-                Err(error) => return Some(Err(Trouble::Target(error))),
+                Err(error) => return Some(Err(ReadFailure::Target(error))),
             }
         }
         let place = match (self.next_source.take(), self.next_target.take()) {

@@ -10,7 +10,7 @@ use futures::stream::{self, Stream};
 use super::change::{Change, Entry, Kind, Step};
 use super::directories::Directories;
 use super::endpoints::Target;
-use super::merge::{Merge, Place, Trouble};
+use super::merge::{Merge, Place, ReadFailure};
 use super::route::Route;
 use super::{Counts, SyncArgs};
 use crate::error::CommandError;
@@ -32,14 +32,14 @@ pub(super) struct Plan {
     directories: Option<Directories>,
     counts: Arc<Counts>,
     /// The directories on the current path that are to be deleted once they are empty, outermost first.
-    doomed: Vec<Doomed>,
+    doomed: Vec<PendingDeletion>,
     /// A stack of entries to process before the walks continue.
     waiting: Vec<Place>,
 }
 
 /// A target directory that should be deleted, but may contain excluded entries. It is deleted after its whole subtree
 /// has been visited, if it is empty by then.
-struct Doomed {
+struct PendingDeletion {
     directory: Entry,
     /// The source file that replaces the directory, if any.
     successor: Option<Entry>,
@@ -112,14 +112,14 @@ impl Plan {
                     }
                     Some(place)
                 }
-                Some(Err(Trouble::Target(error))) => {
+                Some(Err(ReadFailure::Target(error))) => {
                     // The unreadable entry may be in any of the directories pending deletion, so keep them all.
                     for doomed in &mut self.doomed {
                         doomed.stays = true;
                     }
                     return Some(Err(error));
                 }
-                Some(Err(Trouble::Source(error))) => {
+                Some(Err(ReadFailure::Source(error))) => {
                     // Stop deleting: an entry that seems to be missing from the source may only be unreadable.
                     self.delete_stopped |= std::mem::take(&mut self.delete);
                     return Some(Err(error));
@@ -157,7 +157,7 @@ impl Plan {
 
     /// Removes and returns the innermost directory pending deletion if the walk has left it: `place` is outside it, or
     /// the walk has ended.
-    fn left_behind(&mut self, place: Option<&Place>) -> Option<Doomed> {
+    fn left_behind(&mut self, place: Option<&Place>) -> Option<PendingDeletion> {
         self.doomed.pop_if(|doomed| {
             place.is_none_or(|place| !is_below(place.relative(), &doomed.directory))
         })
@@ -231,7 +231,11 @@ impl Plan {
         }
         if target.is_dir() {
             if !self.merge.takes_all() {
-                self.doomed.push(Doomed { directory: target, successor: None, stays: false });
+                self.doomed.push(PendingDeletion {
+                    directory: target,
+                    successor: None,
+                    stays: false,
+                });
                 return None;
             }
             self.merge.skip_target();
@@ -246,8 +250,8 @@ impl Plan {
 
     /// Deletes a directory whose subtree has been visited, if it is empty. Queues the source file that replaces it, if
     /// any.
-    async fn delete_emptied(&mut self, doomed: Doomed) -> Next {
-        let Doomed { directory, successor, stays } = doomed;
+    async fn delete_emptied(&mut self, doomed: PendingDeletion) -> Next {
+        let PendingDeletion { directory, successor, stays } = doomed;
         let deleted = if stays || !self.delete {
             Ok(false)
         } else if self.dry_run {
@@ -275,7 +279,7 @@ impl Plan {
         if target.is_dir() {
             if self.delete && !self.merge.takes_all() {
                 let successor = Some(source);
-                self.doomed.push(Doomed { directory: target, successor, stays: false });
+                self.doomed.push(PendingDeletion { directory: target, successor, stays: false });
                 return None;
             }
             self.merge.skip_target();

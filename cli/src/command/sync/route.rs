@@ -2,7 +2,7 @@
 
 use super::change::{Action, Change, ChangeRecord, Entry};
 use super::copier::{Copier, Roots};
-use super::endpoints::{Root, Target, Towards};
+use super::endpoints::{Root, Target, TargetSide};
 use super::hdfs::{Importer, Source};
 use super::merge::Side;
 use super::{SyncArgs, directories, filter, find_ends};
@@ -62,7 +62,8 @@ pub(super) async fn connect(
     filter::refuse_rooted(patterns, &[absolute, remote.as_str().into()])?;
     let client = session.connect().await?;
     let (here, there) = (Root::ThisMachine(local.clone()), Root::Cluster(remote.clone()));
-    let (source, target) = if towards == Towards::Cluster { (here, there) } else { (there, here) };
+    let (source, target) =
+        if towards == TargetSide::Cluster { (here, there) } else { (there, here) };
     let source = source.source_side(&client).await?;
     let target = Target::new(settings, client.clone(), target);
     let copier = Copier::new(session, settings, Roots { client, local, remote, towards }, args);

@@ -13,7 +13,7 @@ use crate::command::head::title;
 use crate::error::CommandError;
 use crate::output::sink::Sink;
 use crate::session::Session;
-use crate::tree::remote_tree::look_at_all;
+use crate::tree::remote_tree::stat_all;
 
 /// A followed file, and how many of its bytes have been printed.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,7 +32,7 @@ enum Seen {
     Nothing,
     More,
     /// The file was truncated or replaced, so it is printed from its start.
-    Anew,
+    Replaced,
     Gone,
 }
 
@@ -49,18 +49,18 @@ impl Followed {
         };
         if self.inode != Some(status.inode) || status.length < self.printed {
             (self.inode, self.printed) = (Some(status.inode), 0);
-            return Seen::Anew;
+            return Seen::Replaced;
         }
         if status.length > self.printed { Seen::More } else { Seen::Nothing }
     }
 
     /// Updates the state from `status`, and reports if the file was replaced, truncated or deleted. Returns whether
     /// there is data to print.
-    fn has_news(&mut self, session: &Session, status: Option<&FileStatus>) -> bool {
+    fn has_new_data(&mut self, session: &Session, status: Option<&FileStatus>) -> bool {
         match self.look(status) {
             Seen::Nothing => false,
             Seen::More => true,
-            Seen::Anew => {
+            Seen::Replaced => {
                 session.messages.note(&format!("{}: file replaced or truncated", self.path));
                 true
             }
@@ -100,7 +100,7 @@ pub(super) async fn follow(
     let mut has_said = false;
     while !files.is_empty() && sink.is_open() {
         tokio::time::sleep(every).await;
-        let statuses = match look_at_all(client, &paths).await {
+        let statuses = match stat_all(client, &paths).await {
             Err(error) if error.kind() == ErrorKind::Unavailable => {
                 if !std::mem::replace(&mut has_said, true) {
                     session.messages.warn(&format!("{error}; retrying"));
@@ -120,7 +120,7 @@ pub(super) async fn follow(
                     continue;
                 }
             };
-            if !file.has_news(session, status.as_ref()) {
+            if !file.has_new_data(session, status.as_ref()) {
                 continue;
             }
             let title = (paths.len() > 1 && titled != Some(index)).then(|| title(&file.path, 1));
@@ -181,11 +181,11 @@ mod tests {
         for (found, seen) in [
             (Some(status(1, 10)), Seen::Nothing),
             (Some(status(1, 11)), Seen::More),
-            (Some(status(1, 9)), Seen::Anew),
-            (Some(status(2, 20)), Seen::Anew),
+            (Some(status(1, 9)), Seen::Replaced),
+            (Some(status(2, 20)), Seen::Replaced),
             (None, Seen::Gone),
             (None, Seen::Nothing),
-            (Some(status(3, 0)), Seen::Anew),
+            (Some(status(3, 0)), Seen::Replaced),
             (Some(status(3, 0)), Seen::Nothing),
         ] {
             assert_eq!(file.look(found.as_ref()), seen, "{found:?}");

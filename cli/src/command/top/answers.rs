@@ -17,13 +17,13 @@ const PARALLEL: usize = 64;
 
 /// The results of probing the live datanodes.
 #[derive(Debug, Default)]
-pub(super) struct Answers {
+pub(super) struct ResponseTimes {
     /// The moving average of each datanode's response time, or `None` if it did not respond to the last probe.
     nodes: BTreeMap<NodeId, Option<RecentTime>>,
     asked_at: Option<Uptime>,
 }
 
-impl Answers {
+impl ResponseTimes {
     /// Probes every live datanode as `doctor` does, unless the last round was less than `ASK_EVERY` ago. `within` is
     /// the timeout for each step of a probe.
     pub(super) async fn ask(
@@ -75,7 +75,7 @@ mod tests {
 
     #[test]
     fn one_late_answer_makes_no_slow_way_and_none_at_all_is_told_at_once() {
-        let (mut answers, node) = (Answers::default(), NodeId(1));
+        let (mut answers, node) = (ResponseTimes::default(), NodeId(1));
         assert_eq!((answers.micros(node), answers.is_cut_off(node)), (None, false));
         for micros in [800, 800, 80_000] {
             answers.note([(node, Some(micros))].into_iter());

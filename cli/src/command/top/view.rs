@@ -7,11 +7,11 @@ use doldam_client::{
 };
 use serde::Serialize;
 
-use super::answers::Answers;
+use super::answers::ResponseTimes;
 use super::rates::Rates;
 use crate::command::admin::repair::purpose;
 use crate::command::admin::report::{group_summary, members};
-use crate::outliers::{ANSWER_US_FLOOR, SYNC_US_FLOOR, slow_above};
+use crate::outliers::{RESPONSE_US_FLOOR, SYNC_US_FLOOR, slow_above};
 use crate::output::size::{
     counted, grouped, human_bytes, human_millis, human_rate, human_seconds, percent,
 };
@@ -115,14 +115,14 @@ impl TopRecord {
         group: Group,
         repair: &RepairReport,
         rates: &Rates,
-        answers: &Answers,
+        answers: &ResponseTimes,
     ) -> Self {
         let nodes = report.datanodes.iter();
         let mut datanodes: Vec<NodeRecord> =
             nodes.map(|node| NodeRecord::new(node, rates, answers)).collect();
         let sync_max = slow_above(datanodes.iter().map(|node| node.sync_us), SYNC_US_FLOOR);
         let known = datanodes.iter().filter_map(|node| node.answer_us);
-        let answer_max = slow_above(known, ANSWER_US_FLOOR);
+        let answer_max = slow_above(known, RESPONSE_US_FLOOR);
         for node in &mut datanodes {
             node.slow = node.sync_us > sync_max || node.answer_us > Some(answer_max);
         }
@@ -249,7 +249,7 @@ impl TopRecord {
 
 impl NodeRecord {
     /// Builds the record of one datanode. The caller sets `slow` later, because it depends on the other datanodes.
-    fn new(node: &DatanodeReport, rates: &Rates, answers: &Answers) -> Self {
+    fn new(node: &DatanodeReport, rates: &Rates, answers: &ResponseTimes) -> Self {
         let rate = rates.of_node(node.node.id);
         let is_live = node.node.state == NodeState::Live;
         Self {

@@ -124,7 +124,7 @@ pub(crate) fn are_apart(typed: &[impl AsRef<Path>]) -> bool {
 }
 
 /// Whether two arguments in `typed` have the same last component, so that their names may collide in the target.
-pub(crate) fn end_alike(typed: &[impl AsRef<Path>]) -> bool {
+pub(crate) fn share_last_component(typed: &[impl AsRef<Path>]) -> bool {
     let mut seen = BTreeSet::new();
     let mut names = typed.iter().filter_map(|typed| typed.as_ref().file_name());
     !names.all(|name| seen.insert(name))

@@ -115,8 +115,8 @@ pub(crate) async fn finish_beside<T>(
         while let Some(finished) = finished.next().await {
             if let Err(error) = finished {
                 tally.add_failure(error.exit_code());
-                messages.one_of_many(&error, tally.failed());
-                if has_ended.get() && error.is_cluster_away() {
+                messages.report_failure(&error, tally.failed());
+                if has_ended.get() && error.is_cluster_unavailable() {
                     messages.warn("aborted: the permissions and times of other directories may not be set either");
                     break;
                 }

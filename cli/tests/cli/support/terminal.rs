@@ -52,7 +52,7 @@ impl Terminal {
 
     /// Returns whether the terminal has echo and line buffering enabled, which is the state that a shell expects to get
     /// back.
-    pub(crate) fn takes_lines(&self) -> bool {
+    pub(crate) fn is_canonical_with_echo(&self) -> bool {
         let modes = tcgetattr(&self.front).unwrap().local_modes;
         modes.contains(LocalModes::ICANON | LocalModes::ECHO)
     }

@@ -19,7 +19,7 @@ use super::{Finished, Home, Server, finish};
 const PIECE_BYTES: usize = 16 << 10;
 
 /// The number of bytes that the proxy may still forward in one direction.
-type Room = watch::Sender<usize>;
+type ByteBudget = watch::Sender<usize>;
 
 /// A namenode, and a datanode that clients reach only through the proxy.
 pub(crate) struct Wired {
@@ -29,7 +29,7 @@ pub(crate) struct Wired {
     /// The directory for local files.
     pub(crate) home: Home,
     /// The remaining byte budgets for traffic to and from the datanode, in that order.
-    room: [Room; 2],
+    room: [ByteBudget; 2],
     runtime: Runtime,
 }
 
@@ -91,7 +91,7 @@ impl Wired {
     }
 
     async fn until_held(&self) {
-        let [mut there, mut back] = self.room.each_ref().map(Room::subscribe);
+        let [mut there, mut back] = self.room.each_ref().map(ByteBudget::subscribe);
         tokio::select! {
             _ = there.wait_for(|room| *room == 0) => {}
             _ = back.wait_for(|room| *room == 0) => {}
@@ -99,7 +99,7 @@ impl Wired {
     }
 }
 
-async fn serve(listener: TcpListener, target: Arc<OnceLock<String>>, room: [Room; 2]) {
+async fn serve(listener: TcpListener, target: Arc<OnceLock<String>>, room: [ByteBudget; 2]) {
     while let Ok((near, _)) = listener.accept().await {
         let Some(address) = target.get() else { continue };
         let Ok(far) = TcpStream::connect(address).await else { continue };
@@ -114,7 +114,7 @@ async fn serve(listener: TcpListener, target: Arc<OnceLock<String>>, room: [Room
 }
 
 /// Forwards one direction of a connection until either end closes it. Pauses while the byte budget `room` is zero.
-async fn pass(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, room: Room) {
+async fn pass(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, room: ByteBudget) {
     let (mut piece, mut left) = (vec![0; PIECE_BYTES], room.subscribe());
     while let Ok(count @ 1..) = from.read(&mut piece).await {
         let may_pass = left.wait_for(|left| *left > 0).await.is_ok();

@@ -81,7 +81,7 @@ async fn next(
         match timeout(streams.stall_timeout, source.next(position, noted, scratch)).await {
             Ok(next) => return Ok(next.map_err(SendFailure::from)?),
             // Acknowledgements are still outstanding, and those have their own timeouts.
-            Err(_elapsed) if window.is_owed() => {}
+            Err(_elapsed) if window.is_ack_pending() => {}
             Err(_elapsed) => return Err(SendFailure::Stalled.into()),
         }
     }

@@ -89,12 +89,12 @@ impl Window {
 
     /// Returns whether only the disks are being waited for: a sync is outstanding, and every datanode has received all
     /// bytes.
-    pub(super) fn is_at_disks(&self) -> bool {
+    pub(super) fn is_waiting_for_disks(&self) -> bool {
         self.is_syncing() && self.acknowledged() >= self.sent()
     }
 
     /// Returns whether any acknowledgement or sync is outstanding.
-    pub(super) fn is_owed(&self) -> bool {
+    pub(super) fn is_ack_pending(&self) -> bool {
         self.is_syncing() || self.sent() > self.acknowledged()
     }
 

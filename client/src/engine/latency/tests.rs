@@ -53,9 +53,9 @@ fn what_failed_comes_last_for_ten_seconds_then_for_twenty_until_it_delivers() {
         let end = now + Duration::from_secs(expected);
         let before = end.saturating_sub(ms(1));
         assert_eq!(order_for(latencies, &[2], ("h1", ""), before), [3, 4, 2, 1]);
-        assert!(latencies.is_held(NodeId(1), before));
+        assert!(latencies.is_penalized(NodeId(1), before));
         assert_eq!(order_for(latencies, &[2], ("h1", ""), end), [1, 3, 4, 2]);
-        assert!(!latencies.is_held(NodeId(1), end));
+        assert!(!latencies.is_penalized(NodeId(1), end));
         end
     };
     let mut now = NOW;
@@ -64,7 +64,7 @@ fn what_failed_comes_last_for_ten_seconds_then_for_twenty_until_it_delivers() {
     }
     latencies.failed(NodeId(1), now);
     latencies.delivered(NodeId(1), 1, None, now);
-    assert!(!latencies.is_held(NodeId(1), now));
+    assert!(!latencies.is_penalized(NodeId(1), now));
     hold(10, &mut latencies, now);
 }
 
@@ -130,9 +130,9 @@ fn so_many_nodes_are_remembered_and_no_more() {
     latencies.failed(NodeId(0), NOW + ms(5000));
     latencies.failed(NodeId(7_000), NOW + ms(5000));
     assert_eq!(latencies.nodes.len(), NODES_MAX);
-    assert!(latencies.is_held(NodeId(0), NOW + ms(5000)), "heard of since");
-    assert!(!latencies.is_held(NodeId(1), NOW + ms(5000)), "the oldest");
-    assert!(latencies.is_held(NodeId(7_000), NOW + ms(5000)));
+    assert!(latencies.is_penalized(NodeId(0), NOW + ms(5000)), "heard of since");
+    assert!(!latencies.is_penalized(NodeId(1), NOW + ms(5000)), "the oldest");
+    assert!(latencies.is_penalized(NodeId(7_000), NOW + ms(5000)));
 }
 
 proptest! {
@@ -163,14 +163,22 @@ proptest! {
 fn who_did_not_answer_gets_no_new_blocks_and_is_read_last_until_it_delivers_or_time_is_up() {
     let mut latencies = Latencies::default();
     latencies.failed(NodeId(2), NOW);
-    assert_eq!(latencies.shunned(NOW), [], "late for a reader is not gone for a writer");
+    assert_eq!(
+        latencies.excluded_from_writes(NOW),
+        [],
+        "late for a reader is not gone for a writer"
+    );
     latencies.stuck(NodeId(1), NOW);
     let end = NOW + Duration::from_secs(10);
-    assert_eq!(latencies.shunned(end.saturating_sub(ms(1))), [NodeId(1)]);
-    assert_eq!(latencies.shunned(end), []);
-    assert!(latencies.is_held(NodeId(1), NOW));
+    assert_eq!(latencies.excluded_from_writes(end.saturating_sub(ms(1))), [NodeId(1)]);
+    assert_eq!(latencies.excluded_from_writes(end), []);
+    assert!(latencies.is_penalized(NodeId(1), NOW));
     latencies.stuck(NodeId(1), end);
-    assert_eq!(latencies.shunned(end + Duration::from_secs(19)), [NodeId(1)], "twice as long");
+    assert_eq!(
+        latencies.excluded_from_writes(end + Duration::from_secs(19)),
+        [NodeId(1)],
+        "twice as long"
+    );
     latencies.delivered(NodeId(1), 1, None, end);
-    assert_eq!(latencies.shunned(end), []);
+    assert_eq!(latencies.excluded_from_writes(end), []);
 }

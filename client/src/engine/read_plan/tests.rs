@@ -138,7 +138,7 @@ fn the_first_that_delivers_after_all_is_read_on_and_the_second_waits_for_its_tur
     assert_eq!(plan.delivered(Side::Current), Some(node(2)));
     assert_eq!((plan.current(), plan.node(Side::Second)), (Some(&node(1)), None));
     assert_eq!(plan.late(LATE, false, || true), LateStep::Hedge(node(2)));
-    plan.call_off();
+    plan.cancel_hedge();
     assert_eq!(plan.node(Side::Second), None);
     assert_eq!(plan.late(LATE, false, || true), LateStep::Hedge(node(2)));
 }
@@ -194,7 +194,7 @@ fn without_a_hedge_left_only_one_that_is_known_to_be_silent_is_left() {
 fn a_hedge_goes_to_the_best_of_the_line_as_it_is_then() {
     let mut plan = plan(&[1, 2, 3]);
     assert_eq!(plan.next(), read(1));
-    plan.line_mut().reverse();
+    plan.queue_mut().reverse();
     assert_eq!(plan.late(LATE, false, || true), LateStep::Hedge(node(3)));
 }
 

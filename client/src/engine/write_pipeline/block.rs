@@ -13,7 +13,7 @@ use super::replace_datanode::DatanodeReplacement;
 use crate::error::NodeFailure;
 
 /// A pipeline that fails within this time counts as an immediate failure, which increases the retry backoff.
-const HASTE: Duration = Duration::from_secs(1);
+const IMMEDIATE_FAILURE_WITHIN: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Stage {
@@ -59,7 +59,7 @@ pub(super) struct Block {
     /// When the current pipeline started.
     began: Uptime,
     /// The number of consecutive pipelines that failed immediately, whether or not they made progress.
-    hasty: u32,
+    immediate_failures: u32,
     /// When a datanode was first busy since the last progress, and how many pipelines were refused since.
     busy: Option<(Uptime, u32)>,
     pub(super) renewal: DatanodeReplacement,
@@ -82,7 +82,7 @@ impl Block {
             tried: Vec::new(),
             rounds: 0,
             began: Uptime::ZERO,
-            hasty: 0,
+            immediate_failures: 0,
             busy: None,
             renewal: DatanodeReplacement::new(),
             recovered: false,
@@ -135,7 +135,7 @@ impl Block {
     /// progress before failing are retried indefinitely, but with a pause.
     pub(super) fn pause_rounds(&self, attempts_max: u32) -> u32 {
         let refused = self.busy.map_or(0, |(_, refused)| refused);
-        self.rounds.max(refused).max((self.hasty + 1).saturating_sub(attempts_max))
+        self.rounds.max(refused).max((self.immediate_failures + 1).saturating_sub(attempts_max))
     }
 
     /// Returns the request for a new generation stamp and pipeline, if a datanode or the namenode knows of part of the
@@ -183,7 +183,12 @@ impl Block {
     }
 
     /// Sets a pipeline that resumes the block after its first `length` bytes.
-    pub(super) fn go_on(&mut self, block: AllocatedBlock, length: u64, holders: Vec<NodeId>) {
+    pub(super) fn resume_after(
+        &mut self,
+        block: AllocatedBlock,
+        length: u64,
+        holders: Vec<NodeId>,
+    ) {
         if length == 0 {
             return self.start(block);
         }
@@ -229,7 +234,7 @@ impl Block {
     /// Records that the pipeline was closed without a failure.
     pub(super) fn stalled(&mut self, acknowledged: u64) {
         self.ended(acknowledged);
-        (self.hasty, self.busy) = (0, None);
+        (self.immediate_failures, self.busy) = (0, None);
         self.stage = Stage::Waiting { stalled: true };
     }
 
@@ -256,7 +261,8 @@ impl Block {
     ) -> Option<NodeId> {
         self.ended(acknowledged);
         let lasted = now.saturating_sub(self.began);
-        self.hasty = if lasted < HASTE { self.hasty + 1 } else { 0 };
+        self.immediate_failures =
+            if lasted < IMMEDIATE_FAILURE_WITHIN { self.immediate_failures + 1 } else { 0 };
         self.renewal.broke(lasted);
         let targets = self.targets();
         let blamed = node

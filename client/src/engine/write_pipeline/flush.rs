@@ -8,7 +8,7 @@ use super::messages::{Flush, WriteAction};
 
 /// A flush that the application is waiting for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Wanted {
+pub(super) struct PendingFlush {
     pub(super) length: u64,
     pub(super) sync: bool,
 }
@@ -16,7 +16,7 @@ pub(super) struct Wanted {
 impl WritePipeline {
     /// Returns the block index and the offset in that block at which the flush ends. The offset is 0 if the flush ends
     /// with the previous block.
-    fn end_of(&self, wanted: Wanted) -> (u32, u64) {
+    fn end_of(&self, wanted: PendingFlush) -> (u32, u64) {
         ((wanted.length / self.block_bytes) as u32, wanted.length % self.block_bytes)
     }
 
@@ -53,12 +53,12 @@ impl WritePipeline {
                 Some(commit.clone())
             }
         };
-        let Wanted { length, sync } = wanted;
+        let PendingFlush { length, sync } = wanted;
         let block = self.blocks.get_mut(&index).filter(|_| open.is_some());
         let ask_for_nodes = block.is_some_and(|block| block.renewal.take_due(now));
         self.request = Some(super::Request::Flush);
-        self.telling = std::mem::take(&mut self.commits);
-        let commits = self.telling.clone();
+        self.commits_in_flight = std::mem::take(&mut self.commits);
+        let commits = self.commits_in_flight.clone();
         Some(WriteAction::Flush(Flush { length, sync, commits, open, ask_for_nodes }))
     }
 
@@ -68,8 +68,8 @@ impl WritePipeline {
             return;
         }
         self.request = None;
-        self.telling.clear();
-        let (index, part) = self.end_of(Wanted { length, sync });
+        self.commits_in_flight.clear();
+        let (index, part) = self.end_of(PendingFlush { length, sync });
         if let Some(block) = self.blocks.get_mut(&index) {
             block.flushed(part);
             self.short = more_nodes.then_some(index);

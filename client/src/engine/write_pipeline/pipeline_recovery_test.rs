@@ -63,7 +63,12 @@ pub(super) fn recover(
     WriteAction::Recover(recovery(generation, acknowledged, survivors, excluded))
 }
 
-pub(super) fn go_on(generation: u64, nodes: &[u32], length: u64, holders: &[u32]) -> WriteAction {
+pub(super) fn resume_after(
+    generation: u64,
+    nodes: &[u32],
+    length: u64,
+    holders: &[u32],
+) -> WriteAction {
     let resume = Some(ResumeAt { length, holders: ids(holders) });
     WriteAction::Send { block: under(generation, nodes), resume }
 }
@@ -90,7 +95,7 @@ fn what_the_survivors_have_is_gone_on_with_under_a_new_generation() {
     assert_eq!(after(&mut pipeline, [whole(1)]), [send(0, 7, &[1, 2, 3])]);
     assert_eq!(after(&mut pipeline, [broke(2, 50)]), [recover(1, 50, &[1, 3], &[2])]);
     let events = [recovered(2, &[1, 3, 4], 50, &[1, 3])];
-    assert_eq!(after(&mut pipeline, events), [go_on(2, &[1, 3, 4], 50, &[1, 3])]);
+    assert_eq!(after(&mut pipeline, events), [resume_after(2, &[1, 3, 4], 50, &[1, 3])]);
     let done = WriteEvent::Done { index: 0, commit: part(2, 100) };
     let complete = WriteAction::Complete { length: 100, commits: vec![part(2, 100)] };
     assert_eq!(after(&mut pipeline, [done, WriteEvent::Ended { length: 100 }]), [complete]);
@@ -188,7 +193,7 @@ fn a_namenode_that_knows_of_less_is_followed_to_the_start_if_need_be() {
     let mut pipeline = new_file(MANY, &[1, 2]);
     after(&mut pipeline, [whole(1), broke(1, 50)]);
     let events = [recovered(2, &[3], 20, &[3])];
-    assert_eq!(after(&mut pipeline, events), [go_on(2, &[3], 20, &[3])]);
+    assert_eq!(after(&mut pipeline, events), [resume_after(2, &[3], 20, &[3])]);
     // The acknowledged length has been rolled back to the 20 bytes that node 3 has.
     assert_eq!(after(&mut pipeline, [broke(9, 20)]).len(), 1);
     let mut pipeline = new_file(MANY, &[1, 2]);
@@ -205,7 +210,7 @@ fn a_stalled_block_is_gone_on_with_when_there_is_more_of_it() {
     assert_eq!(found, [send(0, 7, &[1, 2])], "there is nothing to send");
     assert_eq!(after(&mut pipeline, [filled(51)]), [recover(1, 50, &[1, 2], &[])]);
     let events = [recovered(2, &[1, 2], 50, &[1, 2])];
-    assert_eq!(after(&mut pipeline, events), [go_on(2, &[1, 2], 50, &[1, 2])]);
+    assert_eq!(after(&mut pipeline, events), [resume_after(2, &[1, 2], 50, &[1, 2])]);
     after(&mut pipeline, [whole(1), WriteEvent::Done { index: 0, commit: part(2, 51) }]);
     assert_eq!((pipeline.rewritten_blocks(), pipeline.recovered_blocks()), (0, 0));
 }
@@ -272,7 +277,11 @@ fn a_pipeline_that_broke_tells_no_flush() {
     assert_eq!(actions(&mut pipeline), [recover(1, 50, &[2], &[1])]);
     let events = [recovered(2, &[2, 3], 50, &[2]), reached(1, 50, true)];
     let found = after(&mut pipeline, events);
-    assert_eq!(found, [go_on(2, &[2, 3], 50, &[2])], "what the old pipeline had is not told");
+    assert_eq!(
+        found,
+        [resume_after(2, &[2, 3], 50, &[2])],
+        "what the old pipeline had is not told"
+    );
     let found = after(&mut pipeline, [reached(2, 50, true)]);
     assert_eq!(found, [flush(50, true, Some(part(2, 50)))]);
 }
@@ -294,7 +303,7 @@ fn the_loss_of_everybody_leads_back_to_what_was_flushed() {
     after(&mut pipeline, [broke(1, 60), recovered(2, &[2, 3], 60, &[2])]);
     assert_eq!(after(&mut pipeline, [broke(2, 60)]), [recover(2, 60, &[], &[1, 2])]);
     let events = [recovered(3, &[1, 4], 40, &[1])];
-    assert_eq!(after(&mut pipeline, events), [go_on(3, &[1, 4], 40, &[1])]);
+    assert_eq!(after(&mut pipeline, events), [resume_after(3, &[1, 4], 40, &[1])]);
 }
 
 #[test]
@@ -413,7 +422,7 @@ fn late_events_of_a_block_that_waits_change_nothing() {
     ];
     assert_eq!(after(&mut pipeline, late), []);
     let events = [recovered(2, &[2], 50, &[2])];
-    assert_eq!(after(&mut pipeline, events), [go_on(2, &[2], 50, &[2])]);
+    assert_eq!(after(&mut pipeline, events), [resume_after(2, &[2], 50, &[2])]);
 }
 
 fn busy(node: u32, acknowledged: u64) -> WriteEvent {

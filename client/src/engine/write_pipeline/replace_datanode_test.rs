@@ -1,7 +1,7 @@
 //! Tests when an open block that lost a datanode requests a replacement, and the events that can interleave with that.
 
 use super::pipeline_recovery_test::{
-    broke, filled, go_on, new_file, part, reached, recover, recovered,
+    broke, filled, new_file, part, reached, recover, recovered, resume_after,
 };
 use super::tests::{LIMITS, after, after_at, whole};
 use super::*;
@@ -57,7 +57,7 @@ fn a_pipeline_that_could_have_more_nodes_is_left_and_gone_on_with_by_all() {
     // The namenode knows which datanodes have the flushed bytes, and node 3 is no longer excluded.
     assert_eq!(after_at(PAUSE, &mut pipeline, [filled(21)]), [recover(2, 20, &[], &[])]);
     let events = [recovered(3, &[1, 2, 3], 20, &[1, 2]), reached(2, 21, false)];
-    assert_eq!(after_at(PAUSE, &mut pipeline, events), [go_on(3, &[1, 2, 3], 20, &[1, 2])]);
+    assert_eq!(after_at(PAUSE, &mut pipeline, events), [resume_after(3, &[1, 2, 3], 20, &[1, 2])]);
     // The late report from the old pipeline did not trigger a flush.
     assert_eq!(flush_at(PAUSE, &mut pipeline, (3, 21), false), (false, vec![]));
     assert_eq!(pipeline.rewritten_blocks(), 0);

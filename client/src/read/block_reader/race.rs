@@ -38,12 +38,12 @@ struct Delivery {
 
 /// The pending requests for one piece, matching the current and second replica of the `ReadPlan`.
 #[derive(Default)]
-struct Asked {
+struct PendingReads {
     current: Option<Attempt>,
     second: Option<Attempt>,
 }
 
-impl Asked {
+impl PendingReads {
     /// Waits for either request to finish. Cancel-safe.
     async fn outcome(&mut self) -> (Side, Result<Delivery, StreamFailure>) {
         async fn of(attempt: Option<&mut Attempt>) -> Result<Delivery, StreamFailure> {
@@ -64,7 +64,7 @@ impl BlockReader {
     /// Returns the next piece and its offset in the block, or `None` if all requested replicas failed. Each request is
     /// limited by the timeouts of its connection.
     pub(super) async fn race(&mut self, buffer: &mut BytesMut) -> Option<(u64, Bytes)> {
-        self.plan.call_off(); // A cancelled call may have left a hedged request in the plan.
+        self.plan.cancel_hedge(); // A cancelled call may have left a hedged request in the plan.
         let file = Arc::clone(&self.file);
         let (choice, node) = (&file.inner.choice, self.plan.current()?.clone());
         // Take the stream out while it is in use, so that dropping this future also drops the half-read stream.
@@ -72,7 +72,7 @@ impl BlockReader {
         let piece = if stream.is_some() { Piece::Next } else { Piece::First };
         let (started, late_after) = (choice.now(), choice.late_after(piece));
         let current = self.ask(&node, stream, std::mem::take(buffer));
-        let mut asked = Asked { current: Some(current), second: None };
+        let mut asked = PendingReads { current: Some(current), second: None };
         while asked.current.is_some() {
             let ended = tokio::select! {
                 biased;
@@ -125,7 +125,7 @@ impl BlockReader {
 
     /// Records that the replica `side` failed. If the other replica has a pending request, it is the current one
     /// afterwards.
-    async fn lost(&mut self, asked: &mut Asked, side: Side, mut failure: StreamFailure) {
+    async fn lost(&mut self, asked: &mut PendingReads, side: Side, mut failure: StreamFailure) {
         // A missing replica is not corruption while the file is being written, because its last block moves between
         // datanodes.
         failure.bad_data &= !(failure.missing && self.file.status.being_written);
@@ -147,15 +147,15 @@ impl BlockReader {
     }
 
     /// Handles the case that no requested replica has sent anything for `late_after`.
-    fn late(&mut self, asked: &mut Asked, late_after: Duration) {
+    fn late(&mut self, asked: &mut PendingReads, late_after: Duration) {
         let Some(current) = self.plan.current().cloned() else { return };
         let file = Arc::clone(&self.file);
         let choice = &file.inner.choice;
-        let line = self.plan.line_mut();
+        let line = self.plan.queue_mut();
         file.order(line);
         // Switching to a datanode that also failed recently is pointless: the wait would only start over.
-        let is_better = line.first().is_some_and(|next| !choice.is_held(next.id));
-        let known_silent = is_better && choice.is_held(current.id);
+        let is_better = line.first().is_some_and(|next| !choice.is_penalized(next.id));
+        let known_silent = is_better && choice.is_penalized(current.id);
         match self.plan.late(late_after, known_silent, || choice.take_hedge()) {
             LateStep::Wait => {}
             LateStep::Hedge(node) => {

@@ -51,7 +51,7 @@ impl PartFile {
         };
         if resume != Resume::Never {
             let name = target.file_name().unwrap_or_default();
-            let path = folder_of(target).join(partial_name(name.as_bytes()));
+            let path = directory_of(target).join(partial_name(name.as_bytes()));
             match (lock(&path, mode), resume) {
                 (Ok(Some(file)), _) => {
                     return Self::new(inner, path, file, true).reduced_to(bytes, resume);
@@ -66,7 +66,7 @@ impl PartFile {
             }
         }
         let unique = inner.metadata.seams.random.next_u64();
-        let path = folder_of(target).join(partial_name(format!("{unique:016x}").as_bytes()));
+        let path = directory_of(target).join(partial_name(format!("{unique:016x}").as_bytes()));
         let file = options(mode).create_new(true).open(&path).map_err(failed)?;
         let part = Self::new(inner, path, file, false);
         part.file.set_len(bytes).map_err(|source| part.failed(source))?;
@@ -167,7 +167,7 @@ impl PartFile {
             }
             part.name(&target, overwrite)?;
             if sync {
-                let folder = File::open(folder_of(&target)).and_then(|folder| folder.sync_all());
+                let folder = File::open(directory_of(&target)).and_then(|folder| folder.sync_all());
                 folder.map_err(|source| part.failed(source))?;
             }
             Ok(())
@@ -250,7 +250,7 @@ fn lock(path: &Path, mode: u32) -> io::Result<Option<File>> {
 }
 
 /// Returns the directory that contains `path`.
-fn folder_of(path: &Path) -> &Path {
+fn directory_of(path: &Path) -> &Path {
     match path.parent() {
         Some(folder) if !folder.as_os_str().is_empty() => folder,
         _ => Path::new("."),

@@ -2,7 +2,7 @@
 //!
 //! The data goes to a partial file next to the target ([`crate::resume`]), which is renamed at the end. A flush makes
 //! the partial file visible after its first block. From then on, the namenode closes it with every block that it knows
-//! to be finished ([`Kept`]), whether the writer aborts, crashes or is partitioned. Being resumable therefore costs
+//! to be finished ([`ResumeProgress`]), whether the writer aborts, crashes or is partitioned. Being resumable therefore costs
 //! only a few small requests.
 
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use doldam_proto::limits::BLOCK_BYTES_MIN;
 use doldam_proto::path::FsPath;
 use futures::StreamExt;
 
-use super::{FileBlockProvider, Kept, PutOptions, put_at_once, send};
+use super::{FileBlockProvider, PutOptions, ResumeProgress, put_directly, send};
 use crate::client::Inner;
 use crate::engine::write_pipeline::WriteStart;
 use crate::error::ClientError;
@@ -40,7 +40,7 @@ pub(super) async fn put(
     }
     let may_have_parts = file.bytes() > options.create.block_bytes.unwrap_or(BLOCK_BYTES_MIN);
     let partial = may_have_parts.then(|| partial_path(&target)).flatten();
-    let Some(partial) = partial else { return put_at_once(inner, file, target, options).await };
+    let Some(partial) = partial else { return put_directly(inner, file, target, options).await };
     // Reserve the target like any other write, so that problems with it are reported immediately. The final rename
     // would report them late, and does not check write permission on the file that it replaces.
     let (reserved, _) = OpenWrite::create(inner, target.clone(), &options.create, false).await?;
@@ -51,8 +51,8 @@ pub(super) async fn put(
         return send(reserved, WriteStart::New { first: None }, supply, options).await;
     }
     let replace = options.create.overwrite;
-    let stored = put_beside(inner, Arc::clone(&file), (&partial, &target), options).await;
-    let report = stored.map_err(|error| as_of_target(error, &partial, &target))?;
+    let stored = put_partial_file(inner, Arc::clone(&file), (&partial, &target), options).await;
+    let report = stored.map_err(|error| with_target_path(error, &partial, &target))?;
     file.verify(report.status.digest).await?;
     inner.metadata.rename(&partial, &target, replace).await?;
     if let Err(error) = reserved.abandon().await {
@@ -98,7 +98,7 @@ fn nothing_sent(status: FileStatus, file: &LocalFile, options: &PutOptions) -> W
 }
 
 /// Uploads `file` to the partial file, reusing the matching blocks of an earlier upload if resuming.
-async fn put_beside(
+async fn put_partial_file(
     inner: &Arc<Inner>,
     file: Arc<LocalFile>,
     (partial, target): (&FsPath, &FsPath),
@@ -106,18 +106,18 @@ async fn put_beside(
 ) -> Result<WriteReport, ClientError> {
     let replaced = options.create.replaced_name(target);
     let left = match options.resume {
-        Resume::Now => left_over(inner, &file, partial, &options.create).await?,
+        Resume::Now => find_resumable_partial(inner, &file, partial, &options.create).await?,
         Resume::Later | Resume::Never => None,
     };
     let left = match left {
         Some(left) if !replaced.is_empty() && is_wider(inner, &left.status, target).await? => None,
         left => left,
     };
-    let Some(Left { mut status, proven }) = left else {
+    let Some(ResumablePartial { mut status, proven }) = left else {
         let create = WriteOptions { overwrite: true, ..options.create.clone() };
         let (write, first) =
             OpenWrite::create_replacing(inner, partial.clone(), (&create, replaced), true).await?;
-        return go_on(write, WriteStart::New { first }, 0, file, options).await;
+        return send_remainder(write, WriteStart::New { first }, 0, file, options).await;
     };
     if let Some(wanted) = options.create.permissions.filter(|wanted| *wanted != status.permissions)
     {
@@ -137,7 +137,8 @@ async fn put_beside(
     if let Some(progress) = &options.progress {
         progress(proven);
     }
-    go_on(write, WriteStart::Behind { length: proven, tail: None }, proven, file, options).await
+    send_remainder(write, WriteStart::Behind { length: proven, tail: None }, proven, file, options)
+        .await
 }
 
 /// Returns whether the partial file grants more access than the file at `target`, for example after a `chmod` of the
@@ -156,7 +157,7 @@ async fn is_wider(
 }
 
 /// Uploads the rest of `file`, starting at offset `length`.
-async fn go_on(
+async fn send_remainder(
     write: OpenWrite,
     start: WriteStart,
     length: u64,
@@ -164,7 +165,7 @@ async fn go_on(
     options: PutOptions,
 ) -> Result<WriteReport, ClientError> {
     let block_bytes = write.block_bytes.get();
-    let kept = Kept::behind(length, file.bytes(), block_bytes);
+    let kept = ResumeProgress::behind(length, file.bytes(), block_bytes);
     let supply = FileBlockProvider { file, block_bytes, kept, is_partial: true };
     send(write, start, supply, options).await
 }
@@ -177,7 +178,7 @@ fn has_settings(status: &FileStatus, wanted: &WriteOptions) -> bool {
 }
 
 /// The partial file of an interrupted upload.
-struct Left {
+struct ResumablePartial {
     status: FileStatus,
     /// The length of the prefix that matches the source: a number of whole blocks, or the entire file.
     proven: u64,
@@ -185,12 +186,12 @@ struct Left {
 
 /// Returns the partial file to resume, if there is a usable one. Fails with [`FsError::LeaseHeld`] if another writer
 /// may still be writing it.
-async fn left_over(
+async fn find_resumable_partial(
     inner: &Arc<Inner>,
     file: &Arc<LocalFile>,
     partial: &FsPath,
     wanted: &WriteOptions,
-) -> Result<Option<Left>, ClientError> {
+) -> Result<Option<ResumablePartial>, ClientError> {
     let mut there = match OpenFile::open(inner, partial.clone()).await {
         Err(error) if error.is_not_found() => return Ok(None),
         there => there?,
@@ -216,12 +217,12 @@ async fn left_over(
     let is_all = count == there.block_count() && status.length == file.bytes();
     let whole = u64::from(count).min(status.length / status.block_bytes) * status.block_bytes;
     let proven = if is_all { status.length } else { whole };
-    Ok((proven > 0).then_some(Left { status, proven }))
+    Ok((proven > 0).then_some(ResumablePartial { status, proven }))
 }
 
 /// Replaces the partial file's path in `error` with the target's path, because the caller does not know about the
 /// partial file.
-fn as_of_target(mut error: ClientError, partial: &FsPath, target: &FsPath) -> ClientError {
+fn with_target_path(mut error: ClientError, partial: &FsPath, target: &FsPath) -> ClientError {
     if let ClientError::Refused(
         FsError::NotFound { path }
         | FsError::NotADirectory { path }

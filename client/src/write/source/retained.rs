@@ -132,7 +132,7 @@ impl RetainedBlock {
 
     /// Releases the first piece if it is acknowledged and none of its groups would be needed to resume the block.
     /// Returns whether it was released.
-    pub(crate) fn give_up_piece(&self) -> bool {
+    pub(crate) fn release_first_piece(&self) -> bool {
         let mut content = self.content.lock();
         let whole = content.acknowledged - content.acknowledged % GROUP_BYTES;
         let given_up = content.pieces.pop_front_if(|piece| piece.end() <= whole).is_some();

@@ -142,7 +142,7 @@ impl FakeDatanode {
     }
 
     /// Queues one successful stream, so that a later fault hits a later stream.
-    pub(crate) fn next_is_well(&self) {
+    pub(crate) fn next_succeeds(&self) {
         self.shared.faults.lock().push_back(None);
     }
 

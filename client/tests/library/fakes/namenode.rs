@@ -35,7 +35,7 @@ pub(crate) enum Answer {
     /// Never responds.
     Silence,
     /// Responds normally.
-    Well,
+    Normal,
 }
 
 /// A call that the fake namenode received.
@@ -224,7 +224,7 @@ impl Shared {
         self.calls.lock().push(call);
         self.called.notify_waiters();
         let mut answers = self.answers.lock();
-        answers.get_mut(name).and_then(VecDeque::pop_front).unwrap_or(Answer::Well)
+        answers.get_mut(name).and_then(VecDeque::pop_front).unwrap_or(Answer::Normal)
     }
 
     /// Returns the stored outcome of a request that was already applied.

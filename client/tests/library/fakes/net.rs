@@ -20,7 +20,7 @@ use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf, duplex};
 use tokio::sync::mpsc;
 
 /// The buffer size of a connection in each direction.
-const ROOM_BYTES: usize = 256 << 10;
+const BUFFER_BYTES: usize = 256 << 10;
 /// The maximum number of connections that wait to be accepted.
 const BACKLOG: usize = 64;
 
@@ -60,7 +60,7 @@ impl Net for MemoryNet {
             if self.black_holes.lock().contains(address) {
                 pending::<()>().await;
             }
-            let (stream, other) = duplex(ROOM_BYTES);
+            let (stream, other) = duplex(BUFFER_BYTES);
             let listener = listener.ok_or_else(refused)?;
             listener.send(other).await.map_err(|_closed| refused())?;
             if !address.starts_with("datanode") {

@@ -59,11 +59,11 @@ fn what_is_final_after_a_failed_sync_and_a_start_survives_a_loss_of_power() {
     for at in 0..count {
         let World { root, disk, store, mut promises } = world(1);
         disk.plan(Fault::Once { at, errno: EIO });
-        store.sync_late();
+        store.sync_all_deferred();
         disk.heal();
         drop(store);
         let store = start(Arc::new(disk.clone()), root.path()).unwrap();
-        store.sync_late();
+        store.sync_all_deferred();
         let when = format!("error at {at} of {count} of a late sync");
         let held = store.find(key(UNSYNCED)).unwrap();
         assert_eq!(held.state, ReplicaState::Final, "{when}");
@@ -85,7 +85,7 @@ fn a_crash_anywhere_in_the_late_sync_of_what_a_start_found_keeps_every_promise()
         if let Some(fault) = fault {
             disk.plan(fault);
         }
-        store.sync_late();
+        store.sync_all_deferred();
         let count = disk.changes() - before;
         (root, disk, promises, count)
     };

@@ -43,7 +43,7 @@ const CHECKED_BYTES: usize = 104;
 /// system call.
 const GAP_NODES_MAX: usize = 128;
 /// The size of the largest hash tree that an open sidecar caches in memory. It fits the tree of a 128 MiB block.
-const KEPT_NODES_BYTES_MAX: usize = 128 << 10;
+const CACHED_NODES_BYTES_MAX: usize = 128 << 10;
 
 /// The decoded header of a sidecar.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -176,7 +176,7 @@ pub(crate) struct Sidecar {
     file: Box<dyn DiskFile>,
     header: SidecarHeader,
     /// Whether tree nodes have been requested at least once.
-    was_asked: AtomicBool,
+    was_requested: AtomicBool,
     /// A cache of all tree nodes, filled on the second request.
     nodes: OnceLock<Vec<u8>>,
 }
@@ -204,8 +204,8 @@ impl Sidecar {
         });
         let header =
             header.map_err(|cause| StoreError::Damaged { key, what: cause.to_string() })?;
-        let (was_asked, nodes) = (AtomicBool::new(false), OnceLock::new());
-        Ok(Self { path: path.to_owned(), file, header, was_asked, nodes })
+        let (was_requested, nodes) = (AtomicBool::new(false), OnceLock::new());
+        Ok(Self { path: path.to_owned(), file, header, was_requested, nodes })
     }
 
     /// Returns the decoded header.
@@ -225,7 +225,7 @@ impl Sidecar {
         buffer: &mut BytesMut,
     ) -> Result<(), StoreError> {
         buffer.reserve(places.len() * VALUE_BYTES);
-        if let Some(nodes) = self.kept_nodes()? {
+        if let Some(nodes) = self.cached_nodes()? {
             for place in places {
                 buffer.extend_from_slice(&nodes[place * VALUE_BYTES..][..VALUE_BYTES]);
             }
@@ -252,9 +252,9 @@ impl Sidecar {
 
     /// Returns all tree nodes from the in-memory cache, loading them if necessary. Returns `None` on the first request,
     /// or if the tree is too large to cache.
-    fn kept_nodes(&self) -> Result<Option<&[u8]>, StoreError> {
+    fn cached_nodes(&self) -> Result<Option<&[u8]>, StoreError> {
         let bytes = node_count(groups_of(self.header.length)) * VALUE_BYTES;
-        if !self.was_asked.swap(true, Ordering::Relaxed) || bytes > KEPT_NODES_BYTES_MAX {
+        if !self.was_requested.swap(true, Ordering::Relaxed) || bytes > CACHED_NODES_BYTES_MAX {
             return Ok(None);
         }
         if let Some(nodes) = self.nodes.get() {

@@ -21,7 +21,7 @@ pub(crate) const KEPT_MAX: usize = 64;
 /// An LRU cache of open replicas.
 pub(crate) struct ReplicaHandleCache {
     capacity: usize,
-    replicas: BTreeMap<ReplicaKey, Kept>,
+    replicas: BTreeMap<ReplicaKey, CachedHandle>,
     reads: u64,
 }
 
@@ -31,7 +31,7 @@ impl Default for ReplicaHandleCache {
     }
 }
 
-struct Kept {
+struct CachedHandle {
     replica: Arc<OpenReplica>,
     last_read: u64,
 }
@@ -48,7 +48,7 @@ impl ReplicaHandleCache {
     /// Inserts an open replica. Returns the entry that it replaces or evicts, which the caller closes after unlocking.
     fn keep(&mut self, replica: Arc<OpenReplica>) -> Option<Arc<OpenReplica>> {
         self.reads += 1;
-        let kept = Kept { last_read: self.reads, replica };
+        let kept = CachedHandle { last_read: self.reads, replica };
         if let Some(before) = self.replicas.insert(kept.replica.key, kept) {
             return Some(before.replica);
         }
@@ -83,7 +83,7 @@ impl BlockStore {
     pub(crate) fn open_for_reader(&self, key: ReplicaKey) -> Result<Arc<OpenReplica>, StoreError> {
         let replica = self.find(key)?;
         let kept = self.state().handle_cache.get(key, replica);
-        if let Some(open) = kept.filter(|_| !self.volume(replica.volume).is_silent()) {
+        if let Some(open) = kept.filter(|_| !self.volume(replica.volume).is_unresponsive()) {
             return Ok(open);
         }
         let open = Arc::new(self.open(key)?);
@@ -98,7 +98,7 @@ impl BlockStore {
 
     /// Evicts a replica from the handle cache. Call this after the inventory has marked the replica as deleted or
     /// corrupt, or when the cached files may be stale.
-    pub(crate) fn close_kept(&self, key: ReplicaKey) {
+    pub(crate) fn evict_handle(&self, key: ReplicaKey) {
         let closed = self.state().handle_cache.forget(key);
         drop(closed); // The files are closed here, after the lock has been released.
     }

@@ -155,7 +155,7 @@ impl BlockStore {
                 let held = state.held(key);
                 let Some(found) = to_read(&held, key.generation, length) else {
                     drop(state);
-                    return Err(self.why_not(key, length, !held.is_empty()));
+                    return Err(self.unreadable_error(key, length, !held.is_empty()));
                 };
                 let found_key = ReplicaKey { generation: found.generation, ..key };
                 let file = found.is_open.then(|| state.open.get(found_key).cloned()).flatten();
@@ -173,7 +173,7 @@ impl BlockStore {
         Err(refusal)
     }
 
-    fn why_not(&self, key: ReplicaKey, length: u64, is_here: bool) -> StoreError {
+    fn unreadable_error(&self, key: ReplicaKey, length: u64, is_here: bool) -> StoreError {
         match self.find(key) {
             Err(failure @ StoreError::Quarantined { .. }) => failure,
             Ok(_) | Err(_) if is_here => StoreError::TooShort { key, length },

@@ -8,7 +8,7 @@ use doldam_runtime::disk::direct::{ALIGNMENT, padding};
 
 use crate::blocks::StoreError;
 use crate::blocks::store::{BlockStore, OpenReplica};
-use crate::engine::receive::Ordered;
+use crate::engine::receive::ExpectedReplica;
 use crate::engine::replica::ReplicaKey;
 
 /// The number of bytes that are read and hashed in one step.
@@ -35,10 +35,10 @@ impl Verification {
     /// Returns [`StoreError::Damaged`] if the replica is corrupt. Other errors mean that it could not be checked.
     pub(crate) fn begin(
         replica: OpenReplica,
-        expected: Option<Ordered>,
+        expected: Option<ExpectedReplica>,
     ) -> Result<Self, StoreError> {
         let header = *replica.sidecar.header();
-        if let Some(Ordered { length, value }) = expected
+        if let Some(ExpectedReplica { length, value }) = expected
             && (length, value) != (header.length, header.value)
         {
             let what = format!(
@@ -126,7 +126,7 @@ impl BlockStore {
     pub(crate) fn verify(
         self: &Arc<Self>,
         key: ReplicaKey,
-        expected: Option<Ordered>,
+        expected: Option<ExpectedReplica>,
     ) -> Result<(), StoreError> {
         self.verify_each(key, expected, |_offset, _bytes| Ok(())).map(drop)
     }
@@ -139,10 +139,10 @@ impl BlockStore {
     pub(crate) fn verify_each(
         self: &Arc<Self>,
         key: ReplicaKey,
-        expected: Option<Ordered>,
+        expected: Option<ExpectedReplica>,
         mut each: impl FnMut(u64, &[u8]) -> Result<(), StoreError>,
     ) -> Result<Verification, StoreError> {
-        self.close_kept(key); // The cached open files may be the ones that are suspected to be corrupt.
+        self.evict_handle(key); // The cached open files may be the ones that are suspected to be corrupt.
         let judged = |failure| self.note_read_error(key, failure);
         let begun = self.open(key).and_then(|replica| Verification::begin(replica, expected));
         let mut verification = begun.map_err(judged)?;

@@ -161,7 +161,7 @@ fn writers_and_droppers_of_one_block_at_once_leave_a_whole_replica_or_none() {
                 }
             });
         }
-        scope.spawn(|| (0..50).for_each(|_| fixture.store.sync_late()));
+        scope.spawn(|| (0..50).for_each(|_| fixture.store.sync_all_deferred()));
     });
     let held = fixture.store.state().inventory.get(key(1)).is_some();
     match fixture.store.verify(key(1), None) {

@@ -208,10 +208,10 @@ fn a_replica_without_its_sync_is_found_as_such_and_verified_before_it_is_confirm
         let replica = store.state().inventory.get(key).unwrap();
         assert_eq!(replica.state, ReplicaState::Unsynced);
     }
-    store.sync_found(vec![key, other]);
-    assert_eq!(store.late_syncs().unverified(), 2);
-    store.sync_late();
-    assert_eq!(store.late_syncs().unverified(), 0);
+    store.queue_found_unsynced(vec![key, other]);
+    assert_eq!(store.deferred_syncs().unverified(), 2);
+    store.sync_all_deferred();
+    assert_eq!(store.deferred_syncs().unverified(), 0);
     assert_eq!(store.state().inventory.get(key).unwrap().state, ReplicaState::Final);
     assert_eq!(store.state().inventory.get(other).unwrap().state, ReplicaState::Quarantined);
     assert!(folder.path().join("blocks/02/0000000000000002_1_100000.side").exists());
@@ -300,14 +300,14 @@ fn of_two_copies_in_two_folders_a_verified_one_is_kept() {
     let copy = |volume, length, state| Replica { length, volume: VolumeIndex(volume), state };
     let (good, bad) = (ReplicaState::Final, ReplicaState::Quarantined);
     let judge = |first, second, verified| {
-        judge_duplicate(&copy(0, 5, first), &copy(1, 5, second), || verified)
+        resolve_duplicate(&copy(0, 5, first), &copy(1, 5, second), || verified)
     };
     assert_eq!(judge(good, bad, false), Duplicate::RemoveSecond);
     assert_eq!(judge(bad, good, false), Duplicate::RemoveFirst);
     assert_eq!(judge(good, good, true), Duplicate::RemoveSecond);
     assert_eq!(judge(good, good, false), Duplicate::LeaveSecond);
     assert_eq!(judge(bad, bad, true), Duplicate::LeaveSecond);
-    let other_length = judge_duplicate(&copy(0, 5, good), &copy(1, 6, good), || true);
+    let other_length = resolve_duplicate(&copy(0, 5, good), &copy(1, 6, good), || true);
     assert_eq!(other_length, Duplicate::LeaveSecond);
 }
 

@@ -56,7 +56,7 @@ pub(crate) struct DeferredSync {
 
 impl DeferredSync {
     /// Returns whether this entry counts against `WAITING_MAX`.
-    fn is_bare(&self) -> bool {
+    fn counts_against_limit(&self) -> bool {
         !self.is_logged && !self.verify_first
     }
 }
@@ -92,7 +92,7 @@ impl DeferredSyncs {
     }
 
     fn add(&self, late: DeferredSync) {
-        self.bare.fetch_add(usize::from(late.is_bare()), Ordering::Relaxed);
+        self.bare.fetch_add(usize::from(late.counts_against_limit()), Ordering::Relaxed);
         self.waiting.lock().push_back(late);
         self.arrived.notify_one();
     }
@@ -118,7 +118,7 @@ impl DeferredSyncs {
 
     /// Requeues replicas that were taken from the queue but have to keep waiting.
     pub(crate) fn put_back(&self, mut batch: VecDeque<DeferredSync>) {
-        let bare = batch.iter().filter(|late| late.is_bare()).count();
+        let bare = batch.iter().filter(|late| late.counts_against_limit()).count();
         self.bare.fetch_add(bare, Ordering::Relaxed);
         self.waiting.lock().append(&mut batch);
     }
@@ -126,9 +126,9 @@ impl DeferredSyncs {
 
 impl BlockStore {
     /// Queues the replicas that start-up found unsynced, to be verified and synced.
-    pub(crate) fn sync_found(&self, found: impl IntoIterator<Item = ReplicaKey>) {
+    pub(crate) fn queue_found_unsynced(&self, found: impl IntoIterator<Item = ReplicaKey>) {
         let anew: Vec<BTreeSet<ReplicaKey>> =
-            self.volumes().iter().map(|volume| volume.small_log().written_anew()).collect();
+            self.volumes().iter().map(|volume| volume.small_log().restored_replicas()).collect();
         let is_unsynced = |key: &ReplicaKey| {
             self.find(*key).is_ok_and(|held| held.state == ReplicaState::Unsynced)
         };
@@ -137,18 +137,18 @@ impl BlockStore {
         };
         let found = found.into_iter().filter(is_unsynced);
         let (logged, others): (Vec<_>, Vec<_>) = found.partition(is_new);
-        self.late_syncs().doubtful.lock().extend(&others);
+        self.deferred_syncs().doubtful.lock().extend(&others);
         // Queue the replicas restored from the write-ahead log first. They are small, and the log accepts no new
         // records until they are synced.
         for key in logged.into_iter().chain(others) {
-            self.late_syncs().push(key, true);
+            self.deferred_syncs().push(key, true);
         }
     }
 
     /// Syncs all queued replicas sequentially.
     #[cfg(test)]
-    pub(crate) fn sync_late(self: &Arc<Self>) {
-        for (index, batch) in self.take_late(u64::MAX, true) {
+    pub(crate) fn sync_all_deferred(self: &Arc<Self>) {
+        for (index, batch) in self.take_deferred(u64::MAX, true) {
             let synced = self.sync_part(batch);
             self.confirm(index, synced);
         }
@@ -160,13 +160,13 @@ impl BlockStore {
     /// Deleted replicas are discarded. Replicas found at start-up are taken until their lengths reach `found_bytes` per
     /// directory. Unless `all_logged` is set, logged replicas are taken only if their log segment is full. All others
     /// stay queued.
-    pub(crate) fn take_late(
+    pub(crate) fn take_deferred(
         &self,
         found_bytes: u64,
         all_logged: bool,
     ) -> BTreeMap<VolumeIndex, VecDeque<DeferredSync>> {
         let mut batches: BTreeMap<VolumeIndex, VecDeque<DeferredSync>> = BTreeMap::new();
-        let waiting = self.late_syncs().take();
+        let waiting = self.deferred_syncs().take();
         for volume in self.volumes().iter().filter(|volume| volume.small_log().is_used()) {
             batches.insert(volume.index(), VecDeque::new());
         }
@@ -177,8 +177,8 @@ impl BlockStore {
         let state = self.state();
         for late in waiting {
             let Some(held) = state.inventory.get(late.key) else {
-                self.late_syncs().unverified.lock().remove(&late.key);
-                self.late_syncs().doubtful.lock().remove(&late.key);
+                self.deferred_syncs().unverified.lock().remove(&late.key);
+                self.deferred_syncs().doubtful.lock().remove(&late.key);
                 continue;
             };
             if late.is_logged
@@ -199,7 +199,7 @@ impl BlockStore {
             batches.entry(held.volume).or_default().push_back(late);
         }
         drop(state);
-        self.late_syncs().put_back(rest);
+        self.deferred_syncs().put_back(rest);
         batches
     }
 
@@ -212,21 +212,21 @@ impl BlockStore {
         let mut synced: Vec<(ReplicaKey, Replica)> = Vec::new();
         for late in part {
             let key = late.key;
-            let on_silent = |held: Replica| self.volume(held.volume).is_silent();
+            let on_silent = |held: Replica| self.volume(held.volume).is_unresponsive();
             let verified = if self.find(key).is_ok_and(on_silent) {
                 None // I/O on an unresponsive data directory could block forever.
-            } else if late.verify_first || self.late_syncs().is_doubtful(key) {
-                Some(self.renew(key))
+            } else if late.verify_first || self.deferred_syncs().is_doubtful(key) {
+                Some(self.verify_or_rewrite(key))
             } else {
                 Some(Ok(()))
             };
             if let Some(Err(StoreError::BeingWritten { .. })) = &verified {
-                self.late_syncs().add(late); // Another operation has claimed the replica, so retry later.
+                self.deferred_syncs().add(late); // Another operation has claimed the replica, so retry later.
                 continue;
             }
             // Whatever the result, the namenode will learn it: a corrupt replica is quarantined, and a failed data
             // directory is reported.
-            self.late_syncs().unverified.lock().remove(&key);
+            self.deferred_syncs().unverified.lock().remove(&key);
             match verified {
                 Some(Ok(())) => {}
                 Some(Err(failure)) => {
@@ -239,15 +239,15 @@ impl BlockStore {
             let Ok(replica) = self.find(key) else { continue };
             match self.sync_files(key, replica) {
                 Ok(()) => synced.push((key, replica)),
-                Err(failure) => self.note_late_failure(key, replica, &failure),
+                Err(failure) => self.note_sync_failure(key, replica, &failure),
             }
         }
         synced
     }
 
     /// Verifies a replica, and rewrites it to new files if an earlier sync may have failed.
-    fn renew(self: &Arc<Self>, key: ReplicaKey) -> Result<(), StoreError> {
-        if !self.late_syncs().is_doubtful(key) {
+    fn verify_or_rewrite(self: &Arc<Self>, key: ReplicaKey) -> Result<(), StoreError> {
+        if !self.deferred_syncs().is_doubtful(key) {
             return self.verify(key, None);
         }
         match self.rewrite_after_failed_sync(key) {
@@ -287,7 +287,7 @@ impl BlockStore {
             let cause = std::io::Error::other("its data directory failed");
             return Err(StoreError::disk(path(FileKind::Data), "syncing a replica")(cause));
         }
-        if self.late_syncs().is_doubtful(key) {
+        if self.deferred_syncs().is_doubtful(key) {
             self.rewrite_after_failed_sync(key)?;
         }
         let synced = sync_file(volume, &path(FileKind::Data)).and_then(|()| {
@@ -309,7 +309,7 @@ impl BlockStore {
             }
             Ok(()) | Err(_) => Ok(()),
         });
-        confirmed.inspect_err(|failure| self.note_late_failure(key, replica, failure))?;
+        confirmed.inspect_err(|failure| self.note_sync_failure(key, replica, failure))?;
         self.set_final(key);
         Ok(())
     }
@@ -370,27 +370,27 @@ impl BlockStore {
             match volume.disk().rename(&old, &new) {
                 Ok(()) => {
                     self.set_final(key);
-                    self.remove_left_beside(key);
+                    self.remove_superseded_open(key);
                 }
                 Err(cause) => {
                     let failure = StoreError::disk(old, "confirming a replica")(cause);
-                    self.note_late_failure(key, replica, &failure);
+                    self.note_sync_failure(key, replica, &failure);
                 }
             }
         }
         let volume = self.volume(index);
-        if !volume.is_silent() {
+        if !volume.is_unresponsive() {
             self.release_log(volume);
         }
     }
 
-    fn note_late_failure(&self, key: ReplicaKey, replica: Replica, failure: &StoreError) {
+    fn note_sync_failure(&self, key: ReplicaKey, replica: Replica, failure: &StoreError) {
         // Missing files mean that the replica was deleted in the meantime, not that the data directory has failed.
         if !is_gone(failure) {
             warn!(%failure, "a deferred sync failed");
             let volume = self.volume(replica.volume);
             volume.small_log().keep(key);
-            self.late_syncs().doubtful.lock().insert(key);
+            self.deferred_syncs().doubtful.lock().insert(key);
             volume.note_error(failure);
         }
     }
@@ -423,13 +423,13 @@ mod tests {
         let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::default());
         let store = open_store(disk.handle(), &[dir.path()]);
         for block in 0..WAITING_MAX as u64 {
-            store.late_syncs().push(key(1000 + block), false);
+            store.deferred_syncs().push(key(1000 + block), false);
         }
         let before = disk.syncs();
         store_block(&store, key(1), &bytes(10), false);
         assert_eq!(state_of(&store, 1), Some(ReplicaState::Final));
         assert_eq!(disk.syncs() - before, 3);
-        store.sync_late(); // This empties the queue, because replicas that do not exist need no sync.
+        store.sync_all_deferred(); // This empties the queue, because replicas that do not exist need no sync.
         store_block(&store, key(2), &bytes(10), false);
         assert_eq!(state_of(&store, 2), Some(ReplicaState::Unsynced));
     }
@@ -441,10 +441,10 @@ mod tests {
         (1..=3).for_each(|block| store_block(&store, key(block), &bytes(10), false));
         drop(store);
         let store = open_store(disk.handle(), &[dir.path()]);
-        store.sync_found((1..=3).map(key));
+        store.queue_found_unsynced((1..=3).map(key));
         store_block(&store, key(4), &bytes(10), false);
         let taken = |found_bytes| -> Vec<ReplicaKey> {
-            let batches = store.take_late(found_bytes, true);
+            let batches = store.take_deferred(found_bytes, true);
             batches.into_values().flatten().map(|late| late.key).collect()
         };
         assert_eq!(taken(15), [1, 2, 4].map(key));
@@ -460,7 +460,7 @@ mod tests {
             store_block(&store, key(block), &bytes(10), false);
         }
         let before = disk.syncs();
-        store.sync_late();
+        store.sync_all_deferred();
         assert_eq!(disk.syncs() - before, 3 * 2 + 1);
         assert_eq!(state_of(&store, 129), Some(ReplicaState::Final));
     }
@@ -472,7 +472,7 @@ mod tests {
             let store = open_store(disk.handle(), &[dir.path()]);
             store_block(&store, key(1), &bytes(10), false);
             disk.fail(Fault { operation, path, after: 0, errno: 5 });
-            store.sync_late();
+            store.sync_all_deferred();
             assert_eq!(state_of(&store, 1), Some(ReplicaState::Unsynced), "{operation:?}");
             assert!(store.volumes()[0].has_failed());
             disk.heal();

@@ -15,13 +15,13 @@ use std::sync::Arc;
 use crate::blocks::StoreError;
 use crate::blocks::format::layout::{FileKind, ReplicaName};
 use crate::blocks::store::{BlockStore, Claim};
-use crate::blocks::write::partial::{create_anew, remove_unfinished};
+use crate::blocks::write::partial::{create_replacing, remove_unfinished};
 use crate::engine::open_blocks::Claimed;
 use crate::engine::replica::{Replica, ReplicaKey, ReplicaState};
 use crate::engine::startup_plan::Place;
 
 impl BlockStore {
-    /// Verifies a [doubtful](super::deferred::LateSyncs::is_doubtful) replica, whose earlier sync may have failed, and
+    /// Verifies a [doubtful](super::deferred::DeferredSyncs::is_doubtful) replica, whose earlier sync may have failed, and
     /// replaces its files with new copies. The new files are synced, but their directory entries are not.
     ///
     /// The rewrite requires free space beyond the reserve, because replacing a file that is shared with a clone frees
@@ -43,7 +43,7 @@ impl BlockStore {
             taken.map_err(|refusal| StoreError::refused(key, refusal))?;
             (replica, Claim::held(Arc::clone(self), key))
         };
-        if replica.state != ReplicaState::Unsynced || !self.late_syncs().is_doubtful(key) {
+        if replica.state != ReplicaState::Unsynced || !self.deferred_syncs().is_doubtful(key) {
             return Ok(()); // Another thread has just rewritten the replica.
         }
         let volume = self.volume(replica.volume);
@@ -57,24 +57,24 @@ impl BlockStore {
             volume.note_error(&failure);
             failure
         };
-        let written = create_anew(volume, &aside).map_err(failed).and_then(|data| {
+        let written = create_replacing(volume, &aside).map_err(failed).and_then(|data| {
             let write = |offset, bytes: &[u8]| data.write_all_at(bytes, offset).map_err(failed);
             let sidecar = self.verify_each(key, None, write)?.sidecar();
             data.sync_data().map_err(failed)?;
-            self.put_in_place(key, replica, &aside, FileKind::Data)?;
+            self.replace_replica_file(key, replica, &aside, FileKind::Data)?;
 
-            let side = create_anew(volume, &aside).map_err(failed)?;
+            let side = create_replacing(volume, &aside).map_err(failed)?;
             side.write_all_at(&sidecar, 0).and_then(|()| side.sync_data()).map_err(failed)?;
-            self.put_in_place(key, replica, &aside, FileKind::UnsyncedSide)
+            self.replace_replica_file(key, replica, &aside, FileKind::UnsyncedSide)
         });
         written.inspect_err(|_| remove_unfinished(volume, &aside))?;
-        self.close_kept(key); // The handle cache still refers to the old files.
-        self.late_syncs().trust(key);
+        self.evict_handle(key); // The handle cache still refers to the old files.
+        self.deferred_syncs().trust(key);
         Ok(())
     }
 
     /// Renames the file `new` over the replica's existing file of `kind`. The caller must have claimed the replica.
-    fn put_in_place(
+    fn replace_replica_file(
         &self,
         key: ReplicaKey,
         replica: Replica,

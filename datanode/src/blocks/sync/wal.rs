@@ -136,7 +136,7 @@ impl Wal {
 
     /// Returns the replicas that start-up restored from the log, except those in a segment that could not be fully
     /// restored for lack of space.
-    pub(crate) fn written_anew(&self) -> BTreeSet<ReplicaKey> {
+    pub(crate) fn restored_replicas(&self) -> BTreeSet<ReplicaKey> {
         self.state.lock().segments.sound()
     }
 
@@ -170,7 +170,7 @@ impl Volume {
         sidecar: &[u8],
         data: &[u8],
     ) -> Option<Logged> {
-        self.make_log();
+        self.create_log();
         let log = self.small_log();
         let mut state = log.state.lock();
         if state.phase != Phase::Open {
@@ -218,7 +218,7 @@ impl Volume {
     }
 
     /// Creates the missing segment files, unless another thread has already done so or is doing so.
-    fn make_log(&self) {
+    fn create_log(&self) {
         let log = self.small_log();
         let (bytes, missing) = {
             let mut state = log.state.lock();
@@ -226,7 +226,7 @@ impl Volume {
                 return;
             }
             state.phase = Phase::Making;
-            let missing = (0..SEGMENTS).filter(|index| !state.segments.is_there(*index));
+            let missing = (0..SEGMENTS).filter(|index| !state.segments.has_file(*index));
             let missing: Vec<usize> = missing.collect();
             let epochs = missing.into_iter().map(|index| (index, state.segments.take_epoch()));
             let missing: Vec<(usize, u64)> = epochs.collect();
@@ -262,7 +262,7 @@ impl Volume {
         let made = missing.iter().map(|(index, epoch)| {
             let path = self.layout().log_file(*index);
             let aside = path.with_extension(format!("{index}.new"));
-            let file = crate::blocks::write::partial::create_anew(self, &aside)?;
+            let file = crate::blocks::write::partial::create_replacing(self, &aside)?;
             let prepared = file
                 .write_all_at(&encode_segment_header(*epoch), 0)
                 .and_then(|()| file.preallocate_zeroed(bytes))

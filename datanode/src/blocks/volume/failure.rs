@@ -16,7 +16,7 @@ const SLICE: usize = 1000;
 
 impl BlockStore {
     /// Withdraws every replica of a failed data directory from block reports. Returns how many were withdrawn.
-    pub(crate) fn take_out(&self, volume: VolumeIndex) -> u64 {
+    pub(crate) fn withdraw_replicas(&self, volume: VolumeIndex) -> u64 {
         let (mut after, mut count) = (None, 0);
         loop {
             let mut state = self.state();
@@ -56,9 +56,9 @@ impl BlockStore {
     /// # Errors
     ///
     /// Returns [`StoreError::Damaged`] if the replica is corrupt. Other errors mean that it could not be checked.
-    pub(crate) fn vouch_again(self: &Arc<Self>, key: ReplicaKey) -> Result<(), StoreError> {
+    pub(crate) fn restore_withdrawn(self: &Arc<Self>, key: ReplicaKey) -> Result<(), StoreError> {
         self.verify(key, None)?;
-        self.state().inventory.vouch_again(key);
+        self.state().inventory.restore_withdrawn(key);
         Ok(())
     }
 }
@@ -87,9 +87,9 @@ mod tests {
         for block in 1..=3 {
             store_block(&store, key(block), &bytes(100), true);
         }
-        assert_eq!(store.take_out(VolumeIndex(0)), 3);
-        assert_eq!(store.take_out(VolumeIndex(0)), 0);
-        assert_eq!(store.take_out(VolumeIndex(1)), 0);
+        assert_eq!(store.withdraw_replicas(VolumeIndex(0)), 3);
+        assert_eq!(store.withdraw_replicas(VolumeIndex(0)), 0);
+        assert_eq!(store.withdraw_replicas(VolumeIndex(1)), 0);
         Fixture { dir, store }
     }
 
@@ -110,7 +110,7 @@ mod tests {
         std::fs::write(data, [0; 100]).unwrap();
         let mut after = None;
         while let Some(next) = store.next_withdrawn(VolumeIndex(0), after) {
-            _ = store.vouch_again(next);
+            _ = store.restore_withdrawn(next);
             after = Some(next);
         }
         assert_eq!(listed(&store), [2]);

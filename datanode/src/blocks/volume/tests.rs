@@ -90,6 +90,6 @@ fn directories_on_one_file_system_share_its_space() {
     let half = Space { total: 1 << 39, available: 50 * MIB };
     assert_eq!([store.reported_space(first), store.reported_space(second)], [half, half]);
 
-    first.give_up_silent(Duration::from_secs(30));
+    first.mark_unresponsive(Duration::from_secs(30));
     assert_eq!(store.reported_space(second), Space { total: 1 << 40, available: 100 * MIB });
 }

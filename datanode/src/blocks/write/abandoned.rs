@@ -36,7 +36,7 @@ impl State {
 
     /// Returns all local copies of `key`'s block, including quarantined ones. These must not be overwritten either,
     /// because they may be the last copy of their data.
-    pub(crate) fn all_held(&self, key: ReplicaKey) -> Vec<Held> {
+    pub(crate) fn held_with_corrupt(&self, key: ReplicaKey) -> Vec<Held> {
         let mut held = self.held(key);
         let bad = self.inventory.of_block(key.block).filter(|(_, held)| !held.is_good());
         held.extend(bad.map(|(key, Replica { length, .. })| Held {
@@ -51,13 +51,13 @@ impl State {
 impl BlockStore {
     /// Registers an unfinished block that start-up found. If it exists in two data directories, the first one found is
     /// used.
-    pub(crate) fn take_in_open(&self, volume: &Arc<Volume>, found: FoundOpen) {
+    pub(crate) fn register_open_block(&self, volume: &Arc<Volume>, found: FoundOpen) {
         let FoundOpen { key, file_offset, length } = found;
         let name = ReplicaName::open(key, file_offset);
         let path = volume.layout().file(Place::Writing, &name, FileKind::Data);
         if self.state().open.get(key).is_some() {
             warn!(path = %path.display(), "ignoring an open block that is in two data directories");
-            self.state().open.leave_out(key.block, path);
+            self.state().open.mark_unloadable(key.block, path);
             return;
         }
         match volume.disk().open(&path, OpenMode::Write) {
@@ -70,7 +70,7 @@ impl BlockStore {
             }
             Err(cause) => {
                 warn!(path = %path.display(), %cause, "cannot open an abandoned block");
-                self.state().open.leave_out(key.block, path);
+                self.state().open.mark_unloadable(key.block, path);
             }
         }
     }
@@ -80,14 +80,14 @@ impl BlockStore {
     /// delete it, because a command for this key would delete the replica.
     ///
     /// If there is such an open block, this blocks while it verifies the whole replica.
-    pub(crate) fn remove_left_beside(self: &Arc<Self>, key: ReplicaKey) {
+    pub(crate) fn remove_superseded_open(self: &Arc<Self>, key: ReplicaKey) {
         let is_durable = |state: &State| {
             state.inventory.get(key).is_some_and(|held| held.state == ReplicaState::Final)
         };
         {
             let state = self.state();
             // Skip an unresponsive data directory, where I/O could block forever. The next start-up tries again.
-            let is_here = state.open.get(key).is_some_and(|file| !file.volume.is_silent());
+            let is_here = state.open.get(key).is_some_and(|file| !file.volume.is_unresponsive());
             if !is_here || !is_durable(&state) {
                 return;
             }
@@ -109,7 +109,7 @@ impl BlockStore {
     }
 
     /// Reports all abandoned open blocks to the namenode, which deletes those that it does not need.
-    pub(crate) fn tell_open(&self) {
+    pub(crate) fn report_abandoned(&self) {
         let left: Vec<(ReplicaKey, u64)> = {
             let state = self.state();
             state.open.without_writer().map(|(key, file)| (key, file.length())).collect()

@@ -16,8 +16,8 @@ use doldam_runtime::disk::OpenMode;
 use tokio_util::sync::CancellationToken;
 
 use super::assembly::Assembled;
-use super::open::{OpenFile, lead_to};
-use super::partial::{PartialReplica, Purpose, link_anew, remove_unfinished};
+use super::open::{OpenFile, groups_match_hash};
+use super::partial::{PartialReplica, Purpose, link_replacing, remove_unfinished};
 use crate::blocks::StoreError;
 use crate::blocks::format::layout::{FileKind, ReplicaName};
 use crate::blocks::format::sidecar::sidecar_bytes;
@@ -63,7 +63,7 @@ impl BlockStore {
         let original = self.open_to_read(twin.original, twin.length)?;
         let groups = original.groups(twin.length);
         let groups = groups.map_err(|failure| self.judge(&original, failure))?;
-        if original.file_offset() != twin.file_offset || !lead_to(&groups, &twin.value) {
+        if original.file_offset() != twin.file_offset || !groups_match_hash(&groups, &twin.value) {
             return Err(StoreError::OtherBytes { key: twin.original, length: twin.length });
         }
         let linked = match &original {
@@ -100,10 +100,10 @@ impl BlockStore {
         // If this data directory is full, fall back to a copy, which may fit in another directory.
         let Some(reservation) = volume.reserve(sidecar_bytes(twin.length)) else { return Ok(None) };
         let fenced = CancellationToken::new();
-        let claim = self.claim_anew(twin.key, &fenced)?;
+        let claim = self.claim_for_new_write(twin.key, &fenced)?;
         let name = ReplicaName::open(twin.key, twin.file_offset);
         let link = volume.layout().file(Place::Writing, &name, FileKind::Data);
-        let linked = link_anew(volume, &replica.data_path, &link);
+        let linked = link_replacing(volume, &replica.data_path, &link);
         // Fall back to a copy if the file system lacks hard links, the file has too many links, or the original was
         // just deleted.
         let Ok(data) = linked.and_then(|()| volume.disk().open(&link, OpenMode::Read)) else {

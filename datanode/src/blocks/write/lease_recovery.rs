@@ -10,11 +10,11 @@ use doldam_proto::digest::{ChainingValue, FileDigest};
 use doldam_proto::limits::GROUP_BYTES;
 use doldam_runtime::disk::DiskFile;
 
-use super::open::{OpenFile, lead_to};
+use super::open::{OpenFile, groups_match_hash};
 use super::partial::Purpose;
 use super::takeover::{Start, TakeOver};
 use crate::blocks::StoreError;
-use crate::blocks::store::{BlockStore, OpenReplica, no_answer};
+use crate::blocks::store::{BlockStore, OpenReplica, unresponsive_error};
 use crate::engine::open_blocks::to_recover;
 use crate::engine::outbox::ReplicaEvent;
 use crate::engine::replica::ReplicaKey;
@@ -98,8 +98,8 @@ impl BlockStore {
         for found in held {
             let from = ReplicaKey { generation: found.generation, ..key };
             let judged = self.copy(from, found.is_open).and_then(|copy| {
-                let has_shown = copy.leads_to(order.shown)?;
-                let has_floor = copy.leads_to(order.floor)?;
+                let has_shown = copy.has_prefix(order.shown)?;
+                let has_floor = copy.has_prefix(order.floor)?;
                 Ok((copy, has_shown, has_floor))
             });
             match judged {
@@ -139,8 +139,8 @@ impl BlockStore {
         }
         let file = self.state().open.get(key).cloned();
         let file = file.ok_or(StoreError::NotFound { key })?;
-        if file.volume.is_silent() {
-            return Err(no_answer(&file.volume));
+        if file.volume.is_unresponsive() {
+            return Err(unresponsive_error(&file.volume));
         }
         file.verify_again()?;
         Ok(Copy::Open(file))
@@ -156,7 +156,7 @@ impl BlockStore {
                 source: std::io::ErrorKind::NotFound.into(),
             });
         }
-        match self.state().open.left_out(key.block) {
+        match self.state().open.unloadable(key.block) {
             Some(path) => Err(StoreError::Disk {
                 path: path.to_owned(),
                 during: "opening an abandoned block",
@@ -168,7 +168,7 @@ impl BlockStore {
 
     /// Durably renames an open block to a new generation stamp, so that its old writers stay fenced after a restart.
     fn fence_durably(self: &Arc<Self>, from: ReplicaKey, to: ReplicaKey) -> Result<(), StoreError> {
-        let (file, _taken) = self.take_in_hand(from, to)?;
+        let (file, _taken) = self.claim_open_file(from, to)?;
         self.rename_open(&file, from, to)?;
         let folder = file.volume.layout().place(Place::Writing);
         let synced = file.volume.disk().sync_dir(&folder);
@@ -217,10 +217,10 @@ impl Copy {
     }
 
     /// Returns whether this copy has a prefix with the length and hash in `start`.
-    fn leads_to(&self, start: Option<BlockStart>) -> Result<bool, StoreError> {
+    fn has_prefix(&self, start: Option<BlockStart>) -> Result<bool, StoreError> {
         match start {
             Some(start) if start.length <= self.length() => {
-                Ok(lead_to(&self.groups(start.length)?, &start.chaining_value))
+                Ok(groups_match_hash(&self.groups(start.length)?, &start.chaining_value))
             }
             Some(_) | None => Ok(false),
         }

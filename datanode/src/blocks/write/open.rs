@@ -103,7 +103,7 @@ impl OpenFile {
 
     /// Records that this file is a copy that replaces `other`. If `other` was synced, this file inherits its durability
     /// guarantee.
-    pub(crate) fn stand_in_for(&self, other: &Self) {
+    pub(crate) fn inherit_durability(&self, other: &Self) {
         let was_synced = other.was_synced();
         self.view.lock().was_synced |= was_synced;
     }
@@ -354,7 +354,7 @@ pub(crate) fn tree_of(
 }
 
 /// Returns whether the group hashes `groups` combine to the block hash `value`.
-pub(crate) fn lead_to(groups: &[ChainingValue], value: &ChainingValue) -> bool {
+pub(crate) fn groups_match_hash(groups: &[ChainingValue], value: &ChainingValue) -> bool {
     subtree_value(groups).as_ref() == Some(value)
 }
 

@@ -33,7 +33,7 @@ use crate::engine::volume_choice;
 /// The disk space that a writer reserves at a time. Whole blocks are not reserved, because most are requested at full
 /// size but many stay small, and an empty disk of a few hundred MiB would appear full. The data directory's reserve
 /// keeps concurrent writers from filling the disk.
-pub(crate) const PROMISE_BYTES: u64 = 16 << 20;
+pub(crate) const RESERVATION_STEP_BYTES: u64 = 16 << 20;
 
 /// The reason why a block is being received. It determines how an interrupted block is handled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -81,8 +81,8 @@ impl BlockStore {
         length_max: u64,
     ) -> Result<PartialReplica, StoreError> {
         let fenced = CancellationToken::new();
-        let claim = self.claim_anew(key, &fenced)?;
-        let needed = length_max.min(PROMISE_BYTES);
+        let claim = self.claim_for_new_write(key, &fenced)?;
+        let needed = length_max.min(RESERVATION_STEP_BYTES);
         let (file, reservation) = self.create_open(key, file_offset, needed)?;
         let partial =
             self.partial(key, file, Purpose::Write, reservation, length_max, fenced, claim);
@@ -104,11 +104,11 @@ impl BlockStore {
     ) -> Result<(PartialReplica, Vec<ChainingValue>), StoreError> {
         let claim = self.claim_copy(key)?;
         if !may_resume {
-            self.forget_kept(key);
+            self.delete_partial_copy(key);
         }
-        let kept = self.take_kept(key, length).and_then(|(file, groups)| {
+        let kept = self.take_partial_copy(key, length).and_then(|(file, groups)| {
             let left = length - groups.len() as u64 * GROUP_BYTES;
-            let reservation = file.volume.reserve(left.min(PROMISE_BYTES));
+            let reservation = file.volume.reserve(left.min(RESERVATION_STEP_BYTES));
             if reservation.is_none() {
                 remove_unfinished(&file.volume, &file.path());
             }
@@ -118,7 +118,8 @@ impl BlockStore {
             kept
         } else {
             let (name, kind) = (ReplicaName::copy(key), FileKind::Copy);
-            let (file, reservation) = self.create(key, &name, kind, length.min(PROMISE_BYTES))?;
+            let (file, reservation) =
+                self.create(key, &name, kind, length.min(RESERVATION_STEP_BYTES))?;
             (file, reservation, Vec::new())
         };
         let fenced = CancellationToken::new();
@@ -175,7 +176,7 @@ impl BlockStore {
         loop {
             let (volume, reservation) = self.choose_volume(needed)?;
             let path = volume.layout().file(Place::Writing, name, kind);
-            match create_anew(&volume, &path) {
+            match create_replacing(&volume, &path) {
                 Ok(data) => {
                     let (offset, nothing) =
                         (name.file_offset.unwrap_or_default(), (0, Some(Vec::new())));
@@ -284,7 +285,7 @@ impl PartialReplica {
         let new = range.end.saturating_sub(range.start.max(self.preallocated_to.unwrap_or(0)));
         let needed = new.saturating_sub(self.reservation.outstanding());
         let left = self.length_max.saturating_sub(range.end);
-        if needed > 0 && !self.reservation.extend(needed + left.min(PROMISE_BYTES)) {
+        if needed > 0 && !self.reservation.extend(needed + left.min(RESERVATION_STEP_BYTES)) {
             return Err(StoreError::NoSpace { needed, available: self.volume.space().available });
         }
         Ok(new)
@@ -377,7 +378,7 @@ pub(crate) fn remove_unfinished(volume: &Volume, path: &Path) {
 }
 
 /// Creates a hard link to `path` at `link`, replacing any file that a failed deletion left there.
-pub(crate) fn link_anew(volume: &Volume, path: &Path, link: &Path) -> io::Result<()> {
+pub(crate) fn link_replacing(volume: &Volume, path: &Path, link: &Path) -> io::Result<()> {
     match volume.disk().hard_link(path, link) {
         Err(cause) if cause.kind() == io::ErrorKind::AlreadyExists => {
             volume.disk().remove_file(link)?;
@@ -388,7 +389,7 @@ pub(crate) fn link_anew(volume: &Volume, path: &Path, link: &Path) -> io::Result
 }
 
 /// Creates a file at `path`, replacing any file that a failed deletion left there.
-pub(crate) fn create_anew(volume: &Volume, path: &Path) -> io::Result<Box<dyn DiskFile>> {
+pub(crate) fn create_replacing(volume: &Volume, path: &Path) -> io::Result<Box<dyn DiskFile>> {
     match volume.disk().open(path, OpenMode::CreateNew) {
         Err(cause) if cause.kind() == io::ErrorKind::AlreadyExists => {
             volume.disk().remove_file(path)?;

@@ -27,10 +27,10 @@ const KEPT_MAX: usize = 4;
 /// The prefixes kept from interrupted re-replications, oldest first.
 #[derive(Default)]
 pub(crate) struct PartialCopies {
-    parts: Mutex<VecDeque<Kept>>,
+    parts: Mutex<VecDeque<KeptPrefix>>,
 }
 
-struct Kept {
+struct KeptPrefix {
     key: ReplicaKey,
     file: Arc<OpenFile>,
     /// When the expiry check first saw this entry. The store has no clock, so it cannot record the time of insertion.
@@ -45,18 +45,18 @@ impl PartialCopies {
     }
 
     /// Adds a prefix. Returns the oldest entry if it was evicted to stay within `KEPT_MAX`.
-    fn push(&self, key: ReplicaKey, file: Arc<OpenFile>) -> Option<Kept> {
+    fn push(&self, key: ReplicaKey, file: Arc<OpenFile>) -> Option<KeptPrefix> {
         let mut parts = self.parts.lock();
-        parts.push_back(Kept { key, file, seen: None });
+        parts.push_back(KeptPrefix { key, file, seen: None });
         if parts.len() > KEPT_MAX { parts.pop_front() } else { None }
     }
 
-    fn take_old(&self, folder: VolumeIndex, now: Uptime) -> Vec<Kept> {
+    fn take_old(&self, folder: VolumeIndex, now: Uptime) -> Vec<KeptPrefix> {
         let mut parts = self.parts.lock();
         for kept in parts.iter_mut() {
             kept.seen.get_or_insert(now);
         }
-        let is_old = |kept: &Kept| {
+        let is_old = |kept: &KeptPrefix| {
             let is_due = kept.seen.is_some_and(|at| now.saturating_sub(at) >= KEPT_FOR);
             is_due && kept.file.volume.index() == folder
         };
@@ -70,8 +70,8 @@ impl BlockStore {
     /// Keeps the file of an interrupted re-replication for the next attempt. No write may be in progress.
     pub(crate) fn keep_copy(&self, key: ReplicaKey, file: Arc<OpenFile>) {
         // An evicted file on an unresponsive data directory is left for the next start-up to delete.
-        if let Some(oldest) = self.kept_copies().push(key, file)
-            && !oldest.file.volume.is_silent()
+        if let Some(oldest) = self.copy_prefixes().push(key, file)
+            && !oldest.file.volume.is_unresponsive()
         {
             remove_unfinished(&oldest.file.volume, &oldest.file.path());
         }
@@ -79,12 +79,12 @@ impl BlockStore {
 
     /// Takes the prefix kept for a block of `length` bytes. Returns its file, truncated to whole 64 KiB groups, and the
     /// hashes of those groups. An unusable prefix is deleted. The caller must have claimed the block.
-    pub(crate) fn take_kept(
+    pub(crate) fn take_partial_copy(
         &self,
         key: ReplicaKey,
         length: u64,
     ) -> Option<(Arc<OpenFile>, Vec<ChainingValue>)> {
-        let file = self.kept_copies().take(key)?;
+        let file = self.copy_prefixes().take(key)?;
         // Keep less than the whole block, so that the resumed transfer still has a last frame to send.
         let kept = file.length().min(length.saturating_sub(1)) / GROUP_BYTES * GROUP_BYTES;
         let usable = (kept > 0 && !file.volume.has_failed()).then(|| {
@@ -100,16 +100,16 @@ impl BlockStore {
     }
 
     /// Deletes the prefix kept from an interrupted re-replication of `key`, if there is one.
-    pub(crate) fn forget_kept(&self, key: ReplicaKey) {
-        if let Some(file) = self.kept_copies().take(key) {
+    pub(crate) fn delete_partial_copy(&self, key: ReplicaKey) {
+        if let Some(file) = self.copy_prefixes().take(key) {
             remove_unfinished(&file.volume, &file.path());
         }
     }
 
     /// Deletes the expired prefixes in one data directory. Performs blocking I/O on that directory only, so that a hung
     /// disk does not stall the maintenance of the others.
-    pub(crate) fn expire_kept(&self, folder: VolumeIndex, now: Uptime) {
-        for kept in self.kept_copies().take_old(folder, now) {
+    pub(crate) fn expire_partial_copies(&self, folder: VolumeIndex, now: Uptime) {
+        for kept in self.copy_prefixes().take_old(folder, now) {
             remove_unfinished(&kept.file.volume, &kept.file.path());
         }
     }

@@ -42,7 +42,7 @@ use doldam_proto::digest::group::group_chaining_value;
 use doldam_runtime::disk::OpenMode;
 use doldam_runtime::planted::{Bug, is_planted};
 
-use super::partial::{PartialReplica, Purpose, create_anew, remove_unfinished};
+use super::partial::{PartialReplica, Purpose, create_replacing, remove_unfinished};
 use crate::blocks::StoreError;
 use crate::blocks::format::layout::{FileKind, ReplicaName};
 use crate::blocks::format::sidecar::encode_sidecar;
@@ -149,7 +149,7 @@ impl PartialReplica {
             SyncMode::Synced
         } else if sync || self.replaces_durable() {
             if is_logged() { SyncMode::Logged } else { SyncMode::Synced }
-        } else if self.store.late_syncs().has_room() {
+        } else if self.store.deferred_syncs().has_room() {
             SyncMode::Unsynced
         } else {
             SyncMode::Synced
@@ -198,7 +198,7 @@ impl PartialReplica {
 
     fn write_sidecar(&self, aside: &Path, bytes: &[u8], sync: bool) -> Result<(), StoreError> {
         let failed = |during| StoreError::disk(aside, during);
-        let side = create_anew(&self.volume, aside).map_err(failed("creating a sidecar"))?;
+        let side = create_replacing(&self.volume, aside).map_err(failed("creating a sidecar"))?;
         side.write_all_at(bytes, 0).map_err(failed("writing a sidecar"))?;
         if sync && !is_planted(Bug::AckBeforeSync) {
             self.sync_data()?;
@@ -256,8 +256,10 @@ impl PartialReplica {
             remove_unfinished(&open.volume, &open.path());
         }
         match state {
-            ReplicaState::Unsynced if is_logged => self.store.late_syncs().push_logged(self.key),
-            ReplicaState::Unsynced => self.store.late_syncs().push(self.key, false),
+            ReplicaState::Unsynced if is_logged => {
+                self.store.deferred_syncs().push_logged(self.key)
+            }
+            ReplicaState::Unsynced => self.store.deferred_syncs().push(self.key, false),
             ReplicaState::Final | ReplicaState::Quarantined => {}
         }
         if let Some(bad) = replaced {

@@ -2,7 +2,7 @@
 //!
 //! 1. [`begin_take_over`](BlockStore::begin_take_over) claims the block with its new generation stamp. From then on,
 //!    older stamps are rejected and their writers are fenced.
-//! 2. [`writers_out`](BlockStore::writers_out) waits until each of those writers has dropped its [`PartialReplica`],
+//! 2. [`wait_for_older_writers`](BlockStore::wait_for_older_writers) waits until each of those writers has dropped its [`PartialReplica`],
 //!    without which it cannot write.
 //! 3. [`take_over`](BlockStore::take_over) finds the newest copy that has the requested prefix, checks the prefix
 //!    against the requested hash, truncates the rest, and renames the file to the new generation stamp.
@@ -23,9 +23,10 @@ use doldam_proto::limits::GROUP_BYTES;
 use doldam_runtime::disk::{DiskFile, OpenMode};
 use tokio_util::sync::CancellationToken;
 
-use super::open::{OpenFile, lead_to, tree_of};
+use super::open::{OpenFile, groups_match_hash, tree_of};
 use super::partial::{
-    PROMISE_BYTES, PartialReplica, Purpose, create_anew, link_anew, remove_unfinished,
+    PartialReplica, Purpose, RESERVATION_STEP_BYTES, create_replacing, link_replacing,
+    remove_unfinished,
 };
 use crate::blocks::StoreError;
 use crate::blocks::format::layout::{FileKind, ReplicaName};
@@ -89,7 +90,7 @@ impl BlockStore {
     /// # Errors
     ///
     /// Fails if such a claim is still held after `timeouts`.
-    pub(crate) async fn writers_out(
+    pub(crate) async fn wait_for_older_writers(
         &self,
         key: ReplicaKey,
         timeouts: Duration,
@@ -164,7 +165,7 @@ impl BlockStore {
             };
             match taken {
                 Ok((file, tree)) => {
-                    let left = (start.length_max - start.length).min(PROMISE_BYTES);
+                    let left = (start.length_max - start.length).min(RESERVATION_STEP_BYTES);
                     let full = StoreError::NoSpace {
                         needed: left,
                         available: file.volume.space().available,
@@ -194,22 +195,22 @@ impl BlockStore {
         start: Start,
     ) -> Result<(Arc<OpenFile>, BlockTree), StoreError> {
         let from = ReplicaKey { generation: source.generation, ..key };
-        let (file, _taken) = self.take_in_hand(from, key)?;
+        let (file, _taken) = self.claim_open_file(from, key)?;
         file.verify_again()?;
         if file.length() < start.length {
             return Err(StoreError::OtherBytes { key, length: start.length });
         }
         let groups = file.groups(start.length)?;
-        if file.file_offset != start.file_offset || !lead_to(&groups, &start.value) {
+        if file.file_offset != start.file_offset || !groups_match_hash(&groups, &start.value) {
             return Err(StoreError::OtherBytes { key, length: start.length });
         }
         let tree = file.tree(from, start.length, &groups)?;
         check_usable(&file.volume, start.length_max)?;
-        if !may_share_file(&self.state().all_held(key), source, start.length) {
+        if !may_share_file(&self.state().held_with_corrupt(key), source, start.length) {
             let (data, path) = (file.data(), file.path());
             let bytes = Bytes { key: from, data, path: &path, groups: &groups };
             let copied = self.copy_to(&file.volume, key, start, bytes)?;
-            copied.stand_in_for(&file);
+            copied.inherit_durability(&file);
             return Ok((copied, tree));
         }
         let file = if file.is_doubtful() {
@@ -243,20 +244,20 @@ impl BlockStore {
         let replica = self.open(from)?;
         let groups = replica.groups(start.length)?;
         let file_offset = replica.sidecar.header().file_offset;
-        if file_offset != start.file_offset || !lead_to(&groups, &start.value) {
+        if file_offset != start.file_offset || !groups_match_hash(&groups, &start.value) {
             return Err(StoreError::OtherBytes { key, length: start.length });
         }
         let (data, path) = (&*replica.data, &replica.data_path);
         let tree = tree_of(from, data, path, file_offset, start.length, &groups)?;
         let volume = Arc::clone(self.volume(replica.volume));
         check_usable(&volume, start.length_max)?;
-        if !may_share_file(&self.state().all_held(key), source, start.length) {
+        if !may_share_file(&self.state().held_with_corrupt(key), source, start.length) {
             let bytes = Bytes { key: from, data, path, groups: &groups };
             return Ok((self.copy_to(&volume, key, start, bytes)?, tree));
         }
         let name = ReplicaName::open(key, file_offset);
         let link = volume.layout().file(Place::Writing, &name, FileKind::Data);
-        let opened = link_anew(&volume, path, &link)
+        let opened = link_replacing(&volume, path, &link)
             .and_then(|()| volume.disk().open(&link, OpenMode::Write));
         let data = match opened {
             // Fall back to a copy if the file system lacks hard links or the file has too many links.
@@ -276,7 +277,7 @@ impl BlockStore {
 
     /// Claims the open block `key`, and returns its file and the claim. The caller already holds a claim on `by`, so no
     /// new claim is returned if the two keys are equal.
-    pub(crate) fn take_in_hand(
+    pub(crate) fn claim_open_file(
         self: &Arc<Self>,
         key: ReplicaKey,
         by: ReplicaKey,
@@ -337,8 +338,8 @@ impl BlockStore {
         let mut reservation =
             volume.reserve(needed).ok_or(StoreError::NoSpace { needed, available })?;
         let failed = |cause| StoreError::disk(&aside, "copying a block")(cause);
-        self.forget_kept(key);
-        let copied = create_anew(volume, &aside).map_err(failed).and_then(|data| {
+        self.delete_partial_copy(key);
+        let copied = create_replacing(volume, &aside).map_err(failed).and_then(|data| {
             from.copy(volume, &*data, &aside, start)?;
             let synced = if replaced.is_some() { data.sync_data() } else { Ok(()) };
             let named = synced.and_then(|()| volume.disk().rename(&aside, &path));
@@ -351,7 +352,7 @@ impl BlockStore {
         let (volume, offset) = (Arc::clone(volume), start.file_offset);
         let file = Arc::new(OpenFile::new(volume, path, offset, key.generation, data, known));
         if let Some(replaced) = replaced {
-            file.stand_in_for(&replaced);
+            file.inherit_durability(&replaced);
         }
         self.state().open.insert(key, Arc::clone(&file));
         Ok(file)

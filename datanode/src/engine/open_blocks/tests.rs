@@ -56,18 +56,18 @@ fn a_repair_copy_is_refused_by_replicas_and_other_copies_only() {
 #[test]
 fn what_was_left_is_not_begun_anew_and_what_is_in_hand_is_nobody_elses() {
     let mut blocks = Blocks::default();
-    blocks.claim_anew(key(1), 1, None).unwrap();
+    blocks.claim_for_new_write(key(1), 1, None).unwrap();
     blocks.insert(key(1), "file");
-    assert_eq!(blocks.claim_anew(key(1), 2, None), Err(Refusal::Claimed));
+    assert_eq!(blocks.claim_for_new_write(key(1), 2, None), Err(Refusal::Claimed));
     assert_eq!(blocks.take(key(1), Claimed::Taken), Err(Refusal::Claimed));
     assert_eq!(blocks.without_writer().count(), 0);
     blocks.release(key(1));
     assert_eq!(blocks.without_writer().collect::<Vec<_>>(), [(key(1), &"file")]);
-    assert_eq!(blocks.claim_anew(key(1), 2, None), Err(Refusal::Left));
+    assert_eq!(blocks.claim_for_new_write(key(1), 2, None), Err(Refusal::Left));
     blocks.take(key(1), Claimed::Taken).unwrap();
     blocks.remove(key(1));
     blocks.release(key(1));
-    blocks.claim_anew(key(1), 2, None).unwrap();
+    blocks.claim_for_new_write(key(1), 2, None).unwrap();
 }
 
 #[test]
@@ -107,7 +107,7 @@ fn the_highest_id_is_known_wherever_it_was_seen() {
     assert_eq!(blocks.last_block(), Some(BlockId(8)));
     blocks.fence(ReplicaKey::new(9, 2));
     assert_eq!(blocks.last_block(), Some(BlockId(9)));
-    blocks.leave_out(BlockId(10), "a file".into());
+    blocks.mark_unloadable(BlockId(10), "a file".into());
     assert_eq!(blocks.last_block(), Some(BlockId(10)));
 }
 

@@ -115,7 +115,7 @@ fn a_copy_must_be_the_one_that_was_ordered() {
     let block = bytes(GROUP + 1);
     let whole = frame(0, 0, &block, Some(&block));
     let value = subtree_value(&values(0, &block)).unwrap();
-    let order = |length, value| Some(Ordered { length, value });
+    let order = |length, value| Some(ExpectedReplica { length, value });
     let mut receiver =
         BlockReceiver::new(0, 4 * GROUP_BYTES, order(GROUP_BYTES + 1, value)).unwrap();
     take(&mut receiver, &whole).unwrap();
@@ -123,10 +123,10 @@ fn a_copy_must_be_the_one_that_was_ordered() {
     let another = ChainingValue([7; 32]);
     let mut receiver =
         BlockReceiver::new(0, 4 * GROUP_BYTES, order(GROUP_BYTES + 1, another)).unwrap();
-    assert!(matches!(take(&mut receiver, &whole), Err(ReceiveError::NotAsOrdered { .. })));
+    assert!(matches!(take(&mut receiver, &whole), Err(ReceiveError::UnexpectedCopy { .. })));
     let mut receiver =
         BlockReceiver::new(0, 4 * GROUP_BYTES, order(GROUP_BYTES + 2, value)).unwrap();
-    assert!(matches!(take(&mut receiver, &whole), Err(ReceiveError::NotAsOrdered { .. })));
+    assert!(matches!(take(&mut receiver, &whole), Err(ReceiveError::UnexpectedCopy { .. })));
     let receiver = BlockReceiver::new(0, 4 * GROUP_BYTES, order(GROUP_BYTES, value)).unwrap();
     assert!(matches!(receiver.check_header(&whole.0), Err(ReceiveError::TooLong { .. })));
 }
@@ -232,7 +232,7 @@ fn a_group_that_comes_again_is_what_it_was_and_no_shorter() {
     other[GROUP + 999] ^= 1;
     let other = again(0, GROUP + 1000, &other, false);
     let refused = take(&mut begun(), &other);
-    assert_eq!(refused, Err(ReceiveError::NotTheSame { offset: GROUP_BYTES }));
+    assert_eq!(refused, Err(ReceiveError::ResentBytesDiffer { offset: GROUP_BYTES }));
     // The resent frame must start exactly at the start of the partial group.
     for offset in [0, 2 * GROUP_BYTES] {
         let refused = begun().check_header(&FrameHeader::data(offset, 2 * GROUP, false));

@@ -22,21 +22,21 @@ use tracing::debug;
 
 use crate::blocks::StoreError;
 use crate::blocks::format::sidecar::groups_of;
-use crate::blocks::write::open::lead_to;
+use crate::blocks::write::open::groups_match_hash;
 use crate::engine::replica::ReplicaKey;
 use crate::node::Node;
 use crate::security::access::{PieceAccess, Relay};
 use crate::stream::failure::{Failure, chain};
 
 /// The reason why reading a source range ended early.
-enum Trouble {
+enum PieceError {
     /// The data could not be stored, so trying another replica would not help.
     Storing(StoreError),
     /// This source replica failed. Another may work.
     Source(Failure),
 }
 
-impl<F: Into<Failure>> From<F> for Trouble {
+impl<F: Into<Failure>> From<F> for PieceError {
     fn from(failure: F) -> Self {
         Self::Source(failure.into())
     }
@@ -63,21 +63,21 @@ pub(crate) async fn read_piece(
     let (at, end) = (piece.start, piece.start + piece.length);
     let mut wanted = Wanted { source: &piece.source, at, end };
     let local = if access.is_local {
-        read_here(node, &mut wanted, &mut take).await
+        read_local(node, &mut wanted, &mut take).await
     } else {
         Err(TokenError::OtherNode.into())
     };
     let mut refusal = match local {
         Ok(()) => return Ok(()),
-        Err(Trouble::Storing(failure)) => return Err(failure.into()),
-        Err(Trouble::Source(failure)) => failure,
+        Err(PieceError::Storing(failure)) => return Err(failure.into()),
+        Err(PieceError::Source(failure)) => failure,
     };
     let here = node.membership.node_id();
     for replica in piece.source.replicas.iter().filter(|replica| Some(replica.id) != here) {
-        match read_there(node, replica, &mut wanted, &access.relay, &mut take).await {
+        match read_remote(node, replica, &mut wanted, &access.relay, &mut take).await {
             Ok(()) => return Ok(()),
-            Err(Trouble::Storing(failure)) => return Err(failure.into()),
-            Err(Trouble::Source(failure)) => {
+            Err(PieceError::Storing(failure)) => return Err(failure.into()),
+            Err(PieceError::Source(failure)) => {
                 debug!(block = %piece.source.id, %replica, %failure, "a source of a new block failed");
                 refusal = failure;
             }
@@ -87,11 +87,11 @@ pub(crate) async fn read_piece(
 }
 
 /// Reads the wanted range from the local replica.
-async fn read_here(
+async fn read_local(
     node: &Node,
     wanted: &mut Wanted<'_>,
     take: &mut impl FnMut(&[u8]) -> Result<(), StoreError>,
-) -> Result<(), Trouble> {
+) -> Result<(), PieceError> {
     let source = wanted.source;
     let key = ReplicaKey { block: source.id, generation: source.generation };
     let readable = node.store.open_to_read(key, source.length)?;
@@ -102,7 +102,9 @@ async fn read_here(
     }
     let groups = readable.groups(source.length);
     let groups = groups.map_err(|failure| node.store.judge(&readable, failure))?;
-    if readable.file_offset() != source.offset || !lead_to(&groups, &source.chaining_value) {
+    if readable.file_offset() != source.offset
+        || !groups_match_hash(&groups, &source.chaining_value)
+    {
         return Err(StoreError::OtherBytes { key, length: source.length }.into());
     }
     let mut buffer = node.buffers.take();
@@ -119,7 +121,7 @@ async fn read_here(
             let damage = StoreError::Damaged { key, what };
             return Err(node.store.judge(&readable, damage).into());
         };
-        take(verified).map_err(Trouble::Storing)?;
+        take(verified).map_err(PieceError::Storing)?;
         // Let the other streams on this thread run.
         tokio::task::yield_now().await;
     }
@@ -127,15 +129,15 @@ async fn read_here(
 }
 
 /// Reads the wanted range from another datanode.
-async fn read_there(
+async fn read_remote(
     node: &Node,
     replica: &NodeAddress,
     wanted: &mut Wanted<'_>,
     relay: &Relay,
     take: &mut impl FnMut(&[u8]) -> Result<(), StoreError>,
-) -> Result<(), Trouble> {
+) -> Result<(), PieceError> {
     let gone = |cause: StreamError| Failure::downstream(replica, chain(&cause));
-    let wrong = |what: &str| Trouble::Source(Failure::downstream(replica, what));
+    let wrong = |what: &str| PieceError::Source(Failure::downstream(replica, what));
     let pool = node.pool_to(replica.id, relay)?;
     let request = wire::BlockRequest { token: relay.token.clone(), ..wanted.request(relay).into() };
     let asked = pool.request::<wire::BlockResponse>(&replica.address, &request).await;
@@ -178,7 +180,7 @@ async fn read_there(
         let Some(verified) = wanted.verified(position, &values[first..], &buffer) else {
             return Err(wrong("checksum mismatch in its replica"));
         };
-        take(verified).map_err(Trouble::Storing)?;
+        take(verified).map_err(PieceError::Storing)?;
         position = next;
     }
     connection.put_back();

@@ -74,7 +74,7 @@ async fn a_source_that_fails_its_own_check_copies_nothing_and_reports_itself() {
         target.until(|target| target.node.active_streams() == 0).await;
         for now in [0, 60] {
             let now = Duration::from_secs(now);
-            target.store.expire_kept(VolumeIndex(0), now);
+            target.store.expire_partial_copies(VolumeIndex(0), now);
         }
         assert!(target.files().is_empty(), "what came before was kept for a while");
         assert!(events(&target).is_empty());
@@ -170,7 +170,7 @@ impl Pair {
 }
 
 /// Asserts that the copy was throttled: it paused three times, after every frame but the last.
-fn assert_gave_way(took: Duration) {
+fn assert_throttled(took: Duration) {
     assert!((3 * 80..=3 * 100).contains(&took.as_millis()), "{took:?}");
 }
 
@@ -178,14 +178,14 @@ fn assert_gave_way(took: Duration) {
 async fn a_copy_gives_way_to_a_client_of_its_source() {
     let pair = Pair::start().await;
     let _client = pair.source.node.streams.enter();
-    assert_gave_way(pair.time_of_copy().await);
+    assert_throttled(pair.time_of_copy().await);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_copy_gives_way_to_a_client_of_its_target() {
     let pair = Pair::start().await;
     let _client = pair.target.node.streams.enter();
-    assert_gave_way(pair.time_of_copy().await);
+    assert_throttled(pair.time_of_copy().await);
 }
 
 #[tokio::test(start_paused = true)]
@@ -200,7 +200,7 @@ async fn a_copy_waits_for_nobody_if_there_is_nobody_else() {
 async fn a_copy_gives_way_to_a_client_that_is_between_two_requests() {
     let pair = Pair::start().await;
     pair.read().await;
-    assert_gave_way(pair.time_of_copy().await);
+    assert_throttled(pair.time_of_copy().await);
 }
 
 #[tokio::test(start_paused = true)]

@@ -156,7 +156,7 @@ async fn flip_each(
     for (end, at) in data.chain((0..side_bytes).map(|at| ("side", at))) {
         let id = ids.replace(ids.get() + 1);
         store_block(&node.store, key(id), block, false);
-        node.store.sync_late(); // Gives the sidecar its final name.
+        node.store.sync_all_deferred(); // Gives the sidecar its final name.
         let name = format!("blocks/{:02x}/{id:016x}_1_{}.{end}", id % 64, block.len());
         let path = node.dir.path().join(name);
         let mut content = std::fs::read(&path).unwrap();

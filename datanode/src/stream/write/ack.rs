@@ -34,8 +34,8 @@ pub(crate) struct AckTracker {
     forwarded: Notify,
     work: Work,
     /// The latest timings from the downstream datanodes. The flag below is set until they are passed upstream.
-    work_behind: Mutex<Vec<wire::NodeTiming>>,
-    has_work_behind: AtomicBool,
+    downstream_timings: Mutex<Vec<wire::NodeTiming>>,
+    has_downstream_timings: AtomicBool,
 }
 
 /// The bytes that this datanode has stored for a write, and the time that it has spent.
@@ -63,8 +63,8 @@ impl AckTracker {
             acknowledge: Notify::new(),
             forwarded: Notify::new(),
             work: Work::default(),
-            work_behind: Mutex::default(),
-            has_work_behind: AtomicBool::new(false),
+            downstream_timings: Mutex::default(),
+            has_downstream_timings: AtomicBool::new(false),
         }
     }
 
@@ -123,8 +123,8 @@ impl AckTracker {
         if !progress.timings.is_empty() {
             let mut timings = progress.timings;
             timings.truncate(REPLICATION_MAX as usize);
-            *self.work_behind.lock() = timings;
-            self.has_work_behind.store(true, Ordering::Relaxed);
+            *self.downstream_timings.lock() = timings;
+            self.has_downstream_timings.store(true, Ordering::Relaxed);
         }
         self.work.moved.fetch_add(1, Ordering::Relaxed);
         self.acknowledge.notify_one();
@@ -159,7 +159,7 @@ impl AckTracker {
     }
 
     /// Returns whether an acknowledgement or the final response from the next datanode is outstanding.
-    pub(crate) fn is_owed_an_answer(&self) -> bool {
+    pub(crate) fn awaits_response(&self) -> bool {
         let (sent, to_sync) =
             (self.sent.load(Ordering::Relaxed), self.to_sync.load(Ordering::Relaxed));
         self.is_finishing() || self.progress.lock().outstanding(sent, to_sync) > 0
@@ -207,7 +207,7 @@ impl AckTracker {
                 continue; // Send nothing without progress, so that the sender detects a stalled pipeline.
             }
             let is_due = is_due || bytes - reported >= REPORT_BYTES;
-            let timings = if self.has_work_behind.swap(false, Ordering::Relaxed) || is_due {
+            let timings = if self.has_downstream_timings.swap(false, Ordering::Relaxed) || is_due {
                 (reported, moved_before) = (bytes, moved);
                 self.timings(node_id)
             } else {
@@ -231,7 +231,7 @@ impl AckTracker {
             store_us: micros(&self.work.store_ns),
             forward_us: micros(&self.work.forward_ns),
         }];
-        timings.extend_from_slice(&self.work_behind.lock());
+        timings.extend_from_slice(&self.downstream_timings.lock());
         timings.truncate(REPLICATION_MAX as usize);
         timings
     }

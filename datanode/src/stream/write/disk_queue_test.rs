@@ -9,7 +9,7 @@ use doldam_runtime::connection::BlockConnection;
 
 use crate::stream::failure::Code;
 use crate::testing::cluster::{
-    TestNode, frames, frames_behind, key, of_generation, put, read_verified, request, send_write,
+    TestNode, frames, frames_after, key, of_generation, put, read_verified, request, send_write,
     write_request,
 };
 use crate::testing::{Fault, Operation, bytes, tree_of};
@@ -105,7 +105,7 @@ async fn a_fenced_writer_keeps_the_block_until_its_write_has_ended() {
     let chaining_value = tree_of(0, &block[..kept as usize]).1.chaining_value;
     let resume = Some(Resume { length: kept, chaining_value, holders: vec![NodeId(1)] });
     let write = WriteBlock { resume, ..write_request(newer, &[&node], Durability::All) };
-    let rest = frames_behind(0, &block, kept, MIB);
+    let rest = frames_after(0, &block, kept, MIB);
     send_write(&mut node.connect().await, write, &rest).await.1.unwrap();
     node.store.verify(newer, None).unwrap();
     assert_eq!(node.disk.direct_bytes(Operation::Write), 2 * MIB as u64);

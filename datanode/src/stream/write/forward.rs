@@ -57,7 +57,7 @@ pub(crate) async fn open(
 ///
 /// # Errors
 /// Fails if the target refuses, times out or sends an invalid response.
-pub(crate) async fn what_is_there(
+pub(crate) async fn request_resume_offset(
     connection: &mut PooledConnection,
     next: &NodeAddress,
     length: u64,
@@ -124,7 +124,7 @@ pub(crate) async fn watch(
     use wire::block_response::Kind;
     let mut silent_since: Option<Instant> = None;
     loop {
-        let owed = tracker.is_owed_an_answer();
+        let owed = tracker.awaits_response();
         silent_since = if owed { silent_since.or_else(|| Some(Instant::now())) } else { None };
         // The longer sync timeout applies only once all bytes are acknowledged. Before that, the network may have
         // failed.

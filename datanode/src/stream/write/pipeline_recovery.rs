@@ -13,7 +13,7 @@ use super::Next;
 use super::forward::{self, Timeouts};
 use crate::blocks::write::partial::PartialReplica;
 use crate::blocks::write::takeover::Start;
-use crate::engine::receive::{BlockReceiver, Ordered};
+use crate::engine::receive::{BlockReceiver, ExpectedReplica};
 use crate::engine::replica::ReplicaKey;
 use crate::node::Node;
 use crate::security::access::Relay;
@@ -21,7 +21,7 @@ use crate::stream::failure::{Code, Failure};
 use doldam_runtime::tasks::run_blocking;
 
 /// A block write that is set up and ready to receive frames.
-pub(crate) struct Begun {
+pub(crate) struct BegunWrite {
     /// The unfinalized replica being written.
     pub(crate) partial: PartialReplica,
     /// Validates the incoming frames.
@@ -38,8 +38,8 @@ pub(crate) async fn begin(
     request: &WriteBlock,
     here: NodeId,
     key: ReplicaKey,
-    ordered: Option<Ordered>,
-) -> Result<Begun, Failure> {
+    ordered: Option<ExpectedReplica>,
+) -> Result<BegunWrite, Failure> {
     let (file_offset, block_bytes) = (request.file_offset, request.block_bytes.get());
     let receiver = BlockReceiver::new(file_offset, block_bytes, ordered)?;
     if let Some(resume) = &request.resume {
@@ -47,18 +47,18 @@ pub(crate) async fn begin(
     }
     let Some(copy) = ordered else {
         let partial = node.store.begin_write(key, file_offset, block_bytes)?;
-        return Ok(Begun { partial, receiver });
+        return Ok(BegunWrite { partial, receiver });
     };
     // Only a copy with a single target resumes. In a longer pipeline, a datanode would have to send the next one the
     // bytes it lacks.
     let may_resume = request.position == 0 && request.downstream.is_empty();
     let (partial, groups) = node.store.begin_copy(key, copy.length, may_resume)?;
     if groups.is_empty() {
-        return Ok(Begun { partial, receiver });
+        return Ok(BegunWrite { partial, receiver });
     }
     let tree = BlockTree::from_full_groups(file_offset, groups, None);
     node.metrics.resumed(tree.length());
-    Ok(Begun { partial, receiver: BlockReceiver::resumed(tree, block_bytes, ordered)? })
+    Ok(BegunWrite { partial, receiver: BlockReceiver::resumed(tree, block_bytes, ordered)? })
 }
 
 async fn resume_here(
@@ -67,13 +67,13 @@ async fn resume_here(
     here: NodeId,
     key: ReplicaKey,
     (file_offset, block_bytes): (u64, u64),
-) -> Result<Begun, Failure> {
+) -> Result<BegunWrite, Failure> {
     if !resume.holders.contains(&here) {
         let message = format!("cannot resume {key}: datanode {here} is not listed as having it");
         return Err(Failure::here(Code::BadRequest, message));
     }
     let take = node.store.begin_take_over(key)?;
-    node.store.writers_out(key, node.config.downstream_timeout.0).await?;
+    node.store.wait_for_older_writers(key, node.config.downstream_timeout.0).await?;
     let start = Start {
         file_offset,
         length: resume.length,
@@ -85,7 +85,7 @@ async fn resume_here(
     let taken = run_blocking(move || store.take_over(take, start)).await;
     let (partial, tree) =
         taken.map_err(|_panicked| Failure::here(Code::Disk, "resuming a block failed"))??;
-    Ok(Begun { partial, receiver: BlockReceiver::resumed(tree, block_bytes, None)? })
+    Ok(BegunWrite { partial, receiver: BlockReceiver::resumed(tree, block_bytes, None)? })
 }
 
 /// Connects to the next datanode of the pipeline, if there is one. If it has the block's prefix, it is asked to resume

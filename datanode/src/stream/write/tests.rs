@@ -77,7 +77,7 @@ async fn each_durability_syncs_where_it_promises_and_says_so() {
             assert_eq!(node.disk.syncs() - before, if synced { 3 } else { 0 });
         }
     }
-    nodes[2].store.sync_late();
+    nodes[2].store.sync_all_deferred();
     for block_id in [2, 3] {
         let held = nodes[2].store.state().inventory.get(key(block_id)).unwrap();
         assert_eq!(held.state, ReplicaState::Final);

@@ -64,7 +64,7 @@ pub(super) async fn create(target: &Target<'_>) -> Result<Response, HttpError> {
 pub(super) async fn delete(target: &Target<'_>) -> Result<Response, HttpError> {
     let options: DeleteOptions = target.options()?;
     let (path, client) = (parse_path(&target.path)?, target.client().await?);
-    if target.conditions.guard_a_change() {
+    if target.conditions.has_write_precondition() {
         target.check_source().await?;
     }
     if let Some((directory, name)) = snapshot_at(&path) {

@@ -64,14 +64,14 @@ impl Conditions {
     }
 
     /// Returns whether the request has any precondition that applies to a modification.
-    pub(super) fn guard_a_change(&self) -> bool {
+    pub(super) fn has_write_precondition(&self) -> bool {
         self.if_match.is_some()
             || self.if_none_match.is_some()
             || self.if_unmodified_since.is_some()
     }
 
     /// Whether `If-Match` is present.
-    pub(super) fn require_a_match(&self) -> bool {
+    pub(super) fn has_if_match(&self) -> bool {
         self.if_match.is_some()
     }
 

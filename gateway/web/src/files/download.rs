@@ -127,7 +127,7 @@ async fn send(target: &Target<'_>, reader: FileReader) -> Result<Response, HttpE
             *response.status_mut() = StatusCode::PARTIAL_CONTENT;
             range
         }
-        Part::Beyond => {
+        Part::Unsatisfiable => {
             let error = format!("{}: the range is outside the file of {length} bytes", target.path);
             let next_step = "request a range within the file";
             let error = HttpError::new(StatusCode::RANGE_NOT_SATISFIABLE, error, next_step);
@@ -149,7 +149,7 @@ enum Part {
     Whole,
     Range(Range<u64>),
     /// The range is outside the file and cannot be satisfied.
-    Beyond,
+    Unsatisfiable,
 }
 
 /// Interprets the `Range` header `asked` for a file of `length` bytes. A malformed header or multiple ranges select the
@@ -159,7 +159,7 @@ fn part(asked: &str, length: u64) -> Part {
     match ranges.validate(length).as_deref() {
         Ok([range]) => Part::Range(*range.start()..*range.end() + 1),
         Ok(_) => Part::Whole,
-        Err(_) => Part::Beyond,
+        Err(_) => Part::Unsatisfiable,
     }
 }
 
@@ -202,8 +202,8 @@ mod tests {
         assert_eq!(part("bytes=-3", 10), Part::Range(7..10));
         assert_eq!(part("bytes=-30", 10), Part::Range(0..10));
         assert_eq!(part("bytes=3-99999999999999999999", 10), Part::Range(3..10));
-        assert_eq!(part("bytes=10-", 10), Part::Beyond);
-        assert_eq!(part("bytes=0-", 0), Part::Beyond);
+        assert_eq!(part("bytes=10-", 10), Part::Unsatisfiable);
+        assert_eq!(part("bytes=0-", 0), Part::Unsatisfiable);
         assert_eq!(part("bytes=0-1,4-5", 10), Part::Whole);
         assert_eq!(part("lines=0-1", 10), Part::Whole);
         assert_eq!(part("bytes=5-3", 10), Part::Whole);

@@ -48,10 +48,11 @@ pub(super) async fn answer(target: &Target<'_>, body: &mut Body) -> Result<Respo
     // To avoid a race, the write requires the state that the preconditions were checked against: the same digest, or no
     // file.
     let current = target.check_change().await?;
-    let may_replace = options.overwrite || target.conditions.require_a_match();
-    let overwrite = may_replace && (current.is_some() || !target.conditions.guard_a_change());
+    let may_replace = options.overwrite || target.conditions.has_if_match();
+    let overwrite =
+        may_replace && (current.is_some() || !target.conditions.has_write_precondition());
     let known = current.as_ref().and_then(|current| current.digest).filter(|_| overwrite);
-    let was_absent = target.conditions.guard_a_change() && current.is_none();
+    let was_absent = target.conditions.has_write_precondition() && current.is_none();
     let refused = |error| refusal(error, was_absent, known.is_some());
     let options = WriteOptions {
         replication: options.replication,

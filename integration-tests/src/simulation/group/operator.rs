@@ -39,10 +39,10 @@ pub async fn run(world: &World) -> Result<(), Violation> {
         }
     }
     let mut mix = Pattern::mix(world);
-    mix.retain(|pattern| pattern.is_operators());
+    mix.retain(|pattern| pattern.is_run_by_operator());
     while !mix.is_empty() {
         operator.pause(500, 5000).await;
-        if !world.is_troubled.get() {
+        if !world.is_injecting_faults.get() {
             break;
         }
         operator.perform(pick(&operator.chance, &mix)).await?;
@@ -92,7 +92,7 @@ impl Operator<'_> {
     /// Waits until the group can afford to lose a member. Returns false if that takes long or the faults end.
     async fn until_intact(&self) -> bool {
         for _ in 0..20 {
-            if !self.world.is_troubled.get() {
+            if !self.world.is_injecting_faults.get() {
                 break;
             }
             if self.world.group.damaged.get().is_none() && self.world.complete_view().is_ok() {

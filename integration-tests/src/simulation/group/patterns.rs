@@ -73,7 +73,7 @@ impl Pattern {
 
     /// Returns whether the [`operator`](super::operator) performs this pattern. Such patterns run concurrently with the
     /// others.
-    pub(super) fn is_operators(self) -> bool {
+    pub(super) fn is_run_by_operator(self) -> bool {
         matches!(self, Self::Handover | Self::Replace | Self::Resize | Self::Damage)
     }
 
@@ -91,7 +91,7 @@ impl Pattern {
 /// Injects fault patterns until the run's fault phase ends.
 pub async fn run(world: &World) {
     let mut mix = Pattern::mix(world);
-    mix.retain(|pattern| !pattern.is_operators());
+    mix.retain(|pattern| !pattern.is_run_by_operator());
     let injector = Injector { world, chance: world.chance("patterns") };
     let end = world.now() + world.settings.trouble;
     while !mix.is_empty() {
@@ -214,7 +214,7 @@ impl Injector<'_> {
             0 => Faults { sync_fails_after: Some(chance.below(10)), ..Faults::default() },
             1 => Faults { room: Some(chance.below(40_000)), ..Faults::default() },
             2 => {
-                world.dies_by_power(server, true);
+                world.set_power_loss_on_crash(server, true);
                 Faults { crash_after: Some(chance.below(60)), ..Faults::default() }
             }
             _ => Faults { slow: self.between(100, 8000), ..Faults::default() },

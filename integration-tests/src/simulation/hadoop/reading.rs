@@ -105,8 +105,11 @@ impl Actor<'_> {
             // Register the blocks with the oracle, which makes them eligible for bit flips. Exclude a partial last
             // block during the faults, because an append could leave it with a single replica.
             let block_bytes = reader.status().block_bytes;
-            let partial =
-                if self.world.is_troubled.get() { seen.length % block_bytes as usize } else { 0 };
+            let partial = if self.world.is_injecting_faults.get() {
+                seen.length % block_bytes as usize
+            } else {
+                0
+            };
             self.world.contents.borrow_mut().knows(&expected[..seen.length - partial], block_bytes);
         }
         match self.tolerate(&path, "read natively", reader.read_at(0, seen.length + 1).await) {

@@ -40,7 +40,7 @@ impl Actor<'_> {
         while let Some(open) = opened.take() {
             let is_closed = Box::pin(self.write_and_end(client, open)).await?;
             opened = match self.chance.below(6) {
-                _ if !self.world.is_troubled.get() => None,
+                _ if !self.world.is_injecting_faults.get() => None,
                 0 | 1 => None,
                 2 => self.create(client, file, true).await?,
                 _ if is_closed || self.recover(client, file).await?.is_some() => {
@@ -109,7 +109,7 @@ impl Actor<'_> {
         if !seen.is_closed {
             return Err(broken(ONE_WRITER, &path, "it was reported closed, but is open"));
         }
-        let session = self.oracle(file, |oracle| oracle.opened_behind(since, seen));
+        let session = self.oracle(file, |oracle| oracle.opened_for_append(since, seen));
         Ok(Some((seen, session.map_err(|what| broken(ONE_WRITER, &path, what))?)))
     }
 
@@ -218,7 +218,7 @@ impl Actor<'_> {
     /// Tells the oracles that flushed data may be lost if a disk sync may have failed. Such a failure drops unsynced
     /// bytes, like a power failure.
     fn may_flush(&self) {
-        if self.world.drops_memory.get() {
+        if self.world.may_have_failed_sync.get() {
             self.world.lose_memory();
         }
     }

@@ -9,7 +9,7 @@ pub struct ContentId(pub u64);
 
 /// The oracle's record of one file content.
 #[derive(Debug, Clone)]
-pub struct Facts {
+pub struct ContentRecord {
     /// The length in bytes.
     pub length: u64,
     /// The BLAKE3 hash of the whole content, as `b3sum` prints it.
@@ -33,7 +33,7 @@ pub struct Facts {
 /// All file contents that were generated in a run.
 #[derive(Debug, Default)]
 pub struct Contents {
-    facts: BTreeMap<ContentId, Facts>,
+    facts: BTreeMap<ContentId, ContentRecord>,
     by_digest: BTreeMap<[u8; 32], ContentId>,
     block_hashes: BTreeSet<[u8; 32]>,
 }
@@ -55,7 +55,7 @@ impl Contents {
     /// Registers the concatenation of `target` and `source`, with the block size and durability of `target`.
     pub fn join(&mut self, target: ContentId, source: ContentId) -> ContentId {
         let bytes = [self.bytes(target), self.bytes(source)].concat();
-        let Facts { block_bytes, volatile, may_be_lost, .. } = *self.get(target);
+        let ContentRecord { block_bytes, volatile, may_be_lost, .. } = *self.get(target);
         let parts = vec![target, source];
         let joined = self.insert(self.next_id(), &bytes, (block_bytes, volatile), parts);
         if let Some(facts) = self.facts.get_mut(&joined) {
@@ -82,7 +82,7 @@ impl Contents {
         }
         let blocks: Vec<_> = bytes.chunks(block_bytes as usize).map(blake3::hash).collect();
         self.block_hashes.extend(blocks.iter().map(|hash| *hash.as_bytes()));
-        let facts = Facts {
+        let facts = ContentRecord {
             length: bytes.len() as u64,
             digest,
             block_bytes,
@@ -101,7 +101,7 @@ impl Contents {
     ///
     /// # Panics
     /// Panics if `id` is not registered.
-    pub fn get(&self, id: ContentId) -> &Facts {
+    pub fn get(&self, id: ContentId) -> &ContentRecord {
         &self.facts[&id]
     }
 

@@ -180,7 +180,7 @@ mod tests {
     use doldam_client::DirectoryPolicy;
 
     use super::super::content::ContentId;
-    use super::super::tree::chosen_for;
+    use super::super::tree::defaults_for;
     use super::*;
 
     fn mkdir(path: &str) -> Change {
@@ -235,7 +235,7 @@ mod tests {
         history.changed(&say("/h", Some(1), Some(1 << 17)), Answer::Done).unwrap();
         history.changed(&say("/h/a", Some(2), None), Answer::Unknown).unwrap();
         let (path, content) = ("/h/a/f".to_owned(), ContentId(1));
-        assert!(history.states().iter().all(|state| chosen_for(state, &path).1 == 1 << 17));
+        assert!(history.states().iter().all(|state| defaults_for(state, &path).1 == 1 << 17));
         let put = Change::Put { path, content, replication: None, overwrite: false };
         history.changed(&put, Answer::Done).unwrap();
         let file = |replication| Node::File { content, replication, modified_ms: None };

@@ -192,7 +192,7 @@ pub fn apply(tree: &Tree, change: &Change) -> Result<Tree, Refused> {
             tree.insert(path.clone(), Node::folder());
         }
         Change::Put { path, content, replication, overwrite } => {
-            let replication = replication.unwrap_or_else(|| chosen_for(&tree, path).0);
+            let replication = replication.unwrap_or_else(|| defaults_for(&tree, path).0);
             let file = Node::File { content: *content, replication, modified_ms: None };
             place(&mut tree, path, file, *overwrite)?;
         }
@@ -245,7 +245,7 @@ pub fn apply(tree: &Tree, change: &Change) -> Result<Tree, Refused> {
 
 /// Returns the default replication factor and block size for a new file at `path`. Each comes from the nearest ancestor
 /// directory that sets it.
-pub fn chosen_for(tree: &Tree, path: &str) -> (u32, u64) {
+pub fn defaults_for(tree: &Tree, path: &str) -> (u32, u64) {
     let (mut replication, mut block_bytes) = (None, None);
     let mut at = parent(path);
     while let Some(Node::Folder(policy)) = tree.get(at) {

@@ -8,7 +8,7 @@ use doldam_client::{BlockHealth, Client};
 use doldam_integration_tests::cluster::content::bytes;
 use doldam_integration_tests::cluster::fixture::Fixture;
 use doldam_integration_tests::cluster::process::{binary, clean_environment};
-use doldam_integration_tests::cluster::{Cluster, is_whole};
+use doldam_integration_tests::cluster::{Cluster, is_fully_replicated};
 use serde::Deserialize;
 use serde_json::Value;
 use tokio::io::AsyncWriteExt;
@@ -130,7 +130,7 @@ async fn open_and_use(fixture: &Fixture) {
 
     let problems = cluster.until("only the expected file is under-replicated", || async {
         let mut files = cluster.fsck("/").await?;
-        files.retain(|file| !is_whole(file) && file.path != FLUSHED);
+        files.retain(|file| !is_fully_replicated(file) && file.path != FLUSHED);
         (files.len() == 1).then_some(files)
     });
     let problem = &problems.await[0];

@@ -7,7 +7,7 @@ use doldam_datanode::DatanodeConfig;
 use doldam_integration_tests::cluster::{process, sandbox};
 use doldam_namenode::NamenodeConfig;
 
-use super::{code, document, take_addresses};
+use super::{add_loopback_addresses, code, document};
 
 #[test]
 fn the_settings_for_systemd_are_accepted() {
@@ -64,7 +64,7 @@ fn in_other_system(script: &str) -> Output {
 #[test]
 fn the_commands_for_systemd_install_servers_that_work() {
     sandbox::run(sandbox::NETWORK, || async {
-        take_addresses(&["10.0.0.1", "10.0.0.11"]);
+        add_loopback_addresses(&["10.0.0.1", "10.0.0.11"]);
         let repository = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
         let mut shell = Command::new("sh");
         shell.args(["-ec", include_str!("system.sh")]);

@@ -153,9 +153,10 @@ async fn garbage_that_comes_at_the_end_of_a_round_is_collected_by_the_next() {
 async fn the_state_ages_by_the_monotonic_clock_and_never_by_more_than_one_round() {
     let mut world = World::start().await;
     let forget = |passed: Duration| {
-        let retention_ms = (RETENTION + 2 * FORGET_EVERY).as_millis() as u64;
+        let retention_ms = (RETENTION + 2 * RETRY_CACHE_EXPIRY_INTERVAL).as_millis() as u64;
         let passed_ms = passed.as_millis() as u64;
-        let command = ForgetRequestsCommand { max_items: FORGET_ITEMS, passed_ms, retention_ms };
+        let command =
+            ForgetRequestsCommand { max_items: RETRY_CACHE_EXPIRY_ITEMS, passed_ms, retention_ms };
         Change::ForgetRequests(command)
     };
     let done = |more| {
@@ -163,13 +164,17 @@ async fn the_state_ages_by_the_monotonic_clock_and_never_by_more_than_one_round(
         Ok(Outcome { kind: Some(kind), ..Outcome::default() })
     };
     // The last case simulates a long pause of the process.
-    for (wall_ms, passed) in [(u64::MAX, FORGET_EVERY), (0, FORGET_EVERY), (7, 99 * FORGET_EVERY)] {
+    for (wall_ms, passed) in [
+        (u64::MAX, RETRY_CACHE_EXPIRY_INTERVAL),
+        (0, RETRY_CACHE_EXPIRY_INTERVAL),
+        (7, 99 * RETRY_CACHE_EXPIRY_INTERVAL),
+    ] {
         world.clock.wall_ms.store(wall_ms, Ordering::Relaxed);
         assert_eq!(world.tick(), []);
         world.clock.monotonic.advance(passed);
-        assert_eq!(world.tick(), [forget(FORGET_EVERY)]);
+        assert_eq!(world.tick(), [forget(RETRY_CACHE_EXPIRY_INTERVAL)]);
         world.clock.monotonic.advance(Duration::from_secs(1));
-        let next = world.proposed(&forget(FORGET_EVERY), done(true));
+        let next = world.proposed(&forget(RETRY_CACHE_EXPIRY_INTERVAL), done(true));
         assert_eq!(next, Some(forget(Duration::from_secs(1))));
         assert_eq!(world.proposed(&forget(Duration::ZERO), done(false)), None);
     }

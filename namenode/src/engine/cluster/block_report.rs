@@ -193,7 +193,7 @@ impl BlockReports {
         if is_same {
             progress.compared_at = Some(now);
         }
-        let is_wanted = is_awaited && progress.has_rested(now, is_same, nodes);
+        let is_wanted = is_awaited && progress.may_request_again(now, is_same, nodes);
         // Back off exponentially for a difference that cannot be fixed, such as a replica that is newer than the
         // metadata.
         let is_repeated = progress.asked_about == Some((root, ours));
@@ -245,7 +245,7 @@ impl BlockReports {
         let (asked, waiting) = (BTreeMap::new(), missing.into_iter().collect());
         let lists = Lists { asked, waiting, has_lost: false, until: now };
         progress.phase = Phase::AwaitLists(lists);
-        progress.ask_next(now, node, tables)
+        progress.request_next_buckets(now, node, tables)
     }
 
     /// Handles a node's list of the replicas in one bucket. Returns the differences from the metadata, and the next
@@ -295,7 +295,8 @@ impl BlockReports {
         findings
             .extend(missing.map(|(block, (generation, _))| Finding::Missing(block, generation)));
         let is_answered = lists.asked.is_empty();
-        let step = if is_answered { progress.ask_next(now, node, tables)? } else { None };
+        let step =
+            if is_answered { progress.request_next_buckets(now, node, tables)? } else { None };
         Ok((findings, step))
     }
 }
@@ -303,7 +304,7 @@ impl BlockReports {
 impl Progress {
     /// Returns whether enough time has passed to request another block report for the planner. `nodes` is the number of
     /// datanodes in the cluster.
-    fn has_rested(&self, now: Uptime, is_same: bool, nodes: u32) -> bool {
+    fn may_request_again(&self, now: Uptime, is_same: bool, nodes: u32) -> bool {
         let listing = if is_same { Duration::ZERO } else { self.took * AWAITED_PAUSE_FACTOR };
         let pause = listing.max(AWAITED_PAUSE_PER_NODE * nodes);
         let pause = pause.clamp(RECONCILE_PAUSE, RECONCILE_EVERY);
@@ -311,7 +312,7 @@ impl Progress {
     }
 
     /// Requests as many of the remaining buckets as fit in one response, or ends the comparison if none remain.
-    fn ask_next(
+    fn request_next_buckets(
         &mut self,
         now: Uptime,
         node: NodeId,

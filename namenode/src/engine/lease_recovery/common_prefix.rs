@@ -12,7 +12,7 @@ use crate::engine::namespace::view::Recovering;
 
 /// The final length and hash of a recovered block, and the datanodes that are to finalize it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Agreed {
+pub(super) struct RecoveredPrefix {
     pub(super) length: u64,
     pub(super) chaining_value: ChainingValue,
     /// For a file's first block, the digest of a file that ends with this block.
@@ -29,19 +29,19 @@ pub(super) struct Agreed {
 pub(super) fn agree(
     what: &Recovering,
     found: &BTreeMap<NodeId, RecoveredReplica>,
-) -> Option<Agreed> {
+) -> Option<RecoveredPrefix> {
     let good: Vec<(&NodeId, &RecoveredReplica)> =
-        found.iter().filter(|(_, replica)| may_lead_to(replica, what)).collect();
+        found.iter().filter(|(_, replica)| may_have_flushed_bytes(replica, what)).collect();
     let (_, first) = good.first()?;
     let nodes: Vec<NodeId> = good.iter().map(|(node, _)| **node).collect();
     let common = good.iter().map(|(_, other)| common_bytes(first, other)).min()?;
     if good.len() > 1
         && common > what.length
-        && let Some((chaining_value, root_value)) = start_of(what, &good, common)
+        && let Some((chaining_value, root_value)) = prefix_hashes(what, &good, common)
     {
-        return Some(Agreed { length: common, chaining_value, root_value, nodes });
+        return Some(RecoveredPrefix { length: common, chaining_value, root_value, nodes });
     }
-    Some(Agreed {
+    Some(RecoveredPrefix {
         length: what.length,
         chaining_value: what.chaining_value,
         root_value: what.root_value,
@@ -51,7 +51,7 @@ pub(super) fn agree(
 
 /// Returns whether a replica may have all flushed bytes, according to its datanode's own check or else its group
 /// hashes.
-fn may_lead_to(replica: &RecoveredReplica, what: &Recovering) -> bool {
+fn may_have_flushed_bytes(replica: &RecoveredReplica, what: &Recovering) -> bool {
     if replica.length < what.length || replica.length > what.block_bytes {
         return false;
     }
@@ -79,7 +79,7 @@ fn common_bytes(one: &RecoveredReplica, other: &RecoveredReplica) -> u64 {
 
 /// Returns the hashes of the first `length` bytes, which all replicas in `good` share. Returns `None` if `good` is
 /// empty or the hashes cannot be derived.
-pub(super) fn start_of(
+pub(super) fn prefix_hashes(
     what: &Recovering,
     good: &[(&NodeId, &RecoveredReplica)],
     length: u64,

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use doldam_proto::id::NodeId;
 
 use super::RecoveredReplica;
-use super::common_prefix::Agreed;
+use super::common_prefix::RecoveredPrefix;
 use crate::engine::cluster::Uptime;
 use crate::engine::namespace::view::Recovering;
 
@@ -54,7 +54,7 @@ impl Asking {
 #[derive(Debug)]
 pub(super) struct Finishing {
     pub(super) what: Recovering,
-    pub(super) agreed: Agreed,
+    pub(super) agreed: RecoveredPrefix,
     /// The id of the outstanding command for each datanode that has neither finished nor failed.
     pub(super) ordered: BTreeMap<NodeId, u64>,
     pub(super) stored: BTreeSet<NodeId>,

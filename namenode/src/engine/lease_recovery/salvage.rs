@@ -12,14 +12,14 @@ use doldam_proto::id::{Generation, NodeId};
 use doldam_proto::limits::GROUP_BYTES;
 
 use super::RecoveredReplica;
-use super::common_prefix::{Agreed, start_of};
+use super::common_prefix::{RecoveredPrefix, prefix_hashes};
 use crate::engine::namespace::view::{Floor, Recovering};
 
 /// The result of salvaging a block that lost flushed bytes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum SalvagedLength {
     /// The block is finalized with this shorter content.
-    Block(Agreed),
+    Block(RecoveredPrefix),
     /// The block reverts to its committed content from before the append, or is removed if it has none.
     Nothing,
 }
@@ -39,7 +39,7 @@ pub(super) fn remains(
     let candidates = found.iter().filter(|(_, replica)| is_candidate(replica));
     let candidates: Vec<(NodeId, &RecoveredReplica)> =
         candidates.map(|(node, replica)| (*node, replica)).collect();
-    let agreed = believed(what, &candidates);
+    let agreed = agreed_whole_groups(what, &candidates);
     if let Some(agreed) = agreed.filter(|agreed| agreed.length > what.floor.length()) {
         return Some(SalvagedLength::Block(agreed));
     }
@@ -53,7 +53,7 @@ pub(super) fn remains(
         Floor::Committed { length, chaining_value, root_value, .. }
         | Floor::Synced { length, chaining_value, root_value } => {
             let nodes: Vec<NodeId> = candidates.iter().map(|(node, _)| *node).collect();
-            let agreed = Agreed { length, chaining_value, root_value, nodes };
+            let agreed = RecoveredPrefix { length, chaining_value, root_value, nodes };
             (!candidates.is_empty()).then_some(SalvagedLength::Block(agreed))
         }
         // The hash at the truncation point is unknown, so only two agreeing replicas could have confirmed the bytes.
@@ -68,7 +68,10 @@ fn is_replica_of(replica: &RecoveredReplica, generation: Generation) -> bool {
 }
 
 /// Returns the longest prefix of whole checksum groups on which two candidates agree, with all datanodes that have it.
-fn believed(what: &Recovering, candidates: &[(NodeId, &RecoveredReplica)]) -> Option<Agreed> {
+fn agreed_whole_groups(
+    what: &Recovering,
+    candidates: &[(NodeId, &RecoveredReplica)],
+) -> Option<RecoveredPrefix> {
     let full = |replica: &RecoveredReplica| (replica.length / GROUP_BYTES) as usize;
     let common = |one: &RecoveredReplica, other: &RecoveredReplica| {
         let pairs = one.groups.iter().zip(&other.groups).take(full(one).min(full(other)));
@@ -84,7 +87,7 @@ fn believed(what: &Recovering, candidates: &[(NodeId, &RecoveredReplica)]) -> Op
     }
     let source = source?;
     let first = (what.floor.length() / GROUP_BYTES) as usize;
-    let blank = |index: &usize| is_blank(what.file_offset, *index, &source.groups);
+    let blank = |index: &usize| is_zero_group(what.file_offset, *index, &source.groups);
     let count = (first..count).find(blank).unwrap_or(count);
     let has_all = |replica: &RecoveredReplica| common(source, replica) >= count;
     let good: Vec<(&NodeId, &RecoveredReplica)> = candidates
@@ -96,13 +99,13 @@ fn believed(what: &Recovering, candidates: &[(NodeId, &RecoveredReplica)]) -> Op
     if length >= what.length {
         return None; // No replica matches the flushed bytes, so a prefix this long must be corrupt.
     }
-    let (chaining_value, root_value) = start_of(what, &good, length)?;
+    let (chaining_value, root_value) = prefix_hashes(what, &good, length)?;
     let nodes = good.iter().map(|(node, _)| **node).collect();
-    Some(Agreed { length, chaining_value, root_value, nodes })
+    Some(RecoveredPrefix { length, chaining_value, root_value, nodes })
 }
 
 /// Returns whether the checksum group at `index` contains only zeros.
-fn is_blank(file_offset: u64, index: usize, groups: &[ChainingValue]) -> bool {
+fn is_zero_group(file_offset: u64, index: usize, groups: &[ChainingValue]) -> bool {
     static ZEROS: [u8; GROUP_BYTES as usize] = [0; GROUP_BYTES as usize];
     let offset = file_offset + index as u64 * GROUP_BYTES;
     groups.get(index) == Some(&group_chaining_value(offset, &ZEROS))

@@ -8,7 +8,7 @@ use doldam_proto::wire::command::Change;
 use doldam_proto::wire::order::Kind;
 use doldam_proto::wire::{BeginRecoveryCommand, BlockStart, FinishOrder, Order, RecoverOrder};
 
-use super::common_prefix::{Agreed, agree};
+use super::common_prefix::{RecoveredPrefix, agree};
 use super::test_world::{BLOCK_BYTES, GROUP, World, digest, stream};
 use super::{
     ANSWER_MAX, FIRST_ORDER, PARKED_FOR, RecoveredReplica, RecoveryStats, STRAGGLERS_MAX, StuckFile,
@@ -335,7 +335,7 @@ fn replicas(lengths: &[u64]) -> BTreeMap<NodeId, RecoveredReplica> {
 #[test]
 fn what_replicas_agree_on_is_told_by_whole_groups_or_by_equal_lengths() {
     let agreed = |flushed, lengths: &[u64]| {
-        let Agreed { length, chaining_value, root_value, .. } =
+        let RecoveredPrefix { length, chaining_value, root_value, .. } =
             agree(&what(flushed), &replicas(lengths))?;
         let expected = digest(&stream(BLOCK_BYTES)[..length as usize]);
         assert_eq!((chaining_value, root_value), (expected.chaining_value, expected.root_value));

@@ -8,7 +8,7 @@ use doldam_proto::wire::{Command, Outcome};
 use super::attributes::access::check_change;
 use super::attributes::{self, policy, recount_usage, usage, xattr};
 use super::block_map::{node, replica, restore_guard};
-use super::retry_cache::{Known, Late};
+use super::retry_cache::{Lookup, StaleRequests};
 use super::snapshot::{self, copy_on_write};
 use super::transaction::{Finished, Transaction};
 use super::tree::{delete, mkdir, rename, trash};
@@ -28,7 +28,7 @@ use crate::engine::tables::{Changes, StoreError, Tables};
 /// # Errors
 /// If the store fails or holds inconsistent records. The request is then neither rejected nor applied.
 pub fn apply(tables: &dyn Tables, command: &Command) -> Result<Applied, StoreError> {
-    decide(tables, command, Late::Refused)
+    decide(tables, command, StaleRequests::Refused)
 }
 
 /// Replays a command from the journal. It was accepted when it was journaled, so it is never rejected as a stale
@@ -37,10 +37,14 @@ pub fn apply(tables: &dyn Tables, command: &Command) -> Result<Applied, StoreErr
 /// # Errors
 /// As [`apply`].
 pub fn apply_again(tables: &dyn Tables, command: &Command) -> Result<Applied, StoreError> {
-    decide(tables, command, Late::Applied)
+    decide(tables, command, StaleRequests::Applied)
 }
 
-fn decide(tables: &dyn Tables, command: &Command, late: Late) -> Result<Applied, StoreError> {
+fn decide(
+    tables: &dyn Tables,
+    command: &Command,
+    late: StaleRequests,
+) -> Result<Applied, StoreError> {
     match outcome_and_changes(tables, command, late) {
         Ok((outcome, changes)) => Ok(Applied { outcome: Ok(outcome), changes }),
         Err(NamespaceError::Refused(refusal)) => {
@@ -54,7 +58,7 @@ fn decide(tables: &dyn Tables, command: &Command, late: Late) -> Result<Applied,
 fn outcome_and_changes(
     tables: &dyn Tables,
     command: &Command,
-    late: Late,
+    late: StaleRequests,
 ) -> Result<(Outcome, Changes), NamespaceError> {
     let Some(change) = &command.change else {
         return Err(FsError::Internal { what: "a command without a change".to_owned() }.into());
@@ -64,8 +68,8 @@ fn outcome_and_changes(
     }
     let request = match &command.request {
         Some(id) => match retry_cache::look_up(tables, id, late)? {
-            Known::New(request) => Some(request),
-            Known::Applied(outcome) => return Ok((*outcome, Changes::new())),
+            Lookup::New(request) => Some(request),
+            Lookup::Applied(outcome) => return Ok((*outcome, Changes::new())),
         },
         None => None,
     };

@@ -23,7 +23,7 @@ use super::snapshot::versions::Versions;
 use super::snapshot::visibility::{SnapshotRange, VisibilityResolver};
 use super::transaction::Transaction;
 use super::write::block::remove;
-use super::write::lease::give_up;
+use super::write::lease::abort_write;
 use crate::engine::records::{
     BREAK, CONTINUE, blocks, children, damaged, garbage, history, inodes, pending, snapshot_refs,
 };
@@ -180,7 +180,7 @@ fn collect_directory(
         let slice = names(*left, |visit| pending::scan(&txn.set, id, &entry.after_name, visit))?;
         for (name, inode) in &slice {
             let record = inodes::require(&txn.set, *inode)?;
-            give_up(txn, *inode, record)?;
+            abort_write(txn, *inode, record)?;
             entry.after_name.clone_from(name);
         }
         *left -= slice.len();
@@ -195,7 +195,7 @@ fn collect_directory(
         entry.after_name.clone_from(last);
     }
     *left -= slice.len();
-    for (name, inode, record) in unseen(txn, id, slice)? {
+    for (name, inode, record) in collectable_entries(txn, id, slice)? {
         children::delete(&mut txn.set, id, &name);
         txn.count_unlinked(&record)?;
         txn.discard(inode, record)?;
@@ -205,7 +205,7 @@ fn collect_directory(
 
 /// Returns the entries of an unlinked directory that can be unlinked too. A subdirectory is included even if a snapshot
 /// sees it, because its contents are examined only after it is unlinked.
-fn unseen(
+fn collectable_entries(
     txn: &Transaction<'_>,
     directory: InodeId,
     names: Vec<(String, InodeId)>,
@@ -218,7 +218,7 @@ fn unseen(
         let mut stays = false;
         if waits && record.file.is_some() {
             for seen_by in resolver.of_inode(id, &record)? {
-                stays |= is_as_seen(txn, id, &seen_by)?;
+                stays |= is_unchanged_since_snapshot(txn, id, &seen_by)?;
             }
         }
         if !stays {
@@ -229,7 +229,7 @@ fn unseen(
 }
 
 /// Whether an inode has not changed since the newest snapshot that sees it.
-fn is_as_seen(
+fn is_unchanged_since_snapshot(
     txn: &Transaction<'_>,
     id: InodeId,
     seen_by: &SnapshotRange,

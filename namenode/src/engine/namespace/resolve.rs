@@ -115,7 +115,7 @@ pub(super) enum AncestorPath {
 
 impl AncestorPath {
     /// Returns the path for an error message. An incomplete path starts with an ellipsis.
-    pub(super) fn for_people(self) -> String {
+    pub(super) fn display_path(self) -> String {
         match self {
             Self::Path(path) => path,
             Self::Unlinked(names) | Self::BeyondLimits(names) => format!("…{names}"),

@@ -37,7 +37,7 @@ const SHORT_RETENTION_MS: u64 = 25 * 60 * 1000;
 
 /// How to treat a stale request: one whose sequence number is below its client's floor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Late {
+pub(super) enum StaleRequests {
     /// Reject the request.
     Refused,
     /// Apply the request, because it is being replayed from the journal. Older releases raised the floor less often,
@@ -56,7 +56,7 @@ pub(super) struct Request {
 
 /// The result of a retry cache lookup.
 #[derive(Debug)]
-pub(super) enum Known {
+pub(super) enum Lookup {
     /// No outcome is stored, so the request must be applied.
     New(Request),
     /// The request was applied before, with this outcome.
@@ -67,21 +67,21 @@ pub(super) enum Known {
 pub(super) fn look_up(
     tables: &dyn Tables,
     id: &RequestId,
-    late: Late,
-) -> Result<Known, NamespaceError> {
+    late: StaleRequests,
+) -> Result<Lookup, NamespaceError> {
     let client = check(id)?;
     let (sequence, answered_below) = (id.sequence, id.answered_below);
     if let Some(record) = retry_cache::get(tables, client, sequence)? {
         let outcome = Outcome::decode(record.outcome).map_err(|error| {
             damaged(Table::Requests, format!("an outcome cannot be decoded: {error}"))
         })?;
-        return Ok(Known::Applied(Box::new(outcome)));
+        return Ok(Lookup::Applied(Box::new(outcome)));
     }
     let floor = retry_cache::get(tables, client, FLOOR)?.unwrap_or_default();
-    if sequence < floor.answered_below && late == Late::Refused {
+    if sequence < floor.answered_below && late == StaleRequests::Refused {
         return Err(too_late(sequence, floor.answered_below).into());
     }
-    Ok(Known::New(Request { client, sequence, answered_below, floor }))
+    Ok(Lookup::New(Request { client, sequence, answered_below, floor }))
 }
 
 /// Whether an outcome is stored for the request `id`.

@@ -23,13 +23,13 @@ pub(crate) struct Transaction<'a> {
     pub(super) time_ms: u64,
     /// A directory, and the minimum space that is about to be written below it. The command fails if that exceeds a
     /// quota.
-    pub(super) room_wanted: Option<(InodeId, u64)>,
+    pub(super) space_needed: Option<(InodeId, u64)>,
     /// Whether the new file overwrites an existing one, and so needs no name quota.
     pub(super) replaces_file: bool,
     /// Whether a file needs name quota after all, because the file that it was to overwrite was moved or deleted.
-    pub(super) replaces_none: bool,
+    pub(super) overwrite_target_gone: bool,
     /// The inode that received the blocks that this command truncated and that snapshots may see.
-    pub(super) put_away_to: Option<InodeId>,
+    pub(super) detached_blocks_inode: Option<InodeId>,
     /// A directory, and the change in the number of snapshots below it: 1, or -1 as a wrapping value.
     pub(super) snapshots_below: Option<(InodeId, u64)>,
     client: Option<ClientId>,
@@ -63,10 +63,10 @@ impl<'a> Transaction<'a> {
             set: WriteSet::new(tables),
             counters,
             time_ms: command.time_ms,
-            room_wanted: None,
+            space_needed: None,
             replaces_file: false,
-            replaces_none: false,
-            put_away_to: None,
+            overwrite_target_gone: false,
+            detached_blocks_inode: None,
             snapshots_below: None,
             client,
             caller: command.caller.as_ref(),

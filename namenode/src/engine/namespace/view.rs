@@ -66,8 +66,8 @@ pub fn parse_path(text: &str) -> Result<FsPath, FsError> {
 pub fn stat(tables: &dyn Tables, path: &FsPath) -> Result<FileStatus, NamespaceError> {
     let text = path.as_str().to_owned();
     Ok(match place::find(tables, path)? {
-        Place::Now(inode) => whole_status(tables, text, inode, &inodes::require(tables, inode)?)?,
-        Place::Then(past, inode) => past_status(&past, text, inode)?,
+        Place::Now(inode) => full_status(tables, text, inode, &inodes::require(tables, inode)?)?,
+        Place::Then(past, inode) => snapshot_status(&past, text, inode)?,
         Place::Snapshots(inode) => status_of(text, inode, &inodes::require(tables, inode)?)?,
     })
 }
@@ -89,7 +89,7 @@ pub fn stat_if_exists(
     }
     let Some(inode) = lookup_if_exists(tables, path)? else { return Ok(None) };
     let record = inodes::require(tables, inode)?;
-    whole_status(tables, path.as_str().to_owned(), inode, &record).map(Some)
+    full_status(tables, path.as_str().to_owned(), inode, &record).map(Some)
 }
 
 /// One page of a listing.
@@ -132,10 +132,10 @@ pub fn list(
     let (names, more) = child_names(tables, inode, start_after, max)?;
     let entries = match &place {
         Place::Then(past, _) => {
-            let status = |(name, child)| past_status(past, name, child);
+            let status = |(name, child)| snapshot_status(past, name, child);
             names.into_iter().map(status).collect::<Result<_, StoreError>>()?
         }
-        Place::Now(_) | Place::Snapshots(_) => whole_statuses(tables, names)?,
+        Place::Now(_) | Place::Snapshots(_) => full_statuses(tables, names)?,
     };
     Ok(ListPage { inode, entries, more })
 }
@@ -209,7 +209,7 @@ pub fn path_of(tables: &dyn Tables, inode: InodeId) -> Result<Option<String>, St
 }
 
 /// Returns an inode's full status, which for a directory includes its content summary and policy.
-fn whole_status(
+fn full_status(
     tables: &dyn Tables,
     path: String,
     inode: InodeId,
@@ -223,7 +223,7 @@ fn whole_status(
 }
 
 /// Returns the full status of several inodes, and reads their records in one batch.
-fn whole_statuses(
+fn full_statuses(
     tables: &dyn Tables,
     names: Vec<(String, InodeId)>,
 ) -> Result<Vec<FileStatus>, StoreError> {
@@ -253,12 +253,12 @@ fn with_totals(status: FileStatus, totals: TotalsRecord) -> FileStatus {
 }
 
 /// Returns the status of an inode in a snapshot. A file in a snapshot is never reported as being written.
-fn past_status(
+fn snapshot_status(
     past: &SnapshotView<'_>,
     path: String,
     inode: InodeId,
 ) -> Result<FileStatus, StoreError> {
-    let status = whole_status(past, path, inode, &inodes::require(past, inode)?)?;
+    let status = full_status(past, path, inode, &inodes::require(past, inode)?)?;
     let changed_below = status.changed_below.filter(|_| past.changes_are_noted());
     Ok(FileStatus { being_written: false, changed_below, ..status })
 }

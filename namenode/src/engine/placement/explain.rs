@@ -57,7 +57,7 @@ impl std::fmt::Display for RefusalReason {
 
 impl RefusalReason {
     /// Returns the reason without the details after its colon, for summarizing many nodes.
-    fn in_short(self) -> String {
+    fn summary(self) -> String {
         let text = self.to_string();
         text.split(':').next().unwrap_or_default().to_owned()
     }
@@ -133,7 +133,7 @@ pub(super) fn refusals(
     if shown < all {
         let mut rest = BTreeMap::<String, usize>::new();
         for (_, reason) in &refused[shown..] {
-            *rest.entry(reason.in_short()).or_default() += 1;
+            *rest.entry(reason.summary()).or_default() += 1;
         }
         let mut rest: Vec<(String, usize)> = rest.into_iter().collect();
         rest.sort_by_key(|(_, count)| Reverse(*count)); // Most frequent first, in case the text is truncated.

@@ -116,14 +116,14 @@ pub(crate) fn scan_of(
 }
 
 /// A decoded `History` key: the record's table and key, the snapshots' directory, and the snapshot id.
-pub(crate) type Kept<'k> = (Table, &'k [u8], InodeId, u64);
+pub(crate) type HistoryKey<'k> = (Table, &'k [u8], InodeId, u64);
 
 /// Visits the saved values of `table` in key order, starting at `from`.
 pub(crate) fn scan_table(
     tables: &dyn Tables,
     table: Table,
     from: Bound<&[u8]>,
-    visit: &mut dyn FnMut(Kept<'_>, HistoryRecord) -> Flow,
+    visit: &mut dyn FnMut(HistoryKey<'_>, HistoryRecord) -> Flow,
 ) -> Result<(), StoreError> {
     let first = match from {
         Bound::Unbounded => vec![table as u8],
@@ -137,7 +137,7 @@ pub(crate) fn scan_table(
     })
 }
 
-fn parse(table: Table, rest: &[u8]) -> Result<Kept<'_>, StoreError> {
+fn parse(table: Table, rest: &[u8]) -> Result<HistoryKey<'_>, StoreError> {
     let short = || damaged(Table::History, format!("a key has {} bytes", rest.len()));
     let at = rest.len().checked_sub(END_BYTES).ok_or_else(short)?;
     let (key, end) = rest.split_at(at);

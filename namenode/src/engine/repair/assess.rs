@@ -91,7 +91,7 @@ impl Assessment {
         let (bad, maintenance_live_min) = (bad.to_vec(), cluster.maintenance_live_min());
         let mut assessment = Self { wanted, bad, maintenance_live_min, ..Self::default() };
         for node in good.iter().copied() {
-            assessment.sort_in(node, cluster);
+            assessment.classify(node, cluster);
         }
         assessment.goal = decommission::goal(wanted, &assessment.draining, cluster);
         assessment.needs_spreading =
@@ -111,7 +111,7 @@ impl Assessment {
         self.needs_spreading.then(|| cluster.shared_domain(&self.staying())).flatten()
     }
 
-    fn sort_in(&mut self, node: NodeId, cluster: &Cluster) {
+    fn classify(&mut self, node: NodeId, cluster: &Cluster) {
         let mode = cluster.mode(node);
         let standing = cluster.standing(node);
         match standing {

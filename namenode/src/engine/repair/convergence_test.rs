@@ -92,7 +92,7 @@ impl Simulation {
     fn new(seed: u64) -> Self {
         let mut world = World::new(&["/a", "/a", "/b", "/b", "/c", "/c"]);
         world.measure_disks();
-        world.shows_at_once = false;
+        world.auto_confirms = false;
         let nodes: Vec<NodeId> = world.live();
         Self {
             disks: nodes.iter().map(|node| (*node, BTreeSet::new())).collect(),

@@ -123,7 +123,7 @@ impl RepairPlanner {
         };
         let assessment = Assessment::of(&block, around.cluster);
         let health = assessment.health();
-        self.cancel_needless(&block, &assessment, around);
+        self.cancel_unneeded(&block, &assessment, around);
         if self.removing.contains_key(&id) {
             self.queue.watch(id, health);
         } else if assessment.copies_needed() > self.tasks.of_block(id).count()
@@ -231,7 +231,7 @@ impl RepairPlanner {
     ) -> Result<(), StoreError> {
         self.drops.dropped(node, id, generation);
         self.queue.unpark(id); // The node can be a copy target for this block again.
-        if this_generation(id, generation, around)?.is_none() {
+        if block_at_generation(id, generation, around)?.is_none() {
             return Ok(()); // A replica of another generation is not listed, and cannot be added.
         }
         self.pending_additions.denied(now, (node, id, generation));
@@ -247,12 +247,12 @@ impl RepairPlanner {
         generation: Generation,
         around: &PlannerContext<'_>,
     ) -> Result<(), StoreError> {
-        let Some(block) = this_generation(id, generation, around)? else { return Ok(()) };
+        let Some(block) = block_at_generation(id, generation, around)? else { return Ok(()) };
         if block.good == [node] {
             return self.bad(node, id, generation, around); // The last replica is marked corrupt, never removed.
         }
         if block.good.contains(&node) || block.bad.contains(&node) {
-            self.doubted.insert((id, node, SuspectedFault::Lost));
+            self.suspected_faults.insert((id, node, SuspectedFault::Lost));
             self.actions.push(Action::Propose(Change::RemoveReplica(RemoveReplicaCommand {
                 block_id: id.0,
                 generation: generation.0,
@@ -271,7 +271,7 @@ impl RepairPlanner {
         generation: Generation,
         around: &PlannerContext<'_>,
     ) -> Result<(), StoreError> {
-        let is_useless = if let Some(block) = this_generation(id, generation, around)? {
+        let is_useless = if let Some(block) = block_at_generation(id, generation, around)? {
             if block.good.is_empty() {
                 self.finish(node, &block, around);
                 return Ok(());
@@ -323,7 +323,7 @@ impl RepairPlanner {
         around: &PlannerContext<'_>,
     ) -> Result<(), StoreError> {
         self.verifications.end(node, id);
-        let Some(block) = this_generation(id, generation, around)? else {
+        let Some(block) = block_at_generation(id, generation, around)? else {
             let replica = ReplicaId { block: id, generation, length: 0 };
             if view::standing(around.tables, node, &replica)? == ReplicaVerdict::Unowned {
                 self.drop_if_reachable(node, id, generation, DeletionReason::Unowned, around);
@@ -331,7 +331,7 @@ impl RepairPlanner {
             return Ok(());
         };
         if block.good.contains(&node) {
-            if self.doubted.insert((id, node, SuspectedFault::Bad)) {
+            if self.suspected_faults.insert((id, node, SuspectedFault::Bad)) {
                 self.actions.push(Action::Propose(Change::MarkBadReplica(MarkBadReplicaCommand {
                     block_id: id.0,
                     generation: generation.0,
@@ -353,7 +353,7 @@ impl RepairPlanner {
         generation: Generation,
         around: &PlannerContext<'_>,
     ) -> Result<(), StoreError> {
-        let Some(block) = this_generation(id, generation, around)? else { return Ok(()) };
+        let Some(block) = block_at_generation(id, generation, around)? else { return Ok(()) };
         if block.good.contains(&node) {
             self.order_verification(now, node, &block, around);
         }
@@ -395,14 +395,16 @@ impl RepairPlanner {
         let replica = match finding {
             // Every block report finds this again until the pending removal is applied.
             Finding::Missing(block, _)
-                if self.doubted.contains(&(block, node, SuspectedFault::Lost)) =>
+                if self.suspected_faults.contains(&(block, node, SuspectedFault::Lost)) =>
             {
                 return Ok(());
             }
             Finding::Missing(block, generation) => {
                 // Block reports omit quarantined replicas. Those are replaced first and deleted afterwards.
-                let is_quarantined = self.doubted.contains(&(block, node, SuspectedFault::Bad))
-                    || view::block(around.tables, block)?.is_some_and(|it| it.bad.contains(&node));
+                let is_quarantined =
+                    self.suspected_faults.contains(&(block, node, SuspectedFault::Bad))
+                        || view::block(around.tables, block)?
+                            .is_some_and(|it| it.bad.contains(&node));
                 if is_quarantined {
                     return Ok(());
                 }
@@ -456,7 +458,7 @@ impl RepairPlanner {
         around: &PlannerContext<'_>,
     ) -> Result<(), StoreError> {
         let (id, generation) = (replica.block, replica.generation);
-        let Some(block) = this_generation(id, generation, around)? else { return Ok(()) };
+        let Some(block) = block_at_generation(id, generation, around)? else { return Ok(()) };
         if block.good.contains(&node) {
             return self.verify(now, node, id, generation, around);
         }
@@ -497,7 +499,7 @@ impl RepairPlanner {
 }
 
 /// Returns the committed block, if it has this generation stamp.
-fn this_generation(
+fn block_at_generation(
     id: BlockId,
     generation: Generation,
     around: &PlannerContext<'_>,

@@ -129,7 +129,7 @@ impl RepairPlanner {
         }
         let place = self.queue.place(id);
         let why = self.why(&block, &assessment, place, around);
-        let (nodes, more_nodes) = self.what_stands_against(&block, &assessment, &why, around);
+        let (nodes, more_nodes) = self.node_obstacles(&block, &assessment, &why, around);
         let retry_in = match place {
             Some((Place::Parked(until), _)) => Some(until.saturating_sub(now)),
             Some((Place::Ready | Place::Blocked(_) | Place::Watched, _)) | None => None,
@@ -179,7 +179,7 @@ impl RepairPlanner {
     }
 
     /// Returns, for each relevant node, the reason why it cannot help. The list is truncated by [`first`].
-    fn what_stands_against(
+    fn node_obstacles(
         &self,
         block: &Block,
         assessment: &Assessment,
@@ -201,7 +201,7 @@ impl RepairPlanner {
             WaitReason::NoLiveReplica | WaitReason::HoldersAway => first(holders_away()),
             WaitReason::Unconfirmed => first(holders_away().chain(unconfirmed())),
             WaitReason::Busy | WaitReason::NoTarget | WaitReason::Failed { .. } => {
-                self.against_copies(block, assessment, around)
+                self.copy_obstacles(block, assessment, around)
             }
             WaitReason::InTurn
             | WaitReason::Paused
@@ -212,7 +212,7 @@ impl RepairPlanner {
 
     /// Returns, for each node, the reason why it cannot be the source or target of a copy, and the number of nodes
     /// omitted.
-    fn against_copies(
+    fn copy_obstacles(
         &self,
         block: &Block,
         assessment: &Assessment,

@@ -15,7 +15,7 @@ use super::replica_set::over_replicated;
 use super::replica_set::over_replicated::Removal;
 use super::replica_set::pending_removals::PendingRemoval;
 use super::{
-    Action, DROPS_AT_ONCE, PlannerContext, RepairPlanner, SHORT_ORDER_TIMEOUT, SuspectedFault,
+    Action, DELETIONS_PER_POLL, PlannerContext, RepairPlanner, SHORT_ORDER_TIMEOUT, SuspectedFault,
 };
 use crate::engine::cluster::topology::SharedDomain;
 use crate::engine::cluster::{Cluster, Node, Uptime};
@@ -68,7 +68,7 @@ impl RepairPlanner {
         let removal = over_replicated::removal(&assessment, around.cluster, preferred);
         // Remove nothing while another change to the block's locations is in flight. Its result triggers a new
         // assessment.
-        let may_remove = under_way == 0 && !is_leaving && !self.is_doubted(id);
+        let may_remove = under_way == 0 && !is_leaving && !self.has_suspected_fault(id);
         let mut removal = removal.filter(|_| may_remove);
         if is_leaving {
             self.queue.watch(id, health);
@@ -347,7 +347,7 @@ impl RepairPlanner {
         Ok(())
     }
 
-    pub(super) fn give_up_overdue(
+    pub(super) fn fail_overdue_copies(
         &mut self,
         now: Uptime,
         around: &PlannerContext<'_>,
@@ -359,10 +359,10 @@ impl RepairPlanner {
     }
 
     /// Returns whether a replica of the block was reported lost or corrupt, and the metadata does not reflect that yet.
-    pub(super) fn is_doubted(&self, block: BlockId) -> bool {
+    pub(super) fn has_suspected_fault(&self, block: BlockId) -> bool {
         let of_block = (block, NodeId(0), SuspectedFault::Lost)
             ..=(block, NodeId(u32::MAX), SuspectedFault::Bad);
-        self.doubted.range(of_block).next().is_some()
+        self.suspected_faults.range(of_block).next().is_some()
     }
 
     pub(super) fn release_task(&mut self, order: u64) -> Option<CopyTask> {
@@ -376,12 +376,12 @@ impl RepairPlanner {
     /// Issues the queued deletions. Each is checked again first, because much may have changed since it was queued, and
     /// is discarded if it is no longer safe. Such a replica is found again later: a good one by a block report, and a
     /// corrupt or unfinished one because its node reports it every minute.
-    pub(super) fn hand_out_drops(
+    pub(super) fn issue_deletions(
         &mut self,
         now: Uptime,
         around: &PlannerContext<'_>,
     ) -> Result<(), StoreError> {
-        let mut left = DROPS_AT_ONCE;
+        let mut left = DELETIONS_PER_POLL;
         for node in self.drops.nodes_waiting() {
             if !around.cluster.node(node).is_some_and(Node::has_stream) {
                 self.drops.forget_waiting(node);
@@ -440,7 +440,7 @@ impl RepairPlanner {
         let is_listed = block.good.contains(&node) || block.bad.contains(&node);
         // The deletion must not hit a new replica that is being copied to the same node.
         let is_coming = self.tasks.find(drop.block, node).is_some();
-        if (is_current && (is_listed || is_coming)) || self.is_doubted(drop.block) {
+        if (is_current && (is_listed || is_coming)) || self.has_suspected_fault(drop.block) {
             return Ok(false);
         }
         let assessment = Assessment::of(&block, around.cluster);

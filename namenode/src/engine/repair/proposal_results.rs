@@ -28,7 +28,7 @@ impl RepairPlanner {
             Change::RemoveReplica(command) => self.left(now, command, end, around),
             Change::MarkBadReplica(command) => {
                 let (block, node) = (BlockId(command.block_id), NodeId(command.node_id));
-                self.doubted.remove(&(block, node, SuspectedFault::Bad));
+                self.suspected_faults.remove(&(block, node, SuspectedFault::Bad));
                 self.after_proposal(now, block, end, around)
             }
             Change::Mkdir(_)
@@ -101,7 +101,8 @@ impl RepairPlanner {
     ) -> Result<(), StoreError> {
         let (block, node) = (BlockId(command.block_id), NodeId(command.node_id));
         let generation = Generation(command.generation);
-        let is_doubted = self.doubted.remove(&(block, node, SuspectedFault::Lost));
+        let has_suspected_fault =
+            self.suspected_faults.remove(&(block, node, SuspectedFault::Lost));
         let why = match self.removing.entry(block) {
             Entry::Occupied(entry) if entry.get().node() == node => match entry.remove() {
                 Removal::Surplus(_) => Some(DeletionReason::Surplus),
@@ -117,7 +118,7 @@ impl RepairPlanner {
             self.drop_if_reachable(node, block, generation, why, around);
         }
         self.after_proposal(now, block, end, around)?;
-        if is_doubted && end == ProposalEnd::Refused {
+        if has_suspected_fault && end == ProposalEnd::Refused {
             // The removal is rejected if this has become the last replica. Mark it corrupt, so that nothing relies on
             // it.
             self.bad(node, block, generation, around)?;

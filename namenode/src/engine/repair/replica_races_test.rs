@@ -185,7 +185,7 @@ struct List {
 }
 
 /// A model of one block, with all reports, changes and commands in flight between the namenode and three nodes.
-struct Crossing {
+struct RaceModel {
     world: World,
     block: BlockId,
     holders: BTreeSet<u32>,
@@ -197,12 +197,12 @@ struct Crossing {
     ended: BTreeMap<(u32, u64), OrderEnd>,
 }
 
-impl Crossing {
+impl RaceModel {
     /// Creates a block that is listed on node 3. Node 1 has an unlisted replica, which is the one kept if there is an
     /// excess.
     fn new() -> Self {
         let mut world = World::new(&["/a", "/b", "/c"]);
-        world.shows_at_once = false;
+        world.auto_confirms = false;
         let block = world.file("/f", 1, &[3]);
         Self {
             world,
@@ -365,7 +365,7 @@ proptest! {
     fn whatever_crosses_on_its_way_no_replica_is_in_its_set_and_dropped(
         steps in prop::collection::vec(step(), 1..80),
     ) {
-        let mut crossing = Crossing::new();
+        let mut crossing = RaceModel::new();
         for step in steps {
             crossing.take(step);
         }

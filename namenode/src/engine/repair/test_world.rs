@@ -52,7 +52,7 @@ pub(super) struct World {
     measures_disks: bool,
     /// Whether the block reports that the planner waits for are confirmed automatically. Otherwise the test must send
     /// them.
-    pub(super) shows_at_once: bool,
+    pub(super) auto_confirms: bool,
     rng: SeededRng,
     sequence: u64,
 }
@@ -72,7 +72,7 @@ impl World {
             planner: RepairPlanner::new(limits, Duration::ZERO),
             room: BTreeMap::new(),
             measures_disks: false,
-            shows_at_once: true,
+            auto_confirms: true,
             sessions: BTreeMap::new(),
             rng: SeededRng::new(1),
             sequence: 0,
@@ -280,7 +280,7 @@ impl World {
             let slice = self.planner.poll_actions(self.now, &around, &mut self.rng).unwrap();
             let is_done = slice.is_empty() && !self.planner.has_backlog();
             actions.extend(slice);
-            if is_done && !(self.shows_at_once && self.show_awaited()) {
+            if is_done && !(self.auto_confirms && self.show_awaited()) {
                 return actions;
             }
         }

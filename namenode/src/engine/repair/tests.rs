@@ -264,7 +264,7 @@ fn a_surplus_replica_is_dropped_only_after_it_has_left_the_set() {
 #[test]
 fn a_surplus_replica_stays_until_those_that_keep_the_others_have_shown_them() {
     let mut world = World::new(&["/a", "/a", "/b"]);
-    world.shows_at_once = false;
+    world.auto_confirms = false;
     let block = world.file("/f", 2, &[1, 2, 3]);
     assert_eq!(world.poll(), []);
     assert_eq!(world.explain(block).unwrap().why, WaitReason::Unconfirmed);

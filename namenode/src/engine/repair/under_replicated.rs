@@ -197,7 +197,7 @@ impl RepairQueue {
     /// Returns whether fewer than `count` blocks are ready or waiting for a copy. Blocks that only wait for a removal
     /// do not count, because a node with many deletions can delay those for a long time.
     pub fn has_fewer_to_copy(&self, count: usize) -> bool {
-        let (first, last) = losing();
+        let (first, last) = removal_key_range();
         let others = self.blocked.range(..first);
         let others = others.chain(self.blocked.range((Bound::Excluded(last), Bound::Unbounded)));
         self.ready.len() + others.take(count).count() < count
@@ -280,7 +280,7 @@ impl RepairQueue {
     /// urgent. Returns whether a block was evicted.
     fn make_room(&mut self, health: Health) -> bool {
         self.overflowed = true;
-        let (first, last) = losing();
+        let (first, last) = removal_key_range();
         let surplus = self.blocked.range(first..=last).next_back();
         let surplus = surplus.map(|(_, live, block)| (*live, *block));
         match self.ready.last().copied().max(surplus) {
@@ -316,7 +316,7 @@ impl RepairQueue {
 }
 
 /// Returns the first and last possible keys in `blocked` of the blocks that are waiting for a replica removal.
-fn losing() -> ((Resource, usize, BlockId), (Resource, usize, BlockId)) {
+fn removal_key_range() -> ((Resource, usize, BlockId), (Resource, usize, BlockId)) {
     let first = (Resource::Deletions(NodeId(0)), 0, BlockId(0));
     (first, (Resource::Deletions(NodeId(u32::MAX)), usize::MAX, BlockId(u64::MAX)))
 }

@@ -13,7 +13,7 @@ use tonic::codegen::http::request::Parts;
 use tonic::metadata::MetadataMap;
 
 use super::{Guard, Refusal, User, rule_of};
-use crate::audit::{AuditLog, Begun, Origin};
+use crate::audit::{AuditLog, AuditedCall, Origin};
 use crate::rpc::Gate;
 use crate::rpc::services::{Answer, method_of, refuse};
 
@@ -117,7 +117,7 @@ impl Entry {
             }
         };
         let is_known = head.extensions.get::<User>().is_some();
-        if (is_known || self.count_stranger())
+        if (is_known || self.count_unauthenticated())
             && let Some((audit, begun)) = self.begin(head)
         {
             audit.end(begun, Some(&status));
@@ -127,7 +127,7 @@ impl Entry {
 
     /// Counts and audits a Hadoop RPC connection that a secured cluster refuses.
     pub(in crate::rpc) fn refused_hadoop(&self, origin: Origin, status: &Status) {
-        if self.count_stranger()
+        if self.count_unauthenticated()
             && let Some(audit) = &self.audit
         {
             audit.end(audit.begin_named("HadoopRpc".into(), origin, Vec::new()), Some(status));
@@ -135,7 +135,7 @@ impl Entry {
     }
 
     /// Counts a refused unauthenticated call. Returns whether the rate limit allows auditing it.
-    fn count_stranger(&self) -> bool {
+    fn count_unauthenticated(&self) -> bool {
         self.gate.security.refusals.inc();
         let (second, mut audited) =
             (self.gate.security.seams.clock.now().as_secs(), self.audited.lock());
@@ -143,7 +143,7 @@ impl Entry {
         audited.1 <= AUDITED_PER_SECOND
     }
 
-    fn begin(&self, head: &Parts) -> Option<(Arc<AuditLog>, Begun)> {
+    fn begin(&self, head: &Parts) -> Option<(Arc<AuditLog>, AuditedCall)> {
         let audit = Arc::clone(self.audit.as_ref()?);
         let metadata = MetadataMap::from_headers(head.headers.clone());
         let method = method_of(&head.uri).1.chars().take(32).collect::<String>();

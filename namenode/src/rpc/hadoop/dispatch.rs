@@ -12,7 +12,7 @@ use doldam_runtime::net::BoxFuture;
 use prost::Message;
 
 use super::{Invocation, Refusal, Reply, Report, invalid};
-use crate::audit::{Named, Origin};
+use crate::audit::{AuditPaths, Origin};
 use crate::metrics::{CallOutcome, Method};
 use crate::rpc::Context;
 
@@ -115,11 +115,11 @@ methods! {
         nothing(Empty) as Hello [];
 }
 
-fn audited_paths(context: &Context, about: &[&dyn Named]) -> Option<Vec<String>> {
+fn audited_paths(context: &Context, about: &[&dyn AuditPaths]) -> Option<Vec<String>> {
     context.audit.as_ref().filter(|_| !about.is_empty())?;
     let mut paths = Vec::new();
     for named in about {
-        named.name_to(&mut paths);
+        named.append_paths(&mut paths);
     }
     Some(paths)
 }
@@ -140,7 +140,8 @@ impl Context {
         let (started, ticket) = (self.seams.clock.now(), self.driver.ticket());
         let peer = origin.client.parse::<SocketAddr>().ok().map(|peer| peer.ip().to_canonical());
         let caller = origin.caller.clone().unwrap_or_else(|| self.callers.named(&origin.user));
-        if let Some(why) = caller.authenticated.then(|| withheld(name, caller.superuser)).flatten()
+        if let Some(why) =
+            caller.authenticated.then(|| denial_reason(name, caller.superuser)).flatten()
         {
             return Ok(Err(Exception::new(class::ACCESS_CONTROL, format!("{name}: {why}"))));
         }
@@ -187,7 +188,7 @@ impl Context {
 }
 
 /// Returns the reason why an authenticated user may not call the method `name`, or `None` if the call is allowed.
-fn withheld(name: &str, is_superuser: bool) -> Option<&'static str> {
+fn denial_reason(name: &str, is_superuser: bool) -> Option<&'static str> {
     match name {
         // These methods identify the lease holder by a client name, which any user could claim.
         "create"

@@ -144,7 +144,7 @@ impl Invocation<'_> {
             holders: &holders,
         };
         self.context.await_returning(&wish).await;
-        let targets = self.context.place_behind(wanted, &wish);
+        let targets = self.context.extend_pipeline(wanted, &wish);
         let block = (request.block.id, state.generation.0, targets.as_slice());
         let mut block = self.writable(&position, &request.client, block).await?;
         block.block = request.block;

@@ -116,7 +116,7 @@ async fn a_path_that_is_being_written_can_be_taken_over_after_the_soft_limit() {
             wire::CreateRequest { allocate_first: false, ..server.create_request(2, "/f") };
         answer(server.client().create(request).await)
     };
-    server.pass_in_silence(Duration::from_millis(59_500)).await;
+    server.advance_without_renewal(Duration::from_millis(59_500)).await;
     let held = try_it().await.unwrap_err();
     let holder = "client 1".to_owned();
     assert_eq!(held, FsError::LeaseHeld { path: "/f".to_owned(), holder, ends_in_secs: 1 });
@@ -125,7 +125,7 @@ async fn a_path_that_is_being_written_can_be_taken_over_after_the_soft_limit() {
     server.clock.advance(Duration::from_millis(500));
     assert!(matches!(try_it().await, Err(FsError::LeaseHeld { ends_in_secs: 60, .. })));
 
-    server.pass_in_silence(Duration::from_mins(1)).await;
+    server.advance_without_renewal(Duration::from_mins(1)).await;
     let _node = FakeDatanode::join(&server, 1).await; // The datanode timed out too, so it registers again.
     try_it().await.unwrap();
     let late = wire::CompleteRequest {
@@ -143,7 +143,7 @@ async fn what_a_silent_client_wrote_is_given_up_at_the_hard_limit() {
     let server = Server::start().await;
     let _node = FakeDatanode::join(&server, 1).await;
     let first = server.create("/f").await;
-    server.pass_in_silence(Duration::from_mins(5)).await;
+    server.advance_without_renewal(Duration::from_mins(5)).await;
     let asking = async {
         loop {
             let allocate = wire::AllocateBlockRequest {

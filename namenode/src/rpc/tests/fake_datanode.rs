@@ -164,7 +164,7 @@ impl FakeDatanode {
     }
 
     /// Reports an event for an open or finalized replica with the given generation stamp and length.
-    pub(super) async fn tell_of(
+    pub(super) async fn report_replica_event(
         &mut self,
         kind: replica_event::Kind,
         block_id: u64,
@@ -186,7 +186,7 @@ impl FakeDatanode {
     /// Waits for a block recovery command, and responds with the standard test replica. Returns the new generation
     /// stamp, which fences the writer.
     pub(super) async fn recover(&mut self, block: u64) -> u64 {
-        let order = self.next_whole_order().await;
+        let order = self.next_order_message().await;
         let Some(Kind::Recover(recover)) = order.kind else { panic!("{order:?}") };
         assert_eq!(recover.block_id, block);
         let mut message = self.message();
@@ -205,7 +205,7 @@ impl FakeDatanode {
 
     /// Waits for a block recovery command, and responds that this datanode has no data for the block.
     pub(super) async fn lost(&mut self, block: u64) {
-        let order = self.next_whole_order().await;
+        let order = self.next_order_message().await;
         let Some(Kind::Recover(recover)) = order.kind else { panic!("{order:?}") };
         assert_eq!(recover.block_id, block);
         assert_eq!(recover.shown.map(|shown| shown.length), Some(LENGTH));
@@ -236,7 +236,7 @@ impl FakeDatanode {
             generation: generation_of,
             length: LENGTH,
         });
-        self.tell_of(replica_event::Kind::Stored, block, generation, LENGTH).await;
+        self.report_replica_event(replica_event::Kind::Stored, block, generation, LENGTH).await;
     }
 
     /// Adds a replica of `block` without an incremental block report. Only the fingerprint in later heartbeats changes.
@@ -246,11 +246,11 @@ impl FakeDatanode {
 
     /// Returns the next datanode command. Block report requests are answered automatically and are not returned.
     pub(super) async fn next_order(&mut self) -> Kind {
-        self.next_whole_order().await.kind.unwrap()
+        self.next_order_message().await.kind.unwrap()
     }
 
     /// Like `next_order`, but includes the command's id and timeout.
-    pub(super) async fn next_whole_order(&mut self) -> wire::Order {
+    pub(super) async fn next_order_message(&mut self) -> wire::Order {
         loop {
             if let Some(order) = self.ahead.pop_front() {
                 return order;

@@ -46,7 +46,7 @@ impl Server {
 
     /// Advances the clock until `node` receives a command. Meanwhile `others` answer block report requests, because the
     /// namenode confirms their replicas before it deletes the one on `node`.
-    async fn order_once_shown(
+    async fn next_order_after_confirmation(
         &self,
         node: &mut FakeDatanode,
         others: &mut [&mut FakeDatanode],
@@ -101,7 +101,8 @@ async fn a_drained_node_serves_until_its_last_block_is_elsewhere_and_stays_drain
     assert_eq!(running.leaving.len(), 1);
     third.stored(block).await;
     let dropped = Kind::Drop(wire::DropOrder { block_id: block, generation: 1, only_bad: false });
-    let order = server.order_once_shown(&mut first, &mut [&mut second, &mut third]).await;
+    let order =
+        server.next_order_after_confirmation(&mut first, &mut [&mut second, &mut third]).await;
     assert_eq!(order, dropped);
     first.tell(replica_event::Kind::Dropped, block).await;
     let report = server.report().await;
@@ -176,7 +177,7 @@ async fn a_drain_for_which_too_few_nodes_are_left_is_refused_unless_it_is_forced
         ..Default::default()
     };
     answer(server.admin().set_node_mode(request).await).unwrap();
-    let order = server.order_once_shown(&mut first, &mut [&mut second]).await;
+    let order = server.next_order_after_confirmation(&mut first, &mut [&mut second]).await;
     assert!(matches!(order, Kind::Drop(_)), "{order:?}");
     assert!(report_of(&server.report().await, 1).safe_to_stop);
     // Once the datanode is decommissioning, repeating the request succeeds without `force`.

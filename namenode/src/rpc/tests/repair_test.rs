@@ -12,7 +12,7 @@ use super::fake_datanode::{FakeDatanode, LENGTH, VALUE};
 use super::{Server, answer};
 
 /// Creates a single-block file with replication factor 3 whose only replica is on `node`. Returns the block id.
-async fn lonely_file(server: &Server, path: &str, node: &mut FakeDatanode) -> u64 {
+async fn single_replica_file(server: &Server, path: &str, node: &mut FakeDatanode) -> u64 {
     let created = server.create(path).await;
     let block = created.first.as_ref().unwrap().block_id;
     node.hold(block);
@@ -24,7 +24,7 @@ async fn lonely_file(server: &Server, path: &str, node: &mut FakeDatanode) -> u6
 async fn a_file_written_to_too_few_nodes_is_copied_when_more_join() {
     let server = Server::start().await;
     let mut first = FakeDatanode::join(&server, 1).await;
-    let block = lonely_file(&server, "/f", &mut first).await;
+    let block = single_replica_file(&server, "/f", &mut first).await;
     let files = server.fsck(true).await;
     assert_eq!((files.len(), files[0].health()), (1, BlockHealth::UnderReplicated));
     assert_eq!(server.report().await.under_replicated, 1);
@@ -49,7 +49,7 @@ async fn a_file_written_to_too_few_nodes_is_copied_when_more_join() {
 async fn a_deleted_file_is_dropped_by_its_holders() {
     let server = Server::start().await;
     let mut node = FakeDatanode::join(&server, 1).await;
-    let block = lonely_file(&server, "/f", &mut node).await;
+    let block = single_replica_file(&server, "/f", &mut node).await;
     let request = wire::DeleteRequest {
         request: Some(server.request(1)),
         path: "/f".to_owned(),
@@ -114,7 +114,7 @@ async fn a_replica_that_a_reader_reports_is_checked_replaced_and_then_dropped() 
 async fn what_a_node_holds_is_compared_with_what_it_should_hold() {
     let server = Server::start().await;
     let mut first = FakeDatanode::join(&server, 1).await;
-    let block = lonely_file(&server, "/f", &mut first).await;
+    let block = single_replica_file(&server, "/f", &mut first).await;
     // The second datanode has a replica that the namenode does not list, as after a copy whose confirmation was lost.
     let mut second = FakeDatanode::join_with(&server, 2, &[block]).await;
     let asked = async {

@@ -43,7 +43,7 @@ impl Server {
 
     /// Waits until the namenode has processed all messages from `node`. Client calls are not ordered with those
     /// messages.
-    async fn deal_with(&self, node: &mut FakeDatanode) {
+    async fn await_processed(&self, node: &mut FakeDatanode) {
         // The first round may only observe the datanode's previous message. After the second, that message has been
         // passed to the control loop.
         for _ in 0..2 {
@@ -212,7 +212,7 @@ async fn a_second_writer_gets_a_visible_file_once_it_is_recovered_and_the_first_
         answer(server.client().create(request).await)
     };
     assert!(matches!(take().await, Err(FsError::LeaseHeld { ends_in_secs: 60, .. })));
-    server.pass_in_silence(Duration::from_mins(1)).await;
+    server.advance_without_renewal(Duration::from_mins(1)).await;
     drop(node);
     let mut node = FakeDatanode::join(&server, 1).await;
     assert!(matches!(take().await, Err(FsError::LeaseHeld { ends_in_secs: 1, .. })), "not yet");
@@ -239,12 +239,12 @@ async fn an_abandoned_file_is_closed_even_if_the_namenode_restarts_in_between() 
     let created = server.create("/f").await;
     let block = created.first.as_ref().unwrap().block_id;
     server.flush(&created, &[node.id]).await;
-    server.pass_in_silence(Duration::from_mins(5)).await;
+    server.advance_without_renewal(Duration::from_mins(5)).await;
     drop(node);
     let mut node = FakeDatanode::join(&server, 1).await;
     server.clock.advance(Duration::from_secs(1));
     let first = node.recover(block).await;
-    let late = node.next_whole_order().await;
+    let late = node.next_order_message().await;
     assert!(matches!(late.kind, Some(Kind::Finish(_))), "{late:?}");
     drop(node);
 
@@ -267,7 +267,7 @@ async fn what_was_flushed_is_given_up_only_once_every_node_that_may_have_it_has_
     let created = server.create("/f").await;
     let block = created.first.as_ref().unwrap().block_id;
     server.flush(&created, &[first.id, second.id]).await;
-    server.pass_in_silence(Duration::from_mins(5)).await;
+    server.advance_without_renewal(Duration::from_mins(5)).await;
     drop((first, second));
     let mut first = FakeDatanode::join(&server, 1).await;
     server.clock.advance(Duration::from_secs(1));
@@ -339,11 +339,11 @@ async fn a_part_of_a_block_is_dropped_when_nobody_has_a_use_for_it_and_not_befor
     let mut node = FakeDatanode::join(&server, 1).await;
     let created = server.create("/f").await;
     let block = created.first.as_ref().unwrap().block_id;
-    node.tell_of(replica_event::Kind::Open, block, 1, 10).await; // Kept: the write may resume.
-    server.deal_with(&mut node).await;
+    node.report_replica_event(replica_event::Kind::Open, block, 1, 10).await; // Kept: the write may resume.
+    server.await_processed(&mut node).await;
     server.recover_block(&created, 1, (&[node.id], 10), &[]).await.unwrap();
-    node.tell_of(replica_event::Kind::Open, block, 1, 10).await; // Kept for the new pipeline.
-    server.deal_with(&mut node).await;
+    node.report_replica_event(replica_event::Kind::Open, block, 1, 10).await; // Kept for the new pipeline.
+    server.await_processed(&mut node).await;
     let abandon =
         wire::AbandonRequest { request: Some(server.request(1)), inode_id: created.inode_id };
     answer(server.client().abandon(abandon).await).unwrap();
@@ -356,7 +356,7 @@ async fn a_part_of_a_block_is_dropped_when_nobody_has_a_use_for_it_and_not_befor
     }
     assert_eq!(dropped, [(block, 2), (block, 1)]);
     let mut other = FakeDatanode::join(&server, 2).await;
-    other.tell_of(replica_event::Kind::Open, block, 1, 10).await; // It missed the delete command.
+    other.report_replica_event(replica_event::Kind::Open, block, 1, 10).await; // It missed the delete command.
     let expected = DropOrder { block_id: block, generation: 1, only_bad: false };
     assert_eq!(other.next_order().await, Kind::Drop(expected));
     server.stop().await;

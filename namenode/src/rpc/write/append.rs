@@ -94,12 +94,16 @@ impl Context {
             let mut holders = self.usable(&block.good, &request.excluded_nodes);
             holders.truncate(tail.replication as usize);
             if holders.is_empty() {
-                return Err(self.no_holder(path.as_str(), &block.good, &request.excluded_nodes));
+                return Err(self.no_usable_holder_error(
+                    path.as_str(),
+                    &block.good,
+                    &request.excluded_nodes,
+                ));
             }
             let wish = BlockToPlace { holders: &holders, ..wish };
             command.tail_block_id = block.id.0;
             command.tail_generation = block.generation.0;
-            command.tail_targets = self.place_behind(tail.replication, &wish);
+            command.tail_targets = self.extend_pipeline(tail.replication, &wish);
             command.tail_holders = holders.iter().map(|node| node.0).collect();
         }
         Ok(command)

@@ -26,7 +26,7 @@ impl Context {
         let Some(outcome::Kind::Complete(joined)) = outcome.kind else {
             return Err(wrong_outcome());
         };
-        self.look_at_commits(&commits);
+        self.queue_suspect_commits(&commits);
         self.cluster_state.release_write(InodeId(inode_id));
         Ok(wire::ConcatResponse {
             status: joined.status,

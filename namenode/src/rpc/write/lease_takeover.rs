@@ -17,7 +17,7 @@ use crate::rpc::Context;
 const RECOVERY_SECS: u64 = 1;
 /// The maximum number of writes that can block one path: a write to the existing file, and a write of a new file that
 /// will replace it.
-const IN_THE_WAY_MAX: usize = 2;
+const CONFLICTING_WRITES_MAX: usize = 2;
 
 fn seconds_rounded_up(time: Duration) -> u64 {
     time.as_secs() + u64::from(time.subsec_nanos() > 0)
@@ -47,7 +47,7 @@ impl Context {
         propose: impl Fn(bool) -> F,
     ) -> Result<Outcome, FsError> {
         let mut take_over = false;
-        for _ in 0..=IN_THE_WAY_MAX {
+        for _ in 0..=CONFLICTING_WRITES_MAX {
             let tried = propose(take_over).await;
             let Err(FsError::LeaseHeld { path: held, holder, .. }) = tried else { return tried };
             let refuse = |ends_in_secs| {

@@ -33,7 +33,7 @@ impl Context {
         let (write, writing) = read.await?;
         let write = write.ok_or(FsError::LeaseLost { inode: inode.0 })?;
         self.cluster_state.leases().renew(client, self.cluster_state.now());
-        let command = self.recovery_of(&request, &write, writing.as_ref()).await?;
+        let command = self.recover_block_command(&request, &write, writing.as_ref()).await?;
         let outcome = self.driver.propose(Some(asked), Change::RecoverBlock(command)).await?;
         let Some(outcome::Kind::RecoverBlock(recovered)) = outcome.kind else {
             return Err(wrong_outcome());
@@ -58,7 +58,7 @@ impl Context {
     /// Chooses the length at which the block resumes, and its new pipeline. The block resumes after the bytes that the
     /// surviving datanodes acknowledged. Failing that, it resumes after the bytes that must be kept (`floor`), on the
     /// datanodes that have those.
-    async fn recovery_of(
+    async fn recover_block_command(
         &self,
         request: &wire::RecoverBlockRequest,
         write: &WriteView,
@@ -84,7 +84,7 @@ impl Context {
             let mut usable = self.usable(&all, excluded);
             usable.truncate(write.replication as usize);
             if floor > 0 && usable.is_empty() {
-                return Err(self.no_holder(&write.path, known, excluded));
+                return Err(self.no_usable_holder_error(&write.path, known, excluded));
             }
             (floor, usable)
         };
@@ -92,7 +92,7 @@ impl Context {
         let targets = if holders.is_empty() {
             self.place(&write.path, &wish)?
         } else {
-            self.place_behind(write.replication, &wish)
+            self.extend_pipeline(write.replication, &wish)
         };
         Ok(wire::RecoverBlockCommand {
             inode_id: request.inode_id,

@@ -105,7 +105,7 @@ impl Context {
         self.await_returning(&BlockToPlace { replicas: 0, holders: &holders, ..*wish }).await;
         let mut usable = self.usable(&holders, wish.excluded);
         if usable.is_empty() {
-            return Err(self.no_holder(path, &holders, wish.excluded));
+            return Err(self.no_usable_holder_error(path, &holders, wish.excluded));
         }
         self.rng().shuffle(&mut usable);
         let cluster = self.cluster_state.cluster();
@@ -122,7 +122,7 @@ impl Context {
 
     /// Returns `wish.holders`, followed by as many new datanodes as are needed to reach `replication` and are
     /// available.
-    pub(in crate::rpc) fn place_behind(
+    pub(in crate::rpc) fn extend_pipeline(
         &self,
         replication: u32,
         wish: &BlockToPlace<'_>,
@@ -139,7 +139,7 @@ impl Context {
 
     /// Returns whether an open block of `file` on `holders` is under-replicated and another datanode could join its
     /// pipeline.
-    pub(super) fn could_have_more(&self, file: &wire::FileStatus, holders: &[u32]) -> bool {
+    pub(super) fn can_extend_pipeline(&self, file: &wire::FileStatus, holders: &[u32]) -> bool {
         let is_short = holders.len() < file.replication as usize;
         let holders: Vec<NodeId> = holders.iter().copied().map(NodeId).collect();
         let wish = BlockToPlace {
@@ -161,7 +161,12 @@ impl Context {
     }
 
     /// Returns the error for a write that cannot resume because every datanode with its data is excluded or not live.
-    pub(super) fn no_holder(&self, path: &str, holders: &[NodeId], excluded: &[u32]) -> FsError {
+    pub(super) fn no_usable_holder_error(
+        &self,
+        path: &str,
+        holders: &[NodeId],
+        excluded: &[u32],
+    ) -> FsError {
         let cluster = self.cluster_state.cluster();
         let refusal = |node: &NodeId| {
             let known = cluster.address(*node);

@@ -31,7 +31,7 @@ fn replace(
     bytes: &[u8],
     create: impl FnOnce(&Path) -> io::Result<Box<dyn DiskFile>>,
 ) -> io::Result<()> {
-    let aside = aside_of(path);
+    let aside = temporary_path_of(path);
     match disk.remove_file(&aside) {
         Err(cause) if cause.kind() != io::ErrorKind::NotFound => return Err(cause),
         Ok(()) | Err(_) => {} // Removed a leftover from a crash, or there was none.
@@ -79,7 +79,7 @@ pub fn create_dir_durably(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-fn aside_of(path: &Path) -> PathBuf {
+fn temporary_path_of(path: &Path) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(".new");
     name.into()
@@ -103,7 +103,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("VERSION");
         write_file_durably(&RealDisk, &path, b"first").unwrap();
-        std::fs::write(aside_of(&path), b"torn, and longer than what comes").unwrap();
+        std::fs::write(temporary_path_of(&path), b"torn, and longer than what comes").unwrap();
         write_file_durably(&RealDisk, &path, b"second").unwrap();
 
         assert_eq!(read_file_bounded(&RealDisk, &path, 6).unwrap(), b"second");

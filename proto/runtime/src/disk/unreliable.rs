@@ -59,7 +59,7 @@ pub enum Fault {
 
 /// Classifies a disk operation, to decide which faults can affect it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Need {
+enum OperationKind {
     /// The operation only reads.
     Look,
     /// The operation modifies the disk and may need free space.
@@ -184,14 +184,14 @@ pub fn flip_bit(path: &Path, byte: u64, bit: u8) -> io::Result<()> {
 }
 
 impl Shared {
-    fn enter(&self, path: &Path, need: Need) -> io::Result<()> {
+    fn enter(&self, path: &Path, need: OperationKind) -> io::Result<()> {
         match self.judge(path, need)? {
             Verdict::Pass => Ok(()),
             Verdict::Torn(cause) => Err(cause),
         }
     }
 
-    fn judge(&self, path: &Path, need: Need) -> io::Result<Verdict> {
+    fn judge(&self, path: &Path, need: OperationKind) -> io::Result<Verdict> {
         let mut state = self.state.lock();
         if state.crashed {
             return Err(crash());
@@ -201,9 +201,9 @@ impl Shared {
         }
         let number = state.operations;
         state.operations += 1;
-        let change = (need != Need::Look).then_some(state.changes);
+        let change = (need != OperationKind::Look).then_some(state.changes);
         state.changes += u64::from(change.is_some());
-        let strikes = |errno| errno != ENOSPC || need == Need::Room;
+        let strikes = |errno| errno != ENOSPC || need == OperationKind::Room;
         match state.fault {
             Some(Fault::Once { at, errno }) if at == number && strikes(errno) => {
                 Err(io::Error::from_raw_os_error(errno))
@@ -234,7 +234,8 @@ fn crash() -> io::Error {
 
 impl Disk for UnreliableDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn DiskFile>> {
-        let need = if mode == OpenMode::CreateNew { Need::Room } else { Need::Look };
+        let need =
+            if mode == OpenMode::CreateNew { OperationKind::Room } else { OperationKind::Look };
         self.shared.enter(path, need)?;
         let file = RealDisk.open(path, mode)?;
         let id = self.shared.survival(|survival| match mode {
@@ -246,65 +247,65 @@ impl Disk for UnreliableDisk {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.shared.enter(to, Need::Room)?;
+        self.shared.enter(to, OperationKind::Room)?;
         RealDisk.rename(from, to)?;
         self.shared.survival(|survival| survival.renamed(from, to));
         Ok(())
     }
 
     fn hard_link(&self, original: &Path, link: &Path) -> io::Result<()> {
-        self.shared.enter(link, Need::Room)?;
+        self.shared.enter(link, OperationKind::Room)?;
         RealDisk.hard_link(original, link)?;
         self.shared.survival(|survival| survival.linked(original, link));
         Ok(())
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
-        self.shared.enter(path, Need::NoRoom)?;
+        self.shared.enter(path, OperationKind::NoRoom)?;
         RealDisk.remove_file(path)?;
         self.shared.survival(|survival| survival.removed(path));
         Ok(())
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
-        self.shared.enter(path, Need::Room)?;
+        self.shared.enter(path, OperationKind::Room)?;
         RealDisk.create_dir_all(path)?;
         self.shared.survival(|survival| survival.folder_created(path));
         Ok(())
     }
 
     fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
-        self.shared.enter(path, Need::NoRoom)?;
+        self.shared.enter(path, OperationKind::NoRoom)?;
         RealDisk.remove_dir_all(path)?;
         self.shared.survival(|survival| survival.folder_removed(path));
         Ok(())
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        self.shared.enter(path, Need::Room)?;
+        self.shared.enter(path, OperationKind::Room)?;
         RealDisk.list(path)?; // Fails like a real directory sync, without its cost.
         self.shared.survival(|survival| survival.folder_synced(path));
         Ok(())
     }
 
     fn list(&self, path: &Path) -> io::Result<Vec<DirEntry>> {
-        self.shared.enter(path, Need::Look)?;
+        self.shared.enter(path, OperationKind::Look)?;
         RealDisk.list(path)
     }
 
     fn space(&self, path: &Path) -> io::Result<Space> {
-        self.shared.enter(path, Need::Look)?;
+        self.shared.enter(path, OperationKind::Look)?;
         RealDisk.space(path)?; // Fails if the real call would.
         Ok(Space { total: TOTAL_BYTES, available: self.shared.state.lock().available })
     }
 
     fn file_bytes(&self, path: &Path) -> io::Result<Option<u64>> {
-        self.shared.enter(path, Need::Look)?;
+        self.shared.enter(path, OperationKind::Look)?;
         RealDisk.file_bytes(path)
     }
 
     fn lock_dir(&self, path: &Path) -> io::Result<DirLock> {
-        self.shared.enter(path, Need::Look)?;
+        self.shared.enter(path, OperationKind::Look)?;
         RealDisk.lock_dir(path)
     }
 }
@@ -318,7 +319,7 @@ struct UnreliableFile {
 
 impl UnreliableFile {
     fn sync(&self) -> io::Result<()> {
-        let entered = self.shared.enter(&self.path, Need::Room);
+        let entered = self.shared.enter(&self.path, OperationKind::Room);
         entered.inspect_err(|_| self.shared.survival(|survival| survival.sync_failed(self.id)))?;
         let mut content = vec![0; self.file.len()? as usize];
         self.file.read_exact_at(&mut content, 0)?;
@@ -329,12 +330,12 @@ impl UnreliableFile {
 
 impl DiskFile for UnreliableFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        self.shared.enter(&self.path, Need::Look)?;
+        self.shared.enter(&self.path, OperationKind::Look)?;
         self.file.read_at(buffer, offset)
     }
 
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        match self.shared.judge(&self.path, Need::Room)? {
+        match self.shared.judge(&self.path, OperationKind::Room)? {
             Verdict::Pass => self.file.write_all_at(bytes, offset),
             Verdict::Torn(cause) => {
                 self.file.write_all_at(&bytes[..bytes.len() / 2], offset)?;
@@ -344,12 +345,12 @@ impl DiskFile for UnreliableFile {
     }
 
     fn read_direct_at(&self, buffer: &mut [u8], count: usize, offset: u64) -> io::Result<()> {
-        self.shared.enter(&self.path, Need::Look)?;
+        self.shared.enter(&self.path, OperationKind::Look)?;
         self.file.read_direct_at(buffer, count, offset)
     }
 
     fn write_direct_at(&self, parts: &[&[u8]], offset: u64) -> io::Result<()> {
-        let (bytes, written) = match self.shared.judge(&self.path, Need::Room)? {
+        let (bytes, written) = match self.shared.judge(&self.path, OperationKind::Room)? {
             Verdict::Pass => (parts.concat(), self.file.write_direct_at(parts, offset)),
             Verdict::Torn(cause) => {
                 let mut bytes = parts.concat();
@@ -363,22 +364,22 @@ impl DiskFile for UnreliableFile {
     }
 
     fn preallocate(&self, offset: u64, bytes: u64) -> io::Result<()> {
-        self.shared.enter(&self.path, Need::Room)?;
+        self.shared.enter(&self.path, OperationKind::Room)?;
         self.file.preallocate(offset, bytes)
     }
 
     fn release_preallocated(&self) -> io::Result<()> {
-        self.shared.enter(&self.path, Need::NoRoom)?;
+        self.shared.enter(&self.path, OperationKind::NoRoom)?;
         self.file.release_preallocated()
     }
 
     fn set_len(&self, bytes: u64) -> io::Result<()> {
-        self.shared.enter(&self.path, Need::Room)?;
+        self.shared.enter(&self.path, OperationKind::Room)?;
         self.file.set_len(bytes)
     }
 
     fn len(&self) -> io::Result<u64> {
-        self.shared.enter(&self.path, Need::Look)?;
+        self.shared.enter(&self.path, OperationKind::Look)?;
         self.file.len()
     }
 

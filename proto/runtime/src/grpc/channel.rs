@@ -142,12 +142,12 @@ async fn keep(mut connection: Connection<CoalescingStream, Bytes>) {
                 debug!(%cause, "a connection ended");
             }
         }
-        () = silence(pings) => debug!("a connection became unresponsive"),
+        () = await_ping_timeout(pings) => debug!("a connection became unresponsive"),
     }
 }
 
 /// Sends keepalive pings, and returns when the server stops responding to them.
-async fn silence(pings: Option<PingPong>) {
+async fn await_ping_timeout(pings: Option<PingPong>) {
     let Some(mut pings) = pings else { return std::future::pending().await };
     loop {
         tokio::time::sleep(KEEPALIVE_INTERVAL).await;

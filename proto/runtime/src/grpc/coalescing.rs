@@ -16,27 +16,27 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use crate::net::BoxStream;
 
 /// Writes of at least this size are sent immediately, because their system call overhead is negligible.
-const ENOUGH_BYTES: usize = 4 << 10;
+const IMMEDIATE_WRITE_BYTES: usize = 4 << 10;
 
 /// A stream that yields to other runnable tasks before each small write, so that their output is sent in the same
 /// write.
 pub(super) struct CoalescingStream {
     stream: BoxStream,
-    others: Arc<Others>,
+    others: Arc<YieldWaker>,
     /// Set once the current write has yielded to other tasks. Cleared by the next flush.
-    has_asked: bool,
+    has_yielded: bool,
 }
 
 /// A waker that records when the other runnable tasks have had their turn.
 #[derive(Default)]
-struct Others {
+struct YieldWaker {
     had_their_turn: AtomicBool,
     /// The waker of the connection's task. Other tasks' output also wakes that task, so it checks `had_their_turn` to
     /// avoid writing too early.
     connection: Mutex<Option<Waker>>,
 }
 
-impl Wake for Others {
+impl Wake for YieldWaker {
     fn wake(self: Arc<Self>) {
         self.had_their_turn.store(true, Ordering::Release);
         let connection = self.connection.lock().take();
@@ -48,16 +48,16 @@ impl Wake for Others {
 
 impl CoalescingStream {
     pub(super) fn new(stream: BoxStream) -> Self {
-        Self { stream, others: Arc::default(), has_asked: false }
+        Self { stream, others: Arc::default(), has_yielded: false }
     }
 
     /// Returns `Ready` once the other runnable tasks have had their turn, or immediately for a large write.
-    fn poll_others(&mut self, context: &mut Context<'_>, bytes: usize) -> Poll<()> {
-        if bytes >= ENOUGH_BYTES {
+    fn poll_yield(&mut self, context: &mut Context<'_>, bytes: usize) -> Poll<()> {
+        if bytes >= IMMEDIATE_WRITE_BYTES {
             return Poll::Ready(());
         }
-        if !self.has_asked {
-            self.has_asked = true;
+        if !self.has_yielded {
+            self.has_yielded = true;
             self.others.had_their_turn.store(false, Ordering::Release);
             // Polling `yield_now` once makes the runtime call this waker after the tasks that are ready to run.
             let waker = Waker::from(Arc::clone(&self.others));
@@ -89,7 +89,7 @@ impl AsyncWrite for CoalescingStream {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        ready!(self.poll_others(context, bytes.len()));
+        ready!(self.poll_yield(context, bytes.len()));
         Pin::new(&mut self.stream).poll_write(context, bytes)
     }
 
@@ -98,7 +98,7 @@ impl AsyncWrite for CoalescingStream {
         context: &mut Context<'_>,
         pieces: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        ready!(self.poll_others(context, pieces.iter().map(|piece| piece.len()).sum()));
+        ready!(self.poll_yield(context, pieces.iter().map(|piece| piece.len()).sum()));
         Pin::new(&mut self.stream).poll_write_vectored(context, pieces)
     }
 
@@ -108,7 +108,7 @@ impl AsyncWrite for CoalescingStream {
 
     /// Flushes the stream. This ends the current batch, so the next write yields again.
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.has_asked = false;
+        self.has_yielded = false;
         Pin::new(&mut self.stream).poll_flush(context)
     }
 

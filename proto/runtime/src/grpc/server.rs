@@ -128,7 +128,7 @@ pub async fn serve_shared(
             let first = tokio::select! {
                 biased;
                 first = accepted.incoming.first_byte() => first,
-                () = unwanted(&accepted.admitted) => return,
+                () = evicted_or_unused(&accepted.admitted) => return,
                 () = stopping.cancelled() => return,
             };
             let Accepted { incoming, peer, admitted } = accepted;
@@ -206,7 +206,7 @@ async fn serve_connection(
         let mut service = service.clone();
         let guard = activity.begin_request();
         let respond = async move {
-            let response = stamp(noted(service.call(request).await?));
+            let response = stamp(record_failure(service.call(request).await?));
             Ok::<_, Infallible>(response.map(|body| GuardedBody { body, _guard: guard }))
         };
         respond.instrument(span)
@@ -217,7 +217,7 @@ async fn serve_connection(
         tokio::select! {
             biased;
             ended = serving.as_mut() => return ended,
-            () = unwanted(&admitted) => {}
+            () = evicted_or_unused(&admitted) => {}
         }
         if !admitted.activity().was_used() {
             // A graceful shutdown would wait for a handshake that may never come.
@@ -245,7 +245,7 @@ async fn serve_connection(
 }
 
 /// Resolves when the connection is evicted, or has sent no request within [`HANDSHAKE_TIMEOUT`].
-async fn unwanted(admitted: &Admitted) {
+async fn evicted_or_unused(admitted: &Admitted) {
     let evicted = tokio::time::timeout(HANDSHAKE_TIMEOUT, admitted.evicted()).await.is_ok();
     if !evicted && admitted.activity().was_used() {
         admitted.evicted().await;
@@ -300,7 +300,7 @@ impl<F: Future<Output = ()> + Send + 'static> Executor<F> for InlineExecutor {
 
 /// Records a response's error status on the request's span. An error at the end of a response stream occurs too late to
 /// be recorded.
-fn noted(response: http::Response<Body>) -> http::Response<Body> {
+fn record_failure(response: http::Response<Body>) -> http::Response<Body> {
     let status = tonic::Status::from_header_map(response.headers());
     if let Some(refusal) = status.filter(|status| status.code() != tonic::Code::Ok) {
         telemetry::note_failure(refusal.message());

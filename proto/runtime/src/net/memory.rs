@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 use super::{BoxFuture, BoxStream, Incoming, Listener, Net, write_at_once};
 
 /// The buffer size of a connection in each direction.
-const ROOM_BYTES: usize = 64 << 10;
+const BUFFER_BYTES: usize = 64 << 10;
 /// The maximum number of connections that wait to be accepted.
 const BACKLOG: usize = 64;
 
@@ -26,7 +26,7 @@ impl Net for MemoryNet {
         let listener = self.listeners.lock().get(address).cloned();
         let refused = || io::Error::from(io::ErrorKind::ConnectionRefused);
         Box::pin(async move {
-            let (stream, other) = duplex(ROOM_BYTES);
+            let (stream, other) = duplex(BUFFER_BYTES);
             let sent = listener.ok_or_else(refused)?.send(MemoryIncoming { stream: other }).await;
             sent.map_err(|_closed| refused())?;
             Ok(Box::new(stream) as BoxStream)

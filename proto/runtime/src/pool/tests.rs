@@ -22,13 +22,13 @@ fn progress(received: u64) -> WriteProgress {
 
 /// A fake datanode that responds to each request with the sequence number of its connection. It runs on its own thread,
 /// so that it acts when the test tells it to, and not only when the client's runtime is idle.
-struct Puppet {
+struct FakeDatanode {
     address: String,
     close: UnboundedSender<Sender<()>>,
     tasks: BackgroundTasks,
 }
 
-impl Puppet {
+impl FakeDatanode {
     async fn start() -> Self {
         let tasks = BackgroundTasks::default();
         let runtimes = DataRuntimes::start(&tasks, "puppet", 1, 1).unwrap();
@@ -66,7 +66,7 @@ impl Puppet {
     }
 }
 
-impl Drop for Puppet {
+impl Drop for FakeDatanode {
     fn drop(&mut self) {
         self.tasks.stop();
     }
@@ -88,7 +88,7 @@ async fn turn_reactor() {
     }
 }
 
-async fn ask(pool: &ConnectionPool, puppet: &Puppet) -> (PooledConnection, u64) {
+async fn ask(pool: &ConnectionPool, puppet: &FakeDatanode) -> (PooledConnection, u64) {
     let answer = pool.request::<WriteProgress>(&puppet.address, &progress(0)).await;
     let (connection, answer) = answer.unwrap();
     (connection, answer.received)
@@ -96,7 +96,7 @@ async fn ask(pool: &ConnectionPool, puppet: &Puppet) -> (PooledConnection, u64) 
 
 #[tokio::test]
 async fn an_ended_exchange_leaves_its_connection_to_the_next_and_a_dropped_one_does_not() {
-    let (puppet, pool) = (Puppet::start().await, pool(PoolLimits::default()));
+    let (puppet, pool) = (FakeDatanode::start().await, pool(PoolLimits::default()));
     let (connection, number) = ask(&pool, &puppet).await;
     assert_eq!((number, connection.is_reused()), (1, false));
     connection.put_back();
@@ -116,7 +116,7 @@ async fn an_ended_exchange_leaves_its_connection_to_the_next_and_a_dropped_one_d
 
 #[tokio::test]
 async fn a_connection_in_the_middle_of_an_exchange_is_not_kept() {
-    let (puppet, pool) = (Puppet::start().await, pool(PoolLimits::default()));
+    let (puppet, pool) = (FakeDatanode::start().await, pool(PoolLimits::default()));
     let (mut connection, _) = ask(&pool, &puppet).await;
     let (_, writer) = connection.halves();
     writer.queue_message(&progress(0)).unwrap();
@@ -130,7 +130,7 @@ async fn a_connection_in_the_middle_of_an_exchange_is_not_kept() {
 
 #[tokio::test]
 async fn an_answer_nobody_took_closes_the_connection_instead_of_reaching_the_next_exchange() {
-    let (puppet, pool) = (Puppet::start().await, pool(PoolLimits::default()));
+    let (puppet, pool) = (FakeDatanode::start().await, pool(PoolLimits::default()));
     let (mut connection, _) = ask(&pool, &puppet).await;
     connection.send_message(&progress(0)).await.unwrap();
     connection.put_back();
@@ -149,7 +149,7 @@ async fn an_answer_nobody_took_closes_the_connection_instead_of_reaching_the_nex
 
 #[tokio::test]
 async fn a_connection_that_the_peer_has_closed_is_not_handed_out() {
-    let (puppet, pool) = (Puppet::start().await, pool(PoolLimits::default()));
+    let (puppet, pool) = (FakeDatanode::start().await, pool(PoolLimits::default()));
     ask(&pool, &puppet).await.0.put_back();
     puppet.close_connections();
     turn_reactor().await;
@@ -159,7 +159,7 @@ async fn a_connection_that_the_peer_has_closed_is_not_handed_out() {
 
 #[tokio::test]
 async fn a_request_on_a_connection_that_turns_out_dead_is_sent_once_more_on_a_fresh_one() {
-    let (puppet, pool) = (Puppet::start().await, pool(PoolLimits::default()));
+    let (puppet, pool) = (FakeDatanode::start().await, pool(PoolLimits::default()));
     ask(&pool, &puppet).await.0.put_back();
     puppet.close_connections(); // This runtime's reactor has not seen the close yet.
     let (connection, number) = ask(&pool, &puppet).await;
@@ -170,7 +170,7 @@ async fn a_request_on_a_connection_that_turns_out_dead_is_sent_once_more_on_a_fr
 async fn no_more_connections_are_kept_than_allowed() {
     let limits = PoolLimits { idle_per_peer_max: 2, idle_max: 3, ..PoolLimits::default() };
     let pool = pool(limits);
-    let puppets = [Puppet::start().await, Puppet::start().await];
+    let puppets = [FakeDatanode::start().await, FakeDatanode::start().await];
     for (puppet, idle) in puppets.iter().zip([2, 3]) {
         let (one, two, three) =
             tokio::join!(ask(&pool, puppet), ask(&pool, puppet), ask(&pool, puppet));
@@ -187,7 +187,7 @@ async fn no_more_connections_are_kept_than_allowed() {
 #[tokio::test]
 async fn a_connection_that_was_idle_too_long_is_closed() {
     let limits = PoolLimits { idle_age_max: Duration::ZERO, ..PoolLimits::default() };
-    let (puppet, pool) = (Puppet::start().await, pool(limits));
+    let (puppet, pool) = (FakeDatanode::start().await, pool(limits));
     ask(&pool, &puppet).await.0.put_back();
     let (connection, number) = ask(&pool, &puppet).await;
     assert_eq!((number, connection.is_reused()), (2, false));
@@ -195,7 +195,7 @@ async fn a_connection_that_was_idle_too_long_is_closed() {
 
 #[tokio::test]
 async fn runtimes_share_a_pool_but_no_connection() {
-    let (puppet, pool) = (Puppet::start().await, pool(PoolLimits::default()));
+    let (puppet, pool) = (FakeDatanode::start().await, pool(PoolLimits::default()));
     ask(&pool, &puppet).await.0.put_back();
     let tasks = BackgroundTasks::default();
     let elsewhere = DataRuntimes::start(&tasks, "elsewhere", 1, 1).unwrap();
@@ -212,7 +212,7 @@ async fn runtimes_share_a_pool_but_no_connection() {
 
 #[tokio::test]
 async fn a_datanode_of_another_cluster_is_told_apart_and_not_tried_twice() {
-    let puppet = Puppet::start().await;
+    let puppet = FakeDatanode::start().await;
     let (deadlines, limits) = (Deadlines::default(), PoolLimits::default());
     let pool = ConnectionPool::new(Arc::new(RealNet), ClusterId([8; 16]), deadlines, limits);
     let answer = pool.request::<WriteProgress>(&puppet.address, &progress(0)).await;

@@ -35,7 +35,7 @@ const WAITING_MAX: usize = 4096;
 /// The maximum number of spans per export request.
 const BATCH_MAX: usize = 512;
 /// How long spans accumulate before they are exported.
-const GATHER: Duration = Duration::from_millis(500);
+const BATCH_DELAY: Duration = Duration::from_millis(500);
 /// The timeout for exporting one batch.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -117,7 +117,7 @@ async fn send(
             return;
         }
         if !is_full {
-            stopping.run_until_cancelled(tokio::time::sleep(GATHER)).await;
+            stopping.run_until_cancelled(tokio::time::sleep(BATCH_DELAY)).await;
         }
     }
 }
@@ -130,13 +130,17 @@ where
     let (ended, spans) = mpsc::channel(WAITING_MAX);
     let clock = SystemClock::default();
     let started = UNIX_EPOCH + Duration::from_millis(clock.wall_ms());
-    let notes =
-        Notes { ended, clock, started, scope: InstrumentationScope::builder("doldam").build() };
+    let notes = SpanRecorder {
+        ended,
+        clock,
+        started,
+        scope: InstrumentationScope::builder("doldam").build(),
+    };
     let is_request = |metadata: &Metadata<'_>| metadata.is_span() && metadata.name() == "request";
     (notes.with_filter(filter_fn(is_request)), Traces(spans))
 }
 
-struct Notes {
+struct SpanRecorder {
     ended: mpsc::Sender<SpanData>,
     clock: SystemClock,
     /// The wall-clock time at which `clock` was created.
@@ -144,14 +148,14 @@ struct Notes {
     scope: InstrumentationScope,
 }
 
-impl Notes {
+impl SpanRecorder {
     fn now(&self) -> SystemTime {
         self.started + self.clock.now()
     }
 }
 
 /// The export data of a span that has started but not yet finished.
-struct Begun {
+struct OpenSpan {
     context: SpanContext,
     parent: SpanId,
     name: String,
@@ -178,7 +182,7 @@ impl Visit for Fields {
     }
 }
 
-impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Notes {
+impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for SpanRecorder {
     fn on_new_span(&self, attributes: &Attributes<'_>, id: &Id, context: Context<'_, S>) {
         let Some(span) = context.span(id) else { return };
         let mut fields = Fields::default();
@@ -187,12 +191,12 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Notes {
         let Some(trace) = trace_of(&fields.trace) else { return };
         let around = span.parent().and_then(|parent| {
             let extensions = parent.extensions();
-            let context = &extensions.get::<Begun>()?.context;
+            let context = &extensions.get::<OpenSpan>()?.context;
             (context.trace_id() == trace).then(|| context.span_id())
         });
         let own = RandomIdGenerator::default().new_span_id();
         let (flags, state) = (TraceFlags::SAMPLED, TraceState::default());
-        let begun = Begun {
+        let begun = OpenSpan {
             context: SpanContext::new(trace, own, flags, false, state),
             parent: around.unwrap_or(SpanId::INVALID),
             name: fields.what,
@@ -206,14 +210,14 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Notes {
         let Some(span) = context.span(id) else { return };
         let mut fields = Fields::default();
         values.record(&mut fields);
-        if let Some(begun) = span.extensions_mut().get_mut::<Begun>() {
+        if let Some(begun) = span.extensions_mut().get_mut::<OpenSpan>() {
             begun.failure = fields.failed;
         }
     }
 
     fn on_close(&self, id: Id, context: Context<'_, S>) {
         let Some(span) = context.span(&id) else { return };
-        let Some(begun) = span.extensions_mut().remove::<Begun>() else { return };
+        let Some(begun) = span.extensions_mut().remove::<OpenSpan>() else { return };
         let ended = SpanData {
             span_context: begun.context,
             parent_span_id: begun.parent,

@@ -16,7 +16,7 @@ use crate::session::Session;
 /// The timeout for the cluster to reach a state that a measurement is waiting for.
 const TRUE_WITHIN: Duration = Duration::from_mins(5);
 /// How often the cluster's state is polled during such a wait.
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A server: the command that starts it, and its process if it is running.
 struct Server {
@@ -139,13 +139,17 @@ impl<'a> Cluster<'a> {
     }
 
     /// Returns the number of bytes in queued and running re-replication transfers.
-    pub(super) async fn to_be_copied(&self) -> Result<u64, CommandError> {
+    pub(super) async fn pending_repair_bytes(&self) -> Result<u64, CommandError> {
         let repair = self.client().await?.repair(0, 0).await;
         Ok(repair.map_err(CommandError::cluster("query", &self.address))?.todo_bytes)
     }
 
     /// Injects `fault` into a datanode.
-    pub(super) fn hurt(&mut self, datanode: usize, fault: Fault) -> Result<(), CommandError> {
+    pub(super) fn inject_fault(
+        &mut self,
+        datanode: usize,
+        fault: Fault,
+    ) -> Result<(), CommandError> {
         match fault {
             Fault::Killed => {
                 self.datanodes[datanode].kill();
@@ -157,13 +161,17 @@ impl<'a> Cluster<'a> {
 
     /// Restarts or resumes the datanode after `fault`, and waits until all datanodes are live and all blocks are fully
     /// replicated.
-    pub(super) async fn mend(&mut self, datanode: usize, fault: Fault) -> Result<(), CommandError> {
+    pub(super) async fn clear_fault(
+        &mut self,
+        datanode: usize,
+        fault: Fault,
+    ) -> Result<(), CommandError> {
         match fault {
             Fault::Killed => self.datanodes[datanode].restart()?,
             Fault::Stopped => self.datanodes[datanode].signal(Signal::CONT)?,
         }
         self.wait_until_live(self.datanodes.len()).await?;
-        self.wait_until_whole().await
+        self.wait_until_replicated().await
     }
 
     /// Kills the namenode with `kill -9` and starts it again.
@@ -182,7 +190,7 @@ impl<'a> Cluster<'a> {
     }
 
     /// Waits until no block is under-replicated or missing.
-    pub(super) async fn wait_until_whole(&self) -> Result<(), CommandError> {
+    pub(super) async fn wait_until_replicated(&self) -> Result<(), CommandError> {
         let whole = |report: &ClusterReport| report.under_replicated + report.missing == 0;
         self.until("every block is fully replicated", whole).await.map(drop)
     }
@@ -208,7 +216,7 @@ impl<'a> Cluster<'a> {
             if client.report().await.is_ok_and(|report| is_true(&report)) {
                 return Ok(self.session.now());
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Err(CommandError::Unmet {
             what: format!("timed out after {TRUE_WITHIN:?} waiting until {what}"),

@@ -33,7 +33,7 @@ const SMALL_PAUSE: Duration = Duration::from_millis(50);
 const SMALL_BYTES: usize = 64 << 10;
 const SMALL_FILES: usize = 48;
 /// The number of files that are created concurrently.
-const MAKERS: usize = 32;
+const CONCURRENT_CREATES: usize = 32;
 /// How many times the local baseline copy is repeated. The fastest run is used.
 const BARE_COPIES: usize = 3;
 /// The number of bytes per write to the local disk.
@@ -90,10 +90,10 @@ impl<'a> Measurements<'a> {
         for (fault, name) in [(Fault::Killed, "killed"), (Fault::Stopped, "stopped")] {
             let (stall, victim) = self.disturbed_put(fault).await?;
             self.note(format!("longest stall of a put, a datanode {name}"), "s", stall);
-            self.cluster.mend(victim, fault).await?;
+            self.cluster.clear_fault(victim, fault).await?;
             let (stall, victim) = self.disturbed_get(fault).await?;
             self.note(format!("longest stall of a get, a datanode {name}"), "s", stall);
-            self.cluster.mend(victim, fault).await?;
+            self.cluster.clear_fault(victim, fault).await?;
         }
         Ok(())
     }
@@ -105,12 +105,12 @@ impl<'a> Measurements<'a> {
         let options = PutOptions { create: self.options(), progress, ..PutOptions::default() };
         let source = self.folder.join("source");
         let put = client.put_file(&source, "/file", options).inspect(|_| watch.ended());
-        let hurt = async {
+        let inject_fault = async {
             watch.reached().await;
             let victim = self.cluster.busy();
-            self.cluster.hurt(victim, fault).map(|()| victim)
+            self.cluster.inject_fault(victim, fault).map(|()| victim)
         };
-        let (put, victim) = tokio::join!(put, hurt);
+        let (put, victim) = tokio::join!(put, inject_fault);
         let stall = watch.longest_stall().as_secs_f64();
         put.map_err(CommandError::cluster("store", "/file"))?;
         Ok((stall, victim?))
@@ -123,16 +123,16 @@ impl<'a> Measurements<'a> {
         let options = GetOptions { progress, ..GetOptions::default() };
         let target = self.folder.join("target");
         let get = client.get_file("/file", &target, options).inspect(|_| watch.ended());
-        let hurt = async {
+        let inject_fault = async {
             watch.reached().await;
             // Each block is on three of the four datanodes, so datanode 0 has replicas of most blocks that are read
             // next.
-            self.cluster.hurt(0, fault)
+            self.cluster.inject_fault(0, fault)
         };
-        let (got, hurt) = tokio::join!(get, hurt);
+        let (got, inject_fault) = tokio::join!(get, inject_fault);
         let stall = watch.longest_stall().as_secs_f64();
         got.map_err(CommandError::cluster("get", "/file"))?;
-        hurt?;
+        inject_fault?;
         self.remove_target()?;
         Ok((stall, 0))
     }
@@ -148,24 +148,24 @@ impl<'a> Measurements<'a> {
             let (writer, reader) = (self.cluster.client().await?, self.cluster.client().await?);
             let start = self.session.now();
             let until = start + WATCHED_FOR;
-            self.cluster.hurt(0, fault)?;
+            self.cluster.inject_fault(0, fault)?;
             let session = self.session;
-            let writes = one_after_another(session, until, |index| {
+            let writes = run_sequentially(session, until, |index| {
                 let (writer, path) = (writer.clone(), format!("/new/{}", index % SMALL_FILES));
                 async move { !write_small(&writer, &path).await.is_ok_and(|it| is_unbroken(&it)) }
             });
-            let reads = one_after_another(session, until, |index| {
+            let reads = run_sequentially(session, until, |index| {
                 let (reader, path) = (reader.clone(), format!("/small/{}", index % SMALL_FILES));
                 let slow = session.now() + SLOW;
                 async move { read_small(&reader, &path).await.is_err() || session.now() > slow }
             });
             let (writes, reads) = tokio::join!(writes, reads);
-            let since = |felt: &Felt| felt.last_met.saturating_sub(start).as_secs_f64();
+            let since = |felt: &FaultImpact| felt.last_met.saturating_sub(start).as_secs_f64();
             self.note(format!("writes avoid a {name} datanode after"), "s", since(&writes));
             let longest = writes.longest_other.as_secs_f64();
             self.note(format!("longest write that avoids a {name} datanode"), "s", longest);
             self.note(format!("reads avoid a {name} datanode after"), "s", since(&reads));
-            self.cluster.mend(0, fault).await?;
+            self.cluster.clear_fault(0, fault).await?;
         }
         Ok(())
     }
@@ -177,13 +177,13 @@ impl<'a> Measurements<'a> {
         self.put(&client, "/file").await?;
         self.cluster.wait_until_idle().await?;
         let killed = self.session.now();
-        self.cluster.hurt(0, Fault::Killed)?;
+        self.cluster.inject_fault(0, Fault::Killed)?;
         let begun = self.repair_starts().await?;
-        let bytes = self.cluster.to_be_copied().await?;
-        self.cluster.wait_until_whole().await?;
+        let bytes = self.cluster.pending_repair_bytes().await?;
+        self.cluster.wait_until_replicated().await?;
         let rate = megabytes_per_second(bytes, self.session.seconds_since(begun));
-        let bare = self.bare_copy().await?;
-        self.cluster.mend(0, Fault::Killed).await?;
+        let bare = self.baseline_copy_rate().await?;
+        self.cluster.clear_fault(0, Fault::Killed).await?;
         self.note("repair starts after", "s", begun.saturating_sub(killed).as_secs_f64());
         self.note("repair, nobody else at work", "MB/s", rate);
         self.note("bare copy of a file, synced, best of three", "MB/s", bare);
@@ -207,11 +207,11 @@ impl<'a> Measurements<'a> {
         self.cluster.wait_until_idle().await?;
         let quiet = self.transfer(client, transfer, quiet).await?;
         self.cluster.wait_until_idle().await?;
-        self.cluster.hurt(0, Fault::Killed)?;
+        self.cluster.inject_fault(0, Fault::Killed)?;
         self.repair_starts().await?;
         let busy = self.transfer(client, transfer, busy).await?;
-        self.cluster.wait_until_whole().await?;
-        self.cluster.mend(0, Fault::Killed).await?;
+        self.cluster.wait_until_replicated().await?;
+        self.cluster.clear_fault(0, Fault::Killed).await?;
         let what = match transfer {
             Transfer::Put => "put",
             Transfer::Get => "get",
@@ -291,7 +291,7 @@ impl<'a> Measurements<'a> {
                 (client.clone(), format!("/many/{}/{index}", index / PER_DIRECTORY));
             async move { client.create_empty(path, WriteOptions::default()).await.map(drop) }
         };
-        let made = futures::stream::iter(0..count).map(make).buffer_unordered(MAKERS);
+        let made = futures::stream::iter(0..count).map(make).buffer_unordered(CONCURRENT_CREATES);
         made.try_collect::<()>().await.map_err(CommandError::cluster("create files in", "/many"))
     }
 
@@ -336,7 +336,7 @@ impl<'a> Measurements<'a> {
     /// A copy can spend most of its time obtaining memory, unless the previous copy was just deleted and freed some.
     /// The re-replication that is compared with this baseline may have run in either situation, so the faster result is
     /// used.
-    async fn bare_copy(&self) -> Result<f64, CommandError> {
+    async fn baseline_copy_rate(&self) -> Result<f64, CommandError> {
         let (source, target) = (self.folder.join("source"), self.folder.join("bare"));
         let mut best = 0.0_f64;
         for _ in 0..BARE_COPIES {
@@ -380,7 +380,7 @@ fn copy_synced(from: &Path, to: &Path) -> io::Result<()> {
 
 /// How a fault affected a series of small operations.
 #[derive(Debug, Default)]
-struct Felt {
+struct FaultImpact {
     /// When the last affected operation finished.
     last_met: Uptime,
     /// The duration of the slowest unaffected operation.
@@ -388,12 +388,12 @@ struct Felt {
 }
 
 /// Repeats `operation` sequentially until the time `until`. Each call returns whether the fault affected it.
-async fn one_after_another<F: Future<Output = bool>>(
+async fn run_sequentially<F: Future<Output = bool>>(
     session: &Session,
     until: Uptime,
     operation: impl Fn(usize) -> F,
-) -> Felt {
-    let mut felt = Felt::default();
+) -> FaultImpact {
+    let mut felt = FaultImpact::default();
     for index in 0.. {
         let begun = session.now();
         if begun >= until {

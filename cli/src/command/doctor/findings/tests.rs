@@ -112,7 +112,7 @@ fn one_slow_disk_among_many_is_named() {
 
 /// Returns the free space findings for a cluster. `available` gives the free GiB of each 100 GiB data directory of each
 /// datanode.
-fn said_of_room(available: &[&[u64]]) -> Vec<(Severity, String)> {
+fn free_space_findings(available: &[&[u64]]) -> Vec<(Severity, String)> {
     const GIB: u64 = 1 << 30;
     let node = |(id, left): (u32, &&[u64])| {
         let mut node = datanode(id, &vec![0; left.len()]);
@@ -135,12 +135,12 @@ fn said_of_room(available: &[&[u64]]) -> Vec<(Severity, String)> {
 
 #[test]
 fn a_full_datanode_or_folder_is_named_while_others_have_room() {
-    assert_eq!(said_of_room(&[&[50, 10], &[10]]), []);
+    assert_eq!(free_space_findings(&[&[50, 10], &[10]]), []);
     let what = "nearly full, while other datanodes have free space: dn1:8030 (9.0 GiB left)";
-    assert_eq!(said_of_room(&[&[9], &[50]]), [(Severity::Warning, what.to_owned())]);
+    assert_eq!(free_space_findings(&[&[9], &[50]]), [(Severity::Warning, what.to_owned())]);
     let what = "nearly full, while their datanodes have other data directories: dn2:8030 /disk2 (0 B left)";
-    assert_eq!(said_of_room(&[&[50], &[50, 0]]), [(Severity::Notice, what.to_owned())]);
-    assert_eq!(said_of_room(&[&[9, 0], &[1]]), [], "nobody has room");
+    assert_eq!(free_space_findings(&[&[50], &[50, 0]]), [(Severity::Notice, what.to_owned())]);
+    assert_eq!(free_space_findings(&[&[9, 0], &[1]]), [], "nobody has room");
 }
 
 #[test]

@@ -179,7 +179,7 @@ impl Uploader {
 
     async fn create(&self, path: &FsPath) -> Result<FileWriter, ClientError> {
         let create = || self.client.create(path).options(self.options.clone()).open();
-        self.lease_wait.outlast(create).await
+        self.lease_wait.retry_until_lease_expires(create).await
     }
 
     /// Opens `partial` for writing, positioned after the bytes of `source` that it already contains.
@@ -193,7 +193,7 @@ impl Uploader {
             let version = source.version.clone();
             self.client.set_xattr(partial, VERSION_XATTR, version, XattrMode::Any).await?;
         }
-        self.lease_wait.outlast(|| self.client.append(partial).open()).await
+        self.lease_wait.retry_until_lease_expires(|| self.client.append(partial).open()).await
     }
 
     async fn is_resumable(&self, partial: &FsPath, source: &Inode) -> Result<bool, ClientError> {

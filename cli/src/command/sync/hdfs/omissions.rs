@@ -58,7 +58,7 @@ impl Omissions {
         let count = counts.entry(metadata).or_default();
         *count += 1;
         let what = format!("cannot preserve the {} of {uri}: {why}", metadata.noun());
-        self.messages.one_of_many(&CommandError::request(what, metadata.next_step()), *count);
+        self.messages.report_failure(&CommandError::request(what, metadata.next_step()), *count);
     }
 
     /// Prints the totals. Returns a tally of partial success if any metadata was not copied.

@@ -86,10 +86,10 @@ fn repair() -> RepairReport {
 
 /// Returns the view after two reports one second apart, between which each datanode received as many MB as its id.
 fn look(nodes: &[DatanodeReport]) -> TopRecord {
-    look_with(nodes, &Answers::default())
+    look_with(nodes, &ResponseTimes::default())
 }
 
-fn look_with(nodes: &[DatanodeReport], answers: &Answers) -> TopRecord {
+fn look_with(nodes: &[DatanodeReport], answers: &ResponseTimes) -> TopRecord {
     let mut rates = Rates::default();
     rates.note(Duration::from_secs(1), &report(nodes.to_vec()), 0);
     let busy = |node: &DatanodeReport| DatanodeReport {
@@ -118,7 +118,7 @@ fn who_needs_attention_comes_first_and_then_the_busiest() {
 #[test]
 fn a_slow_way_to_a_datanode_is_told_and_so_is_one_that_is_cut_off() {
     let nodes: Vec<DatanodeReport> = (1..=4).map(|id| node(id, NodeState::Live)).collect();
-    let mut answers = Answers::default();
+    let mut answers = ResponseTimes::default();
     let found = [(1, Some(300)), (2, Some(90_000)), (3, None), (4, Some(19_000))];
     answers.note(found.into_iter().map(|(id, micros)| (NodeId(id), micros)));
     let look = look_with(&nodes, &answers);

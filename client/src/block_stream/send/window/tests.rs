@@ -32,11 +32,11 @@ fn acknowledgements_never_go_back_nor_beyond_what_was_sent() {
         assert!(window.progress(&progress(received, synced)).is_err(), "{received} {synced}");
     }
     window.progress(&progress(50, 40)).unwrap();
-    assert!(window.is_owed(), "not all of it is on stable storage");
+    assert!(window.is_ack_pending(), "not all of it is on stable storage");
     assert!(window.progress(&progress(50, 39)).is_err());
     assert!(window.progress(&progress(49, 40)).is_err());
     window.progress(&progress(50, 50)).unwrap();
-    assert!(!window.is_owed());
+    assert!(!window.is_ack_pending());
 }
 
 #[test]

@@ -95,12 +95,12 @@ fn only_what_is_acknowledged_to_the_end_of_a_group_is_given_up() {
     block.push(0, all.slice(..2 * GROUP), permit(), None);
     block.push(2 * GROUP_BYTES, all.slice(2 * GROUP..4 * GROUP), permit(), None);
     block.acknowledged(2 * GROUP_BYTES - 1);
-    assert!(!block.give_up_piece() && !block.is_shortened());
+    assert!(!block.release_first_piece() && !block.is_shortened());
     block.acknowledged(2 * GROUP_BYTES);
     assert_eq!(memory.available_permits(), 0);
-    assert!(block.give_up_piece() && block.is_shortened());
+    assert!(block.release_first_piece() && block.is_shortened());
     assert_eq!(memory.available_permits(), 1);
-    assert!(!block.give_up_piece(), "the second is not acknowledged");
+    assert!(!block.release_first_piece(), "the second is not acknowledged");
     assert!(matches!(
         block.next(0, None).now_or_never(),
         Some(Err(SourceFailure::Gone { kept_from })) if kept_from == 2 * GROUP_BYTES

@@ -24,7 +24,7 @@ impl Shared {
                 apply()?;
                 Err(Status::unavailable("the answer was lost"))
             }
-            Answer::Well => Ok(Response::new(apply()?)),
+            Answer::Normal => Ok(Response::new(apply()?)),
         }
     }
 }

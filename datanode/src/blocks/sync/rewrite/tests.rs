@@ -28,7 +28,7 @@ fn found() -> Found {
 
 fn started(dir: TempDir, disk: FaultyDisk) -> Found {
     let store = open_store(disk.handle(), &[dir.path()]);
-    store.sync_found(vec![key(1)]);
+    store.queue_found_unsynced(vec![key(1)]);
     Found { dir, disk, store }
 }
 
@@ -39,7 +39,7 @@ impl Found {
 
     /// Runs the deferred sync, checks that the replica is intact and has no leftover files, and returns its state.
     fn after_sync(&self) -> ReplicaState {
-        self.store.sync_late();
+        self.store.sync_all_deferred();
         self.store.verify(key(1), None).unwrap();
         assert_eq!(files(self.dir.path()).len(), 2, "nothing is left beside");
         self.store.find(key(1)).unwrap().state
@@ -64,7 +64,7 @@ fn without_room_it_stays_as_it_is_for_the_next_start() {
     let found = found();
     found.disk.set_available(LENGTH as u64 / 2);
     assert_eq!(found.after_sync(), ReplicaState::Unsynced);
-    assert_eq!(found.store.late_syncs().unverified(), 0);
+    assert_eq!(found.store.deferred_syncs().unverified(), 0);
     assert!(!found.store.volumes()[0].has_failed());
     let Found { dir, disk, store } = found;
     drop(store);
@@ -88,9 +88,9 @@ fn without_room_its_names_are_synced_all_the_same() {
     let start = |disk: &UnreliableDisk| open_store(Arc::new(disk.clone()), &[dir.path()]);
     store_block(&start(&disk), key(1), &bytes(LENGTH), false);
     let store = start(&disk);
-    store.sync_found(vec![key(1)]);
+    store.queue_found_unsynced(vec![key(1)]);
     disk.set_available(0);
-    store.sync_late();
+    store.sync_all_deferred();
     drop(store);
     disk.lose_power(Names::Synced, Bytes::Synced).unwrap();
     let store = start(&UnreliableDisk::over(dir.path()).unwrap());
@@ -102,7 +102,7 @@ fn while_somebody_has_it_in_hand_it_waits() {
     let found = found();
     let recovery = found.store.begin_recovery(key(1)).unwrap();
     assert_eq!(found.after_sync(), ReplicaState::Unsynced);
-    assert_eq!(found.store.late_syncs().unverified(), 1);
+    assert_eq!(found.store.deferred_syncs().unverified(), 1);
     drop(recovery);
     assert_eq!(found.after_sync(), ReplicaState::Final);
 }

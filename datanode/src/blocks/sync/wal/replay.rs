@@ -20,7 +20,7 @@ use super::{FoundSegment, open_segment};
 use crate::blocks::format::layout::{FileKind, ReplicaName};
 use crate::blocks::is_full;
 use crate::blocks::volume::Volume;
-use crate::blocks::write::partial::create_anew;
+use crate::blocks::write::partial::create_replacing;
 use crate::engine::replica::ReplicaKey;
 use crate::engine::startup_plan::Place;
 use crate::engine::wal_segments::SEGMENTS;
@@ -33,7 +33,7 @@ enum ReplayAction {
     /// Sync only the directory. The files were synced, but their directory entries may not have been.
     Synced,
     /// Recreate the replica's files from the log record.
-    Owed,
+    Recreate,
 }
 
 /// Restores the replicas recorded in a data directory's write-ahead log. Performs blocking I/O.
@@ -74,7 +74,7 @@ pub(crate) fn replay(volume: &Volume) -> io::Result<()> {
                 ReplayAction::Synced => {
                     folders.insert(volume.layout().folder(Place::Blocks, key.block));
                 }
-                ReplayAction::Owed => {
+                ReplayAction::Recreate => {
                     let is_made = make(volume, record)?;
                     is_stuck |= !is_made;
                     keys.push(key);
@@ -123,7 +123,7 @@ fn standing(
     };
     let is_synced = bytes(FileKind::Side)? == record.sidecar.len() as u64
         && bytes(FileKind::Data)? >= record.header.length;
-    Ok(if is_synced { ReplayAction::Synced } else { ReplayAction::Owed })
+    Ok(if is_synced { ReplayAction::Synced } else { ReplayAction::Recreate })
 }
 
 fn name_of(record: &Record) -> ReplicaName {
@@ -159,8 +159,8 @@ fn rewrite_after_failed_sync(volume: &Volume, record: &Record) -> io::Result<()>
     let file = |place, name: &ReplicaName, kind| volume.layout().file(place, name, kind);
     let data = file(Place::Writing, &copy, FileKind::Copy);
     let side = file(Place::Writing, &name, FileKind::Side);
-    create_anew(volume, &data)?.write_all_at(&record.data, 0)?;
-    create_anew(volume, &side)?.write_all_at(&record.sidecar, 0)?;
+    create_replacing(volume, &data)?.write_all_at(&record.data, 0)?;
+    create_replacing(volume, &side)?.write_all_at(&record.sidecar, 0)?;
     // Remove any sidecar with the final name, which would claim that the new files are synced.
     remove_if_there(volume, &name, FileKind::Side)?;
     volume.disk().rename(&data, &file(Place::Blocks, &name, FileKind::Data))?;

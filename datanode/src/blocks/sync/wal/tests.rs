@@ -44,7 +44,7 @@ fn an_acknowledged_small_block_costs_one_sync_and_gets_its_own_later() {
     store_block(&store, key(2), &bytes(4096), true);
     assert_eq!(disk.syncs() - before, 1);
     assert!(is_logged(&store, 2));
-    store.sync_late();
+    store.sync_all_deferred();
     assert_eq!(held(&store, 2).state, ReplicaState::Final);
     assert!(!store.volumes()[0].small_log().covers(key(2)), "its room is free");
     assert_eq!(disk.syncs() - before, 1 + 2 * 2 + 2);
@@ -55,7 +55,7 @@ fn what_the_log_has_is_synced_when_its_room_is_needed_or_it_is_time() {
     let dir = tempfile::tempdir().unwrap();
     let (_disk, store) = ready(dir.path());
     let taken =
-        |all| store.take_late(u64::MAX, all).into_values().map(|it| it.len()).sum::<usize>();
+        |all| store.take_deferred(u64::MAX, all).into_values().map(|it| it.len()).sum::<usize>();
     assert_eq!(taken(false), 0);
     let mut last = 1;
     while taken(false) == 0 {
@@ -114,7 +114,7 @@ fn a_full_log_makes_nobody_wait_and_takes_records_again_after_a_late_sync() {
     }
     store_block(&store, key(2), &bytes(10), true);
     assert!(!is_logged(&store, 2));
-    store.sync_late();
+    store.sync_all_deferred();
     store_block(&store, key(3), &bytes(10), true);
     assert!(is_logged(&store, 3));
 }
@@ -125,7 +125,7 @@ fn a_log_whose_replicas_were_all_dropped_is_free_after_the_next_look() {
     let (_disk, store) = ready(dir.path());
     store.drop_replica(key(1)).unwrap();
     assert!(store.volumes()[0].small_log().is_used());
-    store.sync_late();
+    store.sync_all_deferred();
     assert!(!store.volumes()[0].small_log().is_used());
 }
 
@@ -183,7 +183,7 @@ fn a_failed_sync_of_the_log_is_final_and_costs_no_block() {
         }
         assert!(store.volumes()[0].has_failed());
         // Records written before the failure are kept.
-        store.sync_late();
+        store.sync_all_deferred();
         assert!(store.volumes()[0].small_log().covers(key(1)));
     }
 }

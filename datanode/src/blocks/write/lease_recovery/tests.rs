@@ -7,7 +7,7 @@ use doldam_runtime::disk::unreliable::{self, Bytes, EIO, Names, UnreliableDisk};
 use super::*;
 use crate::engine::replica::ReplicaState;
 use crate::testing::open::{
-    Fixture, Stop, at_every_step, events, finish, fixture, key, read, recover, recover_from,
+    Fixture, Stop, crash_at_every_step, events, finish, fixture, key, read, recover, recover_from,
     recover_order, restarted, take_over, writer,
 };
 use crate::testing::{Fault, FaultyDisk, Operation, bytes, open_store, store_block, tree_of};
@@ -119,7 +119,7 @@ fn that_there_is_nothing_is_not_said_while_a_data_folder_cannot_be_looked_at() {
     let content = content();
     assert_eq!(recover_from(store, 2, Some(&content), None).unwrap().copy, None);
     drop(writer(store, key(3), &content));
-    store.volumes()[0].give_up_silent(std::time::Duration::from_secs(1));
+    store.volumes()[0].mark_unresponsive(std::time::Duration::from_secs(1));
     let more = [&content[..], &[1]].concat();
     for shown in [&content, &more] {
         let failed = recover_from(store, 4, Some(shown), None).unwrap_err();
@@ -163,11 +163,11 @@ fn content() -> Vec<u8> {
 
 /// Checks that the block still starts with `content` and can be resumed, wherever the crash happened.
 fn still_has(store: &Arc<BlockStore>, content: &[u8], stop: Stop) {
-    store.sync_late();
+    store.sync_all_deferred();
     let length = content.len();
     // Check reads only after a process crash. After a power failure, a file may keep its name but lose its data.
     // Another copy then has the data, and the reader detects the bad one by its hash.
-    if stop.is_of_process() {
+    if stop.is_process_crash() {
         let held = store.state().held(key(9));
         assert!(held.iter().any(|it| it.length >= length as u64), "{stop}: {held:?}");
         assert!(read(store, key(9), length) == content, "{stop}");
@@ -199,7 +199,7 @@ fn synced_bytes_survive_a_crash_at_every_step_of_publishing() {
             let (tree, digest) = tree_of(0, &content);
             _ = partial.publish(&tree, &digest, sync);
         };
-        at_every_step(setup, work, |store, (), stop| still_has(store, &content, stop));
+        crash_at_every_step(setup, work, |store, (), stop| still_has(store, &content, stop));
     }
 }
 
@@ -215,8 +215,8 @@ fn bytes_survive_a_crash_at_every_step_of_a_sync_and_a_loss_of_power_once_it_is_
         }
         synced
     };
-    at_every_step(setup, work, |store, synced, stop| {
-        if synced || stop.is_of_process() {
+    crash_at_every_step(setup, work, |store, synced, stop| {
+        if synced || stop.is_process_crash() {
             still_has(store, &content, stop);
         }
     });
@@ -283,7 +283,7 @@ fn check_going_on(setup: impl Fn(&Arc<BlockStore>), there: usize) {
         let published = partial.publish(&tree, &digest, true).is_ok();
         if synced || published { whole.len() } else { there }
     };
-    at_every_step(setup, work, |store, promised, stop| {
+    crash_at_every_step(setup, work, |store, promised, stop| {
         if store.find(key(1)).is_ok() {
             store.verify(key(1), None).unwrap();
         }
@@ -327,8 +327,8 @@ fn bytes_survive_a_crash_at_every_step_of_recovering_and_finishing() {
             drop(take);
             recovered.is_ok() && finish(store, 3, kept).is_ok()
         };
-        at_every_step(setup, work, |store, finished, stop| {
-            store.sync_late();
+        crash_at_every_step(setup, work, |store, finished, stop| {
+            store.sync_all_deferred();
             assert!(!finished || store.find(key(3)).is_ok(), "{stop}: it was finished");
             // The namenode repeats its commands, which must have the same result as without the crash.
             let found = recover(store, 3).unwrap();

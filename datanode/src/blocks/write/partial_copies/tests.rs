@@ -110,14 +110,15 @@ fn the_oldest_goes_for_one_too_many_and_all_go_in_time() {
     assert_eq!(fixture.writing(), KEPT_MAX);
     assert_eq!(fixture.groups_here(1, 2 * GROUP, true), 0, "the oldest");
     let first_look = Duration::from_secs(100);
-    fixture.store.expire_kept(FOLDER, first_look);
-    fixture
-        .store
-        .expire_kept(FOLDER, first_look + KEPT_FOR.saturating_sub(Duration::from_nanos(1)));
+    fixture.store.expire_partial_copies(FOLDER, first_look);
+    fixture.store.expire_partial_copies(
+        FOLDER,
+        first_look + KEPT_FOR.saturating_sub(Duration::from_nanos(1)),
+    );
     assert_eq!(fixture.groups_here(count, 2 * GROUP, true), 1);
-    fixture.store.expire_kept(VolumeIndex(1), first_look + KEPT_FOR);
+    fixture.store.expire_partial_copies(VolumeIndex(1), first_look + KEPT_FOR);
     assert_ne!(fixture.writing(), 0, "those are in another folder");
-    fixture.store.expire_kept(FOLDER, first_look + KEPT_FOR);
+    fixture.store.expire_partial_copies(FOLDER, first_look + KEPT_FOR);
     assert_eq!(fixture.writing(), 0);
     assert_eq!(fixture.groups_here(2, 2 * GROUP, true), 0);
 }

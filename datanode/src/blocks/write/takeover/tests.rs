@@ -34,7 +34,7 @@ fn what_is_verified_stays_when_its_writer_leaves_and_the_namenode_is_told() {
     assert!(fs::read(path).unwrap() == content);
     assert!(read(&store, key(1), GROUP + 4) == content[..GROUP + 4]);
     assert_eq!(store.used_bytes(VolumeIndex(0)), content.len() as u64);
-    store.tell_open();
+    store.report_abandoned();
     assert_eq!(events(&store), [(key(1), left)]);
     assert!(matches!(store.begin_write(key(1), 0, MIB), Err(StoreError::Left { .. })));
 }
@@ -239,9 +239,9 @@ async fn nobody_gets_a_block_before_its_older_writer_is_out() {
     let take = store.begin_take_over(key(2)).unwrap();
     assert!(fenced.is_cancelled());
     let short = Duration::from_millis(1);
-    let still_there = store.writers_out(key(2), short).await.unwrap_err();
+    let still_there = store.wait_for_older_writers(key(2), short).await.unwrap_err();
     assert!(matches!(still_there, StoreError::BeingWritten { .. }), "{still_there}");
-    let waiting = store.writers_out(key(2), Duration::from_secs(30));
+    let waiting = store.wait_for_older_writers(key(2), Duration::from_secs(30));
     let leaving = async { drop(partial) };
     let (out, ()) = tokio::join!(waiting, leaving);
     out.unwrap();

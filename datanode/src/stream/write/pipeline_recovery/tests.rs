@@ -14,7 +14,7 @@ use doldam_runtime::connection::BlockConnection;
 
 use super::*;
 use crate::testing::cluster::{
-    LONG, TestNode, frames, frames_behind, key, of_generation, read_as_asked, request, send_write,
+    LONG, TestNode, frames, frames_after, key, of_generation, read_as_asked, request, send_write,
     write_request,
 };
 use crate::testing::{bytes, store_block, tree_of};
@@ -102,7 +102,7 @@ async fn go_on(
     holders: &[&TestNode],
 ) -> Result<wire::WriteDone, wire::BlockFailure> {
     let write = resume_request(key, block, there, pipeline, holders);
-    let frames = frames_behind(0, block, there as u64, GROUP);
+    let frames = frames_after(0, block, there as u64, GROUP);
     let mut connection = pipeline[0].connect().await;
     let (acks, ended) = send_write(&mut connection, write, &frames).await;
     assert!(acks.iter().all(|ack| *ack >= there as u64), "{acks:?}");
@@ -385,7 +385,7 @@ async fn what_is_flushed_at_any_length_is_read_from_every_node_while_more_comes(
     // A sync request without new data.
     stream.send(&FrameHeader::sync(0, 0).encode()).await;
     stream.until_acknowledged(before as u64, before as u64).await;
-    for frame in frames_behind(0, &block, before as u64, GROUP) {
+    for frame in frames_after(0, &block, before as u64, GROUP) {
         stream.send(&frame).await;
     }
     let done = stream.end().await.unwrap().unwrap();

@@ -43,7 +43,7 @@ pub fn check_read(
         return Ok(());
     }
     if let Some(entered) = place::enter(tables, path)? {
-        return check_past(tables, caller, path, (&entered, wanted));
+        return check_snapshot_read(tables, caller, path, (&entered, wanted));
     }
     let way = ResolvedPath::follow(tables, caller, path)?;
     match (way.entry, wanted) {
@@ -54,7 +54,7 @@ pub fn check_read(
 
 /// Checks a read of a path inside a snapshot. Entries have the permissions from the time of the snapshot, but the
 /// caller must also be allowed to enter the snapshot's directory in the current state.
-fn check_past(
+fn check_snapshot_read(
     tables: &dyn Tables,
     caller: &Caller,
     path: &FsPath,
@@ -62,7 +62,7 @@ fn check_past(
 ) -> Result<(), NamespaceError> {
     let Entered { past, directory, depth } = entered;
     // Strip the last two components, `.snapshot/NAME`.
-    let above = parse(&first_of(path, depth - 2))?;
+    let above = parse(&path_prefix(path, depth - 2))?;
     if let Some(now) = ResolvedPath::follow(tables, caller, &above)?.entry {
         now.check(caller, Access::Enter, || above.as_str().to_owned())?;
     }
@@ -71,7 +71,7 @@ fn check_past(
         if at.record.file.is_some() {
             return Ok(());
         }
-        at.check(caller, Access::Enter, || first_of(path, depth))?;
+        at.check(caller, Access::Enter, || path_prefix(path, depth))?;
         let Some(child) = children::get(past, at.id, name)? else { return Ok(()) };
         at = Entry::read(past, child)?;
     }
@@ -107,7 +107,7 @@ fn check_basic(asked: &AccessCheck<'_>, change: &Change) -> Result<(), Namespace
         }
         Change::Delete(command) => asked.may_remove(&command.path, command.recursive),
         Change::Trash(command) => asked.may_remove(&command.path, command.recursive),
-        Change::Concat(command) => asked.may_join(command),
+        Change::Concat(command) => asked.may_concat(command),
         Change::Append(command) => asked.may_write(&command.path),
         Change::SetReplication(command) => asked.may_write(&command.path),
         Change::SetTimes(command) => asked.may_write(&command.path),
@@ -169,7 +169,7 @@ struct ResolvedPath {
     /// The inode at the full path, if it exists.
     entry: Option<Entry>,
     /// Whether the path's parent directory exists.
-    is_whole: bool,
+    parent_exists: bool,
 }
 
 impl ResolvedPath {
@@ -178,24 +178,24 @@ impl ResolvedPath {
         let (mut above, mut above_depth) = (None, 0);
         let count = path.components().count();
         for (depth, name) in path.components().enumerate() {
-            let is_whole = depth + 1 == count;
+            let parent_exists = depth + 1 == count;
             if at.record.file.is_some() {
-                return Ok(Self { above, depth: above_depth, entry: None, is_whole: false });
+                return Ok(Self { above, depth: above_depth, entry: None, parent_exists: false });
             }
-            at.check(caller, Access::Enter, || first_of(path, depth))?;
+            at.check(caller, Access::Enter, || path_prefix(path, depth))?;
             let child = children::get(tables, at.id, name)?;
             (above, above_depth) = (Some(at), depth);
             match child {
                 Some(child) => at = Entry::read(tables, child)?,
-                None => return Ok(Self { above, depth, entry: None, is_whole }),
+                None => return Ok(Self { above, depth, entry: None, parent_exists }),
             }
         }
-        Ok(Self { above, depth: above_depth, entry: Some(at), is_whole: true })
+        Ok(Self { above, depth: above_depth, entry: Some(at), parent_exists: true })
     }
 }
 
 /// Returns the first `depth` components of `path`.
-fn first_of(path: &FsPath, depth: usize) -> String {
+fn path_prefix(path: &FsPath, depth: usize) -> String {
     let text = path.as_str();
     let end = text.match_indices('/').nth(depth).map_or(text.len(), |(at, _)| at);
     if end == 0 { "/".to_owned() } else { text[..end].to_owned() }
@@ -275,10 +275,10 @@ impl AccessCheck<'_> {
     fn may_add(&self, path: &str, parents: bool) -> Result<(), NamespaceError> {
         let (path, way) = self.follow(path)?;
         match way {
-            ResolvedPath { above: Some(above), depth, entry: None, is_whole }
-                if is_whole || parents =>
+            ResolvedPath { above: Some(above), depth, entry: None, parent_exists }
+                if parent_exists || parents =>
             {
-                above.check(self.caller, Access::Write, || first_of(&path, depth))
+                above.check(self.caller, Access::Write, || path_prefix(&path, depth))
             }
             ResolvedPath { .. } => Ok(()),
         }
@@ -290,7 +290,7 @@ impl AccessCheck<'_> {
         let ResolvedPath { above: Some(above), depth, entry: Some(entry), .. } = way else {
             return Ok(());
         };
-        self.may_unlink(&above, || first_of(&path, depth), &entry, || path.as_str().to_owned())?;
+        self.may_unlink(&above, || path_prefix(&path, depth), &entry, || path.as_str().to_owned())?;
         if recursive && entry.record.file.is_none() && !is_empty(self.tables, entry.id)? {
             entry.check(self.caller, Access::Write, || path.as_str().to_owned())?;
         }
@@ -304,7 +304,7 @@ impl AccessCheck<'_> {
             return Ok(());
         };
         entry.check(self.caller, Access::Write, || path.as_str().to_owned())?;
-        self.may_unlink(&above, || first_of(&path, depth), &entry, || path.as_str().to_owned())
+        self.may_unlink(&above, || path_prefix(&path, depth), &entry, || path.as_str().to_owned())
     }
 
     fn may_unlink(
@@ -341,7 +341,7 @@ impl AccessCheck<'_> {
     }
 
     /// Checks a concat: the caller must be allowed to write the target and to unlink the sources.
-    fn may_join(&self, command: &ConcatCommand) -> Result<(), NamespaceError> {
+    fn may_concat(&self, command: &ConcatCommand) -> Result<(), NamespaceError> {
         if let Some(target) = &command.target {
             self.may_write(&target.path)?;
         }
@@ -379,7 +379,7 @@ impl AccessCheck<'_> {
             return Ok(());
         };
         let (above, entry) = (Entry::read(self.tables, parent)?, Entry::read(self.tables, there)?);
-        let path = ascend(self.tables, there, &entry.record)?.for_people();
+        let path = ascend(self.tables, there, &entry.record)?.display_path();
         entry.check(self.caller, Access::Write, || path.clone())?;
         self.may_unlink(&above, || path.clone(), &entry, || path.clone())
     }

@@ -51,14 +51,14 @@ fn is_visible(file: &FileRecord) -> bool {
 
 /// The properties of an inode that a snapshot diff compares.
 #[derive(PartialEq)]
-struct Shown<'r> {
+struct DiffKey<'r> {
     directory: InodeId,
     name: &'r str,
     /// The length and digest, if the inode is a file.
     content: Option<(u64, &'r Bytes)>,
 }
 
-impl<'r> Shown<'r> {
+impl<'r> DiffKey<'r> {
     /// Extracts the properties from `record`. Returns `None` if the inode has no directory entry.
     fn of(record: &'r InodeRecord) -> Option<Self> {
         let file = record.file.as_ref();
@@ -128,8 +128,8 @@ pub(crate) fn settle(txn: &mut Transaction<'_>, is_limited: bool) -> Result<(), 
         ledger.note_change(&txn.set, directory)?;
     }
     if is_limited {
-        if let Some((directory, space)) = txn.room_wanted {
-            ledger.climb(&txn.set, directory, |account| account.room_wanted += space)?;
+        if let Some((directory, space)) = txn.space_needed {
+            ledger.climb(&txn.set, directory, |account| account.space_needed += space)?;
         }
         ledger.check_quotas(txn)?;
     }
@@ -182,7 +182,7 @@ struct Account {
     changed: u64,
     change: DirectoryTotals,
     /// The minimum space that the client is about to write below this directory.
-    room_wanted: u64,
+    space_needed: u64,
     is_gone: bool,
 }
 
@@ -196,7 +196,7 @@ impl UsageDeltas {
         after: Option<&InodeRecord>,
     ) -> Result<(), StoreError> {
         if self.next_snapshot != 0 {
-            let (was, is) = (before.and_then(Shown::of), after.and_then(Shown::of));
+            let (was, is) = (before.and_then(DiffKey::of), after.and_then(DiffKey::of));
             if was != is {
                 self.changed.extend([was, is].into_iter().flatten().map(|shown| shown.directory));
             }
@@ -281,7 +281,7 @@ impl UsageDeltas {
             let path = match ascend(&txn.set, *id, &inodes::require(&txn.set, *id)?)? {
                 AncestorPath::Unlinked(_) => continue, // Deleted, so no quota applies.
                 found @ (AncestorPath::Path(_) | AncestorPath::BeyondLimits(_)) => {
-                    found.for_people()
+                    found.display_path()
                 }
             };
             if nearest.as_ref().is_none_or(|(length, _)| *length < path.len()) {
@@ -322,12 +322,12 @@ impl Account {
                 quota != 0 && asked.cast_signed() > 0 && used.wrapping_add(asked) > quota;
             is_passed.then_some(QuotaViolation { of_names, quota, used, asked })
         };
-        let late = u64::from(txn.replaces_none);
+        let late = u64::from(txn.overwrite_target_gone);
         let used = names(&before).wrapping_sub(late);
         let asked =
             names(&self.change).wrapping_sub(u64::from(txn.replaces_file)).wrapping_add(late);
         check(true, policy.names_quota, used, asked).or_else(|| {
-            let asked = self.change.space.wrapping_add(self.room_wanted);
+            let asked = self.change.space.wrapping_add(self.space_needed);
             check(false, policy.space_quota, before.space, asked)
         })
     }

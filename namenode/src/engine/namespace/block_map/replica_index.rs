@@ -14,7 +14,7 @@ use crate::engine::records::{damaged, misreplicated, replicas};
 use crate::engine::tables::Table;
 
 /// Whether a committed block is mis-replicated: it has too few good replicas, too many, or a bad one.
-pub(crate) fn is_in_debt(block: &BlockRecord) -> bool {
+pub(crate) fn is_misreplicated(block: &BlockRecord) -> bool {
     block.replicas.len() != block.wanted as usize || !block.bad_replicas.is_empty()
 }
 
@@ -36,8 +36,8 @@ pub(crate) fn update(
     let Some(block) = after.or(before) else { return Ok(()) };
     let id = BlockId(block.block_id);
     update_sets(txn, before, after)?;
-    let was_in_debt = before.is_some_and(is_in_debt);
-    let in_debt = after.is_some_and(is_in_debt);
+    let was_in_debt = before.is_some_and(is_misreplicated);
+    let in_debt = after.is_some_and(is_misreplicated);
     if in_debt && !was_in_debt {
         misreplicated::put(&mut txn.set, id);
     } else if was_in_debt && !in_debt {

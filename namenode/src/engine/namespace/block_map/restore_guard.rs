@@ -22,7 +22,7 @@ use crate::engine::tables::{StoreError, Tables};
 
 /// Block allocation resumes at a multiple of this value. The gap allows for datanodes that register later with even
 /// newer blocks.
-const APART: u64 = 1 << 32;
+const ID_GAP: u64 = 1 << 32;
 
 /// The ranges of block ids that a newer state of the namespace may have allocated before a restore.
 #[derive(Debug, Clone, Default)]
@@ -84,7 +84,7 @@ pub(crate) fn skip(
     if last_block < first {
         return Ok(Kind::Done(Done {}));
     }
-    let end = (last_block.max(next) / APART + 1).checked_mul(APART).ok_or_else(|| {
+    let end = (last_block.max(next) / ID_GAP + 1).checked_mul(ID_GAP).ok_or_else(|| {
         let why = format!("invalid block id {last_block}: no ids would remain for new blocks");
         FsError::InvalidArgument { field: "last_block".to_owned(), why }
     })?;
@@ -93,7 +93,7 @@ pub(crate) fn skip(
     meta::put_skipped_blocks(&mut txn.set, &known);
     txn.counters.next_block = end;
     // Skip inode ids too: clients that opened a file before the restore still refer to it by inode id.
-    txn.counters.next_inode += APART;
+    txn.counters.next_inode += ID_GAP;
     Ok(Kind::Done(Done {}))
 }
 

@@ -32,12 +32,12 @@ fn named(
 /// for a datanode failure.
 fn reserve(txn: &mut Transaction<'_>, write: &Write, bytes: u64) {
     let space = bytes * u64::from(write.file.replication);
-    txn.room_wanted = Some((InodeId(write.inode.parent_id), space));
+    txn.space_needed = Some((InodeId(write.inode.parent_id), space));
 }
 
 /// Requires space quota for the rest of the block that an append opened.
 pub(super) fn reserve_tail(txn: &mut Transaction<'_>, opened: &Kind) -> Result<(), NamespaceError> {
-    txn.room_wanted = None;
+    txn.space_needed = None;
     if let Kind::Append(opened) = opened
         && let Some(status) = opened.status.as_ref().filter(|_| opened.block_id != 0)
     {

@@ -199,8 +199,13 @@ fn content(block: &BlockRecord) -> Option<BlockRecord> {
 
 /// Moves a block that was truncated from a file to a separate inode. That inode is garbage collected unless a snapshot
 /// sees one of its blocks.
-pub(crate) fn put_away(txn: &mut Transaction<'_>, write: &Write, index: u32, block: &BlockRecord) {
-    let away = txn.put_away_to.unwrap_or_else(|| {
+pub(crate) fn detach_block(
+    txn: &mut Transaction<'_>,
+    write: &Write,
+    index: u32,
+    block: &BlockRecord,
+) {
+    let away = txn.detached_blocks_inode.unwrap_or_else(|| {
         let id = txn.next_inode();
         let file = FileRecord { pending: None, ..write.file.clone() };
         let record = InodeRecord { file: Some(file), ..InodeRecord::default() };
@@ -210,7 +215,7 @@ pub(crate) fn put_away(txn: &mut Transaction<'_>, write: &Write, index: u32, blo
         txn.counters.garbage_tail += 1;
         id
     });
-    txn.put_away_to = Some(away);
+    txn.detached_blocks_inode = Some(away);
     blocks::delete(&mut txn.set, write.id, index);
     blocks::put(&mut txn.set, away, position(index), block);
     block_owners::put(&mut txn.set, BlockId(block.block_id), away, position(index));
@@ -230,7 +235,7 @@ fn count_moved_blocks(txn: &mut Transaction<'_>) -> Result<(), NamespaceError> {
         let references = references(&txn.set, was, block)?;
         if references > 0 {
             refer(txn, is.0, references)?;
-        } else if txn.put_away_to == Some(is.0) {
+        } else if txn.detached_blocks_inode == Some(is.0) {
             remove_moved(txn, is)?;
         }
     }
@@ -272,7 +277,10 @@ pub(crate) fn block_of(record: &HistoryRecord) -> Result<Option<BlockId>, StoreE
 }
 
 /// Returns a block as a snapshot sees it: the saved length and hash from `then`, with the current replica locations.
-pub(crate) fn as_it_was(tables: &dyn Tables, then: BlockRecord) -> Result<BlockRecord, StoreError> {
+pub(crate) fn with_current_locations(
+    tables: &dyn Tables,
+    then: BlockRecord,
+) -> Result<BlockRecord, StoreError> {
     let Some((inode, index)) = block_owners::get(tables, BlockId(then.block_id))? else {
         return Ok(then); // The block was lost in a power failure of all its datanodes.
     };

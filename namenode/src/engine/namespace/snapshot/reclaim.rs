@@ -40,7 +40,7 @@ pub(crate) fn release(
             history::put(&mut txn.set, *table, key, (root, older), &record);
             if let Some(inode) = named(*table, &record)? {
                 let kept = snapshot_refs::get(&txn.set, inode)?;
-                look_again(txn, inode, kept);
+                requeue_if_waiting(txn, inode, kept);
             }
         } else {
             forget(txn, *table, key, &record)?;
@@ -58,7 +58,7 @@ fn forget(
     record: &HistoryRecord,
 ) -> Result<(), NamespaceError> {
     if let Some(inode) = named(table, record)? {
-        return Ok(unrefer(txn, inode)?);
+        return Ok(release_reference(txn, inode)?);
     }
     if table == Table::Blocks
         && let Some(block) = block_of(record)?
@@ -66,7 +66,7 @@ fn forget(
     {
         let was = blocks::parse_key(key)?;
         if is.0 != was.0 {
-            unrefer(txn, is.0)?;
+            release_reference(txn, is.0)?;
             if references(&txn.set, was, block)? == 0 {
                 remove_moved(txn, is)?;
             }
@@ -82,18 +82,18 @@ fn named(table: Table, record: &HistoryRecord) -> Result<Option<InodeId>, StoreE
 }
 
 /// Releases one snapshot reference to an inode. An unlinked inode becomes garbage when its last reference is released.
-fn unrefer(txn: &mut Transaction<'_>, id: InodeId) -> Result<(), StoreError> {
+fn release_reference(txn: &mut Transaction<'_>, id: InodeId) -> Result<(), StoreError> {
     let mut kept = snapshot_refs::get(&txn.set, id)?;
     let below =
         || damaged(Table::SnapshotRefs, format!("inode {id} has a negative reference count"));
     kept.references = kept.references.checked_sub(1).ok_or_else(below)?;
-    look_again(txn, id, kept);
+    requeue_if_waiting(txn, id, kept);
     Ok(())
 }
 
 /// Puts an unlinked inode that waits for snapshots back on the garbage queue. After a snapshot is deleted, the inode or
 /// the parts that only that snapshot saw may be collectable.
-fn look_again(txn: &mut Transaction<'_>, id: InodeId, mut kept: KeptRecord) {
+fn requeue_if_waiting(txn: &mut Transaction<'_>, id: InodeId, mut kept: KeptRecord) {
     if kept.is_waiting {
         kept.is_waiting = false;
         let entry = GarbageRecord { inode_id: id.0, ..GarbageRecord::default() };

@@ -8,13 +8,13 @@ use doldam_proto::id::InodeId;
 use doldam_proto::wire::{HistoryRecord, SnapshotRecord};
 use prost::Message;
 
-use super::copy_on_write::as_it_was;
+use super::copy_on_write::with_current_locations;
 use crate::engine::records::{BREAK, CONTINUE, blocks, history};
 use crate::engine::tables::{StoreError, Table, Tables, Visit};
 
 /// The number of history records read per batch, counting those of all directories. It is small because a scan may need
 /// few of them: a listing stops at the end of its directory.
-const KEPT_AT_ONCE: usize = 128;
+const HISTORY_BATCH: usize = 128;
 
 /// The tables as one snapshot sees them. Records outside the snapshot's directory have unspecified values.
 pub(crate) struct SnapshotView<'t> {
@@ -51,17 +51,17 @@ impl<'t> SnapshotView<'t> {
         if table != Table::Blocks {
             return Ok(Some(value));
         }
-        let block = as_it_was(self.tables, blocks::decode_value(value)?)?;
+        let block = with_current_locations(self.tables, blocks::decode_value(value)?)?;
         Ok(Some(block.encode_to_vec().into()))
     }
 
     /// Reads the next batch of history from the key `from`, and returns the saved values that replace current ones in
     /// this snapshot.
-    fn kept(&self, table: Table, from: Bound<&[u8]>) -> Result<Stretch, StoreError> {
+    fn kept(&self, table: Table, from: Bound<&[u8]>) -> Result<HistoryBatch, StoreError> {
         let mut found: Vec<(Bytes, HistoryRecord)> = Vec::new();
         let (mut last, mut looked_at, mut end) = (Bytes::new(), 0, None);
         history::scan_table(self.tables, table, from, &mut |(_, key, root, id), record| {
-            if looked_at >= KEPT_AT_ONCE && last != key {
+            if looked_at >= HISTORY_BATCH && last != key {
                 end = Some(last.clone());
                 return BREAK;
             }
@@ -77,12 +77,12 @@ impl<'t> SnapshotView<'t> {
         })?;
         let value = |(key, record)| Ok((key, self.value(table, record)?));
         let entries = found.into_iter().map(value).collect::<Result<_, StoreError>>()?;
-        Ok(Stretch { entries, end })
+        Ok(HistoryBatch { entries, end })
     }
 }
 
 /// The saved values in a contiguous range of keys.
-struct Stretch {
+struct HistoryBatch {
     entries: Entries,
     /// The last key of the range; `None` if the range extends to the end of the table.
     end: Option<Bytes>,
@@ -113,7 +113,7 @@ impl Tables for SnapshotView<'_> {
         }
         let mut from = from.map(Bytes::copy_from_slice);
         loop {
-            let Stretch { entries: mut kept, end } =
+            let HistoryBatch { entries: mut kept, end } =
                 self.kept(table, from.as_ref().map(|key| &key[..]))?;
             let mut broke = false;
             let start = from.as_ref().map(|key| &key[..]);

@@ -96,10 +96,10 @@ pub(crate) struct Model {
     /// The name quota and space quota of each directory; 0 means no quota.
     pub(crate) quotas: BTreeMap<u64, (u64, u64)>,
     /// The directory and the space that the last command is about to write.
-    pub(crate) room_wanted: Option<(u64, u64)>,
+    pub(crate) space_needed: Option<(u64, u64)>,
     pub(crate) replaces_file: bool,
     /// The directory in which a file needs a new name, because the file that it was to overwrite is gone.
-    pub(crate) replaces_none: Option<u64>,
+    pub(crate) overwrite_target_gone: Option<u64>,
     pub(crate) snapshots: BTreeMap<(u64, String), Copy>,
 }
 
@@ -148,9 +148,9 @@ impl Model {
             trash_ms: 0,
             trash: BTreeMap::new(),
             quotas: BTreeMap::new(),
-            room_wanted: None,
+            space_needed: None,
             replaces_file: false,
-            replaces_none: None,
+            overwrite_target_gone: None,
             snapshots: BTreeMap::new(),
         }
     }
@@ -261,7 +261,7 @@ impl Model {
         };
         let mut block = 0;
         if !new.targets.is_empty() {
-            copy.room_wanted = Some((parent, u64::from(new.replication)));
+            copy.space_needed = Some((parent, u64::from(new.replication)));
             block = copy.new_block();
             write.blocks.insert(0, block);
         }
@@ -331,7 +331,7 @@ impl Model {
         }
         let block = self.new_block();
         let write = &self.writes[&inode];
-        self.room_wanted = Some((write.parent, u64::from(write.replication)));
+        self.space_needed = Some((write.parent, u64::from(write.replication)));
         self.writes.entry(inode).and_modify(|write| _ = write.blocks.insert(index, block));
         Ok(Answer::Allocated(block))
     }
@@ -390,7 +390,7 @@ impl Model {
         }
         self.check_expected(&path, there.as_ref(), write.expected.as_ref())?;
         if there.is_none() && write.replaces {
-            self.replaces_none = Some(write.parent);
+            self.overwrite_target_gone = Some(write.parent);
         }
         there.map(|there| self.files.remove(&there));
         for block in write.blocks.range(count..).map(|(_, block)| block) {

@@ -47,7 +47,7 @@ pub(crate) fn rename(
         if !command.replace {
             return Err(already_exists(&to_path).into());
         }
-        make_way(txn, &record, &to_path, &to, existing)?;
+        unlink_target(txn, &record, &to_path, &to, existing)?;
     }
     record.deleted_ms = 0; // A rename clears the mark that the trash set.
     relink(txn, &from, &to, inode, record)?;
@@ -72,7 +72,7 @@ pub(crate) fn relink(
 }
 
 /// Unlinks the existing target of a rename, or fails if `moved` may not replace it.
-fn make_way(
+fn unlink_target(
     txn: &mut Transaction<'_>,
     moved: &InodeRecord,
     path: &FsPath,

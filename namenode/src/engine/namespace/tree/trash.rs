@@ -29,7 +29,7 @@ use crate::engine::records::{BREAK, CONTINUE, children, inodes, meta};
 use crate::engine::tables::{StoreError, Tables};
 
 /// Maximum number of trash directories that one command examines.
-const FOLDERS_MAX: u32 = 1000;
+const DIRECTORIES_MAX: u32 = 1000;
 
 /// Moves a path to the trash if deleting it would succeed, and returns its new path.
 pub(crate) fn trash(
@@ -53,7 +53,7 @@ pub(crate) fn trash(
         return Err(FsError::DirectoryNotEmpty { path: path.as_str().to_owned() }.into());
     }
     refuse_with_snapshots(txn, inode, &path)?;
-    let folder = folder_for(txn, &command.user, &path)?;
+    let folder = trash_directory_for(txn, &command.user, &path)?;
     let target = parse(&format!("{folder}{path}"))?;
     let mut names = target.components();
     let Some(name) = names.next_back() else { return Err(not_found(&target).into()) };
@@ -65,7 +65,7 @@ pub(crate) fn trash(
 }
 
 /// Finds or creates a timestamped directory in the trash of `user` in which `path` is unused, and returns its path.
-fn folder_for(
+fn trash_directory_for(
     txn: &mut Transaction<'_>,
     user: &str,
     path: &FsPath,
@@ -134,11 +134,11 @@ pub(crate) fn expire(
     if command.passed_ms > 0 {
         meta::put_trash_ms(&mut txn.set, age);
     }
-    let mut left = command.max_items.clamp(1, FOLDERS_MAX) as usize;
+    let mut left = command.max_items.clamp(1, DIRECTORIES_MAX) as usize;
     let (mut user, mut after) = (command.after_user.clone(), command.after_name.clone());
     while left > 0 {
         if let Some(home) = children::get(&txn.set, trash, &user)? {
-            for (name, folder) in names_behind(&txn.set, home, &after, left)? {
+            for (name, folder) in entries_after(&txn.set, home, &after, left)? {
                 let record = inodes::require(&txn.set, folder)?;
                 let is_due = |at: u64| age.saturating_sub(at) >= command.keep_ms;
                 // A directory with snapshots was moved here manually, and stays until they are deleted.
@@ -152,7 +152,7 @@ pub(crate) fn expire(
             }
         }
         if left > 0 {
-            let next = names_behind(&txn.set, trash, &user, 1)?.into_iter().next();
+            let next = entries_after(&txn.set, trash, &user, 1)?.into_iter().next();
             let Some((next, _)) = next else { return Ok(Kind::ExpireTrash(outcome)) };
             (user, after) = (next, String::new());
             left -= 1;
@@ -163,7 +163,7 @@ pub(crate) fn expire(
 }
 
 /// Returns the first `max` entries of a directory after the name `after`. A file has none.
-fn names_behind(
+fn entries_after(
     tables: &dyn Tables,
     directory: InodeId,
     after: &str,

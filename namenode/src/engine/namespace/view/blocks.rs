@@ -8,7 +8,9 @@ use doldam_proto::wire::{BlockRecord, FileRecord, InodeRecord};
 
 use super::{is_linked, place};
 use crate::engine::namespace::block_map::restore_guard::may_be_newer;
-use crate::engine::namespace::write::open_block::{Seen, committed, is_in_use, newest, seen};
+use crate::engine::namespace::write::open_block::{
+    VisibleContent, committed, is_in_use, newest, seen,
+};
 use crate::engine::namespace::write::truncated_blocks::{index_for_readers, position};
 use crate::engine::records::{
     BREAK, CONTINUE, block_owners, blocks, damaged, inodes, meta, misreplicated as debt_records,
@@ -278,7 +280,7 @@ fn of_content(
     owner: &InodeRecord,
     index: u32,
     record: &BlockRecord,
-    content: &Seen<'_>,
+    content: &VisibleContent<'_>,
 ) -> Result<Block, StoreError> {
     let no_file = || damaged(Table::Inodes, format!("inode {inode} has blocks but is not a file"));
     let file = owner.file.as_ref().ok_or_else(no_file)?;

@@ -3,7 +3,7 @@
 use doldam_proto::file::FileStatus;
 use doldam_proto::id::InodeId;
 
-use super::{ListPage, past_status};
+use super::{ListPage, snapshot_status};
 use crate::engine::namespace::snapshot::snapshot_view::SnapshotView;
 use crate::engine::records::{BREAK, CONTINUE, snapshots};
 use crate::engine::tables::{StoreError, Tables};
@@ -27,7 +27,7 @@ pub(super) fn list(
     })?;
     let status = |(name, record): (String, doldam_proto::wire::SnapshotRecord)| {
         let past = SnapshotView::of(tables, directory, &record);
-        let status = past_status(&past, name, directory)?;
+        let status = snapshot_status(&past, name, directory)?;
         Ok(FileStatus { created_ms: record.created_ms, ..status })
     };
     let entries = found.into_iter().map(status).collect::<Result<_, StoreError>>()?;

@@ -12,7 +12,7 @@ use crate::engine::tables::Tables;
 
 /// Maximum number of entries examined for one page. The page may be empty if all of them are only ancestors of deleted
 /// entries.
-const LOOKED_MAX: usize = 10_000;
+const SCANNED_ENTRIES_MAX: usize = 10_000;
 
 /// A file or directory that was moved to the trash.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -54,7 +54,7 @@ pub fn trash_page(
     }
     let (mut entries, mut looked) = (Vec::new(), 0);
     while let Some((directory, after)) = levels.last_mut() {
-        if entries.len() == max || looked == LOOKED_MAX {
+        if entries.len() == max || looked == SCANNED_ENTRIES_MAX {
             return Ok(TrashPage { entries, next: Some(joined(&levels)) });
         }
         let found = child_names(tables, *directory, after, 1)?.0.pop();

@@ -20,7 +20,7 @@ use crate::engine::records::inodes;
 use crate::engine::tables::Tables;
 
 /// The number of directory entries read per scan.
-const NAMES_AT_ONCE: usize = 256;
+const BATCH_ENTRIES: usize = 256;
 
 /// The position at which a walk resumes.
 #[derive(Debug, Clone)]
@@ -133,7 +133,7 @@ impl WalkCursor {
             self.path.truncate(level.path_bytes);
             if level.ahead.is_empty() && level.more {
                 let (names, more) =
-                    child_names(tables, level.directory, &level.after, NAMES_AT_ONCE)?;
+                    child_names(tables, level.directory, &level.after, BATCH_ENTRIES)?;
                 if let Some((last, _)) = names.last() {
                     level.after.clone_from(last);
                 }

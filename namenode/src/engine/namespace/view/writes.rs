@@ -325,7 +325,7 @@ pub fn recovering(tables: &dyn Tables, inode: InodeId) -> Result<Option<Recoveri
     if record.committed {
         nodes.extend(&record.replicas);
     }
-    let nodes = each_once(&nodes);
+    let nodes = distinct_nodes(&nodes);
     // If the visible length is within the committed length, as after a truncate, the committed replicas may have those
     // bytes too.
     let is_old = record.committed && flushed.length <= record.length;
@@ -365,7 +365,7 @@ pub fn in_recovery(
     Ok(found)
 }
 
-fn each_once(nodes: &[u32]) -> Vec<NodeId> {
+fn distinct_nodes(nodes: &[u32]) -> Vec<NodeId> {
     let mut found = Vec::new();
     for node in node_ids(nodes) {
         if !found.contains(&node) {
@@ -446,7 +446,7 @@ fn from_write(tables: &dyn Tables, write: Write) -> Result<WriteView, NamespaceE
     let client = ClientId::from_slice(&write.pending.client_id).ok_or_else(wrong)?;
     Ok(WriteView {
         inode: write.id,
-        path: ascend(tables, write.id, &write.inode)?.for_people(),
+        path: ascend(tables, write.id, &write.inode)?.display_path(),
         client,
         replication: write.file.replication,
         block_bytes: write.file.block_bytes,

@@ -10,7 +10,7 @@ use doldam_proto::wire::{
 };
 
 use super::block::{check_targets, mismatch};
-use super::create::{free_the_path, lease_held};
+use super::create::{lease_held, take_over_reservation};
 use super::open_block::newest;
 use super::truncated_blocks::put_aside;
 use crate::engine::namespace::NamespaceError;
@@ -45,7 +45,7 @@ pub(crate) fn append(
     let goes_on = length - again;
     let tail = tail_of(&txn.set, id, &file, goes_on)?;
     if !command.truncate {
-        txn.room_wanted = Some((InodeId(inode.parent_id), u64::from(file.replication)));
+        txn.space_needed = Some((InodeId(inode.parent_id), u64::from(file.replication)));
     }
     let mut outcome = AppendOutcome { length: goes_on, again, ..AppendOutcome::default() };
     if let Some((index, before)) = &tail {
@@ -63,9 +63,11 @@ pub(crate) fn append(
         outcome.targets.clone_from(&command.tail_targets);
         outcome.holders.clone_from(&command.tail_holders);
     } else if command.tail_block_id != 0 && again == 0 {
-        return Err(
-            moved_on(command, "cannot be appended to: the file does not end inside it").into()
-        );
+        return Err(stale_tail_error(
+            command,
+            "cannot be appended to: the file does not end inside it",
+        )
+        .into());
     }
     let first_cut = goes_on.div_ceil(file.block_bytes) as u32;
     let write = PendingWrite {
@@ -110,7 +112,7 @@ fn closed_file(
         return Err(lease_held(path, write).into());
     }
     if let Some(other) = pending::get(&txn.set, place.parent, place.name)? {
-        free_the_path(txn, path, other, command.take_over)?;
+        take_over_reservation(txn, path, other, command.take_over)?;
     }
     Ok((id, record))
 }
@@ -171,7 +173,7 @@ fn open_tail(
 }
 
 /// Returns the error for a file whose last block changed after the command was built.
-fn moved_on(command: &AppendCommand, why: &str) -> FsError {
+fn stale_tail_error(command: &AppendCommand, why: &str) -> FsError {
     let (block, generation) = (command.tail_block_id, command.tail_generation);
     FsError::BlockMismatch { block, generation, why: why.to_owned() }
 }

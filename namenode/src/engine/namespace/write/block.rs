@@ -12,7 +12,7 @@ use doldam_proto::wire::{
 
 use super::lease::{Write, require_write};
 use super::open_block::{
-    Seen, committed, drop_all, floor, in_progress, newest, promoted, seen_of_commit,
+    VisibleContent, committed, drop_all, floor, in_progress, newest, promoted, seen_of_commit,
 };
 use super::truncated_blocks::is_aside;
 use crate::engine::namespace::NamespaceError;
@@ -32,7 +32,7 @@ pub(crate) fn allocate(
     command: &AllocateBlockCommand,
 ) -> Result<Kind, NamespaceError> {
     let mut write = require_write(txn, command.inode_id)?;
-    commit_and_note(txn, &mut write, &command.commits)?;
+    commit_and_store_reach(txn, &mut write, &command.commits)?;
     let index = command.index;
     if index >= FILE_BLOCKS_MAX {
         let why = format!("{index} must be less than {FILE_BLOCKS_MAX}; use a larger block size");
@@ -63,12 +63,12 @@ pub(crate) fn allocate(
         }
     }
     if command.targets.is_empty() {
-        let path = ascend(&txn.set, write.id, &write.inode)?.for_people();
+        let path = ascend(&txn.set, write.id, &write.inode)?.display_path();
         return Err(FsError::NoDatanodes { path, refusals: Vec::new() }.into());
     }
     check_targets(txn, "targets", &command.targets)?;
     let wanted = write.file.replication;
-    txn.room_wanted = Some((InodeId(write.inode.parent_id), u64::from(wanted)));
+    txn.space_needed = Some((InodeId(write.inode.parent_id), u64::from(wanted)));
     let (block, generation) = put_new_block(txn, write.id, index, wanted, command.targets.clone());
     let outcome = AllocateOutcome {
         block_id: block.0,
@@ -84,12 +84,12 @@ pub(crate) fn commit_blocks(
     command: &CommitBlocksCommand,
 ) -> Result<Kind, NamespaceError> {
     let mut write = require_write(txn, command.inode_id)?;
-    commit_and_note(txn, &mut write, &command.commits)?;
+    commit_and_store_reach(txn, &mut write, &command.commits)?;
     Ok(Kind::Done(Done {}))
 }
 
 /// Commits blocks of a write that stays open, and stores the write's new committed length (`reach`).
-fn commit_and_note(
+fn commit_and_store_reach(
     txn: &mut Transaction<'_>,
     write: &mut Write,
     commits: &[wire::BlockCommit],
@@ -163,7 +163,7 @@ fn commit_one(
 /// Handles a commit for a generation that is not being written. Accepts it only if it repeats an earlier commit.
 fn refuse_unless_same(
     commit: &wire::BlockCommit,
-    earlier: Option<Seen<'_>>,
+    earlier: Option<VisibleContent<'_>>,
     before: &BlockRecord,
 ) -> Result<(), NamespaceError> {
     let generation = commit.generation;

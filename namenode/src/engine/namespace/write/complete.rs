@@ -87,11 +87,11 @@ pub(crate) fn path_of_write(
     match ascend(&txn.set, write.id, &write.inode)? {
         AncestorPath::Path(path) => Ok(path),
         unlinked @ AncestorPath::Unlinked(_) => {
-            Err(FsError::NotFound { path: unlinked.for_people() }.into())
+            Err(FsError::NotFound { path: unlinked.display_path() }.into())
         }
         too_deep @ AncestorPath::BeyondLimits(_) => {
             let why = "a parent directory was moved, and the path is now too long".to_owned();
-            Err(FsError::InvalidPath { path: too_deep.for_people(), why }.into())
+            Err(FsError::InvalidPath { path: too_deep.display_path(), why }.into())
         }
     }
 }
@@ -108,7 +108,7 @@ pub(crate) fn link(
         None if !write.pending.expected_digest.is_empty() => {
             return Err(FsError::NotFound { path: path.to_owned() }.into());
         }
-        None => txn.replaces_none = write.pending.replaces,
+        None => txn.overwrite_target_gone = write.pending.replaces,
     }
     let key = pending::key(&write.inode.name, &write.pending, write.id);
     pending::delete(&mut txn.set, parent, &key);

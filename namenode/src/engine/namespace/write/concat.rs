@@ -18,7 +18,7 @@ use doldam_proto::wire::{
 use super::block::{commit_all, remove};
 use super::content::{Content, Purpose, settle};
 use super::create::lease_held;
-use super::lease::{Write, give_up, require_write};
+use super::lease::{Write, abort_write, require_write};
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::block_map::replica_index;
 use crate::engine::namespace::resolve::{not_found, parse, place};
@@ -47,7 +47,7 @@ pub(crate) fn concat(
         return Err(FsError::InvalidArgument { field: "inode_id".to_owned(), why }.into());
     }
     hand_over(txn, &write, &target)?;
-    give_up(txn, write.id, write.inode)?;
+    abort_write(txn, write.id, write.inode)?;
     let Content { digest, block_count, under_replicated } =
         settle(txn, &target, command.length, Purpose::Close)?;
     let record = InodeRecord {
@@ -132,7 +132,7 @@ fn hand_over(
     for (index, before) in moved {
         if let Some(replaced) = blocks::get(&txn.set, target.id, index)? {
             if txn.counters.snapshots > 0 {
-                copy_on_write::put_away(txn, target, index, &replaced);
+                copy_on_write::detach_block(txn, target, index, &replaced);
             } else {
                 remove(txn, target.id, index, &replaced)?;
             }

@@ -10,7 +10,9 @@ use doldam_proto::wire::BlockRecord;
 use super::block;
 use super::block::mismatch;
 use super::lease::Write;
-use super::open_block::{Seen, close_open, committed, in_progress, promoted, seen, seen_of_commit};
+use super::open_block::{
+    VisibleContent, close_open, committed, in_progress, promoted, seen, seen_of_commit,
+};
 use super::truncated_blocks::is_aside;
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::block_map::replica_index;
@@ -52,7 +54,7 @@ pub(crate) fn settle(
         let after = match step {
             // A snapshot may still need the truncated block.
             Step::Remove if is_aside(index) && txn.counters.snapshots > 0 => {
-                copy_on_write::put_away(txn, write, index, &before);
+                copy_on_write::detach_block(txn, write, index, &before);
                 continue;
             }
             Step::Remove => {
@@ -189,7 +191,7 @@ impl Reader {
         &self,
         block: &'b BlockRecord,
         is_last: bool,
-    ) -> Result<(Seen<'b>, Option<Step>), &'static str> {
+    ) -> Result<(VisibleContent<'b>, Option<Step>), &'static str> {
         if let Some(open) = &block.open
             && let Some(commit) = &open.commit
         {

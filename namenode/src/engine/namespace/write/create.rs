@@ -14,7 +14,7 @@ use doldam_proto::wire::{
 
 use super::block::{check_targets, put_new_block};
 use super::complete::check_expected;
-use super::lease::give_up;
+use super::lease::abort_write;
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::attributes::check_permissions;
 use crate::engine::namespace::resolve::{
@@ -64,7 +64,7 @@ pub(crate) fn create(
     if !command.shared
         && let Some(other) = pending::get(&txn.set, place.parent, place.name)?
     {
-        free_the_path(txn, &path, other, command.take_over)?;
+        take_over_reservation(txn, &path, other, command.take_over)?;
     }
 
     let inode = txn.next_inode();
@@ -98,7 +98,7 @@ pub(crate) fn create(
             return Err(no_datanodes(&path).into());
         }
         check_targets(txn, "first_targets", &command.first_targets)?;
-        txn.room_wanted = Some((place.parent, u64::from(command.replication)));
+        txn.space_needed = Some((place.parent, u64::from(command.replication)));
         let targets = command.first_targets.clone();
         let (block, generation) = put_new_block(txn, inode, 0, command.replication, targets);
         outcome.block_id = block.0;
@@ -200,7 +200,7 @@ fn place_of_new_file<'p>(
 
 /// Aborts the write `other`, which has reserved `path`. Fails with `LeaseHeld` unless it belongs to the same client or
 /// `take_over` is set.
-pub(crate) fn free_the_path(
+pub(crate) fn take_over_reservation(
     txn: &mut Transaction<'_>,
     path: &FsPath,
     other: InodeId,
@@ -215,7 +215,7 @@ pub(crate) fn free_the_path(
     if !take_over && write.client_id != txn.client()?.0.as_slice() {
         return Err(lease_held(path, write).into());
     }
-    give_up(txn, other, record)
+    abort_write(txn, other, record)
 }
 
 /// Returns the error for a `path` that another writer holds.

@@ -1,5 +1,5 @@
 //! Checks leases, and ends writes that are not completed: an invisible file is discarded, and a visible file is
-//! [recovered](recovery).
+//! recovered.
 
 use doldam_proto::FsError;
 use doldam_proto::id::{ClientId, InodeId};
@@ -94,11 +94,11 @@ fn end(txn: &mut Transaction<'_>, write: Write) -> Result<(), NamespaceError> {
         let RecoveryOutcome { .. } = lease_recovery::take(txn, write)?;
         return Ok(());
     }
-    give_up(txn, write.id, write.inode)
+    abort_write(txn, write.id, write.inode)
 }
 
 /// Discards an invisible file: releases its path and lease, and queues it for garbage collection.
-pub(crate) fn give_up(
+pub(crate) fn abort_write(
     txn: &mut Transaction<'_>,
     inode: InodeId,
     record: InodeRecord,

@@ -59,7 +59,7 @@ pub(crate) fn finish(
     let mut write = find_write(&txn.set, InodeId(command.inode_id))?
         .filter(|write| write.pending.client_id == NAMENODE.0.as_slice())
         .ok_or_else(lost)?;
-    let Some(wire) = &command.block else { return finish_without(txn, write, command) };
+    let Some(wire) = &command.block else { return finish_without_block(txn, write, command) };
     let commit = BlockCommit::try_from(wire.clone()).map_err(FsError::from)?;
     let (index, before) = own_block(txn, &write, commit.id, commit.generation)?;
     if in_progress(&before).is_none_or(|writing| writing.generation != wire.generation) {
@@ -70,7 +70,7 @@ pub(crate) fn finish(
         .into());
     }
     if command.lost {
-        give_up_flush(txn, &write, index, before, &commit)?;
+        discard_lost_flush(txn, &write, index, before, &commit)?;
     }
     commit_all(txn, &mut write, std::slice::from_ref(wire))?;
     txn.committed_late(commit.id);
@@ -81,7 +81,7 @@ pub(crate) fn finish(
 }
 
 /// Handles the loss of a block's flushed bytes: lowers its visible length to the synced length.
-fn give_up_flush(
+fn discard_lost_flush(
     txn: &mut Transaction<'_>,
     write: &Write,
     index: u32,
@@ -101,7 +101,7 @@ fn give_up_flush(
 }
 
 /// Closes a file after all bytes that the write added to its last block were lost.
-fn finish_without(
+fn finish_without_block(
     txn: &mut Transaction<'_>,
     write: Write,
     command: &FinishRecoveryCommand,

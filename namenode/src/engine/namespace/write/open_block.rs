@@ -80,7 +80,7 @@ pub(crate) fn floor_holders(block: &BlockRecord) -> &[u32] {
 
 /// The content of a block that is visible to readers, and its replica locations.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Seen<'a> {
+pub(crate) struct VisibleContent<'a> {
     pub(in crate::engine) generation: u64,
     pub(in crate::engine) length: u64,
     pub(in crate::engine) chaining_value: &'a [u8],
@@ -90,11 +90,11 @@ pub(crate) struct Seen<'a> {
 }
 
 /// Returns the block's visible content, or `None` if it was neither committed nor flushed.
-pub(in crate::engine) fn seen(block: &BlockRecord) -> Option<Seen<'_>> {
+pub(in crate::engine) fn seen(block: &BlockRecord) -> Option<VisibleContent<'_>> {
     let is_finished = block.committed && block.open.is_none();
     match &block.flushed {
         // The committed replicas are longer, but they start with the flushed bytes.
-        Some(flushed) if is_finished => Some(Seen {
+        Some(flushed) if is_finished => Some(VisibleContent {
             length: flushed.length,
             chaining_value: &flushed.chaining_value,
             root_value: &flushed.root_value,
@@ -106,8 +106,8 @@ pub(in crate::engine) fn seen(block: &BlockRecord) -> Option<Seen<'_>> {
 }
 
 /// Returns the committed content of a block, which must be committed.
-pub(crate) fn committed(block: &BlockRecord) -> Seen<'_> {
-    Seen {
+pub(crate) fn committed(block: &BlockRecord) -> VisibleContent<'_> {
+    VisibleContent {
         generation: block.generation,
         length: block.length,
         chaining_value: &block.chaining_value,
@@ -117,8 +117,8 @@ pub(crate) fn committed(block: &BlockRecord) -> Seen<'_> {
     }
 }
 
-fn seen_of_flush(flushed: &FlushedBlock) -> Seen<'_> {
-    Seen {
+fn seen_of_flush(flushed: &FlushedBlock) -> VisibleContent<'_> {
+    VisibleContent {
         generation: flushed.generation,
         length: flushed.length,
         chaining_value: &flushed.chaining_value,
@@ -129,8 +129,8 @@ fn seen_of_flush(flushed: &FlushedBlock) -> Seen<'_> {
 }
 
 /// Returns the content that readers will see once `commit` takes effect.
-pub(crate) fn seen_of_commit(commit: &BlockCommit) -> Seen<'_> {
-    Seen {
+pub(crate) fn seen_of_commit(commit: &BlockCommit) -> VisibleContent<'_> {
+    VisibleContent {
         generation: commit.generation,
         length: commit.length,
         chaining_value: &commit.chaining_value,
@@ -140,7 +140,7 @@ pub(crate) fn seen_of_commit(commit: &BlockCommit) -> Seen<'_> {
     }
 }
 
-impl Seen<'_> {
+impl VisibleContent<'_> {
     /// Returns the hashes that identify the content.
     pub(in crate::engine) fn digest(&self, block: u64) -> Result<BlockDigest, StoreError> {
         let wrong = || damaged(Table::Blocks, format!("block {block} has no 32-byte hash"));

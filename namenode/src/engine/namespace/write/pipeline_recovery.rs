@@ -87,7 +87,7 @@ fn check(
         return refuse(format!("generation {} was never issued", command.generation));
     }
     if command.targets.is_empty() {
-        let path = ascend(&txn.set, write.id, &write.inode)?.for_people();
+        let path = ascend(&txn.set, write.id, &write.inode)?.display_path();
         return Err(FsError::NoDatanodes { path, refusals: Vec::new() }.into());
     }
     check_targets(txn, "targets", &command.targets)?;

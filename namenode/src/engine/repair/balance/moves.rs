@@ -28,7 +28,7 @@ use crate::engine::tables::StoreError;
 /// The maximum number of blocks examined per source node in one poll.
 const SLICE_BLOCKS: usize = 128;
 /// The maximum number of source nodes examined in one poll.
-const GIVERS_AT_ONCE: usize = 8;
+const SOURCES_PER_POLL: usize = 8;
 /// The delay before the next attempt, after one that started no move.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 /// The longest time until a node's reported usage reflects a finished move.
@@ -86,7 +86,7 @@ pub(crate) struct Balancing {
     fruitless: BTreeSet<NodeId>,
     /// Whether other work was in progress during the scan, so that the `fruitless` nodes may have movable blocks after
     /// all.
-    is_unsure: bool,
+    is_inconclusive: bool,
 }
 
 impl Balancing {
@@ -94,7 +94,7 @@ impl Balancing {
     /// source nodes again instead.
     fn conclude(&mut self, now: Uptime, balance: Balance) {
         let end = if balance.is_reached() { BalanceEnd::Reached } else { BalanceEnd::NothingFits };
-        if end == BalanceEnd::NothingFits && std::mem::take(&mut self.is_unsure) {
+        if end == BalanceEnd::NothingFits && std::mem::take(&mut self.is_inconclusive) {
             self.fruitless.clear();
             self.cursors.clear();
         } else {
@@ -142,7 +142,7 @@ impl RepairPlanner {
             moved: Copied::default(),
             cursors: BTreeMap::new(),
             fruitless: BTreeSet::new(),
-            is_unsure: false,
+            is_inconclusive: false,
         });
     }
 
@@ -214,17 +214,17 @@ impl RepairPlanner {
         let is_given = |giver: &balance::Side| !balancing.fruitless.contains(&giver.node);
         let givers: Vec<usize> = (0..balance.givers.len())
             .filter(|giver| is_given(&balance.givers[*giver]))
-            .take(GIVERS_AT_ONCE)
+            .take(SOURCES_PER_POLL)
             .collect();
         let moves_before = self.moves.len();
         let are_all_known = around.cluster.takers().count() == around.cluster.nodes_in_service();
         let is_calm = self.moves.is_empty() && are_all_known;
         let is_done = givers.is_empty() && is_calm;
         for giver in givers {
-            self.move_some_of(now, giver, &mut balance, around)?;
+            self.move_batch_from(now, giver, &mut balance, around)?;
         }
         let Some(balancing) = self.balancing.as_mut() else { return Ok(()) };
-        balancing.is_unsure |= !is_calm;
+        balancing.is_inconclusive |= !is_calm;
         if is_done {
             balancing.conclude(now, balance);
         } else if self.moves.len() == moves_before {
@@ -234,7 +234,7 @@ impl RepairPlanner {
     }
 
     /// Examines a batch of one source node's blocks, and starts moves for those that fit.
-    fn move_some_of(
+    fn move_batch_from(
         &mut self,
         now: Uptime,
         giver: usize,
@@ -267,7 +267,7 @@ impl RepairPlanner {
         }
         let is_at_end = blocks.len() < SLICE_BLOCKS && !is_stopped;
         if let Some(balancing) = self.balancing.as_mut() {
-            balancing.is_unsure |= met_busy;
+            balancing.is_inconclusive |= met_busy;
             if is_at_end && !cursor.has_moved {
                 balancing.fruitless.insert(from);
             }
@@ -282,7 +282,7 @@ impl RepairPlanner {
         self.tasks.of_block(id).next().is_some()
             || self.removing.contains_key(&id)
             || self.moves.contains_key(&id)
-            || self.is_doubted(id)
+            || self.has_suspected_fault(id)
             || balance.takers.iter().any(|taker| self.drops.is_ordered(taker.node, id))
     }
 

@@ -16,7 +16,7 @@ use crate::engine::repair::{Action, PlannerContext, RepairPlanner, SHORT_ORDER_T
 impl RepairPlanner {
     /// Cancels the copies that a block no longer needs, newest first. Balancer moves are not cancelled, because they
     /// serve another purpose.
-    pub(crate) fn cancel_needless(
+    pub(crate) fn cancel_unneeded(
         &mut self,
         block: &Block,
         assessment: &Assessment,
@@ -31,7 +31,7 @@ impl RepairPlanner {
         let mut coming: Vec<u64> = self.tasks.orders_of_block(block.id).collect();
         coming.retain(is_coming);
         let needed = assessment.copies_needed();
-        if coming.len() <= needed || self.is_doubted(block.id) {
+        if coming.len() <= needed || self.has_suspected_fault(block.id) {
             return;
         }
         if over_replicated::sure_replicas(assessment, around.cluster) + needed

@@ -44,7 +44,7 @@ pub enum DeletionReason {
 impl DeletionReason {
     /// Returns whether the reason stays valid whatever happens to the other replicas, so that a lost command may be
     /// repeated.
-    fn is_lasting(self) -> bool {
+    fn is_repeatable(self) -> bool {
         match self {
             Self::Unowned | Self::Bad => true,
             Self::Surplus | Self::Drained => false,
@@ -165,10 +165,10 @@ impl Deletions {
     /// Handles a command that could not be sent. Returns whether it is a deletion that will be sent again.
     pub fn unsent(&mut self, now: Uptime, node: NodeId, order: u64) -> bool {
         let Some(key) = self.by_order.get(&order).filter(|key| key.0 == node) else { return false };
-        let ordered = self.ordered.get_mut(key).filter(|ordered| ordered.why.is_lasting());
+        let ordered = self.ordered.get_mut(key).filter(|ordered| ordered.why.is_repeatable());
         let Some(ordered) = ordered else { return false };
         ordered.times = ordered.times.saturating_sub(1);
-        order_again(&mut self.lost, *key, ordered, now + UNSENT_FOR);
+        schedule_resend(&mut self.lost, *key, ordered, now + UNSENT_FOR);
         true
     }
 
@@ -199,8 +199,8 @@ impl Deletions {
             self.until.remove(&(ordered.until, ordered.order));
             ordered.until = ordered.until.max(until);
             self.until.insert((ordered.until, ordered.order));
-            if ordered.why.is_lasting() {
-                order_again(&mut self.lost, *key, ordered, now);
+            if ordered.why.is_repeatable() {
+                schedule_resend(&mut self.lost, *key, ordered, now);
             }
         }
     }
@@ -289,7 +289,7 @@ impl Deletions {
 }
 
 /// Schedules a deletion to be sent again at `at`.
-fn order_again(
+fn schedule_resend(
     lost: &mut BTreeMap<NodeId, BTreeSet<(Uptime, BlockId, Generation)>>,
     (node, block, generation): Key,
     ordered: &mut Ordered,

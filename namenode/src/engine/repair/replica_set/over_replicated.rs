@@ -54,7 +54,7 @@ pub fn removal(
         Some(Removal::Drained(drained))
     } else if sure.len() > assessment.wanted.max(1) {
         let preferred = preferred.filter(|node| sure.contains(node));
-        let surplus = preferred.or_else(|| least_missed(&sure, cluster));
+        let surplus = preferred.or_else(|| best_to_remove(&sure, cluster));
         surplus.filter(|_| !in_maintenance).map(Removal::Surplus)
     } else {
         assessment.dead.first().copied().map(Removal::Gone)
@@ -90,7 +90,7 @@ fn sure(assessment: &Assessment, cluster: &Cluster) -> impl Iterator<Item = Node
 
 /// Returns the best replica to remove: the one with the most replicas on its host, then in its rack, then with the
 /// least free space.
-fn least_missed(holders: &[NodeId], cluster: &Cluster) -> Option<NodeId> {
+fn best_to_remove(holders: &[NodeId], cluster: &Cluster) -> Option<NodeId> {
     let locations: Vec<_> = holders.iter().map(|id| cluster.location(*id)).collect();
     holders.iter().copied().max_by_key(|id| {
         let here = cluster.location(*id);

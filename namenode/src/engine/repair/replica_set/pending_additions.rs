@@ -26,7 +26,7 @@ use crate::engine::cluster::Uptime;
 use crate::engine::cluster::block_report::ANSWER_MAX;
 
 /// The maximum age of a block report when it is processed.
-const LISTED_WITHIN: Duration = ANSWER_MAX;
+const BLOCK_REPORT_AGE_MAX: Duration = ANSWER_MAX;
 
 /// The replicas being added to their blocks' locations, and those that their nodes recently reported deleted or corrupt
 /// (*denied*).
@@ -75,7 +75,7 @@ impl PendingAdditions {
 
     /// Records the node's report that the replica is deleted or corrupt.
     pub fn denied(&mut self, now: Uptime, key: Key) {
-        let until = now + LISTED_WITHIN;
+        let until = now + BLOCK_REPORT_AGE_MAX;
         self.denied.insert(key, until);
         self.denials.push_back((until, key));
         if let Some(is_denied) = self.proposed.get_mut(&key) {
@@ -138,9 +138,9 @@ mod tests {
         let mut pending_additions = PendingAdditions::default();
         pending_additions.denied(Duration::ZERO, KEY);
         pending_additions.denied(Duration::from_secs(1), KEY);
-        pending_additions.expire(LISTED_WITHIN);
-        assert!(pending_additions.is_denied(LISTED_WITHIN, &KEY), "it was denied again");
-        let end = LISTED_WITHIN + Duration::from_secs(1);
+        pending_additions.expire(BLOCK_REPORT_AGE_MAX);
+        assert!(pending_additions.is_denied(BLOCK_REPORT_AGE_MAX, &KEY), "it was denied again");
+        let end = BLOCK_REPORT_AGE_MAX + Duration::from_secs(1);
         assert!(!pending_additions.is_denied(end, &KEY));
         pending_additions.expire(end);
         assert!(pending_additions.denied.is_empty() && pending_additions.denials.is_empty());

@@ -25,7 +25,7 @@ use crate::engine::cluster::Uptime;
 pub const PARTINGS_MAX: usize = 65_536;
 /// A block whose removal has been pending this long is assessed again: it may have been deleted, or its other locations
 /// may have changed.
-const LOOK_AGAIN_AFTER: Duration = Duration::from_mins(1);
+const REASSESS_AFTER: Duration = Duration::from_mins(1);
 
 /// A replica to remove, and the nodes that must first confirm their replicas.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -39,7 +39,7 @@ pub struct PendingRemoval {
 /// The replica removals that are waiting for block reports to confirm the remaining replicas.
 #[derive(Debug, Default)]
 pub struct PendingRemovals {
-    under_way: BTreeMap<BlockId, UnderWay>,
+    under_way: BTreeMap<BlockId, PendingEntry>,
     /// The pending removals, each indexed by the first node that has yet to confirm its replica.
     awaited: BTreeSet<(NodeId, Uptime, BlockId)>,
     look_at: BTreeSet<(Uptime, BlockId)>,
@@ -48,11 +48,11 @@ pub struct PendingRemovals {
     /// The nodes from which a block report is needed, each with the start time of the newest removal that waits for it.
     wanted: BTreeMap<NodeId, Uptime>,
     /// The nodes with a new block report, whose waiting removals have not been processed yet.
-    block_changes: BTreeSet<NodeId>,
+    newly_confirmed: BTreeSet<NodeId>,
 }
 
 #[derive(Debug)]
-struct UnderWay {
+struct PendingEntry {
     parting: PendingRemoval,
     since: Uptime,
     /// The node under which this removal is indexed in `awaited`; `None` once all nodes have confirmed.
@@ -67,16 +67,16 @@ impl PendingRemovals {
         let (_, block, _) = parting.leaves;
         let before = self.end(block).filter(|before| before.parting == parting);
         let since = before.map_or(now, |before| before.since);
-        let awaits = first_to_be_shown(&parting.keepers, since, &self.asked_at);
+        let awaits = first_unconfirmed(&parting.keepers, since, &self.asked_at);
         let Some(first) = awaits else { return true };
         for keeper in &parting.keepers {
             let wanted = self.wanted.entry(*keeper).or_default();
             *wanted = since.max(*wanted);
         }
-        let look_at = now + LOOK_AGAIN_AFTER;
+        let look_at = now + REASSESS_AFTER;
         self.awaited.insert((first, since, block));
         self.look_at.insert((look_at, block));
-        self.under_way.insert(block, UnderWay { parting, since, awaits, look_at });
+        self.under_way.insert(block, PendingEntry { parting, since, awaits, look_at });
         false
     }
 
@@ -86,7 +86,7 @@ impl PendingRemovals {
         if self.wanted.get(&node).is_some_and(|since| *since <= asked_at) {
             self.wanted.remove(&node);
         }
-        self.block_changes.insert(node);
+        self.newly_confirmed.insert(node);
     }
 
     /// Returns whether a pending removal needs a fresh block report from this node.
@@ -97,18 +97,18 @@ impl PendingRemovals {
     /// Returns the next block whose removal is fully confirmed, or has been pending for long enough to be assessed
     /// again.
     pub fn due(&mut self, now: Uptime) -> Option<BlockId> {
-        while let Some(node) = self.block_changes.first().copied() {
+        while let Some(node) = self.newly_confirmed.first().copied() {
             let asked_at = self.asked_at.get(&node).copied().unwrap_or_default();
             let shown = (node, Uptime::ZERO, BlockId(0))..=(node, asked_at, BlockId(u64::MAX));
             let Some(next) = self.awaited.range(shown).next().copied() else {
-                self.block_changes.remove(&node);
+                self.newly_confirmed.remove(&node);
                 continue;
             };
             self.awaited.remove(&next);
             let (_, since, block) = next;
             let Some(under_way) = self.under_way.get_mut(&block) else { continue };
             let keepers = &under_way.parting.keepers;
-            under_way.awaits = first_to_be_shown(keepers, since, &self.asked_at);
+            under_way.awaits = first_unconfirmed(keepers, since, &self.asked_at);
             match under_way.awaits {
                 Some(keeper) => _ = self.awaited.insert((keeper, since, block)),
                 None => return Some(block),
@@ -117,14 +117,14 @@ impl PendingRemovals {
         let (look_at, block) = self.look_at.first().copied().filter(|(at, _)| *at <= now)?;
         self.look_at.remove(&(look_at, block));
         let under_way = self.under_way.get_mut(&block)?;
-        under_way.look_at = now + LOOK_AGAIN_AFTER;
+        under_way.look_at = now + REASSESS_AFTER;
         self.look_at.insert((under_way.look_at, block));
         Some(block)
     }
 
     /// Returns whether new block reports may have confirmed some removals.
     pub fn has_news(&self) -> bool {
-        !self.block_changes.is_empty()
+        !self.newly_confirmed.is_empty()
     }
 
     /// Returns the node whose replica of `block` is pending removal.
@@ -150,7 +150,7 @@ impl PendingRemovals {
         PARTINGS_MAX.saturating_sub(self.under_way.len())
     }
 
-    fn end(&mut self, block: BlockId) -> Option<UnderWay> {
+    fn end(&mut self, block: BlockId) -> Option<PendingEntry> {
         let ended = self.under_way.remove(&block)?;
         if let Some(keeper) = ended.awaits {
             self.awaited.remove(&(keeper, ended.since, block));
@@ -161,7 +161,7 @@ impl PendingRemovals {
 }
 
 /// Returns the first of `keepers` that has not confirmed its replicas in a block report requested at or after `since`.
-fn first_to_be_shown(
+fn first_unconfirmed(
     keepers: &[NodeId],
     since: Uptime,
     asked_at: &BTreeMap<NodeId, Uptime>,
@@ -240,7 +240,7 @@ mod tests {
     fn what_parts_for_long_is_looked_at_again_and_does_not_begin_anew_for_that() {
         let mut pending_removals = PendingRemovals::default();
         assert!(!pending_removals.may_leave(SINCE, parting(BLOCK, &[2])));
-        let again = SINCE + LOOK_AGAIN_AFTER;
+        let again = SINCE + REASSESS_AFTER;
         assert_eq!(pending_removals.due(again.saturating_sub(Duration::from_nanos(1))), None);
         assert_eq!(all_due(&mut pending_removals, again), [BLOCK]);
         assert!(!pending_removals.may_leave(again, parting(BLOCK, &[2])));
@@ -259,10 +259,10 @@ mod tests {
         pending_removals.shown(NodeId(2), SINCE);
         assert_eq!(all_due(&mut pending_removals, SINCE), [left]);
         assert!(pending_removals.may_leave(SINCE, parting(left, &[2])));
-        let PendingRemovals { under_way, awaited, look_at, wanted, block_changes, .. } =
+        let PendingRemovals { under_way, awaited, look_at, wanted, newly_confirmed, .. } =
             pending_removals;
         assert!(under_way.is_empty() && awaited.is_empty() && look_at.is_empty());
-        assert!(wanted.is_empty() && block_changes.is_empty());
+        assert!(wanted.is_empty() && newly_confirmed.is_empty());
     }
 
     #[test]

@@ -47,7 +47,7 @@ pub(super) struct Survival {
     /// Direct writes since the last sync, with their offsets.
     direct_writes: BTreeMap<FileId, Vec<(u64, Vec<u8>)>>,
     /// The files for which a sync has failed.
-    given_up: BTreeSet<FileId>,
+    failed_syncs: BTreeSet<FileId>,
 }
 
 impl Survival {
@@ -61,7 +61,7 @@ impl Survival {
             durable_folders: BTreeSet::new(),
             durable_bytes: BTreeMap::new(),
             direct_writes: BTreeMap::new(),
-            given_up: BTreeSet::new(),
+            failed_syncs: BTreeSet::new(),
         };
         let mut folders = vec![root.to_owned()];
         while let Some(folder) = folders.pop() {
@@ -129,7 +129,7 @@ impl Survival {
     }
 
     pub(super) fn file_synced(&mut self, id: FileId, bytes: Vec<u8>) {
-        if !self.given_up.contains(&id) {
+        if !self.failed_syncs.contains(&id) {
             self.durable_bytes.insert(id, bytes);
             self.direct_writes.remove(&id);
         }
@@ -141,7 +141,7 @@ impl Survival {
 
     /// Records a failed sync. Later syncs of the file succeed but make nothing durable.
     pub(super) fn sync_failed(&mut self, id: FileId) {
-        self.given_up.insert(id);
+        self.failed_syncs.insert(id);
     }
 
     /// Rewrites the real directory `root` so that it holds only the data that survives a power failure.

@@ -12,7 +12,7 @@ use crate::blocks::format::layout::Layout;
 use crate::blocks::startup::{open_folders, scan};
 use crate::blocks::store::BlockStore;
 use crate::engine::replica::ReplicaState;
-use crate::start::take_in;
+use crate::start::build_store;
 use crate::testing::cluster::key;
 use crate::testing::{Fault, FaultyDisk, Operation, bytes, store_block};
 
@@ -23,7 +23,7 @@ fn start(disk: &FaultyDisk, dir: &Path) -> io::Result<Arc<BlockStore>> {
     let seams = Seams { disk: disk.handle(), ..Seams::system() };
     let (volumes, _) = open_folders(&seams, &[dir.to_owned()], 0).unwrap();
     let found = scan(&volumes[0])?;
-    let store = take_in(volumes, vec![found]);
+    let store = build_store(volumes, vec![found]);
     store.volumes()[0].small_log().set_segment_bytes(SEGMENT);
     Ok(store)
 }
@@ -101,7 +101,7 @@ fn whatever_was_lost_of_the_files_is_made_anew() {
         assert_eq!(state(&store, 2), Some(ReplicaState::Unsynced), "{number}");
         assert_eq!(store.state().open.without_writer().count(), 0, "{number}");
         assert!(store.volumes()[0].small_log().covers(key(2)));
-        store.sync_late();
+        store.sync_all_deferred();
         assert_eq!(state(&store, 2), Some(ReplicaState::Final), "{number}");
         assert!(!store.volumes()[0].small_log().is_used(), "{number}");
         drop(store);
@@ -179,7 +179,7 @@ fn what_was_dropped_and_comes_back_touches_nothing_newer() {
     assert_eq!(store.state().inventory.newest(second.block), Some(second.generation));
     assert_eq!(store.state().open.get(third).unwrap().length(), 6);
     assert!(store.drop_replica(key(1)).unwrap());
-    store.sync_late();
+    store.sync_all_deferred();
     drop(store);
     assert_eq!(state(&start(&disk, dir.path()).unwrap(), 1), None, "once");
 }
@@ -193,7 +193,7 @@ fn a_full_disk_keeps_the_log_for_the_next_start() {
     let store = start(&disk, dir.path()).unwrap();
     assert_eq!([1, 2].map(|block| state(&store, block)), [None, None]);
     assert_whole(&store, 3..=3);
-    store.sync_late();
+    store.sync_all_deferred();
     assert!(store.volumes()[0].small_log().is_used());
     drop(store);
     disk.heal();
@@ -241,7 +241,7 @@ fn a_log_goes_on_where_it_was_and_its_records_are_told_from_old_ones() {
     let (dir, disk) = logged();
     for round in 0..4 {
         let store = start(&disk, dir.path()).unwrap();
-        store.sync_late();
+        store.sync_all_deferred();
         for block in 1..=3 {
             store.drop_replica(key(block)).unwrap();
         }

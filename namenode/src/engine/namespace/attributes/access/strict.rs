@@ -99,6 +99,6 @@ impl AccessCheck<'_> {
     /// Returns the path of `entry` for an error message, or only its name if the store fails.
     fn path_of(&self, entry: &Entry) -> String {
         ascend(self.tables, entry.id, &entry.record)
-            .map_or_else(|_| entry.record.name.clone(), AncestorPath::for_people)
+            .map_or_else(|_| entry.record.name.clone(), AncestorPath::display_path)
     }
 }

@@ -49,7 +49,8 @@ impl Model {
     /// Applies `act`, unless the result would exceed a quota.
     pub(crate) fn limited(&mut self, act: impl FnOnce(&mut Self) -> Refusable) -> Refusable {
         let mut after = self.clone();
-        (after.room_wanted, after.replaces_file, after.replaces_none) = (None, false, None);
+        (after.space_needed, after.replaces_file, after.overwrite_target_gone) =
+            (None, false, None);
         let answer = act(&mut after)?;
         let quotas = after.quotas.iter().filter_map(|(directory, quotas)| {
             Some((after.path_of(*directory)?, *directory, *quotas))
@@ -59,12 +60,12 @@ impl Model {
         for (path, directory, (names_quota, space_quota)) in quotas {
             let path = if path.is_empty() { "/".to_owned() } else { path };
             let (mut before, now) = (self.below(directory), after.below(directory));
-            if after.replaces_none.is_some_and(|at| after.is_at_or_below(at, directory)) {
+            if after.overwrite_target_gone.is_some_and(|at| after.is_at_or_below(at, directory)) {
                 before.0 -= 1;
             }
             // Saturate, because an unrelated directory with a quota may be empty.
             let names = now.0.saturating_sub(u64::from(after.replaces_file));
-            let wanted = after.room_wanted.filter(|(at, _)| after.is_at_or_below(*at, directory));
+            let wanted = after.space_needed.filter(|(at, _)| after.is_at_or_below(*at, directory));
             let space = now.1 + wanted.map_or(0, |(_, space)| space);
             if names_quota != 0 && names > names_quota && names > before.0 {
                 let (quota, used, asked) = (names_quota, before.0, names - before.0);

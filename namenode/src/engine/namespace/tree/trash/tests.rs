@@ -10,7 +10,7 @@ use crate::engine::namespace::testing::world::{
 use crate::engine::namespace::view::{TrashPage, trash_page};
 
 /// Moves a path to the trash, and returns its new path.
-fn thrown(world: &mut World, path: &str) -> String {
+fn move_to_trash(world: &mut World, path: &str) -> String {
     match world.request(1, trash(path, true)).unwrap().kind {
         Some(Kind::Trash(moved)) => moved.path,
         other => panic!("{other:?}"),
@@ -22,8 +22,8 @@ fn it_keeps_its_path_and_content_and_can_be_had_back() {
     let mut world = World::new();
     let file = world.write_file("/a", &[5]);
     world.mkdir("/d/e");
-    assert_eq!(thrown(&mut world, "/a"), "/.trash/ann/1970-01-01T000001Z/a");
-    assert_eq!(thrown(&mut world, "/d"), "/.trash/ann/1970-01-01T000001Z/d");
+    assert_eq!(move_to_trash(&mut world, "/a"), "/.trash/ann/1970-01-01T000001Z/a");
+    assert_eq!(move_to_trash(&mut world, "/d"), "/.trash/ann/1970-01-01T000001Z/d");
     assert!(!world.exists("/a") && world.exists("/.trash/ann/1970-01-01T000001Z/d/e"));
     world.request(1, rename("/.trash/ann/1970-01-01T000001Z/a", "/a", false)).unwrap();
     assert_eq!(world.stat("/a").inode.0, file.inode_id);
@@ -36,12 +36,12 @@ fn deletions_of_one_path_in_one_second_never_collide() {
     let mut places = Vec::new();
     for _ in 0..4 {
         world.write_file("/a", &[5]);
-        places.push(thrown(&mut world, "/a"));
+        places.push(move_to_trash(&mut world, "/a"));
     }
     // A directory replaces the deleted file, and its child is deleted first.
     world.mkdir("/a/b");
-    places.push(thrown(&mut world, "/a/b"));
-    places.push(thrown(&mut world, "/a"));
+    places.push(move_to_trash(&mut world, "/a/b"));
+    places.push(move_to_trash(&mut world, "/a"));
     assert!(places.iter().all(|place| world.exists(place)), "{places:?}");
     places.sort();
     places.dedup();
@@ -58,7 +58,7 @@ fn what_may_not_be_deleted_does_not_go_to_the_trash() {
     let path = |path: &str| path.to_owned();
     assert_eq!(refused(&mut world, "/d", false), FsError::DirectoryNotEmpty { path: path("/d") });
     assert_eq!(refused(&mut world, "/x", true), FsError::NotFound { path: path("/x") });
-    let place = thrown(&mut world, "/d");
+    let place = move_to_trash(&mut world, "/d");
     for path in ["/", "/.trash", &place] {
         let expected = FsError::NotAllowed { path: path.to_owned(), why: String::new() };
         assert_eq!(refused(&mut world, path, true), expected);
@@ -73,7 +73,7 @@ fn it_expires_by_the_age_of_the_trash_whatever_the_clock_says() {
     let mut world = World::new();
     assert_eq!(expire_trash(&mut world, 1000, 10, 1), 0);
     world.write_file("/a", &[5]);
-    let first = thrown(&mut world, "/a");
+    let first = move_to_trash(&mut world, "/a");
     assert_eq!(expire_trash(&mut world, 60, 100, 1), 0);
     world.write_file("/b", &[5]);
     // The wall clock jumped by a century.
@@ -104,7 +104,7 @@ fn it_is_listed_page_by_page_without_the_directories_that_only_hold_it() {
         world.write_file(path, &[5]);
     }
     for path in ["/d/c", "/d/e", "/a", "/d"] {
-        thrown(&mut world, path);
+        move_to_trash(&mut world, path);
     }
     world.mkdir("/.trash/ann/mine/empty");
     let (mut found, mut from) = (Vec::new(), String::new());
