@@ -36,22 +36,20 @@ HERE = os.path.dirname(os.path.abspath(__file__))
 sys.path.append(os.path.dirname(HERE))
 
 import availability  # noqa: E402
-import availability_tables  # noqa: E402
 import document  # noqa: E402
 import elsewhere  # noqa: E402
 import hadoop  # noqa: E402
-import hadoop_tables  # noqa: E402
 import large  # noqa: E402
 import large_rows  # noqa: E402
 import machine  # noqa: E402
 import report  # noqa: E402
 import security  # noqa: E402
-import security_tables  # noqa: E402
 import tables as published  # noqa: E402
 from doldam import Doldam  # noqa: E402
 from figures import Figures  # noqa: E402
 from hdfs import Hdfs  # noqa: E402
 from limits import Limits  # noqa: E402
+from modes import MODES  # noqa: E402
 from seaweedfs import Seaweedfs  # noqa: E402
 
 PARTS = ["large", "prototypes", "long-lived", "pread", "meta", "small", "memory"]
@@ -256,43 +254,23 @@ def measure_large_files(bench: Bench, started: list) -> None:
         for kind, systems in ((Hdfs, {"hdfs", "hdfs-client"}), (Seaweedfs, {"seaweedfs"})):
             if systems & set(options.systems):
                 started_peer(kind, bench, started)
+    large.LargeFiles(bench, started).measure()
+
+
+def measure_mode(bench: Bench, started: list) -> None:
+    """Runs one of `MODES`. If it fails or is interrupted, prints the results so far."""
+    runs = {
+        "large-files": lambda: measure_large_files(bench, started),
+        "high-availability": lambda: availability.measure(bench, lambda: started_peer(Hdfs, bench, started)),
+        "hadoop": lambda: hadoop.Hadoop(bench, started).measure(),
+        "security": lambda: security.Security(bench, started).measure(),
+    }
+    mode = MODES[bench.place.name]
     try:
-        large.LargeFiles(bench, started).measure()
+        runs[bench.place.name]()
     except (machine.Failed, KeyboardInterrupt):
-        if bench.figures.rows:
-            print(f"Incomplete results:{published.large_files_in_full(bench.figures)}", flush=True)
-        raise
-    bench.figures.rounds = options.runs
-
-
-def measure_availability(bench: Bench, started: list) -> None:
-    """Runs the high-availability mode."""
-    try:
-        availability.measure(bench, lambda: started_peer(Hdfs, bench, started))
-    except (machine.Failed, KeyboardInterrupt):
-        if bench.figures.rows:
-            print(f"Incomplete results:{availability_tables.in_full(bench.figures)}", flush=True)
-        raise
-
-
-def measure_hadoop(bench: Bench, started: list) -> None:
-    """Runs the Hadoop mode."""
-    try:
-        hadoop.Hadoop(bench, started).measure()
-    except (machine.Failed, KeyboardInterrupt):
-        if bench.figures.rows:
-            print(f"Incomplete results:{hadoop_tables.in_full(bench.figures)}", flush=True)
-        raise
-    bench.figures.rounds = bench.options.runs
-
-
-def measure_security(bench: Bench, started: list) -> None:
-    """Runs the security mode."""
-    try:
-        security.Security(bench, started).measure()
-    except (machine.Failed, KeyboardInterrupt):
-        if security_tables.has_figures(bench.figures):
-            print(f"Incomplete results:{security_tables.in_full(bench.figures)}", flush=True)
+        if mode.has_figures(bench.figures):
+            print(f"Incomplete results:{mode.in_full(bench.figures)}", flush=True)
         raise
     bench.figures.rounds = bench.options.runs
 
@@ -496,21 +474,8 @@ def arguments():
 
 def places(options):
     """The disk, and memory if that is wanted."""
-    if options.large_files:
-        formats = published.large_files, published.large_files_in_full
-        yield Place("large-files", options.work, options.only, options.json, {}, *formats)
-        return
-    if options.high_availability:
-        formats = availability_tables.published, availability_tables.in_full
-        yield Place("high-availability", options.work, options.only, options.json, {}, *formats)
-        return
-    if options.hadoop:
-        formats = hadoop_tables.published, hadoop_tables.in_full
-        yield Place("hadoop", options.work, options.only, options.json, {}, *formats)
-        return
-    if options.security:
-        formats = security_tables.published, security_tables.in_full
-        yield Place("security", options.work, options.only, options.json, {}, *formats)
+    if mode := MODES.get(mode_name(options)):
+        yield Place(mode_name(options), options.work, options.only, options.json, {}, mode.for_docs, mode.in_full)
         return
     others = elsewhere.figures(SCALE)
     yield Place("compare", options.work, options.only, options.json, others, published.small_operations)
@@ -536,9 +501,7 @@ def tables(options, programs, place):
         signal.signal(number, signal.default_int_handler)
     bench, started = Bench(options, programs, place), []
     try:
-        modes = {"large-files": measure_large_files, "high-availability": measure_availability, "hadoop": measure_hadoop}
-        modes["security"] = measure_security
-        modes.get(place.name, measure)(bench, started)
+        (measure_mode if place.name in MODES else measure)(bench, started)
         bench.figures.about = report.about(bench)
         if place.json:
             bench.figures.save(place.json)
@@ -550,18 +513,10 @@ def tables(options, programs, place):
 def publish(options: argparse.Namespace, place: Place) -> Figures:
     """Reads the saved figures, and writes their table into the document of --docs, if any."""
     figures = Figures.of_finished_run(place.json)
-    is_large = any(row.partition(": ")[0] in large_rows.SYSTEMS for row, _ in figures.rows)
-    if is_large != options.large_files:
-        raise machine.Failed(f"{place.json} is from a run {'with' if is_large else 'without'} --large-files")
-    is_group = availability_tables.has_figures(figures)
-    if is_group != options.high_availability:
-        raise machine.Failed(f"{place.json} is from a run {'with' if is_group else 'without'} --high-availability")
-    is_hadoop = hadoop_tables.has_figures(figures)
-    if is_hadoop != options.hadoop:
-        raise machine.Failed(f"{place.json} is from a run {'with' if is_hadoop else 'without'} --hadoop")
-    is_security = security_tables.has_figures(figures)
-    if is_security != options.security:
-        raise machine.Failed(f"{place.json} is from a run {'with' if is_security else 'without'} --security")
+    for name, mode in MODES.items():
+        has_figures = mode.has_figures(figures)
+        if has_figures != (name == place.name):
+            raise machine.Failed(f"{place.json} is from a run {'with' if has_figures else 'without'} --{name}")
     if options.docs:
         document.renew(options.docs, place.name, place.table(figures))
     return figures

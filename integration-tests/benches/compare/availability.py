@@ -20,6 +20,7 @@ from doldam import META_OPS
 from group import Cluster, Server
 from hdfs import Hdfs
 from network import LOOPBACK, Network
+from rounds import timed
 
 PARTS = ["failover", "meta", "catch-up"]
 MEMBERS = 3
@@ -41,11 +42,8 @@ def measure(bench: Any, start_hdfs: Callable[[], Hdfs | None]) -> None:
     }
     for name, part in parts.items():
         if name in bench.options.only:
-            began = time.monotonic()
-            with ExitStack() as cleanup:
+            with timed(name), ExitStack() as cleanup:
                 part(bench, cleanup)
-            print(f"{name}: {time.monotonic() - began:.0f} s", file=sys.stderr, flush=True)
-    bench.figures.rounds = bench.options.runs
 
 
 def failovers(bench: Any, cleanup: ExitStack) -> None:

@@ -6,7 +6,7 @@
 from collections.abc import Iterator
 
 from figures import Figures, shown
-from tables import about, table
+from tables import Table
 
 NO_FAULT = "No fault"
 KILLED = "Leader killed (SIGKILL)"
@@ -54,21 +54,21 @@ def _catch_up(figures: Figures) -> Iterator[list[str]]:
 
 def has_figures(figures: Figures) -> bool:
     """Whether these figures are from this mode."""
-    return any([*_failovers(figures), *_metadata(figures), *_catch_up(figures)])
+    return bool(published(figures)) or (NAMESPACE, "files") in figures.rows
 
 
-def published(figures: Figures) -> str:
+def published(figures: Figures) -> list[Table]:
     """The tables of the parts that were measured."""
     pauses = ["Median pause (ms)", "Longest pause (ms)", "Goal (ms)"]
-    parts = [
-        (["Event", *pauses, "Failed operations"], list(_failovers(figures))),
-        (["Metadata, 32 clients", GROUP, LONE, BASELINE, HDFS, *RATIOS], list(_metadata(figures))),
-        (["Catch-up", "Files", SECONDS, MEMORY, LEADER_MEMORY], list(_catch_up(figures))),
+    tables = [
+        Table(["Event", *pauses, "Failed operations"], list(_failovers(figures)), 1),
+        Table(["Metadata, 32 clients", GROUP, LONE, BASELINE, HDFS, *RATIOS], list(_metadata(figures)), 1),
+        Table(["Catch-up", "Files", SECONDS, MEMORY, LEADER_MEMORY], list(_catch_up(figures)), 1),
     ]
-    return "\n\n".join([about(figures), *(table(header, lines, 1) for header, lines in parts if lines)])
+    return [table for table in tables if table.lines]
 
 
-def in_full(figures: Figures) -> str:
-    """The published tables, followed by every run."""
+def details(figures: Figures) -> list[Table]:
+    """Every run."""
     runs = [[row, unit, " / ".join(map(shown, values))] for (row, unit), values in figures.rows.items()]
-    return "\n\n".join([published(figures), "### All runs", table(["Figure", "Unit", "Runs"], runs, 3)])
+    return [Table(["Figure", "Unit", "Runs"], runs, 3, "All runs")]

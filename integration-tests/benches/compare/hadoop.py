@@ -6,7 +6,6 @@
 import itertools
 import os
 import sys
-import time
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
@@ -14,11 +13,10 @@ from typing import Any
 import hadoop_tables as rows
 import machine
 import memory
-from doldam import META_OPS, Doldam
+from doldam import Doldam
 from hadoop_clients import CheckedHdfs, Client, Cluster, install, url
 from hadoop_tables import Row
-from large import TOLERANCE
-from rounds import Rounds
+from rounds import TOLERANCE, Rounds
 from system import MB
 
 PARTS = ["native", "write", "read", "meta-shared", "meta-own", "hflush", "spark", "small"]
@@ -87,7 +85,7 @@ class Hadoop(Rounds):
         groups = {rows.CLIENT_CPU: client.pids(), rows.SERVER_CPU: cluster.pids()}
         before = {unit: machine.cpu_seconds(pids) for unit, pids in groups.items()}
         seconds = work()
-        self.bench.figures.add(*row.key(cluster.name), amount / seconds if amount else seconds)
+        self.add(cluster.name, row, amount / seconds if amount else seconds)
         for unit, pids in groups.items():
             self.bench.figures.add(*row.key(cluster.name, unit), machine.cpu_seconds(pids) - before[unit])
 
@@ -98,11 +96,6 @@ class Hadoop(Rounds):
         amount = threads * count * (MIB / MB if row.unit == "MB/s" else 1)
         request = (operation, url(cluster, path), threads, count, "own" if own else "shared")
         self.record(row, cluster, self.java, amount, partial(self.java.request, *request))
-
-    def evict(self, clusters: Sequence[Cluster]) -> None:
-        """Makes the stored data cold."""
-        memory.evict(directory for cluster in clusters for directory in cluster.data_folders())
-        self.freed_at = time.monotonic()
 
     def large_files(self) -> None:
         """Half of `--bytes` is in one file, and the other half in four files that are used concurrently."""
@@ -195,19 +188,17 @@ class Hadoop(Rounds):
     def native(self, builds: Sequence[Doldam]) -> None:
         """Uploads, downloads and metadata operations with each build's own command."""
         self.bench.write_source()
-        add, size = self.bench.figures.add, self.options.bytes
+        size = self.options.bytes
         for ordered in self.rounds("native transfers", builds, warm_ups=0):
             for build in ordered:
                 self.rest()
                 memory.cache([self.bench.source])
-                add(*rows.NATIVE_PUT.key(build.name), size / MB / build.put_large(self.bench.source).seconds)
+                self.add(build.name, rows.NATIVE_PUT, size / MB / build.put_large(self.bench.source).seconds)
                 memory.evict(build.data_folders())
-                add(*rows.NATIVE_GET.key(build.name), size / MB / build.cat_large().seconds)
+                self.add(build.name, rows.NATIVE_GET, size / MB / build.cat_large().seconds)
                 with self.deleting([build], 3 * size):
                     build.delete_large()
         os.remove(self.bench.source)
-        options = ["--clients", META_THREADS, "--entries", 10, "--threads", 1, "--ops", self.bench.count(META_OPS // 2)]
         for ordered in self.rounds("native metadata", builds):
             for build in ordered:
-                for result in build.bench_json("meta", *options)["operations"]:
-                    add(*rows.NATIVE_METADATA[result["operation"]].key(build.name), result["per_second"])
+                self.bench_meta(build, rows.NATIVE_METADATA)

@@ -3,11 +3,11 @@
 # The modules shared with the full comparison have no annotations.
 # mypy: allow-untyped-calls
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 from figures import Figures, shown
-from tables import about, table
+from tables import Table
 
 DOLDAM, HDFS, HDFS_SYNCED, BASELINE = "Doldam", "HDFS", "HDFS with sync on close", "Baseline"
 SYSTEMS = [DOLDAM, HDFS, HDFS_SYNCED, BASELINE]
@@ -92,25 +92,30 @@ def _native_lines(figures: Figures) -> Iterator[list[str]]:
 
 def has_figures(figures: Figures) -> bool:
     """Whether these figures are from this mode."""
-    return any([*_java_lines(figures), *_native_lines(figures)])
+    return bool(published(figures))
 
 
-def published(figures: Figures) -> str:
+def published(figures: Figures) -> list[Table]:
     """The tables of the parts that were measured."""
     cpu = ["CPU s, client + Doldam", "CPU s, client + HDFS"]
-    parts = [
-        (["Java client", "Unit", DOLDAM, HDFS, "Speedup", "Goal", *cpu], list(_java_lines(figures))),
-        (["Native client", "Unit", DOLDAM, BASELINE, "Speedup"], list(_native_lines(figures))),
+    tables = [
+        Table(["Java client", "Unit", DOLDAM, HDFS, "Speedup", "Goal", *cpu], list(_java_lines(figures)), 2),
+        Table(["Native client", "Unit", DOLDAM, BASELINE, "Speedup"], list(_native_lines(figures)), 2),
     ]
-    return "\n\n".join([about(figures), *(table(header, lines, 2) for header, lines in parts if lines)])
+    return [table for table in tables if table.lines]
 
 
-def in_full(figures: Figures) -> str:
-    """The published tables, followed by every run."""
+def all_runs(figures: Figures, measurements: Iterable[tuple[Row, str]], systems: Sequence[str]) -> Table:
+    """Every run of these rows and units."""
     runs = [
-        [row.name, row.unit, system, " / ".join(map(shown, figures.rows[row.key(system)]))]
-        for row in (*JAVA, *NATIVE)
-        for system in SYSTEMS
-        if row.key(system) in figures.rows
+        [row.name, unit, system, " / ".join(map(shown, figures.rows[row.key(system, unit)]))]
+        for row, unit in measurements
+        for system in systems
+        if row.key(system, unit) in figures.rows
     ]
-    return "\n\n".join([published(figures), "### All runs", table(["Workload", "Unit", "System", "Runs"], runs, 4)])
+    return Table(["Workload", "Unit", "System", "Runs"], runs, 4, "All runs")
+
+
+def details(figures: Figures) -> list[Table]:
+    """Every run, without its CPU time."""
+    return [all_runs(figures, ((row, row.unit) for row in (*JAVA, *NATIVE)), SYSTEMS)]

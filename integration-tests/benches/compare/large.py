@@ -9,9 +9,8 @@ import shutil
 import statistics
 import sys
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
 from functools import partial
 from typing import Any
 
@@ -21,15 +20,12 @@ import memory
 from doldam import Doldam
 from hdfs import CLIENT_FILE, CLIENT_PATH, Hdfs
 from large_rows import Row
+from rounds import TOLERANCE, Rounds, timed
 from seaweedfs import Seaweedfs
 from system import GIB, MB
 
 PARTS = ["put", "cold", "cached", "latency", "small-ops", "memory"]
 SYSTEMS = ["doldam", "limit", "hdfs", "hdfs-client", "seaweedfs", "baseline"]
-IDLE_SECONDS = 4
-"""Time between freeing memory and the next transfer, after which a virtual machine has returned it to its host."""
-TOLERANCE = 0.05
-"""The share of a cached read that may come from disk, or of a cold read from the page cache."""
 CACHED_ATTEMPTS = 3
 RANDOM_READ_FILE_BYTES = 128 << 20
 LOAD = ["--rate", 300, "--mix", "stat=2,write=1", "--size", "4KiB", "--files", 10, "--seconds", 4]
@@ -37,19 +33,11 @@ LOAD = ["--rate", 300, "--mix", "stat=2,write=1", "--size", "4KiB", "--files", 1
 Cluster = Doldam | Hdfs | Seaweedfs
 
 
-@contextmanager
-def timed(what: str) -> Iterator[None]:
-    """Logs how long a step took."""
-    began = time.monotonic()
-    yield
-    print(f"{what}: {time.monotonic() - began:.0f} s", file=sys.stderr, flush=True)
-
-
-class LargeFiles:
+class LargeFiles(Rounds):
     """One run. The systems take turns within each round of each part."""
 
-    def __init__(self, bench: Any, clusters: Sequence[Cluster]) -> None:
-        self.bench, self.options = bench, bench.options
+    def __init__(self, bench: Any, clusters: list[Cluster]) -> None:
+        super().__init__(bench, clusters)
         self.size: int = bench.options.bytes
         self.builds = [cluster for cluster in clusters if isinstance(cluster, Doldam)]
         self.peers = [cluster for cluster in clusters if not isinstance(cluster, Doldam)]
@@ -80,55 +68,17 @@ class LargeFiles:
         if "memory" in parts:
             self.record_final_memory(self.builds)
 
-    def add(self, system: str, row: Row, value: float) -> None:
-        """Records one run."""
-        self.bench.figures.add(*row.key(system), value)
-
     def warn(self, warning: str) -> None:
         """Logs a doubt about the figures, and keeps it for the report."""
         print(f"warning: {warning}", file=sys.stderr, flush=True)
         if warning not in self.bench.warnings:
             self.bench.warnings.append(warning)
 
-    def rounds(self, part: str) -> Iterator[int]:
-        """Yields each round's number, and saves the figures after it."""
-        for number in range(1, self.options.runs + 1):
-            with timed(f"{part}, round {number} of {self.options.runs}"):
-                yield number
-            if self.bench.place.json:
-                self.bench.figures.save(self.bench.place.json)
-
     def alternate(self, part: str, work: Callable[[Doldam], None]) -> None:
         """Runs `work` on Doldam and the baseline in each round, changing which goes first."""
-        for number in self.rounds(part):
-            for build in self.builds if number % 2 else reversed(self.builds):
+        for builds in self.rounds(part, self.builds, warm_ups=0):
+            for build in builds:
                 work(build)
-
-    def rest(self) -> None:
-        """Waits until the machine is quiet and has no recently freed memory, which is cheaper to use."""
-        self.bench.quiet.settle()
-        if self.bench.is_full():
-            time.sleep(max(0, self.freed_at + IDLE_SECONDS - time.monotonic()))
-
-    def evict(self, clusters: Sequence[Cluster]) -> None:
-        """Makes the stored data cold."""
-        memory.evict(directory for cluster in clusters for directory in cluster.data_folders())
-        self.freed_at = time.monotonic()
-
-    @contextmanager
-    def deleting(self, clusters: Sequence[Cluster], stored_bytes: int) -> Iterator[None]:
-        """Afterwards, waits until the data servers of each cluster have freed `stored_bytes`."""
-        before = [machine.disk_bytes(cluster.data_folders()) for cluster in clusters]
-        yield
-        for cluster, used in zip(clusters, before, strict=True):
-            is_freed = partial(self.uses_less, cluster, used - (1 - TOLERANCE) * stored_bytes)
-            machine.wait_until(f"{cluster.name} frees the space of deleted files", is_freed, seconds=120, pause=0.1)
-        self.freed_at = time.monotonic()
-
-    @staticmethod
-    def uses_less(cluster: Cluster, limit: float) -> bool:
-        """Whether the data servers use fewer than `limit` bytes of disk space."""
-        return bool(machine.disk_bytes(cluster.data_folders()) < limit)
 
     def new_download(self) -> str:
         """A new local path. Downloads stay until `check_downloads`, so that none reuses the memory of another."""
@@ -150,7 +100,7 @@ class LargeFiles:
         hdfs = next((peer for peer in self.peers if isinstance(peer, Hdfs)), None)
         with timed("warm-up"):
             self.warm_up(clusters)
-        for number in self.rounds("put and cold"):
+        for number in self.numbered_rounds("put and cold", warm_ups=0):
             if "limit" in self.options.systems and "put" in self.options.only:
                 self.put_limit()
             for cluster in clusters:
@@ -322,7 +272,6 @@ class LargeFiles:
 
     def small_operations(self, build: Doldam) -> None:
         """Random reads, small files and metadata, in shorter runs than the full comparison's."""
-        count = self.bench.count
         # The first pass reads each part of the file five times on average, which caches it for the second.
         size, reads = min(self.size, RANDOM_READ_FILE_BYTES), 5_000
         passes = ["--bytes", "128KiB", "--bytes", "64KiB"]
@@ -333,10 +282,8 @@ class LargeFiles:
             self.warn(f"A run of random reads by {build.name} was discarded, because its data came from disk.")
         else:
             self.add(build.name, rows.RANDOM_READS, report["sizes"][-1]["per_second"])
-        report = build.bench_json("meta", "--clients", 32, "--entries", 10, "--threads", 1, "--ops", count(6_400))
-        for operation in report["operations"]:
-            self.add(build.name, rows.METADATA[operation["operation"]], operation["per_second"])
-        for result in build.bench_json("small", "--clients", 16, "--files", count(1_000))["results"]:
+        self.bench_meta(build, rows.METADATA)
+        for result in build.bench_json("small", "--clients", 16, "--files", self.bench.count(1_000))["results"]:
             self.add(build.name, rows.SMALL_FILES[result["what"]], result["per_second"])
 
     def stream(self) -> None:

@@ -11,12 +11,11 @@ from functools import partial
 import machine
 import memory
 import security_tables as rows
-from doldam import META_OPS, Doldam
+from doldam import Doldam
 from rounds import Rounds
 from system import GIB, MB
 
 PARTS = ["large", "meta", "start"]
-META_CLIENTS = 32
 STARTS = 50
 """Commands per round."""
 
@@ -75,7 +74,7 @@ class Security(Rounds):
         before, size = machine.cpu_seconds(cluster.pids()), self.options.bytes
         ran = work()
         cpu = machine.cpu_seconds(cluster.pids()) - before + ran.cpu_seconds
-        self.bench.figures.add(*row.key(cluster.name), size / MB / ran.seconds)
+        self.add(cluster.name, row, size / MB / ran.seconds)
         self.bench.figures.add(*row.key(cluster.name, rows.CPU), cpu * GIB / size)
 
     def large_files(self, clusters: Sequence[Doldam]) -> None:
@@ -98,11 +97,9 @@ class Security(Rounds):
 
     def metadata(self, clusters: Sequence[Doldam]) -> None:
         """Each client works in a directory of its own."""
-        options = ["--clients", META_CLIENTS, "--entries", 10, "--threads", 1, "--ops", self.bench.count(META_OPS // 2)]
         for ordered in self.rounds("metadata", clusters):
             for cluster in ordered:
-                for result in cluster.bench_json("meta", *options)["operations"]:
-                    self.bench.figures.add(*rows.METADATA[result["operation"]].key(cluster.name), result["per_second"])
+                self.bench_meta(cluster, rows.METADATA)
 
     def command_start(self, clusters: Sequence[Doldam]) -> None:
         """Times whole commands that make one call. A round's figure is their median."""
@@ -113,4 +110,4 @@ class Security(Rounds):
                 for cluster in ordered:
                     seconds[cluster.name].append(machine.run(cluster.command("stat", "/"), cluster.env).seconds)
             for name, values in seconds.items():
-                self.bench.figures.add(*rows.START.key(name), 1000 * statistics.median(values))
+                self.add(name, rows.START, 1000 * statistics.median(values))

@@ -7,7 +7,8 @@ from collections.abc import Iterator
 
 from figures import Figures, shown
 from hadoop_tables import Row as Row
-from tables import about, table
+from hadoop_tables import all_runs
+from tables import Table
 
 SECURED, OPEN, BASELINE = "Secured", "Open", "Baseline"
 SYSTEMS = [SECURED, OPEN, BASELINE]
@@ -55,19 +56,13 @@ def has_figures(figures: Figures) -> bool:
     return any(_lines(figures))
 
 
-def published(figures: Figures) -> str:
+def published(figures: Figures) -> list[Table]:
     """The table of the parts that were measured."""
     header = ["Workload", "Unit", SECURED, OPEN, "Secured to open", "Goal", BASELINE, "Open to baseline"]
     lines = list(_lines(figures))
-    return "\n\n".join([about(figures), table(header[: max(map(len, lines), default=None)], lines, 2)])
+    return [Table(header[: max(map(len, lines), default=None)], lines, 2)]
 
 
-def in_full(figures: Figures) -> str:
-    """The published table, followed by every run."""
-    runs = [
-        [row.name, unit, system, " / ".join(map(shown, figures.rows[row.key(system, unit)]))]
-        for row, unit in MEASUREMENTS
-        for system in SYSTEMS
-        if row.key(system, unit) in figures.rows
-    ]
-    return "\n\n".join([published(figures), "### All runs", table(["Workload", "Unit", "System", "Runs"], runs, 4)])
+def details(figures: Figures) -> list[Table]:
+    """Every run."""
+    return [all_runs(figures, MEASUREMENTS, SYSTEMS)]

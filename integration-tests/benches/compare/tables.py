@@ -1,10 +1,10 @@
-"""The tables of docs/benchmarks.md, and the goals and individual runs of the large-file mode."""
+"""The table writer of all modes, and the tables of the large-file mode and of the full comparison."""
 
 # The modules shared with the full comparison have no annotations.
 # mypy: allow-untyped-calls
 
 import textwrap
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 import large_rows as rows
@@ -37,16 +37,25 @@ GOALS = [
 ]
 
 
-def table(header: Sequence[str], lines: Sequence[Sequence[str]], text_columns: int) -> str:
-    """A Markdown table. The columns after the first `text_columns` are right-aligned."""
-    rule = "|" + "---|" * text_columns + "---:|" * (len(header) - text_columns)
-    first, *rest = ("| " + " | ".join(cells) + " |" for cells in (header, *lines))
-    return "\n".join([first, rule, *rest])
+class Table(NamedTuple):
+    """A table whose columns after the first `text_columns` are right-aligned."""
+
+    header: Sequence[str]
+    lines: Sequence[Sequence[str]]
+    text_columns: int
+    title: str = ""
 
 
-def about(figures: Figures) -> str:
-    """The paragraph that describes the machine and the run."""
-    return textwrap.fill(" ".join(figures.about), 120, break_on_hyphens=False)
+def write(figures: Figures, tables: Iterable[Table]) -> str:
+    """Markdown: a paragraph that describes the machine and the run, followed by the tables."""
+    parts = [textwrap.fill(" ".join(figures.about), 120, break_on_hyphens=False)]
+    for header, lines, text_columns, title in tables:
+        if title:
+            parts.append(f"### {title}")
+        rule = "|" + "---|" * text_columns + "---:|" * (len(header) - text_columns)
+        first, *rest = ("| " + " | ".join(cells) + " |" for cells in (header, *lines))
+        parts.append("\n".join([first, rule, *rest]))
+    return "\n\n".join(parts)
 
 
 def _cell(ours: float | None, theirs: float | None) -> str:
@@ -56,18 +65,23 @@ def _cell(ours: float | None, theirs: float | None) -> str:
     return f"{shown(theirs)} ({shown(ours / theirs)}×)" if ours and theirs else str(shown(theirs))
 
 
-def _comparison(systems: Sequence[str], medians: Sequence[tuple[Row, Sequence[float | None]]]) -> str:
+def _comparison(systems: Sequence[str], medians: Sequence[tuple[Row, Sequence[float | None]]]) -> Table:
     """A column per system, starting with Doldam. Omits rows and columns without figures."""
     medians = [(row, values) for row, values in medians if any(value is not None for value in values)]
     columns = [index for index in range(len(systems)) if any(values[index] is not None for _, values in medians)]
     lines = [[*row, *(_cell(values[0] if at else None, values[at]) for at in columns)] for row, values in medians]
-    return table(["Workload", "Unit", *(systems[at] for at in columns)], lines, 2)
+    return Table(["Workload", "Unit", *(systems[at] for at in columns)], lines, 2)
 
 
-def large_files(figures: Figures) -> str:
+def has_large_files(figures: Figures) -> bool:
+    """Whether these figures are from the large-file mode."""
+    return any(row.partition(": ")[0] in rows.SYSTEMS for row, _ in figures.rows)
+
+
+def large_files(figures: Figures) -> list[Table]:
     """The published results of the large-file mode."""
     medians = [(row, [figures.median(*row.key(system)) for system in rows.SYSTEMS]) for row in rows.PUBLISHED]
-    return f"{about(figures)}\n\n{_comparison(rows.SYSTEMS, medians)}"
+    return [_comparison(rows.SYSTEMS, medians)]
 
 
 def _goal_lines(figures: Figures) -> Iterator[list[str]]:
@@ -85,24 +99,18 @@ def _goal_lines(figures: Figures) -> Iterator[list[str]]:
         yield [*row, other or "", shown(result), f"{'≤' if at_most else '≥'} {bound:g}", verdict]
 
 
-def large_files_in_full(figures: Figures) -> str:
-    """The published results, followed by every run and the goals."""
+def large_file_details(figures: Figures) -> list[Table]:
+    """Every run of the large-file mode, and its goals."""
     runs = [
         [*row, system, shown(figures.median(*row.key(system))), " / ".join(map(shown, figures.rows[row.key(system)]))]
         for row in (*rows.PUBLISHED, *rows.SMALL_OPERATIONS)
         for system in rows.SYSTEMS
         if row.key(system) in figures.rows
     ]
-    goals = list(_goal_lines(figures))
-    return "\n\n".join(
-        [
-            large_files(figures),
-            "### All runs",
-            table(["Workload", "Unit", "System", "Median", "Runs"], runs, 3),
-            "### Goals",
-            table(["Workload", "Unit", "Compared with", "Result", "Goal", "Status"], goals, 3),
-        ]
-    )
+    return [
+        Table(["Workload", "Unit", "System", "Median", "Runs"], runs, 3, "All runs"),
+        Table(["Workload", "Unit", "Compared with", "Result", "Goal", "Status"], [*_goal_lines(figures)], 3, "Goals"),
+    ]
 
 
 def _small_rows() -> Iterator[tuple[Row, str, str]]:
@@ -139,7 +147,7 @@ def small_operations(figures: Figures) -> str:
     ]
     rates = {label: figures.median(PROTOTYPE + name, "/s") for name, label in SMALL_LIMITS.items()}
     limits = [[label, shown(rate)] for label, rate in rates.items() if rate is not None]
-    parts = [about(figures), _comparison(systems, medians)]
+    tables = [_comparison(systems, medians)]
     if limits:
-        parts.append(table(["Limit of the machine, without a file system", "/s"], limits, 1))
-    return "\n\n".join(parts)
+        tables.append(Table(["Limit of the machine, without a file system", "/s"], limits, 1))
+    return write(figures, tables)

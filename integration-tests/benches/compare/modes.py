@@ -1,0 +1,36 @@
+"""The tables of each mode other than the full comparison."""
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+import availability_tables as availability
+import hadoop_tables as hadoop
+import security_tables as security
+import tables
+from figures import Figures
+from tables import Table
+
+
+class Mode(NamedTuple):
+    """Recognises a mode's figures, and formats them."""
+
+    has_figures: Callable[[Figures], bool]
+    published: Callable[[Figures], list[Table]]
+    details: Callable[[Figures], list[Table]]
+
+    def for_docs(self, figures: Figures) -> str:
+        """The text for docs/benchmarks.md."""
+        return tables.write(figures, self.published(figures))
+
+    def in_full(self, figures: Figures) -> str:
+        """The text for the terminal, which adds the details."""
+        return tables.write(figures, [*self.published(figures), *self.details(figures)])
+
+
+MODES = {
+    "large-files": Mode(tables.has_large_files, tables.large_files, tables.large_file_details),
+    "high-availability": Mode(availability.has_figures, availability.published, availability.details),
+    "hadoop": Mode(hadoop.has_figures, hadoop.published, hadoop.details),
+    "security": Mode(security.has_figures, security.published, security.details),
+}
+"""By the name of the mode's option, tables and JSON file."""
