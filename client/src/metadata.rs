@@ -1,13 +1,13 @@
-//! Talks to the namenodes: finds the one that leads, tries again within a deadline, and never applies twice.
+//! Calls the namenodes: finds the leader, retries within a timeout, and never applies a change twice.
 //!
 //! * The members of a group are learned from any one of them. [`Namenodes`](crate::engine::namenodes::Namenodes)
-//!   chooses the address of each try, and [`failover`] finds a new leader while a try is late.
-//! * Every changing call carries a [`RequestId`](wire::RequestId) that stays the same on every try, so that a try
-//!   whose answer was lost changes nothing more. Only an answer to the request itself says whether that try changed
-//!   something: if none comes in time the outcome is open, whatever else the namenode said.
+//!   chooses the address of each attempt, and [`failover`] finds a new leader while an attempt is late.
+//! * Every change carries a [`RequestId`](wire::RequestId) that is the same in every attempt, so a retry after a lost
+//!   response changes nothing more. Only a response to the request itself shows whether the change was applied. If none
+//!   arrives in time, the outcome is unknown, even if the namenode has responded to other requests.
 //! * Before the first call to a namenode, and again after it failed or redirected a call, `Hello` makes sure that it
 //!   speaks our protocol and leads our cluster. Each call names the epoch of that greeting, so no later leader applies
-//!   a delayed try.
+//!   a delayed attempt.
 //!
 //! Dropping a call half-way is safe for the client; whether the change was made is then unknown.
 
@@ -19,31 +19,32 @@ mod failover;
 mod hadoop_call;
 mod lease;
 mod member_calls;
+pub(crate) mod method;
 mod requests;
 mod retry;
 mod security_calls;
 mod write_calls;
 
-use std::future::Future;
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use bytes::Bytes;
 use doldam_proto::FsError;
 use doldam_proto::account::{FORWARDED_FOR_KEY, USER_KEY};
 use doldam_proto::block::BlockBytes;
 use doldam_proto::group::{EPOCH_KEY, MEMBERSHIP_KEY};
 use doldam_proto::id::ClusterId;
-use doldam_proto::limits::{GRPC_MESSAGE_BYTES_MAX, PROTOCOL_VERSION};
+use doldam_proto::limits::PROTOCOL_VERSION;
 use doldam_proto::node::{Locality, NodeAddress};
 use doldam_proto::security::{ACTING_AS_KEY, AUTHORIZATION_KEY, AccessKey};
-use doldam_proto::wire::{self, client_service_client::ClientServiceClient};
+use doldam_proto::wire;
 use doldam_runtime::Seams;
 use doldam_runtime::external_address::ExternalAddresses;
-use doldam_runtime::grpc::Channel;
 use doldam_runtime::telemetry::{TraceId, inject_trace};
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::{Code, Response, Status};
@@ -53,6 +54,7 @@ pub(crate) use calls::{Created, Located, Page, bad_answer};
 use endpoints::{Endpoint, Endpoints};
 pub(crate) use lease::Lease;
 use lease::Leases;
+use method::Method;
 use requests::RequestIds;
 pub(crate) use retry::cause_of;
 use retry::{Attempt, Retry};
@@ -63,13 +65,10 @@ use crate::engine::block_tokens::BlockTokens;
 use crate::engine::namenodes::Foreign;
 use crate::error::ClientError;
 
-/// How long to look for the names of our own host.
+/// The timeout for looking up the names of this host.
 const HOSTS_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The service every call but the administrators' goes to.
-type Service = ClientServiceClient<Channel>;
-
-/// What the cluster said of itself when it was reached.
+/// The cluster's id and defaults, from the namenode's response to `Hello`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Hello {
     pub(crate) cluster: ClusterId,
@@ -84,9 +83,9 @@ pub(crate) struct Metadata {
     pub(crate) seams: Seams,
     config: ClientConfig,
     holder: String,
-    /// On whose behalf calls are made.
+    /// The user on whose behalf calls are made.
     user: AsciiMetadataValue,
-    /// Whether `user` is another than this process's own, which only a namenode may claim on a secured cluster.
+    /// Whether `user` differs from this process's user. On a secured cluster, only a namenode may claim that.
     is_acting: bool,
     /// The `authorization` metadata.
     bearer: Option<AsciiMetadataValue>,
@@ -98,9 +97,9 @@ pub(crate) struct Metadata {
     requests: Arc<RequestIds>,
     leases: Arc<Leases>,
     hello: Arc<OnceLock<Hello>>,
-    /// Names of our host, with commas; empty if unknown.
+    /// The names of this host, separated by commas; empty if unknown.
     hosts: Arc<OnceLock<String>>,
-    /// Our rack, as the namenode said last; empty if unknown.
+    /// This client's rack, as last reported by the namenode; empty if unknown.
     rack: Arc<Mutex<String>>,
     /// Filled from every response that names datanodes to connect to.
     pub(crate) external: Arc<ExternalAddresses>,
@@ -109,26 +108,28 @@ pub(crate) struct Metadata {
 /// How long a call may take.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Timeouts {
-    /// All tries together.
+    /// The timeout of all attempts together.
     total: Duration,
-    /// How long to ask again while no datanode can take a block.
+    /// How long to retry while no datanode can take a block.
     placement: Duration,
 }
 
 impl Metadata {
-    /// Reaches one of the namenodes at `addresses`.
-    pub(crate) async fn connect(
+    /// Connects to the leader among the namenodes at `addresses`.
+    pub(crate) fn connect(
         addresses: Vec<String>,
         config: ClientConfig,
         seams: Seams,
-    ) -> Result<(Arc<Self>, Hello), ClientError> {
-        let metadata = Arc::new(Self::new(addresses, config, seams)?);
-        let hello = metadata.first_hello().await?;
-        metadata.find_hosts().await;
-        Ok((metadata, hello))
+    ) -> BoxFuture<'static, Result<(Arc<Self>, Hello), ClientError>> {
+        Box::pin(async move {
+            let metadata = Arc::new(Self::new(addresses, config, seams)?);
+            let hello = metadata.first_hello().await?;
+            metadata.find_hosts().await;
+            Ok((metadata, hello))
+        })
     }
 
-    /// Reaches nobody yet.
+    /// Creates the state without connecting to any namenode.
     pub(crate) fn new(
         addresses: Vec<String>,
         config: ClientConfig,
@@ -183,12 +184,12 @@ impl Metadata {
         Self { requests, leases: Arc::default(), ..self.clone() }
     }
 
-    /// Who writes, for people.
+    /// The readable name of this client as a lease holder.
     pub(crate) fn holder(&self) -> &str {
         &self.holder
     }
 
-    /// Id of an operation, for every log it leaves a trace in.
+    /// Creates the id that identifies one operation in every server's log.
     pub(crate) fn new_trace(&self) -> TraceId {
         TraceId::new(&*self.seams.random)
     }
@@ -201,20 +202,20 @@ impl Metadata {
         self.hosts.get().cloned().unwrap_or_default()
     }
 
-    /// Finds out what others may call this host, once, with one lookup of the namenode's name at the most.
+    /// Determines this host's names, which the namenode uses for locality. Looks up at most the namenode's name.
     async fn find_hosts(&self) {
         let hosts = if let Some(configured) = &self.config.client_host {
             configured.clone()
         } else {
             let namenode = self.endpoints.read(|known| known.current().to_owned());
             let names = self.seams.net.local_names(&namenode);
-            // Not to know costs a longer way, no more.
+            // Without the names, the client only loses the preference for local replicas.
             tokio::time::timeout(HOSTS_TIMEOUT, names).await.unwrap_or_default().join(",")
         };
         self.hosts.get_or_init(|| hosts);
     }
 
-    /// How near a datanode is to us.
+    /// Whether a datanode is on this host, in this rack, or further away.
     pub(crate) fn nearness(&self, node: &NodeAddress) -> Locality {
         node.nearness(self.hosts.get().map_or("", String::as_str), &self.rack.lock())
     }
@@ -240,30 +241,48 @@ impl Metadata {
         }
     }
 
-    /// Makes a call, as often as it takes until `retry` gives up.
-    async fn call<Q, A, F, Fut>(
+    /// Calls `method` until it responds or `retry` times out.
+    async fn call<Q, A: Send>(
         &self,
-        mut retry: Retry<'_>,
+        retry: &mut Retry<'_>,
         trace: &TraceId,
+        method: &Method<Q, A>,
         request: Q,
-        send: F,
-    ) -> Result<A, ClientError>
-    where
-        Q: Clone,
-        F: Fn(Service, tonic::Request<Q>) -> Fut,
-        Fut: Future<Output = Result<Response<A>, Status>>,
-    {
-        loop {
-            let attempt = self.next_attempt(&mut retry, trace).await?;
-            let message = self.addressed(request.clone(), &attempt, trace);
-            let response = pin!(send(service(attempt.endpoint.channel()), message));
-            if let Some(response) = self.finish(&mut retry, &attempt, response).await? {
-                return Ok(response);
-            }
-        }
+    ) -> Result<A, ClientError> {
+        let (request, decode, mut response) = ((method.encode)(&request), method.decode, None);
+        let mut accept = |bytes| decode(bytes).map(|decoded| response = Some(decoded));
+        self.call_encoded(retry, trace, method.path, request, &mut accept).await?;
+        Ok(response.expect("a successful call has accepted a response"))
     }
 
-    /// The next try, at a namenode that has been greeted.
+    /// The retry loop of all unary calls. A response that `accept` rejects counts as a lost attempt.
+    ///
+    /// It is neither generic nor an `async fn`, so it is compiled once, not for each method in each calling crate.
+    fn call_encoded<'a>(
+        &'a self,
+        retry: &'a mut Retry<'_>,
+        trace: &'a TraceId,
+        path: &'static str,
+        request: Bytes,
+        accept: &'a mut (dyn FnMut(Bytes) -> Result<(), Status> + Send),
+    ) -> BoxFuture<'a, Result<(), ClientError>> {
+        Box::pin(async move {
+            loop {
+                let attempt = self.next_attempt(retry, trace).await?;
+                let request = self.addressed(request.clone(), &attempt, trace);
+                let response = pin!(async {
+                    let response = method::send(attempt.endpoint.channel(), path, request).await?;
+                    let (headers, bytes, extensions) = response.into_parts();
+                    Ok(Response::from_parts(headers, accept(bytes)?, extensions))
+                });
+                if self.finish(retry, &attempt, response).await?.is_some() {
+                    return Ok(());
+                }
+            }
+        })
+    }
+
+    /// Prepares the next attempt, and greets its namenode first if necessary.
     async fn next_attempt(
         &self,
         retry: &mut Retry<'_>,
@@ -274,9 +293,7 @@ impl Metadata {
             if attempt.endpoint.greeted.load(Ordering::Acquire) {
                 return Ok(attempt);
             }
-            let mut greeting = Box::pin(self.greet(&attempt.endpoint, trace));
-            let greeted = self.watched(&attempt, greeting.as_mut()).await;
-            drop(greeting);
+            let greeted = self.watched(&attempt, pin!(self.greet(&attempt.endpoint, trace))).await;
             match greeted {
                 Ok(_) => return Ok(attempt),
                 Err(status) => retry.greeting_failed(&attempt.endpoint, &status)?,
@@ -284,7 +301,7 @@ impl Metadata {
         }
     }
 
-    /// Waits for the response to a try. Returns `None` if the call is to be tried again.
+    /// Waits for the response to an attempt. Returns `None` if the call must be retried.
     async fn finish<A>(
         &self,
         retry: &mut Retry<'_>,
@@ -297,7 +314,7 @@ impl Metadata {
         if let Some(version) = version
             && endpoint.membership.swap(version, Ordering::AcqRel) != version
         {
-            Box::pin(self.refresh(endpoint)).await;
+            self.refresh(endpoint).await;
         }
         match response {
             Ok(response) => Ok(Some(response.into_inner())),
@@ -313,7 +330,7 @@ impl Metadata {
         let _failed = within_deadline(failover::LATE_AFTER, self.greet(endpoint, &trace)).await;
     }
 
-    /// A request that only the leader that was greeted accepts.
+    /// Builds a request that names the greeted leader's epoch, so that no later leader accepts it.
     fn addressed<Q>(&self, message: Q, attempt: &Attempt, trace: &TraceId) -> tonic::Request<Q> {
         let mut request = self.signed(message, trace);
         let epoch = attempt.endpoint.epoch.load(Ordering::Acquire);
@@ -323,8 +340,8 @@ impl Metadata {
         request
     }
 
-    /// A request that says whose it is, and its trace. Its deadline is that of [`within_deadline`]: the namenode has no
-    /// use for it, and tonic's own would be a second timer.
+    /// Builds a request with the caller's identity and trace id. [`within_deadline`] enforces its timeout: the namenode
+    /// does not need a gRPC deadline, and tonic would start a second timer for one.
     fn signed<Q>(&self, message: Q, trace: &TraceId) -> tonic::Request<Q> {
         let mut request = tonic::Request::new(message);
         if let Some(bearer) = &self.bearer {
@@ -341,30 +358,35 @@ impl Metadata {
     }
 
     /// Makes sure that a namenode is our leader, and learns its group. The caller sets the timeout.
-    async fn greet(
-        &self,
-        endpoint: &Arc<Endpoint>,
-        trace: &TraceId,
-    ) -> Result<(Hello, wire::HelloResponse), Status> {
-        let request = wire::HelloRequest { protocol_version: PROTOCOL_VERSION };
-        let mut service = service(endpoint.channel());
-        let answer = service.hello(self.signed(request, trace)).await?.into_inner();
-        let hello = Self::check_hello(&answer)?;
-        let view = answer.group.clone().map(|view| self.endpoints.without_invalid_addresses(view));
-        let (epoch, version) = view.as_ref().map_or((0, 0), |view| (view.epoch, view.version));
-        let has_others = self.endpoints.route().addresses > 1;
-        self.endpoints
-            .update(|known| known.handle_greeting(&endpoint.address, hello.cluster, view))
-            .map_err(|foreign| wrong_cluster(hello.cluster, foreign))?;
-        self.hello.get_or_init(|| hello);
-        endpoint.epoch.store(epoch, Ordering::Release);
-        endpoint.membership.store(version, Ordering::Release);
-        endpoint.greeted.store(true, Ordering::Release);
-        if answer.group.is_none() && has_others {
-            // Only its view says whether the other addresses belong to a group that it has replaced.
-            self.poll(Arc::clone(endpoint));
-        }
-        Ok((hello, answer))
+    fn greet<'a>(
+        &'a self,
+        endpoint: &'a Arc<Endpoint>,
+        trace: &'a TraceId,
+    ) -> BoxFuture<'a, Result<(Hello, wire::HelloResponse), Status>> {
+        Box::pin(async move {
+            let request = wire::HelloRequest { protocol_version: PROTOCOL_VERSION };
+            let answer = method::HELLO
+                .send(endpoint.channel(), self.signed(request, trace))
+                .await?
+                .into_inner();
+            let hello = Self::check_hello(&answer)?;
+            let view =
+                answer.group.clone().map(|view| self.endpoints.without_invalid_addresses(view));
+            let (epoch, version) = view.as_ref().map_or((0, 0), |view| (view.epoch, view.version));
+            let has_others = self.endpoints.route().addresses > 1;
+            self.endpoints
+                .update(|known| known.handle_greeting(&endpoint.address, hello.cluster, view))
+                .map_err(|foreign| wrong_cluster(hello.cluster, foreign))?;
+            self.hello.get_or_init(|| hello);
+            endpoint.epoch.store(epoch, Ordering::Release);
+            endpoint.membership.store(version, Ordering::Release);
+            endpoint.greeted.store(true, Ordering::Release);
+            if answer.group.is_none() && has_others {
+                // Only its membership view shows whether the other addresses belong to a group that it has replaced.
+                self.poll(Arc::clone(endpoint));
+            }
+            Ok((hello, answer))
+        })
     }
 
     fn check_hello(answer: &wire::HelloResponse) -> Result<Hello, FsError> {
@@ -409,13 +431,7 @@ fn wrong_cluster(cluster: ClusterId, foreign: Foreign) -> FsError {
     FsError::WrongCluster { expected, found }
 }
 
-pub(crate) fn service(channel: Channel) -> Service {
-    ClientServiceClient::new(channel)
-        .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
-        .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX)
-}
-
-/// Covers the time until a connection is there, too, which tonic's own deadline does not.
+/// Applies a timeout that includes connecting, which tonic's own deadline does not.
 pub(crate) async fn within_deadline<A>(
     within: Duration,
     answer: impl Future<Output = Result<A, Status>>,

@@ -17,6 +17,7 @@ pub use self::status::{Key, PlainCaller, SecurityStatus, Server, User, WhoAmI};
 use crate::admin::{ClusterReport, ClusterStatus};
 use crate::client::Client;
 use crate::error::ClientError;
+use crate::metadata::method;
 
 /// A change to a user. Fields that are not set leave the user unchanged.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -60,8 +61,8 @@ impl Client {
     pub async fn who_am_i(&self) -> Result<WhoAmI, ClientError> {
         let query = self.metadata().query_security(
             "authenticate",
+            &method::WHO_AM_I,
             wire::WhoAmIRequest {},
-            |mut service, request| async move { service.who_am_i(request).await },
         );
         Ok(query.await?.into())
     }
@@ -72,33 +73,23 @@ impl Client {
         if !self.metadata().has_access_key() || self.who_am_i().await?.superuser {
             return self.report().await;
         }
-        let query = self.metadata().query_security(
-            "report",
-            wire::ReportRequest {},
-            |mut service, request| async move { service.totals(request).await },
-        );
+        let query =
+            self.metadata().query_security("report", &method::TOTALS, wire::ReportRequest {});
         Ok(ClusterStatus::try_from(query.await?)?.report)
     }
 
     /// Returns the security mode, the CAs and the enrolled servers.
     pub async fn security_status(&self) -> Result<SecurityStatus, ClientError> {
         let request = wire::SecurityStatusRequest {};
-        let query = self.metadata().query_security(
-            "security status",
-            request,
-            |mut service, request| async move { service.security_status(request).await },
-        );
+        let query =
+            self.metadata().query_security("security status", &method::SECURITY_STATUS, request);
         Ok(query.await?.into())
     }
 
     /// Returns the next page of users, in name order after `start_after`. An empty page marks the end.
     pub async fn list_users(&self, start_after: &str) -> Result<Vec<User>, ClientError> {
         let request = wire::ListUsersRequest { start_after: start_after.to_owned() };
-        let query = self.metadata().query_security(
-            "list users",
-            request,
-            |mut service, request| async move { service.list_users(request).await },
-        );
+        let query = self.metadata().query_security("list users", &method::LIST_USERS, request);
         Ok(query.await?.users.into_iter().map(Into::into).collect())
     }
 

@@ -11,13 +11,13 @@ use doldam_proto::limits::PROTOCOL_VERSION;
 use doldam_proto::node::NodeAddress;
 use doldam_proto::security::{AUTHORIZATION_KEY, AccessKey};
 use doldam_proto::wire;
-use doldam_proto::wire::member_service_client::MemberServiceClient;
 use doldam_runtime::Seams;
 use doldam_runtime::clock::Uptime;
 use doldam_runtime::connection::{BlockConnection, Deadlines, StreamError};
 use doldam_runtime::external_address::{BothFailed, verify_identity};
 use doldam_runtime::grpc;
 use doldam_runtime::security::Credentials;
+use futures::future::BoxFuture;
 use serde::Serialize;
 use tokio::time::timeout;
 use tonic::Code;
@@ -25,7 +25,7 @@ use tonic::Code;
 use crate::block_stream::with_causes;
 use crate::builder::secured;
 use crate::client::Client;
-use crate::metadata::{bearer, cause_of, service, within_deadline};
+use crate::metadata::{bearer, cause_of, method, within_deadline};
 
 /// An id that no block has. A datanode responds to a read of it with "not found".
 const NO_BLOCK: BlockId = BlockId(u64::MAX);
@@ -94,25 +94,27 @@ impl Probe {
         }
     }
 
-    async fn namenode_with_key(
-        address: &str,
-        key: Option<&AccessKey>,
+    fn namenode_with_key<'a>(
+        address: &'a str,
+        key: Option<&'a AccessKey>,
         within: Duration,
-        seams: &Seams,
-    ) -> Self {
-        let mut probe = Self::resolved(address, within, seams).await;
-        if probe.failure.is_some() {
-            return probe;
-        }
-        let started = seams.clock.now();
-        match step(within, seams.net.connect(address)).await {
-            Ok(_closed) => probe.connect_us = Some(micros_since(started, seams)),
-            Err(cause) => return probe.failed(ProbeStep::Connect, cause),
-        }
-        match probe.greet(key, within, seams).await {
-            Ok(()) => probe,
-            Err(cause) => probe.failed(ProbeStep::Handshake, cause),
-        }
+        seams: &'a Seams,
+    ) -> BoxFuture<'a, Self> {
+        Box::pin(async move {
+            let mut probe = Self::resolved(address, within, seams).await;
+            if probe.failure.is_some() {
+                return probe;
+            }
+            let started = seams.clock.now();
+            match step(within, seams.net.connect(address)).await {
+                Ok(_closed) => probe.connect_us = Some(micros_since(started, seams)),
+                Err(cause) => return probe.failed(ProbeStep::Connect, cause),
+            }
+            match probe.greet(key, within, seams).await {
+                Ok(()) => probe,
+                Err(cause) => probe.failed(ProbeStep::Handshake, cause),
+            }
+        })
     }
 
     /// Tries to reach a datanode of `cluster` at `address`, with the timeout `within` for each step. Cancel-safe.
@@ -126,44 +128,49 @@ impl Probe {
     }
 
     /// Probes a datanode. If `expected` is set, the handshake fails when a datanode with another id responds.
-    async fn datanode_with_id(
-        address: &str,
+    fn datanode_with_id<'a>(
+        address: &'a str,
         expected: Option<NodeId>,
         cluster: ClusterId,
         within: Duration,
-        seams: &Seams,
-    ) -> Self {
-        let mut probe = Self::resolved(address, within, seams).await;
-        if probe.failure.is_some() {
-            return probe;
-        }
-        let started = seams.clock.now();
-        let deadlines = Deadlines { connect: within, progress: within, ..Deadlines::default() };
-        let connected = BlockConnection::connect(&*seams.net, address, cluster, deadlines).await;
-        let mut connection = match connected {
-            Ok(connection) => connection,
-            Err(StreamError::Connect { source, .. }) => {
-                return probe.failed(ProbeStep::Connect, source.to_string());
+        seams: &'a Seams,
+    ) -> BoxFuture<'a, Self> {
+        Box::pin(async move {
+            let mut probe = Self::resolved(address, within, seams).await;
+            if probe.failure.is_some() {
+                return probe;
             }
-            Err(error) => return probe.failed(ProbeStep::Connect, with_causes(&error)),
-        };
-        probe.connect_us = Some(micros_since(started, seams));
-        let started = seams.clock.now();
-        let request = async {
-            match expected {
-                Some(node) => verify_identity(&mut connection, node).await,
-                None => request_missing_block(&mut connection).await,
+            let started = seams.clock.now();
+            let deadlines = Deadlines { connect: within, progress: within, ..Deadlines::default() };
+            let connected =
+                BlockConnection::connect(&*seams.net, address, cluster, deadlines).await;
+            let mut connection = match connected {
+                Ok(connection) => connection,
+                Err(StreamError::Connect { source, .. }) => {
+                    return probe.failed(ProbeStep::Connect, source.to_string());
+                }
+                Err(error) => return probe.failed(ProbeStep::Connect, with_causes(&error)),
+            };
+            probe.connect_us = Some(micros_since(started, seams));
+            let started = seams.clock.now();
+            let request = async {
+                match expected {
+                    Some(node) => verify_identity(&mut connection, node).await,
+                    None => request_missing_block(&mut connection).await,
+                }
+            };
+            match timeout(within, request).await {
+                Ok(Ok(())) => probe.answer_us = Some(micros_since(started, seams)),
+                Ok(Err(StreamError::Connect { source, .. })) => {
+                    return probe.failed(ProbeStep::Handshake, source.to_string());
+                }
+                Ok(Err(error)) => return probe.failed(ProbeStep::Handshake, with_causes(&error)),
+                Err(_elapsed) => {
+                    return probe.failed(ProbeStep::Handshake, timeout_message(within));
+                }
             }
-        };
-        match timeout(within, request).await {
-            Ok(Ok(())) => probe.answer_us = Some(micros_since(started, seams)),
-            Ok(Err(StreamError::Connect { source, .. })) => {
-                return probe.failed(ProbeStep::Handshake, source.to_string());
-            }
-            Ok(Err(error)) => return probe.failed(ProbeStep::Handshake, with_causes(&error)),
-            Err(_elapsed) => return probe.failed(ProbeStep::Handshake, timeout_message(within)),
-        }
-        probe
+            probe
+        })
     }
 
     /// Returns whether the server was reached and responded correctly.
@@ -193,12 +200,11 @@ impl Probe {
         let channel = grpc::channel(Arc::clone(&seams.net), &self.address, within);
         let channel = channel.map_err(|bad| bad.to_string())?;
         // Only a leader accepts `Hello`, so any other member of a group is probed with a `Members` request.
-        let mut members = MemberServiceClient::new(channel.clone());
         for round in 0..2 {
             let started = seams.clock.now();
             let view = match within_deadline(
                 within,
-                members.members(signed(wire::MembersRequest {}, key)),
+                method::MEMBERS.send(channel.clone(), signed(wire::MembersRequest {}, key)),
             )
             .await
             {
@@ -221,11 +227,12 @@ impl Probe {
                 return Ok(());
             }
         }
-        let mut service = service(channel);
         for _ in 0..2 {
             let (started, asked_ms) = (seams.clock.now(), seams.clock.wall_ms());
             let request = wire::HelloRequest { protocol_version: PROTOCOL_VERSION };
-            let answer = within_deadline(within, service.hello(signed(request, key))).await;
+            let answer =
+                within_deadline(within, method::HELLO.send(channel.clone(), signed(request, key)))
+                    .await;
             let answer = answer.map_err(|status| match FsError::from_status(&status) {
                 Some(refusal) => refusal.to_string(),
                 None => cause_of(&status),

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use doldam_proto::limits::CONCAT_SOURCES_MAX;
 use doldam_proto::path::FsPath;
 use doldam_runtime::telemetry::request_span;
+use futures::future::BoxFuture;
 use tokio::sync::Mutex;
 use tracing::Instrument;
 
@@ -42,32 +43,34 @@ impl fmt::Debug for ConcatOptions {
     }
 }
 
-pub(crate) async fn concat(
+pub(crate) fn concat(
     inner: &Arc<Inner>,
     target: FsPath,
     sources: Vec<FsPath>,
     options: ConcatOptions,
-) -> Result<WriteReport, ClientError> {
-    check_parallel(options.parallel)?;
-    check_sources(&target, &sources)?;
-    let file = OpenFile::open(inner, target.clone()).await?;
-    let status = &file.status;
-    let create = WriteOptions {
-        replication: Some(status.replication),
-        block_bytes: Some(status.block_bytes),
-        durability: status.durability.unwrap_or_default(),
-        // This reserves the target's path, so that no other client can write it meanwhile.
-        overwrite: true,
-        permissions: Some(status.permissions),
-        ..WriteOptions::default()
-    };
-    let (mut write, _) = OpenWrite::create(inner, target, &create, false).await?;
-    let span = request_span(&write.trace, "join files");
-    let joined = join(&mut write, &file, sources, &options).instrument(span).await;
-    if joined.is_err() {
-        write.give_up().await;
-    }
-    joined
+) -> BoxFuture<'_, Result<WriteReport, ClientError>> {
+    Box::pin(async move {
+        check_parallel(options.parallel)?;
+        check_sources(&target, &sources)?;
+        let file = OpenFile::open(inner, target.clone()).await?;
+        let status = &file.status;
+        let create = WriteOptions {
+            replication: Some(status.replication),
+            block_bytes: Some(status.block_bytes),
+            durability: status.durability.unwrap_or_default(),
+            // This reserves the target's path, so that no other client can write it meanwhile.
+            overwrite: true,
+            permissions: Some(status.permissions),
+            ..WriteOptions::default()
+        };
+        let (mut write, _) = OpenWrite::create(inner, target, &create, false).await?;
+        let span = request_span(&write.trace, "join files");
+        let joined = join(&mut write, &file, sources, &options).instrument(span).await;
+        if joined.is_err() {
+            write.give_up().await;
+        }
+        joined
+    })
 }
 
 /// Rejects invalid sources before any block is built. The namenode would reject them only at the final step.

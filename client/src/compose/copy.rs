@@ -8,6 +8,7 @@ use doldam_proto::file::Durability;
 use doldam_proto::path::FsPath;
 use doldam_proto::permissions::Permissions;
 use doldam_runtime::telemetry::request_span;
+use futures::future::BoxFuture;
 use tokio::sync::Mutex;
 use tracing::Instrument;
 
@@ -73,36 +74,38 @@ impl fmt::Debug for CopyOptions {
     }
 }
 
-pub(crate) async fn copy(
+pub(crate) fn copy(
     inner: &Arc<Inner>,
     source: FsPath,
     target: FsPath,
     options: CopyOptions,
-) -> Result<WriteReport, ClientError> {
-    check_parallel(options.parallel)?;
-    let file = OpenFile::open(inner, source).await?;
-    let status = &file.status;
-    let create = WriteOptions {
-        replication: options.replication.or(Some(status.replication)),
-        block_bytes: options.block_bytes.or(Some(status.block_bytes)),
-        durability: options.durability.or(status.durability).unwrap_or_default(),
-        overwrite: options.overwrite,
-        parents: options.parents,
-        // Inherit the source's permissions, so that the copy of a private file is private too.
-        permissions: Permissions::new(status.permissions.bits() & 0o777 & !inner.config.umask),
-        shared: options.shared,
-        ..WriteOptions::default()
-    };
-    check_options(&create)?;
-    let replaced = target.name().filter(|_| options.overwrite).unwrap_or_default().to_owned();
-    let (mut write, _) =
-        OpenWrite::create_replacing(inner, target, (&create, &replaced), false).await?;
-    let span = request_span(&write.trace, "copy file");
-    let copied = copy_blocks(&mut write, file, &options).instrument(span).await;
-    if copied.is_err() {
-        write.give_up().await;
-    }
-    copied
+) -> BoxFuture<'_, Result<WriteReport, ClientError>> {
+    Box::pin(async move {
+        check_parallel(options.parallel)?;
+        let file = OpenFile::open(inner, source).await?;
+        let status = &file.status;
+        let create = WriteOptions {
+            replication: options.replication.or(Some(status.replication)),
+            block_bytes: options.block_bytes.or(Some(status.block_bytes)),
+            durability: options.durability.or(status.durability).unwrap_or_default(),
+            overwrite: options.overwrite,
+            parents: options.parents,
+            // Inherit the source's permissions, so that the copy of a private file is private too.
+            permissions: Permissions::new(status.permissions.bits() & 0o777 & !inner.config.umask),
+            shared: options.shared,
+            ..WriteOptions::default()
+        };
+        check_options(&create)?;
+        let replaced = target.name().filter(|_| options.overwrite).unwrap_or_default().to_owned();
+        let (mut write, _) =
+            OpenWrite::create_replacing(inner, target, (&create, &replaced), false).await?;
+        let span = request_span(&write.trace, "copy file");
+        let copied = copy_blocks(&mut write, file, &options).instrument(span).await;
+        if copied.is_err() {
+            write.give_up().await;
+        }
+        copied
+    })
 }
 
 async fn copy_blocks(

@@ -10,9 +10,10 @@ use doldam_proto::wire::{self, admin_service_client::AdminServiceClient};
 use doldam_runtime::grpc::Channel;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
-use futures::{FutureExt, Stream, StreamExt};
+use futures::{FutureExt, StreamExt};
 use tonic::{Request, Response, Status};
 
+use super::method::{self, Method};
 use super::retry::{Retry, cause_of};
 use super::{Endpoint, Metadata, bad_answer, within_deadline};
 use crate::admin::{
@@ -20,6 +21,7 @@ use crate::admin::{
 };
 use crate::error::{ClientError, NamenodeFailure};
 
+type Messages<A> = BoxStream<'static, Result<A, ClientError>>;
 type StreamCall<A> = BoxFuture<'static, Result<Response<tonic::Streaming<A>>, Status>>;
 
 fn service(endpoint: &Endpoint) -> AdminServiceClient<Channel> {
@@ -44,9 +46,7 @@ impl Metadata {
 
     pub(crate) async fn cluster_status(&self) -> Result<ClusterStatus, ClientError> {
         let request = wire::ReportRequest {};
-        let answer = self.ask(self.reading("report"), request, |mut service, request| async move {
-            service.report(request).await
-        });
+        let answer = self.call_admin(self.reading("report"), &method::REPORT, request);
         let report = answer.await?;
         self.external.learn(report.datanodes.iter().filter_map(|datanode| datanode.node.as_ref()));
         report.try_into()
@@ -56,21 +56,14 @@ impl Metadata {
         &self,
         request: wire::RepairRequest,
     ) -> Result<RepairReport, ClientError> {
-        let answer = self.ask(self.reading("repair"), request, |mut service, request| async move {
-            service.repair(request).await
-        });
-        answer.await?.try_into()
+        self.call_admin(self.reading("repair"), &method::REPAIR, request).await?.try_into()
     }
 
     pub(crate) async fn explain(
         &self,
         request: wire::ExplainRequest,
     ) -> Result<ExplainedFile, ClientError> {
-        let answer =
-            self.ask(self.reading("explain"), request, |mut service, request| async move {
-                service.explain(request).await
-            });
-        answer.await?.try_into()
+        self.call_admin(self.reading("explain"), &method::EXPLAIN, request).await?.try_into()
     }
 
     pub(crate) async fn set_node_mode(
@@ -78,9 +71,7 @@ impl Metadata {
         request: wire::SetNodeModeRequest,
     ) -> Result<DatanodeReport, ClientError> {
         let answer =
-            self.ask(self.changing("set node mode"), request, |mut service, request| async move {
-                service.set_node_mode(request).await
-            });
+            self.call_admin(self.changing("set node mode"), &method::SET_NODE_MODE, request);
         let node = answer.await?.node.ok_or_else(|| bad_answer("no datanode"))?;
         node.try_into()
     }
@@ -89,20 +80,14 @@ impl Metadata {
         &self,
         request: wire::BalanceRequest,
     ) -> Result<BalanceReport, ClientError> {
-        let answer =
-            self.ask(self.changing("balance"), request, |mut service, request| async move {
-                service.balance(request).await
-            });
+        let answer = self.call_admin(self.changing("balance"), &method::BALANCE, request);
         Ok(answer.await?.status.unwrap_or_default().into())
     }
 
     pub(crate) async fn discard_unknown(&self) -> Result<u64, ClientError> {
         let request = wire::DiscardUnknownRequest {};
-        let answer = self.ask(
-            self.changing("discard unknown"),
-            request,
-            |mut service, request| async move { service.discard_unknown(request).await },
-        );
+        let answer =
+            self.call_admin(self.changing("discard unknown"), &method::DISCARD_UNKNOWN, request);
         Ok(answer.await?.replicas)
     }
 
@@ -110,20 +95,12 @@ impl Metadata {
         &self,
         request: wire::ForgetNodeRequest,
     ) -> Result<wire::ForgetNodeResponse, ClientError> {
-        let answer =
-            self.ask(self.changing("forget node"), request, |mut service, request| async move {
-                service.forget_node(request).await
-            });
-        answer.await
+        self.call_admin(self.changing("forget node"), &method::FORGET_NODE, request).await
     }
 
     pub(crate) async fn resume_repair(&self) -> Result<wire::ResumeRepairResponse, ClientError> {
         let request = wire::ResumeRepairRequest {};
-        let answer =
-            self.ask(self.changing("resume repair"), request, |mut service, request| async move {
-                service.resume_repair(request).await
-            });
-        answer.await
+        self.call_admin(self.changing("resume repair"), &method::RESUME_REPAIR, request).await
     }
 
     fn reading(&self, operation: &'static str) -> Retry<'_> {
@@ -134,25 +111,14 @@ impl Metadata {
         Retry::for_change(self, operation, self.timeouts())
     }
 
-    /// Makes an administration call and retries it after transient failures. All of these calls are idempotent.
-    async fn ask<Q: Clone, A, F>(
+    /// Makes an administrative call. It has no request id, because repeating any of these calls is harmless.
+    async fn call_admin<Q, A: Send>(
         &self,
         mut retry: Retry<'_>,
-        question: Q,
-        call: impl Fn(AdminServiceClient<Channel>, Request<Q>) -> F,
-    ) -> Result<A, ClientError>
-    where
-        F: Future<Output = Result<Response<A>, Status>>,
-    {
-        let trace = self.new_trace();
-        loop {
-            let attempt = self.next_attempt(&mut retry, &trace).await?;
-            let request = self.addressed(question.clone(), &attempt, &trace);
-            let response = pin!(call(service(&attempt.endpoint), request));
-            if let Some(response) = self.finish(&mut retry, &attempt, response).await? {
-                return Ok(response);
-            }
-        }
+        method: &Method<Q, A>,
+        request: Q,
+    ) -> Result<A, ClientError> {
+        self.call(&mut retry, &self.new_trace(), method, request).await
     }
 
     /// Starts an `fsck` walk. Each file's result must arrive within `operation_timeout`.
@@ -161,7 +127,7 @@ impl Metadata {
         path: &FsPath,
         only_findings: bool,
         check_placement: bool,
-    ) -> Result<impl Stream<Item = Result<wire::FsckFile, ClientError>> + use<>, ClientError> {
+    ) -> Result<Messages<wire::FsckFile>, ClientError> {
         let request = wire::FsckRequest { path: path.to_string(), only_findings, check_placement };
         let call = |endpoint: &Endpoint, request| {
             let mut service = service(endpoint);
@@ -170,15 +136,12 @@ impl Metadata {
         self.stream("fsck", request, call).await
     }
 
-    pub(crate) async fn backup(
-        &self,
-    ) -> Result<impl Stream<Item = Result<wire::BackupPart, ClientError>> + use<>, ClientError>
-    {
+    pub(crate) fn backup(&self) -> BoxFuture<'_, Result<Messages<wire::BackupPart>, ClientError>> {
         let call = |endpoint: &Endpoint, request| {
             let mut service = BackupServiceClient::new(endpoint.channel());
             async move { service.backup(request).await }.boxed()
         };
-        self.stream("backup", wire::BackupRequest {}, call).await
+        Box::pin(self.stream("backup", wire::BackupRequest {}, call))
     }
 
     /// Starts a streaming call. Its timeout applies to each message. An interrupted stream is not resumed, because the
@@ -188,7 +151,7 @@ impl Metadata {
         operation: &'static str,
         question: Q,
         call: fn(&Endpoint, Request<Q>) -> StreamCall<A>,
-    ) -> Result<BoxStream<'static, Result<A, ClientError>>, ClientError> {
+    ) -> Result<Messages<A>, ClientError> {
         let trace = self.new_trace();
         let mut retry = self.reading(operation);
         let (endpoint, messages) = loop {

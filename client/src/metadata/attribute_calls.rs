@@ -36,7 +36,7 @@ impl Metadata {
             accessed_ms: attributes.accessed_ms,
         };
         let trace = self.new_trace();
-        change!(self.set_attributes("set attributes", self.timeouts(), &trace, request)).await?;
+        change!(self.SET_ATTRIBUTES("set attributes", self.timeouts(), &trace, request)).await?;
         Ok(())
     }
 
@@ -56,7 +56,7 @@ impl Metadata {
             mode: mode as i32,
         };
         let trace = self.new_trace();
-        change!(self.set_xattr("set attribute", self.timeouts(), &trace, request)).await?;
+        change!(self.SET_XATTR("set attribute", self.timeouts(), &trace, request)).await?;
         Ok(())
     }
 
@@ -65,7 +65,7 @@ impl Metadata {
         let (path, name) = (path.to_string(), name.to_owned());
         let request = wire::RemoveXattrRequest { request: guard.id(), path, name };
         let trace = self.new_trace();
-        change!(self.remove_xattr("remove attribute", self.timeouts(), &trace, request)).await?;
+        change!(self.REMOVE_XATTR("remove attribute", self.timeouts(), &trace, request)).await?;
         Ok(())
     }
 
@@ -77,7 +77,8 @@ impl Metadata {
     ) -> Result<BTreeMap<String, Bytes>, ClientError> {
         let request = wire::GetXattrsRequest { path: path.to_string(), name: name.to_owned() };
         let trace = self.new_trace();
-        let answer = call!(self.get_xattrs("get attributes", self.timeouts(), &trace, request));
-        Ok(answer.await?.xattrs.into_iter().map(|xattr| (xattr.name, xattr.value)).collect())
+        let answer =
+            call!(self.GET_XATTRS("get attributes", self.timeouts(), &trace, request)).await?;
+        Ok(answer.xattrs.into_iter().map(|xattr| (xattr.name, xattr.value)).collect())
     }
 }

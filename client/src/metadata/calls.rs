@@ -54,10 +54,10 @@ const ABANDON_TIMEOUT: Duration = Duration::from_secs(5);
 macro_rules! call {
     ($self:ident.$method:ident($operation:literal, $timeouts:expr, $trace:expr, $request:expr)) => {
         $self.call(
-            $crate::metadata::retry::Retry::new($self, $operation, $timeouts),
+            &mut $crate::metadata::retry::Retry::new($self, $operation, $timeouts),
             $trace,
+            &$crate::metadata::method::$method,
             $request,
-            |mut service, request| async move { service.$method(request).await },
         )
     };
 }
@@ -66,10 +66,10 @@ macro_rules! call {
 macro_rules! change {
     ($self:ident.$method:ident($operation:literal, $timeouts:expr, $trace:expr, $request:expr)) => {
         $self.call(
-            $crate::metadata::retry::Retry::for_change($self, $operation, $timeouts),
+            &mut $crate::metadata::retry::Retry::for_change($self, $operation, $timeouts),
             $trace,
+            &$crate::metadata::method::$method,
             $request,
-            |mut service, request| async move { service.$method(request).await },
         )
     };
 }
@@ -124,7 +124,7 @@ impl Metadata {
             expected_digest: options.replaces.map(FileDigest::to_bytes).unwrap_or_default(),
         };
         let timeouts = self.timeouts_excluding(excluded);
-        let answer = change!(self.create("create", timeouts, trace, request)).await?;
+        let answer = change!(self.CREATE("create", timeouts, trace, request)).await?;
         let block_bytes = BlockBytes::new(answer.block_bytes)
             .ok_or_else(|| bad_answer(format!("block size {}", answer.block_bytes)))?;
         let durability = answer.durability().into();
@@ -169,7 +169,7 @@ impl Metadata {
             Some(_) => self.timeouts(),
             None => self.timeouts_excluding(&allocation.excluded),
         };
-        let answer = change!(self.allocate_block("allocate", timeouts, trace, request)).await?;
+        let answer = change!(self.ALLOCATE_BLOCK("allocate", timeouts, trace, request)).await?;
         let block = answer.block.ok_or_else(|| bad_answer("an allocation without a block"))?;
         self.external.learn(&block.targets);
         self.learn_tokens([&block.token]);
@@ -191,7 +191,7 @@ impl Metadata {
         let guard = self.requests.begin();
         let commits = commits.into_iter().map(Into::into).collect();
         let request = wire::CommitBlocksRequest { request: guard.id(), inode_id: inode.0, commits };
-        change!(self.commit_blocks("commit blocks", self.timeouts(), trace, request)).await?;
+        change!(self.COMMIT_BLOCKS("commit blocks", self.timeouts(), trace, request)).await?;
         Ok(())
     }
 
@@ -209,7 +209,7 @@ impl Metadata {
             length,
             commits: commits.into_iter().map(Into::into).collect(),
         };
-        let answer = change!(self.complete("complete", self.timeouts(), trace, request)).await?;
+        let answer = change!(self.COMPLETE("complete", self.timeouts(), trace, request)).await?;
         Ok((status(answer.status)?, answer.under_replicated_blocks))
     }
 
@@ -217,7 +217,7 @@ impl Metadata {
         let guard = self.requests.begin();
         let request = wire::AbandonRequest { request: guard.id(), inode_id: inode.0 };
         let timeouts = Timeouts { total: ABANDON_TIMEOUT, placement: Duration::ZERO };
-        change!(self.abandon("abandon", timeouts, trace, request)).await?;
+        change!(self.ABANDON("abandon", timeouts, trace, request)).await?;
         Ok(())
     }
 
@@ -237,7 +237,7 @@ impl Metadata {
             client_host: self.client_host(),
             client_rack: self.config.client_rack.clone().unwrap_or_default(),
         };
-        let answer = call!(self.locate("locate", self.timeouts(), trace, request)).await?;
+        let answer = call!(self.LOCATE("locate", self.timeouts(), trace, request)).await?;
         if *self.rack.lock() != answer.client_rack {
             self.rack.lock().clone_from(&answer.client_rack);
         }
@@ -263,7 +263,7 @@ impl Metadata {
             what: what[..end.unwrap_or(0)].to_owned(),
         };
         let timeouts = Timeouts { total: REPORT_TIMEOUT, placement: Duration::ZERO };
-        call!(self.report_bad_replica("report bad replica", timeouts, trace, request)).await?;
+        call!(self.REPORT_BAD_REPLICA("report bad replica", timeouts, trace, request)).await?;
         Ok(())
     }
 
@@ -278,7 +278,7 @@ impl Metadata {
             to_write: wanted == Some(Access::Write),
         };
         let trace = self.new_trace();
-        status(call!(self.stat("stat", self.timeouts(), &trace, request)).await?.status)
+        status(call!(self.STAT("stat", self.timeouts(), &trace, request)).await?.status)
     }
 
     pub(crate) async fn stat_many(
@@ -290,7 +290,7 @@ impl Metadata {
             let paths = batch.iter().map(ToString::to_string).collect();
             let request = wire::StatBatchRequest { paths };
             let trace = self.new_trace();
-            let answer = call!(self.stat_batch("stat", self.timeouts(), &trace, request)).await?;
+            let answer = call!(self.STAT_BATCH("stat", self.timeouts(), &trace, request)).await?;
             if answer.entries.len() != batch.len() {
                 return Err(bad_answer("a different number of entries than requested"));
             }
@@ -309,7 +309,7 @@ impl Metadata {
         trace: &TraceId,
     ) -> Result<Page, ClientError> {
         let request = wire::ListRequest { path: path.to_string(), start_after, max_entries };
-        let answer = call!(self.list("list", self.timeouts(), trace, request)).await?;
+        let answer = call!(self.LIST("list", self.timeouts(), trace, request)).await?;
         let entries: Vec<FileStatus> =
             answer.entries.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?;
         if answer.more && entries.is_empty() {
@@ -327,7 +327,7 @@ impl Metadata {
             permissions: Some(0o777 & !self.config.umask),
         };
         let trace = self.new_trace();
-        Ok(change!(self.mkdir("mkdir", self.timeouts(), &trace, request)).await?.created)
+        Ok(change!(self.MKDIR("mkdir", self.timeouts(), &trace, request)).await?.created)
     }
 
     pub(crate) async fn rename(
@@ -344,7 +344,7 @@ impl Metadata {
             replace,
         };
         let trace = self.new_trace();
-        change!(self.rename("rename", self.timeouts(), &trace, request)).await?;
+        change!(self.RENAME("rename", self.timeouts(), &trace, request)).await?;
         Ok(())
     }
 
@@ -353,7 +353,7 @@ impl Metadata {
         let request =
             wire::DeleteRequest { request: guard.id(), path: path.to_string(), recursive };
         let trace = self.new_trace();
-        change!(self.delete("delete", self.timeouts(), &trace, request)).await?;
+        change!(self.DELETE("delete", self.timeouts(), &trace, request)).await?;
         Ok(())
     }
 
@@ -366,7 +366,7 @@ impl Metadata {
         let guard = self.requests.begin();
         let request = wire::TrashRequest { request: guard.id(), path: path.to_string(), recursive };
         let trace = self.new_trace();
-        Ok(change!(self.trash("trash", self.timeouts(), &trace, request)).await?.path)
+        Ok(change!(self.TRASH("trash", self.timeouts(), &trace, request)).await?.path)
     }
 
     pub(crate) async fn list_trash(
@@ -375,7 +375,7 @@ impl Metadata {
     ) -> Result<wire::ListTrashResponse, ClientError> {
         let request = wire::ListTrashRequest { from, max_entries: 0 };
         let trace = self.new_trace();
-        call!(self.list_trash("list trash", self.timeouts(), &trace, request)).await
+        call!(self.LIST_TRASH("list trash", self.timeouts(), &trace, request)).await
     }
 
     pub(crate) async fn set_replication(
@@ -391,8 +391,9 @@ impl Metadata {
         };
         let trace = self.new_trace();
         let answer =
-            change!(self.set_replication("set replication", self.timeouts(), &trace, request));
-        Ok(answer.await?.previous)
+            change!(self.SET_REPLICATION("set replication", self.timeouts(), &trace, request))
+                .await?;
+        Ok(answer.previous)
     }
 
     pub(crate) async fn set_modified(
@@ -404,7 +405,7 @@ impl Metadata {
         let request =
             wire::SetTimesRequest { request: guard.id(), path: path.to_string(), modified_ms };
         let trace = self.new_trace();
-        change!(self.set_times("set times", self.timeouts(), &trace, request)).await?;
+        change!(self.SET_TIMES("set times", self.timeouts(), &trace, request)).await?;
         Ok(())
     }
 
@@ -424,7 +425,7 @@ impl Metadata {
             block_bytes,
         };
         let trace = self.new_trace();
-        change!(self.set_policy("set policy", self.timeouts(), &trace, request)).await?;
+        change!(self.SET_POLICY("set policy", self.timeouts(), &trace, request)).await?;
         Ok(())
     }
 
@@ -437,7 +438,7 @@ impl Metadata {
         let (path, name) = (path.to_string(), name.to_owned());
         let request = wire::CreateSnapshotRequest { request: guard.id(), path, name };
         let trace = self.new_trace();
-        change!(self.create_snapshot("create snapshot", self.timeouts(), &trace, request)).await?;
+        change!(self.CREATE_SNAPSHOT("create snapshot", self.timeouts(), &trace, request)).await?;
         Ok(())
     }
 
@@ -450,7 +451,7 @@ impl Metadata {
         let (path, name) = (path.to_string(), name.to_owned());
         let request = wire::DeleteSnapshotRequest { request: guard.id(), path, name };
         let trace = self.new_trace();
-        change!(self.delete_snapshot("delete snapshot", self.timeouts(), &trace, request)).await?;
+        change!(self.DELETE_SNAPSHOT("delete snapshot", self.timeouts(), &trace, request)).await?;
         Ok(())
     }
 

@@ -7,13 +7,13 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
-use doldam_proto::wire::{self, member_service_client::MemberServiceClient};
+use doldam_proto::wire;
 use doldam_runtime::tasks::spawn_detached;
 use tokio::time::{Instant, timeout};
 use tonic::{Code, Status};
 
 use super::retry::Attempt;
-use super::{Endpoint, Metadata, timed_out, within_deadline};
+use super::{Endpoint, Metadata, method, timed_out, within_deadline};
 
 /// How long a first attempt may take before the namenodes are polled for a new leader.
 pub(super) const LATE_AFTER: Duration = Duration::from_millis(300);
@@ -87,10 +87,9 @@ impl Metadata {
         endpoint: &Endpoint,
         within: Duration,
     ) -> Result<Option<wire::GroupView>, Status> {
-        let (address, mut service) =
-            (&endpoint.address, MemberServiceClient::new(endpoint.channel()));
+        let address = &endpoint.address;
         let request = self.signed(wire::MembersRequest {}, &self.new_trace());
-        match within_deadline(within, service.members(request)).await {
+        match within_deadline(within, method::MEMBERS.send(endpoint.channel(), request)).await {
             Ok(view) => {
                 let view = view.into_inner();
                 let valid = self.endpoints.without_invalid_addresses(view.clone());

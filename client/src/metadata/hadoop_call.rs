@@ -1,15 +1,13 @@
 //! Calls of Hadoop's `ClientProtocol`, which the namenode accepts over gRPC for gateways.
 
-use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
-use doldam_proto::limits::GRPC_MESSAGE_BYTES_MAX;
-use doldam_proto::wire::{self, hadoop_service_client::HadoopServiceClient};
+use doldam_proto::wire;
 
-use super::Metadata;
 use super::requests::RequestGuard;
 use super::retry::Retry;
+use super::{Metadata, method};
 use crate::error::ClientError;
 use crate::forwarded::{HadoopCallKind, HadoopResponse};
 
@@ -33,20 +31,11 @@ impl Metadata {
             method: method.to_owned(),
             body,
         };
-        let trace = self.new_trace();
-        let response = loop {
-            let mut attempt = self.next_attempt(&mut retry, &trace).await?;
-            if kind == HadoopCallKind::MoveData {
-                attempt.within = MOVE_DATA_TIMEOUT;
-            }
-            let mut service = HadoopServiceClient::new(attempt.endpoint.channel())
-                .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
-                .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX);
-            let response = pin!(service.call(self.addressed(request.clone(), &attempt, &trace)));
-            if let Some(response) = self.finish(&mut retry, &attempt, response).await? {
-                break response;
-            }
-        };
+        if kind == HadoopCallKind::MoveData {
+            retry.fix_attempt_timeout(MOVE_DATA_TIMEOUT);
+        }
+        let response =
+            self.call(&mut retry, &self.new_trace(), &method::HADOOP_CALL, request).await?;
         if response.exception_class.is_empty() {
             return Ok(HadoopResponse::Success(response.body));
         }

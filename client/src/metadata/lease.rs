@@ -69,7 +69,7 @@ async fn renew(metadata: Arc<Metadata>) {
         tokio::time::sleep(interval).await;
         let request = wire::RenewLeaseRequest { client_id: client_id.clone() };
         let trace = metadata.new_trace();
-        let renewed = call!(metadata.renew_lease("renew lease", timeouts, &trace, request)).await;
+        let renewed = call!(metadata.RENEW_LEASE("renew lease", timeouts, &trace, request)).await;
         if let Err(error) = renewed {
             // If the lease is lost, each write gets that error from its next namenode call.
             tracing::warn!(%error, "the lease could not be renewed");

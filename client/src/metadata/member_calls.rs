@@ -6,15 +6,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use doldam_proto::FsError;
-use doldam_proto::wire::{self, member_service_client::MemberServiceClient};
+use doldam_proto::wire;
 use doldam_runtime::telemetry::TraceId;
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::{Code, Status};
 
 use super::retry::{Retry, cause_of};
-use super::{Endpoint, Metadata, within_deadline};
+use super::{Endpoint, Metadata, method, within_deadline};
 use crate::engine::namenodes::{leader_of, member_at};
 use crate::error::{ClientError, NamenodeFailure};
 
@@ -25,25 +26,32 @@ const SURVEY_PAUSE: Duration = Duration::from_millis(200);
 
 impl Metadata {
     /// Returns the leader's view of the group, or the newest view of any member if no leader responds.
-    pub(crate) async fn members(&self, within: Duration) -> Result<wire::GroupView, ClientError> {
-        let (started, mut causes) = (Instant::now(), BTreeMap::new());
-        loop {
-            let left = within.saturating_sub(started.elapsed());
-            if let Some(view) = self.survey(left, &mut causes).await {
-                return Ok(view);
+    pub(crate) fn members(
+        &self,
+        within: Duration,
+    ) -> BoxFuture<'_, Result<wire::GroupView, ClientError>> {
+        Box::pin(async move {
+            let (started, mut causes) = (Instant::now(), BTreeMap::new());
+            loop {
+                let left = within.saturating_sub(started.elapsed());
+                if let Some(view) = self.survey(left, &mut causes).await {
+                    return Ok(view);
+                }
+                if let Some(refusal) = causes.values().find(|it| it.code() == Code::Unauthenticated)
+                {
+                    return Err(ClientError::Unauthenticated { why: refusal.message().to_owned() });
+                }
+                if started.elapsed() + SURVEY_PAUSE >= within {
+                    let tried = causes.into_iter().map(|(address, status)| NamenodeFailure {
+                        address,
+                        cause: cause_of(&status),
+                    });
+                    let (tried, waited) = (tried.collect(), started.elapsed());
+                    return Err(ClientError::Unreachable { operation: "members", tried, waited });
+                }
+                sleep(SURVEY_PAUSE).await;
             }
-            if let Some(refusal) = causes.values().find(|it| it.code() == Code::Unauthenticated) {
-                return Err(ClientError::Unauthenticated { why: refusal.message().to_owned() });
-            }
-            if started.elapsed() + SURVEY_PAUSE >= within {
-                let tried = causes
-                    .into_iter()
-                    .map(|(address, status)| NamenodeFailure { address, cause: cause_of(&status) });
-                let (tried, waited) = (tried.collect(), started.elapsed());
-                return Err(ClientError::Unreachable { operation: "members", tried, waited });
-            }
-            sleep(SURVEY_PAUSE).await;
-        }
+        })
     }
 
     /// Requests the view of each namenode once, including those that the responses name.
@@ -116,28 +124,33 @@ impl Metadata {
     }
 
     /// Moves the leadership to `to`, or to any follower if that is empty.
-    pub(crate) async fn handover(&self, to: &str) -> Result<wire::HandoverResponse, ClientError> {
-        let trace = self.new_trace();
-        let mut retry = Retry::for_change(self, "handover", self.timeouts());
-        // The leader that received the first attempt whose outcome is unknown.
-        let mut former: Option<String> = None;
-        loop {
-            let attempt = self.next_attempt(&mut retry, &trace).await?;
-            let leader =
-                self.endpoints.read(|known| Some(leader_of(known.view()?)?.address.clone()));
-            // If the leadership has moved since that attempt, name the new leader as the target, so that it does not
-            // move again.
-            let moved = leader.clone().filter(|new| former.as_ref().is_some_and(|old| old != new));
-            let to = moved.filter(|_| to.is_empty()).unwrap_or_else(|| to.to_owned());
-            let request = self.addressed(wire::HandoverRequest { to }, &attempt, &trace);
-            let mut service = MemberServiceClient::new(attempt.endpoint.channel());
-            let response = pin!(service.handover(request));
-            if let Some(response) = self.finish(&mut retry, &attempt, response).await? {
-                let from = former.unwrap_or(response.from);
-                return Ok(wire::HandoverResponse { from, to: response.to });
+    pub(crate) fn handover<'a>(
+        &'a self,
+        to: &'a str,
+    ) -> BoxFuture<'a, Result<wire::HandoverResponse, ClientError>> {
+        Box::pin(async move {
+            let trace = self.new_trace();
+            let mut retry = Retry::for_change(self, "handover", self.timeouts());
+            // The leader that received the first attempt whose outcome is unknown.
+            let mut former: Option<String> = None;
+            loop {
+                let attempt = self.next_attempt(&mut retry, &trace).await?;
+                let leader =
+                    self.endpoints.read(|known| Some(leader_of(known.view()?)?.address.clone()));
+                // If the leadership has moved since that attempt, name the new leader as the target, so that it does not
+                // move again.
+                let moved =
+                    leader.clone().filter(|new| former.as_ref().is_some_and(|old| old != new));
+                let to = moved.filter(|_| to.is_empty()).unwrap_or_else(|| to.to_owned());
+                let request = self.addressed(wire::HandoverRequest { to }, &attempt, &trace);
+                let response = pin!(method::HANDOVER.send(attempt.endpoint.channel(), request));
+                if let Some(response) = self.finish(&mut retry, &attempt, response).await? {
+                    let from = former.unwrap_or(response.from);
+                    return Ok(wire::HandoverResponse { from, to: response.to });
+                }
+                former = former.or(leader.filter(|_| retry.is_outcome_unknown()));
             }
-            former = former.or(leader.filter(|_| retry.is_outcome_unknown()));
-        }
+        })
     }
 
     pub(crate) async fn remove_member(
@@ -147,16 +160,10 @@ impl Metadata {
         let trace = self.new_trace();
         let before = self.confirmed_view(&trace).await?;
         let mut retry = Retry::for_change(self, "remove member", self.timeouts());
-        let error = loop {
-            let attempt = self.next_attempt(&mut retry, &trace).await?;
-            let request = wire::RemoveMemberRequest { address: address.to_owned() };
-            let request = self.addressed(request, &attempt, &trace);
-            let mut service = MemberServiceClient::new(attempt.endpoint.channel());
-            match self.finish(&mut retry, &attempt, pin!(service.remove_member(request))).await {
-                Ok(Some(response)) => return Ok(response),
-                Ok(None) => {}
-                Err(error) => break error,
-            }
+        let request = wire::RemoveMemberRequest { address: address.to_owned() };
+        let error = match self.call(&mut retry, &trace, &method::REMOVE_MEMBER, request).await {
+            Ok(response) => return Ok(response),
+            Err(error) => error,
         };
         // The request has no id. After a lost response, "unknown address" may mean that the earlier attempt removed the
         // member.
@@ -179,8 +186,13 @@ impl Metadata {
 
     /// Returns the group view from a new handshake with the leader, which a quorum confirms. The view is empty for a
     /// lone namenode.
-    async fn confirmed_view(&self, trace: &TraceId) -> Result<wire::GroupView, ClientError> {
-        let retry = Retry::new(self, "remove member", self.timeouts());
-        Ok(self.greet_leader(retry, trace).await?.1.group.unwrap_or_default())
+    fn confirmed_view<'a>(
+        &'a self,
+        trace: &'a TraceId,
+    ) -> BoxFuture<'a, Result<wire::GroupView, ClientError>> {
+        Box::pin(async move {
+            let retry = Retry::new(self, "remove member", self.timeouts());
+            Ok(self.greet_leader(retry, trace).await?.1.group.unwrap_or_default())
+        })
     }
 }

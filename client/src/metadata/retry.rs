@@ -129,6 +129,8 @@ pub(super) struct Retry<'a> {
     metadata: &'a Metadata,
     operation: &'static str,
     timeouts: Timeouts,
+    /// The timeout of each attempt, if it does not depend on the time that is left.
+    attempt_timeout: Option<Duration>,
     started: Uptime,
     backoff: Backoff,
     group_backoff: Backoff,
@@ -156,6 +158,7 @@ impl<'a> Retry<'a> {
             metadata,
             operation,
             timeouts,
+            attempt_timeout: None,
             started: metadata.seams.clock.now(),
             backoff: Backoff::new(PAUSE_FIRST, PAUSE_MAX),
             group_backoff: Backoff::new(PAUSE_FIRST, GROUP_PAUSE_MAX),
@@ -181,6 +184,11 @@ impl<'a> Retry<'a> {
         Self { is_change: true, ..Self::new(metadata, operation, timeouts) }
     }
 
+    /// Lets each attempt run for `timeout`, even beyond the timeout of the whole call.
+    pub(super) fn fix_attempt_timeout(&mut self, timeout: Duration) {
+        self.attempt_timeout = Some(timeout);
+    }
+
     /// Returns the namenode and timeout for the next attempt. Pauses first if all namenodes have been tried since the
     /// last pause.
     ///
@@ -200,7 +208,8 @@ impl<'a> Retry<'a> {
         // the leader instead.
         let untried =
             if route.is_group { 1 } else { route.addresses.saturating_sub(self.tries).max(1) };
-        let within = (left / untried as u32).min(self.metadata.config.attempt_timeout);
+        let share = (left / untried as u32).min(self.metadata.config.attempt_timeout);
+        let within = self.attempt_timeout.unwrap_or(share);
         let delay = if self.tries == 0 { LATE_AFTER } else { Duration::ZERO };
         let poll_after = (route.addresses > 1 || self.was_redirected).then_some(delay);
         self.tries += 1;

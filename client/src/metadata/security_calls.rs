@@ -1,17 +1,14 @@
 //! The calls of the security service, and the block tokens that other calls return.
 
-use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
-use doldam_proto::limits::GRPC_MESSAGE_BYTES_MAX;
+use doldam_proto::wire;
 use doldam_proto::wire::manage_request::Change;
-use doldam_proto::wire::{self, security_service_client::SecurityServiceClient};
-use doldam_runtime::grpc::Channel;
 use tokio::time::timeout;
-use tonic::{Request, Response, Status};
 
 use super::Metadata;
+use super::method::{self, Method};
 use super::retry::Retry;
 use crate::engine::block_tokens::{Found, Use};
 use crate::error::ClientError;
@@ -39,18 +36,17 @@ impl Metadata {
             Found::Fresh(token) => Ok(token),
             // Fall back to the old, still valid token, so that reads continue while no leader responds.
             Found::Aging(token) => {
-                let renewed = timeout(RENEWAL_WAIT, Box::pin(self.renew(token.clone()))).await;
+                let renewed = timeout(RENEWAL_WAIT, self.renew(token.clone())).await;
                 renewed.unwrap_or(Ok(token))
             }
-            Found::Expired(token) => Box::pin(self.renew(token)).await,
+            Found::Expired(token) => self.renew(token).await,
         }
     }
 
     async fn renew(&self, token: Bytes) -> Result<Bytes, ClientError> {
         let request = wire::RenewTokenRequest { token };
-        let send =
-            |mut service: Service, request| async move { service.renew_token(request).await };
-        let token = self.query_security("renew a block token", request, send).await?.token;
+        let token =
+            self.query_security("renew a block token", &method::RENEW_TOKEN, request).await?.token;
         self.learn_tokens([&token]);
         Ok(token)
     }
@@ -62,41 +58,17 @@ impl Metadata {
     ) -> Result<wire::ManageResponse, ClientError> {
         let guard = self.requests.begin();
         let request = wire::ManageRequest { request: guard.id(), change: Some(change) };
-        let retry = Retry::for_change(self, operation, self.timeouts());
-        let send = |mut service: Service, request| async move { service.manage(request).await };
-        self.call_security(retry, request, send).await
+        let mut retry = Retry::for_change(self, operation, self.timeouts());
+        self.call(&mut retry, &self.new_trace(), &method::MANAGE, request).await
     }
 
-    pub(crate) async fn query_security<
-        Q: Clone,
-        A,
-        F: Future<Output = Result<Response<A>, Status>>,
-    >(
+    pub(crate) async fn query_security<Q, A: Send>(
         &self,
         operation: &'static str,
+        method: &Method<Q, A>,
         request: Q,
-        send: impl Fn(Service, Request<Q>) -> F,
     ) -> Result<A, ClientError> {
-        self.call_security(Retry::new(self, operation, self.timeouts()), request, send).await
-    }
-
-    async fn call_security<Q: Clone, A, F: Future<Output = Result<Response<A>, Status>>>(
-        &self,
-        mut retry: Retry<'_>,
-        request: Q,
-        send: impl Fn(Service, Request<Q>) -> F,
-    ) -> Result<A, ClientError> {
-        let trace = self.new_trace();
-        loop {
-            let attempt = self.next_attempt(&mut retry, &trace).await?;
-            let service = Service::new(attempt.endpoint.channel());
-            let service = service.max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
-            let response = pin!(send(service, self.addressed(request.clone(), &attempt, &trace)));
-            if let Some(response) = self.finish(&mut retry, &attempt, response).await? {
-                return Ok(response);
-            }
-        }
+        let mut retry = Retry::new(self, operation, self.timeouts());
+        self.call(&mut retry, &self.new_trace(), method, request).await
     }
 }
-
-type Service = SecurityServiceClient<Channel>;

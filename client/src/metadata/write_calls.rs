@@ -58,7 +58,7 @@ impl Metadata {
             client_host: self.client_host(),
         };
         let timeouts = self.timeouts_excluding(&recovery.excluded);
-        let answer = change!(self.recover_block("recover block", timeouts, trace, request)).await?;
+        let answer = change!(self.RECOVER_BLOCK("recover block", timeouts, trace, request)).await?;
         let block = answer.block.ok_or_else(|| bad_answer("a recovery without a block"))?;
         self.external.learn(&block.targets);
         self.learn_tokens([&block.token]);
@@ -104,7 +104,7 @@ impl Metadata {
             synced: flush.sync,
             ask_for_nodes: flush.ask_for_nodes,
         };
-        let answer = change!(self.flush("flush", self.timeouts(), trace, request)).await?;
+        let answer = change!(self.FLUSH("flush", self.timeouts(), trace, request)).await?;
         let status = status(answer.status)?;
         if status.length != length {
             let what = format!("{} bytes visible, although {length} were flushed", status.length);
@@ -131,7 +131,7 @@ impl Metadata {
             length,
             commits: commits.into_iter().map(Into::into).collect(),
         };
-        let answer = change!(self.concat("concat", self.timeouts(), trace, request)).await?;
+        let answer = change!(self.CONCAT("concat", self.timeouts(), trace, request)).await?;
         Ok((status(answer.status)?, answer.under_replicated_blocks))
     }
 
@@ -154,7 +154,7 @@ impl Metadata {
             expected_inode_id: 0,
         };
         let answer =
-            change!(self.append("append", self.timeouts_excluding(&[]), trace, request)).await?;
+            change!(self.APPEND("append", self.timeouts_excluding(&[]), trace, request)).await?;
         let (length, again, status) = (answer.length, answer.again, status(answer.status)?);
         let block_bytes = BlockBytes::new(status.block_bytes)
             .ok_or_else(|| bad_answer(format!("block size {}", status.block_bytes)))?;

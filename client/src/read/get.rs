@@ -20,6 +20,7 @@ use doldam_proto::limits::GROUP_BYTES;
 use doldam_proto::path::FsPath;
 use doldam_runtime::tasks::spawn_detached;
 use doldam_runtime::telemetry::request_span;
+use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 use tracing::Instrument;
@@ -96,49 +97,51 @@ pub struct ReadReport {
 /// Downloads a file to a temporary file next to the target, and renames it to the target at the end.
 ///
 /// If the future is dropped, the target is unchanged, and the temporary file is either removed or kept for resuming.
-pub(crate) async fn get_file(
-    inner: &Arc<Inner>,
+pub(crate) fn get_file<'a>(
+    inner: &'a Arc<Inner>,
     source: FsPath,
-    target: &Path,
+    target: &'a Path,
     options: GetOptions,
-) -> Result<ReadReport, ClientError> {
-    check_parallel(options.parallel)?;
-    let compares = options.resume == Resume::Now;
-    let target = resolve_target(target, options.overwrite || compares)?;
-    let file = OpenFile::open(inner, source).await?;
-    if compares && target.is_file() {
-        let local = Arc::new(LocalFile::open(target.clone())?);
-        if has_same_content(&file, &local).await? {
-            if options.preserve {
-                preserve(&target, &file.status)?;
+) -> BoxFuture<'a, Result<ReadReport, ClientError>> {
+    Box::pin(async move {
+        check_parallel(options.parallel)?;
+        let compares = options.resume == Resume::Now;
+        let target = resolve_target(target, options.overwrite || compares)?;
+        let file = OpenFile::open(inner, source).await?;
+        if compares && target.is_file() {
+            let local = Arc::new(LocalFile::open(target.clone())?);
+            if has_same_content(&file, &local).await? {
+                if options.preserve {
+                    preserve(&target, &file.status)?;
+                }
+                return Ok(report(&file, &options, file.status.length));
             }
-            return Ok(report(&file, &options, file.status.length));
+            if !options.overwrite {
+                return Err(ClientError::LocalExists { path: target });
+            }
         }
-        if !options.overwrite {
-            return Err(ClientError::LocalExists { path: target });
+        let resume = if file.block_count() > 1 { options.resume } else { Resume::Never };
+        let replaced = target.metadata().ok().filter(|_| !options.preserve);
+        let mode = if options.preserve || replaced.is_some() { 0o600 } else { 0o666 };
+        let part = Arc::new(PartFile::open(inner, &target, file.status.length, resume, mode)?);
+        if options.preserve {
+            part.protect(&file.status)?;
         }
-    }
-    let resume = if file.block_count() > 1 { options.resume } else { Resume::Never };
-    let replaced = target.metadata().ok().filter(|_| !options.preserve);
-    let mode = if options.preserve || replaced.is_some() { 0o600 } else { 0o666 };
-    let part = Arc::new(PartFile::open(inner, &target, file.status.length, resume, mode)?);
-    if options.preserve {
-        part.protect(&file.status)?;
-    }
-    // The owner keeps read and write access during the download, so that a later transfer can resume the partial file.
-    part.inherit(replaced.as_ref(), 0o600)?;
-    let kept =
-        if resume == Resume::Now { kept_blocks(&file, &part).await? } else { BTreeMap::new() };
-    let kept_bytes = kept.keys().map(|index| file.block_length(*index)).sum();
-    let fetched = report(&file, &options, kept_bytes);
-    let values = fetch_blocks(&file, &part, kept, &options).await?;
-    check_digest(&file, &values)?;
-    if options.preserve {
-        preserve(&part.path, &file.status)?;
-    }
-    part.inherit(replaced.as_ref(), 0)?;
-    part.publish(&target, &options).await?;
-    Ok(ReadReport { verification: file.verification(), ..fetched })
+        // The owner keeps read and write access during the download, so that a later transfer can resume the partial file.
+        part.inherit(replaced.as_ref(), 0o600)?;
+        let kept =
+            if resume == Resume::Now { kept_blocks(&file, &part).await? } else { BTreeMap::new() };
+        let kept_bytes = kept.keys().map(|index| file.block_length(*index)).sum();
+        let fetched = report(&file, &options, kept_bytes);
+        let values = fetch_blocks(&file, &part, kept, &options).await?;
+        check_digest(&file, &values)?;
+        if options.preserve {
+            preserve(&part.path, &file.status)?;
+        }
+        part.inherit(replaced.as_ref(), 0)?;
+        part.publish(&target, &options).await?;
+        Ok(ReadReport { verification: file.verification(), ..fetched })
+    })
 }
 
 /// Builds the report for a download that reuses `kept_bytes` of local data, and reports those bytes as progress.

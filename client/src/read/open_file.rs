@@ -10,6 +10,7 @@ use doldam_proto::file::FileStatus;
 use doldam_proto::node::NodeAddress;
 use doldam_proto::path::FsPath;
 use doldam_runtime::telemetry::TraceId;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 
 use crate::block_stream::StreamFailure;
@@ -43,26 +44,31 @@ pub(crate) struct OpenFile {
 
 impl OpenFile {
     /// Opens the file at `path`.
-    pub(crate) async fn open(inner: &Arc<Inner>, path: FsPath) -> Result<Arc<Self>, ClientError> {
-        let trace = inner.metadata.new_trace();
-        let located = inner.metadata.locate(&path, 0, PAGE_BLOCKS, None, &trace).await?;
-        let Located { status, blocks, cuts } = located;
-        if status.is_dir() {
-            return Err(FsError::IsADirectory { path: path.to_string() }.into());
-        }
-        let file = Self {
-            inner: Arc::clone(inner),
-            status,
-            cuts,
-            trace,
-            path,
-            blocks: Mutex::new(BTreeMap::new()),
-            grown: AtomicBool::new(false),
-            fetching: tokio::sync::Mutex::new(()),
-            seen: Mutex::new(Verification::default()),
-        };
-        file.keep(blocks)?;
-        Ok(Arc::new(file))
+    pub(crate) fn open(
+        inner: &Arc<Inner>,
+        path: FsPath,
+    ) -> BoxFuture<'_, Result<Arc<Self>, ClientError>> {
+        Box::pin(async move {
+            let trace = inner.metadata.new_trace();
+            let located = inner.metadata.locate(&path, 0, PAGE_BLOCKS, None, &trace).await?;
+            let Located { status, blocks, cuts } = located;
+            if status.is_dir() {
+                return Err(FsError::IsADirectory { path: path.to_string() }.into());
+            }
+            let file = Self {
+                inner: Arc::clone(inner),
+                status,
+                cuts,
+                trace,
+                path,
+                blocks: Mutex::new(BTreeMap::new()),
+                grown: AtomicBool::new(false),
+                fetching: tokio::sync::Mutex::new(()),
+                seen: Mutex::new(Verification::default()),
+            };
+            file.keep(blocks)?;
+            Ok(Arc::new(file))
+        })
     }
 
     /// Returns the path with which the file was opened.

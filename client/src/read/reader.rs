@@ -186,21 +186,24 @@ impl FileReader {
         range.start.min(end)..end
     }
 
-    async fn read_range(&self, range: Range<u64>) -> Result<Bytes, ClientError> {
-        let range = self.clip(range);
-        let (length, mut buffer) = ((range.end - range.start) as usize, BytesMut::new());
-        let mut whole = BytesMut::new();
-        for segment in segments(range, self.file.status.block_bytes) {
-            let mut reader = BlockReader::open(&self.file, segment.index, segment.range).await?;
-            while let Some(bytes) = reader.next(&mut buffer).await? {
-                if bytes.len() == length {
-                    return Ok(bytes);
+    fn read_range(&self, range: Range<u64>) -> BoxFuture<'_, Result<Bytes, ClientError>> {
+        Box::pin(async move {
+            let range = self.clip(range);
+            let (length, mut buffer) = ((range.end - range.start) as usize, BytesMut::new());
+            let mut whole = BytesMut::new();
+            for segment in segments(range, self.file.status.block_bytes) {
+                let mut reader =
+                    BlockReader::open(&self.file, segment.index, segment.range).await?;
+                while let Some(bytes) = reader.next(&mut buffer).await? {
+                    if bytes.len() == length {
+                        return Ok(bytes);
+                    }
+                    whole.reserve(length - whole.len());
+                    whole.extend_from_slice(&bytes);
                 }
-                whole.reserve(length - whole.len());
-                whole.extend_from_slice(&bytes);
             }
-        }
-        Ok(whole.freeze())
+            Ok(whole.freeze())
+        })
     }
 
     fn poll_chunk(&mut self, context: &mut Context<'_>) -> Poll<NextChunk> {

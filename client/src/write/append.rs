@@ -7,6 +7,7 @@ use std::sync::Arc;
 use doldam_proto::FsError;
 use doldam_proto::limits::FRAME_PAYLOAD_BYTES;
 use doldam_proto::path::FsPath;
+use futures::future::BoxFuture;
 use tokio::io::AsyncWriteExt;
 
 use crate::client::{Client, Inner, parse};
@@ -47,25 +48,27 @@ impl AppendOptions {
     }
 }
 
-async fn open(
+fn open(
     inner: &Arc<Inner>,
     path: FsPath,
     truncate_to: Option<u64>,
-) -> Result<(FileWriter, Appended), ClientError> {
-    let (write, appended) = OpenWrite::append(inner, path, truncate_to).await?;
-    let tail = match &appended.tail {
-        Some((open, before)) => {
-            Some(read_tail(&write, &appended.status, open.clone(), before.clone()).await?)
+) -> BoxFuture<'_, Result<(FileWriter, Appended), ClientError>> {
+    Box::pin(async move {
+        let (write, appended) = OpenWrite::append(inner, path, truncate_to).await?;
+        let tail = match &appended.tail {
+            Some((open, before)) => {
+                Some(read_tail(&write, &appended.status, open.clone(), before.clone()).await?)
+            }
+            None => None,
+        };
+        let bound = inner.config.retained_bytes_max;
+        let (source, first) = (write.path.clone(), appended.length);
+        let mut writer = FileWriter::append(write, first, tail, bound);
+        if appended.again > 0 {
+            rewrite_snapshot_tail(inner, source, &mut writer, &appended).await?;
         }
-        None => None,
-    };
-    let bound = inner.config.retained_bytes_max;
-    let (source, first) = (write.path.clone(), appended.length);
-    let mut writer = FileWriter::append(write, first, tail, bound);
-    if appended.again > 0 {
-        rewrite_snapshot_tail(inner, source, &mut writer, &appended).await?;
-    }
-    Ok((writer, appended))
+        Ok((writer, appended))
+    })
 }
 
 /// Copies the remaining bytes of a truncated block into a new block, because a snapshot still needs the original.

@@ -90,33 +90,35 @@ impl OpenWrite {
 
     /// Like [`create`](Self::create), but limits the new file's permissions to those of the named file in the same
     /// directory.
-    pub(crate) async fn create_replacing(
-        inner: &Arc<Inner>,
+    pub(crate) fn create_replacing<'a>(
+        inner: &'a Arc<Inner>,
         path: FsPath,
-        options: (&WriteOptions, &str),
+        options: (&'a WriteOptions, &'a str),
         allocate_first: bool,
-    ) -> Result<(Self, Option<AllocatedBlock>), ClientError> {
-        let trace = inner.metadata.new_trace();
-        let lease = Lease::hold(&inner.metadata);
-        // With a minimum replication above 1, a possibly unresponsive datanode is better than a pipeline that is
-        // certainly too short.
-        let may_exclude = allocate_first && inner.config.min_replication == 1;
-        let excluded_from_writes =
-            if may_exclude { inner.choice.excluded_from_writes() } else { Vec::new() };
-        let create =
-            |excluded| inner.metadata.create(&path, options, allocate_first, excluded, &trace);
-        let created = match create(&excluded_from_writes).await {
-            // Retry without exclusions: a possibly unresponsive datanode is better than none.
-            Err(ClientError::Refused(FsError::NoDatanodes { .. }))
-                if !excluded_from_writes.is_empty() =>
-            {
-                create(&[]).await?
-            }
-            created => created?,
-        };
-        let Created { inode, block_bytes, durability, first } = created;
-        let write = Self::new(inner, path, inode, block_bytes, durability, trace, lease);
-        Ok((write, first))
+    ) -> BoxFuture<'a, Result<(Self, Option<AllocatedBlock>), ClientError>> {
+        Box::pin(async move {
+            let trace = inner.metadata.new_trace();
+            let lease = Lease::hold(&inner.metadata);
+            // With a minimum replication above 1, a possibly unresponsive datanode is better than a pipeline that is
+            // certainly too short.
+            let may_exclude = allocate_first && inner.config.min_replication == 1;
+            let excluded_from_writes =
+                if may_exclude { inner.choice.excluded_from_writes() } else { Vec::new() };
+            let create =
+                |excluded| inner.metadata.create(&path, options, allocate_first, excluded, &trace);
+            let created = match create(&excluded_from_writes).await {
+                // Retry without exclusions: a possibly unresponsive datanode is better than none.
+                Err(ClientError::Refused(FsError::NoDatanodes { .. }))
+                    if !excluded_from_writes.is_empty() =>
+                {
+                    create(&[]).await?
+                }
+                created => created?,
+            };
+            let Created { inode, block_bytes, durability, first } = created;
+            let write = Self::new(inner, path, inode, block_bytes, durability, trace, lease);
+            Ok((write, first))
+        })
     }
 
     /// Opens a file for writing at its end, or after its first `truncate_to` bytes.
@@ -185,9 +187,9 @@ impl Drop for OpenWrite {
 type Answer = BoxFuture<'static, Result<WriteEvent, ClientError>>;
 
 /// The driver of one write.
-pub(crate) struct WriteDriver<S> {
+pub(crate) struct WriteDriver {
     write: OpenWrite,
-    supply: Arc<S>,
+    supply: Arc<dyn BlockProvider>,
     pipeline: WritePipeline,
     /// The length of the file before this write.
     behind: u64,
@@ -203,13 +205,13 @@ pub(crate) struct WriteDriver<S> {
     progress: Option<Progress>,
 }
 
-impl<S: BlockProvider + 'static> WriteDriver<S> {
+impl WriteDriver {
     /// Creates the driver. If `start` is inside a block, `tree` is the hash tree of that block's existing bytes.
     pub(crate) fn new(
         write: OpenWrite,
         start: WriteStart,
         tree: Option<BlockTree>,
-        supply: Arc<S>,
+        supply: Arc<dyn BlockProvider>,
         parallel: usize,
         progress: Option<Progress>,
     ) -> Self {
@@ -241,9 +243,9 @@ impl<S: BlockProvider + 'static> WriteDriver<S> {
     }
 
     /// Runs the write to completion. On any error, the write is aborted before the error is returned.
-    pub(crate) async fn run(self) -> Result<WriteReport, ClientError> {
+    pub(crate) fn run(self) -> BoxFuture<'static, Result<WriteReport, ClientError>> {
         let span = request_span(&self.write.trace, "write file");
-        self.run_inside().instrument(span).await
+        Box::pin(self.run_inside().instrument(span))
     }
 
     async fn run_inside(mut self) -> Result<WriteReport, ClientError> {
@@ -412,7 +414,7 @@ impl<S: BlockProvider + 'static> WriteDriver<S> {
             tracked.or_insert_with(|| Arc::new(Tracked::new(BlockTree::new(file_offset))));
         let watch = Watch {
             tracked: Arc::clone(tracked),
-            supply: Arc::clone(&self.supply) as Arc<dyn BlockProvider>,
+            supply: Arc::clone(&self.supply),
             progress: self.progress.clone(),
             index,
             events: self.events.0.clone(),

@@ -29,11 +29,9 @@ impl Client {
         let path = parse(path.as_ref())?;
         check_options(&options)?;
         let (write, first) = OpenWrite::create(self.inner(), path, &options, false).await?;
-        Box::pin(
-            WriteDriver::new(write, WriteStart::New { first }, None, Arc::new(Nothing), 1, None)
-                .run(),
-        )
-        .await
+        WriteDriver::new(write, WriteStart::New { first }, None, Arc::new(Nothing), 1, None)
+            .run()
+            .await
     }
 }
 

@@ -86,17 +86,19 @@ pub(crate) async fn put_file(
     put_opened(inner, Arc::new(LocalFile::open(source.to_owned())?), target, options).await
 }
 
-async fn put_opened(
+fn put_opened(
     inner: &Arc<Inner>,
     file: Arc<LocalFile>,
     target: FsPath,
     options: PutOptions,
-) -> Result<WriteReport, ClientError> {
-    let is_plain = !options.create.shared && options.create.replaces.is_none();
-    if options.resume != Resume::Never && is_plain {
-        return resumed::put(inner, file, target, options).await;
-    }
-    put_directly(inner, file, target, options).await
+) -> BoxFuture<'_, Result<WriteReport, ClientError>> {
+    Box::pin(async move {
+        let is_plain = !options.create.shared && options.create.replaces.is_none();
+        if options.resume != Resume::Never && is_plain {
+            return resumed::put(inner, file, target, options).await;
+        }
+        put_directly(inner, file, target, options).await
+    })
 }
 
 /// Writes the target directly, without a partial file.
@@ -126,7 +128,7 @@ async fn send(
 ) -> Result<WriteReport, ClientError> {
     let PutOptions { parallel, progress, .. } = options;
     let session = WriteDriver::new(write, start, None, Arc::new(supply), parallel, progress);
-    Box::pin(session.run()).await
+    session.run().await
 }
 
 /// Provides the blocks of a local file: all of them, or those that a resumed upload still lacks.

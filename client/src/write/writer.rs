@@ -92,7 +92,7 @@ impl FileWriter {
         let permits = Arc::new(Semaphore::new((bound / FRAME_PAYLOAD_BYTES as u64) as usize));
         let first_index = (length / block_bytes) as u32;
         let feed = Arc::new(WriteBuffer::new(Arc::clone(&permits), first_index, visible));
-        let session = WriteDriver::new(write, start, tree, Arc::clone(&feed), 1, None);
+        let session = WriteDriver::new(write, start, tree, feed.clone(), 1, None);
         let ended = Arc::clone(&feed);
         // Boxed, so that spawning moves a pointer instead of a future of several kilobytes.
         let run = Box::pin(async move {

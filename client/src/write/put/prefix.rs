@@ -11,6 +11,7 @@ use doldam_proto::digest::BlockTree;
 use doldam_proto::digest::file::FileTree;
 use doldam_proto::limits::{FRAME_PAYLOAD_BYTES, GROUP_BYTES};
 use doldam_runtime::tasks::run_blocking;
+use futures::future::BoxFuture;
 
 use super::{PutOptions, put_opened};
 use crate::Progress;
@@ -96,34 +97,36 @@ impl FileWriter {
 }
 
 /// Writes `file` sequentially, and then verifies that it still starts with the bytes that were written.
-async fn copy(
-    file: &Arc<LocalFile>,
-    writer: &mut FileWriter,
+fn copy<'a>(
+    file: &'a Arc<LocalFile>,
+    writer: &'a mut FileWriter,
     progress: Option<Progress>,
-) -> Result<(), ClientError> {
-    let mut tree = FileTree::new();
-    for offset in (0..file.bytes()).step_by(FRAME_PAYLOAD_BYTES) {
-        let file = Arc::clone(file);
-        let read = run_blocking(move || {
-            let length = (file.bytes() - offset).min(FRAME_PAYLOAD_BYTES as u64);
-            let (mut chunk, mut piece) = (vec![0; length as usize], BlockTree::new(offset));
-            file.read(offset, &mut chunk)?;
-            for group in chunk.chunks(GROUP_BYTES as usize) {
-                piece.push_group(group);
+) -> BoxFuture<'a, Result<(), ClientError>> {
+    Box::pin(async move {
+        let mut tree = FileTree::new();
+        for offset in (0..file.bytes()).step_by(FRAME_PAYLOAD_BYTES) {
+            let file = Arc::clone(file);
+            let read = run_blocking(move || {
+                let length = (file.bytes() - offset).min(FRAME_PAYLOAD_BYTES as u64);
+                let (mut chunk, mut piece) = (vec![0; length as usize], BlockTree::new(offset));
+                file.read(offset, &mut chunk)?;
+                for group in chunk.chunks(GROUP_BYTES as usize) {
+                    piece.push_group(group);
+                }
+                Ok::<_, ClientError>((chunk, piece.digest()))
+            });
+            let (chunk, digest) =
+                read.await.map_err(|_| ClientError::Stopped { operation: "put" })??;
+            if let Some(digest) = digest {
+                tree.push(&digest);
             }
-            Ok::<_, ClientError>((chunk, piece.digest()))
-        });
-        let (chunk, digest) =
-            read.await.map_err(|_| ClientError::Stopped { operation: "put" })??;
-        if let Some(digest) = digest {
-            tree.push(&digest);
+            writer.write_chunk(&chunk).await?;
+            if let Some(progress) = &progress {
+                progress(chunk.len() as u64);
+            }
         }
-        writer.write_chunk(&chunk).await?;
-        if let Some(progress) = &progress {
-            progress(chunk.len() as u64);
-        }
-    }
-    file.verify(tree.finish()).await
+        file.verify(tree.finish()).await
+    })
 }
 
 /// Returns the progress callback for one attempt. It reports only the bytes beyond the `furthest` point of earlier
