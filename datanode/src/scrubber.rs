@@ -98,7 +98,7 @@ impl Scrubber {
                 Step::PassDone => {
                     let folder = self.volume.layout().root().display();
                     let (passes, bytes) = (self.position.passes, self.position.pass_bytes);
-                    info!(%folder, passes, bytes, "finished a scrub pass over a data directory");
+                    info!(directory = %folder, passes, bytes, "finished a scrub pass over a data directory");
                     self.save().await;
                 }
                 Step::Wait(wait) => self.pause(wait.min(POLL_INTERVAL)).await,
@@ -185,7 +185,7 @@ impl Scrubber {
         let saved = run_blocking(move || save_position(&volume, &position)).await;
         if let Ok(Err(cause)) = saved {
             let folder = self.volume.layout().root().display();
-            warn!(%folder, %cause, "cannot save the scrubber's position");
+            warn!(directory = %folder, %cause, "cannot save the scrubber's position");
         }
     }
 

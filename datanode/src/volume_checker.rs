@@ -123,7 +123,7 @@ impl Watch {
         let taken_out = run_blocking(move || store.withdraw_replicas(index)).await;
         let replicas = taken_out.unwrap_or_default();
         let folder = self.volume.layout().root().display();
-        warn!(%folder, replicas, "its replicas are unavailable; the namenode re-replicates them");
+        warn!(directory = %folder, replicas, "its replicas are unavailable; the namenode re-replicates them");
         if self.node.store.volumes().iter().all(|volume| volume.has_failed()) {
             error!("every data directory has failed: this datanode accepts no blocks");
         }
@@ -141,7 +141,7 @@ impl Watch {
         match is_ours {
             Ok(Ok(())) => {}
             Ok(Err(cause)) => {
-                return warn!(%folder, %cause, "a failed data directory is also unreadable");
+                return warn!(directory = %folder, %cause, "a failed data directory is also unreadable");
             }
             Err(Silent) => return,
         }
@@ -167,7 +167,7 @@ impl Watch {
                 Ok(None) | Err(Silent) => break,
             }
         }
-        info!(%folder, vouched, unreadable, "searched a failed data directory for last replicas");
+        info!(directory = %folder, vouched, unreadable, "searched a failed data directory for last replicas");
     }
 }
 

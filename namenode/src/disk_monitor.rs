@@ -29,7 +29,7 @@ pub(crate) async fn watch(disk: Arc<dyn Disk>, folder: PathBuf, metrics: Arc<Met
             Err(cause) => {
                 if !is_failing {
                     let folder = folder.display();
-                    warn!(%folder, %cause, "cannot determine the free space on the namenode's disk");
+                    warn!(directory = %folder, %cause, "cannot determine the free space on the namenode's disk");
                 }
                 is_failing = true;
             }

@@ -27,7 +27,7 @@ impl fmt::Display for ReadyRecord {
         write!(formatter, "{} ready at {}", self.ready, self.address)?;
         if let Some(http) = &self.http {
             let scheme = if self.https { "https" } else { "http" };
-            write!(formatter, ", page at {scheme}://{http}/")?;
+            write!(formatter, ", web UI at {scheme}://{http}/")?;
         }
         if let Some(metrics) = &self.metrics {
             write!(formatter, ", metrics at http://{metrics}/metrics")?;

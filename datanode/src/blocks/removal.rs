@@ -51,7 +51,7 @@ impl BlockStore {
         self.evict_handle(key);
         let volume = self.volume(replica.volume);
         warn!(block = %key.block, generation = %key.generation,
-            folder = %volume.layout().root().display(), what, "quarantined a corrupt replica");
+            directory = %volume.layout().root().display(), what, "quarantined a corrupt replica");
         let name = ReplicaName::whole(key, replica.length);
         if let Err(failure) = move_files(volume, &name, Place::Blocks, Place::Quarantine) {
             // The inventory already marks the replica as corrupt. After a restart, the corruption will be detected

@@ -133,7 +133,7 @@ pub(crate) fn open_layouts(
     for (volume, found) in opened {
         if found != Some(identity) && !volume.has_failed() {
             let root = volume.layout().root().to_owned();
-            info!(folder = %root.display(), node = %identity.node, "setting up a data directory");
+            info!(directory = %root.display(), node = %identity.node, "setting up a data directory");
             let discarded = if found.is_none() { volume.discard_log() } else { Ok(()) };
             let discarded = discarded.map_err(FolderError::io("removing an old small-block log"));
             match discarded.and_then(|()| volume.adopt(&identity)) {

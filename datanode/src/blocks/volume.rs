@@ -183,7 +183,7 @@ impl Volume {
         index: VolumeIndex,
         why: String,
     ) -> Self {
-        error!(folder = %layout.root().display(), why, "skipping a data directory");
+        error!(directory = %layout.root().display(), why, "skipping a data directory");
         let volume = Self::of(disk, layout, index, 0);
         *volume.failure.lock() = Some(Failure { why, silent: false });
         volume
@@ -347,7 +347,7 @@ impl Volume {
         let mut failure = self.failure.lock();
         if !failure.as_ref().is_some_and(|failure| failure.silent) {
             let folder = self.layout.root().display();
-            error!(%folder, ?waited, "data directory is unresponsive; marked as failed");
+            error!(directory = %folder, ?waited, "data directory is unresponsive; marked as failed");
             *failure = Some(Failure { why: format!("no response for {waited:?}"), silent: true });
         }
     }
@@ -424,7 +424,7 @@ impl Volume {
         let mut failure = self.failure.lock();
         if failure.is_none() {
             let folder = self.layout.root().display();
-            error!(%folder, during, %cause, "data directory failed; it accepts no more blocks");
+            error!(directory = %folder, during, %cause, "data directory failed; it accepts no more blocks");
             *failure = Some(Failure { why: format!("{during}: {cause}"), silent: false });
         }
     }

@@ -188,10 +188,10 @@ fn datanodes(status: &ClusterStatus) -> String {
     table(header, rows.collect(), &[0, 4, 5, 6, 7, 8, 9])
 }
 
-/// Formats the period within which the block scanner has verified all of a datanode's replicas, or "not yet" before its
-/// first complete pass.
+/// Formats how long ago the block scanner verified a datanode's least recently verified replica, or "not yet" before
+/// its first complete pass.
 fn verified(passes: u64, oldest_secs: u64) -> String {
-    if passes == 0 { "not yet".to_owned() } else { format!("in {}", human_age(oldest_secs)) }
+    if passes == 0 { "not yet".to_owned() } else { format!("{} ago", human_age(oldest_secs)) }
 }
 
 #[cfg(test)]
@@ -232,7 +232,7 @@ pub(crate) mod tests {
     fn what_was_never_verified_as_a_whole_is_told_apart() {
         assert_eq!(verified(0, 0), "not yet");
         assert_eq!(verified(0, 50), "not yet");
-        assert_eq!(verified(1, 0), "in 0 s");
-        assert_eq!(verified(9, 7_300), "in 2 h");
+        assert_eq!(verified(1, 0), "0 s ago");
+        assert_eq!(verified(9, 7_300), "2 h ago");
     }
 }

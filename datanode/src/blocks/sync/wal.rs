@@ -212,7 +212,7 @@ impl Volume {
 
     fn log_failed(&self, cause: io::Error) -> Phase {
         let folder = self.layout().root();
-        warn!(folder = %folder.display(), %cause, "the small-block log failed; it is disabled until the next start");
+        warn!(directory = %folder.display(), %cause, "the small-block log failed; it is disabled until the next start");
         self.note_error(&StoreError::disk(folder, "writing the small-block log")(cause));
         Phase::Off
     }
@@ -244,7 +244,8 @@ impl Volume {
             }
             Err(cause) => {
                 let folder = self.layout().root().display();
-                info!(%folder, %cause, "cannot create the small-block log; small blocks are synced individually");
+                info!(directory = %folder, %cause,
+                    "cannot create the small-block log; small blocks are synced individually");
                 Phase::Off
             }
         };

@@ -91,7 +91,7 @@ pub(crate) fn replay(volume: &Volume) -> io::Result<()> {
     }
     if count > 0 {
         let folder = volume.layout().root().display();
-        info!(%folder, blocks = count, "restored replicas from the small-block log");
+        info!(directory = %folder, blocks = count, "restored replicas from the small-block log");
     }
     Ok(())
 }
