@@ -12,6 +12,7 @@ use doldam_proto::wire::order::Kind;
 use doldam_proto::wire::{DatanodeMessage, NamenodeMessage, RegisterRequest, RegisterResponse};
 use doldam_runtime::Seams;
 use doldam_runtime::clock::ManualClock;
+use doldam_runtime::disk::{Disk, RealDisk};
 use doldam_runtime::net::{Net, RealNet};
 use doldam_runtime::tasks::BackgroundTasks;
 use parking_lot::Mutex;
@@ -180,7 +181,7 @@ async fn start(namenode: &FakeNamenode) -> Datanode {
 /// Creates a data directory with replicas of blocks 1 to `count`.
 fn folder_with(count: u64) -> TempDir {
     let dir = tempfile::tempdir().unwrap();
-    let store = open_store(Arc::new(doldam_runtime::disk::RealDisk), &[dir.path()]);
+    let store = open_store(Arc::new(RealDisk), &[dir.path()]);
     for block in 1..=count {
         store_block(&store, key(block), &bytes(1000 + block as usize), true);
     }
@@ -196,7 +197,15 @@ impl Drop for Datanode {
 impl Datanode {
     async fn stop(self) -> TempDir {
         self.tasks.shutdown(LONG).await.unwrap();
-        std::mem::replace(&mut { self }.dir, tempfile::tempdir().unwrap())
+        let dir = std::mem::replace(&mut { self }.dir, tempfile::tempdir().unwrap());
+        // A disk check that is in progress outlives the shutdown, and keeps the directory locked.
+        soon(async {
+            while RealDisk.lock_dir(dir.path()).is_err() {
+                tokio::time::sleep(Duration::from_millis(2)).await;
+            }
+        })
+        .await;
+        dir
     }
 }
 
