@@ -9,7 +9,7 @@ use doldam_proto::id::{ClusterId, NodeId, NodeUuid};
 use doldam_runtime::Seams;
 use doldam_runtime::descriptors::{self, Budget};
 use doldam_runtime::http;
-use doldam_runtime::net::Listener;
+use doldam_runtime::net::{BoxFuture, Listener};
 use doldam_runtime::planted::{Bug, is_planted};
 use doldam_runtime::security::secret_file::FileError;
 use doldam_runtime::tasks::{BackgroundTasks, DataRuntimes, run_blocking};
@@ -148,6 +148,24 @@ impl std::fmt::Debug for DatanodeHandle {
 /// # Errors
 /// Fails if a setting is invalid, a data directory cannot be used, or an address cannot be bound.
 pub async fn run(
+    config: DatanodeConfig,
+    seams: Seams,
+    tasks: &BackgroundTasks,
+) -> Result<DatanodeHandle, DatanodeError> {
+    start_boxed(config, seams, tasks).await
+}
+
+/// An `async fn` is compiled in each crate that awaits it, with all tasks that it spawns. This function keeps the
+/// datanode's code in this crate.
+fn start_boxed(
+    config: DatanodeConfig,
+    seams: Seams,
+    tasks: &BackgroundTasks,
+) -> BoxFuture<'_, Result<DatanodeHandle, DatanodeError>> {
+    Box::pin(start(config, seams, tasks))
+}
+
+async fn start(
     config: DatanodeConfig,
     seams: Seams,
     tasks: &BackgroundTasks,

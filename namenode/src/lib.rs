@@ -29,7 +29,7 @@ use doldam_proto::id::ClusterId;
 use doldam_proto::wire::GroupView;
 use doldam_runtime::Seams;
 use doldam_runtime::http::{self, Listeners, Router};
-use doldam_runtime::net::Listener;
+use doldam_runtime::net::{BoxFuture, Listener};
 use doldam_runtime::security::Identity;
 use doldam_runtime::tasks::BackgroundTasks;
 use doldam_runtime::user::system_user;
@@ -163,6 +163,26 @@ pub async fn run(
 /// # Errors
 /// As [`run`].
 pub async fn run_with(
+    config: NamenodeConfig,
+    seams: Seams,
+    tasks: &BackgroundTasks,
+    routes: Option<Router>,
+) -> Result<NamenodeHandle, NamenodeError> {
+    start_boxed(config, seams, tasks, routes).await
+}
+
+/// An `async fn` is compiled in each crate that awaits it, with all tasks that it spawns. This function keeps the
+/// namenode's code in this crate.
+fn start_boxed(
+    config: NamenodeConfig,
+    seams: Seams,
+    tasks: &BackgroundTasks,
+    routes: Option<Router>,
+) -> BoxFuture<'_, Result<NamenodeHandle, NamenodeError>> {
+    Box::pin(start(config, seams, tasks, routes))
+}
+
+async fn start(
     config: NamenodeConfig,
     seams: Seams,
     tasks: &BackgroundTasks,

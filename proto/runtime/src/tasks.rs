@@ -26,6 +26,8 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{Instrument, Span, debug, error, error_span};
 
+use crate::net::BoxFuture;
+
 pub use condvar::Signal;
 pub use data_runtimes::DataRuntimes;
 pub use inline::run_blocking;
@@ -143,13 +145,16 @@ impl BackgroundTasks {
         F: Future<Output = Result<(), E>> + Send + 'static,
         E: Display + Send,
     {
-        let name = name.into();
-        let span = error_span!("task", %name);
-        let watch = self.watch(name, true);
+        let (watch, span) = self.watch_critical(name.into());
         let watched = async move {
             watch.report(&task.await);
         };
-        self.track(watched.instrument(span));
+        self.track(Box::pin(watched.instrument(span)));
+    }
+
+    fn watch_critical(&self, name: TaskName) -> (Watch, Span) {
+        let span = error_span!("task", %name);
+        (self.watch(name, true), span)
     }
 
     /// Spawns a non-critical task, such as the handler of one connection. A panic in it is logged.
@@ -158,13 +163,14 @@ impl BackgroundTasks {
         F: Future<Output = ()> + Send + 'static,
     {
         let watch = self.watch(name.into(), false);
-        self.track(async move {
+        self.track(Box::pin(async move {
             task.await;
             watch.end();
-        });
+        }));
     }
 
-    fn track<F: Future<Output = ()> + Send + 'static>(&self, task: F) {
+    /// Takes a boxed task, because tokio's task code would otherwise be compiled again for each type of future.
+    fn track(&self, task: BoxFuture<'static, ()>) {
         if inline::is_entered() {
             // All simulated processes share one runtime, so a killed process's tasks must be cancelled explicitly.
             let abandoned = self.shared.abandoned.clone();
@@ -366,8 +372,13 @@ where
     F: Future + Send + 'static,
     F::Output: Send,
 {
-    let panic_log = PanicLog { name: name.into(), ended: false };
-    #[expect(clippy::disallowed_methods, reason = "this is the door")]
+    spawn_boxed(name.into(), Box::pin(task))
+}
+
+/// Spawns a boxed task, so that tokio's task code is compiled once for each type of output.
+fn spawn_boxed<T: Send + 'static>(name: TaskName, task: BoxFuture<'static, T>) -> JoinHandle<T> {
+    let panic_log = PanicLog { name, ended: false };
+    #[expect(clippy::disallowed_methods, reason = "the only place that may spawn a detached task")]
     tokio::spawn(async move {
         let output = task.await;
         panic_log.end();

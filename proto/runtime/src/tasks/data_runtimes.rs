@@ -55,19 +55,15 @@ impl DataRuntimes {
         F: Future<Output = ()> + Send + 'static,
     {
         let watch = self.tasks.watch(name.into(), false);
-        if inline::is_entered() {
-            // The simulator has only one runtime. Track the task, so that it ends when its simulated process is killed.
-            self.tasks.track(async move {
-                make().await;
-                watch.end();
-            });
-            return;
-        }
-        let lane = self.least_busy();
         let task = async move {
             make().await;
             watch.end();
         };
+        if inline::is_entered() {
+            // The simulator has only one runtime. Track the task, so that it ends when its simulated process is killed.
+            return self.tasks.track(Box::pin(task));
+        }
+        let lane = self.least_busy();
         lane.tracker.spawn_on(task, &lane.handle);
     }
 

@@ -24,7 +24,9 @@ pub use simulated::{Entered, Pace, enter};
 pub fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> impl Future<Output = Result<T, JoinError>> + Send {
-    let begun = if is_entered() { Err(work) } else { Ok(tokio::task::spawn_blocking(work)) };
+    // Boxed, so that tokio's task code is compiled once for each type of result, not for each closure.
+    let spawn = tokio::task::spawn_blocking::<Box<dyn FnOnce() -> T + Send>, T>;
+    let begun = if is_entered() { Err(work) } else { Ok(spawn(Box::new(work))) };
     async move {
         match begun {
             Ok(running) => running.await,
