@@ -94,8 +94,9 @@ async fn a_second_upload_to_a_path_is_refused_and_leaves_the_first_intact() {
     let (client, content) = (server.cluster.client().await, bytes(2, 2 * MIB));
     let mut first = server.begin("PUT /d/f?op=CREATE&data=true", "", content.len()).await;
     first.write_all(&content[..content.len() - 1]).await.unwrap();
-    // The parent directory is created atomically with the file's lease, so it shows that the upload has begun.
-    server.cluster.until("the upload has begun", || async { client.stat("/d").await.ok() }).await;
+    // The upload creates the parent before it reserves the path. The parent then counts the unfinished write.
+    let is_reserved = || async { client.stat("/d").await.ok()?.below.filter(|it| it.writes == 1) };
+    server.cluster.until("the first upload has reserved the path", is_reserved).await;
     let second = server.failure("PUT /d/f?op=CREATE&overwrite=true").await;
     assert_eq!(second, "403 AlreadyBeingCreatedException");
     first.write_all(&content[content.len() - 1..]).await.unwrap();
