@@ -21,6 +21,10 @@ block_report_interval = \"2s\"
 /// namenode was down is cleaned up only when its lease expires.
 pub const SHORT_LEASES: &str = "lease_soft = \"5s\"\nlease_hard = \"15s\"";
 
+/// For tests that need the leader to stay, or a handover to succeed at the first attempt. A busy machine can exceed the
+/// default election timeout, which also limits a handover.
+pub const STABLE_LEADER: &str = "election_timeout = \"3s\"";
+
 /// Describes a cluster to start: the servers' data directories, settings and network.
 #[derive(Debug)]
 #[must_use = "nothing starts before `Cluster::start_as`"]

@@ -133,10 +133,11 @@ async fn the_last_copy_is_kept_though_it_is_bad_and_never_read() {
     assert!(!error.is_not_found(), "it is there, but bad: {error}");
     // The block has no intact replica, so `fsck` must report a problem.
     cluster.wait_until_fsck("/only", 1).await;
-    let kept = files_below(dir)
-        .into_iter()
-        .filter(|path| path.metadata().is_ok_and(|file| file.len() == 100_000));
-    assert_eq!(kept.count(), 1, "a bad last copy is better than none: it is kept for people");
+    // The datanode may be moving the replica to quarantine, and a listing misses it during the move.
+    let is_replica = |path: &PathBuf| path.metadata().is_ok_and(|file| file.len() == 100_000);
+    let is_kept =
+        || async { (files_below(dir).into_iter().filter(is_replica).count() == 1).then_some(()) };
+    cluster.until("the corrupt last replica is kept", is_kept).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,19 +1,20 @@
 //! Tests that jumps of the wall clock, in either direction, do not affect an in-process cluster. Wall time is only
 //! informational and must not drive any decision.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use doldam_client::{Client, NodeState};
 use doldam_datanode::DatanodeConfig;
-use doldam_integration_tests::cluster::DEADLINE;
 use doldam_integration_tests::cluster::content::bytes;
+use doldam_integration_tests::cluster::{DEADLINE, POLL_INTERVAL};
 use doldam_namenode::NamenodeConfig;
 use doldam_runtime::Seams;
 use doldam_runtime::clock::{Clock, SystemClock, Uptime};
 use doldam_runtime::config::ByteSize;
+use doldam_runtime::disk::{Disk, RealDisk};
 use doldam_runtime::tasks::BackgroundTasks;
 use tokio::io::AsyncWriteExt;
 
@@ -40,6 +41,7 @@ impl Clock for JumpingClock {
 struct InProcess {
     tasks: BackgroundTasks,
     address: String,
+    datanode_dirs: [PathBuf; 3],
 }
 
 /// Starts a namenode and three datanodes with their data directories under `dir`.
@@ -54,9 +56,10 @@ async fn start(dir: &Path, seams: &Seams) -> InProcess {
     };
     let namenode = doldam_namenode::run(config, seams.clone(), &tasks).await.unwrap();
     let address = namenode.local_addr().to_owned();
-    for index in 0..3 {
+    let datanode_dirs = [0, 1, 2].map(|index| dir.join(format!("datanode-{index}")));
+    for dir in &datanode_dirs {
         let config = DatanodeConfig {
-            dirs: vec![dir.join(format!("datanode-{index}"))],
+            dirs: vec![dir.clone()],
             listen: listen.clone(),
             namenodes: vec![address.clone()],
             data_threads: 1,
@@ -65,7 +68,20 @@ async fn start(dir: &Path, seams: &Seams) -> InProcess {
         let datanode = doldam_datanode::run(config, seams.clone(), &tasks).await.unwrap();
         tokio::time::timeout(DEADLINE, datanode.registered()).await.unwrap();
     }
-    InProcess { tasks, address }
+    let cluster = InProcess { tasks, address, datanode_dirs };
+    // A registered datanode becomes live with a later heartbeat.
+    let client = cluster.client().await;
+    wait_until("all datanodes are live", async || all_are_live(&client).await).await;
+    cluster
+}
+
+async fn wait_until(what: &str, holds: impl AsyncFn() -> bool) {
+    let polling = async {
+        while !holds().await {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    };
+    tokio::time::timeout(DEADLINE, polling).await.expect(what);
 }
 
 impl InProcess {
@@ -75,6 +91,10 @@ impl InProcess {
 
     async fn stop(self) {
         self.tasks.shutdown(DEADLINE).await.unwrap();
+        // A disk check that is in progress outlives the shutdown, and keeps its directory locked.
+        for dir in &self.datanode_dirs {
+            wait_until("the directory is unlocked", async || RealDisk.lock_dir(dir).is_ok()).await;
+        }
     }
 }
 

@@ -208,8 +208,10 @@ async fn a_new_empty_node_is_filled_by_balancing_and_nothing_is_lost_on_the_way(
     // MiB as the threshold.
     let full = cluster
         .until("what is stored is reported", || async {
-            let full = node(&cluster, 0).await;
-            (full.used >= 48 * MIB).then_some(full)
+            // The balancer needs the usage of all three, and each reports its own.
+            let mut full = cluster.report().await?.datanodes;
+            full.retain(|node| node.used >= 48 * MIB);
+            (full.len() == 3).then(|| full.remove(0))
         })
         .await;
     let percent = (8 * MIB) as f64 * 100.0 / (full.used + full.available) as f64;

@@ -129,6 +129,7 @@ async fn datanodes_outlast_a_namenode_on_an_empty_directory() {
     fs::remove_dir_all(&dir).unwrap();
     fs::rename(&aside, &dir).unwrap();
     cluster.namenode.restart();
+    cluster.until("the namenode responds", || cluster.report()).await;
     // The datanodes have reached their maximum reconnect backoff, and this write must wait for them.
     put(&cluster, "/after", "3");
     let written = cluster.fsck("/after").await.unwrap().remove(0);

@@ -72,9 +72,11 @@ async fn damage_in_checkpointed_journal_records_does_not_prevent_a_start() {
     let mut cluster = stopped_namenode(Layout::new(0)).await;
     damage(&cluster.folder().join("namenode/journal/0000000000000001.journal"));
     cluster.namenode.restart();
+    cluster.wait_until_live(0).await;
     cluster.doldam_ok(&["mkdir", "/entry-0150/later"]);
     cluster.namenode.kill();
     cluster.namenode.restart();
+    cluster.wait_until_live(0).await;
     cluster.doldam_ok(&["stat", "/entry-0150/later"]);
     assert!(cluster.namenode.log().contains("the checkpoint covers these records"));
 }

@@ -6,7 +6,7 @@ use doldam_hadoop::rpc::{CallId, FRAME_BYTES_MAX};
 use doldam_hadoop::wire::{self, response_header::Outcome};
 use doldam_integration_tests::cluster::Cluster;
 use doldam_integration_tests::cluster::content::bytes;
-use doldam_integration_tests::cluster::layout::Layout;
+use doldam_integration_tests::cluster::layout::{Layout, STABLE_LEADER};
 use doldam_integration_tests::hadoop_client::connection::Connection;
 use doldam_integration_tests::hadoop_client::{Client, CreateOptions, encode};
 use doldam_proto::limits::BLOCK_BYTES_MAX;
@@ -208,7 +208,7 @@ async fn invalid_requests_and_unknown_methods_are_refused_and_keep_the_connectio
 
 #[tokio::test(flavor = "multi_thread")]
 async fn followers_refuse_calls_and_a_retry_applies_once_across_a_failover() {
-    let mut cluster = Cluster::start_as(Layout::new(1).namenodes(3)).await;
+    let mut cluster = Cluster::start_as(Layout::new(1).namenodes(3).settings(STABLE_LEADER)).await;
     let leader = cluster.wait_for_leader(&[0, 1, 2]).await;
     let followers = [(leader + 1) % 3, (leader + 2) % 3];
     let mut follower = log_in(&cluster.namenodes[followers[0]].address).await;

@@ -3,6 +3,7 @@
 use std::fs;
 
 use doldam_integration_tests::cluster::Cluster;
+use doldam_integration_tests::cluster::layout::STABLE_LEADER;
 use serde_json::Value;
 
 use super::{
@@ -12,7 +13,7 @@ use super::{
 
 #[tokio::test(flavor = "multi_thread")]
 async fn handovers_and_a_rolling_restart_fail_no_operation() {
-    let mut cluster = Cluster::start_as(layout(3)).await;
+    let mut cluster = Cluster::start_as(layout(3).settings(STABLE_LEADER)).await;
     let (before, writers) = (members(&cluster), Writers::start(&cluster).await);
     let [handover] = &records(&cluster, &["admin", "handover"])[..] else { panic!("one record") };
     assert_ne!(handover["from"], handover["to"]);

@@ -1,5 +1,6 @@
 //! Tests every block operation with every kind of invalid block token.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -156,8 +157,19 @@ fn caller(cluster: &Cluster) -> Caller {
     Caller(client_net(&own), own.cluster)
 }
 
-fn stored_files(cluster: &Cluster) -> usize {
-    cluster.datanodes.iter().map(|node| files_below(&node.dir).len()).sum()
+/// Each datanode's address, with every block of which it has a file. A count of files would not do: datanodes create
+/// and rename files in the background.
+fn stored_blocks(cluster: &Cluster) -> BTreeSet<(&str, String)> {
+    let mut blocks = BTreeSet::new();
+    for node in &cluster.datanodes {
+        for place in ["writing", "blocks", "quarantine", "trash"] {
+            for file in files_below(&node.dir.join(place)) {
+                let name = file.file_name().unwrap().to_str().unwrap();
+                blocks.insert((&*node.address, name.split('_').next().unwrap().to_owned()));
+            }
+        }
+    }
+    blocks
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -174,7 +186,7 @@ async fn every_block_operation_needs_its_own_token() {
     let mut issued = Vec::new();
     for operation in OPERATIONS {
         let (own, alien) = (target(&cluster, operation).await, target(&foreign, operation).await);
-        let (files, wanted) = (stored_files(&cluster), || request(operation, own.id));
+        let (blocks, wanted) = (stored_blocks(&cluster), || request(operation, own.id));
         let with = |token: &[u8]| Target { token: token.to_vec().into(), ..own.clone() };
         Caller(Arc::new(RealNet), tls.1).expect(&own, wanted(), "accepts only TLS").await;
         tls.expect(&with(b""), wanted(), "no block token").await;
@@ -192,7 +204,7 @@ async fn every_block_operation_needs_its_own_token() {
             reasons.push(tls.refusal(&there, request(operation, alien.id)).await.unwrap());
         }
         assert_contains(&reasons.concat(), "invalid signature");
-        assert_eq!(stored_files(&cluster), files, "a refused {operation} created a file");
+        assert_eq!(stored_blocks(&cluster), blocks, "a refused {operation} created a file");
         issued.push((operation, own));
     }
 

@@ -125,6 +125,8 @@ async fn the_audit_log_names_users_and_refusals_and_no_file_reveals_a_secret() {
     let misplaced = cluster.doldam(&["--credentials", &key.key.expose(), "ls", "/"]);
     fs::write(directory.path().join("error"), misplaced.stderr).unwrap();
     assert!(cluster.namenode.stop());
+    // A running datanode could rename a file between the listing and the read below.
+    cluster.datanodes.iter_mut().for_each(|node| node.server.kill());
 
     let text = fs::read_to_string(&audit).unwrap();
     let lines: Vec<Value> = text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
