@@ -11,18 +11,24 @@
 //! - A **power failure** after that discards the unsynced changes ([`UnreliableDisk::lose_power`]).
 //!
 //! [`survival`] tracks which changes survive a power failure. It loses as much as the contract of [`Disk`] allows.
+//!
+//! A test can also select operations by kind and path ([`UnreliableDisk::fail`]), or block syncs and direct writes.
 
 mod survival;
+mod targeted;
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use parking_lot::Mutex;
+use parking_lot::{Condvar, Mutex};
 pub use survival::{Bytes, Names};
 use survival::{FileId, Survival};
+pub use targeted::Operation;
+use targeted::Targeted;
 
-use super::{DirEntry, DirLock, Disk, DiskFile, OpenMode, RealDisk, Space};
+use super::direct::{ALIGNMENT, is_aligned};
+use super::{DirEntry, DirLock, Disk, DiskFile, OpenMode, RealDisk, Space, Usage};
 
 /// The error number `EIO`: an I/O error.
 pub const EIO: i32 = 5;
@@ -59,7 +65,7 @@ pub enum Fault {
 
 /// Classifies a disk operation, to decide which faults can affect it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum OperationKind {
+enum Effect {
     /// The operation only reads.
     Look,
     /// The operation modifies the disk and may need free space.
@@ -82,8 +88,11 @@ pub struct UnreliableDisk {
 }
 
 struct Shared {
-    root: PathBuf,
+    /// The directory whose durable state is tracked, if any.
+    root: Option<PathBuf>,
     state: Mutex<State>,
+    /// Wakes blocked syncs and direct writes.
+    released: Condvar,
 }
 
 struct State {
@@ -98,6 +107,7 @@ struct State {
     fault: Option<Fault>,
     crashed: bool,
     survival: Survival,
+    targeted: Targeted,
 }
 
 impl UnreliableDisk {
@@ -106,17 +116,29 @@ impl UnreliableDisk {
     /// # Errors
     /// Fails if the directory cannot be read.
     pub fn over(root: &Path) -> io::Result<Self> {
-        let survival = Survival::of(root)?;
+        Ok(Self::new(Some(root.to_owned()), Survival::of(root)?))
+    }
+
+    /// Creates a disk for any directory that does not track what is durable. Its syncs cost nothing, but it cannot
+    /// [lose power](Self::lose_power). It does not support preallocation, and panics on unaligned direct I/O.
+    pub fn untracked() -> Self {
+        Self::new(None, Survival::default())
+    }
+
+    fn new(root: Option<PathBuf>, survival: Survival) -> Self {
         let state = State {
-            below: root.to_owned(),
+            below: root.clone().unwrap_or_default(),
             available: TOTAL_BYTES / 2,
             operations: 0,
             changes: 0,
             fault: None,
             crashed: false,
             survival,
+            targeted: Targeted::default(),
         };
-        Ok(Self { shared: Arc::new(Shared { root: root.to_owned(), state: Mutex::new(state) }) })
+        Self {
+            shared: Arc::new(Shared { root, state: Mutex::new(state), released: Condvar::new() }),
+        }
     }
 
     /// Restricts operation counting and fault injection to the directory `folder` and its descendants.
@@ -152,7 +174,9 @@ impl UnreliableDisk {
 
     /// Removes the planned fault, so that operations succeed again. This does not undo a crash.
     pub fn heal(&self) {
-        self.shared.state.lock().fault = None;
+        let mut state = self.shared.state.lock();
+        state.fault = None;
+        state.targeted.heal();
     }
 
     /// Returns whether the planned crash has happened.
@@ -164,11 +188,12 @@ impl UnreliableDisk {
     /// cannot be used afterwards.
     ///
     /// # Errors
-    /// Fails if the real disk fails.
+    /// Fails if the real disk fails, or this disk is [untracked](Self::untracked).
     pub fn lose_power(&self, names: Names, bytes: Bytes) -> io::Result<()> {
+        let root = self.shared.root.as_ref().ok_or(io::ErrorKind::Unsupported)?;
         let mut state = self.shared.state.lock();
         state.crashed = true;
-        state.survival.leave(&self.shared.root, names, bytes)
+        state.survival.leave(root, names, bytes)
     }
 }
 
@@ -184,26 +209,27 @@ pub fn flip_bit(path: &Path, byte: u64, bit: u8) -> io::Result<()> {
 }
 
 impl Shared {
-    fn enter(&self, path: &Path, need: OperationKind) -> io::Result<()> {
-        match self.judge(path, need)? {
+    fn enter(&self, path: &Path, operation: Operation) -> io::Result<()> {
+        match self.judge(path, operation)? {
             Verdict::Pass => Ok(()),
             Verdict::Torn(cause) => Err(cause),
         }
     }
 
-    fn judge(&self, path: &Path, need: OperationKind) -> io::Result<Verdict> {
+    fn judge(&self, path: &Path, operation: Operation) -> io::Result<Verdict> {
         let mut state = self.state.lock();
         if state.crashed {
             return Err(crash());
         }
+        state.targeted.check(operation, path)?;
         if !path.starts_with(&state.below) {
             return Ok(Verdict::Pass);
         }
-        let number = state.operations;
+        let (number, effect) = (state.operations, operation.effect());
         state.operations += 1;
-        let change = (need != OperationKind::Look).then_some(state.changes);
+        let change = (effect != Effect::Look).then_some(state.changes);
         state.changes += u64::from(change.is_some());
-        let strikes = |errno| errno != ENOSPC || need == OperationKind::Room;
+        let strikes = |errno| errno != ENOSPC || effect == Effect::Room;
         match state.fault {
             Some(Fault::Once { at, errno }) if at == number && strikes(errno) => {
                 Err(io::Error::from_raw_os_error(errno))
@@ -221,8 +247,12 @@ impl Shared {
         }
     }
 
-    fn survival<T>(&self, change: impl FnOnce(&mut Survival) -> T) -> T {
-        change(&mut self.state.lock().survival)
+    fn is_tracked(&self) -> bool {
+        self.root.is_some()
+    }
+
+    fn survival<T>(&self, change: impl FnOnce(&mut Survival) -> T) -> Option<T> {
+        self.is_tracked().then(|| change(&mut self.state.lock().survival))
     }
 }
 
@@ -234,78 +264,89 @@ fn crash() -> io::Error {
 
 impl Disk for UnreliableDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn DiskFile>> {
-        let need =
-            if mode == OpenMode::CreateNew { OperationKind::Room } else { OperationKind::Look };
-        self.shared.enter(path, need)?;
+        let operation =
+            if mode == OpenMode::CreateNew { Operation::Create } else { Operation::Open };
+        self.shared.enter(path, operation)?;
         let file = RealDisk.open(path, mode)?;
         let id = self.shared.survival(|survival| match mode {
             OpenMode::CreateNew => survival.created(path),
             OpenMode::Read | OpenMode::Write => survival.opened(path),
         });
         let (path, shared) = (path.to_owned(), Arc::clone(&self.shared));
-        Ok(Box::new(UnreliableFile { file, path, id, shared }))
+        Ok(Box::new(UnreliableFile { file, path, id: id.unwrap_or_default(), shared }))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.shared.enter(to, OperationKind::Room)?;
+        self.shared.enter(to, Operation::Rename)?;
         RealDisk.rename(from, to)?;
         self.shared.survival(|survival| survival.renamed(from, to));
         Ok(())
     }
 
     fn hard_link(&self, original: &Path, link: &Path) -> io::Result<()> {
-        self.shared.enter(link, OperationKind::Room)?;
+        self.shared.enter(link, Operation::Link)?;
         RealDisk.hard_link(original, link)?;
         self.shared.survival(|survival| survival.linked(original, link));
         Ok(())
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
-        self.shared.enter(path, OperationKind::NoRoom)?;
+        self.shared.enter(path, Operation::Remove)?;
         RealDisk.remove_file(path)?;
         self.shared.survival(|survival| survival.removed(path));
         Ok(())
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
-        self.shared.enter(path, OperationKind::Room)?;
+        self.shared.enter(path, Operation::CreateDir)?;
         RealDisk.create_dir_all(path)?;
         self.shared.survival(|survival| survival.folder_created(path));
         Ok(())
     }
 
     fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
-        self.shared.enter(path, OperationKind::NoRoom)?;
+        self.shared.enter(path, Operation::RemoveDir)?;
         RealDisk.remove_dir_all(path)?;
         self.shared.survival(|survival| survival.folder_removed(path));
         Ok(())
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        self.shared.enter(path, OperationKind::Room)?;
-        RealDisk.list(path)?; // Fails like a real directory sync, without its cost.
+        self.shared.enter(path, Operation::SyncDir)?;
+        std::fs::metadata(path)?; // Fails like a real directory sync, without its cost.
         self.shared.survival(|survival| survival.folder_synced(path));
         Ok(())
     }
 
     fn list(&self, path: &Path) -> io::Result<Vec<DirEntry>> {
-        self.shared.enter(path, OperationKind::Look)?;
+        self.shared.enter(path, Operation::List)?;
         RealDisk.list(path)
     }
 
     fn space(&self, path: &Path) -> io::Result<Space> {
-        self.shared.enter(path, OperationKind::Look)?;
+        self.shared.enter(path, Operation::Stat)?;
         RealDisk.space(path)?; // Fails if the real call would.
-        Ok(Space { total: TOTAL_BYTES, available: self.shared.state.lock().available })
+        let state = self.shared.state.lock();
+        let available = state.targeted.space_left.unwrap_or(state.available);
+        Ok(Space { total: TOTAL_BYTES, available })
+    }
+
+    fn usage(&self, path: &Path) -> io::Result<Usage> {
+        let (space, inodes) = (self.space(path)?, self.shared.targeted(|targeted| targeted.inodes));
+        Ok(Usage { space, used: space.total.saturating_sub(space.available), inodes })
+    }
+
+    fn file_system_id(&self, _path: &Path) -> io::Result<Option<u64>> {
+        Ok(self.shared.targeted(|targeted| targeted.file_system_id))
     }
 
     fn file_bytes(&self, path: &Path) -> io::Result<Option<u64>> {
-        self.shared.enter(path, OperationKind::Look)?;
+        self.shared.enter(path, Operation::Stat)?;
         RealDisk.file_bytes(path)
     }
 
     fn lock_dir(&self, path: &Path) -> io::Result<DirLock> {
-        self.shared.enter(path, OperationKind::Look)?;
+        self.shared.enter(path, Operation::Lock)?;
         RealDisk.lock_dir(path)
     }
 }
@@ -319,24 +360,32 @@ struct UnreliableFile {
 
 impl UnreliableFile {
     fn sync(&self) -> io::Result<()> {
-        let entered = self.shared.enter(&self.path, OperationKind::Room);
-        entered.inspect_err(|_| self.shared.survival(|survival| survival.sync_failed(self.id)))?;
-        let mut content = vec![0; self.file.len()? as usize];
-        self.file.read_exact_at(&mut content, 0)?;
-        self.shared.survival(|survival| survival.file_synced(self.id, content));
+        self.shared.wait_to_sync(&self.path);
+        if let Err(cause) = self.shared.enter(&self.path, Operation::Sync) {
+            self.shared.survival(|survival| survival.sync_failed(self.id));
+            return Err(cause);
+        }
+        if self.shared.is_tracked() {
+            let mut content = vec![0; self.file.len()? as usize];
+            self.file.read_exact_at(&mut content, 0)?;
+            self.shared.survival(|survival| survival.file_synced(self.id, content));
+        }
         Ok(())
     }
 }
 
 impl DiskFile for UnreliableFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        self.shared.enter(&self.path, OperationKind::Look)?;
+        self.shared.enter(&self.path, Operation::Read)?;
         self.file.read_at(buffer, offset)
     }
 
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        match self.shared.judge(&self.path, OperationKind::Room)? {
-            Verdict::Pass => self.file.write_all_at(bytes, offset),
+        match self.shared.judge(&self.path, Operation::Write)? {
+            Verdict::Pass => {
+                self.shared.targeted(|targeted| targeted.take_space(bytes.len() as u64))?;
+                self.file.write_all_at(bytes, offset)
+            }
             Verdict::Torn(cause) => {
                 self.file.write_all_at(&bytes[..bytes.len() / 2], offset)?;
                 Err(cause)
@@ -344,42 +393,62 @@ impl DiskFile for UnreliableFile {
         }
     }
 
+    fn read_cached_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<bool> {
+        if self.shared.targeted(|targeted| targeted.is_uncached) {
+            return Ok(false);
+        }
+        self.read_exact_at(buffer, offset).map(|()| true)
+    }
+
     fn read_direct_at(&self, buffer: &mut [u8], count: usize, offset: u64) -> io::Result<()> {
-        self.shared.enter(&self.path, OperationKind::Look)?;
+        let padded = count.next_multiple_of(ALIGNMENT);
+        assert!(self.shared.is_tracked() || is_aligned(&buffer[..padded], offset));
+        self.shared.targeted(|targeted| targeted.direct_read += count as u64);
+        self.shared.enter(&self.path, Operation::Read)?;
         self.file.read_direct_at(buffer, count, offset)
     }
 
     fn write_direct_at(&self, parts: &[&[u8]], offset: u64) -> io::Result<()> {
-        let (bytes, written) = match self.shared.judge(&self.path, OperationKind::Room)? {
-            Verdict::Pass => (parts.concat(), self.file.write_direct_at(parts, offset)),
+        assert!(self.shared.is_tracked() || parts.iter().all(|part| is_aligned(part, offset)));
+        self.shared.wait_to_write_directly(parts);
+        for _ in 1..parts.len() {
+            self.shared.targeted(|targeted| targeted.check(Operation::Write, &self.path))?;
+        }
+        let (torn, written) = match self.shared.judge(&self.path, Operation::Write)? {
+            Verdict::Pass => (None, self.file.write_direct_at(parts, offset)),
             Verdict::Torn(cause) => {
                 let mut bytes = parts.concat();
                 bytes.truncate(bytes.len() / 2);
                 self.file.write_all_at(&bytes, offset)?;
-                (bytes, Err(cause))
+                (Some(bytes), Err(cause))
             }
         };
-        self.shared.survival(|survival| survival.written_directly(self.id, offset, bytes));
+        self.shared.survival(|survival| {
+            survival.written_directly(self.id, offset, torn.unwrap_or_else(|| parts.concat()));
+        });
         written
     }
 
     fn preallocate(&self, offset: u64, bytes: u64) -> io::Result<()> {
-        self.shared.enter(&self.path, OperationKind::Room)?;
+        self.shared.enter(&self.path, Operation::Preallocate)?;
+        if !self.shared.is_tracked() {
+            return Err(io::ErrorKind::Unsupported.into());
+        }
         self.file.preallocate(offset, bytes)
     }
 
     fn release_preallocated(&self) -> io::Result<()> {
-        self.shared.enter(&self.path, OperationKind::NoRoom)?;
+        self.shared.enter(&self.path, Operation::Release)?;
         self.file.release_preallocated()
     }
 
     fn set_len(&self, bytes: u64) -> io::Result<()> {
-        self.shared.enter(&self.path, OperationKind::Room)?;
+        self.shared.enter(&self.path, Operation::SetLength)?;
         self.file.set_len(bytes)
     }
 
     fn len(&self) -> io::Result<u64> {
-        self.shared.enter(&self.path, OperationKind::Look)?;
+        self.shared.enter(&self.path, Operation::Stat)?;
         self.file.len()
     }
 

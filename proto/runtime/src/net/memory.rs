@@ -16,9 +16,23 @@ const BUFFER_BYTES: usize = 64 << 10;
 const BACKLOG: usize = 64;
 
 /// An isolated in-memory network.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct MemoryNet {
+    buffer_bytes: usize,
     listeners: Mutex<BTreeMap<String, mpsc::Sender<MemoryIncoming>>>,
+}
+
+impl MemoryNet {
+    /// Creates a network whose connections buffer `bytes` in each direction. The default is 64 KiB.
+    pub fn with_buffer(bytes: usize) -> Self {
+        Self { buffer_bytes: bytes, listeners: Mutex::default() }
+    }
+}
+
+impl Default for MemoryNet {
+    fn default() -> Self {
+        Self::with_buffer(BUFFER_BYTES)
+    }
 }
 
 impl Net for MemoryNet {
@@ -26,7 +40,7 @@ impl Net for MemoryNet {
         let listener = self.listeners.lock().get(address).cloned();
         let refused = || io::Error::from(io::ErrorKind::ConnectionRefused);
         Box::pin(async move {
-            let (stream, other) = duplex(BUFFER_BYTES);
+            let (stream, other) = duplex(self.buffer_bytes);
             let sent = listener.ok_or_else(refused)?.send(MemoryIncoming { stream: other }).await;
             sent.map_err(|_closed| refused())?;
             Ok(Box::new(stream) as BoxStream)

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 /// Identifies a file independently of its names, like an inode number.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct FileId(u64);
 
 /// Which directory entry changes survive a power failure.
@@ -36,7 +36,7 @@ pub enum Bytes {
 }
 
 /// The current and the durable state of the files under one directory.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Survival {
     next_id: u64,
     names: BTreeMap<PathBuf, FileId>,
@@ -53,16 +53,7 @@ pub(super) struct Survival {
 impl Survival {
     /// Starts tracking `root`, and treats all of its current contents as durable.
     pub(super) fn of(root: &Path) -> io::Result<Self> {
-        let mut survival = Self {
-            next_id: 0,
-            names: BTreeMap::new(),
-            folders: BTreeSet::new(),
-            durable_names: BTreeMap::new(),
-            durable_folders: BTreeSet::new(),
-            durable_bytes: BTreeMap::new(),
-            direct_writes: BTreeMap::new(),
-            failed_syncs: BTreeSet::new(),
-        };
+        let mut survival = Self::default();
         let mut folders = vec![root.to_owned()];
         while let Some(folder) = folders.pop() {
             for entry in fs::read_dir(&folder)? {

@@ -150,3 +150,18 @@ fn a_file_written_durably_is_old_or_new_after_a_crash_anywhere_and_new_once_it_r
         }
     }
 }
+
+#[test]
+fn a_targeted_fault_strikes_only_its_operation_and_path() {
+    let fixture = fixture();
+    let (log, other) = (fixture.create("LOG.1", b"x"), fixture.create("other", b"x"));
+    fixture.disk.fail_after(1, Operation::Sync, "LOG.", EIO);
+    log.sync_data().unwrap();
+    log.write_all_at(b"y", 0).unwrap();
+    other.sync_data().unwrap();
+    assert_eq!(log.sync_data().unwrap_err().raw_os_error(), Some(EIO));
+    fixture.disk.heal();
+    log.sync_data().unwrap();
+    fixture.disk.lose_power(Names::Kept, Bytes::Synced).unwrap();
+    assert_eq!(fixture.read("LOG.1").unwrap(), b"x", "the failed sync discarded its data");
+}
