@@ -122,13 +122,13 @@ mod tests {
     use super::*;
     use crate::engine::replica::ReplicaState;
     use crate::testing::cluster::key;
-    use crate::testing::{FaultyDisk, bytes, open_store, store_block};
+    use crate::testing::{UnreliableDisk, bytes, open_store, store_block};
 
     #[tokio::test]
     async fn a_disk_that_does_not_answer_holds_up_no_sync_of_another() {
         let (one, two) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let disk = FaultyDisk::default();
-        disk.set_available(1 << 30);
+        let disk = UnreliableDisk::untracked();
+        disk.limit_space(1 << 30);
         let store = open_store(disk.handle(), &[one.path(), two.path()]);
         store_block(&store, key(1), &bytes(10), false);
         let busy = store.begin_write(key(9), 0, 10).unwrap(); // Sends the next block to the second directory.
@@ -149,7 +149,7 @@ mod tests {
         store.deferred_syncs().push(key(1), false);
         syncer.begin(true).await;
         assert_eq!(store.take_deferred(0, true).len(), 1);
-        disk.release_syncs();
+        disk.release();
         syncer.finish().await;
         assert_eq!(state(1).state, ReplicaState::Final);
     }

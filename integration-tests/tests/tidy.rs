@@ -19,9 +19,18 @@ const PACKAGES: &[(&str, &str, &[&str])] = &[
     ("proto", "doldam-proto", &[]),
     ("proto/runtime", "doldam-runtime", &["doldam-proto"]),
     ("proto/hadoop", "doldam-hadoop", &["doldam-proto"]),
-    ("namenode", "doldam-namenode", &["doldam-proto", "doldam-runtime", "doldam-hadoop"]),
-    ("datanode", "doldam-datanode", &["doldam-proto", "doldam-runtime", "doldam-hadoop"]),
-    ("client", "doldam-client", &["doldam-proto", "doldam-runtime"]),
+    ("test-support", "doldam-test-support", &["doldam-proto", "doldam-runtime"]),
+    (
+        "namenode",
+        "doldam-namenode",
+        &["doldam-proto", "doldam-runtime", "doldam-test-support", "doldam-hadoop"],
+    ),
+    (
+        "datanode",
+        "doldam-datanode",
+        &["doldam-proto", "doldam-runtime", "doldam-test-support", "doldam-hadoop"],
+    ),
+    ("client", "doldam-client", &["doldam-proto", "doldam-runtime", "doldam-test-support"]),
     ("gateway/web", "doldam-web", &["doldam-proto", "doldam-runtime", "doldam-client"]),
     (
         "gateway/webhdfs",
@@ -34,6 +43,7 @@ const PACKAGES: &[(&str, &str, &[&str])] = &[
         &[
             "doldam-proto",
             "doldam-runtime",
+            "doldam-test-support",
             "doldam-namenode",
             "doldam-datanode",
             "doldam-client",
@@ -48,6 +58,7 @@ const PACKAGES: &[(&str, &str, &[&str])] = &[
         &[
             "doldam-proto",
             "doldam-runtime",
+            "doldam-test-support",
             "doldam-namenode",
             "doldam-datanode",
             "doldam-client",

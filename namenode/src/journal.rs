@@ -44,8 +44,6 @@ mod segment;
 mod segment_allocator;
 mod tail;
 #[cfg(test)]
-pub(crate) mod test_disk;
-#[cfg(test)]
 mod test_journal;
 mod window;
 

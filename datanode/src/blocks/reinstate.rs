@@ -150,7 +150,7 @@ mod tests {
 
     use super::*;
     use crate::testing::cluster::key;
-    use crate::testing::{FaultyDisk, bytes, open_store, store_block, tree_of};
+    use crate::testing::{bytes, healthy_disk, open_store, store_block, tree_of};
 
     fn events(store: &BlockStore) -> Vec<ReplicaEvent> {
         let events = store.pending_reports().take(Duration::ZERO, 10).events;
@@ -158,7 +158,7 @@ mod tests {
     }
 
     fn quarantined(dir: &std::path::Path) -> (Arc<BlockStore>, ExpectedReplica) {
-        let store = open_store(FaultyDisk::default().handle(), &[dir]);
+        let store = open_store(healthy_disk(), &[dir]);
         store_block(&store, key(1), &bytes(100), true);
         let right =
             ExpectedReplica { length: 100, value: tree_of(0, &bytes(100)).1.chaining_value };
@@ -183,7 +183,7 @@ mod tests {
         store.reinstate(key(1), right).unwrap();
         assert_eq!(events(&store), [ReplicaEvent::Stored { length, value }]);
         drop(store);
-        let restarted = open_store(FaultyDisk::default().handle(), &[dir.path()]);
+        let restarted = open_store(healthy_disk(), &[dir.path()]);
         restarted.verify(key(1), Some(right)).unwrap();
     }
 

@@ -6,7 +6,7 @@ use doldam_runtime::disk::RealDisk;
 
 use super::*;
 use crate::testing::cluster::{LONG, key};
-use crate::testing::{Fault, FaultyDisk, Operation, bytes, files, open_store, store_block};
+use crate::testing::{Operation, UnreliableDisk, bytes, files, open_store, store_block};
 
 fn config(dirs: &[&tempfile::TempDir]) -> DatanodeConfig {
     DatanodeConfig {
@@ -202,12 +202,12 @@ async fn a_thousand_replicas_are_found_from_their_names() {
 #[tokio::test]
 async fn a_broken_disk_is_passed_over_and_the_others_are_served() {
     let (one, two) = (with_replica(&bytes(500)), folder());
-    let disk = FaultyDisk::default();
+    let disk = UnreliableDisk::untracked();
     drop(opened(&[&one, &two]).await);
     let dead = two.path().file_name().unwrap().to_string_lossy().into_owned();
     for (operation, block) in [(Operation::List, 2), (Operation::Read, 3)] {
         let path: &'static str = dead.clone().leak();
-        disk.fail(Fault { operation, path, after: 0, errno: 5 });
+        disk.fail(operation, path, 5);
         let seams = Seams { disk: disk.handle(), ..Seams::system() };
         let store = super::open_store(&config(&[&one, &two]), &seams).await.unwrap().0;
         let failed: Vec<bool> = store.volumes().iter().map(|it| it.has_failed()).collect();
@@ -217,7 +217,7 @@ async fn a_broken_disk_is_passed_over_and_the_others_are_served() {
         disk.heal();
     }
     // If every data directory has failed, the datanode does not start.
-    disk.fail(Fault { operation: Operation::List, path: "blocks", after: 0, errno: 5 });
+    disk.fail(Operation::List, "blocks", 5);
     let seams = Seams { disk: disk.handle(), ..Seams::system() };
     let refused = super::open_store(&config(&[&one, &two]), &seams).await.err().unwrap();
     let DatanodeError::Folder { source, .. } = refused else { panic!("{refused}") };

@@ -27,7 +27,7 @@ use doldam_runtime::tasks::{BackgroundTasks, DataRuntimes};
 use prost::Message;
 use tempfile::TempDir;
 
-use super::{FaultyDisk, open_store, tree_of};
+use super::{UnreliableDisk, open_store, tree_of};
 use crate::blocks::format::version_file::FolderIdentity;
 use crate::blocks::store::BlockStore;
 use crate::config::DatanodeConfig;
@@ -49,7 +49,7 @@ pub(crate) const LONG: Duration = Duration::from_secs(30);
 pub(crate) struct TestNode {
     pub(crate) node: Arc<Node>,
     pub(crate) store: Arc<BlockStore>,
-    pub(crate) disk: FaultyDisk,
+    pub(crate) disk: UnreliableDisk,
     pub(crate) dir: TempDir,
     pub(crate) tasks: BackgroundTasks,
 }
@@ -75,7 +75,7 @@ impl TestNode {
         address: String,
         change: impl FnOnce(&mut DatanodeConfig),
     ) -> Self {
-        let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::default());
+        let (dir, disk) = (tempfile::tempdir().unwrap(), UnreliableDisk::untracked());
         let store = open_store(disk.handle(), &[dir.path()]);
         let mut config = DatanodeConfig { dirs: vec![dir.path().into()], ..Default::default() };
         change(&mut config);

@@ -11,7 +11,7 @@ use doldam_proto::id::{BlockId, Generation};
 use doldam_runtime::disk::unreliable::{Bytes, Fault, Names, UnreliableDisk};
 use tempfile::TempDir;
 
-use super::{FaultyDisk, folder, healthy_disk, open_store, store_over, tree_of};
+use super::{folder, healthy_disk, open_store, store_over, tree_of};
 use crate::blocks::StoreError;
 use crate::blocks::format::layout::Layout;
 use crate::blocks::format::sidecar::groups_of;
@@ -30,12 +30,12 @@ pub(crate) fn key(generation: u64) -> ReplicaKey {
 
 pub(crate) struct Fixture {
     pub(crate) dir: TempDir,
-    pub(crate) disk: FaultyDisk,
+    pub(crate) disk: UnreliableDisk,
     pub(crate) store: Arc<BlockStore>,
 }
 
 pub(crate) fn fixture() -> Fixture {
-    let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::default());
+    let (dir, disk) = (tempfile::tempdir().unwrap(), UnreliableDisk::untracked());
     let store = open_store(disk.handle(), &[dir.path()]);
     Fixture { dir, disk, store }
 }
@@ -43,7 +43,7 @@ pub(crate) fn fixture() -> Fixture {
 /// Simulates a restart by reopening the store from its data directory.
 pub(crate) fn restarted(Fixture { dir, store, .. }: Fixture) -> Fixture {
     drop(store); // Releases the lock on the data directory.
-    let disk = FaultyDisk::default();
+    let disk = UnreliableDisk::untracked();
     let store = open_store(disk.handle(), &[dir.path()]);
     Fixture { dir, disk, store }
 }

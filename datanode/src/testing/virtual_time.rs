@@ -2,41 +2,23 @@
 //! takes no real time.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use doldam_proto::id::NodeId;
 use doldam_proto::node::{NodeAddress, NodeState};
 use doldam_runtime::Seams;
 use doldam_runtime::admission::ConnectionLimit;
-use doldam_runtime::clock::{Clock, ManualClock, Uptime};
 use doldam_runtime::connection::{BlockConnection, Deadlines};
 use doldam_runtime::net::Net;
 use doldam_runtime::net::memory::MemoryNet;
 use doldam_runtime::tasks::spawn_detached;
+use doldam_test_support::VirtualClock;
 use tokio::io::AsyncReadExt;
 use tokio::time::Instant;
 
 use super::cluster::{CLUSTER, TestNode};
 use crate::config::DatanodeConfig;
 use crate::stream::serve::{Peer, serve};
-
-/// The runtime's clock, plus a small increment for each reading, to simulate that work takes time.
-struct VirtualClock {
-    started: Instant,
-    look: Duration,
-    looks: AtomicU32,
-}
-
-impl Clock for VirtualClock {
-    fn now(&self) -> Uptime {
-        self.started.elapsed() + self.look * self.looks.fetch_add(1, Ordering::Relaxed)
-    }
-
-    fn wall_ms(&self) -> u64 {
-        ManualClock::WALL_START_MS + self.started.elapsed().as_millis() as u64
-    }
-}
 
 /// An in-memory network of test datanodes.
 #[derive(Default)]
@@ -55,7 +37,7 @@ impl VirtualNet {
     ) -> TestNode {
         let address = format!("datanode-{id}:1");
         let listener = self.net.bind(&address).await.unwrap();
-        let clock = VirtualClock { started: Instant::now(), look, looks: AtomicU32::new(0) };
+        let clock = VirtualClock::with_step(look);
         let net = Arc::<MemoryNet>::clone(&self.net);
         let seams = Seams { clock: Arc::new(clock), net, ..Seams::system() };
         let started = TestNode::over(id, seams, address, change);

@@ -3,7 +3,7 @@
 use super::*;
 use crate::blocks::startup::open_folders;
 use crate::testing::cluster::{TestNode, key, short};
-use crate::testing::{Fault, Operation, bytes, store_block, try_store_block};
+use crate::testing::{Operation, bytes, store_block, try_store_block};
 
 async fn node() -> TestNode {
     TestNode::start(1).await
@@ -64,7 +64,7 @@ async fn a_disk_that_cannot_be_written_synced_or_read_is_noticed_and_a_full_one_
     for operation in [Operation::Create, Operation::Write, Operation::Sync, Operation::Read] {
         for (errno, is_broken) in [(5, true), (30, true), (28, false), (24, false)] {
             let node = node().await;
-            node.disk.fail(Fault { operation, path: "CHECK", after: 0, errno });
+            node.disk.fail(operation, "CHECK", errno);
             watch(&node).look().await;
             assert_eq!(failure(&node).is_some(), is_broken, "{operation:?} {errno}");
         }
@@ -85,7 +85,7 @@ async fn a_disk_that_does_not_answer_is_given_up_and_asked_nothing_more() {
     let watch = watch(&node);
     watch.withdraw_replicas().await;
     watch.reverify_withdrawn().await; // Must skip the hung disk, or it would block forever.
-    node.disk.release_syncs();
+    node.disk.release();
 }
 
 #[tokio::test]
@@ -94,7 +94,7 @@ async fn last_copies_on_a_folder_that_can_only_be_read_are_vouched_for_again() {
     for block in 1..=3 {
         store_block(&node.store, key(block), &bytes(100), true);
     }
-    node.disk.fail(Fault { operation: Operation::Create, path: "", after: 0, errno: 30 });
+    node.disk.fail(Operation::Create, "", 30);
     assert!(try_store_block(&node.store, key(9), &bytes(10), true).is_err());
     let watch = watch(&node);
     watch.withdraw_replicas().await;
@@ -123,8 +123,8 @@ async fn a_folder_that_is_gone_is_not_searched_for_last_copies() {
 async fn the_namenode_is_told_nothing_of_a_folder_by_asking_its_disk() {
     let node = node().await;
     let before = node.store.volumes()[0].seen_space();
-    node.disk.set_available(before.total);
+    node.disk.limit_space(before.available / 2);
     assert_eq!(node.store.volumes()[0].seen_space(), before);
     watch(&node).look().await;
-    assert_eq!(node.store.volumes()[0].seen_space().total, 1 << 40);
+    assert!(node.store.volumes()[0].seen_space().available <= before.available / 2);
 }

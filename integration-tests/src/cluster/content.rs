@@ -3,12 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-/// Generates `length` pseudorandom bytes from `seed`.
-pub fn bytes(seed: u64, length: usize) -> Vec<u8> {
-    let mut bytes = vec![0; length];
-    blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof().fill(&mut bytes);
-    bytes
-}
+pub use doldam_test_support::noise as bytes;
 
 /// Writes `length` bytes generated from `seed` to `path`, and returns their BLAKE3 hash as `b3sum` prints it.
 pub fn write_file(path: &Path, seed: u64, length: usize) -> String {

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use doldam_proto::id::JournalIndex;
 use doldam_runtime::disk::Disk;
 use doldam_runtime::random::SeededRandom;
+use doldam_test_support::disk::SimDisk;
 
 use super::record::{Record, SECTOR_BYTES};
 use super::segment::RECORDS_START;
-use super::test_disk::CrashDisk;
 use super::test_journal::{FOLDER, journal_of, read_all, record_of, segment_path, start_small};
 use super::{CoveredDamage, JournalError, Replay};
 
@@ -31,12 +31,12 @@ fn extents(records: &[Record]) -> Vec<(u64, std::ops::Range<usize>)> {
     records.iter().map(extent).collect()
 }
 
-fn copy_of(disk: &CrashDisk) -> Arc<CrashDisk> {
+fn copy_of(disk: &SimDisk) -> Arc<SimDisk> {
     disk.after_crash(&SeededRandom::new(0))
 }
 
 /// Asserts that the records from `from` on can be replayed, and that a newly appended record follows them.
-fn assert_usable(disk: &Arc<CrashDisk>, records: &[Record], from: u64, what: &str) {
+fn assert_usable(disk: &Arc<SimDisk>, records: &[Record], from: u64, what: &str) {
     let mut expected = records[from as usize - 1..].to_vec();
     let (found, end) = read_all(disk, from).unwrap_or_else(|error| panic!("{what}: {error}"));
     assert!(found == expected, "{what}");
@@ -99,7 +99,7 @@ fn a_lost_sector_is_skipped_exactly_if_the_checkpoint_covers_all_its_records() {
 fn a_covered_segment_may_be_damaged_or_missing_and_is_still_removed() {
     let batch: &[usize] = &[1500, 1500];
     let (good, records) = journal_of(&[batch; 4], true);
-    let damages: [fn(&CrashDisk); 3] = [
+    let damages: [fn(&SimDisk); 3] = [
         |disk| disk.damage(&segment_path(2), |bytes| bytes[9] ^= 1),
         |disk| disk.damage(&segment_path(2), |bytes| bytes.truncate(100)),
         |disk| disk.remove_file(&segment_path(2)).unwrap(),

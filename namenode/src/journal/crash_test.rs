@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use doldam_proto::id::JournalIndex;
 use doldam_runtime::random::SeededRandom;
+use doldam_test_support::disk::{SimDisk, SyncFailure};
 use proptest::prelude::*;
 
 use super::record::Record;
-use super::test_disk::{CrashDisk, Fault};
 use super::test_journal::{
     FOLDER, read_all, record_of, segment_path, small, start_small, start_with,
 };
@@ -27,7 +27,7 @@ enum Step {
     CrashInAppend {
         batch: Vec<usize>,
         after_syncs: u64,
-        fault: Fault,
+        fault: SyncFailure,
         seed: u64,
     },
     /// The machine crashes between batches.
@@ -52,8 +52,8 @@ fn after_syncs() -> impl Strategy<Value = u64> {
     prop_oneof![2 => Just(0), 1 => 1..5_u64]
 }
 
-fn fault() -> impl Strategy<Value = Fault> {
-    prop_oneof![3 => Just(Fault::Power), 1 => Just(Fault::Medium)]
+fn fault() -> impl Strategy<Value = SyncFailure> {
+    prop_oneof![3 => Just(SyncFailure::Power), 1 => Just(SyncFailure::Medium)]
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -75,7 +75,7 @@ fn step() -> impl Strategy<Value = Step> {
 
 /// A journal under test, and a model of its expected contents.
 struct World {
-    disk: Arc<CrashDisk>,
+    disk: Arc<SimDisk>,
     writer: JournalWriter,
     commit_loop: CommitLoop,
     /// All appended records that a replay may find.
@@ -90,7 +90,7 @@ struct World {
 
 impl World {
     fn new() -> Self {
-        let disk = CrashDisk::with_folder(FOLDER);
+        let disk = SimDisk::with_directory(FOLDER);
         let (_, end) = read_all(&disk, 1).unwrap();
         let (writer, commit_loop, _) = start_small(end).unwrap();
         let (appended, segment_bytes) = (Vec::new(), small().segment_bytes);
@@ -115,7 +115,7 @@ impl World {
     }
 
     /// Reopens the journal as a new process would, and compares its records with the model.
-    fn restart(&mut self, disk: Arc<CrashDisk>) {
+    fn restart(&mut self, disk: Arc<SimDisk>) {
         self.disk = disk;
         let skipped = self.from as usize - 1;
         let (found, end) = read_all(&self.disk, self.from).unwrap();
@@ -151,7 +151,7 @@ impl World {
             }
             Step::Crash { seed } => self.crash(seed),
             Step::DieInAppend { batch, after_syncs } => {
-                self.disk.fail_after_syncs(after_syncs, Fault::Medium);
+                self.disk.fail_after_syncs(after_syncs, SyncFailure::Medium);
                 self.append(&batch);
                 self.disk.heal();
                 self.restart(Arc::clone(&self.disk));
@@ -180,7 +180,7 @@ proptest! {
 fn a_record_read_after_a_failed_sync_survives_the_next_crash() {
     let mut world = World::new();
     world.append(&[50]);
-    world.disk.fail_after_syncs(0, Fault::Medium);
+    world.disk.fail_after_syncs(0, SyncFailure::Medium);
     world.append(&[60]);
     assert_eq!(world.acknowledged, 1);
     world.disk.heal();
@@ -194,7 +194,7 @@ fn a_segment_that_was_never_finished_is_forgotten() {
     let mut world = World::new();
     world.append(&[1200, 1200]);
     // Preallocating the next segment succeeds, but the failure comes before it is renamed into place.
-    world.disk.fail_after_syncs(1, Fault::Power);
+    world.disk.fail_after_syncs(1, SyncFailure::Power);
     world.append(&[1200, 1200]);
     assert_eq!(world.acknowledged, 2);
     world.disk.heal();

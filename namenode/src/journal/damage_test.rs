@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use doldam_proto::id::{Epoch, JournalIndex};
+use doldam_test_support::disk::SimDisk;
 
 use super::JournalError;
 use super::record::{Record, SECTOR_BYTES};
 use super::segment::RECORDS_START;
-use super::test_disk::CrashDisk;
 use super::test_journal::{FOLDER, journal_of, read_all, record_of, segment_path, start_small};
 
 /// Payload lengths that fill one segment and part of a second.
@@ -15,13 +15,13 @@ const BATCHES: &[&[usize]] =
     &[&[100, 50], &[700], &[1500, 20, 3], &[900], &[600, 10], &[40], &[300, 0, 1, 250]];
 
 /// Returns the offset of the end of the segment's last record.
-fn used_bytes(disk: &CrashDisk, number: u64) -> usize {
+fn used_bytes(disk: &SimDisk, number: u64) -> usize {
     let bytes = disk.bytes_of(&segment_path(number));
     bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1)
 }
 
 /// Asserts that a replay either finds all records or fails. Returns whether it failed.
-fn assert_nothing_is_lost(disk: &Arc<CrashDisk>, records: &[Record], what: &str) -> bool {
+fn assert_nothing_is_lost(disk: &Arc<SimDisk>, records: &[Record], what: &str) -> bool {
     match read_all(disk, 1) {
         Ok((found, _)) => {
             assert!(found == records, "{what}: {} of {}", found.len(), records.len());
@@ -115,7 +115,7 @@ fn before_the_mark_only_the_last_batch_looks_torn() {
 
 #[test]
 fn a_torn_mark_leaves_the_one_before() {
-    let disk = CrashDisk::with_folder(FOLDER);
+    let disk = SimDisk::with_directory(FOLDER);
     let (_, end) = read_all(&disk, 1).unwrap();
     let (_writer, mut commit_loop, _) = start_small(end).unwrap();
     for index in 1..=3 {
@@ -149,7 +149,7 @@ fn records_in_another_order_are_damage() {
 
 #[test]
 fn a_record_of_an_earlier_epoch_than_the_one_before_is_damage() {
-    let disk = CrashDisk::with_folder(FOLDER);
+    let disk = SimDisk::with_directory(FOLDER);
     let (_, end) = read_all(&disk, 1).unwrap();
     let (_writer, mut commit_loop, _) = start_small(end).unwrap();
     for (index, epoch) in [(1, 5), (2, 4)] {
@@ -193,7 +193,7 @@ fn a_journal_that_does_not_reach_what_the_state_has_is_refused() {
     assert_eq!(read_all(&disk, 2).unwrap().0, records[1..]);
     let error = read_all(&disk, 4).unwrap_err();
     assert!(matches!(error, JournalError::MissingEnd { .. }), "{error}");
-    let empty = CrashDisk::with_folder(FOLDER);
+    let empty = SimDisk::with_directory(FOLDER);
     let error = read_all(&empty, 2).unwrap_err();
     assert!(matches!(error, JournalError::MissingEnd { .. }), "{error}");
 }

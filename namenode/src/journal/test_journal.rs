@@ -1,4 +1,4 @@
-//! Test helpers that write a small journal to a `CrashDisk`, without threads.
+//! Test helpers that write a small journal to a `SimDisk`, without threads.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -6,8 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use doldam_proto::id::{Epoch, JournalIndex};
 use doldam_runtime::clock::ManualClock;
+use doldam_test_support::disk::SimDisk;
 
-use super::test_disk::CrashDisk;
 use super::{
     CommitLoop, JournalEnd, JournalError, JournalOptions, JournalWriter, Record, Replay,
     SegmentKeeper, start,
@@ -29,7 +29,7 @@ pub(super) fn record_of(index: u64, payload_bytes: usize) -> Record {
 
 /// Replays the journal from record `from`, and returns the records and the journal's end.
 pub(super) fn read_all(
-    disk: &Arc<CrashDisk>,
+    disk: &Arc<SimDisk>,
     from: u64,
 ) -> Result<(Vec<Record>, JournalEnd), JournalError> {
     let disk = Arc::clone(disk) as Arc<_>;
@@ -59,8 +59,8 @@ pub(super) fn start_with(
 
 /// Creates a journal from batches, each given as its records' payload lengths. All records are acknowledged. `marked`
 /// says whether the segment's header records that too.
-pub(super) fn journal_of(batches: &[&[usize]], marked: bool) -> (Arc<CrashDisk>, Vec<Record>) {
-    let disk = CrashDisk::with_folder(FOLDER);
+pub(super) fn journal_of(batches: &[&[usize]], marked: bool) -> (Arc<SimDisk>, Vec<Record>) {
+    let disk = SimDisk::with_directory(FOLDER);
     let (_, end) = read_all(&disk, 1).unwrap();
     let (_writer, mut commit_loop, _keeper) = start_small(end).unwrap();
     let mut records: Vec<Record> = Vec::new();

@@ -8,11 +8,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use doldam_proto::id::JournalIndex;
 use doldam_runtime::disk::Disk;
+use doldam_test_support::disk::SimDisk;
 use proptest::prelude::*;
 
 use super::{FlushJob, Store, StoreOptions};
 use crate::engine::tables::{Change, Changes, MemoryTables, Table, Tables, WriteSet};
-use crate::journal::test_disk::CrashDisk;
 
 type Model = BTreeMap<(Table, Vec<u8>), Vec<u8>>;
 
@@ -97,7 +97,7 @@ impl JournaledStore {
 
 impl Subject for JournaledStore {
     fn new() -> Self {
-        let disk = CrashDisk::with_folder("/store");
+        let disk = SimDisk::with_directory("/store");
         let mut subject = Self { disk, store: None, job: None, journal: Vec::new() };
         subject.open();
         subject

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use doldam_runtime::random::SeededRandom;
+use doldam_test_support::disk::SimDisk;
 
 use super::Store;
 use super::test_store::{
@@ -13,13 +14,12 @@ use super::test_store::{
     scrub, shared, tables_path,
 };
 use crate::engine::tables::{Change, Changes, StoreError, Table};
-use crate::journal::test_disk::CrashDisk;
 
 /// Interrupts `work` at each disk operation, and runs `check` on the disk as a kill and as several power failures leave
 /// it.
 fn crash_everywhere(
-    good: &CrashDisk,
-    work: impl Fn(&Arc<CrashDisk>) -> Result<(), StoreError>,
+    good: &SimDisk,
+    work: impl Fn(&Arc<SimDisk>) -> Result<(), StoreError>,
     check: impl Fn(&Store, bool),
 ) {
     for operations in 0.. {
@@ -51,9 +51,8 @@ fn assert_before_or_after(store: &Store, is_finished: bool) {
 #[test]
 fn a_crash_while_opening_or_writing_a_checkpoint_leaves_one_of_the_checkpoints() {
     // Without a cache, redb writes pages before the commit and reads them back.
-    let work = |disk: &Arc<CrashDisk>| {
-        checkpoint(&mut open_with_cache(disk, 32 << 10)?, command(LAST + 1))
-    };
+    let work =
+        |disk: &Arc<SimDisk>| checkpoint(&mut open_with_cache(disk, 32 << 10)?, command(LAST + 1));
     crash_everywhere(&filled(), work, assert_before_or_after);
 }
 
@@ -62,7 +61,7 @@ fn a_crash_while_a_damaged_header_copy_is_rewritten_keeps_the_good_one() {
     for path in [tables_path(), checksums_path()] {
         let disk = filled();
         disk.flip(&path, 100);
-        let work = |disk: &Arc<CrashDisk>| open(disk).and_then(|_| open(disk)).map(drop);
+        let work = |disk: &Arc<SimDisk>| open(disk).and_then(|_| open(disk)).map(drop);
         crash_everywhere(&disk, work, |store, is_finished| {
             assert!(!is_finished || store.damaged_header_copy().is_none());
             compare(store, &model(LAST)).unwrap();
@@ -72,8 +71,8 @@ fn a_crash_while_a_damaged_header_copy_is_rewritten_keeps_the_good_one() {
 
 #[test]
 fn a_crash_while_creating_leaves_an_empty_store() {
-    let work = |disk: &Arc<CrashDisk>| open(disk).map(drop);
-    crash_everywhere(&CrashDisk::with_folder(DIR), work, |store, _| {
+    let work = |disk: &Arc<SimDisk>| open(disk).map(drop);
+    crash_everywhere(&SimDisk::with_directory(DIR), work, |store, _| {
         compare(store, &model(0)).unwrap();
     });
 }
@@ -90,7 +89,7 @@ fn a_crash_while_the_file_shrinks_does_not_look_like_truncation() {
     checkpoint(&mut store, ballast(Change::Put(vec![1; 400_000].into()))).unwrap();
     checkpoint(&mut store, ballast(Change::Delete)).unwrap();
     drop(store);
-    let work = |disk: &Arc<CrashDisk>| checkpoint(&mut open(disk)?, Changes::new());
+    let work = |disk: &Arc<SimDisk>| checkpoint(&mut open(disk)?, Changes::new());
     for _ in 0..10 {
         let before = disk.copy();
         work(&disk).unwrap();

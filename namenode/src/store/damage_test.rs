@@ -7,6 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use doldam_runtime::disk::{Disk, OpenMode};
+use doldam_test_support::disk::SimDisk;
 use redb::StorageBackend;
 
 use super::Store;
@@ -19,7 +20,6 @@ use super::test_store::{
     scrub, shared, strip_checksums, tables_path,
 };
 use crate::engine::tables::StoreError;
-use crate::journal::test_disk::CrashDisk;
 
 /// The offsets of a file of `bytes` to flip. The stride is prime, so it reaches every part of a page.
 fn offsets(bytes: usize) -> impl Iterator<Item = usize> {
@@ -39,7 +39,7 @@ fn is_refused<T>(result: Result<T, StoreError>) -> bool {
 }
 
 /// Opens the store, reads it, writes a checkpoint and reads that.
-fn use_store(disk: &Arc<CrashDisk>) -> Result<(), StoreError> {
+fn use_store(disk: &Arc<SimDisk>) -> Result<(), StoreError> {
     let mut store = open(disk)?;
     assert_eq!(store.applied_index().0, LAST);
     compare(&store, &model(LAST))?;
@@ -48,14 +48,14 @@ fn use_store(disk: &Arc<CrashDisk>) -> Result<(), StoreError> {
 }
 
 /// The offset of the page that holds the current value of the first inode.
-fn live_page(disk: &CrashDisk) -> usize {
+fn live_page(disk: &SimDisk) -> usize {
     let needle = format!("Inodes 0 of command {LAST};");
     let bytes = disk.bytes_of(&tables_path());
     let at = bytes.windows(needle.len()).position(|window| window == needle.as_bytes());
     at.unwrap() / PAGE_BYTES * PAGE_BYTES
 }
 
-fn backend(disk: &CrashDisk) -> CheckedBackend {
+fn backend(disk: &SimDisk) -> CheckedBackend {
     let monitor = Monitor::new(Path::new(DIR));
     let file = |path| StoreFile::open(disk, path, OpenMode::Write, &monitor).unwrap();
     CheckedBackend::open(file(tables_path()), Checksums::new(file(checksums_path()), 0)).unwrap()
@@ -156,7 +156,7 @@ fn zeroed_misplaced_and_stale_pages_are_refused() {
     let page = live_page(&good);
     let range = page..page + PAGE_BYTES;
     let entry_of = |page: usize| checksums::offset_of((page / PAGE_BYTES) as u64) as usize;
-    let assert_refused = |disk: &Arc<CrashDisk>| {
+    let assert_refused = |disk: &Arc<SimDisk>| {
         let error = use_store(disk).unwrap_err().to_string();
         assert!(error.contains(&format!("/store/tables.redb, offset {page}: ")), "{error}");
     };

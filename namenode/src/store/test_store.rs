@@ -7,12 +7,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use doldam_proto::id::JournalIndex;
 use doldam_runtime::disk::Disk;
+use doldam_test_support::disk::SimDisk;
 
 use super::file::{CHECKSUMS_NAME, TABLES_NAME};
 use super::header::{COPY_BYTES, REDB_HEADER_BYTES};
 use super::{Store, StoreOptions};
 use crate::engine::tables::{Change, Changes, MemoryTables, StoreError, Table, Tables};
-use crate::journal::test_disk::CrashDisk;
 
 pub(super) const DIR: &str = "/store";
 /// The last command of [`filled`].
@@ -26,16 +26,16 @@ pub(super) fn checksums_path() -> PathBuf {
     Path::new(DIR).join(CHECKSUMS_NAME)
 }
 
-pub(super) fn shared(disk: &Arc<CrashDisk>) -> Arc<dyn Disk> {
+pub(super) fn shared(disk: &Arc<SimDisk>) -> Arc<dyn Disk> {
     Arc::clone(disk) as Arc<dyn Disk>
 }
 
-pub(super) fn open(disk: &Arc<CrashDisk>) -> Result<Store, StoreError> {
+pub(super) fn open(disk: &Arc<SimDisk>) -> Result<Store, StoreError> {
     open_with_cache(disk, 1 << 20)
 }
 
 pub(super) fn open_with_cache(
-    disk: &Arc<CrashDisk>,
+    disk: &Arc<SimDisk>,
     cache_bytes: usize,
 ) -> Result<Store, StoreError> {
     Store::open(&shared(disk), Path::new(DIR), StoreOptions { cache_bytes, check_at_open: false })
@@ -72,8 +72,8 @@ pub(super) fn checkpoint(store: &mut Store, changes: Changes) -> Result<(), Stor
 }
 
 /// A closed store with one checkpoint for each command up to [`LAST`].
-pub(super) fn filled() -> Arc<CrashDisk> {
-    let disk = CrashDisk::with_folder(DIR);
+pub(super) fn filled() -> Arc<SimDisk> {
+    let disk = SimDisk::with_directory(DIR);
     let mut store = open(&disk).unwrap();
     for index in 1..=LAST {
         checkpoint(&mut store, command(index)).unwrap();
@@ -83,7 +83,7 @@ pub(super) fn filled() -> Arc<CrashDisk> {
 }
 
 /// Turns the store in `dir` into one of directory format 1: a plain redb file.
-pub(crate) fn strip_checksums(disk: &CrashDisk, dir: &Path) {
+pub(crate) fn strip_checksums(disk: &SimDisk, dir: &Path) {
     disk.remove_file(&dir.join(CHECKSUMS_NAME)).unwrap();
     disk.sync_dir(dir).unwrap();
     disk.damage(&dir.join(TABLES_NAME), |bytes| bytes[REDB_HEADER_BYTES..COPY_BYTES].fill(0));

@@ -8,16 +8,16 @@ use bytes::Bytes;
 use doldam_proto::id::JournalIndex;
 use doldam_runtime::disk::Disk;
 use doldam_runtime::random::SeededRandom;
+use doldam_test_support::disk::{SimDisk, SyncFailure};
 use proptest::prelude::*;
 
 use super::{Store, StoreOptions};
 use crate::engine::tables::{Change, Changes, MemoryTables, StoreError, Table, Tables};
-use crate::journal::test_disk::{CrashDisk, Fault};
 
 const FOLDER: &str = "/store";
 const SMALL: StoreOptions = StoreOptions { cache_bytes: 1 << 20, check_at_open: false };
 
-fn open(disk: &Arc<CrashDisk>) -> Result<Store, StoreError> {
+fn open(disk: &Arc<SimDisk>) -> Result<Store, StoreError> {
     let disk = Arc::clone(disk) as Arc<dyn Disk>;
     Store::open(&disk, Path::new(FOLDER), SMALL)
 }
@@ -36,7 +36,7 @@ fn value(store: &Store, key: &str) -> Option<String> {
 
 #[test]
 fn a_checkpoint_survives_and_what_came_after_does_not() {
-    let disk = CrashDisk::with_folder(FOLDER);
+    let disk = SimDisk::with_directory(FOLDER);
     let mut store = open(&disk).unwrap();
     assert_eq!(store.applied_index(), JournalIndex(0));
     store.commit(put("a", "1"), JournalIndex(3));
@@ -55,7 +55,7 @@ fn a_checkpoint_survives_and_what_came_after_does_not() {
 
 #[test]
 fn commits_and_reads_go_on_while_a_flush_runs() {
-    let disk = CrashDisk::with_folder(FOLDER);
+    let disk = SimDisk::with_directory(FOLDER);
     let mut store = open(&disk).unwrap();
     store.commit(put("a", "1"), JournalIndex(1));
     let job = store.freeze().unwrap();
@@ -74,7 +74,7 @@ fn commits_and_reads_go_on_while_a_flush_runs() {
 
 #[test]
 fn nothing_is_frozen_where_nothing_was_applied() {
-    let disk = CrashDisk::with_folder(FOLDER);
+    let disk = SimDisk::with_directory(FOLDER);
     let mut store = open(&disk).unwrap();
     assert!(store.freeze().is_none());
     store.commit(Changes::new(), JournalIndex(1));
@@ -84,7 +84,7 @@ fn nothing_is_frozen_where_nothing_was_applied() {
 #[test]
 #[should_panic(expected = "would overtake the journal")]
 fn a_checkpoint_never_overtakes_the_journal() {
-    let disk = CrashDisk::with_folder(FOLDER);
+    let disk = SimDisk::with_directory(FOLDER);
     let mut store = open(&disk).unwrap();
     store.commit(put("a", "1"), JournalIndex(2));
     let _never = store.checkpoint(JournalIndex(1));
@@ -92,12 +92,12 @@ fn a_checkpoint_never_overtakes_the_journal() {
 
 #[test]
 fn a_failed_flush_is_an_error_and_leaves_the_checkpoint_before() {
-    let disk = CrashDisk::with_folder(FOLDER);
+    let disk = SimDisk::with_directory(FOLDER);
     let mut store = open(&disk).unwrap();
     store.commit(put("a", "1"), JournalIndex(1));
     store.checkpoint(JournalIndex(1)).unwrap();
     store.commit(put("a", "2"), JournalIndex(2));
-    disk.fail_after_syncs(0, Fault::Power);
+    disk.fail_after_syncs(0, SyncFailure::Power);
     let error = store.checkpoint(JournalIndex(2)).unwrap_err();
     assert!(matches!(error, StoreError::Storage { .. }), "{error}");
     let store = open(&disk.after_crash(&SeededRandom::new(3))).unwrap();
@@ -107,7 +107,7 @@ fn a_failed_flush_is_an_error_and_leaves_the_checkpoint_before() {
 
 #[test]
 fn a_file_that_is_no_database_is_refused() {
-    let disk = CrashDisk::with_folder(FOLDER);
+    let disk = SimDisk::with_directory(FOLDER);
     drop(open(&disk).unwrap());
     let path = Path::new(FOLDER).join("tables.redb");
     disk.damage(&path, |bytes| bytes.fill(b'x'));
@@ -116,7 +116,7 @@ fn a_file_that_is_no_database_is_refused() {
 
 #[test]
 fn a_changed_byte_is_found_when_every_page_is_checked() {
-    let disk = CrashDisk::with_folder(FOLDER);
+    let disk = SimDisk::with_directory(FOLDER);
     let mut store = open(&disk).unwrap();
     let mut model = MemoryTables::new();
     for index in 1..=120 {
@@ -144,7 +144,7 @@ fn a_changed_byte_is_found_when_every_page_is_checked() {
 
 #[test]
 fn a_scan_stops_where_the_visitor_says() {
-    let disk = CrashDisk::with_folder(FOLDER);
+    let disk = SimDisk::with_directory(FOLDER);
     let mut store = open(&disk).unwrap();
     store.commit(put("a", "1"), JournalIndex(1));
     store.checkpoint(JournalIndex(1)).unwrap();
@@ -196,7 +196,7 @@ proptest! {
     fn a_crash_leaves_a_checkpoint_and_the_replay_completes_it(
         steps in prop::collection::vec(step(), 1..30),
     ) {
-        let mut disk = CrashDisk::with_folder(FOLDER);
+        let mut disk = SimDisk::with_directory(FOLDER);
         let mut store = open(&disk).unwrap();
         let mut journal: Vec<(u8, u8)> = Vec::new();
         for step in steps {
@@ -209,7 +209,7 @@ proptest! {
                 Step::Checkpoint => store.checkpoint(last).unwrap(),
                 Step::CrashInCheckpoint { after_syncs, seed } => {
                     let before = store.checkpointed_index();
-                    disk.fail_after_syncs(after_syncs, Fault::Power);
+                    disk.fail_after_syncs(after_syncs, SyncFailure::Power);
                     let finished = store.checkpoint(last).is_ok();
                     disk = disk.after_crash(&SeededRandom::new(seed));
                     store = open(&disk).unwrap();

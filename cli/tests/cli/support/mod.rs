@@ -19,6 +19,10 @@ use tempfile::TempDir;
 /// busy.
 const DEADLINE: Duration = Duration::from_secs(90);
 
+/// A namenode setting for tests in which a handover must succeed at the first attempt. A busy machine can exceed the
+/// default election timeout, which also limits a handover.
+pub(crate) const STABLE_LEADER: &str = "election_timeout = '3s'";
+
 /// Polls `question` until it returns `Some`, and returns that value. Fails the test after `DEADLINE`.
 #[track_caller]
 #[expect(clippy::disallowed_methods, reason = "between two looks, the cores are the servers'")]
@@ -153,6 +157,17 @@ impl Home {
     /// Runs `doldam` with `arguments` and waits for it to exit.
     pub(crate) fn run(&self, arguments: &[&str]) -> Finished {
         finish(self.command().args(arguments), b"")
+    }
+
+    /// Waits until `namenode` reports `count` live datanodes. A datanode prints that it is ready before it registers.
+    #[track_caller]
+    pub(crate) fn wait_until_live(&self, namenode: &str, count: usize) {
+        until(|| {
+            let report =
+                self.run(&["--namenode", namenode, "--json", "admin", "report"]).ok().json();
+            let datanodes = report[0]["datanodes"].as_array().unwrap().iter();
+            (datanodes.filter(|node| node["state"] == "live").count() == count).then_some(())
+        });
     }
 }
 
@@ -352,9 +367,7 @@ pub(crate) fn read_all(stream: impl Read) -> String {
 
 /// Returns `bytes` pseudo-random bytes that are determined by `seed`.
 pub(crate) fn noise(seed: u8, bytes: usize) -> Vec<u8> {
-    let mut content = vec![0; bytes];
-    blake3::Hasher::new().update(&[seed]).finalize_xof().fill(&mut content);
-    content
+    doldam_test_support::noise(seed.into(), bytes)
 }
 
 /// Returns the relative path and content of every entry below `folder`. Directory paths end with a slash.

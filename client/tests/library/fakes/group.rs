@@ -25,7 +25,7 @@ use tonic::{Request, Response, Status};
 
 use super::admin::FakeAdmin;
 use super::namenode::{Call, Shared};
-use super::{Answer, CLUSTER, MemoryNet, config, virtual_seams};
+use super::{Answer, CLUSTER, FakeNet, config, virtual_seams};
 
 /// The state of the group. Member N has the address `nN:1` and the external address `127.0.0.1:N`.
 #[derive(Default)]
@@ -99,7 +99,7 @@ impl Script {
 }
 
 pub(crate) struct FakeGroup {
-    pub(crate) net: Arc<MemoryNet>,
+    pub(crate) net: Arc<FakeNet>,
     script: Arc<Mutex<Script>>,
     shared: Arc<Shared>,
 }
@@ -120,7 +120,7 @@ impl FakeGroup {
         let script =
             Script { members: vec![1, 2, 3], leader: 1, term: 1, version: 1, ..Script::default() };
         let (script, shared) = (Arc::new(Mutex::new(script)), Shared::new(Arc::default()));
-        let net = Arc::new(MemoryNet::default());
+        let net = Arc::new(FakeNet::default());
         for (id, address) in (1..).zip(addresses) {
             let member =
                 FakeMember { id, script: Arc::clone(&script), shared: Arc::clone(&shared) };

@@ -18,7 +18,7 @@ use doldam_runtime::net::RealNet;
 
 pub(crate) use datanode::{FakeDatanode, Fault};
 pub(crate) use namenode::{Answer, FakeNamenode};
-pub(crate) use net::{MemoryNet, virtual_seams};
+pub(crate) use net::{FakeNet, virtual_seams};
 pub(crate) use port::Port;
 pub(crate) use state::State;
 
@@ -31,7 +31,7 @@ pub(crate) struct FakeCluster {
     pub(crate) namenode: FakeNamenode,
     pub(crate) datanodes: Vec<FakeDatanode>,
     /// The in-memory network of a test in virtual time; `None` if real sockets are used.
-    virtual_net: Option<Arc<MemoryNet>>,
+    virtual_net: Option<Arc<FakeNet>>,
     /// Keeps the ports of the namenode and datanodes reserved, even after they are killed.
     _ports: Vec<Port>,
 }
@@ -51,7 +51,7 @@ impl FakeCluster {
 
     /// Like [`start`](Self::start), but with in-memory connections, for a runtime whose time is paused.
     pub(crate) async fn start_virtual(datanodes: u32) -> Self {
-        let (state, net) = (Arc::new(State::default()), Arc::new(MemoryNet::default()));
+        let (state, net) = (Arc::new(State::default()), Arc::new(FakeNet::default()));
         let namenode = FakeNamenode::start_over(Arc::clone(&state), &*net).await;
         let mut started = Vec::new();
         for id in 1..=datanodes {
@@ -72,7 +72,7 @@ impl FakeCluster {
     }
 
     /// Returns the in-memory network of a cluster in virtual time.
-    pub(crate) fn net(&self) -> &MemoryNet {
+    pub(crate) fn net(&self) -> &FakeNet {
         self.virtual_net.as_ref().unwrap()
     }
 
@@ -123,12 +123,7 @@ pub(crate) fn config() -> ClientConfig {
 
 /// Returns pseudo-random bytes, so that misplaced data cannot go unnoticed.
 pub(crate) fn bytes(length: usize) -> Vec<u8> {
-    let mut state = 0x9e37_79b9_u32;
-    let mut next = || {
-        state = state.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
-        (state >> 24) as u8
-    };
-    (0..length).map(|_| next()).collect()
+    doldam_test_support::noise(0, length)
 }
 
 pub(crate) fn b3sum(content: &[u8]) -> String {

@@ -1,7 +1,6 @@
-//! An in-memory network, and a clock that follows the tokio runtime's. With paused time, a test takes only as long as
-//! processing its data, and every delay is exact.
+//! The network of the fake cluster: a [`MemoryNet`] that counts connections and can ignore them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::future::pending;
 use std::io;
 use std::pin::Pin;
@@ -10,24 +9,20 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 
 use doldam_runtime::Seams;
-use doldam_runtime::clock::{Clock, Uptime};
+use doldam_runtime::net::memory::MemoryNet;
 use doldam_runtime::net::{
-    BoxFuture, BoxReadHalf, BoxStream, BoxWriteHalf, ByteStream, Incoming, Listener, Net,
-    split_with_lock, write_at_once,
+    BoxFuture, BoxReadHalf, BoxStream, BoxWriteHalf, ByteStream, Listener, Net, split_with_lock,
 };
+use doldam_test_support::VirtualClock;
 use parking_lot::Mutex;
-use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf, duplex};
-use tokio::sync::mpsc;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// The buffer size of a connection in each direction.
 const BUFFER_BYTES: usize = 256 << 10;
-/// The maximum number of connections that wait to be accepted.
-const BACKLOG: usize = 64;
 
 /// An isolated in-memory network. Datanode addresses must begin with `datanode`.
-#[derive(Default)]
-pub(crate) struct MemoryNet {
-    listeners: Mutex<BTreeMap<String, mpsc::Sender<DuplexStream>>>,
+pub(crate) struct FakeNet {
+    memory: MemoryNet,
     black_holes: Mutex<BTreeSet<String>>,
     to_datanodes: Arc<Open>,
 }
@@ -39,7 +34,14 @@ struct Open {
     most: AtomicUsize,
 }
 
-impl MemoryNet {
+impl Default for FakeNet {
+    fn default() -> Self {
+        let memory = MemoryNet::with_buffer(BUFFER_BYTES);
+        Self { memory, black_holes: Mutex::default(), to_datanodes: Arc::default() }
+    }
+}
+
+impl FakeNet {
     /// Makes connection attempts to `address` hang instead of being accepted or refused.
     pub(crate) fn swallow(&self, address: &str) {
         self.black_holes.lock().insert(address.to_owned());
@@ -52,19 +54,15 @@ impl MemoryNet {
     }
 }
 
-impl Net for MemoryNet {
+impl Net for FakeNet {
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<BoxStream>> {
-        let listener = self.listeners.lock().get(address).cloned();
-        let refused = || io::Error::from(io::ErrorKind::ConnectionRefused);
         Box::pin(async move {
             if self.black_holes.lock().contains(address) {
                 pending::<()>().await;
             }
-            let (stream, other) = duplex(BUFFER_BYTES);
-            let listener = listener.ok_or_else(refused)?;
-            listener.send(other).await.map_err(|_closed| refused())?;
+            let stream = self.memory.connect(address).await?;
             if !address.starts_with("datanode") {
-                return Ok(Box::new(stream) as BoxStream);
+                return Ok(stream);
             }
             let open = Arc::clone(&self.to_datanodes);
             let now = open.now.fetch_add(1, Ordering::SeqCst) + 1;
@@ -74,53 +72,13 @@ impl Net for MemoryNet {
     }
 
     fn bind<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
-        let (sender, waiting) = mpsc::channel(BACKLOG);
-        self.listeners.lock().insert(address.to_owned(), sender);
-        let listener = MemoryListener { address: address.to_owned(), waiting: waiting.into() };
-        Box::pin(async move { Ok(Box::new(listener) as Box<dyn Listener>) })
-    }
-}
-
-struct MemoryListener {
-    address: String,
-    waiting: tokio::sync::Mutex<mpsc::Receiver<DuplexStream>>,
-}
-
-impl Listener for MemoryListener {
-    fn local_addr(&self) -> io::Result<String> {
-        Ok(self.address.clone())
-    }
-
-    fn accept(&self) -> BoxFuture<'_, io::Result<Box<dyn Incoming>>> {
-        Box::pin(async move {
-            let stream = self.waiting.lock().await.recv().await;
-            let stream = stream.ok_or_else(|| io::Error::from(io::ErrorKind::NotConnected))?;
-            Ok(Box::new(MemoryIncoming { stream }) as Box<dyn Incoming>)
-        })
-    }
-}
-
-struct MemoryIncoming {
-    stream: DuplexStream,
-}
-
-impl Incoming for MemoryIncoming {
-    fn peer(&self) -> String {
-        "client:0".to_owned()
-    }
-
-    fn greet(&mut self, bytes: &[u8]) -> io::Result<()> {
-        write_at_once(&mut self.stream, bytes)
-    }
-
-    fn register(self: Box<Self>) -> io::Result<BoxStream> {
-        Ok(Box::new(self.stream))
+        self.memory.bind(address)
     }
 }
 
 /// The client's end of a datanode connection, counted as open until it is dropped.
 struct Counted {
-    stream: DuplexStream,
+    stream: BoxStream,
     open: Arc<Open>,
 }
 
@@ -164,23 +122,7 @@ impl AsyncWrite for Counted {
     }
 }
 
-/// A clock that follows the tokio runtime's time, which may be paused.
-struct RuntimeClock {
-    started: tokio::time::Instant,
-}
-
-impl Clock for RuntimeClock {
-    fn now(&self) -> Uptime {
-        self.started.elapsed()
-    }
-
-    fn wall_ms(&self) -> u64 {
-        self.now().as_millis() as u64
-    }
-}
-
 /// Returns the clock and network for a client whose runtime has paused time.
-pub(crate) fn virtual_seams(net: Arc<MemoryNet>) -> Seams {
-    let clock = Arc::new(RuntimeClock { started: tokio::time::Instant::now() });
-    Seams { clock, net, ..Seams::system() }
+pub(crate) fn virtual_seams(net: Arc<FakeNet>) -> Seams {
+    Seams { clock: Arc::new(VirtualClock::default()), net, ..Seams::system() }
 }

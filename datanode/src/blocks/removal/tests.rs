@@ -7,16 +7,16 @@ use tempfile::TempDir;
 use super::*;
 use crate::engine::replica::VolumeIndex;
 use crate::testing::cluster::key;
-use crate::testing::{Fault, FaultyDisk, Operation, bytes, open_store, store_block};
+use crate::testing::{Operation, UnreliableDisk, bytes, healthy_disk, open_store, store_block};
 
 struct Fixture {
     dir: TempDir,
-    disk: FaultyDisk,
+    disk: UnreliableDisk,
     store: Arc<BlockStore>,
 }
 
 fn fixture() -> Fixture {
-    let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::default());
+    let (dir, disk) = (tempfile::tempdir().unwrap(), UnreliableDisk::untracked());
     let store = open_store(disk.handle(), &[dir.path()]);
     store_block(&store, key(1), &bytes(100), true);
     Fixture { dir, disk, store }
@@ -52,7 +52,7 @@ fn a_dropped_replica_is_gone_and_reported_once() {
 #[test]
 fn a_folder_that_does_not_answer_holds_up_no_quarantine_of_another() {
     let (one, two) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let store = open_store(FaultyDisk::default().handle(), &[one.path(), two.path()]);
+    let store = open_store(healthy_disk(), &[one.path(), two.path()]);
     store_block(&store, key(1), &bytes(100), true);
     let other = VolumeIndex(1 - store.find(key(1)).unwrap().volume.0);
     let _for_ever = store.quarantining(other);
@@ -82,8 +82,7 @@ fn a_replica_that_is_being_read_can_be_dropped_and_read_to_its_end() {
 #[test]
 fn a_drop_that_fails_leaves_the_replica_in_use() {
     let fixture = fixture();
-    let fault = Fault { operation: Operation::Rename, path: "trash", after: 0, errno: 5 };
-    fixture.disk.fail(fault);
+    fixture.disk.fail(Operation::Rename, "trash", 5);
     assert!(fixture.store.drop_replica(key(1)).is_err());
     fixture.disk.heal();
     assert!(fixture.store.verify(key(1), None).is_ok());
@@ -120,8 +119,7 @@ fn where_only_a_bad_replica_is_to_go_a_good_one_stays() {
 #[test]
 fn a_bad_replica_that_cannot_be_moved_is_out_of_use_all_the_same() {
     let fixture = fixture();
-    let fault = Fault { operation: Operation::Rename, path: "quarantine", after: 0, errno: 30 };
-    fixture.disk.fail(fault);
+    fixture.disk.fail(Operation::Rename, "quarantine", 30);
     fixture.store.quarantine(key(1), "rot");
     assert!(matches!(fixture.store.open(key(1)), Err(StoreError::Quarantined { .. })));
     assert_eq!(fixture.events().len(), 1);

@@ -8,7 +8,9 @@ use tempfile::TempDir;
 use super::*;
 use crate::blocks::StoreError;
 use crate::engine::outbox::ReplicaEvent;
-use crate::testing::{FaultyDisk, bytes, copy_tree, files, open_store, store_block, tree_of};
+use crate::testing::{
+    UnreliableDisk, bytes, copy_tree, files, healthy_disk, open_store, store_block, tree_of,
+};
 
 const KEY: ReplicaKey = ReplicaKey {
     block: doldam_proto::id::BlockId(0x1ab),
@@ -22,12 +24,7 @@ fn folder() -> TempDir {
 /// Returns a data directory with one 100-byte replica, and the paths of its data file and sidecar.
 fn with_replica() -> (TempDir, PathBuf, PathBuf) {
     let folder = folder();
-    store_block(
-        &open_store(FaultyDisk::default().handle(), &[folder.path()]),
-        KEY,
-        &bytes(100),
-        true,
-    );
+    store_block(&open_store(healthy_disk(), &[folder.path()]), KEY, &bytes(100), true);
     let stem = folder.path().join("blocks/2b/00000000000001ab_4_100");
     (folder, stem.with_extension("data"), stem.with_extension("side"))
 }
@@ -191,7 +188,7 @@ fn files_of_the_wrong_length_are_quarantined() {
 #[test]
 fn a_replica_without_its_sync_is_found_as_such_and_verified_before_it_is_confirmed() {
     let folder = folder();
-    let disk = FaultyDisk::default();
+    let disk = UnreliableDisk::untracked();
     let key = ReplicaKey::new(2, 1);
     let other = ReplicaKey::new(3, 1);
     {
@@ -319,7 +316,7 @@ fn a_crash_at_any_step_of_publishing_leaves_the_whole_replica_or_an_open_block()
     let (tree, digest) = tree_of(0, &content);
     for step in ["write side", "sync data", "sync side", "rename data", "rename side", "done"] {
         let folder = folder();
-        let store = open_store(FaultyDisk::default().handle(), &[folder.path()]);
+        let store = open_store(healthy_disk(), &[folder.path()]);
         let mut partial = store.begin_write(KEY, 0, 1 << 20).unwrap();
         partial.write(0, &content).unwrap();
         let blocks = folder.path().join("blocks/2b/00000000000001ab_4_70000");
@@ -342,7 +339,7 @@ fn a_crash_at_any_step_of_publishing_leaves_the_whole_replica_or_an_open_block()
         let copy = tempfile::tempdir().unwrap();
         copy_tree(folder.path(), copy.path());
         drop((partial, store));
-        let store = open_store(FaultyDisk::default().handle(), &[copy.path()]);
+        let store = open_store(healthy_disk(), &[copy.path()]);
         let found = store.verify(KEY, None);
         if ["rename data", "rename side", "done"].contains(&step) {
             found.unwrap();

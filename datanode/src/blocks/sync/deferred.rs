@@ -412,7 +412,7 @@ fn is_gone(failure: &StoreError) -> bool {
 mod tests {
     use super::*;
     use crate::testing::cluster::key;
-    use crate::testing::{Fault, FaultyDisk, Operation, bytes, open_store, store_block};
+    use crate::testing::{Operation, UnreliableDisk, bytes, open_store, store_block};
 
     fn state_of(store: &BlockStore, block: u64) -> Option<ReplicaState> {
         store.state().inventory.get(key(block)).map(|held| held.state)
@@ -420,7 +420,7 @@ mod tests {
 
     #[test]
     fn when_too_many_wait_writers_sync_at_once() {
-        let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::default());
+        let (dir, disk) = (tempfile::tempdir().unwrap(), UnreliableDisk::untracked());
         let store = open_store(disk.handle(), &[dir.path()]);
         for block in 0..WAITING_MAX as u64 {
             store.deferred_syncs().push(key(1000 + block), false);
@@ -436,7 +436,7 @@ mod tests {
 
     #[test]
     fn of_what_a_start_found_a_part_is_taken_at_a_time_and_holds_up_nothing_else() {
-        let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::default());
+        let (dir, disk) = (tempfile::tempdir().unwrap(), UnreliableDisk::untracked());
         let store = open_store(disk.handle(), &[dir.path()]);
         (1..=3).for_each(|block| store_block(&store, key(block), &bytes(10), false));
         drop(store);
@@ -454,7 +454,7 @@ mod tests {
 
     #[test]
     fn replicas_that_share_a_folder_share_its_sync() {
-        let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::default());
+        let (dir, disk) = (tempfile::tempdir().unwrap(), UnreliableDisk::untracked());
         let store = open_store(disk.handle(), &[dir.path()]);
         for block in [1, 65, 129] {
             store_block(&store, key(block), &bytes(10), false);
@@ -468,10 +468,10 @@ mod tests {
     #[test]
     fn a_replica_whose_sync_fails_never_counts_as_final() {
         for (operation, path) in [(Operation::Sync, ".data"), (Operation::SyncDir, "blocks/")] {
-            let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::default());
+            let (dir, disk) = (tempfile::tempdir().unwrap(), UnreliableDisk::untracked());
             let store = open_store(disk.handle(), &[dir.path()]);
             store_block(&store, key(1), &bytes(10), false);
-            disk.fail(Fault { operation, path, after: 0, errno: 5 });
+            disk.fail(operation, path, 5);
             store.sync_all_deferred();
             assert_eq!(state_of(&store, 1), Some(ReplicaState::Unsynced), "{operation:?}");
             assert!(store.volumes()[0].has_failed());

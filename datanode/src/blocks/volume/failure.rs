@@ -68,7 +68,7 @@ mod tests {
     use super::*;
     use crate::engine::outbox::ReplicaEvent;
     use crate::testing::cluster::key;
-    use crate::testing::{FaultyDisk, bytes, open_store, store_block};
+    use crate::testing::{bytes, healthy_disk, open_store, store_block};
 
     fn listed(store: &BlockStore) -> Vec<u64> {
         let buckets: Vec<u32> = (0..1024).collect();
@@ -83,7 +83,7 @@ mod tests {
 
     fn taken_out() -> Fixture {
         let dir = tempfile::tempdir().unwrap();
-        let store = open_store(FaultyDisk::default().handle(), &[dir.path()]);
+        let store = open_store(healthy_disk(), &[dir.path()]);
         for block in 1..=3 {
             store_block(&store, key(block), &bytes(100), true);
         }
@@ -126,7 +126,7 @@ mod tests {
         assert!(store.drop_bad_replica(key(1)).unwrap());
         assert!(store.open(key(1)).is_err());
         drop(store);
-        let store = open_store(FaultyDisk::default().handle(), &[dir.path()]);
+        let store = open_store(healthy_disk(), &[dir.path()]);
         assert_eq!(listed(&store), [1, 2, 3]);
     }
 

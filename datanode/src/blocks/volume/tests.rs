@@ -2,20 +2,20 @@
 
 use super::*;
 use crate::testing::cluster::key;
-use crate::testing::{FaultyDisk, bytes, open_store, try_store_block};
+use crate::testing::{UnreliableDisk, bytes, open_store, try_store_block};
 
 const MIB: u64 = 1 << 20;
 const RESERVE: u64 = 10 * MIB;
 
 struct Fixture {
     _dir: tempfile::TempDir,
-    disk: FaultyDisk,
+    disk: UnreliableDisk,
     volume: Arc<Volume>,
 }
 
 fn with_room(bytes: u64) -> Fixture {
-    let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::default());
-    disk.set_available(bytes);
+    let (dir, disk) = (tempfile::tempdir().unwrap(), UnreliableDisk::untracked());
+    disk.limit_space(bytes);
     let layout = Layout::new(dir.path().to_owned());
     let (volume, _) = Volume::open(disk.handle(), layout, VolumeIndex(0), RESERVE).unwrap();
     Fixture { _dir: dir, disk, volume: Arc::new(volume) }
@@ -27,10 +27,10 @@ fn a_disk_whose_reserve_is_reached_has_nothing_left_and_takes_blocks_again_once_
     assert_eq!(volume.space().available, 8 * MIB);
     assert!(volume.reserve(8 * MIB).is_none(), "no room for the sidecar");
     drop(volume.reserve(7 * MIB).unwrap());
-    disk.set_available(RESERVE - 1);
+    disk.limit_space(RESERVE - 1);
     assert!(volume.reserve(1).is_none());
     assert_eq!(volume.seen_space().available, 0);
-    disk.set_available(RESERVE + 8 * MIB);
+    disk.limit_space(RESERVE + 8 * MIB);
     assert!(volume.reserve(7 * MIB).is_some());
 }
 
@@ -66,8 +66,8 @@ fn writers_that_grow_together_are_never_promised_the_reserve() {
 
 #[test]
 fn a_disk_without_free_inodes_is_full_but_lets_open_blocks_finish() {
-    let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::default());
-    disk.set_available(1 << 30);
+    let (dir, disk) = (tempfile::tempdir().unwrap(), UnreliableDisk::untracked());
+    disk.limit_space(1 << 30);
     let store = open_store(disk.handle(), &[dir.path()]);
     let mut open = store.volumes()[0].reserve(MIB).unwrap();
     disk.set_free_inodes(1000);
@@ -81,8 +81,8 @@ fn a_disk_without_free_inodes_is_full_but_lets_open_blocks_finish() {
 
 #[test]
 fn directories_on_one_file_system_share_its_space() {
-    let disk = FaultyDisk::default();
-    disk.set_available(100 * MIB);
+    let disk = UnreliableDisk::untracked();
+    disk.limit_space(100 * MIB);
     disk.set_file_system_id(1);
     let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let store = open_store(disk.handle(), &[dirs[0].path(), dirs[1].path()]);

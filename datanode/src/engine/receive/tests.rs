@@ -5,6 +5,7 @@ use doldam_proto::digest::group::group_chaining_value;
 use proptest::prelude::*;
 
 use super::*;
+use crate::testing::bytes;
 
 const GROUP: usize = GROUP_BYTES as usize;
 
@@ -30,10 +31,6 @@ fn frame(
         body.extend_from_slice(&subtree_value(&values(file_offset, whole)).unwrap().0);
     }
     (header, body)
-}
-
-fn bytes(length: usize) -> Vec<u8> {
-    (0..length).map(|i| (i * 31 % 251) as u8).collect()
 }
 
 fn take(receiver: &mut BlockReceiver, frame: &(FrameHeader, Vec<u8>)) -> Result<u64, ReceiveError> {

@@ -121,7 +121,7 @@ async fn a_target_that_cannot_take_it_is_named_and_the_source_stays_good() {
     let (source, target) = (TestNode::start(1).await, TestNode::start(2).await);
     let block = bytes(100);
     store_block(&source.store, key(1), &block, true);
-    target.disk.set_available(10);
+    target.disk.limit_space(10);
     let failure = copy(&source, order(&block, &[&target])).await.unwrap_err();
     assert_eq!(failure.code, Code::Downstream);
     assert_eq!(failure.elsewhere.map(|(id, _)| id), Some(2));
@@ -220,6 +220,6 @@ async fn a_large_synced_replica_is_read_past_the_page_cache() {
         let block = bytes(length);
         store_block(&source.store, key(1), &block, sync);
         copy(&source, order(&block, &[&target])).await.unwrap();
-        assert_eq!(source.disk.direct_bytes(crate::testing::Operation::Read), direct as u64);
+        assert_eq!(source.disk.direct_read_bytes(), direct as u64);
     }
 }

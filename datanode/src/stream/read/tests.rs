@@ -11,7 +11,7 @@ use crate::engine::outbox::ReplicaEvent;
 use crate::testing::cluster::{
     ReadError, TestNode, key, put, read_request, read_verified, request,
 };
-use crate::testing::{Fault, Operation as DiskOperation, bytes, store_block, tree_of};
+use crate::testing::{Operation as DiskOperation, bytes, store_block, tree_of};
 
 const GROUP: usize = GROUP_BYTES as usize;
 
@@ -81,7 +81,7 @@ async fn an_unreadable_sector_ends_the_read_quarantines_the_replica_and_reports_
     let block = bytes(3 << 20);
     let digest = tree_of(0, &block).1;
     store_block(&node.store, key(1), &block, true);
-    node.disk.fail(Fault { operation: DiskOperation::Read, path: ".data", after: 2, errno: 5 });
+    node.disk.fail_after(2, DiskOperation::Read, ".data", 5);
     let mut connection = node.connect().await;
     let cut = read_verified(&mut connection, key(1), &digest, 0, 3 << 20).await;
     let Err(ReadError::CutShort(failure)) = cut else { panic!("{cut:?}") };
@@ -106,7 +106,7 @@ async fn what_fails_before_the_first_byte_is_refused_plainly_and_the_connection_
     // The sidecar is read twice: first its header, and then the hashes for the proof.
     for (id, path, after) in [(1, ".data", 0), (2, ".side", 0), (3, ".side", 1)] {
         store_block(&node.store, key(id), &block, true);
-        node.disk.fail(Fault { operation: DiskOperation::Read, path, after, errno: 5 });
+        node.disk.fail_after(after, DiskOperation::Read, path, 5);
         let refused = read_verified(&mut connection, key(id), &digest, 0, 1).await;
         let Err(ReadError::Refused(failure)) = refused else { panic!("{refused:?}") };
         assert_eq!(failure.code(), Code::Corrupt, "{path} {after}");
@@ -226,7 +226,7 @@ async fn uncached_frames_arrive_in_order_and_a_read_error_quarantines_the_replic
         let read = read_verified(&mut connection, key(1), &digest, offset, length - offset).await;
         assert!(read.unwrap() == block[offset as usize..], "from {offset}");
     }
-    node.disk.fail(Fault { operation: DiskOperation::Read, path: ".data", after: 5, errno: 5 });
+    node.disk.fail_after(5, DiskOperation::Read, ".data", 5);
     let read = read_verified(&mut connection, key(1), &digest, 0, length).await;
     let Err(ReadError::CutShort(failure)) = read else { panic!("the read did not fail midway") };
     assert_eq!(failure.code(), Code::Corrupt);
@@ -245,9 +245,9 @@ async fn a_long_uncached_read_fills_the_cache_only_when_it_is_repeated() {
     // uses direct I/O.
     let reads = [(1, 2 << 20, 0), (2, length, 0), (1, length, length - (1 << 20)), (1, length, 0)];
     for (id, count, direct) in reads {
-        let before = node.disk.direct_bytes(DiskOperation::Read);
+        let before = node.disk.direct_read_bytes();
         let read = read_verified(&mut connection, key(id), &digest, 0, count).await;
         assert!(read.unwrap() == block[..count as usize]);
-        assert_eq!(node.disk.direct_bytes(DiskOperation::Read) - before, direct, "{id}, {count}");
+        assert_eq!(node.disk.direct_read_bytes() - before, direct, "{id}, {count}");
     }
 }

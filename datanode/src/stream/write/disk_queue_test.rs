@@ -12,7 +12,7 @@ use crate::testing::cluster::{
     TestNode, frames, frames_after, key, of_generation, put, read_verified, request, send_write,
     write_request,
 };
-use crate::testing::{Fault, Operation, bytes, tree_of};
+use crate::testing::{Operation, bytes, tree_of};
 
 const MIB: usize = 1 << 20;
 
@@ -29,7 +29,7 @@ async fn stuck_write(node: &TestNode, block: &[u8]) -> BlockConnection {
     let write = write_request(key(1), &[node], Durability::Memory);
     writer.queue_message(&request(BlockOperation::Write(write))).unwrap();
     writer.write_all_vectored(&[&frames(0, block, MIB)[0]]).await.unwrap();
-    node.until(|node| node.disk.direct_bytes(Operation::Write) > 0).await;
+    node.until(|node| node.disk.direct_write_bytes() > 0).await;
     connection
 }
 
@@ -42,7 +42,7 @@ async fn only_full_frames_after_the_threshold_bypass_the_cache() {
         put(key(id), &block, &[&nodes[0], &nodes[1]], Durability::All).await.unwrap();
         expected += direct as u64;
         for node in &nodes {
-            assert_eq!(node.disk.direct_bytes(Operation::Write), expected, "{size} bytes");
+            assert_eq!(node.disk.direct_write_bytes(), expected, "{size} bytes");
             let (mut reader, digest) = (node.connect().await, tree_of(0, &block).1);
             let read = read_verified(&mut reader, key(id), &digest, 0, size as u64).await;
             assert!(read.unwrap() == block, "{size} bytes");
@@ -55,7 +55,7 @@ async fn the_setting_turns_direct_io_off() {
     let node = TestNode::start_with(1, |config| config.direct_io = false).await;
     put(key(1), &bytes(8 * MIB), &[&node], Durability::All).await.unwrap();
     node.store.verify(key(1), None).unwrap();
-    assert_eq!(node.disk.direct_bytes(Operation::Write), 0);
+    assert_eq!(node.disk.direct_write_bytes(), 0);
 }
 
 #[tokio::test]
@@ -65,7 +65,7 @@ async fn a_repair_copy_bypasses_the_cache_from_its_first_byte() {
     let repair = Some(ExpectedBlock { length: block.len() as u64, chaining_value });
     let write = WriteBlock { repair, ..write_request(key(1), &[&node], Durability::All) };
     send_write(&mut node.connect().await, write, &frames(0, &block, MIB)).await.1.unwrap();
-    assert_eq!(node.disk.direct_bytes(Operation::Write), block.len() as u64);
+    assert_eq!(node.disk.direct_write_bytes(), block.len() as u64);
 }
 
 #[tokio::test]
@@ -76,8 +76,8 @@ async fn a_stuck_write_is_neither_acknowledged_nor_readable_and_stalls_no_other_
     assert!(node.store.open_to_read(key(1), 1).is_err());
 
     // Make the blocked write fail, so that any earlier acknowledgement would have been wrong.
-    node.disk.fail(Fault { operation: Operation::Write, path: "writing", after: 0, errno: 28 });
-    node.disk.release_direct_writes();
+    node.disk.fail(Operation::Write, "writing", 28);
+    node.disk.release();
     loop {
         match stuck.recv_message::<wire::BlockResponse>().await.unwrap().kind.unwrap() {
             Kind::Progress(progress) => assert_eq!(progress.received, 0),
@@ -97,7 +97,7 @@ async fn a_fenced_writer_keeps_the_block_until_its_write_has_ended() {
     node.until(|node| node.node.active_streams() == 0).await;
     assert!(node.store.state().open.is_claimed_below(newer), "a write is still in progress");
     drop((take, stuck));
-    node.disk.release_direct_writes();
+    node.disk.release();
     node.until_left(key(1), MIB as u64).await;
 
     // Resume at an offset that is not sector-aligned, as pipeline recovery may.
@@ -108,14 +108,14 @@ async fn a_fenced_writer_keeps_the_block_until_its_write_has_ended() {
     let rest = frames_after(0, &block, kept, MIB);
     send_write(&mut node.connect().await, write, &rest).await.1.unwrap();
     node.store.verify(newer, None).unwrap();
-    assert_eq!(node.disk.direct_bytes(Operation::Write), 2 * MIB as u64);
+    assert_eq!(node.disk.direct_write_bytes(), 2 * MIB as u64);
 }
 
 #[tokio::test]
 async fn frames_before_a_failed_write_are_kept_and_none_after_it() {
     let node = node(1, 0).await;
     // The first background write contains only the first frame.
-    node.disk.fail(Fault { operation: Operation::Write, path: "writing", after: 2, errno: 28 });
+    node.disk.fail_after(2, Operation::Write, "writing", 28);
     let mut connection = node.connect().await;
     let write = write_request(key(1), &[&node], Durability::All);
     let (acks, answer) = send_write(&mut connection, write, &frames(0, &bytes(6 * MIB), MIB)).await;

@@ -20,7 +20,7 @@ use crate::testing::cluster::{
     write_request,
 };
 use crate::testing::virtual_time::VirtualNet;
-use crate::testing::{Fault, Operation as DiskOperation, bytes, store_block, tree_of};
+use crate::testing::{Operation as DiskOperation, bytes, store_block, tree_of};
 
 const MIB: usize = 1 << 20;
 const GROUP: usize = 64 << 10;
@@ -102,7 +102,7 @@ async fn while_one_block_is_synced_others_are_served() {
     let mut other = node.connect().await;
     read_verified(&mut other, key(1), &digest, 0, MIB as u64).await.unwrap();
     put(key(3), &bytes(MIB), &[&node], Durability::Memory).await.unwrap();
-    node.disk.release_syncs();
+    node.disk.release();
     // Skip any progress messages with timings that were sent meanwhile.
     let answer = loop {
         let response: wire::BlockResponse = reader.recv_message().await.unwrap();
@@ -294,12 +294,7 @@ async fn a_writer_that_was_overtaken_cannot_publish() {
 #[tokio::test]
 async fn a_datanode_without_free_descriptors_is_busy_and_not_failed() {
     let node = TestNode::start(1).await;
-    node.disk.fail(Fault {
-        operation: DiskOperation::Create,
-        path: "writing",
-        after: 0,
-        errno: 24,
-    });
+    node.disk.fail(DiskOperation::Create, "writing", 24);
     let refused = put(key(1), &bytes(10), &[&node], Durability::All).await.unwrap_err();
     assert_eq!((refused.code(), refused.node_id), (Code::Busy, 1));
     node.disk.heal();
@@ -309,15 +304,14 @@ async fn a_datanode_without_free_descriptors_is_busy_and_not_failed() {
 #[tokio::test]
 async fn a_full_disk_refuses_early_and_survives_filling_up_in_mid_block() {
     let node = TestNode::start(1).await;
-    node.disk.set_available(1 << 20);
+    node.disk.limit_space(1 << 20);
     let code = |result: Result<_, wire::BlockFailure>| result.unwrap_err().code();
     let refused = put(key(1), &bytes(100), &[&node], Durability::All).await;
     assert_eq!(code(refused), Code::NoSpace);
 
     // The space reservation succeeds, but then the disk fills up during the write.
     node.disk.heal();
-    let fault = Fault { operation: DiskOperation::Write, path: ".data", after: 1, errno: 28 };
-    node.disk.fail(fault);
+    node.disk.fail_after(1, DiskOperation::Write, ".data", 28);
     let refused = put(key(1), &bytes(3 * MIB), &[&node], Durability::All).await;
     assert_eq!(code(refused), Code::NoSpace);
     node.until_left(key(1), MIB as u64).await;
@@ -340,7 +334,7 @@ async fn a_disk_that_fails_at_any_step_fails_the_write_and_leaves_what_is_verifi
         (DiskOperation::SyncDir, "blocks/"),
     ] {
         let node = TestNode::start(1).await;
-        node.disk.fail(Fault { operation, path, after: 0, errno: 5 });
+        node.disk.fail(operation, path, 5);
         let failure = put(key(1), &bytes(MIB), &[&node], Durability::All).await.unwrap_err();
         assert_eq!(failure.code(), Code::Disk, "{operation:?} {path}");
         let has_verified =

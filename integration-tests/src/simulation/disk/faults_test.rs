@@ -1,7 +1,11 @@
 //! Tests that each simulated disk fault has its documented effect on the process that uses the disk.
 
+use std::io::ErrorKind;
+use std::path::Path;
 use std::rc::Rc;
+use std::sync::Arc;
 
+use doldam_runtime::disk::{Disk, DiskFile, OpenMode};
 use doldam_runtime::tasks::{inline, run_blocking};
 use tokio::time::Instant;
 

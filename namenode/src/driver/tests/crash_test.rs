@@ -8,12 +8,12 @@ use doldam_proto::path::FsPath;
 use doldam_proto::wire::Outcome;
 use doldam_runtime::disk::RealDisk;
 use doldam_runtime::random::SeededRandom;
+use doldam_test_support::disk::{SimDisk, SyncFailure};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 
 use super::{Running, mkdir, options, start, start_with};
 use crate::engine::namespace::view;
-use crate::journal::test_disk::{CrashDisk, Fault};
 
 const DIR: &str = "/namenode";
 
@@ -32,7 +32,7 @@ async fn propose_all(running: &Running, count: u64) -> Vec<(u64, Outcome)> {
 
 /// Reopens the driver, and checks that every acknowledged directory exists and that every retry gets its original
 /// outcome.
-async fn check_reopened(disk: Arc<CrashDisk>, count: u64, acknowledged: &[(u64, Outcome)]) {
+async fn check_reopened(disk: Arc<SimDisk>, count: u64, acknowledged: &[(u64, Outcome)]) {
     let running = start_with(options(Path::new(DIR)), disk).await.unwrap();
     let found = running.folders(count).await;
     for (number, _) in acknowledged {
@@ -52,9 +52,9 @@ async fn what_was_acknowledged_survives_a_power_loss_at_any_sync() {
     const COUNT: u64 = 60;
     for syncs in (0..40).chain([60, 100, 200]) {
         let chaos = SeededRandom::new(syncs);
-        let disk = CrashDisk::with_folder("/");
+        let disk = SimDisk::with_directory("/");
         let running = start_with(options(Path::new(DIR)), disk.clone()).await.unwrap();
-        disk.fail_after_syncs(syncs, Fault::Power);
+        disk.fail_after_syncs(syncs, SyncFailure::Power);
         let mut acknowledged = propose_all(&running, COUNT / 2).await;
         acknowledged
             .extend(propose_all(&running, COUNT).await.into_iter().skip(acknowledged.len()));
@@ -67,8 +67,8 @@ async fn what_was_acknowledged_survives_a_power_loss_at_any_sync() {
 #[tokio::test]
 async fn a_folder_is_whole_or_new_after_a_power_loss_while_it_is_formatted() {
     for syncs in 0..30 {
-        let disk = CrashDisk::with_folder("/");
-        disk.fail_after_syncs(syncs, Fault::Power);
+        let disk = SimDisk::with_directory("/");
+        disk.fail_after_syncs(syncs, SyncFailure::Power);
         let started = start_with(options(Path::new(DIR)), disk.clone()).await;
         let crashed = disk.after_crash(&SeededRandom::new(syncs));
         if let Ok(running) = started {
@@ -80,10 +80,10 @@ async fn a_folder_is_whole_or_new_after_a_power_loss_while_it_is_formatted() {
 
 #[tokio::test]
 async fn a_journal_that_fails_stops_the_namenode_and_takes_nothing_more() {
-    let disk = CrashDisk::with_folder("/");
+    let disk = SimDisk::with_directory("/");
     let running = start_with(options(Path::new(DIR)), disk.clone()).await.unwrap();
     running.mkdir(0).await.unwrap();
-    disk.fail_after_syncs(0, Fault::Medium);
+    disk.fail_after_syncs(0, SyncFailure::Medium);
     assert!(running.mkdir(1).await.is_err());
     running.tasks.stopping().cancelled().await;
     assert!(running.driver.has_failed());

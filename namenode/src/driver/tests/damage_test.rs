@@ -8,13 +8,13 @@ use std::time::Duration;
 use doldam_proto::path::FsPath;
 use doldam_runtime::disk::Disk;
 use doldam_runtime::random::SeededRandom;
+use doldam_test_support::disk::SimDisk;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::registry::Registry;
 
 use super::{GRACE, Running, options, start_with};
 use crate::driver::{DriverOptions, ScrubMetrics, ScrubOptions, StartError, identity, verify};
 use crate::engine::namespace::view;
-use crate::journal::test_disk::CrashDisk;
 use crate::store::test_store::strip_checksums;
 
 const DIR: &str = "/nn";
@@ -24,17 +24,17 @@ fn path(name: &str) -> PathBuf {
     Path::new(DIR).join(name)
 }
 
-fn shared(disk: &Arc<CrashDisk>) -> Arc<dyn Disk> {
+fn shared(disk: &Arc<SimDisk>) -> Arc<dyn Disk> {
     Arc::clone(disk) as Arc<dyn Disk>
 }
 
-async fn start_on(disk: &Arc<CrashDisk>) -> Result<Running, StartError> {
+async fn start_on(disk: &Arc<SimDisk>) -> Result<Running, StartError> {
     start_with(options(Path::new(DIR)), shared(disk)).await
 }
 
 /// A directory whose checkpoint has `/d0` and `/d1`. Only the journal has `/d2`.
-async fn crashed_directory() -> Arc<CrashDisk> {
-    let disk = CrashDisk::with_folder(DIR);
+async fn crashed_directory() -> Arc<SimDisk> {
+    let disk = SimDisk::with_directory(DIR);
     let running = start_on(&disk).await.unwrap();
     running.mkdir(0).await.unwrap();
     running.mkdir(1).await.unwrap();
@@ -46,7 +46,7 @@ async fn crashed_directory() -> Arc<CrashDisk> {
     crashed
 }
 
-async fn directory_of_format_1() -> Arc<CrashDisk> {
+async fn directory_of_format_1() -> Arc<SimDisk> {
     let disk = crashed_directory().await;
     strip_checksums(&disk, &path("store"));
     disk.damage(&path("VERSION"), |bytes| {
@@ -55,23 +55,23 @@ async fn directory_of_format_1() -> Arc<CrashDisk> {
     disk
 }
 
-fn format_of(disk: &CrashDisk) -> u32 {
+fn format_of(disk: &SimDisk) -> u32 {
     identity::read(disk, Path::new(DIR)).unwrap().unwrap().format
 }
 
-fn contents(disk: &CrashDisk) -> Vec<(Vec<u8>, PathBuf)> {
+fn contents(disk: &SimDisk) -> Vec<(Vec<u8>, PathBuf)> {
     disk.paths().into_iter().map(|path| (disk.bytes_of(&path), path)).collect()
 }
 
 /// Flips a byte of the name `d1` wherever the file has it.
-fn damage_name(disk: &CrashDisk, file: &str) {
+fn damage_name(disk: &SimDisk, file: &str) {
     let bytes = disk.bytes_of(&path(file));
     for (offset, _) in bytes.windows(2).enumerate().filter(|(_, window)| window == b"d1") {
         disk.flip(&path(file), offset + 1);
     }
 }
 
-async fn assert_whole(disk: &Arc<CrashDisk>) {
+async fn assert_whole(disk: &Arc<SimDisk>) {
     let running = start_on(disk).await.unwrap();
     assert_eq!(running.folders(DIRECTORIES).await, [0, 1, 2]);
     running.stop().await;
@@ -130,7 +130,7 @@ async fn a_damaged_directory_is_not_migrated() {
 async fn verify_replays_the_journal_finds_damage_and_changes_nothing() {
     let journal = "journal/0000000000000001.journal";
     for good in [crashed_directory().await, directory_of_format_1().await] {
-        let run = |disk: &Arc<CrashDisk>| {
+        let run = |disk: &Arc<SimDisk>| {
             let before = contents(disk);
             let verified = verify(&shared(disk), Path::new(DIR));
             assert!(contents(disk) == before);
@@ -161,7 +161,7 @@ async fn verify_replays_the_journal_finds_damage_and_changes_nothing() {
 
 #[tokio::test]
 async fn a_read_that_meets_damage_stops_the_server_with_a_failure() {
-    let disk = CrashDisk::with_folder(DIR);
+    let disk = SimDisk::with_directory(DIR);
     let running = start_on(&disk).await.unwrap();
     // Enough entries that their table has more than its root page, which is always in memory.
     for number in 0..400 {

@@ -1,134 +1,23 @@
 //! Tests that no response reveals a change before it is durable.
 
-use std::io;
-use std::path::Path;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-
 use bytes::Bytes;
 use doldam_proto::FsError;
 use doldam_proto::path::FsPath;
 use doldam_proto::wire::Command;
-use doldam_runtime::disk::{DirEntry, DirLock, Disk, DiskFile, OpenMode, RealDisk, Space};
+use doldam_runtime::disk::unreliable::{EIO, Operation, UnreliableDisk};
 use doldam_runtime::tasks::inline::block_on;
 use futures::FutureExt;
-use parking_lot::{Condvar, Mutex};
 
 use super::{mkdir, options, start_with};
 use crate::driver::queue::{Proposal, ProposalQueue, Refused};
 use crate::engine::namespace::view;
 
-/// Controls a test disk whose syncs can be blocked or made to fail.
-#[derive(Default)]
-struct Gate {
-    is_shut: Mutex<bool>,
-    changed: Condvar,
-    is_broken: AtomicBool,
-}
-
-impl Gate {
-    fn set(&self, is_shut: bool) {
-        *self.is_shut.lock() = is_shut;
-        self.changed.notify_all();
-    }
-
-    fn pass(&self) -> io::Result<()> {
-        let mut is_shut = self.is_shut.lock();
-        while *is_shut {
-            self.changed.wait(&mut is_shut);
-        }
-        if self.is_broken.load(Ordering::Relaxed) {
-            return Err(io::Error::other("the disk fails"));
-        }
-        Ok(())
-    }
-}
-
-struct GatedDisk(Arc<Gate>);
-
-struct GatedFile(Box<dyn DiskFile>, Arc<Gate>);
-
-impl Disk for GatedDisk {
-    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn DiskFile>> {
-        Ok(Box::new(GatedFile(RealDisk.open(path, mode)?, Arc::clone(&self.0))))
-    }
-
-    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        RealDisk.rename(from, to)
-    }
-
-    fn hard_link(&self, original: &Path, link: &Path) -> io::Result<()> {
-        RealDisk.hard_link(original, link)
-    }
-
-    fn remove_file(&self, path: &Path) -> io::Result<()> {
-        RealDisk.remove_file(path)
-    }
-
-    fn create_dir_all(&self, path: &Path) -> io::Result<()> {
-        RealDisk.create_dir_all(path)
-    }
-
-    fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
-        RealDisk.remove_dir_all(path)
-    }
-
-    fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        RealDisk.sync_dir(path)
-    }
-
-    fn list(&self, path: &Path) -> io::Result<Vec<DirEntry>> {
-        RealDisk.list(path)
-    }
-
-    fn space(&self, path: &Path) -> io::Result<Space> {
-        RealDisk.space(path)
-    }
-
-    fn file_bytes(&self, path: &Path) -> io::Result<Option<u64>> {
-        RealDisk.file_bytes(path)
-    }
-
-    fn lock_dir(&self, path: &Path) -> io::Result<DirLock> {
-        RealDisk.lock_dir(path)
-    }
-}
-
-impl DiskFile for GatedFile {
-    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        self.0.read_at(buffer, offset)
-    }
-
-    fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        self.0.write_all_at(bytes, offset)
-    }
-
-    fn set_len(&self, bytes: u64) -> io::Result<()> {
-        self.0.set_len(bytes)
-    }
-
-    fn len(&self) -> io::Result<u64> {
-        self.0.len()
-    }
-
-    fn sync_data(&self) -> io::Result<()> {
-        self.1.pass()?;
-        self.0.sync_data()
-    }
-
-    fn sync_all(&self) -> io::Result<()> {
-        self.1.pass()?;
-        self.0.sync_all()
-    }
-}
-
 #[tokio::test]
 async fn neither_outcome_nor_refusal_nor_read_leaves_before_what_it_rests_on_is_durable() {
     let dir = tempfile::tempdir().unwrap();
-    let gate = Arc::new(Gate::default());
-    let disk = Arc::new(GatedDisk(Arc::clone(&gate)));
-    let running = start_with(options(dir.path()), disk).await.unwrap();
-    gate.set(true);
+    let disk = UnreliableDisk::untracked();
+    let running = start_with(options(dir.path()), disk.handle()).await.unwrap();
+    disk.hold_syncs();
 
     let path = FsPath::parse("/d1").unwrap();
     let driver = running.driver.clone();
@@ -154,7 +43,7 @@ async fn neither_outcome_nor_refusal_nor_read_leaves_before_what_it_rests_on_is_
     assert!((&mut refused).now_or_never().is_none(), "what is in its way may be lost");
     assert!((&mut first).now_or_never().is_none());
 
-    gate.set(false);
+    disk.release();
     let outcome = first.await.unwrap();
     assert_eq!(retry.await.unwrap().kind, outcome.kind);
     assert!(matches!(refused.await, Err(FsError::AlreadyExists { .. })));
@@ -174,14 +63,13 @@ fn other_mkdir(path: &str) -> doldam_proto::wire::command::Change {
 #[tokio::test]
 async fn a_read_waits_only_for_changes_that_it_has_seen() {
     let dir = tempfile::tempdir().unwrap();
-    let gate = Arc::new(Gate::default());
-    let disk = Arc::new(GatedDisk(Arc::clone(&gate)));
-    let running = start_with(options(dir.path()), disk).await.unwrap();
+    let disk = UnreliableDisk::untracked();
+    let running = start_with(options(dir.path()), disk.handle()).await.unwrap();
     let driver = running.driver.clone();
     for path in ["/changed", "/other"] {
         driver.propose(None, other_mkdir(path)).await.unwrap();
     }
-    gate.set(true);
+    disk.hold_syncs();
     let change = driver.propose(None, other_mkdir("/changed/new"));
     tokio::pin!(change);
     assert!((&mut change).now_or_never().is_none());
@@ -199,7 +87,7 @@ async fn a_read_waits_only_for_changes_that_it_has_seen() {
     assert!((&mut changed).now_or_never().is_none(), "its time of change may be lost");
     assert!((&mut new).now_or_never().is_none(), "it may be lost");
 
-    gate.set(false);
+    disk.release();
     change.await.unwrap();
     assert!(changed.await.unwrap().is_dir() && new.await.unwrap().is_dir());
     running.stop().await;
@@ -208,16 +96,15 @@ async fn a_read_waits_only_for_changes_that_it_has_seen() {
 #[tokio::test]
 async fn a_stop_finishes_what_was_accepted() {
     let dir = tempfile::tempdir().unwrap();
-    let gate = Arc::new(Gate::default());
-    let disk = Arc::new(GatedDisk(Arc::clone(&gate)));
-    let running = start_with(options(dir.path()), disk).await.unwrap();
-    gate.set(true);
+    let disk = UnreliableDisk::untracked();
+    let running = start_with(options(dir.path()), disk.handle()).await.unwrap();
+    disk.hold_syncs();
     let driver = running.driver.clone();
     let first = mkdir(&driver, 1);
     tokio::pin!(first);
     assert!((&mut first).now_or_never().is_none());
     running.tasks.stop();
-    gate.set(false);
+    disk.release();
     assert!(first.await.is_ok());
     let late = loop {
         match mkdir(&driver, 2).await {
@@ -232,16 +119,15 @@ async fn a_stop_finishes_what_was_accepted() {
 #[tokio::test]
 async fn a_failure_refuses_what_comes_and_leaves_open_what_was_accepted() {
     let dir = tempfile::tempdir().unwrap();
-    let gate = Arc::new(Gate::default());
-    let disk = Arc::new(GatedDisk(Arc::clone(&gate)));
-    let running = start_with(options(dir.path()), disk).await.unwrap();
-    gate.set(true);
+    let disk = UnreliableDisk::untracked();
+    let running = start_with(options(dir.path()), disk.handle()).await.unwrap();
+    disk.hold_syncs();
     let driver = running.driver.clone();
     let accepted = mkdir(&driver, 1);
     tokio::pin!(accepted);
     assert!((&mut accepted).now_or_never().is_none());
-    gate.is_broken.store(true, Ordering::Relaxed);
-    gate.set(false);
+    disk.fail(Operation::Sync, "", EIO);
+    disk.release();
     // The sync failed, but the record may still be in the journal file.
     assert_eq!(accepted.await, Err(FsError::AnswerLost));
     assert!(matches!(mkdir(&driver, 2).await, Err(FsError::Unavailable { .. })));

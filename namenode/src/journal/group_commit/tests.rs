@@ -6,9 +6,9 @@ use std::thread;
 
 use doldam_proto::id::{Epoch, JournalIndex};
 use doldam_runtime::clock::ManualClock;
+use doldam_test_support::disk::{SimDisk, SyncFailure};
 use parking_lot::Mutex;
 
-use crate::journal::test_disk::{CrashDisk, Fault};
 use crate::journal::test_journal::{
     FOLDER, journal_of, read_all, record_of, segment_path, small, start_small,
 };
@@ -16,7 +16,7 @@ use crate::journal::{
     AppendDone, CommitLoop, JournalError, JournalOptions, JournalWriter, Record, start,
 };
 
-fn new_journal(disk: &Arc<CrashDisk>, options: JournalOptions) -> (JournalWriter, CommitLoop) {
+fn new_journal(disk: &Arc<SimDisk>, options: JournalOptions) -> (JournalWriter, CommitLoop) {
     let (_, end) = read_all(disk, 1).unwrap();
     let clock = Arc::new(ManualClock::default());
     let (writer, commit_loop, _) = start(end, Epoch(1), options, clock, Box::new(|_| ())).unwrap();
@@ -38,7 +38,7 @@ fn told() -> (impl Fn(u64) -> AppendDone, Receiver<Told>) {
 
 #[test]
 fn everything_that_waits_shares_one_sync() {
-    let disk = CrashDisk::with_folder(FOLDER);
+    let disk = SimDisk::with_directory(FOLDER);
     let (writer, commit_loop) = new_journal(&disk, JournalOptions::default());
     let (done, told) = told();
     for index in 1..=100 {
@@ -56,7 +56,7 @@ fn everything_that_waits_shares_one_sync() {
 
 #[test]
 fn many_producers_and_segments_keep_the_order() {
-    let disk = CrashDisk::with_folder(FOLDER);
+    let disk = SimDisk::with_directory(FOLDER);
     let (_, end) = read_all(&disk, 1).unwrap();
     let (writer, commit_loop, keeper) = start_small(end).unwrap();
     let (done, told) = told();
@@ -95,12 +95,12 @@ fn many_producers_and_segments_keep_the_order() {
 
 #[test]
 fn a_failed_sync_is_final() {
-    let disk = CrashDisk::with_folder(FOLDER);
+    let disk = SimDisk::with_directory(FOLDER);
     let (writer, commit_loop) = new_journal(&disk, small());
     let (done, told) = told();
     writer.append(vec![record_of(1, 3000)], done(1)).unwrap();
     writer.append(vec![record_of(2, 3000)], done(2)).unwrap();
-    disk.fail_after_syncs(0, Fault::Medium);
+    disk.fail_after_syncs(0, SyncFailure::Medium);
     let error = commit_loop.run().unwrap_err();
     assert!(matches!(error, JournalError::Failed { .. }), "{error}");
     // Both appends fail: the one that was being written and the one that was queued.
@@ -118,7 +118,7 @@ fn a_failed_sync_is_final() {
 
 #[test]
 fn a_loop_that_vanishes_leaves_nobody_waiting() {
-    let disk = CrashDisk::with_folder(FOLDER);
+    let disk = SimDisk::with_directory(FOLDER);
     let (writer, commit_loop) = new_journal(&disk, small());
     let (done, told) = told();
     writer.append(vec![record_of(1, 10)], done(1)).unwrap();
@@ -130,7 +130,7 @@ fn a_loop_that_vanishes_leaves_nobody_waiting() {
 
 #[test]
 fn records_that_do_not_follow_or_fit_are_refused_whole() {
-    let disk = CrashDisk::with_folder(FOLDER);
+    let disk = SimDisk::with_directory(FOLDER);
     let (writer, commit_loop) = new_journal(&disk, small());
     let (done, told) = told();
     let error = writer.append(vec![record_of(1, 10), record_of(3, 10)], done(1)).unwrap_err();
@@ -148,7 +148,7 @@ fn records_that_do_not_follow_or_fit_are_refused_whole() {
 
 #[test]
 fn who_appends_too_much_waits_for_room() {
-    let disk = CrashDisk::with_folder(FOLDER);
+    let disk = SimDisk::with_directory(FOLDER);
     let options = JournalOptions { queue_bytes_max: 4096, ..small() };
     let (writer, commit_loop) = new_journal(&disk, options);
     let (done, told) = told();
@@ -168,7 +168,7 @@ fn who_appends_too_much_waits_for_room() {
 
 #[test]
 fn an_idle_journal_marks_what_it_has_acknowledged() {
-    let disk = CrashDisk::with_folder(FOLDER);
+    let disk = SimDisk::with_directory(FOLDER);
     let options = JournalOptions { mark_after: std::time::Duration::ZERO, ..small() };
     let (writer, commit_loop) = new_journal(&disk, options);
     let (done, told) = told();
@@ -210,7 +210,7 @@ fn a_new_epoch_is_remembered_without_any_record() {
 
 #[test]
 fn a_journal_of_several_epochs_is_read_from_its_start() {
-    let disk = CrashDisk::with_folder(FOLDER);
+    let disk = SimDisk::with_directory(FOLDER);
     let mut appended = Vec::new();
     for epoch in 1..=4 {
         let clock = Arc::new(ManualClock::default());

@@ -5,16 +5,16 @@ use std::sync::Weak;
 use super::*;
 use crate::engine::replica::VolumeIndex;
 use crate::testing::cluster::key;
-use crate::testing::{Fault, FaultyDisk, Operation, bytes, open_store, store_block};
+use crate::testing::{Operation, UnreliableDisk, bytes, open_store, store_block};
 
 struct Fixture {
     _dir: tempfile::TempDir,
-    disk: FaultyDisk,
+    disk: UnreliableDisk,
     store: Arc<BlockStore>,
 }
 
 fn with_blocks(count: u64) -> Fixture {
-    let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::default());
+    let (dir, disk) = (tempfile::tempdir().unwrap(), UnreliableDisk::untracked());
     let store = open_store(disk.handle(), &[dir.path()]);
     for block in 1..=count {
         store_block(&store, key(block), &bytes(100), true);
@@ -37,7 +37,7 @@ impl Fixture {
 fn what_is_read_again_is_not_opened_again() {
     let fixture = with_blocks(2);
     fixture.read(1);
-    fixture.disk.fail(Fault { operation: Operation::Open, path: "blocks", after: 0, errno: 24 });
+    fixture.disk.fail(Operation::Open, "blocks", 24);
     fixture.read(1);
     assert!(fixture.store.open_for_reader(key(2)).is_err());
 }

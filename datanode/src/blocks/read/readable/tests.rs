@@ -4,14 +4,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::*;
 use crate::blocks::write::takeover::Start;
-use crate::testing::{FaultyDisk, bytes, open_store, tree_of};
+use crate::testing::{bytes, healthy_disk, open_store, tree_of};
 
 /// The block is repeatedly taken over with a new generation stamp and sometimes finalized, and its old generation is
 /// deleted. A concurrent reader must always find its first bytes.
 #[test]
 fn a_reader_never_misses_a_block_that_moves() {
     let dir = tempfile::tempdir().unwrap();
-    let store = open_store(FaultyDisk::default().handle(), &[dir.path()]);
+    let store = open_store(healthy_disk(), &[dir.path()]);
     let content = bytes(70_000);
     let (tree, digest) = tree_of(0, &content);
     let start = Start {
@@ -55,7 +55,7 @@ fn a_reader_never_misses_a_block_that_moves() {
 #[test]
 fn what_is_too_short_missing_or_bad_is_refused_by_its_name() {
     let dir = tempfile::tempdir().unwrap();
-    let store = open_store(FaultyDisk::default().handle(), &[dir.path()]);
+    let store = open_store(healthy_disk(), &[dir.path()]);
     let refusal = |length| store.open_to_read(ReplicaKey::new(1, 1), length).err().unwrap();
     assert!(matches!(refusal(1), StoreError::NotFound { .. }));
     crate::testing::store_block(&store, ReplicaKey::new(1, 1), &bytes(100), true);

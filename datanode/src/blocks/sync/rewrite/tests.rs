@@ -9,24 +9,24 @@ use tempfile::TempDir;
 
 use super::*;
 use crate::testing::cluster::key;
-use crate::testing::{FaultyDisk, bytes, files, open_store, store_block};
+use crate::testing::{bytes, files, open_store, store_block};
 
 const LENGTH: usize = 100_000;
 
 struct Found {
     dir: TempDir,
-    disk: FaultyDisk,
+    disk: UnreliableDisk,
     store: Arc<BlockStore>,
 }
 
 /// Returns a freshly restarted store with one unsynced replica, whose deferred sync has not run yet.
 fn found() -> Found {
-    let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::default());
+    let (dir, disk) = (tempfile::tempdir().unwrap(), UnreliableDisk::untracked());
     store_block(&open_store(disk.handle(), &[dir.path()]), key(1), &bytes(LENGTH), false);
     started(dir, disk)
 }
 
-fn started(dir: TempDir, disk: FaultyDisk) -> Found {
+fn started(dir: TempDir, disk: UnreliableDisk) -> Found {
     let store = open_store(disk.handle(), &[dir.path()]);
     store.queue_found_unsynced(vec![key(1)]);
     Found { dir, disk, store }
@@ -62,7 +62,7 @@ fn it_gets_new_files_of_the_same_bytes_and_is_final() {
 #[test]
 fn without_room_it_stays_as_it_is_for_the_next_start() {
     let found = found();
-    found.disk.set_available(LENGTH as u64 / 2);
+    found.disk.limit_space(LENGTH as u64 / 2);
     assert_eq!(found.after_sync(), ReplicaState::Unsynced);
     assert_eq!(found.store.deferred_syncs().unverified(), 0);
     assert!(!found.store.volumes()[0].has_failed());
@@ -75,7 +75,7 @@ fn without_room_it_stays_as_it_is_for_the_next_start() {
 #[test]
 fn room_that_was_promised_to_writers_is_not_taken() {
     let found = found();
-    found.disk.set_available(2 * LENGTH as u64);
+    found.disk.limit_space(2 * LENGTH as u64);
     let promised = found.store.volumes()[0].reserve(LENGTH as u64 + 1000).unwrap();
     assert_eq!(found.after_sync(), ReplicaState::Unsynced);
     drop(promised);

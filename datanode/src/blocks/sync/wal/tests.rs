@@ -7,11 +7,11 @@ use std::sync::Arc;
 use super::*;
 use crate::engine::replica::Replica;
 use crate::testing::cluster::key;
-use crate::testing::{Fault, FaultyDisk, Operation, bytes, open_store, store_block};
+use crate::testing::{Operation, UnreliableDisk, bytes, open_store, store_block};
 
 const SEGMENT: u64 = 64 << 10;
 
-fn store(disk: &FaultyDisk, dir: &Path) -> Arc<BlockStore> {
+fn store(disk: &UnreliableDisk, dir: &Path) -> Arc<BlockStore> {
     let store = open_store(disk.handle(), &[dir]);
     store.volumes()[0].small_log().set_segment_bytes(SEGMENT);
     store
@@ -28,8 +28,8 @@ fn is_logged(store: &BlockStore, block: u64) -> bool {
 }
 
 /// Returns a disk and a store whose write-ahead log has already been created.
-fn ready(dir: &Path) -> (FaultyDisk, Arc<BlockStore>) {
-    let disk = FaultyDisk::default();
+fn ready(dir: &Path) -> (UnreliableDisk, Arc<BlockStore>) {
+    let disk = UnreliableDisk::untracked();
     let store = store(&disk, dir);
     store_block(&store, key(1), &bytes(10), true);
     assert!(is_logged(&store, 1));
@@ -132,9 +132,9 @@ fn a_log_whose_replicas_were_all_dropped_is_free_after_the_next_look() {
 #[test]
 fn a_disk_without_clear_room_gets_no_log() {
     for available in [100_000, 2 * SEGMENT * FREE_PARTS - 1] {
-        let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::default());
+        let (dir, disk) = (tempfile::tempdir().unwrap(), UnreliableDisk::untracked());
         let store = store(&disk, dir.path());
-        disk.set_available(available);
+        disk.limit_space(available);
         store_block(&store, key(1), &bytes(10), true);
         assert!(!is_logged(&store, 1));
         assert!(!dir.path().join("LOG.0").exists());
@@ -144,9 +144,9 @@ fn a_disk_without_clear_room_gets_no_log() {
 #[test]
 fn a_log_that_cannot_be_made_is_no_error() {
     for operation in [Operation::Create, Operation::Write, Operation::Sync, Operation::Rename] {
-        let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::default());
+        let (dir, disk) = (tempfile::tempdir().unwrap(), UnreliableDisk::untracked());
         let store = store(&disk, dir.path());
-        disk.fail(Fault { operation, path: "LOG.1", after: 0, errno: 28 });
+        disk.fail(operation, "LOG.1", 28);
         store_block(&store, key(1), &bytes(10), true);
         assert!(!is_logged(&store, 1), "{operation:?}");
         assert!(!store.volumes()[0].has_failed());
@@ -163,7 +163,7 @@ fn a_failed_sync_of_the_log_is_final_and_costs_no_block() {
     for operation in [Operation::Write, Operation::Sync] {
         let dir = tempfile::tempdir().unwrap();
         let (disk, store) = ready(dir.path());
-        disk.fail(Fault { operation, path: "LOG.", after: 0, errno: 5 });
+        disk.fail(operation, "LOG.", 5);
         // Both blocks are received before the data directory is marked as failed, as can happen with concurrent
         // writers.
         let partials = [2, 3].map(|block| {
@@ -212,7 +212,7 @@ fn those_that_wait_at_the_same_time_share_a_sync() {
             })
             .collect();
         until(&|state| state.batch.bytes.len() as u64 == 8 * record_bytes(10));
-        disk.release_syncs();
+        disk.release();
         for writer in others.into_iter().chain([first]) {
             writer.join().unwrap();
         }

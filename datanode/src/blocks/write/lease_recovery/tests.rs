@@ -10,7 +10,7 @@ use crate::testing::open::{
     Fixture, Stop, crash_at_every_step, events, finish, fixture, key, read, recover, recover_from,
     recover_order, restarted, take_over, writer,
 };
-use crate::testing::{Fault, FaultyDisk, Operation, bytes, open_store, store_block, tree_of};
+use crate::testing::{Operation, bytes, open_store, store_block, tree_of};
 
 const GROUP: usize = GROUP_BYTES as usize;
 
@@ -136,8 +136,8 @@ fn that_there_is_nothing_is_not_said_of_a_block_that_could_not_be_taken_in() {
     drop(writer(&fixture.store, key(1), &content()));
     let Fixture { dir, store, .. } = fixture;
     drop(store);
-    let disk = FaultyDisk::default();
-    disk.fail(Fault { operation: Operation::Open, path: "writing/", after: 0, errno: 5 });
+    let disk = UnreliableDisk::untracked();
+    disk.fail(Operation::Open, "writing/", 5);
     let store = open_store(disk.handle(), &[dir.path()]);
     assert_eq!(store.state().held(key(1)), []);
     let failed = recover_from(&store, 2, Some(&content()), None).unwrap_err();

@@ -6,20 +6,20 @@ use super::*;
 use crate::blocks::StoreError;
 use crate::blocks::write::partial::PartialReplica;
 use crate::testing::cluster::key;
-use crate::testing::{FaultyDisk, bytes, open_store, tree_of};
+use crate::testing::{UnreliableDisk, bytes, healthy_disk, open_store, tree_of};
 
 const GROUP: usize = GROUP_BYTES as usize;
 const FOLDER: VolumeIndex = VolumeIndex(0);
 
 struct Fixture {
     dir: tempfile::TempDir,
-    disk: FaultyDisk,
+    disk: UnreliableDisk,
     store: Arc<BlockStore>,
 }
 
 impl Fixture {
     fn new() -> Self {
-        let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::default());
+        let (dir, disk) = (tempfile::tempdir().unwrap(), UnreliableDisk::untracked());
         let store = open_store(disk.handle(), &[dir.path()]);
         Self { dir, disk, store }
     }
@@ -83,9 +83,9 @@ fn of_a_copy_that_is_wrong_cannot_be_published_or_has_no_full_group_nothing_is_k
     let content = bytes(2 * GROUP);
     let copy = fixture.begun(2, &content, content.len());
     let (tree, digest) = tree_of(0, &content);
-    fixture.disk.set_available(0);
+    fixture.disk.limit_space(0);
     assert!(matches!(copy.publish(&tree, &digest, true), Err(StoreError::Disk { .. })));
-    fixture.disk.set_available(1 << 30);
+    fixture.disk.limit_space(1 << 30);
     assert_eq!((fixture.groups_here(2, content.len(), true), fixture.writing()), (0, 0));
 
     drop(fixture.begun(3, &bytes(GROUP - 1), GROUP * 2));
@@ -129,7 +129,7 @@ fn what_is_kept_does_not_survive_a_start() {
     drop(fixture.begun(1, &bytes(GROUP), 2 * GROUP));
     let Fixture { dir, store, .. } = fixture;
     drop(store);
-    let store = open_store(FaultyDisk::default().handle(), &[dir.path()]);
+    let store = open_store(healthy_disk(), &[dir.path()]);
     assert_eq!(std::fs::read_dir(dir.path().join("writing")).unwrap().count(), 0);
     let (copy, here) = store.begin_copy(key(1), 2 * GROUP_BYTES, true).unwrap();
     assert_eq!(here, BlockTree::new(0).groups());

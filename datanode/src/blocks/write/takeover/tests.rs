@@ -11,7 +11,7 @@ use crate::engine::replica::{ReplicaState, VolumeIndex};
 use crate::testing::open::{
     Fixture, append, events, fixture, key, read, restarted, start, take_over, writer,
 };
-use crate::testing::{Fault, Operation, bytes, files, store_block, tree_of};
+use crate::testing::{Operation, bytes, files, store_block, tree_of};
 
 const GROUP: usize = GROUP_BYTES as usize;
 const MIB: u64 = 1 << 20;
@@ -145,7 +145,7 @@ fn where_a_file_has_no_second_name_its_bytes_are_copied() {
     store_block(&fixture.store, key(1), &content[..GROUP], true);
     // `EOPNOTSUPP` (no hard links on this file system) and `EMLINK` (too many links to this file).
     for (errno, of) in [(95, 2), (31, 3)] {
-        fixture.disk.fail(Fault { operation: Operation::Link, path: "writing", after: 0, errno });
+        fixture.disk.fail(Operation::Link, "writing", errno);
         append(&fixture.store, key(of), &content, GROUP);
         fixture.disk.heal();
         fixture.store.verify(key(of), None).unwrap();
@@ -294,7 +294,7 @@ fn an_older_open_block_stays_when_a_newer_generation_is_published() {
 fn a_failed_sync_is_final() {
     let Fixture { disk, store, dir, .. } = fixture();
     let partial = writer(&store, key(1), &bytes(100));
-    disk.fail(Fault { operation: Operation::Sync, path: "@0.data", after: 0, errno: 5 });
+    disk.fail(Operation::Sync, "@0.data", 5);
     partial.file().sync().unwrap_err();
     disk.heal();
     partial.file().sync().unwrap_err();
@@ -315,7 +315,7 @@ fn a_publication_that_fails_leaves_the_block_open() {
         let Fixture { disk, store, dir, .. } = fixture();
         let content = bytes(GROUP + 1);
         let partial = writer(&store, key(1), &content);
-        disk.fail(Fault { operation, path, after: 0, errno: 5 });
+        disk.fail(operation, path, 5);
         let (tree, digest) = tree_of(0, &content);
         partial.publish(&tree, &digest, true).unwrap_err();
         disk.heal();

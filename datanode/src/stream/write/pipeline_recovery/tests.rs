@@ -415,7 +415,7 @@ async fn a_sync_is_acknowledged_when_all_nodes_have_synced_and_not_before() {
                 node.until(|node| node.disk.syncs() == before + 2).await;
             }
         }
-        nodes[slow].disk.release_syncs();
+        nodes[slow].disk.release();
         stream.until_acknowledged(block.len() as u64, block.len() as u64).await;
         // The directory is synced only the first time.
         stream.send(&FrameHeader::sync(0, 0).encode()).await;

@@ -14,12 +14,12 @@ use crate::blocks::store::BlockStore;
 use crate::engine::replica::ReplicaState;
 use crate::start::build_store;
 use crate::testing::cluster::key;
-use crate::testing::{Fault, FaultyDisk, Operation, bytes, store_block};
+use crate::testing::{Operation, UnreliableDisk, bytes, store_block};
 
 const SEGMENT: u64 = 32 << 10;
 
 /// Opens the store as datanode start-up does, which replays the log.
-fn start(disk: &FaultyDisk, dir: &Path) -> io::Result<Arc<BlockStore>> {
+fn start(disk: &UnreliableDisk, dir: &Path) -> io::Result<Arc<BlockStore>> {
     let seams = Seams { disk: disk.handle(), ..Seams::system() };
     let (volumes, _) = open_folders(&seams, &[dir.to_owned()], 0).unwrap();
     let found = scan(&volumes[0])?;
@@ -33,8 +33,8 @@ fn content(block: u64) -> Vec<u8> {
 }
 
 /// Returns the data directory of a stopped datanode whose log holds blocks 1 to 3.
-fn logged() -> (TempDir, FaultyDisk) {
-    let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::default());
+fn logged() -> (TempDir, UnreliableDisk) {
+    let (dir, disk) = (tempfile::tempdir().unwrap(), UnreliableDisk::untracked());
     let store = start(&disk, dir.path()).unwrap();
     for block in 1..=3 {
         store_block(&store, key(block), &content(block), true);
@@ -189,7 +189,7 @@ fn a_full_disk_keeps_the_log_for_the_next_start() {
     let (dir, disk) = logged();
     fs::write(in_blocks(&dir, 1, FileKind::Data), [0; 1001]).unwrap();
     fs::remove_file(in_blocks(&dir, 2, FileKind::UnsyncedSide)).unwrap();
-    disk.set_available(0);
+    disk.limit_space(0);
     let store = start(&disk, dir.path()).unwrap();
     assert_eq!([1, 2].map(|block| state(&store, block)), [None, None]);
     assert_whole(&store, 3..=3);
@@ -220,7 +220,7 @@ fn damage_in_the_log_costs_no_other_block() {
 fn a_log_that_cannot_be_read_is_not_passed_over() {
     for operation in [Operation::Open, Operation::Read] {
         let (dir, disk) = logged();
-        disk.fail(Fault { operation, path: "LOG.0", after: 0, errno: 5 });
+        disk.fail(operation, "LOG.0", 5);
         assert!(start(&disk, dir.path()).is_err(), "{operation:?}");
         disk.heal();
         assert_whole(&start(&disk, dir.path()).unwrap(), 1..=3);

@@ -17,6 +17,15 @@ type Page = [u8; PAGE_BYTES];
 
 static ZERO_PAGE: Page = [0; PAGE_BYTES];
 
+/// Where a power failure can tear a write.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Tearing {
+    /// Each sector is written atomically.
+    BetweenSectors,
+    /// Writing can also stop at any byte, and then nothing after that byte reaches the disk.
+    AnyByte,
+}
+
 /// A file's content. Pages of zeros are not stored, so a preallocated file uses no memory.
 #[derive(Debug, Clone)]
 pub(super) struct Content {
@@ -96,6 +105,13 @@ impl Content {
         self.is_durable()
             || (length <= self.bytes.min(self.durable_bytes)
                 && (0..length.div_ceil(PAGE_BYTES as u64)).all(is_same))
+    }
+
+    /// Returns the first `length` bytes, or all of a shorter file.
+    pub(super) fn to_vec(&self, length: u64) -> Vec<u8> {
+        let mut bytes = vec![0; length.min(self.bytes) as usize];
+        self.read(&mut bytes, 0);
+        bytes
     }
 
     pub(super) fn read(&self, buffer: &mut [u8], offset: u64) -> usize {
@@ -225,7 +241,7 @@ impl Content {
 
     /// Simulates a power failure. Each unsynced sector, and the unsynced length, is kept or lost independently.
     /// Alternatively, exactly the direct writes and the current length are kept.
-    pub(super) fn lose_power(&mut self, chance: &SeededRandom) {
+    pub(super) fn lose_power(&mut self, chance: &SeededRandom, tearing: Tearing) {
         self.version += 1;
         let mut pages = std::mem::take(&mut self.durable_pages);
         let fate = chance.below(4); // 0: keep nothing, 1: keep everything, otherwise decide per sector.
@@ -236,6 +252,9 @@ impl Content {
         } else {
             fate
         };
+        if fate > 1 && tearing == Tearing::AnyByte && chance.below(2) == 0 {
+            self.keep_prefix(&mut pages, chance);
+        }
         for page in std::mem::take(&mut self.dirty) {
             let new = self.pages.get(&page).map_or(&ZERO_PAGE, |page| &**page);
             let old = Arc::make_mut(pages.entry(page).or_insert_with(|| Arc::new(ZERO_PAGE)));
@@ -257,10 +276,34 @@ impl Content {
         (self.pages, self.bytes) = (pages, u64::MAX);
         self.set_len(bytes);
         self.pages.retain(|_, page| **page != ZERO_PAGE);
+        self.make_durable();
+    }
+
+    /// Writes the dirty pages to `durable` in order, stops at a random changed byte, and discards the rest.
+    fn keep_prefix(&mut self, durable: &mut BTreeMap<u64, Arc<Page>>, chance: &SeededRandom) {
+        let last = chance.below(self.dirty.len().max(1) as u64) as usize;
+        for (place, page) in std::mem::take(&mut self.dirty).into_iter().take(last + 1).enumerate()
+        {
+            let new = self.pages.get(&page).map_or(&ZERO_PAGE, |page| &**page);
+            let old = Arc::make_mut(durable.entry(page).or_insert_with(|| Arc::new(ZERO_PAGE)));
+            let mut end = PAGE_BYTES;
+            if place == last {
+                let differs = |at: &usize| old[*at] != new[*at];
+                let Some(first) = (0..PAGE_BYTES).find(differs) else { return };
+                let span = (0..PAGE_BYTES).rfind(differs).unwrap_or(first) - first + 1;
+                end = first + chance.below(span as u64) as usize;
+            }
+            old[..end].copy_from_slice(&new[..end]);
+        }
+    }
+
+    /// Makes the current content durable, including data that a failed sync discarded.
+    pub(super) fn make_durable(&mut self) {
         self.dirty.clear();
+        self.direct.clear();
         self.has_dropped = false;
         (self.durable_pages, self.durable_bytes) = (self.pages.clone(), self.bytes);
-        self.lengths = vec![bytes..=bytes];
+        self.lengths = vec![self.bytes..=self.bytes];
     }
 }
 
@@ -290,7 +333,7 @@ mod tests {
             content.write(&[1; 9000], 0);
             content.sync();
             content.write(&[2; 3000], 3000);
-            content.lose_power(&SeededRandom::new(seed));
+            content.lose_power(&SeededRandom::new(seed), Tearing::BetweenSectors);
             let mut bytes = [0; 9000];
             assert_eq!(content.read(&mut bytes, 0), 9000);
             for (index, byte) in bytes.iter().enumerate() {
@@ -310,7 +353,7 @@ mod tests {
             content.write(&[2; 3], 10);
             content.set_len(100);
             content.set_len(50);
-            content.lose_power(&SeededRandom::new(seed));
+            content.lose_power(&SeededRandom::new(seed), Tearing::BetweenSectors);
             left.insert(content.len());
         }
         assert_eq!(left, BTreeSet::from([10, 11, 12, 13, 50, 100]));
@@ -327,7 +370,7 @@ mod tests {
         let mut bytes = [0; 3];
         content.read(&mut bytes, 0);
         assert_eq!(&bytes, b"new");
-        content.lose_power(&SeededRandom::new(1));
+        content.lose_power(&SeededRandom::new(1), Tearing::BetweenSectors);
         content.read(&mut bytes, 0);
         assert_eq!(&bytes, b"old");
     }

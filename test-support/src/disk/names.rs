@@ -27,7 +27,7 @@ pub(super) enum Entry {
 pub(super) type Folder = BTreeMap<String, Entry>;
 
 /// A change to a directory entry that is not durable yet.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct Change {
     folder: PathBuf,
     name: String,
@@ -47,6 +47,36 @@ pub(super) struct Names {
 }
 
 impl Names {
+    /// Copies the names and the files behind them. Names that share a file share its copy.
+    pub(super) fn deep_copy(&self) -> Self {
+        let (folders, durable) = (self.folders.clone(), self.durable.clone());
+        let mut copy = Self { folders, durable, pending: self.pending.clone() };
+        let folders = copy.folders.values_mut().chain(copy.durable.values_mut());
+        let pending = copy.pending.iter_mut().filter_map(|change| change.entry.as_mut());
+        let mut copies = BTreeMap::new();
+        for entry in folders.flat_map(Folder::values_mut).chain(pending) {
+            if let Entry::File(inode) = entry {
+                let copy_file = || Arc::new(Mutex::new(inode.lock().clone()));
+                *inode = Arc::clone(copies.entry(Arc::as_ptr(inode)).or_insert_with(copy_file));
+            }
+        }
+        copy
+    }
+
+    /// Makes all current names durable.
+    pub(super) fn make_durable(&mut self) {
+        self.durable.clone_from(&self.folders);
+        self.pending.clear();
+    }
+
+    /// The file behind each current name, in order.
+    pub(super) fn inodes(&self) -> impl Iterator<Item = &Inode> {
+        self.folders.values().flat_map(Folder::values).filter_map(|entry| match entry {
+            Entry::File(inode) => Some(inode),
+            Entry::Folder => None,
+        })
+    }
+
     /// Returns the entries of the directory at `path`.
     pub(super) fn folder(&self, path: &Path) -> io::Result<&Folder> {
         self.folders.get(path).ok_or_else(|| io::ErrorKind::NotFound.into())

@@ -26,9 +26,7 @@ impl Seen<'_> {
 
     /// Returns the first `length` bytes, or the whole file if it is shorter.
     pub fn bytes(&self, length: u64) -> Vec<u8> {
-        let mut bytes = vec![0; length.min(self.content.len()) as usize];
-        self.content.read(&mut bytes, 0);
-        bytes
+        self.content.to_vec(length)
     }
 
     /// Returns whether the first `length` bytes would survive a power failure unchanged.
