@@ -194,9 +194,10 @@ async fn without_datanodes_the_namenodes_reason_is_the_error() {
     assert!(cluster.namenode.call_names().len() > 1);
 }
 
-#[tokio::test]
+// In virtual time, a busy machine cannot cause a second pause.
+#[tokio::test(start_paused = true)]
 async fn an_application_that_pauses_blames_nobody_and_loses_nothing() {
-    let cluster = FakeCluster::start(1).await;
+    let cluster = FakeCluster::start_virtual(1).await;
     let stall_timeout = Duration::from_millis(50);
     let client = cluster.client_with(ClientConfig { stall_timeout, ..config() }).await;
     let content = bytes(2_500_000);
@@ -206,7 +207,7 @@ async fn an_application_that_pauses_blames_nobody_and_loses_nothing() {
     // Wait until the idle pipeline is closed, which the datanode sees as the end of its connection.
     tokio::time::timeout(Duration::from_secs(10), async {
         while cluster.datanode(1).open_connections() > 0 || cluster.datanode(1).requests().0 == 0 {
-            tokio::task::yield_now().await;
+            tokio::time::sleep(Duration::from_millis(10)).await;
         }
     })
     .await
