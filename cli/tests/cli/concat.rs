@@ -43,9 +43,9 @@ fn nothing_changes_if_one_of_the_files_cannot_be_joined() {
 fn an_interrupted_concat_says_so_and_leaves_every_file_as_it_was() {
     let stalled = Stalled::start();
     let before = stalled.names();
-    // The command has started once the temporary file that will replace `/a` exists.
+    // The command creates the temporary file that will replace `/a`, and then waits for the datanode.
     let concat = ["concat", "/a", "/empty"];
-    let has_begun = || stalled.names() == before + 1;
+    let has_begun = || stalled.has_client() && stalled.names() == before + 1;
     let said = interrupt(stalled.begin_until(&concat, has_begun));
     assert!(said.contains("interrupted: 0 of 1 file done"), "{said}");
     assert_eq!(stalled.run(&["ls", "/"]).ok().text(), "a\nempty\n");

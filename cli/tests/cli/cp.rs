@@ -113,9 +113,9 @@ fn an_interrupted_copy_of_a_tree_leaves_no_file_and_keeps_no_path() {
     stalled.run(&["mkdir", "/d"]).ok();
     stalled.run(&["mv", "/a", "/d"]).ok();
     let before = stalled.names();
-    // The command has started once it has created two entries: the directory and the unfinished file.
+    // The command creates two entries, the directory and the unfinished file, and then waits for the datanode.
     let copy = ["cp", "-r", "/d", "/copy"];
-    let has_begun = || stalled.names() == before + 2;
+    let has_begun = || stalled.has_client() && stalled.names() == before + 2;
     let said = interrupt(stalled.begin_until(&copy, has_begun));
     assert!(said.contains("interrupted: 0 of 1 file done"), "{said}");
     assert_eq!(stalled.run(&["ls", "-R", "/copy"]).ok().text(), "");

@@ -107,11 +107,13 @@ fn what_is_left_is_rescued_however_much_is_lost_before_it() {
     };
     let run = |arguments: &[&str]| home.run(&[&at, arguments].concat());
     let lost = datanode("lost");
+    home.wait_until_live(&namenode.address, 1);
     for number in 0..64 {
         home.write(&format!("t/{number:02}"), "lost");
     }
     run(&["put", "--replication", "1", "t", "/t"]).ok();
     let _left = datanode("left");
+    home.wait_until_live(&namenode.address, 2);
     lost.stop();
     home.write("z", "left");
     run(&["put", "--replication", "1", "z", "/t/z"]).ok();

@@ -6,7 +6,7 @@ use std::process::Stdio;
 
 use crate::restart::hold;
 use crate::support::{
-    Cluster, Finished, Home, Server, interrupt, read_all, runs_until, signal, until,
+    Cluster, Finished, Home, STABLE_LEADER, Server, interrupt, read_all, runs_until, signal, until,
 };
 
 /// Returns the addresses of the listed members that have `role`.
@@ -49,7 +49,10 @@ fn a_local_cluster_grows_to_three_namenodes_and_restarts_with_them() {
 
 #[test]
 fn the_leadership_is_handed_over_and_a_member_is_removed() {
-    let cluster = Cluster::in_home(Home::of_servers(""), &["--namenodes", "3", "--datanodes", "1"]);
+    let cluster = Cluster::in_home(
+        Home::of_servers(STABLE_LEADER),
+        &["--namenodes", "3", "--datanodes", "1"],
+    );
     let followers = with_role(&members(&cluster), "follower");
     let moved = cluster.run(&["--json", "admin", "handover", &followers[0]]).ok().json();
     assert_eq!(moved[0]["to"], followers[0]);
@@ -118,7 +121,8 @@ fn a_signal_stops_a_namenode_that_is_still_joining() {
 
 #[test]
 fn waiting_for_a_balance_starts_it_again_after_a_failover() {
-    let home = Home::of_servers("suspect_after = '1h'\ndead_after = '2h'\nrejoin_wait = '1h'");
+    let timeouts = "suspect_after = '1h'\ndead_after = '2h'\nrejoin_wait = '1h'";
+    let home = Home::of_servers(&format!("{timeouts}\n{STABLE_LEADER}"));
     let first = Cluster::in_home(home, &["--datanodes", "2"]);
     // The balancer does not finish while it waits for a datanode that has replicas.
     first.store("/a", "a");

@@ -85,6 +85,7 @@ fn start(home: &Home) -> (Vec<Member>, Server) {
     let first = members[0].address.clone();
     let datanode = ["datanode", "--dir", "dn", "--listen", ANY_PORT, "--namenode", &first];
     let datanode = Server::start(home, &datanode);
+    home.wait_until_live(&first, 1);
     let lone = members[0].run(home, &["admin", "report"]).ok();
     assert!(!lone.text().contains("leader"), "{}", lone.text());
     members.extend(["nn2", "nn3"].map(|dir| Member::start(home, dir, &["--join", &first])));

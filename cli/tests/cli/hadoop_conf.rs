@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::support::{Cluster, Home, Server};
+use crate::support::{Cluster, Home, STABLE_LEADER, Server};
 
 #[test]
 fn a_lone_namenode_is_the_default_file_system_and_other_files_are_not_overwritten() {
@@ -32,7 +32,10 @@ fn a_lone_namenode_is_the_default_file_system_and_other_files_are_not_overwritte
 
 #[test]
 fn a_group_is_a_nameservice_that_dfs_and_hdfs_native_follow() {
-    let cluster = Cluster::in_home(Home::of_servers(""), &["--namenodes", "3", "--datanodes", "1"]);
+    let cluster = Cluster::in_home(
+        Home::of_servers(STABLE_LEADER),
+        &["--namenodes", "3", "--datanodes", "1"],
+    );
     let (home, record) =
         (cluster.home(), cluster.run(&["--json", "admin", "hadoop-conf"]).ok().json());
     assert_eq!(record[0]["default_fs"], "hdfs://doldam");

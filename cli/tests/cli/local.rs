@@ -51,6 +51,7 @@ fn separate_processes_make_a_cluster_too() {
     let with = ["--dir", "dn1", "--dir", "dn2", "--rack", "/r1"];
     let start = [&["datanode"], &listen[..], &with[..], &at[..]].concat();
     let datanode = Server::start(&home, &start);
+    home.wait_until_live(&namenode.address, 1);
     let put = [&at, &["put", "--replication", "1", "x", "/x"][..]].concat();
     home.run(&put).ok();
     assert_eq!(home.run(&[&at, &["cat", "/x"][..]].concat()).ok().text(), "x");

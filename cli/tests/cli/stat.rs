@@ -3,7 +3,8 @@
 use std::io::{BufRead, BufReader, Write};
 use std::process::Stdio;
 
-use crate::support::{Cluster, noise, read_all, runs_until, signal};
+use crate::support::terminal::Terminal;
+use crate::support::{Cluster, noise};
 
 #[test]
 fn stat_shows_everything_and_where_the_blocks_are() {
@@ -132,16 +133,15 @@ fn who_interrupts_a_command_hears_what_it_changed() {
     cluster.store("/b", "b");
     // One datanode cannot hold five replicas, so `setrep -w` changes both files and then waits forever.
     let mut command = cluster.command();
-    command.args(["setrep", "-w", "5", "/a", "/b"]).stderr(Stdio::piped());
-    let mut process = command.spawn().unwrap();
-    runs_until(&mut process, || {
-        cluster.run(&["--json", "stat", "/b"]).ok().json()[0]["replication"] == 5
-    });
-    signal(&process, "INT");
-    assert_eq!(process.wait().unwrap().code(), Some(130));
-    let said = read_all(process.stderr.take().unwrap());
-    assert!(said.starts_with("doldam: setrep: warning: interrupted: "), "{said}");
-    assert!(said.ends_with(" changed so far\n"), "{said}");
+    command.args(["-v", "setrep", "-w", "5", "/a", "/b"]).env("NO_COLOR", "1");
+    // The namenode shows a change before the command has counted it. A terminal gets each record once it is counted.
+    let mut terminal = Terminal::start(command);
+    terminal.see("/b: replication 5 (was 1)");
+    assert_eq!(cluster.run(&["--json", "stat", "/b"]).ok().json()[0]["replication"], 5);
+    terminal.interrupt();
+    let shown = terminal.finish().expect(130);
+    let warning = "doldam: setrep: warning: interrupted: 2 paths changed so far\r\n";
+    assert!(shown.text().ends_with(warning), "{:?}", shown.text());
 }
 
 #[test]

@@ -17,12 +17,14 @@ pub(crate) struct Stalled {
 impl Stalled {
     /// Starts the cluster, stores the two files and pauses the datanode.
     pub(crate) fn start() -> Self {
-        let home = Home::of_servers("");
+        // The namenode must keep offering the paused datanode, however long a test takes.
+        let home = Home::of_servers("suspect_after = '1h'\ndead_after = '2h'");
         let listen = ["--listen", "127.0.0.1:0"];
         let namenode = Server::start(&home, &[&["namenode", "--dir", "nn"], &listen[..]].concat());
         let at = ["--namenode", &namenode.address];
         let start = [&["datanode", "--dir", "dn"], &listen[..], &at[..]].concat();
         let datanode = Server::start(&home, &start);
+        home.wait_until_live(&namenode.address, 1);
         home.write("a", noise(10, 1 << 20));
         home.write("empty", "");
         std::fs::create_dir(home.path("into")).unwrap();
@@ -69,7 +71,8 @@ impl Stalled {
         arguments: &[&str],
         has_begun: impl Fn() -> bool,
     ) -> Child {
-        command.args(["--namenode", &self.namenode.address]).args(arguments);
+        // The command must not time out on the paused datanode before the test ends it.
+        command.args(["--namenode", &self.namenode.address, "--timeout", "1h"]).args(arguments);
         let mut process = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
         runs_until(&mut process, has_begun);
         process
@@ -79,6 +82,15 @@ impl Stalled {
     pub(crate) fn names(&self) -> u64 {
         let quotas = self.run(&["--json", "quota", "ls", "/"]).ok().json();
         quotas[0]["names"].as_u64().unwrap()
+    }
+
+    /// Whether a command is connected to the datanode. A command that writes has then received the response that
+    /// created its file. If it is interrupted earlier, it cannot abort the write.
+    pub(crate) fn has_client(&self) -> bool {
+        let port: u16 = self.datanode.address.rsplit_once(':').unwrap().1.parse().unwrap();
+        // The port of the remote address, followed by the state ESTABLISHED.
+        let connected = format!(":{port:04X} 01 ");
+        std::fs::read_to_string("/proc/net/tcp").unwrap().contains(&connected)
     }
 
     /// Returns the paths of the files in the local directory `into`.

@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use rustix::pty::{OpenptFlags, ioctl_tiocgptpeer, openpt, unlockpt};
 use rustix::termios::{LocalModes, Winsize, tcgetattr, tcsetwinsize};
 
-use super::Finished;
+use super::{Finished, signal};
 
 /// A pseudo-terminal of 24 lines and 80 columns. All output is retained, however late the test reads it.
 pub(crate) struct Terminal {
@@ -48,6 +48,11 @@ impl Terminal {
     pub(crate) fn press(&mut self, keys: &str) {
         self.typed_at = self.shown.len();
         self.front.write_all(keys.as_bytes()).unwrap();
+    }
+
+    /// Sends SIGINT to the command.
+    pub(crate) fn interrupt(&self) {
+        signal(&self.process, "INT");
     }
 
     /// Returns whether the terminal has echo and line buffering enabled, which is the state that a shell expects to get

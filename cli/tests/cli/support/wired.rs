@@ -51,6 +51,7 @@ impl Wired {
         let start = [&["datanode", "--dir", "dn"], &listen[..], &others[..]].concat();
         let datanode = Server::start(&home, &start);
         target.set(datanode.address.clone()).unwrap();
+        home.wait_until_live(&namenode.address, 1);
         let address = namenode.address.clone();
         Self { _servers: [datanode, namenode], address, home, room, runtime }
     }
