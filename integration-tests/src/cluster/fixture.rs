@@ -19,7 +19,7 @@ pub struct Fixture {
 }
 
 impl Fixture {
-    /// Returns the fixture of `release` in `state`, which is `clean`, `killed` or `group`.
+    /// Returns the fixture of `release` in `state`, which is `clean`, `killed`, `group`, `secured` or `hadoop`.
     pub fn new(release: &str, state: &str) -> Self {
         let stem = directory().join(release).join(state);
         Self { archive: stem.with_extension("tar.gz"), expectations: stem.with_extension("json") }

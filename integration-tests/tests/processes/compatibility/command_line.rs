@@ -54,8 +54,15 @@ fn released_commands_flags_and_their_variables_exist() {
         "doldam trash absent: --help",
         "doldam put: --absent -Z --durability=absent $DOLDAM_ABSENT ~DOLDAM_ABSENT",
         "doldam find: -absent",
+        "doldam datanode: ~DOLDAM_JOIN",
+        "doldam dfs -usage absent: -absent",
+        "doldam dfs -usage ls: -absent",
     ];
     assert_kept("commands.txt", &absent, |command, names| {
+        if command.starts_with("doldam dfs -usage ") {
+            let usage = String::from_utf8(run(command).stdout).unwrap();
+            return usage.split([' ', '[', ']', '\n']).map(str::to_owned).collect();
+        }
         let output = run(&format!("{command} --help"));
         if !output.status.success() {
             return Names::new();
@@ -70,7 +77,9 @@ fn released_commands_flags_and_their_variables_exist() {
             output.status.success() || wants_value.iter().any(|text| error.contains(text))
         };
         filter(names, |name| match name.strip_prefix('~') {
-            Some(variable) => help.contains(variable),
+            Some(variable) => help
+                .split(|it: char| it != '_' && !it.is_alphanumeric())
+                .any(|word| word == variable),
             None => listed.contains(name) || (name.starts_with('-') && is_parsed(name)),
         })
     });

@@ -9,6 +9,7 @@ use doldam_integration_tests::cluster::content::bytes;
 use doldam_integration_tests::cluster::fixture::Fixture;
 use doldam_integration_tests::cluster::process::{binary, clean_environment};
 use doldam_integration_tests::cluster::{Cluster, is_fully_replicated};
+use hdfs_native::ClientBuilder;
 use serde::Deserialize;
 use serde_json::Value;
 use tokio::io::AsyncWriteExt;
@@ -94,18 +95,28 @@ pub(crate) async fn verify(cluster: &Cluster, checks: &[Check]) {
     assert!(files_read > 0, "the checks list no file");
 }
 
+/// Appends `tail` to the file at `path` and to its `contents`, as soon as the lease of an earlier writer is recovered.
+async fn append(
+    cluster: &Cluster,
+    client: &Client,
+    path: &str,
+    contents: &mut Vec<u8>,
+    tail: &[u8],
+) {
+    let open = || async { client.append(path).open().await.ok() };
+    let mut writer = cluster.until("the lease is recovered", open).await;
+    assert_eq!(writer.length(), contents.len() as u64, "the length of {path}");
+    writer.write_all(tail).await.unwrap();
+    writer.close().await.unwrap();
+    contents.extend(tail);
+}
+
 /// Changes `/work` and creates a file. Returns the contents that the changed files must have.
 async fn write(cluster: &Cluster, client: &Client) -> BTreeMap<&'static str, Vec<u8>> {
     let mut files = BTreeMap::new();
     for (seed, path) in [(1, FLUSHED), (2, COPY)] {
         let mut contents = client.read(path).await.unwrap().to_vec();
-        let open = || async { client.append(path).open().await.ok() };
-        let mut writer = cluster.until("the lease is recovered", open).await;
-        assert_eq!(writer.length(), contents.len() as u64, "the length of {path}");
-        let tail = bytes(seed, 70_000);
-        writer.write_all(&tail).await.unwrap();
-        writer.close().await.unwrap();
-        contents.extend(tail);
+        append(cluster, client, path, &mut contents, &bytes(seed, 70_000)).await;
         files.insert(path, contents);
     }
     for (seed, path, length) in [(3, UNFLUSHED, 500), (4, "/new", 200_000)] {
@@ -115,6 +126,19 @@ async fn write(cluster: &Cluster, client: &Client) -> BTreeMap<&'static str, Vec
         files.insert(path, contents);
     }
     files
+}
+
+/// Stops all servers cleanly, and starts them again.
+async fn restart(cluster: &mut Cluster) {
+    assert!(cluster.namenode.stop());
+    for datanode in &mut cluster.datanodes {
+        assert!(datanode.server.stop());
+    }
+    cluster.namenode.restart();
+    for datanode in &mut cluster.datanodes {
+        datanode.server.restart();
+    }
+    cluster.wait_until_live(cluster.datanodes.len()).await;
 }
 
 async fn open_and_use(fixture: &Fixture) {
@@ -140,15 +164,7 @@ async fn open_and_use(fixture: &Fixture) {
     cluster.add_datanode("/r2");
     cluster.wait_until_healed("/").await;
 
-    assert!(cluster.namenode.stop());
-    for datanode in &mut cluster.datanodes {
-        assert!(datanode.server.stop());
-    }
-    cluster.namenode.restart();
-    for datanode in &mut cluster.datanodes {
-        datanode.server.restart();
-    }
-    cluster.wait_until_live(4).await;
+    restart(&mut cluster).await;
     verify(&cluster, &expectations.always).await;
     let client = cluster.client().await;
     for (path, contents) in files {
@@ -192,4 +208,51 @@ async fn backups_of_all_releases_restore() {
         restored += 1;
     }
     assert!(restored > 0, "no fixture has a backup");
+}
+
+/// Reads the file at `path` over `hdfs://`.
+async fn read_as_hadoop_client(cluster: &Cluster, path: &str) -> Vec<u8> {
+    let builder = ClientBuilder::new().with_url(format!("hdfs://{}", cluster.address()));
+    let no_settings = cluster.folder().to_str().unwrap();
+    let hdfs = builder.with_config_dir(no_settings).with_user("admin").build().unwrap();
+    let mut reader = hdfs.read(path).await.unwrap();
+    reader.read_bytes(reader.file_length()).await.unwrap().to_vec()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn files_of_hadoop_clients_of_all_releases_open() {
+    for fixture in Fixture::all("hadoop") {
+        println!("opening {}", fixture.archive.display());
+        let Expectations { before_writes, always } = Expectations::of(&fixture);
+        let directory = tempfile::tempdir().unwrap();
+        let layout = fixture.unpack(directory.path()).settings("lease_soft = \"1s\"");
+        let mut cluster = Cluster::start_as(layout).await;
+        verify(&cluster, &before_writes).await;
+        verify(&cluster, &always).await;
+
+        // Appending recovers the open files, and builds on the last block of every file.
+        let (client, mut files) = (cluster.client().await, BTreeMap::new());
+        let listings =
+            before_writes.iter().chain(&always).filter(|it| it.command.starts_with("ls "));
+        for (seed, record) in (1..).zip(listings.flat_map(|listing| &listing.records)) {
+            let path = record["path"].as_str().unwrap();
+            let mut contents = read_as_hadoop_client(&cluster, path).await;
+            assert_eq!(
+                record["digest"],
+                blake3::hash(&contents).to_string(),
+                "{path} over hdfs://"
+            );
+            append(&cluster, &client, path, &mut contents, &bytes(seed, 1000)).await;
+            files.insert(path, contents);
+        }
+
+        restart(&mut cluster).await;
+        let client = cluster.client().await;
+        for (path, contents) in files {
+            assert!(client.read(path).await.unwrap() == contents, "the contents of {path}");
+            assert!(read_as_hadoop_client(&cluster, path).await == contents, "{path} over hdfs://");
+            assert!(!client.stat(path).await.unwrap().being_written, "{path} is still open");
+        }
+        cluster.wait_until_fsck("/", 0).await;
+    }
 }

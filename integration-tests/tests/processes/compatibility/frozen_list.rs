@@ -1,4 +1,4 @@
-//! Compares the product with the frozen lists of names in `fixtures/c489dad/interface`.
+//! Compares the product with the frozen lists of names in `fixtures/RELEASE/interface`.
 //!
 //! Each line of a list is `SCOPE: NAME NAME ...`. Lines that start with `#` are comments.
 
@@ -7,11 +7,14 @@ use std::fs;
 
 use doldam_integration_tests::cluster::fixture;
 
+/// The releases, oldest first. A release's lists have only the names that the earlier lists lack.
+const RELEASES: [&str; 2] = ["c489dad", "a0d672ed"];
+
 /// The names that the current build provides in one scope, such as the flags of one command.
 pub(super) type Names = BTreeSet<String>;
 
-/// Asserts that the product has every name of the list `file`. `find` gets the scope and the names of a line, and
-/// returns the names that exist in that scope.
+/// Asserts that the product has every name of the list `file` of each release. `find` gets the scope and the names of
+/// a line, and returns the names that exist in that scope.
 ///
 /// `absent` has lines whose names never existed. All must be reported as missing, which shows that the check can fail.
 pub(super) fn assert_kept(
@@ -19,19 +22,21 @@ pub(super) fn assert_kept(
     absent: &[&str],
     mut find: impl FnMut(&str, &[&str]) -> Names,
 ) {
-    let path = fixture::directory().join("c489dad/interface").join(file);
-    let list = fs::read_to_string(&path).unwrap();
-    let mut missing = Vec::new();
-    let lines: Vec<&str> = list.lines().filter(|line| !line.starts_with('#')).collect();
-    assert!(!lines.is_empty(), "{file} is empty");
-    for line in lines {
-        let (scope, mut names) = parse(line);
-        let found = find(scope, &names);
-        names.retain(|name| !found.contains(*name));
-        if !names.is_empty() {
-            missing.push(format!("{scope}: {}", names.join(" ")));
+    let (mut missing, mut lines) = (Vec::new(), 0);
+    for release in RELEASES {
+        let path = fixture::directory().join(release).join("interface").join(file);
+        let list = fs::read_to_string(&path).unwrap();
+        for line in list.lines().filter(|line| !line.starts_with('#')) {
+            let (scope, mut names) = parse(line);
+            let found = find(scope, &names);
+            names.retain(|name| !found.contains(*name));
+            if !names.is_empty() {
+                missing.push(format!("({release}) {scope}: {}", names.join(" ")));
+            }
+            lines += 1;
         }
     }
+    assert!(lines > 0, "{file} is empty");
     assert!(
         missing.is_empty(),
         "released names in {file} no longer work; restore them or add aliases:\n  {}",

@@ -1,7 +1,7 @@
-//! Checks that the client library examples and public names of release c489dad still compile. The included files must
+//! Checks that the client library examples and public names of each release still compile. The included files must
 //! never change.
 
-#![allow(dead_code, deprecated, unused_imports, reason = "frozen code that only has to compile")]
+#![allow(deprecated, unused, reason = "frozen code that only has to compile")]
 
 #[path = "../../../fixtures/c489dad/examples/append_log.rs"]
 mod append_log;
@@ -18,3 +18,8 @@ mod stream_lines;
 
 #[path = "../../../fixtures/c489dad/interface/public_names.rs"]
 mod public_names;
+
+#[path = "../../../fixtures/a0d672ed/examples/documentation.rs"]
+mod documentation_a0d672ed;
+#[path = "../../../fixtures/a0d672ed/interface/public_names.rs"]
+mod public_names_a0d672ed;

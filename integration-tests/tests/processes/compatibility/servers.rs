@@ -1,5 +1,6 @@
 //! Checks the released HTTP routes, gRPC methods, errors and table names against running servers.
 
+use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
@@ -52,11 +53,16 @@ fn send(port: &ReservedPort, request: &str) -> Names {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn released_http_routes_respond() {
-    let (namenode, datanode) = (ReservedPort::take(), ReservedPort::take());
-    let setting = |port: &ReservedPort| format!("http = \"127.0.0.1:{}\"", port.number());
-    let layout = Layout::new(1).settings(&setting(&namenode));
-    let cluster = Cluster::start_as(layout.datanode_settings(&setting(&datanode))).await;
-    for port in [&namenode, &datanode] {
+    let servers = ["namenode", "namenode-metrics", "datanode", "datanode-metrics"];
+    let ports = BTreeMap::from(servers.map(|server| (server, ReservedPort::take())));
+    let settings = |server: &str| {
+        let (http, metrics) =
+            (ports[server].number(), ports[&*format!("{server}-metrics")].number());
+        format!("http = '127.0.0.1:{http}'\nmetrics_listen = '127.0.0.1:{metrics}'")
+    };
+    let layout = Layout::new(1).settings(&settings("namenode"));
+    let cluster = Cluster::start_as(layout.datanode_settings(&settings("datanode"))).await;
+    for port in ports.values() {
         let is_ready = || async {
             TcpStream::connect(("127.0.0.1", port.number())).ok()?;
             send(port, "GET /health").contains("200").then_some(())
@@ -67,10 +73,12 @@ async fn released_http_routes_respond() {
         "namenode GET /absent: 200",
         "namenode GET /files/?absent=1: 200",
         "datanode GET /health: absent @absent",
+        "namenode GET /webhdfs/v1/?op=ABSENT: 200",
+        "namenode-metrics GET /files: 200",
     ];
-    assert_kept("http_routes.txt", &absent, |scope, _| match scope.split_once(' ').unwrap() {
-        ("namenode", request) => send(&namenode, request),
-        (_, request) => send(&datanode, request),
+    assert_kept("http_routes.txt", &absent, |scope, _| {
+        let (server, request) = scope.split_once(' ').unwrap();
+        send(&ports[server], request)
     });
 }
 
