@@ -9,6 +9,7 @@ pub(crate) mod preserve;
 pub(crate) mod resume;
 pub(crate) mod shortfalls;
 pub(crate) mod streaming;
+pub(crate) mod traversal;
 
 use std::future::Future;
 

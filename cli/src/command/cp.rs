@@ -17,11 +17,11 @@ use crate::output::summary::Summary;
 use crate::session::Session;
 use crate::transfer::destination::{Names, place, remote_path};
 use crate::transfer::shortfalls::Shortfalls;
-use crate::transfer::{self, SLOTS_DEFAULT};
+use crate::transfer::{self, SLOTS_DEFAULT, traversal};
 use crate::tree::expansion::{expand_files, for_target};
 use crate::tree::remote_tree::RemoteEntry;
 use crate::tree::sources::Outcomes;
-use tree::{CopyJob, Tree};
+use tree::{CopyJob, CopyTree};
 
 /// Copy files and directories within the cluster.
 ///
@@ -107,8 +107,8 @@ pub(crate) async fn run(session: &mut Session, args: CpArgs) -> CommandResult {
     session.progress.start("copy");
     session.output.ignore_closed_pipe();
     let umask = session.client_config().umask;
-    let tree = Tree::new(&client, sources, target, placement, umask);
-    let jobs = tree.into_jobs(session.progress.clone());
+    let tree = CopyTree { client: client.clone(), target, placement, umask };
+    let jobs = traversal::jobs(tree, sources, session.progress.clone());
     let copy = Copy {
         client,
         options: CopyOptions {

@@ -20,12 +20,12 @@ use crate::session::Session;
 use crate::transfer::destination::{Existing, Names, Placement, place};
 use crate::transfer::preserve::{self, PreservedAttributes};
 use crate::transfer::resume::{self, earlier_copy};
-use crate::transfer::{self, SLOTS_DEFAULT};
+use crate::transfer::{self, SLOTS_DEFAULT, traversal};
 use crate::tree::expansion::expand_files;
 use crate::tree::remote_tree::RemoteEntry;
 use crate::tree::sources::Outcomes;
 use operands::Operands;
-use tree::{GetJob, Tree};
+use tree::{GetJob, GetTree};
 
 /// Download files and directories from the cluster.
 ///
@@ -147,8 +147,9 @@ pub(crate) async fn run(session: &mut Session, args: GetArgs) -> CommandResult {
     session.output.ignore_closed_pipe();
     let (way, filling) = preserve::way();
     let way = args.preserve.then_some(way);
-    let tree = Tree::new(&client, sources, args.operands.target.clone(), placement, way);
-    let jobs = tree.into_jobs(session.progress.clone());
+    let tree =
+        GetTree { client: client.clone(), target: args.operands.target.clone(), placement, way };
+    let jobs = traversal::jobs(tree, sources, session.progress.clone());
     let slots = settings.parallel.unwrap_or(SLOTS_DEFAULT);
     let fetch = Fetch {
         client,

@@ -24,10 +24,10 @@ use crate::transfer::preserve::{self, PreservedAttributes};
 use crate::transfer::resume::{self, LeaseWait, earlier_copy};
 use crate::transfer::shortfalls::Shortfalls;
 use crate::transfer::streaming::{self, StreamFailure};
-use crate::transfer::{self, SLOTS_DEFAULT, growth};
+use crate::transfer::{self, Job, SLOTS_DEFAULT, growth, traversal};
 use crate::tree::local_tree::{self, FoundPaths, LocalKind};
 use crate::tree::sources::Outcomes;
-use tree::{PutJob, Tree};
+use tree::{PutJob, PutTree};
 
 /// Upload local files and directories to the cluster.
 ///
@@ -184,8 +184,9 @@ pub(crate) async fn run(session: &mut Session, args: PutArgs) -> CommandResult {
     session.output.ignore_closed_pipe();
     let (way, filling) = preserve::way();
     let way = args.preserve.then_some(way);
-    let tree = Tree::new(&store.client, sources, target, placement, args.parents, way);
-    let jobs = tree.into_jobs(session.progress.clone());
+    let tree =
+        PutTree { client: store.client.clone(), target, placement, parents: args.parents, way };
+    let jobs = traversal::jobs(tree, sources, session.progress.clone());
     let slots = settings.parallel.unwrap_or(SLOTS_DEFAULT);
     let several = count > 1 || !is_one_file(&args.sources[0]);
     let verbose = session.global.verbose > 0;
@@ -337,7 +338,7 @@ struct Store {
 impl Store {
     async fn store(&self, job: PutJob) -> Result<StoredRecord, CommandError> {
         let start = self.clock.clock.now();
-        let progress = self.progress.start_file(job.target.as_str(), job.known_bytes());
+        let progress = self.progress.start_file(job.target.as_str(), job.bytes());
         let mut options = self.options.clone();
         options.progress = Some(progress.advance());
         let is_kept = self.preserve && !is_stdin(&job.source);
@@ -360,8 +361,7 @@ impl Store {
             self.stream(&job, &options).await?
         };
         if let Some(kept) = kept {
-            let set = kept.set_in_cluster(&self.client, &job.target, &report.status);
-            Box::pin(set).await?;
+            kept.set_in_cluster(&self.client, &job.target, &report.status).await?;
         }
         progress.done();
         let seconds = self.clock.clock.now().saturating_sub(start).as_secs_f64();

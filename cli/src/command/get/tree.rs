@@ -1,21 +1,18 @@
-//! Walks the sources of `get` lazily, so that downloading starts before all files are listed.
+//! The steps of a `get` in a traversal: walks sources in the cluster, and creates local directories.
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use doldam_client::{Client, is_partial};
-use doldam_proto::path::FsPath;
-use futures::stream::{self, Stream, StreamExt};
+use doldam_client::Client;
 use tokio::fs::{self, DirBuilder};
 
 use crate::error::CommandError;
-use crate::output::progress::Progress;
 use crate::transfer::Job;
 use crate::transfer::destination::Placement;
 use crate::transfer::preserve::{DirectoryGuard, DirectoryStack, PreservedAttributes};
-use crate::tree::expansion::Found;
-use crate::tree::remote_tree::{RemoteEntry, RemoteWalk};
+use crate::transfer::traversal::{Position, Tree, Walk, walk_cluster};
+use crate::tree::remote_tree::RemoteEntry;
 
 /// One file to download.
 #[derive(Debug)]
@@ -34,125 +31,56 @@ impl Job for GetJob {
     }
 }
 
-/// Walks the sources recursively, and creates the local directories.
-pub(crate) struct Tree {
-    client: Client,
-    sources: Found,
-    target: PathBuf,
-    placement: Placement,
-    /// With `--preserve`, the directories whose attributes are set once their contents are downloaded.
-    way: Option<DirectoryStack<(PathBuf, PreservedAttributes)>>,
-    current: Option<Current>,
+/// Copies sources in the cluster to the local `target` according to `placement`.
+pub(super) struct GetTree {
+    pub(super) client: Client,
+    pub(super) target: PathBuf,
+    pub(super) placement: Placement,
+    /// With `--preserve`, queues directories to have their attributes set.
+    pub(super) way: Option<DirectoryStack<(PathBuf, PreservedAttributes)>>,
 }
 
-/// The source that is currently being walked.
-struct Current {
-    source: FsPath,
-    target: PathBuf,
-    walk: RemoteWalk,
-    /// Whether the source directory itself is copied. False if only its contents are copied into the target.
-    is_copied: bool,
-    /// A directory that could not be created. Its subtree is skipped.
-    unmade: Option<FsPath>,
-}
+impl Tree for GetTree {
+    type Source = RemoteEntry;
+    type Entry = RemoteEntry;
+    type Path = PathBuf;
+    type Job = GetJob;
 
-impl Tree {
-    /// Prepares to copy the sources to `target` according to `placement`. With `way`, directories are queued to have
-    /// their attributes preserved.
-    pub(crate) fn new(
-        client: &Client,
-        sources: Found,
-        target: PathBuf,
-        placement: Placement,
-        way: Option<DirectoryStack<(PathBuf, PreservedAttributes)>>,
-    ) -> Self {
-        Self { client: client.clone(), sources, target, placement, way, current: None }
+    fn open(&self, source: RemoteEntry) -> Result<(PathBuf, Walk<RemoteEntry>), CommandError> {
+        let root = root_of(&self.target, &self.placement, source.path.name());
+        Ok((root, walk_cluster(&self.client, source)))
     }
 
-    /// Returns one job per file, in order, and adds each file to the total in `progress`.
-    pub(crate) fn into_jobs(
-        self,
-        progress: Progress,
-    ) -> impl Stream<Item = Result<GetJob, CommandError>> {
-        stream::unfold((self, progress), async |(mut tree, progress)| {
-            let item = tree.next().await?;
-            if let Ok(job) = &item {
-                progress.expect_file(job.entry.status.length);
-            }
-            Some((item, (tree, progress)))
-        })
-    }
-
-    async fn next(&mut self) -> Option<Result<GetJob, CommandError>> {
-        loop {
-            let Some(current) = &mut self.current else {
-                let source = match self.sources.next().await? {
-                    Ok(source) => source,
-                    Err(error) => return Some(Err(error)),
-                };
-                let target = root_of(&self.target, &self.placement, source.path.name());
-                self.current = Some(Current {
-                    source: source.path.clone(),
-                    is_copied: self.placement == Placement::As || target != self.target,
-                    target,
-                    walk: RemoteWalk::new(&self.client, source),
-                    unmade: None,
-                });
-                continue;
-            };
-            match current.walk.next().await {
-                None => self.current = None,
-                Some(Err(error)) => return Some(Err(error)),
-                Some(Ok((entry, _))) => {
-                    if let Some(item) = current.visit(entry, self.way.as_mut()).await {
-                        return Some(item);
-                    }
-                }
-            }
-        }
-    }
-}
-
-impl Current {
-    /// Returns the job for a file. For a directory, creates its local copy and returns `None`. Skips the temporary
-    /// files of unfinished uploads.
-    async fn visit(
+    fn plan(
         &mut self,
+        root: &PathBuf,
+        at: &Position,
         entry: RemoteEntry,
-        mut way: Option<&mut DirectoryStack<(PathBuf, PreservedAttributes)>>,
-    ) -> Option<Result<GetJob, CommandError>> {
-        if self.unmade.as_ref().is_some_and(|unmade| entry.path.starts_with(unmade)) {
-            return None;
+    ) -> Result<Option<GetJob>, CommandError> {
+        if at.is_partial() {
+            return Ok(None);
         }
-        let relative = entry.relative_to(&self.source);
-        let is_unfinished = !relative.is_empty() && entry.path.name().is_some_and(is_partial);
-        if is_unfinished && !entry.status.is_dir() {
-            return None;
+        let target = if at.relative.is_empty() { root.clone() } else { root.join(&at.relative) };
+        let inside = self.way.as_mut().and_then(|way| way.go_to(&at.relative));
+        Ok(Some(GetJob { entry, target, inside }))
+    }
+
+    async fn create_directory(&mut self, at: &Position, job: GetJob) -> Result<(), CommandError> {
+        let (status, target) = (&job.entry.status, &job.target);
+        // A private directory is private from the start, but its owner must be able to fill it.
+        let mode = if self.way.is_some() { status.permissions.bits() | 0o700 } else { 0o777 };
+        make_directory(target, mode).await?;
+        // A directory that only receives the contents of the source is not a copy of it.
+        let is_copy = self.placement == Placement::As || *target != self.target;
+        if let Some(way) = self.way.as_mut().filter(|_| is_copy) {
+            if mode != status.permissions.bits() {
+                // An existing directory from an earlier copy gets the same restriction.
+                let opened = fs::set_permissions(target, Permissions::from_mode(mode)).await;
+                opened.map_err(CommandError::local("set the permissions of", target))?;
+            }
+            way.enter(&at.relative, (target.clone(), PreservedAttributes::from(status)));
         }
-        let target =
-            if relative.is_empty() { self.target.clone() } else { self.target.join(relative) };
-        let inside = way.as_mut().and_then(|way| way.go_to(relative));
-        if !entry.status.is_dir() {
-            return Some(Ok(GetJob { entry, target, inside }));
-        }
-        // Apply the source's permissions from the start, so that a private directory is never exposed. Add full access
-        // for the owner, who must write its contents.
-        let mode = if way.is_some() { entry.status.permissions.bits() | 0o700 } else { 0o777 };
-        let is_kept = way.is_some() && (self.is_copied || !relative.is_empty());
-        let mut made = make_directory(&target, mode).await;
-        if made.is_ok() && is_kept && mode != entry.status.permissions.bits() {
-            // Apply the same permissions to a directory that exists from an earlier download.
-            let opened = fs::set_permissions(&target, Permissions::from_mode(mode)).await;
-            made = opened.map_err(CommandError::local("set the permissions of", &target));
-        }
-        if let Err(error) = made {
-            self.unmade = Some(entry.path);
-            return Some(Err(error));
-        }
-        if let Some(way) = way.filter(|_| is_kept) {
-            way.enter(relative, (target, PreservedAttributes::from(&entry.status)));
-        }
-        None
+        Ok(())
     }
 }
 

@@ -1,21 +1,20 @@
-//! Walks the sources of `put` lazily, so that uploading starts before all files are listed.
+//! The steps of a `put` in a traversal: walks local sources, and creates directories in the cluster.
 
 use std::path::{Path, PathBuf};
 
-use doldam_client::{Client, is_partial};
+use doldam_client::Client;
 use doldam_proto::path::FsPath;
-use futures::stream::{self, Stream, StreamExt};
-use tokio_stream::wrappers::ReceiverStream;
+use futures::stream::{self, StreamExt, TryStreamExt};
 
-use super::existing;
+use super::{existing, is_stdin};
 use crate::error::CommandError;
-use crate::output::progress::Progress;
 use crate::transfer::Job;
 use crate::transfer::destination::{Claim, Existing, Placement, Source, below};
 use crate::transfer::preserve::{
     DirectoryGuard, DirectoryStack, PreservedAttributes, keep_private, reopen,
 };
-use crate::tree::local_tree::{self, FoundPaths, LocalEntry, LocalKind};
+use crate::transfer::traversal::{Position, Tree, Walk};
+use crate::tree::local_tree::{self, LocalEntry, LocalKind};
 
 /// One file to upload.
 #[derive(Debug)]
@@ -30,9 +29,8 @@ pub(crate) struct PutJob {
     pub(crate) inside: Option<DirectoryGuard>,
 }
 
-impl PutJob {
-    /// Returns the source's length, or `None` for a stream.
-    pub(crate) fn known_bytes(&self) -> Option<u64> {
+impl Job for PutJob {
+    fn bytes(&self) -> Option<u64> {
         match self.kind {
             LocalKind::File(bytes) => Some(bytes),
             LocalKind::Stream | LocalKind::Directory => None,
@@ -40,173 +38,90 @@ impl PutJob {
     }
 }
 
-impl Job for PutJob {
-    fn bytes(&self) -> Option<u64> {
-        self.known_bytes()
-    }
+/// Copies local sources to `target` according to `placement`.
+pub(super) struct PutTree {
+    pub(super) client: Client,
+    pub(super) target: FsPath,
+    pub(super) placement: Placement,
+    /// Whether to create missing parents of the target.
+    pub(super) parents: bool,
+    /// With `--preserve`, queues directories to have their attributes set.
+    pub(super) way: Option<DirectoryStack<(FsPath, PreservedAttributes)>>,
 }
 
-/// Walks the sources recursively, and creates the directories in the cluster.
-pub(crate) struct Tree {
-    client: Client,
-    sources: FoundPaths,
-    target: FsPath,
-    placement: Placement,
-    parents: bool,
-    /// With `--preserve`, the directories whose attributes are set once their contents are uploaded.
-    way: Option<DirectoryStack<(FsPath, PreservedAttributes)>>,
-    current: Option<Current>,
-}
+impl Tree for PutTree {
+    type Source = PathBuf;
+    type Entry = (PathBuf, LocalKind);
+    type Path = FsPath;
+    type Job = PutJob;
 
-/// The source that is currently being walked.
-struct Current {
-    root: FsPath,
-    entries: ReceiverStream<Result<LocalEntry, CommandError>>,
-    /// The last directory whose copy could not be created. Its subtree is skipped.
-    unmade: Option<String>,
-}
-
-impl Tree {
-    /// Prepares to copy the sources to `target` according to `placement`. With `way`, directories are queued to have
-    /// their attributes preserved.
-    pub(crate) fn new(
-        client: &Client,
-        sources: FoundPaths,
-        target: FsPath,
-        placement: Placement,
-        parents: bool,
-        way: Option<DirectoryStack<(FsPath, PreservedAttributes)>>,
-    ) -> Self {
-        Self { client: client.clone(), sources, target, placement, parents, way, current: None }
-    }
-
-    /// Returns one job per file, in order, and adds each file to the total in `progress`.
-    pub(crate) fn into_jobs(
-        self,
-        progress: Progress,
-    ) -> impl Stream<Item = Result<PutJob, CommandError>> {
-        stream::unfold((self, progress), async |(mut tree, progress)| {
-            let item = tree.next().await?;
-            if let Ok(job) = &item {
-                progress.expect_file(job.known_bytes().unwrap_or(0));
-            }
-            Some((item, (tree, progress)))
-        })
-    }
-
-    async fn next(&mut self) -> Option<Result<PutJob, CommandError>> {
-        loop {
-            if let Some(current) = &mut self.current {
-                match current.entries.next().await {
-                    Some(Ok(entry)) => {
-                        if let Some(item) = self.visit(entry).await {
-                            return Some(item);
-                        }
-                        continue;
-                    }
-                    Some(Err(error)) => return Some(Err(error)),
-                    None => self.current = None,
-                }
-            }
-            let source = match self.sources.next().await? {
-                Ok(source) => source,
-                Err(error) => return Some(Err(error)),
-            };
-            if source.as_os_str() == "-" {
-                let (target, kind) = (self.target.clone(), LocalKind::Stream);
-                return Some(Ok(PutJob { source, target, kind, inside: None }));
-            }
-            match self.root_of(&source) {
-                Ok(root) => {
-                    let entries = local_tree::walk(source);
-                    self.current = Some(Current { root, entries, unmade: None });
-                }
-                Err(error) => return Some(Err(error)),
-            }
+    fn open(&self, source: PathBuf) -> Result<(FsPath, Walk<Self::Entry>), CommandError> {
+        if is_stdin(&source) {
+            let at = Position { relative: String::new(), is_dir: false };
+            let only = stream::iter([Ok((at, (source, LocalKind::Stream)))]);
+            return Ok((self.target.clone(), only.boxed()));
         }
-    }
-
-    /// Returns the destination of `source` in the cluster.
-    fn root_of(&self, source: &Path) -> Result<FsPath, CommandError> {
         let name = match self.placement {
-            Placement::Into => source_name(source)?,
+            Placement::Into => source_name(&source)?,
             Placement::As => None,
         };
-        below(&self.target, &self.placement, name.as_deref()).map_err(|error| {
+        let root = below(&self.target, &self.placement, name.as_deref()).map_err(|error| {
             CommandError::request(
                 format!("cannot store {}: {error}", source.display()),
                 "rename it, or specify the full target path",
             )
-        })
+        })?;
+        let walk = local_tree::walk(source).map_ok(|LocalEntry { path, relative, kind }| {
+            (Position { relative, is_dir: kind == LocalKind::Directory }, (path, kind))
+        });
+        Ok((root, walk.boxed()))
     }
 
-    /// Returns the job for a file. For a directory, creates its copy in the cluster and returns `None`. Skips the
-    /// temporary files of unfinished downloads.
-    async fn visit(&mut self, entry: LocalEntry) -> Option<Result<PutJob, CommandError>> {
-        let current = self.current.as_mut()?;
-        let name = entry.relative.rsplit('/').next().unwrap_or_default();
-        if entry.kind != LocalKind::Directory && is_partial(name) {
-            return None;
-        }
-        let skip = |unmade: &String| {
-            unmade.is_empty() || entry.relative.starts_with(&format!("{unmade}/"))
-        };
-        if current.unmade.as_ref().is_some_and(skip) {
-            return None;
-        }
-        let target = match relative_to(&current.root, &entry) {
-            Ok(target) => target,
-            Err(error) => return Some(Err(error)),
-        };
-        let inside = self.way.as_mut().and_then(|way| way.go_to(&entry.relative));
-        if entry.kind != LocalKind::Directory {
-            return Some(Ok(PutJob { source: entry.path, target, kind: entry.kind, inside }));
-        }
-        let error = self.make_directory(&entry, &target).await.err()?;
-        if let Some(current) = &mut self.current {
-            current.unmade = Some(entry.relative);
-        }
-        Some(Err(error))
-    }
-
-    async fn make_directory(
+    fn plan(
         &mut self,
-        entry: &LocalEntry,
-        target: &FsPath,
-    ) -> Result<(), CommandError> {
+        root: &FsPath,
+        at: &Position,
+        (source, kind): Self::Entry,
+    ) -> Result<Option<PutJob>, CommandError> {
+        if at.is_partial() {
+            return Ok(None);
+        }
+        let target = target_of(root, &at.relative, &source)?;
+        let inside = self.way.as_mut().and_then(|way| way.go_to(&at.relative));
+        Ok(Some(PutJob { source, target, kind, inside }))
+    }
+
+    async fn create_directory(&mut self, at: &Position, job: PutJob) -> Result<(), CommandError> {
+        let (client, target) = (&self.client, &job.target);
         let failed = || CommandError::cluster("create the directory", target);
-        // If the source directory becomes the target itself, create its missing parents only with `-p`.
-        let is_root = entry.relative.is_empty();
-        let checked = is_root && self.placement == Placement::As && !self.parents;
-        // The directory already exists if an earlier upload is being resumed.
-        let is_there = checked && existing(&self.client, target).await? == Existing::Directory;
-        let made = self.client.mkdir(target, !checked || is_there).await;
-        let is_new = made.map_err(failed())?;
-        // A directory that only receives the source's contents is not a copy of it, and keeps its own attributes.
+        // If the source becomes the target itself, missing parents are created only with `--parents`.
+        let checked = at.relative.is_empty() && self.placement == Placement::As && !self.parents;
+        // It exists if an earlier attempt is being resumed.
+        let exists = checked && existing(client, target).await? == Existing::Directory;
+        let is_new = client.mkdir(target, !checked || exists).await.map_err(failed())?;
+        // A directory that only receives the contents of the source is not a copy of it.
         let is_copy = self.placement == Placement::As || *target != self.target;
         if let Some(way) = self.way.as_mut().filter(|_| is_copy) {
-            let kept = PreservedAttributes::of_local(&entry.path)?;
+            let kept = PreservedAttributes::of_local(&job.source)?;
             if is_new {
-                let umask = self.client.config().umask;
-                let private = keep_private(&self.client, kept.permissions, target, umask);
-                Box::pin(private).await.map_err(failed())?;
+                let umask = client.config().umask;
+                keep_private(client, kept.permissions, target, umask).await.map_err(failed())?;
             } else {
-                let reopened = Box::pin(reopen(&self.client, kept.permissions, target));
-                reopened.await.map_err(failed())?;
+                reopen(client, kept.permissions, target).await.map_err(failed())?;
             }
-            way.enter(&entry.relative, (target.clone(), kept));
+            way.enter(&at.relative, (target.clone(), kept));
         }
         Ok(())
     }
 }
 
-fn relative_to(root: &FsPath, entry: &LocalEntry) -> Result<FsPath, CommandError> {
-    if entry.relative.is_empty() {
+fn target_of(root: &FsPath, relative: &str, source: &Path) -> Result<FsPath, CommandError> {
+    if relative.is_empty() {
         return Ok(root.clone());
     }
-    FsPath::parse(&format!("{root}/{}", entry.relative)).map_err(|error| {
+    FsPath::parse(&format!("{root}/{relative}")).map_err(|error| {
         CommandError::request(
-            format!("cannot store {}: {error}", entry.path.display()),
+            format!("cannot store {}: {error}", source.display()),
             "rename it, or upload it separately under another name",
         )
     })
