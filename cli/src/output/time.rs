@@ -1,11 +1,7 @@
 //! Formats and parses timestamps, and formats ages.
 
+use chrono::{NaiveDate, NaiveDateTime, Timelike};
 use doldam_proto::moment::Moment;
-
-/// The number of days from 0000-03-01 to 1970-01-01.
-const DAYS_BEFORE_EPOCH: u64 = 719_468;
-/// The number of days in the Gregorian calendar's 400-year cycle.
-const DAYS_OF_ERA: u64 = 146_097;
 
 /// Formats milliseconds since the Unix epoch as UTC, such as `2026-03-01 12:34:56Z`.
 pub(crate) fn utc(milliseconds: u64) -> String {
@@ -29,44 +25,23 @@ pub(crate) fn human_age(seconds: u64) -> String {
 /// # Errors
 /// Fails if the text has another format, or is not a valid time since 1970.
 pub(crate) fn parse_utc(text: &str) -> Result<u64, String> {
-    let no_moment = || {
+    let time = text.strip_suffix('Z').unwrap_or(text);
+    // chrono alone would also accept signs, extra spaces and missing leading zeros.
+    let shape = time.replace(|c: char| c.is_ascii_digit(), "0");
+    let parsed = match shape.as_str() {
+        "0000-00-00" => NaiveDate::parse_from_str(time, "%F").ok().map(NaiveDateTime::from),
+        "0000-00-00 00:00:00" => NaiveDateTime::parse_from_str(time, "%F %T").ok(),
+        "0000-00-00T00:00:00" => NaiveDateTime::parse_from_str(time, "%FT%T").ok(),
+        "00000000:000000" => NaiveDateTime::parse_from_str(time, "%Y%m%d:%H%M%S").ok(),
+        _ => None,
+    };
+    // chrono represents a leap second as extra nanoseconds.
+    let parsed = parsed.filter(|time| time.nanosecond() == 0);
+    parsed.and_then(|time| u64::try_from(time.and_utc().timestamp_millis()).ok()).ok_or_else(|| {
         format!(
             "invalid time {text:?}: expected UTC, such as 2026-03-01 12:34:56 or 20260301:123456"
         )
-    };
-    let moment = text.strip_suffix('Z').unwrap_or(text);
-    let shape: String = moment.chars().map(|c| if c.is_ascii_digit() { '0' } else { c }).collect();
-    let shapes = ["0000-00-00", "0000-00-00 00:00:00", "0000-00-00T00:00:00", "00000000:000000"];
-    if !shapes.contains(&shape.as_str()) {
-        return Err(no_moment());
-    }
-    let digits: Vec<u64> =
-        moment.bytes().filter(u8::is_ascii_digit).map(|digit| u64::from(digit - b'0')).collect();
-    let number = |from: usize, count: usize| {
-        digits.iter().skip(from).take(count).fold(0, |number, digit| number * 10 + digit)
-    };
-    let read = Moment {
-        year: number(0, 4),
-        month: number(4, 2),
-        day: number(6, 2),
-        hour: number(8, 2),
-        minute: number(10, 2),
-        second: number(12, 2),
-    };
-    milliseconds(&read).filter(|found| Moment::of(*found) == read).ok_or_else(no_moment)
-}
-
-/// The inverse of [`Moment::of`]. The result is meaningless for an invalid date.
-fn milliseconds(moment: &Moment) -> Option<u64> {
-    let &Moment { year, month, day, hour, minute, second } = moment;
-    let shifted_year = year.checked_sub(u64::from(month <= 2))?;
-    let year_of_era = shifted_year % 400;
-    // This counts from 1, so one more day is subtracted below.
-    let day_of_year = (153 * ((month + 9) % 12) + 2) / 5 + day;
-    let day_of_era = year_of_era * 365 + year_of_era / 4 - year_of_era / 100 + day_of_year;
-    let days = shifted_year / 400 * DAYS_OF_ERA + day_of_era;
-    let days = days.checked_sub(DAYS_BEFORE_EPOCH + 1)?;
-    Some((days * 86_400 + hour * 3600 + minute * 60 + second) * 1000)
+    })
 }
 
 #[cfg(test)]
@@ -90,6 +65,10 @@ mod tests {
             "2026-00-10",
             "2026-01-01 24:00:00",
             "1969-12-31",
+            "1969-12-31 23:59:59",
+            "2016-12-31 23:59:60",
+            "20161231:235960",
+            "2026-3-1",
         ] {
             assert!(parse_utc(text).is_err(), "{text}");
         }
