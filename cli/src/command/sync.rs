@@ -153,8 +153,7 @@ pub(crate) async fn run(session: &mut Session, mut args: SyncArgs) -> CommandRes
     let mut settings =
         session.settings.clone().with_write(&args.write).with_parallel(&args.parallel);
     settings.trash &= !args.skip_trash;
-    let Connected { route, source, target } =
-        Box::pin(route::connect(session, &settings, &args)).await?;
+    let Connected { route, source, target } = route::connect(session, &settings, &args).await?;
     let (route, existing) = (Rc::new(route), target.side().await?);
     // For an HDFS source, the importer creates the target directory itself, with private permissions.
     if existing.is_none() && !args.dry_run && !args.has_hdfs_source() {
@@ -170,7 +169,7 @@ pub(crate) async fn run(session: &mut Session, mut args: SyncArgs) -> CommandRes
     let mut open =
         (args.preserve && !args.dry_run).then_some(Directories::new(Rc::clone(&route), stack));
     if let Some(open) = &mut open {
-        Box::pin(open.enter("")).await?;
+        open.enter("").await?;
     }
     let plan = Plan::new(Rc::clone(&route), target, merge, open, &args, &counts);
     let jobs = plan.into_jobs(session.progress.clone());

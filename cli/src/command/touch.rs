@@ -72,7 +72,7 @@ pub(crate) async fn run(session: &mut Session, args: TouchArgs) -> CommandResult
             let is_missing = touched.as_ref().is_err_and(CommandError::is_not_found);
             let touched = match touched {
                 Err(_) if is_missing && args.no_create => continue,
-                Err(_) if is_missing => Box::pin(create(session, &client, typed, &args)).await,
+                Err(_) if is_missing => create(session, &client, typed, &args).await,
                 touched => touched,
             };
             if let Some(record) = outcomes.take(session, touched)? {

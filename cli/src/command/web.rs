@@ -87,7 +87,7 @@ pub(crate) async fn run(session: &mut Session, args: WebArgs) -> CommandResult {
     };
     let https = tokio::select! {
         biased;
-        https = Box::pin(https(session, &args, &address, &tasks)) => https?,
+        https = https(session, &args, &address, &tasks) => https?,
         _ = signals.next() => return server::stop_after_signal(session, "web", &tasks, &mut signals).await,
     };
     let is_https = https.identity.is_some() || https.operator.is_some();

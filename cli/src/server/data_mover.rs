@@ -64,13 +64,13 @@ impl ClientMover {
         };
         let connect = || {
             let builder = Client::builder().namenodes([self.namenode.as_str()]).seams(seams);
-            Box::pin(builder.config(self.config.clone()).connect())
+            builder.config(self.config.clone()).connect()
         };
         let client = client.get_or_try_init(connect).await;
         let client = client.map_err(|error| FsError::Unavailable { why: with_causes(&error) })?;
         // Give each operation its own lease. With a shared one, two operations on the same file would abort each other.
         let client = client.with_own_lease().acting_as(user).map_err(|error| refusal(&error))?;
-        Box::pin(operation(client)).await.map(drop).map_err(|error| refusal(&error))
+        operation(client).await.map(drop).map_err(|error| refusal(&error))
     }
 }
 

@@ -130,7 +130,7 @@ impl Web {
             }
         };
         let identity = identity.ok_or_else(HttpError::starting)?;
-        let caller = Box::pin(self.verify(request, key, &identity)).await?;
+        let caller = self.verify(request, key, &identity).await?;
         request.extensions.insert(caller);
         Ok(())
     }

@@ -53,7 +53,7 @@ impl Members for Web {
             let seams = Seams::system();
             builder = builder.seams(Seams { net: identity.tls().secure(seams.net), ..seams });
         }
-        Box::pin(builder.members()).await.ok()
+        builder.members().await.ok()
     }
 }
 

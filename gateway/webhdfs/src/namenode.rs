@@ -14,8 +14,7 @@ pub(crate) async fn invoke<R: Message + Default>(
     method: &'static str,
     request: impl Message,
 ) -> Result<R, Error> {
-    // Boxed to keep the future of every operation small.
-    match Box::pin(client.hadoop_call(kind, method, request.encode_to_vec().into())).await? {
+    match client.hadoop_call(kind, method, request.encode_to_vec().into()).await? {
         HadoopResponse::Success(body) => R::decode(body).map_err(|cause| {
             let next_step = "use the same release of Doldam on both sides";
             let message =

@@ -152,7 +152,7 @@ async fn store(call: &Call<'_>, mode: Mode, body: &mut Body) -> Result<(), Error
     if let Some(RemoteAddress(caller)) = call.parts.extensions.get() {
         client = client.forwarding_for(*caller);
     }
-    let written = Box::pin(write(&client, &call.path, mode, start, rest)).await;
+    let written = write(&client, &call.path, mode, start, rest).await;
     // Do not reuse the client if the namenode did not respond: the write may still be open there, and its lease must
     // expire.
     if !written.as_ref().is_err_and(|error| error.is_unanswered) {

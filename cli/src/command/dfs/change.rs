@@ -69,7 +69,7 @@ pub(super) async fn touch(shell: &mut Shell<'_>, call: &Call) -> Outcome {
     let touch = async |slot: Slot| match slot {
         Slot::Free(..) if call.has("c") => Ok(()),
         Slot::Free(path, shown) => {
-            let created = Box::pin(client.create_empty(&path, options.clone())).await;
+            let created = client.create_empty(&path, options.clone()).await;
             created.map_err(Failure::of(&shown))?;
             if call.has("t") { set_times(&client, call, &path, at_ms).await } else { Ok(()) }
         }
@@ -125,7 +125,7 @@ pub(super) async fn truncate(shell: &mut Shell<'_>, call: &Call) -> Outcome {
             let why = format!("`{shown}': Cannot truncate {} bytes to {length}", status.length);
             return Err(Failure::Usage(why));
         }
-        let truncated = Box::pin(paths.client.truncate(&path, length)).await;
+        let truncated = paths.client.truncate(&path, length).await;
         if shell.changed(truncated.map_err(Failure::of(&shown)))?.is_some() {
             shell.print(&format!("Truncated {shown} to length: {length}"))?;
         }

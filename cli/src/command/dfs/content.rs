@@ -81,7 +81,7 @@ pub(super) async fn append(shell: &mut Shell<'_>, call: &Call) -> Outcome {
         (Err(Failure::Missing(shown)), Some(path)) => {
             let path = path?;
             let options = WriteOptions { parents: true, ..write_options(&shell.session.settings) };
-            let created = Box::pin(paths.client.create_empty(&path, options)).await;
+            let created = paths.client.create_empty(&path, options).await;
             created.map_err(Failure::of(&shown))?;
             path
         }

@@ -197,11 +197,11 @@ impl Copier {
         match self.roots.towards {
             TargetSide::Cluster => {
                 let options = PutOptions { resume, progress: Some(advance), ..self.put.clone() };
-                Box::pin(self.upload(source, target, options)).await
+                self.upload(source, target, options).await
             }
             TargetSide::ThisMachine => {
                 let options = GetOptions { resume, progress: Some(advance), ..self.get.clone() };
-                Box::pin(self.download(source, options)).await
+                self.download(source, options).await
             }
         }
     }

@@ -201,7 +201,7 @@ impl Plan {
     async fn enter(&mut self, source: &Entry) -> Result<(), CommandError> {
         let Some(directories) = &mut self.directories else { return Ok(()) };
         let parent = source.relative.rsplit_once('/').map_or("", |(parent, _)| parent);
-        Box::pin(directories.enter(if source.is_dir() { &source.relative } else { parent })).await
+        directories.enter(if source.is_dir() { &source.relative } else { parent }).await
     }
 
     async fn add(&mut self, source: Entry) -> Next {

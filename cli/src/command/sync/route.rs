@@ -89,7 +89,7 @@ impl Route {
                 copier.apply(source, target).await
             }
             (Self::Hdfs(importer), Change::Copy { source, target }) => {
-                Box::pin(importer.apply(&source, target.as_ref())).await
+                importer.apply(&source, target.as_ref()).await
             }
         }
     }

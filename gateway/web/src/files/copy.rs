@@ -116,7 +116,7 @@ impl Copier {
     }
 
     async fn file(&mut self, source: &FileStatus, from: &str, to: &str) -> Result<(), ClientError> {
-        Box::pin(self.client.copy(from, to, CopyOptions::default())).await?;
+        self.client.copy(from, to, CopyOptions::default()).await?;
         self.copied.files += 1;
         self.keep_attributes(source, to).await
     }

@@ -133,7 +133,7 @@ impl Importer {
         if let Some(old) = read_only {
             self.set_permissions(path, writable(old)).await?;
         }
-        let stored = Box::pin(self.uploader.upload(self.reader(source)?, path, advance)).await;
+        let stored = self.uploader.upload(self.reader(source)?, path, advance).await;
         if let (Err(_), Some(old)) = (&stored, read_only) {
             // The upload's error is the one to report, and the next sync corrects the permissions.
             drop(self.set_permissions(path, old).await);
