@@ -2,10 +2,10 @@
 //! server, with that user's session. Two checks prevent abuse:
 //!
 //! * **Cross-site changes are rejected.** Browsers identify the page that sends a modifying request (`Origin`,
-//! `Sec-Fetch-Site`), and that page must belong to this server. Other clients send neither header and are accepted.
+//!   `Sec-Fetch-Site`), and that page must belong to this server. Other clients send neither header and are accepted.
 //! * **DNS rebinding is rejected.** A site could make its own name resolve to this server, which would let it read as
-//! well. The `Host` header must therefore be an IP address, a name that cannot be registered publicly, or a name that
-//! the operator has configured.
+//!   well. The `Host` header must therefore be an IP address, a name that cannot be registered publicly, or a name
+//!   that the operator has configured.
 
 use axum::http::{HeaderMap, StatusCode, header};
 
