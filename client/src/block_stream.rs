@@ -8,7 +8,6 @@ mod probe;
 pub(crate) mod receive;
 pub(crate) mod send;
 
-use std::error::Error;
 use std::fmt::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,6 +17,7 @@ use doldam_proto::id::{BlockId, Generation, NodeId};
 use doldam_proto::wire::{self, block_failure::Code};
 use doldam_runtime::connection::StreamError;
 use doldam_runtime::pool::ConnectionPool;
+use doldam_runtime::tasks::with_causes;
 use tokio::time::Instant;
 
 use crate::engine::slow_node::SlowNodeLimits;
@@ -166,17 +166,6 @@ fn truncate(text: &mut String) {
     const CAUSE_BYTES_MAX: usize = 512;
     let end = (0..=text.len().min(CAUSE_BYTES_MAX)).rev().find(|&at| text.is_char_boundary(at));
     text.truncate(end.unwrap_or(0));
-}
-
-/// Formats an error and all its causes on one line.
-pub(crate) fn with_causes(error: &dyn Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        _ = write!(text, ": {error}"); // Writing to a string cannot fail.
-        cause = error.source();
-    }
-    text
 }
 
 /// Returns whether `error` is a closed or broken connection. On a connection that was idle in the pool, that does not

@@ -16,7 +16,7 @@ use doldam_proto::convert::datanode::{Order, OrderKind, VerifyOrder};
 use doldam_proto::fingerprint::ReplicaId;
 use doldam_proto::wire;
 use doldam_runtime::clock::Uptime;
-use doldam_runtime::tasks::{BackgroundTasks, DataRuntimes, run_blocking};
+use doldam_runtime::tasks::{BackgroundTasks, DataRuntimes, run_blocking, with_causes};
 use doldam_runtime::telemetry::{TraceId, request_span};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -29,7 +29,6 @@ use crate::engine::replica::ReplicaKey;
 use crate::incremental_block_report::Report;
 use crate::node::Node;
 use crate::stream::copy::copy_replica;
-use crate::stream::failure::chain;
 
 /// Maximum number of concurrent replica deletions. Each takes a few renames and an unlink.
 const DROPS_MAX: usize = 4;
@@ -185,7 +184,7 @@ impl Driver {
                 if only_bad {
                     self.in_blocking_thread("drop", end, move || {
                         let dropped = node.store.drop_bad_replica(key);
-                        dropped.map(|_was_here| ()).map_err(|cause| chain(&cause))
+                        dropped.map(|_was_here| ()).map_err(|cause| with_causes(&cause))
                     });
                 } else {
                     self.in_task("drop", end, left, lease_recovery::drop_replica(node, key, until));
@@ -219,7 +218,7 @@ impl Driver {
         work: impl Future<Output = Result<(), StoreError>> + Send + 'static,
     ) {
         self.tasks.spawn(name, async move {
-            let done = async { work.await.map_err(|cause| chain(&cause)) };
+            let done = async { work.await.map_err(|cause| with_causes(&cause)) };
             end.send(within(left, done).await);
         });
     }
@@ -280,9 +279,9 @@ fn verify_replica(node: &Node, order: VerifyOrder) -> Result<(), String> {
     match node.store.verify(key, Some(expected)) {
         Ok(()) | Err(StoreError::Damaged { .. }) => Ok(()),
         Err(StoreError::Quarantined { .. }) => {
-            node.store.reinstate(key, expected).map_err(|cause| chain(&cause))
+            node.store.reinstate(key, expected).map_err(|cause| with_causes(&cause))
         }
-        Err(cause) => Err(chain(&cause)),
+        Err(cause) => Err(with_causes(&cause)),
     }
 }
 

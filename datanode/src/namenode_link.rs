@@ -29,7 +29,7 @@ use doldam_runtime::grpc::{self, Channel};
 use doldam_runtime::leader::{Leader, NoNamenode};
 use doldam_runtime::retry::Backoff;
 use doldam_runtime::security::EnrollError;
-use doldam_runtime::tasks::run_blocking;
+use doldam_runtime::tasks::{run_blocking, with_causes};
 use tokio::sync::mpsc;
 use tonic::{Code, Request, Status};
 use tracing::{debug, error, info, warn};
@@ -41,7 +41,6 @@ use crate::driver::LinkEvent;
 use crate::engine::namenode_choice::{Leave, NamenodeChoice};
 use crate::node::Node;
 use crate::security::keep_current;
-use crate::stream::failure::chain;
 
 /// How long a registration may take.
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -244,8 +243,8 @@ impl Link<'_> {
 
     fn log_loss(&mut self, namenode: &str, status: &Status, pause: Duration) {
         // Format the source separately, because `Status` would display it in debug form.
-        let why =
-            std::error::Error::source(status).map_or_else(|| status.message().to_owned(), chain);
+        let why = std::error::Error::source(status)
+            .map_or_else(|| status.message().to_owned(), with_causes);
         let outage = self.node.seams.clock.now().saturating_sub(self.disconnected_at);
         if outage < FAILOVER_QUIET && self.namenodes.read(NamenodeChoice::group_id).is_some() {
             debug!(namenode, why, ?pause, "not connected to the leader; retrying");

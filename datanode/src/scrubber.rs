@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use doldam_runtime::clock::Uptime;
-use doldam_runtime::tasks::run_blocking;
+use doldam_runtime::tasks::{run_blocking, with_causes};
 use futures::future::join_all;
 use tracing::{info, warn};
 
@@ -23,7 +23,6 @@ use crate::blocks::volume::Volume;
 use crate::engine::replica::{ReplicaKey, VolumeIndex};
 use crate::engine::scrub_plan::{ScrubLimits, ScrubPosition, Step};
 use crate::node::Node;
-use crate::stream::failure::chain;
 
 /// The longest time that an idle scrubber sleeps before it checks for work again.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -163,7 +162,7 @@ impl Scrubber {
             StoreError::NotFound { .. }
             | StoreError::OtherGeneration { .. }
             | StoreError::Quarantined { .. } => {}
-            failure => warn!(%key, failure = chain(&failure), "cannot verify a replica"),
+            failure => warn!(%key, failure = with_causes(&failure), "cannot verify a replica"),
         }
         Verified::Ended { bytes }
     }

@@ -17,6 +17,7 @@ use doldam_runtime::clock::Uptime;
 use doldam_runtime::net::Net;
 use doldam_runtime::security::secret_file::FileError;
 use doldam_runtime::security::{EnrollError, Enrollment, Identity, ServerDescription};
+use doldam_runtime::tasks::with_causes;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
@@ -24,7 +25,6 @@ use tracing::{error, info, warn};
 
 use crate::config::DatanodeConfig;
 use crate::node::Node;
-use crate::stream::failure::chain;
 
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 /// The minimum time between two key requests to the namenode, however many block requests wait for a key.
@@ -170,11 +170,11 @@ pub(crate) async fn keep_current(node: &Node) -> EnrollError {
                 logged_at = Some(now);
                 if had_certificate {
                     error!(
-                        cause = chain(&cause),
+                        cause = with_causes(&cause),
                         "cannot update this datanode's certificate and keys"
                     );
                 } else {
-                    warn!(cause = chain(&cause), "cannot enroll yet; retrying");
+                    warn!(cause = with_causes(&cause), "cannot enroll yet; retrying");
                 }
             }
         }

@@ -12,7 +12,7 @@ use doldam_runtime::http;
 use doldam_runtime::net::{BoxFuture, Listener};
 use doldam_runtime::planted::{Bug, is_planted};
 use doldam_runtime::security::secret_file::FileError;
-use doldam_runtime::tasks::{BackgroundTasks, DataRuntimes, run_blocking};
+use doldam_runtime::tasks::{BackgroundTasks, DataRuntimes, run_blocking, with_causes};
 use tracing::{info, warn};
 
 use crate::blocks::format::layout::Layout;
@@ -36,7 +36,6 @@ use crate::quarantine_checker::check_quarantine;
 use crate::scrubber::scrub_volumes;
 use crate::security::Security;
 use crate::stream::buffers::BufferPool;
-use crate::stream::failure::chain;
 use crate::stream::listener::listen;
 use crate::stream::slots::StreamSlots;
 use crate::sync_worker::sync_all_deferred;
@@ -242,7 +241,7 @@ fn start_tasks(
     tasks.spawn_critical("order driver", driver.run());
     tasks.spawn_critical("namenode link", async move {
         let ended: Result<(), LinkError> = link.await;
-        ended.map_err(|cause| failure.get_or_init(|| chain(&cause)).clone())
+        ended.map_err(|cause| failure.get_or_init(|| with_causes(&cause)).clone())
     });
     tasks.spawn_critical("late syncer", sync_all_deferred(Arc::clone(node)));
     tasks.spawn_critical("directory watch", watch_volumes(Arc::clone(node)));

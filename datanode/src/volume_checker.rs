@@ -20,8 +20,7 @@ use crate::blocks::StoreError;
 use crate::blocks::volume::Volume;
 use crate::engine::failed_volume_grace::GracePeriod;
 use crate::node::Node;
-use crate::stream::failure::chain;
-use doldam_runtime::tasks::run_blocking;
+use doldam_runtime::tasks::{run_blocking, with_causes};
 
 /// The interval between two polls of a data directory.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -160,7 +159,7 @@ impl Watch {
                         Ok(()) => (vouched, unreadable) = (vouched + 1, 0),
                         Err(StoreError::Damaged { .. }) => unreadable += 1,
                         Err(cause) => {
-                            warn!(%key, cause = chain(&cause), "cannot return a replica to service");
+                            warn!(%key, cause = with_causes(&cause), "cannot return a replica to service");
                         }
                     }
                 }

@@ -17,12 +17,12 @@ use doldam_runtime::connection::{BlockConnection, Deadlines, StreamError};
 use doldam_runtime::external_address::{BothFailed, verify_identity};
 use doldam_runtime::grpc;
 use doldam_runtime::security::Credentials;
+use doldam_runtime::tasks::with_causes;
 use futures::future::BoxFuture;
 use serde::Serialize;
 use tokio::time::timeout;
 use tonic::Code;
 
-use crate::block_stream::with_causes;
 use crate::builder::secured;
 use crate::client::Client;
 use crate::metadata::{bearer, cause_of, method, within_deadline};

@@ -8,10 +8,11 @@
 use doldam_proto::block::AllocatedBlock;
 use doldam_proto::node::NodeAddress;
 use doldam_runtime::connection::StreamError;
+use doldam_runtime::tasks::with_causes;
 use futures::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{Instant, timeout_at};
 
-use super::{StreamFailure, Streams, with_causes};
+use super::{StreamFailure, Streams};
 use crate::engine::stall_detector::ProbeResponses;
 
 /// Probes all datanodes of the block's pipeline, and returns a failure for the first unresponsive one. Returns `None`

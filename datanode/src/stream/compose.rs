@@ -16,12 +16,12 @@ use doldam_proto::convert::compose::{BlockPieces, ComposeBlock};
 use doldam_proto::digest::FileDigest;
 use doldam_proto::wire::{self, block_response::Kind};
 use doldam_runtime::connection::{BlockConnection, StreamError};
-use doldam_runtime::tasks::run_blocking;
+use doldam_runtime::tasks::{run_blocking, with_causes};
 use tokio::time::{Instant, MissedTickBehavior};
 use tracing::{debug, info};
 
 use self::piece::read_piece;
-use super::failure::{Code, Failure, chain};
+use super::failure::{Code, Failure};
 use super::serve::{After, refuse};
 use crate::blocks::StoreError;
 use crate::blocks::write::assembly::{Assembled, Assembly};
@@ -75,7 +75,7 @@ pub(crate) async fn serve_compose(
         Err(Stop::RequesterGone(cause)) => {
             let failure = Failure::of_client(&cause);
             node.metrics.request(Operation::Compose, Some(failure.code));
-            info!(%key, cause = chain(&cause), "cannot compose a block");
+            info!(%key, cause = with_causes(&cause), "cannot compose a block");
             if cause.is_protocol() {
                 refuse(node, connection, &failure).await
             } else {

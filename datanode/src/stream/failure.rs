@@ -9,6 +9,7 @@ use doldam_proto::node::NodeAddress;
 use doldam_proto::wire;
 use doldam_runtime::connection::StreamError;
 use doldam_runtime::descriptors::is_exhausted;
+use doldam_runtime::tasks::with_causes;
 
 use crate::blocks::StoreError;
 use crate::engine::receive::ReceiveError;
@@ -42,9 +43,9 @@ impl Failure {
     /// The connection to the next datanode could not be opened.
     pub(crate) fn cannot_connect(next: &NodeAddress, cause: &StreamError) -> Self {
         if cause.is_out_of_descriptors() {
-            Self::here(Code::Busy, chain(cause))
+            Self::here(Code::Busy, with_causes(cause))
         } else {
-            Self::downstream(next, chain(cause))
+            Self::downstream(next, with_causes(cause))
         }
     }
 
@@ -69,7 +70,7 @@ impl Failure {
     /// Converts an error on the connection to the client.
     pub(crate) fn of_client(error: &StreamError) -> Self {
         let code = if error.is_protocol() { Code::BadRequest } else { Code::Unspecified };
-        Self::here(code, chain(error))
+        Self::here(code, with_causes(error))
     }
 
     /// Converts the failure to its wire message, naming this datanode unless another one failed.
@@ -111,7 +112,7 @@ impl From<StoreError> for Failure {
                 Code::Disk
             }
         };
-        Self::here(code, chain(&error))
+        Self::here(code, with_causes(&error))
     }
 }
 
@@ -126,18 +127,6 @@ impl From<BadMessage> for Failure {
     fn from(error: BadMessage) -> Self {
         Self::here(Code::BadRequest, error.to_string())
     }
-}
-
-/// Formats an error and its chain of causes on one line.
-pub(crate) fn chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(source) = cause {
-        text.push_str(": ");
-        text.push_str(&source.to_string());
-        cause = source.source();
-    }
-    text
 }
 
 fn shortened(mut text: String) -> String {

@@ -17,14 +17,14 @@ use doldam_runtime::admission::{Admitted, ConnectionLimit};
 use doldam_runtime::connection::BlockConnection;
 use doldam_runtime::net::{BoxStream, Incoming, Listener};
 use doldam_runtime::security::{HANDSHAKE_TIMEOUT, Session, TLS_FIRST_BYTE};
-use doldam_runtime::tasks::DataRuntimes;
+use doldam_runtime::tasks::{DataRuntimes, with_causes};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, timeout};
 use tracing::{debug, warn};
 
-use super::failure::{Code, chain};
+use super::failure::Code;
 use super::serve::{Peer, evict, serve, too_many_connections};
 use crate::hadoop;
 use crate::metrics::Operation;
@@ -162,7 +162,7 @@ async fn start(
     match greeted {
         Ok(Ok(())) => serve(&node, connection, Peer::new(&admitted, session, stranger_until)).await,
         Ok(Err(refusal)) => {
-            debug!(peer, refusal = chain(&refusal), "the connection is not a block stream");
+            debug!(peer, refusal = with_causes(&refusal), "the connection is not a block stream");
             connection.reject(&refusal).await;
         }
         Err(_elapsed) => debug!(peer, "closed a connection that sent no handshake"),

@@ -17,7 +17,7 @@ use doldam_runtime::connection::{BlockConnection, StreamError};
 use prost::Message;
 use tracing::{debug, info};
 
-use super::failure::{Code, Failure, chain};
+use super::failure::{Code, Failure};
 use super::read_ahead::{Caching, ReadAhead};
 use super::serve::{After, refuse_read};
 use crate::blocks::StoreError;
@@ -26,7 +26,7 @@ use crate::blocks::read::readable::Readable;
 use crate::engine::replica::ReplicaKey;
 use crate::metrics::Operation;
 use crate::node::Node;
-use doldam_runtime::tasks::run_blocking;
+use doldam_runtime::tasks::{run_blocking, with_causes};
 
 /// Why a read did not finish.
 enum ReadAbort {
@@ -73,7 +73,7 @@ pub(crate) async fn serve_read(
         }
         Err(ReadAbort::ReaderGone(cause)) => {
             node.metrics.request(Operation::Read, Some(Code::Unspecified));
-            debug!(%key, cause = chain(&cause), "the reader disconnected");
+            debug!(%key, cause = with_causes(&cause), "the reader disconnected");
             After::Close
         }
         Err(ReadAbort::Failed(failure)) => {

@@ -8,12 +8,13 @@ use doldam_proto::wire;
 use doldam_runtime::admission::Admitted;
 use doldam_runtime::connection::BlockConnection;
 use doldam_runtime::security::Session;
+use doldam_runtime::tasks::with_causes;
 use doldam_runtime::telemetry::{TraceId, request_span};
 use tokio::time::{Instant, sleep_until};
 use tracing::{Instrument, debug};
 
 use super::compose::serve_compose;
-use super::failure::{Code, Failure, chain};
+use super::failure::{Code, Failure};
 use super::read::serve_read;
 use super::write::serve_write;
 use crate::metrics::Operation;
@@ -81,7 +82,11 @@ pub(crate) async fn serve(node: &Arc<Node>, mut connection: BlockConnection, mut
             Ok(Some(request)) => request,
             Ok(None) => return,
             Err(failure) => {
-                debug!(peer = connection.peer(), failure = chain(&failure), "block stream ended");
+                debug!(
+                    peer = connection.peer(),
+                    failure = with_causes(&failure),
+                    "block stream ended"
+                );
                 if failure.is_protocol() {
                     refuse(node, &mut connection, &Failure::of_client(&failure)).await;
                     connection.linger().await;

@@ -30,7 +30,7 @@ use doldam_runtime::connection::{
 };
 use doldam_runtime::planted::{Bug, is_planted};
 use doldam_runtime::pool::PooledConnection;
-use doldam_runtime::tasks::run_blocking;
+use doldam_runtime::tasks::{run_blocking, with_causes};
 use futures::future::try_join;
 use tokio::time::Instant;
 use tracing::{debug, info};
@@ -40,7 +40,7 @@ use self::catch_up::{Source, feed};
 use self::disk_queue::{DiskQueue, Payload};
 use self::forward::Timeouts;
 use self::pipeline_recovery::{BegunWrite, begin, open_next};
-use super::failure::{Code, Failure, chain};
+use super::failure::{Code, Failure};
 use super::serve::{After, refuse};
 use super::slots::Slot;
 use crate::blocks::StoreError;
@@ -110,7 +110,7 @@ pub(crate) async fn serve_write(
         Err(Stop::SenderGone(cause)) => {
             let failure = Failure::of_client(&cause);
             node.metrics.request(Operation::Write, Some(failure.code));
-            info!(%key, cause = chain(&cause), "cannot store a block");
+            info!(%key, cause = with_causes(&cause), "cannot store a block");
             if cause.is_protocol() {
                 refuse(node, connection, &failure).await
             } else {

@@ -4,11 +4,11 @@ use doldam_client::{
     Client, ClientError, ConcatOptions, CopyOptions, Durability, FsError, PolicyChange,
     WriteOptions,
 };
+use doldam_runtime::tasks::with_causes;
 use tokio::io::AsyncWriteExt;
 
 use super::Violation;
 use super::workload::Actor;
-use super::world::chain;
 use crate::simulation::oracle::content::ContentId;
 use crate::simulation::oracle::history::Answer;
 use crate::simulation::oracle::tree::{Change, Node, defaults_for};
@@ -33,9 +33,9 @@ impl Actor {
             Ok(()) => Ok(Answer::Done),
             Err(error) => {
                 let who = format!("c{}", self.number());
-                self.world().trace.line(&who, format_args!("{}", chain(&error)));
+                self.world().trace.line(&who, format_args!("{}", with_causes(&error)));
                 if let Some(FsError::BlockMismatch { .. }) = error.refusal() {
-                    return Err(Violation::new("retries change nothing", chain(&error)));
+                    return Err(Violation::new("retries change nothing", with_causes(&error)));
                 }
                 Ok(answer_of(&error))
             }

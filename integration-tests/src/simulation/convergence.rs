@@ -6,11 +6,12 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use doldam_client::{Client, Durability, FsckFile, NodeState};
+use doldam_runtime::tasks::with_causes;
 use futures::TryStreamExt;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::workload::Actor;
-use super::world::{World, chain, home};
+use super::world::{World, home};
 use super::{Violation, hadoop};
 use crate::invariant::{self, replicas_converge};
 use crate::simulation::oracle::content::ContentId;
@@ -98,7 +99,7 @@ async fn connect(world: &World, number: usize, deadline: Instant) -> Result<Clie
         match connected {
             Ok(client) => return Ok(client),
             Err(_) if Instant::now() < deadline => sleep(Duration::from_secs(1)).await,
-            Err(error) => return Err(unhealthy(&chain(&error))),
+            Err(error) => return Err(unhealthy(&with_causes(&error))),
         }
     }
 }
@@ -131,7 +132,7 @@ async fn is_healthy(world: &World, client: &Client) -> Result<(), String> {
     if !world.all_up() {
         return Err("a server is down".to_owned());
     }
-    let report = client.report().await.map_err(|error| chain(&error))?;
+    let report = client.report().await.map_err(|error| with_causes(&error))?;
     let live = report.datanodes.iter().filter(|node| node.node.state == NodeState::Live).count();
     let sick = report.under_replicated + report.corrupt + report.missing;
     if live != world.settings.datanodes
@@ -144,7 +145,7 @@ async fn is_healthy(world: &World, client: &Client) -> Result<(), String> {
     let snapshots = snapshots(world);
     for path in std::iter::once("/").chain(snapshots.iter().map(String::as_str)) {
         let found: Result<Vec<FsckFile>, _> = client.fsck(path, false).try_collect().await;
-        files.extend(found.map_err(|error| chain(&error))?);
+        files.extend(found.map_err(|error| with_causes(&error))?);
     }
     replicas_converge::check(world, &files)
 }
@@ -307,9 +308,10 @@ impl Actor {
             let facts = self.world().contents.borrow().get(content).clone();
             let lost = |why: String| Violation::new("acknowledged files are read", why);
             let reader = client.open(self.real_path(&path)).await;
-            let reader = reader.map_err(|error| lost(format!("{path}: {}", chain(&error))))?;
+            let reader =
+                reader.map_err(|error| lost(format!("{path}: {}", with_causes(&error))))?;
             let bytes = reader.read_at(0, facts.length as usize + 1).await;
-            let bytes = bytes.map_err(|error| lost(format!("{path}: {}", chain(&error))))?;
+            let bytes = bytes.map_err(|error| lost(format!("{path}: {}", with_causes(&error))))?;
             if blake3::hash(&bytes) != facts.digest {
                 return Err(Violation::new("what is read was written", path));
             }

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use doldam_runtime::random::{Random, SeededRandom};
+use doldam_runtime::tasks::with_causes;
 use futures::future::try_join_all;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -183,13 +184,13 @@ impl<'a> Actor<'a> {
 
     /// Returns the result of a step, or logs its error to the trace and returns `None`. During faults, any step may
     /// fail.
-    fn tolerate<T, E: std::error::Error>(
+    fn tolerate<T, E: std::error::Error + 'static>(
         &self,
         path: &str,
         step: &str,
         result: Result<T, E>,
     ) -> Option<T> {
-        let tell = |error: E| self.tell(path, format!("{step}: {}", super::world::chain(&error)));
+        let tell = |error: E| self.tell(path, format!("{step}: {}", with_causes(&error)));
         result.map_err(tell).ok()
     }
 

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use doldam_client::{Client, ClientError, FileStatus, FsError, Permissions, PolicyChange};
 use doldam_runtime::random::Random;
+use doldam_runtime::tasks::with_causes;
 use futures::TryStreamExt;
 use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, sleep};
@@ -11,7 +12,6 @@ use tokio::time::{Instant, sleep};
 use super::Violation;
 use super::rights::make_world_writable;
 use super::workload::Actor;
-use super::world::chain;
 use crate::simulation::oracle::content::bytes_of;
 
 const DIRECTORY: &str = "/q";
@@ -84,7 +84,7 @@ impl Actor {
         };
         if let Err(error) = done {
             let who = format!("c{}", self.number());
-            self.world().trace.line(&who, format_args!("{}", chain(&error)));
+            self.world().trace.line(&who, format_args!("{}", with_causes(&error)));
         }
         Ok(())
     }

@@ -3,12 +3,13 @@
 
 use doldam_client::{Client, ClientError, CopyOptions, Permissions, XattrMode};
 use doldam_runtime::random::Random;
+use doldam_runtime::tasks::with_causes;
 use tokio::io::AsyncWriteExt;
 
 use super::Violation;
 use super::features::Feature;
 use super::workload::Actor;
-use super::world::{World, chain, home};
+use super::world::{World, home};
 
 /// The client that is a superuser in every run. It sets the quotas and administers the cluster.
 const SUPERUSER: usize = 0;
@@ -58,7 +59,7 @@ impl Actor {
         };
         if let Err(error) = done {
             let who = format!("c{}", self.number());
-            self.world().trace.line(&who, format_args!("{}", chain(&error)));
+            self.world().trace.line(&who, format_args!("{}", with_causes(&error)));
         }
         Ok(())
     }

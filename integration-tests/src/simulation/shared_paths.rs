@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use doldam_client::{Client, ClientError, FileStatus, FsError, XattrMode};
 use doldam_runtime::random::{Random, SeededRandom};
+use doldam_runtime::tasks::with_causes;
 use futures::TryStreamExt;
 use futures::future::try_join_all;
 use tokio::time::{sleep, timeout};
@@ -13,7 +14,7 @@ use tokio::time::{sleep, timeout};
 use super::Violation;
 use super::convergence::{HEALING_MAX, unhealthy};
 use super::oracle::linearizability::{NAMES, Request, Response};
-use super::world::{World, chain};
+use super::world::World;
 
 /// The clients' machines. The first client mostly reads, and the second mostly makes changes that succeed. They
 /// specialize because a deposed leader blocks a client at its first call that needs a quorum.
@@ -116,7 +117,7 @@ impl SharedClient<'_> {
             Err(ClientError::Refused(FsError::NotFound { .. })) => Response::NotFound,
             Err(ClientError::Refused(FsError::AlreadyExists { .. })) => Response::AlreadyExists,
             Err(error) => {
-                let why = chain(&error);
+                let why = with_causes(&error);
                 world.trace.line(machine, format_args!("operation {number} is unknown: {why}"));
                 return Ok(false);
             }

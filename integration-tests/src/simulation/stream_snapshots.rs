@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use doldam_client::{Client, ClientError, FileStatus};
 use doldam_runtime::random::Random;
+use doldam_runtime::tasks::with_causes;
 use futures::TryStreamExt;
 use tokio::time::{Instant, sleep};
 
 use super::Violation;
 use super::change::answer_of;
 use super::workload::Actor;
-use super::world::{World, chain};
+use super::world::World;
 use crate::simulation::oracle::history::Answer;
 use crate::simulation::oracle::tree::{SNAPSHOT_DIR, snapshot_path};
 
@@ -95,7 +96,7 @@ impl Actor {
     }
 
     fn tell_snapshot(&self, name: &str, what: &str, error: Option<&ClientError>) {
-        let error = error.map(|error| chain(error)).unwrap_or_default();
+        let error = error.map(|error| with_causes(error)).unwrap_or_default();
         let who = format!("c{}", self.number());
         self.world().trace.line(&who, format_args!("{}: {what} {error}", path_of(name)));
     }

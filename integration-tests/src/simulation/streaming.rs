@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use doldam_client::{Client, ClientError, FileStatus, FileWriter, Permissions};
 use doldam_runtime::random::Random;
+use doldam_runtime::tasks::with_causes;
 use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, sleep};
 
@@ -14,7 +15,7 @@ use super::process::Incarnation;
 use super::rights::make_world_writable;
 use super::stream_snapshots::DIRECTORY;
 use super::workload::{Actor, SIZES};
-use super::world::{World, chain};
+use super::world::World;
 use crate::oracle::stream::{Seen, Session};
 
 /// The block size of every streamed file.
@@ -49,7 +50,7 @@ impl Actor {
         if !self.world().has_streams.get() {
             match make_world_writable(client, DIRECTORY).await {
                 Ok(()) => self.world().has_streams.set(true),
-                Err(error) => self.tell(0, &format!("make {DIRECTORY}: {}", chain(&error))),
+                Err(error) => self.tell(0, &format!("make {DIRECTORY}: {}", with_causes(&error))),
             }
             return Ok(());
         }
@@ -76,7 +77,7 @@ impl Actor {
     }
 
     fn failed(&self, file: usize, during: &str, error: &ClientError) {
-        self.tell(file, &format!("{during}: {}", chain(error)));
+        self.tell(file, &format!("{during}: {}", with_causes(error)));
     }
 
     async fn look_at(&self, client: &Client, file: usize) -> Result<ReadOutcome, Violation> {

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use doldam_client::{Client, ClientError, DeletedFile};
+use doldam_runtime::tasks::with_causes;
 use futures::TryStreamExt;
 use tokio::time::{Instant, sleep};
 
 use super::Violation;
 use super::workload::Actor;
-use super::world::chain;
 use crate::simulation::oracle::history::Answer;
 use crate::simulation::oracle::tree::Change;
 
@@ -111,7 +111,7 @@ impl Actor {
             Ok(found) => found,
             Err(error) => {
                 let who = format!("c{}", self.number());
-                self.world().trace.line(&who, format_args!("trash: {}", chain(&error)));
+                self.world().trace.line(&who, format_args!("trash: {}", with_causes(&error)));
                 return Ok(false);
             }
         };

@@ -13,7 +13,7 @@ use doldam_namenode::{NamenodeConfig, NamenodeHandle};
 use doldam_runtime::Seams;
 use doldam_runtime::config::HumanDuration;
 use doldam_runtime::random::SeededRandom;
-use doldam_runtime::tasks::BackgroundTasks;
+use doldam_runtime::tasks::{BackgroundTasks, with_causes};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::{Instrument, info_span};
@@ -410,7 +410,7 @@ impl World {
         match role {
             Role::Namenode(number) => {
                 let disk = seams.disk.as_ref();
-                self.metadata_rot.before_start(disk).map_err(|cause| chain(&cause))?;
+                self.metadata_rot.before_start(disk).map_err(|cause| with_causes(&cause))?;
                 let config = NamenodeConfig {
                     superusers: self.superusers(),
                     trash_keep: HumanDuration(self.trash_keep.get()),
@@ -418,12 +418,12 @@ impl World {
                     ..namenode_config(number, &self.settings)
                 };
                 let started = doldam_namenode::run(config, seams, tasks).await;
-                started.map(Some).map_err(|cause| chain(&cause))
+                started.map(Some).map_err(|cause| with_causes(&cause))
             }
             Role::Datanode(number) => {
                 let config = datanode_config(number, &self.settings);
                 let started = doldam_datanode::run(config, seams, tasks).await;
-                started.map(|_| None).map_err(|cause| chain(&cause))
+                started.map(|_| None).map_err(|cause| with_causes(&cause))
             }
         }
     }
@@ -505,15 +505,4 @@ impl World {
         let config = ClientConfig { operation_timeout: SHORT_OPERATION, ..client_config(0) };
         Client::builder().namenodes(addresses).seams(seams).config(config).connect().await
     }
-}
-
-/// Formats `error` followed by its chain of causes.
-pub fn chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        text = format!("{text}: {error}");
-        cause = error.source();
-    }
-    text
 }

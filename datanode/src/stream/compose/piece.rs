@@ -18,6 +18,7 @@ use doldam_proto::security::block_token::TokenError;
 use doldam_proto::wire::{self, block_response::Kind};
 use doldam_runtime::connection::StreamError;
 use doldam_runtime::pool::PooledConnection;
+use doldam_runtime::tasks::with_causes;
 use tracing::debug;
 
 use crate::blocks::StoreError;
@@ -26,7 +27,7 @@ use crate::blocks::write::open::groups_match_hash;
 use crate::engine::replica::ReplicaKey;
 use crate::node::Node;
 use crate::security::access::{PieceAccess, Relay};
-use crate::stream::failure::{Failure, chain};
+use crate::stream::failure::Failure;
 
 /// The reason why reading a source range ended early.
 enum PieceError {
@@ -136,7 +137,7 @@ async fn read_remote(
     relay: &Relay,
     take: &mut impl FnMut(&[u8]) -> Result<(), StoreError>,
 ) -> Result<(), PieceError> {
-    let gone = |cause: StreamError| Failure::downstream(replica, chain(&cause));
+    let gone = |cause: StreamError| Failure::downstream(replica, with_causes(&cause));
     let wrong = |what: &str| PieceError::Source(Failure::downstream(replica, what));
     let pool = node.pool_to(replica.id, relay)?;
     let request = wire::BlockRequest { token: relay.token.clone(), ..wanted.request(relay).into() };
@@ -193,7 +194,7 @@ async fn recv_frame(
     replica: &NodeAddress,
     buffer: &mut bytes::BytesMut,
 ) -> Result<FrameHeader, Failure> {
-    let gone = |cause: StreamError| Failure::downstream(replica, chain(&cause));
+    let gone = |cause: StreamError| Failure::downstream(replica, with_causes(&cause));
     let header = connection.recv_frame_header().await.map_err(gone)?;
     buffer.clear();
     let received = connection.read_exact_into(buffer, header.payload_bytes as usize).await;

@@ -12,13 +12,14 @@ use doldam_proto::node::NodeAddress;
 use doldam_proto::wire;
 use doldam_runtime::connection::{ConnectionReader, StreamError};
 use doldam_runtime::pool::PooledConnection;
+use doldam_runtime::tasks::with_causes;
 use tokio::time::Instant;
 
 use super::ack::AckTracker;
 use crate::config::DatanodeConfig;
 use crate::node::Node;
 use crate::security::access::Relay;
-use crate::stream::failure::{Failure, chain};
+use crate::stream::failure::Failure;
 
 /// How long to wait for the next datanode's own error message after forwarding a frame failed.
 const REASON_WAIT: Duration = Duration::from_secs(1);
@@ -36,7 +37,7 @@ pub(crate) async fn open(
     request: WriteBlock,
     relay: &Relay,
 ) -> Result<PooledConnection, Failure> {
-    let failed = |cause: &StreamError| Failure::downstream(next, chain(cause));
+    let failed = |cause: &StreamError| Failure::downstream(next, with_causes(cause));
     let pool = node.pool_to(next.id, relay)?;
     let timeout = Timeouts::of(&node.config, request.downstream.len()).acknowledge;
     let connection = pool.get(&next.address).await;
@@ -70,7 +71,7 @@ pub(crate) async fn request_resume_offset(
     }
     let answer = tokio::time::timeout(timeouts.acknowledge, reader.recv_message()).await;
     let answer: wire::BlockResponse = match answer {
-        Ok(answer) => answer.map_err(|cause| Failure::downstream(next, chain(&cause)))?,
+        Ok(answer) => answer.map_err(|cause| Failure::downstream(next, with_causes(&cause)))?,
         Err(_elapsed) => {
             let message = format!("{next} has not responded for {:?}", timeouts.acknowledge);
             return Err(Failure::downstream(next, message));
@@ -140,7 +141,7 @@ pub(crate) async fn watch(
         let response: wire::BlockResponse = tokio::select! {
             biased;
             response = reader.recv_message() => {
-                response.map_err(|cause| Failure::downstream(next, chain(&cause)))?
+                response.map_err(|cause| Failure::downstream(next, with_causes(&cause)))?
             }
             () = tracker.forwarded() => continue,
             () = silence => {
@@ -169,7 +170,7 @@ pub(crate) async fn watch(
 /// datanode aborted the write, [`watch`] will meanwhile receive its more specific error.
 pub(crate) async fn cannot_send(next: &NodeAddress, cause: &StreamError) -> Failure {
     tokio::time::sleep(REASON_WAIT).await;
-    Failure::downstream(next, chain(cause))
+    Failure::downstream(next, with_causes(cause))
 }
 
 /// Checks the next datanode's final response, and returns its replica receipts.

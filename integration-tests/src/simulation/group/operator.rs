@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use doldam_client::{Client, ClientError, FsError};
 use doldam_runtime::random::{Random, SeededRandom};
+use doldam_runtime::tasks::with_causes;
 use tokio::time::sleep;
 
 use super::patterns::Pattern;
@@ -14,7 +15,7 @@ use super::{POLL_INTERVAL, between};
 use crate::simulation::convergence::{HEALING_MAX, unhealthy};
 use crate::simulation::settings::{GroupSettings, NAMENODES_MAX, namenode_address, pick};
 use crate::simulation::trace::Fault;
-use crate::simulation::world::{World, chain};
+use crate::simulation::world::World;
 use crate::simulation::{Violation, metadata_rot};
 
 /// The machine from which the operator works.
@@ -116,7 +117,7 @@ impl Operator<'_> {
     async fn hand_over(&mut self, number: usize) {
         let to = (self.chance.below(2) == 0).then(|| namenode_address(number));
         let Ok(client) = self.client().await else { return };
-        let done = client.handover(to.as_deref()).await.map_err(|error| chain(&error));
+        let done = client.handover(to.as_deref()).await.map_err(|error| with_causes(&error));
         self.world.trace.line(MACHINE, format_args!("handover to {to:?}: {done:?}"));
         if done.is_ok_and(|done| done.from != done.to) {
             self.world.trace.met(Fault::Handover);
@@ -157,7 +158,7 @@ impl Operator<'_> {
                 // The address is unknown if an earlier attempt removed it.
                 Ok(_) | Err(ClientError::Refused(FsError::InvalidArgument { .. })) => break,
                 Err(error) if self.world.now() >= self.deadline => {
-                    return Err(unhealthy(&format!("removing {address}: {}", chain(&error))));
+                    return Err(unhealthy(&format!("removing {address}: {}", with_causes(&error))));
                 }
                 Err(_) => self.pause(200, 1000).await,
             }
