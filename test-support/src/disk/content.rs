@@ -40,6 +40,8 @@ pub(super) struct Content {
     /// last sync.
     lengths: Vec<RangeInclusive<u64>>,
     dirty: BTreeSet<u64>,
+    /// Unsynced versions of pages that were written again, oldest first. Write-back may have stored any of them.
+    superseded: Vec<(u64, Arc<Page>)>,
     /// The dirty pages that were written with direct I/O. They have reached the disk, but perhaps only its volatile
     /// cache.
     direct: BTreeSet<u64>,
@@ -68,6 +70,7 @@ impl Default for Content {
             durable_bytes: 0,
             lengths: vec![0..=0],
             dirty: BTreeSet::new(),
+            superseded: Vec::new(),
             direct: BTreeSet::new(),
             is_uncached: false,
             preallocated_to: 0,
@@ -153,6 +156,9 @@ impl Content {
     pub(super) fn write(&mut self, bytes: &[u8], offset: u64) {
         self.version += 1;
         for (page, within, part) in spans(offset, bytes.len()) {
+            if let Some(version) = self.pages.get(&page).filter(|_| self.dirty.contains(&page)) {
+                self.superseded.push((page, Arc::clone(version)));
+            }
             let part = &bytes[part];
             let is_zero = part == &ZERO_PAGE[..part.len()];
             if is_zero && (part.len() == PAGE_BYTES || !self.pages.contains_key(&page)) {
@@ -219,6 +225,7 @@ impl Content {
             };
         }
         self.direct.clear();
+        self.superseded.clear();
         self.durable_bytes = self.bytes;
         self.lengths = vec![self.bytes..=self.bytes];
     }
@@ -226,6 +233,7 @@ impl Content {
     /// Simulates a failed sync: the dirty pages stay readable, but never become durable.
     pub(super) fn fail_sync(&mut self) {
         self.has_dropped |= !self.dirty.is_empty();
+        self.superseded.clear();
         self.dirty.clear();
     }
 
@@ -252,8 +260,11 @@ impl Content {
         } else {
             fate
         };
-        if fate > 1 && tearing == Tearing::AnyByte && chance.below(2) == 0 {
-            self.keep_prefix(&mut pages, chance);
+        if fate > 1 && tearing == Tearing::AnyByte {
+            self.keep_superseded(&mut pages, chance);
+            if chance.below(2) == 0 {
+                self.keep_prefix(&mut pages, chance);
+            }
         }
         for page in std::mem::take(&mut self.dirty) {
             let new = self.pages.get(&page).map_or(&ZERO_PAGE, |page| &**page);
@@ -279,6 +290,18 @@ impl Content {
         self.make_durable();
     }
 
+    /// Writes random sectors of the superseded page versions to `durable`.
+    fn keep_superseded(&self, durable: &mut BTreeMap<u64, Arc<Page>>, chance: &SeededRandom) {
+        for (page, version) in &self.superseded {
+            let old = Arc::make_mut(durable.entry(*page).or_insert_with(|| Arc::new(ZERO_PAGE)));
+            for (old, new) in old.chunks_mut(SECTOR_BYTES).zip(version.chunks(SECTOR_BYTES)) {
+                if chance.below(2) == 0 {
+                    old.copy_from_slice(new);
+                }
+            }
+        }
+    }
+
     /// Writes the dirty pages to `durable` in order, stops at a random changed byte, and discards the rest.
     fn keep_prefix(&mut self, durable: &mut BTreeMap<u64, Arc<Page>>, chance: &SeededRandom) {
         let last = chance.below(self.dirty.len().max(1) as u64) as usize;
@@ -301,6 +324,7 @@ impl Content {
     pub(super) fn make_durable(&mut self) {
         self.dirty.clear();
         self.direct.clear();
+        self.superseded.clear();
         self.has_dropped = false;
         (self.durable_pages, self.durable_bytes) = (self.pages.clone(), self.bytes);
         self.lengths = vec![self.bytes..=self.bytes];
@@ -341,6 +365,23 @@ mod tests {
                 assert!(*byte == 1 || (changed && *byte == 2), "byte {index} is {byte}");
             }
         }
+    }
+
+    #[test]
+    fn a_power_loss_can_leave_any_version_of_a_sector_since_the_last_sync() {
+        let mut left = BTreeSet::new();
+        for seed in 0..200 {
+            let mut content = Content::default();
+            for version in 1..=4 {
+                content.write(&[version], 0);
+                if version == 2 {
+                    content.sync();
+                }
+            }
+            content.lose_power(&SeededRandom::new(seed), Tearing::AnyByte);
+            left.extend(content.to_vec(1));
+        }
+        assert_eq!(left, BTreeSet::from([2, 3, 4]));
     }
 
     #[test]
