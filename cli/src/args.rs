@@ -234,7 +234,7 @@ pub(crate) fn parse_namenode(text: &str) -> Result<String, String> {
     parse_address(&namenode_address(text))
 }
 
-/// Refuses a lone number, which the resolver would read as an IPv4 address, and an empty address.
+/// Refuses an empty address, and a bare port number, which the resolver would read as an IPv4 address.
 fn refuse_bare_port(text: &str) -> Result<(), String> {
     if text.trim().bytes().all(|byte| byte.is_ascii_digit()) {
         return Err("the host is missing; expected HOST or HOST:PORT".to_owned());
@@ -296,7 +296,8 @@ pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// Parses a block size. As in the HDFS documentation, `128MB` means 128 MiB: the decimal reading is never valid.
+/// Parses a block size. As in the HDFS documentation, `128MB` means 128 MiB. Read as a decimal unit, it would never be
+/// a power of two, which a block size must be.
 pub(crate) fn parse_block_bytes(text: &str) -> Result<u64, String> {
     let bytes = parse_bytes(text)?;
     let binary = || parse_bytes(text.trim().strip_suffix(['B', 'b'])?).ok();

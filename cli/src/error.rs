@@ -72,7 +72,7 @@ pub(crate) enum CommandError {
     /// The HDFS source of a sync failed.
     #[error("{what}")]
     Hdfs {
-        /// What failed, with its URI and the cause.
+        /// A description of the failure, with the URI of the entry and the cause.
         what: String,
         /// The suggested next step.
         next_step: &'static str,
@@ -217,7 +217,8 @@ impl CommandError {
         causes
     }
 
-    /// Returns the prefix, such as `/a: `, with which a cause starts if it repeats the error's path.
+    /// Returns this error's path as a message prefix, such as `/a: `. A cause that starts with this prefix only repeats
+    /// the path.
     fn path_prefix(&self) -> String {
         match self {
             Self::Cluster { path, .. } => format!("{path}: "),
@@ -233,7 +234,7 @@ impl CommandError {
 
     /// Formats the error and all its causes on one line.
     pub(crate) fn one_line(&self) -> String {
-        // A path is shown exactly, with any line break that it contains.
+        // Keep any line break in a path, so that the path is shown exactly. Join the lines of all other messages.
         let has_exact_path = matches!(self, Self::Cluster { .. } | Self::Local { .. });
         let what = self.to_string();
         let mut parts = vec![if has_exact_path { what } else { one_line(&what) }];

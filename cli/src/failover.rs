@@ -29,8 +29,8 @@ impl Failovers {
 
     /// Whether to restart a stream that failed with `error`. Counts the restart.
     pub(crate) fn should_restart(&mut self, error: &CommandError) -> bool {
-        // A leader that is stopping may also end its stream early. That surfaces only as a failed verification, which
-        // is a `Server` error.
+        // A stopping leader may also end its stream early without an error. The received data then fails verification,
+        // which is reported as a `Server` error.
         let is_interrupted = match error {
             CommandError::Cluster { source, .. } => source.kind() == ErrorKind::Unavailable,
             other => matches!(other, CommandError::Server { .. }),
@@ -40,7 +40,8 @@ impl Failovers {
         is_allowed
     }
 
-    /// Waits briefly for the datanodes to register with a new leader, which until then does not count their replicas.
+    /// Waits briefly for the datanodes to register with a new leader. The leader does not count a datanode's replicas
+    /// until that datanode has registered.
     pub(crate) async fn wait_for_datanodes(&self, session: &Session, client: &Client) {
         let deadline = session.now() + REGISTERED_WITHIN;
         let is_expected = |datanode: &DatanodeReport| {

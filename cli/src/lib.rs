@@ -139,7 +139,7 @@ async fn run(command: Command, global: &GlobalArgs, progress: &Progress) -> Comm
             progress.finish();
             let done = progress.summary_so_far().into_iter();
             let told: Vec<String> = done.chain(resumption.map(ToOwned::to_owned)).collect();
-            // Stay silent if nothing was changed, as when `tail -f` is stopped.
+            // Stay silent if there is neither progress to report nor a hint on resuming, as when `tail -f` is stopped.
             if !told.is_empty() {
                 messages.warn(&format!("{signal}: {}", told.join("; ")));
             }
@@ -147,8 +147,8 @@ async fn run(command: Command, global: &GlobalArgs, progress: &Progress) -> Comm
         }
     };
     if !matches!(result, Some(Ok(ExitCode::Done))) {
-        // Wait for aborted writes to be cleaned up. An interrupted command aborts them when it is dropped, and a failed
-        // one may have aborted them itself.
+        // Wait until the cluster has been told about aborted writes. An interrupted command aborts its writes when its
+        // future is dropped, and a failed command may have aborted them itself.
         session.wait_for_cleanup().await;
     }
     let Some(result) = result else { return Ok(ExitCode::Interrupted) };
@@ -164,8 +164,8 @@ async fn run(command: Command, global: &GlobalArgs, progress: &Progress) -> Comm
     Ok(code)
 }
 
-/// Warns about each setting in a server's `error` that came from an environment variable, because the error names only
-/// the setting's key in the configuration file.
+/// If a server's `error` mentions a setting that came from an environment variable, prints a warning that names the
+/// variable. The error itself names only the setting's key in the configuration file.
 fn name_variables(session: &Session, error: &CommandError) {
     let text = error.one_line();
     for (setting, variable) in &session.global.from_environment {

@@ -136,7 +136,7 @@ pub(crate) fn spell_out(mut arguments: Vec<OsString>) -> Vec<OsString> {
             continue;
         };
         let long = match (name.to_str(), word) {
-            // `--user` and `-v` are global options with other meanings.
+            // These two options are renamed, because `--user` and `-v` are global options with other meanings.
             (Some("find"), "user") => "owner",
             (Some("setfattr"), "v") => "value",
             _ if word.len() > 1 && !word.starts_with('-') && is_option(word) => word,

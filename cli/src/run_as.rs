@@ -22,7 +22,7 @@ struct Owner {
 }
 
 impl Owner {
-    /// Parses `UID:GID`, or takes the owner of an absolute path.
+    /// Parses `UID:GID`. If `value` is an absolute path instead, returns the owner of that path.
     fn parse(value: &OsStr) -> Result<Self, String> {
         let path = Path::new(value);
         if path.is_absolute() {

@@ -78,8 +78,8 @@ impl HttpArgs {
         Web::new(names, session.client_config())
     }
 
-    /// Returns the `--http-name` values that are valid host names for a certificate. Others are skipped rather than
-    /// rejected, because an open cluster accepts any value.
+    /// Returns the `--http-name` values that are valid host names for a certificate. Other values are skipped rather
+    /// than rejected, because they are allowed on a cluster without security.
     pub(crate) fn certificate_names(&self) -> Vec<String> {
         let names = self.http_names.iter().filter(|name| is_host_name(name));
         names.take(CERTIFICATE_NAMES_MAX).cloned().collect()
@@ -158,7 +158,8 @@ fn outcome(
     failure: Option<TaskFailure>,
     stopped: Result<(), CommandError>,
 ) -> CommandResult {
-    // A namenode that must leave its group has not failed, and starting it again would not help.
+    // An error that mentions `--join` means that the namenode must leave its group. Restarting it would not help, so
+    // print the error's own next step.
     let leaves = failure.as_ref().filter(|failure| failure.cause.contains("--join"));
     if let Some((cause, next_step)) = leaves.and_then(|failure| split_next_step(&failure.cause)) {
         return Err(CommandError::Server { what: cause.to_owned(), next_step, source: None });
@@ -239,7 +240,8 @@ pub(crate) fn namenode_not_started(name: &str, error: NamenodeError) -> CommandE
     }
 }
 
-/// Splits a message about a group into its cause and its next step: "Cause. Next step" or "cause; next step".
+/// Splits an error message about a namenode group into its cause and its next step. The message has the form "Cause.
+/// Next step" or "cause; next step".
 fn split_next_step(text: &str) -> Option<(&str, String)> {
     let (cause, next_step) = text.split_once(". ").or_else(|| text.split_once("; "))?;
     let mut letters = next_step.chars();

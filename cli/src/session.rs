@@ -87,8 +87,8 @@ impl Session {
         })
     }
 
-    /// Reads the credentials file, if one is configured. The file determines the user, and adds its namenodes unless
-    /// they were given by a flag or a variable.
+    /// Reads the credentials file, if one is configured, and sets the session's user from it. The namenodes in the file
+    /// are added to the settings, unless a flag or an environment variable names the namenodes.
     ///
     /// # Errors
     /// Fails if the file is unreadable or invalid, or if a different user is configured.
@@ -232,8 +232,8 @@ impl Session {
         format!("the cluster at {}", self.settings.namenodes.join(","))
     }
 
-    /// Counts a changed path for the summary that is printed after an interruption, and prints `record` if `--json` or
-    /// `-v` is given.
+    /// Records that a path was changed: counts it for the summary after an interruption, and prints `record` if
+    /// `--json` or `-v` is given.
     ///
     /// # Errors
     /// Fails if standard output cannot be written.

@@ -55,8 +55,9 @@ impl Signals {
     }
 }
 
-/// Whether to listen for SIGHUP. False if the parent process set it to be ignored, as `nohup` does, because a handler
-/// would undo that. Also false if `/proc` does not show the setting; the signal then keeps its inherited behaviour.
+/// Whether to listen for SIGHUP. False if the parent process set the signal to be ignored, as `nohup` does, because
+/// installing a handler would undo that. Also false if `/proc` does not show whether it is ignored; the signal then
+/// keeps its inherited behaviour.
 fn should_handle_sighup() -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));

@@ -11,10 +11,10 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let client = doldam_client::Client::connect(&namenode).await?;
     let mut file = client.create("/logs/app.log").parents(true).open().await?;
     file.write_all(b"hello\n").await?;
-    file.close().await?; // visible from here on, and durable
+    file.close().await?; // The file is now visible and durable.
 
     let reader = client.open("/logs/app.log").await?;
-    let bytes = reader.read_at(0, 5).await?; // verified
+    let bytes = reader.read_at(0, 5).await?; // The bytes are verified before they are returned.
 
     println!("{}", String::from_utf8_lossy(&bytes));
     Ok(())

@@ -52,11 +52,12 @@ pub struct ClusterReport {
     pub directories: u64,
     /// Number of blocks.
     pub blocks: u64,
-    /// Committed blocks with too few confirmed replicas on live datanodes.
+    /// Number of committed blocks with too few replicas on live datanodes. Only replicas that their datanode has
+    /// confirmed count.
     pub under_replicated: u64,
-    /// Blocks with a replica that is known to be corrupt.
+    /// Number of blocks with a replica that is known to be corrupt.
     pub corrupt: u64,
-    /// Blocks without any live good replica.
+    /// Number of blocks without a good replica on any live datanode.
     pub missing: u64,
     /// Number of active re-replication transfers.
     pub repairs_running: u64,
@@ -74,15 +75,15 @@ pub struct ClusterReport {
     pub journal_sync_us: u64,
     /// Number of client calls served since the namenode started.
     pub calls: u64,
-    /// Orphaned replicas, which are newer than the backup that the namenode was restored from.
+    /// Number of orphaned replicas: replicas written after the backup from which the namenode was restored.
     ///
     /// See [`Client::discard_unknown`](crate::Client::discard_unknown).
     pub unknown_replicas: u64,
-    /// Capacity of the disk of the namenode's directory; 0 if it is not yet known.
+    /// Capacity of the disk that holds the namenode's metadata; 0 if it is not yet known.
     pub namenode_capacity: u64,
-    /// Free space on that disk. The namenode cannot accept changes without any.
+    /// Free space on the namenode's metadata disk. The namenode cannot accept changes when that disk is full.
     pub namenode_available: u64,
-    /// Every datanode that has registered and was not forgotten since.
+    /// Every datanode that has registered, except those that an administrator has since removed.
     pub datanodes: Vec<DatanodeReport>,
 }
 
@@ -110,7 +111,8 @@ pub struct DatanodeReport {
     pub version: String,
     /// The datanode's failed data directories, each with the cause of the failure.
     pub failed_volumes: Vec<String>,
-    /// Number of completed scrubber (block scanner) passes, in the working data directory that has the fewest.
+    /// Number of completed scrubber (block scanner) passes. This is the minimum over the datanode's working data
+    /// directories.
     pub scrub_passes: u64,
     /// Every replica on the datanode was verified within this many seconds; 0 before the first scrub pass begins.
     pub scrub_oldest_secs: u64,
@@ -137,7 +139,7 @@ pub struct DatanodeReport {
     pub open_blocks_left: u64,
     /// While draining or in maintenance, whether the datanode can be stopped safely.
     pub safe_to_stop: bool,
-    /// Whether the datanode is live but its replicas are not yet confirmed.
+    /// Whether the datanode is live, but its block report has not confirmed its replicas yet.
     pub unconfirmed: bool,
 }
 
@@ -160,7 +162,8 @@ pub struct VolumeReport {
 pub enum BlockHealth {
     /// Live datanodes have enough confirmed good replicas.
     Healthy,
-    /// Live datanodes have too few good replicas, or a returning datanode's replica is not yet confirmed.
+    /// Live datanodes have too few good replicas. A replica on a datanode that has just rejoined counts only after its
+    /// block report confirms it.
     UnderReplicated,
     /// A replica is corrupt, but good ones remain.
     Corrupt,
@@ -198,7 +201,7 @@ pub struct FsckBlock {
     pub health: BlockHealth,
     /// Number of good replicas on live datanodes.
     pub live: u32,
-    /// Number of live replicas that are on a returning datanode and not yet confirmed.
+    /// Number of live replicas that are not yet confirmed by a block report, because their datanode has just rejoined.
     pub unconfirmed: u32,
     /// Locations of all good replicas.
     pub replicas: Vec<NodeAddress>,

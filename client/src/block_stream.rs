@@ -88,7 +88,8 @@ impl StreamFailure {
         Self { cause: cause.into(), ..Self::default() }
     }
 
-    /// Clears `bad_data` if `foreign` is set: a mismatch in a replica with another generation stamp is not corruption.
+    /// Clears `bad_data` if the replica is `foreign`, which means that its generation stamp differs from the requested
+    /// one. A hash mismatch in such a replica is not corruption.
     fn unless(mut self, foreign: bool) -> Self {
         self.bad_data &= !foreign;
         self
@@ -138,7 +139,7 @@ impl From<wire::BlockFailure> for StreamFailure {
             _ = write!(cause, " ({name})"); // Writing to a string cannot fail.
         }
         let missing = code == Code::NotFound;
-        // A datanode without an id has not registered, and may never do so.
+        // Retry only if the busy datanode has an id. One without an id has not registered, and may never do so.
         let busy = code == Code::Busy && node.is_some();
         Self { node, cause, bad_data, missing, stuck: false, busy }
     }

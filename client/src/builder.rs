@@ -101,8 +101,8 @@ impl ClientBuilder {
 
     /// Lists the namenodes without connecting to a leader, so it also works without a quorum. Cancel-safe.
     ///
-    /// Returns the leader's view if a leader responds, and otherwise the newest view of any member. A namenode whose
-    /// release does not support groups is listed as a lone leader.
+    /// Returns the leader's member list if a leader responds, and otherwise the most recent list that any member has. A
+    /// namenode whose release does not support groups is listed as a lone leader.
     ///
     /// # Errors
     /// Fails if no address was given, a setting is out of range, or no namenode responds within `connect_timeout`.
@@ -113,7 +113,8 @@ impl ClientBuilder {
         Ok(metadata.members(within).await?.into())
     }
 
-    /// Validates the settings and completes them from the credentials.
+    /// Validates the settings, and fills in the user and any missing namenode addresses from the credentials. Returns
+    /// the clock, network and other system interfaces to use.
     fn prepare(&mut self) -> Result<Seams, ClientError> {
         self.config.credentials = self.credentials.take().or(self.config.credentials.take());
         self.config.validate()?;

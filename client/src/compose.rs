@@ -69,8 +69,8 @@ pub(crate) struct Planner {
 }
 
 impl Planner {
-    /// Starts planning at block `first` of `file`, which keeps its index in the new file. The files in `behind` follow
-    /// `file`.
+    /// Starts planning at block `first` of `file`. The earlier blocks of `file` are skipped, and keep their place in
+    /// the new file. The files in `behind` are appended after `file`.
     pub(crate) fn new(
         inner: &Arc<Inner>,
         file: Arc<OpenFile>,
@@ -94,7 +94,7 @@ impl Planner {
         self.length
     }
 
-    /// Returns the statuses of the files after the first, as of when each was opened.
+    /// Returns the status of each source file except the first, as it was when that file was opened.
     pub(crate) fn opened(&self) -> &[FileStatus] {
         &self.opened
     }
@@ -146,7 +146,7 @@ impl Part {
 
 /// The result of building the blocks of a file.
 pub(crate) struct ComposedBlocks {
-    /// The commits that have not been sent to the namenode yet.
+    /// The commits (id, length and hash) of finished blocks that have not been sent to the namenode yet.
     pub(crate) commits: Vec<BlockCommit>,
     /// The digest of a file that consists of these blocks; `None` unless they include block 0.
     pub(crate) digest: Option<FileDigest>,
@@ -189,7 +189,7 @@ pub(crate) async fn make_blocks(
     Ok(ComposedBlocks { commits, digest: tree.finish(), rewritten })
 }
 
-/// Has the datanodes build one block. Returns its commit and the number of failed attempts.
+/// Has the datanodes build one block. Returns the block's commit for the namenode, and the number of failed attempts.
 async fn make_block(write: &OpenWrite, plan: Plan) -> Result<(BlockCommit, u32), ClientError> {
     let metadata = &write.inner.metadata;
     let (mut tried, mut excluded, mut replaces) = (Vec::new(), Vec::new(), None);
@@ -208,7 +208,7 @@ async fn make_block(write: &OpenWrite, plan: Plan) -> Result<(BlockCommit, u32),
         let allocated = metadata.allocate_near(write.inode, &allocation, near, &write.trace).await;
         let block = match allocated {
             Err(ClientError::Refused(FsError::NoDatanodes { .. })) if is_near => {
-                is_near = false; // Retry on any datanodes; they fetch the data from the source replicas.
+                is_near = false; // Retry without preferring the source's datanodes. Others can fetch the data.
                 continue;
             }
             Err(ClientError::Refused(FsError::NoDatanodes { .. })) if !tried.is_empty() => break,
@@ -220,8 +220,8 @@ async fn make_block(write: &OpenWrite, plan: Plan) -> Result<(BlockCommit, u32),
         }
         let made = compose_on_all_targets(write, &block, &pieces, &mut tried).await;
         let nodes = match made {
-            // A block that shares its data with the source is not read or verified. The data may be corrupt on one
-            // datanode, so a single replica is not enough.
+            // A replica that is hard-linked to the source block is not read or verified, so it may be corrupt. A single
+            // such replica is therefore not enough.
             Some(commit) if !is_shared || commit.nodes.len() > 1 => return Ok((commit, attempts)),
             Some(commit) => commit.nodes,
             None => Vec::new(),
@@ -252,8 +252,8 @@ fn largest(pieces: &[BlockPiece]) -> Option<BlockId> {
     pieces.iter().max_by_key(|piece| piece.length).map(|piece| piece.source.id)
 }
 
-/// Asks each target datanode to build the block independently, and returns the combined commit, or `None` if all fail.
-/// After the first success, the others have `write_timeout` to finish.
+/// Asks each target datanode to build the block independently. Returns one commit that lists the datanodes that
+/// succeeded, or `None` if all fail. After the first success, the others have `write_timeout` to finish.
 async fn compose_on_all_targets(
     write: &OpenWrite,
     block: &AllocatedBlock,

@@ -32,14 +32,16 @@ pub struct ClientConfig {
     /// The timeout for syncing a block to stable storage after its last byte was sent, per datanode in the pipeline.
     /// Default 60 s.
     pub sync_timeout: Duration,
-    /// How long to wait for an acknowledgement before probing each datanode of the pipeline. A datanode that does not
-    /// respond within eight times the others' latency (limited to between 1 and 3 s) is replaced, and temporarily gets
-    /// no new blocks from this client. Must not be 0. Default 500 ms.
+    /// How long to wait for an acknowledgement before probing each datanode of the pipeline. Must not be 0. Default 500
+    /// ms.
+    ///
+    /// The probe times out after eight times the latency of the other datanodes, limited to between 1 and 3 s. A
+    /// datanode that times out is replaced, and temporarily gets no new blocks from this client.
     pub probe_after: Duration,
     /// A datanode whose throughput is this many times below the median of the others is removed from a pipeline that it
     /// delays. 0 turns this off. Default 8.
     pub slow_node_factor: u32,
-    /// How long a datanode must be that slow before it is removed. Default 5 s.
+    /// How long a datanode must exceed `slow_node_factor` before it is removed from the pipeline. Default 5 s.
     pub slow_node_after: Duration,
     /// How long an idle pipeline stays open. The next write resumes the block with a new pipeline. Must be below
     /// `write_timeout`. Default 5 s.
@@ -48,15 +50,16 @@ pub struct ClientConfig {
     /// Default 1.
     pub metadata_channels: usize,
     /// The maximum number of sent bytes that a [`FileWriter`](crate::FileWriter) retains, so that it can rewrite a
-    /// block even if all its datanodes fail. The start of a larger block is released once the whole pipeline has it;
-    /// that block then needs one surviving datanode. At least 8 MiB (the write window) plus 64 KiB. Default 160 MiB.
+    /// block even if all its datanodes fail. If a block is larger, its first bytes are released once the whole pipeline
+    /// has them. Recovering such a block needs one surviving datanode. At least 8 MiB (the write window) plus 64 KiB.
+    /// Default 160 MiB.
     pub retained_bytes_max: u64,
     /// How many consecutive pipelines may fail without progress before the write of a block fails. Default 8.
     pub block_attempts_max: u32,
     /// The number of ranges that one [`read_ranges`](crate::FileReader::read_ranges) fetches concurrently. Default 4.
     pub read_parallel: usize,
     /// The user for permission checks. Defaults to the user of the credentials, or else to the user that runs this
-    /// process. An open cluster does not authenticate the name.
+    /// process. An unsecured cluster does not authenticate the name.
     pub user: Option<String>,
     /// The credentials for a secured cluster. With them every connection uses TLS. Default none.
     pub credentials: Option<Credentials>,

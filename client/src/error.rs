@@ -75,8 +75,8 @@ pub enum ClientError {
         /// Why the value is invalid, including the value and its limit.
         why: String,
     },
-    /// No namenode responded in time, or none could report the outcome of an attempt whose response was lost. A
-    /// requested change may or may not have been applied.
+    /// No namenode responded in time, or a response was lost and no namenode could then report whether the request had
+    /// been applied. A requested change may or may not have been applied.
     #[error(
         "{operation}: no {} responded within {}: {}{}",
         if lacks_quorum(tried) { "leader" } else { "namenode" },
@@ -375,14 +375,14 @@ fn refusal_next_step(refusal: &FsError) -> Option<String> {
     Some(step)
 }
 
-/// Returns whether any member reported that it cannot reach a quorum.
+/// Returns whether any of the namenodes that were tried reported that it cannot reach a quorum.
 fn lacks_quorum(tried: &[NamenodeFailure]) -> bool {
     let no_quorum = FsError::NotLeader { leader: String::new() }.to_string();
     tried.iter().any(|failure| failure.cause.contains(&no_quorum))
 }
 
-/// Returns a note for operations that may have been applied although no response arrived, such as the final step of a
-/// write.
+/// Returns the text to append to an error message if `operation` may have been applied although no response arrived,
+/// such as the final step of a write. It is empty for other operations.
 fn outcome_note(operation: &str) -> &'static str {
     match operation {
         "complete" | "concat" | "rename" | "handover" | "remove member" => {

@@ -49,7 +49,8 @@ impl Client {
     }
 
     /// Returns a client whose calls are checked and audited as those of `user`. An unsecured cluster trusts the name. A
-    /// secured cluster accepts it only from a namenode: see [`with_access_key`](Self::with_access_key).
+    /// secured cluster lets only a namenode act for another user, so use [`with_access_key`](Self::with_access_key)
+    /// there.
     ///
     /// The new client shares its connections, lease and request ids with this one, so it is cheap to create one per
     /// request. Combine it with [`with_own_lease`](Self::with_own_lease) if several callers may write the same path.

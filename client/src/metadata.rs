@@ -1,13 +1,14 @@
 //! Calls the namenodes: finds the leader, retries within a timeout, and never applies a change twice.
 //!
-//! * The members of a group are learned from any one of them. [`Namenodes`](crate::engine::namenodes::Namenodes)
-//!   chooses the address of each attempt, and [`failover`] finds a new leader while an attempt is late.
+//! * The members of a namenode group are learned from any one of them.
+//!   [`Namenodes`](crate::engine::namenodes::Namenodes) chooses the address of each attempt, and [`failover`] looks for
+//!   a new leader while an attempt is slow.
 //! * Every change carries a [`RequestId`](wire::RequestId) that is the same in every attempt, so a retry after a lost
 //!   response changes nothing more. Only a response to the request itself shows whether the change was applied. If none
 //!   arrives in time, the outcome is unknown, even if the namenode has responded to other requests.
-//! * Before the first call to a namenode, and again after it failed or redirected a call, `Hello` makes sure that it
-//!   speaks our protocol and leads our cluster. Each call names the epoch of that greeting, so no later leader applies
-//!   a delayed attempt.
+//! * A `Hello` handshake checks that a namenode speaks our protocol and leads our cluster. It is sent before the first
+//!   call, and again after that namenode failed or redirected a call. The handshake returns an epoch, which identifies
+//!   the current leadership. Each call carries that epoch, so no later leader applies a delayed attempt.
 //!
 //! Dropping a call half-way is safe for the client; whether the change was made is then unknown.
 
@@ -85,11 +86,12 @@ pub(crate) struct Metadata {
     holder: String,
     /// The user on whose behalf calls are made.
     user: AsciiMetadataValue,
-    /// Whether `user` differs from this process's user. On a secured cluster, only a namenode may claim that.
+    /// Whether calls are made on behalf of a user other than this client's own. A secured cluster allows that only for
+    /// a namenode.
     is_acting: bool,
-    /// The `authorization` metadata.
+    /// The value of the gRPC `authorization` header, which carries the access key.
     bearer: Option<AsciiMetadataValue>,
-    /// Filled from every response that names blocks to read or write.
+    /// The cache of block tokens, filled from every namenode response that names blocks to read or write.
     tokens: Arc<Mutex<BlockTokens>>,
     /// The address of the remote caller for whom a gateway makes the calls.
     forwarded_for: Option<AsciiMetadataValue>,
@@ -101,7 +103,7 @@ pub(crate) struct Metadata {
     hosts: Arc<OnceLock<String>>,
     /// This client's rack, as last reported by the namenode; empty if unknown.
     rack: Arc<Mutex<String>>,
-    /// Filled from every response that names datanodes to connect to.
+    /// The external addresses of datanodes, learned from every namenode response that names datanodes to connect to.
     pub(crate) external: Arc<ExternalAddresses>,
 }
 
@@ -189,7 +191,7 @@ impl Metadata {
         &self.holder
     }
 
-    /// Creates the id that identifies one operation in every server's log.
+    /// Creates a trace id, which identifies one operation in every server's log.
     pub(crate) fn new_trace(&self) -> TraceId {
         TraceId::new(&*self.seams.random)
     }
@@ -202,7 +204,8 @@ impl Metadata {
         self.hosts.get().cloned().unwrap_or_default()
     }
 
-    /// Determines this host's names, which the namenode uses for locality. Looks up at most the namenode's name.
+    /// Determines this host's names, which the namenode uses for locality. The only name that may have to be resolved
+    /// for this is the namenode's.
     async fn find_hosts(&self) {
         let hosts = if let Some(configured) = &self.config.client_host {
             configured.clone()
@@ -226,7 +229,7 @@ impl Metadata {
         Ok(self.greet_leader(retry, &self.new_trace()).await?.0)
     }
 
-    /// Greets namenodes until one responds as the leader.
+    /// Sends the `Hello` handshake to namenodes until one responds as the leader.
     async fn greet_leader(
         &self,
         mut retry: Retry<'_>,
@@ -241,7 +244,7 @@ impl Metadata {
         }
     }
 
-    /// Calls `method` until it responds or `retry` times out.
+    /// Calls `method`, retrying until a namenode responds or `retry` times out.
     async fn call<Q, A: Send>(
         &self,
         retry: &mut Retry<'_>,
@@ -255,7 +258,8 @@ impl Metadata {
         Ok(response.expect("a successful call has accepted a response"))
     }
 
-    /// The retry loop of all unary calls. A response that `accept` rejects counts as a lost attempt.
+    /// The retry loop of all unary calls. If `accept` rejects a response, the attempt is treated as if no response had
+    /// arrived.
     ///
     /// It is neither generic nor an `async fn`, so it is compiled once, not for each method in each calling crate.
     fn call_encoded<'a>(
@@ -282,7 +286,7 @@ impl Metadata {
         })
     }
 
-    /// Prepares the next attempt, and greets its namenode first if necessary.
+    /// Prepares the next attempt of a call. If necessary, first sends the `Hello` handshake to the chosen namenode.
     async fn next_attempt(
         &self,
         retry: &mut Retry<'_>,
@@ -322,15 +326,17 @@ impl Metadata {
         }
     }
 
-    /// Learns a changed membership immediately: by the next call, this namenode may be gone.
+    /// Repeats the `Hello` handshake to learn the namenode group's changed membership. This cannot wait for the next
+    /// call, because this namenode may be gone by then.
     async fn refresh(&self, endpoint: &Arc<Endpoint>) {
-        // If this greeting fails or is dropped, the next call repeats it.
+        // If this handshake fails or is dropped, the next call repeats it.
         endpoint.greeted.store(false, Ordering::Release);
         let trace = self.new_trace();
         let _failed = within_deadline(failover::LATE_AFTER, self.greet(endpoint, &trace)).await;
     }
 
-    /// Builds a request that names the greeted leader's epoch, so that no later leader accepts it.
+    /// Builds a request that carries the leader's epoch from the last handshake. The epoch identifies one leadership,
+    /// so no later leader accepts the request.
     fn addressed<Q>(&self, message: Q, attempt: &Attempt, trace: &TraceId) -> tonic::Request<Q> {
         let mut request = self.signed(message, trace);
         let epoch = attempt.endpoint.epoch.load(Ordering::Acquire);
@@ -357,7 +363,8 @@ impl Metadata {
         request
     }
 
-    /// Makes sure that a namenode is our leader, and learns its group. The caller sets the timeout.
+    /// Sends the `Hello` handshake, which checks that the namenode leads our cluster and returns the members of its
+    /// group. The caller sets the timeout.
     fn greet<'a>(
         &'a self,
         endpoint: &'a Arc<Endpoint>,
@@ -382,7 +389,8 @@ impl Metadata {
             endpoint.membership.store(version, Ordering::Release);
             endpoint.greeted.store(true, Ordering::Release);
             if answer.group.is_none() && has_others {
-                // Only its membership view shows whether the other addresses belong to a group that it has replaced.
+                // This lone namenode may have replaced a namenode group at the other known addresses. Only its
+                // `Members` response shows that, so request one.
                 self.poll(Arc::clone(endpoint));
             }
             Ok((hello, answer))
@@ -412,7 +420,7 @@ impl Metadata {
     }
 }
 
-/// The `authorization` metadata for `key`. `Debug` does not show it.
+/// Returns the gRPC `authorization` header for `key`. The value is marked as sensitive, so `Debug` does not show it.
 pub(crate) fn bearer(key: &AccessKey) -> AsciiMetadataValue {
     let mut value: AsciiMetadataValue =
         format!("Bearer {}", key.expose()).parse().expect("an access key is ASCII");

@@ -33,8 +33,9 @@ pub enum Resume {
     Never,
     /// Leaves the finished blocks for a later transfer with [`Now`](Self::Now).
     Later,
-    /// Like [`Later`](Self::Later), and skips blocks that were already transferred. A target that already has the same
-    /// content is left unchanged, unless an upload that may overwrite it requests different settings.
+    /// Like [`Later`](Self::Later), but also skips blocks that were already transferred. A target that already has the
+    /// same content is left unchanged. The exception is an overwriting upload that requests a different block size,
+    /// replication factor or durability.
     Now,
 }
 

@@ -1,7 +1,7 @@
-//! Administration of a secured cluster: users, access keys, join tokens, servers and rotation.
+//! Administration of a secured cluster: users, access keys, join tokens, servers and key rotation.
 //!
-//! All calls except [`Client::who_am_i`] and [`Client::cluster_totals`] are for superusers. Secrets are drawn here, and
-//! the namenode receives only their hashes. `docs/security.md` describes the procedures.
+//! All calls except [`Client::who_am_i`] and [`Client::cluster_totals`] are for superusers. Secrets are generated in
+//! the client, and the namenode receives only their hashes. `docs/security.md` describes the procedures.
 
 mod status;
 
@@ -38,11 +38,12 @@ pub struct UserChange {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum SecurityAction {
-    /// Ends permissive mode, permanently.
+    /// Requires credentials from all callers. This permanently ends permissive mode, which also accepts plain
+    /// connections.
     Require,
     /// Replaces the key that signs block tokens.
     RotateBlockKey,
-    /// Replaces the key that seals the secrets in the metadata.
+    /// Replaces the key that encrypts the secrets stored in the namenode's metadata.
     RotateClusterKey,
     /// Creates a new CA. The earlier ones stay trusted.
     RotateCa,
@@ -176,7 +177,8 @@ impl Client {
     }
 
     fn new_secret(&self) -> Secret {
-        // Each id comes from a fresh seed, so forked processes never draw the same secret.
+        // Build the secret from two random ids. Each id comes from a fresh seed, so forked processes never generate the
+        // same secret.
         let (random, mut secret) = (&self.metadata().seams.random, Secret([0; 32]));
         secret.0.copy_from_slice([random.next_id(), random.next_id()].as_flattened());
         secret

@@ -63,7 +63,7 @@ pub(crate) enum StoreError {
         /// The requested replica.
         key: ReplicaKey,
     },
-    /// Another writer or operation has claimed the replica.
+    /// Another writer or operation holds the exclusive right to write or delete the replica.
     #[error("{key} is already being written")]
     BeingWritten {
         /// The requested replica.
@@ -147,7 +147,7 @@ impl StoreError {
         move |source| Self::Disk { path, during, source }
     }
 
-    /// Converts the refusal of a claim on the replica `key` into an error.
+    /// Converts a refused request for exclusive access to the replica `key` into an error.
     pub(crate) fn refused(key: ReplicaKey, refusal: Refusal) -> Self {
         match refusal {
             Refusal::Newer(found) => Self::OtherGeneration { key, found },

@@ -1,4 +1,5 @@
-//! Settings of a datanode and their defaults. The CLI merges the file, the environment and the flags into them.
+//! Settings of a datanode and their defaults. The CLI fills them in from the configuration file, the environment and
+//! the flags.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -17,9 +18,11 @@ pub const LISTEN_DEFAULT: &str = "127.0.0.1:8030";
 /// Upper limit on the reserved free space (`reserve_bytes`), as a percentage of the disk's capacity.
 pub(crate) const RESERVE_PERCENT_MAX: u64 = 5;
 
-/// Minimum size of the small-block log. Each of its two segments must fit a record of the largest block that is logged.
+/// Minimum size of the write-ahead log for small blocks. Each of its two segments must fit a record of the largest
+/// block that is logged.
 const SMALL_LOG_BYTES_MIN: u64 = 256 << 10;
-/// Maximum size of the small-block log. Startup reads one segment, half of the log, into memory at a time.
+/// Maximum size of the write-ahead log for small blocks. Startup reads one segment, half of the log, into memory at a
+/// time.
 const SMALL_LOG_BYTES_MAX: u64 = 1 << 30;
 /// Minimum interval between two rounds of the background sync of unsynced replicas.
 const LATE_SYNC_PAUSE_MIN: Duration = Duration::from_millis(10);
@@ -211,8 +214,8 @@ impl DatanodeConfig {
         Ok(())
     }
 
-    /// Returns the interval between two rounds of the background sync. It is never 0: replicas on a busy disk stay
-    /// queued, so the loop would spin.
+    /// Returns the interval between two rounds of the background sync. It is never 0, because replicas on a busy disk
+    /// stay queued, and the loop would then spin.
     pub(crate) fn late_sync_pause(&self) -> Duration {
         self.late_sync_after.0.max(LATE_SYNC_PAUSE_MIN)
     }

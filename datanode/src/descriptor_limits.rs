@@ -13,7 +13,7 @@ const PER_CONNECTION: usize = 3;
 const PER_DIRECTORY: usize = 5;
 /// Descriptors per data thread: its event loop, and the files that its blocking threads open briefly.
 const PER_THREAD: usize = 8;
-/// A cache may hold at most the descriptor budget divided by this number of entries.
+/// The number of entries in a cache is limited to the file descriptor budget divided by this value.
 const CACHE_DIVISOR: usize = 32;
 
 /// Limits on connections, open files and caches, derived from the file descriptor budget.

@@ -48,9 +48,11 @@ const LISTED_MAX: usize = 100_000;
 /// An event that the namenode link sends to the driver.
 #[derive(Debug)]
 pub(crate) enum LinkEvent {
-    /// The datanode registered with a namenode that is in the given epoch.
+    /// The datanode registered with a namenode. The value is that namenode's epoch, which identifies its run or
+    /// leadership.
     Registered(u64),
-    /// A recovery or restore replaced the namenode's group, so its queued commands must not start.
+    /// A recovery or restore replaced the namenode group that this datanode was registered with. The commands that are
+    /// queued from that group must not start.
     Retired,
     /// Commands arrived in a message from the given namenode epoch.
     Orders(u64, Vec<Order>),
@@ -132,7 +134,7 @@ impl Driver {
                     Some(LinkEvent::Orders(epoch, orders)) => {
                         self.book.received(self.node.seams.clock.now(), epoch, orders);
                     }
-                    None => return Ok(()), // The link is gone: the server is stopping.
+                    None => return Ok(()), // The namenode link has ended, so the server is stopping.
                 },
                 Some(Ended { epoch, order, kind, result }) = self.ended.recv() => {
                     if let Err(why) = &result {
@@ -230,7 +232,7 @@ impl Driver {
         work: impl FnOnce() -> Result<(), String> + Send + 'static,
     ) {
         self.tasks.spawn(name, async move {
-            // If the work panics, `end` is dropped, which reports the panic.
+            // If the work panics, the `end` guard is dropped, which reports the panic as the command's result.
             match tokio::time::timeout(THREAD_TIME_MAX, run_blocking(work)).await {
                 Ok(Ok(result)) => end.send(result),
                 Ok(Err(_panicked)) => {}

@@ -56,8 +56,8 @@ pub(crate) async fn serve(node: &Arc<Node>, stream: BoxStream, peer: &str, admit
                 let _active = (admitted.activity().begin_request(), node.streams.enter());
                 Box::pin(write::write(node, &mut socket, request, peer)).await
             }
-            // Nothing to transfer: a replacement datanode gets the block from its predecessor when the pipeline is set
-            // up again.
+            // Accept the `Transfer` request without copying anything. A replacement datanode gets the block from its
+            // predecessor when the pipeline is set up again.
             Ok(Operation::Transfer(_)) => respond(&mut socket, &success()).await,
             Ok(Operation::Unsupported(code)) => {
                 let failure =

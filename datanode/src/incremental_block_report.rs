@@ -21,11 +21,13 @@ const REPORTS_MAX: usize = 4096;
 /// A part of a report that fits one message.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Report {
-    /// The fingerprints of all non-empty block report buckets.
+    /// The fingerprints (set hashes) of all non-empty block report buckets. A bucket is a subset of the replicas,
+    /// selected by block id.
     Buckets(Vec<wire::BucketHash>),
     /// The replicas in some block report buckets. A bucket is never split across messages.
     Listings(Vec<wire::BucketListing>),
-    /// The state of an abandoned block found by a recovery command, with the command's epoch.
+    /// The state of an abandoned block that a lease recovery command found, with the namenode epoch in which that
+    /// command was issued.
     Recovered(u64, wire::RecoveredReplica),
 }
 

@@ -70,7 +70,7 @@ pub fn sidecar(bytes: &[u8]) -> Result<SidecarFacts, BadSidecar> {
     })
 }
 
-/// A block in the small-block log.
+/// A block in the write-ahead log for small blocks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LoggedBlock {
     /// The block id.
@@ -81,7 +81,8 @@ pub struct LoggedBlock {
     pub data: Vec<u8>,
 }
 
-/// Returns the blocks recorded in a segment of the small-block log. It never panics, whatever the input.
+/// Returns the blocks recorded in a segment of the write-ahead log for small blocks. It never panics, whatever the
+/// input.
 pub fn log_segment(bytes: &[u8]) -> Vec<LoggedBlock> {
     let records = read_segment(bytes).records.into_iter();
     let logged = records.map(|Record { header, data, .. }| LoggedBlock {

@@ -223,7 +223,7 @@ impl Link<'_> {
                         "left the namenode because a recovery or a restore replaced its group; stop that namenode"
                     );
                     if self.driver.send(LinkEvent::Retired).await.is_err() {
-                        return Ok(()); // The driver ends only when the server stops.
+                        return Ok(()); // The command driver is gone, so the server is stopping.
                     }
                 }
             }
@@ -256,7 +256,8 @@ impl Link<'_> {
 
     async fn attempt(&mut self, namenode: &str) -> Result<Infallible, End> {
         let (node, driver, namenodes) = (self.node, self.driver, self.namenodes);
-        // Configured addresses were checked at the start. An invalid one from a namenode is not fatal.
+        // An invalid address is not fatal here. Configured addresses were checked at start-up, so it can only have come
+        // from a namenode.
         let connect_timeout = node.config.connect_timeout.0;
         let channel = grpc::channel(node.namenode_net(), namenode, connect_timeout)
             .map_err(|bad| Status::invalid_argument(bad.to_string()))?;
@@ -272,8 +273,8 @@ impl Link<'_> {
                  namenode addresses of this datanode, and restart it"
             )));
         }
-        // Do not cancel this for another namenode: the blocking thread would still write this cluster id to the data
-        // directories.
+        // Do not cancel `join` when another namenode becomes the leader: its blocking thread would still write this
+        // cluster id to the data directories.
         join(node, namenode, cluster).await?;
         node.membership.register(registration.node);
         node.membership.set_leader(Some(channel));
@@ -281,7 +282,7 @@ impl Link<'_> {
         namenodes.registered.notify_waiters();
         info!(namenode, node = %registration.node, epoch = registration.epoch, "registered");
         if driver.send(LinkEvent::Registered(registration.epoch)).await.is_err() {
-            return Err(End::Stopping); // The driver ends only when the server stops.
+            return Err(End::Stopping); // The command driver is gone, so the server is stopping.
         }
         report_deletable_replicas(node);
         self.backoff.reset();
@@ -309,7 +310,7 @@ impl Link<'_> {
     }
 }
 
-/// Runs `work`, which must be cancel-safe, until the datanode has to leave its namenode.
+/// Runs `work`, which must be cancel-safe. Cancels it if the datanode has to switch to another namenode first.
 async fn unless_left<T>(
     namenodes: &Namenodes,
     work: impl Future<Output = Result<T, End>>,

@@ -1,4 +1,5 @@
-//! Runs the [recheck](crate::blocks::reinstate) of quarantined replicas: soon after they arrive, and then hourly.
+//! Runs the [recheck](crate::blocks::reinstate) of quarantined replicas: soon after they are quarantined, and then
+//! hourly.
 
 use std::convert::Infallible;
 use std::sync::Arc;

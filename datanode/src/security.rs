@@ -30,17 +30,19 @@ const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 /// The minimum time between two key requests to the namenode, however many block requests wait for a key.
 const SYNC_PAUSE: Duration = Duration::from_millis(100);
 const LOG_INTERVAL: Duration = Duration::from_mins(1);
-/// Maximum number of copy tokens that are kept. It exceeds the number of copies that the namenode commands at a time.
+/// Maximum number of block tokens from copy commands that are kept. It exceeds the number of copies that the namenode
+/// commands at a time.
 const COPY_TOKENS_MAX: usize = 1024;
 
-/// A block and the first target of its copy.
+/// Identifies a re-replication: the block, and the first datanode that it is copied to.
 type CopyKey = (BlockId, Option<NodeId>);
 
 /// The node id, block token keys and clock reading from the namenode's latest response.
 struct Keys {
     node: NodeId,
     blocks: Vec<BlockKey>,
-    /// The leader's clock at `received`. This datanode's own wall clock never decides whether a token has expired.
+    /// The leading namenode's wall clock at the time `received`. Token expiry is judged by that clock, never by this
+    /// datanode's own.
     wall_ms: u64,
     received: Uptime,
 }
@@ -179,7 +181,8 @@ pub(crate) async fn keep_current(node: &Node) -> EnrollError {
             }
         }
         security.granted.notify_waiters();
-        // If the certificate state changed, the long wait is skipped so that the leader learns of it promptly.
+        // If the certificate state has changed, skip the long wait below, so that the leading namenode learns of it
+        // promptly.
         if security.identity.report() == reported || has_keys {
             sleep(SYNC_PAUSE).await;
         }

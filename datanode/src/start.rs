@@ -154,8 +154,8 @@ pub async fn run(
     start_boxed(config, seams, tasks).await
 }
 
-/// An `async fn` is compiled in each crate that awaits it, with all tasks that it spawns. This function keeps the
-/// datanode's code in this crate.
+/// Starts the datanode, as a boxed future. An `async fn` would be compiled in each crate that awaits it, with all tasks
+/// that it spawns. Boxing keeps the datanode's code in this crate.
 fn start_boxed(
     config: DatanodeConfig,
     seams: Seams,

@@ -19,11 +19,12 @@ use crate::node::Node;
 const PARTS_MAX: usize = 8;
 /// The minimum number of replicas for which another sync thread is used.
 const PART_LENGTH_MIN: usize = 8;
-/// Bytes of unsynced replicas found at startup that are rewritten per batch in one data directory. Each batch is
-/// confirmed separately, so that another crash does not lose the progress, and new replicas get synced in between.
+/// The maximum bytes per batch, in one data directory, of replicas that startup found unsynced and that must be
+/// rewritten. Each batch is completed separately, so that another crash does not lose the progress, and new replicas
+/// get synced in between.
 const REWRITE_BATCH_BYTES: u64 = 256 << 20;
-/// Replicas recorded in the small-block log are already durable, so they are synced only once in this many rounds,
-/// unless their log space is needed.
+/// Replicas recorded in the write-ahead log for small blocks are already durable. So they are synced only once in this
+/// many rounds, unless their log space is needed.
 const LOGGED_ROUNDS: u32 = 15;
 
 /// Tracks the running batch of deferred syncs in each data directory.

@@ -1,12 +1,12 @@
 //! Checks the health of the data directories, with or without traffic.
 //!
-//! Free space is read every second. Every few seconds, each directory is checked to be still this node's, and is
-//! written, synced and read. So a dead, unresponsive, removed or unmounted disk is detected in bounded time. Each
-//! directory has one check at a time on a blocking thread. A check that never returns costs that thread, and the
-//! directory is marked as failed after a timeout.
+//! Free space is read every second. Every few seconds, a check verifies that each directory still belongs to this
+//! datanode and can be written, synced and read. So a dead, unresponsive, removed or unmounted disk is detected in
+//! bounded time. Each directory has one check at a time on a blocking thread. A check that never returns costs that
+//! thread, and the directory is marked as failed after a timeout.
 //!
-//! The replicas of a failed directory are [withdrawn](crate::blocks::volume::failure). Those that no other node seems
-//! to hold are later verified and reported again.
+//! The replicas of a failed directory are [withdrawn](crate::blocks::volume::failure) from block reports. Those that no
+//! other node seems to hold are later verified and reported again.
 
 use std::convert::Infallible;
 use std::sync::Arc;

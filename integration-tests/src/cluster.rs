@@ -278,8 +278,8 @@ impl Cluster {
         self.datanodes.iter().position(|node| node.address == address).unwrap()
     }
 
-    /// Describes the cluster for a failure message: the cluster report, up to three unhealthy files, and each
-    /// namenode's view of the group.
+    /// Describes the cluster for a failure message: the cluster report, up to three unhealthy files, and the group
+    /// membership as each namenode sees it.
     async fn state(&self) -> String {
         let report = timeout(Duration::from_secs(5), self.report()).await.ok().flatten();
         let findings = timeout(Duration::from_secs(5), self.fsck("/")).await.ok().flatten();

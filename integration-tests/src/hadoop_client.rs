@@ -97,7 +97,8 @@ pub struct Config {
     pub user: String,
     /// How long to wait for an unresponsive server. Heartbeats and lease renewals are sent at half this interval.
     pub timeout: Duration,
-    /// With `Some(n)`, the client closes the connection during a random one in `n` RPCs, which forces a retry.
+    /// With `Some(n)`, each RPC has a one in `n` chance that the client closes the connection after sending it, which
+    /// forces a retry.
     pub interrupts_one_call_in: Option<u64>,
     /// Whether a write continues if a failed datanode cannot be replaced. Java's default is to fail.
     pub is_best_effort: bool,

@@ -62,7 +62,7 @@ const REGRESSIONS: &[(u64, &str)] = &[
     (1_701_065, "nothing: a bit was flipped in a file that a replica without another shared"),
     (2_002_670, "a file moved away from under its replacement left one name more than a quota has"),
 ];
-/// The seeds within which each deliberately planted bug must be detected.
+/// The seeds to try. Each deliberately planted bug must be detected in at least one of them.
 const BUG_SEEDS: Range<u64> = 100..220;
 
 fn lone(seed: u64) -> Options {
@@ -113,7 +113,7 @@ fn seeds_that_failed_once_keep_every_promise() {
 #[test]
 fn one_seed_has_one_trace_byte_for_byte() {
     let mut hashes = BTreeSet::new();
-    // In the seeds from 360 on, the namenode is stopped or exits while it is handling a request.
+    // Seed 360 and the higher seeds cover a namenode that is stopped or exits while it is handling a request.
     for seed in test_size(vec![3, 360], vec![3, 4, 360, 10324, 56823]) {
         assert!(hashes.insert(assert_replays(lone(seed)).hash), "another seed, another run");
     }

@@ -253,7 +253,8 @@ fn tests_wait_for_what_is_to_happen_and_not_for_a_time() {
             continue;
         }
         let mut is_virtual = false;
-        // The lines that enclose the current one: each one's indentation, and whether it starts a polling loop.
+        // The lines that open the blocks around the current line. Each has its indentation, and whether it starts a
+        // polling loop.
         let mut around: Vec<(usize, bool)> = Vec::new();
         for (index, line) in text.lines().enumerate().filter(|(_, line)| !line.is_empty()) {
             let code = line.trim_start();

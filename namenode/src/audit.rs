@@ -109,7 +109,7 @@ impl AuditPaths for Vec<ConcatFile> {
     }
 }
 
-/// The user and address that a call comes from. The fields match those of a [`Line`].
+/// The user and the address that a call comes from. The fields mean the same as those of the log entry, [`Line`].
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Origin {
     pub(crate) user: String,

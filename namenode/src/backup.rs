@@ -1,8 +1,8 @@
-//! Backups of the metadata: a checksummed copy of all tables as of one command.
+//! Backups of the metadata: a checksummed copy of all tables at one journal index.
 //!
-//! A [`BackupStream`] exports a pinned state while the namenode keeps serving. Both `doldam admin backup` and the
-//! [scheduled backups](schedule) use it. [`verify_file`] checks a backup, and [`restore`] makes a namenode directory
-//! from one. The file's layout is in [`format`](mod@format).
+//! A [`BackupStream`] exports a pinned state (a read-only, point-in-time view of the store) while the namenode keeps
+//! serving. Both `doldam admin backup` and the [scheduled backups](schedule) use it. [`verify_file`] checks a backup,
+//! and [`restore`] makes a namenode directory from one. The file's layout is in [`format`](mod@format).
 
 mod export;
 pub mod format;

@@ -100,7 +100,7 @@ impl Callers {
     }
 }
 
-/// Returns the internal id for a client of `caller` that chose the id `chosen`.
+/// Converts the client id `chosen`, which a client of the user `caller` picked, to the id that is used internally.
 ///
 /// For an authenticated user, the id is hashed with the user's name. So no other user can use the client's leases or
 /// read its entries in the retry cache.

@@ -50,7 +50,7 @@ use crate::engine::repair::{
 pub(crate) const MESSAGES_WAITING_MAX: usize = 1024;
 /// The interval at which the control loop checks its timers and queues.
 const TICK: Duration = Duration::from_millis(100);
-/// The shorter interval used while the repair planner has deferred work to keep each iteration short.
+/// Replaces `TICK` while the repair planner has a backlog. The planner defers work to keep each loop iteration short.
 const BUSY_TICK: Duration = Duration::from_millis(5);
 /// The maximum number of datanode messages handled in one iteration of the loop.
 const MESSAGES_PER_ITERATION: usize = 256;
@@ -74,8 +74,8 @@ pub(crate) struct Control {
     wanted: VecDeque<Change>,
     proposals: FuturesUnordered<BoxFuture<'static, Proposed>>,
     periodic: PeriodicTasks,
-    /// Batches of datanode commands. Each is sent once its fence has passed, which means that the state it was planned
-    /// from is durable.
+    /// Batches of datanode commands that wait to be sent. A batch waits until the metadata that it was planned from is
+    /// durable, which its `Fence` tracks.
     outgoing: VecDeque<(Fence, Orders)>,
     /// Events for datanode commands that could not be sent. The planners receive them in the next iteration.
     unsent: Vec<Event>,

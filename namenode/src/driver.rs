@@ -74,7 +74,7 @@ struct Shared {
     journal: Arc<JournalWriter>,
     /// `None` on a lone namenode.
     quorum: Option<Quorum>,
-    /// Set when the store has passed to a successor, after which this driver must not read it.
+    /// Set when another driver has taken over the store. This driver must not read the store after that.
     ended: AtomicBool,
     queue: ProposalQueue,
     progress: DurableIndex,
@@ -195,7 +195,8 @@ impl Driver {
     }
 
     /// Runs `read` without waiting for durability, and also returns the index of the last applied command. Until that
-    /// index is [`durable`](Self::durable), the caller must not reveal this result, or any earlier one that it kept.
+    /// index is [`durable`](Self::durable), the caller must not reveal this result, or any result that it kept from an
+    /// earlier call.
     pub fn peek<T>(
         &self,
         read: impl FnOnce(&dyn Tables) -> Result<T, NamespaceError>,
@@ -210,7 +211,7 @@ impl Driver {
         (self.judge(result), index)
     }
 
-    /// Pins the current state, and returns it once all of it is durable.
+    /// Returns a point-in-time view of the current state, once all of that state is durable.
     ///
     /// # Errors
     /// If the store or the journal failed.
@@ -225,13 +226,13 @@ impl Driver {
         Ok(pinned)
     }
 
-    /// Fails if this driver has ended. Call it with the store locked: a successor changes the store only after that
-    /// end.
+    /// Fails if this driver has been replaced. Call it with the store locked. That avoids a race, because the next
+    /// driver changes the store only after this one is marked as ended.
     fn check_current(&self) -> Result<(), FsError> {
         if self.has_ended() { Err(FsError::AnswerLost) } else { Ok(()) }
     }
 
-    /// Whether this driver has been replaced, by another leader or by the conversion to a group.
+    /// Whether this driver has been replaced, because the leader changed or a lone namenode was converted to a group.
     pub(crate) fn has_ended(&self) -> bool {
         self.shared.ended.load(Ordering::Acquire)
     }

@@ -84,13 +84,14 @@ impl NamenodeHandle {
         self.cluster
     }
 
-    /// Returns the namenode's current view of its group. A lone namenode lists itself as the leader.
+    /// Returns the members and the leader of the namenode group, as this namenode currently knows them. A lone namenode
+    /// lists itself as the leader.
     pub fn group(&self) -> GroupView {
         self.gate.view()
     }
 
-    /// Returns the namenode's certificate and security mode, for gateways in the same process. On an open cluster there
-    /// is no certificate.
+    /// Returns the namenode's certificate and security mode, for gateways in the same process. A cluster without
+    /// security has no certificate.
     pub fn identity(&self) -> &Arc<Identity> {
         &self.gate.security.identity
     }
@@ -171,8 +172,8 @@ pub async fn run_with(
     start_boxed(config, seams, tasks, routes).await
 }
 
-/// An `async fn` is compiled in each crate that awaits it, with all tasks that it spawns. This function keeps the
-/// namenode's code in this crate.
+/// Starts the namenode through a boxed future, so that its code is compiled only in this crate. An `async fn` would be
+/// compiled in each crate that awaits it, together with all tasks that it spawns.
 fn start_boxed(
     config: NamenodeConfig,
     seams: Seams,
@@ -242,7 +243,8 @@ async fn start(
     Ok(NamenodeHandle { local_addr, http_addr, metrics_addr, cluster, gate })
 }
 
-/// Returns the address to listen on. A member's address cannot change, so for a member port 0 means its recorded port.
+/// Returns the address to listen on. A group member's address cannot change, so for a member, port 0 means the port
+/// that it used before.
 fn listen_address(config: &NamenodeConfig, seams: &Seams) -> String {
     let reused =
         config.listen.strip_suffix(":0").filter(|_| config.advertise.is_none()).and_then(|host| {

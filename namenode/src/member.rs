@@ -1,12 +1,13 @@
 //! A namenode as a member of a group that replicates the metadata with Raft.
 //!
-//! One thread, the `runner`, owns the `consensus` state and performs all writes to the store. As the leader, it applies
-//! each change immediately and responds once a quorum has the entry. As a follower, it applies only committed entries.
-//! The `log` is a journal whose records carry entries and votes. A member that lacks old entries downloads a
-//! `snapshot`.
+//! One thread, the `runner`, owns the Raft state (`consensus`) and performs all writes to the metadata store. As the
+//! leader, it applies each change immediately and responds once a quorum has the entry. As a follower, it applies only
+//! committed entries. The Raft `log` is a journal whose records carry entries and votes. A member that lacks old
+//! entries downloads a `snapshot` of the leader's store.
 //!
-//! The `lifecycle` opens the directory, runs the runner, and reopens the directory after a snapshot or a rebuild. Every
-//! step that replaces files is first recorded in the `identity`, so that it resumes after a crash.
+//! The `lifecycle` module opens the member's directory, runs the runner, and reopens the directory after a snapshot
+//! installation or a rebuild. Every step that replaces files is first recorded in the `VERSION` file (`identity`), so
+//! that the step resumes after a crash.
 
 pub(crate) mod address;
 mod consensus;
@@ -50,7 +51,7 @@ use crate::engine::membership::{member, successor};
 use crate::engine::records::meta;
 use crate::engine::tables::StoreError;
 
-/// Maximum number of inputs queued for the runner. Further inputs wait in their network streams.
+/// Maximum number of inputs queued for the Raft runner thread. Further inputs wait in their network streams.
 const INPUTS_MAX: usize = 64;
 
 type Reply<T> = oneshot::Sender<Result<T, FsError>>;
@@ -66,12 +67,12 @@ enum Input {
     Rejected(Verdict),
     Change(MembershipChange, Reply<Membership>),
     Handover(Option<u64>, Reply<HandoverResponse>),
-    /// A snapshot was downloaded. The runner responds if the snapshot is unnecessary, and drops the sender to install
-    /// it.
+    /// A snapshot was downloaded. The runner replies on the channel if the snapshot is no longer needed. If it will
+    /// install the snapshot, it drops the channel instead.
     Downloaded(LogPosition, oneshot::Sender<()>),
 }
 
-/// A change that an administrator or a new member requests.
+/// A change to the group's membership, requested by an administrator or by a joining namenode.
 pub(crate) enum MembershipChange {
     Join(JoinRequest),
     Remove(u64),
@@ -80,7 +81,7 @@ pub(crate) enum MembershipChange {
 /// The handle of a running member.
 pub(crate) struct Member {
     pub(crate) identity: MemberIdentity,
-    /// Cancelled when this run ends.
+    /// Cancelled when this member stops running, which includes stopping to reopen its directory.
     pub(crate) stopping: CancellationToken,
     /// The last membership that this member applied.
     membership: Mutex<Membership>,
@@ -102,7 +103,8 @@ impl Member {
         response.await.unwrap_or(Err(FsError::AnswerLost))
     }
 
-    /// Passes on a batch from a peer that [`judge`](Self::judge) accepted. Returns false if the runner has ended.
+    /// Passes a batch of Raft messages to the runner thread. The sending peer must have been accepted by
+    /// [`judge`](Self::judge). Returns false if the runner has ended.
     pub(crate) async fn deliver(&self, from: u64, incarnation: u64, batch: PeerBatch) -> bool {
         self.send(Input::Batch { from, incarnation, batch }).await
     }
@@ -120,7 +122,7 @@ impl Member {
     /// Exports the last checkpoint as a snapshot for member `id`. Returns `None` if that member joined after the
     /// checkpoint.
     ///
-    /// This needs no quorum, because the group may lack one until that very member has caught up.
+    /// This works without a quorum, because the group may have none until member `id` has caught up.
     pub(crate) fn checkpoint_for(&self, id: u64) -> Result<Option<BackupStream>, FsError> {
         let (tasks, is_damaged) = (self.parts.tasks.clone(), self.parts.store_damaged.clone());
         let failed = move |cause: StoreError| {

@@ -286,7 +286,8 @@ impl Metrics {
 }
 
 impl Gauges {
-    /// Sets the gauges to 0: only the leader knows the state of the cluster.
+    /// Sets the gauges to 0 when this namenode is not the leader, because only the leader knows the state of the
+    /// cluster.
     pub(crate) fn reset(&self) {
         for (_, _, gauge) in self.of_cluster().into_iter().chain(self.of_datanodes()) {
             gauge.set(0);

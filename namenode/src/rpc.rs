@@ -75,8 +75,8 @@ pub(crate) struct Context {
     pub(crate) callers: Arc<Callers>,
     pub(crate) audit: Option<Arc<AuditLog>>,
     pub(crate) stopping: CancellationToken,
-    /// Held while a datanode's new admin state is journaled and applied to the cluster view, so that the journal and
-    /// the view see such changes in the same order.
+    /// Held while a datanode's new admin state is journaled and applied to the in-memory cluster state, so that both
+    /// receive such changes in the same order.
     pub(crate) deciding: tokio::sync::Mutex<()>,
     claims: admission::PendingClaims,
     hadoop: hadoop::HadoopState,
@@ -121,7 +121,7 @@ impl Context {
     }
 
     /// Returns a call's `result` once a quorum has confirmed that this namenode was still the leader when the call
-    /// arrived (`ticket`). A deposed leader returns a redirect instead.
+    /// arrived. `ticket` identifies that moment. A deposed leader returns a redirect instead.
     async fn confirmed<T>(
         &self,
         method: Method,
@@ -136,7 +136,8 @@ impl Context {
         let is_deposed = match &result {
             Err(FsError::AnswerLost) => false,
             Err(FsError::NotLeader { .. }) => true,
-            // Skip the leadership confirmation, which would hide this planted bug from the simulator.
+            // When the simulator enables this deliberate bug, skip the leadership confirmation, which would hide the
+            // bug.
             Ok(_)
                 if is_planted(Bug::AnswerBeforeCommit)
                     && matches!(method, Method::Mkdir | Method::Rename | Method::SetXattr) =>

@@ -80,7 +80,8 @@ impl From<SecurityError> for FsError {
     }
 }
 
-/// The security state that the listener, the services and the keeper share. It also exists on an open cluster.
+/// The security state that the listener, the RPC services and the certificate renewal task share. It also exists on a
+/// cluster without security.
 pub(crate) struct Security {
     pub(crate) identity: Arc<Identity>,
     pub(crate) keyring: Keyring,
@@ -95,7 +96,7 @@ pub(crate) struct Security {
     /// Incremented on each change that may require closing connections.
     revision: AtomicU64,
     changed: Notify,
-    /// The version of the secrets, and their block keys with the newest last.
+    /// The version of the cluster's secrets, and the keys that sign block tokens, newest last.
     block_keys: RwLock<(u64, Arc<[MasterKey]>)>,
     /// The addresses of the members that have announced that they accept TLS.
     secured_peers: Mutex<BTreeSet<String>>,
@@ -175,7 +176,7 @@ impl Security {
         }
     }
 
-    /// Updates the mode and the metrics after this namenode's identity has stored a new grant.
+    /// Updates the security mode and the metrics after this namenode has stored a new certificate or new keys.
     fn observe_identity(&self) {
         if self.identity.is_required() && !self.is_required.swap(true, Ordering::AcqRel) {
             self.changed.notify_waiters();

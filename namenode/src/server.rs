@@ -43,22 +43,23 @@ pub(crate) struct Server {
     pub(crate) who: CallerContext,
     pub(crate) gate: Arc<Gate>,
     pub(crate) tasks: BackgroundTasks,
-    /// The listener and its connections. A leader keeps them while it hands over.
+    /// The tasks of the RPC listener and its connections. They keep running while a leader hands over its leadership.
     pub(crate) rpc: BackgroundTasks,
     pub(crate) ready: Mutex<Option<Ready>>,
     pub(crate) keeper: OnceCell<Arc<Keeper>>,
 }
 
 impl Drop for Server {
-    /// Breaks the reference cycle between the gate and the services.
+    /// Breaks the reference cycle between the `Gate`, which tracks whether this namenode is serving, and the RPC
+    /// services.
     fn drop(&mut self) {
         self.gate.leave();
     }
 }
 
 impl Server {
-    /// Runs until the server stops. A failure during startup is returned to the starter, and a later one stops the
-    /// server.
+    /// Runs until the server stops. A failure during startup is returned to the caller that waits for the start. A
+    /// later failure stops the server.
     pub(crate) async fn run(self, listener: Box<dyn Listener>) -> Result<(), String> {
         let entry = Arc::new(Entry::new(Arc::clone(&self.gate), self.who.audit.clone()));
         let (services, connections) =
@@ -117,7 +118,8 @@ impl Server {
         Ok(())
     }
 
-    /// Starts the keeper when it is first needed. An open cluster has none.
+    /// Returns the task that renews certificates and keys, and starts it on first use. A cluster without security never
+    /// needs it.
     async fn keeper(&self) -> &Keeper {
         let start = async {
             let keeper = Arc::new(Keeper::new(Arc::clone(&self.gate), &self.local_addr).await);
@@ -156,8 +158,8 @@ impl Server {
         Ok(())
     }
 
-    /// Serves as a lone namenode. Returns the driver and this namenode's address if it must be converted to form a
-    /// group.
+    /// Serves as a lone namenode. If another namenode asks to join, returns the driver and this namenode's address, for
+    /// the conversion to a group.
     async fn serve_alone(
         &self,
         tasks: &BackgroundTasks,

@@ -193,8 +193,9 @@ impl Store {
         }
     }
 
-    /// Freezes the active overlay and starts a new one. Returns `None` if there is nothing to write, or if the previous
-    /// flush has not been [installed](Self::install) yet.
+    /// Starts a checkpoint: freezes the in-memory changes (the active overlay), and collects later changes in a new
+    /// overlay. Returns `None` if there is nothing to write, or if the previous checkpoint has not been
+    /// [installed](Self::install) yet.
     ///
     /// The caller must run the job and install its result, because no other checkpoint can start until then. If the job
     /// fails, the store is unusable and the process must stop.
@@ -210,8 +211,8 @@ impl Store {
         Some(FlushJob::new(Arc::clone(&self.database), frozen, previous))
     }
 
-    /// Switches reads to the new checkpoint. Release the store's lock before dropping the result, because freeing a
-    /// large overlay takes time.
+    /// Switches reads to the new checkpoint. Release the store's lock before dropping the result, because freeing the
+    /// in-memory changes that it holds takes time.
     ///
     /// # Panics
     /// If `flushed` does not come from this store's last [`freeze`](Self::freeze).
@@ -226,10 +227,10 @@ impl Store {
         Retired::new(flushed.frozen, snapshot)
     }
 
-    /// Discards all changes that are in neither a finished nor a running checkpoint. `cancelled` is a flush job that
-    /// was never run; its frozen overlay is discarded too.
+    /// Discards all changes that are in neither a finished nor a running checkpoint. `cancelled` is a checkpoint job
+    /// that was never run; its changes are discarded too.
     ///
-    /// Release the store's lock before dropping the result, because freeing a large overlay takes time.
+    /// Release the store's lock before dropping the result, because freeing the discarded changes takes time.
     #[must_use = "drop it outside the lock"]
     pub(crate) fn roll_back(&mut self, cancelled: Option<FlushJob>) -> impl Sized + use<> {
         if cancelled.is_some() {
@@ -316,7 +317,8 @@ impl Tables for Reader<'_> {
         let Store { active, frozen, snapshot, .. } = self.store;
         let older = frozen.as_deref().map(|frozen| frozen.range(table, from));
         let changes = overlay::Newest::new(active.range(table, from), older);
-        // This also counts deletions, and the first change past the end of the scan. Overestimating is harmless.
+        // `seen` makes the read depend on each change that it passes, including deletions and the first change past the
+        // end of the scan. Overestimating the dependency is harmless.
         let mut changes = changes.map(|(key, entry)| (key, self.seen(entry))).peekable();
         let mut broke = false;
         snapshot.scan(table, from, &mut |key, value| {

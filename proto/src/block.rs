@@ -51,7 +51,7 @@ pub struct BlockCommit {
     pub length: u64,
     /// The block's hash, as a non-root node of its file's BLAKE3 tree.
     pub chaining_value: ChainingValue,
-    /// Only for block 0: the file's digest if the file ends with this block.
+    /// The digest that the whole file has if it ends with this block. Set only for the file's first block.
     pub root_value: Option<FileDigest>,
     /// The datanodes that acknowledged the block. Never empty.
     pub nodes: Vec<NodeId>,

@@ -1,9 +1,9 @@
-//! File checksums: one BLAKE3 tree that covers everything from a checksum group to the whole file.
+//! File checksums: one BLAKE3 tree covers everything from a 64 KiB piece of a block to the whole file.
 //!
 //! BLAKE3 is a Merkle tree over 1 KiB chunks (BLAKE3 paper, sections 2.1 and 2.7), so the hash of any aligned subtree
-//! can be stored and merged later. A block is divided into *groups* of 64 KiB. A group's hash, a [`ChainingValue`],
-//! depends on its offset in the *file*. Group hashes merge into the block's hash, and block hashes into the
-//! [`FileDigest`], which equals the output of the standard `b3sum` tool.
+//! can be stored and merged later. A block is divided into *groups* of 64 KiB, which correspond to HDFS's checksum
+//! chunks. A group's hash, a [`ChainingValue`], depends on its offset in the *file*. Group hashes merge into the
+//! block's hash, and block hashes into the [`FileDigest`], which equals the output of the standard `b3sum` tool.
 //!
 //! - [`group`]: hashes one group.
 //! - [`block`]: merges group hashes into a block's hash and its stored tree. Also merges any left-balanced tree.
@@ -23,10 +23,11 @@ use std::fmt;
 pub use block::{BlockDigest, BlockTree};
 pub use group::GroupValue;
 
-/// The length in bytes of a chaining value or a file digest.
+/// The length in bytes of a BLAKE3 hash, whether of a subtree (chaining value) or of a whole file.
 pub const VALUE_BYTES: usize = 32;
 
-/// The BLAKE3 hash of a non-root subtree, such as a checksum group or a block.
+/// The BLAKE3 hash of a part of a file, such as a 64 KiB checksum chunk or a block. It is a non-root node of the file's
+/// hash tree.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct ChainingValue(pub [u8; VALUE_BYTES]);
 

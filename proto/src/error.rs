@@ -36,7 +36,8 @@ pub enum ErrorKind {
 /// The reason why block placement rejected a datanode.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlacementRejection {
-    /// The datanode's address. In a shortened list, the last entry instead gives the number of further datanodes.
+    /// The datanode's address. If the list of rejections was truncated, its last entry holds the number of omitted
+    /// datanodes here instead.
     pub node: String,
     /// A human-readable reason, such as "suspect" or "full".
     pub reason: String,

@@ -89,8 +89,8 @@ pub struct FileStatus {
     pub below: Option<DirectoryTotals>,
     /// A directory's quotas and defaults for new files. Empty for a file.
     pub policy: DirectoryPolicy,
-    /// A marker that shows whether any name or data under a directory changed between snapshots: see
-    /// [`is_same_below`](Self::is_same_below). `None` for a file, or if it is unknown.
+    /// For a directory, a version number with which [`is_same_below`](Self::is_same_below) detects whether any name or
+    /// data under it changed between snapshots. `None` for a file, or if it is unknown.
     pub changed_below: Option<u64>,
 }
 
@@ -136,9 +136,9 @@ impl FileStatus {
         self.kind == FileKind::Directory
     }
 
-    /// Returns whether a directory's subtree is known to have the same names, lengths and digests in `other`. One
-    /// status must be from a snapshot, and the other from another snapshot of the same directory or from the live
-    /// namespace.
+    /// Returns whether this directory's subtree is known to be unchanged in `other`, with the same names, lengths and
+    /// digests. One of the two statuses must come from a snapshot. The other must come from another snapshot of the
+    /// same directory, or from the live namespace.
     pub fn is_same_below(&self, other: &Self) -> bool {
         self.inode == other.inode
             && self.changed_below.is_some()

@@ -48,7 +48,8 @@ impl Fingerprint {
         }
     }
 
-    /// Adds all replicas of a disjoint set. Merging all buckets gives the fingerprint of the whole datanode.
+    /// Adds all replicas of the set `other`, which must be disjoint from this one. Merging the fingerprints of all
+    /// block report buckets gives that of the whole datanode.
     pub fn merge(&mut self, other: &Self) {
         let mut carry = false;
         for (word, other) in self.0.iter_mut().zip(other.0) {
@@ -58,7 +59,7 @@ impl Fingerprint {
         }
     }
 
-    /// Returns whether the set is empty.
+    /// Returns whether this is the fingerprint of an empty set of replicas.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }

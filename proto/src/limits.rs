@@ -5,11 +5,11 @@ use std::time::Duration;
 /// The version of all protocols and messages in `wire/`. Both sides of a connection must have the same version.
 pub const PROTOCOL_VERSION: u32 = 2;
 
-/// The size of a checksum group, the unit of verification, in bytes.
+/// The size in bytes of a group (checksum chunk), the unit in which block data is verified.
 pub const GROUP_BYTES: u64 = 64 * 1024;
-/// The minimum block size: one checksum group.
+/// The minimum block size: one checksum chunk.
 pub const BLOCK_BYTES_MIN: u64 = GROUP_BYTES;
-/// The maximum block size. The group hashes of such a block (512 KiB) still fit in one frame.
+/// The maximum block size. The hashes of all checksum chunks of such a block (512 KiB in total) still fit in one frame.
 pub const BLOCK_BYTES_MAX: u64 = 1 << 30;
 /// The default block size.
 pub const BLOCK_BYTES_DEFAULT: u64 = 128 << 20;
@@ -25,8 +25,8 @@ pub const FRAME_PAYLOAD_BYTES: usize = 1 << 20;
 pub const FRAME_PAYLOAD_BYTES_MAX: usize = 4 << 20;
 /// The maximum size of a protobuf message on a block stream.
 pub const STREAM_MESSAGE_BYTES_MAX: usize = 64 << 10;
-/// The maximum number of source ranges of a composed block per message. With three replica locations each, they fill
-/// half of the message size limit.
+/// The maximum number of source ranges in one message of a request that builds a block from existing blocks. With three
+/// replica locations each, that many ranges fill half of the message size limit.
 pub const BLOCK_PIECES_MAX: usize = 64;
 /// The maximum number of unacknowledged bytes that a writer has in flight on one pipeline.
 pub const WRITE_WINDOW_BYTES: u64 = 8 << 20;

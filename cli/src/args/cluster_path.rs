@@ -39,7 +39,7 @@ impl<'a> ClusterPath<'a> {
             }
             None => Self { namenode: None, path: text },
         };
-        // Validate the path against a placeholder, which has the same depth as every real home directory.
+        // The user's home directory is not known yet, so validate the path against a placeholder of the same depth.
         parsed.resolve(|| Ok("/user/NAME".to_owned()))?;
         Ok(parsed)
     }

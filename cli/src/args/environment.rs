@@ -1,8 +1,8 @@
-//! Cleans up `DOLDAM_*` variables: padding is removed, and an empty variable counts as unset.
+//! Cleans up `DOLDAM_*` variables: surrounding whitespace is removed, and an empty variable counts as unset.
 //!
-//! Compose files, systemd units and files with CRLF line endings produce both. clap, the logger and the configuration
-//! loader each read the environment directly, and a process cannot change its own environment without `unsafe`. So if
-//! any variable needs cleaning, the process replaces itself (`exec`) before doing anything else.
+//! Compose files, systemd units and files with CRLF line endings produce such values. clap, the logger and the
+//! configuration loader each read the environment directly, and a process cannot change its own environment without
+//! `unsafe`. So if any variable needs cleaning, the process replaces itself (`exec`) before doing anything else.
 
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -56,7 +56,8 @@ fn clean(name: &str, value: &str) -> Option<String> {
     (!cleaned.is_empty() || name == MAY_BE_EMPTY).then_some(cleaned)
 }
 
-/// Trims `item`, unless a file has exactly that name: a server must still find a data directory created with padding.
+/// Trims whitespace from `item`, unless a file has exactly the untrimmed name. A server must still find a data
+/// directory that was created with the whitespace in its name.
 fn trim(item: &str) -> &str {
     let trimmed = item.trim();
     if trimmed != item && Path::new(item).exists() { item } else { trimmed }

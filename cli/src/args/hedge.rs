@@ -15,7 +15,7 @@ const RULE: &str = "expected `off`, or the minimum and maximum delay, such as 50
 pub(crate) enum HedgeChoice {
     /// Never send hedged reads.
     Off,
-    /// After an adaptive delay between `min` and `max`.
+    /// Read from a second replica after a delay that adapts between `min` and `max`.
     After { min: Duration, max: Duration },
 }
 

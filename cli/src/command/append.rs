@@ -56,7 +56,8 @@ struct AppendedRecord {
     digest: Option<String>,
     /// Number of under-replicated blocks. They are re-replicated in the background.
     under_replicated_blocks: u32,
-    /// Fewest replicas that any written block reached; null if too few and the number is unknown.
+    /// Lowest number of replicas that any written block reached; null if a block is under-replicated and its replicas
+    /// could not be counted.
     replicas: Option<u32>,
     /// Elapsed time in seconds.
     seconds: f64,

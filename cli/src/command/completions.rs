@@ -7,8 +7,9 @@ use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
 use crate::session::Session;
 
-/// The end of the bash completion function. Bash quotes special characters only in candidates that are marked as file
-/// names. Marking all candidates would turn the command `get` into `get/` if a local directory has that name.
+/// The end of the bash completion function, which marks the candidates as file names only if one of them needs quoting.
+/// Bash quotes special characters only in file names. Always marking them would complete the command `get` to `get/` if
+/// a local directory has that name.
 const QUOTING_IN_BASH: &str = r#"
     local candidate quoted
     for candidate in "${COMPREPLY[@]}"; do

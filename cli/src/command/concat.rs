@@ -91,7 +91,8 @@ pub(crate) async fn run(session: &mut Session, args: ConcatArgs) -> CommandResul
         }
     }
     session.progress.start("concat");
-    // The number of bytes to copy is unknown: a partial block is rewritten, together with the data that follows it.
+    // The progress has no total, because the number of bytes to copy is not known here. It depends on where the first
+    // partial block is: that block and all data after it are rewritten.
     session.progress.expect_file(0);
     let progress = session.progress.start_file(target.as_str(), None);
     let defaults = ConcatOptions::default();

@@ -119,8 +119,8 @@ pub(crate) async fn run(session: &mut Session, _args: DoctorArgs) -> CommandResu
     }
     examined.findings = findings;
     let code = examined.exit_code();
-    // Added after the exit code is computed: running without security is a valid choice, so this warning does not
-    // affect it.
+    // The warning about unauthenticated access is added after the exit code is computed, because running without
+    // security is a valid choice.
     examined.findings.extend(security::exposure(
         &examined.namenodes,
         examined.report.as_ref(),

@@ -169,8 +169,8 @@ pub(crate) async fn run(session: &mut Session, args: FsckArgs) -> CommandResult 
     Ok(if findings.any() { ExitCode::AnswerIsNo } else { ExitCode::Done })
 }
 
-/// Checks the files under `path` that come after `last`, and advances `last`. If standard output is closed, checking
-/// continues until the first problem is found.
+/// Checks the files under `path`, skipping those up to `last`, which an interrupted attempt has already reported.
+/// Updates `last` after each file. If standard output is closed, checking continues until the first problem is found.
 async fn check(
     session: &mut Session,
     client: &Client,

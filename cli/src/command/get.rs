@@ -192,7 +192,8 @@ pub(crate) async fn run(session: &mut Session, args: GetArgs) -> CommandResult {
     Ok(outcomes.exit_code())
 }
 
-/// Decides whether the sources are copied into the target or become the target. `sources` holds at most the first two.
+/// Decides whether the sources are copied into the target directory, or a single source is copied under the target's
+/// name. `sources` holds only the first one or two sources.
 async fn find_place(
     client: &Client,
     args: &GetArgs,
@@ -201,7 +202,7 @@ async fn find_place(
 ) -> Result<Placement, CommandError> {
     let (typed, existing) =
         (args.operands.target.to_string_lossy(), existing(&args.operands.target));
-    // A directory's new name may end with a slash.
+    // If the source is a directory, a target that ends with a slash can still be its new name, so ignore the slash.
     let is_dir = sources.first().is_some_and(|source| source.status.is_dir());
     let name = if is_dir { typed.trim_end_matches('/') } else { &typed };
     let placement = place(name, existing, count)?;
@@ -246,7 +247,8 @@ struct Fetch {
 impl Fetch {
     async fn fetch(&self, job: GetJob) -> Result<FetchedRecord, CommandError> {
         let start = self.seams.clock.now();
-        // The parent directory's attributes are set after this guard is dropped.
+        // Hold the `_inside` guard during the download: the parent directory's attributes are set only after it is
+        // dropped.
         let GetJob { entry: RemoteEntry { path, status }, target, inside: _inside } = job;
         let progress = self.progress.start_file(path.as_str(), Some(status.length));
         let mut options = self.options.clone();

@@ -102,7 +102,7 @@ pub(crate) async fn run(session: &mut Session, args: GetmergeArgs) -> CommandRes
     let folder = target.parent().filter(|folder| !folder.as_os_str().is_empty());
     let replaced = target.metadata().ok();
     let part = tempfile::Builder::new()
-        // `put` and `sync` skip files with such names, in case this one is left behind.
+        // If this temporary file is left behind, `put` and `sync` recognize it by its name and skip it.
         .prefix(".")
         .suffix(".doldam-part")
         // The umask is applied to this mode, as for any new file.

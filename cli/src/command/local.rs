@@ -246,8 +246,8 @@ async fn start(
     Ok(cluster)
 }
 
-/// Returns the number of namenodes to start. It includes every member that has a directory, because the group needs a
-/// quorum.
+/// Returns the number of namenodes to start. The number must cover every namenode that already has a directory, because
+/// their group needs a quorum.
 fn namenode_count(
     session: &Session,
     args: &LocalArgs,

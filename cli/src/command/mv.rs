@@ -73,7 +73,7 @@ pub(crate) async fn run(session: &mut Session, args: MvArgs) -> CommandResult {
     }
     let count = outcomes.count_sources(&args.sources, &first);
     let existing = existing(&client, &target).await?;
-    // A directory's new name may end with a slash, so use the target without it.
+    // If the source is a directory, a target that ends with a slash can still be its new name, so ignore the slash.
     let typed = if first[0].status.is_dir() { target.as_str() } else { &args.target };
     let placement = place(typed, existing, count)?;
     let names = Names::new("move", target.as_str(), args.replace);

@@ -173,7 +173,7 @@ pub(crate) async fn run(session: &mut Session, args: NamenodeArgs) -> CommandRes
     let web = args.names.web_of(&mut config, session);
     let has_certificate = config.https_certificate.is_some();
     let routes = Some(server::http_routes(&web, config.http_read_only));
-    // Joining a large cluster takes minutes. The next start resumes an interrupted join.
+    // Joining a large cluster takes minutes, so let a signal interrupt the start. The next start resumes the join.
     let started = tokio::select! {
         biased;
         started = doldam_namenode::run_with(config, session.seams.clone(), &tasks, routes) => Some(started),

@@ -77,7 +77,8 @@ fn arguments(command: &mut Command) -> Vec<PathArgument<'_>> {
         Command::Chown(args) => all(Change, &mut args.tree.paths),
         Command::Chgrp(args) => all(Change, &mut args.tree.paths),
         Command::Setfattr(args) => all(Change, &mut args.tree.paths),
-        // The patterns of `trash restore` match deleted paths, so that command prints its own pattern warnings.
+        // The patterns of `trash restore` match deleted paths, which cannot be checked here. That command itself warns
+        // if it treats a name as a pattern.
         Command::Trash(TrashCommand::Restore(args)) => all(Write, &mut args.paths),
         Command::Quota(QuotaCommand::Set(args)) => all(Change, &mut args.paths),
         Command::Quota(QuotaCommand::Clear(args)) => all(Change, &mut args.paths),
@@ -121,8 +122,8 @@ async fn resolve_sync(
     args: &mut SyncArgs,
 ) -> Result<Option<String>, CommandError> {
     let is_target_marked = is_marked(&args.target);
-    // If the target is in the cluster, an `hdfs://HOST` source is read through Hadoop's protocols, and `sync` resolves
-    // it.
+    // If the target is a cluster path, an `hdfs://HOST` source is read through Hadoop's protocols. `sync` resolves such
+    // a source itself.
     let is_hdfs = is_target_marked && is_hdfs_source(&args.source);
     let (role, path) = match (is_marked(&args.source) && !is_hdfs, is_target_marked) {
         (true, true) => {
@@ -132,8 +133,8 @@ async fn resolve_sync(
                  hdfs://HOST:PORT/PATH",
             ));
         }
-        // `Write` rather than `Read`, so that a URI without a path is rejected: it would overwrite the local directory
-        // with the wrong files.
+        // Give the source the role `Write` rather than `Read`, so that a URI without a path is rejected. It would mean
+        // the home directory, and overwrite the local directory with the wrong files.
         (true, false) => (Role::Write, &mut args.source),
         (false, true) => (if args.delete { Role::Mirror } else { Role::Write }, &mut args.target),
         // Neither side is a cluster path. `sync` reports that error itself.
@@ -144,7 +145,8 @@ async fn resolve_sync(
     Ok(home)
 }
 
-/// Warns if `put -f` expands a bracketed local name, and so may overwrite a file with a different name.
+/// Warns if `put -f` treats a local name with brackets, such as `a[1]`, as a pattern. The upload could then overwrite a
+/// file that the user did not name.
 async fn warn_about_local_names(session: &Session, args: &PutArgs) {
     for source in &args.sources {
         if let Some(typed) = source.to_str().filter(|typed| has_bracketed_name(typed))

@@ -108,7 +108,8 @@ pub(crate) struct StoredRecord {
     digest: Option<String>,
     /// Replication factor.
     replication: u32,
-    /// Fewest replicas that any written block reached; null if too few and the number is unknown.
+    /// Lowest number of replicas that any written block reached; null if a block is under-replicated and its replicas
+    /// could not be counted.
     replicas: Option<u32>,
     /// Block size in bytes.
     block_bytes: u64,
@@ -222,7 +223,8 @@ pub(crate) async fn run(session: &mut Session, args: PutArgs) -> CommandResult {
     Ok(outcomes.exit_code())
 }
 
-/// Decides whether the sources are copied into the target or become the target. `sources` holds at most the first two.
+/// Decides whether the sources are copied into the target directory, or a single source is copied under the target's
+/// name. `sources` holds only the first one or two sources.
 async fn find_place(
     client: &Client,
     args: &PutArgs,
@@ -231,7 +233,7 @@ async fn find_place(
     count: usize,
 ) -> Result<Placement, CommandError> {
     let existing = existing(client, target).await?;
-    // A directory's new name may end with a slash, so use the target without it.
+    // If the source is a directory, a target that ends with a slash can still be its new name, so ignore the slash.
     let is_dir = sources.first().is_some_and(|source| source.is_dir());
     let typed = if is_dir { target.as_str() } else { &args.target };
     let needs_directory = count > 1 || typed.ends_with('/');

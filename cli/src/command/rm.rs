@@ -77,7 +77,7 @@ pub(crate) async fn run(session: &mut Session, args: RmArgs) -> CommandResult {
     let trash = session.settings.trash && !args.skip_trash;
     let (mut outcomes, mut moved) = (Outcomes::default(), Moved::default());
     let delete = async |entry: &RemoteEntry| delete(&client, entry, &args, trash).await;
-    // Arguments are processed in order, because an entry may be listed before its directory.
+    // Process the arguments in order, because an argument may name the parent directory of an earlier one.
     for typed in &args.paths {
         let found = expand(&client, "delete", slice::from_ref(typed));
         let mut deletions = pin!(change_all(found, &delete));

@@ -57,7 +57,7 @@ pub(crate) async fn run(session: &mut Session, args: RmdirArgs) -> CommandResult
     let mut outcomes = Outcomes::default();
     let leaves_others = args.ignore_fail_on_non_empty;
     let remove = async |entry: &RemoteEntry| remove(&client, entry, leaves_others).await;
-    // Arguments are processed in order, because a subdirectory may be listed before its parent.
+    // Process the arguments in order, because an argument may name the parent directory of an earlier one.
     for typed in &args.paths {
         // Only `**` can match nested directories, which must not be deleted concurrently.
         let is_deep = typed.split('/').any(|name| name == "**");

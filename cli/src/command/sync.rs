@@ -114,8 +114,8 @@ pub(crate) struct SyncArgs {
 }
 
 impl SyncArgs {
-    /// Whether the source is in HDFS. Valid only after the cluster paths are resolved, because until then a URI may
-    /// also name this cluster.
+    /// Whether the source is in HDFS. Call this only after the cluster paths are resolved: until then, an `hdfs://` URI
+    /// may also name this Doldam cluster.
     fn has_hdfs_source(&self) -> bool {
         is_hdfs_source(&self.source)
     }

@@ -23,13 +23,13 @@ use crate::session::Session;
 
 /// The timeout for a request. It is short, so that an unreachable cluster is shown as such.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// The timeout for each step of probing a datanode in the live view. It is shorter, because the refresh waits for the
-/// probes.
+/// The timeout for each step of probing a datanode in the live view. It is shorter than `TIMEOUT`, because each refresh
+/// waits for the probes.
 const TIMEOUT_WITH_NODES: Duration = Duration::from_secs(1);
 /// The number of re-replication transfers that are shown, the oldest first.
 const COPIES_MAX: u32 = 5;
-/// The maximum number of polls for `--once`, which waits for two heartbeats from every live datanode to compute its
-/// rates.
+/// The maximum number of polls for `--once`. It polls until it has seen two heartbeats from every live datanode, which
+/// it needs to compute transfer rates.
 const POLLS_MAX: u32 = 5;
 
 /// Show a live view of namenodes, datanodes, throughput and re-replication.

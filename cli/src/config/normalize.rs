@@ -1,6 +1,7 @@
-//! Rewrites alternative spellings in the configuration file, and validates the values that flags also validate.
+//! Rewrites alternative spellings in the configuration file, and applies the same validation as the corresponding
+//! command-line flags.
 //!
-//! It works on the parsed document, so that an error has the line and the key that the user wrote.
+//! It works on the parsed TOML document, so that an error names the line and the key that the user wrote.
 
 use doldam_proto::limits::REPLICATION_MAX;
 use doldam_runtime::address::NAMENODE_PORT_DEFAULT;
@@ -20,7 +21,8 @@ const NAMENODE_KEYS: [&str; 2] = ["namenode", "namenodes"];
 /// # Errors
 /// Fails if a value is invalid, or a section names its namenodes twice.
 pub(super) fn document(root: &mut DeTable<'_>) -> Result<(), Spanned<String>> {
-    // Before the first section, `namenode = "host"` belongs to [client]. A table of that name is the server's section.
+    // A `namenode = "host"` key before the first section is a client setting, so move it to [client]. A table named
+    // `namenode` is the namenode's own section, and stays.
     for key in NAMENODE_KEYS {
         if root.get(key).is_some_and(|value| !value.get_ref().is_table())
             && let Some(value) = root.remove(key)
@@ -99,8 +101,8 @@ fn namenodes(value: &mut Spanned<DeValue<'_>>) -> Result<(), String> {
     list.iter_mut().try_for_each(|address| rewrite(address, parse_namenode))
 }
 
-/// Replaces a string value with the result of `parse`. A value of another type is left for deserialization to accept or
-/// reject.
+/// Replaces a string value with the result of `parse`. A value of another type is left unchanged, and is checked later
+/// during deserialization.
 fn rewrite(
     value: &mut Spanned<DeValue<'_>>,
     parse: impl FnOnce(&str) -> Result<String, String>,

@@ -51,7 +51,8 @@ pub(crate) struct Namenodes {
     call_timeout: Duration,
     /// The index of the namenode that served the last call; `None` before the first.
     active: Cell<Option<usize>>,
-    /// Connections without a call in progress. There are at most as many as there were concurrent calls.
+    /// The connections without a call in progress, each with the index of its namenode. Their number never exceeds the
+    /// peak number of concurrent calls.
     idle: RefCell<Vec<(usize, Connection)>>,
     /// Set once the cluster was unreachable, so that the remaining calls do not each wait for the timeout.
     outage: RefCell<Option<RpcError>>,
@@ -78,7 +79,8 @@ impl Namenodes {
 
     /// Calls `method`, which must be safe to repeat. Cancel-safe.
     ///
-    /// The first call fails quickly: it is retried only while a namenode responds that it is not active.
+    /// Until a call has been served, unreachable namenodes make the call fail quickly. It is then retried only if a
+    /// namenode responds that it is not active.
     pub(crate) async fn call<R: Message + Default>(
         &self,
         method: &str,

@@ -77,8 +77,8 @@ impl Messages {
         self.error_reported.load(Ordering::Relaxed)
     }
 
-    /// Reports failure number `count` of a command that handles several files. In text mode, only the first includes
-    /// the next step.
+    /// Reports a failure of a command that handles several files. `count` is the number of failures so far, including
+    /// this one. In text mode, only the first failure includes the suggested next step.
     pub(crate) fn report_failure(&self, error: &CommandError, count: u64) {
         if count == 1 {
             self.error(error);
@@ -129,8 +129,9 @@ impl Messages {
 }
 
 impl Output {
-    /// Makes standard output drop and count lines that cannot be written, as standard error does. A server's standard
-    /// output often goes to its log file, and a full log disk must not prevent a start.
+    /// Makes standard output drop and count the lines that it cannot write, as the log on standard error does. A
+    /// server's standard output often goes to its log file, and a full log disk must not prevent the server from
+    /// starting.
     ///
     /// # Errors
     /// Fails if standard output is closed.

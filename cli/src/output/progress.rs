@@ -71,8 +71,9 @@ impl Progress {
         }
     }
 
-    /// Like [`start`](Self::start), but for a command that writes file content to standard output. If that is a
-    /// terminal, no bars are drawn: they would garble the content, and erase a last line that has no line break.
+    /// Like [`start`](Self::start), but for a command that writes file content to standard output. If standard output
+    /// is a terminal, no bars are drawn. They would garble the content, and erase its last line if that has no line
+    /// break.
     pub(crate) fn start_beside_content(&self, what: &'static str) {
         if io::stdout().is_terminal() {
             self.bars.set_draw_target(ProgressDrawTarget::hidden());

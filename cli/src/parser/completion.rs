@@ -41,8 +41,8 @@ pub(crate) fn complete_if_asked() {
     }
 }
 
-/// Removes shell quoting from a word. An unclosed quote is part of the name, because bash itself removes a quote that
-/// opens the word.
+/// Removes shell quoting from a word. An unclosed quote is kept as part of the file name: if it had opened a quotation
+/// at the start of the word, bash would already have removed it.
 fn unquoted(word: OsString) -> OsString {
     let Some(text) = word.to_str() else { return word };
     let (mut plain, mut open, mut letters) = (String::new(), None, text.chars());
@@ -65,8 +65,8 @@ fn command() -> Command {
     let Some(prefix) = split_prefix(&words()) else {
         return help::command().mut_subcommands(with_paths);
     };
-    // Bash has split the path at its colons. The real definition would count the pieces as separate arguments, so use a
-    // minimal one.
+    // Bash has split the path at its colons. The real command definition would count the pieces as separate arguments,
+    // so complete against a minimal definition.
     let complete = move |current: &OsStr| {
         let found = cluster_paths(&format!("{prefix}{}", current.to_string_lossy()));
         let endings = found.iter().filter_map(|path| path.strip_prefix(prefix.as_str()));
@@ -81,7 +81,8 @@ fn words() -> Vec<String> {
     std::env::args_os().map(|word| word.to_string_lossy().into_owned()).collect()
 }
 
-/// The part of the current path that bash has split off, because it treats each colon as a separate word.
+/// Returns the start of the current path that bash has split off into earlier words, such as `hdfs://HOST:`. Bash
+/// treats each colon as a separate word.
 fn split_prefix(words: &[String]) -> Option<String> {
     let is_scheme = |word: &str| strip_cluster_scheme(&format!("{word}:")).is_some();
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
@@ -131,7 +132,7 @@ fn with_marked_paths(command: Command) -> Command {
     let asked = |argument: Arg| argument.add(ArgValueCompleter::new(marked_paths));
     command
         .mut_args(|argument| if argument.is_positional() { asked(argument) } else { argument })
-        // To bash, a colon is a separate word, so there are more words than arguments.
+        // Accept extra arguments, because bash splits a path at each colon and so passes more words than `sync` takes.
         .arg(asked(Arg::new("more").num_args(1..)))
 }
 
@@ -142,7 +143,8 @@ fn marked_paths(current: &OsStr) -> Vec<CompletionCandidate> {
     PathCompleter::any().complete(current)
 }
 
-/// Completes `put` and `get`, whose first path is on a known side. Later paths may be local or in the cluster.
+/// Completes the paths of `put` and `get`. The first path is known to be local for `put`, and in the cluster for `get`.
+/// Later paths may be either.
 struct Either {
     local_first: bool,
 }
@@ -173,7 +175,8 @@ fn remote_paths(current: &OsStr) -> Vec<CompletionCandidate> {
     found.into_iter().map(CompletionCandidate::new).collect()
 }
 
-/// The cluster paths that complete `current`, spelled in the same way.
+/// Returns the cluster paths that complete `current`. They keep the form in which it was typed: absolute, relative or a
+/// URI.
 fn cluster_paths(current: &str) -> Vec<String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let Ok(runtime) = runtime else { return Vec::new() };

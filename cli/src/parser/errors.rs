@@ -24,7 +24,7 @@ pub(super) fn clarify(mut error: Error, root: &Command, name: Option<&OsStr>) ->
     error
 }
 
-/// The names and variables of the subcommand's own options that were read from the environment.
+/// Returns the subcommand's own options that were read from the environment, as pairs of option name and variable name.
 pub(super) fn options_from_environment(
     root: &Command,
     matches: &ArgMatches,

@@ -35,7 +35,7 @@ struct ClientMover {
     permits: Semaphore,
 }
 
-/// Lets `namenode` serve `concat` and `truncate`, through a client with the settings `config`.
+/// Enables `concat` and `truncate` on `namenode`, by giving it a client of its own cluster with the settings `config`.
 pub(crate) fn attach(namenode: &NamenodeHandle, config: ClientConfig) {
     namenode.set_data_mover(Arc::new(ClientMover {
         namenode: namenode.local_addr().to_owned(),
@@ -96,8 +96,8 @@ impl DataMover for ClientMover {
     }
 }
 
-/// Converts a client error into the error for the Hadoop client. `Unavailable` makes that client retry, so it is used
-/// only if nothing has changed.
+/// Converts a client error into the error that is returned to the Hadoop client. `Unavailable` makes the Hadoop client
+/// retry, so it is used only if the operation has changed nothing.
 fn refusal(error: &ClientError) -> FsError {
     match error {
         ClientError::Refused(refusal) => refusal.clone(),

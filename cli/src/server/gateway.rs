@@ -18,8 +18,9 @@ use crate::session::Session;
 const NAME: &str = "the web server";
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Reads the identity in `dir`, enrolls with `token` if necessary, and keeps the certificate current until `tasks`
-/// stop. Without a certificate, it waits for a leader to issue one. The server stops if it is revoked.
+/// Loads the gateway's identity from `dir`, and enrolls with the join `token` if necessary. If there is no certificate
+/// yet, waits for the leading namenode to issue one. The certificate is then renewed until `tasks` stop. The gateway
+/// stops if the cluster revokes it.
 ///
 /// # Errors
 /// Fails if `dir` cannot be used, or the cluster refuses this server.
@@ -69,7 +70,7 @@ pub(crate) async fn enroll(
 struct Renewal {
     enrollment: Enrollment,
     token: Option<JoinToken>,
-    /// Whether the last attempt failed, which has been logged.
+    /// Whether the last renewal attempt failed. Only the first failure in a series is logged.
     is_failing: bool,
 }
 

@@ -82,7 +82,8 @@ pub(crate) fn has_identity(dir: &Path) -> bool {
     dir.join(secret_file::DIRECTORY).exists()
 }
 
-/// Returns `seams` with a network whose connections use TLS and present the certificate of `identity`.
+/// Returns a copy of `seams` (the clock, randomness, disk and network) whose network connections use TLS and present
+/// the certificate of `identity`.
 pub(crate) fn seams_of(identity: &Identity, seams: &Seams) -> Seams {
     Seams { net: identity.tls().secure(Arc::clone(&seams.net)), ..seams.clone() }
 }

@@ -15,11 +15,11 @@ use doldam_runtime::Seams;
 use crate::output::messages::Messages;
 use crate::output::size::human_bytes;
 
-/// Files larger than this keep their partial data after an interruption, even without `--resume`. The cost, three small
-/// requests, is negligible compared with the transfer.
+/// Transfers of files larger than this keep their partial data after an interruption, even without `--resume`. That
+/// costs three small extra requests, which is negligible for a file of this size.
 const RESUMABLE_BYTES_MIN: u64 = 128 << 20;
-/// The extra time to wait beyond the lease expiry that was first reported, because lease recovery may still have to
-/// close the file.
+/// How long to keep waiting after the time at which the earlier writer's lease was first reported to expire. Lease
+/// recovery may need this time to close the file.
 const GRACE: Duration = Duration::from_secs(10);
 
 /// Chooses the resume mode for a file of `bytes` bytes. `asked` is whether `--resume` was given.

@@ -14,7 +14,8 @@ use crate::transfer::destination::remote_path;
 use crate::tree::glob::{self, Step};
 use crate::tree::remote_tree::{RemoteEntry, is_trash, joined};
 
-/// The maximum number of sources, of about 500 bytes each, that are buffered if a pattern also covers the target.
+/// The maximum number of sources that are buffered when a source pattern could also match the new copies in the target.
+/// Each takes about 500 bytes.
 const SOURCES_MAX: usize = 1_000_000;
 
 /// A stream of entries and lookup failures. It may continue after a failure.
@@ -26,14 +27,14 @@ pub(crate) fn expand(client: &Client, action: &'static str, typed: &[String]) ->
     look_up_all(client, action, typed, true)
 }
 
-/// Like [`expand`], but for commands that read file contents. The temporary file of an unfinished upload matches only a
-/// pattern with its suffix, such as `/in/.*.doldam-part`.
+/// Like [`expand`], but for commands that read file contents. The temporary file of an unfinished upload is skipped,
+/// unless the pattern spells out its suffix, as `/in/.*.doldam-part` does.
 pub(crate) fn expand_files(client: &Client, action: &'static str, typed: &[String]) -> Found {
     look_up_all(client, action, typed, false)
 }
 
-/// Buffers all of `found` if a pattern in `typed` also covers `target`. Otherwise an entry that has just been copied
-/// would be mistaken for another source.
+/// Collects all sources in `found` up front if a pattern in `typed` could also match entries under `target`. With lazy
+/// expansion, a new copy would be mistaken for another source.
 ///
 /// # Errors
 /// Fails if there are too many matches.
@@ -64,8 +65,9 @@ pub(crate) fn skip_reported_errors(
 fn may_match_in_target(typed: &str, target: &FsPath, is_alone: bool) -> bool {
     let Ok(steps) = glob::parse(typed) else { return false };
     let names = steps.iter().take_while(|step| matches!(step, Step::Name(_))).count();
-    // A single pattern whose literal prefix is below the target is safe: its matches cannot replace their own
-    // directory. With several arguments, another source can.
+    // A single pattern is safe if its part before the first wildcard already leads below the target, because copying
+    // its matches cannot change the directory that it searches. With several arguments, another source could be copied
+    // into that directory.
     glob::is_pattern(typed)
         && (!is_alone || names <= target.components().count())
         && glob::descend_all(&steps, target.components()).iter().any(|steps| !steps.is_empty())
@@ -221,7 +223,8 @@ impl Search {
         entries.boxed_local()
     }
 
-    /// Returns an entry of the innermost directory if it matches, and queues it if its subtree may match.
+    /// Tests one entry of the directory that is being searched. Returns the entry if it matches, and queues it if its
+    /// subtree may contain matches.
     fn visit(&mut self, status: FileStatus) -> Option<Result<RemoteEntry, CommandError>> {
         let (directory, _) = self.open.last()?;
         let (steps, is_match) = glob::advance(&self.steps, &directory.steps, &status.path);

@@ -114,7 +114,8 @@ fn matcher(name: &str, whole: &str) -> Result<NamePattern, CommandError> {
     })
 }
 
-/// Matches `name` against the start of `steps`, and returns each possible remainder.
+/// Matches `name` against the start of `steps`, and returns the steps that remain. `**` can match in several ways, so
+/// there may be several remainders.
 ///
 /// An empty remainder means that the entry itself matches.
 pub(crate) fn descend<'a>(steps: &'a [Step], name: &str) -> Vec<&'a [Step]> {
@@ -143,8 +144,8 @@ pub(crate) fn descend<'a>(steps: &'a [Step], name: &str) -> Vec<&'a [Step]> {
     }
 }
 
-/// Matches `name` against `steps` at each position in `ways`. Returns the sorted, distinct positions at which matching
-/// continues inside the entry, and whether the entry itself matches.
+/// Matches `name` against the pattern `steps`, starting from each step index in `ways`. Returns the sorted, distinct
+/// indexes at which matching continues inside the entry, and whether the entry itself matches.
 pub(crate) fn advance(steps: &[Step], ways: &[usize], name: &str) -> (Vec<usize>, bool) {
     let rests = ways.iter().flat_map(|way| descend(&steps[*way..], name));
     let mut ways: Vec<usize> = rests.map(|rest| steps.len() - rest.len()).collect();
@@ -162,7 +163,8 @@ pub(crate) fn descend_all<'a, 'n>(
     names.fold(vec![steps], |ways, name| {
         let mut ways: Vec<&'a [Step]> =
             ways.into_iter().flat_map(|steps| descend(steps, name)).collect();
-        // Each `**` adds duplicate remainders. A remainder is identified by its length.
+        // Each `**` produces duplicate remainders. All remainders are suffixes of the same steps, so equal lengths mean
+        // duplicates.
         ways.sort_unstable_by_key(|steps| steps.len());
         ways.dedup_by_key(|steps| steps.len());
         ways

@@ -75,8 +75,8 @@ pub(crate) fn entries_of(client: &Client, folder: &FsPath, order: Order) -> Entr
 
 /// A depth-first walk of a subtree, with each directory before its contents.
 ///
-/// Holds one page for each level, or one sorted run if the order is not by name. Skips the trash unless the walk starts
-/// there.
+/// For each directory level, memory holds one page of the listing, or one run of the external sort if the order is not
+/// by name. The trash is skipped unless the walk starts there.
 pub(crate) struct RemoteWalk {
     client: Client,
     start: Option<RemoteEntry>,

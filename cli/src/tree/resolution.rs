@@ -92,7 +92,7 @@ fn refuse_unsafe(
     typed: &str,
     absolute: &str,
 ) -> Result<(), CommandError> {
-    // `cp` copies only the contents of `DIR/.`, and Hadoop copies the directory itself.
+    // `DIR/.` is ambiguous: Unix `cp` copies only the directory's contents, but Hadoop copies the directory itself.
     if matches!(role, Role::Source { .. }) && typed.trim_end_matches('/').ends_with("/.") {
         return Err(CommandError::request(
             format!("{typed:?} could mean the directory or its contents"),
@@ -114,7 +114,8 @@ fn refuse_unsafe(
     Ok(())
 }
 
-/// Checks that a destination such as `.` exists. Otherwise a copied directory would take its name.
+/// Checks that a destination that must be a directory, such as `.`, exists. Otherwise a source directory would be
+/// copied as that path instead of into it.
 async fn require_directory(session: &Session, directory: &str) -> Result<(), CommandError> {
     let path = remote_path(directory)?;
     let status = session.connect().await?.try_stat(&path).await;
@@ -127,7 +128,8 @@ async fn require_directory(session: &Session, directory: &str) -> Result<(), Com
     }
 }
 
-/// Warns if `typed` looks like an ordinary name, but its first match, `found`, is a different path.
+/// Warns if `typed` looks like an ordinary name such as `x[1].txt`, but was expanded as a pattern and matched a
+/// different path, `found`.
 pub(crate) fn warn_if_name_is_pattern(session: &Session, typed: &str, found: &str) {
     if has_bracketed_name(typed) && typed.trim_end_matches('/') != found.trim_end_matches('/') {
         session.messages.warn(&format!(
@@ -137,7 +139,8 @@ pub(crate) fn warn_if_name_is_pattern(session: &Session, typed: &str, found: &st
     }
 }
 
-/// Explains a failed command that used relative paths, if the `home` directory does not exist.
+/// After a command with relative paths has failed, warns if the `home` directory does not exist, because that is the
+/// likely cause.
 pub(crate) async fn warn_if_home_is_missing(session: &Session, home: &str, result: &CommandResult) {
     let code = result.as_ref().map_or_else(CommandError::exit_code, |code| *code);
     if !matches!(code, ExitCode::BadRequest | ExitCode::Partial | ExitCode::Denied) {

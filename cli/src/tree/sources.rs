@@ -45,7 +45,8 @@ impl Outcomes {
         session.messages.report_failure(error, self.tally.failed());
     }
 
-    /// Counts a directory, even an empty one, as a success if the number of failures is still `failed`.
+    /// Counts a success if no failure has occurred since the failure count was `failed`. Use it after processing a
+    /// directory, so that even an empty one counts.
     pub(crate) fn done_unless_failed_since(&mut self, failed: u64) {
         if self.tally.failed() == failed {
             self.tally.add_done();
@@ -93,8 +94,9 @@ impl Outcomes {
         first
     }
 
-    /// A lower bound of the number of sources; several require the target to be a directory. `first` is the result of
-    /// [`look_ahead`](Self::look_ahead) for the arguments `typed`. An earlier failure counts as a source.
+    /// Returns a lower bound for the number of sources, which decides whether the target must be a directory. `first`
+    /// is the result of [`look_ahead`](Self::look_ahead) for the arguments `typed`. An argument that has already failed
+    /// counts as a source.
     pub(crate) fn count_sources<S, T>(&self, typed: &[S], first: &[T]) -> usize {
         typed.len().max(first.len() + usize::from(self.tally.failed() > 0))
     }

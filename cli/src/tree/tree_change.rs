@@ -70,12 +70,13 @@ pub(crate) fn walk_all(
 }
 
 /// Applies `change` to the entries concurrently, and returns the results in order. A directory is changed before the
-/// search continues, because the change may be what makes it accessible.
+/// next entry is read from `found`, because the change may be needed to list that directory.
 pub(crate) fn change_all<R>(
     found: impl Stream<Item = Result<RemoteEntry, CommandError>>,
     change: &impl AsyncFn(&RemoteEntry) -> Result<R, CommandError>,
 ) -> impl Stream<Item = Result<R, CommandError>> {
-    // From here on, `Err` holds a finished result, successful or not.
+    // In this stream, `Ok` is a file that is still to be changed. `Err` holds a final result, successful or not: that
+    // of a changed directory or a failed lookup.
     let begun = found.then(move |found| async move {
         match found {
             Ok(entry) if entry.status.is_dir() => Err(change(&entry).await),

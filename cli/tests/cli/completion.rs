@@ -86,8 +86,8 @@ const FILES: [(&str, &str); 2] =
     [("/logs/today", "all went well"), ("/My Documents/to do", "quote names")];
 const PROMPT: &str = "ready> ";
 
-/// Starts the shell `words`, types `told` to enable completion, and checks that Tab completes the paths of [`FILES`].
-/// Returns `None` if the shell is not installed.
+/// Starts a shell with the command line `words`, and enables completion by typing the command `told`. Then checks that
+/// Tab completes the paths of [`FILES`]. Returns `None` if the shell is not installed.
 fn shell(cluster: &Cluster, words: &[&str], told: &str) -> Option<Terminal> {
     let installed = Command::new(words[0]).arg("-c").arg("exit").status().is_ok();
     if !installed {

@@ -41,7 +41,8 @@ fn move_from_local_deletes_only_what_was_uploaded() {
     assert!(taken.exists() && linked.exists() && !file.exists() && !home.path("link").exists());
     assert_eq!(prints(&cluster, "-cat /d/tree/x /d/link/y"), "xy");
 
-    // `put` skips files that are named like its temporary files, so this file must not be deleted as moved.
+    // `put` skips files that are named like its temporary files. This file is therefore not uploaded, so
+    // `-moveFromLocal` must not delete it.
     let skipped = home.write("other/.z.doldam-part", "z");
     dfs(&cluster, "-moveFromLocal other /d").expect(1).says(&["Not deleted"]);
     assert!(skipped.exists());

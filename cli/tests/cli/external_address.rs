@@ -230,7 +230,7 @@ fn a_copy_is_not_credited_to_a_datanode_whose_address_leads_to_another() {
     network.home.write("local", noise(1, 200_000));
     network.run("put --replication 2 --min-replication 2 local /file").ok();
     changed.forward_to(&first);
-    // The namenode now prefers the second datanode for the new block.
+    // Put the first datanode into maintenance, so that the namenode prefers the second for the new block.
     network.run("admin maintenance --for 1h 1").ok();
     network.run("cp --replication 1 /file /copy").ok();
     let blocks = network.run("stat --blocks /copy").ok();

@@ -36,7 +36,8 @@ fn a_local_cluster_grows_to_three_namenodes_and_restarts_with_them() {
     home.run(&["local", "--dir", "cluster", "--listen", "127.0.0.1:0", "--namenodes", "1"])
         .expect(2)
         .says(&["cluster has 3 namenodes", "omit --namenodes"]);
-    // A deleted member is replaced, even the first: it must not format a new cluster.
+    // A member whose directory was deleted is replaced by a new member. Even the first namenode must rejoin the group
+    // instead of formatting a new cluster.
     std::fs::remove_dir_all(home.path("cluster/namenode")).unwrap();
     let again = Cluster::in_home(home, &["--listen", &addresses[0]]);
     assert_eq!((again.content("/a"), again.content("/b")), (b"a".to_vec(), b"b".to_vec()));
@@ -124,7 +125,8 @@ fn waiting_for_a_balance_starts_it_again_after_a_failover() {
     let timeouts = "suspect_after = '1h'\ndead_after = '2h'\nrejoin_wait = '1h'";
     let home = Home::of_servers(&format!("{timeouts}\n{STABLE_LEADER}"));
     let first = Cluster::in_home(home, &["--datanodes", "2"]);
-    // The balancer does not finish while it waits for a datanode that has replicas.
+    // Store a file, and then restart without the second datanode. The balancer waits for that datanode because it has
+    // replicas, and so keeps running.
     first.store("/a", "a");
     let cluster = Cluster::in_home(first.stop(), &["--namenodes", "3", "--datanodes", "1"]);
     let mut command = cluster.command();

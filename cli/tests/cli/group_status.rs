@@ -130,7 +130,8 @@ fn every_member_serves_http_across_a_failover_and_explains_a_lost_quorum() {
     let home = Home::of_servers("default_replication = 1");
     let (mut members, _datanode) = start(&home);
     assert_eq!(members[1].http("PUT /files/before", "first").0, 201);
-    // The third member makes its first connection after the failover.
+    // Only two members serve a request now, so that the third one's gateway first connects to the cluster after the
+    // failover.
     assert_eq!(members[0].http("GET /files/before", ""), (200, "first".to_owned()));
 
     kill_leader(&home, &mut members);

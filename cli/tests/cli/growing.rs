@@ -36,8 +36,8 @@ fn the_bytes_that_existed_at_the_start_are_stored_with_a_warning() {
 fn append_stops_at_the_length_that_its_source_had() {
     let cluster = Wired::start(Home::of_servers("default_replication = 1\n"));
     cluster.run(&["put", "--block-size", "64KiB", "-", "/log"]).ok();
-    // Far more than the writer buffers with such small blocks, so it is still reading the file when the proxy pauses
-    // the transfer.
+    // The file is far larger than the writer's buffers with such small blocks, so `put` is still reading it when the
+    // proxy pauses the transfer.
     let content = noise(2, 16 * MIB);
     let log = cluster.home.write("app", &content);
     let mut process = cluster.begin(&["append", "app", "/log"], MIB / 8);

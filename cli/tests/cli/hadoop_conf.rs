@@ -50,7 +50,7 @@ fn a_group_is_a_nameservice_that_dfs_and_hdfs_native_follow() {
     dfs("-conf all.xml -mkdir /a");
     dfs("-conf conf/core-site.xml -conf conf/hdfs-site.xml -mkdir hdfs://lake/a/b /a/c");
 
-    // The first namenode in the configuration must be a follower.
+    // Move the leadership to the third namenode, so that the client first reaches a follower and has to fail over.
     cluster.run(&["admin", "handover", record[0]["namenodes"][2].as_str().unwrap()]).ok();
     let listed = tokio::runtime::Runtime::new().unwrap().block_on(async {
         let builder = hdfs_native::ClientBuilder::new();

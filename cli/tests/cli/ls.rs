@@ -126,7 +126,8 @@ fn an_interrupt_ends_a_command_whose_only_thread_waits_for_a_reader() {
     let cluster = Cluster::start();
     let (pattern, _) = many_long_paths(&cluster);
     let mut command = cluster.command();
-    // After sorting, `ls` prints without awaiting anything else. It must still be interruptible with a single thread.
+    // After sorting, `ls` prints without yielding to the async runtime. Ctrl-C must still stop it, even with a single
+    // thread.
     command.args(["--threads", "1", "ls", "-r", &pattern]).stdout(Stdio::piped());
     let mut process = command.spawn().unwrap();
     process.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();

@@ -17,7 +17,8 @@ fn shared_home() -> Option<Home> {
     }
     let home = Home::of_servers("");
     fs::set_permissions(home.path(""), fs::Permissions::from_mode(0o755)).unwrap();
-    // Not `fs::copy`: another test's child process could inherit the open file, which then cannot be executed.
+    // Copy with `cp` instead of `fs::copy`. Another test's child process could inherit the descriptor that is open for
+    // writing, and the file could then not be executed.
     let mut copy = Command::new("cp");
     finish(copy.arg(env!("CARGO_BIN_EXE_doldam")).arg(home.path("doldam")), b"").ok();
     Some(home)

@@ -64,8 +64,8 @@ async fn client_namenode_and_datanodes_send_their_parts_of_one_trace() {
 
     let cluster = Cluster::in_home(Home::new(), &["--datanodes", "2", "--otlp", &url]);
     cluster.home().write("file", "content");
-    // An exiting command waits only briefly for the collector. Uploading a FIFO keeps this command running until the
-    // test closes it.
+    // An exiting command waits only briefly for the collector, so spans could be lost. Uploading a FIFO keeps `put`
+    // running until its spans have arrived and the test closes the FIFO.
     let pipe = cluster.home().path("pipe");
     assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());
     let pipe = File::options().read(true).write(true).open(pipe).unwrap();
@@ -114,8 +114,8 @@ fn a_silent_collector_costs_a_moment_only() {
         let done = cluster.run_with(&put, b"content").ok();
         done.stderr.contains("timed out sending the last spans to the trace collector")
     };
-    // The command stops waiting long before the export itself times out, unless the machine stalls for that long. Hence
-    // the retries.
+    // `put` normally gives up on the collector long before the export itself times out. A stall of the test machine can
+    // reverse that order, so try three times.
     assert!((0..3).any(is_left_behind));
 }
 

@@ -101,7 +101,8 @@ fn the_namenode_may_be_one_string_in_the_configuration_file() {
         format!("[client]\nnamenodes = ' {address} '").into_bytes(),
     ] {
         home.write("c.toml", text);
-        // The URI is refused together with a plain path, unless it names the configured cluster.
+        // Mixing a URI with a plain path works only if the URI names the configured cluster, so success shows that the
+        // setting was parsed correctly.
         home.run(&["--config", "c.toml", "df", "/", &format!("hdfs://{address}/")]).ok();
     }
 }

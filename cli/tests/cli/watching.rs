@@ -117,8 +117,8 @@ fn a_datanode_that_only_the_namenode_reaches_is_named_with_what_to_do() {
 fn one_look_is_printed_where_there_is_no_terminal() {
     let cluster = Cluster::start();
     cluster.store("/file", "content");
-    // `top` takes at most five samples while it waits for two heartbeats from every datanode, which takes one second.
-    // Hence the long interval.
+    // `top` needs two heartbeats from every datanode, which takes one second, but it takes at most five samples. The
+    // long interval makes sure that they cover enough time.
     let look = &cluster.run(&["--json", "top", "--every", "2s"]).ok().json()[0];
     assert_eq!((&look["live"], &look["files"]), (&3.into(), &1.into()));
     let datanodes = look["datanodes"].as_array().unwrap();

@@ -73,7 +73,8 @@ fn is_hidden(path: &str, prefix: &Path) -> bool {
     is_trash || path.rsplit('/').next().is_some_and(is_partial)
 }
 
-/// Returns whether every possible path under `directory` sorts before `offset`.
+/// Returns whether every possible path under `directory` sorts before `offset`, so that a listing can skip the
+/// directory.
 fn is_before(directory: &Path, offset: &Path) -> bool {
     let below = format!("{directory}/");
     below.as_str() < offset.as_ref() && !offset.as_ref().starts_with(&below)

@@ -71,8 +71,8 @@ fn options(store: &DoldamStore, location: &Path, mode: &PutMode) -> Result<Write
     Ok(WriteOptions { overwrite, replaces, ..options })
 }
 
-/// Converts the error of a put. A conditional update of a missing object is a failed precondition, like an update with
-/// the wrong e-tag.
+/// Converts the error of a put. A conditional update of a missing object is reported as a failed precondition, like an
+/// update with the wrong e-tag.
 fn refused(location: &Path, mode: &PutMode, error: ClientError) -> Error {
     match (write_error(location, error), mode) {
         (Error::NotFound { path, source }, PutMode::Update(_)) => {
@@ -97,8 +97,8 @@ pub(crate) async fn delete(client: &Client, location: &Path) -> Result<()> {
     client.delete(path, false).await.map_err(|error| read_error(location, error))
 }
 
-/// Fails unless `location` is an object. If a directory replaces the object right after this check, the following
-/// non-recursive delete can remove that directory only if it is empty.
+/// Fails unless `location` is an object. Another client may replace the object with a directory right after this check.
+/// A delete that follows is not recursive, so it can remove such a directory only if it is empty.
 async fn require_object(client: &Client, location: &Path) -> Result<()> {
     let status = client.stat(path_of(location)?).await;
     let status = status.map_err(|error| read_error(location, error))?;

@@ -100,8 +100,8 @@ impl Group {
 }
 
 impl Client {
-    /// Lists the namenodes as the leader sees them or, if no leader responds, from the newest view of any member.
-    /// Cancel-safe.
+    /// Lists the namenodes as the leader sees them. If no leader responds, returns the most recent member list that any
+    /// member has. Cancel-safe.
     ///
     /// Connecting requires a leader. To inspect a group without one, use
     /// [`ClientBuilder::members`](crate::ClientBuilder::members).

@@ -10,7 +10,7 @@ use crate::client::Client;
 use crate::error::ClientError;
 use crate::metadata::bad_answer;
 
-/// The state of the cluster, including the datanodes that were refused or replaced.
+/// The state of the cluster, including datanodes whose registration was refused or whose address another datanode took.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct ClusterStatus {
@@ -21,7 +21,7 @@ pub struct ClusterStatus {
     pub refused_datanodes: Vec<RefusedDatanode>,
     /// Offline datanodes whose address another datanode has taken, usually after a disk replacement.
     pub replaced_datanodes: Vec<ReplacedDatanode>,
-    /// The namenodes. The group has no members if the namenode's release does not support groups.
+    /// The namenode group. Its member list is empty if the namenode's release does not support groups.
     pub group: Group,
 }
 
@@ -66,7 +66,7 @@ pub struct ReplacedDatanode {
     pub id: NodeId,
     /// The last `HOST:PORT` of the replaced datanode.
     pub address: String,
-    /// The datanode that registered at that address.
+    /// The id of the datanode that has since registered at `address`.
     pub replaced_by: NodeId,
     /// Number of the replaced datanode's replicas that are not yet re-replicated.
     pub replicas: u64,
@@ -79,7 +79,8 @@ pub struct ForgottenDatanode {
     /// The datanode's id, address, rack and liveness state.
     #[serde(flatten)]
     pub node: NodeAddress,
-    /// Number of the datanode's replicas that are not yet re-replicated; 0 unless it was forgotten by force.
+    /// Number of the datanode's replicas that are not yet re-replicated; 0 unless the datanode was removed with
+    /// `force`.
     pub replicas: u64,
 }
 

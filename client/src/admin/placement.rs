@@ -19,7 +19,7 @@ pub struct CheckedFile {
     pub file: FsckFile,
     /// Number of blocks whose replicas are all on one host or in one rack, although a datanode elsewhere is live.
     pub misreplicated: u32,
-    /// The mis-replicated blocks among those listed in `blocks`.
+    /// The mis-replicated blocks among those listed in `file.blocks`.
     pub misreplicated_blocks: Vec<MisreplicatedBlock>,
 }
 

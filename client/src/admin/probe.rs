@@ -45,7 +45,7 @@ pub struct Probe {
     pub version: Option<String>,
     /// For a namenode, approximately how far its wall clock is ahead of this machine's.
     pub clock_ahead_ms: Option<i64>,
-    /// For the leader, whether it listens on a non-loopback address without requiring credentials.
+    /// Whether the server is the leading namenode and listens on a non-loopback address without requiring credentials.
     pub exposed: bool,
     /// The failed step and its cause, if the server was not reached.
     pub failure: Option<ProbeFailure>,
@@ -189,8 +189,8 @@ impl Probe {
         }
     }
 
-    /// Sends the handshake request to a namenode twice and times the second, because the first may include connection
-    /// setup.
+    /// Sends the handshake request to a namenode twice. Only the second round trip is timed, because the first may
+    /// include connection setup.
     async fn greet(
         &mut self,
         key: Option<&AccessKey>,
@@ -252,8 +252,8 @@ impl Probe {
 }
 
 impl Client {
-    /// Tries to reach a datanode of this client's [`report`](Self::report) as reads and writes do: at its advertised
-    /// address, and at its external address if it has one. No step takes longer than `within`. Cancel-safe.
+    /// Tries to reach `node`, a datanode from [`report`](Self::report), in the same way as reads and writes do: at its
+    /// advertised address, and at its external address if it has one. No step takes longer than `within`. Cancel-safe.
     ///
     /// If both addresses fail, the result describes the external one, and its cause names the other failure too.
     pub async fn probe_datanode(&self, node: &NodeAddress, within: Duration) -> Probe {

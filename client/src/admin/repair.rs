@@ -141,7 +141,7 @@ pub struct WaitingBlock {
     pub why: String,
     /// The reason why each candidate datanode cannot be used; at most 100.
     pub nodes: Vec<NodeReason>,
-    /// Number of further rejected datanodes.
+    /// Number of unusable datanodes beyond those listed in `nodes`.
     pub more_nodes: u32,
     /// Maximum time until the block is examined again; `None` if it waits for a change in the cluster.
     pub retry_ms: Option<u64>,

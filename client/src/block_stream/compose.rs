@@ -22,7 +22,8 @@ pub(crate) struct NewBlock {
     pub(crate) index: u32,
 }
 
-/// Asks `node` to build `block` from `pieces`, and returns the commit to send to the namenode.
+/// Asks `node` to build `block` from `pieces` of existing blocks. Returns the commit (the block's length, hash and
+/// locations) to send to the namenode.
 pub(crate) async fn compose_block(
     streams: &Streams,
     write: &OpenWrite,
@@ -42,7 +43,7 @@ async fn try_compose(
 ) -> Result<BlockCommit, StreamFailure> {
     let length: u64 = pieces.iter().map(|piece| piece.length).sum();
     let token = streams.token(block.id, Some(block.generation)).await?;
-    // Fewer pieces fit into a message when each carries a block token.
+    // Fewer source ranges (pieces) fit into a message when each carries a block token.
     let per_message = if token.is_empty() { BLOCK_PIECES_MAX } else { BLOCK_PIECES_MAX / 8 };
     let mut batches = pieces.chunks(per_message).peekable();
     let mut told = 0;
@@ -59,8 +60,8 @@ async fn try_compose(
         generation: block.generation,
         file_offset: u64::from(block.index) * write.block_bytes.get(),
         block_bytes: write.block_bytes,
-        // Each datanode builds its replica independently and may be the only one to finish in time. So all of them sync
-        // if the durability requires even one synced replica.
+        // Each datanode builds its replica independently and may be the only one to finish in time. So every datanode
+        // syncs its replica if the durability level requires at least one synced replica.
         sync: write.durability.syncs_at(0),
         pieces: first,
     });

@@ -29,7 +29,7 @@ pub(crate) struct GroupValues {
 }
 
 impl GroupValues {
-    /// Returns the hashes of `groups`, or an empty slice if any of them is missing.
+    /// Returns the hashes of the 64 KiB groups with the indexes `groups`, or an empty slice if any of them is missing.
     pub(crate) fn of(&self, groups: Range<usize>) -> &[ChainingValue] {
         let (start, end) =
             (groups.start.checked_sub(self.first), groups.end.checked_sub(self.first));
@@ -45,8 +45,8 @@ pub(crate) struct VerifiedStream {
     /// Whether the replica's generation stamp differs from the requested one.
     foreign: bool,
     file_offset: u64,
-    /// The offsets in the block that remain to be read. Both are group boundaries, except that `end` may also be the
-    /// end of the block.
+    /// `position..end` is the range of the block that remains to be read. Both are multiples of the 64 KiB group size,
+    /// except that `end` may also be the end of the block.
     position: u64,
     end: u64,
 }
@@ -125,12 +125,13 @@ impl VerifiedStream {
         self.position == self.end
     }
 
-    /// Returns the group hashes that the data is verified against.
+    /// Returns the hashes of the 64 KiB groups that the data is verified against.
     pub(crate) fn values(&self) -> &GroupValues {
         &self.values
     }
 
-    /// Returns the connection to the pool if the whole range was read, and yields the group hashes.
+    /// Ends the read and returns the hashes of its 64 KiB groups. If the whole range was read, the connection goes back
+    /// to the pool.
     pub(crate) fn finish(self) -> GroupValues {
         if self.has_ended() {
             self.connection.put_back();
@@ -173,7 +174,7 @@ async fn request(
             responded => Ok(responded),
         }
     };
-    // While this waits for a busy datanode, a hedged read tries another replica.
+    // If the datanode is busy, retry. Meanwhile a hedged read can try another replica.
     let (mut connection, response) = retry_while_busy(streams.read_timeout, send).await?;
     // A pooled connection may still have the timeouts of an earlier write.
     connection.halves().0.set_progress_deadline(streams.read_timeout);
@@ -189,7 +190,8 @@ async fn request(
     }
 }
 
-/// Fetches and verifies the group hashes of `range` without the data. `range` must be aligned to group boundaries.
+/// Fetches and verifies the hashes of the 64 KiB groups in `range`, without their data. `range` must be aligned to
+/// group boundaries.
 pub(crate) async fn receive_values(
     streams: &Streams,
     node: &NodeAddress,

@@ -1,9 +1,9 @@
 //! Sends one block to its pipeline, either from the start or from the length that the pipeline already has.
 //!
-//! Frames of 1 MiB are hashed group by group just before they are sent, and the data is not copied. At most
-//! [`WRITE_WINDOW_BYTES`](doldam_proto::limits::WRITE_WINDOW_BYTES) are unacknowledged. The same task receives
-//! acknowledgements concurrently, so it notices a failure while it is sending. The block hash that the datanodes
-//! compute must equal the client's.
+//! The data is sent in frames of 1 MiB and is not copied. Each 64 KiB group (checksum chunk) of a frame is hashed just
+//! before the frame is sent. At most [`WRITE_WINDOW_BYTES`](doldam_proto::limits::WRITE_WINDOW_BYTES) are
+//! unacknowledged. The same task receives acknowledgements concurrently, so it notices a failure while it is sending.
+//! The block hash that the datanodes compute must equal the client's.
 //!
 //! The block's hash tree is kept across attempts ([`SentBlock`]), so acknowledged bytes are not hashed again.
 
@@ -50,7 +50,8 @@ pub(crate) struct Outgoing {
     pub(crate) block_bytes: BlockBytes,
     pub(crate) durability: Durability,
     pub(crate) trace: String,
-    /// Notified to close the pipeline once all sent data is acknowledged, as if the source had stalled.
+    /// Signals that the pipeline should be closed once all sent data is acknowledged. The send then ends as if the
+    /// application had stopped supplying data.
     pub(crate) leave: Arc<Notify>,
 }
 
@@ -75,7 +76,8 @@ pub(crate) struct SentBlock {
 }
 
 impl SentBlock {
-    /// Rewinds to the first `length` bytes and returns their hash, or `None` if `length` is 0.
+    /// Truncates the hash tree to the block's first `length` bytes. Returns the hash of those bytes, or `None` if
+    /// `length` is 0.
     fn rewind(
         &mut self,
         length: u64,
@@ -97,7 +99,7 @@ pub(crate) enum SendFailure {
     Pipeline(StreamFailure),
     /// The source had nothing to send for too long, or the pipeline was closed on request. No datanode is at fault.
     Stalled,
-    /// The source has already released the bytes to send. It retains only those from `kept_from` onwards.
+    /// The bytes to send are no longer in memory. The data source retains only those from offset `kept_from` onwards.
     Gone { kept_from: u64 },
     /// The source cannot be read.
     Source(ClientError),
@@ -233,8 +235,8 @@ async fn connect(
     }
 }
 
-/// Resolves when a datanode of the pipeline is found to be stuck. `heard` returns the pipeline's progress counter and
-/// whether any acknowledgement is outstanding.
+/// Resolves when a datanode of the pipeline is found to be stuck. The callback `heard` returns a counter that changes
+/// whenever the pipeline makes progress, and whether any acknowledgement is outstanding.
 async fn watch_for_stuck_datanode(
     streams: &Streams,
     outgoing: &Outgoing,
@@ -254,8 +256,8 @@ async fn watch_for_stuck_datanode(
     }
 }
 
-/// Resolves once closing the pipeline has been requested, all sent data is acknowledged, and the end of the block has
-/// not been sent.
+/// Resolves when the pipeline can be closed early: closing was requested, all sent data is acknowledged, and the
+/// block's last frame has not been sent.
 async fn until_closed_on_request(streams: &Streams, outgoing: &Outgoing, window: &Window) {
     outgoing.leave.notified().await;
     while window.is_ack_pending() {
@@ -325,7 +327,7 @@ fn write_request(
     BlockRequest { trace: outgoing.trace.clone(), operation }.into()
 }
 
-/// Builds the namenode commit for the part of the block that has been sent so far.
+/// Builds the commit for the namenode: the length and hash of the part of the block that has been sent so far.
 fn commit_of(outgoing: &Outgoing, tree: &BlockTree) -> Result<BlockCommit, SendFailure> {
     let block = &outgoing.block;
     let Some(digest) = tree.digest() else {

@@ -58,7 +58,7 @@ pub(crate) fn concat(
             replication: Some(status.replication),
             block_bytes: Some(status.block_bytes),
             durability: status.durability.unwrap_or_default(),
-            // This reserves the target's path, so that no other client can write it meanwhile.
+            // Overwriting reserves the target's path, so that no other client can write it during the concat.
             overwrite: true,
             permissions: Some(status.permissions),
             ..WriteOptions::default()

@@ -8,8 +8,8 @@ use doldam_proto::id::{BlockId, Generation};
 use doldam_proto::security::block_token::{Operation, Token};
 use doldam_runtime::clock::Uptime;
 
-/// At least this many of the most recently used tokens are kept, and at most twice as many. A reader whose token was
-/// dropped locates its file again.
+/// The cache keeps at least this many of the most recently used tokens, and at most twice as many. A reader whose token
+/// was evicted fetches its file's block locations again, which come with new tokens.
 const TOKENS_KEPT: usize = 16 << 10;
 
 /// The purpose of a token: the block and, for a write, its generation stamp.

@@ -10,10 +10,11 @@
 
 use std::time::Duration;
 
-/// The number of on-time pieces that earn one hedged read. This limits hedges to that fraction of the load.
+/// The number of pieces (frames of data) that must arrive on time to earn one hedged read. This limits hedges to that
+/// fraction of the load.
 const PIECES_PER_HEDGE: u32 = 20;
-/// The maximum number of hedged reads that can be saved up: the number of blocks that a recursive download has in
-/// flight when a datanode dies.
+/// The maximum number of hedged reads that the budget can accumulate. It equals the number of blocks that a recursive
+/// download has in flight, all of which may need a hedge when a datanode dies.
 const SAVED_HEDGES_MAX: u32 = 32;
 /// A replica is late after this multiple of the 95th percentile of recent waits.
 const LATE_FACTOR: u32 = 3;
@@ -42,7 +43,7 @@ pub(crate) struct Hedging {
     limits: Option<HedgeLimits>,
     first: RecentWaits,
     next: RecentWaits,
-    /// The credit available for hedged reads, counted in on-time pieces.
+    /// The credit available for hedged reads. Each piece (frame of data) that arrives on time adds one.
     saved: u32,
 }
 
@@ -65,7 +66,7 @@ impl Hedging {
         Some(delay.clamp(min, max))
     }
 
-    /// Records that a piece arrived `took` after it was first requested.
+    /// Records that a piece (frame of data) arrived `took` after it was first requested.
     pub(crate) fn delivered(&mut self, piece: Piece, took: Duration) {
         if self.delay(piece).is_some_and(|late| took <= late) {
             self.saved = (self.saved + 1).min(SAVED_HEDGES_MAX * PIECES_PER_HEDGE);
@@ -84,7 +85,7 @@ impl Hedging {
     }
 }
 
-/// A ring buffer of recent waits, and their 95th percentile (`usual`).
+/// A ring buffer of recent wait times for a frame of data, and their 95th percentile (`usual`).
 #[derive(Debug, Default)]
 struct RecentWaits {
     waits: Vec<Duration>,

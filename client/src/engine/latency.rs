@@ -6,9 +6,9 @@
 //! once the fastest.
 //!
 //! A datanode that was slow gets another chance: its cost above the best halves for every [`HALF_LIFE`] in which
-//! nothing was read from it. A datanode that failed or became unresponsive is *held*: it is tried last, for a period
-//! that doubles with each consecutive failure. A datanode that does not even respond to a writer's probe is also
-//! *shunned* for that period: it gets no new blocks.
+//! nothing was read from it. A datanode that failed or became unresponsive is *penalized*: it is tried last, for a
+//! period that doubles with each consecutive failure. A datanode that does not even respond to a writer's probe also
+//! gets no new blocks for that period.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,16 +19,16 @@ use doldam_runtime::clock::Uptime;
 
 /// The maximum number of datanodes tracked. Beyond it, the least recently observed one is evicted.
 const NODES_MAX: usize = 1024;
-/// The time after which half of a datanode's excess cost is forgotten.
+/// The time after which half of a datanode's measured slowness, compared with the fastest datanode, is forgotten.
 const HALF_LIFE: Duration = Duration::from_secs(15);
 /// The initial and the maximum period for which a failed datanode is tried last.
 const HOLD_MIN: Duration = Duration::from_secs(10);
 const HOLD_MAX: Duration = Duration::from_secs(80);
-/// Cost differences up to this value do not affect the order of datanodes.
+/// Differences in expected read time up to this value do not affect the order of datanodes.
 const SLACK_MICROS: u64 = 1_000;
 /// A new sample has a weight of one over this value in the moving average.
 const SAMPLE_SHARE: u64 = 4;
-/// The minimum size of a piece for it to count as a throughput sample.
+/// The minimum size of a piece (frame of data) for it to count as a throughput sample.
 const PIECE_BYTES_MIN: u64 = 256 << 10;
 
 /// The observed performance of all datanodes.
@@ -70,8 +70,8 @@ impl Latencies {
         add_sample(&mut seen.first_byte, micros(took));
     }
 
-    /// Records that `node` delivered `bytes` verified bytes, which clears its failures. `took` is the wait for the
-    /// piece, and is set only in the middle of a stream.
+    /// Records that `node` delivered `bytes` verified bytes, which clears its failures. `took` is the time spent
+    /// waiting for these bytes. It is `None` for the first bytes of a stream.
     pub(crate) fn delivered(
         &mut self,
         node: NodeId,
@@ -156,8 +156,8 @@ impl Latencies {
     }
 }
 
-/// Returns the class for a cost that is `excess` above `best`: 0 for up to twice the best (or the best plus
-/// `SLACK_MICROS`), then one more for each doubling.
+/// Returns the speed class of a datanode whose expected read time is `excess` above the `best` one. The class is 0 for
+/// up to twice `best` (or `best` plus `SLACK_MICROS`), and grows by one with each further doubling.
 fn class_of(excess: u64, best: u64) -> u32 {
     let tolerated = best.max(SLACK_MICROS);
     if excess <= tolerated { 0 } else { 1 + (excess / tolerated).ilog2() }

@@ -1,8 +1,10 @@
-//! Chooses the namenode to contact, from the configured addresses and the views that namenodes report.
+//! Chooses the namenode to contact, from the configured addresses and the membership views (lists of group members)
+//! that namenodes report.
 //!
-//! A member may have several addresses: its own, an external one, and a configured spelling. Only some of them work
-//! from here, so a redirect is merely a guess. An address is *confirmed* once the namenode that responds there says
-//! that it is the leader, and no newer term is known. Only a confirmed address makes a call abandon another one.
+//! A member may have several addresses: its own, an external one, and a configured spelling. Only some of them may be
+//! reachable from this client, so the address in a redirect is merely a guess. An address is *confirmed* once the
+//! namenode that responds there says that it is the leader, and no newer term is known. A call that is waiting on one
+//! address switches to another only if that other address is confirmed.
 
 use bytes::Bytes;
 use doldam_proto::group::{MEMBERS_MAX, RETIRED_GROUPS_MAX};
@@ -12,20 +14,20 @@ use doldam_proto::wire::{GroupView, Member, MemberRole};
 #[cfg(test)]
 mod tests;
 
-/// How many leaderless views one member must report, while no leader responds, before the client concludes that there
-/// is no quorum.
+/// How many times one member must report that it knows no leader, while no leader responds, before the client concludes
+/// that there is no quorum.
 const LEADERLESS_REPORTS: u8 = 2;
 
 /// The known namenodes of one cluster.
 #[derive(Debug)]
 pub(crate) struct Namenodes {
-    /// The configured addresses, then the learned ones. Never empty.
+    /// The configured namenode addresses, followed by those learned from namenodes. Never empty.
     known: Vec<Known>,
     current: usize,
     is_confirmed: bool,
     /// The cluster id, set by the first `Hello` handshake.
     cluster: Option<ClusterId>,
-    /// The newest view of the group; `None` for a lone namenode.
+    /// The newest membership view of the namenode group; `None` for a lone namenode.
     view: Option<GroupView>,
     retired: Vec<Bytes>,
 }
@@ -44,7 +46,7 @@ struct Known {
 pub(crate) enum Foreign {
     /// The namenode does not belong to the cluster `ours`.
     Cluster { ours: ClusterId },
-    /// A recovery or a restore has replaced the namenode's group.
+    /// The namenode belongs to a namenode group that a recovery or a restore from backup has since replaced.
     RetiredGroup,
 }
 
@@ -54,7 +56,7 @@ impl Known {
     }
 }
 
-/// Returns the leader that `view` names.
+/// Returns the leader according to the membership view `view`.
 pub(crate) fn leader_of(view: &GroupView) -> Option<&Member> {
     view.members.iter().find(|member| member.role() == MemberRole::Leader)
 }
@@ -88,7 +90,8 @@ impl Namenodes {
         &self.known[self.current].address
     }
 
-    /// Returns the confirmed address of the leader. If there is one, it is also the current address.
+    /// Returns the leader's address, if the namenode there has confirmed that it leads. That address is then also the
+    /// one to contact next.
     pub(crate) fn leader(&self) -> Option<&str> {
         self.is_confirmed.then(|| self.current())
     }
@@ -97,8 +100,8 @@ impl Namenodes {
         self.known.iter().map(|known| known.address.as_str())
     }
 
-    /// Returns the addresses worth polling. An untested address is skipped if its member already responds at another
-    /// address.
+    /// Returns the namenode addresses to poll when looking for the leader. An untested address is skipped if its member
+    /// already responds at another address.
     pub(crate) fn candidates(&self) -> impl Iterator<Item = &str> {
         let is_redundant = |known: &Known| {
             let member = self.view.as_ref().and_then(|view| member_at(view, &known.address));
@@ -113,7 +116,7 @@ impl Namenodes {
         self.position(address).is_some_and(|index| self.known[index].is_configured)
     }
 
-    /// Returns the newest view of the group, or `None` if no group is known.
+    /// Returns the newest membership view of the namenode group, or `None` if no group is known.
     pub(crate) fn view(&self) -> Option<&GroupView> {
         self.view.as_ref()
     }
@@ -124,14 +127,16 @@ impl Namenodes {
         found.map(|known| known.address.as_str())
     }
 
-    /// Records that `address` accepted a `Hello` handshake, which only a leader does. A lone namenode has no `view`.
+    /// Records that `address` accepted a `Hello` handshake, which only a leader does. `view` is the membership view in
+    /// its response, and is `None` for a lone namenode.
     pub(crate) fn handle_greeting(
         &mut self,
         address: &str,
         cluster: ClusterId,
         view: Option<GroupView>,
     ) -> Result<(), Foreign> {
-        // A learned address must belong to the cluster whose view named it, even before the first handshake.
+        // An address learned from a membership view must belong to that view's cluster, even before the first handshake
+        // has set the cluster id.
         let named_by = self.view.as_ref().filter(|_| !self.is_configured(address));
         let ours = self.cluster.or_else(|| ClusterId::from_slice(&named_by?.cluster_id));
         if let Some(ours) = ours.filter(|ours| *ours != cluster) {
@@ -160,7 +165,8 @@ impl Namenodes {
         Ok(())
     }
 
-    /// Records the response of `address` to `Members`. Returns whether that namenode belongs to our cluster and group.
+    /// Records the membership view that `address` returned for a `Members` request. Returns whether that namenode
+    /// belongs to our cluster and namenode group.
     pub(crate) fn handle_view(&mut self, address: &str, view: GroupView) -> bool {
         let is_ours = self.accept(&view);
         let Some(index) = self.position(address) else { return false };
@@ -176,7 +182,7 @@ impl Namenodes {
             if leader.is_some() { 0 } else { known.leaderless_reports.saturating_add(1) };
         let leads = leader == Some(view.responder_id) && !self.knows_newer_term(&view);
         if leads {
-            // Of two working addresses of the leader, keep the one in use.
+            // If the leader also responds at the address in use, keep that address.
             let stays = self.known[self.current].responder == leader;
             self.confirm(if stays { self.current } else { index });
         } else if index == self.current
@@ -190,9 +196,9 @@ impl Namenodes {
         true
     }
 
-    /// Follows a redirect from `asked` to `leader`, which is empty if that namenode knows no leader. Returns whether
-    /// the current address is then likely to be the leader's. An address that is neither configured nor a member's is
-    /// never contacted.
+    /// Follows a redirect from the namenode at `asked` to the address `leader`, which is empty if that namenode knows
+    /// no leader. Returns whether the next address to contact is likely to be the leader's. An address that is neither
+    /// configured nor a known member's is never contacted.
     pub(crate) fn handle_redirect(&mut self, asked: &str, leader: &str) -> bool {
         if let Some(index) = self.position(asked) {
             self.known[index].leaderless_reports =
@@ -211,7 +217,8 @@ impl Namenodes {
         target.is_some()
     }
 
-    /// Records that `asked` is busy or stopping. Returns whether to wait for it, because it leads a group.
+    /// Records that the namenode at `asked` is busy or stopping. Returns true if the client should wait for it, which
+    /// is the case if it leads a namenode group. Otherwise the client moves on to the next address.
     pub(crate) fn handle_busy(&mut self, asked: &str) -> bool {
         let stays = self.view.is_some() && self.leader() == Some(asked);
         if !stays {
@@ -226,9 +233,10 @@ impl Namenodes {
         self.leave(asked);
     }
 
-    /// Records that `asked` did not respond to `Members`.
+    /// Records that the namenode at `asked` did not respond to a `Members` request.
     pub(crate) fn handle_failed_poll(&mut self, asked: &str) {
-        // Keep a lone namenode's identity, so that the client does not switch from a slow namenode to a copy of it.
+        // For a lone namenode, keep the record that it responded here, so that the client does not switch from a slow
+        // namenode to a copy of it.
         if let Some(index) = self.position(asked).filter(|_| self.view.is_some()) {
             self.known[index].responder = None;
         }
@@ -247,8 +255,8 @@ impl Namenodes {
         self.known.iter_mut().for_each(|known| known.leaderless_reports = 0);
     }
 
-    /// Returns whether `view` belongs to our cluster and its current group. Forgets any group that `view` lists as
-    /// retired.
+    /// Returns whether the membership view `view` belongs to our cluster and its current namenode group. Also forgets
+    /// any group that `view` lists as retired (replaced by a recovery or restore).
     fn accept(&mut self, view: &GroupView) -> bool {
         let ours = self.cluster.or_else(|| ClusterId::from_slice(&self.view.as_ref()?.cluster_id));
         let cluster = ClusterId::from_slice(&view.cluster_id);
@@ -269,7 +277,8 @@ impl Namenodes {
             }
         }
         self.retired.drain(..self.retired.len().saturating_sub(RETIRED_GROUPS_MAX));
-        // Keep the addresses until the next view or handshake, because the successor group may be at one of them.
+        // Forget a retired group's membership view, but keep its addresses until the next view or handshake. The group
+        // that replaced it may be at one of them.
         self.view.take_if(|known| self.retired.contains(&known.group_id));
     }
 
@@ -290,7 +299,8 @@ impl Namenodes {
         }
     }
 
-    /// Replaces the view, and drops all addresses except the configured ones, the members' and the confirmed one.
+    /// Replaces the membership view. Drops every known address that is not configured, listed in the new view, or
+    /// confirmed as the leader's.
     fn set_view(&mut self, view: Option<GroupView>) {
         let (current, is_confirmed) = (self.current().to_owned(), self.is_confirmed);
         self.known.retain(|known| {

@@ -48,10 +48,11 @@ pub(crate) enum Side {
 pub(crate) enum LateStep {
     /// Send a hedged request to this replica.
     Hedge(NodeAddress),
-    /// Both replicas are late: abandon the current one, make the second one current, and send a hedged request to this
-    /// one.
+    /// Both requested replicas are late. Abandon the current replica, make the hedged one current, and send a new
+    /// hedged request to the given replica.
     Replace(NodeAddress),
-    /// Abandon the current replica for the next one: it is known to be unresponsive, and the hedge budget is exhausted.
+    /// Abandon the current replica and read from the next one. This happens if the current one is known to be
+    /// unresponsive and the hedge budget is exhausted.
     Leave,
     /// Keep waiting.
     Wait,
@@ -190,7 +191,8 @@ impl ReadPlan {
         }
         let other = other?.node;
         match side {
-            // The hedged replica was requested last and had the least time, so it is not penalized.
+            // The hedged replica lost, but it was requested last and had less time. So it returns to the front of the
+            // queue.
             Side::Current => self.line.push_front(other.clone()),
             Side::Second => self.line.push_back(other.clone()),
         }
@@ -205,7 +207,7 @@ impl ReadPlan {
     }
 
     /// Records that the replica `side` failed. `bad_data` means that it sent corrupt data or reported itself as bad. If
-    /// the other replica has a request in flight, it is the current one afterwards.
+    /// the other replica of a hedged read has a request in flight, that replica becomes the current one.
     pub(crate) fn failed(&mut self, side: Side, cause: String, bad_data: bool) {
         let failed = match side {
             Side::Current => std::mem::replace(&mut self.current, self.second.take()),

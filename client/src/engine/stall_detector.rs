@@ -10,8 +10,8 @@ use std::time::Duration;
 const FACTOR: u32 = 8;
 /// The minimum probe timeout.
 const TIMEOUT_MIN: Duration = Duration::from_secs(1);
-/// The maximum probe timeout. It also applies if no datanode responds, when this client may be the one that is
-/// partitioned.
+/// The maximum probe timeout. It also applies if no datanode responds, because this client may then be the one that is
+/// cut off.
 const TIMEOUT_MAX: Duration = Duration::from_secs(3);
 /// The maximum interval between probes, as a multiple of the first interval.
 const WAIT_GROWTH_MAX: u32 = 8;
@@ -21,7 +21,7 @@ const WAIT_GROWTH_MAX: u32 = 8;
 pub(crate) struct StallDetector {
     first_wait: Duration,
     wait: Duration,
-    /// The time of the last progress or the last probe, and the progress counter at that time.
+    /// The time of the last progress or the last probe, and the value of the pipeline's progress counter at that time.
     since: Option<(Duration, u64)>,
 }
 
@@ -31,8 +31,8 @@ impl StallDetector {
         Self { first_wait, wait: first_wait, since: None }
     }
 
-    /// Returns whether to probe the pipeline at `now`. `heard` is its progress counter, and `is_ack_pending` is whether any
-    /// acknowledgement is outstanding.
+    /// Returns whether to probe the pipeline at `now`. `heard` is a counter that changes whenever the pipeline makes
+    /// progress. `is_ack_pending` is whether any acknowledgement is outstanding.
     pub(crate) fn handle(&mut self, now: Duration, heard: u64, is_ack_pending: bool) -> bool {
         let Some((since, _)) = self.since.filter(|(_, before)| is_ack_pending && *before == heard)
         else {
@@ -67,8 +67,8 @@ impl ProbeResponses {
         limit.clamp(TIMEOUT_MIN, TIMEOUT_MAX)
     }
 
-    /// Returns whether a timeout that was noticed after `waited` shows that a datanode is stuck. If it was noticed much
-    /// too late, this process was itself paused, and the responses may be waiting unread.
+    /// Returns whether a probe timeout that was noticed after `waited` proves that a datanode is stuck. It does not if
+    /// it was noticed much too late: this process was then itself paused, and the responses may be waiting unread.
     pub(crate) fn is_conclusive(&self, waited: Duration) -> bool {
         let limit = self.limit();
         (limit..=limit + limit / 4).contains(&waited)

@@ -55,8 +55,8 @@ const EXCLUSION_BLOCKS: usize = 16;
 /// return quickly.
 ///
 /// The namenode does not offer a datanode that has sent no heartbeat for 3 s, so the exclusion matters only for
-/// failures that this writer alone sees. With a longer exclusion, a restarted datanode would still be missing from the
-/// pipeline when the next one is restarted.
+/// failures that this writer alone sees. A longer exclusion would harm rolling restarts: one datanode would still be
+/// missing from the pipeline when the next one is restarted.
 const EXCLUSION_MAX: Duration = Duration::from_secs(30);
 /// How long a block waits for busy datanodes without making progress.
 pub(crate) const BUSY_TIMEOUT: Duration = Duration::from_mins(1);
@@ -87,13 +87,14 @@ pub(crate) struct WritePipeline {
     wanted: Option<PendingFlush>,
     /// The index of the open block, if it has too few replicas and more datanodes are available.
     short: Option<u32>,
-    /// The failed datanodes, each with the number of finished blocks and the time at its failure.
+    /// The failed datanodes. Each maps to the number of blocks that were finished when it failed, and the time of its
+    /// failure.
     excluded: BTreeMap<NodeId, (usize, Uptime)>,
     /// The datanodes that have failed since the in-flight namenode request was sent.
     blamed_since: Vec<NodeId>,
-    /// The commits of finished blocks that have not been sent to the namenode yet.
+    /// The commits (id, length and hash) of finished blocks that have not been sent to the namenode yet.
     commits: Vec<BlockCommit>,
-    /// The commits carried by the in-flight namenode request.
+    /// The block commits carried by the in-flight namenode request.
     commits_in_flight: Vec<BlockCommit>,
     /// The in-flight namenode request.
     request: Option<Request>,
@@ -249,8 +250,8 @@ impl WritePipeline {
         self.blocks.values().filter(|block| block.is_unsent()).count()
     }
 
-    /// Returns the `Send` action for the first block that may be sent. A block that was allocated ahead waits for
-    /// earlier blocks, even while those have no pipeline.
+    /// Returns the `Send` action for the first block that may be sent. A block that was allocated in advance is not
+    /// sent before earlier blocks, even while those have no pipeline.
     fn take_ready(&mut self, now: Uptime) -> Option<WriteAction> {
         let unsent = self.blocks.values_mut().filter(|block| block.is_unsent());
         unsent.take(self.limits.sending_max).find_map(|block| block.take_ready(now))
@@ -261,7 +262,8 @@ impl WritePipeline {
         self.blocks.get_mut(&index).filter(|block| block.is_streaming())
     }
 
-    /// Returns whether a block whose source had stalled has more to send, or is needed by a flush.
+    /// Returns whether a block whose pipeline was closed for lack of data needs a new pipeline: the block has more
+    /// bytes to send, or a flush is waiting for it.
     fn has_more(&self, index: u32, acknowledged: u64) -> bool {
         let last = index + 1 == self.started;
         index < self.whole || (last && self.filled > acknowledged) || self.flush_waits_for(index)
@@ -314,7 +316,7 @@ impl WritePipeline {
         Some(WriteAction::Complete { length, commits: std::mem::take(&mut self.commits) })
     }
 
-    /// Ends the in-flight request and returns its block, if that request was for block `index`.
+    /// If the in-flight namenode request is for block `index`, marks that request as finished and returns the block.
     fn answered(&mut self, index: u32) -> Option<&mut Block> {
         if self.request != Some(Request::Block(index)) {
             return None;
@@ -343,7 +345,8 @@ impl WritePipeline {
     fn none_left(&mut self) {
         let Some(Request::Block(index)) = self.request else { return };
         self.request = None;
-        // The refused request changed nothing, so its commits must be sent again, before any newer ones.
+        // The refused request changed nothing, so the block commits that it carried must be sent again, before any
+        // newer ones.
         let newer =
             std::mem::replace(&mut self.commits, std::mem::take(&mut self.commits_in_flight));
         self.commits.extend(newer);
@@ -398,7 +401,8 @@ impl WritePipeline {
         }
     }
 
-    /// Fails the write because neither the datanodes nor the source still have the start of block `index`.
+    /// Fails the write because the start of block `index` is lost: all its datanodes have failed, and the client no
+    /// longer has those bytes in memory.
     fn gone(&mut self, index: u32, kept_from: u64) {
         let Some(block) = self.blocks.get_mut(&index) else { return };
         let cause = format!(

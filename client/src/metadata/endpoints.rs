@@ -23,13 +23,14 @@ pub(super) struct Endpoint {
     pub(super) address: String,
     channels: Vec<Channel>,
     turn: AtomicUsize,
-    /// Whether a `Hello` handshake has confirmed this namenode as our leader since it last failed or redirected a call.
+    /// Whether a `Hello` handshake has confirmed this namenode as our leader. It is reset when the namenode fails or
+    /// redirects a call.
     pub(super) greeted: AtomicBool,
-    /// The epoch from the last handshake; 0 for a lone namenode.
+    /// The epoch (the id of one leadership) from the last `Hello` handshake; 0 for a lone namenode.
     pub(super) epoch: AtomicU64,
-    /// The membership version that this namenode last reported; 0 for a lone namenode.
+    /// The version of the group's member list that this namenode last reported; 0 for a lone namenode.
     pub(super) membership: AtomicU64,
-    /// The earliest time at which this endpoint may be polled again.
+    /// The earliest time at which this endpoint may be polled again in the search for a leader.
     pub(super) next_poll: Mutex<Option<Instant>>,
 }
 
@@ -63,7 +64,7 @@ pub(super) struct Endpoints {
 #[derive(Debug)]
 struct State {
     namenodes: Namenodes,
-    /// Has an entry for each address of `namenodes`.
+    /// The endpoint of each address that `namenodes` knows.
     endpoints: BTreeMap<String, Arc<Endpoint>>,
 }
 
@@ -94,7 +95,7 @@ impl Endpoints {
         Route { endpoint, addresses: endpoints.len(), is_group: namenodes.view().is_some() }
     }
 
-    /// Returns the endpoints worth polling.
+    /// Returns the endpoints to poll when looking for the leader.
     pub(super) fn candidates(&self) -> Vec<Arc<Endpoint>> {
         let State { namenodes, endpoints } = &*self.state.lock();
         namenodes.candidates().map(|address| Arc::clone(&endpoints[address])).collect()
@@ -104,7 +105,9 @@ impl Endpoints {
         read(&self.state.lock().namenodes)
     }
 
-    /// Applies an event. A view in it must have passed [`without_invalid_addresses`](Self::without_invalid_addresses).
+    /// Runs `event` on the known namenodes, then updates the endpoints to match. If `event` records a membership view
+    /// of the namenode group, pass that view through [`without_invalid_addresses`](Self::without_invalid_addresses)
+    /// first.
     pub(super) fn update<T>(&self, event: impl FnOnce(&mut Namenodes) -> T) -> T {
         let mut state = self.state.lock();
         let leader = state.namenodes.leader().map(str::to_owned);
@@ -118,7 +121,7 @@ impl Endpoints {
         result
     }
 
-    /// Clears each address in `view` that is not a valid endpoint address.
+    /// Clears each member address in the membership view `view` that is not a valid endpoint address.
     pub(super) fn without_invalid_addresses(&self, mut view: wire::GroupView) -> wire::GroupView {
         for member in &mut view.members {
             for address in [&mut member.address, &mut member.external_address] {

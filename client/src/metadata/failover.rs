@@ -1,7 +1,8 @@
 //! Finds a new leader while a call is slow or is waiting to be retried.
 //!
-//! A frozen or partitioned leader does not close its connections, and a slow one must not be abandoned. So a slow call
-//! keeps running while the known namenodes are polled with `Members`. All waiting calls share these polls.
+//! A frozen or partitioned leader does not close its connections, so it looks like a leader that is merely slow, which
+//! must not be abandoned. A slow call therefore keeps running while the known namenodes are polled with `Members`
+//! requests. All waiting calls share these polls.
 
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -63,8 +64,8 @@ impl Metadata {
         }
     }
 
-    /// Requests the group view of `endpoint` in the background, unless a request is in flight or was sent very
-    /// recently.
+    /// Asks `endpoint` in the background for its membership view of the namenode group. Does nothing if such a request
+    /// is in flight or was sent very recently.
     pub(super) fn poll(&self, endpoint: Arc<Endpoint>) {
         let now = Instant::now();
         let mut next_poll = endpoint.next_poll.lock();
@@ -80,8 +81,8 @@ impl Metadata {
         }));
     }
 
-    /// Requests the group view of `endpoint` and records it. Returns `None` if the namenode belongs to another cluster
-    /// or group.
+    /// Asks `endpoint` for its membership view of the namenode group, and records it. Returns `None` if the namenode
+    /// belongs to another cluster or group.
     pub(super) async fn request_view(
         &self,
         endpoint: &Endpoint,

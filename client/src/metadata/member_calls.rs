@@ -19,13 +19,14 @@ use super::{Endpoint, Metadata, method, within_deadline};
 use crate::engine::namenodes::{leader_of, member_at};
 use crate::error::{ClientError, NamenodeFailure};
 
-/// How long to wait for the leader's view once another member has responded.
+/// How long to wait for the leader's member list once another member has responded.
 const LEADER_WAIT: Duration = Duration::from_secs(1);
 /// The pause before retrying when no namenode responded.
 const SURVEY_PAUSE: Duration = Duration::from_millis(200);
 
 impl Metadata {
-    /// Returns the leader's view of the group, or the newest view of any member if no leader responds.
+    /// Returns the leader's membership view of the namenode group. If no leader responds, returns the newest view of
+    /// any member.
     pub(crate) fn members(
         &self,
         within: Duration,
@@ -54,7 +55,7 @@ impl Metadata {
         })
     }
 
-    /// Requests the view of each namenode once, including those that the responses name.
+    /// Asks each namenode once for its membership view, including namenodes that are first learned from those views.
     async fn survey(
         &self,
         within: Duration,
@@ -94,8 +95,8 @@ impl Metadata {
         }
     }
 
-    /// Returns one namenode's view of the group. A namenode whose release does not support groups is described as a
-    /// lone namenode.
+    /// Returns one namenode's membership view of its group. A namenode whose release does not support groups is
+    /// described as a lone namenode.
     async fn view_of(
         &self,
         endpoint: &Arc<Endpoint>,
@@ -131,14 +132,14 @@ impl Metadata {
         Box::pin(async move {
             let trace = self.new_trace();
             let mut retry = Retry::for_change(self, "handover", self.timeouts());
-            // The leader that received the first attempt whose outcome is unknown.
+            // Once an attempt ends with an unknown outcome, this is the address of the leader that received it.
             let mut former: Option<String> = None;
             loop {
                 let attempt = self.next_attempt(&mut retry, &trace).await?;
                 let leader =
                     self.endpoints.read(|known| Some(leader_of(known.view()?)?.address.clone()));
-                // If the leadership has moved since that attempt, name the new leader as the target, so that it does not
-                // move again.
+                // If an earlier attempt has already moved the leadership, name the new leader as the target, so that
+                // the retry does not move it again.
                 let moved =
                     leader.clone().filter(|new| former.as_ref().is_some_and(|old| old != new));
                 let to = moved.filter(|_| to.is_empty()).unwrap_or_else(|| to.to_owned());
@@ -165,8 +166,8 @@ impl Metadata {
             Ok(response) => return Ok(response),
             Err(error) => error,
         };
-        // The request has no id. After a lost response, "unknown address" may mean that the earlier attempt removed the
-        // member.
+        // This request has no id, so the retry cache does not cover it. After a lost response, an "unknown address"
+        // error may mean that the earlier attempt removed the member.
         let is_unknown = matches!(error.refusal(), Some(FsError::InvalidArgument { .. }));
         let member =
             member_at(&before, address).filter(|_| is_unknown && retry.is_outcome_unknown());
@@ -184,8 +185,8 @@ impl Metadata {
         })
     }
 
-    /// Returns the group view from a new handshake with the leader, which a quorum confirms. The view is empty for a
-    /// lone namenode.
+    /// Repeats the handshake with the leader, and returns its membership view, which a quorum has confirmed. The view
+    /// is empty for a lone namenode.
     fn confirmed_view<'a>(
         &'a self,
         trace: &'a TraceId,

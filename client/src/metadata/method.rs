@@ -27,7 +27,7 @@ impl<Q: Message, A: Message + Default> Method<Q, A> {
         Self {
             path,
             encode: |request| request.encode_to_vec().into(),
-            // tonic reports a malformed response with the same code.
+            // Use the status code `Internal`, as tonic does for a malformed response.
             decode: |bytes| A::decode(bytes).map_err(|error| Status::internal(error.to_string())),
         }
     }
@@ -103,7 +103,7 @@ macro_rules! methods {
                 Method::new(concat!("/doldam.v1.", stringify!($service), "/", stringify!($method)));
         )*)*
 
-        /// The service, method, request and response of each line.
+        /// The names of the service, method, request type and response type of each declared method.
         #[cfg(test)]
         const DECLARED: &[[&str; 4]] = &[$($(
             [stringify!($service), stringify!($method), stringify!($request), stringify!($response)],

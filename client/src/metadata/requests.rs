@@ -18,7 +18,7 @@ pub(super) struct RequestIds {
 #[derive(Debug)]
 struct State {
     client: ClientId,
-    /// The id of the process that generated `client`.
+    /// The id of the OS process that generated the client id. A different process id means that the process has forked.
     process: u32,
     next: u64,
     waiting: BTreeSet<u64>,

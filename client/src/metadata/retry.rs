@@ -129,7 +129,7 @@ pub(super) struct Retry<'a> {
     metadata: &'a Metadata,
     operation: &'static str,
     timeouts: Timeouts,
-    /// The timeout of each attempt, if it does not depend on the time that is left.
+    /// A fixed timeout for each attempt. With `None`, the timeout is derived from the time that the call has left.
     attempt_timeout: Option<Duration>,
     started: Uptime,
     backoff: Backoff,
@@ -204,8 +204,8 @@ impl<'a> Retry<'a> {
             return Err(self.final_error());
         }
         let route = self.metadata.endpoints.route();
-        // Divide the timeout, so that an unresponsive namenode leaves time for the others. In a group, polling finds
-        // the leader instead.
+        // Divide the remaining time among the untried addresses, so that an unresponsive namenode leaves time for the
+        // others. A namenode group does not need this, because polling finds its leader.
         let untried =
             if route.is_group { 1 } else { route.addresses.saturating_sub(self.tries).max(1) };
         let share = (left / untried as u32).min(self.metadata.config.attempt_timeout);
@@ -217,7 +217,8 @@ impl<'a> Retry<'a> {
         Ok(Attempt { endpoint: route.endpoint, within, poll_after })
     }
 
-    /// Pauses after a failure at `failed`, if a pause is due. Finding the leader at another address ends it early.
+    /// Pauses after a failed attempt at the address `failed`, if a pause is due. The pause ends early if the leader is
+    /// found at another address.
     async fn pause(&mut self, failed: &str) -> Result<(), ClientError> {
         let route = self.metadata.endpoints.route();
         let tries_max = match self.pace {
@@ -260,8 +261,8 @@ impl<'a> Retry<'a> {
         let verdict = judge(&endpoint.address, status);
         match &verdict {
             Verdict::Lost { .. } => self.is_outcome_unknown = self.is_change,
-            // Callers act on this refusal, so treat it as definite. An allocation is invisible to readers even if it
-            // was applied.
+            // Callers act on `NoDatanodes`, so treat it as definite even after a lost response. That is safe: a block
+            // that the lost attempt allocated is invisible to readers.
             Verdict::Later(FsError::NoDatanodes { .. }) => self.is_outcome_unknown = false,
             Verdict::Later(_) | Verdict::Redirect { .. } | Verdict::Final(_) => {}
         }
@@ -294,7 +295,9 @@ impl<'a> Retry<'a> {
         }
     }
 
-    /// Returns whether to try other addresses after a refused handshake. A learned address may belong to any server.
+    /// Returns whether to try other addresses after `endpoint` refused the handshake. That is right if it belongs to
+    /// another cluster, or if its address was learned rather than configured, because any server may be listening
+    /// there.
     fn may_skip(&self, endpoint: &Endpoint, error: &ClientError) -> bool {
         let is_foreign = matches!(error.refusal(), Some(FsError::WrongCluster { .. }));
         self.metadata.endpoints.read(|known| {
@@ -357,14 +360,15 @@ impl<'a> Retry<'a> {
         }
     }
 
-    /// Returns the final error of the call. A refusal implies that nothing was changed, so it is reported as
-    /// `Unreachable` instead while the outcome is unknown.
+    /// Returns the final error of the call. A refusal would imply that nothing was changed. So if an earlier attempt
+    /// may have applied the change, the error is `Unreachable` instead.
     fn final_error(&mut self) -> ClientError {
         let (leaderless, is_group) = self
             .metadata
             .endpoints
             .read(|known| (known.leaderless().map(str::to_owned), known.view().is_some()));
-        // The last attempt often hits a dead member or the timeout, which must not hide the lack of a quorum.
+        // If a member reported that there is no quorum, return that error. The last attempt often hits a dead member or
+        // the timeout, which would hide it.
         if let Some(address) = leaderless
             && matches!(self.refusal, None | Some(FsError::NotLeader { .. }))
         {
@@ -429,7 +433,7 @@ mod tests {
             // The outcome of a read-only call is never unknown.
             let read = Retry::new(&metadata, "stat", timeouts);
             assert_eq!(end(read, &[lost.clone(), refuse(&busy)]).refusal(), Some(&busy));
-            // A `NoDatanodes` response settles the outcome of the lost attempt.
+            // After a `NoDatanodes` response, the outcome of the lost attempt no longer counts as unknown.
             let nobody = FsError::NoDatanodes { path: "/a".into(), refusals: Vec::new() };
             let settled = end(change(), &[lost, refuse(&nobody), refuse(&busy)]);
             assert_eq!(settled.refusal(), Some(&busy));

@@ -32,8 +32,8 @@ pub(crate) struct Appended {
     pub(crate) status: FileStatus,
     /// The file offset at which the write continues.
     pub(crate) length: u64,
-    /// The number of bytes after `length` that must first be rewritten into a new block, because a snapshot still needs
-    /// their current block.
+    /// The number of existing bytes after `length` that must first be rewritten into a new block, because a snapshot
+    /// still needs the block that holds them.
     pub(crate) again: u64,
     /// The partial last block that the write continues: its new pipeline, and its current replicas.
     pub(crate) tail: Option<(OpenTail, LocatedBlock)>,

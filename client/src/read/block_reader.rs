@@ -28,7 +28,7 @@ pub(crate) struct BlockReader {
     block: Arc<LocatedBlock>,
     plan: ReadPlan,
     stream: Option<VerifiedStream>,
-    /// The group hashes of the last stream that finished.
+    /// The hashes of the 64 KiB groups that the last finished stream delivered.
     values: GroupValues,
     failed_over: bool,
     /// The offset in the block of the next byte to read.
@@ -44,7 +44,7 @@ impl BlockReader {
         range: Range<u64>,
     ) -> Result<Self, ClientError> {
         let block = file.block(index).await?;
-        let plan = ReadPlan::new(block.replicas.clone()); // Sorted when the first read starts.
+        let plan = ReadPlan::new(block.replicas.clone()); // Replicas are sorted when the first read starts.
         let block = Arc::new(block);
         file.note_block();
         let file = Arc::clone(file);
@@ -97,7 +97,8 @@ impl BlockReader {
         next
     }
 
-    /// Returns the hashes of the groups that begin in `start..position`, which must be the range that was just read.
+    /// Returns the hashes of the 64 KiB groups that begin in `start..position`, which must be the range that was just
+    /// read.
     pub(crate) fn group_values(&self, start: u64) -> &[ChainingValue] {
         let values = self.stream.as_ref().map_or(&self.values, VerifiedStream::values);
         let group = |offset: u64| offset.div_ceil(GROUP_BYTES) as usize;

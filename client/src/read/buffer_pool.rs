@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use bytes::BytesMut;
 
-/// The maximum number of pooled buffers. It exceeds the number held by a consumer that writes one piece while the next
+/// The maximum number of pooled buffers. It is more than a consumer needs to write one piece of data while the next
 /// ones arrive.
 const BUFFERS_MAX: usize = 6;
 

@@ -302,7 +302,7 @@ impl Fetch {
         }
         writer.drain().await?;
         if let Some((&chaining_value, rest)) = groups.split_first() {
-            // The digest of a single-block file is computed directly from the hashes of its groups.
+            // The digest of a single-block file is computed directly from the hashes of its 64 KiB groups.
             root_value = file_digest(Some(&BlockDigest { chaining_value, root_value }), rest);
         }
         Ok(BlockDigest { chaining_value: reader.chaining_value(), root_value })

@@ -35,7 +35,8 @@ pub(crate) struct OpenFile {
     pub(crate) trace: TraceId,
     path: FsPath,
     blocks: Mutex<BTreeMap<u32, LocatedBlock>>,
-    /// Whether some block was located after an append, so that its length and hash cover more bytes than at open time.
+    /// Whether any block's locations were fetched after an append. That block's length and hash then cover more bytes
+    /// than it had when the file was opened.
     grown: AtomicBool,
     /// Held while block locations are fetched, so that concurrent readers do not fetch the same page.
     fetching: tokio::sync::Mutex<()>,
@@ -111,8 +112,8 @@ impl OpenFile {
         let located =
             metadata.locate(&self.path, offset, max_blocks, expected, &self.trace).await?;
         let Located { status, blocks, cuts } = located;
-        // An append is harmless, because the bytes from open time are still there. After a truncation they may differ,
-        // even if the file has grown back to its old length.
+        // An append is harmless, because it leaves the bytes that existed when the file was opened unchanged. After a
+        // truncation they may differ, even if the file has grown back to its old length.
         let is_another = status.inode != self.status.inode || cuts != self.cuts;
         if is_another || status.length < self.status.length {
             return Err(FsError::FileChanged { path: self.path.to_string() }.into());

@@ -25,7 +25,8 @@ use crate::read::buffer_pool::BufferPool;
 use crate::read::byte_stream::ByteStream;
 use crate::read::open_file::OpenFile;
 
-/// Ranges at most this far apart are fetched together, because datanodes send whole groups anyway.
+/// Ranges at most this far apart are fetched together, because datanodes send whole 64 KiB groups (checksum chunks)
+/// anyway.
 const JOIN_GAP_BYTES: u64 = GROUP_BYTES;
 /// The maximum size of a merged range.
 const JOINED_BYTES_MAX: u64 = 8 << 20;
@@ -345,14 +346,14 @@ impl Stream {
     /// Returns the end offset of the first request to block `index`, which starts at `start`.
     fn request_end(&mut self, index: u32, start: u64) -> u64 {
         if matches!(&self.block, Some((at, _)) if *at == index) {
-            return 0; // Unused: the block is already being read.
+            return 0; // The caller ignores this, because the block is already being read.
         }
         let length = self.file.block_length(index);
         round_up(start + self.ahead.take(length - start), length)
     }
 }
 
-/// Rounds `end` up to a group boundary, at most `length`, so that no group is requested twice.
+/// Rounds `end` up to a 64 KiB group boundary, but not beyond `length`, so that no group is requested twice.
 fn round_up(end: u64, length: u64) -> u64 {
     end.next_multiple_of(GROUP_BYTES).min(length)
 }

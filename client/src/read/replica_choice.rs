@@ -41,7 +41,8 @@ impl ReplicaChoice {
         self.seen.lock().0.order(replicas, nearness, self.now());
     }
 
-    /// Returns how long to wait for this kind of piece before a hedged read, or `None` if hedged reads are disabled.
+    /// Returns how long to wait for the first or a later frame of data before a hedged read, or `None` if hedged reads
+    /// are disabled.
     pub(crate) fn late_after(&self, piece: Piece) -> Option<Duration> {
         self.seen.lock().1.delay(piece)
     }
@@ -71,7 +72,7 @@ impl ReplicaChoice {
         }
     }
 
-    /// Records how long a reader waited until any replica delivered a piece.
+    /// Records how long a reader waited until any replica delivered a piece (frame of data).
     pub(crate) fn waited(&self, piece: Piece, waited: Duration) {
         self.seen.lock().1.delivered(piece, waited);
     }

@@ -70,7 +70,7 @@ pub struct SecurityStatus {
     pub servers: Vec<Server>,
     /// The namenodes and live datanodes that have no certificate.
     pub unenrolled: Vec<String>,
-    /// The users that this leader has seen without credentials.
+    /// The users that have called the current leader without credentials.
     pub plain_callers: Vec<PlainCaller>,
 }
 
@@ -90,7 +90,7 @@ pub struct Server {
     pub expires_ms: Option<u64>,
     /// Whether the server is revoked.
     pub revoked: bool,
-    /// Whether the server has stored the cluster's current mode, CAs and keys.
+    /// Whether the server has stored the cluster's current security mode, CAs and keys.
     pub is_current: bool,
 }
 

@@ -71,7 +71,8 @@ fn open(
     })
 }
 
-/// Copies the remaining bytes of a truncated block into a new block, because a snapshot still needs the original.
+/// Copies the bytes that remain in a block after a truncation into a new block, because a snapshot still needs the
+/// original block.
 async fn rewrite_snapshot_tail(
     inner: &Arc<Inner>,
     path: FsPath,
@@ -88,7 +89,7 @@ async fn rewrite_snapshot_tail(
         let bytes = file.read_at(at, length).await?;
         at += bytes.len() as u64;
         if writer.write_all(&bytes).await.is_err() {
-            break; // Closing the file returns the error.
+            break; // The error is returned later, when the file is closed.
         }
     }
     Ok(())

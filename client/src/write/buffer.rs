@@ -32,8 +32,8 @@ struct State {
     started: u32,
     whole: u32,
     length: Option<u64>,
-    /// The length and sync flag of the flush that the application is waiting for. `flushed` is the last completed
-    /// flush.
+    /// `wanted` is the flush that the application is waiting for, and `flushed` the last completed one. Each is a file
+    /// length and whether the bytes are synced.
     wanted: Option<(u64, bool)>,
     flushed: Option<(u64, bool)>,
     waiting: Option<Waker>,
@@ -135,11 +135,11 @@ impl WriteBuffer {
         self.release_piece_if_needed();
     }
 
-    /// Releases one acknowledged piece, if that is the only way to free memory.
+    /// Frees memory by releasing one acknowledged piece of an unfinished block, if there is no other way.
     ///
-    /// A complete block frees all its memory when it finishes, and until then can be resent even if all its datanodes
-    /// fail, so it is better to wait for it. Only a block that exceeds the memory limit must release its start. Once it
-    /// has, releasing more of it costs nothing.
+    /// It is better to wait for a fully written block to finish: that frees all its memory, and until then the block
+    /// can be resent even if all its datanodes fail. So only a block that exceeds the memory limit by itself releases
+    /// its first pieces. Such a block can no longer be resent, so releasing more of it costs nothing.
     fn release_piece_if_needed(&self) {
         let state = self.state.lock();
         let filling = |index: u32| index >= state.whole && state.blocks.len() == 1;

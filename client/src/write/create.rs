@@ -24,8 +24,8 @@ pub struct WriteOptions {
     pub overwrite: bool,
     /// Whether to create missing parent directories. Default false.
     pub parents: bool,
-    /// The permission bits. `None` means 0666 minus the client's [`umask`](crate::ClientConfig::umask), and minus any
-    /// group and other bits that a replaced file lacks.
+    /// The permission bits. `None` means 0666 minus the client's [`umask`](crate::ClientConfig::umask). If a file is
+    /// replaced, `None` also gives the group and others no permission that they lacked on that file.
     pub permissions: Option<Permissions>,
     /// Whether other clients may write the same path concurrently, in which case the last one to close wins. Default
     /// false: a second writer is refused.
@@ -37,8 +37,8 @@ pub struct WriteOptions {
 }
 
 impl WriteOptions {
-    /// Returns the name of the replaced file whose permissions limit those of a new file at `path`, or an empty string
-    /// if there is none.
+    /// Returns the name of the file that a new file at `path` would overwrite, if the old file's permissions must limit
+    /// the new one's. Otherwise returns an empty string.
     pub(crate) fn replaced_name<'a>(&self, path: &'a doldam_proto::path::FsPath) -> &'a str {
         path.name().filter(|_| self.overwrite && self.permissions.is_none()).unwrap_or_default()
     }
@@ -115,8 +115,8 @@ impl CreateOptions {
         self
     }
 
-    /// Sets the permission bits. Defaults to 0666 minus the client's [`umask`](crate::ClientConfig::umask), and minus
-    /// any group and other bits that a replaced file lacks.
+    /// Sets the permission bits. Defaults to 0666 minus the client's [`umask`](crate::ClientConfig::umask). If a file
+    /// is replaced, the default also gives the group and others no permission that they lacked on that file.
     pub fn permissions(mut self, permissions: Permissions) -> Self {
         self.options.permissions = Some(permissions);
         self

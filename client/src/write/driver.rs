@@ -1,4 +1,4 @@
-//! Runs one write: takes actions from the engine, performs them, and reports the results to it.
+//! Runs one write: takes actions from the write state machine, performs them, and reports the results to it.
 //!
 //! One task per block sends the data. Only the driver talks to the namenode.
 
@@ -45,7 +45,8 @@ const ROUND_PAUSE: (Duration, Duration) = (Duration::from_millis(200), Duration:
 
 /// The source of the blocks that the write driver sends.
 pub(crate) trait BlockProvider: Send + Sync {
-    /// Returns the source's progress as events for the state machine. Fails if the write must be aborted.
+    /// Returns how much data has become available, as events for the write state machine. Fails if the write must be
+    /// aborted.
     fn poll_events(&self) -> Result<Vec<WriteEvent>, ClientError>;
     /// Resolves when [`poll_events`](Self::poll_events) may have new events. Cancel-safe.
     fn changed(&self) -> BoxFuture<'_, ()>;
@@ -99,8 +100,8 @@ impl OpenWrite {
         Box::pin(async move {
             let trace = inner.metadata.new_trace();
             let lease = Lease::hold(&inner.metadata);
-            // With a minimum replication above 1, a possibly unresponsive datanode is better than a pipeline that is
-            // certainly too short.
+            // Exclude unresponsive datanodes only if one replica is enough. With a higher minimum replication, a
+            // possibly unresponsive datanode is better than a pipeline that is certainly too short.
             let may_exclude = allocate_first && inner.config.min_replication == 1;
             let excluded_from_writes =
                 if may_exclude { inner.choice.excluded_from_writes() } else { Vec::new() };
@@ -365,8 +366,8 @@ impl WriteDriver {
         }));
     }
 
-    /// Adds the datanodes that other writes of this client found unresponsive to `excluded`, unless there are no
-    /// alternatives.
+    /// Adds the datanodes that other writes of this client found unresponsive to `excluded`. Does nothing if the write
+    /// may need those datanodes: when it is already backing off, or requires more than one replica.
     fn exclude_unresponsive(&self, rounds: u32, excluded: &mut Vec<NodeId>, survivors: &[NodeId]) {
         if rounds == 0 && self.write.inner.config.min_replication == 1 {
             let excluded_from_writes = self.write.inner.choice.excluded_from_writes();
@@ -478,7 +479,8 @@ impl WriteDriver {
             return Err(bad_answer(format!("{path} has {} bytes, not {length}", status.length)));
         }
         match (status.digest, local) {
-            // `local` is `None` after an append, because the hashes of the earlier blocks are unknown.
+            // `local`, the digest that the client computed, is `None` after an append, because the hashes of the
+            // earlier blocks are unknown.
             (Some(cluster), Some(local)) if cluster != local => {
                 Err(ClientError::DigestMismatch { path, cluster, local })
             }

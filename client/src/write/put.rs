@@ -30,9 +30,10 @@ pub struct PutOptions {
     /// The number of blocks sent concurrently, 1 to 64. The next block always starts while the previous one is being
     /// synced. Default 2, which is a little faster than 1. Higher values only add contention.
     pub parallel: usize,
-    /// Whether the upload may leave a partial file, and resume from one. Default no. If it may, a file of more than one
-    /// block is written next to the target and renamed at the end. Ignored with [`shared`](WriteOptions::shared) or
-    /// [`replaces`](WriteOptions::replaces), which require writing the target directly.
+    /// Whether the upload may leave a partial file, and resume from one. Default `Never`. If it may, a file of more
+    /// than one block is written next to the target and renamed at the end. Ignored with
+    /// [`shared`](WriteOptions::shared) or [`replaces`](WriteOptions::replaces), which require writing the target
+    /// directly.
     pub resume: Resume,
     /// Called with the number of newly acknowledged bytes.
     pub progress: Option<Progress>,
@@ -137,7 +138,8 @@ struct FileBlockProvider {
     block_bytes: u64,
     /// For a resumable upload, tracks which finished blocks the namenode has recorded.
     kept: Option<ResumeProgress>,
-    /// Whether the blocks go to a partial file. The source is then verified later, before that file is renamed.
+    /// Whether the blocks go to a temporary partial file. In that case the local file is checked for changes later,
+    /// just before the partial file is renamed to the target.
     is_partial: bool,
 }
 
@@ -150,15 +152,16 @@ struct ResumeProgress {
     /// The length to make visible: the end of the first new block.
     visible_length: u64,
     is_visible: AtomicBool,
-    /// The number of blocks to send. `finished` counts the acknowledged ones, and `told` those that a flush has
-    /// reported to the namenode.
+    /// `blocks` is the number of blocks to send. `finished` counts the acknowledged ones, and `told` those that a flush
+    /// has reported to the namenode.
     blocks: u32,
     finished: AtomicU32,
     told: AtomicU32,
     /// The value of `finished` when the current flush was first requested. More blocks may finish while that flush is
     /// in flight.
     telling: AtomicU32,
-    /// Whether the last block has started, so that no further allocation will carry commits.
+    /// Whether the last block has started. No further block allocation will then report finished blocks to the
+    /// namenode, so flushes must.
     is_last_begun: AtomicBool,
 }
 
@@ -178,7 +181,8 @@ impl ResumeProgress {
         })
     }
 
-    /// Returns a flush request if one is needed to record progress. Completing the file records the remaining blocks.
+    /// Returns a flush request if one is needed to record the upload's progress on the namenode. Any blocks that no
+    /// flush reports are recorded when the file is completed.
     fn next(&self) -> Option<WriteEvent> {
         let finished = self.finished.load(Ordering::Acquire);
         let told = self.told.load(Ordering::Acquire);
@@ -195,8 +199,8 @@ impl ResumeProgress {
         self.told.store(self.telling.load(Ordering::Acquire), Ordering::Release);
     }
 
-    /// Returns whether the file may be completed. This waits for the first flush even if all blocks are finished,
-    /// because completion may fail too.
+    /// Returns whether the file may be completed: all blocks are finished, and the first flush is done. Without that
+    /// flush, a failed completion would leave nothing to resume.
     fn is_finished(&self) -> bool {
         self.finished.load(Ordering::Acquire) == self.blocks
             && self.is_visible.load(Ordering::Acquire)

@@ -38,8 +38,8 @@ pub(crate) enum Payload {
 /// The next part of a block to send, at most one frame.
 #[derive(Debug)]
 pub(crate) struct Next {
-    /// The data, starting at the group boundary at or before the position. It extends beyond the position, unless it
-    /// only signals the end of the block or a flush point there.
+    /// The data to send. It starts at the 64 KiB group boundary at or before the length already sent. It includes new
+    /// bytes, unless its only purpose is to signal a flush or the end of the block.
     pub(crate) payload: Payload,
     /// Whether this is the end of the block.
     pub(crate) last: bool,
@@ -80,8 +80,8 @@ impl BlockSource {
         }
     }
 
-    /// Returns the next data to send, given that the block has been sent up to `position`. The flush point `noted` is
-    /// not reported again. Cancel-safe.
+    /// Returns the next data to send, given that the block has been sent up to `position`. `noted` is the pending flush
+    /// that the caller already knows of, which is not reported again. Cancel-safe.
     ///
     /// A local file is read on the calling thread, because copying a frame from the page cache is faster than handing
     /// the read to another thread.
@@ -103,7 +103,7 @@ impl BlockSource {
         }
     }
 
-    /// Returns the partial group that ends at `length`: the bytes from the preceding group boundary to `length`.
+    /// Returns the partial 64 KiB group that ends at `length`: the bytes from the preceding group boundary to `length`.
     pub(crate) fn cut_group(&self, length: u64) -> Result<Bytes, SourceFailure> {
         match self {
             Self::File { file, start, .. } => {
@@ -116,7 +116,7 @@ impl BlockSource {
     }
 }
 
-/// Whether a local file may become longer while it is stored.
+/// Whether a local file may grow while it is being uploaded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Growth {
     Refused,
@@ -153,7 +153,8 @@ impl LocalFile {
             return Err(failed(what));
         }
         let (bytes, modified) = (metadata.len(), metadata.modified().ok());
-        // The size is read again, because an ordinary empty file may just have been written to.
+        // Reject files that have content but report a size of 0, as in `/proc`. The size is read a second time, because
+        // an ordinary empty file may just have been written to.
         if bytes == 0
             && file.read_at(&mut [0], 0).map_err(failed)? > 0
             && file.metadata().map_err(failed)?.len() == 0

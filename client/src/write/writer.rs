@@ -246,7 +246,7 @@ impl FileWriter {
         }
     }
 
-    /// Accepts as many of `bytes` as fit in the current piece, and returns that count.
+    /// Accepts as many of `bytes` as fit in the frame-sized buffer that is being filled, and returns that count.
     fn poll_take(
         &mut self,
         context: &mut Context<'_>,
@@ -273,8 +273,8 @@ impl FileWriter {
         Poll::Ready(Ok(taken))
     }
 
-    /// Ends the last block at the write's starting offset although nothing was written, which truncates the bytes after
-    /// it.
+    /// Marks the last block as ending where this write started, although nothing was written. A truncate uses this to
+    /// drop the bytes after that point.
     pub(crate) fn cut(&mut self) {
         self.filling.cut();
     }

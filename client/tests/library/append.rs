@@ -7,7 +7,7 @@ use tokio::io::AsyncWriteExt;
 use crate::fakes::namenode::Call;
 use crate::fakes::{Answer, BLOCK, FakeCluster, Fault, b3sum, bytes};
 
-/// File lengths at and around group and block boundaries.
+/// File lengths at and around the boundaries of 64 KiB groups and of blocks.
 const LENGTHS: [usize; 9] = [0, 1, 65_535, 65_536, 65_537, 131_071, 131_072, 131_073, 300_000];
 
 async fn content_of(client: &Client, path: &str) -> Vec<u8> {
@@ -48,7 +48,8 @@ async fn an_append_reads_one_group_and_sends_nothing_that_is_there() {
     let before = (3 << 20) + 70_000;
     cluster.add_file("/f", &content[..before], 4 << 20, &[1, 2]);
     let mut file = client.append("/f").open().await.unwrap();
-    // Two reads: one for the group hashes, and one for the bytes of the last group.
+    // Opening the append takes two reads: one for the hashes of the 64 KiB groups, and one for the bytes of the last
+    // group.
     assert_eq!(cluster.datanode(1).requests(), (0, 2));
     file.write_all(&content[before..]).await.unwrap();
     file.flush().await.unwrap();

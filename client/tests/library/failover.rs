@@ -14,7 +14,7 @@ const ELECTION: Duration = Duration::from_secs(2);
 /// The maximum delay that the client may add to an election.
 const DETECTION: Duration = Duration::from_millis(200);
 
-/// Freezes the first member, and runs `operation` while the third is elected.
+/// Freezes the first member of the namenode group, and runs `operation` while the third is elected as the leader.
 async fn across_a_freeze<T>(group: &FakeGroup, operation: impl Future<Output = T>) -> T {
     group.script().frozen.insert(1);
     let started = Instant::now();
@@ -103,7 +103,7 @@ async fn a_namenode_of_another_cluster_is_skipped() {
     let group = FakeGroup::start().await;
     let client = group.client(&["n1:1"]).await;
     group.script().foreign.insert(2);
-    // The redirect leads to the foreign namenode.
+    // Member 1 now redirects to member 2, whose address is served by a namenode of another cluster.
     group.script().elect(2);
     let (created, ()) = tokio::join!(client.mkdir("/d", false), async {
         sleep(ELECTION).await;
@@ -122,7 +122,7 @@ async fn another_cluster_is_reported_if_our_lone_namenode_stays_down() {
     group.script().foreign.insert(2);
     let client = group.client(&["n1:1", "n2:1"]).await;
     group.script().frozen.insert(1);
-    // Our namenode may have applied the change, and the foreign one cannot report the outcome.
+    // Our namenode may have applied the change, and the namenode of the other cluster cannot report the outcome.
     let open = client.mkdir("/d", false).await.unwrap_err();
     assert!(matches!(open, ClientError::Unreachable { operation: "mkdir", .. }), "{open:?}");
     let error = client.stat("/d").await.unwrap_err();

@@ -197,8 +197,8 @@ async fn where_all_nodes_are_slow_hedges_end_and_reads_go_on() {
     assert_eq!(hedges(&file.verification()), (32, 0), "what was saved up, and not one more");
     let requests: usize = (1..=3).map(|id| cluster.datanode(id).requests().1).sum();
     assert_eq!(requests, 132);
-    // All three datanodes fail once and are penalized. The next request is then awaited, because no other datanode is
-    // better.
+    // All three datanodes fail once and are penalized. The client then waits for the fourth request instead of
+    // abandoning it, because no other datanode is better.
     for id in 1..=3 {
         cluster.datanode(id).next_fails(Fault::Reset { frame: 0 });
     }
@@ -294,7 +294,8 @@ fn fault() -> impl Strategy<Value = Option<Fault>> {
         1 => (0_usize..5).prop_map(|frame| Some(Fault::Reset { frame })),
         1 => (0_usize..5).prop_map(|frame| Some(Fault::FlipByte { frame })),
         1 => Just(Some(Fault::RepeatFrame)),
-        // Not at frame 0: the connection would return to the pool and be counted in addition to those in use.
+        // Do not fail at frame 0, because the connection would return to the pool and inflate the count of open
+        // connections.
         1 => (1_usize..4)
             .prop_map(|frame| Some(Fault::Fail { frame, code: Code::Busy, node: 0 })),
     ]
@@ -334,7 +335,8 @@ async fn reads_right_or_says_why(faults: &[Vec<Option<Fault>>], frozen: Option<u
         }
     }
     let requests: usize = (1..=3).map(|id| cluster.datanode(id).requests().1).sum();
-    // Each of four pieces may give two datanodes another turn, and there are two rounds over three datanodes.
+    // Each of the block's four frames may cause two more requests, one to each datanode of a hedged read. In addition,
+    // each of the three datanodes is tried twice.
     assert!(requests <= 4 * 2 + 2 * 3 + 1, "{requests} requests for one block");
     assert!(cluster.net().to_datanodes().1 <= 2, "more than two at a time");
 }

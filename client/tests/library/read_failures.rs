@@ -68,8 +68,8 @@ async fn a_datanode_that_says_its_replica_is_bad_or_gone_is_reported_and_one_tha
             assert_eq!(survives(Fault::Fail { frame, code, node: 0 }).await.1, [1], "{code:?}");
         }
     }
-    // These are not reported. A different generation stamp only means that the replica is newer than the reader's
-    // locations.
+    // These failures are not reported as bad replicas. A different generation stamp only means that the replica is
+    // newer than the block locations that the reader has.
     for code in [Code::Stopping, Code::Disk, Code::StaleGeneration] {
         assert_eq!(survives(Fault::Fail { frame: 0, code, node: 0 }).await.1, [0; 0], "{code:?}");
     }
@@ -162,7 +162,7 @@ async fn a_block_that_nobody_can_send_names_every_node_with_its_cause() {
     assert_eq!(error.kind(), ErrorKind::Unavailable);
     assert!(error.to_string().contains("Connection refused"), "{error}");
     assert!(error.next_step().unwrap().contains("doldam fsck /f"));
-    // The locations were fetched on open, and again after each of the two rounds.
+    // The locations were fetched on open, and again after each of the two passes over the replicas.
     let located = cluster.namenode.call_names().into_iter().filter(|name| *name == "locate");
     assert_eq!(located.count(), 3);
     // The same read can succeed later.

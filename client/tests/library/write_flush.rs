@@ -34,7 +34,8 @@ async fn what_is_flushed_is_seen_and_nothing_more() {
     let content = bytes(1_000_000);
     let mut file = create(&client, 3).await;
     let mut written = 0;
-    // Flush inside a group, at and after a group boundary, at and after a block boundary, and across several blocks.
+    // Flush inside a 64 KiB group, at and after a group boundary, at and after a block boundary, and across several
+    // blocks.
     for length in [1, 10, 65_000, 65_536, 65_537, 131_072, 131_073, 500_000, 500_001, 1_000_000] {
         file.write_all(&content[written..length]).await.unwrap();
         written = length;
@@ -234,7 +235,7 @@ async fn a_reader_keeps_seeing_the_file_as_it_was_when_it_was_opened() {
     file.flush().await.unwrap();
     assert_eq!(&reader.read_at(60_000, 100_000).await.unwrap()[..], &content[60_000..70_000]);
     file.close().await.unwrap();
-    // The reader keeps its original view even if it has to fetch the block's locations again.
+    // The reader still sees the file as it was when opened, even if it has to fetch the block's locations again.
     for node in [1, 2] {
         let fault = Fault::Fail { frame: 0, code: Code::StaleGeneration, node: 0 };
         cluster.datanode(node).next_fails(fault);

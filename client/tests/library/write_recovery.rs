@@ -154,7 +154,8 @@ async fn a_node_that_holds_the_others_up_is_left_out_unless_that_is_switched_off
         let cluster = FakeCluster::start(4).await;
         let config = ClientConfig { slow_node_factor, slow_node_after: Duration::ZERO, ..config() };
         let client = cluster.client_with(config).await;
-        // More than the write window, so that the slow timings arrive before the whole block is sent.
+        // Write more than the write window, so that the report of the slow datanode arrives before the whole block is
+        // sent.
         let content = bytes(16 << 20);
         cluster.datanode(1).next_fails(Fault::SlowWrite { node: 3 });
         let mut file = client.create("/f").block_bytes(16 << 20).open().await.unwrap();

@@ -50,7 +50,7 @@ const FULL: u64 = 2001;
 const FULL_TWIN: u64 = 2002;
 /// A clone of `HELD`, with the same bytes.
 const HELD_TWIN: u64 = 2003;
-/// The size of a write-ahead log segment, which fits two records.
+/// The size of a write-ahead log segment. It has space for two records.
 const SEGMENT_BYTES: u64 = 4 << 10;
 
 /// The guarantees that must still hold after the fault.
@@ -433,8 +433,8 @@ fn assert_accounted(store: &BlockStore, root: &Path, when: &str) {
     assert_eq!(left, BTreeSet::new(), "{when}: files that belong to nothing");
 }
 
-/// Restarts the store on the remaining files and checks the guarantees. It does so twice, because start-up itself must
-/// not break any.
+/// Restarts the store on the remaining files and checks the durability guarantees in `promises`. It does so twice,
+/// because start-up itself must not break any.
 fn check_after_start(root: &Path, promises: &Guarantees, process_only: bool, when: &str) {
     let mut before = None;
     for _ in 0..2 {
@@ -462,7 +462,8 @@ fn check_after_start(root: &Path, promises: &Guarantees, process_only: bool, whe
     }
 }
 
-/// Checks that an open block that was appended to a durable replica still starts with all of that replica's bytes.
+/// Checks that if an append to a durable replica left an open block, that block still starts with all of the replica's
+/// bytes.
 fn assert_open_is_not_less(store: &BlockStore, promises: &Guarantees, when: &str) {
     let state = store.state();
     for (key, file) in state.open.without_writer() {
@@ -519,7 +520,8 @@ fn check_going_on(world: &World, errno: i32, when: &str) {
     assert!(!failed[1] && (errno != ENOSPC || !failed[0]), "{when}: {failed:?}");
     // The datanode still accepts new blocks, using the other data directory if necessary.
     let next = key(77);
-    // This block is too large for the write-ahead log, whose replay would restore it after the deletion below.
+    // Use a block that is too large for the write-ahead log. Otherwise, replaying the log would restore it after the
+    // deletion below.
     try_store_block(store, next, &content(77), true)
         .unwrap_or_else(|cause| panic!("{when}: {cause}"));
     let taken = store.state().inventory.get(next).unwrap();

@@ -62,8 +62,8 @@ impl KnownDirectories {
         known
     }
 
-    /// Returns the reason not to use the directory if its disk appears to be unmounted, and `None` otherwise. Writes
-    /// nothing.
+    /// Returns an error message if the directory's disk appears to be unmounted, so that the directory must not be
+    /// used. Otherwise returns `None`. Writes nothing.
     pub(super) fn why_missing(
         &self,
         disk: &dyn Disk,
@@ -73,7 +73,8 @@ impl KnownDirectories {
         let was_used = self.paths.contains(&absolute(layout.root()));
         match read_identity(disk, layout) {
             Ok(None) => {}
-            // Mount points are often made inaccessible, so that nothing is written to them by mistake.
+            // An inaccessible directory counts as unmounted too. Mount points are often made inaccessible, so that
+            // nothing is written to them by mistake.
             Err(FolderError::Io { source, .. }) if was_used => {
                 return Some(format!(
                     "cannot read the directory: {source}; check its disk and owner"

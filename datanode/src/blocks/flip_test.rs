@@ -52,8 +52,8 @@ fn every_flipped_bit_of_a_small_block_and_its_sidecar_is_found() {
     assert_found(700, |_, _| (0..8).collect());
 }
 
-/// Uses two groups, so that the hash tree has an inner node. Flips every bit of the sidecar, and one bit in each byte
-/// of the block.
+/// Uses a block of two 64 KiB groups, so that the hash tree has an inner node. Flips every bit of the sidecar, and one
+/// bit in each byte of the block.
 #[test]
 fn a_flipped_bit_in_every_byte_of_a_block_of_two_groups_is_found() {
     let is_side = |path: &Path| path.extension().is_some_and(|end| end == "side");

@@ -1,9 +1,9 @@
 //! Checks quarantined replicas again, and returns to service those that the namenode confirms.
 //!
-//! A replica may be quarantined without being damaged: after a transient read error, or because the namenode's hash
-//! was wrong. [`recheck`](BlockStore::recheck) verifies it against its own sidecar and reports its hash. Only the
-//! namenode can tell whether that is the block's hash, so the replica stays in quarantine until a command to verify it
-//! passes ([`reinstate`](BlockStore::reinstate)).
+//! A replica may be quarantined without being damaged: after a transient read error, or because the namenode's hash was
+//! wrong. [`recheck`](BlockStore::recheck) verifies it against its own sidecar and reports its hash. Only the namenode
+//! can tell whether that is the block's hash. So the replica stays in quarantine until the namenode sends a verify
+//! command and the replica passes it ([`reinstate`](BlockStore::reinstate)).
 //!
 //! A replica that was never synced stays in quarantine: its bytes may exist only in the page cache.
 
@@ -71,7 +71,8 @@ impl BlockStore {
         let _claim = Claim::held(Arc::clone(self), key);
         let Some(replica) = self.in_quarantine(key) else { return Ok(()) };
         let Ok(value) = self.verify_quarantined(key, replica, Some(expected)) else {
-            // Omit the hash from the report. Otherwise the namenode would send the same verify command again.
+            // Forget the hash from the earlier recheck, so that the report omits it. Otherwise the namenode would send
+            // the same verify command again.
             if let Some(hash) = self.state().rechecked.get_mut(&key) {
                 hash.take_if(|hash| *hash == expected.value);
             }
@@ -83,8 +84,8 @@ impl BlockStore {
             return Ok(());
         }
         self.move_back(key, replica)?;
-        // A concurrent deletion has removed the replica from the inventory. Move the files back, because the deletion
-        // looks only in `quarantine/`.
+        // If this fails, a concurrent deletion has removed the replica from the inventory. Move the files back, because
+        // the deletion looks only in `quarantine/`.
         if !self.state().inventory.set_state(key, ReplicaState::Final) {
             let name = ReplicaName::whole(key, replica.length);
             return move_files(
@@ -124,8 +125,8 @@ impl BlockStore {
         Ok(hash)
     }
 
-    /// Moves the files to `blocks/` durably. A crash in between leaves one of them in `quarantine/`, and start-up then
-    /// quarantines both.
+    /// Durably moves a replica's data file and sidecar from `quarantine/` to `blocks/`. A crash between the two moves
+    /// leaves one file in `quarantine/`, and start-up then quarantines both.
     fn move_back(&self, key: ReplicaKey, replica: Replica) -> Result<(), StoreError> {
         let (volume, name) = (self.volume(replica.volume), ReplicaName::whole(key, replica.length));
         let sync = |path: std::path::PathBuf| {

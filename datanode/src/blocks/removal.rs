@@ -131,8 +131,8 @@ impl BlockStore {
             };
             let withdrawn = state.inventory.is_withdrawn(key);
             state.inventory.remove(key);
-            // Claim the replica, so that it cannot be written again while its files are deleted. If a new copy is
-            // already being written, the old one is in quarantine.
+            // Claim the replica, so that it cannot be written again while its files are deleted. The claim fails if a
+            // new copy is already being written. The old copy is then in quarantine.
             let claimed = state.open.take(key, Claimed::Taken).is_ok();
             (replica, withdrawn, claimed.then(|| Claim::held(Arc::clone(self), key)))
         };
@@ -146,8 +146,8 @@ impl BlockStore {
         // Wait for any concurrent move of the files into quarantine.
         let is_bad = replica.state == ReplicaState::Quarantined;
         let moving = is_bad.then(|| self.quarantining(replica.volume));
-        // A corrupt replica may still be in `blocks/` if moving it failed. Look there only with the claim, because
-        // otherwise those files may belong to a new copy.
+        // A corrupt replica may still be in `blocks/` if moving it to quarantine failed. Look there only while holding
+        // the claim on the replica, because otherwise those files may belong to a new copy.
         let places: &[Place] = match (replica.state, &claim) {
             (ReplicaState::Quarantined, None) => &[Place::Quarantine],
             (ReplicaState::Quarantined, Some(_)) => &[Place::Quarantine, Place::Blocks],
@@ -170,7 +170,7 @@ impl BlockStore {
                 Err(failure) => {
                     volume.note_error(&failure);
                     warn!(%failure, "cannot fully remove a deleted replica; the next start will retry");
-                    is_whole_in_trash = false; // The files in `trash/` tell the next start-up to finish the deletion.
+                    is_whole_in_trash = false; // Files left in `trash/` make the next start-up finish the deletion.
                 }
                 Ok(()) => {}
             }
@@ -217,8 +217,8 @@ impl BlockStore {
             let taken = state.open.take(key, Claimed::Taken);
             taken.map_err(|refusal| StoreError::refused(key, refusal))?;
             state.open.remove(key);
-            // Reject older generation stamps from here on. Writers with this same stamp should not return either, but
-            // nothing remains to record that.
+            // Reject older generation stamps from here on. A writer with this same stamp should be rejected too, but
+            // once the block is deleted there is no record that would allow that.
             state.fence(key);
             (file, Claim::held(Arc::clone(self), key))
         };

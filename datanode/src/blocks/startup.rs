@@ -230,7 +230,7 @@ fn list(
         found.insert(place);
         match entries.insert(place, entry) {
             None => {}
-            // The replica was deleted twice, and a power failure brought back both sidecars.
+            // Two sidecars in `trash/`: the replica was deleted twice, and a power failure brought both back.
             Some(other) if place == Place::Trash => remove(volume, place, &other),
             Some(_) => scan.unknown.push(path), // Only outside interference creates two files of the same kind.
         }
@@ -401,8 +401,9 @@ pub(crate) enum Duplicate {
 }
 
 /// Decides which copy to keep of a replica that was found in two data directories. A corrupt copy is deleted if the
-/// other is healthy, and a healthy copy only if the other passes verification. Duplicates arise when a data directory
-/// fails, its replicas are re-replicated, and it then works again.
+/// other is healthy. A healthy copy is deleted only if the other passes verification.
+///
+/// Duplicates arise when a data directory fails, its replicas are re-replicated, and the directory then works again.
 pub(crate) fn resolve_duplicate(
     first: &Replica,
     second: &Replica,

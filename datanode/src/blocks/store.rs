@@ -42,7 +42,7 @@ pub(crate) struct BlockStore {
     deferred_syncs: DeferredSyncs,
     copy_prefixes: PartialCopies,
     pending_reports: Arc<PendingReports>,
-    /// Notified whenever a claim on a block is released.
+    /// Notified whenever a claim (the exclusive right to write or delete a block) is released.
     released: Notify,
 }
 
@@ -54,10 +54,10 @@ pub(crate) struct State {
     pub(crate) open: OpenBlocks<Arc<OpenFile>, CancellationToken>,
     /// The open files of recently read replicas.
     pub(super) handle_cache: ReplicaHandleCache,
-    /// A history of the long reads that bypassed the page cache.
+    /// The recent long reads that bypassed the page cache. A read that repeats one of them fills the cache.
     pub(crate) read_history: ReadHistory,
-    /// Additional corrupt copies that start-up found in data directories other than the one in the replica's inventory
-    /// entry.
+    /// Further corrupt copies of a replica that start-up found. The inventory records only one copy, and these are in
+    /// other data directories.
     pub(crate) other_bad: BTreeMap<ReplicaKey, Vec<Replica>>,
     /// Quarantined replicas that were checked again, with the hash of those that are intact.
     pub(super) rechecked: BTreeMap<ReplicaKey, Option<ChainingValue>>,
@@ -131,7 +131,8 @@ impl BlockStore {
         &self.deferred_syncs
     }
 
-    /// Returns the prefixes that are kept from interrupted re-replications.
+    /// Returns the partly received blocks that are kept from interrupted re-replications, so that a retry can resume
+    /// them.
     pub(super) fn copy_prefixes(&self) -> &PartialCopies {
         &self.copy_prefixes
     }
@@ -276,13 +277,15 @@ impl BlockStore {
         Ok(Claim::held(Arc::clone(self), key))
     }
 
-    /// Returns a future that completes when any claim is released after the future is enabled. Cancel-safe.
+    /// Returns a future that completes when any claim on a block is released. Only releases after the future is enabled
+    /// count. Cancel-safe.
     pub(crate) fn released(&self) -> tokio::sync::futures::Notified<'_> {
         self.released.notified()
     }
 }
 
-/// Returns the timeout error that is reported for an unresponsive data directory instead of accessing it again.
+/// Returns the timeout error for an unresponsive data directory. Callers return it instead of accessing the directory
+/// again.
 pub(super) fn unresponsive_error(volume: &Volume) -> StoreError {
     StoreError::Disk {
         path: volume.layout().root().to_owned(),
@@ -333,7 +336,8 @@ pub(crate) struct Claim {
 }
 
 impl Claim {
-    /// Creates the guard for a key that the caller has already marked as claimed in the store's state.
+    /// Creates the guard that releases the claim on `key` when dropped. The caller must already have marked the replica
+    /// as claimed in the store's state.
     pub(super) fn held(store: Arc<BlockStore>, key: ReplicaKey) -> Self {
         Self { store, key }
     }

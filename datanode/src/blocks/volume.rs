@@ -223,7 +223,7 @@ impl Volume {
     ///
     /// Fails if the directory cannot be written.
     pub(crate) fn adopt(&self, identity: &FolderIdentity) -> Result<(), FolderError> {
-        // Create the subdirectories first, because a `VERSION` file implies that they exist.
+        // Create the subdirectories before the `VERSION` file, because that file implies that they exist.
         for folder in self.layout.folders() {
             self.disk
                 .create_dir_all(&folder)
@@ -297,7 +297,7 @@ impl Volume {
         Space { total: space.total, available }
     }
 
-    /// Returns the state that is used to choose a data directory for a new block.
+    /// Returns this data directory's state as a candidate for storing a new block.
     pub(crate) fn candidate(&self) -> Candidate {
         Candidate {
             volume: self.index,

@@ -1,8 +1,9 @@
 //! The grace period in which the namenode may delete the replicas of a failed data directory.
 //!
-//! The namenode compares block reports on every heartbeat, and deletes a withdrawn replica if a live good one exists
-//! elsewhere. It works in batches, so a large directory takes a while. If it deletes nothing during a minute of
-//! uninterrupted contact, the remaining replicas may be the last ones.
+//! Those replicas are withdrawn from block reports. The namenode compares block reports on every heartbeat, and deletes
+//! a withdrawn replica if a live good one exists elsewhere. It works in batches, so a large directory takes a while. If
+//! it deletes nothing during a minute of uninterrupted contact, the remaining replicas may be the last copies of their
+//! blocks.
 
 use std::time::Duration;
 
@@ -20,8 +21,8 @@ pub(crate) struct GracePeriod {
 }
 
 impl GracePeriod {
-    /// Updates the timer, given that `left` replicas remain, and returns whether the grace period is over. Losing the
-    /// namenode connection restarts the timer, because commands may have been lost.
+    /// Updates the timer, given that `left` replicas remain on the failed directory, and returns whether the grace
+    /// period is over. Losing the namenode connection restarts the timer, because commands may have been lost.
     pub(crate) fn is_over(&mut self, now: Uptime, connected: bool, left: u64) -> bool {
         if !connected {
             self.quiet = None;

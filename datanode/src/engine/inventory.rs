@@ -111,7 +111,8 @@ impl Inventory {
         replica.is_good() && !self.withdrawn.contains(&key)
     }
 
-    /// Adds a replica to the fingerprints, unless it is corrupt or withdrawn.
+    /// Adds a replica to the block report fingerprints (hashes of the replica set). Does nothing if the replica is
+    /// corrupt or on a failed data directory.
     fn add_to_fingerprints(&mut self, key: ReplicaKey, replica: &Replica) {
         if self.is_vouched_for(key, replica) {
             self.buckets[bucket_of(key.block) as usize].add(&replica.id(key));
@@ -119,7 +120,7 @@ impl Inventory {
         }
     }
 
-    /// Removes a replica from the fingerprints, if they include it.
+    /// Removes a replica from the block report fingerprints (hashes of the replica set), if they include it.
     fn remove_from_fingerprints(&mut self, key: ReplicaKey, replica: &Replica) {
         if self.is_vouched_for(key, replica) {
             self.buckets[bucket_of(key.block) as usize].remove(&replica.id(key));
@@ -172,12 +173,14 @@ impl Inventory {
         following.map(|(key, replica)| (*key, *replica)).collect()
     }
 
-    /// Returns the combined fingerprint of all replicas that are neither corrupt nor withdrawn.
+    /// Returns the fingerprint (set hash) of all replicas that belong in block reports: those that are neither corrupt
+    /// nor withdrawn.
     pub(crate) fn root(&self) -> Fingerprint {
         self.root
     }
 
-    /// Returns the fingerprint of each non-empty block report bucket, in bucket order.
+    /// Returns the fingerprint (set hash) of each non-empty block report bucket, in bucket order. A bucket is a subset
+    /// of the replicas, selected by block id.
     pub(crate) fn buckets(&self) -> impl Iterator<Item = (u32, Fingerprint)> + '_ {
         (0..).zip(self.buckets.iter().copied()).filter(|(_, hash)| !hash.is_empty())
     }

@@ -1,9 +1,9 @@
 //! Chooses the namenode to register with, and the addresses to watch.
 //!
-//! [`NamenodeChoice`] learns from the *views* that namenodes send: each lists the members, term and leader of the
-//! sender's high availability group. It follows one group at a time, because terms are comparable only within a group.
-//! An address is *live* while its `Watch` stream delivers views. Without a group, the configured addresses are tried in
-//! turn.
+//! [`NamenodeChoice`] learns from the *membership views* that namenodes send: each lists the members, term and leader
+//! of the sender's high availability group. It follows one group at a time, because terms are comparable only within a
+//! group. An address is *live* while its `Watch` stream delivers views. Without a group, the configured addresses are
+//! tried in turn.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -11,8 +11,8 @@ use doldam_proto::group::{MEMBERS_MAX, RETIRED_GROUPS_MAX};
 use doldam_proto::id::ClusterId;
 use doldam_proto::wire::{GroupView, Member, MemberRole};
 
-/// Maximum number of redirects that are followed without a pause in one term. Namenodes with outdated views can
-/// redirect in a circle.
+/// Maximum number of redirects that are followed without a pause in one term. Namenodes with outdated knowledge of the
+/// leader can redirect in a circle.
 const REDIRECTS_MAX: u32 = 2;
 
 /// Identifies a group of namenodes.
@@ -23,16 +23,16 @@ pub(crate) type GroupId = [u8; 16];
 pub(crate) enum Leave {
     /// A newer leader was elected, or a working address of the leader was found.
     NewLeader,
-    /// A recovery or a restore replaced the namenode's group.
+    /// A recovery or a restore from backup replaced the namenode group that this namenode belongs to.
     Retired,
 }
 
 /// The namenode that is believed to be the leader (the active namenode).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Leadership {
-    /// The best address of the leader.
+    /// The most preferred address at which the leader can be reached.
     pub(crate) address: String,
-    /// The leader's election term, or 0 for a standalone namenode that replaced a group.
+    /// The leader's election term, or 0 for a standalone namenode that replaced a namenode group.
     pub(crate) term: u64,
     group: Option<GroupId>,
     member: u64,
@@ -48,7 +48,8 @@ impl Leadership {
     }
 }
 
-/// The identity and role of the namenode at a live address, according to its latest group view.
+/// The identity and role of the namenode at an address that is responding, according to the latest membership view that
+/// it sent.
 #[derive(Debug)]
 struct Responder {
     cluster: ClusterId,
@@ -82,12 +83,13 @@ struct Target {
 #[derive(Debug)]
 pub(crate) struct NamenodeChoice {
     configured: Vec<String>,
-    /// Configured addresses that have neither sent a view nor failed yet.
+    /// Configured namenode addresses that have neither sent a membership view nor failed yet.
     unprobed: BTreeSet<String>,
     cluster: Option<ClusterId>,
     live: BTreeMap<String, Responder>,
     group: Option<Group>,
-    /// The address of the standalone namenode that replaced the followed group. It may not be a configured address.
+    /// The address of the standalone namenode that replaced the namenode group that this datanode followed. It need not
+    /// be a configured address.
     recovered: Option<String>,
     retired: VecDeque<(ClusterId, GroupId)>,
     target: Option<Target>,
@@ -119,7 +121,8 @@ impl NamenodeChoice {
         }
     }
 
-    /// Processes a group view received from `address`. Returns the leader if the view revealed a new leadership.
+    /// Processes a membership view of the namenode group, received from `address`. Returns the leader if the view
+    /// revealed a new leadership.
     pub(crate) fn observe(&mut self, address: &str, view: &GroupView) -> Option<Leadership> {
         let before = self.leadership();
         self.watch_failed(address);
@@ -189,7 +192,8 @@ impl NamenodeChoice {
             group.leader = leader.cloned();
         }
         group.term = view.term;
-        // A follower's view may be outdated. Only the leader's view may roll back an uncommitted membership change.
+        // A follower's member list may be outdated, so accept it only if its version is newer. The leader's list is
+        // always accepted, because it may roll back an uncommitted membership change.
         let from_leader = leader.is_some_and(|leader| leader.id == view.responder_id);
         if from_leader || view.version > group.version || group.members.is_empty() {
             group.version = view.version;
@@ -201,7 +205,8 @@ impl NamenodeChoice {
     pub(crate) fn watched(&self) -> Vec<String> {
         let mut wanted: Vec<&String> = self.configured.iter().chain(&self.recovered).collect();
         for member in self.members() {
-            // Keep watching addresses that are preferred to the working one, so that they are used once they respond.
+            // A member's addresses are preferred in the order configured, advertised, external. Watch each up to the
+            // first that works, so that a more preferred one is used once it responds.
             if !self.configured.iter().any(|address| self.reaches(address, member.id)) {
                 wanted.push(&member.address);
                 if !self.reaches(&member.address, member.id) {
@@ -214,7 +219,7 @@ impl NamenodeChoice {
     }
 
     /// Returns whether the first registration attempt may begin. Joining a cluster is permanent, so a new datanode with
-    /// several namenode addresses first finds out whether one of them belongs to a group.
+    /// several namenode addresses first finds out whether one of them belongs to a namenode group.
     pub(crate) fn is_ready(&self) -> bool {
         self.cluster.is_some()
             || self.group.is_some()
@@ -258,7 +263,8 @@ impl NamenodeChoice {
     }
 
     fn next_in_turn(&mut self) -> String {
-        // Prefer addresses that are sending views, because an attempt at a hung namenode blocks until its timeout.
+        // Prefer addresses whose `Watch` stream is delivering membership views, because an attempt at a hung namenode
+        // blocks until its timeout.
         let rank = |address: &String| match (&self.group, self.live.get(address)) {
             (None, _) => 0,
             (Some(group), Some(it)) if it.cluster == group.cluster => {
@@ -288,8 +294,8 @@ impl NamenodeChoice {
         self.adopt_term();
     }
 
-    /// Marks the current leader as already tried if the session has its epoch. This covers a session that began before
-    /// the leader's view arrived.
+    /// If the current session is with the known leader, as their equal epochs show, records that leader as already
+    /// tried. This covers a session that began before the leader's membership view arrived.
     fn adopt_term(&mut self) {
         let epoch = self.target.as_ref().and_then(|target| target.epoch);
         if let Some(leader) = self.leadership().filter(|leader| Some(leader.epoch) == epoch) {
@@ -333,7 +339,8 @@ impl NamenodeChoice {
         match (tried, target.epoch) {
             (Some(_), Some(_)) => false,
             (Some(_), None) => became_reachable && !at_leader,
-            // A redirect can arrive before the new leader's view, so the session may already belong to the new term.
+            // A redirect can arrive before the new leader's membership view, so the session may already be with the new
+            // leader.
             (None, Some(epoch)) => !at_leader || (leader.epoch != 0 && leader.epoch != epoch),
             (None, None) => !at_leader || self.tried.is_some(),
         }

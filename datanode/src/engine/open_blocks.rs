@@ -265,8 +265,8 @@ pub(crate) fn sources(mut held: Vec<Held>, generation: Generation, length: u64) 
     held
 }
 
-/// Returns whether the file of `source` may be written in place from offset `length`. Other copies of the block may be
-/// hard links to the same file, and none of their bytes may change.
+/// Returns whether the data file of `source` may be written in place from offset `length`. The other local copies of
+/// the block in `held` may be hard links to the same file, and none of their bytes may change.
 pub(crate) fn may_share_file(held: &[Held], source: Held, length: u64) -> bool {
     held.iter().all(|it| (*it == source && it.is_open) || (!it.is_open && it.length <= length))
 }

@@ -73,7 +73,7 @@ pub(crate) enum Action {
     Answer(Answer),
 }
 
-/// A class of commands that share a queue and a concurrency limit.
+/// A lane: a class of datanode commands that share a queue and a concurrency limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Lane {
     Copy,
@@ -89,8 +89,8 @@ impl Lane {
     const STARTED: [Self; 5] = [Self::Copy, Self::Drop, Self::Verify, Self::Recover, Self::Report];
 }
 
-/// Commands that have not started, indexed by lane and id, and by deadline. After a large deletion there are thousands,
-/// and they are added and removed one at a time.
+/// Commands that have not started, indexed by lane (command class) and id, and by deadline. The indexes are needed
+/// because a large deletion queues thousands, which are added and removed one at a time.
 #[derive(Debug, Default)]
 struct Waiting {
     orders: BTreeMap<(Lane, u64), (Order, Uptime)>,

@@ -60,8 +60,8 @@ struct Entry {
     sent_at: Option<Uptime>,
 }
 
-/// Replica events that the namenode may not have received. Messages are sent as fast as replicas are deleted, so the
-/// cost of one message must not depend on the number of events kept.
+/// Replica events that the namenode may not have received. During a large deletion, a message is sent for nearly every
+/// deleted replica. So the cost of building one message must not depend on the number of events kept.
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
     entries: BTreeMap<ReplicaKey, Entry>,

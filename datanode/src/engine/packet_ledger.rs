@@ -4,10 +4,11 @@
 //! lease recovery rely on the namenode, so a packet that may end a flush is acknowledged only after it has been
 //! reported to the namenode:
 //!
-//! - A short packet may end a flush. From the first short packet on, every packet waits for the report.
-//! - A full packet is acknowledged once another has followed it. If the client pauses instead, it waits for the report.
+//! - A short packet may end a flush. From the first short packet on, every packet waits until it has been reported.
+//! - A full packet is acknowledged once another has followed it. If the client pauses instead, the packet waits until
+//!   it has been reported.
 //! - A packet with the sync flag waits until the namenode knows that it is on stable storage.
-//! - The packet that fills or ends the block waits for the commit.
+//! - The packet that fills or ends the block waits until the namenode has committed the block.
 //!
 //! A *checkpoint* is a block length with its hash. It is reported once the whole pipeline has those bytes.
 
@@ -21,8 +22,8 @@ use super::receive::{Ack, ReceiveError};
 
 /// The data bytes in a full packet from the Java client with default settings.
 const FULL_PACKET_BYTES: usize = 63 << 10;
-/// Maximum number of unacknowledged packets, and of unreported checkpoints. The Java client keeps at most 80 packets in
-/// flight.
+/// Maximum number of unacknowledged packets, and of block lengths (checkpoints) that wait to be reported to the
+/// namenode. The Java client keeps at most 80 packets in flight.
 const WAITING_MAX: usize = 1024;
 
 /// The condition for acknowledging a packet, in addition to the whole pipeline having stored it.
@@ -54,7 +55,7 @@ pub(crate) struct Checkpoint {
 #[derive(Debug)]
 pub(crate) struct PacketLedger {
     block_bytes: u64,
-    /// The bytes of the block that have arrived or were resumed.
+    /// The length of the block so far, including bytes that existed before this write resumed it.
     length: u64,
     waiting: VecDeque<Waiting>,
     most_waiting: usize,
@@ -113,7 +114,8 @@ impl PacketLedger {
         self.length = self.length.max(end);
         self.has_ended = packet.last;
         self.full_packet_bytes = self.full_packet_bytes.max(packet.data_bytes);
-        // Hadoop 3.3 starts every block after the first with a packet of one chunk. Do not mistake it for a flush.
+        // Hadoop 3.3 starts every block after the first with a short packet of one checksum chunk. Do not mistake it
+        // for a flush.
         let is_opening =
             packet.offset == 0 && packet.sequence > 0 && packet.data_bytes == CHUNK_BYTES;
         if packet.sync && !packet.last {
@@ -153,12 +155,13 @@ impl PacketLedger {
         !self.waiting.is_empty()
     }
 
-    /// Returns whether the client's send window may be full: it has never had more packets in flight.
+    /// Returns whether the client's send window may be full, because it has at least as many packets in flight as ever
+    /// before.
     pub(crate) fn is_window_full(&self) -> bool {
         self.waiting.len() > 1 && self.waiting.len() >= self.most_waiting
     }
 
-    /// Returns whether the newest packet still needs a flush if the client sends nothing more.
+    /// Returns whether the newest packet must be treated as the end of an `hflush` if the client sends nothing more.
     pub(crate) fn awaits_silence(&self) -> bool {
         let covered = self.checkpoints.back().map_or(self.reported.received, |last| last.length);
         self.waiting
@@ -191,9 +194,9 @@ impl PacketLedger {
         self.sync_to.is_some()
     }
 
-    /// Records that the frame ending at `length` is about to be sent. If it needs a checkpoint (a length and hash to
-    /// report to the namenode), or one is `overdue`, calls `digest` to create it. Returns whether a checkpoint was
-    /// created.
+    /// Records that the frame ending at `length` is about to be sent. Creates a checkpoint (a length and hash to report
+    /// to the namenode) if the frame needs one or one is `overdue`. `digest` is called only in that case. Returns
+    /// whether a checkpoint was created.
     pub(crate) fn note_frame(
         &mut self,
         length: u64,
@@ -220,8 +223,8 @@ impl PacketLedger {
         self.stored.received
     }
 
-    /// Returns the next checkpoint to report to the namenode. It supersedes earlier ones, except that an unsynced
-    /// checkpoint cannot replace a synced one.
+    /// Returns the next checkpoint (block length and hash) to report to the namenode. Of those that the whole pipeline
+    /// has reached, it is the longest synced one or, if none is synced, the longest.
     pub(crate) fn next_report(&self) -> Option<Checkpoint> {
         let reached = |it: &&Checkpoint| {
             it.length <= if it.synced { self.stored.synced } else { self.stored.received }

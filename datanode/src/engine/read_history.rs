@@ -15,9 +15,10 @@ const READS_MAX: usize = 4096;
 pub(crate) struct ReadHistory(VecDeque<(BlockId, u64)>);
 
 impl ReadHistory {
-    /// Records a long uncached read, and returns whether it should fill the page cache, which is the case if it repeats
-    /// an earlier read. That entry is then removed: if the range is uncached again later, the kernel has evicted it as
-    /// unused.
+    /// Records a long uncached read. Returns true if it repeats an earlier read, and so should fill the page cache.
+    ///
+    /// The earlier read is then forgotten. If the range is later found uncached again, the kernel has evicted it as
+    /// unused, so it counts as a first read.
     pub(crate) fn admits(&mut self, block: BlockId, end: u64) -> bool {
         if let Some(index) = self.0.iter().rposition(|read| *read == (block, end)) {
             self.0.remove(index);

@@ -38,7 +38,7 @@ pub(crate) enum ReceiveError {
     /// The bytes of a checksum group do not match the group's hash.
     #[error("checksum mismatch at offset {offset}")]
     BadGroup {
-        /// The group's offset in the block.
+        /// The checksum group's offset in the block.
         offset: u64,
     },
     /// A partial checksum group was sent again, and its bytes differ from those received before.
@@ -116,7 +116,8 @@ impl BlockReceiver {
     /// Creates a receiver for a block that starts at `file_offset` in its file and has at most `length_max` bytes.
     ///
     /// # Errors
-    /// Fails if `file_offset` is not a multiple of the group size, or if the block's end would overflow.
+    /// Fails if `file_offset` is not a multiple of the 64 KiB checksum group size, or if the block's end would
+    /// overflow.
     pub(crate) fn new(
         file_offset: u64,
         length_max: u64,

@@ -125,8 +125,8 @@ fn standing(found: Found) -> StartupState {
     if data.quarantine && side.quarantine {
         return StartupState::Quarantined { damage: None };
     }
-    // No complete pair exists. If a file's counterpart is in `writing`, the replica was never acknowledged. If it is in
-    // `trash`, the replica was deleted on command.
+    // No directory has both the data file and the sidecar. If the missing file is in `writing`, the replica was never
+    // acknowledged. If it is in `trash`, the replica was deleted on command.
     let bad_copy = data.quarantine || side.quarantine;
     if data.blocks && side.writing && !data.writing && !bad_copy {
         let is_dropped = data.trash || side.trash;
@@ -235,7 +235,7 @@ mod tests {
     #[test]
     fn a_new_copy_beside_a_bad_one_survives_a_crash_at_any_point() {
         use Place::{Blocks, Quarantine, Trash, Writing};
-        // While the new copy is written, and between its two renames, the corrupt replica is kept.
+        // While the new copy is written, and between the two renames that finalize it, the corrupt replica is kept.
         assert_eq!(judge(&[Quarantine, Writing], &[Quarantine]), BAD);
         assert_eq!(judge(&[Quarantine, Writing], &[Quarantine, Writing]), BAD);
         let half = plan(Found {

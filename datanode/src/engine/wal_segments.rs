@@ -1,7 +1,7 @@
 //! Chooses the write-ahead log segment for the next record, and decides when a segment may be reused.
 //!
-//! A segment is filled from start to end. It is reused under a new epoch once every replica recorded in it is synced or
-//! deleted.
+//! A segment is filled from start to end. It is reused once every replica recorded in it is synced or deleted. Each
+//! reuse gets a new *epoch*, a number that distinguishes new records from leftover ones.
 
 use std::collections::BTreeSet;
 
@@ -21,8 +21,8 @@ struct Segment {
     end: u64,
     /// The replicas that have a record in this segment.
     keys: Vec<ReplicaKey>,
-    /// The number of records whose replicas are not in the inventory yet. The inventory cannot tell whether those
-    /// records are needed.
+    /// The number of records whose replicas are not in the inventory yet. These records must be kept, although their
+    /// replicas would look deleted.
     entering: usize,
     /// Set if a recorded replica could not be restored from the log or synced. The segment is then kept unchanged until
     /// the next startup.
@@ -48,7 +48,7 @@ pub(crate) struct Slot {
     pub(crate) segment: usize,
     /// The record's offset in the segment.
     pub(crate) offset: u64,
-    /// The segment's epoch.
+    /// The segment's epoch, which changes each time the segment is reused.
     pub(crate) epoch: u64,
     /// The record's sequence number across all segments.
     pub(crate) sequence: u64,
@@ -78,7 +78,8 @@ impl WalSegments {
         self.next_sequence = self.next_sequence.max(sequence + 1);
     }
 
-    /// Allocates an unused epoch for a new or reused segment.
+    /// Allocates an unused epoch for a new or reused segment. The epoch distinguishes the segment's new records from
+    /// leftover ones.
     pub(crate) fn take_epoch(&mut self) -> u64 {
         self.next_epoch += 1;
         self.next_epoch - 1
@@ -94,8 +95,9 @@ impl WalSegments {
         self.segments[segment].capacity > 0
     }
 
-    /// Reserves `bytes` for a record of `key` in the active segment or, if that is full, in the other. If `batch` names
-    /// the segment of a batch in progress, only that segment is tried. Returns `None` if the record does not fit.
+    /// Reserves `bytes` for a record of `key` in the active segment or, if that is full, in the other. `batch` is the
+    /// segment of the records that will be written together with this one, if any, and then only that segment is tried.
+    /// Returns `None` if the record does not fit.
     pub(crate) fn place(
         &mut self,
         key: ReplicaKey,
@@ -135,8 +137,8 @@ impl WalSegments {
         }
     }
 
-    /// Returns the replicas recorded in segments that are not stuck. Directly after startup, these are the replicas
-    /// that were restored from the log.
+    /// Returns the replicas recorded in all segments, except segments that are kept because a replica could not be
+    /// restored or synced. Directly after startup, these are the replicas that were restored from the log.
     pub(crate) fn sound(&self) -> BTreeSet<ReplicaKey> {
         let sound = self.segments.iter().filter(|segment| !segment.is_stuck);
         sound.flat_map(|segment| segment.keys.iter().copied()).collect()
@@ -154,8 +156,8 @@ impl WalSegments {
         self.segments.iter().any(|segment| segment.is_used(self.first))
     }
 
-    /// Releases the segments in which `needs` is false for every recorded replica, and returns each with a new epoch.
-    /// The caller must write a header with that epoch, and then call [`reset`](Self::reset).
+    /// Releases for reuse the segments in which `needs` is false for every recorded replica. Returns each segment's
+    /// index and new epoch. The caller must write a header with that epoch, and then call [`reset`](Self::reset).
     pub(crate) fn release(&mut self, needs: impl Fn(ReplicaKey) -> bool) -> Vec<(usize, u64)> {
         let first = self.first;
         let mut released = Vec::new();

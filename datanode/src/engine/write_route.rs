@@ -2,7 +2,8 @@
 //!
 //! Bulk writes run on another thread and normally use direct I/O. They suit only long runs of large, aligned frames. A
 //! small file, or a writer that flushes often, would wait for the disk on every frame. A switch from the page cache to
-//! direct I/O also costs a sync. So a run starts in the page cache, and any other frame ends it.
+//! direct I/O also costs a sync. So bulk writes begin only after a run of large frames has gone through the page cache,
+//! and any small or unaligned frame ends the run.
 
 /// Minimum size of a frame that qualifies for bulk writes, unless the router's `threshold` is smaller.
 pub(crate) const LARGE_FRAME_BYTES: u64 = 256 << 10;
@@ -25,8 +26,8 @@ pub(crate) struct WriteRouter {
 }
 
 impl WriteRouter {
-    /// Creates a router that switches to bulk writes after `threshold` consecutive bytes in large frames. `earlier`
-    /// bytes count towards the first such run.
+    /// Creates a router that switches to bulk writes after `threshold` consecutive bytes in large frames. The count
+    /// starts at `earlier`.
     pub(crate) fn new(threshold: u64, earlier: u64) -> Self {
         Self { threshold, run: earlier }
     }

@@ -70,7 +70,8 @@ impl SharedWrite {
         self.changed.notify_waiters();
     }
 
-    /// Passes the pipeline's progress to the ledger.
+    /// Passes the pipeline's acknowledgements to the packet ledger, which decides when the client's packets may be
+    /// acknowledged.
     pub(super) async fn follow(&self, tracker: &AckTracker) -> Infallible {
         while let Some(stored) = tracker.next_ack().await {
             self.update(|ledger| ledger.note_stored(stored));
@@ -145,7 +146,7 @@ impl SharedWrite {
                     .fetch_or(self.read(PacketLedger::has_waiting), Ordering::Relaxed);
                 false
             });
-            self.changed.notify_waiters(); // Wake the receiver: the ledger can accept more packets.
+            self.changed.notify_waiters(); // Wake the packet receiver, which may wait for space in the ledger.
             output.flush().await?;
             if is_done {
                 return Ok(());

@@ -1,7 +1,8 @@
 //! Collects a Hadoop writer's packets into the frames of a block stream.
 //!
-//! Packets do not align with groups. A frame is sent when it is full, and earlier only when the client waits for it, so
-//! that bulk writes stay aligned for direct I/O. A partial group is kept and sent again with the next frame.
+//! Packets do not align with Doldam's 64 KiB checksum groups. A frame is sent when it is full, and earlier only when
+//! the client waits for it, so that bulk writes stay aligned for direct I/O. A partial group is kept and sent again
+//! with the next frame.
 
 use std::future::pending;
 use std::pin::pin;
@@ -35,7 +36,8 @@ const GROUP: usize = GROUP_BYTES as usize;
 /// The space for the header and the hashes before a frame's payload.
 const LEAD_BYTES: usize = HEADER_BYTES + FRAME_PAYLOAD_BYTES / GROUP * VALUE_BYTES;
 const FRAME_BYTES: usize = LEAD_BYTES + FRAME_PAYLOAD_BYTES + VALUE_BYTES;
-/// The buffer size for one read from a client that sends full packets. A larger packet needs its own memory slot.
+/// The buffer size for one read from a client that sends full packets. A larger packet must first get its own memory
+/// slot (a permit to hold a large buffer).
 const INPUT_BYTES: usize = 192 << 10;
 /// If the client sends nothing for this long, its newest packet is treated as the end of an `hflush`.
 const SILENCE: Duration = Duration::from_millis(50);
@@ -46,7 +48,8 @@ const WINDOW_SILENCE: Duration = Duration::from_millis(1);
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
 /// The minimum timeout for a writer that sends nothing. Hadoop clients send a heartbeat every 30 seconds.
 pub(super) const CLIENT_SILENCE_MIN: Duration = Duration::from_secs(90);
-/// The number of attempts to get a memory slot. A Hadoop client does not retry a busy datanode: it would exclude it.
+/// The number of attempts to get a memory slot (a permit to hold a frame buffer). The datanode retries by itself,
+/// because a Hadoop client excludes a busy datanode instead of retrying.
 const SLOT_ATTEMPTS: usize = 15;
 
 /// Decodes the packet at the start of `input` and verifies its checksums. Returns its header and the header's length
@@ -67,7 +70,7 @@ pub(super) fn whole_packet(
     Ok(Ok((head, start)))
 }
 
-/// A frame that is being filled. Its payload starts at a group boundary of the block.
+/// A frame that is being filled. Its payload starts at a 64 KiB checksum group boundary of the block.
 struct Frame<'a> {
     buffer: FrameBuffer,
     /// Where the payload starts in `buffer`.
@@ -87,7 +90,7 @@ enum Idle {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Ending {
-    /// An ordinary frame. The packet ledger decides whether it is synced.
+    /// An ordinary frame, after which the block stays open. The packet ledger decides whether it is synced.
     Open,
     Sync,
     Last,
@@ -212,7 +215,8 @@ impl<'a> Framer<'a> {
             } else if has_groups && !node.streams.has_spare() {
                 return Idle::SendGroups;
             }
-            // Until the pipeline has stored the sent bytes, the client may just be waiting for acknowledgements.
+            // A pause does not indicate a flush until the pipeline has stored the sent bytes, because the client may
+            // just be waiting for acknowledgements.
             shared.until(|ledger| (ledger.stored() >= sent).then_some(())).await;
             if has_groups && shared.read(PacketLedger::is_window_full) {
                 sleep(WINDOW_SILENCE).await;
@@ -232,7 +236,8 @@ impl<'a> Framer<'a> {
         let waiting = async {
             tokio::select! {
                 biased;
-                // Checked first, so that the next datanode does not time out while a client only resends old bytes.
+                // Check the keep-alive first, so that the next datanode does not time out while a client only resends
+                // old bytes.
                 () = async {}, if keep_alive <= Instant::now() => Ok(Some(Idle::KeepAlive)),
                 filled = input.fill(wanted) => filled.map(|()| None),
                 due = due => Ok(Some(due)),
@@ -284,7 +289,8 @@ impl<'a> Framer<'a> {
             self.queue.during(pin!(shared.until(|ledger| ledger.has_room().then_some(())))).await?;
         }
         let (repeated, mut data) = data.split_at(shared.update(|ledger| ledger.accept(head))?);
-        // After a flush, a packet repeats the last partial chunk. After a recovery it may repeat stored groups.
+        // A packet may repeat earlier bytes: the last partial Hadoop chunk after a flush, or already stored data after
+        // a pipeline recovery. Check that those still buffered here are unchanged.
         let stored = self.frame_offset().saturating_sub(head.offset) as usize;
         let position = head.offset.saturating_sub(self.frame_offset()) as usize;
         if !self.unsent()[position..].starts_with(repeated.get(stored..).unwrap_or_default()) {

@@ -1,4 +1,5 @@
-//! Calls to the leader on behalf of a Hadoop client. They use the datanode's own connection, and follow a failover.
+//! Calls to the leading namenode on behalf of a Hadoop client. They use the datanode's own connection, and follow a
+//! failover.
 
 use std::time::Duration;
 

@@ -1,8 +1,10 @@
 //! Reads and block checksums for Hadoop clients.
 //!
-//! They cannot check BLAKE3, so this datanode verifies each group against the hash in the token, which comes from the
-//! namenode. Java requests the rest of a block and may then pause for minutes. A stalled read keeps only the rest of
-//! one packet: no slot, frame buffer or open replica.
+//! These clients cannot check BLAKE3 hashes. So this datanode verifies each 64 KiB checksum group against the block
+//! hash in the block token, which comes from the namenode.
+//!
+//! The Java client requests the rest of a block and may then pause for minutes. A stalled read therefore keeps only the
+//! rest of one packet, and releases its memory slot, frame buffer and open replica.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -72,7 +74,7 @@ struct Verifier {
 }
 
 impl Verifier {
-    /// Verifies the next groups, and returns where they are in the block.
+    /// Verifies the next 64 KiB checksum groups, and returns their byte range in the block.
     fn verify(&mut self, groups: &[u8]) -> Result<Range<u64>, Failure> {
         let start = self.offset;
         for group in groups.chunks(GROUP_BYTES as usize) {
@@ -131,7 +133,7 @@ impl<'a> Source<'a> {
 /// A read in progress.
 struct Reading {
     block: Expected,
-    /// The byte range that is not queued for sending yet. It starts at a chunk boundary.
+    /// The byte range that is not queued for sending yet. It starts at a boundary of Hadoop's checksum chunks.
     range: Range<u64>,
     with_checksums: bool,
     /// The next packet's sequence number. While it is 0, no response was sent, so a failure can be reported normally.
@@ -242,7 +244,7 @@ pub(super) async fn read(
     }
     node.metrics.request(Operation::Read, None);
     node.metrics.served(Operation::Read, node.seams.clock.now().saturating_sub(started));
-    // A client that wants to reuse the connection first sends its status.
+    // A client that wants to reuse the connection first sends a `ReadStatus` message.
     let is_reused = socket.input.await_more(node, admitted).await
         && socket
             .input
@@ -306,7 +308,8 @@ async fn compute(
     Ok(checksum.finish())
 }
 
-/// Ends a failed operation. Without `socket`, data was sent already, and closing the connection is the only signal.
+/// Ends a failed operation by sending an error on `socket`. `socket` is `None` if data was already sent, in which case
+/// the failure can be signalled only by closing the connection.
 async fn fail(
     node: &Node,
     socket: Option<&mut Socket>,

@@ -16,8 +16,8 @@ use crate::stream::failure::{Code, Failure};
 
 /// The minimum free buffer space for one socket read.
 const READ_BYTES: usize = 1 << 10;
-/// How long input is read and discarded after a failure. Otherwise the client's socket write would fail, and it would
-/// blame this datanode.
+/// How long input is read and discarded after a failure. If the connection were closed immediately, the client's socket
+/// write would fail, and the client would blame this datanode.
 const LINGER: Duration = Duration::from_secs(2);
 
 pub(super) struct Socket {

@@ -97,7 +97,8 @@ async fn run(
     let Setup { shared, checksum, pipeline } = set_up(node, request).await?;
     let is_closing = request.stage() == Stage::CloseRecovery;
     if is_closing {
-        // No packets follow. The response says that the block is committed.
+        // In a close recovery the client sends no packets, so simulate the last one. The response then tells the client
+        // that the block is committed.
         let last = PacketHead { offset: request.acknowledged, last: true, ..PacketHead::default() };
         shared.update(|ledger| ledger.accept(&last))?;
         if let Some(pipeline) = pipeline {
@@ -142,8 +143,8 @@ async fn set_up(node: &Arc<Node>, request: &wire::WriteBlock) -> Result<Setup, F
             ProtocolError::Invalid("the pipeline is not the one that the namenode chose").into()
         );
     }
-    // A replacement datanode is reported to the namenode only after it has synced the old bytes, which proves that it
-    // has them.
+    // Request a sync if there are bytes or replacement datanodes to report. A replacement is reported to the namenode
+    // only after it has synced the old bytes, which proves that it has them.
     if start.length > start.visible || (start.length > 0 && start.holders.len() < nodes.len()) {
         ledger.request_sync();
     }

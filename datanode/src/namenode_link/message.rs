@@ -44,8 +44,8 @@ pub(crate) fn compose(
         folders: volumes.iter().zip(node.store.volumes()).map(gauges).collect(),
     });
     trace!(sequence, replicas, events = bundle.events.len(), "heartbeat");
-    // Discard results from other epochs. Such commands can finish while disconnected, and the current namenode uses the
-    // same ids for other commands.
+    // Discard the results of commands from other namenode epochs. Such commands can finish while the datanode is
+    // disconnected, and the current namenode uses the same ids for other commands.
     let answers = bundle.answers.into_iter().filter(|answer| answer.epoch == registration.epoch);
     let mut message = wire::DatanodeMessage {
         node_id: registration.node.0,

@@ -25,8 +25,8 @@ use crate::node::Node;
 const OUTGOING_MAX: usize = 4;
 /// Maximum number of replica events, and of command results, in one heartbeat.
 const EVENTS_PER_MESSAGE: usize = 1000;
-/// How often corrupt replicas and abandoned open blocks are reported again. The namenode may have missed the report, or
-/// its reason to keep them may no longer apply.
+/// How often corrupt replicas and abandoned open blocks are reported again, so that the namenode can command their
+/// deletion. It may have missed the earlier report, or may still have needed the data at that time.
 const REREPORT_INTERVAL: Duration = Duration::from_mins(1);
 /// Timeout for opening the heartbeat stream, and for queueing a message on it.
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
@@ -89,7 +89,7 @@ impl Session<'_> {
                 message = orders.message() => match message {
                     Ok(Some(message)) => {
                         if self.hear(driver, message).await.is_err() {
-                            return End::Stopping; // The driver ends only when the server stops.
+                            return End::Stopping; // The command driver is gone, so the server is stopping.
                         }
                         continue;
                     }

@@ -1,4 +1,4 @@
-//! Keeps a `Watch` stream to each namenode, and passes the views to the [`NamenodeChoice`].
+//! Keeps a `Watch` stream to each namenode, and passes the membership views that it delivers to the [`NamenodeChoice`].
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -21,10 +21,10 @@ use tracing::{debug, info};
 use crate::engine::namenode_choice::NamenodeChoice;
 use crate::node::Node;
 
-/// Timeout for the next group view on a `Watch` stream. A namenode sends one at least once a second.
+/// Timeout for the next membership view on a `Watch` stream. A namenode sends one at least once a second.
 const VIEW_TIMEOUT: Duration = Duration::from_secs(3);
 const VIEW_BYTES_MAX: usize = 64 << 10;
-/// Pauses before a stream is reopened.
+/// The initial and maximum backoff before a `Watch` stream is reopened.
 const PAUSE_FIRST: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// The pause before retrying a namenode that does not implement `Watch`.

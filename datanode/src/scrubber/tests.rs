@@ -173,7 +173,7 @@ async fn while_a_client_is_served_a_replica_takes_four_times_as_long() {
     };
     assert_eq!(at(159).await, ScrubPosition::default());
     assert_eq!(at(161).await.last, Some(key(1)));
-    drop(client); // The long pause for the second replica has already started.
+    drop(client); // Too late to speed up the second replica: its long pause has already started.
     assert_eq!(at(359).await.passes, 0);
     assert_eq!(at(361).await.passes, 1);
     node.tasks.stop();

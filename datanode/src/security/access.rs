@@ -100,8 +100,8 @@ impl Node {
         }
     }
 
-    /// Checks the block token of each source range in `pieces`, for a request that was authorized with `relay`. Removes
-    /// the source datanodes that the tokens do not list.
+    /// Checks the block token of each source range in `pieces`, for a compose request whose own token is in `relay`.
+    /// Removes the source datanodes that the tokens do not list.
     pub(crate) async fn authorize_pieces(
         &self,
         relay: &Relay,
@@ -125,7 +125,8 @@ impl Node {
         Ok(allowed)
     }
 
-    /// Returns the connection pool, TLS or plain, for forwarding a request with `relay` to the datanode `next`.
+    /// Returns the connection pool for forwarding a request to the datanode `next`: TLS if `relay` has a block token,
+    /// and plain otherwise.
     pub(crate) fn pool_to(&self, next: NodeId, relay: &Relay) -> Result<ConnectionPool, Failure> {
         if relay.token.is_empty() {
             self.check_plain()?;

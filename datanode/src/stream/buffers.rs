@@ -97,8 +97,8 @@ pub(crate) enum FrameBuffer {
 }
 
 impl FrameBuffer {
-    /// Returns a range of `count` bytes in the buffer, placed so that the address `lead` bytes after its start is
-    /// aligned. Its content is arbitrary. The buffer has space to round `count` up to the alignment.
+    /// Returns a range of `count` bytes in the buffer, with arbitrary content. The range is placed so that the byte at
+    /// offset `lead` in it is aligned for direct I/O. The buffer has space to round `count` up to the alignment.
     pub(crate) fn aligned(&mut self, count: usize, lead: usize) -> Range<usize> {
         let needed = padded(count);
         if let Self::Heap(PooledBuffer { buffer, .. }) = self

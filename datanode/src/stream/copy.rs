@@ -43,7 +43,8 @@ pub(crate) async fn copy_replica(
     trace: &TraceId,
 ) -> Result<(), Failure> {
     let key = ReplicaKey { block: order.block, generation: order.generation };
-    // A copy needs no memory slot: `copies_max` bounds the copies, and they must not wait behind clients.
+    // A copy takes no memory slot (frame buffer permit): `copies_max` already bounds the copies, and they must not wait
+    // behind clients.
     let _stream = node.streams.enter();
     let _repair = node.repairs.send();
     let started = node.seams.clock.now();

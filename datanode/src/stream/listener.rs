@@ -32,9 +32,9 @@ use crate::node::Node;
 
 /// The pause after `accept` fails, for example for lack of file descriptors. An immediate retry would fail again.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// How long to wait for a peer's first byte before greeting it. Until then it may be a Hadoop client, which a greeting
-/// would confuse. Older Doldam clients probe a datanode by waiting three seconds for its greeting, without sending
-/// theirs.
+/// How long to wait for a peer's first byte before sending the handshake greeting anyway. The greeting is delayed
+/// because it would confuse a Hadoop client. The delay must be short, because older Doldam clients probe a datanode by
+/// sending nothing and waiting three seconds for its greeting.
 const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Shortest time between two warnings about the connection limit.
 const WARNING_INTERVAL: Duration = Duration::from_mins(1);
@@ -152,7 +152,8 @@ async fn start(
         (stream, None)
     };
     let mut connection = BlockConnection::greeted(stream, &peer, cluster, deadlines);
-    // A writer sends its handshake with its first frame, so a shorter timeout would close slow writers.
+    // Wait as long as for data. A writer sends its handshake with its first frame, so a shorter timeout would
+    // disconnect slow writers.
     let greeted = tokio::select! {
         biased;
         () = node.stopping.cancelled() => return,

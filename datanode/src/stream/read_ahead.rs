@@ -59,7 +59,7 @@ pub(crate) struct ReadAhead<'a> {
 }
 
 impl<'a> ReadAhead<'a> {
-    /// Reads `range`, which starts at a group boundary, in frames of `frame_bytes`.
+    /// Reads `range`, which starts at a 64 KiB checksum group boundary, in frames of `frame_bytes`.
     pub(crate) fn new(
         node: &'a Node,
         readable: Readable,
@@ -110,7 +110,8 @@ impl<'a> ReadAhead<'a> {
                 }
             }
             self.buffer = FrameBuffer::default();
-            // Read this frame through the page cache, because the failed attempt has already started loading it.
+            // The frame was not in the page cache, but that attempt has started loading it. So read this frame through
+            // the cache, even if later ones bypass it.
             self.start_job(1);
             if self.caching == Caching::IfRepeated {
                 self.caching = self.choose_caching();

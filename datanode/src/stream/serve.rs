@@ -50,7 +50,7 @@ impl<'a> Peer<'a> {
     }
 
     /// Returns whether the peer needs a block token and has not presented a valid one. Such a peer's requests never
-    /// count as activity, so its connection is the first to be evicted.
+    /// count as activity, so its connection is the first to be closed at the connection limit.
     fn is_unauthenticated(&self, node: &Node) -> bool {
         !self.is_trusted && (self.session.is_some() || node.security.identity.is_required())
     }

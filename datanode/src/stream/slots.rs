@@ -5,8 +5,9 @@
 //! * A write holds a slot for each frame until it is written, so an idle writer holds none.
 //! * A stream holds more than one frame only while most slots are free.
 //! * A write keeps its slot while it forwards the frame, for which the next datanode needs a slot too. Two datanodes
-//!   that forward to each other could therefore deadlock. To prevent that, each number of downstream datanodes has one
-//!   reserved slot. Its holder waits only for a write with fewer downstream datanodes, so the wait always ends.
+//!   that forward to each other could therefore deadlock. To prevent that, one slot is reserved for writes with no
+//!   downstream datanode, one for writes with one, and so on. The holder of a reserved slot waits only for a write with
+//!   fewer downstream datanodes, so the wait always ends.
 //! * A read holds a slot until it ends, even if the reader pauses. So reads get at most half of the shared slots.
 //!   A read without a slot does not wait: it sends small frames.
 
@@ -28,7 +29,8 @@ pub(crate) struct StreamSlots {
     active: AtomicUsize,
     shared: Semaphore,
     reads: Semaphore,
-    /// The reserved slots that prevent deadlock, indexed by the number of downstream datanodes.
+    /// The reserved memory slots that prevent deadlock between pipelines. A write may use the one whose index is its
+    /// number of downstream datanodes.
     reserved: Vec<Semaphore>,
     limit: usize,
     wait: Duration,
@@ -91,7 +93,8 @@ impl StreamSlots {
         Some([self.reads.try_acquire().ok()?, self.shared.try_acquire().ok()?])
     }
 
-    /// Whether streams may hold more than one frame: at most a quarter of the slots is in use.
+    /// Whether streams may hold more than one frame in memory, which they may while less than a quarter of the memory
+    /// slots are in use.
     pub(crate) fn has_spare(&self) -> bool {
         self.shared.available_permits() > self.limit - self.limit / 4
     }

@@ -177,7 +177,7 @@ async fn receive_block(
     Ok(stored.length)
 }
 
-/// Refuses a new block while open blocks and streams use all descriptors that are meant for them. Existing blocks can
+/// Refuses a new block while open blocks and streams use up their share of the file descriptors. Existing blocks can
 /// still be resumed and closed, which frees descriptors.
 pub(crate) fn check_open_files(node: &Node) -> Result<(), Failure> {
     let (open, limit) = (node.store.state().open.count(), node.limits.open_files);
@@ -230,10 +230,10 @@ async fn receive_frames(
         let receipts = forward::check_done(done, stored.length, stored.value, address)?;
         Ok::<_, Stop>((stored, receipts))
     };
-    // Boxed, because each future that wraps it would reserve space for it again.
+    // Box this large future, because each future that wraps it would otherwise reserve space for it again.
     let storing = Box::pin(storing);
-    // When fenced, `storing` is dropped. That frees the block for the new writer once any disk write in progress has
-    // ended.
+    // If a newer generation stamp fences this writer, `storing` is dropped. That frees the block for the new writer
+    // once any disk write in progress has ended.
     let storing = async {
         tokio::select! {
             biased;
@@ -291,8 +291,8 @@ impl<'a> Incoming<'a> {
         slot
     }
 
-    /// Sends the locally stored prefix of the block to the next datanode if it lacks it. That datanode has either all
-    /// of the prefix or none (`has` is its length there).
+    /// Sends the locally stored prefix of the block to the next datanode, if that datanode lacks it. `has` is the
+    /// number of bytes that it has, which is either the whole prefix or 0.
     pub(crate) async fn feed(
         &mut self,
         partial: &PartialReplica,

@@ -270,7 +270,7 @@ pub(crate) async fn send_write(
     };
     let (sent, answer) = tokio::join!(sending, answers);
     if answer.is_ok() {
-        sent.unwrap(); // After a failure, the datanode may close the connection during a send.
+        sent.unwrap(); // Check only on success: a failing datanode may close the connection mid-send.
     }
     (acks, answer)
 }

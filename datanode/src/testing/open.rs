@@ -107,8 +107,8 @@ pub(crate) fn recover(store: &Arc<BlockStore>, generation: u64) -> Option<Recove
     recover_from(store, generation, None, None).unwrap().copy
 }
 
-/// Runs a recovery command that looks for a copy starting with `shown` (the bytes visible to readers) or, failing that,
-/// with `floor`.
+/// Runs a lease recovery command. It looks for a local copy that starts with `shown` (the bytes visible to readers) or,
+/// failing that, with `floor` (the bytes that were synced).
 pub(crate) fn recover_from(
     store: &Arc<BlockStore>,
     generation: u64,

@@ -13,7 +13,7 @@ const NAMENODE_BYTES_ENOUGH: u64 = 10_000_000_000;
 /// The journal sync latency, in microseconds, above which an alarm is raised. Every metadata change waits for this
 /// sync.
 const JOURNAL_US_MAX: u64 = 100_000;
-/// The most names that one alarm lists.
+/// The maximum number of names that one alarm lists.
 const NAMES_MAX: usize = 5;
 const NO_DATANODES: &str = "no datanode has registered";
 

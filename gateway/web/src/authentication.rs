@@ -19,7 +19,8 @@ use crate::Web;
 use crate::error::HttpError;
 use crate::gateway::forwarding;
 
-/// The most access keys whose clients are cached. The namenode keeps state for each client for some time.
+/// The maximum number of access keys whose clients are cached. Reusing clients matters because the namenode keeps state
+/// for each client for some time.
 const CLIENTS_MAX: usize = 1024;
 const SEND_A_KEY: &str =
     "log in, or send the `key` of a credentials file in the header `Authorization: Bearer KEY`";
@@ -50,8 +51,8 @@ impl Clients {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the cached client of `key` and `true`. Otherwise returns any other client, whose connections can be
-    /// reused, and `false`.
+    /// Returns the cached client of `key` with `true`. If there is none, returns another key's client with `false`, so
+    /// that the caller can reuse its connections.
     fn find(&self, key: &AccessKey, roots: &[Bytes]) -> Option<(Client, bool)> {
         let mut known = self.lock();
         if known.roots != roots {
@@ -105,7 +106,8 @@ impl Web {
         let Transport { is_encrypted, mode, identity } = transport(request);
         let header = request.headers.get(header::AUTHORIZATION);
         let header = header.map(|value| value.to_str().ok().and_then(bearer).unwrap_or_default());
-        // A header that is not an access key is not an error yet, because a proxy may use it for its own credentials.
+        // Do not yet reject an `Authorization` header that is not an access key, because a proxy may use the header for
+        // its own credentials.
         let header = header.map(str::parse::<AccessKey>);
         let has_key = token.is_some() || matches!(header, Some(Ok(_)));
         if mode == Mode::Open || (is_open(request) && !has_key) {

@@ -18,7 +18,7 @@ use crate::error::HttpError;
 
 /// How long a response is cached, so that many viewers load the namenode no more than a single viewer.
 const FRESH_FOR: Duration = Duration::from_millis(500);
-/// The most blocks awaiting repair, and the most running re-replications, that the response lists individually.
+/// The maximum number of blocks awaiting repair, and of running re-replications, that the response lists individually.
 const ITEMS_MAX: u32 = 100;
 
 /// The JSON body of the `/api/cluster` response.
@@ -35,7 +35,8 @@ struct ClusterState {
 /// A cached `/api/cluster` response.
 pub(crate) struct Snapshot {
     taken: Instant,
-    /// Errors are reused too: otherwise each waiting request would wait for its own timeout in turn.
+    /// The response body, or the error. Errors are cached too: otherwise each queued request would wait for its own
+    /// timeout in turn.
     json: Result<Bytes, HttpError>,
 }
 

@@ -104,8 +104,8 @@ impl From<ClientError> for HttpError {
     }
 }
 
-/// Returns the HTTP status and next step for a namespace error, where they differ from the generic status or the CLI's
-/// advice.
+/// Returns the HTTP status and the next step for a namespace error. Each is `None` if the default applies: the generic
+/// status for that kind of error, or the advice that the CLI gives.
 fn of_refusal(refusal: &FsError) -> (Option<StatusCode>, Option<&'static str>) {
     match refusal {
         FsError::NotFound { .. } => {

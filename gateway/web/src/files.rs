@@ -57,8 +57,8 @@ fn reads(parts: &Parts) -> bool {
     parts.method == Method::GET || parts.method == Method::HEAD
 }
 
-/// Checks a request's origin and credentials, and then takes a file request permit. In this order, unauthenticated
-/// requests use no permits.
+/// Checks a request's origin and credentials, and then takes one of the permits that limit concurrent file requests.
+/// The checks come first, so that unauthenticated requests use no permits.
 async fn admit(web: &Web, parts: &mut Parts) -> Result<OwnedSemaphorePermit, HttpError> {
     web.check_origin(parts, !reads(parts))?;
     web.authenticate(parts, None).await?;

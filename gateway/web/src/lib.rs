@@ -60,16 +60,17 @@ use crate::guard::AllowedHosts;
 use crate::metrics::Metrics;
 use crate::outage::Outage;
 
-/// The most concurrent file requests. The remaining connections are reserved for the web UI and for monitoring, which
-/// would otherwise report a busy server as down.
+/// The maximum number of concurrent file requests. The remaining connections are reserved for the web UI and for
+/// monitoring, which would otherwise report a busy server as down.
 const FILE_REQUESTS_MAX: usize = CONNECTIONS_MAX - 16;
-/// The most concurrent uploads, downloads and copies.
+/// The maximum number of concurrent uploads, downloads and copies.
 const TRANSFERS_MAX: usize = 16;
-/// The most sorted or filtered listings that are computed concurrently. Each reads a whole directory from the namenode.
+/// The maximum number of sorted or filtered listings that are computed concurrently. Each reads a whole directory from
+/// the namenode.
 const SCANS_MAX: usize = 4;
 /// How long a transfer or a directory scan waits for a free permit.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
-/// The most data that each upload buffers until enough datanodes have acknowledged it.
+/// The maximum number of bytes that each upload buffers until enough datanodes have acknowledged them.
 const RETAINED_BYTES_MAX: u64 = 16 << 20;
 
 /// The HTTP API and web UI of one cluster. Clones share all state.

@@ -1,9 +1,9 @@
-//! Turns a group without a leader into a prompt 503 that names the unreachable members.
+//! Fails requests promptly while the namenode group has no leader, with a 503 that names the unreachable members.
 //!
 //! An *outage* is a time without a leader that lasts longer than a failover. The client library would retry until its
-//! timeout, so a read that is slow also watches the members, and is aborted in an outage. A change is never aborted:
-//! it may already have been applied, and an upload may outlast the outage. Once an outage is known, new requests fail
-//! before they start. Requests that succeed promptly never query the members.
+//! timeout. So while a read is slow, the members are polled, and the read is aborted in an outage. A change is never
+//! aborted: it may already have been applied, and an upload may outlast the outage. Once an outage is known, new
+//! requests fail before they start. Requests that succeed promptly never query the members.
 
 use std::future::Future;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -29,8 +29,8 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Default)]
 pub(crate) struct Outage {
     is_known: AtomicBool,
-    /// The member addresses from the latest group status. They may stay valid after the configured namenodes have been
-    /// replaced.
+    /// The namenode addresses from the latest group status. They keep the group reachable even if all the namenodes in
+    /// the configuration have since been replaced.
     addresses: Mutex<Vec<String>>,
     /// The result of the latest query, and when it ended.
     latest: tokio::sync::Mutex<Option<(Instant, Option<Group>)>>,

@@ -10,9 +10,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{HttpError, bad_request};
 
-/// The most entries that one request scans.
+/// The maximum number of entries that one request scans.
 const SCAN_MAX: u64 = 1_000_000;
-/// The most entries of a page, and the default.
+/// The maximum, and default, number of entries in a page.
 const PAGE_MAX: usize = 1000;
 
 /// The direction of a sort.

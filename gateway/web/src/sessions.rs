@@ -20,7 +20,7 @@ use crate::error::{HttpError, bad_request};
 
 const LIFETIME: Duration = Duration::from_hours(12);
 const SESSIONS_MAX: usize = 4096;
-/// The most sessions per user, so that one user cannot evict the sessions of all others.
+/// The maximum number of sessions per user, so that one user cannot evict the sessions of all others.
 const USER_SESSIONS_MAX: usize = 32;
 const ATTRIBUTES: &str = "Path=/; HttpOnly; Secure; SameSite=Strict";
 

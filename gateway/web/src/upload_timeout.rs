@@ -1,4 +1,4 @@
-//! Times out an upload that stops making progress, however long it is.
+//! Times out an upload that stops making progress. The upload's total duration is not limited.
 
 use std::time::Duration;
 

@@ -54,7 +54,8 @@ pub(crate) fn act_as(
     parameters: &Parameters,
 ) -> Result<(String, Client), Error> {
     if let Some(Caller { key, .. }) = request.extensions.get() {
-        // Clients send `user.name` even when they authenticate, so only `doas` asks for another user.
+        // WebHDFS clients send `user.name` even when they authenticate, so ignore it. Only `doas` is a request to act
+        // as another user.
         if let Some(other) = parameters.text("doas").filter(|other| *other != key.user) {
             let message = format!("{} cannot act as {other}; use a key of that user", key.user);
             return Err(Error::new(class::ACCESS_CONTROL, message));
@@ -63,7 +64,8 @@ pub(crate) fn act_as(
     }
     let user = match parameters.text("doas").or_else(|| parameters.text("user.name")) {
         Some(user) => user.to_owned(),
-        // The caller relies on the token to name its user, and must not become the server's user instead.
+        // A caller with a delegation token expects the token to identify its user. Refuse the request instead of
+        // running it as the server's user.
         None if parameters.text("delegation").is_some() => {
             let message = "this cluster issues no delegation tokens; pass user.name instead";
             return Err(Error::new(INVALID_TOKEN, message));

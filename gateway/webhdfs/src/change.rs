@@ -16,7 +16,7 @@ const SAME_QUOTA: i64 = i64::MAX;
 /// The time value that means "leave unchanged".
 const SAME_TIME: i64 = -1;
 
-/// Calls a `method` that takes only the path.
+/// Calls the namenode's Hadoop RPC `method`, which takes only the request's path, and returns an empty response.
 pub(crate) async fn on_path(call: &Call<'_>, method: &'static str) -> Result<Response, Error> {
     call.change(method, call.path_request()).await.map(empty)
 }

@@ -1,5 +1,5 @@
-//! `GETFILECHECKSUM`: HDFS's default file checksum, the MD5 of each block's MD5 of CRCs. It is computed by reading the
-//! file.
+//! `GETFILECHECKSUM`: HDFS's default file checksum, which is the MD5 of the per-block MD5s of the chunk CRCs. Doldam
+//! computes it by reading the file.
 
 use std::io;
 use std::time::Duration;
@@ -23,8 +23,8 @@ use crate::{Call, QUEUE_TIMEOUT, download, redirect};
 /// The longest time without sending anything to the client. Hadoop's client times out after 60 s.
 const KEEP_ALIVE: Duration = Duration::from_secs(20);
 const MD5_BYTES: u64 = 16;
-/// The initial size of Hadoop's checksum buffer. Hadoop also hashes the buffer's unused zero bytes, so this code must
-/// do the same.
+/// The initial size of the buffer in which Hadoop collects the MD5s of the blocks. Hadoop also hashes the buffer's
+/// unused zero bytes, so this code must do the same.
 const BUFFER_BYTES_MIN: u64 = 32;
 /// The length of an encoded checksum: the chunk size, the CRCs per block and the MD5.
 const CHECKSUM_BYTES: usize = 28;
@@ -38,7 +38,8 @@ pub(crate) async fn get(call: &Call<'_>) -> Result<Response, Error> {
     if let Ok(result) = timeout(KEEP_ALIVE, &mut checksum).await {
         return result.map(respond);
     }
-    // Send spaces before the JSON to keep the client from timing out. From here on, an error closes the connection.
+    // The checksum is taking long, so send spaces before the JSON to keep the client from timing out. The status has
+    // then been sent, so an error can only close the connection.
     let text = stream::try_unfold(Some(checksum), |checksum| async move {
         let Some(mut checksum) = checksum else { return Ok(None) };
         match timeout(KEEP_ALIVE, &mut checksum).await {

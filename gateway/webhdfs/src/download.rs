@@ -1,4 +1,5 @@
-//! `OPEN`: a range of a file. If a read fails later, the connection closes before `Content-Length` is reached.
+//! `OPEN`: sends a byte range of a file. If a read fails after the response has started, the connection closes before
+//! `Content-Length` is reached.
 
 use axum::Extension;
 use axum::http::header;
@@ -29,7 +30,8 @@ pub(crate) async fn open(call: &Call<'_>) -> Result<Response, Error> {
     let transfer = web.start_transfer(QUEUE_TIMEOUT).await?;
     let file = reader(call).await?;
     let length = file.status().length;
-    // Allow an offset at the end of the file: after a seek, Hadoop's client repeats only the redirected request.
+    // Unlike the check before the redirect, allow an offset at the end of the file. After a seek, Hadoop's client
+    // repeats only the redirected request, with the new offset.
     let rest =
         length.checked_sub(offset).ok_or_else(|| Error::new(END_OF_FILE, outside(length)))?;
     let bytes = rest.min(wanted);
@@ -42,7 +44,7 @@ pub(crate) async fn open(call: &Call<'_>) -> Result<Response, Error> {
     Ok((kind, [(header::CONTENT_LENGTH, bytes)], timeout, body).into_response())
 }
 
-/// Opens the path. As in HDFS, it counts as missing if one of its ancestors is a file.
+/// Opens the request's path for reading. As in HDFS, the path counts as missing if one of its ancestors is a file.
 pub(crate) async fn reader(call: &Call<'_>) -> Result<FileReader, Error> {
     call.client.open(&call.path).await.map_err(|error| match error.refusal() {
         Some(FsError::NotADirectory { .. }) => Error::not_found(&call.path),

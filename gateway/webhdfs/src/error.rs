@@ -45,8 +45,9 @@ impl Error {
         Exception::from(&FsError::NotFound { path: path.to_owned() }).into()
     }
 
-    /// Returns the error for a request that reached no leader. It is a `StandbyException` unless the request
-    /// `may_have_applied`, because that exception makes clients repeat the request at another server.
+    /// Returns the error for a request that reached no leader. This is normally a `StandbyException`, which makes
+    /// clients repeat the request at another server. If the change `may_have_applied`, repeating it is unsafe, so the
+    /// error is an `IOException`.
     pub(crate) fn without_leader(error: &HttpError, may_have_applied: bool) -> Self {
         let HttpError { error: cause, next_step, .. } = error;
         if may_have_applied {

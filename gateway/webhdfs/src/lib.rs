@@ -42,7 +42,8 @@ use crate::upload::Writers;
 const PREFIX: &str = "/webhdfs/v1";
 /// A header that only Hadoop's Java client sends.
 const JAVA_CLIENT_HEADER: &str = "x-hadoop-accept-ez";
-/// How long a transfer waits for others to end. Hadoop's client does not retry a refused transfer.
+/// How long a transfer waits for a free transfer permit. It is long because Hadoop's client does not retry a refused
+/// transfer.
 const QUEUE_TIMEOUT: Duration = Duration::from_mins(10);
 /// How long a client may take to send or read each 64 KiB. Hadoop programs keep streams open while they compute.
 const IDLE_TIMEOUT: Duration = Duration::from_mins(10);
@@ -83,8 +84,8 @@ async fn respond(State(server): State<Arc<Server>>, request: Request) -> Respons
     discard_body(&parts, body).await;
     let mut response = result.unwrap_or_else(IntoResponse::into_response);
     response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
-    // Omit the JSON content type for Hadoop's Java client. The client jars of Hadoop 3.5, as in Spark 4, lack the class
-    // that parses it, and no version needs it.
+    // Omit the JSON `Content-Type` header for Hadoop's Java client. The client jars of Hadoop 3.5, which Spark 4 uses,
+    // lack the class that parses this header, and no Hadoop version needs the header.
     let headers = response.headers_mut();
     if parts.headers.contains_key(JAVA_CLIENT_HEADER)
         && headers.get(header::CONTENT_TYPE).is_some_and(|kind| kind == "application/json")
@@ -109,7 +110,8 @@ impl Server {
         let op = parameters.required("op")?.to_ascii_uppercase();
         let effect = operation::effect(&op, changes, &parameters)?;
         let mut may_have_applied = false;
-        // Return a `StandbyException` as the outer error, which makes the gateway check whether the group has a leader.
+        // The result is nested. A `StandbyException` becomes the outer error, which makes `unless_leaderless` check
+        // whether the namenode group has a leader. All other results pass through in the inner one.
         let request = async {
             let client = self.web.client_for(parts).await?;
             match Box::pin(self.run(client, parts, &parameters, &op, body)).await {

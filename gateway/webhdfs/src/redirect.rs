@@ -1,5 +1,5 @@
-//! The first step of an operation on file data. HDFS redirects it to a datanode; this server redirects it to itself,
-//! and marks the second step with `data=true`, as HttpFS does.
+//! The redirect that is the first step of every WebHDFS operation on file data. HDFS redirects the client to a
+//! datanode. This server redirects it to itself, and marks the second request with `data=true`, as HttpFS does.
 
 use axum::http::uri::Authority;
 use axum::http::{StatusCode, header};

@@ -1,7 +1,8 @@
 //! `CREATE` and `APPEND`. The bytes become visible atomically, after the whole request body has arrived.
 //!
-//! An upload takes a transfer permit and opens its file only once it has sent [`SMALL_BYTES_MAX`]. Small files and
-//! streams that are open but still idle, as Parquet writers are, therefore never wait for large uploads or delay them.
+//! A large upload takes a transfer permit and opens its file only once it has sent [`SMALL_BYTES_MAX`] bytes. So small
+//! files never wait for large uploads or delay them. Nor do streams that are open but still idle, such as those of
+//! Parquet writers.
 
 use doldam_proto::security::AccessKey;
 use doldam_web::gateway::Caller;
@@ -22,7 +23,7 @@ use crate::error::Error;
 use crate::namenode::find;
 use crate::{Call, IDLE_TIMEOUT, QUEUE_TIMEOUT, redirect};
 
-/// The most bytes that are buffered without a transfer permit, apart from the last piece received.
+/// The maximum number of bytes that an upload buffers without a transfer permit. The last chunk received may exceed it.
 const SMALL_BYTES_MAX: usize = 1 << 20;
 const IDLE_WRITERS_MAX: usize = 1024;
 /// The accepted values of `createflag`. The last four are hints, or request behaviour that Doldam always has.
@@ -153,8 +154,8 @@ async fn store(call: &Call<'_>, mode: Mode, body: &mut Body) -> Result<(), Error
         client = client.forwarding_for(*caller);
     }
     let written = write(&client, &call.path, mode, start, rest).await;
-    // Do not reuse the client if the namenode did not respond: the write may still be open there, and its lease must
-    // expire.
+    // Do not reuse the client if the namenode did not respond. The file may still be open on the namenode, and is
+    // released only when this client's lease expires.
     if !written.as_ref().is_err_and(|error| error.is_unanswered) {
         call.server.writers.put_back(writer);
     }
@@ -175,8 +176,8 @@ async fn write(
         Mode::Append => client.append(path).open().await.map_err(not_written)?,
     };
     if let Err(error) = fill(&mut file, start, rest).await {
-        // Release the path before the client sees the response. A failure is ignored, so that the original error is
-        // reported.
+        // Abort the write, so that its lease is released before the client sees the response. Ignore a failure to
+        // abort, and report the original error.
         let _ = file.abandon().await;
         return Err(error);
     }

@@ -1,4 +1,4 @@
-//! The work of a synced put with three replicas, written with direct I/O.
+//! Measures the minimum work of a synced upload with three replicas, using direct I/O.
 //!
 //! A client reads a file, hashes it and sends it through a chain of receivers. Each receiver forwards a frame, hashes
 //! it and queues it for a thread that writes and syncs one preallocated block file. Only the kernel and BLAKE3's
@@ -42,7 +42,7 @@ impl Frame {
         Ok(data)
     }
 
-    /// The data, followed by arbitrary bytes up to the next aligned length.
+    /// Returns the frame's data, padded with arbitrary bytes to the alignment that direct I/O requires.
     fn padded(&self) -> &[u8] {
         &self.memory[..self.length.next_multiple_of(ALIGNMENT)]
     }
@@ -66,7 +66,8 @@ pub(crate) fn put(source: &Path, directory: &Path) -> io::Result<()> {
 
         let sent = send(source, &mut upstream, bytes);
         drop(upstream);
-        // A receiver's failure breaks the connections around it, so report every error.
+        // Report all errors, not just the first: when one receiver fails, its neighbors fail too, and their errors
+        // could hide the cause.
         let mut hashes: Vec<_> = receivers.into_iter().map(join).collect();
         hashes.push(sent);
         let errors = hashes.iter().filter_map(|hash| hash.as_ref().err().map(ToString::to_string));
@@ -99,8 +100,8 @@ fn send(mut source: File, output: &mut TcpStream, bytes: u64) -> io::Result<Hash
     Ok(hasher.finalize())
 }
 
-/// Runs one receiver of the chain. Each block has its own writer thread, so syncing it overlaps with receiving the
-/// next.
+/// Runs one receiver of the chain. Each block has its own writer thread, so one block is synced while the next is
+/// received.
 fn receive(
     mut input: TcpStream,
     mut output: Option<TcpStream>,
@@ -146,8 +147,8 @@ fn create_block(path: &Path, length: u64) -> io::Result<File> {
     })
 }
 
-/// Writes and syncs one block file. Returns every buffer to the pool, even after a failed write, because the receiver
-/// waits for them.
+/// Writes and syncs one block file. Every buffer goes back to the pool, even after a failed write, because the receiver
+/// blocks until a buffer is free.
 fn write_block(
     file: &File,
     length: u64,

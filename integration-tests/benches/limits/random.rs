@@ -14,8 +14,8 @@ use crate::disk::cached_file;
 use crate::stream::{join, read_piece};
 use crate::{Bench, Outcome};
 
-/// The stride between read offsets, in 64 KiB groups. It is a prime that divides no file's group count here, so the
-/// reads cover the file.
+/// The distance between consecutive reads, in 64 KiB checksum chunks, wrapping around at the end of the file. It is a
+/// prime that does not divide the file's number of chunks, so the reads cover the whole file.
 const STEP: u64 = 7_368_787;
 
 pub(crate) fn one(bench: &Bench) -> Outcome<()> {
@@ -26,7 +26,7 @@ pub(crate) fn eight(bench: &Bench) -> Outcome<()> {
     reads(bench, 8)
 }
 
-/// Runs `readers` clients. Each has its own connection, and requests one 64 KiB group at a time.
+/// Runs `readers` clients. Each has its own connection, and requests one 64 KiB checksum chunk at a time.
 fn reads(bench: &Bench, readers: u64) -> Outcome<()> {
     let source = File::open(cached_file(bench, "source")?)?;
     let groups = (bench.bytes / GROUP_BYTES).max(1);

@@ -219,7 +219,7 @@ impl Hasher {
     fn start<'scope>(scope: &'scope thread::Scope<'scope, '_>, piece_bytes: usize) -> Self {
         let (work, pieces) = mpsc::sync_channel::<(u64, Vec<u8>)>(1);
         let (hashed, done) = mpsc::sync_channel(2);
-        _ = hashed.send(vec![0; piece_bytes]); // Provides the second buffer. The channel is still open.
+        _ = hashed.send(vec![0; piece_bytes]); // The spare buffer for double buffering. This send cannot fail.
         scope.spawn(move || {
             for (offset, piece) in pieces {
                 hash(offset, &piece);

@@ -62,7 +62,8 @@ pub(crate) struct Datanode {
     replicas: u64,
     sequence: u64,
     question: Question,
-    /// The number of buckets with a faked mismatch that the namenode has not listed yet.
+    /// The number of block report buckets with a faked hash mismatch whose replica list the namenode has not requested
+    /// yet.
     unlisted: usize,
 }
 
@@ -105,8 +106,8 @@ impl Datanode {
         Ok(node)
     }
 
-    /// Sends heartbeats until `questions` closes. Signals `answered` each time the namenode has finished investigating
-    /// a faked mismatch.
+    /// Sends heartbeats until the `questions` channel closes. Each question asks for a faked block report mismatch, and
+    /// `answered` is signaled once the namenode has investigated it.
     pub(crate) async fn run(
         mut self,
         mut questions: watch::Receiver<(u64, Question)>,
@@ -188,7 +189,8 @@ impl Datanode {
         Ok(self.outbound.send(message).await?)
     }
 
-    /// Executes the namenode's commands. Returns whether they completed its investigation of the faked mismatch.
+    /// Executes the namenode's commands. Returns `true` if they finish the investigation of the faked block report
+    /// mismatch.
     async fn obey(&mut self, message: NamenodeMessage) -> Outcome<bool> {
         let mut is_answered = false;
         for order in message.orders {
@@ -223,7 +225,7 @@ impl Datanode {
             }
             buckets.push(BucketHash { bucket, hash: sum.to_bytes().to_vec().into() });
         }
-        // A datanode without replicas has no bucket to list, so it is already done.
+        // If the datanode has no replicas, no mismatch could be faked, so the investigation is already finished.
         let is_answered = self.is_answered();
         let message = DatanodeMessage { buckets_answered: true, buckets, ..self.message() };
         self.outbound.send(message).await?;
@@ -244,7 +246,8 @@ impl Datanode {
         Ok(is_answered)
     }
 
-    /// Returns whether the faked mismatch is resolved because no buckets remain to be listed, and clears it if so.
+    /// Returns `true` and clears the faked block report mismatch once the namenode has requested the replica lists of
+    /// all mismatching buckets.
     fn is_answered(&mut self) -> bool {
         if self.question == Question::Nothing || self.unlisted > 0 {
             return false;
@@ -254,7 +257,7 @@ impl Datanode {
     }
 }
 
-/// Returns `sum` with one bit flipped, so that it does not match the namenode's fingerprint.
+/// Returns the bucket hash `sum` with one bit flipped, so that it does not match the hash that the namenode expects.
 fn other_than(sum: Fingerprint) -> Fingerprint {
     let mut bytes = sum.to_bytes();
     bytes[0] ^= 1;

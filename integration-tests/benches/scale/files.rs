@@ -26,7 +26,7 @@ pub(crate) const TOO_MANY: &str = "more than --files-max";
 #[derive(Debug, Serialize)]
 pub(crate) struct Point {
     files: u64,
-    /// The time to create the files directly through the namenode's driver, without gRPC.
+    /// The time taken to create the files by calling the namenode's code directly, without gRPC.
     fill_secs: f64,
     /// The size of the checkpoint and the journal on disk.
     state_bytes: u64,
@@ -112,7 +112,7 @@ pub(crate) async fn filled(plan: &Plan, files: u64) -> Outcome<Result<(PathBuf, 
         return Ok(Err(TOO_MANY.to_owned()));
     }
     let dir = plan.folder().join(format!("files-{files}"));
-    // This file caches the result: the seconds taken, or the reason for giving up.
+    // This file caches the result of populating the directory: the seconds taken, or the reason why it was skipped.
     let told = plan.folder().join(format!("files-{files}.told"));
     let made = match std::fs::read_to_string(&told) {
         Ok(told) => told.parse::<f64>().map_err(|_no_seconds| told),

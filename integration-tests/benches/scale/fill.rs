@@ -1,4 +1,4 @@
-//! Populates a namenode's directory through the namenode's own driver, journal and store, without gRPC.
+//! Populates a namenode's directory by calling the namenode's own code directly, without gRPC.
 //!
 //! It runs as a separate process, so that its memory use does not affect any measurement.
 
@@ -122,7 +122,8 @@ impl Filling {
             directory?;
         }
         drop(made);
-        // Complete the files in order, because each request's `answered_below` is derived from its sequence number.
+        // Collect the results in order. Each request's `answered_below` tells the namenode that all requests more than
+        // a fixed distance before it have been answered.
         let files = (0..self.files).map(|number| self.write(driver, number));
         let mut written = futures::stream::iter(files).buffered(IN_FLIGHT);
         while let Some(file) = written.next().await {

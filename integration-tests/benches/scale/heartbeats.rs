@@ -25,7 +25,8 @@ use crate::{Curve, Outcome, Plan, say};
 const JOINING: usize = 32;
 /// Timeout for measuring one cluster size. Most of the time goes to comparing the full block reports.
 const GROUP_MAX: Duration = Duration::from_mins(15);
-/// The namenode counts as settled once its CPU use has stopped falling over a window of this length.
+/// The length of the windows over which the namenode's CPU use is sampled. The namenode counts as settled once its CPU
+/// use stops falling from one window to the next.
 const CALM: Duration = Duration::from_secs(2);
 /// Maximum number of windows to wait for the namenode to settle.
 const CALM_LOOKS_MAX: u32 = 60;

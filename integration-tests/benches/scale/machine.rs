@@ -125,6 +125,6 @@ pub(crate) fn round(value: f64) -> f64 {
         return 0.0;
     }
     let scale = 10_f64.powf(2.0 - value.abs().log10().floor());
-    // Dividing by a power of ten below 1 would introduce floating-point noise.
+    // For values from 1,000 up, `scale` is a fraction such as 0.1, and dividing by it would add floating-point noise.
     if scale >= 1.0 { (value * scale).round() / scale } else { value.round() }
 }

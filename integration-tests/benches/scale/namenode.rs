@@ -36,8 +36,8 @@ pub(crate) struct Restart {
 }
 
 impl Namenode {
-    /// Starts a namenode on `dir`. Its heartbeat timeouts are so long that datanodes that are not simulated do not
-    /// become stale or dead during the measurement.
+    /// Starts a namenode on `dir`. Its heartbeat timeouts are very long, so registered datanodes that send no
+    /// heartbeats do not become stale or dead during the measurement.
     pub(crate) fn start(dir: &Path, log: &Path) -> Self {
         let port = ReservedPort::take();
         let mut command = Command::new(process::binary());
@@ -54,8 +54,8 @@ impl Namenode {
         format!("127.0.0.1:{}", self.port.number())
     }
 
-    /// Kills the namenode with `kill -9` and restarts it. Returns the cost until it responds to a stat of `path`, and a
-    /// connected client.
+    /// Kills the namenode with `kill -9` and restarts it. Returns a connected client, and the time and CPU used until
+    /// the namenode responded to a stat of `path`.
     pub(crate) async fn restart(&mut self, path: &str) -> Outcome<(Restart, Client)> {
         self.server.kill();
         let began = self.seams.clock.now();

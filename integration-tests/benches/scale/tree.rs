@@ -14,7 +14,8 @@ pub(crate) const BLOCK_LENGTH: u64 = 1 << 20;
 pub(crate) const GENERATION: u64 = 1;
 /// The directory that contains all generated files.
 pub(crate) const ROOT: &str = "/scale";
-/// The number of consecutive blocks that are placed on the same datanodes: one for each block report bucket.
+/// The number of consecutive blocks that are placed on the same datanodes. It equals the number of block report
+/// buckets, so each such run puts one block in every bucket.
 const RUN_BLOCKS: u64 = doldam_proto::limits::REPORT_BUCKETS as u64;
 
 /// The directory that file `number` is in.
@@ -34,17 +35,17 @@ pub(crate) fn scattered(index: u64, count: u64) -> u64 {
     (index % count) * 7_368_787 % count
 }
 
-/// Returns the id of the first datanode in `group`. Ids start at 1.
+/// Returns the id of the first datanode of the simulated cluster size `GROUPS[group]`. Ids start at 1.
 pub(crate) fn first_node(group: usize) -> u32 {
     1 + GROUPS[..group].iter().sum::<u32>()
 }
 
-/// Returns the total number of datanodes in all groups.
+/// Returns the total number of datanodes across all simulated cluster sizes.
 pub(crate) fn node_count() -> u32 {
     GROUPS.iter().sum()
 }
 
-/// The datanodes of block `block`, one of each group.
+/// Returns the datanodes that hold `block`: one for each simulated cluster size.
 pub(crate) fn nodes_of(block: u64) -> Vec<u32> {
     let nodes = (0..GROUPS.len()).map(|group| first_node(group) + member_of(block, GROUPS[group]));
     nodes.collect()
@@ -54,8 +55,8 @@ fn member_of(block: u64, members: u32) -> u32 {
     (block / RUN_BLOCKS % u64::from(members)) as u32
 }
 
-/// Returns the block ids, in order, in one block report `bucket` of datanode `member` of a group. Ids range from 1 to
-/// `blocks`.
+/// Returns the sorted ids of the blocks in one block report `bucket` of a datanode. The datanode is number `member` in
+/// a cluster of `members` datanodes, which holds the blocks 1 to `blocks`.
 pub(crate) fn blocks_of(
     (member, members): (u32, u32),
     bucket: u32,

@@ -30,8 +30,8 @@ struct Arguments {
     options: Options,
 }
 
-/// Parses the command line. Returns `None` for any invalid argument, because a run with no seeds, or without the
-/// intended bug, would pass unnoticed.
+/// Parses the command line. Returns `None` for any invalid argument. If a typo were ignored, the run could pass without
+/// testing any seed, or without enabling the requested deliberate bug.
 fn parse(mut words: impl Iterator<Item = String>) -> Option<Arguments> {
     let mut asked = Arguments { seeds: 0..0, trace: false, options: Options::new(0) };
     while let Some(word) = words.next() {

@@ -9,12 +9,12 @@ use super::layout::Layout;
 /// The rack of each datanode in a fixture, by datanode index.
 const RACKS: [&str; 3] = ["/r1", "/r1", "/r2"];
 
-/// An archive of the data directories of a namenode, or a group of three, and of three datanodes.
+/// An archive of a test cluster's data directories: three datanodes, and either one namenode or a group of three.
 #[derive(Debug, Clone)]
 pub struct Fixture {
     /// The path of the archive, such as `fixtures/c489dad/clean.tar.gz`.
     pub archive: PathBuf,
-    /// A JSON file of commands, with the records that the release printed for them.
+    /// A JSON file of `doldam` commands, each with the output that the release printed for it.
     pub expectations: PathBuf,
 }
 
@@ -30,7 +30,7 @@ impl Fixture {
         Some(self.expectations.with_extension("backup")).filter(|path| path.exists())
     }
 
-    /// Returns the fixture in `state` of every release that has one, sorted by release name.
+    /// Returns the fixture variant `state` of every release that has one, sorted by release name.
     pub fn all(state: &str) -> Vec<Self> {
         let entries = fs::read_dir(directory()).unwrap().map(|entry| entry.unwrap());
         let mut releases: Vec<String> = entries
@@ -45,8 +45,9 @@ impl Fixture {
         all
     }
 
-    /// Extracts `namenode` and `datanode-0` to `datanode-2` into the existing directory `target`, and returns the
-    /// layout of a cluster that uses them. A group also has `namenode-1` and `namenode-2`.
+    /// Extracts the directories `namenode` and `datanode-0` to `datanode-2` into the existing directory `target`, and
+    /// returns the layout of a cluster that uses them. The fixture of a namenode group also has `namenode-1` and
+    /// `namenode-2`.
     pub fn unpack(&self, target: &Path) -> Layout {
         let mut tar = Command::new("tar");
         tar.args(["--no-same-owner", "-xzf"]).arg(&self.archive).arg("-C").arg(target);

@@ -17,7 +17,8 @@ use super::port::ReservedPort;
 use super::process::Server;
 use super::{Cluster, place, server_command};
 
-/// The timeout for requesting a namenode's view of the group. A frozen namenode never responds.
+/// The timeout for requesting the group membership from a namenode. It is needed because a paused namenode never
+/// responds.
 pub(super) const VIEW_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A namenode's data directory and addresses. The namenode may be running or stopped.
@@ -60,7 +61,7 @@ impl Namenode {
         Endpoint::from_shared(format!("http://{}", self.address)).unwrap().connect().await.ok()
     }
 
-    /// Returns this namenode's own view of the group, or `None` if it does not respond.
+    /// Returns the group's members and leader as this namenode sees them, or `None` if it does not respond.
     pub async fn view(&self) -> Option<Group> {
         let request = async {
             let mut service = MemberServiceClient::new(self.channel().await?);
@@ -134,8 +135,8 @@ impl Cluster {
     }
 
     async fn wait_for_agreement(&self, members: &[usize], holds: impl Fn(&Group) -> bool) -> usize {
-        // Holds the term, and the index that its leader had applied when the term was first seen. The goal is fixed
-        // because, under load, followers might never be seen to reach the leader's current index.
+        // The current term, and the log index that all members must reach. That index is fixed when the term is first
+        // seen, because under load the followers might never be seen to reach the leader's latest index.
         let goal = Mutex::new(None);
         self.until(&format!("the namenodes {members:?} agree and have caught up"), || async {
             let views = join_all(members.iter().map(|index| self.view_of(*index))).await;
@@ -160,7 +161,7 @@ impl Cluster {
         .await
     }
 
-    /// Describes each namenode's view of the group, for a failure message.
+    /// Describes the group's members and leader as each namenode sees them, for a failure message.
     pub(super) async fn describe_views(&self) -> String {
         if self.added.is_empty() {
             return String::new();

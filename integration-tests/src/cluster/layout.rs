@@ -4,8 +4,8 @@ use std::path::PathBuf;
 
 use super::network::Network;
 
-/// The default settings of test clusters. Timeouts are short but allow for a busy machine. Log segments are small,
-/// because each is written in full when it is created, and so that tests reach the end of a segment.
+/// The default settings of test clusters. Timeouts are short but allow for a busy machine. Log segments are small for
+/// two reasons: each is preallocated in full, and tests should reach the end of a segment.
 const SETTINGS: &str = "\
 [datanode]
 small_log_bytes = \"2MiB\"

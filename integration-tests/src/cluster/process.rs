@@ -178,9 +178,9 @@ fn built(path: &str, what: &[&str]) -> PathBuf {
         Some(name) => name.to_owned(),
         None => panic!("no profile in {}", test.display()),
     };
-    // Building the whole workspace with its examples, which need the dev-dependencies, enables the same features as
-    // `cargo test --workspace`, so nothing is recompiled after that command. Release builds cannot do this, because
-    // they reject the simulator's features.
+    // Build the whole workspace and its examples, which pull in the dev-dependencies. This enables the same Cargo
+    // features as `cargo test --workspace`, so nothing that command built is recompiled. Release builds cannot do this,
+    // because they reject the simulator's features.
     let as_for_tests = ["--workspace", "--bin", "doldam", "--examples"];
     let what = if cfg!(debug_assertions) { &as_for_tests[..] } else { what };
     let status = Command::new(env!("CARGO"))

@@ -16,8 +16,8 @@ use tonic::Request;
 use super::Cluster;
 use super::group::VIEW_TIMEOUT;
 
-/// Returns a network whose TLS connections verify that the server belongs to the cluster in `credentials`. They present
-/// no client certificate.
+/// Returns a network for clients. Its TLS connections verify that the server belongs to the cluster named in
+/// `credentials`, and present no client certificate.
 pub fn client_net(credentials: &Credentials) -> Arc<dyn Net> {
     Tls::for_client(credentials.cluster, &credentials.roots).unwrap().secure(Arc::new(RealNet))
 }
@@ -79,7 +79,7 @@ impl Cluster {
         }
     }
 
-    /// Returns a namenode's own view of the group, or `None` if it does not respond.
+    /// Returns the group's members and leader as namenode `index` sees them, or `None` if it does not respond.
     pub(super) async fn view_of(&self, index: usize) -> Option<Group> {
         let namenode = &self.namenodes[index];
         let Some(credentials) = self.own_credentials() else { return namenode.view().await };

@@ -33,7 +33,8 @@ impl Client {
             Err(error) if error.is(class::FILE_NOT_FOUND) => return Ok(None),
             Err(error) => return Err(error),
         };
-        // For an incomplete last block, Java would call a datanode's RPC server, which Doldam does not have.
+        // Require a complete last block. Otherwise the Java client would request its length from a datanode's RPC
+        // server, which Doldam does not have.
         let is_usable = |located: &wire::LocatedBlocks| {
             let end = located.blocks.iter().try_fold(0, |offset, block| {
                 (block.offset == offset).then(|| offset + block.block.length())

@@ -45,7 +45,8 @@ pub(super) struct Streamer<'a> {
     path: String,
     pub(super) status: wire::FileStatus,
     pub(super) steps_to_interruption: Option<u64>,
-    /// `Create` and `Append` until a pipeline is set up, then `Streaming`, and `Close` once the last packet is due.
+    /// The pipeline stage. It is `Create` or `Append` until a pipeline is set up, then `Streaming`, and `Close` once
+    /// the block's last packet is due.
     stage: Stage,
     /// The current or the previous block, with its acknowledged length.
     block: Option<wire::Block>,
@@ -64,7 +65,7 @@ pub(super) struct Streamer<'a> {
     recoveries: u32,
     /// Whether the file was appended to or flushed. If so, every failed datanode is replaced.
     wants_full_pipeline: bool,
-    /// Whether a pipeline was set up since the last `fsync` call.
+    /// Whether a pipeline was set up since the last `fsync` RPC to the namenode, so that the next flush must send one.
     needs_fsync: bool,
 }
 
@@ -105,7 +106,8 @@ impl<'a> Streamer<'a> {
         self.queued.push_back((head, data));
     }
 
-    /// Waits for all acknowledgements. Only the first flush on a pipeline also calls the namenode.
+    /// Waits until all packets are acknowledged. The first flush on each pipeline also sends an `fsync` RPC to the
+    /// namenode.
     pub(super) async fn flush(&mut self) -> Result<(), Error> {
         self.run(Goal::Acknowledged).await?;
         if std::mem::take(&mut self.needs_fsync) {

@@ -36,7 +36,8 @@ pub struct CreateOptions {
 pub struct Writer<'a> {
     streamer: Streamer<'a>,
     block_bytes: u64,
-    /// Bytes that are not in a packet yet, and the partial chunk of the last flush, which is sent again.
+    /// The bytes for the next packet. If the last flush ended inside a checksum chunk, they start with that partial
+    /// chunk, which must be sent again.
     pending: Vec<u8>,
     /// The offset in the block at which `pending` starts.
     offset: u64,
@@ -108,7 +109,7 @@ impl<'a> Writer<'a> {
             return Err(client.note(Error::Protocol(what)));
         };
         let block_bytes = status.block_size();
-        // The first packet of an append only completes the partial chunk.
+        // If the file ends inside a checksum chunk, the first packet of an append holds only the rest of that chunk.
         let capacity = match offset as usize % CHUNK_BYTES {
             0 => capacity_for(block_bytes - offset),
             used => CHUNK_BYTES - used,
@@ -140,8 +141,8 @@ impl<'a> Writer<'a> {
             bytes = rest;
             if self.pending.len() == self.capacity {
                 self.queue_pending();
-                // At the end of a block, Hadoop 3.3 computes zero remaining space, so the first packet of the next
-                // block holds only one chunk. This does the same.
+                // This copies a quirk of Hadoop 3.3: at the end of a block it computes zero remaining space, so the
+                // first packet of the next block holds only one checksum chunk.
                 self.capacity = capacity_for(self.block_bytes - self.offset);
                 if self.offset == self.block_bytes {
                     self.end_block();
@@ -161,8 +162,8 @@ impl<'a> Writer<'a> {
         if has_data && end != self.flushed {
             self.queue(PacketHead { offset: self.offset, sync, ..PacketHead::default() }, true);
         } else {
-            // The Java client uses up a sequence number for the partial chunk before it notices that there is nothing
-            // new to send.
+            // Copy a quirk of the Java client: if a partial checksum chunk is buffered, it uses up a packet sequence
+            // number before it notices that there is nothing new to send.
             self.sequence += i64::from(has_data);
             if sync && end > 0 {
                 self.queue(PacketHead { offset: end, sync, ..PacketHead::default() }, false);

@@ -37,7 +37,8 @@ pub(super) fn check(world: &World) -> Result<(), Violation> {
     Ok(())
 }
 
-/// Returns the contents that some file holds in every state that the oracle considers possible.
+/// Returns the file contents that must exist: those that some file holds in every namespace state that the oracle
+/// considers possible.
 fn certain_contents(world: &World) -> BTreeSet<ContentId> {
     let mut certain = BTreeSet::new();
     for history in world.histories.borrow().iter() {

@@ -1,8 +1,8 @@
 //! Invariant: no namenode completes a `Register` call in an older term once a newer leader has committed an entry.
 //!
 //! A datanode obeys the namenode with which it registered last, so such a registration would let a deposed leader
-//! delete replicas. A probe registers as a datanode without replicas at every namenode that claims to lead. Partitions
-//! never affect the probe.
+//! delete replicas. To check this, a probe poses as an empty datanode and tries to register with every namenode that
+//! claims to be the leader. Network partitions never affect the probe.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -111,7 +111,7 @@ impl Observed {
         let member = self.member(member);
         member.speculative.insert(index, term);
         if index <= member.commit_index {
-            // A committed entry is applied only on top of committed entries.
+            // This entry is committed, so all entries that the member applied before it must be committed too.
             let later = member.speculative.split_off(&(index + 1));
             for (index, term) in std::mem::replace(&mut member.speculative, later) {
                 self.commit(index, term)?;
@@ -122,8 +122,8 @@ impl Observed {
         require(first == tables, EQUAL_TABLES, || format!("the digest was {first:?}"))
     }
 
-    /// Records a committed entry, and checks that terms never decrease along the log. This also constrains the indexes
-    /// that were never reported.
+    /// Records a committed entry, and checks that terms never decrease along the log. That check can detect a conflict
+    /// even if no two members report the same index.
     fn commit(&mut self, index: u64, term: u64) -> Result<(), Violation> {
         let before = self.committed.range(..=index).next_back().filter(|(_, it)| **it > term);
         let after = self.committed.range(index..).next().filter(|(_, it)| **it < term);
@@ -136,7 +136,8 @@ impl Observed {
     }
 
     fn checkpointed(&mut self, index: u64, term: u64) -> Result<(), Violation> {
-        // Before the group's first commit, a checkpoint holds only the state from the time when the namenode ran alone.
+        // Skip the check until the group's first commit. Before that, a checkpoint holds only state from before the
+        // namenode formed the group.
         let Some((&last, _)) = self.committed.last_key_value() else { return Ok(()) };
         require(index <= last, COMMITTED_CHECKPOINTS, || format!("the commit index is {last}"))?;
         self.commit(index, term).map_err(|it| Violation::new(COMMITTED_CHECKPOINTS, it.what))

@@ -17,8 +17,8 @@ use crate::simulation::world::World;
 pub fn check(world: &World, files: &[FsckFile]) -> Result<(), String> {
     let copies = replica_copies(world);
     let mut listed: BTreeSet<(usize, String)> = BTreeSet::new();
-    // Replicas of streamed files in snapshots, whose content the oracle may not know: a writer may have extended the
-    // block beyond the snapshot's length without recording the bytes.
+    // The replicas of snapshotted files that clients flush and append to. The oracle may not know their content,
+    // because a writer may have extended the block beyond the snapshot's length without recording the bytes.
     let mut unknown: BTreeSet<String> = BTreeSet::new();
     for file in files {
         if file.health != BlockHealth::Healthy {

@@ -79,7 +79,7 @@ pub struct Ticket(usize);
 /// A logical timestamp, which advances with the events recorded in the history.
 pub(super) type Moment = u64;
 
-/// A content that a path may have had, with the period during which it was possible.
+/// One content that a path may have had, and the period during which the path may have had it.
 #[derive(Debug, Clone)]
 pub(super) struct Span {
     pub(super) content: Content,
@@ -249,8 +249,8 @@ impl History {
                 let open = spans.iter_mut().filter(|span| span.until.is_none());
                 open.filter(|span| span.content == before).for_each(|span| span.until = Some(now));
             } else {
-                // The new content never existed, so remove its span. Any read that returns it later is a violation,
-                // even if the read began earlier.
+                // The change did not happen, so remove the record of its new content. Any read that returns that
+                // content from now on is a violation, even if the read began earlier.
                 spans.retain(|span| span.until.is_some() || span.content != after);
             }
         }

@@ -54,7 +54,7 @@ pub struct Session {
     is_shown: bool,
     /// The length of the prefix that was synced, or that existed before the session.
     durable: usize,
-    /// The value of `StreamFile::losses` when this session last wrote data.
+    /// The file's count of possible data loss events (`StreamFile::losses`) when this session last wrote data.
     losses: u64,
 }
 
@@ -64,7 +64,8 @@ pub struct StreamFile {
     /// The history of the possible states, oldest first. Each entry lists all states that were possible at that moment.
     sights: Vec<Arc<Vec<PossibleState>>>,
     sessions: u64,
-    /// The truncations in progress: each target length, with the value of `writer` when the truncation was requested.
+    /// The truncations in progress. Each has its target length, and the number of the last write session at the time it
+    /// was requested.
     cutting: Vec<(usize, u64)>,
     /// The number of the session that opened the file last.
     writer: u64,
@@ -153,7 +154,8 @@ impl StreamFile {
         if since == self.moment() {
             let mut sights = self.possible().to_vec();
             for sight in &mut sights {
-                // Keep the states that do not match, because a change that was tried may still take effect.
+                // Update only the states that match the read. The others stay possible, because a requested change may
+                // still take effect.
                 if let PossibleState::File { bytes: of, least, durable, may_shrink, .. } = sight
                     && of.get(..length) == Some(&bytes[..])
                 {
@@ -183,8 +185,8 @@ impl StreamFile {
         self.opened(Arc::default(), 0)
     }
 
-    /// Starts a session for an append to a file whose state was `seen` after opening. Until the first flush, that is
-    /// the only possible state.
+    /// Starts a write session for an append. `seen` is the file's state just after it was opened, which is the only
+    /// possible state until the first flush.
     ///
     /// # Errors
     /// Fails if `seen` was not possible at any time since `since`.
@@ -243,14 +245,15 @@ impl StreamFile {
     /// Records that a flush or close succeeded. `is_durable` says whether the data survives a power failure on all
     /// nodes.
     ///
-    /// If the data is not durable and a node may have lost unsynced data since the session's last write, that loss also
-    /// applies after this flush, because flushing bytes that were already sent contacts no datanode.
+    /// A successful flush does not rule out an earlier loss. If a node may have lost unsynced data since the session's
+    /// last write, the bytes that are not durable may still be missing, because flushing bytes that were already sent
+    /// contacts no datanode.
     pub fn done(&mut self, session: &mut Session, is_durable: bool) {
         if is_durable {
             session.durable = session.bytes.len();
         }
         if self.is_over(session) {
-            return; // The response came late. The next writer has already seen the result.
+            return; // A late response: a later open or truncation has superseded this session.
         }
         self.set(vec![session.sight()]);
         if session.losses != self.losses {
@@ -264,17 +267,19 @@ impl StreamFile {
         self.set(self.possible().to_vec());
     }
 
-    /// Records the end of a truncation. `cut_since` is the moment when it was requested if it succeeded, or `None` if
-    /// it failed and will not take effect. If it succeeded and nothing else has happened since, only the truncated
-    /// states remain possible.
+    /// Records the end of a truncation. If it succeeded, `cut_since` is the logical time at which it was requested.
+    /// `None` means that it failed and will not take effect.
+    ///
+    /// If it succeeded and nothing else has happened to the file since the request, only the truncated states remain
+    /// possible.
     pub fn finish_truncate(&mut self, length: usize, cut_since: Option<usize>) {
         let position = self.cutting.iter().position(|(cutting, _)| *cutting == length);
         if let Some((_, writer)) = position.map(|position| self.cutting.remove(position))
             && cut_since.is_some()
             && writer == self.writer
         {
-            // The last writer's session ended before the truncation, even if that writer has not received its response
-            // yet.
+            // A successful truncation proves that the last writer's session has ended, even if that writer has not
+            // received its last response yet.
             self.sessions += 1;
             self.writer = self.sessions;
         }
@@ -292,8 +297,8 @@ impl StreamFile {
     fn allow_unsynced_loss(&mut self) {
         let mut sights = self.possible().to_vec();
         for sight in &mut sights {
-            // This applies even if only the synced bytes are required to exist. An unacknowledged flush may make more
-            // bytes visible until their loss is detected.
+            // Set `may_shrink` even if the minimum length already equals the synced length. An unacknowledged flush may
+            // have made more bytes visible, and readers may see them until their loss is detected.
             if let PossibleState::File { bytes, least, durable, may_shrink, .. } = sight
                 && *durable < bytes.len()
             {

@@ -16,12 +16,12 @@ const VERSION_FILE: u8 = 0;
 const SCRUB_FILE: u8 = 1;
 const NAMENODE_VERSION_FILE: u8 = 2;
 const REPLICA_NAME: u8 = 3;
-/// Input kinds for a group member's `VERSION` file. With the second kind, the input lacks the checksum line and a
-/// correct one is appended.
+/// Values of the first input byte that select the parser of a group member's `VERSION` file. With
+/// `MEMBER_VERSION_LINES`, the harness appends a correct checksum line to the input.
 const MEMBER_VERSION_FILE: u8 = 4;
 const MEMBER_VERSION_LINES: u8 = 5;
-/// A flag in the kind byte that makes the harness fix the checksum. Otherwise random mutations would never pass the
-/// checksum test.
+/// A flag in the first input byte that makes the harness write a correct checksum into the input. Otherwise random
+/// mutations would never pass the checksum test.
 const FIX_CHECKSUMS: u8 = 0x80;
 
 /// Parses a small file or a file name. The first input byte selects the kind.
@@ -60,8 +60,8 @@ pub fn folder_file(bytes: &[u8]) {
     }
 }
 
-/// Opens a namenode directory with `file` as its `VERSION` file. The directory must be refused or keep the cluster id
-/// in that file.
+/// Opens a namenode directory with `file` as its `VERSION` file. Opening must either fail or return the cluster id that
+/// is written in `file`.
 fn namenode_version(file: &[u8]) {
     in_empty_dir(|folder| {
         let path = folder.join(identity::FILE_NAME);

@@ -187,7 +187,8 @@ pub(super) fn hadoop_request_seeds() -> Vec<Vec<u8>> {
     ]
 }
 
-/// Decodes the start of `bytes`, and checks that the result needs all of the consumed bytes and depends on no others.
+/// Decodes a message from the start of `bytes`. Checks that the consumed bytes alone give the same result, and that
+/// fewer bytes are reported as incomplete.
 fn decode_prefix<T: PartialEq + Debug>(
     decode: fn(&[u8]) -> Decoded<T>,
     bytes: &[u8],

@@ -14,11 +14,11 @@ const GRAIN_BYTES: usize = 4096;
 const SEGMENT_BYTES_MAX: usize = 64 << 10;
 const RECORDS_START: usize = 4096;
 const RECORD_HEADER_BYTES: usize = 32;
-/// The offsets in a segment of the two marks that record the index of the last durable record.
+/// The offsets in a journal segment of its two durability marks. Each holds the index of the last durable record.
 const MARKS: [usize; 2] = [512, 1024];
 const MARK_BYTES: usize = 32;
 /// Flags in the first input byte that make the harness fix the checksums of the segment header, the records or the
-/// marks.
+/// durability marks.
 const FIX_HEADER: u8 = 1;
 const FIX_RECORDS: u8 = 2;
 const FIX_MARKS: u8 = 4;
@@ -94,7 +94,8 @@ fn fix_record_checksums(segment: &mut [u8]) {
     }
 }
 
-/// Fixes the magic number and checksum of each mark, unless it is all zeros, which means that it was never written.
+/// Writes the correct magic number and checksum into each of the segment's durability marks. A mark that is all zeros
+/// counts as never written, and is skipped.
 fn fix_mark_checksums(segment: &mut [u8]) {
     for at in MARKS {
         let mark = &mut segment[at..at + MARK_BYTES];

@@ -26,8 +26,8 @@ pub fn log_segment(bytes: &[u8]) {
     assert!((1..=65_536).contains(&longest));
     let needed: usize = found.iter().map(|it| HEADER_BYTES + SIDECAR_BYTES + it.data.len()).sum();
     assert!(SECTOR_BYTES + needed <= segment.len() || found.is_empty());
-    // Pad to whole sectors first, like a real file. A record in a truncated last sector may lack only its trailing
-    // zeros. Padding then makes it valid, and if it has a newer epoch, it hides the other records.
+    // Pad the input to whole sectors first, like a real file. Otherwise the zeros appended below could complete a
+    // truncated last record. That record would become valid and, if it has a newer epoch, hide the other records.
     segment.resize(segment.len().next_multiple_of(SECTOR_BYTES), 0);
     let found = inspect::log_segment(&segment);
     segment.resize(segment.len() + SECTOR_BYTES, 0);

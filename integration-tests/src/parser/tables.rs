@@ -210,7 +210,8 @@ fn options(check_at_open: bool) -> StoreOptions {
 /// Damages a valid database file, and checks that every read returns correct data or fails.
 ///
 /// The first input byte holds flags (1: verify at startup, 2: omit the checksum file, as before a migration). The
-/// second is the number of pages to truncate. The rest are patches, each an offset (`u32`) and a new byte.
+/// second byte is the number of pages to remove from the end of the file. The remaining bytes are patches, each an
+/// offset (`u32`) and a new byte.
 pub fn store_damage(bytes: &[u8]) {
     let Some(([check, cut], patches)) = bytes.split_first_chunk::<2>() else { return };
     let mut file = store_files()[0].clone();

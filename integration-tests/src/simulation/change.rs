@@ -104,7 +104,8 @@ impl Actor {
         }
     }
 
-    /// Returns whether `block_bytes` is the default block size for a new file at `path` in every possible state.
+    /// Returns whether `block_bytes` is the default block size for a new file at `path`, in every namespace state that
+    /// the oracle considers possible.
     fn is_default(&self, path: &str, block_bytes: u64) -> bool {
         let histories = self.world().histories.borrow();
         let mut states = histories[self.number()].states().iter();
@@ -123,7 +124,8 @@ impl Actor {
         found.filter_map(content).collect()
     }
 
-    /// Marks the contents that `change` wrote as acknowledged, which starts their durability guarantee.
+    /// Tells the oracle that the file contents written by `change` were acknowledged, if `answer` says so. From then
+    /// on, they must not be lost.
     pub(super) fn note_content(&self, change: &Change, answer: Answer) {
         let written = match change {
             Change::Put { content, .. } | Change::Concat { joined: content, .. }
@@ -131,7 +133,7 @@ impl Actor {
             {
                 vec![*content]
             }
-            // If the copy failed, the content is still acknowledged, because the source file is unchanged.
+            // A copy that failed also counts as acknowledged, because the source file still holds the content.
             Change::Copy { .. } if answer != Answer::Unknown => self.copied(change),
             _ => Vec::new(),
         };

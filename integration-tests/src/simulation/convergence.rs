@@ -104,7 +104,8 @@ async fn connect(world: &World, number: usize, deadline: Instant) -> Result<Clie
     }
 }
 
-/// Returns the change that removes `path`. A path inside a snapshot can only be removed by deleting the snapshot.
+/// Returns the oracle change that removes `path`. A path inside a snapshot can only be removed by deleting the whole
+/// snapshot.
 fn deletion(path: &str) -> Change {
     match snapshot_of(path) {
         Some((path, name)) => Change::DeleteSnapshot { path, name },
@@ -231,7 +232,8 @@ impl Actor {
         paths
     }
 
-    /// Deletes the unreadable files whose durability level allowed a power failure to lose them, as their owner would.
+    /// Deletes the files that are unreadable and that a power failure was allowed to lose, given their weak durability
+    /// level. A real user would do the same.
     async fn delete_lost_files(&self, client: &Client, deadline: Instant) -> Result<(), Violation> {
         let mut gone = BTreeSet::new();
         for (path, content) in self.files() {

@@ -141,7 +141,8 @@ impl Actor {
         }
     }
 
-    /// Returns the files in the home directory and its snapshots, according to the oracle's first possible state.
+    /// Returns the files in the home directory and its snapshots. If the oracle considers several namespace states
+    /// possible, the first is used.
     fn files_that_may_be(&self) -> Vec<String> {
         let histories = self.world().histories.borrow();
         let state = histories[self.number()].states().iter().take(1).flatten();

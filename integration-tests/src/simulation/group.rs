@@ -154,8 +154,8 @@ impl World {
         view.as_ref().and_then(own_entry).is_some_and(|own| own.role() == MemberRole::Leader)
     }
 
-    /// Returns the `join` setting of namenode `number`. Odd-numbered namenodes get a single address, and must discover
-    /// the other members.
+    /// Returns the addresses that namenode `number` contacts to join the group. Odd-numbered namenodes get a single
+    /// address, and must discover the other members.
     pub(super) fn join_addresses(&self, number: usize) -> Vec<String> {
         let Some(group) = self.settings.group else { return Vec::new() };
         if number == 0 && !self.group.founder_was_wiped.get() {
@@ -168,8 +168,8 @@ impl World {
         others.map(namenode_address).collect()
     }
 
-    /// Returns the leader's view of the group, if its members are exactly the enabled namenodes and all of them are
-    /// voters.
+    /// Returns the group membership as the leader sees it. Fails unless the members are exactly the enabled namenodes
+    /// and all of them are voters.
     fn complete_view(&self) -> Result<GroupView, String> {
         let leader = self.group.last_leader();
         let namenode = self.namenode(leader).filter(|_| self.claims_to_lead(leader));
@@ -184,7 +184,8 @@ impl World {
         Ok(view)
     }
 
-    /// Checks that all enabled namenodes vote, follow one leader that reaches them, and have applied entry `index`.
+    /// Checks that all enabled namenodes are voters, follow the same leader, are reachable from it, and have applied
+    /// log entry `index`.
     fn check_group_converged(&self, index: u64) -> Result<(), String> {
         let leaders = self.complete_view()?;
         if leaders.members.iter().any(|member| !member.reachable) {
@@ -220,7 +221,7 @@ impl World {
     }
 }
 
-/// Returns the entry of the member that produced `view`.
+/// Returns the member list entry of the namenode that reported `view`.
 fn own_entry(view: &GroupView) -> Option<&Member> {
     view.members.iter().find(|member| member.id == view.responder_id)
 }

@@ -56,7 +56,7 @@ impl Hadoop {
         self.events.borrow().clone()
     }
 
-    /// Tells the oracle of each file that unsynced data may have been lost.
+    /// Tells the oracle of each Hadoop file that unsynced data may have been lost.
     pub(super) fn lose_memory(&self) {
         self.files.borrow_mut().iter_mut().for_each(StreamFile::memory_lost);
     }
@@ -182,8 +182,8 @@ impl<'a> Actor<'a> {
         self.world.trace.line(self.machine, format_args!("{path}: {what}"));
     }
 
-    /// Returns the result of a step, or logs its error to the trace and returns `None`. During faults, any step may
-    /// fail.
+    /// Returns the value of a successful step. Logs an error to the trace and returns `None`, because any step may fail
+    /// during faults.
     fn tolerate<T, E: std::error::Error + 'static>(
         &self,
         path: &str,

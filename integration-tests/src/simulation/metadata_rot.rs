@@ -28,8 +28,8 @@ pub(crate) const DAMAGED: &str = "the metadata store is damaged: ";
 #[derive(Debug, Default)]
 pub struct MetadataRot {
     is_rotten: Cell<bool>,
-    /// Whether the checksum file was damaged. The namenode rewrites that file in whole blocks, which makes such damage
-    /// permanent.
+    /// Whether the store's checksum file was damaged. Such damage cannot be undone, because the namenode rewrites that
+    /// file in whole blocks, including the flipped bits.
     hit_checksums: Cell<bool>,
     must_remove_checksums: Cell<bool>,
 }
@@ -54,8 +54,8 @@ impl MetadataRot {
         for _ in 0..=chance.below(BITS_MAX) {
             world.servers.borrow()[0].machine.rot(path, chance);
         }
-        // The store is so small that a running namenode caches all of it, and only the scrubber would read the flipped
-        // bits. So usually force a restart.
+        // Usually force a restart, so that the flipped bits are read. A running namenode has this small store entirely
+        // in its cache, and only its scrubber reads the disk.
         if chance.below(3) > 0 {
             world.kill(0, false, Duration::ZERO);
         }
@@ -76,10 +76,10 @@ impl MetadataRot {
         world.kill(0, false, Duration::ZERO);
     }
 
-    /// Removes the damaged checksum file if a repair requires it. The namenode must be stopped.
+    /// Runs before the namenode starts, and removes the damaged checksum file if a repair requires it.
     ///
     /// # Errors
-    /// Fails if the disk does. The next start tries again.
+    /// Fails on a disk error. The next start tries again.
     pub fn before_start(&self, disk: &dyn Disk) -> io::Result<()> {
         if self.must_remove_checksums.get() {
             let path = store_file("tables.sums");
@@ -93,8 +93,8 @@ impl MetadataRot {
     }
 }
 
-/// Checks the invariants. While the metadata has bit rot, it is acceptable that the check cannot read the namenode's
-/// state.
+/// Checks the simulation's invariants. While bit rot is injected into the metadata, failing to read the namenode's
+/// state is not a violation.
 ///
 /// # Errors
 /// Returns the first violated invariant.

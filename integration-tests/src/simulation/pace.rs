@@ -1,7 +1,8 @@
-//! Simulates the time that disk operations take. The disk adds a delay to an owed total, and the task that requested
-//! the operation sleeps it off at its next pause point.
+//! Simulates the time that disk operations take. A simulated disk operation returns immediately and only records a
+//! delay. The task that requested it sleeps off that delay at its next pause point, where the runtime checks for
+//! pending delays.
 //!
-//! The same pause points implement a freeze: each thread of a frozen process stops at its next one.
+//! Freezing a process uses the same pause points: each of its threads stops at the next one.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap};
@@ -19,7 +20,7 @@ thread_local! {
 
 #[derive(Debug, Default)]
 struct State {
-    /// Whether only the task that did the work waits. Otherwise a slow disk also delays unrelated tasks.
+    /// Whether a disk delay is charged only to the task that caused it. Otherwise any task may have to wait for it.
     is_per_task: bool,
     owed: HashMap<Option<task::Id>, Duration>,
     frozen_until: BTreeMap<String, Instant>,
@@ -38,12 +39,13 @@ impl State {
     }
 }
 
-/// Adds `time` to the delay that the current disk work owes.
+/// Adds `time` to the pending disk delay, which is slept off at the next pause point.
 pub(super) fn owe(time: Duration) {
     STATE.with_borrow_mut(|state| *state.owed.entry(state.debtor()).or_default() += time);
 }
 
-/// Clears all owed delays at the start of a run. A group needs `is_per_task`, or one slow disk would stall all members.
+/// Clears all pending disk delays at the start of a run. A run with a namenode group needs `is_per_task`, or one slow
+/// disk would stall all members.
 pub(super) fn reset(is_per_task: bool) {
     STATE.set(State { is_per_task, ..State::default() });
 }
@@ -66,8 +68,8 @@ pub(super) struct DiskPace;
 impl Pace for DiskPace {
     fn take_owed(&self) -> Duration {
         STATE.with_borrow_mut(|state| {
-            // Sleep half of the delay now and keep half for the next pause. This delays both the completion of the
-            // finished work and the start of the next.
+            // Sleep for half of the delay now, and keep the other half for the next pause point. This delays both the
+            // response to the finished disk operation and the start of the next operation.
             let debtor = state.debtor();
             let owed = state.owed.remove(&debtor).unwrap_or_default() / 2;
             if !owed.is_zero() {

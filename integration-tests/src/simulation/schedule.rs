@@ -76,8 +76,8 @@ pub async fn run(world: &Rc<World>) -> Result<(), Violation> {
     match world.settings.group {
         None => {}
         Some(group) if group.pattern.is_some() => mix.clear(),
-        // Faults accumulate until a `Calm` clears them. A group also suffers its own fault patterns, and would rarely
-        // have a quorum without extra `Calm` entries.
+        // Add extra `Calm` steps, which clear the accumulated faults. A namenode group also gets its own fault
+        // patterns, and would otherwise rarely have a quorum.
         Some(_) => mix.extend(vec![FaultKind::Calm; mix.len() / 3]),
     }
     world.trace.line("world", format_args!("mix: {mix:?}"));
@@ -219,8 +219,9 @@ fn trouble_disk(world: &World, trouble: FaultKind, chance: &SeededRandom, server
     world.servers.borrow()[server].machine.set_faults(faults);
 }
 
-/// Flips a bit in a replica of a block that has two other intact, durable replicas, because the cluster guarantees
-/// nothing with fewer. The same condition must hold for every replica that shares the file through a hard link.
+/// Flips a bit in a random replica. Only blocks with at least three intact, durable replicas qualify, because the
+/// cluster guarantees nothing with fewer. If several blocks share a replica file through hard links, all of them must
+/// qualify.
 fn flip(world: &World, chance: &SeededRandom) {
     let copies = replica_copies(world);
     let mut flipped = world.flipped.borrow_mut();

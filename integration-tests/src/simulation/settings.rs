@@ -21,7 +21,7 @@ pub const NAMENODE_COUNTS: [usize; 3] = [1, 3, 5];
 pub const NAMENODES_MAX: usize = 5;
 /// The maximum number of clients with a home directory.
 const CLIENTS_MAX: usize = 3;
-/// How long a run with a single pattern injects faults.
+/// How long faults are injected in a run that is restricted to one fault pattern.
 const PATTERN_TROUBLE: Duration = Duration::from_secs(12);
 
 /// The cluster settings that are derived from the seed.
@@ -51,7 +51,8 @@ pub struct GroupSettings {
     pub members: usize,
     /// Whether the faults and the workload begin while the first namenode is still alone.
     pub starts_alone: bool,
-    /// The namenode whose address is given to the processes that get only one address. It is never removed permanently.
+    /// The number of the namenode that serves as the contact for processes that are configured with only one namenode
+    /// address. It is never removed permanently.
     pub contact: usize,
     /// If set, the only fault pattern to inject.
     pub pattern: Option<Pattern>,
@@ -117,7 +118,8 @@ impl GroupSettings {
             pattern,
             election_timeout: Duration::from_millis(pick(&chance, &[600, 1200, 1200, 1200])),
             checkpoint_interval: Duration::from_millis(pick(&chance, &[700, 2000, 10_000])),
-            // The log is usually so small that a member that was offline for a few seconds needs a snapshot.
+            // Usually make the Raft log so small that a member that was offline for a few seconds needs a Raft snapshot
+            // to catch up.
             raft_log_bytes: ByteSize(pick(&chance, &[16 << 10, 48 << 10, 1 << 20])),
         })
     }

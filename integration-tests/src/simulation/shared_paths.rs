@@ -16,8 +16,9 @@ use super::convergence::{HEALING_MAX, unhealthy};
 use super::oracle::linearizability::{NAMES, Request, Response};
 use super::world::World;
 
-/// The clients' machines. The first client mostly reads, and the second mostly makes changes that succeed. They
-/// specialize because a deposed leader blocks a client at its first call that needs a quorum.
+/// The clients' machines. The first client mostly reads, and the second mostly makes changes that should succeed. The
+/// roles are separate because a client of a deposed leader gets stuck at its first call that needs a quorum, and then
+/// tests nothing more.
 pub const MACHINES: [&str; 3] = ["s0", "s1", "s2"];
 const DIRECTORY: &str = "/linearizable";
 const ATTRIBUTE: &str = "user.value";
@@ -44,15 +45,15 @@ struct SharedClient<'a> {
     world: &'a World,
     number: usize,
     chance: SeededRandom,
-    /// A name that existed when this client last used it.
+    /// A subdirectory that existed when this client last accessed it.
     existing: Cell<Option<usize>>,
 }
 
 impl SharedClient<'_> {
     async fn work(self) -> Result<(), Violation> {
         let client = self.connect().await;
-        // A deposed leader can serve stale data for less than a second, so a group needs frequent requests. A single
-        // namenode does not.
+        // With a namenode group, send requests frequently, to hit the window of less than a second in which a deposed
+        // leader could serve stale data. A single namenode has no such window.
         let pause_max_ms = if self.world.settings.group.is_some() { 400 } else { 3000 };
         let mut value = self.number as u64;
         while self.world.is_injecting_faults.get() {

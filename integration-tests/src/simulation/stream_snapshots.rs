@@ -17,7 +17,7 @@ use super::world::World;
 use crate::simulation::oracle::history::Answer;
 use crate::simulation::oracle::tree::{SNAPSHOT_DIR, snapshot_path};
 
-/// The directory that holds the streamed files.
+/// The directory of the streamed files, which all clients flush, append to and truncate.
 pub const DIRECTORY: &str = "/s";
 /// The maximum number of snapshots that exist at the same time.
 const SNAPSHOTS_MAX: usize = 3;
@@ -155,9 +155,9 @@ impl Actor {
         Ok(Some(listing))
     }
 
-    /// Checks after the faults that all files in all snapshots can be read, and that snapshots which the namenode
-    /// reports as unchanged have equal contents. An unreadable snapshot is deleted instead if unsynced data may have
-    /// been lost.
+    /// Checks after the faults that all files in all snapshots can be read. If unsynced data may have been lost, an
+    /// unreadable snapshot is deleted instead of counting as a violation. Also checks that snapshots have equal
+    /// contents if the namenode reports no change between them.
     ///
     /// # Errors
     /// Fails if a snapshot is still unreadable at `deadline`, or if its contents are wrong.
@@ -197,8 +197,8 @@ impl Actor {
         }
     }
 
-    /// Checks that any two snapshots for which `is_same_below` holds contain the same files. A snapshot diff skips such
-    /// directories, so it would miss their differences.
+    /// Checks that two snapshots contain the same files whenever their status says that nothing changed between them
+    /// (`is_same_below`). A snapshot diff skips such directories, so it would miss any difference.
     fn compare_snapshots(&self, listed: &[FileStatus]) -> Result<(), Violation> {
         let snapshots = self.world().stream_snapshots.borrow();
         let files = |snapshot: &FileStatus| {

@@ -1,4 +1,5 @@
-//! A workload in which all clients flush, sync, append to, truncate and abandon the same few files.
+//! A workload in which all clients flush, sync, append to, truncate and abandon the same few files, called the streamed
+//! files.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -175,8 +176,8 @@ impl Actor {
             return Ok(());
         };
         if seen.length as u64 != writer.length() {
-            // The lease may have expired or been taken by another client, possibly before a delayed append response
-            // arrived. The writer would notice that at its first flush.
+            // A length mismatch is acceptable only if the file has changed since the append was requested. The lease
+            // may then have expired or been taken by another client, which this writer would notice at its first flush.
             let taken_over = self.world().streams.borrow()[file].moment() != asked;
             let what = format!("{} bytes are seen, {} written on", seen.length, writer.length());
             self.tell(file, &what);

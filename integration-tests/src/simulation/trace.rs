@@ -44,9 +44,9 @@ pub enum Fault {
     Freeze,
     /// A member loses power right after it sent a vote.
     PowerLossAfterVote,
-    /// A deposed leader discards changes that it had applied.
+    /// A deposed leader discards uncommitted changes that it had already applied.
     Rollback,
-    /// A member that had a log falls so far behind that it installs a snapshot.
+    /// An existing member falls so far behind that it must install a Raft snapshot.
     SnapshotCatchUp,
     /// A member discards its metadata and rejoins.
     Rebuild,

@@ -1,4 +1,4 @@
-//! Tracks the items that clients moved to the trash. The oracle gives each item its own name. The item's real path
+//! Tracks the items that clients moved to the trash. The oracle knows each item by a made-up name. The item's real path
 //! comes from the namenode's response or, if none arrived, from listing the trash.
 
 use std::collections::BTreeMap;
@@ -87,7 +87,8 @@ async fn list(client: &Client) -> Result<BTreeMap<String, DeletedFile>, ClientEr
     for mut file in files {
         let place = file.path.as_str().to_owned();
         if file.status.is_dir() {
-            // The listing omits a directory's policy, so request it separately.
+            // The trash listing omits a directory's policy (such as its defaults for new files), so request that
+            // separately.
             file.status = client.stat(&place).await?;
         }
         found.insert(place, file);

@@ -20,7 +20,7 @@ use crate::simulation::oracle::tree::{Change, Node};
 
 /// The time limit for one operation. Every wait within an operation has a timeout, so exceeding this indicates a hang.
 const OPERATION_MAX: Duration = Duration::from_mins(10);
-/// How long to wait after a client's death until its last request has either taken effect or never will.
+/// How long to wait after a client's death. By then, its last request has either taken effect or never will.
 const AFTER_DEATH: Duration = Duration::from_secs(6);
 /// The upper bound of the modification times that clients set, in milliseconds since 1970. No simulated clock is ever
 /// this early, so explicitly set times are recognizable.
@@ -265,7 +265,7 @@ impl Actor {
 
     pub(super) fn saw(&self, of: usize, path: &str, node: Option<&Node>) -> Result<(), Violation> {
         if of != self.number {
-            return Ok(()); // Another client's path cannot be checked: its owner may be changing it.
+            return Ok(()); // Skip the check: the path's owner may be changing it concurrently.
         }
         let seen = self.world.histories.borrow_mut()[of].saw(path, node);
         seen.map_err(|what| Violation::new("what is seen is so", what))
@@ -297,7 +297,8 @@ impl Actor {
         })
     }
 
-    /// Checks the home directory's own policy, which appears in no listing. Returns whether the request succeeded.
+    /// Checks the home directory's own policy (such as its defaults for new files), which no listing shows. Returns
+    /// whether the request succeeded.
     ///
     /// # Errors
     /// Fails if the result contradicts the oracle.

@@ -40,13 +40,14 @@ use crate::simulation::oracle::history::History;
 const RESTART_PAUSE: Duration = Duration::from_millis(500);
 /// The timeout for a process to start. A process that takes longer is killed.
 const START_TIMEOUT: Duration = Duration::from_mins(1);
-/// How long after its acknowledgement a write that was not synced yet may be lost in a power failure.
+/// For this long after its acknowledgement, a write with a weak durability level may still be unsynced, so a power
+/// failure may lose it.
 const LATE_SYNC_WINDOW: Duration = Duration::from_secs(40);
-/// The initial trash retention. It is longer than any run, although wall clocks may jump further than this.
+/// The initial trash retention. It is longer than any run, although a simulated wall clock jump may exceed it.
 const TRASH_KEEP: Duration = Duration::from_hours(1);
 
-/// The operation timeout of clients without a home directory. It is shorter than some outages, so that some outcomes
-/// stay unknown.
+/// The operation timeout of the simulated clients that have no home directory. It is shorter than some outages, so that
+/// some operations end with an unknown outcome.
 const SHORT_OPERATION: Duration = Duration::from_secs(6);
 /// The number of streamed files, which all clients flush, append to and truncate.
 const STREAMS: usize = 3;
@@ -335,7 +336,7 @@ impl World {
                 () = incarnation.died() => {}
                 () = async {
                     tasks.stopping().cancelled().await;
-                    let _ = tasks.shutdown(Duration::from_secs(10)).await; // On timeout, kill it.
+                    let _ = tasks.shutdown(Duration::from_secs(10)).await; // On timeout, the process is killed.
                 } => incarnation.die(),
             }
             self.clean_up(index);

@@ -58,12 +58,12 @@ async fn delete_snapshots(client: &Client, writers: u64) {
 }
 
 /// The timeout for surplus replicas to be deleted. If a datanode died before it executed a deletion command, the
-/// replica is found through a block report, which is sent once a minute while the datanode and the namenode disagree.
-/// The deletion may take two such rounds plus the time for the command.
+/// namenode finds the replica again through a block report. Those are sent once a minute while the datanode's replicas
+/// differ from the namenode's records. The deletion may take two such rounds plus the time for the command.
 const SURPLUS_DEADLINE: Duration = Duration::from_mins(4);
 
-/// Waits until the disks hold exactly the replicas that the namenode lists. The list may change meanwhile, because a
-/// replica that was presumed lost and reappears is as good as its replacement.
+/// Waits until the disks hold exactly the replicas that the namenode lists. That list may change meanwhile: if a
+/// replica that was presumed lost reappears, the namenode may keep it and delete its replacement.
 pub async fn wait_until_nothing_is_surplus(cluster: &Cluster) {
     let deadline = timeout(SURPLUS_DEADLINE, async {
         loop {

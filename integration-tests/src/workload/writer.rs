@@ -157,7 +157,7 @@ impl Writer {
         }
         let files = shared.history().files_in(&directory);
         if files.is_empty() {
-            return; // The oracle cannot tell an empty snapshot from a missing one.
+            return; // Skip it: the oracle cannot tell an empty snapshot from a missing one.
         }
         let at = |place: &str, file| format!("{place}/{file}");
         let paths: Vec<_> = files.iter().map(|file| at(&place, file)).collect();

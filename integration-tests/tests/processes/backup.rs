@@ -46,7 +46,7 @@ async fn restore(cluster: &mut Cluster, backup: &Path) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_under_write_load_restores_every_file_acknowledged_before_it() {
-    // A small overlay forces checkpoints during the backup.
+    // A small limit on uncheckpointed changes (`overlay_bytes`) forces checkpoints during the backup.
     let mut cluster = Cluster::start_as(Layout::new(3).settings("overlay_bytes = \"32KiB\"")).await;
     let (client, backup) = (cluster.client().await, cluster.folder().join("backup"));
     let (written, is_done) = (AtomicU64::new(0), AtomicBool::new(false));
@@ -140,7 +140,7 @@ async fn scheduled_backups_keep_the_newest_and_restore() {
     cluster.until("more backups are taken", || async { (taken() >= enough).then_some(()) }).await;
     cluster.namenode.kill();
     let files = finished();
-    // A third backup exists briefly, until the oldest is deleted.
+    // Two backups are kept, but a third exists briefly until the oldest is deleted.
     assert!((2..=3).contains(&files.len()) && !text(&files[0]).contains("-000001-"), "{files:?}");
     restore(&mut cluster, &files[1]).await;
     assert_eq!(cluster.client().await.read("/file").await.unwrap(), bytes(1, 1000));
@@ -172,8 +172,8 @@ async fn replicas_that_disagree_with_the_metadata_are_kept_and_return_after_a_re
     let content = bytes(1, 200_000);
     cluster.client().await.write("/file", content.clone()).await.unwrap();
     expect(&cluster, &["admin", "backup", text(&backup)], 0, "saved");
-    // `falsify_hashes` advances the store by one journal index. So copy the store now, and then add a journal record
-    // for that index.
+    // `falsify_hashes` advances the store by one journal index, so the journal needs a record at that index. Copy the
+    // store now, add that record with a `mkdir`, and then falsify the copy.
     assert!(cluster.namenode.stop());
     let store = cluster.folder().join("older");
     fs::create_dir_all(store.join("store")).unwrap();

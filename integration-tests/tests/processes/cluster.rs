@@ -218,8 +218,9 @@ async fn without_datanodes_a_write_says_so_and_leaves_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_joined_block_is_on_stable_storage_wherever_it_is_made() {
-    // Each datanode builds the concatenated block by itself, and any of them may be the only one that finishes in time.
-    // So all must sync it, whatever the durability level. Disable the delayed sync, which would hide a missing one.
+    // Each datanode builds its own replica of the concatenated block, and any of them may be the only one to finish in
+    // time. So every datanode must sync its replica, whatever the durability level. Disable the delayed background
+    // sync, which would hide a missing sync.
     let nobody_syncs_late = "late_sync_after = \"1h\"";
     let cluster = Cluster::start_as(Layout::new(3).datanode_settings(nobody_syncs_late)).await;
     let client = cluster.client().await;
@@ -233,7 +234,7 @@ async fn a_joined_block_is_on_stable_storage_wherever_it_is_made() {
     let files = cluster.fsck("/f").await.unwrap();
     let id = files[0].blocks[0].id;
     for node in &cluster.datanodes {
-        // The sidecar gets its final name only once the replica is synced.
+        // A replica's checksum file (sidecar) gets its final name only once the replica is synced.
         let sidecar = replica_file(&node.dir, id, ReplicaFile::Sidecar);
         assert!(sidecar.is_some(), "not synced in {}", node.dir.display());
     }

@@ -219,7 +219,8 @@ async fn all_servers_killed_at_once_come_back_with_every_acknowledged_file() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_file_that_stays_open_outlives_every_restart_of_its_datanodes() {
-    // More rounds than the limit of consecutive pipeline failures, all within one block.
+    // Each round restarts one datanode. There are more rounds than a writer's limit on consecutive pipeline failures,
+    // and all of them fall within one block.
     const ROUNDS: usize = 12;
     const PIECE_BYTES: usize = 100_000;
     let mut cluster = Cluster::start(3).await;

@@ -85,7 +85,7 @@ async fn repairs_a_flipped_bit(file_system: FileSystem) {
         assert!(!is_cached(&replica(0).unwrap(), 9 * MIB));
     }
 
-    // Only one replica stays intact.
+    // Corrupt two of the three replicas.
     for (index, offset) in [(0, 9 * MIB), (1, 12 * MIB)] {
         flip_bit(&replica(index).unwrap(), offset as u64);
     }

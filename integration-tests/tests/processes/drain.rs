@@ -204,8 +204,8 @@ async fn a_new_empty_node_is_filled_by_balancing_and_nothing_is_lost_on_the_way(
     }
     let index = cluster.add_datanode("/r1");
     cluster.wait_until_live(4).await;
-    // All datanodes share one large disk, so their usage percentages are tiny. Use the percentage that corresponds to 8
-    // MiB as the threshold.
+    // All datanodes share one large disk, so their usage percentages are tiny. As the balancer's threshold, use the
+    // percentage that corresponds to 8 MiB.
     let full = cluster
         .until("what is stored is reported", || async {
             // The balancer needs the usage of all three, and each reports its own.

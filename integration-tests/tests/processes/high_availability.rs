@@ -89,7 +89,7 @@ impl Files {
         }
     }
 
-    /// Verifies the files with the metadata of `member`, by making it the leader.
+    /// Makes `member` the leader and verifies the files, which tests that member's copy of the metadata.
     async fn verify_on(&self, cluster: &Cluster, member: usize) {
         hand_over(cluster, member).await;
         self.verify(&patient_client(cluster).await).await;

@@ -130,7 +130,7 @@ async fn datanodes_outlast_a_namenode_on_an_empty_directory() {
     fs::rename(&aside, &dir).unwrap();
     cluster.namenode.restart();
     cluster.until("the namenode responds", || cluster.report()).await;
-    // The datanodes have reached their maximum reconnect backoff, and this write must wait for them.
+    // By now the datanodes have reached their maximum reconnect backoff, so this write must wait until they reconnect.
     put(&cluster, "/after", "3");
     let written = cluster.fsck("/after").await.unwrap().remove(0);
     assert_eq!(written.blocks[0].replicas.len(), 3);
@@ -139,7 +139,7 @@ async fn datanodes_outlast_a_namenode_on_an_empty_directory() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn fsck_reports_blocks_on_one_host_once_there_is_a_second() {
-    // Repair is throttled so that most blocks stay where they are.
+    // Throttle re-replication, so that most blocks are still on one host when `fsck` runs.
     let mut cluster =
         Cluster::start_as(Layout::new(2).settings("repair_bytes_per_sec = \"1B\"")).await;
     for file in 0..5 {

@@ -62,7 +62,8 @@ async fn lose_a_folder(folders: [PathBuf; 2], lose: impl FnOnce()) -> Cluster {
             report.datanodes.iter().any(|node| !node.failed_volumes.is_empty()).then_some(())
         })
         .await;
-    // Every datanode holds a replica of every block, so this one must store them all in its remaining directory.
+    // Every datanode must hold a replica of every block, so the affected datanode must store all of them in its
+    // remaining directory.
     cluster
         .until("what was lost is in the other folder", || async {
             (stored_bytes(&kept) == 2 * FILE_BYTES as u64).then_some(())
@@ -71,7 +72,8 @@ async fn lose_a_folder(folders: [PathBuf; 2], lose: impl FnOnce()) -> Cluster {
     let files = cluster.wait_until_healed("/").await;
     assert_eq!(files.len(), 2);
 
-    // Kill all other datanodes, to verify that this one really has the replicas that the namenode counts.
+    // Kill all other datanodes, to verify that the affected datanode really has the replicas that the namenode lists
+    // for it.
     let mut cluster = cluster;
     for node in &mut cluster.datanodes[1..] {
         node.server.kill();

@@ -11,7 +11,8 @@ use tokio::time::{sleep, timeout};
 
 const NAME: &str = "entry-0150";
 
-/// Creates a cluster whose namenode is stopped and has so many entries that most pages of its store are not root pages.
+/// Creates a cluster and stops its namenode. The namespace has so many entries that most pages of the metadata store
+/// are not B-tree root pages.
 async fn stopped_namenode(layout: Layout) -> Cluster {
     let mut cluster = Cluster::start_as(layout).await;
     let mut arguments = vec!["mkdir".to_owned()];

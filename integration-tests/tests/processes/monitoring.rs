@@ -120,7 +120,7 @@ fn shipped(file: &str) -> String {
     fs::read_to_string(root().join("deploy/monitoring").join(file)).unwrap()
 }
 
-/// Only checks that each alert has a test. `.ci/run` runs those tests with Prometheus.
+/// Checks only that each Prometheus alert has a test. `.ci/run` runs those tests with Prometheus.
 #[test]
 fn every_alert_has_a_test_in_which_it_fires() {
     let (rules, tests) = (shipped("alerts.yml"), shipped("alerts_test.yml"));

@@ -206,7 +206,8 @@ fn a_copy_within_the_cluster_sends_nothing_over_the_wire_of_its_client() {
 
 /// How long small reads and writes are measured after a datanode is cut off.
 const WATCHED_FOR: Duration = Duration::from_secs(12);
-/// A read that takes longer than this is assumed to have hit the unreachable datanode. Writes report that themselves.
+/// A read that takes longer than this is assumed to have tried the unreachable datanode. Writes need no threshold,
+/// because they report whether they hit it.
 const SLOW: Duration = Duration::from_millis(250);
 const SMALL_FILES: usize = 48;
 
@@ -265,8 +266,8 @@ async fn write_small(client: &Client, path: &str) -> Result<WriteReport, ClientE
     file.close().await
 }
 
-/// Repeats `operation`, which returns whether it hit the unreachable datanode, for `WATCHED_FOR`. Returns the time from
-/// `cut` until the last such operation ended.
+/// Repeats `operation` for the duration `WATCHED_FOR`. Each call returns whether it hit the unreachable datanode.
+/// Returns the time from the network cut at `cut` until the last such call ended.
 async fn time_of_last_hit<F: Future<Output = bool>>(
     clock: &SystemClock,
     cut: Uptime,

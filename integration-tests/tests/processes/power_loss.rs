@@ -59,8 +59,8 @@ impl Machines {
         }
     }
 
-    /// Cuts the power of `machines`. The disks fail first and the servers are killed a moment later, so nothing that
-    /// they do in between may take effect.
+    /// Cuts the power of `machines`. Their disks fail first, so nothing that the servers do until they are killed a
+    /// moment later can reach a disk.
     fn cut_power(&mut self, machines: &[usize]) {
         for machine in machines {
             self.disks[*machine].cut_power();
@@ -221,7 +221,8 @@ async fn cut_large_files(options: &'static str) {
     };
     let all_have_most = || async { machines.disks[1..].iter().all(has_most).then_some(()) };
     machines.cluster.until("the unflushed bytes arrive", all_have_most).await;
-    // The syncs of this second file also commit the open block's length to each file system's journal.
+    // Syncing this second file forces an ext4 journal commit on each disk, which also persists the length of the first
+    // file's open block.
     let mut closed = create("/closed").await.unwrap();
     closed.write_all(&content).await.unwrap();
     closed.close().await.unwrap();
@@ -233,7 +234,8 @@ async fn cut_large_files(options: &'static str) {
     for disk in &machines.disks {
         disk.power_on(options);
     }
-    // Check the replica files directly, because lease recovery would accept whatever bytes they have in common.
+    // Check the replica files directly. Reading through the cluster could hide damage, because lease recovery accepts
+    // any prefix that the replicas have in common.
     for disk in &machines.disks[1..] {
         let files = files_below(&disk.path().join("data/writing"));
         let stored = files.iter().map(|path| fs::read(path).unwrap()).max_by_key(Vec::len).unwrap();

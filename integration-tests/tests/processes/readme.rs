@@ -248,7 +248,7 @@ async fn every_command_that_is_shown_for_a_running_cluster_does_what_it_should()
         stage.prepare(command, was_changed);
         was_changed = !leaves_files_unchanged(command);
         let line = command.replace("10.0.0.11:8030", &stage.cluster.datanodes[3].address);
-        // The cluster also stands in for the old HDFS.
+        // In the documented migration commands, this cluster also plays the old HDFS cluster.
         let line = line.replace("old:8020/logs", &format!("{}/projects", stage.cluster.address()));
         if line.contains("fsck") {
             stage.cluster.wait_until_healed("/").await;
@@ -433,7 +433,7 @@ async fn the_commands_that_restore_a_backup_bring_back_the_namespace() {
                 stage.cluster.wait_until_healed("/").await;
             }
             line => {
-                // Use the directory and the user of this cluster.
+                // Adapt the documented command to this test cluster's directory and user.
                 let line = line.replace("/var/lib/", "../").replace("-o doldam -g doldam ", "");
                 let line = line.replace("runuser -u doldam -- ", "");
                 let (is_done, said) = stage.run(&line.replace("doldam-namenode", "namenode"));

@@ -81,7 +81,7 @@ async fn two_hundred_slow_writers_all_get_three_replicas() {
     let cluster = Cluster::start_as(three_datanodes("")).await;
     let client = &cluster.client().await;
     let begin = |index| async move {
-        // Each open block reserves up to a block size of disk space.
+        // Use small blocks, because each open block reserves up to one block size of disk space.
         let create = client.create(format!("/{index}")).replication(3).block_bytes(1 << 20);
         let mut file = create.open().await.unwrap();
         file.write_all(b"first line\n").await.unwrap();

@@ -71,7 +71,7 @@ async fn a_datanode_stopped_in_the_middle_of_a_put_is_left_behind_and_harmless_w
     assert_identical(&cluster, &client, "/file", &digest).await;
     cluster.wait_until_healed("/").await;
 
-    // The datanode resumes in the middle of its write, on a block that was recovered without it long ago.
+    // The datanode resumes in the middle of writing a block that has long since been recovered without it.
     cluster.datanodes[victim].server.thaw();
     cluster.wait_until_live(4).await;
     cluster.wait_until_healed("/").await;
@@ -158,8 +158,8 @@ async fn a_namenode_that_pauses_for_longer_than_leases_last_takes_no_file_from_i
     let leases = "lease_soft = \"3s\"\nlease_hard = \"6s\"";
     let cluster = Cluster::start_as(Layout::new(3).with_default_settings().settings(leases)).await;
     let mut files = Vec::new();
-    // Use several clients, each with its own lease, because some may renew before the resumed namenode checks their
-    // leases.
+    // Use several clients, each with its own lease. A single client might renew its lease before the resumed namenode
+    // checks it, which would hide a wrongly expired lease.
     for index in 0..8 {
         let client = cluster.client().await;
         files.push(client.create(format!("/{index}")).open().await.unwrap());

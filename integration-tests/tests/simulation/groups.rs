@@ -13,7 +13,8 @@ use doldam_runtime::planted::Bug;
 
 use super::{assert_keeps_promises, assert_replays};
 
-/// The seeds within which a fault pattern must cause its expected faults, or expose a planted bug.
+/// The seeds to try. In at least one of them, a fault pattern must cause each of its expected faults, or expose a
+/// deliberately planted bug.
 const PATTERN_SEEDS: Range<u64> = 1..13;
 /// Seeds that once failed, each with its number of namenodes and the bug that it found.
 const REGRESSIONS: &[(u64, usize, &str)] = &[(

@@ -8,7 +8,7 @@ use doldam_integration_tests::simulation::{Options, run};
 
 use super::{assert_keeps_promises, assert_replays};
 
-/// The seeds within which the Hadoop clients must report every event in [`PATHS`].
+/// The seeds to try. Across them, the Hadoop clients must report every event in [`PATHS`].
 const SEEDS: Range<u64> = 1..40;
 const PATHS: [Event; 10] = [
     Event::Retry,

@@ -1,4 +1,4 @@
-//! Turns a pinned state into the parts of a backup file.
+//! Encodes a point-in-time view of the metadata store (a pinned state) as a backup file, one part at a time.
 
 use std::ops::{Bound, ControlFlow};
 
@@ -24,7 +24,7 @@ pub(super) struct Exporter {
 #[derive(Debug)]
 enum Next {
     Header(BackupInfo),
-    /// The position in [`Table::ALL`], and the last exported key of that table.
+    /// Records are next. Holds the current table's index in [`Table::ALL`], and the last key exported from it.
     Records(usize, Option<Vec<u8>>),
     Nothing,
 }
@@ -78,7 +78,7 @@ impl Exporter {
         Ok(payload)
     }
 
-    /// Extrapolates the file's size from the records so far.
+    /// Estimates the final size of the backup file from the records exported so far.
     fn estimated_bytes(&self, records: u64) -> u64 {
         match self.next {
             Next::Nothing => self.bytes,
@@ -102,14 +102,14 @@ pub(crate) struct BackupStream {
 }
 
 impl BackupStream {
-    /// Pins the namenode's current state.
+    /// Starts a backup of the namenode's current state, which is pinned so that later changes do not affect it.
     pub(crate) async fn start(driver: &Driver, now_ms: u64) -> Result<Self, FsError> {
         let state = driver.pin().await?;
         let (cluster, driver) = (driver.cluster_id(), driver.clone());
         Self::of(state, cluster, now_ms, Box::new(move |cause| driver.store_failed(cause)))
     }
 
-    /// Exports a durable state. `failed` reports a store that cannot be read.
+    /// Starts a backup of `state`, which must be durable. `failed` is called if the store cannot be read.
     pub(crate) fn of(
         state: PinnedState,
         cluster: ClusterId,

@@ -25,7 +25,7 @@ use crate::config::NamenodeConfig;
 use crate::driver::Driver;
 
 const SUFFIX: &str = ".backup";
-/// The longest pause after a failed backup.
+/// The maximum delay before a failed backup is retried.
 const RETRY_AFTER: Duration = Duration::from_mins(1);
 
 type Failure = Box<dyn Error + Send + Sync>;
@@ -58,7 +58,7 @@ impl BackupMetrics {
         metrics
     }
 
-    /// Reports backups as paused, because a member takes none while it is not the leader.
+    /// Reports in the metrics that backups are paused. In a namenode group, only the leader takes backups.
     pub(crate) fn pause(&self) {
         self.interval.set(0);
     }

@@ -68,7 +68,8 @@ fn a_restore_has_the_pinned_state_whatever_happens_to_the_store_meanwhile() {
     change(&mut store, 0..600, 1000);
     store.checkpoint(store.applied_index()).unwrap();
     change(&mut store, 100..200, 0);
-    // Write the checkpoint without installing it, so the pinned state has these changes in both overlay and database.
+    // Write the checkpoint without installing it. The pinned state then has these changes twice: in the in-memory
+    // overlay and in the database.
     let flushed = store.freeze().unwrap().run(store.applied_index()).unwrap();
     change(&mut store, 150..700, 300);
     let (expected, pinned) = (dump(&store), store.pin().unwrap());

@@ -30,7 +30,7 @@ impl Control {
                 && cluster.standing(node) != Liveness::Dead
         };
         if !is_current {
-            return; // A stale session's events still count, but block reports restart with each registration.
+            return; // Events from an old registration still count, but its block report is obsolete.
         }
         let is_awaited = self.planner.awaits(node);
         let (compared, _) = self.driver.peek(|tables| {

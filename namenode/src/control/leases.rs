@@ -10,8 +10,8 @@ use std::time::Duration;
 use doldam_proto::id::ClientId;
 use doldam_runtime::clock::Uptime;
 
-/// The lower bound of the cap on how much leases age between two checks. Without it, very short leases might never
-/// expire on a machine that is merely slow.
+/// The lease clock advances by a capped amount between two checks, and this is the smallest value of that cap. With a
+/// lower cap, very short leases might never expire on a machine that is merely slow.
 const PASSED_MIN: Duration = Duration::from_secs(1);
 
 /// The leases of all writing clients, with their soft and hard limits.
@@ -20,7 +20,7 @@ pub(crate) struct Leases {
     soft: Duration,
     hard: Duration,
     by_client: BTreeMap<ClientId, Lease>,
-    /// The lease clock, which skips long pauses of the process. `told_at` is the uptime of its last update.
+    /// The clock by which leases age. It skips long pauses of the process. `told_at` is the uptime at its last update.
     time: Duration,
     told_at: Uptime,
 }

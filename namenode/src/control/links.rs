@@ -10,8 +10,8 @@ use tracing::warn;
 
 use crate::engine::cluster::Session;
 
-/// The maximum number of commands queued for one datanode. It exceeds the number that the planner has in flight per
-/// node.
+/// The maximum number of commands queued for one datanode. It is higher than the repair planner's limit on commands in
+/// flight per node.
 const ORDERS_WAITING_MAX: usize = 8192;
 /// The maximum number of datanode commands in one message.
 const ORDERS_PER_MESSAGE: usize = 1000;

@@ -47,12 +47,12 @@ pub(crate) struct PeriodicTasks {
     collecting: bool,
     forgetting: bool,
     forget_at: Uptime,
-    /// The uptime up to which elapsed time has been added to the age of the retry cache entries.
+    /// The uptime at which the retry cache entries were last aged.
     aged_to: Uptime,
     measure_at: Uptime,
     note_reads_at: Uptime,
-    /// The planners' totals at the last metrics update. The metrics are advanced by the difference, because they
-    /// outlive a leadership and the planners do not.
+    /// The planners' counters at the last metrics update. The metrics grow by the difference, because the planners
+    /// restart from zero in each Raft term and the metrics do not.
     counted: [u64; 5],
 }
 
@@ -122,8 +122,8 @@ impl PeriodicTasks {
         match change {
             Change::CollectGarbage(_) => {
                 self.collecting = false;
-                // Garbage that appeared meanwhile waits for the next tick. Calling `collect` without proposing its
-                // result would leave `collecting` set forever.
+                // If this batch left no garbage, any that appeared since waits for the next tick. `collect` sets
+                // `collecting`, so call it only if its result is proposed, or the flag would stay set forever.
                 if more { self.collect(driver, cluster_state) } else { None }
             }
             Change::ExpireTrash(_) => self.trash.done(outcome),
@@ -269,11 +269,11 @@ fn measure_admin_states(gauges: &Gauges, driver: &Driver, cluster_state: &Cluste
     }
 }
 
-/// Returns the changes that end the writes of clients whose leases have expired. Invisible files are deleted, and
-/// visible ones are closed.
+/// Returns the changes that end the writes of clients whose leases have expired. Files that were never flushed are
+/// deleted, and the others are closed.
 ///
-/// After a restore from a backup, clients that have not renewed since the start are spared. They may have completed
-/// their files after the backup was taken, using the very replicas that would be deleted here.
+/// After a restore from a backup, clients that have not renewed their lease since the namenode started are spared. They
+/// may have completed their files after the backup was taken, using the very replicas that would be deleted here.
 fn expired_leases(now: Uptime, driver: &Driver, cluster_state: &ClusterState) -> Vec<Change> {
     let (keeps_newer, _) =
         driver.peek(|tables| Ok(view::ReservedIdRanges::of(tables)?.keeps_any()));

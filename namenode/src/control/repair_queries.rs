@@ -1,4 +1,4 @@
-//! Administrators' queries about repair. The control loop responds, because it owns the planner.
+//! Administrators' queries about re-replication. The control loop responds to them, because it owns the repair planner.
 
 use std::time::Duration;
 
@@ -22,11 +22,11 @@ pub(crate) const QUERIES_WAITING_MAX: usize = 16;
 /// A request for the current state of re-replication.
 #[derive(Debug)]
 pub(crate) struct RepairQuery {
-    /// The maximum number of waiting blocks to explain, and of files stuck in lease recovery to list.
+    /// The maximum length of two lists in the response: blocks that wait for repair, and files stuck in lease recovery.
     pub(crate) blocks_max: usize,
-    /// The maximum number of running copies to list.
+    /// The maximum number of running block transfers to list.
     pub(crate) copies_max: usize,
-    /// If not empty, the response covers only these blocks, whether they are waiting or not.
+    /// If not empty, the response covers only these blocks, whether or not they are waiting for repair.
     pub(crate) about: Vec<BlockId>,
     /// The channel for the response.
     pub(crate) answer: oneshot::Sender<RepairView>,
@@ -41,7 +41,7 @@ pub(crate) struct RepairView {
     pub(crate) stats: RepairStats,
     /// A histogram of the under-replicated blocks, as (live good replicas, number of blocks).
     pub(crate) at_risk: Vec<(usize, u64)>,
-    /// The running copies with their ages, oldest first.
+    /// The running block transfers with their ages, oldest first.
     pub(crate) copies: Vec<(CopyTask, Duration)>,
     /// The blocks waiting for repair with their files' paths, closest to loss first.
     pub(crate) waiting: Vec<(Explanation, Option<String>)>,

@@ -1,7 +1,7 @@
-//! State shared by the RPC services and the control loop: the cluster view, space reservations, leases and datanode
-//! command streams.
+//! State shared by the RPC services and the control loop: datanode liveness (the cluster view), space reservations,
+//! leases and datanode command streams.
 //!
-//! Every lock is held only briefly. The lock order is store, cluster, then the rest.
+//! Every lock is held only briefly. The lock order is: the metadata store, the cluster view, then all others.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,13 +34,13 @@ pub(crate) struct NodeMessage {
     pub(crate) node: NodeId,
     /// The registration whose heartbeat stream carried the message.
     pub(crate) session: Session,
-    /// The set hash and the number of the node's replicas.
+    /// An order-independent hash of all the node's replicas, and their number.
     pub(crate) sum: (Fingerprint, u64),
     /// Incremental block reports and command results, as planner events.
     pub(crate) events: Vec<Event>,
-    /// The hash of each bucket of the node's replicas, if a block report requested them.
+    /// The hash of each bucket (a subset of the node's replicas), if the namenode requested them for a block report.
     pub(crate) buckets: Option<BTreeMap<u32, Fingerprint>>,
-    /// The replicas in each bucket that a block report requested.
+    /// The replicas in each bucket that the namenode requested for a block report.
     pub(crate) listings: Vec<(u32, Vec<ReplicaId>)>,
     /// The replicas that the node reports for lease recovery.
     pub(crate) recovered: Vec<RecoveredReplica>,
@@ -191,7 +191,7 @@ impl ClusterState {
         self.note(transition.into_iter().collect());
     }
 
-    /// Marks the node's block report as confirmed, and returns whether it was unconfirmed before. Does nothing if the
+    /// Records that the node's block report matches the metadata, and returns whether that is new. Does nothing if the
     /// node has registered again since `session`.
     pub(crate) fn confirm(&self, node: NodeId, session: Session) -> bool {
         let mut cluster = self.cluster.write();
@@ -224,7 +224,7 @@ impl ClusterState {
         self.changed.notify_waiters();
     }
 
-    /// Waits until datanode state changes may be queued. Cancel-safe.
+    /// Waits until the queue of datanode state changes may be non-empty. Cancel-safe.
     pub(crate) async fn has_transitions(&self) {
         self.has_transitions.notified().await;
     }
@@ -266,7 +266,7 @@ impl ClusterState {
     }
 
     /// Queues a repair check for a block that was committed with poor placement, or on a node that is not live or not
-    /// in service. The planner's scans may have passed the block before the commit.
+    /// in service. The repair planner's scans may have missed the block, because it was not committed yet.
     pub(crate) fn queue_repair_check(&self, block: BlockId) {
         let mut doubtful = self.doubtful.lock();
         if doubtful.len() < REPAIR_CHECKS_MAX {
@@ -278,7 +278,7 @@ impl ClusterState {
         std::mem::take(&mut *self.doubtful.lock())
     }
 
-    /// Records that a visible file has lost its writer, and may need lease recovery.
+    /// Records that a flushed, still open file has lost its writer, and may need lease recovery.
     pub(crate) fn note_abandoned(&self) {
         self.has_abandoned.store(true, Ordering::Relaxed);
     }
@@ -306,7 +306,8 @@ impl ClusterState {
         self.unknown_replicas.store(count, Ordering::Relaxed);
     }
 
-    /// Returns the number of orphaned replicas that block reports have found so far and that are kept after a restore.
+    /// Returns the number of orphaned replicas that block reports have found so far. After a restore from a backup,
+    /// such replicas are kept instead of deleted.
     pub(crate) fn unknown_replicas(&self) -> u64 {
         self.unknown_replicas.load(Ordering::Relaxed)
     }

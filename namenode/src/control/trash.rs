@@ -22,7 +22,7 @@ const EVERY: (Duration, Duration) = (Duration::from_millis(500), Duration::from_
 pub(super) struct TrashKeeper {
     keep: Duration,
     every: Duration,
-    /// The uptime up to which elapsed time has been added to the age of the trash.
+    /// The uptime at which the trash was last aged.
     told_at: Uptime,
     running: bool,
 }
@@ -48,7 +48,7 @@ impl TrashKeeper {
     pub(super) fn done(&mut self, outcome: &Result<Outcome, FsError>) -> Option<Change> {
         self.running = false;
         let Ok(Outcome { kind: Some(Kind::ExpireTrash(slice)), .. }) = outcome else {
-            return None; // The elapsed time in that command is lost, so trash is kept longer.
+            return None; // The failed command did not age the trash, so it is kept longer.
         };
         let ExpireTrashOutcome { more, after_user, after_name, expired } = slice.clone();
         if expired > 0 {
@@ -59,7 +59,8 @@ impl TrashKeeper {
     }
 
     fn slice(&self, passed: Duration, after_user: String, after_name: String) -> Change {
-        // An entry's age counts from the round before its deletion, so keep it for one more interval.
+        // An entry ages from the last expiry round before it was moved to the trash, which is up to one interval too
+        // early. So keep it for one more interval.
         let keep = self.keep + self.every;
         Change::ExpireTrash(ExpireTrashCommand {
             passed_ms: passed.as_millis() as u64,

@@ -1,4 +1,5 @@
-//! Schedules checkpoints. The driver freezes the in-memory overlay, and a background thread writes it to the database.
+//! Schedules checkpoints. The driver freezes the overlay (the changes that the database does not have yet), and a
+//! background thread writes it to the database.
 
 use std::time::Duration;
 
@@ -32,7 +33,7 @@ pub(super) struct Checkpoints {
     finished: Receiver<()>,
 }
 
-/// The checkpoint thread's half: writes frozen overlays to the database.
+/// The checkpoint thread's half of checkpointing: writes each frozen set of in-memory changes to the database.
 pub(super) struct Flusher {
     jobs: Receiver<FlushJob>,
     finished: Sender<()>,
@@ -47,7 +48,8 @@ pub(super) fn checkpoints(policy: CheckpointPolicy, now: Uptime) -> (Checkpoints
 }
 
 impl Checkpoints {
-    /// Starts a checkpoint if one is due. If the overlay is full, waits for the running checkpoint first.
+    /// Starts a checkpoint if one is due. If the in-memory changes have reached their size limit, first waits for the
+    /// running checkpoint.
     pub(super) async fn checkpoint_if_due(&mut self, shared: &Shared) -> Result<(), WriterError> {
         self.note_finished()?;
         let now = shared.seams.clock.now();

@@ -79,7 +79,8 @@ impl DurableIndex {
         Some(reached)
     }
 
-    /// Holds replies until `index` is durable. If it already is, sends them and returns their block changes.
+    /// Holds the replies until `index` is durable. If it already is, sends them immediately and returns the block
+    /// changes that their commands made.
     pub(super) fn hold(&self, index: JournalIndex, held: PendingReplies) -> Option<BlockChanges> {
         let mut inner = self.inner.lock();
         if self.durable() >= index {
@@ -92,8 +93,8 @@ impl DurableIndex {
         None
     }
 
-    /// Marks all commands up to `index` as durable, releases the waiting replies and readers, and passes the replies'
-    /// block changes to `tell`.
+    /// Marks all commands up to `index` as durable, and releases the waiting replies and readers. `tell` receives the
+    /// block changes that those commands made.
     pub(super) fn advance(&self, index: JournalIndex, mut tell: impl FnMut(&mut BlockChanges)) {
         let mut inner = self.inner.lock();
         self.durable.fetch_max(index.0, Ordering::AcqRel);

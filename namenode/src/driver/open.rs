@@ -40,8 +40,9 @@ pub(crate) const STORE_DIR: &str = "store";
 pub(crate) const LOCK_FILE: &str = "LOCK";
 /// The number of inodes that one `CountTotals` command processes.
 const COUNT_BATCH_INODES: u32 = 10_000;
-/// The upper bound of the random gap between two epochs. A namenode restored from an old copy must not reuse an epoch
-/// that datanodes remember, or they would mistake its commands for ones that they have already executed.
+/// A new epoch exceeds the previous one by a random amount, up to this limit. A namenode restored from an old copy must
+/// not reuse an epoch that datanodes remember, or they would mistake its commands for ones that they have already
+/// executed.
 const EPOCH_GAP_MAX: u64 = 1 << 32;
 
 /// Settings of the driver.
@@ -49,7 +50,7 @@ const EPOCH_GAP_MAX: u64 = 1 << 32;
 pub struct DriverOptions {
     /// The namenode's directory.
     pub dir: PathBuf,
-    /// The size of the in-memory overlay at which a checkpoint writes it to the database.
+    /// A checkpoint starts when the changes held in memory reach this size.
     pub overlay_bytes: usize,
     /// The size of the store's page cache.
     pub cache_bytes: usize,
@@ -203,7 +204,8 @@ pub enum StartError {
 }
 
 impl StartError {
-    /// Whether stored metadata is wrong or missing, so that a member can replace it with a snapshot.
+    /// Whether the error means that stored metadata is wrong or missing. A group member can recover from that with a
+    /// Raft snapshot.
     pub(crate) const fn is_damage(&self) -> bool {
         match self {
             Self::Store(cause) => cause.is_damage(),
@@ -329,8 +331,8 @@ pub(crate) fn lock_dir(disk: &dyn Disk, dir: &Path) -> Result<DirLock, StartErro
     })
 }
 
-/// Migrates a directory of format 1. Replacing `VERSION` commits the migration: until then the previous release can
-/// use the directory, and from then on it refuses to.
+/// Migrates a directory of format 1 to the current format. Replacing `VERSION` commits the migration: until then the
+/// previous release can use the directory, and from then on it refuses to.
 fn migrate(disk: &Arc<dyn Disk>, dir: &Path, found: Identity) -> Result<ClusterId, StartError> {
     let (from, to) = (found.format, identity::FORMAT);
     info!(dir = %dir.display(), from, to, "migrating the directory; this verifies the whole store");

@@ -56,7 +56,7 @@ impl Wakeup {
 /// A bounded FIFO queue of proposals with one consumer.
 #[derive(Debug)]
 pub(super) struct ProposalQueue {
-    /// Wakes a consumer that does not wait in [`take`](Self::take).
+    /// If set, signals new proposals to a consumer that waits on this instead of in [`take`](Self::take).
     wakeup: Option<Arc<Wakeup>>,
     inner: Mutex<Inner>,
     arrived: Signal,

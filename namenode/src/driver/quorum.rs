@@ -14,22 +14,22 @@ use doldam_runtime::planted::{Bug, is_planted};
 use super::durable_index::DurableIndex;
 use super::{Driver, Wakeup, not_leader};
 
-/// The state that a term's driver shares with the member's thread.
+/// The state for confirming leadership. The driver of a Raft term shares it with the thread that runs Raft.
 pub(super) struct Quorum {
     /// The index of the last log entry that may have been sent to the followers.
     pub(super) proposed: AtomicU64,
     /// The last heartbeat round that may have been sent.
     pub(super) started: AtomicU64,
-    /// The last heartbeat round that a ticket waits for.
+    /// The latest heartbeat round that a call needs in order to confirm this member's leadership.
     pub(super) wanted: AtomicU64,
-    /// The last confirmed heartbeat round. This index counts rounds, not commands.
+    /// The last heartbeat round that a quorum acknowledged. Here the `DurableIndex` counts rounds, not commands.
     pub(super) rounds: DurableIndex,
     pub(super) wakeup: Arc<Wakeup>,
     pub(super) store_damaged: Arc<AtomicBool>,
 }
 
-/// Marks a call's arrival, and is confirmed once a quorum acknowledges a later message from this leader. A lone
-/// namenode's ticket is always confirmed.
+/// A leadership check for one call, created when the call arrives. It is confirmed once a quorum acknowledges a later
+/// message from this leader. A lone namenode's ticket is always confirmed.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Ticket {
     entry: JournalIndex,
@@ -57,7 +57,8 @@ impl Driver {
         self.is_durable(ticket.entry) || quorum.rounds.durable() >= ticket.round
     }
 
-    /// Waits until `ticket` is confirmed. Fails with `NotLeader` if the term ends first. Cancel-safe.
+    /// Waits until a quorum confirms that this member was the leader when `ticket` was taken. Fails with `NotLeader` if
+    /// the term ends first. Cancel-safe.
     pub(crate) async fn confirm(&self, ticket: Ticket) -> Result<(), FsError> {
         let quorum = self.shared.quorum.as_ref().filter(|_| !self.is_confirmed(ticket));
         let Some(quorum) = quorum else { return Ok(()) };
@@ -67,7 +68,8 @@ impl Driver {
         if quorum.rounds.wait(ticket.round).await { Ok(()) } else { Err(not_leader()) }
     }
 
-    /// Returns the fence for datanode commands that were just planned on the state at `index`.
+    /// Returns the condition for sending datanode commands that were just planned from the state at journal index
+    /// `index`.
     pub(crate) fn fence(&self, index: JournalIndex) -> Fence {
         let is_skipped = is_planted(Bug::RegisterWithoutQuorum);
         Fence { index, ticket: if is_skipped { Ticket::default() } else { self.ticket() } }
@@ -77,7 +79,8 @@ impl Driver {
         self.is_durable(fence.index) && self.is_confirmed(fence.ticket)
     }
 
-    /// Waits until [`has_passed`](Self::has_passed). Fails if it never will. Cancel-safe.
+    /// Waits until the datanode commands behind `fence` may be sent ([`has_passed`](Self::has_passed)). Fails if they
+    /// never may. Cancel-safe.
     pub(crate) async fn pass(&self, fence: Fence) -> Result<(), FsError> {
         self.durable(fence.index).await?;
         self.confirm(fence.ticket).await

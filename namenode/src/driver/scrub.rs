@@ -21,7 +21,7 @@ use crate::store::Scrubber;
 
 /// Bytes verified in one step, during which no checkpoint can start.
 const STEP_BYTES: u64 = 256 << 10;
-/// Time from the start to the first pass, unless the interval is shorter.
+/// Delay between startup and the first scrub pass, unless the scrub interval is shorter.
 const FIRST_PASS_AFTER: Duration = Duration::from_secs(10);
 
 /// Settings of the store scrub.

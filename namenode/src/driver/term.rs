@@ -1,4 +1,4 @@
-//! The driver of one term in which this member leads. The member's thread runs it.
+//! The driver for one Raft term in which this group member is the leader. It runs on the member's Raft thread.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ const BATCH_BYTES: usize = 1 << 20;
 /// every member some messages and a sync, so fewer and larger batches give more throughput.
 const BATCHES_IN_FLIGHT: usize = 2;
 
-/// The resources that all terms of a running member share.
+/// The resources that a group member reuses in every Raft term in which it leads.
 #[derive(Clone)]
 pub(crate) struct TermParts {
     pub(crate) cluster: ClusterId,
@@ -40,7 +40,8 @@ pub(crate) struct TermParts {
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) proposals_max: usize,
     pub(crate) wakeup: Arc<Wakeup>,
-    /// Set before `tasks` fail, if the cause is damaged metadata.
+    /// Whether the namenode is stopping because of damaged metadata. It is set before the failure is reported to
+    /// `tasks`.
     pub(crate) store_damaged: Arc<AtomicBool>,
 }
 
@@ -49,7 +50,7 @@ pub(crate) struct TermParts {
 pub(crate) struct Term {
     driver: Driver,
     refusals: Watermarks,
-    /// The last entry of each uncommitted batch.
+    /// The log index of the last entry of each uncommitted batch.
     in_flight: VecDeque<JournalIndex>,
 }
 
@@ -96,7 +97,7 @@ impl Term {
         quorum
     }
 
-    /// Whether enough proposals wait for the next batch.
+    /// Whether enough proposals are queued to start another batch.
     pub(crate) fn has_batch(&self) -> bool {
         let needed = if self.in_flight.len() < BATCHES_IN_FLIGHT { 1 } else { BATCH_COMMANDS_MAX };
         self.driver.waiting() >= needed
@@ -127,7 +128,8 @@ impl Term {
         }
     }
 
-    /// Returns the heartbeat round to start, if a ticket waits for one and none is in progress.
+    /// Returns the number of the next heartbeat round, if a call needs one to confirm leadership and none is in
+    /// progress.
     pub(crate) fn next_round(&self) -> Option<u64> {
         let quorum = self.quorum();
         let started = quorum.started.load(Ordering::SeqCst);
@@ -147,7 +149,7 @@ impl Drop for Term {
         self.driver.end();
         shared.queue.close();
         for proposal in shared.queue.take_some(usize::MAX, usize::MAX) {
-            _ = proposal.answer.send(Err(not_leader())); // The caller may be gone.
+            _ = proposal.answer.send(Err(not_leader())); // The caller may have stopped waiting.
         }
         shared.progress.fail();
         self.quorum().rounds.fail();

@@ -36,7 +36,8 @@ struct Running {
     tasks: BackgroundTasks,
 }
 
-/// Returns options with small journal segments and a small overlay, so that new segments and checkpoints are frequent.
+/// Returns options with small journal segments and little memory for changes, so that new segments and checkpoints are
+/// frequent.
 fn options(dir: &Path) -> DriverOptions {
     let journal = JournalOptions { segment_bytes: 64 << 10, ..JournalOptions::default() };
     DriverOptions { overlay_bytes: 32 << 10, journal, ..DriverOptions::new(dir) }

@@ -72,8 +72,8 @@ async fn work(shared: &Arc<Shared>, mut checkpoints: Checkpoints) -> Result<(), 
     }
 }
 
-/// Applies a batch of proposals, and holds their responses until it is durable. `record` gets each command that
-/// changed something, and must make it durable.
+/// Applies a batch of proposals, and holds their responses until the batch is durable. `record` gets each command that
+/// changed something, and must make that command durable.
 pub(super) fn decide(
     shared: &Arc<Shared>,
     refusals: &mut Watermarks,
@@ -142,7 +142,8 @@ fn collect_block_changes(
         (NodeId(replica.node_id), BlockId(replica.block_id), Generation(replica.generation))
     });
     match &command.change {
-        // A replaced replica stays on its datanode until it is confirmed to be unneeded.
+        // Delete only a stale replica on the datanode that has the new one. A replaced replica on another datanode
+        // stays there until it is confirmed to be unneeded.
         Some(Change::AddReplica(add)) => {
             block_changes.unowned.extend(dropped.filter(|(node, _, _)| node.0 == add.node_id));
         }

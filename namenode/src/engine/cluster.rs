@@ -34,13 +34,14 @@ pub struct Cluster {
     sessions: u64,
     maintenance_live_min: usize,
     started: Uptime,
-    /// How long after `started` the known datanodes are expected back.
+    /// How long after the namenode's start (`started`) the known datanodes are expected to register again.
     rejoin_wait: Duration,
     refusals: BTreeMap<admission::Claim, admission::Refusal>,
 }
 
 impl Cluster {
-    /// Creates the view from the datanodes in the stored metadata. Each is awaited from `now` on.
+    /// Creates the cluster state from the datanodes in the stored metadata. Each is expected to register, counting from
+    /// `now`.
     pub fn new(
         limits: LivenessLimits,
         known: impl IntoIterator<Item = NodeIdentity>,

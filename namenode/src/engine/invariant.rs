@@ -166,7 +166,7 @@ impl Snapshot {
         Ok(state)
     }
 
-    /// Returns whether the inode itself was unlinked, as opposed to one of its ancestors.
+    /// Returns whether the inode itself was unlinked. A descendant of an unlinked directory does not count.
     fn is_unlinked(id: InodeId, record: &InodeRecord) -> bool {
         record.parent_id == 0 && id != doldam_proto::id::ROOT_INODE
     }

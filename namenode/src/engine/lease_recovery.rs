@@ -1,13 +1,14 @@
 //! Lease recovery: closes files whose writer is gone.
 //!
-//! The durable state lists the waiting files: those whose lease the namenode holds ([`view::in_recovery`]). An
-//! *attempt* takes a new generation stamp and asks the datanodes to report their replicas of the last block, which
-//! fences any remaining writer. It finds their common prefix (`common_prefix.rs`), has them finalize it, and closes the
-//! file with the replicas that succeeded. A failed or interrupted attempt is followed by another with a newer
-//! generation stamp, so attempts need no durable state.
+//! The metadata lists the files that wait for recovery: those whose lease the namenode holds ([`view::in_recovery`]).
+//! An *attempt* takes a new generation stamp and asks the datanodes to report their replicas of the last block, which
+//! fences any remaining writer. It finds the replicas' common prefix (`common_prefix.rs`), has the datanodes finalize
+//! that prefix, and closes the file with the replicas that succeeded. A failed or interrupted attempt is followed by
+//! another with a newer generation stamp, so attempts need no durable state.
 //!
 //! A file is never closed shorter than readers saw it, unless that data is lost: every node that may have it has
-//! responded in this attempt, and none has it (`salvage.rs`). While any of them does not respond, the file waits.
+//! responded in this attempt, and none has it (`salvage.rs`). While any of those nodes does not respond, the file
+//! waits.
 //!
 //! Like [`RepairPlanner`](super::repair::RepairPlanner), [`LeaseRecoveryPlanner`] takes events and returns actions.
 
@@ -66,16 +67,16 @@ pub struct RecoveredReplica {
     pub generation: Generation,
     /// The replica's length in bytes; 0 if the node has no data for the block.
     pub length: u64,
-    /// The hash of each 64 KiB checksum group of the replica.
+    /// The hash of each 64 KiB checksum chunk (group) of the replica.
     pub groups: Vec<ChainingValue>,
-    /// For a file's first block, the BLAKE3 root hash of its first checksum group.
+    /// The BLAKE3 root hash of the first 64 KiB checksum chunk. Set only for a file's first block.
     pub first_root: Option<FileDigest>,
     /// Whether the replica starts with the expected bytes; `None` if the datanode did not report that.
     pub starts: Option<Starts>,
 }
 
-/// Whether a datanode's replica starts with the prefixes named in the recovery command. A datanode reports a mismatch
-/// only if it could check all its data directories.
+/// Whether a datanode's replica starts with the flushed bytes and with the synced bytes, which the recovery command
+/// describes. A datanode reports a mismatch only if it could check all its data directories.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Starts {
     /// The replica starts with the flushed bytes, which readers can see.
@@ -246,7 +247,8 @@ impl LeaseRecoveryPlanner {
         stuck.take(max).collect()
     }
 
-    /// Returns how many flushed bytes the file loses if it is about to be closed, and otherwise 0.
+    /// If the file is about to be closed, returns how many of its flushed bytes could not be recovered. Otherwise
+    /// returns 0.
     pub fn closing(&self, inode: InodeId) -> u64 {
         match self.files.get(&inode) {
             Some(Phase::Closing { lost }) => *lost,

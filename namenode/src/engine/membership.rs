@@ -10,8 +10,9 @@ use doldam_proto::wire::{JoinRequest, MemberRecord, Membership};
 
 /// The highest feature level of this release.
 ///
-/// Members must apply every entry identically. A release that adds a command, or changes what one writes, raises this
-/// number and does so only once the stored [`Membership::feature_level`] has reached it.
+/// All members of a namenode group must apply every log entry identically. So a release that adds a command, or changes
+/// a command's effect, raises this number. It uses the new behavior only once the stored [`Membership::feature_level`]
+/// has reached that number.
 pub(crate) const FEATURE_LEVEL: u32 = SECURITY_FEATURE_LEVEL;
 /// The feature level from which namenodes apply the changes of Hadoop clients.
 pub(crate) const HADOOP_FEATURE_LEVEL: u32 = 2;
@@ -35,8 +36,8 @@ pub(crate) fn found(
     }
 }
 
-/// Returns the ids of the retired namenode groups after `former` is replaced: `former` and its predecessors, newest
-/// first, up to `RETIRED_GROUPS_MAX`.
+/// Returns the ids of the namenode groups that count as retired once the group `former` is replaced. These are `former`
+/// and its predecessors, newest first, up to `RETIRED_GROUPS_MAX`.
 pub(crate) fn retired_after(former: Option<&Membership>) -> Vec<bytes::Bytes> {
     let Some(former) = former else { return Vec::new() };
     let newest_first = std::iter::once(&former.group_id).chain(&former.retired_groups);
@@ -140,7 +141,8 @@ pub(crate) fn no_quorum(
 /// Returns the membership change that the leader makes automatically, if any: it promotes a learner, or raises the
 /// feature level.
 ///
-/// `is_ready` means live and caught up. `level_of` is 0 for a member whose level is unknown.
+/// `is_ready` returns whether a member is live and caught up. `level_of` returns a member's feature level, or 0 if that
+/// is unknown.
 pub(crate) fn improve(
     current: &Membership,
     is_ready: impl Fn(u64) -> bool,

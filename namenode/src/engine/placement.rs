@@ -31,7 +31,8 @@ pub struct PlacementRequest<'a> {
     pub client_host: &'a str,
     /// The nodes that must not be chosen.
     pub excluded: &'a [NodeId],
-    /// Nodes that have the block already: not chosen again, and counted when spreading over racks and hosts.
+    /// The nodes that already have the block. They are not chosen again, but count when replicas are spread over racks
+    /// and hosts.
     pub holders: &'a [NodeId],
 }
 

@@ -1,9 +1,12 @@
 //! The repair planner: decides which replicas are copied, verified and deleted.
 //!
 //! [`RepairPlanner`] takes events ([`handle_event`](RepairPlanner::handle_event)) and returns actions
-//! ([`poll_actions`](RepairPlanner::poll_actions)), in any order, with a monotonic time. It reads the state but never
-//! changes it: it proposes changes, and receives their results ([`Event::Proposed`]). It persists nothing. Work that is
-//! lost to a restart or a full queue is found again from the durable state and the block reports.
+//! ([`poll_actions`](RepairPlanner::poll_actions)), in any order, with a monotonic time. It reads the metadata but
+//! never changes it: it proposes changes, and receives their results ([`Event::Proposed`]). It persists nothing. Work
+//! that is lost to a restart or a full queue is found again from the metadata and the block reports.
+//!
+//! A *copy* is the transfer of a replica to another datanode. A *removal* takes a replica out of its block's locations
+//! in the metadata, and a *deletion* makes the datanode delete it.
 //!
 //! [`policy`] and [`balance`] decide which copies a block needs besides reaching its replication factor. [`explain`]
 //! reports why a block is waiting.
@@ -13,7 +16,7 @@
 //! - A copy comes only from a live node, and the limits per node hold.
 //! - A replica is deleted only after its removal from the block's locations is durable, and only while enough others
 //!   are known to exist.
-//! - A good replica is removed only after the others were confirmed ([`replica_set::pending_removals`]).
+//! - A good replica is removed only after block reports have confirmed the others ([`replica_set::pending_removals`]).
 //! - No replica is added while it may still be deleted ([`replica_set::pending_additions`]).
 
 pub mod assess;
@@ -126,7 +129,8 @@ pub enum Event {
     Open(NodeId, BlockId, Generation),
     /// The datanode found its replica corrupt and quarantined it.
     Bad(NodeId, BlockId, Generation),
-    /// The datanode has a quarantined replica that matches its own checksum file (sidecar), which contains this hash.
+    /// The datanode has a quarantined replica that turned out to match its own checksum file. Includes the block hash
+    /// from that file.
     Intact(NodeId, ReplicaId, ChainingValue),
     /// A reader reported the replica on this datanode as corrupt.
     Suspected(NodeId, BlockId, Generation),
@@ -224,7 +228,8 @@ pub struct RepairPlanner {
     suspected_faults: BTreeSet<(BlockId, NodeId, SuspectedFault)>,
     /// The source and target of each block's last failed copy, so that the retry can choose other nodes.
     failed: BTreeMap<BlockId, (NodeId, NodeId)>,
-    /// The target of each block's interrupted copy. It keeps the partial data for a while, so one retry goes there.
+    /// The target datanode of each block's interrupted copy. That node keeps the partial data for a while, so one retry
+    /// goes there.
     resumable: BTreeMap<BlockId, NodeId>,
     actions: Vec<Action>,
     last_order: u64,
@@ -240,7 +245,8 @@ pub struct RepairPlanner {
     moves: BTreeMap<BlockId, Move>,
 }
 
-/// The reported fault of a listed replica, which determines the metadata change in flight.
+/// The kind of fault that was reported for a replica among a block's locations. It determines which metadata change is
+/// in flight.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum SuspectedFault {
     /// The replica is missing, and is being removed from the block's locations.
@@ -357,9 +363,11 @@ impl RepairPlanner {
         self.pending_removals.awaits(node)
     }
 
-    /// Marks blocked blocks as ready where their resource has capacity again. The blocks that wait to remove a replica
-    /// share the free slots for pending removals with each other and with the blocks that are already ready. Otherwise
-    /// many would be planned only to be blocked again.
+    /// Makes the blocks that wait for a resource ready again, as far as that resource has capacity.
+    ///
+    /// The number of pending replica removals is limited. Its free slots, less the blocks that are already ready, are
+    /// divided among the datanodes that have blocks waiting for a removal. Otherwise many blocks would be planned only
+    /// to wait again.
     fn unblock(&mut self, now: Uptime) {
         let hands = self.queue.hands();
         let losing = hands.iter().filter(|hand| matches!(hand, Resource::Deletions(_))).count();
@@ -376,7 +384,8 @@ impl RepairPlanner {
     fn room(&self, now: Uptime, hand: Resource) -> usize {
         match hand {
             Resource::RateLimiter if !self.pace.may_start(now) => 0,
-            // A removed replica must be deleted promptly, because the confirmation of the other replicas gets stale.
+            // Remove only as many replicas as the node can delete promptly. Otherwise the block reports that confirmed
+            // the other replicas would be outdated by the time of the deletion.
             Resource::Deletions(node) => {
                 let drops = DELETIONS_PENDING_MAX.saturating_sub(self.drops.pending(node));
                 drops.min(self.pending_removals.room()).min(PLANNED_MAX)
@@ -403,8 +412,8 @@ impl RepairPlanner {
         }
     }
 
-    /// Returns how many blocks of a node in maintenance had too few live replicas elsewhere in the last complete scan,
-    /// or `None` before the first.
+    /// Returns how many blocks of a node in maintenance had too few live replicas elsewhere in the last complete scan.
+    /// Returns `None` until a scan has completed.
     pub fn left_on(&self, node: NodeId) -> Option<u64> {
         self.scans.left_on(node)
     }
@@ -452,7 +461,8 @@ impl RepairPlanner {
         let is_confirmed = |id: &NodeId| cluster.node(*id).is_some_and(|node| node.confirmed);
         let needs = |block: &Block| {
             let mut assessment = Assessment::of(block, cluster);
-            // The node may be stopped once no block needs a copy, so replicas on unconfirmed nodes must not count.
+            // An administrator may stop the node once no block needs a copy. So count only replicas that a block report
+            // has confirmed.
             assessment.live.retain(is_confirmed);
             assessment.live.is_empty() || maintenance::copies_needed(&assessment) > 0
         };

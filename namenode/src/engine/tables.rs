@@ -54,7 +54,7 @@ pub enum Table {
     Totals = 16,
     /// (inode id of a directory, name) -> `SnapshotRecord`.
     Snapshots = 17,
-    /// (table, key, directory, snapshot) -> `HistoryRecord`, the old value of a changed record as snapshots see it.
+    /// (table, key, directory, snapshot) -> `HistoryRecord`, the old value of a changed record that snapshots need.
     History = 18,
     /// (snapshot, table, key) -> nothing. Indexes `History` by snapshot.
     HistoryOf = 19,
@@ -96,7 +96,7 @@ impl Table {
     }
 }
 
-/// How to recover from damaged metadata. Every error that reports such damage ends with it.
+/// Advice on how to recover from damaged metadata. Every error that reports such damage ends with this text.
 pub const RECOVERY: &str = "To recover, keep this directory and restore a backup into a new one with \
                             `doldam admin restore FILE --dir DIR`";
 

@@ -84,7 +84,7 @@ impl Appender {
         Ok(self.buffer.len())
     }
 
-    /// Returns whether the mark in the segment's header already covers the last record.
+    /// Returns whether the segment's header already records the last record as acknowledged.
     pub(super) fn is_marked(&self) -> bool {
         self.segment.mark.acknowledged == self.last
     }
@@ -102,8 +102,8 @@ impl Appender {
         self.segment.sync()
     }
 
-    /// Starts the next segment. The old one is sealed only afterwards, because a sealed segment without a successor
-    /// counts as damage.
+    /// Starts the next segment. The old one is marked as finished (sealed) only afterwards, because a sealed segment
+    /// without a successor counts as damage.
     fn rotate(&mut self) -> Result<(), JournalError> {
         let prepared = self.spares.take()?;
         let header = SegmentHeader {

@@ -124,7 +124,7 @@ fn inspecting_reports_covered_damage_in_every_segment_and_changes_nothing() {
     disk.damage(&segment_path(1), |bytes| bytes[fourth] ^= 1);
     disk.damage(&segment_path(2), |bytes| {
         bytes[fifth + 40] ^= 1;
-        bytes[end] = 1; // A torn record, which opening for writing would erase.
+        bytes[end] = 1; // Simulate a torn record, which opening the journal for writing would erase.
     });
     let contents = || disk.paths().iter().map(|path| disk.bytes_of(path)).collect::<Vec<_>>();
     let before = contents();

@@ -125,7 +125,8 @@ fn a_torn_mark_leaves_the_one_before() {
     let path = segment_path(1);
     let untouched = disk.bytes_of(&path);
     for mark in [512, 1024] {
-        // Tear one of the two marks, and erase the second record and all later ones.
+        // Tear one of the header's two copies of the acknowledged index, and erase the second record and all later
+        // ones.
         disk.damage(&path, |bytes| {
             bytes[mark + 8..mark + 32].fill(0);
             bytes[4096 + 64..].fill(0);

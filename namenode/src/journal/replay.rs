@@ -41,8 +41,8 @@ pub struct Replay {
     acknowledged: JournalIndex,
     /// The offset of the last batch read from the current segment.
     batch_start: u64,
-    /// The offsets at which the newest segment's records end, and at which any torn bytes after them end. They are
-    /// found when the journal is opened.
+    /// The offsets at which the newest segment's records end, and at which any torn bytes after them end. Both are
+    /// determined when the journal is opened.
     end: Option<End>,
     last_index: JournalIndex,
     last_epoch: Epoch,
@@ -272,7 +272,7 @@ impl Replay {
     pub fn next_record(&mut self) -> Result<Option<RecordRef<'_>>, JournalError> {
         while let Some(header) = self.step()? {
             if header.index >= self.from {
-                // The window still holds the record that `step` has just checked and moved past.
+                // The read buffer still holds the record that `step` has just checked and moved past.
                 let start = self.position - header.extent_bytes() as u64;
                 let payload = self.window.held(start + HEADER_BYTES as u64, header.payload_bytes);
                 return Ok(Some(RecordRef { index: header.index, epoch: header.epoch, payload }));
@@ -330,8 +330,8 @@ impl Replay {
                         || (matches!(stop, Stop::Damaged(_)) && self.expected.next() == self.from);
                     match (next_first, self.end) {
                         (Some(first), _) => (end, first),
-                        // Reuse the end that the first pass found. The torn record at which that pass resumed may have
-                        // been erased since.
+                        // This is the second read of the newest segment, so reuse the end that the first read found.
+                        // The torn record at which the first read resumed may have been erased since.
                         (None, Some(found)) => (found.position, self.last_index.next()),
                         (None, None) if is_last_covered => (end, self.from),
                         (None, None) => return Ok(false),

@@ -87,7 +87,8 @@ impl SegmentHeader {
     }
 }
 
-/// A lower bound on the durable records, written to the segment's header from time to time after they are synced.
+/// Records that the journal is durable at least up to a certain index. It is written to the segment's header from time
+/// to time, after the records are synced. The header has two slots for it, which are written alternately.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub(super) struct Mark {
     /// The newest epoch in which the journal was written.
@@ -110,8 +111,8 @@ impl Mark {
         bytes
     }
 
-    /// Decodes a mark. Returns `None` if it was never written or is torn, in which case the segment's other mark
-    /// applies.
+    /// Decodes one of the header's two slots for a mark. Returns `None` if it was never written or is torn, in which
+    /// case the other slot applies.
     pub(super) fn decode(bytes: &[u8; MARK_BYTES]) -> Option<Self> {
         let (words, _) = bytes.as_chunks::<4>();
         let (longs, _) = bytes.as_chunks::<8>();
@@ -141,7 +142,7 @@ pub(super) struct Segment {
     pub(super) path: PathBuf,
     pub(super) header: SegmentHeader,
     pub(super) file: Box<dyn DiskFile>,
-    /// The newer of the segment's two marks.
+    /// The last acknowledged index according to the header: the newer of the marks in its two slots.
     pub(super) mark: Mark,
     /// The slot (0 or 1) that holds `mark`. The next mark is written to the other slot.
     mark_place: usize,
@@ -216,7 +217,7 @@ impl Segment {
         Ok(Self { path, header, file, mark, mark_place: 0 })
     }
 
-    /// Overwrites the older of the two marks with `mark`. It becomes durable with the next sync.
+    /// Writes `mark` to the header slot that holds the older mark. It becomes durable with the next sync.
     pub(super) fn write_mark(&mut self, mark: Mark) -> Result<(), JournalError> {
         let place = 1 - self.mark_place;
         self.file

@@ -32,25 +32,27 @@ pub(crate) fn is_loopback(address: &str) -> bool {
     host_of(address) == Some("localhost") || ip_of(address).is_some_and(|ip| ip.is_loopback())
 }
 
-/// Returns the member address that follows from the settings, or `None` if the namenode listens on all interfaces
-/// without `advertise`.
+/// Returns the address at which other members reach this namenode, according to its settings. Returns `None` if it
+/// listens on all interfaces and `advertise` is not set.
 pub(crate) fn configured(config: &NamenodeConfig, local: &str) -> Option<String> {
     if config.advertise.is_some() || !is_connectable(local) {
         return config.advertise.clone();
     }
-    // A host name is kept: it may later resolve to another IP address.
+    // If `listen` has a host name, use that instead of the bound IP address, because the name may later resolve to
+    // another address.
     let named = host_of(&config.listen).filter(|_| ip_of(&config.listen).is_none());
     let named = named.zip(port_of(local)).map(|(host, port)| format!("{host}:{port}"));
     Some(named.unwrap_or_else(|| local.to_owned()))
 }
 
-/// This machine's IP address on the route to `peer`, with the port of `local`.
+/// Returns the IP address that this machine uses to reach `peer`, combined with the port of the listen address `local`.
 pub(crate) async fn towards(net: &dyn Net, peer: &str, local: &str) -> Option<String> {
     let ip = net.local_names(peer).await.iter().find_map(|name| name.parse::<IpAddr>().ok())?;
     Some(SocketAddr::new(ip, port_of(local)?).to_string())
 }
 
-/// Whether these settings are consistent with the member address `recorded` in the directory.
+/// Whether the settings in `config` still match `recorded`, the member address that is stored in the namenode's
+/// directory.
 pub(crate) fn fits(config: &NamenodeConfig, local: &str, recorded: &str) -> bool {
     match configured(config, local) {
         Some(address) => address == recorded || (config.advertise.is_none() && local == recorded),

@@ -28,7 +28,8 @@ pub(super) const HEARTBEAT_TICKS: u32 = 4;
 /// The size limit of an append message, and the maximum number of unacknowledged appends per follower.
 const APPEND_BYTES: u64 = 256 << 10;
 const APPENDS_IN_FLIGHT: usize = 64;
-/// No entries are accepted while this many bytes are not durable or not committed, so the journal's queue never blocks.
+/// The limit on bytes of log entries that are not yet durable or not yet committed. At this limit no more entries are
+/// accepted, so that appending to the journal never blocks.
 const BACKLOG_BYTES_MAX: usize = 4 << 20;
 
 /// A problem with this member's log that a received message reveals.
@@ -45,7 +46,8 @@ pub(super) enum Finding {
 pub(super) struct Output {
     /// The messages to send, in order, each with its receiver's id.
     pub(super) messages: Vec<(u64, RaftMessage)>,
-    /// The term and number of the last heartbeat round that a quorum confirmed.
+    /// The Raft term and round number of the last heartbeat round in which a quorum confirmed this member as the
+    /// leader.
     pub(super) round: Option<(u64, u64)>,
 }
 
@@ -54,11 +56,12 @@ struct Storage {
     membership: Membership,
     /// Followers that lack entries which the log no longer has.
     behind: RefCell<BTreeSet<u64>>,
-    /// A deferred log read error. It is not passed to the Raft library, which would panic.
+    /// An error from reading the log, kept until `advance` returns it. It is not passed to the Raft library, which
+    /// would panic.
     failure: RefCell<Option<StartError>>,
 }
 
-/// Messages that wait until a record is durable.
+/// Outgoing Raft messages that must not be sent until the journal record `record` is durable.
 struct Pending {
     ready: u64,
     record: JournalIndex,
@@ -73,14 +76,15 @@ pub(super) struct Consensus {
     unwritten_bytes: usize,
     /// The part of `unwritten_bytes` that has not been passed to the journal yet.
     accepted_bytes: usize,
-    /// The journal records that hold the newest vote, and the commit of the newest membership.
+    /// `vote_record` is the journal record that stores the latest term and vote. `membership_record` is the record that
+    /// marks the latest membership change as committed.
     vote_record: JournalIndex,
     membership_record: JournalIndex,
     election_ticks: usize,
 }
 
 impl Consensus {
-    /// Creates the Raft state of member `id`. `membership` must be the last one up to the log's commit index.
+    /// Creates the Raft state of member `id`. `membership` must be the latest membership that is committed in `log`.
     pub(super) fn new(id: u64, log: Log, membership: Membership) -> Result<Self, StartError> {
         let config = raft::Config {
             id,
@@ -91,7 +95,8 @@ impl Consensus {
             max_inflight_msgs: APPENDS_IN_FLIGHT,
             check_quorum: true,
             pre_vote: true,
-            // Followers learn the commit index with the next append or heartbeat.
+            // Send no extra message when the commit index advances. Followers learn it with the next append or
+            // heartbeat.
             skip_bcast_commit: true,
             // This limit is never reached, but without one the library does not track the uncommitted size.
             max_uncommitted_size: 1 << 40,
@@ -154,7 +159,8 @@ impl Consensus {
         self.node.raft.raft_log.persisted
     }
 
-    /// Whether the log already covers a snapshot at `position`.
+    /// Whether a snapshot that ends at `position` is unnecessary, because this member has already committed or stored
+    /// that entry.
     pub(super) fn has(&self, position: LogPosition) -> bool {
         position.index <= self.committed()
             || self.node.raft.raft_log.match_term(position.index, position.term)
@@ -171,14 +177,16 @@ impl Consensus {
         self.is_leader() && self.node.raft.lead_transferee.is_none() && backlog < BACKLOG_BYTES_MAX
     }
 
-    /// Whether the leader's last membership change is committed, and a restart would know that.
+    /// Whether the last membership change is committed and this member has durably recorded that fact.
     pub(super) fn is_membership_settled(&self) -> bool {
         !self.node.raft.has_pending_conf() && self.log().durable_record() >= self.membership_record
     }
 
-    /// Advances Raft's clock by one tick. A member that `is_behind` in applying entries lets the others campaign first.
+    /// Advances Raft's clock by one tick. `is_behind` means that this member lags in applying entries. It then uses a
+    /// long election timeout, so that other members start an election first.
     pub(super) fn tick(&mut self, random: &dyn Random, is_behind: bool) {
-        // The library requires a durable log before a campaign.
+        // Skip the tick while entries are still being written: the Raft library requires a durable log before it starts
+        // an election.
         if !self.is_leader() && self.persisted() < self.last_index() {
             return;
         }
@@ -200,7 +208,7 @@ impl Consensus {
             return Some(Finding::LostEntries);
         }
         if !message.entries.is_empty() && self.unwritten_bytes >= BACKLOG_BYTES_MAX {
-            return None; // The leader will resend the entries.
+            return None; // Drop the message. The leader will resend the entries.
         }
         self.accept(message.entries.iter().map(entry_bytes).sum());
         match raft_message(from, self.node.raft.id, message).map(|message| self.node.step(message))
@@ -233,7 +241,7 @@ impl Consensus {
         assert!(proposed.is_ok(), "the leader dropped commands that it has applied");
     }
 
-    /// Appends a membership. Requires [`has_room`](Self::has_room) and a settled membership.
+    /// Appends a membership change to the log. Requires [`has_room`](Self::has_room) and `is_membership_settled`.
     pub(super) fn propose_membership(&mut self, next: &Membership) {
         assert!(self.is_membership_settled(), "memberships change one at a time");
         let step = conf_changes(self.membership(), next).swap_remove(0);
@@ -241,12 +249,14 @@ impl Consensus {
         assert!(proposed.is_ok(), "the leader dropped a membership that it has applied");
     }
 
-    /// Starts a round of heartbeats that confirms the leadership. No two rounds ever have the same term and number.
+    /// Starts a round of heartbeats to confirm that this member is still the leader. The pair of Raft term and `round`
+    /// identifies the round, and is never reused.
     pub(super) fn start_round(&mut self, round: u64) {
         self.node.read_index([self.term().to_le_bytes(), round.to_le_bytes()].concat());
     }
 
-    /// Tells the follower `to` to campaign as soon as it has the whole log. Calling it again restarts the transfer.
+    /// Starts transferring the leadership: the follower `to` is told to start an election as soon as it has the whole
+    /// log. Calling this again restarts the transfer.
     pub(super) fn transfer(&mut self, to: u64) {
         self.node.raft.abort_leader_transfer();
         self.node.transfer_leader(to);
@@ -293,8 +303,8 @@ impl Consensus {
         let mut held = ready.take_persisted_messages();
         let mut immediate = ready.take_messages();
         if is_vote_durable {
-            // A heartbeat response promises nothing about entries, so reads and the quorum check need not wait for the
-            // disk.
+            // Send heartbeat responses without waiting for the disk. They acknowledge no entries, and the leader's
+            // reads and quorum check depend on them.
             immediate
                 .extend(held.extract_if(.., |it| it.msg_type == MessageType::MsgHeartbeatResponse));
         } else {
@@ -320,7 +330,8 @@ impl Consensus {
         Ok(())
     }
 
-    /// Holds `messages` until all records so far are durable. A stalled disk must not make this queue grow.
+    /// Queues `messages` until all journal records appended so far are durable. Messages that wait for the same record
+    /// share one bounded queue entry, so a stalled disk cannot make the queue grow.
     fn hold(&mut self, ready: u64, mut messages: Vec<Message>) {
         let (record, bytes) = (self.log().last_record(), std::mem::take(&mut self.accepted_bytes));
         match self.pending.back_mut().filter(|last| last.record == record) {
@@ -341,14 +352,15 @@ impl Consensus {
             })?;
         }
         self.node.mut_store().membership = next;
-        // Persist the commit index, or after a restart this member could wait for the votes of removed members.
+        // Persist the commit index. Otherwise a restart would bring back the old membership, and this member could wait
+        // for votes from removed members.
         self.log_mut().append(state, Vec::new())?;
         self.membership_record = self.log().last_record();
         Ok(())
     }
 
-    /// Probes each follower that is behind the start of the log with the oldest entry. The follower either has that
-    /// entry or must download a snapshot.
+    /// Sends the position at which this log starts to each follower that seems to need older, removed entries. If the
+    /// follower lacks the entry at that position, it downloads a snapshot.
     fn point_to_log_start(&mut self, output: &mut Output) {
         let (base, term, commit) = (self.log().index().base(), self.term(), self.committed());
         let is_leader = self.is_leader();
@@ -382,7 +394,8 @@ impl raft::Storage for Storage {
         if low <= self.log.index().base().index {
             return Err(StorageError::Compacted.into());
         }
-        // Only appends for a lagging follower reach the disk, and those can be retried.
+        // A read error can be reported as temporary: only entries for a lagging follower are read from disk, and
+        // sending those can be retried.
         match self.log.entries(low..high, max_size.into().map_or(usize::MAX, |max| max as usize)) {
             Ok(entries) => Ok(entries.into_iter().map(raft_entry).collect()),
             Err(cause) => {
@@ -406,7 +419,8 @@ impl raft::Storage for Storage {
         Ok(self.log.index().last().index)
     }
 
-    /// Snapshots do not pass through the library: the follower downloads one and opens its log again.
+    /// Only records that follower `to` is behind. Snapshots bypass the Raft library: the follower downloads one itself
+    /// and then reopens its log.
     fn snapshot(&self, _request_index: u64, to: u64) -> raft::Result<eraftpb::Snapshot> {
         self.behind.borrow_mut().insert(to);
         Err(StorageError::SnapshotTemporarilyUnavailable.into())

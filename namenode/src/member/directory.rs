@@ -28,7 +28,8 @@ use crate::store::{self, Store, StoreOptions};
 /// The directory in which a snapshot is downloaded and built.
 pub(super) const SNAPSHOT_DIR: &str = "snapshot";
 
-/// A member's open store and log, with all entries known to be committed applied to the store.
+/// A member's open metadata store and Raft log. All entries that are known to be committed have been applied to the
+/// store.
 pub(super) struct Opened {
     pub(super) store: Store,
     pub(super) log: StoredLog,
@@ -57,7 +58,8 @@ pub(super) fn recreate(disk: &dyn Disk, dir: &Path, name: &str) -> Result<(), St
     create_dir_durably(disk, &path).map_err(StartError::io("creating", &path))
 }
 
-/// Removes the files that an interrupted conversion or recovery left in a lone namenode's directory.
+/// Removes the Raft log and snapshot directories from a lone namenode's directory. An interrupted conversion to or from
+/// a group member may leave them behind.
 pub(crate) fn remove_leftovers(disk: &dyn Disk, dir: &Path) -> Result<(), StartError> {
     [LOG_DIR, SNAPSHOT_DIR].into_iter().try_for_each(|name| remove_tree(disk, dir, name))
 }
@@ -77,8 +79,8 @@ pub(super) fn open_store(
     Ok(Store::open(disk, &path, StoreOptions { cache_bytes, ..StoreOptions::default() })?)
 }
 
-/// Converts a cleanly stopped lone namenode into the only member of a new group. Replacing `VERSION` commits the
-/// conversion.
+/// Converts a cleanly stopped lone namenode into the only member of a new group. The conversion takes effect atomically
+/// in the last step, which replaces the `VERSION` file.
 pub(crate) fn convert(
     seams: &Seams,
     options: &DriverOptions,
@@ -105,7 +107,8 @@ pub(crate) fn convert(
     MemberIdentity { cluster, group, id, address, state: State::Member }.write(disk.as_ref(), dir)
 }
 
-/// Replaces the store with the complete snapshot, and discards the log's entries. The term and the vote stay.
+/// Replaces the metadata store with the fully downloaded snapshot, and discards all Raft log entries. The Raft term and
+/// vote are preserved.
 pub(super) fn install(
     disk: &Arc<dyn Disk>,
     options: &DriverOptions,

@@ -13,7 +13,7 @@ use crate::driver::identity::{
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum State {
-    /// The member has never run under this id, so its other files must not be used.
+    /// The member has not yet run under this id, so any store or log in its directory must not be used.
     Joining,
     /// A downloaded snapshot is replacing the member's store.
     Installing,
@@ -68,7 +68,7 @@ impl MemberIdentity {
         let address = field("address")?.to_owned();
         let name = field("state")?;
         let (state, _) = STATES.into_iter().find(|(_, known)| *known == name)?;
-        // Comparing the text also verifies the checksum.
+        // Formatting the parsed fields must reproduce the file exactly, which also verifies its checksum.
         Some(Self { cluster, group, id, address, state }).filter(|parsed| parsed.text() == text)
     }
 }

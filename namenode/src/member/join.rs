@@ -83,7 +83,8 @@ impl<'a> Search<'a> {
                 match self.ask(&address, known).await {
                     Ok(Some(found)) => return Ok(found),
                     Ok(None) => {}
-                    // Fail early only for a new namenode: a former member may still be contacted by its group.
+                    // If the only known address gives an error, a new namenode fails immediately. A former member keeps
+                    // retrying, because its group may still contact it and reveal other addresses.
                     Err(error)
                         if is_only && known.is_none_or(|it| it.group == GroupId([0; 16])) =>
                     {
@@ -143,8 +144,8 @@ impl<'a> Search<'a> {
         )))
     }
 
-    /// Joins the group as a learner, replacing the member `replaces` unless that is 0. Returns the group and its
-    /// leader.
+    /// Joins the group as a non-voting learner. Unless `replaces` is 0, the member with that id is replaced. Returns
+    /// the group id and the leader's address.
     pub(super) async fn join(
         &mut self,
         identity: &MemberIdentity,

@@ -167,8 +167,9 @@ async fn install(server: &Server, identity: &mut MemberIdentity) -> Result<(), N
     Ok(())
 }
 
-/// Rejoins the group under a new id. A member that lost data must not vote under its old id, because it may have
-/// forgotten a vote or an acknowledged entry. Its files are kept until a quorum without it has committed the change.
+/// Rejoins the group under a new member id. A member that lost data must not vote under its old id, because it may have
+/// forgotten a vote or an acknowledged entry. Its old files are kept until a quorum of the other members has committed
+/// the change of id.
 async fn rebuild(
     server: &Server,
     identity: &mut MemberIdentity,
@@ -207,7 +208,8 @@ async fn participate(server: &Server, identity: &mut MemberIdentity) -> Result<(
         }
         Ending::Install => install(server, identity).await?,
         Ending::Damaged(damage) => match rebuild(server, identity, &damage).await {
-            // Keep running: the group may need this member's vote, and the damaged records may never be read.
+            // The group could not replace this member, so keep running on the damaged files. The group may need this
+            // member's vote, and the damaged records may never be read.
             Err(NamenodeError::Group(cause)) => {
                 warn!(cause = with_causes(&cause), "cannot rebuild this member now");
                 server.tasks.stopping().run_until_cancelled(sleep(RETRY_PAUSE)).await;
@@ -221,7 +223,8 @@ async fn participate(server: &Server, identity: &mut MemberIdentity) -> Result<(
     Ok(())
 }
 
-/// Runs the runner, and the leader's services during each term that it leads.
+/// Starts the Raft runner thread and waits for it to end. Whenever this member is the leader, also runs the leader's
+/// services.
 async fn serve(
     server: &Server,
     identity: &MemberIdentity,
@@ -244,8 +247,8 @@ async fn serve(
             ending = &mut ended => break ending,
             () = stopping.cancelled(), if !member.stopping.is_cancelled() => {
                 if server.tasks.first_failure().is_none() {
-                    // Try to hand over the leadership. On a follower this fails immediately; after any other failure
-                    // the others elect a leader.
+                    // Try to hand over the leadership before stopping. The result is ignored: on a follower the call
+                    // fails immediately, and after any other failure the other members elect a leader.
                     _ = timeout(4 * server.config.election_timeout.0, member.hand_over(None)).await;
                 }
                 tasks.stop();
@@ -255,7 +258,8 @@ async fn serve(
                 services = tasks.child();
                 let driver = leading.borrow_and_update().clone();
                 if let Some(driver) = driver {
-                    // This fails only if the term has ended, or the store has failed and stopped the runner.
+                    // Ignore the error. It means that the leadership has ended, or that the store has failed, which
+                    // stops the runner anyway.
                     _ = Box::pin(server.serve(driver, &services)).await;
                 }
             }
@@ -265,7 +269,8 @@ async fn serve(
     Ok(ending.unwrap_or(Ok(Ending::Stopped))?)
 }
 
-/// Warns if `join` names a namenode of another cluster. A member ignores that setting, but it is probably a mistake.
+/// Warns if the `join` setting names a namenode of another cluster. An existing member ignores that setting, but it is
+/// probably a mistake.
 fn warn_of_foreign_join(server: &Server, identity: &MemberIdentity, tasks: &BackgroundTasks) {
     let (seams, addresses, cluster) =
         (server.seams.clone(), server.config.join.clone(), identity.cluster);

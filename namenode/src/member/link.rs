@@ -52,7 +52,7 @@ pub(super) struct Link {
 
 struct Outgoing {
     stream: Option<mpsc::Sender<PeerBatch>>,
-    /// This member's newest status, which is the first message of the next stream.
+    /// This member's newest status. It is sent as the first message whenever the stream is reopened.
     status: PeerStatus,
 }
 

@@ -1,7 +1,7 @@
 //! A member's Raft log, stored as a journal of [`RaftRecord`]s.
 //!
-//! Every record also carries the current term (as its epoch), the vote and the commit index. One sync therefore stores
-//! entries and votes in order, and removing old segments never loses the vote.
+//! Every record also carries the current term (in the journal's epoch field), the vote and the commit index. One sync
+//! therefore stores entries and votes in order, and removing old segments never loses the vote.
 
 #[cfg(test)]
 mod tests;
@@ -27,7 +27,7 @@ use crate::journal::{
 
 /// The directory of the log's segments.
 pub(super) const LOG_DIR: &str = "raft";
-/// An upper bound on an entry's size apart from its data, in a record or in memory.
+/// An upper bound on the overhead of one log entry beyond its data, both on disk and in memory.
 const ENTRY_OVERHEAD_BYTES: usize = 128;
 
 pub(super) fn entry_bytes(entry: &LogEntry) -> usize {
@@ -48,7 +48,8 @@ pub(super) struct HardState {
 
 impl HardState {
     pub(super) fn record(self, number: JournalIndex, content: Option<Content>) -> Record {
-        // Cap the commit index at this entry, because a crash may keep this record and lose the rest of its batch.
+        // Never record a commit index beyond this record's entry, because a crash may keep this record and lose the
+        // later entries of its batch.
         let commit = match &content {
             Some(Content::Entry(entry)) => self.commit.min(entry.index),
             Some(Content::Reset(_)) | None => self.commit,
@@ -67,7 +68,8 @@ pub(super) struct StoredLog {
 }
 
 impl StoredLog {
-    /// Reads and verifies the whole log of the member directory `dir`. With `repairs`, also truncates a torn tail.
+    /// Reads and verifies the whole log of the member directory `dir`. If `repairs` is set, also truncates a partially
+    /// written last record.
     pub(super) fn scan(
         disk: &Arc<dyn Disk>,
         dir: &Path,
@@ -105,7 +107,8 @@ impl StoredLog {
         read(&self.index, &mut self.reader, self.end.segments(), range, bytes_max)
     }
 
-    /// Durably discards all entries. The log then continues after `base`, starting with the entry `committed` if given.
+    /// Durably discards all entries, and makes the log continue after the position `base`. If `committed` is given, it
+    /// becomes the first entry and is marked as committed.
     pub(super) fn reset(
         self,
         base: LogPosition,
@@ -124,7 +127,7 @@ impl StoredLog {
     }
 }
 
-/// Returns the log index updated with the journal record `record`.
+/// Updates `index`, the map from Raft entries to journal records, with the `content` of the journal record `record`.
 fn follow(
     index: Option<LogIndex>,
     content: Option<Content>,
@@ -143,7 +146,7 @@ fn follow(
         Some(index) if position.index > index.base().index => {
             Err(damaged(format!("entry {} follows entry {}", position.index, index.last().index)))
         }
-        // The preceding entries were in removed segments, so this entry becomes the base.
+        // The earlier entries were in segments that have been removed, so the log now starts just after this entry.
         Some(_) | None => Ok(Some(LogIndex::after(position))),
     }
 }
@@ -237,7 +240,8 @@ impl Log {
         self.journal.durable_index()
     }
 
-    /// Starts writing `state` and `entries`. The entries replace all existing ones from their first index on.
+    /// Starts writing `state` and `entries` to the journal. Any existing entries at or after the first new entry's
+    /// index are replaced.
     pub(super) fn append(
         &mut self,
         state: HardState,
@@ -264,7 +268,8 @@ impl Log {
         self.journal.append(records, Box::new(move |_written| wakeup.wake()))
     }
 
-    /// Returns the first entries of `range`: at least one, and no more once they reach `bytes_max`. May read the disk.
+    /// Returns entries from the start of `range`. It returns at least one, and stops once their total size reaches
+    /// `bytes_max`. May read the disk.
     pub(super) fn entries(
         &self,
         range: Range<u64>,
@@ -288,7 +293,8 @@ impl Log {
         Ok(entries)
     }
 
-    /// Shrinks the cache to its limit, but keeps every entry after `settled`, which must be durable and committed.
+    /// Shrinks the entry cache to its size limit, but never evicts an entry after index `settled`. All entries up to
+    /// `settled` must be durable and committed.
     pub(super) fn evict(&mut self, settled: u64) {
         while self.cache_bytes > self.cache_bytes_max
             && let Some(oldest) = self.cache.pop_front_if(|oldest| oldest.index <= settled)
@@ -297,9 +303,11 @@ impl Log {
         }
     }
 
-    /// Discards old entries, and returns the record before which journal segments can be removed, if there are any.
+    /// Discards old entries. Returns the journal record before which segments can now be removed, or `None` if no more
+    /// can.
     ///
-    /// The entry `checkpoint` is always kept. Older entries from `needed` on are kept if they fit in `segments_max`.
+    /// The entry at index `checkpoint` and all later ones are always kept. Older entries from index `needed` on are
+    /// kept for lagging members, as long as the log fits in `segments_max` segments.
     pub(super) fn compact(
         &mut self,
         checkpoint: u64,

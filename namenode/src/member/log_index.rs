@@ -1,7 +1,8 @@
 //! Maps the index of a Raft entry to its term and to the journal record that holds it. No I/O.
 //!
-//! The journal is only appended to. An entry that replaces an earlier one is a later record, so record numbers and
-//! entry indexes drift apart. They advance together within a *run*, which only a vote or a new term ends.
+//! The journal is append-only, so an entry that replaces an earlier one goes into a new record. Record numbers and
+//! entry indexes therefore drift apart. A *run* is a sequence of entries of one term in consecutive records. It ends at
+//! a new term, or at a record without an entry, such as a vote.
 
 use doldam_proto::id::JournalIndex;
 use doldam_proto::wire::LogPosition;
@@ -15,7 +16,8 @@ struct Run {
 
 #[derive(Debug, Clone)]
 pub(super) struct LogIndex {
-    /// The entry before the first. Only its term is known.
+    /// The position just before the log's first entry. Only the index and term of the entry there are known, not its
+    /// data.
     base: LogPosition,
     runs: Vec<Run>,
     last: u64,
@@ -37,7 +39,7 @@ impl LogIndex {
         }
     }
 
-    /// Whether an entry with this index leaves no gap.
+    /// Whether an entry with this index can be added to the log without leaving a gap.
     pub(super) const fn accepts(&self, index: u64) -> bool {
         index > self.base.index && index - 1 <= self.last
     }
@@ -54,7 +56,8 @@ impl LogIndex {
         self.last = index;
     }
 
-    /// Returns the run that contains entry `index`, and the index of that run's last entry.
+    /// Returns the run of consecutively stored entries that contains entry `index`, and the index of that run's last
+    /// entry.
     fn run_of(&self, index: u64) -> Option<(Run, u64)> {
         if index <= self.base.index || index > self.last {
             return None;
@@ -71,12 +74,14 @@ impl LogIndex {
         self.run_of(index).map(|(run, _)| run.term)
     }
 
-    /// Returns the journal record of entry `index`, and the last entry that follows it in consecutive records.
+    /// Returns the journal record that holds entry `index`, and the index of the last entry that can be read from there
+    /// in consecutive records.
     pub(super) fn locate(&self, index: u64) -> Option<(JournalIndex, u64)> {
         self.run_of(index).map(|(run, last)| (JournalIndex(run.record + (index - run.first)), last))
     }
 
-    /// Forgets the entries whose records are before `record`. The oldest remaining entry becomes the base.
+    /// Forgets the entries that are stored before the journal record `record`. The oldest remaining entry becomes
+    /// `base`, so the log starts just after it.
     pub(super) fn forget_before(&mut self, record: JournalIndex) {
         let first_kept = self.runs.iter().find_map(|run| {
             let index = (run.first + record.0.saturating_sub(run.record)).max(self.base.index + 1);

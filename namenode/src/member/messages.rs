@@ -25,8 +25,8 @@ const KINDS: [(Kind, MessageType); 10] = [
 /// Larger terms and indexes are invalid, so that the library's arithmetic cannot overflow.
 const NUMBER_MAX: u64 = 1 << 62;
 
-/// Converts an entry for the Raft library. The library parses a membership entry's data, so our encoding of the
-/// membership goes in the entry's context.
+/// Converts a log entry for the Raft library. For a membership entry, our encoding of the membership goes in the
+/// `context` field, because the library parses the `data` field itself.
 pub(super) fn raft_entry(entry: LogEntry) -> Entry {
     let position = Entry { index: entry.index, term: entry.term, ..Entry::default() };
     if entry.kind() == log_entry::Kind::Membership {

@@ -22,9 +22,11 @@ pub(super) struct Peer {
     /// When the last message from the peer arrived, or when the peer became known.
     pub(super) heard_at: Uptime,
     pub(super) was_heard: bool,
-    /// When the peer last responded to this member as its leader, which shows that both directions work.
+    /// When the peer last responded to a heartbeat or append that this member sent as the leader. This shows that the
+    /// connection works in both directions.
     pub(super) responded_at: Option<Uptime>,
-    /// The incarnation and sequence number of the peer's last batch.
+    /// The incarnation (which identifies one run of the peer) and the sequence number of the last message batch from
+    /// the peer.
     last_batch: (u64, u64),
     link: Link,
 }
@@ -55,7 +57,8 @@ impl Peers {
         self.get(id).and_then(|peer| peer.responded_at).is_some_and(|at| at >= since)
     }
 
-    /// Updates the links for `membership`: keeps those to its members, and to peers that know a newer membership.
+    /// Updates the connections to peers after a membership change. It keeps one to each member of `membership`, and to
+    /// any other peer that knows a newer membership.
     pub(super) fn follow(&mut self, membership: &Membership, now: Uptime) {
         self.status.membership_version = membership.version;
         self.known.retain(|id, peer| {
@@ -85,7 +88,8 @@ impl Peers {
         self.known.insert(id, peer);
     }
 
-    /// Records a received batch and returns its messages, unless a later batch has overtaken it on another connection.
+    /// Records a batch received from a peer, and returns its Raft messages. Returns no messages if a later batch has
+    /// already arrived on another connection.
     pub(super) fn receive(
         &mut self,
         from: u64,

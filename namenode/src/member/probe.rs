@@ -22,7 +22,7 @@ pub enum Event {
     RolledBack { member: u64 },
     /// The member installed a snapshot.
     Installed { member: u64, index: u64 },
-    /// The member was admitted under a new id, after losing data.
+    /// The member lost data, and rejoined the group under a new id.
     Rebuilt { member: u64 },
 }
 
@@ -48,7 +48,7 @@ mod simulated {
 
     type Observer = Option<Rc<dyn Fn(Event)>>;
 
-    /// A digest of the state is computed for entries whose index is a multiple of this.
+    /// The simulator gets a digest of the metadata after each entry whose index is a multiple of this.
     const DIGEST_EVERY: u64 = 16;
 
     thread_local! {

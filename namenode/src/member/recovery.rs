@@ -21,10 +21,12 @@ use crate::engine::records::meta;
 use crate::journal;
 use crate::store::Store;
 
-/// The marker file of a state that was recovered or restored from a group, and has not been served since.
+/// The name of a marker file. It exists from the time a group's metadata is recovered or restored until a namenode
+/// first serves that metadata.
 pub(crate) const RECOVERED_FILE: &str = "RECOVERED";
 
-/// How far a member's log reaches. The most advanced member has the highest `last_term`, then `last_index`.
+/// The position of the end of a member's log. The most up-to-date member is the one with the highest `last_term` and,
+/// among those, the highest `last_index`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MemberPosition {
@@ -46,7 +48,7 @@ pub struct Recovered {
     pub cluster: ClusterId,
     /// The last entry in the recovered state.
     pub index: JournalIndex,
-    /// How many of the entries were not known to be committed.
+    /// How many of the recovered log entries were not known to be committed.
     pub uncommitted: u64,
     /// The addresses of the other members. Their directories must be emptied before they join again.
     pub former_members: Vec<String>,
@@ -96,7 +98,8 @@ pub(super) fn recover_with(
     let mut log = StoredLog::scan(disk, dir, true)?;
     let (commit, last) = (log.state.commit.max(store.applied_index().0), log.index.last().index);
     replay(&mut store, &mut log, commit, options.overlay_bytes)?;
-    // Apply the remaining entries too: a quorum that included this member may have acknowledged them.
+    // Also apply the entries that are not known to be committed. A quorum that included this member may have
+    // acknowledged them to clients.
     identity.with(State::Recovering).write(disk.as_ref(), dir)?;
     replay(&mut store, &mut log, last, options.overlay_bytes)?;
     let index = store.applied_index();
@@ -117,7 +120,8 @@ pub(crate) fn mark_recovered(disk: &dyn Disk, dir: &Path) -> Result<(), StartErr
     write_file_durably(disk, &path, &[]).map_err(StartError::io("writing", &path))
 }
 
-/// Fails if the former group still has a leader. This is checked before a recovered state is served for the first time.
+/// Fails if the group from which this namenode was recovered still has a leader. This is checked once, before the
+/// recovered metadata is served for the first time.
 pub(crate) async fn confirm_recovery(
     seams: &Seams,
     dir: &Path,

@@ -17,7 +17,8 @@ use crate::store::Store;
 /// The total size of the entries read in one batch.
 pub(super) const READ_BYTES: usize = 256 << 10;
 
-/// Builds a log entry's data: the checksum of `changes`, followed by the encoded command that made them.
+/// Builds a log entry's data: a checksum of the table `changes`, followed by the encoded `command` that produced them.
+/// Other members use the checksum to verify that they get the same changes.
 pub(super) fn command_data(command: &[u8], changes: &Changes) -> Bytes {
     let mut data = Vec::with_capacity(4 + command.len());
     data.put_u32_le(checksum(changes));
@@ -49,7 +50,7 @@ pub(super) fn check_level(membership: &Membership) -> Result<(), StartError> {
     if found > known { Err(StartError::FeatureLevel { found, known }) } else { Ok(()) }
 }
 
-/// Computes the changes of `entry`, which must be the next entry for `store`.
+/// Computes the table changes that result from applying `entry`, which must be the next log entry for `store`.
 pub(super) fn changes_of(store: &Store, entry: &LogEntry) -> Result<Changes, StartError> {
     let index = JournalIndex(entry.index);
     assert_eq!(index, store.applied_index().next(), "entries are applied in order");
@@ -78,8 +79,8 @@ pub(super) fn position_of(store: &Store) -> Result<LogPosition, StartError> {
     Ok(LogPosition { index: store.applied_index().0, term: meta::term(store)? })
 }
 
-/// Applies the entries up to `last` to a store that was just opened. Writes a checkpoint whenever the overlay reaches
-/// `overlay_bytes`.
+/// Applies the log entries up to index `last` to a store that was just opened. Writes a checkpoint whenever the
+/// uncheckpointed changes in memory reach `overlay_bytes`.
 pub(super) fn replay(
     store: &mut Store,
     log: &mut StoredLog,

@@ -1,6 +1,7 @@
-//! The thread that owns a member's consensus state and writes its store.
+//! The thread that owns a member's Raft state and writes its metadata store.
 //!
-//! It never waits for the disk or for a checkpoint: a backlog pauses proposals, not heartbeats.
+//! It never waits for the disk or for a checkpoint. If either falls behind, new changes are paused, but heartbeats
+//! continue.
 
 mod admin;
 mod checkpoints;
@@ -43,7 +44,8 @@ pub(super) enum Ending {
     Stopped,
     /// A snapshot is ready to replace the store.
     Install,
-    /// The metadata is damaged as the message describes, and other voters exist to rebuild it from.
+    /// The metadata is damaged, and the group has other voters from which to rebuild it. The string describes the
+    /// damage.
     Damaged(String),
     /// The group has admitted another member in place of this one.
     Replaced,
@@ -65,16 +67,16 @@ struct Runner {
     peers: Peers,
     checkpoints: Checkpoints,
     requests: Requests,
-    /// The term in which this member serves as the leader, and its Raft term number.
+    /// While this member serves as the leader: the state of that leadership, and its Raft term number.
     term: Option<(Term, u64)>,
     leading: watch::Sender<Option<Driver>>,
     is_fetching: Arc<AtomicBool>,
     now: Uptime,
     tick_at: Uptime,
     ticks: u32,
-    /// The term, leader and membership version of the last published view.
+    /// The Raft term, leader id and membership version that were last published to clients and monitoring.
     published: (u64, Option<u64>, u64),
-    /// The last leader that was seen, with its term.
+    /// The Raft term and member id of the last leader that was seen.
     last_leader: Option<(u64, u64)>,
     reported_commit: u64,
 }
@@ -100,7 +102,7 @@ impl Runner {
             Err(cause) if has_others && cause.is_damage() => {
                 Ok(Ending::Damaged(with_causes(&cause)))
             }
-            // The journal's thread has reported the cause.
+            // Treat this as a normal stop, because the journal's thread has already reported the failure.
             Err(StartError::Journal(_)) if is_failed => Ok(Ending::Stopped),
             ended => ended,
         }
@@ -145,8 +147,8 @@ impl Runner {
         self.config.election_timeout.0
     }
 
-    /// Advances Raft's clock by at most one tick per loop iteration, so that a process that was paused reads its
-    /// messages before it times out.
+    /// Advances Raft's clock by at most one tick, however much time has passed. A process that was paused therefore
+    /// reads its pending messages before its election timeout expires.
     fn tick(&mut self) -> bool {
         if self.now < self.tick_at {
             return false;
@@ -256,7 +258,8 @@ impl Runner {
         if !has_ticked || !self.scrub.has_errors() {
             return None;
         }
-        // For damage that only the scrub has found, rebuild only if the other members still form a quorum.
+        // The background scrubber has found damage, but the member still works. Rebuild it only if the other members
+        // can form a quorum without it.
         let is_other =
             |id| id != self.id && self.peers.is_heard(id, self.now, self.election_timeout());
         if !membership::has_quorum(current, is_other) {
@@ -294,7 +297,7 @@ impl Runner {
                 Err(_) if member.stopping.is_cancelled() => return,
                 Err(cause) => warn!(cause = with_causes(&cause), "cannot get a snapshot; retrying"),
             }
-            // Ignore errors: the next attempt, or the next start, reports them.
+            // Remove the unused download. Ignore errors, because the next download or the next start reports them.
             _ = blocking(move || remove_tree(fetch.seams.disk.as_ref(), &fetch.dir, SNAPSHOT_DIR))
                 .await;
             member.stopping.run_until_cancelled(tokio::time::sleep(RETRY_PAUSE)).await;

@@ -1,6 +1,7 @@
-//! Downloads the leader's state and builds a store from it, in bounded memory.
+//! Downloads the leader's metadata and builds a store from it, in bounded memory.
 //!
-//! The stream is saved to a file first, so that the leader holds its read transaction only for the transfer.
+//! The download is saved to a file before the store is built, so that the leader holds its read transaction only during
+//! the transfer.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -26,7 +27,7 @@ use crate::engine::records::meta;
 use crate::store::StoreBuilder;
 
 const DOWNLOAD_FILE: &str = "download";
-/// The longest wait for the next part.
+/// The timeout for receiving the next part of the snapshot.
 const PART_TIMEOUT: Duration = Duration::from_secs(15);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -58,8 +59,8 @@ impl From<BackupError> for FetchError {
     }
 }
 
-/// Runs a disk operation on a blocking thread. Callers always await it, so that nothing writes to the directory after a
-/// stop.
+/// Runs a disk operation on a blocking thread. Callers must always await it to completion, so that nothing writes to
+/// the directory after the member has stopped.
 pub(super) async fn blocking<T: Send + 'static, E: From<StartError> + Send + 'static>(
     step: impl FnOnce() -> Result<T, E> + Send + 'static,
 ) -> Result<T, E> {

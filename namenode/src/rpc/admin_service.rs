@@ -135,8 +135,8 @@ impl AdminService for AdminApi {
 
 impl Context {
     pub(super) async fn report(&self) -> Result<wire::ReportResponse, FsError> {
-        // Read the repair counts first. If they omit a block because its datanode has just returned, the later call to
-        // `unsure_blocks` still counts that block.
+        // Read the repair planner's counts before calling `unsure_blocks`. The counts may omit an under-replicated
+        // block because its datanode has just reconnected. In this order, `unsure_blocks` still counts that block.
         let repair = self.cluster_state.repair();
         let read = self.driver.read(|tables| {
             let unsure = unsure_blocks(&self.cluster_state.cluster(), tables)?;

@@ -70,7 +70,8 @@ impl Context {
         })
     }
 
-    /// Describes a refused registration. Logs it if this attempt confirmed the conflict with another datanode.
+    /// Describes a refused registration. Also logs it, but only for the attempt that first confirms the conflict with
+    /// another datanode.
     fn log_refusal(&self, claim: &Claim, refusal: &Refusal) -> wire::RefusedDatanode {
         let described = self.describe(&self.cluster_state.cluster(), claim, refusal);
         if refusal.confirmed_at == Some(refusal.last_at) {

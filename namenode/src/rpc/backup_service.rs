@@ -29,7 +29,7 @@ type Parts = Pin<Box<dyn Stream<Item = Result<BackupPart, Status>> + Send>>;
 pub(super) struct BackupApi {
     context: Arc<Context>,
     tasks: BackgroundTasks,
-    /// Allows only one backup at a time, because each one copies the store's in-memory overlay.
+    /// Allows only one backup at a time, because each one copies the metadata changes that are not yet checkpointed.
     running: Arc<Semaphore>,
 }
 

@@ -87,7 +87,8 @@ fn enrolled_node<Q>(request: &Request<Q>) -> Option<NodeId> {
 }
 
 impl Context {
-    /// Checks that an enrolled datanode registers with its own certificate. This also applies in permissive mode.
+    /// Checks that a datanode that was issued a certificate presents that certificate when it registers. This applies
+    /// even in the permissive security mode.
     async fn check_identity(&self, enrolled: Option<NodeId>, uuid: &[u8]) -> Result<(), FsError> {
         let Some(uuid) = NodeUuid::from_slice(uuid).filter(|_| self.gate.security.is_secured())
         else {
@@ -182,7 +183,8 @@ fn parse_cluster(bytes: &[u8]) -> Result<Option<ClusterId>, BadMessage> {
 /// The state of one datanode's `Heartbeat` stream.
 struct Link {
     context: Arc<Context>,
-    /// If the caller presented a certificate, the only datanode that may send heartbeats on this stream.
+    /// The datanode whose certificate the caller presented, if any. Only that datanode may send heartbeats on this
+    /// stream.
     enrolled: Option<NodeId>,
     inbound: Streaming<DatanodeMessage>,
     /// Set when the first heartbeat arrives.

@@ -25,7 +25,7 @@ const HOLD: Duration = Duration::from_secs(1);
 /// The maximum number of unresponsive datanodes that a leader reports to its followers.
 pub(super) const LOST_DATANODES_MAX: usize = 1000;
 
-/// The services of a lone namenode, or of a leader during one term.
+/// The RPC services and their state. They exist while this namenode runs alone, or for one term as a group's leader.
 pub(crate) struct Serving {
     pub(crate) context: Arc<Context>,
     pub(super) services: LeaderServices,
@@ -37,7 +37,8 @@ struct State {
     member: Option<Arc<Member>>,
     /// The address of the leader, if that is another member.
     leader: Option<String>,
-    /// Set if no other namenode could handle calls. A call then waits for this namenode until its client gives up.
+    /// Set if no other namenode could handle calls. A call then waits for this namenode to start serving, until the
+    /// client times out.
     is_alone: bool,
 }
 
@@ -55,7 +56,7 @@ pub(crate) struct Gate {
     metrics: GroupMetrics,
     /// The group members that most recently contacted this namenode while it was not running as a member.
     callers: Mutex<VecDeque<PeerStatus>>,
-    /// The datanodes that were not live according to the most recent leader.
+    /// The datanodes that the most recent leader reported as not live.
     lost_datanodes: Mutex<Vec<u32>>,
     /// Set to request that this lone namenode become the first member of a group, at the given address.
     pub(crate) conversion: watch::Sender<Option<String>>,
@@ -126,13 +127,14 @@ impl Gate {
         self.update(|state| state.member.replace(member));
     }
 
-    /// Resets the gate after the lone namenode or group member has stopped running.
+    /// Clears the recorded leader and group state after this namenode has stopped running, alone or as a group member.
     pub(crate) fn leave(&self) {
         self.publish(GroupView::default(), None);
         self.update(std::mem::take);
     }
 
-    /// Updates the view of the group. `leader` is the leader's address if another member is the leader.
+    /// Stores the latest membership view of the namenode group. `leader` is the leader's address if another member is
+    /// the leader.
     pub(crate) fn publish(&self, view: GroupView, leader: Option<String>) {
         self.metrics.measure(&view);
         self.membership_version.store(view.version, Ordering::Relaxed);
@@ -215,7 +217,7 @@ impl Gate {
         }
     }
 
-    /// Returns the addresses of all members, starting with the leader's, followed by their external addresses.
+    /// Returns the addresses of all group members, with the leader's first. The members' external addresses come last.
     pub(crate) fn namenodes(&self) -> Vec<String> {
         let mut members = self.view.lock().members.clone();
         members.sort_by_key(|member| member.role() != MemberRole::Leader);

@@ -44,7 +44,8 @@ pub(super) enum Rule {
     JoinToken,
 }
 
-/// Returns the access rule of `method`, and whether the guard must write the audit record because the handler does not.
+/// Returns the access rule of `method`, and a flag that is true if the guard must audit the call because its handler
+/// does not.
 pub(super) fn rule_of(service: &str, method: &str) -> Option<(Rule, bool)> {
     let administrative = |what| (Rule::Superuser(what), true);
     Some(match (service.strip_prefix("doldam.v1.")?, method) {
@@ -94,7 +95,7 @@ pub(crate) struct User {
 #[derive(Debug, Clone)]
 pub(super) struct Server(pub(super) ServerRecord);
 
-/// The server role and the hash of the valid join token that the caller presented.
+/// A valid join token that the caller presented: the server role that it grants, and its hash.
 #[derive(Debug, Clone)]
 pub(super) struct Invitation(pub(super) ServerRole, pub(super) Bytes);
 
@@ -247,8 +248,8 @@ impl Guard<'_> {
         if role != ServerRole::Namenode {
             return self.enrolled(session);
         }
-        // Accept a namenode key that is not stored yet: this member may need to catch up from that very namenode to
-        // learn its key. Reject only revoked keys.
+        // Accept a namenode whose key is not in this member's metadata yet. This member may be behind, and may have to
+        // catch up from that same namenode to learn the key. Reject only revoked keys.
         let known =
             self.gate.peek(|tables| security::server(tables, &certificate.key_id)).flatten();
         if known.is_some_and(|server| server.revoked) { Err(revoked()) } else { Ok(()) }
@@ -275,7 +276,7 @@ impl Guard<'_> {
         let (hash, now_ms) = (token.secret.hash(), self.gate.security.seams.clock.wall_ms());
         let is_valid = self.peek(|tables| {
             let tokens = security::get(tables)?.unwrap_or_default().join_tokens;
-            // A used token stays until it expires, so that a server whose response was lost can retry.
+            // A join token stays valid after use until it expires, so that a server whose response was lost can retry.
             Ok(tokens
                 .iter()
                 .any(|it| hash == it.hash[..] && it.role() == token.role && it.expires_ms > now_ms))

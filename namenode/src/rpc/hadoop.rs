@@ -208,8 +208,8 @@ impl Invocation<'_> {
         self.propose_once(None, common(change)).await
     }
 
-    /// Applies an idempotent change to a file that `client_name` is writing. Holding the lease replaces the permission
-    /// check.
+    /// Applies an idempotent change to a file that `client_name` is writing. Permissions are not checked: the client
+    /// must hold the file's lease instead.
     async fn propose_for(
         &self,
         client_name: &str,

@@ -159,7 +159,7 @@ fn listing(listing: wire::BucketListing) -> Result<(u32, Vec<ReplicaId>), BadMes
     Ok((bucket, listing.replicas.into_iter().map(replica).collect::<Result<_, _>>()?))
 }
 
-/// Validates a datanode's block recovery response, which has the replica's length and the hash of each checksum group.
+/// Validates a datanode's block recovery response, which has the replica's length and the hash of each checksum chunk.
 fn recovered(replica: wire::RecoveredReplica) -> Result<RecoveredReplica, BadMessage> {
     if replica.length > BLOCK_BYTES_MAX {
         let why = format!("{} bytes exceed the limit of {BLOCK_BYTES_MAX}", replica.length);

@@ -21,7 +21,7 @@ use crate::engine::membership::{refusal, voters};
 use crate::member::MembershipChange;
 use crate::metrics::Method;
 
-/// The maximum time between two group views on a `Watch` stream.
+/// The maximum time between two membership views sent on a `Watch` stream.
 const WATCH_INTERVAL: Duration = Duration::from_millis(900);
 
 pub(super) struct MemberApi(pub(super) Arc<Gate>);
@@ -83,7 +83,8 @@ impl MemberService for MemberApi {
                 }
                 None => true,
             };
-            // Send a changed view even during shutdown, because a stopping leader's last view names its successor.
+            // Send a changed membership view even during shutdown, because a stopping leader's last view names the next
+            // leader.
             let changes = Some(gate.changes());
             (waited || changes != seen).then(|| (Ok(gate.view()), (gate, changes)))
         });

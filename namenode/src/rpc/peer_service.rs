@@ -27,12 +27,12 @@ use crate::engine::namespace::view;
 use crate::member::address::{configured, is_connectable, is_loopback};
 use crate::member::{GroupError, Member, MembershipChange};
 
-/// The maximum number of Raft snapshots sent concurrently. Each snapshot for a new member copies the store's in-memory
-/// overlay.
+/// The maximum number of Raft snapshots sent concurrently. Each snapshot for a new member copies the metadata changes
+/// that are not yet checkpointed.
 const SNAPSHOTS_MAX: usize = 2;
 const FIRST_BATCH_TIMEOUT: Duration = Duration::from_secs(5);
-/// A batch with at least this many log entries is acknowledged, so that the sender does not mistake a slow link for a
-/// dead one.
+/// The receiver acknowledges a Raft message batch that has at least this many log entries, so that the sender does not
+/// mistake a slow link for a dead one.
 const ACK_ENTRIES: usize = 256;
 const WARN_INTERVAL: Duration = Duration::from_mins(1);
 
@@ -129,8 +129,9 @@ impl PeerApi {
         Verdict::Stranger
     }
 
-    /// Handles a group that expects a member at this lone namenode's address. If this namenode is empty, it is probably
-    /// a wiped member that was started by mistake, and it stops. Otherwise it logs an error.
+    /// Handles contact from a namenode group that expects one of its members at this lone namenode's address. If the
+    /// namespace is empty, this is probably that member, wiped and started alone by mistake, so it stops. Otherwise it
+    /// logs an error.
     fn check_wiped_member(&self, context: &Context, status: &PeerStatus) {
         let (totals, _) = context.driver.peek(|tables| Ok(view::totals(tables)?));
         let is_empty = totals.is_ok_and(|totals| totals.files == 0 && totals.directories <= 1);

@@ -37,8 +37,8 @@ impl Context {
     ) -> Result<(u32, u64), FsError> {
         let mut policy = DirectoryPolicy::default();
         if replication == 0 || block_bytes == 0 {
-            // This read need not wait for the journal: the command that follows becomes durable only after the changes
-            // read here.
+            // This read need not wait for the journal sync. The command that uses the result is journaled later, so it
+            // cannot become durable before the changes read here.
             let (found, _) = self.driver.peek(|tables| Ok(view::inherited_policy(tables, path)?));
             policy = found?;
         }

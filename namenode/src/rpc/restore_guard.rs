@@ -18,8 +18,8 @@ use crate::engine::namespace::view::{self, ReservedIdRanges};
 const IDS_MAX: u64 = 1 << 62;
 
 impl Context {
-    /// Checks the highest block id, `last_block`, of a datanode that is about to register. If the current metadata did
-    /// not allocate that block, future allocations skip past it. This happens before the datanode can receive any new
+    /// Checks `last_block`, the highest block id on a datanode that is about to register. If this metadata never
+    /// allocated that id, makes future allocations skip past it. The check runs before the datanode can receive any new
     /// block.
     pub(super) async fn skip_newer_block_ids(
         &self,
@@ -41,8 +41,8 @@ impl Context {
             .cluster()
             .node(node)
             .is_some_and(|node| node.session() != Session(0));
-        // A datanode that has not registered since the namenode started cannot have a block that was allocated since
-        // then.
+        // If this is the datanode's first registration since the namenode started, it cannot have received any block
+        // that was allocated in this run.
         let first_newer = if was_here { next } else { self.first_block.max(known_to) };
         if last_block < first_newer {
             return Ok(());
@@ -58,8 +58,8 @@ impl Context {
         Ok(())
     }
 
-    /// Returns the number of orphaned replicas found so far. They are kept although the restored metadata does not know
-    /// their blocks.
+    /// Returns the number of orphaned replicas found so far. These belong to blocks that are newer than the restored
+    /// metadata, and are protected from deletion.
     pub(super) async fn unknown_replicas(&self) -> Result<u64, FsError> {
         let keeps_any =
             self.driver.read(|tables| Ok(ReservedIdRanges::of(tables)?.keeps_any())).await?;

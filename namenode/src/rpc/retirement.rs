@@ -79,14 +79,15 @@ impl Context {
     }
 }
 
-/// Like [`find`], but also finds a datanode that is already forgotten, so that the request is idempotent. The flag is
-/// true for such a datanode.
+/// Like [`find`], but also finds a datanode that was already removed (forgotten), so that removing it is idempotent.
+/// The returned flag is true for such a datanode.
 fn find_to_forget(cluster: &Cluster, text: &str) -> Result<(Node, bool), FsError> {
     match find(cluster, text) {
         Ok(node) => Ok((node.clone(), false)),
         Err(unknown) => {
             let is_named = |node: &&Node| text.parse() == Ok(node.identity.id.0);
-            // If current datanodes have this address, it is ambiguous and must not match a forgotten datanode.
+            // If current datanodes have this address, `find` failed because it is ambiguous. It must then not match a
+            // removed datanode either.
             let is_listed = cluster.nodes().any(|node| node.identity.address == text);
             let is_there = |node: &&Node| !is_listed && node.identity.address == text;
             let found = cluster.forgotten().filter(|node| is_named(node) || is_there(node)).last();

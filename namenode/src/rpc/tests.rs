@@ -157,7 +157,7 @@ impl Server {
     }
 
     /// Advances the clock, sends a heartbeat from each of `nodes`, and waits until the namenode has processed them.
-    /// Without the wait, a further advance could make the datanodes look unresponsive for both periods, and so dead.
+    /// Without the wait, the next advance could overtake the heartbeats, and the datanodes would be declared dead.
     async fn pass(&self, time: Duration, nodes: &mut [&mut fake_datanode::FakeDatanode]) {
         self.clock.advance(time);
         for node in nodes {

@@ -25,8 +25,8 @@ fn claims(
 }
 
 impl Context {
-    /// Signs a block token with the newest block key. The token is empty if there is no key, but a leader without the
-    /// cluster key accepts no TLS connections and so is never asked for a token.
+    /// Signs a block token with the newest block key. Returns an empty token if no key is available. Clients never see
+    /// that case, because a leader that lacks the cluster key accepts no TLS connections.
     fn sign(&self, claims: AccessClaims) -> Bytes {
         let lifetime_ms = self.config.block_token_lifetime.0.as_millis() as u64;
         let claims = AccessClaims {

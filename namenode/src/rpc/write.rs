@@ -116,9 +116,9 @@ impl Context {
         })
     }
 
-    /// Proposes a change although block placement failed with the error `nobody`. The change may be a retry of one that
-    /// succeeded earlier and whose response was lost, or it may be invalid for another reason. In both cases the client
-    /// should get that result instead of the placement error.
+    /// Proposes a change even though block placement has failed. The change may be a retry of one that already
+    /// succeeded, or it may be invalid for another reason. In both cases the client gets that result. Otherwise it gets
+    /// the placement error, which is passed as `nobody`.
     async fn propose_without_targets(
         &self,
         asked: RequestContext,

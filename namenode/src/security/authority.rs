@@ -1,7 +1,8 @@
-//! The cluster's CA and block keys: creating, rotating and using them. Each change returns the next [`Secrets`].
+//! Creates, rotates and uses the cluster's CA and the keys that sign block tokens. Each change returns the next version
+//! of the [`Secrets`].
 //!
-//! Every CA is signed by its predecessor, and a server presents these links. A peer that trusts only an earlier CA
-//! therefore still accepts the server.
+//! Every CA is signed by its predecessor, and a server presents this chain of signatures. A peer that trusts only an
+//! earlier CA therefore still accepts the server.
 
 use std::time::Duration;
 
@@ -79,8 +80,8 @@ pub(crate) struct Authority<'a> {
 }
 
 impl Authority<'_> {
-    /// Creates new secrets, sealed with `cluster_key`. If they replace `lost` secrets, they only continue their
-    /// numbering.
+    /// Creates a new CA and block token key, encrypted with `cluster_key`. `lost` holds earlier secrets that can no
+    /// longer be decrypted, if any. Only their version and key numbering are continued.
     pub(super) fn found(
         &self,
         cluster_key: u64,
@@ -94,7 +95,7 @@ impl Authority<'_> {
         Ok(secrets)
     }
 
-    /// Generates a new block key. The previous one is kept, so that its tokens can be renewed.
+    /// Generates a new key for signing block tokens. The previous one is kept, so that its tokens can be renewed.
     pub(crate) fn rotate_block_key(&self, secrets: &Secrets) -> Result<Secrets, SecurityError> {
         let last = secrets.block_keys.last();
         let new = self.new_block_key(secrets.cluster_key, last)?;

@@ -84,12 +84,13 @@ impl Security {
         let server = self.server(driver, &key_id).await?;
         let request = SyncRequest { host_names, renew: true, ..SyncRequest::default() };
         let mut grant = self.grant(driver.cluster_id(), &record, &server, &request)?;
-        // Withhold the block keys: the caller has not yet proved that it holds the private key.
+        // Withhold the block token keys: the caller has not yet proved that it holds the private key.
         grant.block_keys.clear();
         Ok(grant)
     }
 
-    /// Records the report of the server `key_id`, and returns the certificate and keys that it lacks.
+    /// Records the details that the server with `key_id` reports about itself, and returns the certificate and keys
+    /// that it lacks.
     pub(crate) async fn sync(
         &self,
         driver: &Driver,
@@ -146,7 +147,7 @@ impl Security {
         match server.role() {
             ServerRole::Namenode => grant.cluster_keys = self.keyring.except(&report.cluster_keys),
             ServerRole::Datanode => {
-                // The previous key is withdrawn once its last token has expired.
+                // The previous block token key is withdrawn once its last token has expired.
                 let rotated_ms = secrets.block_keys.last().map_or(0, |newest| newest.created_ms);
                 let overlap_ms = self.config.block_token_lifetime.0.as_millis() as u64;
                 let count = if now_ms <= rotated_ms + 2 * overlap_ms { 2 } else { 1 };

@@ -1,7 +1,8 @@
-//! Keeps this namenode's certificate and keys current, and runs the leader's periodic work.
+//! Keeps this namenode's certificate and keys current, and runs the leader's periodic security work.
 //!
-//! A follower gets them from the leader, like any server. If its certificate is about to expire because there is no
-//! leader, it issues one itself from its own copy of the state. A group therefore starts after any downtime.
+//! A follower gets its certificate and keys from the leader, like any server. If its certificate is about to expire
+//! because there is no leader, it issues one itself from its own copy of the metadata. So a namenode group can start
+//! after any length of downtime.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +27,7 @@ use crate::engine::records::{meta, security};
 use crate::rpc::Gate;
 
 const INTERVAL: Duration = Duration::from_millis(500);
-/// How long an unreachable cluster is retried with a join token.
+/// How long enrollment with a join token is retried while the cluster is unreachable.
 const ENROLL_TIMEOUT: Duration = Duration::from_secs(30);
 const BLOCK_KEY_LIFETIME: Duration = Duration::from_hours(24);
 /// How often the leader looks for namenodes that are no longer members. A namenode is revoked only when it is missing
@@ -125,7 +126,7 @@ impl Keeper {
         Ok(())
     }
 
-    /// Prepares a lone namenode to serve.
+    /// Performs the leader's security setup on a lone namenode, before it serves requests.
     pub(crate) async fn start_alone(&self, driver: &Driver) -> Result<(), SecurityError> {
         self.lead(&mut *self.enrollment.lock().await, driver, true).await
     }
@@ -155,8 +156,9 @@ impl Keeper {
         }
     }
 
-    /// Revokes the namenodes that were non-members both now and at the previous call, which listed them in `former`. A
-    /// namenode that is still joining has not reported yet.
+    /// Revokes the namenodes that are not group members now, and were not at the previous call either. `former` carries
+    /// the non-members from one call to the next. A namenode that has not reported its details yet is still joining,
+    /// and is skipped.
     async fn revoke_former_members(&self, former: &mut Vec<Bytes>) -> Result<(), SecurityError> {
         let (this, before) = (&self.gate.security, std::mem::take(former));
         let Some(serving) = self.gate.serving().filter(|_| this.identity.certificate().is_some())
@@ -204,7 +206,8 @@ impl Keeper {
             let server = self.gate.peek(|tables| security::server(tables, &key_id)).flatten();
             let request = enrollment.sync_request(this.keyring.ids());
             let server = server.filter(|server| !server.revoked);
-            // This fails without the newest cluster key; the namenode must then wait for the leader.
+            // Issuing its own certificate fails if this namenode lacks the newest cluster key. It must then wait for
+            // the leader.
             if let Some(Ok(grant)) =
                 server.map(|it| this.grant(member.identity.cluster, &record, &it, &request))
             {
@@ -304,7 +307,8 @@ impl Keeper {
         Ok(key_id)
     }
 
-    /// Stores a grant. The cluster keys are stored first, so that a namenode with a certificate is always able to lead.
+    /// Stores a newly issued certificate and keys. The cluster keys are stored first, so that a namenode with a
+    /// certificate is always able to lead.
     async fn adopt(
         &self,
         mut grant: Grant,

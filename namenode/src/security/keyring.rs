@@ -1,4 +1,4 @@
-//! The cluster keys, which seal the secrets in the replicated state, so that journals and backups reveal none.
+//! The cluster keys, which encrypt the secrets in the replicated metadata, so that journals and backups reveal none.
 //!
 //! Each namenode keeps them in `security/cluster.key`. The file keeps former keys too, for older backups.
 
@@ -59,7 +59,7 @@ impl Keyring {
         Ok(id)
     }
 
-    /// Stores those of `keys` that are new, before any of them is used.
+    /// Adds the unknown ones among `keys` to the key file. They become usable only once they are stored.
     pub(super) async fn add(&self, mut keys: Vec<ClusterKey>) -> Result<(), SecurityError> {
         let _storing = self.storing.lock().await;
         let known = self.ids();

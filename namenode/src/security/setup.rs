@@ -70,7 +70,8 @@ fn new_user(name: &str) -> SetUser {
     SetUser { name: name.to_owned(), create: true, ..SetUser::default() }
 }
 
-/// The users that the configuration of an open cluster names. They have no keys yet.
+/// Returns the users that the namenode's configuration names, for import when the cluster is secured. They have no
+/// access keys yet.
 fn configured_users(config: &NamenodeConfig) -> Vec<SetUser> {
     let mut users = BTreeMap::new();
     let memberships = config

@@ -132,7 +132,8 @@ impl StorageBackend for CheckedBackend {
         let mut state = self.state.lock();
         state.durable_length = state.durable_length.min(bytes);
         if bytes < state.header.length_min {
-            // The header must allow the shorter file first, or a crash would look like truncation.
+            // Lower the minimum length in the header before shrinking the file. Otherwise the file would look truncated
+            // after a crash.
             let redb = state.header.redb;
             self.write_header(&mut state, &redb)?;
         }

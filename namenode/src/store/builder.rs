@@ -14,7 +14,7 @@ use crate::engine::tables::{StoreError, Table};
 
 /// Buffered records are written when they reach this size in memory.
 const BATCH_BYTES: usize = 32 << 20;
-/// Records arrive in key order, so only the newest pages are needed again.
+/// The page cache can be small: records arrive in key order, so only the newest pages are needed again.
 const CACHE_BYTES: usize = 32 << 20;
 
 type Record = (Table, Bytes, Bytes);

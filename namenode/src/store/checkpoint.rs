@@ -1,7 +1,7 @@
 //! Separates the decision to write a checkpoint from writing it.
 //!
-//! [`CheckpointPolicy`] only decides. A [`FlushJob`] writes the frozen overlay. It needs no lock on the store, which
-//! keeps accepting commits and serving reads meanwhile.
+//! [`CheckpointPolicy`] only decides. A [`FlushJob`] writes the frozen overlay: the in-memory changes up to the start
+//! of the checkpoint. It needs no lock on the store, which keeps accepting commits and serving reads meanwhile.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,19 +12,19 @@ use super::database::{Database, Snapshot};
 use super::overlay::Overlay;
 use crate::engine::tables::StoreError;
 
-/// The default size at which the active overlay is frozen for a checkpoint.
+/// The default size of the in-memory changes (the active overlay) at which a checkpoint starts.
 pub const OVERLAY_BYTES_DEFAULT: usize = 64 << 20;
-/// The default age at which an overlay is frozen, however small it is.
+/// The default time after which a checkpoint starts, however few changes there are.
 pub const CHECKPOINT_INTERVAL_DEFAULT: Duration = Duration::from_mins(5);
 
 /// The state of a store's in-memory changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StoreLoad {
-    /// The memory used by the active overlay.
+    /// The memory used by the changes since the last checkpoint started (the active overlay).
     pub active_bytes: usize,
     /// Whether there are commands that are not in the last checkpoint.
     pub unwritten: bool,
-    /// Whether a frozen overlay is being written, or its checkpoint is not installed yet.
+    /// Whether a checkpoint is being written, or is written but not yet used for reads.
     pub flush_running: bool,
 }
 
@@ -33,17 +33,17 @@ pub struct StoreLoad {
 pub enum CheckpointStep {
     /// No checkpoint needs to start.
     CarryOn,
-    /// Freeze the active overlay and flush it.
+    /// Start a checkpoint: freeze the in-memory changes and write them to the database.
     Freeze,
-    /// The overlay is full: accept no commits until the running flush is installed.
+    /// The memory for changes is full: accept no commits until the running checkpoint is written and installed.
     HoldCommits,
 }
 
-/// The limits that bound overlay memory and the journal replay at a restart.
+/// The limits that bound the memory for unwritten changes, and the journal replay at a restart.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CheckpointPolicy {
-    /// The size at which the active overlay is frozen. Together with a frozen overlay that is being written, overlays
-    /// use at most twice this much memory.
+    /// The size of the in-memory changes at which a checkpoint starts. New changes accumulate while it is written, so
+    /// up to twice this much memory is used.
     pub overlay_bytes_max: usize,
     /// The time after which a new checkpoint is written, however few changes there are.
     pub interval: Duration,
@@ -56,7 +56,7 @@ impl Default for CheckpointPolicy {
 }
 
 impl CheckpointPolicy {
-    /// Decides the next step for a store with `load`, whose overlay was last frozen `since_freeze` ago.
+    /// Decides the next step for a store with `load`, whose last checkpoint started `since_freeze` ago.
     pub const fn decide(&self, load: StoreLoad, since_freeze: Duration) -> CheckpointStep {
         let full = load.active_bytes >= self.overlay_bytes_max;
         let due = load.unwritten && since_freeze.as_nanos() >= self.interval.as_nanos();
@@ -68,7 +68,7 @@ impl CheckpointPolicy {
     }
 }
 
-/// A job that writes a frozen overlay to the database.
+/// A job that writes one checkpoint: a frozen set of in-memory changes (an overlay), to the database.
 #[derive(Debug)]
 #[must_use = "only a job that is run writes anything"]
 pub struct FlushJob {
@@ -119,8 +119,8 @@ pub struct Flushed {
     pub(super) snapshot: Snapshot,
 }
 
-/// The overlay and database snapshot that a new checkpoint replaced. Dropping them frees their memory, which takes
-/// time.
+/// The in-memory changes and the database snapshot that a new checkpoint replaced. Dropping them frees their memory,
+/// which takes time.
 #[derive(Debug)]
 pub struct Retired {
     _overlay: Arc<Overlay>,

@@ -15,8 +15,8 @@ use super::test_store::{
 };
 use crate::engine::tables::{Change, Changes, StoreError, Table};
 
-/// Interrupts `work` at each disk operation, and runs `check` on the disk as a kill and as several power failures leave
-/// it.
+/// Interrupts `work` at each disk operation in turn. Runs `check` on the disk as a process kill leaves it, and as each
+/// of several random power failures leaves it.
 fn crash_everywhere(
     good: &SimDisk,
     work: impl Fn(&Arc<SimDisk>) -> Result<(), StoreError>,

@@ -131,7 +131,8 @@ fn a_migration_never_accepts_a_flipped_byte_of_a_page_in_use() {
             assert!(disk.bytes_of(&tables_path()) == before);
             refused += 1;
         } else {
-            // One unprotected bit of redb's header selects the previous checkpoint. The journal reaches back to it.
+            // One bit of redb's header has no checksum, and flipping it selects the previous checkpoint. That is safe,
+            // because the journal is kept from that checkpoint on.
             let store = open(&disk).unwrap();
             assert!(store.applied_index().0 >= LAST - 1, "offset {offset}");
             compare(&store, &model(store.applied_index().0)).unwrap();

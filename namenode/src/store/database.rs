@@ -30,7 +30,8 @@ use crate::engine::tables::{Change, StoreError, Table, Visit};
 
 /// The temporary name of the database file while it is being created.
 const UNFINISHED_NAME: &str = "tables.redb.new";
-/// The checksum cache is the page cache's size divided by this. It then covers 64 times as many pages.
+/// The size of the checksum cache is the page cache's size divided by this. It then holds the checksums of 64 times as
+/// many pages as the page cache holds.
 const CHECKSUM_CACHE_DIVISOR: usize = 16;
 /// Version of the layout; see `docs/formats.md`.
 const FORMAT_VERSION: u64 = 1;
@@ -181,7 +182,8 @@ impl Database {
         self.monitor.bytes_read()
     }
 
-    /// Waits for a running checkpoint and delays the next. The guard holds the number written so far.
+    /// Waits for a running checkpoint, and blocks the next one while the guard is held. The guard holds the number of
+    /// checkpoints written so far.
     pub(super) fn exclude_checkpoints(&self) -> MutexGuard<'_, u64> {
         self.checkpoints.lock()
     }

@@ -19,7 +19,7 @@ pub(super) const CHECKSUMS_NAME: &str = "tables.sums";
 /// redb's page size. Larger pages are multiples of it.
 pub(super) const PAGE_BYTES: usize = 4096;
 
-/// Observes the files below one redb instance.
+/// Records damage and read statistics for the files of one redb instance.
 ///
 /// After one failed read, redb answers every thread with a generic "previous I/O error", and it may panic instead of
 /// returning the error. The monitor keeps the first damage, so that every caller reports the real cause.
@@ -73,8 +73,8 @@ impl Monitor {
         }
     }
 
-    /// Returns a damage error: the first recorded damage, or else `cause` at the last page read, because redb stops at
-    /// the first bad page.
+    /// Returns the error for a damaged store. It describes the first recorded damage, if any. Otherwise it blames
+    /// `cause` on the last page read, because redb stops at the first bad page.
     pub(super) fn damaged(&self, cause: &str) -> StoreError {
         let what = self.damage.get().cloned().unwrap_or_else(|| {
             let offset = self.last_read_offset.load(Ordering::Relaxed);

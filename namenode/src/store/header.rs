@@ -67,7 +67,7 @@ fn redb_part(sector: &Sector) -> [u8; REDB_HEADER_BYTES] {
     std::array::from_fn(|at| sector[at])
 }
 
-/// Where a copy is stored.
+/// The file that holds a copy of the header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Location {
     Checksums,

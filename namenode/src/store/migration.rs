@@ -28,7 +28,8 @@ const CACHE_BYTES: usize = 8 << 20;
 pub(super) fn build_checksums(disk: &Arc<dyn Disk>, dir: &Path) -> Result<(), StoreError> {
     const WHAT: &str = "building the page checksums";
     let monitor = Monitor::new(dir);
-    // Verifying comes second and reads through the new checksums, so no page can change unnoticed in between.
+    // Compute the page checksums first, and then verify the database against both them and redb's own checksums. In
+    // this order, a page that changes between the two steps is detected.
     let built = monitor.run(WHAT, || compute(disk.as_ref(), dir, &monitor)).and_then(|()| {
         let verification = Verification::Full { checksums: Some(UNFINISHED_NAME) };
         Database::open_read_only(disk, dir, CACHE_BYTES, verification)?.snapshot().map(drop)
@@ -44,7 +45,8 @@ pub(super) fn build_checksums(disk: &Arc<dyn Disk>, dir: &Path) -> Result<(), St
 
 fn compute(disk: &dyn Disk, dir: &Path, monitor: &Arc<Monitor>) -> io::Result<()> {
     let tables = StoreFile::open(disk, dir.join(TABLES_NAME), OpenMode::Write, monitor)?;
-    // After a kill the file may have unsynced changes. The checksums must describe what survives a power failure.
+    // After a kill the file may have unsynced changes. The checksums must describe the bytes that survive a power
+    // failure.
     tables.sync_data()?;
     let length = tables.len()?;
     let mut sector = [0; COPY_BYTES];

@@ -20,7 +20,7 @@ pub(super) struct Entry {
     pub(super) index: JournalIndex,
 }
 
-/// The changes of the commands up to one index.
+/// An in-memory layer over the database, with the changes of the commands up to one journal index.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Overlay {
     tables: [BTreeMap<Bytes, Entry>; Table::COUNT],

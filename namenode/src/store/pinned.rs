@@ -10,12 +10,14 @@ use super::Store;
 use super::overlay::Overlay;
 use crate::engine::tables::{StoreError, Table, Tables, Visit};
 
-/// The state as of [`Store::pin`]. While it lives, the database cannot reuse the pages that it reads.
+/// A read-only view of the metadata as of the call to [`Store::pin`]. While it exists, the database cannot reuse the
+/// pages that the view reads.
 #[derive(Debug)]
 pub struct PinnedState(Store);
 
 impl Store {
-    /// Pins the current state. This copies the active overlay, so it takes time and memory up to that overlay's limit.
+    /// Returns a point-in-time view of the current state. This copies the changes made since the last checkpoint
+    /// started, so it takes time and memory up to their size limit.
     ///
     /// # Errors
     /// If the database cannot be read.
@@ -23,7 +25,8 @@ impl Store {
     /// # Panics
     /// If the database is ahead of the applied state.
     pub fn pin(&self) -> Result<PinnedState, StoreError> {
-        // The database may already contain the frozen overlay. Reading both gives the same values.
+        // The database may already contain the changes of the running checkpoint, which are also still in memory.
+        // Reading both gives the same values.
         let snapshot = self.database.snapshot()?;
         assert!(
             snapshot.checkpointed <= self.applied_index(),
@@ -33,7 +36,7 @@ impl Store {
         Ok(PinnedState(Self { database, snapshot, frozen, active: self.active.clone() }))
     }
 
-    /// Pins the last checkpoint, which copies nothing.
+    /// Returns a point-in-time view of the last checkpoint. This copies nothing.
     pub(crate) fn pin_checkpoint(&self) -> Result<PinnedState, StoreError> {
         let (database, snapshot) = (Arc::clone(&self.database), self.database.snapshot()?);
         let active = Overlay::after(snapshot.checkpointed);

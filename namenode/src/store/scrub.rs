@@ -1,8 +1,9 @@
 //! Verifies the pages of a running store, a bounded step at a time.
 //!
-//! The scrubber scans every table through a second, read-only redb instance without a cache. It therefore reads from
-//! the files even what the namenode has cached, and it evicts nothing. It never reads free pages, which a crash may
-//! have torn. A step excludes checkpoints, and the scan resumes by key after one.
+//! The scrubber scans every table through a second, read-only redb instance without a cache. So it reads even cached
+//! pages from the files, and evicts nothing from the namenode's cache. It never reads free pages, which a crash may
+//! have torn. No checkpoint runs during a step. If one ran between two steps, the scan resumes after the last key that
+//! it read.
 
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! A backend that lets redb open a database without changing its files.
 //!
-//! redb's read-only mode refuses a file that was not closed cleanly, which ours never is, and a normal open rewrites
-//! the header. A [`View`] keeps that write in memory and refuses all others.
+//! redb's read-only mode refuses a file that was not closed cleanly, and the store never closes its file cleanly. A
+//! normal open rewrites the header. A [`View`] keeps that write in memory and refuses all others.
 
 use std::io::{self, ErrorKind};
 

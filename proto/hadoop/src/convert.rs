@@ -50,8 +50,9 @@ pub fn implicit_directory(bits: u32) -> u32 {
     bits & 0o777 | 0o300
 }
 
-/// Returns the permissions of the parent directories that `create` makes below a directory with the permissions
-/// `ancestor`. A sticky directory is shared, so its write access for other users is not inherited.
+/// Returns the permissions for missing parent directories that `create` adds. They are inherited from `ancestor`, the
+/// permissions of the nearest existing directory. If that directory is sticky (shared), its write access for other
+/// users is not inherited.
 pub fn inherited_by_parents(ancestor: u32) -> u32 {
     let is_sticky = ancestor & 0o1000 != 0;
     implicit_directory(if is_sticky { ancestor & 0o755 } else { ancestor })

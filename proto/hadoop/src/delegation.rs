@@ -23,14 +23,15 @@ pub fn token_file(
         put_bytes(&mut file, service.as_bytes());
         file.extend(token(key, service, issued_ms, expires_ms));
     }
-    // The number of secret keys.
+    // The token file ends with its number of secret keys, which is zero.
     put_number(&mut file, 0);
     file
 }
 
 /// Encodes one token. The `delegation` parameter is the Base64 form of these bytes.
 pub fn token(key: &AccessKey, service: &str, issued_ms: u64, expires_ms: u64) -> Vec<u8> {
-    // Version, owner, renewer, real user, two times, sequence number and master key id.
+    // The token identifier's fields are: version, owner, renewer, real user, issue time, expiry time, sequence number
+    // and master key id.
     let mut identifier = vec![0];
     for name in [key.user.as_str(), "", ""] {
         put_bytes(&mut identifier, name.as_bytes());

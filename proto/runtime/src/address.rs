@@ -20,7 +20,8 @@ pub fn with_default_port(address: &str, port: u16) -> String {
     let is_ipv6 = |text: &str| text.parse::<Ipv6Addr>().is_ok();
     match address.rsplit_once(':') {
         None if address.is_empty() => String::new(),
-        // `::1:8020` is itself an IPv6 address, but is read as host and port.
+        // Add brackets and the default port only to a bare IPv6 address. `::1:8020` is a valid IPv6 address too, but is
+        // read as host `::1` and port 8020.
         Some((host, _)) if is_ipv6(address) && !is_ipv6(host) => format!("[{address}]:{port}"),
         Some(_) if !address.ends_with(']') => address.to_owned(),
         _ => format!("{address}:{port}"),

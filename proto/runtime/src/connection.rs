@@ -126,8 +126,8 @@ impl BlockConnection {
         connection.check_greeting().await
     }
 
-    /// Checks the handshake on an incoming connection from `peer`. The caller has already sent our
-    /// [`greeting`](doldam_proto::frame::handshake::encode) (handshake).
+    /// Checks the peer's handshake on an incoming connection from `peer`. The caller must already have sent our own
+    /// handshake, the [`greeting`](doldam_proto::frame::handshake::encode).
     ///
     /// # Errors
     /// Fails if the peer times out, uses another protocol or belongs to another cluster. The connection is then closed.

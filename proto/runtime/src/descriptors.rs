@@ -96,8 +96,8 @@ impl Budget {
         self.connections(2 * self.http_connections(), 1)
     }
 
-    /// Returns how many connections fit after `fixed` descriptors are set aside, if each connection needs `each`
-    /// descriptors.
+    /// Returns how many connections fit in the budget after `fixed` descriptors are set aside. `each` is the number of
+    /// descriptors per connection.
     pub fn connections(self, fixed: usize, each: usize) -> usize {
         (self.usable().saturating_sub(fixed) / each).max(CONNECTIONS_MIN)
     }

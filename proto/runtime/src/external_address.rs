@@ -25,7 +25,8 @@ mod tests;
 
 /// How long to wait for the first address before also trying the second.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
-/// When the second kind of address (advertised or external) wins, how long that kind is tried first afterwards.
+/// If the address that was tried second connects first, later connections try that kind of address (advertised or
+/// external) first for this long.
 const PREFERENCE_KEPT: Duration = Duration::from_mins(10);
 /// The maximum number of datanodes to remember. Forgetting them is harmless, because the namenode sends their addresses
 /// with every block.
@@ -66,10 +67,11 @@ struct Preference {
 }
 
 impl ExternalAddresses {
-    /// Records the external addresses in a response of the namenode.
+    /// Records the external addresses of the datanodes `nodes`, which come from a namenode's response.
     ///
-    /// Only a live datanode changes an existing entry. A restarted namenode does not know the external addresses yet,
-    /// and an offline datanode may have lost its advertised address to another.
+    /// An existing entry is changed only if the datanode is reported as live. Other reports are unreliable: a restarted
+    /// namenode does not know the external addresses yet, and another datanode may have taken over an offline one's
+    /// advertised address.
     pub fn learn<'a>(&self, nodes: impl IntoIterator<Item = &'a wire::NodeAddress>) {
         for node in nodes {
             let is_live = node.state() == wire::NodeState::Live;

@@ -36,7 +36,8 @@ mod tests;
 /// The maximum number of concurrent HTTP connections. Further ones wait in the kernel's accept queue. Routes added with
 /// [`serve_with`] must limit their slow requests, so that some connections remain for monitoring.
 pub const CONNECTIONS_MAX: usize = HTTP_CONNECTIONS_MAX;
-/// The maximum number of connections to the metrics-only listener. They use the descriptor budget's reserve.
+/// The maximum number of connections to the metrics-only listener. Their file descriptors come from the server's
+/// reserve.
 const METRICS_CONNECTIONS_MAX: usize = 8;
 
 /// The result of a health check.

@@ -117,8 +117,8 @@ pub trait Incoming: Send {
         Box::pin(async { None })
     }
 
-    /// Sends the first few bytes without blocking, so they must fit in the socket buffer. The peer thus gets a response
-    /// even while the runtime that will serve the connection is stalled.
+    /// Sends a few initial bytes to the peer without blocking, so they must fit in the socket buffer. The peer thus
+    /// gets a response even while the runtime that will serve the connection is stalled.
     ///
     /// # Errors
     /// Fails if the peer has disconnected or the buffer is full.

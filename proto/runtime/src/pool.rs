@@ -59,7 +59,7 @@ struct Shared {
     idle: Mutex<VecDeque<Idle>>,
 }
 
-/// The check that a peer must pass to win the race between a datanode's two addresses.
+/// The check that a new connection must pass to be chosen, when both addresses of a datanode are tried concurrently.
 #[derive(Clone, Copy)]
 enum Check {
     Identity,

@@ -39,8 +39,8 @@ impl Random for SystemRandom {
         rand::rng().fill_bytes(bytes);
     }
 
-    /// Draws a new seed from the operating system for every id. `fork` copies the generator, so its children would
-    /// otherwise draw the same ids, and then the same trace ids and retry delays.
+    /// Reseeds the generator from the operating system for every id. `fork` copies the generator's state, so forked
+    /// processes would otherwise draw the same ids, trace ids and retry delays.
     fn next_id(&self) -> [u8; 16] {
         let mut generator = rand::rng();
         generator.reseed().expect("the operating system provides random bytes");

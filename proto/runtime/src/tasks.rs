@@ -169,7 +169,8 @@ impl BackgroundTasks {
         }));
     }
 
-    /// Takes a boxed task, because tokio's task code would otherwise be compiled again for each type of future.
+    /// Spawns `task` as a member of this set. The task is boxed, because tokio's task code would otherwise be compiled
+    /// again for each type of future.
     fn track(&self, task: BoxFuture<'static, ()>) {
         if inline::is_entered() {
             // All simulated processes share one runtime, so a killed process's tasks must be cancelled explicitly.
@@ -351,7 +352,8 @@ impl Drop for Watch {
         if !self.ended && thread::panicking() {
             self.fail("panicked");
         } else if !self.ended && self.critical && !self.shared.stopping.is_cancelled() {
-            // Do not log this, because a simulated kill ends every task this way. The CLI reports the failure.
+            // Record the failure without logging it, because the simulator ends every task of a killed process this
+            // way. The CLI reports the recorded failure.
             self.shared.record_failure(&self.name, "it was dropped or could not be started");
         }
         self.shared.running.lock().names.remove(&self.id);

@@ -44,8 +44,8 @@ pub struct WriteBlock {
     pub block_bytes: BlockBytes,
     /// The durability level of the whole pipeline.
     pub durability: Durability,
-    /// The rest of the pipeline. The request is forwarded to the first of these datanodes, with the others as its
-    /// `downstream`.
+    /// The datanodes after this one in the pipeline. This datanode forwards the request to the first of them, and lists
+    /// the others as that request's `downstream`.
     pub downstream: Vec<NodeAddress>,
     /// The receiving datanode's position in the pipeline, starting at 0.
     pub position: u32,
@@ -89,11 +89,11 @@ pub struct ReadBlock {
     pub offset: u64,
     /// The length of the range in bytes, never 0.
     pub length: u64,
-    /// The block length that the reader expects. The hash proof then covers that many bytes, and a replica with another
-    /// generation stamp may serve the read. With `None`, the replica's own length applies and its generation stamp must
-    /// match.
+    /// The block length that the reader expects. If set, the Merkle proof is built for that length, and a replica with
+    /// another generation stamp may serve the read. With `None`, the replica's own length applies and its generation
+    /// stamp must match.
     pub block_length: Option<u64>,
-    /// Whether to send only the hash proof, without the data.
+    /// Whether to send only the hashes that verify the range (its Merkle proof), without the data.
     pub values_only: bool,
 }
 

@@ -24,7 +24,7 @@ pub struct ComposeBlock {
     pub pieces: BlockPieces,
 }
 
-/// A batch of the source ranges of a composed block, in order.
+/// One batch of the source ranges from which a new block is built, in order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BlockPieces {
     /// The source ranges. Never empty.

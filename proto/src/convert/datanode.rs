@@ -14,7 +14,7 @@ use crate::wire;
 /// A command from the namenode to a datanode.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Order {
-    /// The command's id, unique within the namenode epoch in which it was sent.
+    /// The command's id. It is unique within one epoch: a run of a lone namenode, or a period of leadership.
     pub id: u64,
     /// The timeout, counted from receipt. A command that is not done by then is abandoned.
     pub deadline: Duration,
@@ -38,7 +38,7 @@ pub enum OrderKind {
     },
     /// Read a replica and its checksum file (sidecar), and verify them against the namenode's hash.
     Verify(VerifyOrder),
-    /// Send the fingerprint (set hash) of each block report bucket.
+    /// Send a hash of the replicas in each block report bucket, so that the namenode can find the buckets that differ.
     ReportBuckets,
     /// List the replicas in these block report buckets.
     ListBuckets(Vec<u32>),
@@ -61,9 +61,11 @@ pub struct RecoverOrder {
     pub file_offset: u64,
     /// The file's block size.
     pub block_bytes: BlockBytes,
-    /// The prefix that is visible to readers. A datanode with several copies of the block reports one that contains it.
+    /// The prefix of the block that is visible to readers. A datanode that has several copies of the block reports a
+    /// copy that contains this prefix.
     pub shown: Option<BlockStart>,
-    /// The prefix that is known to be synced. If no copy contains `shown`, the datanode reports one that contains this.
+    /// The prefix of the block that is known to be synced. If none of its copies contains the visible prefix (`shown`),
+    /// the datanode reports a copy that contains this one.
     pub floor: Option<BlockStart>,
 }
 
@@ -83,7 +85,7 @@ pub struct FinishOrder {
     pub block: BlockId,
     /// The generation stamp of the finalized replica.
     pub generation: Generation,
-    /// The block's byte offset in its file, a multiple of the checksum group size.
+    /// The block's byte offset in its file, a multiple of the checksum chunk size (64 KiB).
     pub file_offset: u64,
     /// The number of bytes to keep, never 0.
     pub length: u64,

@@ -1,4 +1,5 @@
-//! Merges group hashes into a block's hash as a left-balanced tree, and defines the order in which that tree is stored.
+//! Merges the hashes of a block's groups (64 KiB checksum chunks) into the block's hash, as a left-balanced tree. Also
+//! defines the order in which that tree is stored.
 
 use blake3::hazmat::{Mode, merge_subtrees_non_root, merge_subtrees_root};
 
@@ -6,7 +7,7 @@ use super::group::{GroupValue, group_value};
 use super::{ChainingValue, FileDigest};
 use crate::limits::{BLOCK_BYTES_MAX, GROUP_BYTES};
 
-/// The maximum number of checksum groups in a block, and so the maximum number of leaves of a block's tree.
+/// The maximum number of groups (64 KiB checksum chunks) in a block, and so of leaves in a block's hash tree.
 pub const GROUPS_MAX: usize = (BLOCK_BYTES_MAX / GROUP_BYTES) as usize;
 
 /// The hashes that identify a block's contents at its position in its file.
@@ -14,7 +15,7 @@ pub const GROUPS_MAX: usize = (BLOCK_BYTES_MAX / GROUP_BYTES) as usize;
 pub struct BlockDigest {
     /// The block's hash, as a non-root node of the file's tree.
     pub chaining_value: ChainingValue,
-    /// Only for block 0: the file's digest if the file ends with this block.
+    /// The digest that the whole file has if it ends with this block. Set only for the file's first block.
     pub root_value: Option<FileDigest>,
 }
 
@@ -33,7 +34,7 @@ pub(crate) fn left_leaves(leaves: usize) -> usize {
     leaves.next_power_of_two() / 2
 }
 
-/// The hash tree of one block, kept as the list of its group hashes.
+/// The hash tree of one block, kept as the list of the hashes of its groups (64 KiB checksum chunks).
 ///
 /// A writer pushes each group as it sends it, and a datanode as it receives it. Both arrive at the same block hash.
 #[derive(Debug, Clone)]
@@ -45,18 +46,18 @@ pub struct BlockTree {
 }
 
 impl BlockTree {
-    /// Creates the tree of an empty block that starts at `file_offset`.
+    /// Creates the hash tree of an empty block that starts at `file_offset`.
     ///
     /// # Panics
-    /// Panics if `file_offset` is not a multiple of the group size.
+    /// Panics if `file_offset` is not a multiple of the checksum chunk size (64 KiB).
     pub fn new(file_offset: u64) -> Self {
         assert!(file_offset.is_multiple_of(GROUP_BYTES), "blocks start at a multiple of a group");
         Self { file_offset, groups: Vec::new(), first_root: None, length: 0 }
     }
 
-    /// Creates a tree from the hashes of a block's full groups, so that a write can resume after them. `first_root` is
-    /// the root hash of the group at file offset 0. It is needed for the digest of a file that consists of only that
-    /// group.
+    /// Creates a tree from the hashes of a block's full groups (64 KiB checksum chunks), so that a write can resume
+    /// after them. `first_root` is the digest that the file has if it ends with its first group, which cannot be
+    /// derived from that group's hash.
     ///
     /// # Panics
     /// Panics if `file_offset` is not a multiple of the group size.
@@ -69,7 +70,7 @@ impl BlockTree {
         Self { groups, first_root, length, ..Self::new(file_offset) }
     }
 
-    /// Truncates the tree to its first `count` groups, which must be full.
+    /// Truncates the tree to its first `count` groups (64 KiB checksum chunks), which must be full.
     ///
     /// # Panics
     /// Panics if the tree has fewer than `count` full groups.
@@ -80,12 +81,14 @@ impl BlockTree {
         self.length = length;
     }
 
-    /// Returns the root hash of the group at file offset 0, if this tree contains that group and the hash is known.
+    /// Returns the digest that the file has if it ends with its first group (64 KiB checksum chunk). Returns `None` if
+    /// this tree does not contain that group, or the digest is unknown.
     pub fn first_root(&self) -> Option<FileDigest> {
         self.first_root.filter(|_| !self.groups.is_empty())
     }
 
-    /// Hashes and appends the next group, and returns its hash. Only the last group may be short.
+    /// Hashes and appends the block's next group (64 KiB checksum chunk), and returns its hash. Only the last group may
+    /// be short.
     ///
     /// # Panics
     /// Panics if `bytes` is empty, is longer than a group, or follows a short group.
@@ -111,7 +114,7 @@ impl BlockTree {
         self.file_offset
     }
 
-    /// Returns the hashes of the groups pushed so far.
+    /// Returns the hashes of the groups (64 KiB checksum chunks) that were pushed so far.
     pub fn groups(&self) -> &[ChainingValue] {
         &self.groups
     }
@@ -148,7 +151,7 @@ pub fn subtree_value(leaves: &[ChainingValue]) -> Option<ChainingValue> {
     }
 }
 
-/// Returns the number of nodes in a tree over `leaves` groups.
+/// Returns the number of nodes in a block's hash tree with `leaves` leaves.
 ///
 /// Nodes are stored in in-order sequence: leaf `i` is at index `2 * i`, and the inner node whose right subtree starts
 /// with leaf `m` is at `2 * m - 1`. So each node has a unique index that can be computed without pointers.
@@ -156,7 +159,7 @@ pub fn node_count(leaves: usize) -> usize {
     (2 * leaves).saturating_sub(1)
 }
 
-/// Returns all nodes of the tree over `leaves`, in stored order.
+/// Returns all nodes of the hash tree over `leaves`, in the order in which they are stored on disk (in-order).
 pub fn stored_nodes(leaves: &[ChainingValue]) -> Vec<ChainingValue> {
     let mut nodes = vec![ChainingValue([0; 32]); node_count(leaves.len())];
     if !leaves.is_empty() {

@@ -7,7 +7,7 @@ use super::{ChainingValue, FileDigest};
 ///
 /// `first` is the digest of block 0, or `None` for an empty file, and `rest` holds the later blocks' hashes in order.
 /// All blocks but the last must be full and of a power-of-two size, which the namenode checks at commit. Returns `None`
-/// if the file has only block 0 and that block lacks its root hash.
+/// if the file has only one block and that block has no `root_value`.
 pub fn file_digest(first: Option<&BlockDigest>, rest: &[ChainingValue]) -> Option<FileDigest> {
     let Some(first) = first else { return Some(FileDigest::empty()) };
     if rest.is_empty() {
@@ -49,7 +49,7 @@ impl FileTree {
         self.blocks += 1;
     }
 
-    /// Returns the file's digest, or `None` if the file has only block 0 and that block lacks its root hash.
+    /// Returns the file's digest, or `None` if the file has only one block and that block has no `root_value`.
     pub fn finish(mut self) -> Option<FileDigest> {
         match self.subtrees[..] {
             [] => Some(FileDigest::empty()),

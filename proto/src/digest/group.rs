@@ -1,21 +1,22 @@
-//! Hashes one checksum group (64 KiB), the unit of verification.
+//! Hashes one group: a 64 KiB checksum chunk, which is the unit of verification.
 
 use blake3::hazmat::HasherExt;
 
 use super::{ChainingValue, FileDigest};
 use crate::limits::GROUP_BYTES;
 
-/// The hashes of a checksum group. A file's first group also gets a root hash, in case the file ends with it. The two
-/// differ only in BLAKE3's root flag, but the root hash cannot be derived from the other later.
+/// The hashes of a group (64 KiB checksum chunk). A file's first group is also hashed as the root of the tree, in case
+/// the file ends with it. The two computations differ only in BLAKE3's root flag, but the root hash cannot be derived
+/// from the other later.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct GroupValue {
-    /// The group's hash, as a leaf of the file's tree.
+    /// The checksum chunk's hash, as a leaf of the file's hash tree.
     pub chaining_value: ChainingValue,
-    /// Only for the group at file offset 0: the file's digest if the file ends with this group.
+    /// The digest that the whole file has if it ends with this checksum chunk. Set only for the file's first chunk.
     pub root_value: Option<FileDigest>,
 }
 
-/// Hashes one group that starts at `file_offset`.
+/// Hashes one group (64 KiB checksum chunk) that starts at `file_offset`.
 ///
 /// # Panics
 /// Panics if `bytes` is empty or longer than a group, or `file_offset` is not a multiple of the group size. Callers
@@ -31,7 +32,8 @@ pub fn group_value(file_offset: u64, bytes: &[u8]) -> GroupValue {
     }
 }
 
-/// Computes only a group's non-root hash, which is all that verification needs.
+/// Computes only the leaf hash of a group (64 KiB checksum chunk), and not its root hash. That is enough to verify
+/// data.
 ///
 /// # Panics
 /// Panics in the same cases as [`group_value`].

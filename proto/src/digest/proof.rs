@@ -1,4 +1,4 @@
-//! Merkle proofs that a range of checksum groups belongs to a block's hash.
+//! Merkle proofs that a range of a block's groups (64 KiB checksum chunks) belongs to the block's hash.
 //!
 //! A proof for the groups `first..end` of a block consists of those groups' hashes in order, followed by the hashes of
 //! the largest subtrees outside the range, in order. The block's length gives the number of groups and so the shape of
@@ -54,7 +54,8 @@ fn outside(start: usize, end: usize, range: &Range<usize>, visit: &mut impl FnMu
     }
 }
 
-/// Verifies `proof` against the hash of a block with `leaves` groups, and returns the hashes of the groups in `range`.
+/// Verifies `proof` against the hash of a block that has `leaves` checksum chunks. Returns the hashes of the chunks in
+/// `range`.
 ///
 /// `block` and `leaves` must come from a trusted source (the namenode's hash and length of the block), never from the
 /// peer that sent the proof.

@@ -1,4 +1,5 @@
-//! Tests that the digest merged from groups and blocks equals `blake3::hash` of the same bytes, as printed by `b3sum`.
+//! Tests that the digest merged from the hashes of checksum chunks and blocks equals `blake3::hash` of the same bytes,
+//! as printed by `b3sum`.
 
 use proptest::prelude::*;
 
@@ -19,7 +20,7 @@ fn bytes(length: usize, seed: u64) -> Vec<u8> {
     bytes
 }
 
-/// Computes a block's digest group by group, as writers and datanodes do.
+/// Computes a block's digest one checksum chunk at a time, as writers and datanodes do.
 fn block_digest(file_offset: usize, block: &[u8]) -> BlockDigest {
     let mut tree = BlockTree::new(file_offset as u64);
     for group in block.chunks(GROUP_BYTES as usize) {

@@ -8,7 +8,7 @@
 //! | 4 | 4 | payload bytes |
 //! | 8 | 8 | offset of the payload in the block; a multiple of 64 KiB (0 for proof and error) |
 //!
-//! In a *write*, a data frame's header is followed by the 32-byte hash of each checksum group (one per full or partial
+//! In a *write*, a data frame's header is followed by the 32-byte hash of each checksum chunk (one per full or partial
 //! 64 KiB), and then by the payload. In the frame with LAST, the block's 32-byte hash follows the payload. SYNC makes
 //! the datanodes sync all data received so far, which `WriteProgress.synced` then confirms. A frame with LAST or SYNC
 //! may have an empty payload.
@@ -73,13 +73,13 @@ impl FrameHeader {
         Self { kind, last: false, sync: false, payload_bytes: payload_bytes as u32, offset: 0 }
     }
 
-    /// Returns the number of full or partial checksum groups in a data frame's payload.
+    /// Returns the number of full or partial groups (64 KiB checksum chunks) in a data frame's payload.
     pub fn groups(&self) -> usize {
         (self.payload_bytes as usize).div_ceil(GROUP_BYTES as usize)
     }
 
-    /// Returns the number of bytes after the header of a *write's* data frame: the group hashes, the payload, and with
-    /// LAST the block's hash.
+    /// Returns the number of bytes that follow the header of a data frame in a write. They are the hashes of the
+    /// checksum chunks, the payload and, in the last frame, the block's hash.
     pub fn write_body_bytes(&self) -> usize {
         self.groups() * VALUE_BYTES
             + self.payload_bytes as usize

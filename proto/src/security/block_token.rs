@@ -1,8 +1,10 @@
 //! Block tokens: the namenode's permission to read, write or copy one block on the listed datanodes.
 //!
 //! A token has one MAC for each of its datanodes, so it travels down a pipeline unchanged. Each datanode knows only its
-//! own key, which is derived from a master key, and so cannot forge a token for another. A further MAC, with a key that
-//! all datanodes share, lets an unlisted datanode trust the addresses in a token. It allows no access.
+//! own key, which is derived from a master key, and so cannot forge a token for another.
+//!
+//! A token has one further MAC, made with a key that all datanodes share. It lets a datanode that the token does not
+//! list trust the addresses in the token. That MAC grants no access to the block.
 
 use bytes::Bytes;
 use prost::Message;
@@ -17,7 +19,7 @@ use crate::wire::{AccessClaims, AccessToken, BlockKey};
 /// The maximum number of datanodes in a token. It exceeds the maximum replication factor, because a block can be
 /// over-replicated.
 pub const NODES_MAX: usize = 2 * REPLICATION_MAX as usize;
-/// The node id from which the shared key is derived. No datanode has this id.
+/// The placeholder node id from which the key that all datanodes share is derived. No real datanode has this id.
 const SHARED: u32 = 0;
 
 /// Why a block token does not allow a request.
@@ -132,7 +134,8 @@ impl Token {
         self.claims.nodes.iter().any(|it| it.node_id == node.id.0 && it.address == node.address)
     }
 
-    /// Checks that the token allows `wanted` on the datanode `node`, which has `keys`, at the namenode's time `now_ms`.
+    /// Checks that the token allows the access `wanted` on the datanode `node`. `keys` are that datanode's block keys,
+    /// and `now_ms` is the current time on the namenode's clock.
     ///
     /// # Errors
     /// Fails with the first reason why the token does not allow the request.
@@ -149,8 +152,8 @@ impl Token {
         self.check_claims(wanted, now_ms)
     }
 
-    /// Verifies the token with the shared key, so that a datanode with `keys` can trust the listed addresses and
-    /// present the token to those datanodes.
+    /// Verifies the token with the key that all datanodes share, which is among `keys`. A datanode that the token does
+    /// not list can then trust the listed addresses, and present the token to those datanodes.
     ///
     /// # Errors
     /// Fails if the shared MAC is invalid, the token does not allow `wanted`, or it has expired.

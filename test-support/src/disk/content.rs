@@ -247,8 +247,9 @@ impl Content {
         self.version += 1;
     }
 
-    /// Simulates a power failure. Each unsynced sector, and the unsynced length, is kept or lost independently.
-    /// Alternatively, exactly the direct writes and the current length are kept.
+    /// Simulates a power failure. One outcome is chosen at random: all unsynced data is lost, all of it is kept, only
+    /// the direct I/O writes are kept, or each unsynced sector is kept or lost independently. The file's length may
+    /// revert too.
     pub(super) fn lose_power(&mut self, chance: &SeededRandom, tearing: Tearing) {
         self.version += 1;
         let mut pages = std::mem::take(&mut self.durable_pages);

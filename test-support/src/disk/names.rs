@@ -115,7 +115,8 @@ impl Names {
             None => return Err(io::ErrorKind::NotFound.into()),
         }
         let entry = self.take(from, Some(target))?;
-        // Queue the new name before the removal, so that a power failure between the two leaves at least one name.
+        // Record the creation of the new name before the removal of the old one, so that a power failure between the
+        // two leaves at least one name.
         let removal = self.pending.pop();
         self.set(to, entry)?;
         self.pending.extend(removal);
@@ -176,7 +177,8 @@ impl Names {
             renamed.iter().filter_map(|change| change.renamed_to.clone()).collect();
         let mut left = Vec::new();
         for change in std::mem::take(&mut self.pending) {
-            // Commit only the creation of the new name. A later removal of that name is a separate change.
+            // For a file that was renamed out of this directory, make only the creation of its new name durable. A
+            // later removal of that name is a separate change.
             let moved = change.entry.is_some()
                 && renamed.iter().any(|(to, name)| *to == change.folder && *name == change.name);
             if change.folder == path || moved {

@@ -129,7 +129,7 @@ fn check_target(path: &Path, overwrite: bool) -> Result<(), CommandError> {
     }
 }
 
-/// Writes the backup to `partial` and verifies it. Returns its size and its description.
+/// Downloads the backup into the temporary file `partial` and verifies it. Returns the backup's size and description.
 async fn download_and_verify(
     session: &Session,
     partial: &NamedTempFile,
@@ -149,7 +149,7 @@ async fn download_and_verify(
     Ok((bytes, info))
 }
 
-/// Writes the backup to `partial` and syncs it. Returns its size.
+/// Downloads the backup into the temporary file `partial` and syncs it. Returns the backup's size.
 async fn download(
     session: &Session,
     partial: &NamedTempFile,

@@ -119,7 +119,8 @@ async fn wait(
     let mut told_at = started;
     let failed = || CommandError::cluster("balance", session.cluster_name());
     loop {
-        // A restarted namenode or a new leader reports no balancer run. Do not mistake that for a finished run.
+        // A threshold of 0 means that the namenode knows of no balancer run, because it restarted or is a new leader.
+        // Do not mistake that for a finished run.
         if report.threshold_ppm == 0 {
             session
                 .messages

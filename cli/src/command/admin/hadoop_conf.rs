@@ -22,7 +22,7 @@ const DEFAULT_FS: &str = "fs.defaultFS";
 /// The timeout for connecting to a namenode at one of its addresses.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The failover settings for Hadoop clients. Hadoop's defaults wait up to 15 s between attempts, which is much longer
-/// than an election. Shorter waits need more attempts.
+/// than a leader election. These settings shorten the waits, and allow more attempts to make up for that.
 const FAILOVER: [(&str, &str); 3] = [
     ("dfs.client.failover.sleep.base.millis", "100"),
     ("dfs.client.failover.sleep.max.millis", "1000"),
@@ -131,8 +131,8 @@ pub(crate) async fn run(session: &mut Session, args: HadoopConfArgs) -> CommandR
     Ok(ExitCode::Done)
 }
 
-/// Returns the properties for writes. They are needed because Hadoop clients send their own replication factor and
-/// block size, and by default fail a write if no datanode can replace a failed one.
+/// Returns the Hadoop properties that control writes. Without them, Hadoop clients would use their own default
+/// replication factor and block size, and would fail a write if no datanode can replace a failed one.
 fn storage_properties(client: &Client) -> Properties {
     let best_effort = "dfs.client.block.write.replace-datanode-on-failure.best-effort";
     Properties::from([
@@ -142,7 +142,8 @@ fn storage_properties(client: &Client) -> Properties {
     ])
 }
 
-/// Returns the first address of `member` at which this machine reaches the cluster, or else the most likely address.
+/// Probes the candidate addresses of the namenode `member`, and returns the first one that reaches this cluster from
+/// this machine. If none does, warns and returns the most likely address.
 async fn address_of(
     session: &Session,
     client: &Client,
@@ -175,7 +176,8 @@ fn candidates(group: &Group, member: &Member, configured: &[String]) -> Vec<Stri
         addresses.reverse();
     }
     if group.members.len() == 1 {
-        // A configured address may be one that the namenode does not know, such as a forwarded port.
+        // The user may reach the namenode at an address that the namenode itself does not know, such as a forwarded
+        // port.
         addresses.extend_from_slice(configured);
     }
     addresses.retain(|address| !address.is_empty());

@@ -80,7 +80,7 @@ pub(crate) struct NewKeyArgs {
 struct CredentialsRecord {
     /// The user whom it authenticates.
     user: String,
-    /// Its public name.
+    /// The key's id, which is not secret.
     id: String,
     /// The key, for an HTTP `Authorization: Bearer` header. It is secret, and absent with `--output`.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -104,7 +104,7 @@ impl fmt::Display for CredentialsRecord {
 struct KeyRecord {
     /// The user whom it authenticates.
     user: String,
-    /// Its public name.
+    /// The key's id, which is not secret.
     id: String,
     /// When it was created, in milliseconds since the Unix epoch.
     created_ms: u64,
@@ -151,7 +151,7 @@ pub(crate) async fn create(
     let file = output.as_ref().map(create).transpose()?;
     let created = client.create_access_key(user, expires_in).await;
     if let (Some(path), Err(_)) = (&output, &created) {
-        _ = disk.remove_file(path); // The file is empty; report the original error instead.
+        _ = disk.remove_file(path); // It is still empty. Report the error from creating the key instead.
     }
     let credentials = created.map_err(explain("create a key of", user))?;
     let mut record = CredentialsRecord {

@@ -246,8 +246,8 @@ impl Target {
         format!("{}/r{number}", self.base)
     }
 
-    /// Performs one operation. A stat or a read uses the prepared file number `file`. A write creates a new file, named
-    /// after the call's sequence `number`.
+    /// Performs one operation. For a stat or a read, `file` selects one of the prepared files. A write creates a new
+    /// file that is named after `number`, the sequence number of the call.
     async fn call(&self, operation: Operation, file: u64, number: u64) -> Result<(), CommandError> {
         let path = self.read(file);
         match operation {

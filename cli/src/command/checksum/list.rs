@@ -14,7 +14,8 @@ use crate::args::cluster_path::join;
 use crate::error::CommandError;
 use crate::output::raw_stdin;
 
-/// The maximum length of a line, in code units: a digest and a path whose every byte is escaped.
+/// The maximum length of a line, in bytes or UTF-16 code units. It allows for a digest and a path in which every byte
+/// is escaped.
 const LINE_UNITS_MAX: usize = 2 * PATH_BYTES_MAX + 100;
 /// How many characters of an invalid line are shown.
 const SHOWN_CHARS_MAX: usize = 200;
@@ -157,7 +158,7 @@ fn detect_encoding(mut list: impl Read) -> io::Result<(Encoding, impl BufRead)> 
 }
 
 impl Encoding {
-    /// Reads a line without its ending, or `None` at the end of the list.
+    /// Reads the next line, without its line ending. Returns `None` at the end of the list.
     ///
     /// A line that is too long or wrongly encoded is returned with a NUL appended, so that it cannot name a file.
     fn next_line(self, list: &mut impl BufRead) -> io::Result<Option<String>> {

@@ -46,7 +46,7 @@ pub(super) async fn setrep(shell: &mut Shell<'_>, call: &Call) -> Outcome {
     if !call.has("w") {
         return Ok(());
     }
-    // The files are listed again, because there may be too many to remember.
+    // To wait for the changed files, list them again: there may be too many to keep in memory.
     let mut found = paths.walk(true);
     while let Some(item) = found.next().await {
         let item = match item {

@@ -24,7 +24,8 @@ enum Slot {
     Free(FsPath, String),
 }
 
-/// Returns the matches of each argument. An argument without wildcards that does not exist yields its path instead.
+/// Expands each argument into the existing entries that it matches. If an argument has no wildcards and does not exist,
+/// its path is returned as a `Slot::Free`.
 fn slots(paths: Paths) -> Found<Slot> {
     let Paths { client, locations } = paths;
     let slots_of = move |location: Location| {
@@ -138,7 +139,7 @@ pub(super) async fn rm(shell: &mut Shell<'_>, call: &Call) -> Outcome {
     let Paths { client, locations } = shell.locate(&call.operands).await?;
     let uses_trash = shell.session.settings.trash && !call.has("skipTrash");
     let (client, uri, home) = (&client, shell.uri(), &shell.home());
-    // One argument at a time, because a later one may name the parent of an earlier one.
+    // Process one argument at a time, because a later argument may name the parent directory of an earlier one.
     for location in locations {
         let removals = matches(client, location, Purpose::Names).map(|item| async move {
             let item = item?;
@@ -180,8 +181,8 @@ async fn remove(
     if path.is_root() {
         return Err(Failure::at(shown, "Cannot delete the root directory"));
     }
-    // Hadoop refuses this because its trash is in the home directory. Doing the same protects scripts from `-rm -r
-    // ./$UNSET`.
+    // Refuse to move the home directory or its ancestors to the trash. Hadoop refuses because its trash is inside the
+    // home directory. Here the rule protects scripts that run `-rm -r ./$UNSET`.
     if uses_trash && FsPath::parse(home).is_ok_and(|home| home.starts_with(path)) {
         return Err(Failure::at(shown, "Cannot move your home directory to the trash"));
     }

@@ -202,7 +202,7 @@ fn local_sources(operands: &[String], takes_stdin: bool) -> Outcome<Found<Node>>
     let mut sources = Vec::new();
     for typed in operands {
         let mut path = local_path(typed)?;
-        // Hadoop parses these as URIs, so scripts write spaces as %20.
+        // Hadoop parses local paths as URIs, so scripts write spaces as %20.
         if typed.contains("%20") && path.symlink_metadata().is_err() {
             path = local_path(&typed.replace("%20", " "))?;
         }

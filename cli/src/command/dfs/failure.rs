@@ -42,7 +42,7 @@ impl Failure {
         Self::Message(format!("`{shown}': {why}"))
     }
 
-    /// Converts the error of a request about the path that is printed as `shown`.
+    /// Returns a function that converts a client error into a failure. `shown` is the path to name in the message.
     pub(super) fn of(shown: &str) -> impl FnOnce(ClientError) -> Self {
         let convert = CommandError::cluster("access", shown.to_owned());
         move |error| convert(error).into()

@@ -33,7 +33,8 @@ pub(super) struct Storage {
 }
 
 impl Storage {
-    /// Returns the namenodes for the `address` of a URI. The address may be a nameservice followed by the default port.
+    /// Returns the namenodes to use for the `HOST:PORT` of a URI. If the port is the default one, the host may be a
+    /// nameservice that a `-conf` file defines.
     pub(super) fn namenodes(
         &self,
         address: String,
@@ -102,8 +103,10 @@ pub(super) fn apply<'w>(
     Ok((storage, rest))
 }
 
-/// Applies `HADOOP_USER_NAME`, unless the global `--user` option was given. The last `word_count` arguments belong to
-/// `dfs` and are not searched for it. Scripts set the variable for single commands, so it overrides `DOLDAM_USER`.
+/// Takes the user name from `HADOOP_USER_NAME`, unless the global `--user` option was given. Scripts set this variable
+/// for single commands, so it overrides `DOLDAM_USER`.
+///
+/// The last `word_count` arguments of the process belong to the `dfs` verb, so they are not searched for `--user`.
 fn choose_user(session: &mut Session, word_count: usize) -> Outcome {
     let mut before = env::args_os().rev().skip(word_count);
     let has_flag = before.any(|word| word.to_string_lossy().split('=').next() == Some("--user"));

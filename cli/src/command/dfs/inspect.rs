@@ -98,7 +98,7 @@ pub(super) async fn checksum(shell: &mut Shell<'_>, call: &Call) -> Outcome {
     Ok(())
 }
 
-/// One step of a `-find` expression. Evaluation stops at the first name that does not match.
+/// One step of a `-find` expression: a name test or a print action. Evaluation stops at the first test that fails.
 enum Step {
     Name(NamePattern),
     LowercaseName(NamePattern),

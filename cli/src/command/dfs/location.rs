@@ -10,7 +10,8 @@ use crate::tree::glob::{is_disabled_in_paths, is_pattern};
 
 /// The namenode's port if a URI has none.
 pub(super) const DEFAULT_PORT: u16 = 8020;
-/// Maximum number of patterns that braces with slashes in them may expand to.
+/// The maximum number of patterns that one argument may expand to through braces that contain slashes, such as
+/// `{a/b,c}`.
 const ALTERNATIVES_MAX: usize = 1000;
 
 /// A path argument in the cluster.
@@ -208,7 +209,8 @@ fn unescape(text: &str) -> String {
     plain
 }
 
-/// Expands the first outermost braces that contain a slash. Native patterns have braces only within a name.
+/// Expands the first top-level pair of braces that contains a slash, and returns one pattern per alternative. This is
+/// needed because Doldam's own patterns allow braces only within one path component.
 fn expand_braces(pattern: &str) -> Option<Vec<String>> {
     let (mut depth, mut cuts) = (0_usize, Vec::new());
     for (at, letter) in unescaped(pattern) {
@@ -229,8 +231,8 @@ fn expand_braces(pattern: &str) -> Option<Vec<String>> {
     None
 }
 
-/// Translates a Hadoop glob into a native pattern. In Hadoop, `**` matches only one level, and a backslash also escapes
-/// in names without wildcards.
+/// Translates a Hadoop glob into Doldam's own pattern syntax. They differ in two ways: Hadoop's `**` matches only one
+/// level, and Hadoop treats a backslash as an escape even in a path component without wildcards.
 fn native_pattern(pattern: &str) -> String {
     let names = names_of(pattern).into_iter().map(|name| match name {
         "**" => "*".to_owned(),

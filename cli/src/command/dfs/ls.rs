@@ -14,8 +14,8 @@ use super::verbs::Call;
 use crate::error::CommandError;
 use crate::tree::remote_tree::{Order, SortKey, entries_of, is_trash, joined};
 
-/// The maximum number of entries of one directory that are buffered. The count and the column widths are needed before
-/// the first entry is printed, so a larger directory is read twice.
+/// The maximum number of entries of one directory that are buffered. The entry count and the column widths must be
+/// known before the first entry is printed, so a larger directory is listed twice.
 const HELD_MAX: usize = 1000;
 
 /// Lists each match, or the contents of each match that is a directory.
@@ -65,7 +65,8 @@ impl Listing<'_> {
         Ok(())
     }
 
-    /// Returns the number of entries in `directory` (0 with `-C`, which does not print it) and the sorted entries.
+    /// Returns the number of entries in `directory`, and the sorted entries. With `-C` the number is not printed, so it
+    /// is returned as 0.
     async fn open(&mut self, directory: Item) -> Outcome<(usize, Found)> {
         let (mut count, mut held) = (0, Vec::new());
         if !self.call.has("C") {

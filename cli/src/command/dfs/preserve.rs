@@ -1,4 +1,5 @@
-//! Steps after a transfer that the native commands do not have: `-cp -p`, and deleting the source of `-moveFromLocal`.
+//! Follow-up steps for a transfer that Doldam's own commands lack: preserving attributes for `-cp -p`, and deleting the
+//! source of `-moveFromLocal`.
 
 use std::fs;
 use std::path::Path;
@@ -38,11 +39,12 @@ impl Preserved {
         to: &FsPath,
     ) -> Outcome {
         let status = client.stat(from).await.map_err(Failure::of(from.as_str()))?;
-        // `shown` is set to the copy's path, so the `shown` of each walked source is the path of its copy.
+        // Walk the source, but with the copy's path as `shown`. Each visited item then carries the path of its own copy
+        // in `shown`.
         let root = Item { path: from.clone(), status, shown: to.to_string() };
         let changes = root.walk(client, usize::MAX).map(|source| async move {
             let source = source?;
-            // `cp` skips unfinished uploads below its source.
+            // `cp` skips the temporary files of unfinished uploads inside a source directory, so they have no copy.
             let is_skipped = source.path != *from
                 && !source.status.is_dir()
                 && source.path.name().is_some_and(is_partial);
@@ -94,8 +96,8 @@ fn change<'a>(current: &str, wanted: &'a str) -> Option<&'a str> {
     (current != wanted && !wanted.is_empty()).then_some(wanted)
 }
 
-/// Deletes the local `source`, unless a file in it is missing from its copy at `target` or has another length there.
-/// That happens if it was created or grew during the upload.
+/// Deletes the local `source` after it was uploaded to `target`. Keeps it if any of its files is missing from `target`
+/// or has a different length there, which happens if the file was created or grew during the upload.
 pub(super) async fn remove_uploaded(client: &Client, source: &Path, target: &FsPath) -> Outcome {
     let mut entries = local_tree::walk(source.to_owned());
     while let Some(entry) = entries.try_next().await? {

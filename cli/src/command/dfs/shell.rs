@@ -167,7 +167,7 @@ pub(super) struct Shell<'a> {
     syntax: fn() -> clap::Command,
     /// The namenodes to use for paths that do not specify one.
     default_namenodes: Vec<String>,
-    /// The connection, and all lists of namenodes that are known to serve its cluster.
+    /// The connected client, and each list of namenode addresses that is known to lead to the same cluster.
     cluster: Option<(Client, Vec<Vec<String>>)>,
     is_terminal: bool,
     has_failed: bool,
@@ -252,7 +252,8 @@ impl<'a> Shell<'a> {
         Ok(None)
     }
 
-    /// Reports a failure of one path, so that the verb can continue. Returns failures that end the verb.
+    /// Checks the result for one path. A fatal failure is returned. Any other failure is reported and becomes `None`,
+    /// so that the verb can continue.
     pub(super) fn check<T>(&mut self, result: Outcome<T>) -> Outcome<Option<T>> {
         match result {
             Ok(value) => Ok(Some(value)),
@@ -334,7 +335,8 @@ impl<'a> Shell<'a> {
         Ok(is_done)
     }
 
-    /// Runs the native command `doldam OPTIONS -- LEADING PATH...` on everything that is `found`, in batches.
+    /// Runs the native command `doldam OPTIONS -- LEADING PATH...` on the paths in `found`, a batch at a time. The
+    /// `leading` operands precede the paths in each call.
     pub(super) async fn forward(
         &mut self,
         options: &[&str],
@@ -359,7 +361,7 @@ impl<'a> Shell<'a> {
 
 /// Prints a line on standard error, after the output so far.
 pub(super) fn say(session: &mut Session, line: &str) {
-    // A failure of standard output is reported by the next write or the last flush.
+    // Ignore an error here: the next write to standard output, or the final flush, reports it.
     drop(session.output.flush());
     session.progress.around(|| drop(writeln!(io::stderr(), "{}", printable(line))));
 }

@@ -81,7 +81,7 @@ const VERBS: &[Verb] = &[
     verb("usage", "", "[VERB...]", "Show the flags of verbs."),
 ];
 
-/// Hadoop's flags that cannot be honoured: the verbs, the flag and the reason.
+/// The Hadoop flags that are not supported. Each entry lists the verbs that have the flag, the flag, and the reason.
 const UNSUPPORTED: &[(&[&str], &str, &str)] = &[
     (&["count", "ls", "lsr"], "e", "there is no erasure coding"),
     (&["count"], "t", "there are no storage types"),

@@ -8,8 +8,8 @@ use futures::future::{join, join_all};
 
 use crate::session::Session;
 
-/// Queries the configured namenodes and the members of `known`, and returns the newest view of the group. Works without
-/// a leader.
+/// Queries the configured namenodes and the members of `known`, and returns the newest membership of the namenode group
+/// that any of them reports. Works without a leader.
 pub(crate) async fn view(session: &Session, known: &Group, within: Duration) -> Option<Group> {
     let mut config = session.client_config();
     config.connect_timeout = within;
@@ -42,7 +42,7 @@ pub(super) async fn probe(
             return None;
         }
         let probe = probe_member(session, member, within).await;
-        // A configured address may be another name of this member.
+        // Skip a member that was already probed under another name, such as an address in the configuration.
         let is_alias = probe.resolved.iter().any(|socket| covers(probed, socket));
         (!is_alias).then(|| (finding(member, &probe), probe))
     });

@@ -65,8 +65,8 @@ pub(super) fn of_status(status: &SecurityStatus) -> Vec<Alarm> {
             "enroll the servers that `doldam admin security status` lists, and run `doldam admin security require`",
         ));
     }
-    // A running server renews its certificate after a third of the lifetime, so it should never be this close to
-    // expiry.
+    // A running server renews its certificate after a third of its lifetime has passed. So report any certificate that
+    // has less than a third left.
     let soon_ms = status.time_ms + status.certificate_lifetime_ms / 3;
     let active = status.servers.iter().filter(|server| !server.revoked);
     let expiring =

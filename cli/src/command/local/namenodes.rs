@@ -18,8 +18,9 @@ use crate::server::security::operator_client;
 use crate::server::{self, STOP_GRACE};
 use crate::session::Session;
 
-/// The distance between the ports of consecutive members: 8020, 8120, 8220. A member cannot change its address, so it
-/// should avoid ephemeral ports, which the system may assign to an outgoing connection.
+/// The distance between the ports of consecutive namenodes: 8020, 8120, 8220. A member of a group cannot change its
+/// address. So it avoids ephemeral ports, which the system may give to an outgoing connection while the member is
+/// stopped.
 const PORT_STEP: usize = 100;
 /// How long the members may take to elect a leader and to become voters.
 const FORMED_WITHIN: Duration = Duration::from_mins(1);
@@ -141,7 +142,8 @@ impl Launcher<'_> {
         bound.map_err(|error| server::not_started(&name(index), error))
     }
 
-    /// Removes the member at `address`, whose directory was deleted, if the group still has it.
+    /// Removes the member at `address` from the namenode group if it is still listed, because its directory was
+    /// deleted.
     async fn remove_former(
         &self,
         started: &[(usize, Namenode)],
@@ -155,7 +157,8 @@ impl Launcher<'_> {
         let removal = async {
             let client =
                 operator_client(started[0].1.handle.identity(), &self.session.seams, seeds).await?;
-            // A member's view may be out of date until there is a leader.
+            // Check the membership again through the leader, because the lists that were checked above may be out of
+            // date.
             if client.members().await?.members.iter().any(|member| member.address == address) {
                 client.remove_member(address).await?;
             }
@@ -289,8 +292,8 @@ pub(super) async fn invite(
     token.await.map(Some).map_err(CommandError::cluster("create", "a join token"))
 }
 
-/// Returns a task set for the datanodes that stops with `cluster`, but only after `namenodes` have stopped. A leader
-/// takes a moment to stop, and would otherwise report the loss of all datanodes meanwhile.
+/// Returns a task set for the datanodes. It stops when `cluster` stops, but only after `namenodes` have stopped. A
+/// leader takes a moment to stop, and would otherwise report the loss of all datanodes meanwhile.
 pub(super) fn tasks_that_outlive(
     namenodes: &[Namenode],
     cluster: &BackgroundTasks,
@@ -314,7 +317,8 @@ pub(super) fn tasks_that_outlive(
 const NO_QUORUM: &str = "start the missing members; if a majority is permanently lost, see `doldam namenode recover \
                          --help`";
 
-/// Whether member `id` votes, or is the second of two members, which stays a learner.
+/// Whether member `id` has reached its final role, according to the leader. That role is voter, except in a group of
+/// two, whose second member stays a learner.
 fn has_final_role(leader: &GroupView, id: u64) -> bool {
     let member = leader.members.iter().find(|member| member.id == id);
     member.is_some_and(|member| member.role() != MemberRole::Learner || leader.members.len() == 2)

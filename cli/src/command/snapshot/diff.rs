@@ -82,8 +82,8 @@ async fn open_both(
     Ok((Side::open(client, old).await?, Side::open(client, new).await?, prefix))
 }
 
-/// Prints the differences between `from` and `to`. Holds one page of each listing per directory level. A directory that
-/// cannot be listed is reported as a failure, and the comparison continues.
+/// Prints the differences between `from` and `to`. For each directory level, only one page of each listing is held in
+/// memory. A directory that cannot be listed is reported as a failure, and the comparison continues.
 pub(super) async fn show(
     session: &mut Session,
     client: &Client,

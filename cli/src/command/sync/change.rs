@@ -10,8 +10,8 @@ use crate::output::size::human_bytes;
 use crate::transfer::Job;
 use crate::transfer::preserve::DirectoryGuard;
 
-/// The number of transfer slots that a large file from HDFS occupies. It is a single stream, but its writer buffers up
-/// to a whole block.
+/// How many of the concurrent transfer slots one large file from HDFS occupies. It takes several because its writer
+/// buffers up to a whole block, although it is read as a single stream.
 const LARGE_IMPORT_SLOTS: usize = 4;
 
 /// The type of an entry.
@@ -62,7 +62,8 @@ impl Entry {
 
     /// Whether size and modification time suggest that two files have the same content.
     pub(super) fn looks_like(&self, other: &Self) -> bool {
-        // A time before 1970 is recorded as 0, and files such as those in /proc have content but no size.
+        // A time or size of 0 proves nothing: any time before 1970 is recorded as 0, and local files such as those in
+        // /proc report size 0 although they have content.
         let is_conclusive = self.modified_ms != 0 && (self.bytes != 0 || self.origin.is_some());
         is_conclusive && (self.bytes, self.modified_ms) == (other.bytes, other.modified_ms)
     }
@@ -77,8 +78,8 @@ pub(super) enum Change {
     Deleted(Entry),
 }
 
-/// A change. With `--preserve`, it holds a guard that delays setting its directory's attributes until the change is
-/// done.
+/// A change to apply, together with a guard for `--preserve`. The guard delays setting the parent directory's
+/// attributes until the change is done.
 pub(super) struct Step {
     pub(super) change: Change,
     pub(super) inside: Option<DirectoryGuard>,

@@ -43,7 +43,7 @@ impl Roots {
     }
 
     /// Fails if the local directory `relative` is reached through a symbolic link, which could lead out of the target.
-    /// The walks do not catch this case if the link itself is excluded.
+    /// The walk of the target does not report such a link if `--exclude` matches it.
     pub(super) fn refuse_links(&self, relative: &Path) -> Result<(), CommandError> {
         let ancestors = relative.ancestors().take_while(|path| !path.as_os_str().is_empty());
         match ancestors.map(|path| self.local.join(path)).find(|path| path.is_symlink()) {
@@ -56,7 +56,7 @@ impl Roots {
     }
 }
 
-/// Applies the changes that the plan finds.
+/// Applies the planner's changes for a sync between this machine and the cluster.
 pub(super) struct Copier {
     roots: Roots,
     checksum: bool,
@@ -215,7 +215,8 @@ impl Copier {
         let (client, local) = (&self.roots.client, self.roots.local_path(&source.relative));
         let remote = self.roots.remote_path(&source.relative)?;
         options.create.permissions = self.preserve.then(|| writable(source.permissions));
-        // The copy of a read-only file is read-only too, and replacing a file requires write permission.
+        // With `--preserve`, the existing copy may be read-only like its source. Make it writable first, because
+        // replacing a file requires write permission.
         let is_read_only = |old: &Permissions| self.preserve && writable(*old) != *old;
         let read_only = target.map(|target| target.permissions).filter(is_read_only);
         if let Some(old) = read_only {
@@ -225,7 +226,8 @@ impl Copier {
         let put = || client.put_prefix(&local, &remote, options.clone());
         let stored = self.lease_wait.retry_until_lease_expires(put).await;
         if let (Err(_), Some(old)) = (&stored, read_only) {
-            // The upload's error is the one to report, and the next sync corrects the permissions.
+            // Ignore a failure to restore the permissions: the next sync corrects them, and the upload's error matters
+            // more.
             drop(client.set_permissions(&remote, old).await);
         }
         let (report, prefix) = stored.map_err(CommandError::cluster("store", &remote))?;

@@ -27,8 +27,8 @@ impl Directories {
         Self { route, stack }
     }
 
-    /// Enters the directory at `relative` and all its ancestors. An ancestor that the filter excludes is entered only
-    /// here, when something in it is included.
+    /// Enters the directory at `relative`, after any ancestors that have not been entered yet. An ancestor that the
+    /// filter excludes is first entered this way, when the walk reaches an included entry inside it.
     pub(super) async fn enter(&mut self, relative: &str) -> Result<(), CommandError> {
         self.stack.go_to(&format!("{relative}/"));
         let entered = self.stack.innermost().map(str::len);

@@ -1,8 +1,8 @@
 //! An HDFS directory as the source of a sync.
 //!
-//! A [`Source`] reads the cluster, an [`HdfsSide`] walks it for the planner, and an [`Importer`] applies the changes.
-//! An *obstacle* prevents an entry from being copied. An *omission* is metadata that its copy lacks. Both make the
-//! command fail.
+//! A [`Source`] reads the HDFS cluster, an [`HdfsSide`] walks it for the planner, and an [`Importer`] applies the
+//! changes. An *obstacle* is a reason why an entry cannot be copied. An *omission* is metadata that is missing from an
+//! entry's copy. Both make the command fail.
 
 mod attributes;
 mod content;

@@ -180,8 +180,9 @@ impl Merge {
         Some(Ok(place))
     }
 
-    /// Returns the path of the first target entry that was skipped since the last call. The first is enough: if a
-    /// directory that was already returned contains a later skipped entry, it also contains this one.
+    /// Returns the path of the first target entry that the walk skipped since the last call. The planner uses it to
+    /// keep directories that contain skipped entries. The first entry is enough: the walk is depth first, so if an
+    /// already returned directory contains a later skipped entry, it also contains this one.
     pub(super) fn take_left_out(&mut self) -> Option<String> {
         self.left_out.take()
     }

@@ -138,7 +138,8 @@ impl Plan {
         }
     }
 
-    /// Skips `place` on both sides if its source cannot be copied. The existing target entry is left unchanged.
+    /// Checks that the source entry of `place` can be copied. If it cannot, both walks skip the entry, and the existing
+    /// target entry is left unchanged.
     fn admit(&mut self, place: &Place) -> Result<(), CommandError> {
         let (source, target) = match place {
             Place::Source(source) => (source, None),
@@ -155,8 +156,8 @@ impl Plan {
         })
     }
 
-    /// Removes and returns the innermost directory pending deletion if the walk has left it: `place` is outside it, or
-    /// the walk has ended.
+    /// If the walk has left the innermost directory that is pending deletion, removes that directory from the stack and
+    /// returns it. The walk has left it if `place` is outside it, or is `None` at the end of the walk.
     fn left_behind(&mut self, place: Option<&Place>) -> Option<PendingDeletion> {
         self.doomed.pop_if(|doomed| {
             place.is_none_or(|place| !is_below(place.relative(), &doomed.directory))
@@ -196,8 +197,8 @@ impl Plan {
         }
     }
 
-    /// With `--preserve`, prepares the target directory for `source`: its own if it is a directory, and otherwise its
-    /// parent.
+    /// With `--preserve`, creates the target directory that `source` needs and makes it writable. That is the copy of
+    /// `source` if `source` is a directory, and otherwise the copy of its parent.
     async fn enter(&mut self, source: &Entry) -> Result<(), CommandError> {
         let Some(directories) = &mut self.directories else { return Ok(()) };
         let parent = source.relative.rsplit_once('/').map_or("", |(parent, _)| parent);

@@ -13,7 +13,7 @@ use crate::session::Session;
 use crate::transfer::destination::remote_path;
 use crate::transfer::preserve::PreservedAttributes;
 
-/// Applies the changes that the plan finds.
+/// Applies the planner's changes, either between this machine and the cluster or from HDFS.
 pub(super) enum Route {
     Local(Box<Copier>),
     Hdfs(Box<Importer>),

@@ -20,7 +20,7 @@ pub(super) struct Rates {
     nodes: BTreeMap<NodeId, Seen>,
     calls: Option<(Duration, u64)>,
     calls_per_sec: Option<u64>,
-    /// The term of the leader that the counters came from.
+    /// The Raft term of the leading namenode that reported the counters.
     term: u64,
 }
 
@@ -34,7 +34,7 @@ struct Seen {
 }
 
 impl Rates {
-    /// Records a report that the leader of `term` sent at `now`.
+    /// Records a cluster report that was received at `now`. `term` is the Raft term of the leader that sent it.
     pub(super) fn note(&mut self, now: Duration, report: &ClusterReport, term: u64) {
         // Each namenode counts its own calls, so the counters of two leaders cannot be compared.
         if term != self.term {
@@ -84,8 +84,8 @@ impl Rates {
     }
 }
 
-/// Heartbeat times that differ by less than this are treated as the same heartbeat. The times are inexact, because the
-/// reported age is rounded and responses take time to arrive.
+/// Two heartbeat times that differ by less than this are treated as the same heartbeat. The times are inexact, because
+/// they are computed from a rounded age in a report that took time to arrive.
 const HEARTBEAT_MIN: Duration = Duration::from_millis(100);
 
 fn per_second(count: u64, took: Duration) -> Option<u64> {

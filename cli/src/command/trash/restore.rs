@@ -81,7 +81,8 @@ pub(crate) async fn run(session: &mut Session, args: RestoreArgs) -> CommandResu
         let restores_max = if are_apart(&found) { CHANGES_MAX } else { 1 };
         let back = RefCell::new(BTreeSet::<FsPath>::new());
         let restores = stream::iter(found).map(async |(from, to): (FsPath, FsPath)| {
-            // Do not overwrite an entry that was just restored as part of its directory with another deleted version.
+            // If a parent directory was just restored, this entry may have come back with it. Do not overwrite it with
+            // another deleted version.
             let is_back = above(&to).any(|above| back.borrow().contains(&above));
             let restored = restore(&client, &from, &to, args.overwrite && !is_back).await;
             if restored.is_ok() {
@@ -104,8 +105,8 @@ fn above(path: &FsPath) -> impl Iterator<Item = FsPath> {
     iter::successors(path.parent(), FsPath::parent)
 }
 
-/// Whether the entries can be restored concurrently: none is restored into another, which would have to be restored
-/// first.
+/// Whether the entries can be restored concurrently. They cannot if one is restored inside another, because the outer
+/// one must be restored first.
 fn are_apart(found: &[(FsPath, FsPath)]) -> bool {
     let targets: BTreeSet<&FsPath> = found.iter().map(|(_, to)| to).collect();
     !found.iter().any(|(_, to)| above(to).any(|above| targets.contains(&above)))

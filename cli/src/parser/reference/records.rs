@@ -19,8 +19,9 @@ const ONE: &str = " One object.";
 /// The note for a type that does not belong to one command.
 const OTHER: &str = "";
 
-/// The commands and their records, in page order. A capitalized title is not a command. If a struct appears several
-/// times, its last section lists the fields and the others link to it.
+/// The sections of `docs/json.md`, in order: the title, a note, and the name of the record's struct. A title is a
+/// command unless it is capitalized. If a struct appears several times, its last section lists the fields and the
+/// others link to it.
 const RECORDS: &[(&str, &str, &str)] = &[
     ("Errors", OTHER, "ErrorRecord"),
     ("Warnings", OTHER, "WarningRecord<'a>"),
@@ -251,8 +252,8 @@ impl Sources {
         }
     }
 
-    /// Adds a row for each field of `record`, and of nested types without their own section. `above` prefixes the
-    /// names.
+    /// Adds a table row for each field of `record`, and for the fields of nested types that have no section of their
+    /// own. `above` is prepended to each field name.
     fn fields(&self, page: &mut String, record: &Definition<'_>, above: &str) {
         for Member { name, kind, attributes, words } in members(record.body) {
             let (kind, may_be_null) = inside(kind, "Option<");
@@ -319,7 +320,7 @@ fn words(documentation: &[&str]) -> String {
     lines.join(" ").replace('|', "\\|").replace("`None`", "`null`")
 }
 
-/// The doc comment at the end of `above`.
+/// Returns the doc comment with which the source text `above` ends.
 fn words_above(above: &str) -> String {
     let lines = above.lines().rev();
     let lines = lines.skip_while(|line| !line.starts_with("///") && !line.is_empty());
@@ -328,7 +329,8 @@ fn words_above(above: &str) -> String {
     words(&lines)
 }
 
-/// The type inside the wrapper `around`, and whether `kind` has that wrapper.
+/// Strips the generic wrapper `around`, such as `Option<`, from the type `kind`. Returns the inner type, and whether
+/// the wrapper was present.
 fn inside<'a>(kind: &'a str, around: &str) -> (&'a str, bool) {
     let inner = kind.strip_prefix(around).and_then(|rest| rest.strip_suffix('>'));
     (inner.unwrap_or(kind), inner.is_some())

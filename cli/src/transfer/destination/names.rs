@@ -52,8 +52,8 @@ pub(crate) struct Names {
 }
 
 impl Names {
-    /// Creates an empty set. `action` is the verb for the message "cannot ACTION PATH". `replaces` is whether existing
-    /// files in `target` may be overwritten.
+    /// Creates an empty set of names. `action` is the verb for the error message "cannot ACTION PATH". `replaces` is
+    /// whether existing files in `target` may be overwritten.
     pub(crate) fn new(action: &'static str, target: impl Into<PathBuf>, replaces: bool) -> Self {
         let target = target.into();
         Self { action, target, replaces, max: NAMES_MAX, taken: BTreeMap::new() }
@@ -78,7 +78,8 @@ impl Names {
         let Claim { name, path, is_dir } = source.claim()?;
         let (action, shown) = (self.action, path.display());
         let first = match self.taken.get(&name) {
-            // The contents of a source without a name may collide with any other source.
+            // A source without a name, such as `dir/.`, is copied as its contents, whose names may collide with any
+            // other source.
             None if self.replaces && name.is_empty() => self.taken.values().next(),
             None if self.replaces => self.taken.get(""),
             first => first,
@@ -158,7 +159,8 @@ mod tests {
         for replaces in [false, true] {
             let mut names = Names { max: 1, ..Names::new("copy", "/t", replaces) };
             assert!(names.admit(&file("/a/x")).unwrap());
-            // Without `-f`, an untracked name is safe, because creating a file fails if it already exists.
+            // This name exceeds the limit, so it is not tracked. Without `-f` that is safe, because creating a file
+            // fails if it already exists.
             assert_eq!(names.admit(&file("/a/y")).is_err(), replaces);
             assert!(names.admit(&file("/b/x")).is_err());
         }

@@ -14,8 +14,8 @@ use crate::error::CommandError;
 use crate::exit_code::Tally;
 use crate::output::messages::Messages;
 
-/// A guard that each entry holds until it is copied, to delay setting its directory's attributes. No message is ever
-/// sent: the channel closes when the last guard is dropped.
+/// A guard that each entry holds until it is copied, to delay setting its directory's attributes. It is the sender of a
+/// channel that carries no messages, and that closes when the last guard is dropped.
 pub(crate) type DirectoryGuard = mpsc::Sender<Infallible>;
 
 /// The stream of directories that a walk has entered, and whose attributes are still to be set.
@@ -97,7 +97,8 @@ pub(crate) async fn finish_beside<T>(
         let Directory { kept, mut inside, above } = directory;
         inside.recv().await;
         let finished = finish(kept).await;
-        // Release the parent only now, because its final permissions may block access to this directory.
+        // Drop the parent directory's guard only now, because the parent's final permissions may block access to this
+        // directory.
         drop(above);
         finished
     });
@@ -108,8 +109,9 @@ pub(crate) async fn finish_beside<T>(
         transferred
     };
     let count = async {
-        // Concurrency must be unlimited, because one directory may wait for any number of others. The number is still
-        // bounded: the directories that the walk is in, plus those with files in flight.
+        // Concurrency must be unlimited, because a directory may wait for any number of subdirectories to finish.
+        // Memory is still bounded: the only pending directories are those that the walk is in, and those with files in
+        // flight.
         let mut finished = pin!(finished.buffer_unordered(usize::MAX));
         let mut tally = Tally::default();
         while let Some(finished) = finished.next().await {

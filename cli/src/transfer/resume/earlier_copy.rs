@@ -1,8 +1,9 @@
 //! Detects whether an existing target directory is a partial copy of the source from an earlier attempt.
 //!
-//! As with `cp`, a tree becomes the target if that does not exist, and goes into the target if that is a directory.
-//! Repeating a command would therefore start a second copy inside the first. With `--resume`, a directory counts as the
-//! earlier copy if all its entries also exist in the source, and none has the source's own name.
+//! As with `cp`, a source directory is copied as the target if the target does not exist, and into it if it is a
+//! directory. Repeating a command would therefore start a second copy inside the first. With `--resume`, the target
+//! counts as the earlier copy if all its entries also exist in the source, and none of them is named like the source
+//! directory itself.
 
 use std::path::Path;
 

@@ -132,8 +132,8 @@ impl<'a> Search<'a> {
             Err(error) => return self.tell(Err(CommandError::local("read", path)(error))),
         };
         let identity = (metadata.dev(), metadata.ino());
-        // A link to an ancestor would make `**` loop. Matching from the same directory and pattern position finds
-        // nothing new.
+        // A symbolic link to an ancestor would make `**` loop. So drop the pattern positions at which this same
+        // directory is already being searched: they would find nothing new.
         for above in self.open.iter().filter(|above| above.identity == identity) {
             ways.retain(|way| !above.ways.contains(way));
         }

@@ -94,7 +94,7 @@ impl Read for At {
     }
 }
 
-/// The merge of all runs. After an error, the rest of one run is missing.
+/// An iterator that merges all sorted runs. If reading a run fails, it yields the error and skips the rest of that run.
 pub(crate) struct Merge {
     runs: Vec<Run>,
     /// The next record of each run, with the index of that run.

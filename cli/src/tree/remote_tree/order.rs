@@ -37,7 +37,8 @@ pub(crate) struct Order {
 }
 
 impl Order {
-    /// Sorts `entries`, which arrive in name order. Any other order reads all entries first, and yields errors last.
+    /// Sorts `entries`, which arrive in name order. For any other sort order, all entries are read first, and errors
+    /// are yielded last.
     pub(crate) fn sorted(
         self,
         entries: impl Stream<Item = Result<FileStatus, CommandError>>,

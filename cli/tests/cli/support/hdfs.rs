@@ -1,4 +1,5 @@
-//! A scripted HDFS namenode, for behaviour that a Doldam source does not have. Its files are empty.
+//! A scripted fake HDFS namenode, for testing HDFS features that a Doldam cluster cannot imitate. All its files are
+//! empty.
 
 use std::sync::Arc;
 

@@ -123,8 +123,8 @@ impl Home {
     }
 
     /// Creates a home directory with a server configuration, and appends `lines` to its `[namenode]` section. The
-    /// journal and the small-block log are configured to be small, because their files are written in full when they
-    /// are created.
+    /// namenode's journal and the datanode's write-ahead log for small blocks are configured to be small, because their
+    /// files are written in full when they are created.
     pub(crate) fn of_servers(lines: &str) -> Self {
         let small =
             "[datanode]\nsmall_log_bytes = '1MiB'\n[namenode]\njournal_segment_bytes = '5MiB'";

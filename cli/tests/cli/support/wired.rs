@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 use super::{Finished, Home, Server, finish};
 
-/// The most bytes that the proxy forwards in one write.
+/// The maximum number of bytes that the proxy forwards in one write.
 const PIECE_BYTES: usize = 16 << 10;
 
 /// The number of bytes that the proxy may still forward in one direction.

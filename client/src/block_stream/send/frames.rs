@@ -45,7 +45,7 @@ pub(super) async fn send_frames(
             if let Some(mark) = mark {
                 window.note(mark, commit_of(outgoing, tree)?);
             }
-            // Computing the block hash visits every group, so it is done only for the last frame.
+            // Computing the block hash visits the hash of every 64 KiB group, so it is done only for the last frame.
             let value =
                 if last { tree.digest().map(|digest| digest.chaining_value.0) } else { None };
             window.sending(tree.length(), frame.sync);
@@ -89,8 +89,8 @@ async fn next(
 
 /// A frame that is about to be sent.
 struct Frame {
-    /// The length sent before this frame. The frame itself begins at `start`, which is `position` rounded down to a
-    /// group boundary.
+    /// The number of bytes of the block that were sent before this frame. The frame itself begins at `start`, which is
+    /// `position` rounded down to a 64 KiB group boundary.
     position: u64,
     start: u64,
     payload_bytes: usize,
@@ -108,8 +108,8 @@ impl Frame {
     ) -> Self {
         let start = position - position % GROUP_BYTES;
         let new = start + payload_bytes as u64 > position;
-        // A resumed pipeline with no new bytes to acknowledge confirms that it has the earlier bytes only in response
-        // to a sync, so request one.
+        // After a pipeline is resumed, a flush needs confirmation that all datanodes have the earlier bytes. If there
+        // are no new bytes to acknowledge, only a sync gives that confirmation, so request one.
         let ask = |mark: Mark| mark.sync || (!new && !window.is_confirmed());
         Self { position, start, payload_bytes, last, sync: !last && mark.is_some_and(ask) }
     }
@@ -127,7 +127,8 @@ impl Frame {
         }
     }
 
-    /// Hashes the payload and appends the hashes of its groups to `head`. A partial last group in `tree` is replaced.
+    /// Hashes each 64 KiB group of the payload, adds the hashes to `tree`, and appends them to the frame's `head`. If
+    /// `tree` ends with a partial group, that group's hash is replaced.
     fn push(&self, tree: &mut BlockTree, payload: &[u8], head: &mut BytesMut) {
         if self.start < self.position {
             tree.keep_groups((self.start / GROUP_BYTES) as usize);

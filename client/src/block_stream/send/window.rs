@@ -18,19 +18,20 @@ pub(super) struct Window {
     start: u64,
     sent: AtomicU64,
     acknowledged: AtomicU64,
-    /// The length up to which a sync was requested. `synced` is the length up to which it was confirmed.
+    /// `sync_sent` is the length up to which a sync was requested, and `synced` the length up to which one was
+    /// confirmed.
     sync_sent: AtomicU64,
     synced: AtomicU64,
     all_sent: AtomicBool,
-    /// The number of bytes that the pipeline's last datanode reports as stored, including those it received to catch
-    /// up.
+    /// The number of bytes that the pipeline's last datanode reports as stored. It includes earlier bytes of the block
+    /// that this datanode copied from another after a pipeline recovery.
     arrived: AtomicU64,
-    /// The length that a flush is waiting for, and the block's commit at that length.
+    /// The pending flush: the block length that it waits for, and the commit to send to the namenode for that length.
     noted: Mutex<Option<(Mark, BlockCommit)>>,
     /// Wakes the sender when an acknowledgement frees space in the window.
     opened: Notify,
-    /// Wakes the receiver, which also waits on the socket, when a sync or the final acknowledgement becomes
-    /// outstanding.
+    /// Wakes the task that receives acknowledgements when a sync response or the final acknowledgement becomes
+    /// outstanding. That task waits on this and on the socket.
     pub(super) owed: Notify,
 }
 
@@ -61,15 +62,15 @@ impl Window {
 
     /// Returns a counter that changes whenever the *whole* pipeline shows that it is alive.
     ///
-    /// Not every response counts: the datanodes upstream of a stuck one keep reporting their own work, each half a
-    /// second after its successor.
+    /// Not every response changes the counter, because the datanodes upstream of a stuck one keep sending progress
+    /// reports. Each does so half a second after its successor.
     pub(super) fn heard(&self) -> u64 {
         let acknowledged = self.acknowledged() + self.synced.load(Ordering::Acquire);
         acknowledged.wrapping_add(self.arrived.load(Ordering::Acquire))
     }
 
-    /// Returns whether every datanode of this pipeline is known to have the bytes before `start`, because the pipeline
-    /// has acknowledged later bytes or synced the earlier ones.
+    /// Returns whether every datanode of this pipeline is known to have the bytes before `start`. That is known once
+    /// the pipeline has acknowledged later bytes or synced the earlier ones.
     ///
     /// Until then, a datanode may still be copying those bytes from another, even if they are acknowledged.
     pub(super) fn is_confirmed(&self) -> bool {
@@ -151,13 +152,14 @@ impl Window {
         Ok(())
     }
 
-    /// Records that a flush is waiting for `mark`. `commit` describes the block at that length.
+    /// Records that a flush is waiting for the block to reach the length in `mark`. `commit` describes the block at
+    /// that length.
     pub(super) fn note(&self, mark: Mark, commit: BlockCommit) {
         *self.noted.lock() = Some((mark, commit));
     }
 
-    /// Takes the commit of the pending flush once the whole pipeline has its bytes. Also returns whether they are on
-    /// stable storage.
+    /// Once the whole pipeline has the bytes of the pending flush, removes that flush and returns its commit for the
+    /// namenode. Also returns whether the bytes are on stable storage.
     pub(super) fn take_reached(&self) -> Option<(BlockCommit, bool)> {
         let synced = |mark: &Mark| self.synced.load(Ordering::Acquire) >= mark.length;
         let mut noted = self.noted.lock();

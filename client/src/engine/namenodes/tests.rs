@@ -9,7 +9,8 @@ fn configured(addresses: &[&str]) -> Namenodes {
     Namenodes::new(addresses.iter().map(|text| (*text).to_owned()).collect()).unwrap()
 }
 
-/// Returns the view that `responder` reports for a group of members 1 to 3, at the addresses `n1:1` to `n3:1`.
+/// Returns the membership view that `responder` reports for a group of members 1 to 3, at the addresses `n1:1` to
+/// `n3:1`.
 fn view(responder: u64, term: u64, leader: u64) -> GroupView {
     let member = |id| Member {
         id,

@@ -39,7 +39,7 @@ fn replicas_are_tried_in_their_order_then_once_more_then_given_up() {
     plan.failed(Side::Current, "broke".into(), true);
     assert_eq!(plan.next(), ReadStep::Relocate);
     assert!(plan.may_recover());
-    // The corrupt replica is not retried. The other failed one is, but only after the new location.
+    // The corrupt replica is not retried. The other failed replica is retried, but only after the newly listed one.
     plan.relocate(nodes(&[1, 3, 2]));
     assert_eq!(plan.next(), read(2));
     plan.failed(Side::Current, "broke".into(), false);
@@ -199,8 +199,14 @@ fn a_hedge_goes_to_the_best_of_the_line_as_it_is_then() {
 }
 
 proptest! {
-    /// Each number in `script` is an event for the replica being read: 0 and 1 fail, 2 fails with corrupt data, 3 and 4
-    /// deliver and then fail. 5 makes the replica late, and the rest applies to the hedged replica, if there is one.
+    /// Each number in `script` is one event of the read:
+    ///
+    /// - 0 and 1: a replica fails.
+    /// - 2: a replica fails with corrupt data.
+    /// - 3 and 4: a replica delivers data and then fails.
+    /// - 5 and 6: the replica is late. The budget allows a hedged read for 5, but not for 6.
+    ///
+    /// Events 1 and 3 apply to the hedged replica, if there is one.
     #[test]
     fn a_plan_ends_after_every_replica_was_tried_and_never_reads_bad_data_twice(
         first in proptest::collection::vec(1_u32..6, 0..5),

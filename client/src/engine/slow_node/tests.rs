@@ -109,9 +109,10 @@ fn what_was_slow_once_is_forgotten_with_its_period() {
     let quick = |mib, ms| [timing(1, mib, ms, 0), timing(2, mib, ms, 0)];
     let slow = |mib, ms| [timing(1, mib, ms, 0), timing(2, mib, ms + 4_000, 0)];
     assert_eq!(watch.handle(Duration::ZERO, &quick(0, 0)), None);
-    // The datanode is slow for three seconds, but fast enough over the whole period.
+    // In the first period, both datanodes are equally fast.
     assert_eq!(watch.handle(5 * SECOND, &quick(50, 4_000)), None);
-    // The extra four seconds fall into the next period, which is judged separately.
+    // Datanode 2 then needs four seconds more than datanode 1. That falls into the second period, which is judged
+    // separately.
     assert_eq!(watch.handle(6 * SECOND, &slow(51, 4_010)), None);
     let found = watch.handle(10 * SECOND, &slow(55, 4_050));
     assert_eq!(found.map(|slow| slow.node), Some(NodeId(2)));

@@ -17,8 +17,8 @@ const IMMEDIATE_FAILURE_WITHIN: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Stage {
-    /// The block needs a pipeline, to be requested once no other namenode request is in flight. If the source has
-    /// stalled, the request waits for more data.
+    /// The block needs a pipeline, to be requested once no other namenode request is in flight. With `stalled`, the
+    /// last pipeline was closed for lack of data, and the request waits until there is more.
     Waiting {
         stalled: bool,
     },
@@ -52,19 +52,19 @@ pub(super) struct Block {
     pub(super) reached: Option<Reached>,
     /// The greatest length that any pipeline has acknowledged.
     furthest: u64,
-    /// The pipeline failures since `furthest` last grew. `rounds` counts how often all datanodes were exhausted in that
-    /// time.
+    /// `tried` lists the pipeline failures since `furthest` last grew. `rounds` counts how often the namenode had no
+    /// datanode left to offer in that time.
     pub(super) tried: Vec<NodeFailure>,
     pub(super) rounds: u32,
     /// When the current pipeline started.
     began: Uptime,
     /// The number of consecutive pipelines that failed immediately, whether or not they made progress.
     immediate_failures: u32,
-    /// When a datanode was first busy since the last progress, and how many pipelines were refused since.
+    /// When a pipeline was first refused by a busy datanode, and how many have been refused. Progress resets both.
     busy: Option<(Uptime, u32)>,
     pub(super) renewal: DatanodeReplacement,
-    /// Whether the block was resumed on surviving datanodes after a failure. `resent` is whether it restarted from its
-    /// first byte.
+    /// `recovered` is whether the block was resumed on surviving datanodes after a failure. `resent` is whether it
+    /// restarted from its first byte.
     pub(super) recovered: bool,
     pub(super) resent: bool,
 }
@@ -131,15 +131,15 @@ impl Block {
         Some(WriteAction::Send { block, resume })
     }
 
-    /// Returns the number of backoff rounds to wait before the next pipeline. Pipelines that each make a little
-    /// progress before failing are retried indefinitely, but with a pause.
+    /// Returns the backoff level for the pause before the next pipeline. Pipelines that each make a little progress
+    /// before failing are retried indefinitely, but with a pause.
     pub(super) fn pause_rounds(&self, attempts_max: u32) -> u32 {
         let refused = self.busy.map_or(0, |(_, refused)| refused);
         self.rounds.max(refused).max((self.immediate_failures + 1).saturating_sub(attempts_max))
     }
 
-    /// Returns the request for a new generation stamp and pipeline, if a datanode or the namenode knows of part of the
-    /// block. Returns `None` if the block must be sent from its start.
+    /// Returns the pipeline recovery request, which asks for a new generation stamp and pipeline. Returns `None` if no
+    /// part of the block is acknowledged or flushed, so that it must be sent from its start.
     pub(super) fn recovery(
         &self,
         index: u32,
@@ -201,8 +201,8 @@ impl Block {
     pub(super) fn flushed(&mut self, length: u64) {
         self.flushed = self.flushed.max(length);
         if self.acknowledged < self.flushed {
-            // All of the block's datanodes failed during the flush. The namenode has recorded which ones have these
-            // bytes.
+            // All of the block's datanodes failed during the flush. Leave `holders` empty, because the namenode has
+            // recorded which datanodes have the flushed bytes.
             (self.acknowledged, self.holders) = (self.flushed, Vec::new());
         }
     }
@@ -238,8 +238,8 @@ impl Block {
         self.stage = Stage::Waiting { stalled: true };
     }
 
-    /// Records that a datanode of the pipeline is busy. Returns true to wait and retry, or false if the pipeline counts
-    /// as failed.
+    /// Records that a datanode of the pipeline is busy. Returns true if the block should be retried after a pause.
+    /// Returns false if it has waited too long, so that the pipeline counts as failed.
     pub(super) fn wait(&mut self, now: Uptime, acknowledged: u64) -> bool {
         self.ended(acknowledged);
         let (since, refused) = self.busy.take().unwrap_or((now, 0));

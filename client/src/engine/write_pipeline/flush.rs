@@ -20,8 +20,8 @@ impl WritePipeline {
         ((wanted.length / self.block_bytes) as u32, wanted.length % self.block_bytes)
     }
 
-    /// Returns whether the pending flush ends exactly at this block's acknowledged length, and so needs a pipeline to
-    /// confirm or sync those bytes.
+    /// Returns whether the pending flush ends exactly at the acknowledged length of block `index`. The block then needs
+    /// a pipeline to confirm or sync those bytes, although it has no new ones to send.
     pub(super) fn flush_waits_for(&self, index: u32) -> bool {
         self.wanted
             .is_some_and(|wanted| self.end_of(wanted) == (index, self.acknowledged_of(index)))
@@ -34,7 +34,7 @@ impl WritePipeline {
     /// Returns the action for the pending flush, once all bytes up to its end are acknowledged.
     pub(super) fn poll_flush(&mut self, now: Uptime) -> Option<WriteAction> {
         let wanted = self.wanted?;
-        // If the file has ended, completing it supersedes the flush.
+        // If the application has closed the file, no flush is needed: completing the file makes all of it visible.
         if self.request.is_some() || self.length.is_some() {
             return None;
         }
@@ -62,7 +62,7 @@ impl WritePipeline {
         Some(WriteAction::Flush(Flush { length, sync, commits, open, ask_for_nodes }))
     }
 
-    /// Records that the namenode has applied the flush and its commits.
+    /// Records that the namenode has applied the flush, and the block commits that were sent with it.
     pub(super) fn flushed(&mut self, length: u64, sync: bool, more_nodes: bool) {
         if self.request != Some(super::Request::Flush) {
             return;

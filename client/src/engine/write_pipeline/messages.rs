@@ -57,8 +57,9 @@ pub(crate) enum WriteEvent {
     FlushWanted { length: u64, sync: bool },
     /// The namenode allocated a block.
     Allocated { block: AllocatedBlock },
-    /// The namenode assigned a new generation stamp and pipeline to a partially written block. `holders` have its first
-    /// `length` bytes. If the block must restart, `holders` is empty and `length` is 0.
+    /// The namenode assigned a new generation stamp and pipeline to a partially written block. The datanodes in
+    /// `holders` have the block's first `length` bytes. If the block must restart, `holders` is empty and `length` is
+    /// 0.
     Recovered { block: AllocatedBlock, length: u64, holders: Vec<NodeId> },
     /// The namenode found no datanode other than the excluded ones. The request changed nothing.
     NoneLeft,
@@ -72,16 +73,17 @@ pub(crate) enum WriteEvent {
     Reached { index: u32, commit: BlockCommit, synced: bool },
     /// The pipeline acknowledged the whole block.
     Done { index: u32, commit: BlockCommit },
-    /// The pipeline of a block failed at `node`, or at its first datanode if `node` is `None`. The whole pipeline had
-    /// `acknowledged` bytes, or the length at which it resumed if that is greater.
+    /// The pipeline of a block failed at `node`, or at its first datanode if `node` is `None`. `acknowledged` is the
+    /// number of bytes that the whole pipeline had acknowledged. For a resumed block, it is at least the length at
+    /// which the pipeline resumed.
     Failed { index: u32, node: Option<NodeId>, cause: String, acknowledged: u64 },
     /// Like [`Failed`](Self::Failed), but `node` is only busy.
     Busy { index: u32, node: Option<NodeId>, cause: String, acknowledged: u64 },
     /// The pipeline was closed without a failure, because the source had nothing to send for too long or
     /// [`WriteAction::Leave`] requested it. All sent bytes were acknowledged.
     Stalled { index: u32, acknowledged: u64 },
-    /// The source has released the bytes needed to resume the block. It retains only those from offset `kept_from`
-    /// onwards.
+    /// The bytes needed to resume the block are no longer in memory. The data source retains only those from offset
+    /// `kept_from` onwards.
     Gone { index: u32, kept_from: u64 },
 }
 
@@ -110,9 +112,9 @@ pub(crate) enum WriteAction {
 pub(crate) struct Allocation {
     /// The index of the block in the file.
     pub(crate) index: u32,
-    /// The commits of finished blocks that have not been sent to the namenode yet.
+    /// The commits (id, length and hash) of finished blocks that have not been sent to the namenode yet.
     pub(crate) commits: Vec<BlockCommit>,
-    /// The block of the failed attempt that this allocation replaces.
+    /// The id of the block from a failed attempt, which this allocation replaces.
     pub(crate) replaces: Option<BlockId>,
     /// The failed datanodes, which the namenode must not choose.
     pub(crate) excluded: Vec<NodeId>,
@@ -147,7 +149,7 @@ pub(crate) struct Flush {
     pub(crate) length: u64,
     /// Whether these bytes are on stable storage.
     pub(crate) sync: bool,
-    /// The commits of finished blocks that have not been sent to the namenode yet.
+    /// The commits (id, length and hash) of finished blocks that have not been sent to the namenode yet.
     pub(crate) commits: Vec<BlockCommit>,
     /// The flushed part of the open block; `None` if the flush ends at a block boundary.
     pub(crate) open: Option<BlockCommit>,

@@ -84,7 +84,7 @@ impl Model {
         self.pipeline.handle(self.now, event);
     }
 
-    /// Runs the write, and returns its commits in the order in which the namenode received them.
+    /// Runs the write, and returns its block commits in the order in which the namenode received them.
     fn run(mut self) -> Vec<BlockCommit> {
         for _ in 0..STEPS_MAX {
             self.write();

@@ -140,8 +140,8 @@ fn any_number_of_failures_up_to_the_bound_is_survived() {
     assert_eq!(after(&mut pipeline, [broke(3, 10)]), [WriteAction::Fail { index: 0, tried }]);
 }
 
-/// Fails one two-node pipeline after each duration in `lasted` (in seconds), each one byte further into the block.
-/// Returns the backoff rounds before each following pipeline.
+/// Runs one two-node pipeline for each duration in `lasted` (in seconds). Each advances the block by one byte and then
+/// fails. Returns the backoff level after each failure.
 fn rounds_after(lasted: &[u64]) -> Vec<u32> {
     let mut pipeline = new_file(LIMITS, &[1, 2]);
     after(&mut pipeline, [whole(1)]);
@@ -253,7 +253,7 @@ fn a_flush_at_the_bound_of_a_block_waits_for_it_and_tells_its_commit() {
     let commits = vec![part(1, BLOCK)];
     let expected = Flush { length: BLOCK, sync: true, commits, open: None, ask_for_nodes: false };
     assert_eq!(after(&mut pipeline, [done]), [WriteAction::Flush(expected)]);
-    // The commit that the flush carried is not sent again with `Complete`.
+    // The block commit that the flush carried is not sent again with `Complete`.
     let events = [flushed(BLOCK, true), WriteEvent::Ended { length: BLOCK }];
     let complete = WriteAction::Complete { length: BLOCK, commits: vec![] };
     assert_eq!(after(&mut pipeline, events), [complete]);
@@ -434,7 +434,7 @@ fn busy(node: u32, acknowledged: u64) -> WriteEvent {
 fn a_busy_datanode_is_waited_for_and_not_excluded() {
     let mut pipeline = new_file(LIMITS, &[1, 2, 3]);
     after(&mut pipeline, [whole(1)]);
-    // More refusals than `attempts_max` do not fail the write.
+    // Refusals by a busy datanode do not fail the write, even if there are more than `attempts_max`.
     for rounds in 1..=2 * LIMITS.attempts_max {
         let again = Allocation { replaces: Some(BlockId(7)), rounds, ..allocation(0) };
         assert_eq!(after(&mut pipeline, [busy(2, 0)]), [WriteAction::Allocate(again)]);

@@ -2,10 +2,11 @@
 //!
 //! A pipeline continues without a failed node, even if that node returns, and a flushed file can stay in one block for
 //! days. So a flush periodically asks the namenode for a node to hold the missing replica. If there is one, the
-//! pipeline is closed once nothing is unacknowledged, as for an idle writer, and the next write resumes with more
-//! nodes. Otherwise nothing changes, however small the cluster is.
+//! pipeline is closed once all sent data is acknowledged, as for an idle writer, and the next write resumes with more
+//! nodes. If there is none, as in a small cluster, the pipeline stays open.
 //!
-//! An unflushed block guarantees nothing yet, and a block that is written quickly ends before the first request.
+//! Only flushes ask, because a block that was never flushed has no durability guarantee yet. A block that is written
+//! quickly ends before the first request.
 
 use std::time::Duration;
 
@@ -16,7 +17,8 @@ use super::EXCLUSION_MAX;
 /// The initial interval before a flush asks for replacement datanodes. By then, the exclusion of a failed datanode has
 /// expired.
 const PAUSE_MIN: Duration = EXCLUSION_MAX;
-/// The maximum interval, reached if closing the pipeline repeatedly gains no replica.
+/// The maximum interval between requests for replacement datanodes. It is reached if the pipeline is repeatedly closed
+/// to add a datanode without gaining a replica.
 const PAUSE_MAX: Duration = Duration::from_hours(1);
 
 /// Schedules the requests for replacement datanodes for one block.
@@ -47,13 +49,13 @@ impl DatanodeReplacement {
     }
 
     /// Records that the pipeline was closed to add datanodes. It is not yet known whether that helps, so the interval
-    /// doubles.
+    /// between such requests doubles.
     pub(super) fn left(&mut self) {
         self.pause = (self.pause * 2).min(PAUSE_MAX);
     }
 
-    /// Records that the pipeline failed after running for `lasted`. A pipeline that ran long enough resets the
-    /// interval.
+    /// Records that the pipeline failed after running for `lasted`. If it ran long enough, the interval between
+    /// requests for datanodes returns to its minimum.
     pub(super) fn broke(&mut self, lasted: Duration) {
         if lasted >= PAUSE_MIN {
             self.pause = PAUSE_MIN;

@@ -122,8 +122,7 @@ fn the_next_block_is_prepared_ahead_and_starts_when_the_one_before_is_sent() {
     let sent = [send(1, 8, &[2]), WriteAction::Allocate(allocation(2))];
     assert_eq!(after(&mut pipeline, [WriteEvent::Sent { index: 0 }]), sent);
     assert_eq!(after(&mut pipeline, [allocated(2, 9, &[1])]), []);
-    // Three blocks are unfinished, so the fourth must wait for the first to be acknowledged, although the second is
-    // sent.
+    // Three blocks are unfinished, which is the limit. So the fourth is not allocated until the first is acknowledged.
     assert_eq!(after(&mut pipeline, [WriteEvent::Sent { index: 1 }]), [send(2, 9, &[1])]);
     let expected = Allocation { commits: vec![commit(7)], ..allocation(3) };
     assert_eq!(
@@ -231,7 +230,7 @@ fn commits_of_a_refused_request_stay_in_order_before_newer_ones() {
     after(&mut pipeline, [allocated(2, 9, &[1]), failed(2, None)]);
     after(&mut pipeline, [WriteEvent::NoneLeft, allocated(2, 10, &[1])]);
     after(&mut pipeline, [WriteEvent::Done { index: 0, commit: commit(7) }, failed(2, None)]);
-    // Block 1 finishes while the request for block 2, which carries commit 7, is in flight.
+    // Block 1 finishes while the allocation request for block 2, which carries the commit of block id 7, is in flight.
     let events = [WriteEvent::Done { index: 1, commit: commit(8) }, WriteEvent::NoneLeft];
     let found = after(&mut pipeline, events);
     let [WriteAction::Allocate(allocation)] = &found[..] else { panic!("{found:?}") };

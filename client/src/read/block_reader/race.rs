@@ -21,10 +21,10 @@ use crate::engine::hedge::Piece;
 use crate::engine::read_plan::{LateStep, Side, silence};
 use crate::read::open_file::OpenFile;
 
-/// A pending request to one replica for the next piece. Dropping it closes the connection.
+/// A pending request to one replica for the next piece (frame of data). Dropping it closes the connection.
 type Attempt = Pin<Box<dyn Future<Output = Result<Delivery, StreamFailure>> + Send>>;
 
-/// A verified piece from a replica, with its stream and timings.
+/// A verified piece (frame of data) from a replica, with its stream and timings.
 struct Delivery {
     stream: VerifiedStream,
     bytes: Bytes,
@@ -36,7 +36,7 @@ struct Delivery {
     took: Duration,
 }
 
-/// The pending requests for one piece, matching the current and second replica of the `ReadPlan`.
+/// The pending requests for one piece of data: one to the current replica and, during a hedged read, one to the second.
 #[derive(Default)]
 struct PendingReads {
     current: Option<Attempt>,
@@ -91,14 +91,14 @@ impl BlockReader {
         None
     }
 
-    /// Reads the next piece of `stream` or, without one, requests the rest of the range from `node`.
+    /// Reads the next frame of data from `stream` or, without one, requests the rest of the range from `node`.
     fn ask(&self, node: &NodeAddress, stream: Option<VerifiedStream>, buffer: BytesMut) -> Attempt {
         let (file, block) = (Arc::clone(&self.file), Arc::clone(&self.block));
         let range = self.position..self.end;
         Box::pin(ask(file, block, node.clone(), range, stream, buffer))
     }
 
-    /// Makes the replica that delivered first the current one, and returns its piece with the offset in the block.
+    /// Makes the replica that delivered first the current one, and returns its data with the offset in the block.
     fn won(&mut self, side: Side, delivery: Delivery, buffer: &mut BytesMut) -> (u64, Bytes) {
         let choice = &self.file.inner.choice;
         let Delivery { stream, bytes, buffer: used, answered_after, took } = delivery;
@@ -123,8 +123,8 @@ impl BlockReader {
         (start, bytes)
     }
 
-    /// Records that the replica `side` failed. If the other replica has a pending request, it is the current one
-    /// afterwards.
+    /// Records that the replica `side` failed. If the other replica of a hedged read has a pending request, that
+    /// replica becomes the current one.
     async fn lost(&mut self, asked: &mut PendingReads, side: Side, mut failure: StreamFailure) {
         // A missing replica is not corruption while the file is being written, because its last block moves between
         // datanodes.
@@ -177,7 +177,7 @@ impl BlockReader {
     }
 }
 
-/// Reads one piece from `node`, opening a stream first if `stream` is `None`.
+/// Reads one frame of data from `node`, opening a stream first if `stream` is `None`.
 async fn ask(
     file: Arc<OpenFile>,
     block: Arc<LocatedBlock>,

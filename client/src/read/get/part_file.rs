@@ -117,7 +117,8 @@ impl PartFile {
         self.file.set_permissions(permissions).map_err(|source| self.failed(source))
     }
 
-    /// Copies the access rights of the local file that will be replaced, if there is one.
+    /// Gives the partial file the access rights of the local file that it will replace, if there is one, plus the
+    /// permission bits `extra_bits`.
     pub(super) fn inherit(
         &self,
         replaced: Option<&fs::Metadata>,
@@ -132,7 +133,7 @@ impl PartFile {
         self.file.write_all_at(bytes, offset).map_err(|source| self.failed(source))
     }
 
-    /// Writes aligned `bytes`, bypassing the page cache where possible. Blocks on the disk.
+    /// Writes aligned `bytes`, bypassing the page cache where possible. This call blocks on disk I/O.
     pub(super) fn write_direct(&self, offset: u64, bytes: &[u8]) -> Result<(), ClientError> {
         self.direct.write_at(&self.file, &[bytes], offset).map_err(|source| self.failed(source))
     }
@@ -223,8 +224,8 @@ pub(super) fn preserve(path: &Path, status: &FileStatus) -> Result<(), ClientErr
     set.map_err(|source| ClientError::Local { action, path: path.to_owned(), source })
 }
 
-/// Returns options that create the file with `mode`. Restricting it later would be unsafe: a process that opened it in
-/// between could read all later data.
+/// Returns open options that create the file with the permissions `mode`. Restricting them after creation would be
+/// unsafe: a process that opened the file in between could read all later data.
 fn options(mode: u32) -> OpenOptions {
     let mut options = File::options();
     options.read(true).write(true).mode(mode);

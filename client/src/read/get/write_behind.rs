@@ -21,7 +21,7 @@ use crate::error::ClientError;
 
 /// The maximum number of concurrent direct writes per worker.
 const WRITES_MAX: usize = 4;
-/// A disk is slow if waiting for it takes longer than writing at this rate would.
+/// The local disk counts as slow if a download waits for it longer than writing the same data at this rate would take.
 const SLOW_BYTES_PER_SEC: f64 = 400e6;
 /// An extra allowance for waiting, so that a single delayed write does not mark the disk as slow.
 const GRACE: Duration = Duration::from_millis(100);
@@ -30,14 +30,15 @@ const GRACE: Duration = Duration::from_millis(100);
 pub(super) struct WriteBehind {
     part: Arc<PartFile>,
     clock: Arc<dyn Clock>,
-    /// Tracks the writes of all workers, which continue if a worker is dropped.
+    /// Tracks the background writes of all workers. Such a write continues even if its worker is dropped.
     in_progress: TaskTracker,
     writes: VecDeque<BoxFuture<'static, Result<Result<(), ClientError>, JoinError>>>,
     /// The disk's measured speed under direct I/O; `None` if the page cache is used.
     pace: Option<Pace>,
 }
 
-/// Measures how well the disk keeps up with one of several `workers`.
+/// Measures whether the local disk keeps up with a download: the bytes that one of its `workers` has written, and how
+/// long that worker waited for the disk.
 struct Pace {
     workers: usize,
     bytes: u64,
@@ -52,8 +53,8 @@ impl Pace {
 }
 
 impl WriteBehind {
-    /// Creates the writer of one worker. `direct_workers` is the number of workers if the file is to bypass the page
-    /// cache.
+    /// Creates the writer of one download worker. For direct I/O, `direct_workers` is the total number of workers. With
+    /// `None`, writes go through the page cache.
     pub(super) fn new(
         part: Arc<PartFile>,
         clock: Arc<dyn Clock>,
@@ -84,7 +85,8 @@ impl WriteBehind {
         let Some((pace, mut buffer)) = direct else { return self.part.write(offset, bytes) };
         buffer[..count].copy_from_slice(bytes);
         pace.bytes += count as u64;
-        // A tuple drops its fields in order, so the file is released before the token that other tasks wait for.
+        // Other tasks wait for the token and expect the file to be released by then. A tuple drops its fields in order,
+        // so the file comes first.
         let held = (Arc::clone(&self.part), self.in_progress.token());
         self.writes.push_back(Box::pin(run_blocking(move || {
             let held = held;

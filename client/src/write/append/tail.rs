@@ -28,7 +28,8 @@ pub(crate) struct Tail {
     pub(crate) end: TailEnd,
 }
 
-/// Reads the group hashes and the last group of the block `before`, failing over between its replicas.
+/// Reads the hashes of all 64 KiB groups of the block `before`, and the bytes of its last group. Fails over between the
+/// block's replicas.
 pub(super) async fn read_tail(
     write: &OpenWrite,
     status: &FileStatus,
@@ -81,8 +82,8 @@ pub(super) async fn read_tail(
     }
 }
 
-/// Returns the group hashes for the first `length` bytes of `block`, except for the last group, whose bytes are
-/// returned instead.
+/// Reads the first `length` bytes of `block` in the form that an append needs: the bytes of the last 64 KiB group, and
+/// only the hashes of the earlier groups.
 async fn read_from(
     streams: &Streams,
     node: &NodeAddress,

@@ -20,7 +20,8 @@ pub(super) struct Tracked {
     highest: AtomicU64,
     /// The block's hash tree. The sender task takes it while the block is being sent.
     pub(super) tree: Mutex<Option<BlockTree>>,
-    /// The latest flush point that the pipeline reached, until the driver processes it.
+    /// The pipeline's latest acknowledgement of a flush: the block's commit at that length, and whether it is synced.
+    /// It is kept until the driver processes it.
     reached: Mutex<Option<(BlockCommit, bool)>>,
 }
 
@@ -31,7 +32,7 @@ impl Tracked {
         Self { highest, tree: Mutex::new(Some(tree)), reached }
     }
 
-    /// Takes the latest flush point that the pipeline reached, as a `Reached` event.
+    /// Takes the pipeline's latest acknowledgement of a flush, as a `Reached` event.
     pub(super) fn take_reached(&self, index: u32) -> Option<WriteEvent> {
         let (commit, synced) = self.reached.lock().take()?;
         Some(WriteEvent::Reached { index, commit, synced })

@@ -1,7 +1,8 @@
 //! Uploads of local files that another program is still appending to.
 //!
 //! The upload takes the bytes that existed when the file was opened. A file that is longer afterwards might also have
-//! been rewritten, so those bytes are hashed again, and the upload completes only if they match what was sent.
+//! been rewritten, so those bytes are hashed again, and the upload completes only if they match the bytes that were
+//! sent.
 
 use std::path::Path;
 use std::sync::Arc;

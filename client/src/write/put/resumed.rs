@@ -1,8 +1,8 @@
 //! A put that can resume an interrupted one.
 //!
 //! The data goes to a partial file next to the target ([`crate::resume`]), which is renamed at the end. A flush makes
-//! the partial file visible after its first block. From then on, the namenode closes it with every block that it knows
-//! to be finished ([`ResumeProgress`]), whether the writer aborts, crashes or is partitioned. Being resumable therefore costs
+//! the partial file visible after its first block. If the writer then aborts, crashes or is partitioned, the namenode
+//! closes the file with every block that it knows to be finished ([`ResumeProgress`]). Being resumable therefore costs
 //! only a few small requests.
 
 use std::sync::Arc;
@@ -42,7 +42,7 @@ pub(super) async fn put(
     let partial = may_have_parts.then(|| partial_path(&target)).flatten();
     let Some(partial) = partial else { return put_directly(inner, file, target, options).await };
     // Reserve the target like any other write, so that problems with it are reported immediately. The final rename
-    // would report them late, and does not check write permission on the file that it replaces.
+    // would report them late. It also would not check write permission on the file that it replaces.
     let (reserved, _) = OpenWrite::create(inner, target.clone(), &options.create, false).await?;
     // A directory can set the default block size, so it is known only after the create call.
     let block_bytes = reserved.block_bytes.get();

@@ -9,7 +9,7 @@ use tokio::sync::{Notify, OwnedSemaphorePermit};
 
 use super::{Mark, Next, Payload, SourceFailure};
 
-/// The event that follows the data written so far.
+/// A flush or the end of the block, which follows the data written so far.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Then {
     /// The block ends here.
@@ -20,8 +20,9 @@ pub(crate) enum Then {
 
 /// The retained data of one block. The application appends to it, and the sender reads from any retained offset.
 ///
-/// Each piece starts at a group boundary and is a whole frame, unless a flush ended it early. If a piece ends inside a
-/// group, the next piece repeats that group's bytes and replaces them, both here and on the wire.
+/// The data is stored in pieces. Each starts at a 64 KiB group boundary and fills one frame, unless a flush ended it
+/// early. If a piece ends inside a group, the next piece repeats that group's bytes and replaces them, both here and on
+/// the wire.
 #[derive(Debug, Default)]
 pub(crate) struct RetainedBlock {
     content: Mutex<Content>,
@@ -35,9 +36,9 @@ struct Content {
     length: u64,
     /// The length that the whole pipeline has acknowledged.
     acknowledged: u64,
-    /// Whether any piece was released before the whole block was acknowledged.
+    /// Whether some of the block's data was released from memory before the whole block was acknowledged.
     shortened: bool,
-    /// The flush point that the application is waiting for.
+    /// The block length that a pending flush is waiting for.
     mark: Option<Mark>,
     ended: bool,
 }
@@ -63,7 +64,8 @@ impl RetainedBlock {
         Self { content: Mutex::new(content), grown: Notify::new() }
     }
 
-    /// Appends a piece at `offset`, which is the end of the previous piece or the start of its partial last group.
+    /// Appends a piece of data at `offset`. That is the end of the previous piece or, if that piece ends inside a 64
+    /// KiB group, the start of the group.
     pub(crate) fn push(
         &self,
         offset: u64,
@@ -111,7 +113,7 @@ impl RetainedBlock {
         }
     }
 
-    /// Returns the partial group that ends at `length`.
+    /// Returns the bytes from the last 64 KiB group boundary before `length` up to `length`.
     pub(super) fn cut_group(&self, length: u64) -> Result<Bytes, SourceFailure> {
         let start = length - length % GROUP_BYTES;
         let bytes = self.content.lock().bytes_at(start)?;
@@ -130,8 +132,8 @@ impl RetainedBlock {
         self.content.lock().shortened
     }
 
-    /// Releases the first piece if it is acknowledged and none of its groups would be needed to resume the block.
-    /// Returns whether it was released.
+    /// Releases the oldest piece of data if it is acknowledged and is not needed to resume the block. Resuming needs
+    /// the 64 KiB group that contains the acknowledged length. Returns whether the piece was released.
     pub(crate) fn release_first_piece(&self) -> bool {
         let mut content = self.content.lock();
         let whole = content.acknowledged - content.acknowledged % GROUP_BYTES;
@@ -144,7 +146,8 @@ impl RetainedBlock {
     pub(crate) fn release(&self, buffers: &Buffers) {
         let pieces = std::mem::take(&mut self.content.lock().pieces);
         for piece in pieces {
-            // A piece is still shared only while a send attempt is being cancelled. That task then frees it.
+            // Reuse the buffer unless a send attempt that is being cancelled still shares it. In that case, the
+            // attempt's task frees it.
             if let Ok(mut buffer) = piece.bytes.try_into_mut() {
                 buffer.clear();
                 buffers.put(buffer);
@@ -162,8 +165,8 @@ impl Content {
         }
     }
 
-    /// Returns the bytes from the group boundary `start` to the end of its piece. They are empty if the block currently
-    /// ends at `start`.
+    /// Returns the bytes from `start`, a 64 KiB group boundary, to the end of the piece that contains it. They are
+    /// empty if the block currently ends at `start`.
     fn bytes_at(&self, start: u64) -> Result<Bytes, SourceFailure> {
         let kept_from = self.pieces.front().map_or(self.length, |piece| piece.offset);
         if start < kept_from {

@@ -9,7 +9,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use crate::write::buffer::WriteBuffer;
 use crate::write::source::{RetainedBlock, Then};
 
-/// The end of a partial block that an append continues: the block's length and the bytes of its last group.
+/// The end of a partial block that an append continues: the block's length, and the bytes of its last 64 KiB group.
 #[derive(Debug)]
 pub(crate) struct TailEnd {
     pub(crate) length: u64,
@@ -22,11 +22,12 @@ pub(crate) struct TailEnd {
 pub(super) struct Filling {
     feed: Arc<WriteBuffer>,
     block_bytes: u64,
-    /// The current block. It is created and added to `feed` with its first piece.
+    /// The current block. It is created and added to the write buffer (`feed`) once it has its first piece of data.
     block: Option<Arc<RetainedBlock>>,
     /// The number of bytes that the block had before this write.
     behind: u64,
-    /// The piece being filled, which starts at `offset` in the block. `permit` is its share of the memory limit.
+    /// The frame-sized buffer that is being filled, which starts at `offset` in the block. `permit` is its share of the
+    /// memory limit.
     piece: BytesMut,
     offset: u64,
     permit: Option<OwnedSemaphorePermit>,
@@ -64,7 +65,7 @@ impl Filling {
         self.permit = Some(permit);
     }
 
-    /// Accepts as many of `bytes` as fit in the current piece, and returns that count.
+    /// Accepts as many of `bytes` as fit in the frame-sized buffer that is being filled, and returns that count.
     pub(super) fn take(&mut self, bytes: &[u8]) -> usize {
         if self.piece.capacity() == 0 {
             self.piece = self.feed.buffers().take();
@@ -114,7 +115,8 @@ impl Filling {
 
     fn hand_over(&mut self, then: Option<Then>) {
         let piece = std::mem::take(&mut self.piece).freeze();
-        // A partial last group is carried over, and sent again at the start of the next piece.
+        // If the piece ends inside a 64 KiB group, that partial group is carried over and sent again at the start of
+        // the next piece.
         let cut = piece.len() - piece.len() % GROUP_BYTES as usize;
         let offset = self.offset;
         self.offset += cut as u64;

@@ -25,7 +25,8 @@ fn write_direct(
     partial.write_bulk(offset as u64, &[one, two], true)
 }
 
-/// Writes block [`FULL`] without publishing it: one group through the cache, one directly.
+/// Writes block [`FULL`] without finalizing it: the first 64 KiB through the page cache, and the second with direct
+/// I/O.
 fn write_mixed(store: &Arc<BlockStore>) -> Result<PartialReplica, StoreError> {
     let content = content(FULL);
     let mut partial = store.begin_write(key(FULL), 0, LENGTH_MAX)?;

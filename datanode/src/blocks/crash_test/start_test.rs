@@ -102,8 +102,8 @@ fn a_crash_anywhere_in_the_late_sync_of_what_a_start_found_keeps_every_promise()
     }
 }
 
-/// Returns a store in a temporary directory. Assigning it to a `World` drops the original store and releases its
-/// directory locks.
+/// Returns a store in an unrelated temporary directory. Assigning it to `World::store` drops the original store, which
+/// releases its directory locks.
 fn restart_elsewhere() -> Arc<BlockStore> {
     let root = tempfile::tempdir().unwrap();
     restart(root.path())

@@ -185,7 +185,7 @@ impl Layout {
         self.root.join(format!("LOG.{segment}"))
     }
 
-    /// Returns the subdirectory for `place`. In `blocks`, replicas are one level deeper, in shard directories.
+    /// Returns the subdirectory for `place`. The replicas in `blocks/` are one level deeper, in shard directories.
     pub(crate) fn place(&self, place: Place) -> PathBuf {
         self.root.join(match place {
             Place::Blocks => "blocks",

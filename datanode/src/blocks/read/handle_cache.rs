@@ -1,11 +1,11 @@
 //! Caches the open files of recently read replicas.
 //!
-//! Random reads request single groups of the same blocks, and opening both files and gathering the proof costs half as
-//! much as reading a group. The cache holds the open files, and the hash tree of a replica that is read again. It holds
-//! no block data.
+//! Random reads request single 64 KiB groups of the same blocks. Opening the data file and the sidecar and gathering
+//! the hash proof costs half as much as reading such a group. So the cache holds the open files, and the hash tree of a
+//! replica that is read again. It holds no block data.
 //!
-//! An entry is evicted when its replica is deleted or found corrupt, so that the space is freed, and when the replica
-//! is verified, because the cached files may be the ones under suspicion.
+//! An entry is evicted when its replica is deleted or found corrupt, so that the space is freed. It is also evicted
+//! before the replica is verified, because the cached files may be the ones that are suspected to be corrupt.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

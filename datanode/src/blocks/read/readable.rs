@@ -20,7 +20,8 @@ use crate::blocks::write::open::OpenFile;
 use crate::engine::open_blocks::to_read;
 use crate::engine::replica::{ReplicaKey, ReplicaState};
 
-/// How often a read looks up and opens a replica, in case the replica disappears between these two steps.
+/// The maximum number of times that a read looks up and opens a replica. It retries if the replica disappears between
+/// these two steps.
 const ATTEMPTS_MAX: usize = 8;
 
 /// A finalized replica or an open block that can serve a read.
@@ -77,8 +78,8 @@ impl Readable {
         }
     }
 
-    /// Returns whether the group hashes are available without reading the data. If not, building a proof reads the
-    /// whole block.
+    /// Returns whether the hashes of the block's 64 KiB groups are available without reading the data. If not, building
+    /// a Merkle proof reads the whole block.
     pub(crate) fn is_known(&self) -> bool {
         match self {
             Self::Whole(_) => true,
@@ -94,7 +95,7 @@ impl Readable {
         }
     }
 
-    /// Builds the Merkle proof for the range `groups`, in the hash tree over the block's first `length` bytes.
+    /// Builds the Merkle proof for a range of 64 KiB `groups`, in the hash tree over the block's first `length` bytes.
     ///
     /// # Errors
     ///

@@ -101,8 +101,8 @@ impl Verification {
         [&self.replica.sidecar.header().encode()[..], &self.nodes[..]].concat()
     }
 
-    /// Checks the stored inner nodes and block hash by recomputing them from the group hashes, which are already
-    /// verified.
+    /// Checks the inner nodes of the stored hash tree, and the block hash. It recomputes them from the leaves (the
+    /// hashes of the 64 KiB groups), which are already verified.
     fn check_tree(&self) -> Result<(), StoreError> {
         let nodes = self.tree.nodes();
         let stored = self.nodes.chunks_exact(VALUE_BYTES).filter_map(ChainingValue::from_slice);

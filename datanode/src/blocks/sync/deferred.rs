@@ -1,8 +1,8 @@
 //! Syncs replicas whose writers did not wait for a sync.
 //!
-//! A replica published without a sync waits here for a few seconds, so that several share the work. Then both of its
-//! files and their directory are synced, and its sidecar loses the suffix `.unsynced`. A replica that still has that
-//! suffix at start-up is verified and [rewritten](super::rewrite) first: after a power failure its files may hold
+//! A replica that was finalized without a sync waits here for a few seconds, so that several share the work. Then both
+//! of its files and their directory are synced, and its sidecar loses the suffix `.unsynced`. A replica that still has
+//! that suffix at start-up is verified and [rewritten](super::rewrite) first: after a power failure its files may hold
 //! anything, and after a failed sync the disk may hold less than a read returns.
 //!
 //! Replicas in the write-ahead log wait here too, bounded only by the size of the log. Their log records keep them
@@ -154,12 +154,13 @@ impl BlockStore {
         }
     }
 
-    /// Takes queued replicas and groups them by data directory. A directory whose write-ahead log is in use always gets
-    /// a batch, even an empty one, so that its segments can be released.
+    /// Takes replicas from the deferred sync queue, in one batch per data directory. A directory whose write-ahead log
+    /// is in use always gets a batch, even an empty one, so that its log segments can be released.
     ///
-    /// Deleted replicas are discarded. Replicas found at start-up are taken until their lengths reach `found_bytes` per
-    /// directory. Unless `all_logged` is set, logged replicas are taken only if their log segment is full. All others
-    /// stay queued.
+    /// Deleted replicas are discarded. Two kinds of replicas may stay queued:
+    ///
+    /// - Those found unsynced at start-up, once about `found_bytes` of them have been taken from their directory.
+    /// - Those in a write-ahead log segment that is not full, unless `all_logged` is set.
     pub(crate) fn take_deferred(
         &self,
         found_bytes: u64,
@@ -224,8 +225,8 @@ impl BlockStore {
                 self.deferred_syncs().add(late); // Another operation has claimed the replica, so retry later.
                 continue;
             }
-            // Whatever the result, the namenode will learn it: a corrupt replica is quarantined, and a failed data
-            // directory is reported.
+            // The replica no longer counts as unverified, because the namenode will learn of any failure: a corrupt
+            // replica is quarantined, and a failed data directory is reported.
             self.deferred_syncs().unverified.lock().remove(&key);
             match verified {
                 Some(Ok(())) => {}
@@ -253,8 +254,9 @@ impl BlockStore {
         match self.rewrite_after_failed_sync(key) {
             Err(failure) if failure.is_full() => {
                 self.verify(key, None)?;
-                // Without space to rewrite it, sync the old files, which is usually enough. That proves nothing, so the
-                // replica stays marked as unsynced for the next start-up.
+                // There is no space to rewrite the replica, so sync its old files, which is usually enough. A sync that
+                // succeeds after a failed one proves nothing, so the replica stays marked as unsynced for the next
+                // start-up.
                 let replica = self.find(key)?;
                 if self.sync_files(key, replica).is_ok() {
                     let volume = self.volume(replica.volume);
@@ -266,9 +268,9 @@ impl BlockStore {
         }
     }
 
-    /// Syncs an unsynced replica immediately, before another block reuses its files. A block that is appended to it
-    /// must be as durable as the replica was promised to be. Also, if two blocks share a file, a failed sync of one
-    /// must not lose the other's bytes.
+    /// Syncs an unsynced replica immediately, before an append shares its data file. There are two reasons. A block
+    /// that continues the replica must be as durable as the replica was promised to be. Also, if two blocks share a
+    /// file, a failed sync of one must not lose the other's bytes.
     ///
     /// Performs blocking I/O.
     ///

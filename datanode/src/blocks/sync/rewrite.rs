@@ -95,7 +95,8 @@ impl BlockStore {
         if is_held() {
             return Ok(());
         }
-        // A deletion takes no lock, and may have removed the old file just before the rename. Remove the new file too.
+        // The replica was deleted concurrently, because a deletion takes no lock. It may have removed the old file just
+        // before the rename, so remove the new file too.
         remove_unfinished(volume, &old);
         Err(StoreError::NotFound { key })
     }

@@ -1,9 +1,9 @@
 //! The write-ahead log for the small blocks of one data directory.
 //!
-//! Making a small block durable by itself costs two file syncs and a directory sync. Instead it is published unsynced
-//! and also appended to this log, where concurrent writers share one write and one sync. The deferred sync makes the
-//! files durable later. A segment is reused once none of its replicas waits for that. After a power failure, start-up
-//! recreates the replicas from the log ([`replay`]).
+//! Making a small block durable by itself costs two file syncs and a directory sync. Instead it is finalized without a
+//! sync and also appended to this log, where concurrent writers share one write and one sync. The deferred sync makes
+//! the files durable later. A log segment is reused once none of its replicas still waits for the deferred sync. After
+//! a power failure, start-up recreates the replicas from the log ([`replay`]).
 //!
 //! No writer waits for log space or repair: if the log is full, missing or failed, the block's own files are synced. A
 //! failed sync of the log is final, because its data may be lost even if a later sync succeeds. Nothing more is
@@ -72,8 +72,8 @@ struct Batch {
     bytes: Vec<u8>,
 }
 
-/// A guard for a block that is durable in the log. It keeps the segment from being reused, so drop it only after the
-/// replica is in the inventory.
+/// A guard for a block that is durable in the write-ahead log. It keeps the block's log segment from being reused, so
+/// drop it only after the replica is in the inventory.
 pub(crate) struct Logged {
     volume: Arc<Volume>,
     segment: usize,
@@ -108,7 +108,7 @@ pub(crate) struct FoundSegment {
     pub(crate) file: Box<dyn DiskFile>,
     /// The length of the file.
     pub(crate) bytes: u64,
-    /// The highest epoch and sequence number in the segment.
+    /// The highest epoch (the segment's reuse counter) and the highest record sequence number in the segment.
     pub(crate) newest: (u64, u64),
     /// The replicas that depend on this segment until their own files are synced.
     pub(crate) keys: Vec<ReplicaKey>,
@@ -277,8 +277,8 @@ impl Volume {
         Ok(files)
     }
 
-    /// Writes a header with a new epoch to each released segment. The header is not synced: if it is lost, start-up
-    /// finds obsolete records, and at worst restores a deleted replica.
+    /// Invalidates the records of each released segment by writing a header with a new epoch (reuse counter). The
+    /// header is not synced: if it is lost, start-up finds obsolete records, and at worst restores a deleted replica.
     fn reset_segments(&self, released: Vec<(usize, u64)>) {
         for (index, epoch) in released {
             let file = self.small_log().state.lock().files[index].clone();

@@ -1,9 +1,11 @@
 //! Withdraws the replicas of a failed data directory.
 //!
-//! They leave the block report, so the namenode re-replicates them from other nodes. Their files are not changed, and
-//! reads still succeed if the disk allows. A directory that is readable but not writable may hold the last replica of a
-//! block. The namenode deletes a withdrawn replica only if a live good one exists elsewhere. So a replica that it does
-//! not delete is verified and, if intact, reported again as a source for re-replication.
+//! Withdrawn replicas are omitted from block reports, so the namenode re-replicates them from other nodes. Their files
+//! are not changed, and reads still succeed if the disk allows.
+//!
+//! A directory that is readable but not writable may hold the last replica of a block. The namenode deletes a withdrawn
+//! replica only if a live good one exists elsewhere. So a replica that it does not delete is verified and, if intact,
+//! reported again as a source for re-replication.
 
 use std::sync::Arc;
 
@@ -31,7 +33,8 @@ impl BlockStore {
         }
     }
 
-    /// Returns the data directory's first withdrawn replica whose key is greater than `after`.
+    /// Returns the next replica, in key order after `after`, that was withdrawn from block reports because its data
+    /// directory `volume` failed.
     pub(crate) fn next_withdrawn(
         &self,
         volume: VolumeIndex,

@@ -23,8 +23,8 @@ impl BlockStore {
     }
 }
 
-/// Returns whether there are enough free inodes for one more replica, beyond the reserve and one sidecar for each of
-/// `writers`.
+/// Returns whether there are enough free inodes for one more replica. The inode reserve does not count as free, and
+/// neither does one inode for the sidecar of each of the active `writers`.
 pub(super) fn fits_replica(inodes: Inodes, writers: u64) -> bool {
     let reserve = INODE_RESERVE.min(inodes.total / 100 * RESERVE_PERCENT_MAX);
     inodes.available >= reserve + writers + INODES_PER_REPLICA

@@ -39,7 +39,7 @@ fn what_is_promised_is_gone_for_others_until_it_is_written_or_given_back() {
     let Fixture { volume, _dir, .. } = with_room(RESERVE + 100 * MIB);
     let mut first = volume.reserve(60 * MIB).unwrap();
     assert!(volume.reserve(60 * MIB).is_none());
-    first.used(20 * MIB); // The simulated disk's free space does not shrink when bytes are written.
+    first.used(20 * MIB); // This frees 20 MiB, because the simulated disk ignores written bytes.
     assert_eq!(volume.seen_space().available, 60 * MIB - sidecar_bytes(60 * MIB));
     drop(first);
     assert_eq!(volume.seen_space().available, 100 * MIB);

@@ -34,8 +34,8 @@ impl State {
         .collect()
     }
 
-    /// Returns all local copies of `key`'s block, including quarantined ones. These must not be overwritten either,
-    /// because they may be the last copy of their data.
+    /// Returns all local copies of `key`'s block, including quarantined ones. A quarantined copy must not be
+    /// overwritten either, because it may be the last copy of its data.
     pub(crate) fn held_with_corrupt(&self, key: ReplicaKey) -> Vec<Held> {
         let mut held = self.held(key);
         let bad = self.inventory.of_block(key.block).filter(|(_, held)| !held.is_good());
@@ -75,11 +75,11 @@ impl BlockStore {
         }
     }
 
-    /// Deletes an abandoned open block if a durable, intact replica with the same generation stamp exists. This happens
-    /// when re-replication replaced the open block and a power failure then undid its deletion. The namenode cannot
-    /// delete it, because a command for this key would delete the replica.
+    /// Deletes an abandoned open block if a durable, intact replica with the same generation stamp exists. Both exist
+    /// if re-replication replaced the open block and a power failure then undid the open block's deletion. The namenode
+    /// cannot clean this up, because a delete command for this key would delete the finalized replica.
     ///
-    /// If there is such an open block, this blocks while it verifies the whole replica.
+    /// If there is such an open block, this call blocks while it verifies the whole replica.
     pub(crate) fn remove_superseded_open(self: &Arc<Self>, key: ReplicaKey) {
         let is_durable = |state: &State| {
             state.inventory.get(key).is_some_and(|held| held.state == ReplicaState::Final)

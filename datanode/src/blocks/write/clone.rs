@@ -3,7 +3,7 @@
 //! The clone of a full block is a hard link, so only a sidecar is written. The shared file never changes: nothing is
 //! appended to a full block, and a writer that resumes from a shorter length copies the prefix first
 //! ([`takeover`](super::takeover)). Only a replica whose own files are synced is shared, so that one failed sync cannot
-//! lose both.
+//! lose both the original and the clone.
 //!
 //! Other blocks are copied and verified. In both cases each replica is verified, replaced and deleted independently.
 
@@ -120,7 +120,7 @@ impl BlockStore {
         Ok(Some(partial))
     }
 
-    /// Copies the original's bytes to the new block, and verifies them against the hashes in `groups`.
+    /// Copies the original's bytes to the new block, and verifies each 64 KiB group against its hash in `groups`.
     fn copy_verified(
         self: &Arc<Self>,
         twin: &CloneRequest,

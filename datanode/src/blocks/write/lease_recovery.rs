@@ -42,7 +42,8 @@ pub(crate) struct RecoveredCopy {
     pub(crate) length: u64,
     /// The hash of each 64 KiB group of the verified bytes.
     pub(crate) groups: Vec<ChainingValue>,
-    /// For a file's first block, the digest that the file would have if it ended with the block's first group.
+    /// Set only for a file's first block: the digest that the file would have if it ended after the block's first 64
+    /// KiB group.
     pub(crate) first_root: Option<FileDigest>,
 }
 
@@ -67,11 +68,11 @@ impl BlockStore {
     }
 
     /// Inspects the local copies of a block whose writers have stopped, and durably fences generation stamps older than
-    /// the command's. Of several copies, it reports the newest that has all visible bytes, or else the newest that has
-    /// all durable bytes, or else the newest.
+    /// the one in the namenode's command. Of several copies, it reports the newest that has all visible bytes, or else
+    /// the newest that has all durable bytes, or else the newest.
     ///
-    /// A report that no copy has the visible bytes may make the namenode discard those bytes. It is therefore made only
-    /// if this datanode is certain to have no unreadable or unknown copy.
+    /// A report that no copy has the visible bytes may make the namenode discard those bytes. That report is therefore
+    /// made only if this datanode is certain to have no unreadable or unknown copy.
     ///
     /// Performs blocking I/O, and may read the whole block.
     ///
@@ -146,8 +147,8 @@ impl BlockStore {
         Ok(Copy::Open(file))
     }
 
-    /// Checks that no copy of the block can have been overlooked: no data directory has failed, and start-up loaded all
-    /// of the block's open files.
+    /// Checks that no copy of the block can have been overlooked: no data directory has failed, and start-up could load
+    /// every unfinished copy of the block.
     fn check_all_known(&self, key: ReplicaKey) -> Result<(), StoreError> {
         if let Some(volume) = self.volumes().iter().find(|volume| volume.has_failed()) {
             return Err(StoreError::Disk {

@@ -44,17 +44,17 @@ struct View {
     groups: Option<Vec<ChainingValue>>,
     /// Whether the directory entry for `path` has been synced.
     is_name_synced: bool,
-    /// Whether the file was ever synced, in which case clients may rely on its durability. This is unknown for a file
-    /// found at start-up, so it is assumed to be true.
+    /// Whether the file was ever synced, in which case clients may rely on its durability. For a file found at start-up
+    /// this is unknown, so it is assumed to have been synced.
     was_synced: bool,
-    /// Whether a sync has failed. Data may then be lost even if a later sync succeeds. This is assumed to be true for a
-    /// file found at start-up.
+    /// Whether a sync has failed. Data may then be lost even if a later sync succeeds. A file found at start-up is
+    /// assumed to have had a failed sync.
     sync_failed: bool,
 }
 
 impl OpenFile {
-    /// Wraps the file at `path`, whose first `length` bytes have the hashes `groups`. `groups` is `None` for a file
-    /// found at start-up.
+    /// Wraps the file at `path`, which has `length` verified bytes. `groups` has the hash of each 64 KiB group of those
+    /// bytes, and is `None` for a file found at start-up.
     pub(crate) fn new(
         volume: Arc<Volume>,
         path: PathBuf,
@@ -91,7 +91,7 @@ impl OpenFile {
         self.view.lock().length
     }
 
-    /// Returns whether the group hashes are available without reading the file.
+    /// Returns whether the hashes of the file's 64 KiB groups are available without reading the file.
     pub(crate) fn is_known(&self) -> bool {
         self.view.lock().groups.is_some()
     }
@@ -114,13 +114,14 @@ impl OpenFile {
         self.view.lock().sync_failed
     }
 
-    /// Records that the first `tree.length()` bytes are written and verified. The groups from index `first` on are new.
+    /// Records that the first `tree.length()` bytes are written and verified. `first` is the index of the first 64 KiB
+    /// group that is new or has changed.
     pub(crate) fn advance(&self, tree: &BlockTree, first: usize) {
         self.extend(tree.length(), first, &tree.groups()[first.min(tree.groups().len())..]);
     }
 
-    /// Records that the first `length` bytes are written and verified. `new` has the hashes of the groups from index
-    /// `first` on.
+    /// Records that the first `length` bytes are written and verified. `new` has the hashes of the 64 KiB groups from
+    /// index `first` on.
     pub(crate) fn extend(&self, length: u64, first: usize, new: &[ChainingValue]) {
         let mut view = self.view.lock();
         view.length = length;
@@ -138,7 +139,8 @@ impl OpenFile {
         }
     }
 
-    /// Truncates the file to `length` bytes, whose group hashes are `groups`. No write may be in progress.
+    /// Truncates the file to `length` bytes. `groups` has the hash of each 64 KiB group (checksum chunk) of the bytes
+    /// that remain. No write may be in progress.
     pub(crate) fn cut(&self, length: u64, groups: Vec<ChainingValue>) -> Result<(), StoreError> {
         let path = self.path();
         let cutting = |cause| StoreError::disk(&path, "truncating a block")(cause);
@@ -173,8 +175,8 @@ impl OpenFile {
         Ok(found)
     }
 
-    /// Rereads and verifies the file, because the disk may have corrupted it since it was written. The verified length
-    /// is reduced to the start of the first corrupt group. No write may be in progress.
+    /// Rereads and verifies the file, because the disk may have corrupted it since it was written. If a 64 KiB group is
+    /// corrupt, the verified length is reduced to the start of the first such group. No write may be in progress.
     ///
     /// # Errors
     ///
@@ -199,8 +201,8 @@ impl OpenFile {
         Ok(())
     }
 
-    /// Rebuilds the hash tree over the first `length` bytes from their group hashes `groups`, so that a writer can
-    /// append to it.
+    /// Rebuilds the hash tree over the first `length` bytes, so that a writer can append to it. `groups` has the hash
+    /// of each 64 KiB group of those bytes.
     ///
     /// # Errors
     ///
@@ -263,7 +265,8 @@ impl OpenFile {
         Ok(())
     }
 
-    /// Computes the group hashes of a file found at start-up by reading it. Does nothing if they are known.
+    /// Reads a file that was found at start-up, and computes the hash of each of its 64 KiB groups. Does nothing if the
+    /// hashes are known.
     fn learn(&self) -> Result<(), StoreError> {
         if self.is_known() {
             return Ok(());
@@ -272,7 +275,7 @@ impl OpenFile {
         let groups = read_groups(&*self.data, self.file_offset, length);
         let mut view = self.view.lock();
         if view.groups.is_some() {
-            return Ok(()); // Another thread computed them first, and may have appended since.
+            return Ok(()); // Another thread computed the hashes first, and may have appended since.
         }
         view.groups = Some(groups.map_err(StoreError::disk(path, "reading a block"))?);
         Ok(())
@@ -302,7 +305,7 @@ fn read_groups(
     Ok(groups)
 }
 
-/// Reads the incomplete last group of a block of `length` bytes.
+/// Reads the incomplete last 64 KiB group of a block of `length` bytes.
 fn partial_bytes(
     data: &dyn DiskFile,
     path: &std::path::Path,
@@ -315,7 +318,7 @@ fn partial_bytes(
     Ok(bytes)
 }
 
-/// Returns the hash of the incomplete last group of a block of `length` bytes.
+/// Returns the hash of the incomplete last 64 KiB group of a block of `length` bytes.
 pub(crate) fn partial_value(
     data: &dyn DiskFile,
     path: &std::path::Path,
@@ -326,7 +329,8 @@ pub(crate) fn partial_value(
     Ok(group_chaining_value(file_offset + length / GROUP_BYTES * GROUP_BYTES, &bytes))
 }
 
-/// Rebuilds the hash tree of a block of `length` bytes from its group hashes, so that a writer can append to it.
+/// Rebuilds the hash tree of a block of `length` bytes from the hashes of its 64 KiB groups, so that a writer can
+/// append to it.
 pub(crate) fn tree_of(
     key: ReplicaKey,
     data: &dyn DiskFile,
@@ -335,8 +339,8 @@ pub(crate) fn tree_of(
     length: u64,
     groups: &[ChainingValue],
 ) -> Result<BlockTree, StoreError> {
-    // The digest of a file of exactly one group cannot be derived from that group's hash, so that group is reread as
-    // well.
+    // If the whole file is exactly one 64 KiB group, reread that group although it is complete. The file's digest
+    // cannot be derived from the group's hash alone.
     let is_whole_file = file_offset == 0 && length == GROUP_BYTES;
     let full = if is_whole_file { 0 } else { (length / GROUP_BYTES) as usize };
     let mut tree = BlockTree::from_full_groups(file_offset, groups[..full].to_vec(), None);
@@ -353,7 +357,7 @@ pub(crate) fn tree_of(
     Ok(tree)
 }
 
-/// Returns whether the group hashes `groups` combine to the block hash `value`.
+/// Returns whether `groups`, the hashes of a block's 64 KiB groups, combine to the block hash `value`.
 pub(crate) fn groups_match_hash(groups: &[ChainingValue], value: &ChainingValue) -> bool {
     subtree_value(groups).as_ref() == Some(value)
 }

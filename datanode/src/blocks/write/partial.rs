@@ -6,8 +6,8 @@
 //! deleted when its writer stops.
 //!
 //! The owner of a [`PartialReplica`] is the only writer of its file. A writer that must stop is signalled through
-//! [`fenced`](PartialReplica::fenced), and no other writer gets the block until the value is dropped. So no write of a
-//! fenced writer can be in progress when the next writer starts.
+//! [`fenced`](PartialReplica::fenced), and no other writer gets the block until the `PartialReplica` is dropped. So no
+//! write of a fenced writer can be in progress when the next writer starts.
 
 use std::io;
 use std::ops::Range;
@@ -30,9 +30,9 @@ use crate::engine::replica::ReplicaKey;
 use crate::engine::startup_plan::Place;
 use crate::engine::volume_choice;
 
-/// The disk space that a writer reserves at a time. Whole blocks are not reserved, because most are requested at full
-/// size but many stay small, and an empty disk of a few hundred MiB would appear full. The data directory's reserve
-/// keeps concurrent writers from filling the disk.
+/// The disk space that a writer reserves at a time. Reserving whole blocks would make an empty disk of a few hundred
+/// MiB appear full, because most writes request the full block size although many blocks stay small. The free space
+/// that each data directory holds back keeps concurrent writers from filling the disk.
 pub(crate) const RESERVATION_STEP_BYTES: u64 = 16 << 20;
 
 /// The reason why a block is being received. It determines how an interrupted block is handled.
@@ -91,7 +91,7 @@ impl BlockStore {
     }
 
     /// Starts receiving a block of `length` bytes through re-replication. With `may_resume`, it continues after the
-    /// prefix kept from an interrupted attempt, if any, and also returns the group hashes of that prefix.
+    /// prefix kept from an interrupted attempt, if any, and also returns the hashes of that prefix's 64 KiB groups.
     ///
     /// # Errors
     ///
@@ -265,8 +265,9 @@ impl PartialReplica {
             });
         }
         if self.has_cached_bytes {
-            // Otherwise a power failure could keep the direct write and leave zeros before it. Every replica would have
-            // the same zeros, and lease recovery accepts the bytes on which replicas agree.
+            // Sync the cached bytes before the direct write. Otherwise a power failure could keep the direct write and
+            // leave zeros before it. Every replica would have the same zeros, and lease recovery accepts the bytes on
+            // which replicas agree.
             self.file.sync_data()?;
             self.has_cached_bytes = false;
         }
@@ -291,8 +292,9 @@ impl PartialReplica {
         Ok(new)
     }
 
-    /// Allocates all reserved space from `offset` on, and returns whether that succeeded. Direct writes of concurrent
-    /// streams would otherwise interleave on the disk. A failure is ignored: the write reports a full or failed disk.
+    /// Preallocates all reserved space from `offset` on, so that the direct writes of concurrent streams do not
+    /// interleave on the disk. Returns whether that succeeded. A failure is otherwise ignored, because the write that
+    /// follows reports a full or failed disk.
     fn preallocate(&mut self, offset: u64) -> bool {
         let bytes = self.reservation.outstanding();
         let is_allocated = self.file.data().preallocate(offset, bytes).is_ok();
@@ -321,7 +323,8 @@ impl PartialReplica {
         self.file.advance(tree, (before / GROUP_BYTES) as usize);
     }
 
-    /// Marks a re-replicated block as not matching the command, so that its prefix is deleted instead of kept.
+    /// Marks a re-replicated block as not matching the namenode's copy command, so that the received bytes are deleted
+    /// instead of kept for a retry.
     pub(crate) fn spoil(&mut self) {
         self.spoiled = true;
     }
@@ -331,8 +334,8 @@ impl PartialReplica {
         result.inspect_err(|failure| self.volume.note_error(failure))
     }
 
-    /// Keeps the block as an abandoned open block. Truncates it to the verified `length`, because part of a frame may
-    /// follow.
+    /// Keeps the block as an abandoned open block. Truncates it to the verified `length`, because the file may also
+    /// contain part of an unverified frame.
     fn leave_open(&self, length: u64) {
         let data = self.file.data();
         let cut =

@@ -18,10 +18,11 @@ use super::partial::remove_unfinished;
 use crate::blocks::store::BlockStore;
 use crate::engine::replica::{ReplicaKey, VolumeIndex};
 
-/// How long a prefix is kept. This covers several retries by the namenode, which waits 1, 2, 4, ... seconds between
-/// them.
+/// How long the received prefix of an interrupted re-replication is kept. This covers several retries by the namenode,
+/// which waits 1, 2, 4, ... seconds between them.
 const KEPT_FOR: Duration = Duration::from_secs(30);
-/// The most prefixes that are kept. Beyond this, the oldest is deleted.
+/// The maximum number of interrupted re-replications whose received prefix is kept. Beyond this, the oldest prefix is
+/// deleted.
 const KEPT_MAX: usize = 4;
 
 /// The prefixes kept from interrupted re-replications, oldest first.

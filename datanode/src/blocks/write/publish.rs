@@ -156,8 +156,9 @@ impl PartialReplica {
         }
     }
 
-    /// Returns whether a durable replica of this block with an older generation stamp exists. That replica is deleted
-    /// once this one is committed, which can happen before a deferred sync.
+    /// Returns whether a durable replica of this block with an older generation stamp exists. If so, this block's sync
+    /// cannot be deferred: the old replica is deleted once this one is committed, which can happen before a deferred
+    /// sync.
     fn replaces_durable(&self) -> bool {
         let state = self.store.state();
         let mut older = state.inventory.of_block(self.key.block);
@@ -263,8 +264,8 @@ impl PartialReplica {
             ReplicaState::Final | ReplicaState::Quarantined => {}
         }
         if let Some(bad) = replaced {
-            // The replaced replica was corrupt or withdrawn (see `check_absent`). Its files can be deleted, because the
-            // good replica is in place.
+            // The replaced replica was corrupt or on a failed data directory (see `check_absent`). Its files can be
+            // deleted, because the good replica is in place.
             self.store.remove_bad_files(self.key, bad, replica);
         }
     }

@@ -214,14 +214,14 @@ impl BlockStore {
             return Ok((copied, tree));
         }
         let file = if file.is_doubtful() {
-            // A sync of this file may have failed, so it must be copied. Copy it under its old name, which makes
-            // `copy_to` sync the copy: a client may rely on these bytes being durable.
+            // A sync of this file may have failed, so it must be copied. A client may rely on these bytes being
+            // durable, so the copy must be synced. `copy_to` does that if the copy keeps the old name.
             let (data, path) = (file.data(), file.path());
             let bytes = Bytes { key: from, data, path: &path, groups: &groups };
             self.copy_to(&file.volume, from, start, bytes)?
         } else {
-            // Truncate before renaming: a crash in between leaves the old generation stamp with the prefix that all
-            // replicas share.
+            // Truncate before renaming to the new generation stamp. A crash in between then leaves the old stamp with
+            // the prefix that all replicas share, rather than the new stamp with obsolete bytes.
             file.cut(start.length, groups)?;
             file
         };
@@ -238,7 +238,7 @@ impl BlockStore {
     ) -> Result<(Arc<OpenFile>, BlockTree), StoreError> {
         let from = ReplicaKey { generation: source.generation, ..key };
         // Verify the data, which may be corrupt even though the sidecar is intact. Other datanodes will delete their
-        // old replicas in favour of the result.
+        // old replicas in favour of the block that is built from it.
         self.verify(from, None)?;
         self.settle(from)?;
         let replica = self.open(from)?;
@@ -359,7 +359,7 @@ impl BlockStore {
     }
 }
 
-/// The source of a copy: a block's data file and its expected group hashes.
+/// The source of a copy: a block's data file, and the expected hash of each of its 64 KiB groups.
 struct Bytes<'a> {
     key: ReplicaKey,
     data: &'a dyn DiskFile,

@@ -1,4 +1,4 @@
-//! Tests which namenode is chosen for given sequences of group views.
+//! Tests which namenode is chosen for given sequences of membership views.
 
 use super::*;
 
@@ -6,7 +6,8 @@ const OURS: ClusterId = ClusterId([1; 16]);
 const OTHER: ClusterId = ClusterId([2; 16]);
 pub(crate) const GROUP: GroupId = [7; 16];
 
-/// Builds the view that member `responder` of [`GROUP`] sends. Ids count from 1, and `leader` is 0 if there is none.
+/// Builds the membership view that member `responder` of [`GROUP`] sends. Ids count from 1, and `leader` is 0 if there
+/// is none.
 pub(crate) fn view_of(addresses: &[&str], responder: u64, term: u64, leader: u64) -> GroupView {
     let member = |(id, address): (u64, &&str)| Member {
         id,
@@ -26,7 +27,7 @@ pub(crate) fn view_of(addresses: &[&str], responder: u64, term: u64, leader: u64
     }
 }
 
-/// Builds the view of a standalone namenode that has replaced the groups in `retired`.
+/// Builds the membership view of a standalone namenode that has replaced the namenode groups in `retired`.
 pub(crate) fn lone(cluster: ClusterId, retired: &[GroupId]) -> GroupView {
     GroupView {
         cluster_id: cluster.to_bytes(),
@@ -178,7 +179,7 @@ fn a_retired_group_is_left_for_the_recovered_namenode_at_a_learned_address() {
     choice.registered(OURS, 1);
     assert_eq!((choice.observe("a", &view(1, 9, 1)), choice.must_leave()), (None, None));
     assert_eq!(choice.watched(), ["a", "c"]);
-    // The group that is formed after the recovery starts with a lower term.
+    // The namenode group that is formed after the recovery starts with a lower term than the old group had.
     let regrown = view_of(&["c", "d"], 1, 2, 2);
     choice.observe("c", &GroupView { group_id: vec![8; 16].into(), ..regrown });
     assert_eq!(next(&mut choice), "d");

@@ -11,7 +11,7 @@ fn packet(sequence: i64, offset: u64, bytes: u64) -> PacketHead {
     PacketHead { sequence, offset, data_bytes: bytes as usize, ..PacketHead::default() }
 }
 
-/// Sends a frame that ends at `length`, which the pipeline then stores. Returns whether it was synced.
+/// Sends a frame that ends at `length`, which the pipeline then stores. Returns whether the frame was synced.
 fn store(ledger: &mut PacketLedger, length: u64) -> bool {
     let digest = BlockDigest { chaining_value: ChainingValue([0; 32]), root_value: None };
     let is_synced = ledger.wants_sync();
@@ -34,7 +34,7 @@ fn acks(ledger: &mut PacketLedger) -> Vec<i64> {
 #[test]
 fn a_bulk_write_needs_the_namenode_only_after_silence() {
     let mut ledger = PacketLedger::new(BLOCK, 0, 0);
-    // Hadoop 3.3's opening packet, then full ones.
+    // The short packet with which Hadoop 3.3 starts a block, followed by full packets.
     for (sequence, offset, bytes) in [(7, 0, 512), (8, 512, FULL), (9, 512 + FULL, FULL)] {
         ledger.accept(&packet(sequence, offset, bytes)).unwrap();
     }

@@ -230,7 +230,7 @@ fn a_group_that_comes_again_is_what_it_was_and_no_shorter() {
     let other = again(0, GROUP + 1000, &other, false);
     let refused = take(&mut begun(), &other);
     assert_eq!(refused, Err(ReceiveError::ResentBytesDiffer { offset: GROUP_BYTES }));
-    // The resent frame must start exactly at the start of the partial group.
+    // The resent frame must start exactly at the start of the partial checksum group.
     for offset in [0, 2 * GROUP_BYTES] {
         let refused = begun().check_header(&FrameHeader::data(offset, 2 * GROUP, false));
         let expected = GROUP_BYTES;

@@ -45,7 +45,7 @@ impl MemberService for Views {
     }
 }
 
-/// Starts a fake namenode whose group view the test sets. It accepts registrations in `epoch`.
+/// Starts a fake namenode that accepts registrations in `epoch`. The test sets the membership view that it sends.
 async fn member(epoch: u64) -> (FakeNamenode, watch::Sender<GroupView>) {
     let (show, views) = watch::channel(GroupView::default());
     let routes = Routes::new(MemberServiceServer::new(Views(views)));

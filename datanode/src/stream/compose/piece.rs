@@ -97,8 +97,8 @@ async fn read_local(
     let key = ReplicaKey { block: source.id, generation: source.generation };
     let readable = node.store.open_to_read(key, source.length)?;
     if !readable.is_known() {
-        // An abandoned block found at startup has no hashes yet. Computing them is slow, and other datanodes have the
-        // block too.
+        // Treat the block as missing. An abandoned block found at startup has no hashes yet, computing them is slow,
+        // and other datanodes have the block too.
         return Err(StoreError::NotFound { key }.into());
     }
     let groups = readable.groups(source.length);

@@ -1,4 +1,5 @@
-//! Decides when the frames of a write are acknowledged, and measures this node's share of the time.
+//! Decides when the frames of a write are acknowledged, and measures the time that this datanode spends storing and
+//! forwarding them.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -17,7 +18,8 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 /// The timings are also sent after this many bytes, even if the interval has not passed.
 const REPORT_BYTES: u64 = 16 << 20;
 
-/// After waiting this long in total for memory slots, a stream's timings no longer show which datanode is slow.
+/// Once a stream has waited this long in total for memory slots (frame buffer permits), its timings no longer show
+/// which datanode is slow.
 const QUEUED_MAX: Duration = Duration::from_millis(500);
 
 /// The progress of one block write, shared by its receiving, forwarding and acknowledging parts.
@@ -33,7 +35,8 @@ pub(crate) struct AckTracker {
     /// Notified when a frame is forwarded to the next datanode.
     forwarded: Notify,
     work: Work,
-    /// The latest timings from the downstream datanodes. The flag below is set until they are passed upstream.
+    /// The latest timings from the downstream datanodes. `has_downstream_timings` is set until they are passed
+    /// upstream.
     downstream_timings: Mutex<Vec<wire::NodeTiming>>,
     has_downstream_timings: AtomicBool,
 }
@@ -222,8 +225,8 @@ impl AckTracker {
 
     fn timings(&self, node_id: u32) -> Vec<wire::NodeTiming> {
         let micros = |nanos: &AtomicU64| nanos.load(Ordering::Relaxed) / 1000;
-        // The upstream datanode sees a long wait for slots as a slow link. Omit the node id then, so that the client
-        // excludes no datanode for it.
+        // To the upstream datanode, a long wait here for memory slots looks like a slow link. After such a wait, omit
+        // this datanode's id from the timings, so that the client does not exclude any datanode as slow.
         let queued = Duration::from_micros(self.work.queued_us.load(Ordering::Relaxed));
         let mut timings = vec![wire::NodeTiming {
             node_id: if queued > QUEUED_MAX { 0 } else { node_id },

@@ -1,6 +1,6 @@
 //! Sends the prefix of a block to a replacement datanode in the pipeline, from this node's own file.
 //!
-//! Every group is verified as it is read, so a corrupt source sends nothing corrupt.
+//! Every 64 KiB checksum group is verified as it is read, so corrupt local data is never sent.
 
 use std::sync::Arc;
 

@@ -5,7 +5,7 @@
 //! becomes readable and is acknowledged only after it is written.
 //!
 //! The job owns the [`PartialReplica`] while it runs. If the stream is dropped meanwhile, the block stays claimed until
-//! the write has ended, so a writer with a newer generation stamp never meets a write in progress.
+//! the write has ended. So a writer with a newer generation stamp cannot start while an old write is in progress.
 
 use std::future::pending;
 use std::ops::Range;
@@ -53,7 +53,7 @@ impl Payload {
     }
 }
 
-/// Consecutive payloads, and the hashes of their groups.
+/// Consecutive frame payloads that are written together, and the hashes of their 64 KiB checksum groups.
 #[derive(Default)]
 struct Batch {
     payloads: Vec<Payload>,
@@ -61,7 +61,7 @@ struct Batch {
 }
 
 impl Batch {
-    /// Returns the range of the block that was written.
+    /// Writes the batch to `partial`, and returns the range of the block that was written.
     fn write(self, partial: &mut PartialReplica, direct: bool) -> Result<Range<u64>, StoreError> {
         let offset = partial.file().length();
         assert_eq!(
@@ -77,7 +77,7 @@ impl Batch {
     }
 }
 
-/// The replica, the range that a job wrote, and how long that took.
+/// The result of a background write: the replica, the range that was written, and how long that took.
 type Written = (PartialReplica, Result<Range<u64>, StoreError>, Duration);
 
 /// The frames of one block on their way to the disk.
@@ -101,7 +101,8 @@ impl<'a> DiskQueue<'a> {
     ) -> Self {
         let earlier = match partial.purpose {
             Purpose::Copy => u64::MAX,
-            // Start in the page cache: an append or a recovery may be short, and the file may have cached bytes.
+            // A resumed write starts in the page cache, because an append or a recovery may be short, and the file may
+            // already have cached bytes.
             Purpose::Write if partial.file().length() > 0 => 0,
             Purpose::Write => partial.file().file_offset,
         };

@@ -155,8 +155,8 @@ pub(crate) async fn watch(
                 let heard = tracker.heard(progress);
                 heard.map_err(|nonsense| Failure::downstream(next, nonsense.to_string()))?;
             }
-            // Evaluate this here rather than before the wait, during which the last frame may have been sent and
-            // acknowledged.
+            // Call `is_finishing` again rather than reusing its result from before the wait. The last frame may have
+            // been sent and acknowledged in between.
             Some(Kind::Done(done)) if tracker.is_finishing() => return Ok(done),
             Some(Kind::Failure(failure)) => return Err(Failure::reported_by(next, failure)),
             Some(Kind::Done(_) | Kind::Read(_)) | None => {

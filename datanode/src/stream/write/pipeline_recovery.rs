@@ -49,8 +49,8 @@ pub(crate) async fn begin(
         let partial = node.store.begin_write(key, file_offset, block_bytes)?;
         return Ok(BegunWrite { partial, receiver });
     };
-    // Only a copy with a single target resumes. In a longer pipeline, a datanode would have to send the next one the
-    // bytes it lacks.
+    // Only a re-replication to a single target can resume an interrupted attempt. In a longer pipeline, a datanode
+    // would have to send the next one the bytes that it lacks.
     let may_resume = request.position == 0 && request.downstream.is_empty();
     let (partial, groups) = node.store.begin_copy(key, copy.length, may_resume)?;
     if groups.is_empty() {
@@ -81,7 +81,7 @@ async fn resume_here(
         length_max: block_bytes,
     };
     let store = Arc::clone(&node.store);
-    // Taking over reads from disk, and may have to read or copy the whole block.
+    // Use a blocking thread, because taking over the block reads from disk, and may have to read or copy all of it.
     let taken = run_blocking(move || store.take_over(take, start)).await;
     let (partial, tree) =
         taken.map_err(|_panicked| Failure::here(Code::Disk, "resuming a block failed"))??;

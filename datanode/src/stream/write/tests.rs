@@ -150,7 +150,8 @@ async fn a_block_far_into_its_file_has_the_values_of_its_place() {
 async fn a_damaged_frame_is_refused_and_what_was_verified_before_it_stays() {
     let nodes = three().await;
     let block = bytes(2 * MIB + 100);
-    // Corrupt a group hash, a byte of the first group, a byte of the last group, and the block's hash, in turn.
+    // Corrupt, in turn: the hash of a 64 KiB group, a byte of the first group, a byte of the last group, and the
+    // block's hash.
     let places = [(0, 16), (1, 16 + 16 * 32 + 5), (2, 16 + 32 + 99), (2, 16 + 32 + 100)];
     for ((frame, place), generation) in places.into_iter().zip(1..) {
         let mut frames = frames(0, &block, MIB);
@@ -218,7 +219,7 @@ async fn a_node_that_dies_in_mid_block_is_named_and_the_others_keep_what_they_ha
     two.until_left(key(1), MIB as u64).await;
 }
 
-// Virtual time makes the first datanode's timeout fire exactly as long after the second's as configured.
+// Virtual time keeps the gap between the first and the second datanode's timeouts exactly as configured.
 #[tokio::test(start_paused = true)]
 async fn a_node_that_falls_silent_is_named_by_the_one_before_it() {
     let net = VirtualNet::default();
@@ -376,7 +377,8 @@ async fn a_repair_copy_must_be_as_ordered_and_is_reported() {
     send_write(&mut node.connect().await, right.clone(), &frames).await.1.unwrap();
     let stored = ReplicaEvent::Stored { length: block.len() as u64, value };
     assert_eq!(node.store.pending_reports().take(now, 9).events, [(key(1), stored.clone())]);
-    // A repeated copy suggests that the namenode missed the report, so the replica is reported again.
+    // A repeated re-replication suggests that the namenode missed the report of the first, so the replica is reported
+    // again.
     let failure = send_write(&mut node.connect().await, right, &frames).await.1.unwrap_err();
     assert_eq!(failure.code(), Code::Exists);
     assert_eq!(node.store.pending_reports().take(now, 9).events, [(key(1), stored)]);

@@ -133,8 +133,8 @@ fn is_joining(member: &Member) -> bool {
     member.role == MemberRole::Learner && member.reachable
 }
 
-/// Returns whether the only learner is waiting for a third member. A group grows from one voter directly to three,
-/// never to two.
+/// Returns whether the group has one voter and one learner, which is promoted only when a third member joins. A group
+/// grows from one voter directly to three, never to two.
 fn waits_for_third(group: &Group) -> bool {
     group.voters() == 1 && group.members.iter().filter(|member| is_joining(member)).count() == 1
 }

@@ -30,7 +30,7 @@ pub(super) struct ReadOptions {
     show: Show,
     /// The pagination cursor: the `next` field of the previous page of a listing.
     pub(super) after: String,
-    /// The most entries of a listing, up to 1000.
+    /// The maximum number of entries in a page of a listing, at most 1000.
     pub(super) limit: u32,
     pub(super) sort: Option<Sort>,
     pub(super) order: Option<Order>,

@@ -45,8 +45,8 @@ pub(super) async fn answer(target: &Target<'_>, body: &mut Body) -> Result<Respo
             .with_next_step("send the whole file"));
     }
     let mut digests = Digests::of(&target.parts.headers)?;
-    // To avoid a race, the write requires the state that the preconditions were checked against: the same digest, or no
-    // file.
+    // To avoid a race, the write succeeds only if the path is still as the preconditions saw it: a file with the same
+    // digest, or no file.
     let current = target.check_change().await?;
     let may_replace = options.overwrite || target.conditions.has_if_match();
     let overwrite =
@@ -71,8 +71,8 @@ pub(super) async fn answer(target: &Target<'_>, body: &mut Body) -> Result<Respo
     let verified_digests = match filled.and_then(|()| digests.verify(&target.path)) {
         Ok(verified) => verified,
         Err(error) => {
-            // Release the path before the client sees the response. A failure is ignored, so that the original error is
-            // reported.
+            // Abort the write, so that its lease is released before the client sees the response. Ignore a failure to
+            // abort, and report the original error.
             let _ = file.abandon().await;
             return Err(error);
         }

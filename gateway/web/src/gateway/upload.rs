@@ -1,4 +1,4 @@
-//! The body of an upload, received at a minimum rate.
+//! Receives the body of an upload, and enforces a minimum transfer rate.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -23,7 +23,7 @@ pub struct Upload<'a> {
 }
 
 impl<'a> Upload<'a> {
-    /// Receives `body`. The client may take `timeout` for each 64 KiB.
+    /// Wraps the request `body`. The client may take at most `timeout` to send each 64 KiB.
     pub fn new(web: &'a Web, body: &'a mut Body, timeout: Duration) -> Self {
         Self { web, body, pace: UploadTimeout::new(timeout) }
     }

@@ -20,8 +20,8 @@ use crate::simulation::{Violation, metadata_rot};
 
 /// The machine from which the operator works.
 pub const MACHINE: &str = "op";
-/// The maximum number of bits flipped in one injection. Much of a small store is free pages, where a flip has no
-/// effect.
+/// The maximum number of bits flipped in one injection. Many flips are needed because a small metadata store consists
+/// largely of free pages, where a flip has no effect.
 const ROT_BITS_MAX: u64 = 24;
 
 /// Makes random administrative changes to the group until the faults end, and then finishes the change in progress.
@@ -90,7 +90,7 @@ impl Operator<'_> {
         sleep(between(&self.chance, min_ms, max_ms)).await;
     }
 
-    /// Waits until the group can afford to lose a member. Returns false if that takes long or the faults end.
+    /// Waits until the group can afford to lose a member. Returns false on timeout, or if the fault phase ends first.
     async fn until_intact(&self) -> bool {
         for _ in 0..20 {
             if !self.world.is_injecting_faults.get() {
@@ -143,8 +143,8 @@ impl Operator<'_> {
         Ok(())
     }
 
-    /// Removes a member and wipes its disk. At random, the disk is wiped before the removal, or the namenode keeps
-    /// running for a while after it.
+    /// Removes a member from the group and wipes its disk. The order is random: either the disk is wiped first, or the
+    /// removed namenode keeps running for a while before the wipe.
     async fn remove(&mut self, number: usize) -> Result<(), Violation> {
         let is_lost = self.chance.below(3) == 0;
         if is_lost {
@@ -155,7 +155,8 @@ impl Operator<'_> {
             let removed = async { self.client().await?.remove_member(&address).await }.await;
             self.world.trace.line(MACHINE, format_args!("removing {address}: {removed:?}"));
             match removed {
-                // The address is unknown if an earlier attempt removed it.
+                // `InvalidArgument` means that the member is unknown, because an earlier attempt has already removed
+                // it.
                 Ok(_) | Err(ClientError::Refused(FsError::InvalidArgument { .. })) => break,
                 Err(error) if self.world.now() >= self.deadline => {
                     return Err(unhealthy(&format!("removing {address}: {}", with_causes(&error))));
@@ -189,8 +190,8 @@ impl Operator<'_> {
         for _ in 0..=chance.below(ROT_BITS_MAX) {
             world.servers.borrow()[server].machine.rot(path, chance);
         }
-        // The store is so small that a running namenode caches all of it, and only the scrubber would read the flipped
-        // bits. So usually force a restart.
+        // Usually force a restart, so that the flipped bits are read. A running namenode has this small store entirely
+        // in its cache, and only its scrubber reads the disk.
         if chance.below(3) > 0 {
             world.kill(server, false, Duration::ZERO);
         }

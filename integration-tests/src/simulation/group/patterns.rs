@@ -40,7 +40,7 @@ pub enum Pattern {
     OneWayLeader,
     /// A member's disk stalls or fails.
     FailDisk,
-    /// A follower is offline for so long that it may need a snapshot.
+    /// A follower is offline for so long that it may need a Raft snapshot to catch up.
     LagFollower,
     /// The operator moves the leadership.
     Handover,
@@ -48,7 +48,7 @@ pub enum Pattern {
     Replace,
     /// The operator grows the group from three to five members, or shrinks it from five to three.
     Resize,
-    /// The metadata of one member rots.
+    /// Bits flip in one member's metadata files.
     Damage,
 }
 
@@ -71,8 +71,8 @@ impl Pattern {
         Self::Damage,
     ];
 
-    /// Returns whether the [`operator`](super::operator) performs this pattern. Such patterns run concurrently with the
-    /// others.
+    /// Returns whether the simulated administrator ([`operator`](super::operator)) performs this pattern. Such patterns
+    /// run concurrently with the other patterns.
     pub(super) fn is_run_by_operator(self) -> bool {
         matches!(self, Self::Handover | Self::Replace | Self::Resize | Self::Damage)
     }
@@ -142,8 +142,8 @@ impl Injector<'_> {
                     self.freeze(leader, self.between(3000, 5000)).await;
                     sleep(self.between(0, 2000)).await;
                 };
-                // Usually keep writers away from the stale leader. After an uncommitted change, all of its responses
-                // wait for a commit, which would hide a missing quorum check.
+                // Usually keep writing clients away from the stale leader. Once it has accepted a change that it cannot
+                // commit, all of its responses wait for that commit. That would hide a missing quorum check on reads.
                 let has_writers = chance.below(4) == 0;
                 self.partition(self.around_leader(leader, has_writers), stale).await;
             }
@@ -224,8 +224,9 @@ impl Injector<'_> {
         world.servers.borrow()[server].machine.set_faults(Faults::default());
     }
 
-    /// Returns the links to cut to separate the leader from the majority. One reading client stays on the leader's
-    /// side. With `has_writers`, each other client and datanode is on a random side or reaches both.
+    /// Returns the links that must be cut to separate the leader from the majority. One reading client always stays on
+    /// the leader's side. With `has_writers`, a writing client stays there too, and other clients and datanodes may
+    /// reach either side or both.
     fn around_leader(&self, leader: usize, has_writers: bool) -> Links {
         let mut majority = self.world.enabled_namenodes();
         majority.retain(|number| *number != leader);

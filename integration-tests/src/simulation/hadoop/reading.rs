@@ -26,7 +26,8 @@ pub(super) enum Found {
 }
 
 impl Actor<'_> {
-    /// Reads one of the latest Hadoop files, a natively streamed file, or a file in a client's home directory.
+    /// Reads a random file with the Hadoop client. It is a recent Hadoop file, a file that native clients flush and
+    /// append to, or a file in a native client's home directory.
     pub(super) async fn read_any(&self, client: &Client) -> Result<(), Violation> {
         let files = self.world.hadoop.files.borrow().len();
         match self.chance.below(4) {
@@ -102,8 +103,8 @@ impl Actor<'_> {
         let expected = expected.map_err(|what| broken(VISIBLE, &path, what))?;
         let (Some(reader), Some(seen)) = (reader, seen) else { return Ok(Found::Absent) };
         if seen.is_closed {
-            // Register the blocks with the oracle, which makes them eligible for bit flips. Exclude a partial last
-            // block during the faults, because an append could leave it with a single replica.
+            // Register the blocks with the oracle, which allows the simulator to inject bit flips into their replicas.
+            // During the faults, exclude a partial last block, because an append could leave it with a single replica.
             let block_bytes = reader.status().block_bytes;
             let partial = if self.world.is_injecting_faults.get() {
                 seen.length % block_bytes as usize

@@ -1,4 +1,5 @@
-//! Hadoop writers. Each file has one writer, which stops using the file if an open has an unknown outcome.
+//! Hadoop clients that write files. Each file has one writer, which stops using the file if a create or append call has
+//! an unknown outcome.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -16,7 +17,8 @@ use crate::simulation::Violation;
 use crate::simulation::oracle::content::{ContentId, bytes_of};
 use crate::simulation::settings::pick;
 
-/// Write sizes around the boundaries of Hadoop checksum chunks, packets, 64 KiB hash groups and blocks.
+/// Write sizes around the boundaries of Hadoop's checksum chunks (512 bytes), its packets, Doldam's checksum chunks (64
+/// KiB) and blocks.
 const SIZES: [u64; 10] = [0, 1, 511, 512, 513, 64_512, 65_535, 65_536, 65_537, 131_072];
 /// A writer's pause that exceeds both the datanode timeouts and the hard lease limit.
 const LONG_PAUSE: Duration = Duration::from_secs(22);
@@ -215,7 +217,7 @@ impl Actor<'_> {
         Ok(())
     }
 
-    /// Tells the oracles that flushed data may be lost if a disk sync may have failed. Such a failure drops unsynced
+    /// Once a disk sync may have failed, tells the oracles that flushed data may be lost. A failed sync drops unsynced
     /// bytes, like a power failure.
     fn may_flush(&self) {
         if self.world.may_have_failed_sync.get() {
@@ -241,7 +243,7 @@ impl Actor<'_> {
         }
     }
 
-    /// Tolerates the errors of a step, except those that indicate that a retry executed the step twice.
+    /// Ignores a failed step, unless its error shows that a retry executed the step twice, which is a violation.
     fn once<T>(
         &self,
         path: &str,

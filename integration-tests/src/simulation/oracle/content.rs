@@ -59,7 +59,8 @@ impl Contents {
         let parts = vec![target, source];
         let joined = self.insert(self.next_id(), &bytes, (block_bytes, volatile), parts);
         if let Some(facts) = self.facts.get_mut(&joined) {
-            // Concatenation keeps the target's full blocks without reading them, so they may already be lost.
+            // If the target's blocks may already be lost, so may the result: concatenation reuses the target's full
+            // blocks without reading them.
             facts.may_be_lost |= may_be_lost;
         }
         joined
@@ -137,8 +138,8 @@ impl Contents {
         }
     }
 
-    /// Registers the blocks of a file that holds `bytes` as written by a client, so that their replicas count as
-    /// intact.
+    /// Splits `bytes` into blocks and registers each as data that a client wrote, so that replicas with these contents
+    /// count as intact.
     pub fn knows(&mut self, bytes: &[u8], block_bytes: u64) {
         let blocks = bytes.chunks(block_bytes as usize).map(blake3::hash);
         self.block_hashes.extend(blocks.map(|hash| *hash.as_bytes()));

@@ -229,7 +229,7 @@ pub fn apply(tree: &Tree, change: &Change) -> Result<Tree, Refused> {
         },
         Change::SetModified { path, modified_ms: time } => match tree.get_mut(path) {
             Some(Node::File { modified_ms, .. }) => *modified_ms = Some(*time),
-            Some(Node::Folder(_)) => {} // Not modelled: it changes whenever an entry is added or removed.
+            Some(Node::Folder(_)) => {} // A directory's modification time is not modelled.
             None => return Err(Refused),
         },
         Change::Snapshot { path, name } => snapshot(&mut tree, path, name)?,

@@ -34,7 +34,7 @@ fn offline(directory: &Path) -> impl Fn(&str) -> Output {
 
 /// Returns the flags that the help text defines, and its environment variables as `$NAME`.
 fn names_in_help(help: &str) -> Names {
-    // Descriptions are indented further than the flags that they describe.
+    // Skip the description lines, which are indented further than the lines that define flags.
     let definitions = help.lines().filter(|line| !line.starts_with("       "));
     let flags = definitions.flat_map(|line| {
         line.split_whitespace()

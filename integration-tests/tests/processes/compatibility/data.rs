@@ -26,9 +26,9 @@ const UNDER_REPLICATED: &str = "/work/under-replicated";
 /// The command output that a release printed for its fixture.
 #[derive(Deserialize)]
 pub(crate) struct Expectations {
-    /// Checks that hold until `/` or `/work` is changed.
+    /// The checks that are valid only until the test changes `/` or `/work`.
     pub(crate) before_writes: Vec<Check>,
-    /// Checks of all other directories, which the test's writes do not affect.
+    /// The checks of all other directories, which stay valid because the test does not write there.
     pub(crate) always: Vec<Check>,
 }
 
@@ -64,7 +64,8 @@ fn matches(expected: &Value, actual: &Value) -> bool {
     }
 }
 
-/// Runs the commands of `checks` and compares their records. Reads every listed file and compares its digest.
+/// Runs the command of each check and compares its JSON output with the expected records. Also reads every file that
+/// the output lists, and verifies its digest.
 pub(crate) async fn verify(cluster: &Cluster, checks: &[Check]) {
     let client = cluster.client().await;
     let mut files_read = 0;

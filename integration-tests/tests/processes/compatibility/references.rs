@@ -25,7 +25,8 @@ fn linked<'a>(sections: &[(&str, &'a str)], text: &str) -> Option<&'a str> {
     sections.iter().find(|(heading, _)| *heading == title).map(|(_, body)| *body)
 }
 
-/// Adds the keys of the record in `body` as `outer.inner`, and the values of its enumerations as `key=value`.
+/// Collects into `keys` the JSON keys that the documentation section `body` describes. Nested keys are written as
+/// `outer.inner`, and enumeration values as `key=value`.
 fn add_keys(sections: &[(&str, &str)], body: &str, prefix: &str, keys: &mut Names) {
     if rows(body).next().is_none()
         && let Some(shared) = linked(sections, body)

@@ -19,7 +19,8 @@ use tonic_prost::ProstCodec;
 
 use super::frozen_list::{Names, assert_kept, filter};
 
-/// Adds the keys of `value` as `outer.inner`. Arrays contribute the keys of their elements.
+/// Collects all JSON keys of `value` into `keys`, writing nested keys as `outer.inner`. Arrays contribute the keys of
+/// their elements.
 fn add_keys(value: &Value, prefix: &str, keys: &mut Names) {
     match value {
         Value::Object(fields) => {
@@ -134,7 +135,7 @@ fn released_errors_keep_their_wire_format() {
 async fn released_tables_are_written_under_their_names() {
     let mut cluster = Cluster::start(1).await;
     let client = cluster.client().await;
-    // A table is created by its first change, so these steps change every table.
+    // A metadata table is created only by its first change, so these steps change every table.
     client.mkdir("/d", false).await.unwrap();
     for path in ["/d/file", "/garbage"] {
         client.write(path, "under-replicated").await.unwrap();

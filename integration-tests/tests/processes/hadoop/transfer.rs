@@ -93,8 +93,8 @@ async fn invalid_operations_are_refused_and_store_nothing() {
         let path = format!("/{what}");
         let (address, mut write) = new_block(&client, &path).await;
         change(&mut write);
-        // The datanode may accept the request: some of these errors are detected only by the namenode, when the block
-        // is flushed.
+        // The datanode may accept an invalid request at first, because only the namenode can detect some of these
+        // errors, when the block is flushed. The packet must then not be acknowledged.
         if let Some(mut connection) = start_write(&address, &write).await {
             let packet = encode::packet(PacketHead { sync: true, ..head(0, 0) }, b"never");
             assert!(!is_acknowledged(&mut connection, &packet).await, "{what}");
@@ -237,8 +237,8 @@ async fn a_writer_replaces_its_first_datanode_after_a_flush_at_any_boundary() {
         assert_eq!(finish.await, Ok(()), "{path}");
         assert_stored(&cluster, &path, &content[..end]).await;
     };
-    // Flush within a chunk, and at the end of a chunk, a packet, a 64 KiB hash group and a block. If no data follows
-    // the flush, `close` has to recover the pipeline.
+    // Flush inside a 512-byte checksum chunk, and at the end of such a chunk, a packet, a 64 KiB Doldam checksum chunk
+    // and a block. If no data follows the flush, `close` has to recover the pipeline.
     let cases = [1, 512, 64_512, 65_536, 131_072, 196_608].map(|at| [(at, at), (at, 200_000)]);
     join_all(cases.into_iter().flatten().map(|(flushed, end)| survive(flushed, end))).await;
 }
@@ -267,7 +267,8 @@ async fn stalled_readers_release_their_streams_and_continue_later() {
         stalled.push((connection, first.to_vec()));
     }
     assert_working(&mut cluster).await;
-    // Wait for a heartbeat that counts the bytes of the last write, because it was sent after the reads.
+    // Wait until the datanode reports no active streams. Its report must include the bytes of the last write, which
+    // proves that the report is newer than the stalled reads.
     let is_idle = || async {
         let node = cluster.report().await?.datanodes.pop()?;
         (node.received_bytes > LENGTH && node.active_streams == 0).then_some(())

@@ -87,13 +87,14 @@ async fn a_member_with_a_damaged_store_or_log_rebuilds_itself() {
     let (client, mut files) = (cluster.client().await, Files::default());
     files.add(&client, "checkpointed", 3).await;
 
-    // The first namenode has no `--join`, so it must find the others in its damaged directory.
+    // The first namenode runs without `--join`, so it must get the other members' addresses from its own damaged
+    // directory.
     let old = id_of(&cluster, 0);
     cluster.wait_for_group(&ALL).await;
     assert!(cluster.server(0).stop());
     damage_text(&cluster.namenodes[0].dir.join("store"), "checkpointed-1");
     cluster.server(0).restart();
-    // This change reads the damaged page on every member.
+    // Every member applies this change, which forces the damaged member to read its damaged page.
     client.set_replication("/checkpointed-1", 1).await.unwrap();
     files.add(&client, "checkpointed-later", 1).await;
     wait_until_rebuilt(&cluster, 0, &old).await;
@@ -149,8 +150,8 @@ async fn a_member_restored_from_an_old_copy_does_no_harm() {
     fs::rename(&copy, &dir).unwrap();
     cluster.server(2).restart();
     files.add(&client, "newer", 3).await;
-    // The member rejoins under a new id, or catches up under its old one if a new leader does not know its earlier
-    // progress.
+    // The restored member has lost log entries. It either rejoins under a new member id, or catches up under its old id
+    // if a new leader does not know that it once had those entries.
     cluster.wait_for_group(&ALL).await;
     files.verify_on(&cluster, 2).await;
     cluster.wait_until_healed("/").await;

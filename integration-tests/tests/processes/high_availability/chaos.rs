@@ -129,8 +129,8 @@ impl Chaos {
         self.cluster.restart_joining(member);
     }
 
-    /// Waits until the writers make progress during the fault. It awaits more changes than there are writers, because
-    /// each may have had one response in flight when the fault began.
+    /// Waits until the writers make progress during the fault. It waits for more changes than there are writers,
+    /// because each writer may have had one response in flight when the fault began.
     async fn wait_for_progress(&self) {
         self.workload.wait_for_changes(&self.cluster, WRITERS + 5 + self.random.below(10)).await;
     }

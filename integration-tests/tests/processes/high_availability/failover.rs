@@ -46,7 +46,8 @@ enum Signal {
     Term,
 }
 
-/// Polls `transfer` until it reaches `midway`. The transfer cannot finish until the caller polls it again.
+/// Polls `transfer` until it has reached the byte count that `midway` waits for. The transfer cannot finish until the
+/// caller polls it again.
 async fn run_until(midway: &Midway, transfer: Pin<&mut impl Future<Output: std::fmt::Debug>>) {
     tokio::select! {
         biased;
@@ -144,14 +145,15 @@ async fn a_thawed_leader_serves_no_stale_read() {
     cluster.server(leader).freeze();
     client.rename("/old", "/new", false).await.unwrap();
 
-    // Freeze the other members, so that the old leader cannot learn that it was deposed. The reads queue in its socket.
+    // Pause the other members, so that the old leader cannot learn that it was deposed. The reads below wait in the old
+    // leader's socket until it resumes.
     for member in others(leader) {
         cluster.server(member).freeze();
     }
     let reads = join_all(["/old", "/new"].map(|path| stat(&channel, path)));
     let (reads, ()) = tokio::join!(biased; reads, async { cluster.server(leader).thaw() });
     for read in reads {
-        // `NotFound` for `/new` would be as stale as a status for `/old`.
+        // Both reads must fail as unavailable. Any other result, even `NotFound` for `/new`, would be a stale read.
         assert!(
             read.clone().unwrap_err().is_none_or(|it| it.kind() == ErrorKind::Unavailable),
             "{read:?}"
@@ -184,7 +186,7 @@ async fn a_minority_refuses_reads_and_writes_and_says_so() {
     let (_, health) = cluster.until("the health check fails", is_unhealthy).await;
     assert_contains(&health, &["no leader"]);
     for command in [["stat", "/kept"], ["mkdir", "/refused"]] {
-        // The timeout exceeds the time for which a member without a leader holds a call before refusing it.
+        // A member without a leader waits a while before it refuses a call. The timeout must be longer than that wait.
         expect(&cluster, &[&["--timeout", "3s"], &command[..]].concat(), 3, &["quorum"]);
     }
     let listed = cluster.doldam(&["--json", "admin", "members"]);

@@ -30,7 +30,8 @@ async fn the_first_release_grows_to_three_members_and_loses_its_original_namenod
     files.verify(&client).await;
 }
 
-/// A member cannot change its address, so these fixtures were written with the addresses of [`Network`].
+/// A member cannot change its address, so the group fixtures were written inside the virtual [`Network`], and must be
+/// opened there.
 #[test]
 fn groups_of_all_releases_open_and_each_member_has_every_file() {
     sandbox::run(sandbox::NETWORK, || async {

@@ -90,7 +90,7 @@ async fn a_member_cannot_be_moved_wiped_or_recovered_by_mistake() {
     super::copy_directory(&disk, &dir);
     assert_eq!(recover(&dir).0, Some(0));
     cluster.wait_for_leader(&[0, 1]).await;
-    // Try twice: the check must still apply after the first refusal.
+    // Start the recovered copy twice. It must refuse to run both times, because the group still has a quorum.
     for _ in 0..2 {
         cluster.restart_alone(2);
         expect_exit(&mut cluster, 2, &["still has a quorum"]).await;

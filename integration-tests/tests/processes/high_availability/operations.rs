@@ -19,7 +19,7 @@ async fn handovers_and_a_rolling_restart_fail_no_operation() {
     assert_ne!(handover["from"], handover["to"]);
     writers.assert_progress(&cluster).await;
 
-    // The first member is stopped as a follower, and the second as the leader.
+    // Make member 1 the leader, so that the rolling restart stops both a follower (member 0) and a leader.
     hand_over(&cluster, 1).await;
     let leader = cluster.namenodes[1].address.as_str();
     assert_eq!(records(&cluster, &["admin", "handover", leader])[0]["to"], leader);
@@ -60,7 +60,8 @@ async fn every_member_is_replaced_under_load() {
     cluster.server(0).restart();
     expect_exit(&mut cluster, 0, &["was removed from its group"]).await;
 
-    // Clients and datanodes now depend on addresses that they were never given.
+    // Most original members are gone, so clients and datanodes now rely on namenode addresses that they discovered
+    // themselves.
     cluster.wait_for_group(&[2, third, fourth]).await;
     let after = members(&cluster);
     assert!(after.values().all(|id| before.values().all(|old| old != id)), "{before:?} {after:?}");

@@ -11,7 +11,9 @@ use super::{
 
 const RETIRED: &[&str] = &["replaced by a recovery or a restore", "--join"];
 
-/// Starts the other old members while the recovered namenode is down, so that they elect a leader.
+/// Checks that the old group is fenced. The other old members are started while the recovered namenode is down, so that
+/// they elect a leader. Datanodes must refuse that leader, and the old members must exit once the recovered namenode is
+/// back.
 async fn shut_out_old_quorum(cluster: &mut Cluster, survivor: usize) {
     cluster.server(survivor).kill();
     for member in others(survivor) {

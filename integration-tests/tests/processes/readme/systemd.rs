@@ -39,7 +39,8 @@ fn the_commented_settings_of_the_shipped_configuration_are_accepted() {
     assert!(!namenode.auto_format && !datanode.auto_format);
 }
 
-/// This matters because a package upgrade replaces the units and an unedited configuration file.
+/// A package upgrade replaces the systemd units and an unedited configuration file, so they must not turn on security
+/// in an existing cluster.
 #[test]
 fn the_shipped_files_do_not_secure_an_existing_cluster() {
     for name in
@@ -52,7 +53,8 @@ fn the_shipped_files_do_not_secure_an_existing_cluster() {
     }
 }
 
-/// Runs `script` in the disposable copy of the system that `system.sh` creates, in its clone of the repository.
+/// Runs `script` with `chroot` in the disposable copy of the operating system that `system.sh` creates. The working
+/// directory is that system's clone of the repository.
 fn in_other_system(script: &str) -> Output {
     let path = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
     let script = format!("cd /clone\n{script}");

@@ -228,7 +228,8 @@ async fn every_block_operation_needs_its_own_token() {
     )
     .await;
 
-    // Rotate twice: the previous key stays valid for its tokens' lifetime, but the key before it does not.
+    // Rotate the block token key twice. The previous key stays valid until its tokens expire, but the key before that
+    // does not.
     for _ in 0..2 {
         cluster.client().await.change_security(SecurityAction::RotateBlockKey).await.unwrap();
     }

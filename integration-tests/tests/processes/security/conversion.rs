@@ -77,8 +77,8 @@ fn restart_with(server: &mut Server, variable: &str, value: &str) {
     server.restart();
 }
 
-/// Enrolls the datanodes, moves the workload to a client with credentials, and ends the mode that still permits
-/// unauthenticated access.
+/// Finishes securing the cluster: enrolls the datanodes, moves the workload to a client with credentials, and then
+/// disables unauthenticated access.
 async fn enroll_and_require(cluster: &mut Cluster, plain: Load) -> Load {
     let refused = cluster.doldam(&["admin", "security", "require"]);
     assert_contains(&String::from_utf8_lossy(&refused.stderr), &cluster.datanodes[0].address);

@@ -45,7 +45,7 @@ async fn a_false_datanode_cannot_register() {
             .await;
     }
 
-    // An enrolled datanode cannot register as a new one either.
+    // A datanode with a valid certificate must not be able to register under a new identity either.
     let net = net_with(&cluster, &identity_in(&cluster.datanodes[0].dir));
     let mut service =
         DatanodeServiceClient::new(grpc::channel(net, cluster.address(), DEADLINE).unwrap());

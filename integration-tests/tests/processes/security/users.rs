@@ -151,7 +151,7 @@ async fn the_audit_log_names_users_and_refusals_and_no_file_reveals_a_secret() {
     {
         secrets.extend(forms(secret));
     }
-    // Also search for the header of a PKCS #8 key on P-256, which would reveal a leak of the CA's key too.
+    // Also search for the header that all PKCS #8 keys on P-256 share, so that a leak of the CA's key is detected too.
     secrets.push(identity_in(dir).private_key[..30].to_vec());
     for file in [cluster.folder(), directory.path()].into_iter().flat_map(files_below) {
         if file.ends_with("admin.credentials") || file.parent().unwrap().ends_with("security") {

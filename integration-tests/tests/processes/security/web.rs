@@ -27,7 +27,8 @@ async fn uploads_and_downloads_act_as_the_owner_of_the_key() {
         )
     };
 
-    // Alternate between the users, because the server reuses its writers across requests.
+    // Alternate between the users, to check that a client that the server reuses across requests never acts as the
+    // wrong user.
     for (index, name) in ["ann", "bob", "ann"].into_iter().enumerate() {
         let (plain, hadoop) = (format!("/{name}/plain-{index}"), format!("/{name}/hadoop-{index}"));
         assert_eq!(send(index % 2, "PUT", &format!("/files{plain}")).0, 201);

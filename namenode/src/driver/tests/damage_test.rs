@@ -63,7 +63,7 @@ fn contents(disk: &SimDisk) -> Vec<(Vec<u8>, PathBuf)> {
     disk.paths().into_iter().map(|path| (disk.bytes_of(&path), path)).collect()
 }
 
-/// Flips a byte of the name `d1` wherever the file has it.
+/// Flips a byte in each occurrence of the name `d1` in `file`.
 fn damage_name(disk: &SimDisk, file: &str) {
     let bytes = disk.bytes_of(&path(file));
     for (offset, _) in bytes.windows(2).enumerate().filter(|(_, window)| window == b"d1") {

@@ -1,14 +1,16 @@
 //! Decides which datanode process may register, and remembers those that were refused.
 //!
-//! Each identity and each address belongs to one process at a time. A [`Claim`] on one that is in use is a
-//! [`Conflict`], and the newcomer is refused. The newcomer retries, so a conflict with a process that is already gone
-//! ends by itself: immediately after `kill -9`, which closes the stream, and after `suspect_after` after a power cut.
+//! Each datanode identity and each address belongs to one process at a time, the *incumbent*. A [`Claim`] on one that
+//! is in use is a [`Conflict`], and the newcomer is refused. The newcomer retries, so a conflict with a process that is
+//! already gone ends by itself. After `kill -9` it ends immediately, because the stream closes. After a power cut it
+//! lasts for `suspect_after`.
 //!
 //! A conflict is *confirmed* once the incumbent has sent a heartbeat `suspect_after` later than the newcomer's first
 //! attempt, which proves that both processes run. Only confirmed conflicts are reported. They also outlast a restart of
 //! the incumbent, because the newcomer would otherwise take its place without its recent replicas.
 //!
-//! After a namenode restart there are no incumbents. For `rejoin_wait`, the stored addresses stand in for them.
+//! After a namenode restart there are no incumbents. For the duration of `rejoin_wait`, claims are checked against the
+//! stored addresses instead.
 
 use std::time::Duration;
 
@@ -62,7 +64,7 @@ pub struct Refusal {
 }
 
 impl Cluster {
-    /// Expects the known datanodes back within `wait` of the start.
+    /// Sets how long after the namenode's start the known datanodes are expected to register again.
     #[must_use]
     pub fn with_rejoin_wait(mut self, wait: Duration) -> Self {
         self.rejoin_wait = wait;
@@ -90,8 +92,8 @@ impl Cluster {
         }
     }
 
-    /// Returns the latest time until which any datanode is expected back. A datanode with a new address is refused for
-    /// one `rejoin_wait`, and then gets a second one to register.
+    /// Returns the time after which no datanode is expected back. That is twice `rejoin_wait` after the start: a
+    /// datanode with a new address is refused during the first period, and can register during the second.
     fn last_expected(&self) -> Uptime {
         self.started.saturating_add(self.rejoin_wait.saturating_mul(2))
     }

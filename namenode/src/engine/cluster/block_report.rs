@@ -1,18 +1,21 @@
-//! Block reports: compares a datanode's replicas with the durable state, by set hashes and bucket by bucket.
+//! Block reports: compares a datanode's replicas with the metadata. To keep reports small, the replicas are divided
+//! into buckets, and only buckets whose hashes differ are listed.
 //!
-//! Each heartbeat carries the set hash of the node's finalized replicas. If it differs from ours, the node is asked for
-//! its bucket hashes, then for the contents of the buckets that differ. Each wrong entry is a [`Finding`]. The hashes
-//! also differ harmlessly while blocks are added and deleted, so a comparison starts only when the node has just
-//! registered, when its hash has not changed for [`STILL_AFTER`], or when the reconcile interval has passed.
+//! Each heartbeat carries a hash of the set of the node's finalized replicas. If it differs from the namenode's hash,
+//! the node is asked for its bucket hashes, then for the contents of the buckets that differ. Each wrong entry is a
+//! [`Finding`]. The hashes also differ harmlessly while blocks are added and deleted, so a comparison starts only when
+//! the node has just registered, when its hash has not changed for [`STILL_AFTER`], or when the block report interval
+//! has passed.
 //!
-//! A comparison also starts when the planner needs fresh evidence, even if the hash matches: a heartbeat may have been
-//! delayed, but a response is newer than its request ([`Step::Shown`]).
+//! A comparison also starts when the repair planner needs fresh evidence of a node's replicas, even if the hash
+//! matches. A heartbeat may have been delayed, but a response is always newer than its request ([`Step::Shown`]).
 //!
 //! The expected replicas are recorded when the list is *requested*. Each of them was stored before the node reads the
 //! request, so a list without it proves that it is gone. Replicas added later prove nothing.
 //!
-//! A comparison that finds a missing replica does not confirm the node. The replica is first removed from its block's
-//! locations, and then the node is compared again, because a confirmed node must hold everything listed for it.
+//! A *confirmed* node must hold every replica that the metadata lists for it. So a comparison that finds a missing
+//! replica does not confirm the node. The replica is first removed from its block's locations, and then the node is
+//! compared again.
 //!
 //! Replicas of unknown blocks that are kept after a restore ([`view::ReservedIdRanges`]) are not findings. They are
 //! added to the expected set, or the node would be compared endlessly.
@@ -38,11 +41,11 @@ pub const ANSWER_MAX: Duration = Duration::from_secs(30);
 /// resolves only with time, such as a deletion command that may be lost, would cause reports as fast as the network
 /// allows.
 pub const RECONCILE_PAUSE: Duration = Duration::from_secs(1);
-/// The minimum time between block reports that the planner requests, per datanode in the cluster. This bounds the
-/// traffic in large clusters, because each response has at least 40 kB.
+/// The minimum time between two block reports that the repair planner requests from a node is this value times the
+/// number of datanodes. This bounds the traffic in large clusters, because each response has at least 40 kB.
 const AWAITED_PAUSE_PER_NODE: Duration = Duration::from_millis(10);
-/// If a node's hash differs, the planner's requests for a block report are spaced by this multiple of the last report's
-/// duration, because the node may have to list all its replicas.
+/// While a node's replica hash differs from the namenode's, the repair planner waits this many times the duration of
+/// the last block report before it requests another. The node may have to list all its replicas for each report.
 const AWAITED_PAUSE_FACTOR: u32 = 10;
 /// The approximate maximum number of replicas that one request covers. It bounds both the response and the namenode's
 /// memory.
@@ -70,8 +73,8 @@ pub enum Step {
     ListBuckets(Vec<u32>),
     /// The node's replica hash matches, so it has all replicas recorded for it.
     Confirmed,
-    /// All buckets were compared and nothing is missing. The node has all replicas that were recorded for it at this
-    /// time, when the report was requested.
+    /// All buckets were compared and nothing is missing. Holds the time at which the report was requested: the node has
+    /// every replica that the metadata listed for it then.
     Shown(Uptime),
 }
 
@@ -94,8 +97,8 @@ struct Progress {
     unknown: BTreeMap<u32, ReplicaSum>,
     compared_at: Option<Uptime>,
     asked_at: Option<Uptime>,
-    /// The node's hash and the namenode's at the last request. `pause` is the delay before the same difference is
-    /// compared again.
+    /// The node's and the namenode's replica hash when the last block report was requested. While both stay the same,
+    /// the next request is delayed by `pause`.
     asked_about: Option<(Fingerprint, Fingerprint)>,
     pause: Duration,
     /// How long the last comparison took.
@@ -147,7 +150,8 @@ impl BlockReports {
         self.nodes.insert(node, Progress::new());
     }
 
-    /// Returns the number of orphaned replicas that were reported so far and are kept after a restore.
+    /// Returns the number of orphaned replicas reported so far. After a restore from a backup, such replicas are kept
+    /// instead of deleted.
     pub fn unknown_replicas(&self) -> u64 {
         let sums = self.nodes.values().flat_map(|progress| progress.unknown.values());
         sums.map(|sum| sum.count).sum()

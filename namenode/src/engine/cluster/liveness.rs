@@ -47,8 +47,8 @@ pub enum Transition {
 pub struct NotRegistered(pub NodeId);
 
 impl Cluster {
-    /// Records a registration. The node is *joining* until its first heartbeat, and unconfirmed until its block report
-    /// is processed.
+    /// Records a registration. The node is *joining* until its first heartbeat. Its replicas are unconfirmed until its
+    /// block report is processed.
     pub fn register(
         &mut self,
         now: Uptime,
@@ -125,7 +125,7 @@ impl Cluster {
         node.lose(now)
     }
 
-    /// Marks the node's block report as confirmed, and returns whether it was unconfirmed before. Does nothing while
+    /// Records that the node's block report matches the metadata, and returns whether that is new. Does nothing while
     /// the node still has replicas to verify after a power failure.
     pub fn confirm(&mut self, id: NodeId) -> bool {
         let node = self.nodes.get_mut(&id).filter(|node| node.load.unverified == 0);

@@ -105,7 +105,7 @@ impl Cluster {
         self
     }
 
-    /// Returns nodes to service whose maintenance period has expired by `now`.
+    /// Puts each node back in service if its maintenance period has expired by `now`.
     pub(super) fn end_maintenances(&mut self, now: Uptime, transitions: &mut Vec<Transition>) {
         for node in self.nodes.values_mut() {
             if let Mode::Maintenance { until, until_ms } = node.mode

@@ -66,7 +66,8 @@ impl Liveness {
         self != Self::Dead
     }
 
-    /// Returns whether the node is suspect or dead, which makes its blocks with only one live replica urgent.
+    /// Returns whether the node is suspect or dead. Its blocks are then re-replicated urgently if they have only one
+    /// live replica.
     pub fn is_lost(self) -> bool {
         matches!(self, Self::Suspect | Self::Dead)
     }

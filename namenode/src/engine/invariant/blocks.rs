@@ -96,8 +96,8 @@ fn check_block(
     }
 }
 
-/// Checks a linked file: its visible blocks must add up to its length and digest. A closed file must have no other
-/// blocks.
+/// Checks a file that has a directory entry: its visible blocks must add up to its length and digest. A closed file
+/// must have no other blocks.
 fn check_file(state: &Snapshot, id: InodeId, file: &FileRecord, found: &mut Findings) {
     let mut tree = FileTree::new();
     let mut length = 0_u64;

@@ -1,5 +1,5 @@
-//! Checks that each directory's totals (content summary) match its subtree, and that changes are marked on all
-//! ancestors.
+//! Checks that each directory's totals (content summary) match its subtree. Also checks that the marker for changes
+//! since the last snapshot is set on all ancestors of a marked directory.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! Checks that the replica, fingerprint and mis-replication tables match the records of the committed blocks.
+//! Checks that the tables of replicas, replica set hashes and mis-replicated blocks match the records of the committed
+//! blocks.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,5 @@
-//! Checks that the values saved for snapshots are indexed by snapshot, and that their references to inodes are counted.
+//! Checks the old values that are saved for snapshots: each must be indexed by its snapshot, and its references to
+//! inodes must be counted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -56,8 +57,8 @@ pub(super) fn check(
     check_counts(state, tables, found)
 }
 
-/// Checks that a file which survives only in snapshots keeps no block that is invisible in all of them. This holds once
-/// all garbage is collected.
+/// Checks the deleted files that snapshots still contain: each of their blocks must be visible in at least one
+/// snapshot. This holds once all garbage is collected.
 fn check_leftovers(
     state: &Snapshot,
     tables: &dyn Tables,

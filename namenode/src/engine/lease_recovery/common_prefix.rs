@@ -15,7 +15,7 @@ use crate::engine::namespace::view::Recovering;
 pub(super) struct RecoveredPrefix {
     pub(super) length: u64,
     pub(super) chaining_value: ChainingValue,
-    /// For a file's first block, the digest of a file that ends with this block.
+    /// The digest that the file has if this is its only block. Set only for a file's first block.
     pub(super) root_value: Option<FileDigest>,
     pub(super) nodes: Vec<NodeId>,
 }
@@ -23,9 +23,9 @@ pub(super) struct RecoveredPrefix {
 /// Returns the longest common prefix of the replicas that have all flushed bytes, or `None` if no replica has them.
 ///
 /// Unflushed bytes that only one replica has are discarded, because nothing confirms that the writer sent them. If the
-/// flushed bytes end inside a checksum group, the group hashes of a longer replica cannot prove that it starts with
-/// them. Its datanode checks that when it finalizes the replica. So the result is never shorter than the flushed
-/// length, and is wrong only if two nodes have the same wrong bytes.
+/// flushed bytes end inside a 64 KiB checksum chunk, the chunk hashes of a longer replica cannot prove that it starts
+/// with those bytes. Its datanode checks that when it finalizes the replica. So the result is never shorter than the
+/// flushed length, and is wrong only if two nodes have the same wrong bytes.
 pub(super) fn agree(
     what: &Recovering,
     found: &BTreeMap<NodeId, RecoveredReplica>,
@@ -49,8 +49,8 @@ pub(super) fn agree(
     })
 }
 
-/// Returns whether a replica may have all flushed bytes, according to its datanode's own check or else its group
-/// hashes.
+/// Returns whether a replica may have all flushed bytes. Uses its datanode's own check if there is one, and otherwise
+/// the hashes of its checksum chunks.
 fn may_have_flushed_bytes(replica: &RecoveredReplica, what: &Recovering) -> bool {
     if replica.length < what.length || replica.length > what.block_bytes {
         return false;
@@ -63,12 +63,12 @@ fn may_have_flushed_bytes(replica: &RecoveredReplica, what: &Recovering) -> bool
     !is_told || subtree_value(&replica.groups[..groups]) == Some(what.chaining_value)
 }
 
-/// Returns the length of the common prefix of two replicas, as far as their group hashes prove it.
+/// Returns the length of the common prefix of two replicas, as far as the hashes of their checksum chunks prove it.
 fn common_bytes(one: &RecoveredReplica, other: &RecoveredReplica) -> u64 {
     let pairs = one.groups.iter().zip(&other.groups);
     let equal = pairs.take_while(|(one, other)| one == other).count() as u64;
-    // Unless the replicas are identical, count only groups that are full in both, even if a partial group's hash
-    // matches.
+    // Unless the replicas are identical, count only checksum chunks that are full in both, even if a partial chunk's
+    // hash matches.
     let full = one.length.min(other.length) / GROUP_BYTES;
     if one.length == other.length && equal == one.groups.len() as u64 {
         one.length
@@ -88,7 +88,8 @@ pub(super) fn prefix_hashes(
     let groups = first.groups.get(..groups_of(length))?.to_vec();
     let first_root = good.iter().find_map(|(_, replica)| replica.first_root);
     let digest = BlockTree::from_full_groups(what.file_offset, groups, first_root).digest()?;
-    // A file's first block needs a root hash. For a single checksum group, it cannot be derived from the group's hash.
+    // A file's first block needs a BLAKE3 root hash. If the block is a single checksum chunk, the root hash cannot be
+    // derived from that chunk's hash.
     let has_root = digest.root_value.is_some() || what.file_offset != 0;
     has_root.then_some((digest.chaining_value, digest.root_value))
 }

@@ -33,7 +33,7 @@ fn op() -> impl Strategy<Value = Op> {
     ]
 }
 
-/// Generates block lengths, often at or just after a checksum group boundary.
+/// Generates block lengths, often at or just after a checksum chunk boundary.
 fn length() -> impl Strategy<Value = u64> {
     prop_oneof![
         1..=BLOCK_BYTES,

@@ -1,8 +1,8 @@
 //! Chooses a recovered block's length when no replica still has all flushed bytes.
 //!
 //! This happens when the nodes lost power before the bytes reached their disks. Their data may be torn: any part of the
-//! last group may be present, with zeros in the rest. So the block keeps the bytes known to be synced, followed by the
-//! whole groups on which two nodes agree, up to the first group of zeros.
+//! last 64 KiB checksum chunk may be present, with zeros in the rest. So the block keeps the bytes known to be synced,
+//! followed by the whole chunks on which two nodes agree, up to the first chunk of zeros.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +25,7 @@ pub(super) enum SalvagedLength {
 }
 
 /// Returns the longest trustworthy prefix of the block, or `None` if even the synced bytes are lost. Call this only
-/// after all datanodes that may have more have responded.
+/// after every datanode that may have more of the block has responded.
 pub(super) fn remains(
     what: &Recovering,
     found: &BTreeMap<NodeId, RecoveredReplica>,
@@ -56,18 +56,19 @@ pub(super) fn remains(
             let agreed = RecoveredPrefix { length, chaining_value, root_value, nodes };
             (!candidates.is_empty()).then_some(SalvagedLength::Block(agreed))
         }
-        // The hash at the truncation point is unknown, so only two agreeing replicas could have confirmed the bytes.
+        // The hash at the truncation point is unknown. Only two agreeing replicas could confirm the bytes, and there
+        // are none.
         Floor::Cut { .. } => None,
     }
 }
 
-/// Returns whether this is a finalized replica of `generation`, as opposed to an open block that merely has the same
-/// bytes.
+/// Returns whether this is a finalized replica with the generation stamp `generation`, as opposed to an unfinished
+/// replica that merely has the same bytes.
 fn is_replica_of(replica: &RecoveredReplica, generation: Generation) -> bool {
     replica.generation == generation && replica.starts.is_some_and(|starts| starts.is_replica)
 }
 
-/// Returns the longest prefix of whole checksum groups on which two candidates agree, with all datanodes that have it.
+/// Returns the longest prefix of whole checksum chunks on which two replicas agree, with all datanodes that have it.
 fn agreed_whole_groups(
     what: &Recovering,
     candidates: &[(NodeId, &RecoveredReplica)],
@@ -104,7 +105,7 @@ fn agreed_whole_groups(
     Some(RecoveredPrefix { length, chaining_value, root_value, nodes })
 }
 
-/// Returns whether the checksum group at `index` contains only zeros.
+/// Returns whether the checksum chunk at `index` contains only zeros.
 fn is_zero_group(file_offset: u64, index: usize, groups: &[ChainingValue]) -> bool {
     static ZEROS: [u8; GROUP_BYTES as usize] = [0; GROUP_BYTES as usize];
     let offset = file_offset + index as u64 * GROUP_BYTES;

@@ -63,7 +63,7 @@ fn tree(bytes: &[u8]) -> BlockTree {
     tree
 }
 
-/// Returns `length` bytes in which no two checksum groups are equal.
+/// Returns `length` bytes in which no two checksum chunks are equal.
 pub(super) fn stream(length: u64) -> Vec<u8> {
     (0..length).map(|at| (at % 251) as u8 ^ (at / GROUP) as u8).collect()
 }
@@ -256,7 +256,8 @@ impl World {
         self.planner.poll_actions(self.now, &self.tables).unwrap()
     }
 
-    /// Polls the planner until it has no more actions. Applies its changes, and queues its commands in `orders`.
+    /// Polls the planner until it has no more actions. Applies its metadata changes, and queues its datanode commands
+    /// in `orders`.
     pub(super) fn poll(&mut self) {
         loop {
             let actions = self.actions();

@@ -193,7 +193,8 @@ fn ends_once_all_have_answered(mut world: World) -> Option<u64> {
 
 #[test]
 fn what_nobody_has_any_more_is_given_up_down_to_what_is_on_stable_storage() {
-    // Whole groups on which two replicas agree are kept. Otherwise only the synced bytes are kept, if there are any.
+    // Whole checksum chunks on which two replicas agree are kept. Otherwise only the synced bytes are kept, if there
+    // are any.
     for (written, synced, expected) in [
         ([GROUP + 5, GROUP + 4, GROUP + 3], GROUP + 3, Some(GROUP + 3)),
         ([2 * GROUP + 1, 2 * GROUP, GROUP + 3], GROUP + 3, Some(2 * GROUP)),

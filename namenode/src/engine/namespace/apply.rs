@@ -21,9 +21,9 @@ use crate::engine::tables::{Changes, StoreError, Tables};
 /// Computes the outcome and the changes of `command` in the state `tables`.
 ///
 /// The same command in the same state always gives the same result. If its request id was applied before, the command
-/// changes nothing and returns the original outcome, without `dropped` and the blocks for the repair planner. If a
-/// command from the journal is rejected, the journal does not match this state and the caller must stop
-/// ([`apply_again`]).
+/// changes nothing and returns the original outcome. That outcome omits the replicas to delete (`dropped`) and the
+/// blocks for the repair planner. If a command from the journal is rejected, the journal does not match this state and
+/// the caller must stop ([`apply_again`]).
 ///
 /// # Errors
 /// If the store fails or holds inconsistent records. The request is then neither rejected nor applied.

@@ -4,11 +4,12 @@
 //! removes its blocks, whose replicas can then be deleted. Nothing new can appear below an unlinked directory, so each
 //! queue entry needs only one pass.
 //!
-//! Inodes that a collection command unlinks are left for the next command. Which snapshots see them is known only after
-//! [`keep`](super::snapshot::copy_on_write::keep) has examined all of the command's changes.
+//! Inodes that a collection command unlinks are left for the next command. Which snapshots contain them is known only
+//! after [`keep`](super::snapshot::copy_on_write::keep) has examined all of the command's changes.
 //!
-//! An inode that a snapshot sees is kept until no snapshot does. Such a directory keeps the files that are unchanged
-//! since a snapshot, and its other entries are unlinked. Such a file loses the blocks that no snapshot contains.
+//! An inode is kept as long as a snapshot contains it. If it is a directory, it keeps the files that are unchanged
+//! since a snapshot, and its other entries are unlinked. If it is a file, it loses the blocks that no snapshot
+//! contains.
 
 use doldam_proto::id::{BlockId, InodeId};
 use doldam_proto::wire::outcome::Kind;
@@ -66,13 +67,13 @@ pub(super) fn collect(
     Ok(Kind::Garbage(GarbageOutcome { more, items: (budget - left) as u32 }))
 }
 
-/// Whether a snapshot sees an unlinked inode.
+/// Whether a snapshot still contains an unlinked inode.
 fn is_kept(txn: &Transaction<'_>, id: InodeId) -> Result<bool, StoreError> {
     Ok(txn.counters.last_snapshot != 0 && snapshot_refs::get(&txn.set, id)?.references != 0)
 }
 
-/// Collects the parts of an inode that no snapshot sees, and then marks it as waiting for its snapshots to be deleted.
-/// Returns whether it can leave the garbage queue.
+/// Collects the parts of an inode that no snapshot contains, and then marks the inode as waiting for its snapshots to
+/// be deleted. Returns whether it can leave the garbage queue.
 fn wait_for_snapshots(
     txn: &mut Transaction<'_>,
     id: InodeId,
@@ -130,7 +131,8 @@ fn collect_blocks(
     Ok(())
 }
 
-/// Examines up to `left` blocks of a file that a snapshot sees, and removes those that no snapshot contains.
+/// Examines up to `left` blocks of a deleted file that is still in a snapshot, and removes the blocks that no snapshot
+/// contains.
 fn collect_unseen_blocks(
     txn: &mut Transaction<'_>,
     id: InodeId,
@@ -204,7 +206,7 @@ fn collect_directory(
 }
 
 /// Returns the entries of an unlinked directory that can be unlinked too. A subdirectory is included even if a snapshot
-/// sees it, because its contents are examined only after it is unlinked.
+/// contains it, because its contents are examined only after it is unlinked.
 fn collectable_entries(
     txn: &Transaction<'_>,
     directory: InodeId,
@@ -228,7 +230,7 @@ fn collectable_entries(
     Ok(found)
 }
 
-/// Whether an inode has not changed since the newest snapshot that sees it.
+/// Whether an inode has not changed since the newest snapshot that contains it.
 fn is_unchanged_since_snapshot(
     txn: &Transaction<'_>,
     id: InodeId,

@@ -1,5 +1,5 @@
-//! The changes of Hadoop clients. Where HDFS's semantics differ from Doldam's, one command covers the whole call, so
-//! that no other change can come between its steps.
+//! Applies the namespace changes that Hadoop clients request. Where HDFS's semantics differ from Doldam's, one command
+//! covers the whole call, so that no other change can come between its steps.
 
 mod blocks;
 #[cfg(test)]
@@ -80,7 +80,8 @@ pub(super) fn common(change: &Change) -> &Change {
     change
 }
 
-/// Whether the outcome must be stored. A call that changed nothing can run again, which saves a journal write.
+/// Whether the outcome must be stored in the retry cache. A call that changed nothing can simply run again, so skipping
+/// its outcome saves a journal write.
 pub(super) fn must_remember(txn: &Transaction<'_>, command: &HadoopCommand) -> bool {
     !txn.set.changes().is_empty() || matches!(command.change, Some(HadoopChange::Remember(_)))
 }
@@ -126,7 +127,8 @@ fn check_snapshot_name(name: &str) -> Result<(), FsError> {
     Ok(())
 }
 
-/// Links an empty, open file. With `overwrite` it replaces the old file immediately, whose writer loses its lease.
+/// Creates an empty, open file that is visible immediately, as in HDFS. With `overwrite`, it replaces an existing file
+/// immediately, and any writer of that file loses its lease.
 fn create(txn: &mut Transaction<'_>, command: &CreateCommand) -> Result<Kind, NamespaceError> {
     let path = parse(&command.path)?;
     refuse_reserved(&path)?;

@@ -1,11 +1,12 @@
 //! The retry cache: stores the outcome of each change under its request id, so that a retry is applied only once.
 //!
-//! Each request states the sequence number below which the client waits for no response. The highest of these is the
-//! client's *floor*. A delayed request from below the floor is rejected, whether or not it was seen before. Outcomes
-//! below the floor are removed in batches. Rejections are not stored, because they change nothing.
+//! Each request carries a sequence number, `answered_below`: the client no longer waits for any request below it. The
+//! highest such number is the client's *floor*. A delayed request from below the floor is rejected, whether or not it
+//! was seen before. Outcomes below the floor are removed in batches. Rejections are not stored, because they change
+//! nothing.
 //!
-//! Entries of departed clients expire by the age of the state, which grows with the namenode's monotonic clock. No wall
-//! clock is involved.
+//! The entries of departed clients expire after an amount of namenode running time. The metadata records that time as
+//! its *age*, from the monotonic clock. No wall clock is involved.
 
 pub(crate) mod watermarks;
 
@@ -31,21 +32,21 @@ pub(super) const PRUNE_MAX: usize = 256;
 /// Maximum number of entries that one `ForgetRequests` command examines.
 pub(super) const FORGET_MAX: u32 = 10_000;
 
-/// How long outcomes for Hadoop clients are kept. The state ages in steps of ten minutes, so they last at least 15
-/// minutes.
+/// How long the retry cache keeps outcomes for Hadoop clients. Entries age in steps of ten minutes, so they last at
+/// least 15 minutes.
 const SHORT_RETENTION_MS: u64 = 25 * 60 * 1000;
 
-/// How to treat a stale request: one whose sequence number is below its client's floor.
+/// How to treat a stale request: one that its client has since declared that it no longer waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum StaleRequests {
     /// Reject the request.
     Refused,
-    /// Apply the request, because it is being replayed from the journal. Older releases raised the floor less often,
-    /// and so journaled some requests that this release would reject.
+    /// Apply the request, because it is being replayed from the journal. Older releases updated a client's
+    /// `answered_below` less often, and so journaled some requests that this release would reject as stale.
     Applied,
 }
 
-/// A new request, together with its client's floor.
+/// A request that is not in the retry cache, with the sequence number below which its client's requests are stale.
 #[derive(Debug)]
 pub(super) struct Request {
     pub(super) client: ClientId,
@@ -93,7 +94,7 @@ pub fn was_applied(tables: &dyn Tables, id: &RequestId) -> Result<bool, StoreErr
     Ok(retry_cache::get(tables, client, id.sequence)?.is_some())
 }
 
-/// Returns the error for a stale request, whose sequence number is below the floor `answered_below`.
+/// Returns the error for a stale request, whose sequence number is below its client's `answered_below`.
 pub(super) fn too_late(sequence: u64, answered_below: u64) -> FsError {
     let why = format!(
         "request {sequence} is stale: its client no longer waits for requests below {answered_below}"
@@ -121,7 +122,7 @@ fn check(request: &RequestId) -> Result<ClientId, FsError> {
     Ok(client)
 }
 
-/// Stores the request's outcome, and raises the client's floor.
+/// Stores the request's outcome, and raises the sequence number below which the client's requests are stale.
 pub(super) fn remember(
     txn: &mut Transaction<'_>,
     request: Request,
@@ -136,7 +137,7 @@ pub(super) fn remember(
     };
     retry_cache::put(&mut txn.set, request.client, request.sequence, &record);
     let Request { client, answered_below, mut floor, .. } = request;
-    // No request precedes the first sequence number, so a floor up to it need not be stored.
+    // No request precedes the first sequence number, so an `answered_below` up to that number need not be stored.
     if answered_below <= floor.answered_below.max(FLOOR + 1) {
         return Ok(());
     }
@@ -149,7 +150,8 @@ pub(super) fn remember(
     Ok(())
 }
 
-/// Removes a batch of outcomes below the floor. Returns the sequence number below which none remain.
+/// Removes a batch of outcomes that the client no longer waits for. Returns the sequence number below which none
+/// remain.
 fn prune(
     txn: &mut Transaction<'_>,
     client: ClientId,
@@ -175,8 +177,8 @@ fn prune(
     Ok(forgotten_below)
 }
 
-/// Advances the age of the state, and expires the entries of departed clients. Examines the next `max_items` entries
-/// and removes those older than the retention period, which must exceed any retry or network delay.
+/// Ages the retry cache, and expires the entries of departed clients. Examines the next `max_items` entries and removes
+/// those older than the retention period, which must exceed any retry or network delay.
 pub(super) fn forget(
     txn: &mut Transaction<'_>,
     command: ForgetRequestsCommand,

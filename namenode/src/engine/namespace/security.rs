@@ -1,6 +1,6 @@
 //! Applies the changes to a secured cluster's users, servers and secrets.
 //!
-//! The leader generates and seals every secret before it proposes a change, and has already checked the caller.
+//! Before the leader proposes a change, it has checked the caller, and has generated and encrypted every secret in it.
 
 mod servers;
 #[cfg(test)]

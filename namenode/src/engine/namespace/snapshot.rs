@@ -52,7 +52,7 @@ pub(super) fn create(
     Ok(Kind::Done(Done {}))
 }
 
-/// Deletes a snapshot. Data that only this snapshot sees is garbage collected later.
+/// Deletes a snapshot. Data that only this snapshot contains is garbage collected later.
 pub(super) fn delete(
     txn: &mut Transaction<'_>,
     command: &DeleteSnapshotCommand,

@@ -28,7 +28,7 @@ pub(crate) struct Transaction<'a> {
     pub(super) replaces_file: bool,
     /// Whether a file needs name quota after all, because the file that it was to overwrite was moved or deleted.
     pub(super) overwrite_target_gone: bool,
-    /// The inode that received the blocks that this command truncated and that snapshots may see.
+    /// The inode that holds the blocks that this command truncated, in case snapshots contain them.
     pub(super) detached_blocks_inode: Option<InodeId>,
     /// A directory, and the change in the number of snapshots below it: 1, or -1 as a wrapping value.
     pub(super) snapshots_below: Option<(InodeId, u64)>,
@@ -47,7 +47,8 @@ pub(super) struct Finished {
     pub(super) dropped: Vec<DroppedReplica>,
     /// Blocks whose replicas or replication factor changed.
     pub(super) touched_blocks: Vec<u64>,
-    /// Blocks whose commit took effect late. The repair planner must examine them even if they seem fully replicated.
+    /// Blocks whose commit took effect later than it was reported, or without a report. The repair planner must examine
+    /// them even if they seem fully replicated.
     pub(super) late_commits: Vec<u64>,
 }
 

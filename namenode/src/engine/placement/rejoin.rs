@@ -8,10 +8,11 @@ use super::{PlacementRequest, explain};
 use crate::engine::cluster::capacity::Reserved;
 use crate::engine::cluster::{Cluster, Node, Uptime};
 
-/// How long to wait at most before asking again; `None` if the block should be placed now.
+/// Returns how long a write should wait at most before it checks again, or `None` if the block should be placed now.
 ///
-/// `request.replicas` includes the holders. A write waits for a returning datanode that has part of the block, that is
-/// needed to reach the replication, or without which all replicas would share a rack or host.
+/// `request.replicas` includes the nodes that already have the block. A write waits for a returning datanode in three
+/// cases: the node has part of the block, it is needed to reach the replication factor, or without it all replicas
+/// would share a rack or host.
 pub fn time_to_wait(
     cluster: &Cluster,
     reserved: &Reserved,

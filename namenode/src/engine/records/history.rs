@@ -1,10 +1,10 @@
-//! The `History` table holds the old values of changed records that snapshots still see. `HistoryOf` indexes them by
+//! The `History` table holds the old values of changed records that snapshots still need. `HistoryOf` indexes them by
 //! snapshot.
 //!
 //! Key of `History`: table number (1 byte), the record's key, a zero byte, the inode id of the snapshots' directory (8
-//! bytes), and the id of the newest snapshot that saw the old value (8 bytes). Value: `HistoryRecord`. Names contain no
-//! zero byte, and all other keys of a table have the same length, so history records sort in the order of the original
-//! keys.
+//! bytes), and the id of the newest snapshot that contains the old value (8 bytes). Value: `HistoryRecord`. Names
+//! contain no zero byte, and all other keys of a table have the same length, so history records sort in the order of
+//! the original keys.
 //!
 //! Key of `HistoryOf`: snapshot id, table number, the record's key. It has no value.
 
@@ -39,8 +39,8 @@ fn of_snapshot(table: Table, key: &[u8], snapshot: u64) -> Vec<u8> {
     [&snapshot.to_be_bytes()[..], &[table as u8], key].concat()
 }
 
-/// Returns a record's value in the snapshot `snapshot` of `root`, which is the oldest value saved since then, and the
-/// snapshot id that it was saved under. Returns `None` if the record has not changed since.
+/// Returns a record's value as of the snapshot `snapshot` of the directory `root`, with the snapshot id that it was
+/// saved under. That is the oldest value saved since the snapshot. Returns `None` if the record has not changed since.
 pub(crate) fn find(
     tables: &dyn Tables,
     table: Table,
@@ -59,7 +59,7 @@ pub(crate) fn find(
     Ok(found)
 }
 
-/// Returns the newest snapshot id of `root` under which a value of the record is saved.
+/// Returns the id of the newest snapshot of the directory `root` for which an old value of the record is saved.
 pub(crate) fn newest(
     tables: &dyn Tables,
     table: Table,

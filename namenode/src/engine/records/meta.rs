@@ -73,7 +73,8 @@ pub(crate) fn put_trash_ms(set: &mut WriteSet<'_>, age: u64) {
     set.put(Table::Meta, TRASH_MS, age.to_be_bytes().to_vec());
 }
 
-/// Returns the block id ranges that were skipped after a restore, because a newer state may have allocated them.
+/// Returns the block id ranges that were skipped after a restore, because they may have been allocated after the backup
+/// was taken.
 pub(crate) fn skipped_blocks(tables: &dyn Tables) -> Result<SkippedBlocks, StoreError> {
     let value = tables.get(Table::Meta, SKIPPED_BLOCKS)?;
     value.map_or(Ok(SkippedBlocks::default()), |value| decode(Table::Meta, value))
@@ -84,7 +85,8 @@ pub(crate) fn put_skipped_blocks(set: &mut WriteSet<'_>, skipped: &SkippedBlocks
     set.put(Table::Meta, SKIPPED_BLOCKS, encode(skipped));
 }
 
-/// Returns the group's membership. A lone namenode has one only if it was recovered or restored from a group.
+/// Returns the membership of the namenode group. A lone namenode has one only if it was recovered or restored from a
+/// group.
 pub(crate) fn membership(tables: &dyn Tables) -> Result<Option<Membership>, StoreError> {
     tables.get(Table::Meta, MEMBERSHIP)?.map(|value| decode(Table::Meta, value)).transpose()
 }

@@ -1,7 +1,7 @@
 //! The `Requests` table: the retry cache, with the outcomes of requests that a client may still retry.
 //!
 //! Key: client id (16 bytes), sequence number (8 bytes). Value: `RequestRecord`. No request has the sequence number
-//! [`FLOOR`]. That entry holds the client's floor: the sequence number below which it waits for no outcome.
+//! [`FLOOR`]. Its entry holds the client's `answered_below`: the client no longer waits for requests below that number.
 
 use std::ops::Bound;
 
@@ -11,7 +11,7 @@ use doldam_proto::wire::RequestRecord;
 use super::{Flow, decode, encode, exactly, split};
 use crate::engine::tables::{StoreError, Table, Tables, WriteSet};
 
-/// The reserved sequence number of the entry that stores a client's floor, below which its requests are stale.
+/// A sequence number that no request uses. Its entry stores the number below which the client's requests are stale.
 pub(crate) const FLOOR: u64 = 0;
 
 pub(crate) const KEY_BYTES: usize = CLIENT_BYTES + size_of::<u64>();

@@ -1,7 +1,7 @@
-//! The records of a secured cluster, in `Meta`. An open cluster has none.
+//! The records of a secured cluster, in the `Meta` table. A cluster without security has none.
 //!
-//! `security`: `SecurityRecord`. `security/user/` and a name: `UserRecord`. `security/server/` and a key id:
-//! `ServerRecord`.
+//! The key `security` holds the `SecurityRecord`. `security/user/NAME` holds a `UserRecord`, and
+//! `security/server/KEY_ID` a `ServerRecord`.
 
 use std::ops::Bound;
 

@@ -1,8 +1,8 @@
 //! Assesses a block's replication from the current state of the datanodes that hold it.
 //!
 //! When a node returns, its recorded replicas count for repair immediately: it nearly always still has them, and copies
-//! would be wasted. For health reports they count only once its block report is confirmed, because an administrator may
-//! rely on the report to stop the next node.
+//! would be wasted. For health reports they count only once its block report has confirmed them, because an
+//! administrator may rely on a health report to stop the next node.
 
 use doldam_proto::id::NodeId;
 
@@ -30,7 +30,7 @@ pub struct Assessment {
     pub suspect: Vec<NodeId>,
     /// Replicas on dead nodes, which were good when the nodes died.
     pub dead: Vec<NodeId>,
-    /// Good replicas on nodes in maintenance that are suspect or dead.
+    /// Good replicas on nodes that are in maintenance and offline (suspect or dead).
     pub excused: Vec<NodeId>,
     /// The subset of `live`, `awaited` and `suspect` that is being decommissioned.
     pub draining: Vec<NodeId>,
@@ -106,7 +106,7 @@ impl Assessment {
         present.into_iter().flatten().copied().filter(|id| !self.draining.contains(id)).collect()
     }
 
-    /// Returns the host or rack that has all replicas of a mis-replicated block.
+    /// Returns the host or rack that has all the replicas, if the block is mis-replicated for that reason.
     pub fn crowded_domain<'a>(&self, cluster: &'a Cluster) -> Option<SharedDomain<'a>> {
         self.needs_spreading.then(|| cluster.shared_domain(&self.staying())).flatten()
     }
@@ -192,7 +192,7 @@ impl Assessment {
         }
     }
 
-    /// Returns the location that a new replica replaces if the block already lists enough: a dead node, or else a
+    /// If the block already lists enough locations, returns the one that a new replica replaces: a dead node, or else a
     /// suspect one.
     ///
     /// If the replaced node returns, its block report adds the replica again, and any excess replica is then removed.
@@ -205,9 +205,10 @@ impl Assessment {
     }
 }
 
-/// Returns a lower bound on the number of blocks with a replica that may be lost, because its node is awaited, suspect,
-/// or back but unconfirmed. Nodes may share blocks, so the bound is the replica count of the largest such node. Dead
-/// nodes are left out, because the repair queue already counts their blocks.
+/// Returns a lower bound on the number of blocks with a replica that may be lost. That applies to the replicas of a
+/// node that is suspect, has not registered since the restart, or has no confirmed block report yet. Nodes may share
+/// blocks, so the bound is the replica count of the largest such node. Dead nodes are left out, because the repair
+/// queue already counts their blocks.
 ///
 /// # Errors
 /// Fails if the store cannot be read.
@@ -337,7 +338,7 @@ mod tests {
             (3, &[1, 5, 7], 1),
             (3, &[5, 6], 0),
             (1, &[1, 5], 0),
-            (3, &[1, 5, 9], 0), // The awaited node is expected to register soon.
+            (3, &[1, 5, 9], 0), // Node 9 has not registered since the restart, but is expected soon.
             (4, &[1, 5, 9], 1),
         ] {
             assert_eq!(assess(wanted, replicas).copies_needed(), copies, "{wanted} {replicas:?}");

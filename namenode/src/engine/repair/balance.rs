@@ -107,7 +107,7 @@ pub fn weigh(fills: &[Fill], threshold_ppm: u64) -> Balance {
     let takers = |ceiling| fills.iter().filter(below(ceiling));
     let floor = if givers(high).next().is_some() { high } else { mean_ppm };
     let ceiling = if takers(low).next().is_some() { low } else { mean_ppm };
-    // The mean is rounded down, so targets may be filled to one part per million above it.
+    // The mean is rounded down, so target nodes may be filled to one part per million above it.
     balance.givers = givers(floor)
         .map(|fill| Side { node: fill.node, bytes: fill.least().saturating_sub(fill.at(mean_ppm)) })
         .collect();
@@ -197,7 +197,7 @@ mod tests {
 
     #[test]
     fn what_was_moved_is_not_moved_back_whether_figures_show_it_or_not() {
-        // The reported usage reflects the moves on no node, only on the target, or on all nodes.
+        // Three cases: no node's reported usage reflects the moves yet, only the target's does, or every node's does.
         for (gave, took) in [(400, 0), (400, 300), (300, 300)] {
             let mut fills = fills(&[gave, gave, gave, took]);
             fills[..3].iter_mut().for_each(|fill| fill.going = 100);

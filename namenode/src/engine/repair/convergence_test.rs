@@ -69,7 +69,7 @@ struct InFlight {
     due: Uptime,
     /// The sessions of all nodes when the command was issued.
     sessions: BTreeMap<NodeId, Session>,
-    /// Whether the planner has written this copy off, for example because its target disconnected or already had the
+    /// Whether the planner has given up on this copy, for example because its target disconnected or already had the
     /// block. The simulation keeps it in flight until its source notices.
     is_void: bool,
 }
@@ -425,8 +425,8 @@ impl Simulation {
             self.world.set_mode(self.node(index).0, Mode::InService);
         }
         self.world.set_mode(drained.0, Mode::Draining { accept_fewer: false });
-        // A node that differs sends a block report at least once a minute, and a lost deletion times out after a
-        // minute.
+        // Five minutes suffice: a node whose replicas differ from the metadata sends a block report at least once a
+        // minute, and a lost deletion times out after a minute.
         (0..300).for_each(|_| self.second());
         self.world.event(Event::BalanceStopped);
         (0..120).for_each(|_| self.second());

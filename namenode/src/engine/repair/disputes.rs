@@ -1,10 +1,11 @@
-//! Quarantined replicas that are intact: they match their own sidecars, but perhaps not the namenode's hash.
+//! Handles quarantined replicas that are intact: they match their own checksum files, but perhaps not the namenode's
+//! hash.
 //!
 //! A datanode checks its quarantined replicas again, and reports the hash of each intact one. If that is the block's
-//! hash, the replica is verified once more by command and returns to service. Otherwise the replica is *disputed*. One
-//! disputed replica is merely stale, and is replaced like a corrupt one. If all replicas of a block report the same
-//! other hash, the metadata is the likely fault: the planner raises an alarm. Nothing is deleted then, because a bad
-//! replica is removed only after enough good ones exist.
+//! hash, the namenode has the replica verified once more, and it returns to service. Otherwise the replica is
+//! *disputed*. One disputed replica is merely stale, and is replaced like a corrupt one. If all replicas of a block
+//! report the same other hash, the metadata is the likely fault: the planner raises an alarm. Nothing is deleted then,
+//! because a bad replica is removed only after enough good ones exist.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,11 +18,11 @@ use crate::engine::cluster::Uptime;
 use crate::engine::namespace::view::{self, Block};
 use crate::engine::tables::StoreError;
 
-/// The maximum number of disputed blocks that are tracked. The replicas of further blocks are kept too, but not
-/// counted.
+/// The maximum number of tracked blocks whose intact replicas disagree with the metadata. The replicas of further
+/// blocks are kept too, but not counted.
 const DISPUTES_MAX: usize = 10_000;
 
-/// The lengths and hashes that datanodes reported for disputed replicas.
+/// The lengths and hashes that datanodes reported for intact replicas that disagree with the metadata.
 #[derive(Debug, Default)]
 pub(super) struct Disputes {
     reports: BTreeMap<BlockId, BTreeMap<NodeId, (u64, ChainingValue)>>,

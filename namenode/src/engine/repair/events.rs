@@ -111,7 +111,8 @@ impl RepairPlanner {
         }
     }
 
-    /// Assesses a block and updates its state in the repair queue: ready for planning, watched, or removed.
+    /// Assesses a block and updates the repair queue: the block becomes ready for planning, waits for an event, or
+    /// leaves the queue.
     pub(super) fn consider(
         &mut self,
         id: BlockId,
@@ -130,7 +131,7 @@ impl RepairPlanner {
             || over_replicated::removal(&assessment, around.cluster, None).is_some()
         {
             if let Some((Place::Parked(until), _)) = self.queue.place(id) {
-                self.queue.park(id, health, until); // Keep it parked, but update its health.
+                self.queue.park(id, health, until); // Keep its retry time, but update its health.
             } else {
                 self.queue.make_ready(id, health);
             }
@@ -232,7 +233,7 @@ impl RepairPlanner {
         self.drops.dropped(node, id, generation);
         self.queue.unpark(id); // The node can be a copy target for this block again.
         if block_at_generation(id, generation, around)?.is_none() {
-            return Ok(()); // A replica of another generation is not listed, and cannot be added.
+            return Ok(()); // Only the committed generation stamp matters for the block's locations.
         }
         self.pending_additions.denied(now, (node, id, generation));
         self.lost(node, id, generation, around)
@@ -276,8 +277,9 @@ impl RepairPlanner {
                 self.finish(node, &block, around);
                 return Ok(());
             }
-            // The block was committed. Keep the partial replica if the node is listed, because it may hold bytes that
-            // the node's replica lacks, or if a copy to the node is in progress.
+            // The block was committed. Keep the partial replica if a copy to the node is in progress. Also keep it if
+            // the node is among the block's locations, because it may hold bytes that the node's finalized replica
+            // lacks.
             !block.good.contains(&node)
                 && !block.bad.contains(&node)
                 && !block.good.is_empty()
@@ -393,14 +395,15 @@ impl RepairPlanner {
         around: &PlannerContext<'_>,
     ) -> Result<(), StoreError> {
         let replica = match finding {
-            // Every block report finds this again until the pending removal is applied.
+            // Each block report lacks this replica again, until its removal from the metadata is applied.
             Finding::Missing(block, _)
                 if self.suspected_faults.contains(&(block, node, SuspectedFault::Lost)) =>
             {
                 return Ok(());
             }
             Finding::Missing(block, generation) => {
-                // Block reports omit quarantined replicas. Those are replaced first and deleted afterwards.
+                // Block reports omit quarantined replicas, so this one may not be lost. A quarantined replica is
+                // replaced first and deleted afterwards.
                 let is_quarantined =
                     self.suspected_faults.contains(&(block, node, SuspectedFault::Bad))
                         || view::block(around.tables, block)?

@@ -146,7 +146,8 @@ fn a_commit_that_comes_into_force_late_is_looked_at_again() {
     };
     let commits = vec![commit];
     world.apply(Change::CommitBlocks(wire::CommitBlocksCommand { inode_id, commits }));
-    // A node with the new generation dies. Nothing is copied yet, because the commit takes effect only with the flush.
+    // A node with the new generation stamp dies. Nothing is copied yet, because the commit takes effect only with the
+    // flush.
     world.lose(2);
     world.advance_to(Duration::from_mins(10));
     assert_eq!(copies(&world.poll()), []);
@@ -173,7 +174,7 @@ fn a_node_that_drops_an_old_part_of_a_block_may_take_the_block_as_soon_as_it_has
     assert_eq!(copied.iter().map(|copy| copy.2).collect::<Vec<_>>(), [1]);
 }
 
-/// Creates a block whose id was also allocated in a newer state that a restore discarded.
+/// Creates a block whose id was allocated twice: once before a restore from a backup, and once after it.
 fn given_twice(wanted: u32, holders: &[u32]) -> (World, BlockId) {
     let mut world = World::new(&["/a", "/b", "/c"]);
     let block = world.file("/f", wanted, holders);

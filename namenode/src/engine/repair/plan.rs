@@ -453,8 +453,8 @@ impl RepairPlanner {
                 let goal = decommission::goal(assessment.wanted, &[node], around.cluster).max(1);
                 over_replicated::sure_replicas(&assessment, around.cluster) >= goal
             }
-            // This replica may be the last data left, until a block report confirms a listed one. A returning node may
-            // have lost its disk.
+            // Wait until a block report has confirmed one of the block's listed replicas. Until then this one may be
+            // the last data left, because a returning node may have lost its disk.
             DeletionReason::Surplus
             | DeletionReason::Drained
             | DeletionReason::Bad

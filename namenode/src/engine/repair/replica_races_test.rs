@@ -177,7 +177,8 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// A block report in transit: whether the node had the block, and was listed for it, at time `at`.
+/// A block report in transit: whether the node had the block at time `at`, and whether it was among the block's
+/// locations then.
 struct List {
     at: Uptime,
     has_it: bool,

@@ -55,16 +55,17 @@ struct Pass {
 
 /// The scans of draining nodes and of block placement pause while this many blocks are ready or waiting for a copy.
 const WAITING_MAX: usize = 1024;
-/// The interval between two passes over a node whose blocks need no more copies.
+/// The interval between two scans of a node that is draining or in maintenance, once its blocks need no more copies.
 const PASS_EVERY: Duration = Duration::from_mins(1);
-/// The minimum interval between two passes while some of the node's blocks still need copies.
+/// The minimum interval between two scans of a node that is draining or in maintenance, while some of its blocks still
+/// need copies.
 const PASS_EVERY_MIN: Duration = Duration::from_secs(1);
 
 /// The next batch of blocks to assess.
 #[derive(Debug, Default)]
 pub struct Slice {
-    /// Blocks from the repair queue, rescanned because a node returned or was confirmed and their repair may have
-    /// become possible.
+    /// Blocks from the repair queue. They are rescanned when a node returns or its block report is confirmed, because
+    /// their repair may have become possible.
     pub tracked: Vec<BlockId>,
     /// Blocks that are mis-replicated, or that are on a node that went offline.
     pub found: Vec<BlockId>,
@@ -79,7 +80,7 @@ pub struct PassSlice {
     pub node: NodeId,
     /// The blocks to assess.
     pub blocks: Vec<BlockId>,
-    /// Whether this is the last batch of the pass.
+    /// Whether this is the last batch of the scan over the node's blocks.
     pub is_last: bool,
 }
 
@@ -150,7 +151,8 @@ impl Scans {
         }
     }
 
-    /// Returns how many blocks of `node` still needed a copy in the last complete pass, or `None` before the first.
+    /// Returns how many blocks of `node` still needed a copy in its last complete scan. Returns `None` until a scan has
+    /// completed.
     pub fn left_on(&self, node: NodeId) -> Option<u64> {
         self.passes.get(&node)?.left
     }
@@ -221,7 +223,8 @@ impl Scans {
         Ok(slice)
     }
 
-    /// Returns the next batch of the running pass, or else starts the pass that is most overdue.
+    /// Returns the next batch of blocks of a node that is draining or in maintenance. Continues the running scan, or
+    /// else starts the one that is most overdue.
     fn next_of_passes(
         &mut self,
         now: Uptime,

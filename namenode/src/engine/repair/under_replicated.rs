@@ -133,7 +133,7 @@ impl RepairQueue {
         hands
     }
 
-    /// Marks as ready the parked blocks whose retry time has come.
+    /// Marks as ready the deferred blocks whose retry time has come.
     pub fn unpark_due(&mut self, now: Uptime) {
         while let Some((_, block)) = self.parked.first().copied().filter(|(until, _)| *until <= now)
         {
@@ -141,7 +141,7 @@ impl RepairQueue {
         }
     }
 
-    /// Marks the block as ready if it is parked.
+    /// Marks the block as ready if it is waiting for its retry time.
     pub fn unpark(&mut self, block: BlockId) {
         if self.is_parked(block) {
             self.wake(block);
@@ -276,8 +276,8 @@ impl RepairQueue {
         self.blocks.insert(block, Tracked { health, place, failures });
     }
 
-    /// Evicts the least urgent block that is ready or only waits for a removal, if a block with this `health` is more
-    /// urgent. Returns whether a block was evicted.
+    /// Makes space for a block with this `health` by evicting a less urgent one. The victim is the least urgent block
+    /// that is ready or only waits for a replica removal. Returns whether a block was evicted.
     fn make_room(&mut self, health: Health) -> bool {
         self.overflowed = true;
         let (first, last) = removal_key_range();

@@ -95,8 +95,8 @@ fn copy_tree(from: &Path, to: &Path) {
     }
 }
 
-/// Runs `step` on copies of `template`, with a power failure at each disk write and after the last, and then runs
-/// `check`.
+/// Runs `step` repeatedly, each time on a fresh copy of the directory `template`, and calls `check` after each run.
+/// Each run loses power at a different disk write, or after the last write.
 async fn crash_everywhere(
     template: &Path,
     step: impl Fn(Arc<dyn Disk>, &Path) -> Result<(), StartError>,

@@ -1,4 +1,4 @@
-//! Membership changes and handovers, as the leader carries them out.
+//! The leader's handling of membership changes and leadership handovers.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -16,14 +16,15 @@ use crate::member::{MembershipChange, Reply};
 /// A member that lacks at most this many entries is caught up.
 pub(super) const CAUGHT_UP_ENTRIES: u64 = 4096;
 const CHANGES_WAITING_MAX: usize = 16;
-/// A leader whose disk makes no progress for this long hands over.
+/// If the leader's disk makes no progress for this long, it hands the leadership to another member.
 const DISK_STALL: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 pub(super) struct Requests {
     changes: VecDeque<PendingRequest>,
     handover: Option<Handover>,
-    /// The last durable entry, and the time since which later entries have waited for the disk.
+    /// While the leader's disk lags behind the commit index: the index of the last durable entry, and the time since
+    /// which it has not advanced.
     stalled: Option<(u64, Uptime)>,
 }
 
@@ -46,7 +47,7 @@ const fn not_leader() -> FsError {
 }
 
 impl Requests {
-    /// Whether a handover is in progress. New changes wait meanwhile, so that the successor can catch up.
+    /// Whether a leadership handover is in progress. New changes wait meanwhile, so that the next leader can catch up.
     pub(super) const fn is_handing_over(&self) -> bool {
         self.handover.is_some()
     }
@@ -201,7 +202,7 @@ impl Runner {
         }
     }
 
-    /// Hands over if this member's disk has stalled while the others still commit.
+    /// Hands the leadership to another member if this member's disk has stalled while the others still commit entries.
     fn watch_disk(&mut self) {
         let persisted = self.consensus.persisted();
         let is_behind = persisted < self.consensus.committed();
@@ -227,7 +228,8 @@ impl Runner {
                 *id,
             ),
         };
-        // A response that was already in flight does not prove that its sender is still running.
+        // Count a member as live only if it responded at least one heartbeat interval after the request. An earlier
+        // response may have been in flight from a member that has since stopped.
         let since = request.since + self.election_timeout() * HEARTBEAT_TICKS / ELECTION_TICKS;
         let is_live = |id| id == self.id || self.peers.has_responded_since(id, since);
         let result = match next {
@@ -240,7 +242,8 @@ impl Runner {
             }
             Ok(Some(_)) if leaving == self.id => match self.choose_successor(None) {
                 Ok(_) if self.now < request.since + 4 * self.election_timeout() => {
-                    // A leader cannot remove itself. It hands over, which redirects the caller to the new leader.
+                    // A leader cannot remove itself. It hands over the leadership first, and the caller is then
+                    // redirected to the new leader.
                     self.request_handover(None, None);
                     return Some(request);
                 }

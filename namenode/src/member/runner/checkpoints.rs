@@ -1,7 +1,8 @@
 //! A member's checkpoints, and the removal of old log segments. A separate thread does the disk work.
 //!
-//! A leader's frozen overlay can contain uncommitted entries. It is written only when they are committed and durable on
-//! this member, and is discarded if the leadership ends first.
+//! A checkpoint first freezes the changes that are in memory. On the leader, these can include uncommitted entries. The
+//! checkpoint is therefore written only once all of them are committed and durable on this member, and is discarded if
+//! the leadership ends first.
 
 use std::sync::atomic::Ordering;
 
@@ -31,7 +32,7 @@ enum Job {
 pub(super) struct Checkpoints {
     policy: CheckpointPolicy,
     frozen_at: Uptime,
-    /// A frozen overlay that waits for its entries to be committed and durable.
+    /// A checkpoint whose changes are frozen, but that is not written until its log entries are committed and durable.
     held: Option<FlushJob>,
     jobs: mpsc::Sender<Job>,
 }
@@ -96,12 +97,14 @@ impl Runner {
         self.checkpoints.policy.decide(self.parts.store.read().load(), age)
     }
 
-    /// Whether the overlay is full, so that no entry may be applied until the running checkpoint ends.
+    /// Whether the uncheckpointed changes in memory have reached their limit. No entry may then be applied until the
+    /// running checkpoint ends.
     pub(super) fn is_store_full(&self) -> bool {
         self.checkpoint_step() == CheckpointStep::HoldCommits
     }
 
-    /// The last entry that a checkpoint may contain.
+    /// The last entry that a checkpoint may contain, which is the last one that is both committed and durable on this
+    /// member.
     fn settled(&self) -> JournalIndex {
         let is_unchecked = is_planted(Bug::CheckpointUncommitted);
         let committed = if is_unchecked { u64::MAX } else { self.consensus.committed() };
@@ -125,7 +128,7 @@ impl Runner {
             if let Some(record) =
                 self.consensus.log_mut().compact(checkpoint, needed, segments as usize)
             {
-                _ = self.checkpoints.jobs.try_send(Job::RemoveBefore(record)); // The thread reports any failure.
+                _ = self.checkpoints.jobs.try_send(Job::RemoveBefore(record)); // The worker reports failures.
             }
         }
     }
@@ -136,7 +139,7 @@ impl Runner {
             let index = job.applied_index().0;
             let term = || self.consensus.log().index().term(index).unwrap_or(0);
             probe::emit(|| Event::Checkpointed { member: self.id, index, term: term() });
-            _ = self.checkpoints.jobs.try_send(Job::Flush(job)); // Fails only if the thread has.
+            _ = self.checkpoints.jobs.try_send(Job::Flush(job)); // Fails only if the worker has failed.
         }
     }
 

@@ -32,7 +32,7 @@ const LINK_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 /// A member that runs until its tasks are stopped, or it ends by itself.
 pub(in crate::member) struct Running {
     pub(in crate::member) member: Arc<Member>,
-    /// The driver of the current term while this member leads, and `None` otherwise.
+    /// The handle for submitting metadata operations while this member is the leader, and `None` otherwise.
     pub(in crate::member) leading: watch::Receiver<Option<Driver>>,
     pub(in crate::member) ended: oneshot::Receiver<Result<Ending, StartError>>,
 }

@@ -1,4 +1,5 @@
-//! Keeps the store in step with the log: ahead of the commit index while this member serves, behind it otherwise.
+//! Applies Raft log entries to the metadata store. The leader applies entries before they are committed, and other
+//! members apply them afterwards.
 
 use doldam_proto::id::JournalIndex;
 use doldam_proto::wire::Membership;
@@ -20,7 +21,7 @@ impl Runner {
         self.parts.store.read().applied_index().0
     }
 
-    /// Starts to serve once this term's first entry is committed and applied.
+    /// Starts serving as the leader, once the first entry of this member's term is committed and applied.
     pub(super) fn begin_term(&mut self) {
         let last = self.consensus.last_index();
         if self.term.is_some()
@@ -39,8 +40,8 @@ impl Runner {
 
     /// Stops serving as the leader if the leadership is lost or `is_forced` is set, and discards uncommitted changes.
     ///
-    /// Call it after any Raft input and before using the commit index, which may already cover another leader's
-    /// entries.
+    /// Call this after passing any input to Raft and before using the commit index. Once the leadership is lost, the
+    /// commit index may cover another leader's entries instead of this member's changes.
     pub(super) fn end_term_if(&mut self, is_forced: bool) {
         let is_over = |(_, number): &mut (Term, u64)| {
             is_forced || !self.consensus.is_leader() || self.consensus.term() != *number
@@ -104,7 +105,8 @@ impl Runner {
         Ok(is_open && term.has_batch())
     }
 
-    /// Applies and appends a membership. Raft starts to use it when it is committed.
+    /// Applies a membership change to the store and appends it to the log. Raft uses the new membership only once it is
+    /// committed.
     pub(super) fn propose_membership(&mut self, next: &Membership) {
         let Some((term, number)) = &mut self.term else {
             unreachable!("only a leader changes the membership")

@@ -1,4 +1,4 @@
-//! Publishes a member's status and its view of the group to peers, clients and monitoring.
+//! Publishes a member's status, and the group's members and leader as it sees them, to peers, clients and monitoring.
 
 use doldam_proto::wire::{self, GroupView, MemberRecord, MemberRole};
 use tracing::{info, warn};
@@ -37,7 +37,8 @@ impl Runner {
         });
     }
 
-    /// Publishes the view of the group if the leader or the membership has changed, or if `is_due` is set.
+    /// Publishes the group's current members and leader. Does nothing if the term, leader and membership are unchanged,
+    /// unless `is_due` is set.
     pub(super) fn publish(&mut self, is_due: bool) {
         let membership = self.consensus.membership();
         let (term, leader) = (self.consensus.term(), self.consensus.leader());
@@ -99,7 +100,8 @@ impl Runner {
                 ..known
             };
         };
-        // Statuses are only periodic, so a follower measures a peer's lag against the leader's last status.
+        // A follower learns its peers' progress only from periodic status messages. So it measures their lag against
+        // the leader's last status, which is about as old, instead of the current commit index.
         let (reference, stored) = if self.consensus.is_leader() {
             (committed, self.consensus.matched(id))
         } else {

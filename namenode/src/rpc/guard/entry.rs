@@ -91,8 +91,10 @@ impl Entry {
         })
     }
 
-    /// Audits a refused call and returns its status. Only a confirmed leader refuses a call because of stored metadata.
-    /// Other namenodes redirect the caller to the leader, unless any member can handle the call.
+    /// Audits a refused call and returns its error status.
+    ///
+    /// A refusal that depends on stored metadata stands only if a quorum confirms that this namenode is the leader, or
+    /// if any group member may handle the call. Otherwise the caller is redirected to the leader.
     async fn refused(&self, head: &Parts, refusal: Refusal) -> Status {
         let is_for_any_member =
             matches!(method_of(&head.uri).1, "Members" | "Watch" | "Exchange" | "Snapshot");

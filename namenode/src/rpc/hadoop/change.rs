@@ -203,8 +203,8 @@ impl Invocation<'_> {
         if request.storage_type.is_some() {
             return Err(Refusal::unsupported(&request.path, "quotas by storage type"));
         }
-        // `own` is the amount that HDFS counts for the directory itself and Doldam does not. In a `SetPolicyCommand`, 0
-        // clears the quota.
+        // HDFS counts the directory itself towards its quota and Doldam does not, so that amount (`own`) is subtracted.
+        // In a `SetPolicyCommand`, 0 clears the quota.
         let quota = |field, value: u64, own: u64| match value {
             QUOTA_UNCHANGED => Ok(None),
             MINUS_ONE => Ok(Some(0)),

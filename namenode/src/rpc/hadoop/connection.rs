@@ -39,8 +39,8 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a connection stays open after a fatal error, so that the client can read the error.
 const LINGER: Duration = Duration::from_secs(1);
 
-/// Limits on the bytes and the time that an unauthenticated Hadoop client may use on a secured cluster before its first
-/// call is refused.
+/// A secured cluster refuses an unauthenticated Hadoop client at its first call. These two constants limit the bytes
+/// that the client may send and the time that it may take until then.
 const STRANGER_BYTES_MAX: usize = 64 << 10;
 const STRANGER_TIMEOUT: Duration = Duration::from_secs(5);
 

@@ -27,8 +27,8 @@ impl DatanodeHosts {
         self.by_ip.insert(ip.to_canonical(), node);
     }
 
-    /// Returns whether `ip` is in the same /24 or /64 network as a datanode. The network's first host address counts as
-    /// outside, because it is the gateway through which Docker and routers forward external connections.
+    /// Returns whether `ip` is in the same /24 or /64 network as a datanode. The network's first host address (such as
+    /// `x.y.z.1`) counts as outside, because Docker and routers forward external connections from that address.
     fn is_inside(&self, ip: IpAddr) -> bool {
         let (first, gateway, last): (IpAddr, IpAddr, IpAddr) = match ip {
             IpAddr::V4(ip) => {

@@ -158,7 +158,8 @@ impl Invocation<'_> {
         let (write, _) = self.write_of(&request.client, request.block.id).await?;
         let change =
             HadoopChange::RenewGeneration(block_command(write.inode, Some(&request.block)));
-        // Use the retry cache: a delayed duplicate of this call must not fence the pipeline that its retry has set up.
+        // Use the retry cache. Otherwise a delayed duplicate of this call would issue another generation stamp, and so
+        // fence the pipeline that the client has set up in the meantime.
         let Some(outcome::Kind::Allocate(block)) =
             self.propose_once(Some(write.client), change).await?.kind
         else {

@@ -95,8 +95,9 @@ impl Context {
             holders: Vec::new(),
             targets: request.node_ids,
         };
-        // A retry must get the stored outcome of the first attempt. After that attempt, a replacement datanode is
-        // listed in the pipeline although it does not have the data yet.
+        // Derive a request id from the command, so that a retry gets the first attempt's stored outcome. Running the
+        // command again would be wrong: the pipeline then already lists a replacement datanode that does not have the
+        // data yet.
         let client = client_id("resume:", &prost::Message::encode_to_vec(&command));
         let once = RequestId { client_id: client.to_bytes(), sequence: 1, answered_below: 0 };
         let outcome = self.propose_hadoop(

@@ -57,7 +57,8 @@ impl Invocation<'_> {
             if request.flags & LAZY_PERSIST == 0 { Durability::All } else { Durability::Memory };
         let equivalent = doldam::CreateRequest {
             replication: request.replication,
-            // The Java client and hdfs-native use the block size in the response, so it can be rounded.
+            // The requested block size can safely be rounded, because the Java client and hdfs-native use the size in
+            // the response.
             block_bytes: match request.block_size {
                 0 => 0,
                 asked => asked.clamp(BLOCK_BYTES_MIN, BLOCK_BYTES_MAX).next_power_of_two(),
@@ -210,8 +211,8 @@ impl Invocation<'_> {
         Ok(write)
     }
 
-    /// Waits until the acknowledged bytes of the last block are visible to readers. The datanode has already flushed
-    /// them, unless they end on a packet boundary and another client thread kept writing.
+    /// Waits until the acknowledged bytes of the last block are visible to readers. Usually the datanode has already
+    /// made them visible. The exception is when they end on a packet boundary and another client thread kept writing.
     pub(super) async fn fsync(&self, request: wire::FsyncRequest) -> Reply<wire::Empty> {
         let inode = self.inode_of(request.file_id(), &request.path).await?;
         let wanted = u64::try_from(request.last_block_length()).unwrap_or(0);

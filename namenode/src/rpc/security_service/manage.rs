@@ -59,7 +59,8 @@ impl Context {
         request: wire::ManageRequest,
     ) -> Result<wire::ManageResponse, FsError> {
         let ((asked, _), security) = (request_of(caller, request.request)?, &self.gate.security);
-        // A retry must not wait for the servers again, or fail because the first attempt already revoked the server.
+        // Skip the change if this request was already applied. A retry must not wait for server reports again, or fail
+        // because the first attempt already revoked a server.
         let record = if self.driver.read(|tables| Ok(was_applied(tables, &asked.request)?)).await? {
             security.record(&self.driver).await?
         } else {

@@ -294,7 +294,7 @@ async fn the_readers_rack_comes_next_and_is_that_of_a_datanode_on_its_host_unles
         async move { answer(client.locate(request).await) }
     };
     let first = |located: &wire::LocateResponse| located.blocks[0].replicas[0].node_id;
-    // With a random order, the expected datanode would come first 20 times in only one of 3^20 runs.
+    // Repeat 20 times. If the order were random, the test would pass by chance in only one of 3^20 runs.
     for _ in 0..20 {
         let located = locate("me,h4", "").await.unwrap();
         assert_eq!((first(&located), &*located.client_rack), (ids[0], "/a"));

@@ -239,7 +239,8 @@ impl FakeDatanode {
         self.report_replica_event(replica_event::Kind::Stored, block, generation, LENGTH).await;
     }
 
-    /// Adds a replica of `block` without an incremental block report. Only the fingerprint in later heartbeats changes.
+    /// Adds a replica of `block` without an incremental block report. Only the replica set hash in later heartbeats
+    /// changes.
     pub(super) fn hold(&mut self, block: u64) {
         self.replicas.push(replica(block));
     }

@@ -224,8 +224,8 @@ async fn a_node_in_maintenance_may_be_away_until_its_time_is_over() {
     let is_dead = |report: &wire::ReportResponse| {
         report_of(report, 1).node.as_ref().unwrap().state() == wire::NodeState::Dead
     };
-    // Use steps short enough that no running datanode becomes stale. A copy that finds no target would wait longer than
-    // this test lasts.
+    // Advance the clock in steps short enough that no running datanode becomes stale. Otherwise re-replication could
+    // find no target, and its retry delay is longer than this test.
     let step = Duration::from_secs(2);
     for passed in 1..=29 {
         server.pass(step, &mut [&mut second, &mut third]).await;

@@ -44,8 +44,8 @@ impl Server {
     /// Waits until the namenode has processed all messages from `node`. Client calls are not ordered with those
     /// messages.
     async fn await_processed(&self, node: &mut FakeDatanode) {
-        // The first round may only observe the datanode's previous message. After the second, that message has been
-        // passed to the control loop.
+        // Two heartbeats are needed. The first wait may end as soon as the namenode sees the datanode's previous
+        // message. After the second, that message has also been passed to the control loop.
         for _ in 0..2 {
             self.pass(Duration::from_millis(1), &mut [&mut *node]).await;
         }

@@ -23,7 +23,8 @@ impl Context {
     /// Rejects a pipeline with fewer than `min_replication` datanodes.
     pub(super) fn check_pipeline(&self, path: &str, nodes: usize) -> Result<(), FsError> {
         let min = self.config.min_replication;
-        // An empty pipeline is rejected elsewhere, with an error that says why each datanode was unusable.
+        // An empty pipeline passes this check. It is rejected elsewhere, with an error that says why each datanode was
+        // unusable.
         if nodes == 0 || nodes >= min as usize {
             return Ok(());
         }

@@ -55,9 +55,9 @@ impl Context {
         })
     }
 
-    /// Chooses the length at which the block resumes, and its new pipeline. The block resumes after the bytes that the
-    /// surviving datanodes acknowledged. Failing that, it resumes after the bytes that must be kept (`floor`), on the
-    /// datanodes that have those.
+    /// Chooses the length at which the block resumes, and its new pipeline. Normally it resumes after the bytes that
+    /// the surviving datanodes acknowledged. If there are no survivors or they acknowledged too little, it resumes
+    /// after the bytes that were flushed or that existed before an append, on the datanodes known to have them.
     async fn recover_block_command(
         &self,
         request: &wire::RecoverBlockRequest,

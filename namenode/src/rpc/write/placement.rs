@@ -39,10 +39,10 @@ impl<'a> BlockToPlace<'a> {
 }
 
 impl Context {
-    /// After a namenode restart, waits for the datanodes that this block needs and that are expected to register again
-    /// soon.
+    /// After a namenode restart, waits for datanodes that are expected to register again soon, if this block needs
+    /// them. Returns immediately once the namenode has been up for a few seconds.
     ///
-    /// `wish.replicas` includes `wish.holders`. Returns immediately once the namenode has been up for a few seconds.
+    /// Here, the count `wish.replicas` includes the datanodes that already have the block (`wish.holders`).
     pub(in crate::rpc) async fn await_returning(&self, wish: &BlockToPlace<'_>) {
         let state = &self.cluster_state;
         if state.cluster().returning(state.now()).next().is_none() {
@@ -91,9 +91,9 @@ impl Context {
         }
     }
 
-    /// Chooses datanodes for a block that will be built locally from the block `near`, so only datanodes with a replica
-    /// of `near` qualify. Spreads them over as many racks and hosts as possible, and uses only datanodes in service if
-    /// there are any.
+    /// Chooses datanodes for a block that each of them will build locally from its replica of the block `near`. Only
+    /// datanodes with such a replica qualify, and only those in service if there are any. The choice spans as many
+    /// racks and hosts as possible.
     pub(super) async fn place_near(
         &self,
         path: &str,
@@ -120,8 +120,8 @@ impl Context {
         Ok(usable.into_iter().map(|node| node.0).collect())
     }
 
-    /// Returns `wish.holders`, followed by as many new datanodes as are needed to reach `replication` and are
-    /// available.
+    /// Returns the datanodes that already have the block (`wish.holders`), followed by new ones up to a total of
+    /// `replication`, as far as they are available.
     pub(in crate::rpc) fn extend_pipeline(
         &self,
         replication: u32,

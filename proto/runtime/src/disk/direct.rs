@@ -209,7 +209,7 @@ mod tests {
         assert_eq!(&found[..6], b"\0abcde");
     }
 
-    /// `/proc` refuses `O_DIRECT`.
+    /// Tests the fallback to the page cache on `/proc`, which refuses `O_DIRECT`.
     #[cfg(target_os = "linux")]
     #[test]
     fn a_file_system_without_direct_io_falls_back() {

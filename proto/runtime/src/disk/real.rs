@@ -30,9 +30,9 @@ impl Disk for RealDisk {
             OpenMode::CreateNew => options.write(true).create_new(true),
         };
         let file = options.open(path)?;
-        // Take a shared lock, which keeps `give_back_gradually` from truncating the file. If the file is locked and has
-        // no links, it is being deleted right now. If it still has links, another program holds the lock and the file
-        // is usable. A file system without locks is safe too, because files are then never truncated this way.
+        // Take a shared lock, which keeps `give_back_gradually` from truncating the file while it is open. If the lock
+        // is unavailable and the file has no links, the file is being deleted. If it still has links, another program
+        // holds the lock and the file is usable. On a file system without locks, `give_back_gradually` never truncates.
         let is_locked = matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock));
         if is_locked && file.metadata()?.nlink() == 0 {
             return Err(io::ErrorKind::NotFound.into());
@@ -153,9 +153,9 @@ impl Drop for Locked {
     }
 }
 
-/// Truncates an unlinked file in steps, unless it is open elsewhere. With the `discard` mount option, deleting a file
-/// discards all of its space in one go, and every sync waits until the device is done: about 100 ms for one block, and
-/// seconds for several.
+/// Frees an unlinked file's space by truncating it in steps, unless it is open elsewhere. With the `discard` mount
+/// option, a plain delete discards all of the space in one go, and every sync waits until the device is done. That
+/// takes about 100 ms for one block, and seconds for several.
 fn give_back_gradually(file: &File) {
     let Ok(found) = file.metadata() else { return };
     // Each `RealFile` holds a shared lock, so getting the exclusive lock proves that none has this file open.
@@ -200,7 +200,7 @@ impl DiskFile for RealFile {
 
     #[cfg(target_os = "linux")]
     fn prefetch(&self, offset: u64, bytes: u64) {
-        // The kernel limits each call to about one disk request.
+        // Prefetch in steps, because the kernel limits each call to about one disk request.
         const STEP_BYTES: u64 = 1 << 20;
         for start in (offset..offset + bytes).step_by(STEP_BYTES as usize) {
             let length = std::num::NonZero::new(STEP_BYTES.min(offset + bytes - start));

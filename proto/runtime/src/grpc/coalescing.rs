@@ -31,8 +31,8 @@ pub(super) struct CoalescingStream {
 #[derive(Default)]
 struct YieldWaker {
     had_their_turn: AtomicBool,
-    /// The waker of the connection's task. Other tasks' output also wakes that task, so it checks `had_their_turn` to
-    /// avoid writing too early.
+    /// The waker of the connection's task. That task is also woken whenever another task produces output, so it checks
+    /// `had_their_turn` before it writes.
     connection: Mutex<Option<Waker>>,
 }
 

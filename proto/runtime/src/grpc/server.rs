@@ -220,11 +220,13 @@ async fn serve_connection(
             () = evicted_or_unused(&admitted) => {}
         }
         if !admitted.activity().was_used() {
-            // A graceful shutdown would wait for a handshake that may never come.
+            // Close the connection directly. A graceful shutdown would wait for an HTTP/2 handshake that may never
+            // come.
             debug!(peer = &*peer.0, "closed a connection that sent no request");
             return Ok(());
         }
-        // Requests in transit are still served. The keepalive ends the connection if the peer does not respond.
+        // A graceful shutdown still serves the requests in transit. If the peer does not respond, the keepalive timeout
+        // ends the connection.
         serving.as_mut().graceful_shutdown();
         serving.as_mut().await
     };
@@ -252,7 +254,8 @@ async fn evicted_or_unused(admitted: &Admitted) {
     }
 }
 
-/// A response body that keeps its request in progress, so that a connection with a streaming call is never idle.
+/// A response body that makes its request count as in progress until the body is dropped. A connection with a streaming
+/// call therefore never counts as idle.
 struct GuardedBody {
     body: Body,
     _guard: RequestGuard,

@@ -14,8 +14,8 @@ use tokio::time::Sleep;
 
 const PIECE_BYTES: usize = 64 << 10;
 
-/// The time in which a client must read 64 KiB of a response, or all that is pending if that is less. A response
-/// overrides the default of 30 s by carrying this as an extension.
+/// The time in which a client must read the next 64 KiB of a response, or all pending bytes if there are fewer. The
+/// default is 30 s. To override it, add a `SendTimeout` to the response's extensions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SendTimeout(pub Duration);
 
@@ -33,7 +33,7 @@ pub(super) struct WriteTimeout<S> {
     waiting: Option<Waiting>,
 }
 
-/// The timer, and the number of bytes sent, since a write first blocked.
+/// The state of a blocked write: its timeout, and the number of bytes that the peer has accepted since it blocked.
 struct Waiting {
     until: Pin<Box<Sleep>>,
     taken: usize,

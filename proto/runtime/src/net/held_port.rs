@@ -9,7 +9,8 @@ pub(crate) struct HeldPort(TcpSocket);
 impl HeldPort {
     pub(crate) fn take() -> Self {
         let held = TcpSocket::new_v4().unwrap();
-        // With `SO_REUSEADDR` on both sockets, a server can listen on a port that this non-listening socket has bound.
+        // Set `SO_REUSEADDR`, as the server's socket does. The server can then listen on the port while this socket,
+        // which never listens, keeps it bound.
         held.set_reuseaddr(true).unwrap();
         held.bind(([127, 0, 0, 1], 0).into()).unwrap();
         Self(held)

@@ -82,7 +82,7 @@ pub struct Enrollment {
     plain: Arc<dyn Net>,
     server: ServerDescription,
     configured: Vec<String>,
-    /// Namenode addresses from the last grant, or from [`learn`](Self::learn).
+    /// Namenode addresses from the leader's last response, or from [`learn`](Self::learn).
     learned: Vec<String>,
     /// The namenode that responded last.
     leader: Option<(String, Service)>,
@@ -162,8 +162,8 @@ impl Enrollment {
         SyncRequest { report, address, host_names, renew }
     }
 
-    /// Reports this server's state to the leader, and returns the leader's grant. The caller must store the grant with
-    /// [`Identity::adopt`].
+    /// Reports this server's state to the leader, and returns the leader's grant (certificate and keys). The caller
+    /// must store the grant with [`Identity::adopt`].
     ///
     /// # Errors
     /// Fails if this server is unknown or revoked, or no leader is reached in one round of attempts.
@@ -177,10 +177,11 @@ impl Enrollment {
         self.call(&net, send).await
     }
 
-    /// Runs one refresh for a datanode or a gateway: enrolls if necessary or else syncs, and stores the leader's grant.
+    /// Brings the certificate and keys of a datanode or a gateway up to date, and stores them. Enrolls with `token` if
+    /// the server has no certificate yet, and otherwise syncs with the leader.
     ///
-    /// If the cluster no longer accepts this server's identity, a join token that the server has not used yet replaces
-    /// that identity.
+    /// If the cluster no longer accepts this server's identity, the server enrolls again, provided that it has not used
+    /// `token` before.
     ///
     /// # Errors
     /// Fails in the same cases as [`enroll`](Self::enroll) and [`sync`](Self::sync).
@@ -195,8 +196,8 @@ impl Enrollment {
                     self.identity.replace_key().await?;
                     (self.enroll(token).await?, Some(token))
                 }
-                // After a security reset the namenodes have a new CA, which this server can verify only through the
-                // join token.
+                // The sync may have failed because a security reset gave the namenodes a new CA. This server can verify
+                // that CA only through the join token, so try to enroll again.
                 Err(failure) => (self.enroll(token).await.map_err(|_| failure)?, Some(token)),
             },
             (_, None) => (self.sync(Vec::new()).await?, None),

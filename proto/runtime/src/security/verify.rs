@@ -19,7 +19,8 @@ use rustls::{
 /// The maximum length of a peer's certificate chain.
 const CHAIN_MAX: usize = 6;
 
-/// Prefers AES-128-GCM, the fastest suite on processors with AES instructions.
+/// The cryptography provider for all TLS connections. It prefers AES-128-GCM, the fastest cipher suite on processors
+/// with AES instructions.
 #[expect(
     deprecated,
     reason = "`ring` lacks post-quantum key exchange, but builds with only a C compiler"

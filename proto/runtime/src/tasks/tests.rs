@@ -15,7 +15,7 @@ async fn shutdown_waits_for_work_in_progress() {
     let (finished, mut is_finished) = tokio::sync::oneshot::channel();
     tasks.spawn_critical("scrubber", async move {
         stopping.cancelled().await;
-        tokio::task::yield_now().await; // Stands for finishing the current block after the stop signal.
+        tokio::task::yield_now().await; // Simulates work that ends after the stop signal.
         finished.send(()).map_err(|()| "nobody waited")
     });
     assert_eq!(tasks.shutdown(GRACE).await, Ok(()));

@@ -135,8 +135,8 @@ fn stderr() -> FolderAlias<EscapedLog<LossyWriter<io::Stderr>>> {
     FolderAlias(EscapedLog(LossyWriter::new(io::stderr())))
 }
 
-/// Repeats the `directory` key of a JSON record as `folder`, the name that released versions log. The subscriber writes
-/// one whole record at a time.
+/// A log writer that duplicates the `directory` field of a JSON log record as `folder`, the name that earlier releases
+/// used. Each `write` must be one whole record, which the `tracing` subscriber ensures.
 struct FolderAlias<W>(W);
 
 impl<W: io::Write> io::Write for FolderAlias<W> {
@@ -150,10 +150,10 @@ impl<W: io::Write> io::Write for FolderAlias<W> {
     }
 }
 
-/// Returns `record` with the alias added, or `None` if it is not a JSON record with a `directory`.
+/// Returns the log record with a `folder` field added, or `None` if it is not a JSON record with a `directory` field.
 fn with_folder(record: &[u8]) -> Option<String> {
     let record = str::from_utf8(record).ok().filter(|record| record.starts_with('{'))?;
-    // Quotes inside strings are escaped, so only a key can match.
+    // Quotes inside JSON strings are escaped, so this pattern can match only a key.
     let (before, rest) = record.split_once(",\"directory\":")?;
     let value: serde_json::Value =
         serde_json::Deserializer::from_str(rest).into_iter().next()?.ok()?;

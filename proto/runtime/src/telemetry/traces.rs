@@ -255,8 +255,8 @@ mod tests {
     fn noted(work: impl FnOnce()) -> Traces {
         let (layer, traces) = layer();
         tracing::subscriber::with_default(tracing_subscriber::registry().with(layer), || {
-            // `tracing` caches for all threads whether a callsite is enabled, on its first use. Another test without a
-            // subscriber may have disabled it, so register the callsite and rebuild the cache.
+            // `tracing` decides on first use whether a callsite is enabled, and caches that for all threads. Another
+            // test without a subscriber may have disabled this callsite, so register it and rebuild the cache.
             drop(request_span(&telemetry::TraceId::default(), "without an id"));
             tracing::callsite::rebuild_interest_cache();
             work();

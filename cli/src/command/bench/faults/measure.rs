@@ -25,8 +25,8 @@ pub(super) type Series = (String, &'static str, Vec<f64>);
 
 /// How long small reads and writes continue after a fault is injected.
 const WATCHED_FOR: Duration = Duration::from_secs(12);
-/// A small read that takes longer than this counts as affected by the fault. Writes need no threshold, because their
-/// report shows whether the pipeline failed.
+/// A small read that takes longer than this counts as affected by the fault. Writes need no threshold, because each
+/// write reports whether its pipeline failed.
 const SLOW: Duration = Duration::from_millis(250);
 /// The pause between small operations, so that they measure the fault and not their own load.
 const SMALL_PAUSE: Duration = Duration::from_millis(50);
@@ -193,16 +193,16 @@ impl<'a> Measurements<'a> {
         self.slowed(&client, Transfer::Get, ["/file", "/file"]).await
     }
 
-    /// Measures how much re-replication slows `transfer`. Transfers the `quiet` path on an idle cluster, then the
-    /// `busy` path while a killed datanode's blocks are being re-replicated.
+    /// Measures how much re-replication slows `transfer`. It runs twice: with the path `quiet` on an idle cluster, and
+    /// with the path `busy` while a killed datanode's blocks are being re-replicated.
     async fn slowed(
         &mut self,
         client: &Client,
         transfer: Transfer,
         [quiet, busy]: [&str; 2],
     ) -> Result<(), CommandError> {
-        // The restarted datanode's replicas were excess and may have been deleted. Rewriting the file puts replicas on
-        // all datanodes again.
+        // The previous measurement restarted a datanode, whose replicas may then have been deleted as excess. Rewriting
+        // the file puts replicas on all datanodes again.
         self.put(client, "/file").await?;
         self.cluster.wait_until_idle().await?;
         let quiet = self.transfer(client, transfer, quiet).await?;
@@ -333,9 +333,9 @@ impl<'a> Measurements<'a> {
     /// Measures the baseline for re-replication: copies and syncs the local file several times, and returns the best
     /// throughput in MB/s.
     ///
-    /// A copy can spend most of its time obtaining memory, unless the previous copy was just deleted and freed some.
-    /// The re-replication that is compared with this baseline may have run in either situation, so the faster result is
-    /// used.
+    /// A copy can spend most of its time waiting for the kernel to provide memory. It is faster if the previous copy
+    /// was just deleted, which frees memory. The measured re-replication may have run in either situation, so it is
+    /// compared with the fastest copy.
     async fn baseline_copy_rate(&self) -> Result<f64, CommandError> {
         let (source, target) = (self.folder.join("source"), self.folder.join("bare"));
         let mut best = 0.0_f64;
@@ -351,9 +351,9 @@ impl<'a> Measurements<'a> {
     }
 }
 
-/// Returns whether re-replication has started, given the numbers of under-replicated blocks and running transfers in
-/// successive reports. A short re-replication may finish between two reports, so `lacked` remembers whether blocks were
-/// under-replicated before.
+/// Returns whether re-replication has started, given one cluster report's numbers of under-replicated blocks
+/// (`lacking`) and running transfers (`copies`). A short re-replication may finish between two reports, so `lacked`
+/// remembers whether an earlier report had under-replicated blocks.
 fn has_begun(lacked: &AtomicBool, lacking: u64, copies: u64) -> bool {
     let did_lack = lacked.fetch_or(lacking > 0, Ordering::Relaxed);
     copies > 0 || (did_lack && lacking == 0)

@@ -7,8 +7,8 @@ use crate::command::sync::change::Entry;
 use crate::error::CommandError;
 use crate::transfer::preserve::{PreservedAttributes, portable};
 
-/// Sets the owner and group of `path` as far as the user is permitted to, and updates the status `now`. Returns the
-/// permission error, if any.
+/// Gives `path` the owner and group of `source`, as far as the user is permitted to. `now` is the current status of
+/// `path`, and is updated to match. Returns the permission error, if any.
 pub(super) async fn set_ownership(
     client: &Client,
     path: &FsPath,

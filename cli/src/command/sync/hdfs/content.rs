@@ -23,13 +23,14 @@ use crate::transfer::resume::LeaseWait;
 
 /// The extended attribute of a partial file that holds [`Inode::version`].
 const VERSION_XATTR: &str = "user.doldam.source-version";
-/// A partial file is flushed once per block size, clamped to these limits. Files below the minimum have no partial
-/// file.
+/// The limits of the interval, in bytes, at which a partial file is flushed. Within them, the interval is the block
+/// size. A file that is no longer than the interval is written directly, without a partial file.
 const CHECKPOINT_BYTES_MIN: u64 = 1 << 20;
 const CHECKPOINT_BYTES_MAX: u64 = 128 << 20;
 /// The maximum length of one range read. `hdfs-native` allocates a queue of 100 packets for every block in a range.
 const RANGE_BYTES_MAX: u64 = 1 << 30;
-/// The number of unresponsive datanodes that one read may wait for. `hdfs-native` has no timeout for connecting.
+/// The overall timeout of one read, as a multiple of the timeout for one datanode. It is needed because `hdfs-native`
+/// has no timeout for connecting.
 const TIMEOUTS_PER_READ: u32 = 4;
 
 /// Reads a source file sequentially. `hdfs-native` verifies the CRCs and fails over between replicas.
@@ -56,8 +57,8 @@ impl<'a> Reader<'a> {
         Ok(FileDigest(*hasher.finalize().as_bytes()))
     }
 
-    /// Reads the next bytes. At the end, returns `None` if the file has not changed since it was listed, and fails
-    /// otherwise.
+    /// Reads the next bytes, or returns `None` at the end of the file. Fails at the end if the file has changed since
+    /// it was listed.
     async fn next(&mut self) -> Result<Option<Bytes>, CommandError> {
         while self.offset < self.inode.length {
             let (mut range, start) = match self.range.take() {
@@ -74,8 +75,8 @@ impl<'a> Reader<'a> {
                 Ok(None) => HdfsError::BlocksNotFound(format!("offset {}", self.offset)),
                 Err(elapsed) => HdfsError::IOError(elapsed.into()),
             };
-            // If this range made any progress, reopen the file with fresh block locations and tokens. This is also how
-            // the next range starts.
+            // The range has failed or ended. If it delivered no bytes, give up. Otherwise the loop reopens the file at
+            // the current offset, with fresh block locations and tokens.
             if self.offset == start {
                 return Err(self.explain(error).await);
             }
@@ -91,8 +92,8 @@ impl<'a> Reader<'a> {
             Err(error) => return Err(self.explain(error).await),
         };
         if self.inode.length > CHECKPOINT_BYTES_MIN {
-            // These blocks may be written to a partial file, which must contain data from only one version of the
-            // source.
+            // Check that the reopened file is unchanged. Its data may be written to a partial file, which must not mix
+            // two versions of the source.
             self.source.check_unchanged(self.relative, self.inode).await?;
         }
         if file.file_length() as u64 != self.inode.length {
@@ -135,7 +136,8 @@ pub(super) struct Uploader {
 }
 
 impl Uploader {
-    /// Replaces `target` atomically. Also returns the number of bytes that an earlier run had copied.
+    /// Copies the content from `reader` and replaces `target` atomically. Also returns the number of bytes that an
+    /// earlier run had copied.
     pub(super) async fn upload(
         &self,
         mut reader: Reader<'_>,

@@ -21,7 +21,8 @@ use crate::transfer::preserve::{portable, writable};
 use crate::transfer::resume::LeaseWait;
 use crate::transfer::shortfalls::Shortfalls;
 
-/// Copies files and directories with their attributes. A new copy is private until it has its owner and group.
+/// Copies files and directories from HDFS with their attributes. A new copy has private permissions until its owner and
+/// group are set.
 pub(in crate::command::sync) struct Importer {
     inspector: Rc<Inspector>,
     client: Client,
@@ -62,8 +63,8 @@ impl Importer {
         Ok(HdfsSide::new(Rc::clone(&self.inspector)))
     }
 
-    /// Checks that an included entry can be copied, and reports the metadata that its copy will lack, even if the copy
-    /// is up to date.
+    /// Checks that an entry that passed the filter can be copied. Also reports any of its metadata that cannot be
+    /// preserved, even if the copy is up to date.
     ///
     /// # Errors
     /// Fails if the entry cannot be copied, for example because it is a symbolic link or is open for writing.
@@ -135,7 +136,8 @@ impl Importer {
         }
         let stored = self.uploader.upload(self.reader(source)?, path, advance).await;
         if let (Err(_), Some(old)) = (&stored, read_only) {
-            // The upload's error is the one to report, and the next sync corrects the permissions.
+            // Ignore a failure to restore the permissions: the next sync corrects them, and the upload's error matters
+            // more.
             drop(self.set_permissions(path, old).await);
         }
         let (report, saved_bytes) = stored?;
@@ -171,7 +173,8 @@ impl Importer {
         let before = self.stat(path).await?;
         let mut now = before.clone();
         if source.is_dir() {
-            // `finish_directory` sets the other attributes later, and reports a permission error then.
+            // Set only the owner and group here. `finish_directory` sets the other attributes later, and also reports
+            // if changing the owner was denied.
             set_ownership(&self.client, path, source, &mut now).await?;
         } else {
             if source.modified_ms != target.modified_ms {
@@ -214,8 +217,8 @@ impl Importer {
         self.set_attributes(source, &path, self.stat(&path).await?).await.map(drop)
     }
 
-    /// Copies the owner, group, permissions and modification time of `source` to `path`. Returns the status `now` with
-    /// the new owner and group.
+    /// Copies the owner, group, permissions and modification time of `source` to `path`. `now` is the current status of
+    /// `path`, and is returned with the new owner and group.
     async fn set_attributes(
         &self,
         source: &Entry,

@@ -61,7 +61,8 @@ impl Omissions {
         self.messages.report_failure(&CommandError::request(what, metadata.next_step()), *count);
     }
 
-    /// Prints the totals. Returns a tally of partial success if any metadata was not copied.
+    /// Prints how many entries lack each kind of metadata. If any do, the returned tally makes the command exit with
+    /// the code for partial success.
     pub(in crate::command::sync) fn finish(&self) -> Tally {
         let mut tally = Tally::default();
         for (metadata, count) in self.counts.take() {

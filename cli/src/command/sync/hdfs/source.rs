@@ -112,8 +112,8 @@ impl Source {
         if !self.root.starts_with(target) && !target.starts_with(&self.root) {
             return Ok(());
         }
-        // Compare the root inode ids first. HDFS uses a different one, so it is never sent a request in Doldam's
-        // protocol.
+        // Compare the inode ids of the two root directories first. HDFS uses another root id than Doldam, so this check
+        // keeps the request below, which is in Doldam's protocol, from reaching an HDFS namenode.
         let ours = client.stat("/").await.map_err(CommandError::cluster("stat", "/"))?;
         let theirs = file_info(&self.namenodes, "/").await;
         let theirs = theirs.map_err(|error| failure("read", &self.uri(""), error))?;

@@ -61,7 +61,8 @@ impl Inspector {
             _ => Ok(error),
         };
         if inode.has_acl && inode.obstacle.is_none() {
-            // The group bits are the ACL's mask, which can exceed the rights of the group.
+            // If an entry has an ACL, the group bits of its mode hold the ACL's mask, which may grant more than the
+            // owning group has. Restrict them to the group's own ACL entry.
             let group_bits = match self.source.acl_group_bits(&relative).await {
                 Ok(bits) => bits.unwrap_or(0o7),
                 Err(error) => reachable(error).map(|_| 0)?,
@@ -190,7 +191,7 @@ async fn list_sorted(source: &Source, relative: &str) -> Result<Merge, CommandEr
     loop {
         let page = source.list("list", relative, after.clone()).await?;
         let last = page.entries.last().map(|entry| entry.name.clone());
-        // A directory that has become a file lists itself with an empty name.
+        // If the directory has been replaced by a file, the listing returns that file with an empty name.
         if last.as_ref() == Some(&after) || last.as_ref().is_some_and(Bytes::is_empty) {
             return Err(source.changed(relative));
         }

@@ -84,7 +84,8 @@ fn repair() -> RepairReport {
     }
 }
 
-/// Returns the view after two reports one second apart, between which each datanode received as many MB as its id.
+/// Returns the view after two reports that are one second apart. In that second, the datanode with id N has received N
+/// MB.
 fn look(nodes: &[DatanodeReport]) -> TopRecord {
     look_with(nodes, &ResponseTimes::default())
 }

@@ -66,7 +66,8 @@ fn a_sync_waits_for_stable_storage() {
 fn a_pipeline_that_acknowledges_only_what_it_goes_on_behind_has_confirmed_nothing() {
     let window = Window::new(50);
     noted(&window, 50, false);
-    // The pipeline sends this while one datanode is still copying the earlier bytes from another.
+    // A resumed pipeline acknowledges its starting length even while one datanode is still copying those bytes from
+    // another.
     window.progress(&progress(50, 0)).unwrap();
     assert_eq!((window.is_confirmed(), window.take_reached()), (false, None));
     let synced = Window::new(50);

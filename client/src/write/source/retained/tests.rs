@@ -58,7 +58,7 @@ fn a_group_that_a_flush_cut_comes_again_and_replaces_itself() {
     assert_eq!(next(&block, 0), Some((all[..cut].to_vec(), false, Some(mark(cut)))));
     assert_eq!(next_noted(&block, cut as u64, Some(mark(cut))), None, "there is no more of it");
     let mut position = cut;
-    // As the partial group grows, its piece is replaced rather than duplicated.
+    // As the partial 64 KiB group grows, its retained piece is replaced rather than duplicated.
     for longer in [GROUP + 20, 2 * GROUP - 1, 2 * GROUP + 7] {
         block.push(GROUP_BYTES, all.slice(GROUP..longer), None, Some(FLUSH));
         let expected = (all[GROUP..longer].to_vec(), false, Some(mark(longer)));
@@ -78,7 +78,7 @@ fn a_mark_is_told_where_it_is_and_once() {
     block.then(FLUSH);
     assert_eq!(next(&block, GROUP_BYTES), Some((vec![], false, Some(mark(GROUP)))));
     assert_eq!(next_noted(&block, GROUP_BYTES, Some(mark(GROUP))), None);
-    // A sync at the same length is a new flush point.
+    // A sync at an already flushed length counts as a new flush.
     block.then(Then::Flush { sync: true });
     let sync = Mark { sync: true, ..mark(GROUP) };
     let found = next_noted(&block, GROUP_BYTES, Some(mark(GROUP)));

@@ -6,8 +6,8 @@ use super::*;
 use crate::blocks::write::takeover::Start;
 use crate::testing::{bytes, healthy_disk, open_store, tree_of};
 
-/// The block is repeatedly taken over with a new generation stamp and sometimes finalized, and its old generation is
-/// deleted. A concurrent reader must always find its first bytes.
+/// A writer repeatedly resumes the block with a new generation stamp, sometimes finalizes it, and deletes its old
+/// generation. A concurrent reader must always find the block's first bytes.
 #[test]
 fn a_reader_never_misses_a_block_that_moves() {
     let dir = tempfile::tempdir().unwrap();

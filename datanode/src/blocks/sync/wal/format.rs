@@ -65,9 +65,9 @@ pub(crate) struct Record {
 /// The decoded contents of a log segment.
 #[derive(Debug, Default)]
 pub(crate) struct Segment {
-    /// The highest epoch in the segment, or 0 if there is none.
+    /// The highest epoch (reuse counter) in the segment, or 0 if there is none.
     pub(crate) epoch: u64,
-    /// The records of that epoch, in file order.
+    /// The records with the highest epoch, in file order. Older ones are left over from before the segment was reused.
     pub(crate) records: Vec<Record>,
     /// The number of torn or corrupt records, of any epoch.
     pub(crate) broken: usize,

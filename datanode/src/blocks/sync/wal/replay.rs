@@ -1,10 +1,10 @@
 //! Replays the write-ahead log, as the first step of start-up.
 //!
-//! Every block in the log was acknowledged as durable, but its files may have lost any of their bytes and names. Unless
-//! their name says that they were synced, they are recreated from the log, even if they look correct: after a failed
-//! sync a file reads correctly without being on disk. New files are used, because the old ones may have a hard link
-//! through which an append continues. They are published as unsynced, and the log keeps their records until the
-//! deferred sync has run.
+//! Every block in the log was acknowledged as durable, but a crash may have lost its files or any of their bytes. Files
+//! whose name says that they were synced are kept. All others are recreated from the log, even if they look correct:
+//! after a failed sync a file reads correctly without being on disk. New files are used, because the old ones may have
+//! a hard link through which an append continues. The recreated replicas are marked as unsynced, and the log keeps
+//! their records until the deferred sync has run.
 //!
 //! Replicas in `trash/` stay deleted, and those in `quarantine/` stay corrupt. A replica whose deletion had finished
 //! reappears, and the namenode deletes it again, as after any power failure.

@@ -91,8 +91,8 @@ fn of_several_copies_one_is_told_of_that_has_what_readers_see_or_what_is_on_stab
     let [lost, other] = [[&content[..], &[1]].concat(), bytes(4 * GROUP)];
     assert_eq!(told(7, Some(&lost), Some(start)), (long, key(1), false, true));
     assert_eq!(told(8, Some(&lost), Some(&other)), (short, key(2), false, false));
-    // Whichever copy was reported, the open block has the last command's generation stamp, so older writers are
-    // rejected.
+    // The open block now has the generation stamp of the last recovery command, whichever copy was reported. So older
+    // writers are rejected.
     let late = store.begin_take_over(key(7)).err().unwrap();
     assert!(matches!(late, StoreError::OtherGeneration { found: Generation(8), .. }), "{late}");
     assert!(restarted(fixture).store.begin_take_over(key(7)).is_err());
@@ -242,7 +242,8 @@ fn what_a_failed_sync_left_open_is_made_durable_after_a_start() {
     store.verify(key(2), None).unwrap();
 }
 
-/// The old generation is deleted once the new one is committed, which can happen before the deferred sync.
+/// A durable block that is resumed must stay durable, even if its writer requests no sync. The old generation is
+/// deleted once the new one is committed, which can happen before the deferred sync.
 #[test]
 fn what_was_durable_stays_so_when_it_is_published_without_a_sync() {
     for was_whole in [false, true] {
@@ -313,7 +314,7 @@ fn bytes_survive_a_crash_at_every_step_of_recovering_and_finishing() {
     for was_cut in [false, true] {
         let setup = |store: &Arc<BlockStore>| {
             if was_cut {
-                // The open block continues a longer replica, so truncating it requires a copy.
+                // The open block shares its data file with a longer replica, so truncating it requires a copy.
                 let longer = [&content[..], &[1; 9]].concat();
                 store_block(store, key(1), &longer, true);
                 take_over(store, key(2), &content).unwrap().0.file().sync().unwrap();

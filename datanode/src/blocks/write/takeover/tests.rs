@@ -115,7 +115,8 @@ fn an_append_shares_the_file_of_the_replica_and_neither_changes_the_other() {
     assert!(read(store, key(2), written) == content[..written]);
     drop(partial);
 
-    // After a restart, the replica's data file is longer than the replica. Both it and the open block are intact.
+    // After a restart, the replica's data file is longer than the replica, because the append shares that file. Both
+    // the replica and the open block are intact.
     let fixture = restarted(fixture);
     let store = &fixture.store;
     store.verify(key(1), None).unwrap();

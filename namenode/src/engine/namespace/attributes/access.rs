@@ -130,9 +130,9 @@ fn check_basic(asked: &AccessCheck<'_>, change: &Change) -> Result<(), Namespace
         | Change::CommitBlocks(_)
         | Change::RecoverBlock(_)
         | Change::Abandon(_)
-        // Checked when its paths are resolved.
+        // A Hadoop client's change is checked when its paths are resolved.
         | Change::Hadoop(_)
-        // Checked before it is proposed.
+        // A security change is checked before it is proposed.
         | Change::Security(_)
         // Only the namenode itself proposes these.
         | Change::ExpireLease(_)
@@ -348,8 +348,8 @@ impl AccessCheck<'_> {
         command.sources.iter().try_for_each(|source| self.may_remove(&source.path, false))
     }
 
-    /// Checks a change of attributes. Only the owner may make it, may not change the owner, and may choose only one of
-    /// their own groups.
+    /// Checks a change of attributes. Only the entry's owner may make one. The owner may not give the entry to another
+    /// user, and may set only a group that they belong to.
     fn may_change(&self, command: &SetAttributesCommand) -> Result<(), NamespaceError> {
         let (path, way) = self.follow(&command.path)?;
         let Some(entry) = way.entry else { return Ok(()) };
@@ -367,8 +367,8 @@ impl AccessCheck<'_> {
         Err(entry.refused(self.caller, wanted, path.as_str().to_owned()))
     }
 
-    /// Checks the permission to overwrite again when a write is linked, because another file may have taken its path
-    /// since the create.
+    /// Checks the permission to overwrite again when a new file gets its directory entry, because another file may have
+    /// taken its path since the create.
     fn may_link(&self, inode: InodeId) -> Result<(), NamespaceError> {
         let Some(write) = find_write(self.tables, inode)? else { return Ok(()) };
         if write.pending.visible || !write.pending.overwrite {

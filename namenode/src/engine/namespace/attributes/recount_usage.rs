@@ -1,5 +1,5 @@
-//! Computes directory usage for a state that has none, in batches and before any request is served. After that,
-//! [`usage`](super::usage) maintains it.
+//! Computes directory usage (content summaries) for metadata from a release that did not store it. This runs in
+//! batches, before any request is served. After that, [`usage`](super::usage) maintains it.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;

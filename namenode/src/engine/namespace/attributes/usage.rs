@@ -1,16 +1,17 @@
 //! Maintains each directory's content summary on every command, and enforces quotas.
 //!
-//! Commands change inodes without handling usage. After a command is decided, [`settle`] subtracts each changed inode's
-//! old contribution, adds the new one, and updates each ancestor once. A moved directory carries its own sum. So no
-//! tree is walked, and a new command cannot forget the update.
+//! Command handlers change inodes without tracking usage. After a handler has run, [`settle`] subtracts each changed
+//! inode's old contribution, adds the new one, and updates each ancestor once. A moved directory carries its own sum.
+//! So no tree is walked, and a new command cannot forget the update.
 //!
-//! A name counts when it is reserved, and space when it is committed. A commit that would exceed a quota fails, so
-//! concurrent writers cannot exceed it together, and a small write is not charged for a full block. The namenode's own
-//! changes, and changes that only free space, always succeed.
+//! A file counts towards the name quota once its path is reserved, and a block towards the space quota once it is
+//! committed. A commit that would exceed a quota fails, so concurrent writers cannot exceed it together, and a small
+//! write is not charged for a full block. The namenode's own changes, and changes that only free space, always succeed.
 //!
-//! A directory also records the first snapshot that sees the last change of a name or byte below it. If two of its
-//! states record the same snapshot, nothing below differs and a diff can skip it. The first change after a snapshot is
-//! recorded up to the root, and later ones only where that is still missing.
+//! A directory also records when a name or byte below it last changed, as the id of the first snapshot that includes
+//! that change. If two versions of the directory record the same id, nothing below differs and a snapshot diff can skip
+//! it. The first change after a snapshot writes the id to all ancestors, and later changes only to those that still
+//! lack it.
 //!
 //! Sums are modulo 2⁶⁴: a decrease is added as its complement, and no length from a client can overflow them.
 
@@ -240,7 +241,7 @@ impl UsageDeltas {
         })
     }
 
-    /// Visits a directory and all its ancestors, using their locations after the command.
+    /// Visits a directory and all its ancestors, following the parents that they have after the command.
     fn climb(
         &mut self,
         tables: &dyn Tables,
@@ -257,9 +258,9 @@ impl UsageDeltas {
         Ok(())
     }
 
-    /// Marks a directory and its ancestors after the command as changed since the last snapshot. Stops at a directory
-    /// that is already marked: its ancestors are marked too, because even moving it counts as a change in its new
-    /// parent.
+    /// Marks a directory and its ancestors as changed since the last snapshot, following the parents that they have
+    /// after the command. Stops at a directory that is already marked. Its ancestors are marked too, because even
+    /// moving it counts as a change in its new parent.
     fn note_change(&mut self, tables: &dyn Tables, from: InodeId) -> Result<(), StoreError> {
         let (mut at, next_snapshot) = (from, self.next_snapshot);
         while at.0 != 0 {
@@ -312,8 +313,9 @@ impl QuotaViolation {
 }
 
 impl Account {
-    /// Returns the quota that the command exceeds, if it increases that kind of usage. A write that overwrites a file
-    /// is not charged a name, unless that file is gone by the time that the write is linked.
+    /// Returns the quota that the command exceeds, if the command increases that kind of usage. A write that overwrites
+    /// a file does not count towards the name quota, unless the old file is gone when the new one gets its directory
+    /// entry.
     fn overrun(&self, txn: &Transaction<'_>) -> Option<QuotaViolation> {
         let policy = self.before.policy?;
         let before = self.before.below.unwrap_or_default();

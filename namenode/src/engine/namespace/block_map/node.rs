@@ -1,6 +1,6 @@
 //! Datanode registration. A datanode gets a permanent short id when it first registers. Its admin state (mode) persists
-//! even if it registers with another address or rack. The record of a forgotten datanode is kept, because blocks may
-//! still list it.
+//! even if it registers with another address or rack. The record of a datanode that an administrator removed (forgot)
+//! is kept, because blocks may still list it.
 
 use doldam_proto::FsError;
 use doldam_proto::id::{NodeId, NodeUuid};

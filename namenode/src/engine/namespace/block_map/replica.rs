@@ -32,10 +32,11 @@ struct Found {
     record: BlockRecord,
 }
 
-/// Adds a verified replica to the set. If `replaces_node_id` is not 0, removes the replica on that node.
+/// Adds a verified replica to a block's locations. If `replaces_node_id` is not 0, removes the replica on that node.
 ///
-/// A replica of a deleted block or of an older generation stamp is not an error: it is listed in `dropped`. A replica
-/// of a block that was never allocated is rejected, because it shows that this state is older than the datanode's.
+/// A replica of a deleted block or of an older generation stamp is not an error: it is listed in `dropped`, for
+/// deletion. A replica of a block that was never allocated is rejected, because it shows that the metadata is older
+/// than the datanode's data.
 pub(crate) fn add(
     txn: &mut Transaction<'_>,
     command: &AddReplicaCommand,
@@ -89,7 +90,8 @@ pub(crate) fn add(
     put_if_changed(txn, inode, index, &before, &after)
 }
 
-/// Removes a replica from the set: an excess one, a bad one that was replaced, or one that its datanode no longer has.
+/// Removes a replica from a block's locations: an excess one, a bad one that was replaced, or one that its datanode no
+/// longer has.
 pub(crate) fn remove(
     txn: &mut Transaction<'_>,
     command: RemoveReplicaCommand,

@@ -122,7 +122,7 @@ fn leave(
     Ok(())
 }
 
-/// Adjusts `total` for an item that was counted if `was`, and must be counted if `is`.
+/// Updates the counter `total` for one item. `was` is whether the item counted before, and `is` whether it counts now.
 fn count(total: &mut u64, was: bool, is: bool) -> Result<(), NamespaceError> {
     *total = (*total + u64::from(is))
         .checked_sub(u64::from(was))

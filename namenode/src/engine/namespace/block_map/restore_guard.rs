@@ -1,13 +1,15 @@
 //! Prevents the reuse of block ids after the namenode is restored from an older copy.
 //!
-//! If an id were reused, a replica of the newer state's block would pass for a replica of the new block. So allocation
-//! continues far beyond the highest id that datanodes have reported. Replicas with ids in between are kept, because a
-//! newer copy of the metadata may be found. They become orphans once an administrator discards them.
+//! Datanodes may still hold blocks that were allocated after the copy was taken. If such an id were reused, their
+//! replicas would pass for replicas of the new block. So allocation continues far beyond the highest id that datanodes
+//! have reported. Replicas with ids in between are kept, because a newer copy of the metadata may be found. They become
+//! orphans once an administrator discards them.
 //!
-//! Some values are still issued twice: ids allocated before the first datanode with newer blocks registered, and
-//! generation stamps of blocks appended to in both states. So a replica of such a block is *ambiguous* unless it is
-//! among the block's locations: it may hold other bytes. If such a block is deleted here, the remaining replicas with
-//! its id may belong to the other state and are kept too. See `docs/decisions/0025-an-old-copy-gives-no-id-again.md`.
+//! Some values are still issued twice, once before and once after the restore. These are the ids allocated before the
+//! first datanode with newer blocks registered, and the generation stamps of blocks that are appended to both before
+//! and after the restore. So a replica of such a block is *ambiguous* unless it is among the block's locations: it may
+//! hold other bytes. If such a block is deleted after the restore, the remaining replicas with its id may date from
+//! before the restore and are kept too. See `docs/decisions/0025-an-old-copy-gives-no-id-again.md`.
 
 use doldam_proto::FsError;
 use doldam_proto::fingerprint::ReplicaId;
@@ -24,12 +26,12 @@ use crate::engine::tables::{StoreError, Tables};
 /// newer blocks.
 const ID_GAP: u64 = 1 << 32;
 
-/// The ranges of block ids that a newer state of the namespace may have allocated before a restore.
+/// The ranges of block ids that may have been allocated after the backup from which this namenode was restored.
 #[derive(Debug, Clone, Default)]
 pub struct ReservedIdRanges(SkippedBlocks);
 
 impl ReservedIdRanges {
-    /// Reads the ranges from the state.
+    /// Reads the block id ranges from the metadata.
     ///
     /// # Errors
     /// If the store fails.
@@ -42,7 +44,8 @@ impl ReservedIdRanges {
         self.0.ranges.iter().any(|range| !range.discarded)
     }
 
-    /// Whether the replicas of `block` must be kept: `tables` have no such block, but a newer state may.
+    /// Whether the replicas of `block` must be kept. That is the case if `tables` have no such block, but it may have
+    /// been created after the backup from which they were restored.
     ///
     /// # Errors
     /// If the store fails.
@@ -55,24 +58,28 @@ impl ReservedIdRanges {
         Ok(may_be_newer && block_owners::get(tables, block)?.is_none())
     }
 
-    /// Whether the replica may hold other bytes than the block that has its id and generation stamp in this state.
+    /// Whether the replica's id and generation stamp may have been issued twice because of a restore, so that it may
+    /// hold other bytes than the block in the metadata.
     pub fn is_ambiguous(&self, replica: &ReplicaId) -> bool {
         self.0.ranges.iter().any(|range| replica.block.0 < range.skipped)
     }
 
-    /// Returns the end of the last range. For all lower ids, it is known whether a newer state may have allocated them.
+    /// Returns the end of the last range. For all lower block ids, it is known whether they may have been allocated
+    /// after the restored backup was taken.
     pub fn known_to(&self) -> BlockId {
         BlockId(self.0.ranges.last().map_or(1, |range| range.end))
     }
 }
 
-/// Whether a block without a record in this state may exist in a newer state. If not, its replicas can be deleted.
+/// Whether a block that the metadata lacks may be missing only because of a restore from an older copy. If not, its
+/// replicas can be deleted.
 pub(crate) fn may_be_newer(tables: &dyn Tables, block: BlockId) -> Result<bool, StoreError> {
     let was_given = (1..meta::counters(tables)?.next_block).contains(&block.0);
     Ok(!was_given || ReservedIdRanges::of(tables)?.keeps(tables, block)?)
 }
 
-/// Skips all block ids that a newer state may have allocated. Does nothing if they were already skipped.
+/// Skips all block ids that may have been allocated after the restored backup was taken. Does nothing if they were
+/// already skipped.
 pub(crate) fn skip(
     txn: &mut Transaction<'_>,
     command: SkipBlocksCommand,
@@ -97,7 +104,7 @@ pub(crate) fn skip(
     Ok(Kind::Done(Done {}))
 }
 
-/// Stops protecting the replicas of blocks that this state does not know, so that they are deleted.
+/// Stops protecting the replicas of blocks that the restored metadata does not know, so that they are deleted.
 pub(crate) fn discard(txn: &mut Transaction<'_>) -> Result<Kind, NamespaceError> {
     let known = ReservedIdRanges::of(&txn.set)?;
     if known.keeps_any() {

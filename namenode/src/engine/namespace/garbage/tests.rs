@@ -55,8 +55,8 @@ fn a_slice_does_no_more_than_it_is_allowed_and_says_whether_more_is_left() {
             break;
         }
     }
-    // `/t` and its 3 subdirectories are 3 names and 4 inodes. The remaining file and the 3 writes are a name, a block
-    // and an inode each.
+    // Collecting `/t` and its 3 subdirectories removes 3 names and 4 inodes. The remaining file and the 3 writes each
+    // add a name, a block and an inode.
     assert_eq!(items, 7 + 4 * 3);
 }
 

@@ -1,8 +1,8 @@
 //! Block commands for writes by Hadoop clients.
 //!
-//! A Hadoop client reports only lengths. Hashes come from the first datanode of the pipeline, which flushes and commits
-//! each block before it acknowledges. These commands check the client's lengths against the datanode's. They recognize
-//! retries from the state, without the retry cache.
+//! A Hadoop client reports only lengths. Hashes come from the first datanode of the pipeline, which reports each flush
+//! and commit to the namenode before it acknowledges to the client. These commands check the client's lengths against
+//! the datanode's. They recognize retries from the state, without the retry cache.
 
 use doldam_proto::FsError;
 use doldam_proto::id::{BlockId, Generation, InodeId};
@@ -28,14 +28,14 @@ fn named(
     own_block(txn, write, BlockId(id), Generation(0))
 }
 
-/// Checks the space quota for `bytes` more in advance. If a commit exceeded the quota later, the client would take that
-/// for a datanode failure.
+/// Checks in advance that the space quota allows `bytes` more. If the block's commit exceeded the quota later, the
+/// client would take that for a datanode failure.
 fn reserve(txn: &mut Transaction<'_>, write: &Write, bytes: u64) {
     let space = bytes * u64::from(write.file.replication);
     txn.space_needed = Some((InodeId(write.inode.parent_id), space));
 }
 
-/// Requires space quota for the rest of the block that an append opened.
+/// Checks that the space quota allows filling the partial block that an append reopened.
 pub(super) fn reserve_tail(txn: &mut Transaction<'_>, opened: &Kind) -> Result<(), NamespaceError> {
     txn.space_needed = None;
     if let Kind::Append(opened) = opened
@@ -139,8 +139,8 @@ pub(super) fn renew_generation(
     Ok(Kind::Allocate(AllocateOutcome { block_id: record.block_id, generation, targets }))
 }
 
-/// Registers the pipeline of the current generation stamp. It resumes after the acknowledged or the flushed bytes,
-/// whichever are more.
+/// Records the new pipeline for the block's current generation stamp. The write resumes at the length that the client
+/// reports as acknowledged, or at the flushed length if that is greater.
 pub(super) fn resume(
     txn: &mut Transaction<'_>,
     command: &RecoverBlockCommand,

@@ -149,7 +149,7 @@ fn a_request_that_was_given_up_on_does_nothing_once_a_later_one_was_refused() {
     world.run(first.clone()).unwrap();
     assert!(judge(&world, &command(3, 2, 5000, mkdir("/a", false))).is_err());
     assert!(judge(&world, &late).is_ok(), "its client waits for it");
-    // A request with an invalid `answered_below` does not raise the floor.
+    // A request with an invalid `answered_below` does not make earlier requests stale.
     assert!(judge(&world, &command(3, 9, 5000, mkdir("/c", false))).is_err());
     assert!(judge(&world, &late).is_ok());
     assert!(judge(&world, &command(4, 4, 5000, mkdir("/a", false))).is_err());

@@ -1,8 +1,9 @@
-//! Remembers each client's sequence floor from its rejected requests.
+//! Remembers each client's `answered_below` from its rejected requests. That is the sequence number below which the
+//! client no longer waits for a response.
 //!
-//! A rejection is not journaled, so the state does not learn the floor that the request carried. Keeping it here stops
-//! an abandoned request from taking effect after a later one was rejected. It need not be durable: requests in flight
-//! to this process end with it.
+//! A rejection is not journaled, so the metadata does not learn this number from it. Keeping the number here stops an
+//! abandoned request from taking effect after a later one was rejected. It need not be durable, because requests in
+//! flight to this process are lost when it exits.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -16,7 +17,7 @@ use crate::engine::tables::Changes;
 /// Maximum number of clients tracked. The client that was added first is evicted first.
 const CLIENTS_MAX: usize = 65_536;
 
-/// The sequence floor of each client, as learned from its rejected requests.
+/// For each client, the sequence number below which its requests are stale, as learned from its rejected requests.
 #[derive(Debug, Default)]
 pub struct Watermarks {
     answered_below: BTreeMap<ClientId, u64>,
@@ -25,7 +26,7 @@ pub struct Watermarks {
 
 impl Watermarks {
     /// Returns `applied`, the result of `command`, or a rejection if its client no longer waits for the request. Also
-    /// records the floor that a rejected request carries.
+    /// records the `answered_below` of a rejected request.
     pub fn judge(&mut self, command: &Command, applied: Applied) -> Applied {
         let Some(id) = &command.request else { return applied };
         let Some(client) = ClientId::from_slice(&id.client_id) else { return applied };
@@ -44,7 +45,7 @@ impl Watermarks {
 
     fn note(&mut self, client: ClientId, id: &RequestId) {
         if id.answered_below > id.sequence {
-            return; // The request was rejected because this floor is invalid.
+            return; // The request was rejected because its `answered_below` is invalid.
         }
         if let Some(floor) = self.answered_below.get_mut(&client) {
             *floor = id.answered_below.max(*floor);

@@ -95,8 +95,8 @@ fn use_token(
     Ok(())
 }
 
-/// Records a server's reported details. If a namenode reports the address of another, it has replaced that one, which
-/// is revoked.
+/// Records the details that a server reports about itself. A namenode that reports another namenode's address has
+/// replaced it, so the other namenode is revoked.
 pub(super) fn update(
     txn: &mut Transaction<'_>,
     record: &mut SecurityRecord,

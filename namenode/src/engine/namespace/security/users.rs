@@ -17,7 +17,7 @@ fn find(txn: &Transaction<'_>, name: &str, create: bool) -> Result<UserRecord, N
     check_account(name).map_err(|bad| invalid("user", bad.to_string()))?;
     match security::user(&txn.set, name)? {
         Some(user) => Ok(user),
-        // The trash directory's name replaces slashes, so two such users could share one trash.
+        // Slashes in a user name are replaced to name the user's trash, so two such users could share one trash.
         None if name.contains('/') || matches!(name, "." | "..") => {
             Err(invalid("user", "the name must be usable as a directory name"))
         }

@@ -1,15 +1,16 @@
 //! Saves the old values that snapshots need before a command changes them.
 //!
-//! Creating a snapshot copies nothing. After a command is decided, [`keep`] examines the changed records. If a snapshot
-//! sees a record that has not changed since the newest such snapshot, the old value goes to `History`. A snapshot reads
-//! the oldest value saved since its creation, or else the current one ([`snapshot_view`](super::snapshot_view)).
+//! Creating a snapshot copies nothing. After a command's handler has run, [`keep`] examines the changed records. A
+//! record's old value goes to the `History` table if a snapshot contains the record and this is its first change since
+//! the newest such snapshot. A snapshot reads the oldest value saved since its creation, or else the current one
+//! ([`snapshot_view`](super::snapshot_view)).
 //!
 //! For a block, only its length and hash are saved. Its locations come from the current record: a block only grows, so
-//! a snapshot sees a prefix of it. A truncate inside such a block writes the prefix to a new block (`append`), and
+//! a snapshot contains a prefix of it. A truncate inside such a block writes the prefix to a new block (`append`), and
 //! truncated blocks move to an inode of their own.
 //!
-//! An unlinked inode stays in the tables, and is repaired and scrubbed, while `History` names it. `SnapshotRefs` counts
-//! these references. Only the blocks that a snapshot shows are kept ([`versions`](super::versions)).
+//! An unlinked inode stays in the tables, and is repaired and scrubbed, while `History` refers to it. `SnapshotRefs`
+//! counts these references. Only the blocks that a snapshot contains are kept ([`versions`](super::versions)).
 
 use bytes::Bytes;
 use doldam_proto::FsError;
@@ -30,7 +31,7 @@ use crate::engine::records::{
 };
 use crate::engine::tables::{StoreError, Table, Tables};
 
-/// Saves the old values of the records that the command changed and that snapshots still see.
+/// Saves the old values of the records that the command changed and that snapshots still need.
 pub(crate) fn keep(txn: &mut Transaction<'_>) -> Result<(), NamespaceError> {
     if txn.counters.snapshots == 0 {
         return Ok(()); // No snapshot needs old values.
@@ -65,8 +66,8 @@ fn changed(txn: &Transaction<'_>, table: Table) -> Vec<(Bytes, Option<Bytes>)> {
     changes.map(|(key, change)| (key.clone(), change.value().cloned())).collect()
 }
 
-/// Saves `value` for each directory whose snapshots see it, unless a value was already saved since that directory's
-/// newest snapshot. Returns the number of copies saved.
+/// Saves a record's old `value` once for each directory whose snapshots contain the record. Skips a directory if a
+/// value was already saved since its newest snapshot. Returns the number of copies saved.
 fn store(
     txn: &mut Transaction<'_>,
     table: Table,
@@ -86,7 +87,7 @@ fn store(
     Ok(stored)
 }
 
-/// Saves the old record of an inode. If the inode moves, also records which snapshots saw it at its old location.
+/// Saves the old record of an inode. If the inode moves, also records which snapshots contain it at its old location.
 fn keep_inode(
     txn: &mut Transaction<'_>,
     resolver: &mut VisibilityResolver<'_>,
@@ -110,8 +111,8 @@ fn keep_inode(
     Ok(())
 }
 
-/// Saves the old value of a directory entry. A saved entry counts as a reference to its inode; a new entry is saved as
-/// absent.
+/// Saves the old value of a directory entry, which then counts as a reference to its inode. For a newly created entry,
+/// records that it did not exist.
 fn keep_name(
     txn: &mut Transaction<'_>,
     resolver: &mut VisibilityResolver<'_>,
@@ -126,7 +127,7 @@ fn keep_name(
     Ok(())
 }
 
-/// Saves the old value of an extended attribute. A new attribute is saved as absent.
+/// Saves the old value of an extended attribute. For a newly created attribute, records that it did not exist.
 fn keep_xattr(
     txn: &mut Transaction<'_>,
     resolver: &mut VisibilityResolver<'_>,
@@ -198,7 +199,7 @@ fn content(block: &BlockRecord) -> Option<BlockRecord> {
 }
 
 /// Moves a block that was truncated from a file to a separate inode. That inode is garbage collected unless a snapshot
-/// sees one of its blocks.
+/// contains one of its blocks.
 pub(crate) fn detach_block(
     txn: &mut Transaction<'_>,
     write: &Write,
@@ -221,8 +222,8 @@ pub(crate) fn detach_block(
     block_owners::put(&mut txn.set, BlockId(block.block_id), away, position(index));
 }
 
-/// For each block that moved to another inode, adds the block's snapshot references to that inode, which must live as
-/// long as they do. Removes truncated blocks that no snapshot sees.
+/// Handles the blocks that this command moved to another inode. Each block's snapshot references are added to its new
+/// inode, which keeps that inode alive for the snapshots. Truncated blocks that no snapshot contains are removed.
 fn count_moved_blocks(txn: &mut Transaction<'_>) -> Result<(), NamespaceError> {
     for (key, after) in changed(txn, Table::BlockOwners) {
         let Some(before) = txn.set.base().get(Table::BlockOwners, &key)? else { continue };
@@ -242,7 +243,7 @@ fn count_moved_blocks(txn: &mut Transaction<'_>) -> Result<(), NamespaceError> {
     Ok(())
 }
 
-/// Counts the history records that refer to `block` at the given index of its former file.
+/// Counts the values saved for snapshots that refer to `block` at the given index of its former file.
 pub(crate) fn references(
     tables: &dyn Tables,
     (file, index): (InodeId, u32),

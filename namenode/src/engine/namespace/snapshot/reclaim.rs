@@ -1,7 +1,7 @@
-//! Frees what a deleted snapshot held, in batches from the garbage queue.
+//! Frees the old values that were saved for a deleted snapshot, in batches from the garbage queue.
 //!
-//! Values that an older snapshot of the same directory also sees are reassigned to it. The rest are removed. Each
-//! removed name releases a reference to an inode, and an unlinked inode without references becomes garbage.
+//! Values that an older snapshot of the same directory also needs are reassigned to it. The rest are removed. Each
+//! removed directory entry releases a reference to an inode, and an unlinked inode without references becomes garbage.
 
 use doldam_proto::id::InodeId;
 use doldam_proto::wire::{GarbageRecord, HistoryRecord, KeptRecord};
@@ -15,7 +15,8 @@ use crate::engine::records::{
 };
 use crate::engine::tables::{StoreError, Table};
 
-/// Releases up to `left` history records of a deleted snapshot. If `left` is still positive afterwards, none remain.
+/// Releases up to `left` of the old values saved for a deleted snapshot. If `left` is still positive afterwards, none
+/// remain.
 pub(crate) fn release(
     txn: &mut Transaction<'_>,
     entry: &GarbageRecord,
@@ -32,7 +33,7 @@ pub(crate) fn release(
         let sees_it = older != 0 && older >= record.since && {
             let next = history::find(&txn.set, *table, key, root, older)?;
             next.is_none_or(|(id, _)| id > snapshot)
-                // The file may have grown since the older snapshot.
+                // The older snapshot lacks this block if the file has grown since.
                 && (*table != Table::Blocks
                     || shows(&txn.set, (root, older), blocks::parse_key(key)?)?)
         };
@@ -50,7 +51,7 @@ pub(crate) fn release(
     Ok(())
 }
 
-/// Releases the references held by a history record that no snapshot sees any more.
+/// Releases the inode references of a saved value that no snapshot needs any more.
 fn forget(
     txn: &mut Transaction<'_>,
     table: Table,
@@ -91,8 +92,8 @@ fn release_reference(txn: &mut Transaction<'_>, id: InodeId) -> Result<(), Store
     Ok(())
 }
 
-/// Puts an unlinked inode that waits for snapshots back on the garbage queue. After a snapshot is deleted, the inode or
-/// the parts that only that snapshot saw may be collectable.
+/// Puts an unlinked inode that was kept for snapshots back on the garbage queue. After a snapshot is deleted, the inode
+/// or the parts that only that snapshot contained may be collectable.
 fn requeue_if_waiting(txn: &mut Transaction<'_>, id: InodeId, mut kept: KeptRecord) {
     if kept.is_waiting {
         kept.is_waiting = false;

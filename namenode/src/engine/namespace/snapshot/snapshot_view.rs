@@ -41,7 +41,8 @@ impl<'t> SnapshotView<'t> {
         Self { changes_noted, ..Self::new(tables, root, id) }
     }
 
-    /// Whether the directories' change marks cover all changes since the snapshot was created.
+    /// Whether directories have recorded every change below them since this snapshot was created. Only then may a
+    /// snapshot diff skip the directories that recorded none.
     pub(crate) fn changes_are_noted(&self) -> bool {
         self.changes_noted
     }
@@ -55,8 +56,8 @@ impl<'t> SnapshotView<'t> {
         Ok(Some(block.encode_to_vec().into()))
     }
 
-    /// Reads the next batch of history from the key `from`, and returns the saved values that replace current ones in
-    /// this snapshot.
+    /// Reads the next batch of the `History` table from the key `from`, and returns the saved values that replace
+    /// current ones in this snapshot.
     fn kept(&self, table: Table, from: Bound<&[u8]>) -> Result<HistoryBatch, StoreError> {
         let mut found: Vec<(Bytes, HistoryRecord)> = Vec::new();
         let (mut last, mut looked_at, mut end) = (Bytes::new(), 0, None);
@@ -81,7 +82,7 @@ impl<'t> SnapshotView<'t> {
     }
 }
 
-/// The saved values in a contiguous range of keys.
+/// A snapshot's saved old values for a contiguous range of keys.
 struct HistoryBatch {
     entries: Entries,
     /// The last key of the range; `None` if the range extends to the end of the table.
@@ -140,7 +141,8 @@ impl Tables for SnapshotView<'_> {
     }
 }
 
-/// Visits the saved entries up to `key`, and then the current entry unless a saved one replaces it.
+/// Merges saved and current entries during a scan. Visits the saved entries up to `key`, and then the current entry
+/// unless a saved one replaces it.
 fn merged(kept: &mut Entries, key: &[u8], value: &[u8], visit: &mut Visit<'_>) -> ControlFlow<()> {
     while kept.front().is_some_and(|(next, _)| next.as_ref() <= key) {
         let Some((next, then)) = kept.pop_front() else { break };

@@ -1,4 +1,4 @@
-//! Tests that a snapshot's contents never change, and are freed once no snapshot sees them.
+//! Tests that a snapshot's contents never change, and are freed once no snapshot contains them.
 
 use std::cell::Cell;
 use std::ops::Bound;

@@ -1,7 +1,8 @@
 //! Determines which snapshots contain an inode.
 //!
-//! The inode's ancestors decide: each records its newest snapshot, when it moved to its current place, and which
-//! snapshots saw it in earlier places. So creating a snapshot or moving a directory writes nothing below it.
+//! The result is derived from the inode's ancestors. Each records its newest snapshot, when it moved to its current
+//! location, and which snapshots contain it at earlier locations. So creating a snapshot or moving a directory writes
+//! nothing below it.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -13,16 +14,16 @@ use crate::engine::namespace::attributes::usage::CycleGuard;
 use crate::engine::records::{children, history, inodes, names, snapshot_refs, snapshots, totals};
 use crate::engine::tables::{StoreError, Table, Tables};
 
-/// The snapshots of one directory that see an inode: those with ids from `from` to `to`. The newest of them has the id
-/// `to`.
+/// The snapshots of one directory that contain an inode: those with ids from `from` to `to`. The newest of them has the
+/// id `to`.
 pub(crate) type SnapshotRange = SeenBy;
 
-/// Finds the snapshots that see an inode in one state of the tables, and caches the results.
+/// Finds the snapshots that contain an inode in one state of the tables, and caches the results.
 pub(crate) struct VisibilityResolver<'t> {
     tables: &'t dyn Tables,
     directories: BTreeMap<InodeId, Vec<SnapshotRange>>,
-    /// The ancestors read so far, each with the snapshots that saw it at earlier locations. A change updates all its
-    /// ancestors, so the same directories are visited repeatedly.
+    /// The ancestors read so far, each with the snapshots that contain it at earlier locations. A change updates all
+    /// its ancestors, so the same directories are visited repeatedly.
     passed: BTreeMap<InodeId, (TotalsRecord, Vec<SeenBy>)>,
 }
 
@@ -32,7 +33,7 @@ impl<'t> VisibilityResolver<'t> {
         Self { tables, directories: BTreeMap::new(), passed: BTreeMap::new() }
     }
 
-    /// Returns the snapshots that see the entries of a directory, or none if it does not exist.
+    /// Returns the snapshots that contain the entries of a directory, or none if it does not exist.
     pub(crate) fn of_directory(&mut self, id: InodeId) -> Result<Vec<SnapshotRange>, StoreError> {
         if let Some(found) = self.directories.get(&id) {
             return Ok(found.clone());
@@ -63,7 +64,7 @@ impl<'t> VisibilityResolver<'t> {
         Ok(self.passed.get(&id))
     }
 
-    /// Returns the snapshots that see the inode `id`.
+    /// Returns the snapshots that contain the inode `id`.
     pub(crate) fn of_inode(
         &mut self,
         id: InodeId,
@@ -79,7 +80,7 @@ impl<'t> VisibilityResolver<'t> {
             return Ok(found); // The file has no directory entry yet.
         }
         for mut seen_by in self.of_directory(parent)? {
-            // Snapshots from before the entry last changed saw another file under this name, or none.
+            // Snapshots taken before the entry last changed have another file under this name, or none.
             let key = names::NameKey::new(parent, &record.name);
             let root = InodeId(seen_by.root_id);
             let last = history::newest(self.tables, Table::Children, key.as_slice(), root)?;
@@ -92,7 +93,8 @@ impl<'t> VisibilityResolver<'t> {
     }
 }
 
-/// Adds the snapshots that saw an inode before it was moved, if they still exist and are not older than `since`.
+/// Adds to `found` the snapshots that contain an inode at a former location. Skips those that were deleted or have an
+/// id below `since`.
 fn add_moved(
     tables: &dyn Tables,
     seen_by: &[SeenBy],
@@ -109,7 +111,7 @@ fn add_moved(
     Ok(())
 }
 
-/// Merges a range into `found`, which has one range for each directory with snapshots.
+/// Merges a range of snapshot ids into `found`, which has one range for each directory with snapshots.
 fn add(found: &mut Vec<SnapshotRange>, seen_by: SnapshotRange) {
     match found.iter_mut().find(|known| known.root_id == seen_by.root_id) {
         Some(known) => {
@@ -120,7 +122,7 @@ fn add(found: &mut Vec<SnapshotRange>, seen_by: SnapshotRange) {
     }
 }
 
-/// Whether any snapshot sees the existing file `id`.
+/// Whether any snapshot contains the existing file `id`.
 pub(crate) fn is_seen(tables: &dyn Tables, id: InodeId) -> Result<bool, StoreError> {
     let record = inodes::require(tables, id)?;
     Ok(!VisibilityResolver::new(tables).of_inode(id, &record)?.is_empty())

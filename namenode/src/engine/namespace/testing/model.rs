@@ -90,15 +90,15 @@ pub(crate) struct Model {
     pub(crate) files: BTreeMap<u64, File>,
     pub(crate) writes: BTreeMap<u64, Write>,
     pub(crate) blocks: BTreeMap<u64, Block>,
-    /// The age of the trash. `trash` holds the age at which each trash directory was created.
+    /// The trash's clock, in milliseconds. `trash` holds its value at the creation of each trash directory.
     trash_ms: u64,
     trash: BTreeMap<String, u64>,
     /// The name quota and space quota of each directory; 0 means no quota.
     pub(crate) quotas: BTreeMap<u64, (u64, u64)>,
-    /// The directory and the space that the last command is about to write.
+    /// The directory below which the last command is about to write, and the space that it needs.
     pub(crate) space_needed: Option<(u64, u64)>,
     pub(crate) replaces_file: bool,
-    /// The directory in which a file needs a new name, because the file that it was to overwrite is gone.
+    /// The directory whose name quota a new file uses after all, because the file that it was to overwrite is gone.
     pub(crate) overwrite_target_gone: Option<u64>,
     pub(crate) snapshots: BTreeMap<(u64, String), Copy>,
 }
@@ -292,7 +292,7 @@ impl Model {
         self.next_block - 1
     }
 
-    /// Continues block ids at `next_block`, and skips far ahead in inode ids.
+    /// Makes block allocation continue at `next_block`, and skips far ahead in inode ids.
     pub(crate) fn skip_ids(&mut self, next_block: u64) {
         self.next_block = next_block;
         self.next_inode += 1 << 32;

@@ -335,7 +335,7 @@ impl Pair {
         };
         let found = self.world.request(client, change);
         if self.model.is_lost(inode) && found == Err(FsError::LeaseLost { inode }) {
-            // The write was collected or belongs to another client. Nothing else can be checked.
+            // The write was garbage collected or belongs to another client. Nothing else can be checked.
             if view::unfinished_write(&self.world.tables, InodeId(inode)).unwrap().is_none() {
                 self.model.forget_write(inode);
             }

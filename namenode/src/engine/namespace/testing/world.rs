@@ -95,7 +95,8 @@ impl World {
         assert!(violations.is_empty(), "{violations:#?}");
     }
 
-    /// Builds a new request of `client` without running it. It declares all of the client's earlier requests answered.
+    /// Builds a new request of `client` without running it. The request states that the client no longer waits for any
+    /// earlier one.
     pub(crate) fn command(&mut self, client: u8, change: Change) -> Command {
         let sequence = self.sequences.entry(client).or_default();
         *sequence += 1;
@@ -137,7 +138,8 @@ impl World {
         outcome
     }
 
-    /// Updates `on_disk` with the listed and the dropped replicas, and checks that no block still lists a dropped one.
+    /// Updates `on_disk`: adds the replicas that blocks list, and removes those that the outcome deletes. Checks that
+    /// no block still lists a deleted one.
     fn note_replicas(&mut self, outcome: &Outcome) {
         blocks::scan_all(&self.tables, &mut |_, _, block| {
             let nodes = block.replicas.iter().chain(&block.bad_replicas).copied();
@@ -209,7 +211,7 @@ impl World {
         created(self.request(client, create(path)).unwrap())
     }
 
-    /// Writes a whole file of `lengths`, each block on nodes 1 and 2.
+    /// Writes a whole file whose blocks have the given `lengths`, each on nodes 1 and 2.
     pub(crate) fn write_file(&mut self, path: &str, lengths: &[u64]) -> FileStatus {
         self.write_over(path, lengths, false)
     }

@@ -49,7 +49,7 @@ pub(crate) fn rename(
         }
         unlink_target(txn, &record, &to_path, &to, existing)?;
     }
-    record.deleted_ms = 0; // A rename clears the mark that the trash set.
+    record.deleted_ms = 0; // Clear the deletion time, which moving to the trash sets.
     relink(txn, &from, &to, inode, record)?;
     Ok(Kind::Done(Done {}))
 }

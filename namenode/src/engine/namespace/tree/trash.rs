@@ -4,8 +4,8 @@
 //! readers. Deletions in the same second share that directory unless their paths collide, in which case they get
 //! separate ones. The deleted entry is marked, to distinguish it from the ancestors that were created only to hold it.
 //!
-//! Expiry does not use the wall clock, which may jump. The trash has an age that advances while the namenode runs, and
-//! each `WHEN` directory records the age at which it was created.
+//! Expiry does not use the wall clock, which may jump. The trash has its own clock, its *age*, which advances while the
+//! namenode runs. Each `WHEN` directory records the age at which it was created.
 
 use doldam_proto::FsError;
 use doldam_proto::id::{InodeId, ROOT_INODE};
@@ -75,7 +75,7 @@ fn trash_directory_for(
     let (trash, is_first) = make_missing(txn, &home, home.components().take(1), Permissions::ROOT)?;
     let is_strict = txn.caller().is_some_and(|caller| caller.authenticated);
     if is_first && is_strict {
-        // The root's owner must own `/.trash`, because its owner can remove other users' trash.
+        // Give `/.trash` to the owner of the root directory, because whoever owns it can remove other users' trash.
         let owner = inodes::require(&txn.set, ROOT_INODE)?.owner;
         let record = InodeRecord { owner, ..inodes::require(&txn.set, trash)? };
         inodes::put(&mut txn.set, trash, &record);
@@ -141,7 +141,8 @@ pub(crate) fn expire(
             for (name, folder) in entries_after(&txn.set, home, &after, left)? {
                 let record = inodes::require(&txn.set, folder)?;
                 let is_due = |at: u64| age.saturating_sub(at) >= command.keep_ms;
-                // A directory with snapshots was moved here manually, and stays until they are deleted.
+                // A directory with snapshots can only have been moved here manually. It stays until its snapshots are
+                // deleted.
                 if record.trash_ms.is_some_and(is_due) && !has_snapshots(txn, folder)? {
                     txn.touch_directory(home)?;
                     unlink(txn, &Place { parent: home, name: &name }, folder, record)?;

@@ -18,7 +18,8 @@ use crate::engine::records::{
 };
 use crate::engine::tables::{StoreError, Table, Tables};
 
-/// A block's metadata and locations, for either its committed content or the content that readers see.
+/// A block's metadata and locations. Depending on the query, they describe its committed content or the content that
+/// readers see, which differs during a write.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Block {
     /// The block id.
@@ -33,7 +34,7 @@ pub struct Block {
     pub inode: InodeId,
     /// The block's index in the file.
     pub index: u32,
-    /// The block's byte offset in the file, which is an input to every hash.
+    /// The block's byte offset in the file. The block's hashes depend on it.
     pub offset: u64,
     /// Block size of the file.
     pub block_bytes: u64,
@@ -43,8 +44,8 @@ pub struct Block {
     pub good: Vec<NodeId>,
     /// The datanodes whose replica is known to be corrupt or lost.
     pub bad: Vec<NodeId>,
-    /// Whether the file was deleted or replaced and no snapshot sees it. The block then awaits garbage collection, and
-    /// is not worth repairing.
+    /// Whether the file was deleted or replaced and no snapshot contains it. The block then awaits garbage collection,
+    /// and is not worth repairing.
     pub unlinked: bool,
     /// Whether a newer generation of the block is being written or recovered.
     pub being_written: bool,
@@ -214,8 +215,9 @@ pub enum ReplicaVerdict {
     BeingWritten,
     /// The block was deleted, or the replica has an older generation stamp. The replica may be deleted.
     Unowned,
-    /// The block was never allocated or may belong to a newer state, or the replica has a newer generation stamp or
-    /// another length than the metadata. It must never be deleted, because the metadata may be wrong.
+    /// The replica contradicts the metadata: its block was never allocated or may have been lost in a restore from a
+    /// backup, or it has a newer generation stamp or another length. It must never be deleted, because the metadata may
+    /// be wrong.
     Contradiction,
 }
 

@@ -73,7 +73,7 @@ pub fn node_by_uuid(tables: &dyn Tables, uuid: NodeUuid) -> Result<Option<NodeId
     node_uuids::get(tables, uuid)
 }
 
-/// Returns the fingerprint and count of all good replicas listed for `node`, which its block report should match.
+/// Returns the set hash and count of all good replicas listed for `node`, which its block report should match.
 ///
 /// # Errors
 /// If the store fails.
@@ -81,7 +81,7 @@ pub fn replica_sum(tables: &dyn Tables, node: NodeId) -> Result<ReplicaSum, Stor
     fingerprints::get(tables, node, WHOLE_NODE)
 }
 
-/// Returns the fingerprint and replica count of each non-empty block report bucket of `node`, in bucket order.
+/// Returns the set hash and replica count of each non-empty block report bucket of `node`, in bucket order.
 ///
 /// # Errors
 /// If the store fails.

@@ -91,9 +91,9 @@ pub struct WritingBlock {
     pub index: u32,
     /// The datanodes of the current pipeline.
     pub targets: Vec<NodeId>,
-    /// The number of bytes that any later generation of the block must keep.
+    /// The number of leading bytes that the block must keep through any pipeline recovery.
     pub floor: u64,
-    /// The datanodes that have those bytes.
+    /// The datanodes that have the first `floor` bytes.
     pub holders: Vec<NodeId>,
 }
 
@@ -136,9 +136,9 @@ pub struct BlockState {
     pub inode: InodeId,
     /// The block's index in the file.
     pub index: u32,
-    /// The generation that is being written, or else the committed one.
+    /// The generation stamp under which the block is being written, or else the committed one.
     pub generation: Generation,
-    /// Whether no generation is being written.
+    /// Whether the block is committed and is not being written under a newer generation stamp.
     pub is_committed: bool,
 }
 
@@ -166,8 +166,8 @@ pub struct Tail {
     pub block: Option<Block>,
 }
 
-/// Returns the block that an append to `path` continues, at the end of the file or at the truncation offset `cut`. The
-/// block is also `None` if the file is being written.
+/// Returns the partial block that an append to `path` continues: the one at the end of the file, or at the truncation
+/// offset `cut`. There is no such block at a block boundary, or if the file is being written.
 ///
 /// # Errors
 /// `NotFound`, `NotADirectory`, `IsADirectory`, or if the store fails.
@@ -433,7 +433,7 @@ pub fn open_blocks_on(
     Ok(found)
 }
 
-/// Whether `node` has or is receiving data of this block that is not part of its committed generation.
+/// Whether `node` has or is receiving uncommitted data of this block.
 fn is_open_on(block: &BlockRecord, node: u32) -> bool {
     let finished = block.open.as_ref().and_then(|open| open.commit.as_ref());
     in_progress(block).is_some_and(|writing| writing.targets.contains(&node))

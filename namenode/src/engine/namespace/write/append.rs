@@ -24,7 +24,8 @@ use crate::engine::tables::{StoreError, Table, Tables};
 /// Gives the client the lease on a closed file. Readers see the old content until the first flush, and an abort before
 /// then restores it.
 ///
-/// If the append starts inside a block, that block gets an open generation in addition to its committed one.
+/// If the append starts inside a block, that block is written under a new generation stamp and also keeps its committed
+/// state.
 pub(crate) fn append(
     txn: &mut Transaction<'_>,
     command: &AppendCommand,
@@ -38,7 +39,7 @@ pub(crate) fn append(
     let (id, inode) = closed_file(txn, &path, command)?;
     let file = inode.file.clone().unwrap_or_default();
     let length = end_of(&file, command)?;
-    // A block that a snapshot sees is not truncated in place: its prefix is rewritten to a new block.
+    // A block that a snapshot contains is not truncated in place: its prefix is rewritten to a new block.
     let inside = length % file.block_bytes.max(1);
     let is_cut = command.truncate && inside != 0 && length < file.length;
     let again = if is_cut && is_seen(txn, id)? { inside } else { 0 };

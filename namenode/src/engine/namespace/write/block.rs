@@ -25,8 +25,8 @@ use crate::engine::tables::Table;
 /// The generation stamp of every new block. A block that is resent from its start gets a new id instead.
 pub(crate) const FIRST_GENERATION: Generation = Generation(1);
 
-/// Commits the finished blocks, then allocates a block at `index`. The index must be free, or hold the uncommitted
-/// block that the command replaces, whose partial replicas are then deleted.
+/// Commits the finished blocks, then allocates a block at `index`. The index must be free, or hold an uncommitted block
+/// that the command replaces. The partial replicas of a replaced block are deleted.
 pub(crate) fn allocate(
     txn: &mut Transaction<'_>,
     command: &AllocateBlockCommand,
@@ -160,7 +160,8 @@ fn commit_one(
     Ok(index)
 }
 
-/// Handles a commit for a generation that is not being written. Accepts it only if it repeats an earlier commit.
+/// Handles a commit whose generation stamp is not the one being written. Accepts it only if it repeats an earlier
+/// commit.
 fn refuse_unless_same(
     commit: &wire::BlockCommit,
     earlier: Option<VisibleContent<'_>>,

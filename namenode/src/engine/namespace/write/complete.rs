@@ -14,8 +14,8 @@ use crate::engine::namespace::transaction::Transaction;
 use crate::engine::namespace::view::status_of;
 use crate::engine::records::{children, inodes, pending};
 
-/// Commits the last blocks, checks that all blocks add up to exactly `length` bytes, and links the file if it is not
-/// visible yet.
+/// Commits the last blocks, and checks that all blocks add up to exactly `length` bytes. Adds the file's directory
+/// entry if it has none yet.
 ///
 /// Uncommitted blocks allocated beyond the end are removed, and their partial replicas are deleted.
 pub(crate) fn complete(
@@ -71,8 +71,9 @@ pub(crate) fn check_length(write: &Write, length: u64) -> Result<(), FsError> {
     Err(FsError::InvalidArgument { field: "length".to_owned(), why })
 }
 
-/// Returns the file's `cuts`, the number of times that it lost visible bytes, once `length` bytes become visible. Data
-/// appended after a truncate may exceed the old length, so comparing lengths is not enough.
+/// Returns the new value of the file's `cuts` counter once `length` bytes become visible. It counts how often the file
+/// lost visible bytes. Comparing lengths is not enough, because data appended after a truncate may exceed the old
+/// length.
 pub(crate) fn cuts_with(write: &Write, length: u64) -> u32 {
     let (shown, pending) = (write.file.length, &write.pending);
     let is_cut = length < shown || (pending.untouched && pending.least_length < shown);

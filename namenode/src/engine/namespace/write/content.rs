@@ -84,11 +84,11 @@ pub(crate) fn settle(
 enum Step {
     /// Remove the block.
     Remove,
-    /// Discard the open generation, to which nothing was written.
+    /// Undo the reopening of a block to which the append wrote nothing.
     CloseOpen,
     /// Clear the flush record, so that readers see the committed content.
     Unflush,
-    /// Apply the deferred commit.
+    /// Apply the commit that was deferred until this flush or close.
     Promote,
 }
 

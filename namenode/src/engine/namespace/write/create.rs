@@ -33,7 +33,7 @@ use crate::engine::tables::Table;
 /// is aborted instead. A visible file that is being written always needs lease recovery first.
 ///
 /// A `shared` write reserves nothing and does not affect other writes: the last one to complete gets the path. The
-/// conditions `overwrite` and `expected_digest` are checked again when the file is linked.
+/// conditions `overwrite` and `expected_digest` are checked again when the file gets its directory entry.
 pub(crate) fn create(
     txn: &mut Transaction<'_>,
     command: &CreateCommand,
@@ -108,8 +108,8 @@ pub(crate) fn create(
     Ok(Kind::Create(outcome))
 }
 
-/// If the file `name` exists in the same directory, gives the new file its group, and no more group and other
-/// permissions than it has.
+/// Keeps an overwrite from widening access. If the file `name` exists in the same directory, the new file gets its
+/// group. The new file's permissions for group and others are limited to those of the old file.
 fn no_wider_than_replaced(
     txn: &Transaction<'_>,
     record: InodeRecord,

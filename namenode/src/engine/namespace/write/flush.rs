@@ -19,7 +19,7 @@ use crate::engine::namespace::view::status_of;
 use crate::engine::records::{blocks, inodes};
 
 /// Commits finished blocks, records the length of the open block, and makes `length` bytes of the file visible. The
-/// first flush of a new file links it, replacing an existing file if the writer asked to overwrite.
+/// first flush of a new file adds its directory entry, replacing an existing file if the writer asked to overwrite.
 ///
 /// The write stays open. A pending truncate becomes permanent.
 pub(crate) fn flush(

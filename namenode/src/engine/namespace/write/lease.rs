@@ -1,5 +1,5 @@
-//! Checks leases, and ends writes that are not completed: an invisible file is discarded, and a visible file is
-//! recovered.
+//! Checks leases, and ends writes that are not completed. A new file that was never flushed is discarded, and a file
+//! that readers can see gets lease recovery.
 
 use doldam_proto::FsError;
 use doldam_proto::id::{ClientId, InodeId};
@@ -97,7 +97,7 @@ fn end(txn: &mut Transaction<'_>, write: Write) -> Result<(), NamespaceError> {
     abort_write(txn, write.id, write.inode)
 }
 
-/// Discards an invisible file: releases its path and lease, and queues it for garbage collection.
+/// Discards a new file that was never flushed: releases its path and lease, and queues it for garbage collection.
 pub(crate) fn abort_write(
     txn: &mut Transaction<'_>,
     inode: InodeId,
@@ -117,7 +117,7 @@ pub(crate) fn release(
     let what = || damaged(Table::Leases, format!("inode {inode} has a lease but no writer"));
     let write = write.ok_or_else(what)?;
     leases::delete(&mut txn.set, ClientId::from_slice(&write.client_id).ok_or_else(what)?, inode);
-    // A visible file has no reservation; one for the same name would belong to another write.
+    // A visible file has no path reservation. If its name is reserved, that is by another write.
     if !write.visible {
         let key = pending::key(&record.name, write, inode);
         pending::delete(&mut txn.set, InodeId(record.parent_id), &key);

@@ -151,8 +151,8 @@ pub(crate) fn take(
         close(txn, write, found.length, &content)?;
         return Ok(RecoveryOutcome::default());
     };
-    // Freeze the set of nodes that may have the visible bytes. Every attempt must query all of them, so it must not
-    // grow.
+    // Record once which nodes may have the visible bytes. Every recovery attempt must query all of them, so the set
+    // must not grow.
     if write.pending.client_id != NAMENODE.0.as_slice() {
         let nodes = may_have_flushed(&block);
         block.flushed.iter_mut().for_each(|flushed| flushed.nodes.clone_from(&nodes));

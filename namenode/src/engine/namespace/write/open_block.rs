@@ -16,8 +16,8 @@ use crate::engine::namespace::transaction::Transaction;
 use crate::engine::records::damaged;
 use crate::engine::tables::{StoreError, Table};
 
-/// Maximum number of generations of a block that one command drops on one datanode. The datanode reports any older ones
-/// itself.
+/// Maximum number of generation stamps per block and datanode whose partial replicas one command deletes. The datanode
+/// reports any older replicas itself.
 const DROPPED_GENERATIONS_MAX: u64 = 4;
 
 /// The generation stamp and pipeline of a block's current writer.
@@ -27,7 +27,8 @@ pub(crate) struct InProgress<'a> {
     pub(crate) targets: &'a [u32],
 }
 
-/// Returns the generation being written, or `None` if the block is finished, even if its commit is still deferred.
+/// Returns the generation stamp and pipeline of the block's writer. Returns `None` if the block is finished, even if
+/// its commit is deferred until the next flush.
 pub(crate) fn in_progress(block: &BlockRecord) -> Option<InProgress<'_>> {
     match &block.open {
         Some(open) if open.commit.is_none() => {
@@ -59,8 +60,8 @@ pub(crate) fn renew(block: &mut BlockRecord, targets: Vec<u32>) -> u64 {
     generation
 }
 
-/// Returns the number of bytes that any later generation must keep: the flushed length, or else the offset at which the
-/// append started.
+/// Returns the number of leading bytes that the block must keep through any recovery: the flushed length, or else the
+/// offset at which the append started.
 pub(crate) fn floor(block: &BlockRecord) -> u64 {
     match (&block.flushed, &block.open) {
         (Some(flushed), _) => flushed.length,
@@ -69,7 +70,7 @@ pub(crate) fn floor(block: &BlockRecord) -> u64 {
     }
 }
 
-/// Returns the datanodes known to have the bytes below [`floor`].
+/// Returns the datanodes known to have the leading bytes that the block must keep ([`floor`]).
 pub(crate) fn floor_holders(block: &BlockRecord) -> &[u32] {
     match (&block.flushed, block.committed) {
         (Some(flushed), _) => &flushed.nodes,
@@ -149,8 +150,8 @@ impl VisibleContent<'_> {
     }
 }
 
-/// Whether the data that `node` holds under `generation` may still be needed, because it is being written or readers
-/// see it. `generation` must not be the committed one.
+/// Whether the replica that `node` holds under the generation stamp `generation` may still be needed, because it is
+/// being written or readers see it. `generation` must not be the committed stamp.
 pub(crate) fn is_in_use(block: &BlockRecord, node: u32, generation: u64) -> bool {
     let is_flushed = has_flushed(block, node);
     match &block.open {
@@ -160,7 +161,7 @@ pub(crate) fn is_in_use(block: &BlockRecord, node: u32, generation: u64) -> bool
                 && (generation == open.generation || open.targets.contains(&node) || is_flushed)
         }
         None if block.committed => false,
-        // A new pipeline resumes from the data of an older generation.
+        // After a pipeline recovery, the write resumes from replicas with an older generation stamp.
         None => generation == block.generation || block.replicas.contains(&node) || is_flushed,
     }
 }
@@ -171,7 +172,7 @@ pub(crate) fn has_flushed(block: &BlockRecord, node: u32) -> bool {
     parts.any(|part| part.nodes.contains(&node))
 }
 
-/// Drops the partial replicas on `nodes` of the block's uncommitted generations up to `newest`.
+/// Deletes the block's partial replicas on `nodes`, for its uncommitted generation stamps up to `newest`.
 pub(crate) fn drop_written(
     txn: &mut Transaction<'_>,
     block: &BlockRecord,
@@ -221,7 +222,7 @@ pub(crate) fn may_have_flushed(block: &BlockRecord) -> Vec<u32> {
     nodes
 }
 
-/// Drops all committed and partial replicas of a block that is being removed.
+/// Deletes all committed and partial replicas of a block that is being removed.
 pub(crate) fn drop_all(txn: &mut Transaction<'_>, block: &BlockRecord) {
     if block.committed {
         for node in block.replicas.iter().chain(&block.bad_replicas) {
@@ -233,7 +234,8 @@ pub(crate) fn drop_all(txn: &mut Transaction<'_>, block: &BlockRecord) {
     }
 }
 
-/// Discards a block's open generation and drops its partial replicas. Returns the updated record.
+/// Undoes the reopening of a committed block, and deletes the partial replicas written since. Returns the updated
+/// record.
 pub(crate) fn close_open(txn: &mut Transaction<'_>, block: &BlockRecord) -> BlockRecord {
     if block.open.is_some() {
         drop_written(txn, block, newest(block), &writing_nodes(block));
@@ -241,7 +243,8 @@ pub(crate) fn close_open(txn: &mut Transaction<'_>, block: &BlockRecord) -> Bloc
     BlockRecord { open: None, flushed: None, synced: None, ..block.clone() }
 }
 
-/// Returns the block's record with `commit` as its committed state, and drops all other replicas and generations.
+/// Returns the block's record with `commit` as its committed state. Deletes all other replicas, including those with
+/// other generation stamps.
 pub(crate) fn promoted(
     txn: &mut Transaction<'_>,
     before: &BlockRecord,

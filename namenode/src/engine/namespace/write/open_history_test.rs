@@ -103,7 +103,7 @@ enum May {
     Show(InodeId, u64),
     /// The file loses its end, and has this visible length afterwards.
     Lose(InodeId, u64),
-    /// The write of this file, or of any file if `None`, ends, which may lengthen the file.
+    /// A write ends, which may lengthen its file. Holds the file, or `None` if it may be any file.
     Lengthen(Option<InodeId>),
 }
 

@@ -207,7 +207,8 @@ impl Pair {
             }
             (Op::Finish { more }, State::Recovering) => self.finish(*more as usize),
             (Op::Lose { more }, State::Recovering) => self.lose(*more as usize),
-            // Take no snapshot during an unflushed append: a truncate before it would then fail at the close.
+            // Take no snapshot during an unflushed append. If the append began with a truncate, its close would then
+            // fail.
             (Op::Snapshot, _) if self.shown.is_some() && self.behind.is_none() => self.snapshot(),
             (Op::DeleteSnapshot { which }, _) if !self.snapshots.is_empty() => {
                 let name = which.get(&self.snapshots.keys().cloned().collect::<Vec<_>>()).clone();

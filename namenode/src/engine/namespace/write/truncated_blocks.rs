@@ -16,7 +16,8 @@ pub(in crate::engine) fn is_aside(index: u32) -> bool {
     index >= FILE_BLOCKS_MAX
 }
 
-/// Returns a block's position in its file, which for a truncated block differs from its stored `index`.
+/// Returns a block's position in its file. That differs from its stored `index` if a pending truncate has set the block
+/// aside.
 pub(in crate::engine) fn position(index: u32) -> u32 {
     index % FILE_BLOCKS_MAX
 }
@@ -27,7 +28,8 @@ pub(in crate::engine) fn index_for_readers(file: &FileRecord, position: u32) -> 
     if position + aside < file.block_count { position } else { position + FILE_BLOCKS_MAX }
 }
 
-/// Sets aside the blocks from the index `first` on, and returns their number.
+/// Moves the blocks from the index `first` on to indexes above all valid ones, for a pending truncate. Returns their
+/// number.
 pub(crate) fn put_aside(
     txn: &mut Transaction<'_>,
     inode: InodeId,

@@ -29,7 +29,7 @@ use crate::engine::tables::StoreError;
 const SLICE_BLOCKS: usize = 128;
 /// The maximum number of source nodes examined in one poll.
 const SOURCES_PER_POLL: usize = 8;
-/// The delay before the next attempt, after one that started no move.
+/// The delay before the balancer looks for movable blocks again, after a search that started no move.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 /// The longest time until a node's reported usage reflects a finished move.
 const SETTLES_WITHIN: Duration = Duration::from_secs(3);
@@ -43,7 +43,7 @@ pub enum BalanceEnd {
     Reached,
     /// An administrator stopped the balancer.
     Stopped,
-    /// No movable block fits into the remaining imbalance.
+    /// Every movable block is too large for the remaining imbalance, or no target node can take it.
     NothingFits,
 }
 
@@ -82,10 +82,10 @@ pub(crate) struct Balancing {
     moved: Copied,
     /// The scan position in each source node's blocks.
     cursors: BTreeMap<NodeId, Cursor>,
-    /// The source nodes whose blocks were all examined without result since the last move started.
+    /// The source nodes on which a full scan has found no block to move, since the last move started.
     fruitless: BTreeSet<NodeId>,
-    /// Whether other work was in progress during the scan, so that the `fruitless` nodes may have movable blocks after
-    /// all.
+    /// Whether other work was in progress during the scan. If so, the nodes in `fruitless` may have movable blocks
+    /// after all.
     is_inconclusive: bool,
 }
 

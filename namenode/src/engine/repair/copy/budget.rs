@@ -61,8 +61,8 @@ impl Budget {
         self.outgoing.get(&node).map_or(0, |used| used.copies)
     }
 
-    /// Returns how many more small copies fit in the budget for `hand`. For resources that are limited elsewhere,
-    /// returns `copies_max`.
+    /// Returns how many more copies the resource `hand` allows, assuming that they are small. For resources that this
+    /// budget does not track, returns `copies_max`.
     pub fn room(&self, hand: Resource) -> usize {
         let used = match hand {
             Resource::Sends(node) => self.outgoing.get(&node),

@@ -63,8 +63,8 @@ impl Progress {
         sum
     }
 
-    /// Estimates the time to copy `bytes`, at the rate since the first copy of the last minute. Returns `None` if no
-    /// copy completed in that minute.
+    /// Estimates the time to copy `bytes`. The rate is measured from the first copy that completed within the last
+    /// minute. Returns `None` if there was none.
     pub fn estimate(&self, now: Uptime, bytes: u64) -> Option<Duration> {
         let within = |second: u64| second + WINDOW.as_secs() > now.as_secs();
         let first =

@@ -51,7 +51,7 @@ mod tests {
     fn the_next_copy_waits_until_those_before_are_paid_for() {
         let mut pace = RateLimiter::new(1000);
         pace.take(START, 3000);
-        let paid = START + Duration::from_secs(2); // One second of burst was available.
+        let paid = START + Duration::from_secs(2); // The limiter had saved one second of unused rate.
         assert!(!pace.may_start(paid.saturating_sub(Duration::from_nanos(1))));
         assert!(pace.may_start(paid));
     }

@@ -21,8 +21,8 @@ pub fn goal(wanted: usize, draining: &[NodeId], cluster: &Cluster) -> usize {
     }
 }
 
-/// Returns the next draining node whose replica may be removed, given `sure` replicas on live, confirmed nodes that are
-/// not draining. A node's `accept_fewer` applies only to its own replica.
+/// Returns the next draining node whose replica may be removed. `sure` is the number of replicas that block reports
+/// have confirmed on live nodes that are not draining. A node's `accept_fewer` applies only to its own replica.
 pub fn replica_to_leave(assessment: &Assessment, sure: usize, cluster: &Cluster) -> Option<NodeId> {
     let may_leave = |node: &&NodeId| sure >= goal(assessment.wanted, &[**node], cluster).max(1);
     assessment.draining.iter().find(may_leave).copied()

@@ -1,8 +1,8 @@
 //! Pauses repair when many datanodes go offline together. The likely cause is a network failure, which re-replication
 //! would only make worse.
 //!
-//! Only [expected](Node::is_expected) datanodes count, as missing or as present. Those that are decommissioned,
-//! draining, in maintenance, replaced or written off do not.
+//! Only datanodes that are [expected](Node::is_expected) to be online count, as missing or as present. Those that are
+//! decommissioned, draining, in maintenance, replaced or not expected back do not.
 
 use std::time::Duration;
 
@@ -11,9 +11,9 @@ use crate::engine::cluster::{Cluster, Node, Uptime};
 /// The conditions under which a mass outage pauses repair.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PauseLimits {
-    /// The percentage of nodes that the missing nodes must exceed.
+    /// Repair pauses only if more than this percentage of the nodes is missing.
     pub share_percent: usize,
-    /// The minimum number of missing nodes.
+    /// Repair pauses only if at least this many nodes are missing.
     pub nodes_min: usize,
     /// Nodes that are missing for longer than this no longer count, so repair resumes with the remaining nodes.
     pub window: Duration,

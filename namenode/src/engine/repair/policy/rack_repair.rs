@@ -87,7 +87,7 @@ impl TopologyWatch {
             cluster.takers().map(|node| node.identity.location()).collect();
         let racks: BTreeSet<String> = hosts.iter().map(|host| host.rack.to_owned()).collect();
         let by_rack = racks.len() > 1 && (changed_rack || !racks.is_subset(&self.racks));
-        // With one datanode per host, no two replicas can share one.
+        // With one datanode per host, no two replicas can share a host.
         let shares_hosts = nodes_on.values().any(|nodes| *nodes > 1);
         let by_host = hosts.len() > 1 && shares_hosts && (joined_host || !self.had_several_hosts);
         (self.racks, self.had_several_hosts) = (racks, hosts.len() > 1 && shares_hosts);

@@ -172,7 +172,7 @@ impl Deletions {
         true
     }
 
-    /// Gives up on resending a deletion that is no longer safe. It is forgotten only if no earlier command can have
+    /// Stops resending a deletion that is no longer safe. It still counts as in flight if an earlier attempt may have
     /// reached the node.
     pub fn give_up(&mut self, node: NodeId, drop: &Deletion) {
         let key = key(node, drop);
@@ -190,8 +190,8 @@ impl Deletions {
         }
     }
 
-    /// Handles a node's registration. Earlier commands have either reached it by now or never will, and it may run them
-    /// until `until`.
+    /// Handles a node's registration. Earlier deletion commands have either reached the node by now or never will. It
+    /// may run those that did until the time `until`.
     pub fn registered(&mut self, now: Uptime, node: NodeId, until: Uptime) {
         let of_node =
             (node, BlockId(0), Generation(0))..=(node, BlockId(u64::MAX), Generation(u64::MAX));

@@ -61,8 +61,8 @@ pub fn removal(
     }
 }
 
-/// Returns the nodes whose replicas must be confirmed before a good replica is removed, as many as must remain. Returns
-/// `None` if the replica to remove is corrupt or on a dead node.
+/// Returns the nodes that must confirm their replicas before a good replica is removed: one node for each replica that
+/// must remain. Returns `None` if the replica to remove is corrupt or on a dead node.
 pub fn keepers(
     assessment: &Assessment,
     removal: Removal,
@@ -77,8 +77,8 @@ pub fn keepers(
     Some(others.take(enough.max(1)).collect())
 }
 
-/// Returns the number of replicas that are known to exist and will stay: those on live, confirmed nodes that are not
-/// draining.
+/// Returns the number of replicas that are known to exist and will stay: those on live nodes that have a confirmed
+/// block report and are not draining.
 pub fn sure_replicas(assessment: &Assessment, cluster: &Cluster) -> usize {
     sure(assessment, cluster).count()
 }

@@ -40,12 +40,13 @@ pub struct PendingRemoval {
 #[derive(Debug, Default)]
 pub struct PendingRemovals {
     under_way: BTreeMap<BlockId, PendingEntry>,
-    /// The pending removals, each indexed by the first node that has yet to confirm its replica.
+    /// The pending removals, each indexed by the first node that has yet to confirm one of the remaining replicas.
     awaited: BTreeSet<(NodeId, Uptime, BlockId)>,
     look_at: BTreeSet<(Uptime, BlockId)>,
     /// For each node, when its latest block report without missing replicas was requested.
     asked_at: BTreeMap<NodeId, Uptime>,
-    /// The nodes from which a block report is needed, each with the start time of the newest removal that waits for it.
+    /// The nodes from which a block report is needed, each with the start time of the newest removal that waits for
+    /// that report.
     wanted: BTreeMap<NodeId, Uptime>,
     /// The nodes with a new block report, whose waiting removals have not been processed yet.
     newly_confirmed: BTreeSet<NodeId>,
@@ -137,7 +138,8 @@ impl PendingRemovals {
         self.end(block);
     }
 
-    /// Cancels all pending removals, whose confirmations would get stale. Returns whether there were any.
+    /// Cancels all pending removals, because the block reports that they rely on would become outdated. Returns whether
+    /// there were any.
     pub fn clear(&mut self) -> bool {
         let had_any = !self.under_way.is_empty();
         let asked_at = std::mem::take(&mut self.asked_at);

@@ -174,7 +174,7 @@ impl Survival {
 
     fn content(&self, id: FileId, present: Option<&Vec<u8>>, bytes: Bytes) -> Vec<u8> {
         let durable = self.durable_bytes.get(&id).cloned().unwrap_or_default();
-        // Only the synced contents of a removed file can come back.
+        // The file was removed, so the power failure can restore only its synced contents.
         let Some(present) = present else { return durable };
         match bytes {
             Bytes::Kept => present.clone(),

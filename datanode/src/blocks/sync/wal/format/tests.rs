@@ -50,8 +50,8 @@ fn what_an_earlier_epoch_left_behind_does_not_count() {
     let mixed = [&new[..end], &old[end..]].concat();
     let read = read_segment(&mixed);
     assert_eq!((read.epoch, blocks(&read)), (5, vec![1, 2]));
-    // Old records are also ignored if the new header was lost or corrupted, so that only the records show the new
-    // epoch.
+    // Records from before the segment's reuse are ignored even if the new header was lost or corrupted. Only the new
+    // records then show the new epoch.
     for header in [encode_segment_header(4), [9; SECTOR_BYTES]] {
         let read = read_segment(&[&header, &mixed[SECTOR_BYTES..]].concat());
         assert_eq!((read.epoch, blocks(&read)), (5, vec![1, 2]));
@@ -96,7 +96,8 @@ fn a_torn_tail_ends_the_segment() {
     }
 }
 
-/// A block's data contains valid log records, and the header of the enclosing record is corrupt.
+/// A block's data contains bytes that look like valid log records, and the header of the record that holds the block is
+/// corrupt. Those bytes must not be decoded as records.
 #[test]
 fn no_bytes_of_a_block_are_taken_for_a_record() {
     let mut forged = Vec::new();

@@ -41,7 +41,7 @@ impl AccessCheck<'_> {
             return Ok(());
         }
         let (_, way) = self.follow(path)?;
-        // `depth` components of the path exist, and they must include `/.trash/USER`.
+        // The user's trash, `/.trash/USER`, must already exist. `way.depth` counts the path's existing ancestors.
         if way.depth >= 2 || way.entry.as_ref().is_some_and(|entry| entry.is_owned_by(self.caller))
         {
             return Ok(());

@@ -147,7 +147,7 @@ fn who_replaces_a_file_that_came_meanwhile_needs_the_right_to_that_one() {
         Command { caller: Some(ann.clone()), ..world.command(2, Change::Create(begun)) };
     let inode = created(world.run(ann_begins).unwrap()).inode_id;
     world.own(chmod("/", 0o1777)).unwrap();
-    // The reservation blocks other writers of the path, but not a rename onto it.
+    // The open write reserves its path. That blocks other writers of the path, but not a rename onto it.
     write(&mut world, &bob, "/g").unwrap();
     ask(&mut world, &bob, rename("/g", "/f", false)).unwrap();
     let complete = Command { caller: Some(ann), ..world.command(2, complete(inode, 0, vec![])) };

@@ -1,5 +1,5 @@
-//! Tests that totals follow every change, that they are computed for an old state, and that new files inherit the
-//! defaults of the nearest directory.
+//! Tests that content summaries follow every change, that they are computed for metadata from an older release, and
+//! that new files inherit the defaults of the nearest directory.
 
 use doldam_proto::file::{DirectoryPolicy, DirectoryTotals};
 use doldam_proto::wire::command::Change;

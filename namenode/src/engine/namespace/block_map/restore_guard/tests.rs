@@ -1,4 +1,4 @@
-//! Tests of skipping block ids that a newer state allocated before a restore.
+//! Tests that a restored namenode skips the block ids that were allocated after its backup was taken.
 
 use doldam_proto::FsError;
 use doldam_proto::fingerprint::ReplicaId;
@@ -25,7 +25,8 @@ fn next_block(world: &World) -> u64 {
     view::next_block(&world.tables).unwrap().0
 }
 
-/// Returns a restored state that has block 1, and whose newer version allocated the ids up to 9.
+/// Returns a state that was restored from a backup. It has block 1, and the ids up to 9 were allocated after the
+/// backup.
 fn old_copy() -> World {
     let mut world = World::new();
     world.write_file("/f", &[5]);
@@ -85,7 +86,7 @@ fn what_both_states_may_have_given_is_all_that_is_older_than_the_skipped_ids() {
     let mut world = World::new();
     world.write_file("/before", &[5]);
     world.write_file("/since", &[5]);
-    // This run allocated ids from 2, and a datanode registers that already has a block with that id.
+    // Since its start, the namenode has allocated block ids from 2. A datanode registers that already has block 2.
     world.own(skip(2, 2)).unwrap();
     world.own(discard()).unwrap();
     let ids = ReservedIdRanges::of(&world.tables).unwrap();
@@ -105,7 +106,7 @@ fn what_is_left_of_an_id_that_both_states_gave_is_kept_though_the_block_is_gone_
     }
     world.collect_all(9);
     assert_eq!(world.standing(3, write.block_id, 1, 5), ReplicaVerdict::Unowned);
-    // This run began with the second block, and a datanode registers that already has a block with that id.
+    // The block of `/f` is the first since the namenode started. A datanode registers that already has that block id.
     world.own(skip(write.block_id, write.block_id)).unwrap();
     assert_eq!(world.standing(3, write.block_id, 1, 5), ReplicaVerdict::Contradiction);
     assert_eq!(world.standing(3, older.block_id, 1, 5), ReplicaVerdict::Unowned);

@@ -6,8 +6,8 @@ use super::{Answer, Model, Refusable, names};
 use crate::engine::namespace::testing::world::BLOCK;
 
 impl Model {
-    /// Moves the only block of `write`, with `length` bytes, into `target`, where it replaces all blocks from its index
-    /// on. Then deletes `source`.
+    /// Moves the only block of `write`, with `length` bytes, into `target`. It replaces the target's blocks at the same
+    /// and all later indexes. Then deletes `source`.
     pub(crate) fn concat(
         &mut self,
         write: u64,
@@ -22,7 +22,7 @@ impl Model {
         self.writes.remove(&write);
         let inode = self.find(target, &names(target))?;
         if !self.snapshots.is_empty() && self.files[&inode].blocks.len() > index as usize {
-            self.next_inode += 1; // Replaced blocks move to a new inode, as a snapshot may see them.
+            self.next_inode += 1; // Replaced blocks move to a new inode, in case a snapshot has them.
         }
         let file = self.files.entry(inode).and_modify(|file| {
             file.blocks.truncate(index as usize);

@@ -114,8 +114,8 @@ impl Pair {
         self.attributes.note_read(file, self.world.time_ms());
     }
 
-    /// Updates the model's attributes for the commands from number `from` on; `before` is the model before them. If any
-    /// ran, compares the attributes of all current and snapshot inodes.
+    /// Updates the model's attributes for the commands from number `from` on. `before` is the model before those
+    /// commands. If there were any, compares the attributes of all current and snapshot inodes with the model.
     pub(super) fn compare_attributes(&mut self, before: &Model, from: usize) {
         let commands = &self.world.history[from..];
         let (Some(first), Some(last)) = (commands.first(), commands.last()) else { return };

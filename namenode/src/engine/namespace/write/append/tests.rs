@@ -193,7 +193,7 @@ fn replicas_of_the_committed_generation_are_kept_up_while_the_next_is_written() 
     };
     world.own(Change::AddReplica(add.clone())).unwrap();
     assert_eq!(world.shown("/f"), [(1, 500, vec![2, 4])]);
-    // A replica of the new generation that is finished but not committed must not be dropped.
+    // A replica with the new generation stamp that is finished but not committed must not be deleted.
     let early = AddReplicaCommand { generation: 2, length: 600, ..add };
     let outcome = world.own(Change::AddReplica(early)).unwrap();
     assert_eq!(outcome.dropped, []);
