@@ -1,6 +1,7 @@
 //! The subcommands. Each has a file with its arguments, its implementation and its output.
 
 use clap::Subcommand;
+use futures::future::{LocalBoxFuture, ready};
 
 use crate::error::CommandResult;
 use crate::server::LogFormatChoice;
@@ -236,64 +237,69 @@ impl Command {
             session.authenticate()?;
         }
         let home = Box::pin(paths::resolve(session, &mut self)).await?;
-        let result = Box::pin(self.dispatch(session, syntax)).await;
+        let result = self.dispatch(session, syntax).await;
         if let Some(home) = home {
             resolution::warn_if_home_is_missing(session, &home, &result).await;
         }
         result
     }
 
-    async fn dispatch(self, session: &mut Session, syntax: fn() -> clap::Command) -> CommandResult {
+    /// Boxes each command, so that the compiler does not merge them all into one huge function.
+    fn dispatch(
+        self,
+        session: &mut Session,
+        syntax: fn() -> clap::Command,
+    ) -> LocalBoxFuture<'_, CommandResult> {
         match self {
-            Self::Put(args) => put::run(session, args).await,
-            Self::Append(args) => append::run(session, args).await,
-            Self::Get(args) => get::run(session, args).await,
-            Self::Sync(args) => Box::pin(sync::run(session, args)).await,
-            Self::Ls(args) => ls::run(session, args).await,
-            Self::Cat(args) => cat::run(session, args).await,
-            Self::Head(args) => head::run(session, args).await,
-            Self::Tail(args) => tail::run(session, args).await,
-            Self::Text(args) => text::run(session, args).await,
-            Self::Getmerge(args) => getmerge::run(session, args).await,
-            Self::Mkdir(args) => mkdir::run(session, args).await,
-            Self::Rm(args) => rm::run(session, args).await,
-            Self::Rmdir(args) => rmdir::run(session, args).await,
-            Self::Trash(command) => trash::run(session, command).await,
-            Self::Mv(args) => mv::run(session, args).await,
-            Self::Cp(args) => cp::run(session, args).await,
-            Self::Concat(args) => concat::run(session, args).await,
-            Self::Stat(args) => stat::run(session, args).await,
-            Self::Du(args) => du::run(session, args).await,
-            Self::Count(args) => count::run(session, args).await,
-            Self::Quota(command) => quota::run(session, command).await,
-            Self::Defaults(command) => defaults::run(session, command).await,
-            Self::Snapshot(command) => snapshot::run(session, command).await,
-            Self::Df(args) => df::run(session, args).await,
-            Self::Find(args) => find::run(session, args).await,
-            Self::Touch(args) => touch::run(session, args).await,
-            Self::Truncate(args) => truncate::run(session, args).await,
-            Self::Test(args) => test::run(session, args).await,
-            Self::Setrep(args) => setrep::run(session, args).await,
-            Self::Chmod(args) => chmod::run(session, args).await,
-            Self::Chown(args) => chown::run(session, args).await,
-            Self::Chgrp(args) => chgrp::run(session, args).await,
-            Self::Getfattr(args) => getfattr::run(session, args).await,
-            Self::Setfattr(args) => setfattr::run(session, args).await,
-            Self::Checksum(args) => checksum::run(session, args).await,
-            Self::Dfs(args) => Ok(Box::pin(dfs::run(session, args, syntax)).await),
-            Self::Fsck(args) => fsck::run(session, args).await,
-            Self::Explain(args) => explain::run(session, args).await,
-            Self::Whoami(args) => whoami::run(session, args).await,
-            Self::Doctor(args) => doctor::run(session, args).await,
-            Self::Top(args) => top::run(session, args).await,
-            Self::Admin(command) => Box::pin(admin::run(session, command)).await,
-            Self::Local(args) => Box::pin(local::run(session, args)).await,
-            Self::Namenode(args) => Box::pin(namenode::run(session, args)).await,
-            Self::Datanode(args) => datanode::run(session, args).await,
-            Self::Web(args) => web::run(session, args).await,
-            Self::Bench(command) => Box::pin(bench::run(session, command)).await,
-            Self::Completions(args) => completions::run(session, args),
-            Self::Man(args) => man::run(session, args, syntax()),
+            Self::Put(args) => Box::pin(put::run(session, args)),
+            Self::Append(args) => Box::pin(append::run(session, args)),
+            Self::Get(args) => Box::pin(get::run(session, args)),
+            Self::Sync(args) => Box::pin(sync::run(session, args)),
+            Self::Ls(args) => Box::pin(ls::run(session, args)),
+            Self::Cat(args) => Box::pin(cat::run(session, args)),
+            Self::Head(args) => Box::pin(head::run(session, args)),
+            Self::Tail(args) => Box::pin(tail::run(session, args)),
+            Self::Text(args) => Box::pin(text::run(session, args)),
+            Self::Getmerge(args) => Box::pin(getmerge::run(session, args)),
+            Self::Mkdir(args) => Box::pin(mkdir::run(session, args)),
+            Self::Rm(args) => Box::pin(rm::run(session, args)),
+            Self::Rmdir(args) => Box::pin(rmdir::run(session, args)),
+            Self::Trash(command) => Box::pin(trash::run(session, command)),
+            Self::Mv(args) => Box::pin(mv::run(session, args)),
+            Self::Cp(args) => Box::pin(cp::run(session, args)),
+            Self::Concat(args) => Box::pin(concat::run(session, args)),
+            Self::Stat(args) => Box::pin(stat::run(session, args)),
+            Self::Du(args) => Box::pin(du::run(session, args)),
+            Self::Count(args) => Box::pin(count::run(session, args)),
+            Self::Quota(command) => Box::pin(quota::run(session, command)),
+            Self::Defaults(command) => Box::pin(defaults::run(session, command)),
+            Self::Snapshot(command) => Box::pin(snapshot::run(session, command)),
+            Self::Df(args) => Box::pin(df::run(session, args)),
+            Self::Find(args) => Box::pin(find::run(session, args)),
+            Self::Touch(args) => Box::pin(touch::run(session, args)),
+            Self::Truncate(args) => Box::pin(truncate::run(session, args)),
+            Self::Test(args) => Box::pin(test::run(session, args)),
+            Self::Setrep(args) => Box::pin(setrep::run(session, args)),
+            Self::Chmod(args) => Box::pin(chmod::run(session, args)),
+            Self::Chown(args) => Box::pin(chown::run(session, args)),
+            Self::Chgrp(args) => Box::pin(chgrp::run(session, args)),
+            Self::Getfattr(args) => Box::pin(getfattr::run(session, args)),
+            Self::Setfattr(args) => Box::pin(setfattr::run(session, args)),
+            Self::Checksum(args) => Box::pin(checksum::run(session, args)),
+            Self::Dfs(args) => Box::pin(async move { Ok(dfs::run(session, args, syntax).await) }),
+            Self::Fsck(args) => Box::pin(fsck::run(session, args)),
+            Self::Explain(args) => Box::pin(explain::run(session, args)),
+            Self::Whoami(args) => Box::pin(whoami::run(session, args)),
+            Self::Doctor(args) => Box::pin(doctor::run(session, args)),
+            Self::Top(args) => Box::pin(top::run(session, args)),
+            Self::Admin(command) => Box::pin(admin::run(session, command)),
+            Self::Local(args) => Box::pin(local::run(session, args)),
+            Self::Namenode(args) => Box::pin(namenode::run(session, args)),
+            Self::Datanode(args) => Box::pin(datanode::run(session, args)),
+            Self::Web(args) => Box::pin(web::run(session, args)),
+            Self::Bench(command) => Box::pin(bench::run(session, command)),
+            Self::Completions(args) => Box::pin(ready(completions::run(session, args))),
+            Self::Man(args) => Box::pin(ready(man::run(session, args, syntax()))),
         }
     }
 }
