@@ -178,7 +178,7 @@ impl WritePipeline {
             }
             WriteEvent::Ended { length } => self.length = Some(length),
             WriteEvent::FlushWanted { length, sync } => {
-                self.wanted = Some(PendingFlush { length, sync })
+                self.wanted = Some(PendingFlush { length, sync });
             }
             WriteEvent::Allocated { block } => self.allocated(block),
             WriteEvent::Recovered { block, length, holders } => {

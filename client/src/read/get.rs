@@ -127,7 +127,8 @@ pub(crate) fn get_file<'a>(
         if options.preserve {
             part.protect(&file.status)?;
         }
-        // The owner keeps read and write access during the download, so that a later transfer can resume the partial file.
+        // The owner keeps read and write access during the download, so that a later transfer can resume the partial
+        // file.
         part.inherit(replaced.as_ref(), 0o600)?;
         let kept =
             if resume == Resume::Now { kept_blocks(&file, &part).await? } else { BTreeMap::new() };

@@ -21,8 +21,8 @@ use crate::engine::replica::{Replica, ReplicaKey, ReplicaState};
 use crate::engine::startup_plan::Place;
 
 impl BlockStore {
-    /// Verifies a [doubtful](super::deferred::DeferredSyncs::is_doubtful) replica, whose earlier sync may have failed, and
-    /// replaces its files with new copies. The new files are synced, but their directory entries are not.
+    /// Verifies a [doubtful](super::deferred::DeferredSyncs::is_doubtful) replica, whose earlier sync may have failed,
+    /// and replaces its files with new copies. The new files are synced, but their directory entries are not.
     ///
     /// The rewrite requires free space beyond the reserve, because replacing a file that is shared with a clone frees
     /// no space, and after a kill there may be many such files.

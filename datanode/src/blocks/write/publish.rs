@@ -258,7 +258,7 @@ impl PartialReplica {
         }
         match state {
             ReplicaState::Unsynced if is_logged => {
-                self.store.deferred_syncs().push_logged(self.key)
+                self.store.deferred_syncs().push_logged(self.key);
             }
             ReplicaState::Unsynced => self.store.deferred_syncs().push(self.key, false),
             ReplicaState::Final | ReplicaState::Quarantined => {}

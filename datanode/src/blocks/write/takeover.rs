@@ -2,8 +2,8 @@
 //!
 //! 1. [`begin_take_over`](BlockStore::begin_take_over) claims the block with its new generation stamp. From then on,
 //!    older stamps are rejected and their writers are fenced.
-//! 2. [`wait_for_older_writers`](BlockStore::wait_for_older_writers) waits until each of those writers has dropped its [`PartialReplica`],
-//!    without which it cannot write.
+//! 2. [`wait_for_older_writers`](BlockStore::wait_for_older_writers) waits until each of those writers has dropped its
+//!    [`PartialReplica`], without which it cannot write.
 //! 3. [`take_over`](BlockStore::take_over) finds the newest copy that has the requested prefix, checks the prefix
 //!    against the requested hash, truncates the rest, and renames the file to the new generation stamp.
 //!
