@@ -183,7 +183,16 @@ fn built(path: &str, what: &[&str]) -> PathBuf {
     // because they reject the simulator's features.
     let as_for_tests = ["--workspace", "--bin", "doldam", "--examples"];
     let what = if cfg!(debug_assertions) { &as_for_tests[..] } else { what };
-    let status = Command::new(env!("CARGO"))
+    let mut cargo = Command::new(env!("CARGO"));
+    // Cargo sets these variables for the test. Build scripts such as ring's watch them, so passing them on would
+    // rebuild those crates and all that depend on them, and the next Cargo command would do so again.
+    for (name, _) in std::env::vars_os() {
+        let prefixes = ["CARGO_MANIFEST_", "CARGO_PKG_", "OUT_DIR"];
+        if prefixes.iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
+            cargo.env_remove(name);
+        }
+    }
+    let status = cargo
         .args(["build", "--quiet", "--profile", &profile])
         .args(what)
         .arg("--target-dir")
