@@ -29,7 +29,7 @@ fn the_report_tells_within_what_time_everything_was_verified() {
     });
     assert!(verified.iter().all(|node| node["scrub_oldest_secs"].is_u64()));
     let text = cluster.run(&["admin", "report"]).ok();
-    assert!(text.text().contains("verified") && text.text().contains("  in "), "{}", text.text());
+    assert!(text.text().contains("verified") && text.text().contains(" ago"), "{}", text.text());
     assert!(!text.text().contains("not yet"), "{}", text.text());
 }
 

@@ -268,7 +268,7 @@ fn what_was_durable_stays_so_when_it_is_published_without_a_sync() {
     }
 }
 
-/// Crashes at every step of resuming a durable block after its first `there` bytes, syncing it and finalizing it.
+/// Resumes a durable block at the offset `there`, syncs it and finalizes it. Injects a crash at every step.
 fn check_going_on(setup: impl Fn(&Arc<BlockStore>), there: usize) {
     let content = content();
     let whole = [&content[..there], &[5; 100]].concat();
