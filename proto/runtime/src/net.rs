@@ -36,6 +36,11 @@ pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin + 'static {
     /// Splits the stream into halves that can be used concurrently. Implementations should avoid a lock where possible,
     /// as TCP does.
     fn into_halves(self: Box<Self>) -> (BoxReadHalf, BoxWriteHalf);
+
+    /// Returns whether the stream runs in virtual time. Protocols on such a stream must not depend on the real clock.
+    fn is_simulated(&self) -> bool {
+        false
+    }
 }
 
 impl ByteStream for TcpStream {

@@ -37,6 +37,10 @@ impl ByteStream for SimStream {
     fn into_halves(self: Box<Self>) -> (BoxReadHalf, BoxWriteHalf) {
         (Box::new(self.read), Box::new(self.write))
     }
+
+    fn is_simulated(&self) -> bool {
+        true
+    }
 }
 
 #[derive(Debug)]

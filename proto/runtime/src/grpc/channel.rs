@@ -119,13 +119,18 @@ impl Shared {
     }
 
     async fn connect(&self) -> io::Result<SendRequest<Bytes>> {
-        let stream = CoalescingStream::new(self.net.connect(self.server.as_str()).await?);
-        let made = h2::client::Builder::new()
+        let stream = self.net.connect(self.server.as_str()).await?;
+        let mut builder = h2::client::Builder::new();
+        if stream.is_simulated() {
+            // h2 forgets cancelled streams by the real clock, which would make a run depend on the machine's speed.
+            builder.reset_stream_duration(Duration::MAX);
+        }
+        let made = builder
             .enable_push(false)
             .max_header_list_size(HEADERS_BYTES_MAX)
             .initial_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-            .handshake(stream);
+            .handshake(CoalescingStream::new(stream));
         let (requests, connection) = made.await.map_err(io::Error::other)?;
         drop(spawn_detached("grpc connection", keep(connection)));
         Ok(requests)
