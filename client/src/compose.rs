@@ -128,10 +128,10 @@ impl Planner {
 }
 
 impl Part {
-    /// Describes this range and its replica locations for a datanode. With `anew`, the locations are fetched from the
+    /// Describes this range and its replica locations for a datanode. With `refresh`, the locations are fetched from the
     /// namenode again, because the cached ones failed.
-    async fn piece(&self, anew: bool) -> Result<BlockPiece, ClientError> {
-        let found = if anew {
+    async fn piece(&self, refresh: bool) -> Result<BlockPiece, ClientError> {
+        let found = if refresh {
             self.file.relocate(self.index).await
         } else {
             self.file.block(self.index).await

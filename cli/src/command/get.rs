@@ -202,7 +202,7 @@ async fn find_place(
 ) -> Result<Placement, CommandError> {
     let (typed, existing) =
         (args.operands.target.to_string_lossy(), existing(&args.operands.target));
-    // If the source is a directory, a target that ends with a slash can still be its new name, so ignore the slash.
+    // `get DIR NEW/` names the copy NEW, as `get DIR NEW` does, so the trailing slash is ignored for a directory.
     let is_dir = sources.first().is_some_and(|source| source.status.is_dir());
     let name = if is_dir { typed.trim_end_matches('/') } else { &typed };
     let placement = place(name, existing, count)?;

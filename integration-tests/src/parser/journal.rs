@@ -27,16 +27,16 @@ const FIX_MARKS: u8 = 4;
 ///
 /// Random mutations would rarely pass the checksums, so the first input byte selects which checksums the harness fixes.
 pub fn journal_segment(bytes: &[u8]) {
-    let Some((mend, bytes)) = bytes.split_first() else { return };
+    let Some((fixes, bytes)) = bytes.split_first() else { return };
     let mut segment = bytes[..bytes.len().min(SEGMENT_BYTES_MAX)].to_vec();
     segment.resize(segment.len().next_multiple_of(GRAIN_BYTES).max(2 * GRAIN_BYTES), 0);
-    if mend & FIX_HEADER != 0 {
+    if fixes & FIX_HEADER != 0 {
         fix_header_checksum(&mut segment);
     }
-    if mend & FIX_RECORDS != 0 {
+    if fixes & FIX_RECORDS != 0 {
         fix_record_checksums(&mut segment);
     }
-    if mend & FIX_MARKS != 0 {
+    if fixes & FIX_MARKS != 0 {
         fix_mark_checksums(&mut segment);
     }
     in_empty_dir(|folder| {
@@ -147,6 +147,6 @@ pub(super) fn journal_segment_seeds() -> Vec<Vec<u8>> {
         (3, Vec::new()),
         (7, marked),
     ]
-    .map(|(mend, segment)| [&[mend][..], &segment].concat())
+    .map(|(fixes, segment)| [&[fixes][..], &segment].concat())
     .to_vec()
 }

@@ -16,9 +16,9 @@ const FIX_CHECKSUMS: u8 = 1;
 /// Parses a log segment. The records found must fit in the segment, and appending a sector of zeros must not change
 /// them.
 pub fn log_segment(bytes: &[u8]) {
-    let Some((mend, bytes)) = bytes.split_first() else { return };
+    let Some((fixes, bytes)) = bytes.split_first() else { return };
     let mut segment = bytes.to_vec();
-    if *mend == FIX_CHECKSUMS {
+    if *fixes == FIX_CHECKSUMS {
         fix_segment_checksums(&mut segment);
     }
     let found = inspect::log_segment(&segment);

@@ -13,14 +13,14 @@ const FIX_HEADER: u8 = 2;
 ///
 /// Random mutations would rarely pass the checksums, so the first input byte selects which checksums the harness fixes.
 pub fn sidecar(bytes: &[u8]) {
-    let Some((mend, bytes)) = bytes.split_first() else { return };
+    let Some((fixes, bytes)) = bytes.split_first() else { return };
     let mut file = bytes.to_vec();
     if file.len() >= HEADER_BYTES {
-        if mend & FIX_NODES != 0 {
+        if fixes & FIX_NODES != 0 {
             let hash = blake3::hash(&file[HEADER_BYTES..]);
             file[72..104].copy_from_slice(hash.as_bytes());
         }
-        if mend & FIX_HEADER != 0 {
+        if fixes & FIX_HEADER != 0 {
             let hash = blake3::hash(&file[..104]);
             file[104..HEADER_BYTES].copy_from_slice(&hash.as_bytes()[..24]);
         }

@@ -292,7 +292,7 @@ impl World {
         for server in self.servers.borrow_mut().iter_mut() {
             server.down_until = Instant::now();
             if server.machine.has_failed() {
-                self.trace.line(&server.name, format_args!("is started anew"));
+                self.trace.line(&server.name, format_args!("is restarted"));
                 server.incarnation.die();
             }
         }

@@ -127,13 +127,13 @@ impl DeferredSyncs {
 impl BlockStore {
     /// Queues the replicas that start-up found unsynced, to be verified and synced.
     pub(crate) fn queue_found_unsynced(&self, found: impl IntoIterator<Item = ReplicaKey>) {
-        let anew: Vec<BTreeSet<ReplicaKey>> =
+        let restored: Vec<BTreeSet<ReplicaKey>> =
             self.volumes().iter().map(|volume| volume.small_log().restored_replicas()).collect();
         let is_unsynced = |key: &ReplicaKey| {
             self.find(*key).is_ok_and(|held| held.state == ReplicaState::Unsynced)
         };
         let is_new = |key: &ReplicaKey| {
-            self.find(*key).is_ok_and(|held| anew[usize::from(held.volume.0)].contains(key))
+            self.find(*key).is_ok_and(|held| restored[usize::from(held.volume.0)].contains(key))
         };
         let found = found.into_iter().filter(is_unsynced);
         let (logged, others): (Vec<_>, Vec<_>) = found.partition(is_new);

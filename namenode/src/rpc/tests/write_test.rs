@@ -195,8 +195,11 @@ async fn a_block_that_lost_all_its_nodes_goes_back_to_what_was_flushed() {
     let unheard = server.recover_block(&created, 9, (&[first.id], 2000), &[]).await;
     assert!(matches!(unheard, Err(FsError::BlockMismatch { .. })));
     let invisible = server.create("/g").await;
-    let anew = server.recover_block(&invisible, 1, (&[], 0), &[]).await.unwrap();
-    assert_eq!((anew.length, anew.holders.len(), anew.block.unwrap().generation), (0, 0, 2));
+    let recovered = server.recover_block(&invisible, 1, (&[], 0), &[]).await.unwrap();
+    assert_eq!(
+        (recovered.length, recovered.holders.len(), recovered.block.unwrap().generation),
+        (0, 0, 2)
+    );
     server.stop().await;
 }
 
