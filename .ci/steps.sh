@@ -29,9 +29,9 @@ need_test_tools() {
     need mkfs.ext4 e2fsprogs
 }
 
-# Builds target/debug/doldam with the features of the tests, so that nothing is compiled twice.
+# Builds target/debug/doldam. With fewer targets than the tests have, Cargo would compile most crates again.
 debug_binary() {
-    cargo build --workspace --locked --bin doldam --examples
+    cargo build --workspace --locked --bins --tests --examples
     export DOLDAM_BIN=$PWD/target/debug/doldam
 }
 

@@ -178,10 +178,10 @@ fn built(path: &str, what: &[&str]) -> PathBuf {
         Some(name) => name.to_owned(),
         None => panic!("no profile in {}", test.display()),
     };
-    // Build the whole workspace and its examples, which pull in the dev-dependencies. This enables the same Cargo
-    // features as `cargo test --workspace`, so nothing that command built is recompiled. Release builds cannot do this,
-    // because they reject the simulator's features.
-    let as_for_tests = ["--workspace", "--bin", "doldam", "--examples"];
+    // Select the same targets as `cargo test --workspace`, so that nothing that it built is recompiled. With fewer,
+    // Cargo builds some dependencies with other features or flags. Release builds cannot do this, because they reject
+    // the simulator's features.
+    let as_for_tests = ["--workspace", "--bins", "--tests", "--examples"];
     let what = if cfg!(debug_assertions) { &as_for_tests[..] } else { what };
     let mut cargo = Command::new(env!("CARGO"));
     // Cargo sets these variables for the test. Build scripts such as ring's watch them, so passing them on would
