@@ -4,6 +4,7 @@ mod backup;
 mod explain;
 mod group;
 mod membership;
+mod open_files;
 mod operations;
 mod placement;
 mod probe;
@@ -27,6 +28,7 @@ pub use self::group::{Group, Handover, Member, MemberRole, RemovedMember};
 pub use self::membership::{
     ClusterStatus, ForgottenDatanode, RefusalCause, RefusedDatanode, ReplacedDatanode,
 };
+pub use self::open_files::{OpenFiles, SpaceHolder};
 pub use self::placement::{CheckedFile, MisreplicatedBlock};
 pub use self::probe::{Probe, ProbeFailure, ProbeStep};
 pub use self::repair::{
@@ -52,8 +54,8 @@ pub struct ClusterReport {
     pub directories: u64,
     /// Number of blocks.
     pub blocks: u64,
-    /// Number of committed blocks with too few replicas on live datanodes. Only replicas that their datanode has
-    /// confirmed count.
+    /// Number of blocks with too few replicas on live datanodes. Only replicas that their datanode has confirmed count.
+    /// An open file with too few replicas counts as one block.
     pub under_replicated: u64,
     /// Number of blocks with a replica that is known to be corrupt.
     pub corrupt: u64,

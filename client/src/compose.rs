@@ -12,7 +12,6 @@ pub(crate) mod copy;
 use std::collections::VecDeque;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 
 use doldam_proto::FsError;
 use doldam_proto::block::{AllocatedBlock, BlockCommit, LocatedBlock};
@@ -24,9 +23,9 @@ use doldam_proto::file::FileStatus;
 use doldam_proto::id::BlockId;
 use doldam_proto::limits::GROUP_BYTES;
 use doldam_proto::path::FsPath;
+use doldam_runtime::planted::{Safeguard, is_off};
 use futures::stream::{FuturesUnordered, StreamExt, TryStreamExt, try_unfold};
 use tokio::sync::Mutex;
-use tokio::time::{Instant, timeout_at};
 
 use crate::Progress;
 use crate::block_stream::StreamFailure;
@@ -39,8 +38,8 @@ use crate::write::driver::OpenWrite;
 
 /// The maximum number of replica locations of a source block that are sent to the datanode that builds the new block.
 const SOURCES_MAX: usize = 3;
-/// The number of blocks that are committed in one namenode call.
-const COMMITS_PER_CALL: usize = 256;
+/// The number of blocks that are committed in one namenode call. Their space stays reserved until then.
+const COMMITS_PER_CALL: usize = 16;
 
 /// A byte range within one block of a source file.
 struct Part {
@@ -128,8 +127,8 @@ impl Planner {
 }
 
 impl Part {
-    /// Describes this range and its replica locations for a datanode. With `refresh`, the locations are fetched from the
-    /// namenode again, because the cached ones failed.
+    /// Describes this range and its replica locations for a datanode. With `refresh`, the locations are fetched from
+    /// the namenode again, because the cached ones failed.
     async fn piece(&self, refresh: bool) -> Result<BlockPiece, ClientError> {
         let found = if refresh {
             self.file.relocate(self.index).await
@@ -253,7 +252,7 @@ fn largest(pieces: &[BlockPiece]) -> Option<BlockId> {
 }
 
 /// Asks each target datanode to build the block independently. Returns one commit that lists the datanodes that
-/// succeeded, or `None` if all fail. After the first success, the others have `write_timeout` to finish.
+/// succeeded, or `None` if all fail. Each datanode is waited for as long as it makes progress.
 async fn compose_on_all_targets(
     write: &OpenWrite,
     block: &AllocatedBlock,
@@ -271,11 +270,10 @@ async fn compose_on_all_targets(
         })
         .collect();
     let mut made: Option<BlockCommit> = None;
-    let mut ends = Instant::now() + Duration::from_hours(24);
-    while let Ok(Some((node, answer))) = timeout_at(ends, asked.next()).await {
+    while let Some((node, answer)) = asked.next().await {
         let failure = match (answer, &mut made) {
+            (Ok(commit), None) if is_off(Safeguard::ComposeWaitsForAll) => return Some(commit),
             (Ok(commit), None) => {
-                ends = Instant::now() + streams.write_timeout;
                 made = Some(commit);
                 continue;
             }

@@ -91,8 +91,9 @@ pub use admin::{
     AtRisk, BackupPart, BalanceReport, BlockHealth, CheckedFile, ClusterReport, ClusterStatus,
     CopyReason, DatanodeReport, ExplainedBlock, ExplainedFile, ForgottenDatanode, FsckBlock,
     FsckFile, FsckStream, Group, Handover, Member, MemberRole, MisreplicatedBlock, NodeMode,
-    NodeReason, Probe, ProbeFailure, ProbeStep, RefusalCause, RefusedDatanode, RemovedMember,
-    RepairReport, ReplacedDatanode, RunningCopy, StuckFile, VolumeReport, WaitingBlock,
+    NodeReason, OpenFiles, Probe, ProbeFailure, ProbeStep, RefusalCause, RefusedDatanode,
+    RemovedMember, RepairReport, ReplacedDatanode, RunningCopy, SpaceHolder, StuckFile,
+    VolumeReport, WaitingBlock,
 };
 pub use builder::ClientBuilder;
 pub use client::Client;

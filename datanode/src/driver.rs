@@ -273,18 +273,18 @@ async fn within(
     tokio::time::timeout(left, work).await.unwrap_or_else(elapsed)
 }
 
-/// Verifies a replica against the length and hash that the namenode has recorded. A corrupt replica is reported in the
-/// incremental block report, and the command still succeeds.
+/// Verifies a replica against the length and hash that the namenode has recorded. The command succeeds only if the
+/// replica is good and durable, because the namenode may then delete another one. A corrupt replica is also reported in
+/// the incremental block report.
 fn verify_replica(node: &Node, order: VerifyOrder) -> Result<(), String> {
     let key = ReplicaKey { block: order.block, generation: order.generation };
     let expected = ExpectedReplica { length: order.length, value: order.chaining_value };
-    match node.store.verify(key, Some(expected)) {
-        Ok(()) | Err(StoreError::Damaged { .. }) => Ok(()),
-        Err(StoreError::Quarantined { .. }) => {
-            node.store.reinstate(key, expected).map_err(|cause| with_causes(&cause))
-        }
-        Err(cause) => Err(with_causes(&cause)),
-    }
+    let verified = match node.store.verify(key, Some(expected)) {
+        Err(StoreError::Quarantined { .. }) => node.store.reinstate(key, expected),
+        verified => verified,
+    };
+    // This fails if the replica is still in quarantine.
+    verified.and_then(|()| node.store.settle(key)).map_err(|cause| with_causes(&cause))
 }
 
 fn report_buckets(node: &Node) -> Result<(), String> {

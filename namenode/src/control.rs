@@ -182,7 +182,7 @@ impl Control {
         let (planner, inventory) = (&mut self.planner, &mut self.inventory);
         let recovery = &mut self.recovery;
         let (cluster_state, rng) = (&self.cluster_state, &mut self.rng);
-        let reserved = cluster_state.reserved();
+        let reserved = self.driver.reservations().for_repair();
         let (actions, index) = self.driver.peek(|tables| {
             let cluster = cluster_state.cluster();
             let around = PlannerContext { cluster: &cluster, reserved: &reserved, tables };

@@ -39,7 +39,7 @@ use doldam_proto::wire::command::Change;
 use doldam_proto::wire::{Caller, Command, Outcome, RequestId};
 use doldam_runtime::Seams;
 use doldam_runtime::tasks::{BackgroundTasks, with_causes};
-use parking_lot::{Mutex, RwLock};
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use prost::Message;
 use tokio::sync::{Notify, oneshot};
 
@@ -54,6 +54,7 @@ pub(crate) use self::scrub::start as start_scrub;
 pub use self::scrub::{ScrubMetrics, ScrubOptions};
 pub(crate) use self::term::{Term, TermParts};
 pub use self::verify::{VerifiedDirectory, verify};
+use crate::engine::cluster::capacity::Reservations;
 use crate::engine::namespace::NamespaceError;
 use crate::engine::tables::Tables;
 use crate::journal::JournalWriter;
@@ -80,6 +81,8 @@ struct Shared {
     progress: DurableIndex,
     block_changes: Mutex<BlockChanges>,
     has_news: Notify,
+    /// Changes only while the store is locked, so it matches the state that a reader sees.
+    reservations: Mutex<Reservations>,
     failed: AtomicBool,
     tasks: BackgroundTasks,
     metrics: Arc<Metrics>,
@@ -293,6 +296,11 @@ impl Driver {
     /// Returns the number of queued proposals.
     pub fn waiting(&self) -> usize {
         self.shared.queue.len()
+    }
+
+    /// Locks the open blocks and their reserved space. Hold the guard only briefly, and take no other lock meanwhile.
+    pub(crate) fn reservations(&self) -> MutexGuard<'_, Reservations> {
+        self.shared.reservations.lock()
     }
 
     /// Takes the block changes that accumulated since the last call.

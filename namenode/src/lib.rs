@@ -16,6 +16,7 @@ mod health;
 pub mod journal;
 pub mod member;
 pub mod metrics;
+pub mod replica_probe;
 pub mod rpc;
 mod security;
 mod server;

@@ -139,6 +139,7 @@ pub struct Gauges {
     pub nodes_foreign: Gauge,
     pub capacity_bytes: Gauge,
     pub available_bytes: Gauge,
+    pub reserved_bytes: Gauge,
     pub under_replicated: Gauge,
     pub missing: Gauge,
     pub corrupt: Gauge,
@@ -335,6 +336,7 @@ impl Gauges {
                 "Space for new blocks on the datanodes that are not dead",
                 &self.available_bytes,
             ),
+            ("reserved_bytes", "Space reserved for the blocks of open files", &self.reserved_bytes),
             (
                 "under_replicated_blocks",
                 "Blocks with fewer live good replicas than their replication factor",

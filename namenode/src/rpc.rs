@@ -19,6 +19,7 @@ mod heartbeat;
 mod locate;
 mod member_service;
 mod node_mode;
+mod open_files;
 mod peer_service;
 mod policy;
 mod repair;

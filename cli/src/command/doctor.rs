@@ -9,7 +9,8 @@ use std::fmt;
 use std::time::Duration;
 
 use doldam_client::{
-    Client, ClusterStatus, FsError, Group, NodeMode, NodeState, Probe, RepairReport, VolumeReport,
+    Client, ClusterStatus, FsError, Group, NodeMode, NodeState, OpenFiles, Probe, RepairReport,
+    VolumeReport,
 };
 use doldam_proto::limits::PROTOCOL_VERSION;
 use doldam_web::{Alarm, Severity};
@@ -19,7 +20,7 @@ use serde::Serialize;
 use crate::command::admin::report;
 use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
-use crate::output::size::{human_bytes, human_millis};
+use crate::output::size::{grouped, human_bytes, human_millis};
 use crate::output::table::table;
 use crate::session::Session;
 
@@ -31,8 +32,8 @@ const PARALLEL: usize = 64;
 /// Diagnose the cluster from this machine and suggest fixes.
 ///
 /// Resolves, connects to and queries every namenode and every datanode. Compares their clocks and versions, and checks
-/// the namenodes' quorum and lag, free space, failed and slow disks, refused datanodes, re-replication and
-/// certificates. Changes nothing. Problems are listed last, in order of urgency.
+/// the namenodes' quorum and lag, free and reserved space, failed and slow disks, refused datanodes, re-replication
+/// and certificates. Changes nothing. Problems are listed last, in order of urgency.
 ///
 /// The exit code is 0 if nothing needs attention, 1 if something does, and 3 if no namenode responds or the namenodes
 /// have no leader. The warning that an open cluster listens beyond loopback does not affect it.
@@ -179,6 +180,9 @@ impl fmt::Display for Examination {
         if let Some(status) = self.report.as_ref().filter(|it| !it.report.datanodes.is_empty()) {
             write!(formatter, "\n\n{}", datanodes(status, &self.datanodes))?;
         }
+        if let Some(status) = self.report.as_ref().filter(|it| !it.open_files.holders.is_empty()) {
+            write!(formatter, "\n\n{}", space_holders(&status.open_files))?;
+        }
         if self.findings.is_empty() {
             return formatter.write_str("\n\nNothing needs attention.");
         }
@@ -247,6 +251,15 @@ fn datanodes(status: &ClusterStatus, probes: &[Probe]) -> String {
         ]
     });
     table(header, rows.collect(), &[0, 4, 5, 6, 7, 8])
+}
+
+/// Formats a table of the users whose open files reserve the most space.
+fn space_holders(files: &OpenFiles) -> String {
+    let rows = files.holders.iter().map(|holder| {
+        let (user, path) = (holder.user.clone(), holder.largest_path.clone());
+        [user, grouped(holder.files), human_bytes(holder.reserved), path]
+    });
+    table(["user", "open files", "reserved", "largest reservation"], rows.collect(), &[1, 2])
 }
 
 /// Formats the outcome of a probe: the resolved address, or the step that failed.

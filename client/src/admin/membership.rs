@@ -5,7 +5,7 @@ use doldam_proto::node::NodeAddress;
 use doldam_proto::wire;
 use serde::Serialize;
 
-use super::{ClusterReport, Group};
+use super::{ClusterReport, Group, OpenFiles};
 use crate::client::Client;
 use crate::error::ClientError;
 use crate::metadata::bad_answer;
@@ -23,6 +23,8 @@ pub struct ClusterStatus {
     pub replaced_datanodes: Vec<ReplacedDatanode>,
     /// The namenode group. Its member list is empty if the namenode's release does not support groups.
     pub group: Group,
+    /// The files that are being written.
+    pub open_files: OpenFiles,
 }
 
 /// A datanode process whose registration the namenode refuses.
@@ -134,6 +136,7 @@ impl From<ClusterReport> for ClusterStatus {
             refused_datanodes: Vec::new(),
             replaced_datanodes: Vec::new(),
             group: Group::default(),
+            open_files: OpenFiles::default(),
         }
     }
 }
@@ -149,6 +152,7 @@ impl TryFrom<wire::ReportResponse> for ClusterStatus {
         });
         Ok(Self {
             group: report.group.take().map(Into::into).unwrap_or_default(),
+            open_files: report.open_files.take().map(Into::into).unwrap_or_default(),
             report: report.try_into()?,
             refused_datanodes: refused.collect::<Result<_, _>>()?,
             replaced_datanodes: replaced.collect(),

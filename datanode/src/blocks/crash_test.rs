@@ -428,6 +428,8 @@ fn assert_accounted(store: &BlockStore, root: &Path, when: &str) {
     let state = store.state();
     for (key, file) in state.open.without_writer() {
         assert!(left.remove(&file.path()), "{when}: nothing is left of the open {key}");
+        let hashes = ReplicaName::copy(ReplicaKey { generation: file.written_under(), ..key });
+        left.remove(&file.volume.layout().file(Place::Writing, &hashes, FileKind::Hashes));
     }
     drop(state);
     assert_eq!(left, BTreeSet::new(), "{when}: files that belong to nothing");

@@ -235,6 +235,7 @@ impl BlockStore {
             Ok(()) | Err(_) => {}
         }
         empty_trash(volume, &name);
+        file.remove_hashes();
         drop(claim);
         self.pending_reports().event(key, ReplicaEvent::Dropped);
         Ok(true)

@@ -5,12 +5,12 @@
 //! [`startup_plan`](crate::engine::startup_plan) decides how to handle each replica's files, and this module carries
 //! out the decision. Unknown files are left in place, with a warning.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use doldam_proto::id::{ClusterId, NodeUuid};
+use doldam_proto::id::{ClusterId, Generation, NodeUuid};
 use doldam_proto::limits::{BLOCK_BYTES_MAX, GROUP_BYTES};
 use doldam_runtime::Seams;
 use tracing::{info, warn};
@@ -22,6 +22,7 @@ use super::format::version_file::FolderIdentity;
 use super::removal::{empty_trash, move_files};
 use super::sync::wal::replay::replay;
 use super::volume::{FolderError, Volume};
+use super::write::hashes_file;
 use crate::engine::replica::{Replica, ReplicaKey, ReplicaState, VolumeIndex};
 use crate::engine::startup_plan::{Found, Place, StartupState, plan};
 
@@ -38,6 +39,8 @@ pub(crate) struct Scan {
     pub(crate) removed: u64,
     /// Unrecognized files, which are left in place.
     pub(crate) unknown: Vec<PathBuf>,
+    /// The hashes files that are not yet assigned to an open block.
+    hashes: BTreeSet<ReplicaKey>,
 }
 
 /// An open (unfinished) block found at start-up.
@@ -47,8 +50,10 @@ pub(crate) struct FoundOpen {
     pub(crate) key: ReplicaKey,
     /// The block's offset in its file.
     pub(crate) file_offset: u64,
-    /// The length of the data file. Every byte in it was verified before it was written.
+    /// The length of the data file. After a power failure, any of its bytes may be wrong.
     pub(crate) length: u64,
+    /// The generation stamp of the block's [hashes file](hashes_file), if it has one.
+    pub(crate) hashes: Option<Generation>,
 }
 
 /// The files found for one replica, keyed by subdirectory.
@@ -192,10 +197,26 @@ pub(crate) fn scan(volume: &Volume) -> io::Result<Scan> {
     for (key, files) in aside {
         settle(volume, key, &files, &mut scan);
     }
+    assign_hashes(volume, &mut scan);
     for path in &scan.unknown {
         warn!(path = %path.display(), "ignoring an unknown file in a data directory");
     }
     Ok(scan)
+}
+
+/// Gives each open block the newest hashes file that is not newer than the block itself, and deletes the other files.
+fn assign_hashes(volume: &Volume, scan: &mut Scan) {
+    scan.open.sort_by_key(|open| open.key);
+    for open in scan.open.iter_mut().rev() {
+        let oldest = ReplicaKey { generation: Generation(0), ..open.key };
+        if let Some(key) = scan.hashes.range(oldest..=open.key).next_back().copied() {
+            scan.hashes.remove(&key);
+            open.hashes = Some(key.generation);
+        }
+    }
+    for key in std::mem::take(&mut scan.hashes) {
+        hashes_file::remove(volume, key);
+    }
 }
 
 fn list(
@@ -216,16 +237,25 @@ fn list(
             continue;
         };
         let entry = Entry { name, kind, bytes: entry.bytes };
-        if kind == FileKind::Copy {
-            // Discard an unfinished re-replication, which can simply be repeated.
-            remove(volume, place, &entry);
-            scan.removed += 1;
-            continue;
-        }
-        let of_key = files.entry(name.key).or_default();
         let (found, entries) = match kind {
-            FileKind::Data | FileKind::Copy => (&mut of_key.found.data, &mut of_key.data),
-            FileKind::Side | FileKind::UnsyncedSide => (&mut of_key.found.side, &mut of_key.side),
+            FileKind::Copy => {
+                // Discard an unfinished re-replication, which can simply be repeated.
+                remove(volume, place, &entry);
+                scan.removed += 1;
+                continue;
+            }
+            FileKind::Hashes => {
+                scan.hashes.insert(name.key);
+                continue;
+            }
+            FileKind::Data => {
+                let of_key = files.entry(name.key).or_default();
+                (&mut of_key.found.data, &mut of_key.data)
+            }
+            FileKind::Side | FileKind::UnsyncedSide => {
+                let of_key = files.entry(name.key).or_default();
+                (&mut of_key.found.side, &mut of_key.side)
+            }
         };
         found.insert(place);
         match entries.insert(place, entry) {
@@ -248,6 +278,7 @@ fn belongs(place: Place, name: &ReplicaName, kind: FileKind) -> bool {
             offset.is_multiple_of(GROUP_BYTES) && offset.checked_add(BLOCK_BYTES_MAX).is_some()
         });
     match (place, kind) {
+        (_, FileKind::Hashes) => place == Place::Writing && *name == ReplicaName::copy(name.key),
         (Place::Blocks | Place::Quarantine, FileKind::Copy)
         | (Place::Writing, FileKind::UnsyncedSide) => false,
         (Place::Blocks | Place::Quarantine, _) | (Place::Writing, FileKind::Side) => is_whole,
@@ -291,7 +322,7 @@ fn keep_open(volume: &Volume, key: ReplicaKey, files: &Files, scan: &mut Scan) {
         return;
     }
     let (file_offset, length) = (entry.name.file_offset.unwrap_or_default(), entry.bytes);
-    scan.open.push(FoundOpen { key, file_offset, length });
+    scan.open.push(FoundOpen { key, file_offset, length, hashes: None });
 }
 
 /// Finishes an interrupted finalization by moving the sidecar next to its data file. The replica is marked as unsynced,
@@ -340,7 +371,7 @@ fn settle_published(volume: &Volume, key: ReplicaKey, files: &Files, scan: &mut 
     }
     let state = match side.kind {
         FileKind::UnsyncedSide => ReplicaState::Unsynced,
-        FileKind::Data | FileKind::Copy | FileKind::Side => ReplicaState::Final,
+        FileKind::Data | FileKind::Copy | FileKind::Side | FileKind::Hashes => ReplicaState::Final,
     };
     scan.replicas.insert(key, Replica { length, volume: volume.index(), state });
 }

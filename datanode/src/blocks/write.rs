@@ -3,6 +3,7 @@
 pub(crate) mod abandoned;
 pub(crate) mod assembly;
 pub(crate) mod clone;
+pub(crate) mod hashes_file;
 pub(crate) mod lease_recovery;
 pub(crate) mod open;
 pub(crate) mod partial;

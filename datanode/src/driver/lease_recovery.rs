@@ -15,6 +15,7 @@ use doldam_runtime::clock::Uptime;
 use crate::blocks::StoreError;
 use crate::blocks::write::lease_recovery::Recovered;
 use crate::engine::outbox::ReplicaEvent;
+use crate::engine::receive::ExpectedReplica;
 use crate::engine::replica::ReplicaKey;
 use crate::incremental_block_report::Report;
 use crate::node::Node;
@@ -54,13 +55,15 @@ fn report_of(order_id: u64, key: ReplicaKey, recovered: Recovered) -> wire::Reco
     wire::RecoveredReplica {
         generation: copy.written_under.generation.0,
         length: copy.length,
+        received: copy.received,
         group_values: group_values.freeze(),
         first_root: copy.first_root.map_or_else(Bytes::new, FileDigest::to_bytes),
         ..nothing
     }
 }
 
-/// Finalizes the block at the length that the namenode chose. A replica that is already finalized is reported again.
+/// Finalizes the block at the length that the namenode chose. A replica that is already finalized is verified and
+/// reported again.
 pub(super) async fn finish(node: Arc<Node>, order: FinishOrder) -> Result<(), StoreError> {
     let key = ReplicaKey { block: order.block, generation: order.generation };
     let take = match node.store.begin_take_over(key) {
@@ -69,14 +72,11 @@ pub(super) async fn finish(node: Arc<Node>, order: FinishOrder) -> Result<(), St
             return in_thread(move || {
                 let (length, value) = (order.length, order.chaining_value);
                 let replica = store.open(key)?;
-                if (replica.length, replica.sidecar.header().value) != (length, value) {
-                    // Same block id, generation stamp and length, but a different hash: this replica belongs to a
-                    // version of the namespace that the namenode has lost.
-                    if replica.length == length {
-                        store.quarantine(key, "its content differs from the namenode's record");
-                    }
+                if replica.length != length {
                     return Err(StoreError::OtherBytes { key, length });
                 }
+                // The replica may be corrupt, or belong to a version of the namespace that the namenode has lost.
+                store.verify(key, Some(ExpectedReplica { length, value }))?;
                 store.pending_reports().event(key, ReplicaEvent::Stored { length, value });
                 Ok(())
             })

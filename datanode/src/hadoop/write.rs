@@ -17,6 +17,7 @@ use doldam_proto::file::Durability;
 use doldam_proto::id::{BlockId, Generation, NodeId};
 use doldam_proto::limits::REPLICATION_MAX;
 use doldam_proto::wire::{self as doldam, BlockToken, ResumeBlockRequest, ResumeBlockResponse};
+use doldam_runtime::planted::{Safeguard, is_off};
 use doldam_runtime::tasks::run_blocking;
 use doldam_runtime::telemetry::TraceId;
 use tokio::time::timeout;
@@ -26,6 +27,7 @@ use super::acknowledge::SharedWrite;
 use super::frames::{CLIENT_SILENCE_MIN, Framer, whole_packet};
 use super::socket::{Input, Socket, client_gone};
 use super::{namenode, refuse, success};
+use crate::blocks::StoreError;
 use crate::engine::packet_ledger::PacketLedger;
 use crate::engine::replica::ReplicaKey;
 use crate::metrics::Operation;
@@ -156,7 +158,8 @@ async fn set_up(node: &Arc<Node>, request: &wire::WriteBlock) -> Result<Setup, F
         file_offset: token.file_offset,
         block_bytes: token.block_bytes,
         durability: token.durability,
-        resume: resume_of(node, key, &start).await?,
+        resume: resume_of(node, key, Generation(request.header.base.block.generation), &start)
+            .await?,
         downstream: start.pipeline[1..].to_vec(),
         writer: "a Hadoop client".to_owned(),
         ..doldam::WriteBlock::default()
@@ -202,10 +205,12 @@ async fn start_of(
 }
 
 /// Returns the length and hash of the prefix that the existing replicas must have to resume the block. Beyond the
-/// flushed bytes the namenode has no hash, so it is computed from the local replica.
+/// flushed bytes the namenode has no hash, so it is computed from the local replica, which must have received those
+/// bytes in the client's `previous` pipeline or a later one.
 async fn resume_of(
     node: &Node,
     key: ReplicaKey,
+    previous: Generation,
     start: &ResumeBlockResponse,
 ) -> Result<Option<doldam::Resume>, Failure> {
     let (length, mut chaining_value) = (start.length, start.chaining_value.clone());
@@ -214,8 +219,15 @@ async fn resume_of(
     }
     if chaining_value.is_empty() {
         let store = Arc::clone(&node.store);
-        let groups = run_blocking(move || store.open_to_read(key, length)?.groups(length)).await;
+        let groups = run_blocking(move || {
+            let replica = store.open_to_read(key, length)?;
+            if replica.received_since(previous)? < length && !is_off(Safeguard::WriterHashes) {
+                return Err(StoreError::OtherBytes { key, length });
+            }
+            replica.groups(length)
+        });
         let groups = groups
+            .await
             .map_err(|_panicked| Failure::here(Code::Disk, "reading an open block failed"))??;
         chaining_value = subtree_value(&groups).map(ChainingValue::to_bytes).unwrap_or_default();
     }

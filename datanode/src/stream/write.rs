@@ -141,7 +141,7 @@ async fn receive_block(
     let BegunWrite { partial, receiver } = match begin(node, &request, here, key, ordered).await {
         Ok(begun) => begun,
         Err(failure) => {
-            report_again_if_stored(node, key, ordered, &failure);
+            report_again_if_stored(node, key, ordered, &failure).await;
             return Err(failure.into());
         }
     };
@@ -483,9 +483,9 @@ pub(crate) async fn sync_open(file: Arc<OpenFile>) -> Result<(), Failure> {
     Ok(synced.map_err(|_panicked| Failure::here(Code::Disk, "syncing the block failed"))??)
 }
 
-/// Reports the replica again if a re-replication failed because an identical replica already exists. The namenode
+/// Verifies the replica and reports it again, if a re-replication failed because it already exists. The namenode
 /// apparently does not know of it.
-fn report_again_if_stored(
+async fn report_again_if_stored(
     node: &Node,
     key: ReplicaKey,
     ordered: Option<ExpectedReplica>,
@@ -494,10 +494,8 @@ fn report_again_if_stored(
     let (Code::Exists, Some(ExpectedReplica { length, value })) = (failure.code, ordered) else {
         return;
     };
-    if let Ok(held) = node.store.open(key)
-        && held.length == length
-        && held.sidecar.header().value == value
-    {
+    let store = Arc::clone(&node.store);
+    if let Ok(Ok(())) = run_blocking(move || store.verify(key, ordered)).await {
         node.store.pending_reports().event(key, ReplicaEvent::Stored { length, value });
     }
 }

@@ -2,6 +2,7 @@
 
 pub(crate) mod group;
 mod membership;
+mod open_files;
 
 use doldam_client::{ClusterReport, DatanodeReport, NodeMode, NodeState, RepairReport};
 use serde::Serialize;

@@ -184,6 +184,7 @@ fn requests() -> Vec<Vec<u8>> {
         block_id: 7,
         generation: 1,
         length: 4096,
+        received: 4096,
         group_values: vec![9; 32].into(),
         first_root: vec![8; 32].into(),
         starts: Some(wire::StartsFound { shown: true, floor: true, is_replica: true }),

@@ -159,3 +159,38 @@ async fn a_copy_with_one_replica_is_not_made_of_bytes_that_have_rotted() {
         assert!(reader.read_at(0, LENGTH).await.unwrap() == bytes(5, LENGTH), "{copy}");
     }
 }
+
+/// While the only datanode with a file is down, another one gets replicas with the same names and other bytes.
+#[tokio::test(flavor = "multi_thread")]
+async fn replicas_from_a_botched_disk_copy_never_replace_the_good_ones() {
+    let mut cluster = Cluster::start(1).await;
+    let (client, content) = (cluster.client().await, bytes(9, LENGTH));
+    let create = client.create("/file").block_bytes(BLOCK_BYTES).replication(1);
+    let mut file = create.open().await.unwrap();
+    file.write_all(&content).await.unwrap();
+    file.close().await.unwrap();
+    let other = cluster.add_datanode("/default");
+    cluster.wait_until_live(2).await;
+    cluster.datanodes.iter_mut().for_each(|node| node.server.kill());
+
+    let (good, forged) = (cluster.datanodes[0].dir.clone(), cluster.datanodes[other].dir.clone());
+    let replicas = files_below(&good.join("blocks"));
+    for path in &replicas {
+        let copy = forged.join(path.strip_prefix(&good).unwrap());
+        fs::create_dir_all(copy.parent().unwrap()).unwrap();
+        fs::copy(path, &copy).unwrap();
+        if copy.extension().is_some_and(|extension| extension == "data") {
+            flip_bit(&copy, 100);
+        }
+    }
+    cluster.datanodes[other].server.restart();
+    let is_rejected = || async { files_below(&forged.join("blocks")).is_empty().then_some(()) };
+    cluster.until("the forged replicas are rejected", is_rejected).await;
+    cluster.datanodes[0].server.restart();
+
+    for block in blocks(&cluster, "/file").await {
+        assert_eq!(holders(&cluster, &block), [0]);
+    }
+    assert_eq!(files_below(&good.join("blocks")).len(), replicas.len());
+    assert!(client.open("/file").await.unwrap().read_at(0, LENGTH).await.unwrap() == content);
+}

@@ -24,7 +24,7 @@ const OPTIONS: CreateOptions =
     CreateOptions { overwrite: false, replication: 2, block_bytes: BLOCK_BYTES };
 
 /// Creates a Hadoop client that fails the test if a server violates the protocol.
-fn hadoop_client(cluster: &Cluster) -> Client {
+pub(crate) fn hadoop_client(cluster: &Cluster) -> Client {
     let namenodes = cluster.address().split(',').map(str::to_owned).collect();
     let observer = Rc::new(|event, details: &str| assert_ne!(event, Event::Violation, "{details}"));
     Client::new(Arc::new(RealNet), Arc::new(SystemRandom), Config::new(namenodes, USER), observer)

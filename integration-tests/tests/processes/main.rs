@@ -25,6 +25,7 @@ mod lost_folder;
 mod metadata_damage;
 mod min_replication;
 mod monitoring;
+mod open_files;
 mod partition;
 mod power_loss;
 mod readme;

@@ -15,10 +15,13 @@ use doldam_integration_tests::cluster::layout::{Layout, SHORT_LEASES};
 use doldam_integration_tests::cluster::mount::Disk;
 use doldam_integration_tests::cluster::process::Server;
 use doldam_integration_tests::cluster::{Cluster, sandbox};
+use doldam_integration_tests::hadoop_client::CreateOptions;
 use doldam_integration_tests::workload::verdict::{check, patient_client};
 use doldam_integration_tests::workload::{Load, Workload};
 use doldam_runtime::random::{Random, SeededRandom, SystemRandom};
 use tokio::io::AsyncWriteExt;
+
+use crate::hadoop::hadoop_client;
 
 const DATANODES: usize = 4;
 const DISK_BYTES: u64 = 512 << 20;
@@ -234,8 +237,8 @@ async fn cut_large_files(options: &'static str) {
     for disk in &machines.disks {
         disk.power_on(options);
     }
-    // Check the replica files directly. Reading through the cluster could hide damage, because lease recovery accepts
-    // any prefix that the replicas have in common.
+    // Check the replica files directly. Reading through the cluster could hide damage, because lease recovery discards
+    // bytes that do not match the writer's hashes.
     for disk in &machines.disks[1..] {
         let files = files_below(&disk.path().join("data/writing"));
         let stored = files.iter().map(|path| fs::read(path).unwrap()).max_by_key(Vec::len).unwrap();
@@ -266,6 +269,62 @@ fn a_power_cut_keeps_directly_written_files_and_leaves_no_zeros_in_them() {
 #[test]
 fn a_power_cut_of_a_lazy_file_system_keeps_directly_written_files_and_leaves_no_zeros_in_them() {
     sandbox::run(sandbox::DISKS, || cut_large_files("data=writeback,commit=900,noauto_da_alloc"));
+}
+
+/// Lets a native writer and a Hadoop writer sync, write more and die, and then cuts the power.
+async fn cut_after_writers_died(options: &'static str) {
+    const BLOCK_BYTES: u64 = 32 << 20;
+    let folder = tempfile::Builder::new().prefix("doldam-test-disks-").tempdir().unwrap();
+    let mut machines = Machines::start(&folder, options).await;
+    let (mut content, synced) = (bytes(1, (13 << 20) + 7), (10 << 20) + 100);
+    content[9 << 20..synced].fill(0); // Zeros that the writer sent are data.
+
+    let client = patient_client(&machines.cluster).await;
+    let create = client.create("/native").block_bytes(BLOCK_BYTES).replication(4);
+    let mut native = create.open().await.unwrap();
+    native.write_all(&content[..synced]).await.unwrap();
+    native.sync().await.unwrap();
+    native.write_all(&content[synced..]).await.unwrap();
+    native.flush().await.unwrap();
+    let java = hadoop_client(&machines.cluster);
+    let create = CreateOptions { overwrite: false, replication: 4, block_bytes: BLOCK_BYTES };
+    let mut hadoop = java.create("/hadoop", create).await.unwrap();
+    hadoop.write(&content[..synced]).await.unwrap();
+    hadoop.flush(true).await.unwrap();
+    hadoop.write(&content[synced..]).await.unwrap();
+    hadoop.flush(false).await.unwrap();
+    drop((native, hadoop, client));
+
+    let is_idle = || async {
+        let report = machines.cluster.report().await?;
+        report.datanodes.iter().all(|node| node.active_streams == 0).then_some(())
+    };
+    machines.cluster.until("the datanodes notice that the writers are gone", is_idle).await;
+    for disk in &machines.disks[1..] {
+        // This commits the journal, with any new length of the open blocks but without their cached data.
+        File::create(disk.path().join("commit")).unwrap().sync_all().unwrap();
+    }
+    let all: Vec<usize> = (0..=DATANODES).collect();
+    machines.cut_power(&all);
+    machines.power_on(&all);
+
+    let client = patient_client(&machines.cluster).await;
+    for path in ["/native", "/hadoop"] {
+        let is_closed =
+            || async { client.stat(path).await.ok().filter(|status| !status.being_written) };
+        let length = machines.cluster.until("the file is closed", is_closed).await.length as usize;
+        assert!((synced..=content.len()).contains(&length), "{path} has {length} bytes");
+        let reader = client.open(path).await.unwrap();
+        assert!(reader.read_at(0, length).await.unwrap() == content[..length], "{path}");
+    }
+    let Machines { cluster, disks, .. } = machines;
+    drop(cluster);
+    drop(disks);
+}
+
+#[test]
+fn a_power_cut_after_the_death_of_writers_leaves_a_prefix_of_their_files() {
+    sandbox::run(sandbox::DISKS, || cut_after_writers_died("defaults"));
 }
 
 /// Cuts the power of a new disk and asserts that synced data survives. Returns whether all unsynced data was lost.

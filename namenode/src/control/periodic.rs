@@ -100,6 +100,8 @@ impl PeriodicTasks {
         }
         if now >= self.measure_at {
             self.measure_at = now + MEASURE_EVERY;
+            // The error can be ignored, because a store failure already stops the process.
+            _ = driver.peek(|tables| Ok(driver.reservations().expire(now, tables)?));
             self.measure(driver, cluster_state);
         }
         changes
@@ -172,8 +174,13 @@ impl PeriodicTasks {
 
     fn measure(&mut self, driver: &Driver, cluster_state: &ClusterState) {
         let gauges = &self.metrics.gauges;
+        let open_under_replicated;
         {
             let cluster = cluster_state.cluster();
+            let reservations = driver.reservations();
+            open_under_replicated = reservations.under_replicated(&cluster).count() as u64;
+            set(&gauges.reserved_bytes, reservations.total());
+            drop(reservations);
             set(&gauges.nodes_live, cluster.count(NodeState::Live) as u64);
             set(&gauges.nodes_suspect, cluster.count(NodeState::Suspect) as u64);
             let refusals = cluster.refused().map(|(_, refusal)| refusal.conflict);
@@ -182,6 +189,7 @@ impl PeriodicTasks {
             set(&gauges.nodes_conflicting, (cluster.refused().count() - foreign) as u64);
         }
         measure_capacity(gauges, cluster_state);
+        set(&gauges.reserved_bytes, driver.reservations().total());
         measure_admin_states(gauges, driver, cluster_state);
         let repair = cluster_state.repair();
         set(&gauges.disputed, repair.disputed as u64);
@@ -213,7 +221,7 @@ impl PeriodicTasks {
         let (totals, _) = driver.peek(|tables| Ok(view::totals(tables)?));
         if let (Ok(totals), Ok(unsure)) = (totals, unsure) {
             let under = totals.under_replicated.max(repair.counts.under_replicated);
-            set(&gauges.under_replicated, under.max(unsure));
+            set(&gauges.under_replicated, under.max(unsure) + open_under_replicated);
             set(&gauges.corrupt, totals.corrupt.max(repair.counts.corrupt));
             set(&gauges.files, totals.files);
             set(&gauges.directories, totals.directories);

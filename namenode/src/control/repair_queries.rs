@@ -62,7 +62,7 @@ impl Control {
     pub(super) fn answer(&self, question: RepairQuery) {
         let RepairQuery { blocks_max, copies_max, about, answer } = question;
         let now = self.cluster_state.now();
-        let reserved = self.cluster_state.reserved();
+        let reserved = self.driver.reservations().for_repair();
         let (explained, _) = self.driver.peek(|tables| {
             let cluster = self.cluster_state.cluster();
             let around = PlannerContext { cluster: &cluster, reserved: &reserved, tables };

@@ -1,5 +1,5 @@
-//! State shared by the RPC services and the control loop: datanode liveness (the cluster view), space reservations,
-//! leases and datanode command streams.
+//! State shared by the RPC services and the control loop: datanode liveness (the cluster view), leases and datanode
+//! command streams.
 //!
 //! Every lock is held only briefly. The lock order is: the metadata store, the cluster view, then all others.
 
@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use doldam_proto::fingerprint::{Fingerprint, ReplicaId};
-use doldam_proto::id::{BlockId, ClusterId, Epoch, InodeId, NodeId};
+use doldam_proto::id::{BlockId, ClusterId, Epoch, NodeId};
 use doldam_runtime::clock::{Clock, Uptime};
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
 use tokio::sync::futures::Notified;
@@ -19,7 +19,6 @@ use super::leases::Leases;
 use super::links::Links;
 use super::repair_queries::{RepairQueries, RepairQuery, RepairView};
 use crate::engine::cluster::admission::{Claim, Conflict, Refusal};
-use crate::engine::cluster::capacity::{Reservations, Reserved};
 use crate::engine::cluster::{
     Cluster, Load, Mode, NodeIdentity, NotRegistered, Session, Transition,
 };
@@ -57,7 +56,6 @@ pub(crate) struct ClusterState {
     has_transitions: Notify,
     /// Wakes the writes that wait for datanodes.
     changed: Notify,
-    reservations: Mutex<Reservations>,
     leases: Mutex<Leases>,
     doubtful: Mutex<Vec<BlockId>>,
     repair: Mutex<(RepairStats, RecoveryStats)>,
@@ -87,7 +85,6 @@ impl ClusterState {
             transitions: Mutex::default(),
             has_transitions: Notify::new(),
             changed: Notify::new(),
-            reservations: Mutex::default(),
             leases: Mutex::new(leases),
             doubtful: Mutex::default(),
             repair: Mutex::default(),
@@ -199,13 +196,11 @@ impl ClusterState {
         is_current && cluster.confirm(node)
     }
 
-    /// Applies the timeouts that are due at `now`, for datanodes and for space reservations.
+    /// Applies the datanode timeouts that are due at `now`.
     pub(crate) fn tick(&self, now: Uptime) {
         let mut cluster = self.cluster.write();
         let transitions = cluster.tick(now);
         self.note(transitions);
-        drop(cluster);
-        self.reservations.lock().expire(now);
     }
 
     /// Queues datanode state changes for the control loop. The caller holds the cluster lock, so they are queued in the
@@ -237,32 +232,6 @@ impl ClusterState {
     /// stopped.
     pub(crate) async fn deliver(&self, message: NodeMessage) -> bool {
         self.messages.send(message).await.is_ok()
-    }
-
-    /// Returns a copy of the bytes reserved on each node.
-    pub(crate) fn reserved(&self) -> Reserved {
-        self.reservations.lock().sums().clone()
-    }
-
-    /// Calls `look` with the bytes reserved on each node, without copying them.
-    pub(crate) fn with_reserved<T>(&self, look: impl FnOnce(&Reserved) -> T) -> T {
-        look(self.reservations.lock().sums())
-    }
-
-    /// Reserves `bytes` on each of `nodes` for a block that is about to be written.
-    pub(crate) fn reserve(&self, inode: InodeId, block: BlockId, nodes: &[NodeId], bytes: u64) {
-        self.reservations.lock().reserve(self.now(), (inode, block), nodes, bytes);
-    }
-
-    /// Releases the space reserved for blocks that were committed or replaced.
-    pub(crate) fn release_blocks(&self, inode: InodeId, blocks: impl IntoIterator<Item = BlockId>) {
-        let mut reservations = self.reservations.lock();
-        blocks.into_iter().for_each(|block| reservations.release_block(inode, block));
-    }
-
-    /// Releases all space reserved for a file whose write has ended.
-    pub(crate) fn release_write(&self, inode: InodeId) {
-        self.reservations.lock().release_write(inode);
     }
 
     /// Queues a repair check for a block that was committed with poor placement, or on a node that is not live or not

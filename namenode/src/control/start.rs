@@ -81,7 +81,8 @@ pub(crate) async fn start(
     Ok(cluster_state)
 }
 
-/// Returns the leases of all stored lease holders, treated as renewed at `now`.
+/// Returns the leases of all stored lease holders, treated as renewed at `now`. Also reserves the space of their
+/// open blocks.
 async fn inherit_leases(
     config: &NamenodeConfig,
     driver: &Driver,
@@ -94,6 +95,7 @@ async fn inherit_leases(
         let writers = read.await?;
         for client in &writers {
             leases.inherit(*client, now);
+            driver.peek(|tables| Ok(driver.reservations().inherit(now, *client, tables)?)).0?;
         }
         match writers.last() {
             Some(last) if writers.len() == LEASES_PER_BATCH => after = Some(*last),

@@ -410,6 +410,7 @@ fn start_threads(
         progress: DurableIndex::new(applied),
         block_changes: Mutex::new(BlockChanges::default()),
         has_news: Notify::new(),
+        reservations: Mutex::default(),
         failed: AtomicBool::new(false),
         tasks: tasks.clone(),
         metrics,

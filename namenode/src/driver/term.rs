@@ -80,6 +80,7 @@ impl Term {
             progress: DurableIndex::new(applied),
             block_changes: Mutex::default(),
             has_news: Notify::new(),
+            reservations: Mutex::default(),
             failed: AtomicBool::new(false),
             tasks: parts.tasks,
             metrics: parts.metrics,

@@ -95,6 +95,8 @@ pub(super) fn decide(
             let mut store = shared.store.write();
             let index = store.applied_index().next();
             record(index, payload, &applied.changes);
+            let now = shared.seams.clock.now();
+            shared.reservations.lock().follow(now, &applied.changes, &*store)?;
             store.commit(applied.changes, index);
         }
         held.answers.push((answer, outcome));

@@ -10,6 +10,9 @@
 //! responded in this attempt, and none has it (`salvage.rs`). While any of those nodes does not respond, the file
 //! waits.
 //!
+//! A byte is kept only if it matches a hash from the writer: one that the namenode recorded at a flush, or one that a
+//! datanode recorded on arrival. Agreement between replicas is no evidence, because a power failure damages them alike.
+//!
 //! Like [`RepairPlanner`](super::repair::RepairPlanner), [`LeaseRecoveryPlanner`] takes events and returns actions.
 
 mod common_prefix;
@@ -27,6 +30,7 @@ use doldam_proto::wire::{
     BeginRecoveryCommand, BlockCommit, BlockStart, FinishOrder, FinishRecoveryCommand, Order,
     RecoverOrder, order,
 };
+use doldam_runtime::planted::{Safeguard, is_off};
 
 use self::common_prefix::{RecoveredPrefix, agree};
 use self::phase::{Asking, Finishing, Phase, Stuck};
@@ -67,12 +71,26 @@ pub struct RecoveredReplica {
     pub generation: Generation,
     /// The replica's length in bytes; 0 if the node has no data for the block.
     pub length: u64,
+    /// The length of the prefix that matches the hashes that the datanode recorded when the writer sent it. Datanodes
+    /// of version 0.1.0 report 0.
+    pub received: u64,
     /// The hash of each 64 KiB checksum chunk (group) of the replica.
     pub groups: Vec<ChainingValue>,
     /// The BLAKE3 root hash of the first 64 KiB checksum chunk. Set only for a file's first block.
     pub first_root: Option<FileDigest>,
     /// Whether the replica starts with the expected bytes; `None` if the datanode did not report that.
     pub starts: Option<Starts>,
+}
+
+impl RecoveredReplica {
+    /// Returns the length of the prefix that the file's last writer is known to have sent. A replica with an older
+    /// generation stamp proves nothing, because it may hold the bytes of an earlier append that was abandoned.
+    fn proven_length(&self, what: &Recovering) -> u64 {
+        if is_off(Safeguard::WriterHashes) {
+            return self.length;
+        }
+        if self.generation >= what.flushed_under { self.received } else { 0 }
+    }
 }
 
 /// Whether a datanode's replica starts with the flushed bytes and with the synced bytes, which the recovery command

@@ -16,7 +16,8 @@
 //! - A copy comes only from a live node, and the limits per node hold.
 //! - A replica is deleted only after its removal from the block's locations is durable, and only while enough others
 //!   are known to exist.
-//! - A good replica is removed only after block reports have confirmed the others ([`replica_set::pending_removals`]).
+//! - A good replica is removed only after the others were verified ([`replica_set::pending_removals`]).
+//! - A replica that only a block report mentions counts only after it was verified.
 //! - No replica is added while it may still be deleted ([`replica_set::pending_additions`]).
 
 pub mod assess;
@@ -31,6 +32,7 @@ mod proposal_results;
 pub mod replica_set;
 pub mod scan;
 pub mod under_replicated;
+mod verify;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -51,10 +53,11 @@ use self::policy::maintenance;
 use self::policy::pause;
 use self::policy::pause::PauseLimits;
 use self::policy::rack_repair::TopologyWatch;
-use self::replica_set::deletions::{DELETIONS_PENDING_MAX, Deletions, Verifications};
+use self::replica_set::deletions::{DELETIONS_PENDING_MAX, Deletions};
 use self::replica_set::over_replicated::Removal;
 use self::replica_set::pending_additions::PendingAdditions;
 use self::replica_set::pending_removals::PendingRemovals;
+use self::replica_set::verifications::Verifications;
 use self::scan::{PassSlice, Scans};
 use self::under_replicated::RepairQueue;
 use super::cluster::block_report::Finding;
@@ -223,7 +226,7 @@ pub struct RepairPlanner {
     pending_removals: PendingRemovals,
     disputes: disputes::Disputes,
     /// The replica removals that were proposed and have no result yet, at most one per block.
-    removing: BTreeMap<BlockId, Removal>,
+    removing: BTreeMap<BlockId, ProposedRemoval>,
     /// Replicas reported lost or corrupt whose metadata update is in flight. No decision may rely on them.
     suspected_faults: BTreeSet<(BlockId, NodeId, SuspectedFault)>,
     /// The source and target of each block's last failed copy, so that the retry can choose other nodes.
@@ -243,6 +246,14 @@ pub struct RepairPlanner {
     balancing: Option<Balancing>,
     /// The balancer moves that are in progress, or that the nodes' reported usage may not reflect yet.
     moves: BTreeMap<BlockId, Move>,
+}
+
+/// The removal of a replica from its block's locations, while it has no result.
+#[derive(Debug, Clone, Copy)]
+struct ProposedRemoval {
+    removal: Removal,
+    /// For a good replica: how many others were verified, and when that began.
+    verified: Option<(usize, Uptime)>,
 }
 
 /// The kind of fault that was reported for a replica among a block's locations. It determines which metadata change is
@@ -347,6 +358,7 @@ impl RepairPlanner {
                 self.plan(now, block, around, rng)?;
             }
         }
+        self.issue_verifications(now, around)?;
         self.issue_deletions(now, around)?;
         self.balance(now, around)?;
         Ok(std::mem::take(&mut self.actions))
@@ -490,3 +502,5 @@ mod replica_races_test;
 mod test_world;
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod verify_test;

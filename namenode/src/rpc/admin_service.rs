@@ -148,6 +148,7 @@ impl Context {
         let datanodes = self.reports_of(|_| true).await?;
         let unknown_replicas = self.unknown_replicas().await?;
         let replaced = self.replaced_datanodes().await?;
+        let open_files = self.open_files().await?;
         let disk = self.metrics.last_disk_space();
         let sum = |of: fn(&wire::DatanodeReport) -> u64| -> u64 {
             datanodes
@@ -162,7 +163,7 @@ impl Context {
             files: totals.files,
             directories: totals.directories,
             blocks: totals.blocks,
-            under_replicated: under_replicated.max(unsure),
+            under_replicated: under_replicated.max(unsure) + open_files.under_replicated,
             corrupt: totals.corrupt.max(repair.counts.corrupt),
             missing: repair.counts.missing,
             repairs_running: repair.running as u64,
@@ -179,6 +180,7 @@ impl Context {
             refused: self.refused_datanodes(),
             replaced,
             group: Some(self.gate.view()),
+            open_files: Some(open_files),
             datanodes,
         })
     }

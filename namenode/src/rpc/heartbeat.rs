@@ -180,6 +180,7 @@ fn recovered(replica: wire::RecoveredReplica) -> Result<RecoveredReplica, BadMes
         block: BlockId(replica.block_id),
         generation: Generation(replica.generation),
         length: replica.length,
+        received: replica.received.min(replica.length),
         groups: values.iter().copied().map(ChainingValue).collect(),
         first_root,
         starts: replica.starts.map(|starts| {

@@ -85,8 +85,13 @@ impl SecurityService for SecurityApi {
         _request: Request<wire::ReportRequest>,
     ) -> Result<Response<wire::ReportResponse>, Status> {
         let answer = async {
-            let (datanodes, refused, replaced) = Default::default();
-            Ok(wire::ReportResponse { datanodes, refused, replaced, ..self.0.report().await? })
+            // Every user may call this, so it names no datanodes, users or paths.
+            let mut report = self.0.report().await?;
+            (report.datanodes, report.refused, report.replaced) = Default::default();
+            if let Some(files) = &mut report.open_files {
+                (files.holders, files.under_replicated_paths) = Default::default();
+            }
+            Ok(report)
         };
         self.0.answer(Method::Report, answer).await
     }

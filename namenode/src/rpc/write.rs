@@ -10,7 +10,7 @@ pub(super) mod placement;
 
 use doldam_proto::FsError;
 use doldam_proto::block::BlockBytes;
-use doldam_proto::id::{BlockId, ClientId, InodeId, NodeId};
+use doldam_proto::id::{BlockId, ClientId, InodeId};
 use doldam_proto::limits::REPLICATION_MAX;
 use doldam_proto::path::FsPath;
 use doldam_proto::wire::command::Change;
@@ -22,7 +22,11 @@ use super::tokens::token_user;
 use super::{Context, check_text, request_of, wrong_outcome};
 use crate::callers::own_client_id;
 use crate::driver::RequestContext;
+use crate::engine::cluster::capacity::Writer;
 use crate::engine::namespace::view;
+
+/// The maximum number of uncommitted blocks of one file. Clients of version 0.1.0 commit 256 at a time.
+const OPEN_BLOCKS_MAX: usize = 1024;
 
 impl Context {
     pub(super) async fn create(
@@ -31,9 +35,11 @@ impl Context {
         request: wire::CreateRequest,
     ) -> Result<wire::CreateResponse, FsError> {
         let (path, user) = (view::parse_path(&request.path)?, token_user(&caller));
+        let owner = caller.user.clone();
         let (asked, client) = request_of(caller, request.request.clone())?;
         let mut command = self.create_command(&path, &request)?;
         let wish = BlockToPlace {
+            writer: Writer { owner: &owner, ..Writer::default() },
             replicas: command.replication as usize,
             block_bytes: command.block_bytes,
             client_host: &request.client_host,
@@ -59,10 +65,9 @@ impl Context {
         let Some(outcome::Kind::Create(created)) = outcome.kind else {
             return Err(wrong_outcome());
         };
-        let inode = InodeId(created.inode_id);
         let first = (created.block_id != 0).then(|| {
             let block = (BlockId(created.block_id), created.generation);
-            self.allocated(user.as_deref(), inode, block, 0, &created.targets, wish.block_bytes)
+            self.allocated(user.as_deref(), block, 0, &created.targets, wish.block_bytes)
         });
         Ok(wire::CreateResponse {
             inode_id: created.inode_id,
@@ -137,6 +142,7 @@ impl Context {
         request: wire::AllocateBlockRequest,
     ) -> Result<wire::AllocateBlockResponse, FsError> {
         let user = token_user(&caller);
+        self.check_open_blocks(&request)?;
         let (asked, client) = request_of(caller, request.request)?;
         check_placement_fields(&request.client_host, &request.excluded_nodes)?;
         self.check_commits(request.inode_id, &request.commits).await?;
@@ -145,6 +151,7 @@ impl Context {
         let write = write.ok_or(FsError::LeaseLost { inode: inode.0 })?;
         self.cluster_state.leases().renew(client, self.cluster_state.now());
         let wish = BlockToPlace {
+            writer: write.writer(),
             replicas: write.replication as usize,
             block_bytes: write.block_bytes,
             client_host: &request.client_host,
@@ -174,14 +181,10 @@ impl Context {
         let Some(outcome::Kind::Allocate(allocated)) = outcome.kind else {
             return Err(wrong_outcome());
         };
-        self.committed(inode, &request.commits);
-        if request.replaces_block_id != 0 {
-            self.cluster_state.release_blocks(inode, [BlockId(request.replaces_block_id)]);
-        }
+        self.queue_suspect_commits(&request.commits);
         let block = (BlockId(allocated.block_id), allocated.generation);
         let (index, targets) = (request.index, &allocated.targets);
-        let block =
-            self.allocated(user.as_deref(), inode, block, index, targets, write.block_bytes);
+        let block = self.allocated(user.as_deref(), block, index, targets, write.block_bytes);
         Ok(wire::AllocateBlockResponse { block: Some(block) })
     }
 
@@ -196,7 +199,7 @@ impl Context {
         let (inode_id, commits) = (request.inode_id, request.commits.clone());
         let command = wire::CommitBlocksCommand { inode_id, commits };
         self.driver.propose(Some(asked), Change::CommitBlocks(command)).await?;
-        self.committed(InodeId(inode_id), &request.commits);
+        self.queue_suspect_commits(&request.commits);
         Ok(wire::CommitBlocksResponse {})
     }
 
@@ -214,7 +217,6 @@ impl Context {
             return Err(wrong_outcome());
         };
         self.queue_suspect_commits(&commits);
-        self.cluster_state.release_write(InodeId(inode_id));
         Ok(wire::CompleteResponse {
             status: completed.status,
             under_replicated_blocks: completed.under_replicated_blocks,
@@ -238,7 +240,7 @@ impl Context {
         let Some(outcome::Kind::Flush(flushed)) = outcome.kind else {
             return Err(wrong_outcome());
         };
-        self.committed(InodeId(inode_id), &commits);
+        self.queue_suspect_commits(&commits);
         let status = flushed.status;
         let written = status.as_ref().zip(holders);
         let more_nodes =
@@ -255,7 +257,6 @@ impl Context {
         let command = wire::AbandonCommand { inode_id: request.inode_id };
         self.driver.propose(Some(asked), Change::Abandon(command)).await?;
         self.cluster_state.note_abandoned();
-        self.cluster_state.release_write(InodeId(request.inode_id));
         Ok(wire::AbandonResponse {})
     }
 
@@ -280,23 +281,26 @@ impl Context {
         Ok(wire::RenewLeaseResponse {})
     }
 
-    pub(super) fn committed(&self, inode: InodeId, commits: &[wire::BlockCommit]) {
-        self.queue_suspect_commits(commits);
-        let blocks = commits.iter().map(|commit| BlockId(commit.block_id));
-        self.cluster_state.release_blocks(inode, blocks);
+    /// Refuses a further block for a file that already has too many uncommitted ones.
+    fn check_open_blocks(&self, request: &wire::AllocateBlockRequest) -> Result<(), FsError> {
+        let open = self.driver.reservations().open_blocks(InodeId(request.inode_id));
+        let ending = request.commits.len() + usize::from(request.replaces_block_id != 0);
+        if open.saturating_sub(ending) < OPEN_BLOCKS_MAX {
+            return Ok(());
+        }
+        let why =
+            format!("the file has {open} uncommitted blocks; commit them before allocating more");
+        Err(FsError::InvalidArgument { field: "index".to_owned(), why })
     }
 
     fn allocated(
         &self,
         user: Option<&str>,
-        inode: InodeId,
         (block, generation): (BlockId, u64),
         index: u32,
         targets: &[u32],
         bytes: u64,
     ) -> wire::AllocatedBlock {
-        let nodes: Vec<NodeId> = targets.iter().copied().map(NodeId).collect();
-        self.cluster_state.reserve(inode, block, &nodes, bytes);
         let targets = self.addresses(targets);
         let mut block = wire::AllocatedBlock {
             block_id: block.0,

@@ -202,11 +202,16 @@ pub trait DiskFile: Send + Sync {
     }
 
     /// Frees the space that is preallocated after the end of the file. No write may be in progress.
+    ///
+    /// Like [`set_len`](Self::set_len), this may make the file's length durable ahead of its data.
     fn release_preallocated(&self) -> io::Result<()> {
         Ok(())
     }
 
     /// Truncates the file to `bytes`, or extends it with a hole that reads as zeros.
+    ///
+    /// The new length may survive a power failure that loses earlier cached writes, which then read as zeros. Sync the
+    /// file first if that matters.
     fn set_len(&self, bytes: u64) -> io::Result<()>;
 
     /// Returns the file's length in bytes.

@@ -54,6 +54,46 @@ impl Bug {
     ];
 }
 
+/// A safeguard that the simulator can turn off. It has the same purpose as [`Bug`], which cannot gain variants.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Safeguard {
+    /// A datanode syncs an open block before it truncates the file.
+    SyncBeforeTruncate,
+    /// Lease recovery keeps only bytes that match the writer's hashes.
+    WriterHashes,
+    /// A replica that only a block report mentions is verified before it counts.
+    VerifyUnlisted,
+    /// The remaining replicas are verified before a good one is removed.
+    VerifyRemaining,
+    /// Reserved space is released when a file loses its lease.
+    ReleaseWithLease,
+    /// A copy or concatenation also uses datanodes that lack the source.
+    ComposeElsewhere,
+    /// A copy or concatenation waits for its slower datanodes.
+    ComposeWaitsForAll,
+}
+
+impl Safeguard {
+    /// All safeguards that can be turned off.
+    pub const ALL: &[Self] = &[
+        Self::SyncBeforeTruncate,
+        Self::WriterHashes,
+        Self::VerifyUnlisted,
+        Self::VerifyRemaining,
+        Self::ReleaseWithLease,
+        Self::ComposeElsewhere,
+        Self::ComposeWaitsForAll,
+    ];
+}
+
+/// Returns whether `safeguard` is turned off, which it never is without the `simulation` feature.
+#[cfg(not(feature = "simulation"))]
+#[inline]
+pub const fn is_off(_safeguard: Safeguard) -> bool {
+    false
+}
+
 /// Returns whether `bug` is enabled, which it never is without the `simulation` feature.
 #[cfg(not(feature = "simulation"))]
 #[inline]
@@ -62,16 +102,27 @@ pub const fn is_planted(_bug: Bug) -> bool {
 }
 
 #[cfg(feature = "simulation")]
-pub use switch::{is_planted, plant};
+pub use switch::{is_off, is_planted, plant, turn_off};
 
 #[cfg(feature = "simulation")]
 mod switch {
     use std::cell::Cell;
 
-    use super::Bug;
+    use super::{Bug, Safeguard};
 
     thread_local! {
         static PLANTED: Cell<Option<Bug>> = const { Cell::new(None) };
+        static OFF: Cell<Option<Safeguard>> = const { Cell::new(None) };
+    }
+
+    /// Returns whether `safeguard` is turned off on this thread.
+    pub fn is_off(safeguard: Safeguard) -> bool {
+        OFF.get() == Some(safeguard)
+    }
+
+    /// Turns `safeguard` off on this thread. `None` turns it on again.
+    pub fn turn_off(safeguard: Option<Safeguard>) {
+        OFF.set(safeguard);
     }
 
     /// Returns whether `bug` is enabled on this thread.

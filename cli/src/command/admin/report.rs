@@ -55,20 +55,7 @@ impl fmt::Display for ReportRecord {
             grouped(report.directories),
             grouped(report.blocks)
         )?;
-        writeln!(
-            formatter,
-            "space        {} used, {} available of {}",
-            human_bytes(report.used),
-            human_bytes(report.available),
-            human_bytes(report.capacity)
-        )?;
-        writeln!(
-            formatter,
-            "health       {} under-replicated, {} corrupt, {} missing",
-            grouped(report.under_replicated),
-            grouped(report.corrupt),
-            grouped(report.missing)
-        )?;
+        write_space_and_health(formatter, &self.0)?;
         let paused = if report.repair_paused {
             ", PAUSED: too many datanodes are offline; see `doldam admin repair`"
         } else {
@@ -106,6 +93,34 @@ impl fmt::Display for ReportRecord {
         }
         group.map_or(Ok(()), |group| write!(formatter, "\n\n{}", members(group)))
     }
+}
+
+fn write_space_and_health(
+    formatter: &mut fmt::Formatter<'_>,
+    status: &ClusterStatus,
+) -> fmt::Result {
+    let ClusterStatus { report, open_files, .. } = status;
+    writeln!(
+        formatter,
+        "space        {} used, {} available of {}",
+        human_bytes(report.used),
+        human_bytes(report.available),
+        human_bytes(report.capacity)
+    )?;
+    if open_files.reserved > 0 {
+        writeln!(formatter, "reserved     {} for open files", human_bytes(open_files.reserved))?;
+    }
+    let open = match open_files.under_replicated {
+        0 => String::new(),
+        count => format!(" ({})", counted(count, "open file", "open files")),
+    };
+    writeln!(
+        formatter,
+        "health       {} under-replicated{open}, {} corrupt, {} missing",
+        grouped(report.under_replicated),
+        grouped(report.corrupt),
+        grouped(report.missing)
+    )
 }
 
 /// Summarizes the leader and the quorum of a namenode group in one line.

@@ -11,6 +11,7 @@
 //! DIR/blocks/<shard>/<name>.data           the bytes of a replica
 //! DIR/blocks/<shard>/<name>.side           its sidecar (checksum file); .unsynced until both are synced
 //! DIR/writing/<block>_<generation>@<offset>.data   an open block: being written, or abandoned by its writer
+//! DIR/writing/<block>_<generation>.hashes  the hashes of the bytes that an open block has received
 //! DIR/writing/<block>_<generation>.copy    a replica being received through re-replication
 //! DIR/writing/<name>.side                  the sidecar of a replica that is about to be finalized
 //! DIR/writing/<name>.copy                  a temporary file of a replica that is being rewritten
@@ -48,9 +49,13 @@ pub(crate) enum FileKind {
     Side,
     /// The sidecar of a replica whose files are not synced yet.
     UnsyncedSide,
+    /// The hashes of the bytes that an open block has received.
+    Hashes,
 }
 
 impl FileKind {
+    const ALL: [Self; 5] = [Self::Data, Self::Copy, Self::Side, Self::UnsyncedSide, Self::Hashes];
+
     /// Returns the kind of sidecar that a replica in `state` has.
     pub(crate) fn side_of(state: ReplicaState) -> Self {
         match state {
@@ -65,6 +70,7 @@ impl FileKind {
             Self::Copy => "copy",
             Self::Side => "side",
             Self::UnsyncedSide => "unsynced",
+            Self::Hashes => "hashes",
         }
     }
 }
@@ -91,7 +97,7 @@ impl ReplicaName {
         Self { key, length: None, file_offset: Some(file_offset) }
     }
 
-    /// Returns the name of a replica that is being received through re-replication.
+    /// Returns the name of a replica that is being received through re-replication, or of an open block's hashes.
     pub(crate) fn copy(key: ReplicaKey) -> Self {
         Self { key, length: None, file_offset: None }
     }
@@ -104,8 +110,7 @@ impl ReplicaName {
     /// Parses a file name. Returns `None` if it is not the name of a replica file.
     pub(crate) fn parse(file: &str) -> Option<(Self, FileKind)> {
         let (stem, extension) = file.split_once('.')?;
-        let kinds = [FileKind::Data, FileKind::Copy, FileKind::Side, FileKind::UnsyncedSide];
-        let kind = kinds.into_iter().find(|kind| kind.extension() == extension)?;
+        let kind = FileKind::ALL.into_iter().find(|kind| kind.extension() == extension)?;
         let (stem, file_offset) = match stem.split_once('@') {
             Some((stem, offset)) => (stem, Some(offset.parse().ok()?)),
             None => (stem, None),
@@ -269,9 +274,6 @@ mod tests {
         }
     }
 
-    const KINDS: [FileKind; 4] =
-        [FileKind::Data, FileKind::Copy, FileKind::Side, FileKind::UnsyncedSide];
-
     proptest! {
         #[test]
         fn every_name_is_read_back(
@@ -279,7 +281,7 @@ mod tests {
             generation: u64,
             length: Option<u64>,
             file_offset: Option<u64>,
-            kind in prop::sample::select(KINDS.to_vec()),
+            kind in prop::sample::select(FileKind::ALL.to_vec()),
         ) {
             let name = ReplicaName { key: ReplicaKey::new(block, generation), length, file_offset };
             prop_assert_eq!(ReplicaName::parse(&name.file(kind)), Some((name, kind)));

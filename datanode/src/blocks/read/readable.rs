@@ -78,6 +78,19 @@ impl Readable {
         }
     }
 
+    /// Returns the length of the prefix that a writer with at least the generation stamp `since` is known to have sent.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the files cannot be read.
+    pub(crate) fn received_since(&self, since: Generation) -> Result<u64, StoreError> {
+        match self {
+            Self::Whole(replica) if replica.key.generation >= since => Ok(replica.length),
+            Self::Open(_, file) if file.written_under() >= since => file.received(),
+            Self::Whole(_) | Self::Open(..) => Ok(0),
+        }
+    }
+
     /// Returns whether the hashes of the block's 64 KiB groups are available without reading the data. If not, building
     /// a Merkle proof reads the whole block.
     pub(crate) fn is_known(&self) -> bool {

@@ -12,10 +12,8 @@ use crate::testing::{
     UnreliableDisk, bytes, copy_tree, files, healthy_disk, open_store, store_block, tree_of,
 };
 
-const KEY: ReplicaKey = ReplicaKey {
-    block: doldam_proto::id::BlockId(0x1ab),
-    generation: doldam_proto::id::Generation(4),
-};
+const KEY: ReplicaKey =
+    ReplicaKey { block: doldam_proto::id::BlockId(0x1ab), generation: Generation(4) };
 
 fn folder() -> TempDir {
     tempfile::tempdir().unwrap()
@@ -68,7 +66,10 @@ fn a_block_that_was_being_received_is_kept_open_and_its_sidecar_removed() {
     for removed in [2, 0] {
         let scan = rescan(folder.path());
         assert_eq!((state_of(&scan), scan.removed), (None, removed));
-        assert_eq!(scan.open, [FoundOpen { key: KEY, file_offset: 131_072, length: 4 }]);
+        assert_eq!(
+            scan.open,
+            [FoundOpen { key: KEY, file_offset: 131_072, length: 4, hashes: None }]
+        );
         let left = BTreeSet::from(["writing/00000000000001ab_4@131072.data".to_owned()]);
         assert_eq!(files(folder.path()), left);
     }

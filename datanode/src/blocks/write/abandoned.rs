@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use doldam_proto::id::BlockId;
 use doldam_runtime::disk::OpenMode;
+use doldam_runtime::planted::{Safeguard, is_off};
 use tracing::{info, warn};
 
 use super::open::OpenFile;
@@ -52,7 +53,7 @@ impl BlockStore {
     /// Registers an unfinished block that start-up found. If it exists in two data directories, the first one found is
     /// used.
     pub(crate) fn register_open_block(&self, volume: &Arc<Volume>, found: FoundOpen) {
-        let FoundOpen { key, file_offset, length } = found;
+        let FoundOpen { key, file_offset, length, hashes } = found;
         let name = ReplicaName::open(key, file_offset);
         let path = volume.layout().file(Place::Writing, &name, FileKind::Data);
         if self.state().open.get(key).is_some() {
@@ -65,7 +66,13 @@ impl BlockStore {
                 let known = (length, None);
                 let volume = Arc::clone(volume);
                 let file = OpenFile::new(volume, path, file_offset, key.generation, data, known);
-                file.release_preallocated();
+                if let Some(generation) = hashes {
+                    file.adopt_hashes(ReplicaKey { generation, ..key });
+                }
+                // After a crash of the process, bytes may still be only in the page cache.
+                if is_off(Safeguard::SyncBeforeTruncate) || file.data().sync_data().is_ok() {
+                    file.release_preallocated();
+                }
                 self.state().open.insert(key, Arc::new(file));
             }
             Err(cause) => {
@@ -106,6 +113,7 @@ impl BlockStore {
         };
         info!(path = %file.path().display(), "removed an abandoned block that also has a finalized replica");
         remove_unfinished(&file.volume, &file.path());
+        file.remove_hashes();
     }
 
     /// Reports all abandoned open blocks to the namenode, which deletes those that it does not need.

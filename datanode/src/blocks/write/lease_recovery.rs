@@ -38,9 +38,11 @@ pub(crate) struct RecoveredCopy {
     pub(crate) is_replica: bool,
     /// The block id and the generation stamp with which the bytes were written.
     pub(crate) written_under: ReplicaKey,
-    /// The number of verified bytes.
+    /// The number of stored bytes.
     pub(crate) length: u64,
-    /// The hash of each 64 KiB group of the verified bytes.
+    /// The length of the prefix that the writer is known to have sent. A power failure may have damaged the rest.
+    pub(crate) received: u64,
+    /// The hash of each 64 KiB group of the stored bytes.
     pub(crate) groups: Vec<ChainingValue>,
     /// Set only for a file's first block: the digest that the file would have if it ended after the block's first 64
     /// KiB group.
@@ -230,18 +232,18 @@ impl Copy {
     fn tell(&self, key: ReplicaKey, file_offset: u64) -> Result<RecoveredCopy, StoreError> {
         let length = self.length();
         let groups = self.groups(length)?;
-        let (written_under, first) = match self {
+        let (written_under, received, first) = match self {
             Self::Open(file) => {
-                let written_under = ReplicaKey { generation: file.written_under, ..key };
-                (written_under, first_group(file.data(), &file.path(), length)?)
+                let written_under = ReplicaKey { generation: file.written_under(), ..key };
+                (written_under, file.received()?, first_group(file.data(), &file.path(), length)?)
             }
             Self::Replica(replica) => {
-                (replica.key, first_group(&*replica.data, &replica.data_path, length)?)
+                (replica.key, length, first_group(&*replica.data, &replica.data_path, length)?)
             }
         };
         let first_root = if file_offset == 0 { group_value(0, &first).root_value } else { None };
         let is_replica = matches!(self, Self::Replica(_));
-        Ok(RecoveredCopy { is_replica, written_under, length, groups, first_root })
+        Ok(RecoveredCopy { is_replica, written_under, length, received, groups, first_root })
     }
 }
 

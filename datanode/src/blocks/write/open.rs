@@ -6,6 +6,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use doldam_proto::digest::block::subtree_value;
 use doldam_proto::digest::group::group_chaining_value;
@@ -13,8 +14,10 @@ use doldam_proto::digest::{BlockTree, ChainingValue, VALUE_BYTES};
 use doldam_proto::id::Generation;
 use doldam_proto::limits::GROUP_BYTES;
 use doldam_runtime::disk::DiskFile;
+use doldam_runtime::planted::{Safeguard, is_off};
 use parking_lot::Mutex;
 
+use super::hashes_file::{self, Record};
 use crate::blocks::StoreError;
 use crate::blocks::format::sidecar::groups_of;
 use crate::blocks::read::verify::STEP_BYTES;
@@ -29,9 +32,9 @@ pub(crate) struct OpenFile {
     pub(crate) volume: Arc<Volume>,
     /// The block's offset in its file.
     pub(crate) file_offset: u64,
-    /// The generation stamp with which the bytes were written, as far as it is known.
-    pub(crate) written_under: Generation,
     data: Box<dyn DiskFile>,
+    /// Whether space may be preallocated after the end of the file.
+    is_preallocated: AtomicBool,
     view: Mutex<View>,
 }
 
@@ -42,6 +45,13 @@ struct View {
     /// The hash of each 64 KiB group in the first `length` bytes. For a file found at start-up, it is `None` until
     /// first needed.
     groups: Option<Vec<ChainingValue>>,
+    /// For a file found at start-up, the length of the prefix that matches its hashes file. It is valid once `groups`
+    /// is set. `None` if this process received all bytes.
+    proven: Option<u64>,
+    /// The generation stamp of the last writer, as far as it is known.
+    written_under: Generation,
+    /// The name of the block's [hashes file](hashes_file), if it has one.
+    hashes: Option<ReplicaKey>,
     /// Whether the directory entry for `path` has been synced.
     is_name_synced: bool,
     /// Whether the file was ever synced, in which case clients may rely on its durability. For a file found at start-up
@@ -64,9 +74,73 @@ impl OpenFile {
         (length, groups): (u64, Option<Vec<ChainingValue>>),
     ) -> Self {
         let is_found = groups.is_none();
-        let (is_name_synced, was_synced, sync_failed) = (false, is_found, is_found);
-        let view = View { path, length, groups, is_name_synced, was_synced, sync_failed };
-        Self { volume, file_offset, written_under, data, view: Mutex::new(view) }
+        let view = View {
+            path,
+            length,
+            groups,
+            proven: is_found.then_some(0),
+            written_under,
+            hashes: None,
+            is_name_synced: false,
+            was_synced: is_found,
+            sync_failed: is_found,
+        };
+        Self { volume, file_offset, data, is_preallocated: is_found.into(), view: Mutex::new(view) }
+    }
+
+    /// Assigns the hashes file that start-up found for this block.
+    pub(crate) fn adopt_hashes(&self, key: ReplicaKey) {
+        let mut view = self.view.lock();
+        (view.hashes, view.written_under) = (Some(key), key.generation);
+    }
+
+    /// Returns the generation stamp of the last writer, as far as it is known.
+    pub(crate) fn written_under(&self) -> Generation {
+        self.view.lock().written_under
+    }
+
+    /// Returns the length of the prefix that the last writer is known to have sent. It is shorter than the file only if
+    /// start-up found the file.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file or its hashes cannot be read.
+    pub(crate) fn received(&self) -> Result<u64, StoreError> {
+        self.learn()?;
+        let view = self.view.lock();
+        Ok(view.proven.map_or(view.length, |proven| proven.min(view.length)))
+    }
+
+    /// Records on disk that the writer `key` has sent all verified bytes. `first` is the index of the first 64 KiB
+    /// group that is new or has changed.
+    ///
+    /// A block of one group gets no hashes file, so that small files cost nothing. A failure is only logged, because it
+    /// can only shorten the prefix that counts after a restart.
+    pub(crate) fn record_hashes(&self, key: ReplicaKey, first: usize) {
+        let mut view = self.view.lock();
+        view.written_under = key.generation;
+        let is_new = view.hashes != Some(key);
+        let first = if is_new { 0 } else { first };
+        let groups = view.groups.as_deref().filter(|groups| groups.len() > 1);
+        let Some(records) = groups.map(|it| hashes_file::encode(it, first, view.length)) else {
+            return;
+        };
+        let older = view.hashes.replace(key).filter(|_| is_new);
+        drop(view);
+        if let Err(cause) = hashes_file::write(&self.volume, key, (first, &records), is_new) {
+            tracing::debug!(%key, %cause, "cannot record the hashes of an open block");
+        }
+        if let Some(older) = older {
+            hashes_file::remove(&self.volume, older);
+        }
+    }
+
+    /// Deletes the hashes file, once the block is finalized or deleted.
+    pub(crate) fn remove_hashes(&self) {
+        let hashes = self.view.lock().hashes.take();
+        if let Some(key) = hashes {
+            hashes_file::remove(&self.volume, key);
+        }
     }
 
     /// Returns the underlying file. Only the writer may write to it, and only after [`length`](Self::length).
@@ -108,16 +182,16 @@ impl OpenFile {
         self.view.lock().was_synced |= was_synced;
     }
 
+    /// Takes over the hashes file of `other`, whose data file this one has replaced.
+    pub(crate) fn inherit_hashes(&self, other: &Self) {
+        let hashes = other.view.lock().hashes.take();
+        self.view.lock().hashes = hashes;
+    }
+
     /// Returns whether a sync of the file failed, or may have failed before this process started. Such a file is never
     /// synced again, so a writer that resumes the block must copy it.
     pub(crate) fn is_doubtful(&self) -> bool {
         self.view.lock().sync_failed
-    }
-
-    /// Records that the first `tree.length()` bytes are written and verified. `first` is the index of the first 64 KiB
-    /// group that is new or has changed.
-    pub(crate) fn advance(&self, tree: &BlockTree, first: usize) {
-        self.extend(tree.length(), first, &tree.groups()[first.min(tree.groups().len())..]);
     }
 
     /// Records that the first `length` bytes are written and verified. `new` has the hashes of the 64 KiB groups from
@@ -130,8 +204,23 @@ impl OpenFile {
         groups.extend_from_slice(new);
     }
 
-    /// Frees the space that is preallocated after the end of the file. No write may be in progress.
+    /// Preallocates `bytes` bytes from `offset`, and returns whether that succeeded.
+    pub(crate) fn preallocate(&self, offset: u64, bytes: u64) -> bool {
+        self.is_preallocated.store(true, Ordering::Release); // Even a failed call may allocate a part.
+        self.data.preallocate(offset, bytes).is_ok()
+    }
+
+    /// Returns whether space may be preallocated after the end of the file.
+    pub(crate) fn is_preallocated(&self) -> bool {
+        self.is_preallocated.load(Ordering::Acquire)
+    }
+
+    /// Frees the space that is preallocated after the end of the file. No write may be in progress, and no bytes may be
+    /// only in the page cache, because the file's length may become durable ahead of them.
     pub(crate) fn release_preallocated(&self) {
+        if !self.is_preallocated.swap(false, Ordering::AcqRel) {
+            return;
+        }
         // A failure wastes at most one step of preallocation, until the replica is deleted.
         if let Err(cause) = self.data.release_preallocated() {
             let path = self.path();
@@ -145,6 +234,10 @@ impl OpenFile {
         let path = self.path();
         let cutting = |cause| StoreError::disk(&path, "truncating a block")(cause);
         if self.data.len().map_err(cutting)? > length {
+            // Otherwise the new length could become durable ahead of the bytes before it.
+            if !is_off(Safeguard::SyncBeforeTruncate) {
+                self.sync_data()?;
+            }
             self.data.set_len(length).map_err(cutting)?;
         }
         let mut view = self.view.lock();
@@ -186,7 +279,7 @@ impl OpenFile {
             let view = self.view.lock();
             (view.path.clone(), view.length, view.groups.clone())
         };
-        // A file found at start-up has no recorded hashes to compare with.
+        // A file found at start-up is compared with its hashes file when it is first read.
         let Some(known) = known else { return Ok(()) };
         let found = read_groups(&*self.data, self.file_offset, length);
         let found = found.map_err(StoreError::disk(&path, "reading a block"))?;
@@ -272,13 +365,39 @@ impl OpenFile {
             return Ok(());
         }
         let (path, length) = (self.path(), self.length());
-        let groups = read_groups(&*self.data, self.file_offset, length);
+        let learned = read_groups(&*self.data, self.file_offset, length)
+            .map_err(StoreError::disk(path, "reading a block"))
+            .and_then(|groups| Ok((self.proven_length(&groups, length)?, groups)));
         let mut view = self.view.lock();
         if view.groups.is_some() {
             return Ok(()); // Another thread computed the hashes first, and may have appended since.
         }
-        view.groups = Some(groups.map_err(StoreError::disk(path, "reading a block"))?);
+        let (proven, groups) = learned?;
+        (view.proven, view.groups) = (Some(proven), Some(groups));
         Ok(())
+    }
+
+    /// Returns the length of the prefix that matches the hashes file. The data file has `length` bytes, and its 64 KiB
+    /// groups have the hashes `groups`.
+    fn proven_length(&self, groups: &[ChainingValue], length: u64) -> Result<u64, StoreError> {
+        let path = self.path();
+        let hashes = self.view.lock().hashes;
+        let Some(key) = hashes else { return Ok(0) };
+        let records = hashes_file::read(&self.volume, key, groups.len());
+        let records = records.map_err(StoreError::disk(&path, "reading the hashes of a block"))?;
+        let mut proven = 0;
+        for (Record { end, hash }, stored) in records.into_iter().zip(groups) {
+            let stored_end = length.min(proven + GROUP_BYTES);
+            if end == stored_end && hash == *stored {
+                proven = end;
+                continue;
+            }
+            // The datanode may have stopped after it extended this group, and before it updated the record.
+            let is_behind = (proven + 1..stored_end).contains(&end)
+                && partial_value(&*self.data, &path, self.file_offset, end)? == hash;
+            return Ok(if is_behind { end } else { proven });
+        }
+        Ok(proven)
     }
 }
 

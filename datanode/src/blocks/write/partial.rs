@@ -17,6 +17,7 @@ use std::sync::Arc;
 use doldam_proto::digest::{BlockTree, ChainingValue};
 use doldam_proto::limits::GROUP_BYTES;
 use doldam_runtime::disk::{DiskFile, OpenMode};
+use doldam_runtime::planted::{Safeguard, is_off};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
@@ -60,7 +61,7 @@ pub(crate) struct PartialReplica {
     /// The offset at which the preallocated space ends, or `None` if preallocation was never tried.
     preallocated_to: Option<u64>,
     /// Whether the file may have bytes that are only in the page cache.
-    has_cached_bytes: bool,
+    pub(super) has_cached_bytes: bool,
     fenced: CancellationToken,
     /// Declared last, so that all other fields are dropped before another writer can claim the block.
     _claim: Claim,
@@ -264,13 +265,8 @@ impl PartialReplica {
                 self.write(start, part)
             });
         }
-        if self.has_cached_bytes {
-            // Sync the cached bytes before the direct write. Otherwise a power failure could keep the direct write and
-            // leave zeros before it. Every replica would have the same zeros, and lease recovery accepts the bytes on
-            // which replicas agree.
-            self.file.sync_data()?;
-            self.has_cached_bytes = false;
-        }
+        // Otherwise a power failure could keep the direct write and leave zeros before it.
+        self.sync_cached_bytes()?;
         let range = offset..offset + parts.iter().map(|part| part.len() as u64).sum::<u64>();
         let mut new = self.reserve(range.clone())?;
         if new > 0 && self.preallocate(range.end - new) {
@@ -297,7 +293,7 @@ impl PartialReplica {
     /// follows reports a full or failed disk.
     fn preallocate(&mut self, offset: u64) -> bool {
         let bytes = self.reservation.outstanding();
-        let is_allocated = self.file.data().preallocate(offset, bytes).is_ok();
+        let is_allocated = self.file.preallocate(offset, bytes);
         self.preallocated_to = Some(if is_allocated { offset + bytes } else { offset });
         if is_allocated {
             self.reservation.used(bytes);
@@ -305,11 +301,24 @@ impl PartialReplica {
         is_allocated
     }
 
-    /// Frees the preallocated space that was not written.
-    pub(super) fn release_preallocated(&mut self) {
-        if self.preallocated_to.take().is_some() {
-            self.file.release_preallocated();
+    fn sync_cached_bytes(&mut self) -> Result<(), StoreError> {
+        if self.has_cached_bytes {
+            self.file.sync_data()?;
+            self.has_cached_bytes = false;
         }
+        Ok(())
+    }
+
+    /// Frees the preallocated space that was not written. That truncates the file, which can make its length durable,
+    /// so cached bytes are synced first.
+    ///
+    /// Performs blocking I/O.
+    pub(super) fn release_preallocated(&mut self) -> Result<(), StoreError> {
+        if self.file.is_preallocated() && !is_off(Safeguard::SyncBeforeTruncate) {
+            self.sync_cached_bytes()?;
+        }
+        self.file.release_preallocated();
+        Ok(())
     }
 
     fn note_write(&self, written: io::Result<()>) -> Result<(), StoreError> {
@@ -320,7 +329,17 @@ impl PartialReplica {
     /// Records that all bytes of `tree` are written and verified, which makes them readable. `before` is the previous
     /// verified length.
     pub(crate) fn advance(&self, tree: &BlockTree, before: u64) {
-        self.file.advance(tree, (before / GROUP_BYTES) as usize);
+        let first = (before / GROUP_BYTES) as usize;
+        self.extend(tree.length(), first, &tree.groups()[first.min(tree.groups().len())..]);
+    }
+
+    /// Records that the first `length` bytes are written and verified, which makes them readable. `new` has the hashes
+    /// of the 64 KiB groups from index `first` on.
+    pub(crate) fn extend(&self, length: u64, first: usize, new: &[ChainingValue]) {
+        self.file.extend(length, first, new);
+        if self.purpose == Purpose::Write {
+            self.file.record_hashes(self.key, first);
+        }
     }
 
     /// Marks a re-replicated block as not matching the namenode's copy command, so that the received bytes are deleted
@@ -334,16 +353,9 @@ impl PartialReplica {
         result.inspect_err(|failure| self.volume.note_error(failure))
     }
 
-    /// Keeps the block as an abandoned open block. Truncates it to the verified `length`, because the file may also
-    /// contain part of an unverified frame.
+    /// Keeps the block as an abandoned open block. The file may have part of a failed write after the verified
+    /// `length`, which the next writer truncates.
     fn leave_open(&self, length: u64) {
-        let data = self.file.data();
-        let cut =
-            data.len().and_then(|found| if found > length { data.set_len(length) } else { Ok(()) });
-        if let Err(cause) = cut {
-            let path = self.file.path();
-            warn!(path = %path.display(), %cause, "cannot truncate an open block to its verified length");
-        }
         // A fenced writer does not report the block, because the newer writer has taken it over.
         if !self.fenced.is_cancelled() {
             self.store.pending_reports().event(self.key, ReplicaEvent::Open { length });
@@ -356,13 +368,18 @@ impl Drop for PartialReplica {
         if self.published {
             return;
         }
-        self.release_preallocated();
+        // This thread must not wait for a sync. If one is needed, the space is freed when the block is finalized or
+        // deleted.
+        if !self.has_cached_bytes || is_off(Safeguard::SyncBeforeTruncate) {
+            self.file.release_preallocated();
+        }
         let length = self.file.length();
         if self.purpose == Purpose::Write {
             if length > 0 {
                 return self.leave_open(length);
             }
             self.store.state().open.remove(self.key);
+            self.file.remove_hashes();
         } else if length > 0 && !self.spoiled && !self.volume.has_failed() {
             return self.store.keep_copy(self.key, Arc::clone(&self.file));
         }

@@ -2,9 +2,9 @@
 //!
 //! The steps, and the reasons for their order:
 //!
-//! 1. Unused preallocated space is freed, and the sidecar is written to `writing/`.
+//! 1. The sidecar is written to `writing/`.
 //! 2. The data file and the sidecar are synced with `fdatasync`, because a final name must never be durable before the
-//!    file's contents.
+//!    file's contents. Unused preallocated space is freed afterwards, because that can make the file's length durable.
 //! 3. The data file is renamed into `blocks/`, and then the sidecar. Only the pair counts as a replica. After a crash
 //!    between the two renames, start-up completes the pair and has it verified
 //!    ([`startup_plan`](crate::engine::startup_plan)).
@@ -90,11 +90,11 @@ impl PartialReplica {
         sync: bool,
     ) -> Result<bool, StoreError> {
         self.spoiled = true; // If finalizing a re-replicated block fails, its data is not kept for a retry.
-        self.release_preallocated();
         let way = self.way(tree.length(), sync);
         let sync = way == SyncMode::Synced;
         let name = ReplicaName::whole(self.key, tree.length());
-        let layout = self.volume.layout();
+        let volume = Arc::clone(&self.volume);
+        let layout = volume.layout();
         let aside = layout.file(Place::Writing, &name, FileKind::Side);
         let state = way.state();
         let data = layout.file(Place::Blocks, &name, FileKind::Data);
@@ -104,6 +104,7 @@ impl PartialReplica {
         let sidecar = encode_sidecar(self.key, tree, digest);
         let prepared = self
             .write_sidecar(&aside, &sidecar, sync)
+            .and_then(|()| self.release_preallocated())
             .and_then(|()| self.sync_names_of_open())
             .and_then(|()| self.check_newest())
             .and_then(|()| self.rename(&open, &data));
@@ -197,12 +198,13 @@ impl PartialReplica {
         (value == digest.chaining_value).then_some(data)
     }
 
-    fn write_sidecar(&self, aside: &Path, bytes: &[u8], sync: bool) -> Result<(), StoreError> {
+    fn write_sidecar(&mut self, aside: &Path, bytes: &[u8], sync: bool) -> Result<(), StoreError> {
         let failed = |during| StoreError::disk(aside, during);
         let side = create_replacing(&self.volume, aside).map_err(failed("creating a sidecar"))?;
         side.write_all_at(bytes, 0).map_err(failed("writing a sidecar"))?;
         if sync && !is_planted(Bug::AckBeforeSync) {
             self.sync_data()?;
+            self.has_cached_bytes = false;
             side.sync_data().map_err(failed("syncing a sidecar"))?;
         }
         Ok(())
@@ -251,10 +253,12 @@ impl PartialReplica {
             let open = state.open.remove(self.key);
             (state.inventory.insert(self.key, replica), open)
         };
+        self.file.remove_hashes();
         if let Some(open) = superseded.filter(|open| !Arc::ptr_eq(open, &self.file)) {
             // Re-replication has delivered the complete block, so delete the abandoned prefix with the same generation
             // stamp.
             remove_unfinished(&open.volume, &open.path());
+            open.remove_hashes();
         }
         match state {
             ReplicaState::Unsynced if is_logged => {

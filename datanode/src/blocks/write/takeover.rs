@@ -174,6 +174,9 @@ impl BlockStore {
                     let TakeOver { fenced, claim, .. } = take;
                     let (purpose, max) = (Purpose::Write, start.length_max);
                     let partial = self.partial(key, file, purpose, reservation, max, fenced, claim);
+                    if start.length < max {
+                        partial.file.record_hashes(key, 0); // The new writer's hash has confirmed the prefix.
+                    }
                     return Ok((partial, tree));
                 }
                 Err(failure) => {
@@ -353,6 +356,7 @@ impl BlockStore {
         let file = Arc::new(OpenFile::new(volume, path, offset, key.generation, data, known));
         if let Some(replaced) = replaced {
             file.inherit_durability(&replaced);
+            file.inherit_hashes(&replaced);
         }
         self.state().open.insert(key, Arc::clone(&file));
         Ok(file)

@@ -72,7 +72,7 @@ impl Batch {
         let parts: Vec<&[u8]> = self.payloads.iter().map(Payload::bytes).collect();
         partial.write_bulk(offset, &parts, direct)?;
         let end = self.payloads.last().map_or(offset, Payload::end);
-        partial.file().extend(end, (offset / GROUP_BYTES) as usize, &self.groups);
+        partial.extend(end, (offset / GROUP_BYTES) as usize, &self.groups);
         Ok(offset..end)
     }
 }

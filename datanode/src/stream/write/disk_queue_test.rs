@@ -115,7 +115,7 @@ async fn a_fenced_writer_keeps_the_block_until_its_write_has_ended() {
 async fn frames_before_a_failed_write_are_kept_and_none_after_it() {
     let node = node(1, 0).await;
     // The first background write contains only the first frame.
-    node.disk.fail_after(2, Operation::Write, "writing", 28);
+    node.disk.fail_after(2, Operation::Write, ".data", 28);
     let mut connection = node.connect().await;
     let write = write_request(key(1), &[&node], Durability::All);
     let (acks, answer) = send_write(&mut connection, write, &frames(0, &bytes(6 * MIB), MIB)).await;
@@ -123,6 +123,10 @@ async fn frames_before_a_failed_write_are_kept_and_none_after_it() {
     node.until(|node| node.left(key(1)).is_some()).await;
     let left = node.left(key(1)).unwrap();
     assert!(left >= acks.last().copied().unwrap_or(0) && left <= 2 * MIB as u64, "{left}");
-    let file = node.dir.path().join(&node.files()[0]);
-    assert!(std::fs::read(file).unwrap() == bytes(left as usize));
+    let file = node
+        .dir
+        .path()
+        .join(node.files().iter().find(|name| name.extension().unwrap() == "data").unwrap());
+    let stored = std::fs::read(file).unwrap();
+    assert!(stored.len() as u64 >= left && bytes(6 * MIB).starts_with(&stored));
 }

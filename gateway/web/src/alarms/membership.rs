@@ -2,11 +2,11 @@
 
 use doldam_client::{ClusterStatus, NodeMode, NodeState, RefusalCause, RepairReport};
 
-use super::{Alarm, NAMES_MAX, NO_DATANODES, Severity, alarms, listed};
+use super::{Alarm, NAMES_MAX, NO_DATANODES, Severity, alarms, listed, open_files};
 
 impl Alarm {
     /// Returns all alarms, the most severe first: those of [`alarms`] and [`for_group`](Self::for_group), and those
-    /// about refused, replaced and decommissioned datanodes.
+    /// about open files and refused, replaced and decommissioned datanodes.
     pub fn for_cluster(status: &ClusterStatus, repair: &RepairReport) -> Vec<Self> {
         let mut found = Self::for_group(&status.group);
         found.extend(foreign(status));
@@ -16,6 +16,11 @@ impl Alarm {
         let mut report = status.report.clone();
         let replaced = &status.replaced_datanodes;
         report.datanodes.retain(|node| replaced.iter().all(|former| former.id != node.node.id));
+        // Open files have their own alarm, because they are not re-replicated.
+        let open = status.open_files.under_replicated;
+        report.under_replicated = report.under_replicated.saturating_sub(open);
+        found.extend(open_files::under_replicated(&status.open_files));
+        found.extend(open_files::reserved_space(status));
         let are_refused = !status.refused_datanodes.is_empty();
         let general = alarms(&report, repair).into_iter();
         found.extend(general.filter(|alarm| !(are_refused && alarm.what == NO_DATANODES)));

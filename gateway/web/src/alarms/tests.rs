@@ -213,3 +213,26 @@ fn a_replaced_datanode_is_not_reported_as_dead() {
         assert!(alarm.what.ends_with("datanode 1 (by datanode 2 at dn2:8030)"), "{alarm:?}");
     }
 }
+
+#[test]
+fn open_files_have_their_own_alarms_which_name_users_and_paths() {
+    let alarms_at = |reserved| {
+        let (user, largest_path) = ("bob".to_owned(), "/big".to_owned());
+        let open_files = Some(wire::OpenFiles {
+            reserved,
+            holders: vec![wire::SpaceHolder { user, reserved, files: 2, largest_path }],
+            under_replicated: 1,
+            under_replicated_paths: vec!["/log".to_owned()],
+        });
+        let cluster_id = vec![1; 16].into();
+        let response = wire::ReportResponse { cluster_id, open_files, ..Default::default() };
+        let mut status = ClusterStatus::try_from(response).unwrap();
+        status.report =
+            ClusterReport { under_replicated: 1, ..well(vec![node(1, NodeState::Live)]) };
+        Alarm::for_cluster(&status, &idle()).into_iter().map(|alarm| alarm.what).collect::<Vec<_>>()
+    };
+    let short = "1 open file is written to fewer datanodes than the replication factor: /log";
+    assert_eq!(alarms_at(67), [short]);
+    let reserved = "open files reserve 50% of the free space: bob (2 files, such as /big)";
+    assert_eq!(alarms_at(135), [short, reserved]);
+}

@@ -1,151 +1,316 @@
 //! Disk space reserved for blocks that are being written, which the datanodes' heartbeats do not reflect yet.
 //!
-//! A block reserves its full size on each target from its allocation until it is committed, replaced or abandoned.
-//! Reservations also expire, so a leaked one cannot take up space forever. They are kept only in memory, because after
-//! a restart the heartbeats soon report the real usage.
+//! An open block reserves its unflushed part on each target. The reservations follow the changes that each command
+//! makes to the tables, so a write releases its space however it ends, and a new command cannot forget that.
+//!
+//! A reservation only steers placement: a datanode refuses data itself when its disk is full. So the space that one
+//! writer can withhold from others is simply capped:
+//!
+//! - Only the last [`FILE_BLOCKS_MAX`] open blocks of a file count against other files.
+//! - The files of other users count for at most half of a datanode's free space.
+//! - A file that gets no new block or pipeline for [`RESERVATION_MAX`] reserves nothing.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use doldam_proto::id::{BlockId, InodeId, NodeId};
+use doldam_proto::id::{ClientId, InodeId, NodeId};
+use doldam_runtime::planted::{Safeguard, is_off};
 
-use super::Uptime;
+use super::{Cluster, Uptime};
+use crate::engine::namespace::view::{self, LeasedFile, OpenBlock};
+use crate::engine::tables::{Changes, StoreError, Tables};
 
-/// A reservation that was never released expires after this time.
+/// How long a file's reservations last after its latest block or pipeline was assigned.
 pub const RESERVATION_MAX: Duration = Duration::from_mins(10);
+/// The maximum number of a file's blocks whose reservations count against other files.
+pub const FILE_BLOCKS_MAX: usize = 16;
 
-/// The disk space reservations of all blocks that are being written.
+/// The open blocks of all files that have a writer, and the space that they reserve.
 #[derive(Debug, Default)]
 pub struct Reservations {
-    blocks: BTreeMap<(InodeId, BlockId), Reservation>,
-    sums: Reserved,
-}
-
-/// The total bytes reserved on each node.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Reserved(BTreeMap<NodeId, u64>);
-
-impl Reserved {
-    /// Returns the bytes reserved on a node.
-    pub fn on(&self, node: NodeId) -> u64 {
-        self.0.get(&node).copied().unwrap_or(0)
-    }
+    files: BTreeMap<InodeId, OpenFile>,
+    all: Sums,
+    by_owner: BTreeMap<String, Sums>,
 }
 
 #[derive(Debug)]
-struct Reservation {
-    nodes: Vec<NodeId>,
-    bytes: u64,
-    until: Uptime,
+struct OpenFile {
+    owner: String,
+    block_bytes: u64,
+    /// By index. It is never empty.
+    blocks: BTreeMap<u32, OpenBlock>,
+    /// When the reservations expire, or `None` if they have.
+    until: Option<Uptime>,
+}
+
+/// The bytes reserved on each node. No entry is 0.
+#[derive(Debug, Default)]
+struct Sums(BTreeMap<NodeId, u64>);
+
+/// The file for which a block is placed.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Writer<'a> {
+    /// The file's owner.
+    pub owner: &'a str,
+    /// The file's inode id, or 0 if it has none yet.
+    pub inode: InodeId,
+}
+
+/// The reserved space as one writer sees it.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Reserved(BTreeMap<NodeId, Share>);
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+struct Share {
+    own: u64,
+    others: u64,
+}
+
+/// The space that the open files of one user reserve.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Holder {
+    /// The owner of the files.
+    pub owner: String,
+    /// The reserved bytes on all datanodes.
+    pub bytes: u64,
+    /// The number of files that reserve space.
+    pub files: u64,
+    /// The file that reserves the most.
+    pub largest: InodeId,
+}
+
+impl Reserved {
+    /// Returns the bytes that count as reserved on a node that has `available` bytes of free space.
+    pub fn on(&self, node: NodeId, available: u64) -> u64 {
+        let Share { own, others } = self.0.get(&node).copied().unwrap_or_default();
+        own + others.min(available / 2)
+    }
+}
+
+impl Sums {
+    fn add(&mut self, (node, bytes): (NodeId, u64)) {
+        *self.0.entry(node).or_default() += bytes;
+    }
+
+    fn subtract(&mut self, (node, bytes): (NodeId, u64)) {
+        let sum = self.0.entry(node).or_default();
+        assert!(
+            *sum >= bytes,
+            "{bytes} bytes are released on datanode {node}, but {sum} are reserved"
+        );
+        *sum -= bytes;
+        if *sum == 0 {
+            self.0.remove(&node);
+        }
+    }
+}
+
+impl OpenFile {
+    /// Returns the bytes that some of the blocks reserve on each of their targets. Counted from the last block, it
+    /// skips `skip` of them and covers the next `count`.
+    fn reserved(&self, skip: usize, count: usize) -> impl Iterator<Item = (NodeId, u64)> {
+        let blocks = self.blocks.values().rev().skip(skip).take(count);
+        let reserved = blocks.filter(|_| self.until.is_some()).flat_map(|block| {
+            let bytes = self.block_bytes.saturating_sub(block.flushed_bytes);
+            block.targets.iter().map(move |node| (*node, bytes))
+        });
+        reserved.filter(|(_, bytes)| *bytes > 0)
+    }
+
+    /// Returns the reservations that count against other files.
+    fn counted(&self) -> impl Iterator<Item = (NodeId, u64)> {
+        self.reserved(0, FILE_BLOCKS_MAX)
+    }
 }
 
 impl Reservations {
-    /// Reserves `bytes` on each of `nodes` for a block of the file `inode`.
-    pub fn reserve(
+    /// Follows the `changes` that one command makes to `tables`.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read.
+    pub fn follow(
         &mut self,
         now: Uptime,
-        (inode, block): (InodeId, BlockId),
-        nodes: &[NodeId],
-        bytes: u64,
-    ) {
-        self.release_block(inode, block);
-        for node in nodes {
-            let sum = self.sums.0.entry(*node).or_default();
-            *sum = sum.saturating_add(bytes);
-        }
-        let reservation =
-            Reservation { nodes: nodes.to_vec(), bytes, until: now + RESERVATION_MAX };
-        self.blocks.insert((inode, block), reservation);
-    }
-
-    /// Releases the reservation of a block that was committed or replaced.
-    pub fn release_block(&mut self, inode: InodeId, block: BlockId) {
-        if let Some(reservation) = self.blocks.remove(&(inode, block)) {
-            self.give_back(&reservation);
-        }
-    }
-
-    /// Releases all reservations of a file whose write was completed or aborted.
-    pub fn release_write(&mut self, inode: InodeId) {
-        let blocks = (inode, BlockId(0))..=(inode, BlockId(u64::MAX));
-        let blocks: Vec<_> = self.blocks.range(blocks).map(|(key, _)| key.1).collect();
-        for block in blocks {
-            self.release_block(inode, block);
-        }
-    }
-
-    /// Releases the reservations that have expired.
-    pub fn expire(&mut self, now: Uptime) {
-        let due = self.blocks.iter().filter(|(_, reservation)| reservation.until <= now);
-        let due: Vec<_> = due.map(|(key, _)| *key).collect();
-        for (inode, block) in due {
-            self.release_block(inode, block);
-        }
-    }
-
-    /// Returns the total bytes reserved on each node.
-    pub fn sums(&self) -> &Reserved {
-        &self.sums
-    }
-
-    fn give_back(&mut self, reservation: &Reservation) {
-        for node in &reservation.nodes {
-            let Some(sum) = self.sums.0.get_mut(node) else { continue };
-            *sum = sum.saturating_sub(reservation.bytes);
-            if *sum == 0 {
-                self.sums.0.remove(node);
+        changes: &Changes,
+        tables: &dyn Tables,
+    ) -> Result<(), StoreError> {
+        for inode in view::released_leases(changes)? {
+            if !is_off(Safeguard::ReleaseWithLease) {
+                self.take(inode);
             }
         }
+        view::changed_blocks(changes, &mut |place, block| {
+            let Some(block) = block else {
+                self.remove(place);
+                return Ok(());
+            };
+            self.set(now, place, block, &|inode| view::leased_file(tables, changes, inode))
+        })
+    }
+
+    /// Adds the open blocks of a client that was already writing when this namenode became the leader.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read.
+    pub fn inherit(
+        &mut self,
+        now: Uptime,
+        client: ClientId,
+        tables: &dyn Tables,
+    ) -> Result<(), StoreError> {
+        let unchanged = Changes::new();
+        let look_up = |inode| view::leased_file(tables, &unchanged, inode);
+        view::open_blocks_of(tables, client, &mut |place, block| {
+            self.set(now, place, block, &look_up)
+        })
+    }
+
+    fn set(
+        &mut self,
+        now: Uptime,
+        (inode, index): (InodeId, u32),
+        block: OpenBlock,
+        look_up: &dyn Fn(InodeId) -> Result<Option<LeasedFile>, StoreError>,
+    ) -> Result<(), StoreError> {
+        let mut file = if let Some(file) = self.take(inode) {
+            file
+        } else {
+            let Some(LeasedFile { owner, block_bytes }) = look_up(inode)? else { return Ok(()) };
+            OpenFile { owner, block_bytes, blocks: BTreeMap::new(), until: None }
+        };
+        if file.blocks.get(&index).is_none_or(|before| before.pipeline != block.pipeline) {
+            file.until = Some(now + RESERVATION_MAX);
+        }
+        file.blocks.insert(index, block);
+        self.put(inode, file);
+        Ok(())
+    }
+
+    fn remove(&mut self, (inode, index): (InodeId, u32)) {
+        if self.files.get(&inode).is_some_and(|file| file.blocks.contains_key(&index))
+            && let Some(mut file) = self.take(inode)
+        {
+            file.blocks.remove(&index);
+            self.put(inode, file);
+        }
+    }
+
+    /// Removes a file and releases its space.
+    fn take(&mut self, inode: InodeId) -> Option<OpenFile> {
+        let file = self.files.remove(&inode)?;
+        file.counted().for_each(|part| self.all.subtract(part));
+        if let Some(sums) = self.by_owner.get_mut(&file.owner) {
+            file.counted().for_each(|part| sums.subtract(part));
+            if sums.0.is_empty() {
+                self.by_owner.remove(&file.owner);
+            }
+        }
+        let is_zero = self.all.0.is_empty() && self.by_owner.is_empty();
+        assert!(is_zero || !self.files.is_empty(), "space is reserved for no file: {self:?}");
+        Some(file)
+    }
+
+    /// Adds a file and reserves its space, unless it has no open block.
+    fn put(&mut self, inode: InodeId, file: OpenFile) {
+        if file.counted().next().is_some() {
+            let sums = self.by_owner.entry(file.owner.clone()).or_default();
+            for part in file.counted() {
+                sums.add(part);
+                self.all.add(part);
+            }
+        }
+        if !file.blocks.is_empty() {
+            self.files.insert(inode, file);
+        }
+    }
+
+    /// Releases the reservations that have expired, and checks that the oldest file still has a writer.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read.
+    ///
+    /// # Panics
+    /// Panics if that file has no writer, because its space would then never be released.
+    pub fn expire(&mut self, now: Uptime, tables: &dyn Tables) -> Result<(), StoreError> {
+        let due =
+            self.files.iter().filter(|(_, file)| file.until.is_some_and(|until| until <= now));
+        for inode in due.map(|(inode, _)| *inode).collect::<Vec<_>>() {
+            if let Some(file) = self.take(inode) {
+                self.put(inode, OpenFile { until: None, ..file });
+            }
+        }
+        if let Some(inode) = self.files.keys().next() {
+            let has_writer = view::leased_file(tables, &Changes::new(), *inode)?.is_some();
+            assert!(has_writer, "space is reserved for inode {inode}, which has no writer");
+        }
+        Ok(())
+    }
+
+    /// Returns the reserved space as re-replication and balancing see it.
+    pub fn for_repair(&self) -> Reserved {
+        let shares = self.all.0.iter().map(|(node, all)| (*node, Share { own: 0, others: *all }));
+        Reserved(shares.collect())
+    }
+
+    /// Returns the reserved space as `writer` sees it. Its own file and its owner's other files are not capped
+    /// together, so a user who reserves too much stops only their own writes.
+    pub fn for_writer(&self, writer: Writer<'_>) -> Reserved {
+        let Reserved(mut shares) = self.for_repair();
+        for (node, own) in self.by_owner.get(writer.owner).into_iter().flat_map(|sums| &sums.0) {
+            let share = shares.entry(*node).or_default();
+            *share = Share { own: *own, others: share.others - own };
+        }
+        let file = self.files.get(&writer.inode).into_iter();
+        for (node, bytes) in file.flat_map(|file| file.reserved(FILE_BLOCKS_MAX, usize::MAX)) {
+            shares.entry(node).or_default().own += bytes;
+        }
+        Reserved(shares)
+    }
+
+    /// Returns the number of open blocks of a file.
+    pub fn open_blocks(&self, inode: InodeId) -> usize {
+        self.files.get(&inode).map_or(0, |file| file.blocks.len())
+    }
+
+    /// Returns the bytes reserved on all nodes.
+    pub fn total(&self) -> u64 {
+        self.all.0.values().sum()
+    }
+
+    /// Returns up to `max` users whose files reserve space, the largest share first.
+    pub fn holders(&self, max: usize) -> Vec<Holder> {
+        // For each owner: the bytes, the number of files, and the largest file with its bytes.
+        let mut by_owner = BTreeMap::<&str, (u64, u64, (u64, InodeId))>::new();
+        for (inode, file) in &self.files {
+            let bytes: u64 = file.counted().map(|(_, bytes)| bytes).sum();
+            if bytes > 0 {
+                let (all, files, largest) = by_owner.entry(&file.owner).or_default();
+                (*all, *files, *largest) =
+                    (*all + bytes, *files + 1, (*largest).max((bytes, *inode)));
+            }
+        }
+        let holders = by_owner.into_iter().map(|(owner, (bytes, files, (_, largest)))| Holder {
+            owner: owner.to_owned(),
+            bytes,
+            files,
+            largest,
+        });
+        let mut holders: Vec<Holder> = holders.collect();
+        holders.sort_by_key(|holder| std::cmp::Reverse(holder.bytes));
+        holders.truncate(max);
+        holders
+    }
+
+    /// Returns the files with an open block that is written to fewer live datanodes than its replication factor.
+    pub fn under_replicated(&self, cluster: &Cluster) -> impl Iterator<Item = InodeId> {
+        let is_short = |block: &OpenBlock| {
+            let live = block.replicas.iter().filter(|node| cluster.standing(**node).is_live());
+            live.count() < block.wanted as usize
+        };
+        let files = self.files.iter().filter(move |(_, file)| file.blocks.values().any(is_short));
+        files.map(|(inode, _)| *inode)
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    const FILE: InodeId = InodeId(5);
-    const NODES: [NodeId; 2] = [NodeId(1), NodeId(2)];
-
-    fn two_blocks() -> Reservations {
-        let mut reservations = Reservations::default();
-        reservations.reserve(Duration::ZERO, (FILE, BlockId(1)), &NODES, 100);
-        reservations.reserve(Duration::from_secs(1), (FILE, BlockId(2)), &NODES[..1], 10);
-        reservations
-    }
-
-    #[test]
-    fn a_block_reserves_on_each_target_until_it_is_released() {
-        let mut reservations = two_blocks();
-        assert_eq!(
-            (reservations.sums().on(NODES[0]), reservations.sums().on(NODES[1])),
-            (110, 100)
-        );
-        reservations.release_block(FILE, BlockId(1));
-        reservations.release_block(FILE, BlockId(1));
-        assert_eq!((reservations.sums().on(NODES[0]), reservations.sums().on(NODES[1])), (10, 0));
-    }
-
-    #[test]
-    fn a_new_reservation_of_a_block_replaces_its_old_one() {
-        let mut reservations = two_blocks();
-        reservations.reserve(Duration::ZERO, (FILE, BlockId(1)), &NODES[1..], 7);
-        assert_eq!((reservations.sums().on(NODES[0]), reservations.sums().on(NODES[1])), (10, 7));
-    }
-
-    #[test]
-    fn the_end_of_a_write_releases_all_its_blocks_and_no_others() {
-        let mut reservations = two_blocks();
-        reservations.reserve(Duration::ZERO, (InodeId(6), BlockId(3)), &NODES, 1);
-        reservations.release_write(FILE);
-        assert_eq!((reservations.sums().on(NODES[0]), reservations.sums().on(NODES[1])), (1, 1));
-    }
-
-    #[test]
-    fn a_forgotten_reservation_ends_at_its_time_and_not_before() {
-        let mut reservations = two_blocks();
-        reservations.expire(RESERVATION_MAX.saturating_sub(Duration::from_nanos(1)));
-        assert_eq!(reservations.sums().on(NODES[0]), 110);
-        reservations.expire(RESERVATION_MAX);
-        assert_eq!((reservations.sums().on(NODES[0]), reservations.sums().on(NODES[1])), (10, 0));
-    }
-}
+pub(crate) mod tests;

@@ -22,10 +22,10 @@ pub(super) struct RecoveredPrefix {
 
 /// Returns the longest common prefix of the replicas that have all flushed bytes, or `None` if no replica has them.
 ///
-/// Unflushed bytes that only one replica has are discarded, because nothing confirms that the writer sent them. If the
-/// flushed bytes end inside a 64 KiB checksum chunk, the chunk hashes of a longer replica cannot prove that it starts
-/// with those bytes. Its datanode checks that when it finalizes the replica. So the result is never shorter than the
-/// flushed length, and is wrong only if two nodes have the same wrong bytes.
+/// The prefix extends beyond the flushed bytes only as far as one of the replicas proves that the writer sent it. A
+/// replica that is alone is not extended. If the flushed bytes end inside a 64 KiB checksum chunk, the chunk hashes of
+/// a longer replica cannot prove that it starts with those bytes. Its datanode checks that when it finalizes the
+/// replica.
 pub(super) fn agree(
     what: &Recovering,
     found: &BTreeMap<NodeId, RecoveredReplica>,
@@ -35,6 +35,8 @@ pub(super) fn agree(
     let (_, first) = good.first()?;
     let nodes: Vec<NodeId> = good.iter().map(|(node, _)| **node).collect();
     let common = good.iter().map(|(_, other)| common_bytes(first, other)).min()?;
+    let proven = good.iter().map(|(_, replica)| replica.proven_length(what)).max()?;
+    let common = if common <= proven { common } else { proven / GROUP_BYTES * GROUP_BYTES };
     if good.len() > 1
         && common > what.length
         && let Some((chaining_value, root_value)) = prefix_hashes(what, &good, common)

@@ -99,7 +99,7 @@ proptest! {
     fn a_file_that_lost_its_end_is_closed_at_a_start_that_is_not_shorter_than_what_was_synced(
         (synced, flushed) in (length(), length()),
         left in prop::collection::vec((length(), any::<bool>(), any::<Index>()), 3),
-        closed in any::<bool>(),
+        (closed, is_torn_alike, has_lost_hashes) in any::<(bool, bool, bool)>(),
         ops in prop::collection::vec(op(), 0..40),
     ) {
         // Each replica has at least the synced bytes, followed by any bytes that survived the power failure.
@@ -110,10 +110,14 @@ proptest! {
         } else {
             World::synced(&lengths, synced, flushed)
         };
+        world.has_lost_hashes = has_lost_hashes;
         for (node, (_, is_torn, at)) in (1..).zip(&left) {
             let bytes = world.bytes.get_mut(&NodeId(node)).unwrap();
             let behind = bytes.len() - synced as usize;
-            if *is_torn && behind > 0 {
+            if is_torn_alike {
+                let torn = synced as usize + left[0].2.index(BLOCK_BYTES as usize / 2);
+                bytes.iter_mut().skip(torn).take(4096).for_each(|byte| *byte = 0);
+            } else if *is_torn && behind > 0 {
                 bytes[synced as usize + at.index(behind)] ^= node as u8;
             }
         }

@@ -1,13 +1,10 @@
 //! Chooses a recovered block's length when no replica still has all flushed bytes.
 //!
-//! This happens when the nodes lost power before the bytes reached their disks. Their data may be torn: any part of the
-//! last 64 KiB checksum chunk may be present, with zeros in the rest. So the block keeps the bytes known to be synced,
-//! followed by the whole chunks on which two nodes agree, up to the first chunk of zeros.
+//! This happens when the nodes lost power before the bytes reached their disks. The block then keeps the bytes known to
+//! be synced, followed by the whole 64 KiB checksum chunks that a datanode can prove the writer sent.
 
 use std::collections::BTreeMap;
 
-use doldam_proto::digest::ChainingValue;
-use doldam_proto::digest::group::group_chaining_value;
 use doldam_proto::id::{Generation, NodeId};
 use doldam_proto::limits::GROUP_BYTES;
 
@@ -39,9 +36,9 @@ pub(super) fn remains(
     let candidates = found.iter().filter(|(_, replica)| is_candidate(replica));
     let candidates: Vec<(NodeId, &RecoveredReplica)> =
         candidates.map(|(node, replica)| (*node, replica)).collect();
-    let agreed = agreed_whole_groups(what, &candidates);
-    if let Some(agreed) = agreed.filter(|agreed| agreed.length > what.floor.length()) {
-        return Some(SalvagedLength::Block(agreed));
+    let proven = proven_whole_groups(what, &candidates);
+    if let Some(proven) = proven.filter(|proven| proven.length > what.floor.length()) {
+        return Some(SalvagedLength::Block(proven));
     }
     match what.floor {
         Floor::Nothing => Some(SalvagedLength::Nothing),
@@ -56,8 +53,7 @@ pub(super) fn remains(
             let agreed = RecoveredPrefix { length, chaining_value, root_value, nodes };
             (!candidates.is_empty()).then_some(SalvagedLength::Block(agreed))
         }
-        // The hash at the truncation point is unknown. Only two agreeing replicas could confirm the bytes, and there
-        // are none.
+        // The hash at the truncation point is unknown, and no replica proves the bytes before it.
         Floor::Cut { .. } => None,
     }
 }
@@ -68,46 +64,24 @@ fn is_replica_of(replica: &RecoveredReplica, generation: Generation) -> bool {
     replica.generation == generation && replica.starts.is_some_and(|starts| starts.is_replica)
 }
 
-/// Returns the longest prefix of whole checksum chunks on which two replicas agree, with all datanodes that have it.
-fn agreed_whole_groups(
+/// Returns the longest prefix of whole checksum chunks that the writer is known to have sent, with all datanodes that
+/// have it.
+fn proven_whole_groups(
     what: &Recovering,
     candidates: &[(NodeId, &RecoveredReplica)],
 ) -> Option<RecoveredPrefix> {
-    let full = |replica: &RecoveredReplica| (replica.length / GROUP_BYTES) as usize;
-    let common = |one: &RecoveredReplica, other: &RecoveredReplica| {
-        let pairs = one.groups.iter().zip(&other.groups).take(full(one).min(full(other)));
-        pairs.take_while(|(one, other)| one == other).count()
-    };
-    let (mut count, mut source) = (0, None);
-    for (index, (_, one)) in candidates.iter().enumerate() {
-        for (_, other) in &candidates[index + 1..] {
-            if common(one, other) > count {
-                (count, source) = (common(one, other), Some(*one));
-            }
-        }
-    }
-    let source = source?;
-    let first = (what.floor.length() / GROUP_BYTES) as usize;
-    let blank = |index: &usize| is_zero_group(what.file_offset, *index, &source.groups);
-    let count = (first..count).find(blank).unwrap_or(count);
-    let has_all = |replica: &RecoveredReplica| common(source, replica) >= count;
+    let proven = candidates.iter().map(|(_, replica)| (replica.proven_length(what), *replica));
+    // No replica matches the flushed bytes, so one that claims to prove as many is wrong.
+    let (proven, source) =
+        proven.filter(|(length, _)| *length < what.length).max_by_key(|(length, _)| *length)?;
+    let groups = source.groups.get(..(proven / GROUP_BYTES) as usize)?;
+    let length = groups.len() as u64 * GROUP_BYTES;
     let good: Vec<(&NodeId, &RecoveredReplica)> = candidates
         .iter()
-        .filter(|(_, replica)| has_all(replica))
+        .filter(|(_, replica)| replica.length >= length && replica.groups.starts_with(groups))
         .map(|(node, replica)| (node, *replica))
         .collect();
-    let length = count as u64 * GROUP_BYTES;
-    if length >= what.length {
-        return None; // No replica matches the flushed bytes, so a prefix this long must be corrupt.
-    }
     let (chaining_value, root_value) = prefix_hashes(what, &good, length)?;
     let nodes = good.iter().map(|(node, _)| **node).collect();
     Some(RecoveredPrefix { length, chaining_value, root_value, nodes })
-}
-
-/// Returns whether the checksum chunk at `index` contains only zeros.
-fn is_zero_group(file_offset: u64, index: usize, groups: &[ChainingValue]) -> bool {
-    static ZEROS: [u8; GROUP_BYTES as usize] = [0; GROUP_BYTES as usize];
-    let offset = file_offset + index as u64 * GROUP_BYTES;
-    groups.get(index) == Some(&group_chaining_value(offset, &ZEROS))
 }

@@ -43,6 +43,10 @@ pub(super) struct World {
     pub(super) replicas: BTreeSet<NodeId>,
     /// Whether the datanodes act like an older release, which does not report `Starts`.
     pub(super) is_old: bool,
+    /// Whether the datanodes have lost the hashes that they recorded on arrival.
+    pub(super) has_lost_hashes: bool,
+    /// The generation stamp under which the datanodes received their unfinished replicas.
+    pub(super) written_under: u64,
     /// The datanode commands that were sent but not yet delivered.
     pub(super) orders: VecDeque<(NodeId, Order)>,
     cluster: Cluster,
@@ -96,6 +100,8 @@ impl World {
             bytes: BTreeMap::new(),
             replicas: BTreeSet::new(),
             is_old: false,
+            has_lost_hashes: false,
+            written_under: if closed > 0 { 2 } else { 1 },
             orders: VecDeque::new(),
             cluster: Cluster::new(LIVENESS, [], Duration::ZERO),
             sessions: BTreeMap::new(),
@@ -318,11 +324,14 @@ impl World {
                     floor: floor.unwrap_or_default(),
                     is_replica: self.replicas.contains(&node),
                 };
+                let wrong = bytes.iter().zip(&self.stream).position(|(it, sent)| it != sent);
+                let received = wrong.map_or(bytes.len() as u64, |at| at as u64 / GROUP * GROUP);
                 let replica = RecoveredReplica {
+                    received: if self.has_lost_hashes || self.is_old { 0 } else { received },
                     starts: Some(starts).filter(|_| !self.is_old),
                     order: order.order_id,
                     block: self.block,
-                    generation: Generation(1),
+                    generation: Generation(if starts.is_replica { 1 } else { self.written_under }),
                     length: bytes.len() as u64,
                     groups: tree.groups().to_vec(),
                     first_root: tree.first_root(),

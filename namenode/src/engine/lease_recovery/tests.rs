@@ -193,16 +193,15 @@ fn ends_once_all_have_answered(mut world: World) -> Option<u64> {
 
 #[test]
 fn what_nobody_has_any_more_is_given_up_down_to_what_is_on_stable_storage() {
-    // Whole checksum chunks on which two replicas agree are kept. Otherwise only the synced bytes are kept, if there
-    // are any.
+    // Whole checksum chunks that a replica proves are kept. Otherwise only the synced bytes are kept, if there are any.
     for (written, synced, expected) in [
         ([GROUP + 5, GROUP + 4, GROUP + 3], GROUP + 3, Some(GROUP + 3)),
         ([2 * GROUP + 1, 2 * GROUP, GROUP + 3], GROUP + 3, Some(2 * GROUP)),
-        ([2 * GROUP + 1, GROUP + 4, GROUP], GROUP + 3, Some(GROUP + 3)),
+        ([2 * GROUP + 1, GROUP + 4, GROUP], GROUP + 3, Some(2 * GROUP)),
         ([GROUP + 2, GROUP + 2, 0], GROUP + 3, None),
         ([GROUP, GROUP, GROUP], 3 * GROUP, None),
         ([0, 0, 0], 0, Some(0)),
-        ([GROUP + 7, 9, 9], 0, Some(0)),
+        ([GROUP + 7, 9, 9], 0, Some(GROUP)),
         ([2 * GROUP + 7, 2 * GROUP + 7, 9], 0, Some(2 * GROUP)),
     ] {
         let world = World::synced(&written, synced, 3 * GROUP);
@@ -222,7 +221,9 @@ fn an_append_that_nobody_has_any_more_leaves_the_file_as_it_was() {
     ] {
         for replicas in [&[][..], &[1], &[2]] {
             let mut world = World::appended(&written, GROUP, synced, 3 * GROUP);
-            world.replicas = nodes(replicas).into_iter().collect();
+            let is_committed = |node: &NodeId| world.bytes[node].len() as u64 == GROUP;
+            let replicas = nodes(replicas).into_iter().filter(is_committed).collect();
+            world.replicas = replicas;
             assert_eq!(ends_once_all_have_answered(world), expected, "{written:?} {synced}");
         }
     }
@@ -242,20 +243,33 @@ fn what_was_committed_stays_as_it_is_only_if_a_replica_of_it_is_there() {
 
 #[test]
 fn a_damaged_part_is_not_believed_because_two_nodes_have_the_same() {
-    let mut world = World::new(&[2 * GROUP + 7, 2 * GROUP + 7, 0], 3 * GROUP);
-    for node in [1, 2] {
-        let bytes = world.bytes.get_mut(&NodeId(node)).unwrap();
-        bytes[GROUP as usize..2 * GROUP as usize].fill(0);
+    // The damage is before the flushed length, and then after it.
+    for flushed in [3 * GROUP, GROUP] {
+        let mut world = World::new(&[3 * GROUP, 3 * GROUP, 3 * GROUP], flushed);
+        for bytes in world.bytes.values_mut() {
+            bytes[2 * GROUP as usize + 512..][..512].fill(0);
+        }
+        world.settle();
+        assert_eq!(world.closed(), Some((2 * GROUP, nodes(&[1, 2, 3]))), "{flushed} flushed");
     }
-    world.settle();
-    assert_eq!(world.ended(), Some(GROUP), "a group of zeros was never written back");
+}
 
-    let mut world = World::new(&[3 * GROUP, 3 * GROUP, 0], 3 * GROUP);
-    for node in [1, 2] {
-        world.bytes.get_mut(&NodeId(node)).unwrap()[2 * GROUP as usize] ^= 1;
+#[test]
+fn without_the_writers_hashes_only_flushed_or_synced_bytes_are_kept() {
+    for (written, expected) in [(3 * GROUP, 2 * GROUP + 9), (2 * GROUP, GROUP + 1)] {
+        let mut world = World::synced(&[written; 3], GROUP + 1, 2 * GROUP + 9);
+        world.has_lost_hashes = true;
+        world.settle();
+        assert_eq!(world.closed(), Some((expected, nodes(&[1, 2, 3]))));
     }
+}
+
+#[test]
+fn the_bytes_of_an_earlier_writer_are_not_kept() {
+    let mut world = World::appended(&[2 * GROUP; 3], GROUP, 0, 3 * GROUP);
+    world.written_under = 1;
     world.settle();
-    assert_eq!(world.ended(), Some(0), "something before the end is not what readers saw");
+    assert_eq!(world.ended(), Some(GROUP));
 }
 
 #[test]
@@ -306,6 +320,7 @@ fn what(length: u64) -> Recovering {
         file_offset: 0,
         block_bytes: BLOCK_BYTES,
         length,
+        flushed_under: Generation(1),
         chaining_value: seen.chaining_value,
         root_value: seen.root_value,
         nodes: nodes(&[1, 2]),
@@ -325,6 +340,7 @@ fn replicas(lengths: &[u64]) -> BTreeMap<NodeId, RecoveredReplica> {
             block: BlockId(1),
             generation: Generation(1),
             length,
+            received: length,
             groups: tree.groups().to_vec(),
             first_root: tree.first_root(),
             starts: None,

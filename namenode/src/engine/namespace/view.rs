@@ -4,6 +4,7 @@
 
 mod blocks;
 mod nodes;
+mod open_blocks;
 pub(super) mod place;
 mod snapshots;
 mod totals;
@@ -17,6 +18,9 @@ pub use blocks::{
 };
 pub use nodes::{
     Decision, Node, blocks_of_node, bucket, bucket_sums, node, node_by_uuid, nodes, replica_sum,
+};
+pub use open_blocks::{
+    LeasedFile, OpenBlock, changed_blocks, leased_file, open_blocks_of, released_leases,
 };
 pub use totals::{Totals, cluster_id, garbage_waits, totals, totals_are_kept};
 pub use trash::{Deleted, TrashPage, trash_page};

@@ -34,6 +34,8 @@ pub enum RefusalReason {
         free_bytes: u64,
         /// The space that the block needs.
         needed_bytes: u64,
+        /// The space that is reserved for open files.
+        reserved_bytes: u64,
     },
 }
 
@@ -48,8 +50,12 @@ impl std::fmt::Display for RefusalReason {
             Self::Maintenance => formatter.write_str("in maintenance"),
             Self::Excluded => formatter.write_str("excluded by the writer"),
             Self::Holder => formatter.write_str("already has the block"),
-            Self::Full { free_bytes, needed_bytes } => {
-                write!(formatter, "full: {free_bytes} bytes free, {needed_bytes} needed")
+            Self::Full { free_bytes, needed_bytes, reserved_bytes } => {
+                write!(formatter, "full: {free_bytes} bytes free, {needed_bytes} needed")?;
+                if *reserved_bytes > 0 {
+                    write!(formatter, ", {reserved_bytes} reserved for open files")?;
+                }
+                Ok(())
             }
         }
     }
@@ -88,9 +94,14 @@ pub(crate) fn judge(
     if request.excluded.contains(&id) {
         return Err(RefusalReason::Excluded);
     }
-    let free_bytes = node.load.available.saturating_sub(reserved.on(id));
+    let reserved_bytes = reserved.on(id, node.load.available);
+    let free_bytes = node.load.available.saturating_sub(reserved_bytes);
     if free_bytes < request.bytes {
-        return Err(RefusalReason::Full { free_bytes, needed_bytes: request.bytes });
+        return Err(RefusalReason::Full {
+            free_bytes,
+            needed_bytes: request.bytes,
+            reserved_bytes,
+        });
     }
     Ok(free_bytes)
 }

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use doldam_proto::FsError;
 use doldam_proto::error::PlacementRejection;
-use doldam_proto::id::{BlockId, InodeId, NodeId, NodeUuid};
+use doldam_proto::id::{NodeId, NodeUuid};
 use proptest::prelude::*;
 
 use super::*;
-use crate::engine::cluster::capacity::Reservations;
+use crate::engine::cluster::capacity::tests::reserved_by_the_writer;
 use crate::engine::cluster::{LivenessLimits, Load, NodeIdentity};
 
 const LIMITS: LivenessLimits =
@@ -125,8 +125,7 @@ fn every_refused_node_is_listed_with_its_reason() {
     let session = cluster.node(NodeId(2)).unwrap().session();
     cluster.stream_closed(later, NodeId(2), session);
 
-    let mut reserved = Reservations::default();
-    reserved.reserve(later, (InodeId(9), BlockId(9)), &[NodeId(6)], 1);
+    let reserved = reserved_by_the_writer(NodeId(6), 1);
     let request = PlacementRequest {
         replicas: 1,
         bytes: GIB,
@@ -135,7 +134,7 @@ fn every_refused_node_is_listed_with_its_reason() {
         ..Default::default()
     };
     let mut rng = SeededRng::new(0);
-    let refusals = place(&RackAware, &cluster, reserved.sums(), &request, &mut rng).unwrap_err();
+    let refusals = place(&RackAware, &cluster, &reserved, &request, &mut rng).unwrap_err();
     let reasons: Vec<_> = refusals.iter().map(|refusal| refusal.reason.as_str()).collect();
     assert_eq!(
         reasons,
@@ -145,7 +144,7 @@ fn every_refused_node_is_listed_with_its_reason() {
             "excluded by the writer",
             "already has the block",
             "registered, no heartbeat yet",
-            "full: 1073741822 bytes free, 1073741824 needed",
+            "full: 1073741822 bytes free, 1073741824 needed, 1 reserved for open files",
         ]
     );
     assert_eq!(refusals[1].node, "h2:1");

@@ -9,12 +9,24 @@ use doldam_proto::id::InodeId;
 use doldam_proto::wire::InodeRecord;
 
 use super::{Flow, damaged, decode, encode, exactly, multi_get};
-use crate::engine::tables::{StoreError, Table, Tables, WriteSet};
+use crate::engine::tables::{Changes, StoreError, Table, Tables, WriteSet};
 
 /// Returns the record of the inode `id`, if it exists.
 pub(crate) fn get(tables: &dyn Tables, id: InodeId) -> Result<Option<InodeRecord>, StoreError> {
     let value = tables.get(Table::Inodes, &id.0.to_be_bytes())?;
     value.map(|value| decode(Table::Inodes, value)).transpose()
+}
+
+/// Returns the record of the inode `id`, if it exists once `changes` are applied to `tables`.
+pub(crate) fn get_after(
+    tables: &dyn Tables,
+    changes: &Changes,
+    id: InodeId,
+) -> Result<Option<InodeRecord>, StoreError> {
+    match changes.get(Table::Inodes, &id.0.to_be_bytes()) {
+        Some(change) => change.value().cloned().map(decode_value).transpose(),
+        None => get(tables, id),
+    }
 }
 
 /// Returns an inode that must exist because another record refers to it. Its absence is reported as damage.

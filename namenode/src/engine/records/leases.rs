@@ -20,6 +20,12 @@ fn key(client: ClientId, inode: InodeId) -> [u8; KEY_BYTES] {
     key
 }
 
+/// Decodes the client id and inode id in a key.
+pub(crate) fn parse_key(key: &[u8]) -> Result<(ClientId, InodeId), StoreError> {
+    let (client, inode) = split(Table::Leases, key)?;
+    Ok((ClientId(client), InodeId(u64::from_be_bytes(exactly(Table::Leases, inode)?))))
+}
+
 /// Records that `client` holds the lease on `inode`.
 pub(crate) fn put(set: &mut WriteSet<'_>, client: ClientId, inode: InodeId) {
     set.put(Table::Leases, &key(client, inode), bytes::Bytes::new());
@@ -83,7 +89,7 @@ pub(crate) fn scan_all(
     visit: &mut dyn FnMut(ClientId, InodeId) -> Flow,
 ) -> Result<(), StoreError> {
     super::scan(tables, Table::Leases, &[], Bound::Unbounded, &mut |key, _| {
-        let (client, inode) = split(Table::Leases, key)?;
-        visit(ClientId(client), InodeId(u64::from_be_bytes(exactly(Table::Leases, inode)?)))
+        let (client, inode) = parse_key(key)?;
+        visit(client, inode)
     })
 }

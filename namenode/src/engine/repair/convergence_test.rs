@@ -92,7 +92,7 @@ impl Simulation {
     fn new(seed: u64) -> Self {
         let mut world = World::new(&["/a", "/a", "/b", "/b", "/c", "/c"]);
         world.measure_disks();
-        world.auto_confirms = false;
+        (world.auto_confirms, world.auto_verifies) = (false, false);
         let nodes: Vec<NodeId> = world.live();
         Self {
             disks: nodes.iter().map(|node| (*node, BTreeSet::new())).collect(),
@@ -406,6 +406,11 @@ impl Simulation {
                         let done = Event::Answered(node, order.order_id, OrderEnd::Done);
                         self.world.event(done);
                     }
+                }
+                Some(order::Kind::Verify(verify)) if !self.is_lost() => {
+                    let is_good = self.disks[&node].contains(&BlockId(verify.block_id));
+                    let end = if is_good { OrderEnd::Done } else { OrderEnd::Failed };
+                    self.world.event(Event::Answered(node, order.order_id, end));
                 }
                 Some(order::Kind::Cancel(cancel)) => {
                     let id = cancel.copy_order_id;

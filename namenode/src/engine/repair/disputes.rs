@@ -13,6 +13,7 @@ use doldam_proto::digest::ChainingValue;
 use doldam_proto::fingerprint::ReplicaId;
 use doldam_proto::id::{BlockId, NodeId};
 
+use super::replica_set::verifications::Priority;
 use super::{PlannerContext, RepairPlanner};
 use crate::engine::cluster::Uptime;
 use crate::engine::namespace::view::{self, Block};
@@ -78,12 +79,12 @@ impl RepairPlanner {
             self.bad(node, block.id, block.generation, around)?;
         }
         if matches {
-            self.verifications.end(node, block.id);
-            self.order_verification(now, node, &block, around);
+            self.verifications.failed(node, block.id);
+            self.verifications.request(now, node, block.id, Priority::Urgent);
         } else {
             // Verify the other replicas, to find out whether they agree with this one or with the metadata.
             for other in block.good.iter().filter(|other| **other != node) {
-                self.order_verification(now, *other, &block, around);
+                self.verifications.request(now, *other, block.id, Priority::Urgent);
             }
         }
         Ok(())

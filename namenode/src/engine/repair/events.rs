@@ -5,12 +5,14 @@ use doldam_proto::fingerprint::ReplicaId;
 use doldam_proto::id::{BlockId, Generation, NodeId};
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::{
-    AddReplicaCommand, FinishOrder, MarkBadReplicaCommand, RemoveReplicaCommand, VerifyOrder, order,
+    AddReplicaCommand, FinishOrder, MarkBadReplicaCommand, RemoveReplicaCommand, order,
 };
+use doldam_runtime::planted::{Safeguard, is_off};
 
 use super::assess::Assessment;
 use super::replica_set::deletions::{Deletion, DeletionReason, Key};
 use super::replica_set::over_replicated;
+use super::replica_set::verifications::Priority;
 use super::under_replicated::Place;
 use super::{
     Action, Event, OrderEnd, PlannerContext, RepairPlanner, SHORT_ORDER_TIMEOUT, SuspectedFault,
@@ -57,6 +59,9 @@ impl RepairPlanner {
                 self.verifications.forget_node(node);
                 self.drops.registered(now, node, now + SHORT_ORDER_TIMEOUT);
                 self.end_tasks_of(node, around)?;
+                for block in self.pending_removals.forget_keeper(node) {
+                    self.consider(block, around)?;
+                }
             }
             Event::NodeConfirmed(_) | Event::RepairResumed => self.scans.start_tracked(),
             Event::BlockReportConfirmed { node, at } => self.pending_removals.shown(node, at),
@@ -172,7 +177,6 @@ impl RepairPlanner {
         value: ChainingValue,
         around: &PlannerContext<'_>,
     ) -> Result<(), StoreError> {
-        self.verifications.end(node, replica.block);
         self.pending_additions.told(&(node, replica.block, replica.generation));
         if let Some(task) = self.tasks.mark_stored(replica.block, node) {
             self.budget.give_back(task.source, task.target, task.bytes);
@@ -195,7 +199,7 @@ impl RepairPlanner {
 
     /// Proposes to add a replica to its block's locations. If a deletion of the replica may still run, leaves it to the
     /// node's next block report. See [`pending_additions`](super::replica_set::pending_additions).
-    fn propose_add(
+    pub(super) fn propose_add(
         &mut self,
         node: NodeId,
         replica: &ReplicaId,
@@ -278,12 +282,13 @@ impl RepairPlanner {
                 return Ok(());
             }
             // The block was committed. Keep the partial replica if a copy to the node is in progress. Also keep it if
-            // the node is among the block's locations, because it may hold bytes that the node's finalized replica
-            // lacks.
+            // the node is among the block's locations or is about to be, because the deletion would also take the
+            // node's finalized replica.
             !block.good.contains(&node)
                 && !block.bad.contains(&node)
                 && !block.good.is_empty()
                 && !self.tasks.of_block(id).any(|task| task.target == node)
+                && !self.verifications.is_pending(node, id)
         } else {
             let replica = ReplicaId { block: id, generation, length: 0 };
             view::standing(around.tables, node, &replica)? == ReplicaVerdict::Unowned
@@ -324,7 +329,7 @@ impl RepairPlanner {
         generation: Generation,
         around: &PlannerContext<'_>,
     ) -> Result<(), StoreError> {
-        self.verifications.end(node, id);
+        self.verifications.failed(node, id);
         let Some(block) = block_at_generation(id, generation, around)? else {
             let replica = ReplicaId { block: id, generation, length: 0 };
             if view::standing(around.tables, node, &replica)? == ReplicaVerdict::Unowned {
@@ -357,34 +362,18 @@ impl RepairPlanner {
     ) -> Result<(), StoreError> {
         let Some(block) = block_at_generation(id, generation, around)? else { return Ok(()) };
         if block.good.contains(&node) {
-            self.order_verification(now, node, &block, around);
+            self.verifications.request(now, node, id, Priority::Urgent);
         }
         Ok(())
     }
 
-    /// Makes the node verify its replica against the block's hash, unless it is doing so already.
-    pub(super) fn order_verification(
-        &mut self,
-        now: Uptime,
-        node: NodeId,
-        block: &Block,
-        around: &PlannerContext<'_>,
-    ) {
-        if !around.cluster.node(node).is_some_and(Node::has_stream) {
-            return;
-        }
-        let (id, generation) = (block.id, block.generation);
-        let timeout = self.timeout_for(block.length).max(SHORT_ORDER_TIMEOUT);
-        if self.verifications.start(now, (node, id), now + timeout) {
-            let order = order::Kind::Verify(VerifyOrder {
-                block_id: id.0,
-                generation: generation.0,
-                length: block.length,
-                chaining_value: block.chaining_value.to_bytes(),
-            });
-            let order = self.order(order, timeout);
-            self.actions.push(Action::Order(node, order));
-        }
+    /// Returns whether the replica is being deleted or is already gone. The next block report will show which.
+    pub(super) fn is_leaving(&self, now: Uptime, key: &Key) -> bool {
+        let (node, block, _) = *key;
+        self.drops.is_ordered(node, block)
+            || self.drops.is_waiting(key)
+            || self.removing.contains_key(&block)
+            || self.pending_additions.is_denied(now, key)
     }
 
     fn found(
@@ -416,25 +405,19 @@ impl RepairPlanner {
             Finding::Unexpected(replica) => replica,
         };
         let key = (node, replica.block, replica.generation);
-        let is_leaving = self.drops.is_ordered(node, replica.block)
-            || self.drops.is_waiting(&key)
-            || self.removing.contains_key(&replica.block)
-            || self.pending_additions.is_denied(now, &key);
-        if is_leaving {
-            return Ok(()); // The replica is being deleted or is already gone. The next block report will show which.
+        if self.is_leaving(now, &key) || self.pending_additions.is_under_way(&key) {
+            return Ok(());
         }
-        let standing = view::standing(around.tables, node, &replica)?;
-        if matches!(standing, ReplicaVerdict::Unlisted | ReplicaVerdict::Contradiction)
-            && view::ReservedIdRanges::of(around.tables)?.is_ambiguous(&replica)
-        {
-            return self.found_ambiguous(now, node, &replica, around);
-        }
-        match standing {
+        match view::standing(around.tables, node, &replica)? {
             ReplicaVerdict::Unlisted | ReplicaVerdict::Bad => {
-                let Some(block) = view::block(around.tables, replica.block)? else {
-                    return Ok(());
-                };
-                self.propose_add(node, &replica, block.chaining_value, around)
+                self.found_unlisted(now, node, &replica, around)
+            }
+            // After a restore, the block's id may have been allocated twice. Verification then finds the replica
+            // corrupt, and it is deleted.
+            ReplicaVerdict::Contradiction
+                if view::ReservedIdRanges::of(around.tables)?.is_ambiguous(&replica) =>
+            {
+                self.found_unlisted(now, node, &replica, around)
             }
             ReplicaVerdict::Unowned => {
                 let (block, generation) = (replica.block, replica.generation);
@@ -450,10 +433,9 @@ impl RepairPlanner {
         }
     }
 
-    /// Handles a replica whose block id may have been allocated twice because of a restore, so that its content may
-    /// differ from the block's. It is deleted if enough other replicas are confirmed. Otherwise its node checks it
-    /// against the block's hash, and reports it as stored or as corrupt.
-    fn found_ambiguous(
+    /// Handles a replica that does not count for its block. Its name says nothing about its content, so its node must
+    /// verify it first.
+    fn found_unlisted(
         &mut self,
         now: Uptime,
         node: NodeId,
@@ -462,15 +444,12 @@ impl RepairPlanner {
     ) -> Result<(), StoreError> {
         let (id, generation) = (replica.block, replica.generation);
         let Some(block) = block_at_generation(id, generation, around)? else { return Ok(()) };
-        if block.good.contains(&node) {
-            return self.verify(now, node, id, generation, around);
+        if is_off(Safeguard::VerifyUnlisted) {
+            return self.propose_add(node, replica, block.chaining_value, around);
         }
-        let assessment = Assessment::of(&block, around.cluster);
-        if over_replicated::sure_replicas(&assessment, around.cluster) >= assessment.wanted.max(1) {
-            self.drop_if_reachable(node, id, generation, DeletionReason::Surplus, around);
-        } else if self.verifications.start(now, (node, id), now + self.timeout_for(block.length)) {
-            self.finish(node, &block, around);
-        }
+        let is_needed = Assessment::of(&block, around.cluster).health().is_under_replicated();
+        let priority = if is_needed { Priority::Urgent } else { Priority::Normal };
+        self.verifications.request(now, node, id, priority);
         Ok(())
     }
 
@@ -487,6 +466,10 @@ impl RepairPlanner {
         if let Some(block) = self.drops.answered(node, order) {
             self.queue.unpark(block);
             return Ok(());
+        }
+        let verification = self.verifications.answered(node, order);
+        if let Some(verification) = verification.filter(|_| end == OrderEnd::Done) {
+            return self.verified(now, node, verification, around);
         }
         if end == OrderEnd::Done {
             return Ok(()); // A copy is complete only when its target reports the replica.

@@ -41,7 +41,7 @@ pub enum WaitReason {
     UnderWay,
     /// The block has too few live replicas, but the nodes with the others may return soon.
     HoldersAway,
-    /// A replica is to be removed, but block reports have not confirmed the other replicas yet.
+    /// A replica is to be removed, but the other replicas are not verified and confirmed yet.
     Unconfirmed,
 }
 
@@ -197,9 +197,11 @@ impl RepairPlanner {
             let nodes = assessment.live.iter().filter(is_not);
             nodes.map(|node| (*node, "its block report is not yet confirmed".to_owned()))
         };
+        let keepers = self.pending_removals.unverified(block.id).iter();
+        let unverified = keepers.map(|node| (*node, "its replica is not yet verified".to_owned()));
         match why {
             WaitReason::NoLiveReplica | WaitReason::HoldersAway => first(holders_away()),
-            WaitReason::Unconfirmed => first(holders_away().chain(unconfirmed())),
+            WaitReason::Unconfirmed => first(holders_away().chain(unconfirmed()).chain(unverified)),
             WaitReason::Busy | WaitReason::NoTarget | WaitReason::Failed { .. } => {
                 self.copy_obstacles(block, assessment, around)
             }

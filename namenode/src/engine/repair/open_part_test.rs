@@ -4,12 +4,15 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use doldam_proto::fingerprint::ReplicaId;
 use doldam_proto::id::{BlockId, Generation, NodeId};
 use doldam_proto::wire;
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::order;
 
-use super::test_world::{BLOCK_BYTES, VALUE, World, copies, drops, proposals, replica};
+use super::test_world::{
+    BLOCK_BYTES, LENGTH, VALUE, World, copies, drops, proposals, replica, verifications,
+};
 use super::{Action, Event};
 use crate::engine::cluster::block_report::Finding;
 
@@ -184,11 +187,19 @@ fn given_twice(wanted: u32, holders: &[u32]) -> (World, BlockId) {
 }
 
 #[test]
-fn what_may_have_other_bytes_is_dropped_if_enough_others_are_there() {
-    let (mut world, block) = given_twice(2, &[1, 2]);
-    world.event(Event::Found(NodeId(3), Finding::Unexpected(replica(block))));
-    let actions = world.poll();
-    assert_eq!((drops(&actions), proposals(&actions)), (vec![(block.0, 3)], vec![]));
+fn a_replica_whose_id_was_allocated_twice_is_verified_and_dropped_if_it_differs() {
+    for length in [LENGTH, LENGTH + 1] {
+        let (mut world, block) = given_twice(2, &[1, 2]);
+        world.auto_verifies = false;
+        let found = Finding::Unexpected(ReplicaId { length, ..replica(block) });
+        world.event(Event::Found(NodeId(3), found));
+        world.event(Event::Found(NodeId(3), found));
+        let actions = world.poll();
+        assert_eq!((verifications(&actions).len(), actions.len()), (1, 1));
+        world.event(Event::Bad(NodeId(3), block, Generation(1)));
+        let actions = world.poll();
+        assert_eq!((drops(&actions), proposals(&actions)), (vec![(block.0, 3)], vec![]));
+    }
 }
 
 #[test]
@@ -197,12 +208,6 @@ fn what_may_have_other_bytes_counts_by_its_value_if_others_may_be_gone() {
     // Node 1 has returned, but its block report is not confirmed yet.
     world.come_back(1);
     world.event(Event::Found(NodeId(3), Finding::Unexpected(replica(block))));
-    world.event(Event::Found(NodeId(3), Finding::Unexpected(replica(block))));
-    let actions = world.poll();
-    let [Action::Order(NodeId(3), order)] = &actions[..] else { panic!("{actions:?}") };
-    assert!(matches!(order.kind, Some(order::Kind::Finish(_))), "{order:?}");
-    world.store(block, 3);
-    let added = proposals(&world.poll());
-    world.carry_out(added[0].clone());
+    world.settle();
     assert!(world.good(block).contains(&3));
 }

@@ -15,7 +15,8 @@ use super::replica_set::over_replicated;
 use super::replica_set::over_replicated::Removal;
 use super::replica_set::pending_removals::PendingRemoval;
 use super::{
-    Action, DELETIONS_PER_POLL, PlannerContext, RepairPlanner, SHORT_ORDER_TIMEOUT, SuspectedFault,
+    Action, DELETIONS_PER_POLL, PlannerContext, ProposedRemoval, RepairPlanner,
+    SHORT_ORDER_TIMEOUT, SuspectedFault,
 };
 use crate::engine::cluster::topology::SharedDomain;
 use crate::engine::cluster::{Cluster, Node, Uptime};
@@ -88,8 +89,8 @@ impl RepairPlanner {
         Ok(())
     }
 
-    /// Removes a replica from its block's locations. A good replica is removed only after fresh block reports have
-    /// confirmed the remaining ones.
+    /// Removes a replica from its block's locations. A good replica is removed only after the remaining ones were
+    /// verified.
     fn remove(
         &mut self,
         now: Uptime,
@@ -99,24 +100,32 @@ impl RepairPlanner {
         cluster: &Cluster,
     ) {
         let Some(keepers) = over_replicated::keepers(assessment, removal, cluster) else {
-            return self.propose_removal(block, removal);
+            return self.propose_removal(block, ProposedRemoval { removal, verified: None });
         };
         let hand = Resource::Deletions(removal.node());
         if self.pending_removals.leaves(block.id).is_none() && self.room(now, hand) == 0 {
             return self.queue.block_on(block.id, assessment.health(), hand);
         }
         let leaves = (removal.node(), block.id, block.generation);
-        if self.pending_removals.may_leave(now, PendingRemoval { leaves, keepers }) {
-            self.propose_removal(block, removal);
-        }
+        let pending = PendingRemoval { leaves, keepers: keepers.clone() };
+        let Some(began) = self.pending_removals.may_leave(now, pending) else {
+            return self.verify_keepers(now, block.id);
+        };
+        let remain = |node: &&NodeId| **node != removal.node() && keepers.contains(node);
+        let verified = block.good.iter().filter(remain).count();
+        assert!(
+            verified >= replicas_to_keep(block, removal.node(), cluster),
+            "{removal:?} would leave only {verified} verified replicas of {block:?}"
+        );
+        self.propose_removal(block, ProposedRemoval { removal, verified: Some((verified, began)) });
     }
 
-    fn propose_removal(&mut self, block: &Block, removal: Removal) {
-        self.removing.insert(block.id, removal);
+    fn propose_removal(&mut self, block: &Block, proposed: ProposedRemoval) {
+        self.removing.insert(block.id, proposed);
         self.actions.push(Action::Propose(Change::RemoveReplica(RemoveReplicaCommand {
             block_id: block.id.0,
             generation: block.generation.0,
-            node_id: removal.node().0,
+            node_id: proposed.removal.node().0,
         })));
     }
 
@@ -463,6 +472,14 @@ impl RepairPlanner {
             }
         })
     }
+}
+
+/// Returns how many good replicas must remain when the one on `node` is removed. That is the replication factor, unless
+/// an administrator decommissions the node and accepts fewer.
+fn replicas_to_keep(block: &Block, node: NodeId, cluster: &Cluster) -> usize {
+    let wanted = block.wanted as usize;
+    let is_draining = cluster.mode(node).is_draining();
+    (if is_draining { decommission::goal(wanted, &[node], cluster) } else { wanted }).max(1)
 }
 
 /// Returns the best node for one more replica, or `None` if no node outside `excluded` is eligible.

@@ -10,9 +10,10 @@ use super::copy::task::CopyReason;
 use super::plan::RETRY_AFTER;
 use super::replica_set::deletions::DeletionReason;
 use super::replica_set::over_replicated::Removal;
-use super::{PlannerContext, ProposalEnd, RepairPlanner, SuspectedFault};
+use super::{PlannerContext, ProposalEnd, ProposedRemoval, RepairPlanner, SuspectedFault};
 use crate::engine::cluster::Uptime;
 use crate::engine::tables::StoreError;
+use crate::replica_probe::{self, Step};
 
 impl RepairPlanner {
     /// Handles the result of a proposed change, which was applied or rejected.
@@ -84,6 +85,7 @@ impl RepairPlanner {
         self.after_copy(now, block, node, end);
         if end == ProposalEnd::Changed {
             self.disputes.forget(block);
+            replica_probe::emit(Step::Added, (node, block, generation), around);
         }
         if was_denied {
             self.lost(node, block, generation, around)?;
@@ -104,12 +106,23 @@ impl RepairPlanner {
         let has_suspected_fault =
             self.suspected_faults.remove(&(block, node, SuspectedFault::Lost));
         let why = match self.removing.entry(block) {
-            Entry::Occupied(entry) if entry.get().node() == node => match entry.remove() {
-                Removal::Surplus(_) => Some(DeletionReason::Surplus),
-                Removal::Drained(_) => Some(DeletionReason::Drained),
-                Removal::Bad(_) => Some(DeletionReason::Bad),
-                Removal::Gone(_) => None,
-            },
+            Entry::Occupied(entry) if entry.get().removal.node() == node => {
+                let ProposedRemoval { removal, verified } = entry.remove();
+                if let Some((kept, began)) = verified.filter(|_| end == ProposalEnd::Changed) {
+                    let waited = now.saturating_sub(began);
+                    replica_probe::emit(
+                        Step::Removed { kept, waited },
+                        (node, block, generation),
+                        around,
+                    );
+                }
+                match removal {
+                    Removal::Surplus(_) => Some(DeletionReason::Surplus),
+                    Removal::Drained(_) => Some(DeletionReason::Drained),
+                    Removal::Bad(_) => Some(DeletionReason::Bad),
+                    Removal::Gone(_) => None,
+                }
+            }
             // The node reported the replica missing, but may have just quarantined it. Delete it as corrupt.
             Entry::Occupied(_) | Entry::Vacant(_) => Some(DeletionReason::Bad),
         };

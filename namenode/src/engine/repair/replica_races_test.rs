@@ -203,7 +203,7 @@ impl RaceModel {
     /// excess.
     fn new() -> Self {
         let mut world = World::new(&["/a", "/b", "/c"]);
-        world.auto_confirms = false;
+        (world.auto_confirms, world.auto_verifies) = (false, false);
         let block = world.file("/f", 1, &[3]);
         Self {
             world,
@@ -299,7 +299,8 @@ impl RaceModel {
                 self.holders.insert(target);
                 self.world.store(self.block, target);
             }
-            Some(order::Kind::Copy(_)) | None => end = OrderEnd::Failed,
+            Some(order::Kind::Verify(_)) if self.holders.contains(&node) => {}
+            Some(order::Kind::Copy(_) | order::Kind::Verify(_)) | None => end = OrderEnd::Failed,
             Some(_) => {}
         }
         self.ended.insert((node, order_id), end);

@@ -4,3 +4,4 @@ pub mod deletions;
 pub mod over_replicated;
 pub mod pending_additions;
 pub mod pending_removals;
+pub mod verifications;

@@ -15,7 +15,7 @@ use super::balance::moves::BalanceStatus;
 use super::copy::budget::BudgetLimits;
 use super::explain::Explanation;
 use super::policy::pause::PauseLimits;
-use super::{Action, Event, PlannerContext, ProposalEnd, RepairLimits, RepairPlanner};
+use super::{Action, Event, OrderEnd, PlannerContext, ProposalEnd, RepairLimits, RepairPlanner};
 use crate::engine::cluster::capacity::Reserved;
 use crate::engine::cluster::{
     Cluster, LivenessLimits, Load, Mode, NodeIdentity, Session, Transition, Uptime,
@@ -53,6 +53,9 @@ pub(super) struct World {
     /// Whether the block reports that the planner waits for are confirmed automatically. Otherwise the test must send
     /// them.
     pub(super) auto_confirms: bool,
+    /// Whether the verifications for removals and of unlisted replicas succeed automatically. Otherwise
+    /// [`poll`](Self::poll) returns their commands.
+    pub(super) auto_verifies: bool,
     rng: SeededRng,
     sequence: u64,
 }
@@ -73,6 +76,7 @@ impl World {
             room: BTreeMap::new(),
             measures_disks: false,
             auto_confirms: true,
+            auto_verifies: true,
             sessions: BTreeMap::new(),
             rng: SeededRng::new(1),
             sequence: 0,
@@ -279,11 +283,29 @@ impl World {
             };
             let slice = self.planner.poll_actions(self.now, &around, &mut self.rng).unwrap();
             let is_done = slice.is_empty() && !self.planner.has_backlog();
-            actions.extend(slice);
+            for action in slice {
+                if !(self.auto_verifies && self.pass_verification(&action)) {
+                    actions.push(action);
+                }
+            }
             if is_done && !(self.auto_confirms && self.show_awaited()) {
                 return actions;
             }
         }
+    }
+
+    /// Reports success if `action` verifies a replica that is unlisted or is to remain. Returns whether it did.
+    fn pass_verification(&mut self, action: &Action) -> bool {
+        let [(block, node, order)] = verifications(std::slice::from_ref(action))[..] else {
+            return false;
+        };
+        let (block, node) = (self.block(BlockId(block)), NodeId(node));
+        let is_routine = !(block.good.contains(&node) || block.bad.contains(&node))
+            || self.planner.pending_removals.unverified(block.id).contains(&node);
+        if is_routine {
+            self.event(Event::Answered(node, order, OrderEnd::Done));
+        }
+        is_routine
     }
 
     /// Confirms a block report for each live node that the planner is waiting for. Returns whether there were any.
@@ -429,6 +451,18 @@ pub(super) fn drops(actions: &[Action]) -> Vec<(u64, u32)> {
         Action::Order(..) | Action::Propose(_) => None,
     };
     actions.iter().filter_map(drop).collect()
+}
+
+/// Returns the verification commands in `actions`, as (block, node, id of the command).
+pub(super) fn verifications(actions: &[Action]) -> Vec<(u64, u32, u64)> {
+    let verify = |action: &Action| match action {
+        Action::Order(
+            node,
+            wire::Order { order_id, kind: Some(wire::order::Kind::Verify(verify)), .. },
+        ) => Some((verify.block_id, node.0, *order_id)),
+        Action::Order(..) | Action::Propose(_) => None,
+    };
+    actions.iter().filter_map(verify).collect()
 }
 
 /// Returns the cancellations in `actions`, as (id of the copy command, source).

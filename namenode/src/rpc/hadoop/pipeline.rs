@@ -48,14 +48,6 @@ impl Invocation<'_> {
     ) -> Reply<wire::LocatedBlock> {
         let (write, state) = self.write_of(client_name, block_id).await?;
         let nodes: Vec<NodeId> = targets.iter().copied().map(NodeId).collect();
-        if !state.is_committed {
-            self.context.cluster_state.reserve(
-                write.inode,
-                BlockId(block_id),
-                &nodes,
-                write.block_bytes,
-            );
-        }
         let cluster = self.context.cluster_state.cluster();
         let nodes: Vec<NodeAddress> =
             nodes.into_iter().filter_map(|node| cluster.address(node)).collect();
@@ -82,6 +74,7 @@ impl Invocation<'_> {
         check_placement_fields("", &excluded)?;
         let write = self.own_write(inode, lease_holder(&request.client)).await?;
         let wish = BlockToPlace {
+            writer: write.writer(),
             replicas: write.replication as usize,
             block_bytes: write.block_bytes,
             client_host: if request.flags.is_empty() { &position.hosts } else { "" },
@@ -115,7 +108,6 @@ impl Invocation<'_> {
         let inode = self.inode_of(request.file_id(), &request.path).await?;
         let change = HadoopChange::AbandonBlock(block_command(inode, Some(&request.block)));
         self.propose_for(&request.client, change).await?;
-        self.context.cluster_state.release_blocks(inode, [BlockId(request.block.id)]);
         Ok(wire::Empty {})
     }
 
@@ -137,6 +129,7 @@ impl Invocation<'_> {
         let (holders, position): (Vec<NodeId>, _) =
             (survivors.into_iter().map(NodeId).collect(), self.position());
         let wish = BlockToPlace {
+            writer: write.writer(),
             replicas: wanted as usize,
             block_bytes: write.block_bytes,
             client_host: "",

@@ -136,7 +136,7 @@ impl Context {
             wire::FlushCommand { inode_id, length, commits: commits.clone(), open, synced };
         self.propose_hadoop((None, None), Some(holder), common(Change::Flush(command))).await?;
         self.cluster_state.leases().renew_known(holder, self.cluster_state.now());
-        self.committed(InodeId(inode_id), &commits);
+        self.queue_suspect_commits(&commits);
         self.hadoop.reported.notify_waiters();
         Ok(wire::ReportBlockResponse {})
     }

@@ -18,6 +18,7 @@ use tokio::time::timeout;
 
 use super::cluster::check_storage_policy;
 use super::{Invocation, Refusal, Reply, invalid, lease_holder, mode, or_not_found, parse_path};
+use crate::engine::cluster::capacity::Writer;
 use crate::engine::namespace::view;
 use crate::rpc::write::append::{ATTEMPTS_MAX, is_outdated};
 use crate::rpc::write::placement::BlockToPlace;
@@ -174,6 +175,7 @@ impl Invocation<'_> {
     fn status_for_writer(&self, status: &FileStatus) -> wire::FileStatus {
         let with_spare = status.replication as usize + 1;
         let wish = BlockToPlace {
+            writer: Writer { owner: &status.owner, inode: status.inode },
             replicas: with_spare,
             block_bytes: status.block_bytes,
             client_host: "",
@@ -256,7 +258,6 @@ impl Invocation<'_> {
             FsError::NotFound { .. } => Refusal::of_class(class::LEASE_EXPIRED, error),
             _ => error.into(),
         })?;
-        self.context.cluster_state.release_write(inode);
         Ok(wire::BoolResponse { result: true })
     }
 

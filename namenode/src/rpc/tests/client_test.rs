@@ -310,7 +310,7 @@ async fn the_readers_rack_comes_next_and_is_that_of_a_datanode_on_its_host_unles
 }
 
 #[tokio::test]
-async fn a_block_near_another_goes_to_nodes_that_have_that_or_nowhere() {
+async fn a_block_near_another_goes_first_to_nodes_that_have_that_or_nowhere() {
     let server = Server::start().await;
     let mut nodes = Vec::new();
     for number in 1..=4 {
@@ -332,12 +332,12 @@ async fn a_block_near_another_goes_to_nodes_that_have_that_or_nowhere() {
             ..Default::default()
         };
         let block = answer(server.client().allocate_block(request).await)?.block.unwrap();
-        let mut nodes: Vec<u32> = block.targets.iter().map(|node| node.node_id).collect();
-        nodes.sort_unstable();
-        Ok::<_, FsError>(nodes)
+        Ok::<Vec<u32>, FsError>(block.targets.iter().map(|node| node.node_id).collect())
     };
-    assert_eq!(allocate(0, near_block_id, &[]).await, Ok(vec![one, two]));
-    assert_eq!(allocate(1, near_block_id, &[one]).await, Ok(vec![two]));
+    let targets = allocate(0, near_block_id, &[]).await.unwrap();
+    assert!(targets.len() == 3 && targets[..2].contains(&one) && targets[..2].contains(&two));
+    let targets = allocate(1, near_block_id, &[one]).await.unwrap();
+    assert!(targets.len() == 3 && targets[0] == two && !targets.contains(&one), "{targets:?}");
     let nowhere = allocate(2, near_block_id, &[one, two]).await.unwrap_err();
     assert!(matches!(nowhere, FsError::NoDatanodes { refusals, .. } if refusals.len() == 2));
     let unknown = allocate(2, 777, &[]).await.unwrap_err();

@@ -195,6 +195,7 @@ impl FakeDatanode {
             block_id: block,
             generation: 1,
             length: LENGTH,
+            received: LENGTH,
             group_values: VALUE.to_bytes(),
             first_root: super::ROOT.to_bytes(),
             starts: Some(wire::StartsFound { shown: true, ..Default::default() }),
@@ -267,6 +268,15 @@ impl FakeDatanode {
                 }
             }
         }
+    }
+
+    /// Reports success for a command, which must be a verification.
+    pub(super) async fn verified(&mut self, order: wire::Order) {
+        assert!(matches!(order.kind, Some(Kind::Verify(_))), "{order:?}");
+        let mut message = self.message();
+        let (order_id, error) = (order.order_id, String::new());
+        message.results.push(wire::OrderResult { order_id, done: true, error });
+        self.send(message).await;
     }
 
     /// Waits for the heartbeat stream to fail, and returns its error.

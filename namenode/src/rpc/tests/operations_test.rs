@@ -44,8 +44,8 @@ impl Server {
         block
     }
 
-    /// Advances the clock until `node` receives a command. Meanwhile `others` answer block report requests, because the
-    /// namenode confirms their replicas before it deletes the one on `node`.
+    /// Advances the clock until `node` receives a command. Meanwhile `others` verify their replicas and send block
+    /// reports, which the namenode needs before it deletes the replica on `node`.
     async fn next_order_after_confirmation(
         &self,
         node: &mut FakeDatanode,
@@ -54,16 +54,17 @@ impl Server {
         loop {
             self.pass(Duration::from_secs(1), others).await;
             self.pass(Duration::ZERO, &mut [&mut *node]).await;
-            let answering = others.iter_mut().map(|other| Box::pin(other.next_order()));
-            let answering = select_all(answering);
-            let order = async {
+            let answering = others.iter_mut().map(|other| Box::pin(other.next_order_message()));
+            let next = async {
                 tokio::select! {
-                    order = node.next_order() => order,
-                    (order, ..) = answering => panic!("not expected: {order:?}"),
+                    order = node.next_order() => Ok(order),
+                    (order, other, _) = select_all(answering) => Err((order, other)),
                 }
             };
-            if let Ok(order) = timeout(Duration::from_millis(100), order).await {
-                return order;
+            match timeout(Duration::from_millis(100), next).await {
+                Ok(Ok(order)) => return order,
+                Ok(Err((order, other))) => others[other].verified(order).await,
+                Err(_elapsed) => {}
             }
         }
     }

@@ -126,10 +126,9 @@ async fn what_a_node_holds_is_compared_with_what_it_should_hold() {
             tokio::task::yield_now().await;
         }
     };
-    tokio::select! {
-        () = asked => {}
-        order = second.next_order() => panic!("not expected: {order:?}"),
-    }
+    let order = second.next_order_message().await;
+    second.verified(order).await;
+    asked.await;
     // The second datanode loses its replica and reports the loss.
     second.tell(replica_event::Kind::Dropped, block).await;
     server.until("it is noticed", |report| report.under_replicated == 1).await;

@@ -9,6 +9,7 @@ use doldam_proto::wire::command::Change;
 use doldam_proto::wire::{AppendCommand, AppendOutcome, OpenTail, outcome};
 
 use super::placement::{BlockToPlace, check_placement_fields};
+use crate::engine::cluster::capacity::Writer;
 use crate::engine::namespace::view::{self, Tail};
 use crate::rpc::locate::{best_first, located};
 use crate::rpc::tokens::token_user;
@@ -84,6 +85,7 @@ impl Context {
         };
         if let Some(block) = &tail.block {
             let wish = BlockToPlace {
+                writer: Writer { owner: &tail.owner, ..Writer::default() },
                 replicas: tail.replication as usize,
                 block_bytes: tail.block_bytes,
                 client_host: &request.client_host,
@@ -125,7 +127,7 @@ impl Context {
         let inode = InodeId(opened.status.as_ref().map_or(0, |status| status.inode_id));
         let before = before.ok_or(FsError::LeaseLost { inode: inode.0 })?;
         let block = (id, opened.generation);
-        let block = self.allocated(user, inode, block, before.index, &opened.targets, block_bytes);
+        let block = self.allocated(user, block, before.index, &opened.targets, block_bytes);
         let mut before = {
             let (mut rng, cluster) = (self.rng(), self.cluster_state.cluster());
             let rack = cluster.rack_of_host(&request.client_host);

@@ -1,7 +1,6 @@
 //! The `Concat` call, which completes a write that concatenates files.
 
 use doldam_proto::FsError;
-use doldam_proto::id::InodeId;
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::outcome;
 use doldam_proto::wire::{self, Caller};
@@ -27,7 +26,6 @@ impl Context {
             return Err(wrong_outcome());
         };
         self.queue_suspect_commits(&commits);
-        self.cluster_state.release_write(InodeId(inode_id));
         Ok(wire::ConcatResponse {
             status: joined.status,
             under_replicated_blocks: joined.under_replicated_blocks,

@@ -98,7 +98,6 @@ impl Context {
         );
         let command = BeginRecoveryCommand { inode_id: writer.inode.0 };
         let outcome = self.driver.propose(None, Change::BeginRecovery(command)).await?;
-        self.cluster_state.release_write(writer.inode);
         self.cluster_state.note_abandoned();
         match outcome.kind {
             Some(outcome::Kind::Recovery(begun)) => Ok(begun.block_id != 0),

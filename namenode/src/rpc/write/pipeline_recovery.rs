@@ -40,14 +40,8 @@ impl Context {
         };
         let (index, targets) = (recovered.index, &recovered.targets);
         let bytes = write.block_bytes;
-        let block = self.allocated(
-            user.as_deref(),
-            inode,
-            (block, recovered.generation),
-            index,
-            targets,
-            bytes,
-        );
+        let block =
+            self.allocated(user.as_deref(), (block, recovered.generation), index, targets, bytes);
         Ok(wire::RecoverBlockResponse {
             block: Some(block),
             length: recovered.length,
@@ -68,6 +62,7 @@ impl Context {
         let survivors: Vec<NodeId> = request.survivors.iter().copied().map(NodeId).collect();
         let (floor, known) = writing.map_or((0, &[][..]), |it| (it.floor, it.holders.as_slice()));
         let wish = BlockToPlace {
+            writer: write.writer(),
             replicas: write.replication as usize,
             block_bytes: write.block_bytes,
             client_host: &request.client_host,

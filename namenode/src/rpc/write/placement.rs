@@ -3,10 +3,12 @@
 use std::collections::BTreeSet;
 
 use doldam_proto::FsError;
-use doldam_proto::id::{BlockId, NodeId};
+use doldam_proto::id::{BlockId, InodeId, NodeId};
 use doldam_proto::wire;
+use doldam_runtime::planted::{Safeguard, is_off};
 use tokio::time::timeout;
 
+use crate::engine::cluster::capacity::Writer;
 use crate::engine::namespace::view;
 use crate::engine::placement::rejoin::time_to_wait;
 use crate::engine::placement::{PlacementRequest, RackAware, place};
@@ -17,6 +19,7 @@ const EXCLUDED_MAX: usize = 1000;
 
 /// The inputs for choosing a block's datanodes.
 pub(in crate::rpc) struct BlockToPlace<'a> {
+    pub(in crate::rpc) writer: Writer<'a>,
     /// The number of datanodes to choose.
     pub(in crate::rpc) replicas: usize,
     pub(in crate::rpc) block_bytes: u64,
@@ -53,10 +56,8 @@ impl Context {
         let waiting = async {
             loop {
                 let changed = state.next_change();
-                let left = {
-                    let (cluster, now) = (state.cluster(), state.now());
-                    state.with_reserved(|reserved| time_to_wait(&cluster, reserved, &request, now))
-                };
+                let reserved = self.driver.reservations().for_writer(wish.writer);
+                let left = time_to_wait(&state.cluster(), &reserved, &request, state.now());
                 let Some(left) = left else { return };
                 // Check again after either a cluster change or the timeout.
                 _ = timeout(left, changed).await;
@@ -75,10 +76,9 @@ impl Context {
         let excluded: Vec<NodeId> = wish.excluded.iter().copied().map(NodeId).collect();
         let request = wish.request(&excluded);
         let mut rng = self.rng();
-        let cluster = self.cluster_state.cluster();
-        let placed = self
-            .cluster_state
-            .with_reserved(|reserved| place(&RackAware, &cluster, reserved, &request, &mut rng));
+        let reserved = self.driver.reservations().for_writer(wish.writer);
+        let placed =
+            place(&RackAware, &self.cluster_state.cluster(), &reserved, &request, &mut rng);
         match placed {
             Ok(nodes) => {
                 // If the block already has replicas, `min_replication` is checked when the block is committed.
@@ -91,9 +91,9 @@ impl Context {
         }
     }
 
-    /// Chooses datanodes for a block that each of them will build locally from its replica of the block `near`. Only
-    /// datanodes with such a replica qualify, and only those in service if there are any. The choice spans as many
-    /// racks and hosts as possible.
+    /// Chooses datanodes for a block that is built from the block `near`. Those with a replica of it come first,
+    /// because they need not fetch it: only those in service if there are any, over as many racks and hosts as
+    /// possible. Others are added up to the replication factor.
     pub(super) async fn place_near(
         &self,
         path: &str,
@@ -102,7 +102,7 @@ impl Context {
     ) -> Result<Vec<u32>, FsError> {
         let block = self.driver.read(|tables| Ok(view::seen_block(tables, near)?)).await?;
         let holders = block.map(|block| block.good).unwrap_or_default();
-        self.await_returning(&BlockToPlace { replicas: 0, holders: &holders, ..*wish }).await;
+        self.await_returning(&BlockToPlace { holders: &holders, ..*wish }).await;
         let mut usable = self.usable(&holders, wish.excluded);
         if usable.is_empty() {
             return Err(self.no_usable_holder_error(path, &holders, wish.excluded));
@@ -117,7 +117,9 @@ impl Context {
             (!racks.insert(cluster.rack(*node)), !hosts.insert(cluster.location(*node)))
         });
         usable.truncate(wish.replicas);
-        Ok(usable.into_iter().map(|node| node.0).collect())
+        drop(cluster);
+        let replicas = if is_off(Safeguard::ComposeElsewhere) { 0 } else { wish.replicas as u32 };
+        Ok(self.extend_pipeline(replicas, &BlockToPlace { holders: &usable, ..*wish }))
     }
 
     /// Returns the datanodes that already have the block (`wish.holders`), followed by new ones up to a total of
@@ -143,6 +145,7 @@ impl Context {
         let is_short = holders.len() < file.replication as usize;
         let holders: Vec<NodeId> = holders.iter().copied().map(NodeId).collect();
         let wish = BlockToPlace {
+            writer: Writer { owner: &file.owner, inode: InodeId(file.inode_id) },
             replicas: 1,
             block_bytes: file.block_bytes,
             client_host: "",

@@ -1,7 +1,6 @@
 //! Tests of taking over or deleting abandoned open blocks, and of appending to replicas.
 
 use std::fs;
-use std::path::PathBuf;
 
 use doldam_proto::id::Generation;
 
@@ -31,7 +30,8 @@ fn what_is_verified_stays_when_its_writer_leaves_and_the_namenode_is_told() {
     let left = ReplicaEvent::Open { length: content.len() as u64 };
     assert_eq!(events(&store), [(key(1), left.clone())]);
     let path = dir.path().join("writing/00000000000001ab_1@0.data");
-    assert!(fs::read(path).unwrap() == content);
+    assert!(fs::read(path).unwrap().starts_with(&content));
+    assert!(store.open_to_read(key(1), content.len() as u64 + 1).is_err());
     assert!(read(&store, key(1), GROUP + 4) == content[..GROUP + 4]);
     assert_eq!(store.used_bytes(VolumeIndex(0)), content.len() as u64);
     store.report_abandoned();
@@ -320,8 +320,9 @@ fn a_publication_that_fails_leaves_the_block_open() {
         let (tree, digest) = tree_of(0, &content);
         partial.publish(&tree, &digest, true).unwrap_err();
         disk.heal();
-        let left: Vec<PathBuf> = files(dir.path()).into_iter().map(PathBuf::from).collect();
-        assert_eq!(left, [PathBuf::from("writing/00000000000001ab_1@0.data")], "{operation:?}");
+        let left: Vec<String> = files(dir.path()).into_iter().collect();
+        let open = ["writing/00000000000001ab_1.hashes", "writing/00000000000001ab_1@0.data"];
+        assert_eq!(left, open, "{operation:?}");
         assert!(read(&store, key(1), content.len()) == content);
     }
 }

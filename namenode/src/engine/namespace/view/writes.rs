@@ -7,6 +7,7 @@ use doldam_proto::path::FsPath;
 use doldam_proto::wire::BlockRecord;
 
 use super::blocks::{Block, block, find};
+use crate::engine::cluster::capacity::Writer;
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::resolve::{ascend, lookup, place};
 use crate::engine::namespace::write::append::tail_of;
@@ -29,6 +30,8 @@ pub struct WriteView {
     pub client: ClientId,
     /// The lease holder's display name.
     pub holder: String,
+    /// The file's owner.
+    pub owner: String,
     /// The replication factor.
     pub replication: u32,
     /// The block size in bytes.
@@ -41,6 +44,11 @@ pub struct WriteView {
 }
 
 impl WriteView {
+    /// Returns the file as block placement identifies it.
+    pub fn writer(&self) -> Writer<'_> {
+        Writer { owner: &self.owner, inode: self.inode }
+    }
+
     /// Whether the file is in lease recovery, during which the namenode holds the lease.
     pub fn is_in_recovery(&self) -> bool {
         self.client == NAMENODE
@@ -158,6 +166,8 @@ pub fn block_state(tables: &dyn Tables, id: BlockId) -> Result<Option<BlockState
 /// The details of a file's end that are needed to choose the pipeline for an append.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Tail {
+    /// The file's owner.
+    pub owner: String,
     /// The file's replication factor.
     pub replication: u32,
     /// The file's block size in bytes.
@@ -188,7 +198,7 @@ pub fn tail(tables: &dyn Tables, path: &FsPath, cut: Option<u64>) -> Result<Tail
         None => None,
     };
     let (replication, block_bytes) = (file.replication, file.block_bytes);
-    Ok(Tail { replication, block_bytes, block: found })
+    Ok(Tail { owner: record.owner, replication, block_bytes, block: found })
 }
 
 /// The prefix of a block in lease recovery that is known to be on stable storage. Automatic recovery never ends the
@@ -280,6 +290,8 @@ pub struct Recovering {
     pub block_bytes: u64,
     /// The number of bytes of the block that readers see.
     pub length: u64,
+    /// The generation stamp under which the visible bytes were flushed.
+    pub flushed_under: Generation,
     /// The hash of the visible bytes.
     pub chaining_value: ChainingValue,
     /// For block 0, the file's digest if it ends at `length`.
@@ -337,6 +349,7 @@ pub fn recovering(tables: &dyn Tables, inode: InodeId) -> Result<Option<Recoveri
         file_offset: u64::from(index) * file.block_bytes,
         block_bytes: file.block_bytes,
         length: flushed.length,
+        flushed_under: Generation(flushed.generation),
         chaining_value: ChainingValue::from_slice(&flushed.chaining_value).ok_or_else(wrong)?,
         root_value: FileDigest::from_slice(&flushed.root_value),
         nodes,
@@ -453,5 +466,6 @@ fn from_write(tables: &dyn Tables, write: Write) -> Result<WriteView, NamespaceE
         durability: write.file.durability().into(),
         visible: write.pending.visible,
         holder: write.pending.holder,
+        owner: write.inode.owner,
     })
 }

@@ -303,7 +303,7 @@ impl RepairPlanner {
             let to = taker.node;
             let available = cluster.node(to).map_or(0, |node| node.load.available);
             taker.bytes >= bytes
-                && available.saturating_sub(around.reserved.on(to)) >= bytes
+                && available.saturating_sub(around.reserved.on(to, available)) >= bytes
                 && !block.good.contains(&to)
                 && rack_repair::keeps_spread(&block.good, from, to, cluster)
         };

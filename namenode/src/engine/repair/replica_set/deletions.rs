@@ -1,4 +1,4 @@
-//! Queues of the commands that make datanodes delete or verify replicas.
+//! Queues of the commands that make datanodes delete replicas.
 //!
 //! Deletions are queued per node and sent in bounded batches. While a deletion may still run, its node gets no new
 //! replica of that block, and its old one is not added to the block's locations
@@ -306,41 +306,6 @@ fn key(node: NodeId, drop: &Deletion) -> Key {
     (node, drop.block, drop.generation)
 }
 
-/// The replica verifications in flight. They are tracked so that many reports of one corrupt replica cause only one
-/// check.
-#[derive(Debug, Default)]
-pub struct Verifications {
-    until: BTreeMap<(NodeId, BlockId), Uptime>,
-}
-
-/// The maximum number of verifications in flight in the whole cluster.
-pub const VERIFICATIONS_MAX: usize = 10_000;
-
-impl Verifications {
-    /// Returns whether a verification may be issued now. If so, records it as in flight until `until`.
-    pub fn start(&mut self, now: Uptime, key: (NodeId, BlockId), until: Uptime) -> bool {
-        if self.until.len() >= VERIFICATIONS_MAX {
-            self.until.retain(|_, until| *until > now);
-        }
-        let is_under_way = self.until.get(&key).is_some_and(|until| *until > now);
-        if is_under_way || self.until.len() >= VERIFICATIONS_MAX {
-            return false;
-        }
-        self.until.insert(key, until);
-        true
-    }
-
-    /// Forgets a node's verifications, which ended when its stream closed.
-    pub fn forget_node(&mut self, node: NodeId) {
-        self.until.retain(|(other, _), _| *other != node);
-    }
-
-    /// Records that the verification of a replica has ended.
-    pub fn end(&mut self, node: NodeId, block: BlockId) {
-        self.until.remove(&(node, block));
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -487,15 +452,5 @@ mod tests {
             assert!(!drops.unsent(UNTIL, NODE, 1));
             assert_eq!(drops.next_lost(UNTIL * 9, NODE), None);
         }
-    }
-
-    #[test]
-    fn many_reports_of_one_replica_cause_one_check_at_a_time() {
-        let mut checks = Verifications::default();
-        assert!(checks.start(Duration::ZERO, (NODE, BLOCK), UNTIL));
-        assert!(!checks.start(Duration::ZERO, (NODE, BLOCK), UNTIL));
-        assert!(checks.start(UNTIL, (NODE, BLOCK), UNTIL * 2), "the first one was lost");
-        checks.end(NODE, BLOCK);
-        assert!(checks.start(UNTIL, (NODE, BLOCK), UNTIL * 2));
     }
 }

@@ -1,22 +1,25 @@
 //! Good replicas that wait to be removed, because their block is over-replicated or their node is draining.
 //!
-//! A block's locations reflect each node's last block report. One of the nodes may just have lost its replica with a
-//! disk, so the excess replica could be the last. A removal therefore waits. The nodes with the remaining replicas (the
-//! *keepers*), as many as the replication factor, are asked for a new block report. The replica is removed once each of
-//! them has confirmed everything listed for it, in response to a request made after the wait began. A node that lacks
-//! its replica is removed instead, and the block is assessed again.
+//! A block's locations say nothing about the content of its replicas, and a node may just have lost its replica with a
+//! disk. So the excess replica could be the last good one, and its removal waits for the nodes with the remaining
+//! replicas (the *keepers*), as many as the replication factor:
+//!
+//! 1. Each keeper verifies its replica against the block's hash, on a command issued after the wait began.
+//! 2. Each keeper then sends a block report that confirms everything listed for it. This shows that no replica was lost
+//!    while the others were verified. It also covers datanodes of version 0.1.0, which report success for a replica
+//!    that they have just quarantined.
+//!
+//! A keeper whose replica is corrupt or missing is removed instead, and the block is assessed again.
 //!
 //! A report covers a whole node ([`block_report`](crate::engine::cluster::block_report)) and serves all removals that
 //! wait for it, so a million removals cost a few requests per node. The number of pending removals is bounded, and the
 //! others wait in the repair queue.
-//!
-//! A report cannot reveal a failure that the node has not noticed: an idle disk that failed since its last check
-//! (`disk_check_interval`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use doldam_proto::id::{BlockId, NodeId};
+use doldam_runtime::planted::{Safeguard, is_off};
 
 use super::deletions::Key;
 use crate::engine::cluster::Uptime;
@@ -36,7 +39,7 @@ pub struct PendingRemoval {
     pub keepers: Vec<NodeId>,
 }
 
-/// The replica removals that are waiting for block reports to confirm the remaining replicas.
+/// The replica removals that are waiting until the remaining replicas are verified and confirmed.
 #[derive(Debug, Default)]
 pub struct PendingRemovals {
     under_way: BTreeMap<BlockId, PendingEntry>,
@@ -55,30 +58,75 @@ pub struct PendingRemovals {
 #[derive(Debug)]
 struct PendingEntry {
     parting: PendingRemoval,
+    began: Uptime,
+    /// The keepers that have not verified their replicas yet.
+    unverified: Vec<NodeId>,
+    /// When the last keeper verified its replica. Only block reports requested since then count.
     since: Uptime,
-    /// The node under which this removal is indexed in `awaited`; `None` once all nodes have confirmed.
+    /// The node under which this removal is indexed in `awaited`, if it waits for a block report.
     awaits: Option<NodeId>,
     look_at: Uptime,
 }
 
 impl PendingRemovals {
-    /// Returns whether the replica may be removed now, which ends its wait. Otherwise records the removal as pending,
-    /// if it is not already. Its block becomes [due](Self::due) when the result may have changed.
-    pub fn may_leave(&mut self, now: Uptime, parting: PendingRemoval) -> bool {
+    /// If the replica may be removed now, ends its wait and returns when that began. Otherwise records the removal as
+    /// pending, if it is not already. Its block becomes [due](Self::due) when the result may have changed.
+    pub fn may_leave(&mut self, now: Uptime, parting: PendingRemoval) -> Option<Uptime> {
         let (_, block, _) = parting.leaves;
-        let before = self.end(block).filter(|before| before.parting == parting);
-        let since = before.map_or(now, |before| before.since);
-        let awaits = first_unconfirmed(&parting.keepers, since, &self.asked_at);
-        let Some(first) = awaits else { return true };
-        for keeper in &parting.keepers {
-            let wanted = self.wanted.entry(*keeper).or_default();
-            *wanted = since.max(*wanted);
+        let (began, unverified, since) = match self.end(block) {
+            Some(before) if before.parting == parting => {
+                (before.began, before.unverified, before.since)
+            }
+            Some(_) | None if is_off(Safeguard::VerifyRemaining) => (now, Vec::new(), now),
+            Some(_) | None => (now, parting.keepers.clone(), now),
+        };
+        let mut awaits = None;
+        if unverified.is_empty() {
+            awaits = first_unconfirmed(&parting.keepers, since, &self.asked_at);
+            let Some(first) = awaits else { return Some(began) };
+            for keeper in &parting.keepers {
+                let wanted = self.wanted.entry(*keeper).or_default();
+                *wanted = since.max(*wanted);
+            }
+            self.awaited.insert((first, since, block));
         }
         let look_at = now + REASSESS_AFTER;
-        self.awaited.insert((first, since, block));
         self.look_at.insert((look_at, block));
-        self.under_way.insert(block, PendingEntry { parting, since, awaits, look_at });
-        false
+        let entry = PendingEntry { parting, began, unverified, since, awaits, look_at };
+        self.under_way.insert(block, entry);
+        None
+    }
+
+    /// Returns the keepers of `block` that still have to verify their replicas.
+    pub fn unverified(&self, block: BlockId) -> &[NodeId] {
+        self.under_way.get(&block).map_or(&[], |under_way| &under_way.unverified)
+    }
+
+    /// Records that a node verified its replica, on a command that was issued at `ordered_at`.
+    pub fn verified(&mut self, now: Uptime, (node, block, generation): Key, ordered_at: Uptime) {
+        let counts = |entry: &&mut PendingEntry| {
+            entry.parting.leaves.2 == generation
+                && entry.began <= ordered_at
+                && entry.unverified.contains(&node)
+        };
+        let Some(entry) = self.under_way.get_mut(&block).filter(counts) else { return };
+        entry.unverified.retain(|keeper| *keeper != node);
+        if entry.unverified.is_empty() {
+            self.look_at.remove(&(entry.look_at, block));
+            (entry.since, entry.look_at) = (now, now);
+            self.look_at.insert((now, block));
+        }
+    }
+
+    /// Cancels the removals that rely on a node that has registered again, because its disks may have been changed.
+    /// Returns their blocks.
+    pub fn forget_keeper(&mut self, node: NodeId) -> Vec<BlockId> {
+        let relying = self.under_way.iter().filter(|(_, it)| it.parting.keepers.contains(&node));
+        let blocks: Vec<BlockId> = relying.map(|(block, _)| *block).collect();
+        for block in &blocks {
+            self.forget(*block);
+        }
+        blocks
     }
 
     /// Records that a block report requested at `asked_at` confirmed all replicas then listed for the node.
@@ -95,8 +143,8 @@ impl PendingRemovals {
         !self.under_way.is_empty() && self.wanted.contains_key(&node)
     }
 
-    /// Returns the next block whose removal is fully confirmed, or has been pending for long enough to be assessed
-    /// again.
+    /// Returns the next block whose remaining replicas are all verified or all confirmed, or whose removal has been
+    /// pending for long enough to be assessed again.
     pub fn due(&mut self, now: Uptime) -> Option<BlockId> {
         while let Some(node) = self.newly_confirmed.first().copied() {
             let asked_at = self.asked_at.get(&node).copied().unwrap_or_default();
@@ -186,6 +234,18 @@ mod tests {
         PendingRemoval { leaves, keepers: keepers.iter().copied().map(NodeId).collect() }
     }
 
+    /// Returns whether the removal still waits after all its keepers have verified their replicas.
+    fn waits(pending_removals: &mut PendingRemovals, now: Uptime, parting: PendingRemoval) -> bool {
+        let (_, block, generation) = parting.leaves;
+        if pending_removals.may_leave(now, parting.clone()).is_some() {
+            return false;
+        }
+        for keeper in &parting.keepers {
+            pending_removals.verified(now, (*keeper, block, generation), now);
+        }
+        pending_removals.may_leave(now, parting).is_none()
+    }
+
     fn all_due(pending_removals: &mut PendingRemovals, now: Uptime) -> Vec<BlockId> {
         std::iter::from_fn(|| pending_removals.due(now)).collect()
     }
@@ -196,7 +256,7 @@ mod tests {
         let mut pending_removals = PendingRemovals::default();
         pending_removals.shown(NodeId(2), just_before);
         pending_removals.shown(NodeId(3), just_before);
-        assert!(!pending_removals.may_leave(SINCE, parting(BLOCK, &[2, 3])));
+        assert!(waits(&mut pending_removals, SINCE, parting(BLOCK, &[2, 3])));
         assert!(pending_removals.awaits(NodeId(2)) && pending_removals.awaits(NodeId(3)));
         assert!(!pending_removals.awaits(NodeId(1)), "it matters only who stays");
         pending_removals.shown(NodeId(2), SINCE);
@@ -206,7 +266,7 @@ mod tests {
         assert_eq!(all_due(&mut pending_removals, SINCE), []);
         pending_removals.shown(NodeId(3), SINCE);
         assert_eq!(all_due(&mut pending_removals, SINCE), [BLOCK]);
-        assert!(pending_removals.may_leave(SINCE * 2, parting(BLOCK, &[2, 3])));
+        assert!(!waits(&mut pending_removals, SINCE * 2, parting(BLOCK, &[2, 3])));
     }
 
     #[test]
@@ -217,10 +277,10 @@ mod tests {
             PendingRemoval { leaves: (NodeId(1), BLOCK, Generation(2)), ..parting(BLOCK, &[2]) };
         for other in [parting(BLOCK, &[2, 3]), parting(BLOCK, &[3]), other_leaves, newer] {
             let mut pending_removals = PendingRemovals::default();
-            assert!(!pending_removals.may_leave(SINCE, parting(BLOCK, &[2])));
+            assert!(waits(&mut pending_removals, SINCE, parting(BLOCK, &[2])));
             pending_removals.shown(NodeId(2), SINCE);
             pending_removals.shown(NodeId(3), SINCE);
-            assert!(!pending_removals.may_leave(SINCE * 2, other.clone()), "{other:?}");
+            assert!(waits(&mut pending_removals, SINCE * 2, other.clone()), "{other:?}");
             assert_eq!(pending_removals.leaves(BLOCK), Some(other.leaves.0));
         }
     }
@@ -230,7 +290,7 @@ mod tests {
         let blocks: Vec<BlockId> = (0..1000).map(BlockId).collect();
         let mut pending_removals = PendingRemovals::default();
         for block in &blocks {
-            assert!(!pending_removals.may_leave(SINCE, parting(*block, &[2, 3])));
+            assert!(waits(&mut pending_removals, SINCE, parting(*block, &[2, 3])));
         }
         assert_eq!(pending_removals.room(), PARTINGS_MAX - 1000);
         pending_removals.shown(NodeId(3), SINCE);
@@ -241,13 +301,13 @@ mod tests {
     #[test]
     fn what_parts_for_long_is_looked_at_again_and_does_not_begin_anew_for_that() {
         let mut pending_removals = PendingRemovals::default();
-        assert!(!pending_removals.may_leave(SINCE, parting(BLOCK, &[2])));
+        assert!(waits(&mut pending_removals, SINCE, parting(BLOCK, &[2])));
         let again = SINCE + REASSESS_AFTER;
         assert_eq!(pending_removals.due(again.saturating_sub(Duration::from_nanos(1))), None);
         assert_eq!(all_due(&mut pending_removals, again), [BLOCK]);
-        assert!(!pending_removals.may_leave(again, parting(BLOCK, &[2])));
+        assert!(waits(&mut pending_removals, again, parting(BLOCK, &[2])));
         pending_removals.shown(NodeId(2), SINCE);
-        assert!(pending_removals.may_leave(again, parting(BLOCK, &[2])));
+        assert!(!waits(&mut pending_removals, again, parting(BLOCK, &[2])));
     }
 
     #[test]
@@ -255,12 +315,12 @@ mod tests {
         let (left, gone) = (BlockId(1), BlockId(2));
         let mut pending_removals = PendingRemovals::default();
         for block in [left, gone] {
-            assert!(!pending_removals.may_leave(SINCE, parting(block, &[2])));
+            assert!(waits(&mut pending_removals, SINCE, parting(block, &[2])));
         }
         pending_removals.forget(gone);
         pending_removals.shown(NodeId(2), SINCE);
         assert_eq!(all_due(&mut pending_removals, SINCE), [left]);
-        assert!(pending_removals.may_leave(SINCE, parting(left, &[2])));
+        assert!(!waits(&mut pending_removals, SINCE, parting(left, &[2])));
         let PendingRemovals { under_way, awaited, look_at, wanted, newly_confirmed, .. } =
             pending_removals;
         assert!(under_way.is_empty() && awaited.is_empty() && look_at.is_empty());
@@ -270,10 +330,10 @@ mod tests {
     #[test]
     fn what_was_given_up_begins_anew() {
         let mut pending_removals = PendingRemovals::default();
-        assert!(!pending_removals.may_leave(SINCE, parting(BLOCK, &[2])));
+        assert!(waits(&mut pending_removals, SINCE, parting(BLOCK, &[2])));
         pending_removals.shown(NodeId(2), SINCE);
         assert!(pending_removals.clear());
         assert_eq!(all_due(&mut pending_removals, SINCE * 2), []);
-        assert!(!pending_removals.may_leave(SINCE * 2, parting(BLOCK, &[2])));
+        assert!(waits(&mut pending_removals, SINCE * 2, parting(BLOCK, &[2])));
     }
 }

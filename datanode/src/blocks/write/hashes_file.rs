@@ -1,0 +1,88 @@
+//! The hashes file of an open block, which proves after a restart which bytes the writer sent.
+//!
+//! A power failure can leave an open block with its length but without some of its data, and all replicas can lose the
+//! same bytes. So bytes that start-up finds count as received only if they match a hash that was recorded on arrival.
+//!
+//! The file has one record for each 64 KiB group: the offset in the block at which the group's received bytes end, and
+//! their hash. It is never synced. A record that is lost, torn or ahead of its data fails to match, which only shortens
+//! the proven prefix. The file's name has the generation stamp of the writer, and does not change when the block is
+//! renamed, so that the bytes of an earlier writer cannot pass for those of a later one.
+
+use std::io;
+use std::path::PathBuf;
+
+use doldam_proto::digest::{ChainingValue, VALUE_BYTES};
+use doldam_proto::limits::GROUP_BYTES;
+use doldam_runtime::disk::OpenMode;
+
+use super::partial::{create_replacing, remove_unfinished};
+use crate::blocks::format::layout::{FileKind, ReplicaName};
+use crate::blocks::volume::Volume;
+use crate::engine::replica::ReplicaKey;
+use crate::engine::startup_plan::Place;
+
+const RECORD_BYTES: usize = size_of::<u64>() + VALUE_BYTES;
+
+/// The received part of one 64 KiB group.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Record {
+    /// The offset in the block at which the received bytes end.
+    pub(super) end: u64,
+    pub(super) hash: ChainingValue,
+}
+
+fn path(volume: &Volume, key: ReplicaKey) -> PathBuf {
+    volume.layout().file(Place::Writing, &ReplicaName::copy(key), FileKind::Hashes)
+}
+
+/// Encodes the records from index `first` on, for a block of `length` bytes whose groups have the hashes `groups`.
+pub(super) fn encode(groups: &[ChainingValue], first: usize, length: u64) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(groups.len().saturating_sub(first) * RECORD_BYTES);
+    for (index, hash) in groups.iter().enumerate().skip(first) {
+        let end = length.min((index as u64 + 1) * GROUP_BYTES);
+        bytes.extend_from_slice(&end.to_le_bytes());
+        bytes.extend_from_slice(&hash.0);
+    }
+    bytes
+}
+
+/// Writes encoded `records` from index `first` on. With `is_new`, it replaces any earlier file.
+///
+/// The file is not kept open, so that a write needs no further share of the file descriptors.
+pub(super) fn write(
+    volume: &Volume,
+    key: ReplicaKey,
+    (first, records): (usize, &[u8]),
+    is_new: bool,
+) -> io::Result<()> {
+    let path = path(volume, key);
+    let file = if is_new {
+        create_replacing(volume, &path)?
+    } else {
+        volume.disk().open(&path, OpenMode::Write)?
+    };
+    file.write_all_at(records, (first * RECORD_BYTES) as u64)
+}
+
+/// Reads up to `count` records. A missing file has none.
+pub(super) fn read(volume: &Volume, key: ReplicaKey, count: usize) -> io::Result<Vec<Record>> {
+    let file = match volume.disk().open(&path(volume, key), OpenMode::Read) {
+        Err(cause) if cause.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        opened => opened?,
+    };
+    let mut bytes = vec![0; file.len()?.min((count * RECORD_BYTES) as u64) as usize];
+    file.read_exact_at(&mut bytes, 0)?;
+    let decode = |record: &[u8]| {
+        let (end, hash) = record.split_first_chunk()?;
+        Some(Record { end: u64::from_le_bytes(*end), hash: ChainingValue::from_slice(hash)? })
+    };
+    Ok(bytes.chunks_exact(RECORD_BYTES).map_while(decode).collect())
+}
+
+/// Deletes the file. A failure is only logged, and the next start-up tries again.
+pub(crate) fn remove(volume: &Volume, key: ReplicaKey) {
+    remove_unfinished(volume, &path(volume, key));
+}
+
+#[cfg(test)]
+mod tests;

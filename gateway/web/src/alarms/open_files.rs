@@ -1,0 +1,43 @@
+//! Alarms about the files that are being written.
+
+use doldam_client::{ClusterStatus, OpenFiles};
+
+use super::{Alarm, Severity, be, counted, listed};
+
+/// Reserved space raises an alarm when it exceeds `1 / RESERVED_DIVISOR` of the free space.
+const RESERVED_DIVISOR: u64 = 4;
+
+pub(super) fn under_replicated(files: &OpenFiles) -> Option<Alarm> {
+    if files.under_replicated == 0 {
+        return None;
+    }
+    let paths = listed(files.under_replicated_paths.iter().cloned());
+    let what = format!(
+        "{} written to fewer datanodes than the replication factor{}",
+        be(files.under_replicated, "open file"),
+        paths.map_or_else(String::new, |paths| format!(": {paths}"))
+    );
+    let next_step = "check that enough datanodes are live; a block is re-replicated only after its writer finishes it";
+    Some(Alarm { severity: Severity::Warning, what, next_step: next_step.to_owned() })
+}
+
+pub(super) fn reserved_space(status: &ClusterStatus) -> Option<Alarm> {
+    let (files, available) = (&status.open_files, status.report.available);
+    if files.reserved <= available / RESERVED_DIVISOR {
+        return None;
+    }
+    let percent = (u128::from(files.reserved) * 100 / u128::from(available).max(1)).min(100);
+    let holders = listed(files.holders.iter().map(|holder| {
+        format!(
+            "{} ({}, such as {})",
+            holder.user,
+            counted(holder.files, "file"),
+            holder.largest_path
+        )
+    }));
+    let holders = holders.map_or_else(String::new, |holders| format!(": {holders}"));
+    let what = format!("open files reserve {percent}% of the free space{holders}");
+    let next_step =
+        "if their writers are stuck, stop them or delete the files; smaller blocks reserve less";
+    Some(Alarm { severity: Severity::Warning, what, next_step: next_step.to_owned() })
+}

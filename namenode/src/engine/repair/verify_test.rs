@@ -1,0 +1,100 @@
+//! Tests that a replica is added, or relied on for a removal, only after its content was verified.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use doldam_proto::id::{BlockId, Generation, NodeId};
+use doldam_proto::wire::SetReplicationCommand;
+use doldam_proto::wire::command::Change;
+
+use super::test_world::{World, copies, drops, proposals, replica, verifications};
+use super::{Event, OrderEnd};
+use crate::engine::cluster::Mode;
+use crate::engine::cluster::block_report::Finding;
+
+fn world_with_file(wanted: u32, nodes: &[u32]) -> (World, BlockId) {
+    let mut world = World::new(&["/a", "/a", "/a"]);
+    world.auto_verifies = false;
+    let block = world.file("/f", wanted, nodes);
+    (world, block)
+}
+
+/// Polls the planner, which must do nothing but verify one replica. Returns the node and the id of the command.
+fn only_verification(world: &mut World) -> (NodeId, u64) {
+    let actions = world.poll();
+    let [(_, node, order)] = verifications(&actions)[..] else { panic!("{actions:?}") };
+    assert_eq!(actions.len(), 1, "{actions:?}");
+    (NodeId(node), order)
+}
+
+#[test]
+fn an_unlisted_replica_counts_only_after_it_was_verified() {
+    for end in [OrderEnd::Done, OrderEnd::Failed] {
+        let (mut world, block) = world_with_file(1, &[1]);
+        world.lose(1);
+        world.event(Event::Found(NodeId(2), Finding::Unexpected(replica(block))));
+        let (node, order) = only_verification(&mut world);
+        world.event(Event::Answered(node, order, end));
+        world.settle();
+        let holder = if end == OrderEnd::Done { 2 } else { 1 };
+        assert_eq!(world.good(block), BTreeSet::from([holder]));
+    }
+}
+
+#[test]
+fn a_datanode_that_reports_corruption_and_success_adds_no_replica() {
+    let (mut world, block) = world_with_file(1, &[1]);
+    world.event(Event::Found(NodeId(2), Finding::Unexpected(replica(block))));
+    let (node, order) = only_verification(&mut world);
+    world.event(Event::Bad(node, block, Generation(1)));
+    world.event(Event::Answered(node, order, OrderEnd::Done));
+    let actions = world.poll();
+    assert_eq!((proposals(&actions), drops(&actions)), (vec![], vec![(block.0, 2)]));
+}
+
+#[test]
+fn an_excess_replica_stays_if_the_other_one_is_corrupt() {
+    let (mut world, block) = world_with_file(1, &[1, 2]);
+    let (keeper, order) = only_verification(&mut world);
+    world.event(Event::Bad(keeper, block, Generation(1)));
+    world.event(Event::Answered(keeper, order, OrderEnd::Failed));
+    world.settle();
+    assert_eq!(world.good(block), BTreeSet::from([3 - keeper.0]));
+}
+
+#[test]
+fn a_decommissioned_replica_stays_until_its_copy_was_verified() {
+    let (mut world, block) = world_with_file(1, &[1]);
+    world.set_mode(1, Mode::Draining { accept_fewer: false });
+    let [(_, _, target)] = copies(&world.poll())[..] else { panic!("one copy") };
+    world.store(block, target);
+    let added = proposals(&world.poll()).remove(0);
+    world.carry_out(added);
+    let (keeper, order) = only_verification(&mut world);
+    world.event(Event::Answered(keeper, order, OrderEnd::Done));
+    world.settle();
+    assert_eq!(world.good(block), BTreeSet::from([target]));
+}
+
+#[test]
+fn a_verification_from_before_the_removal_is_repeated() {
+    let (mut world, block) = world_with_file(2, &[1, 2]);
+    world.event(Event::Suspected(NodeId(1), block, Generation(1)));
+    let (node, order) = only_verification(&mut world);
+    world.advance_to(Duration::from_secs(1));
+    let (path, replication) = ("/f".to_owned(), 1);
+    world.apply(Change::SetReplication(SetReplicationCommand { path, replication }));
+    assert_eq!(world.poll(), []);
+    world.event(Event::Answered(node, order, OrderEnd::Done));
+    assert_eq!(only_verification(&mut world).0, node);
+}
+
+#[test]
+fn a_verification_from_before_a_restart_of_its_datanode_is_repeated() {
+    let (mut world, _) = world_with_file(1, &[1, 2]);
+    let (keeper, order) = only_verification(&mut world);
+    world.event(Event::Answered(keeper, order, OrderEnd::Done));
+    world.come_back(keeper.0);
+    world.confirm(keeper);
+    assert_eq!(only_verification(&mut world).0, keeper);
+}
