@@ -3,6 +3,7 @@
 //! | Invariant | Module |
 //! |---|---|
 //! | Every block of an acknowledged file has an intact copy on some disk | [`acknowledged_bytes_exist`] |
+//! | Removals leave enough intact replicas, and forged ones never count; a probe | [`good_replicas_remain`] |
 //! | Each namenode's tables agree with each other | [`namenode_state_is_sound`] |
 //! | Members agree on votes, leaders, committed entries and tables; checked at each event | [`members_agree`] |
 //! | A deposed leader registers no datanode; checked by a probe | [`deposed_leaders_are_fenced`] |
@@ -11,6 +12,7 @@
 
 pub mod acknowledged_bytes_exist;
 pub mod deposed_leaders_are_fenced;
+pub mod good_replicas_remain;
 pub mod members_agree;
 pub mod namenode_state_is_sound;
 pub mod replicas_converge;

@@ -11,6 +11,7 @@
 //! - [`group`]: faults and membership changes of a group of namenodes.
 //! - [`shared_paths`]: clients that compete for the same paths.
 //! - [`hadoop`]: clients that use Hadoop's protocols.
+//! - [`mixed`]: runs that combine all features with an administrator's work and with faults that hit machines alike.
 //! - [`scenario`]: drives one run from startup to its result.
 //! - [`convergence`]: the final checks after the faults have ended.
 //! - [`oracle`], [`invariant`](crate::invariant): check the guarantees to clients, and the servers' internal state.
@@ -25,9 +26,11 @@ pub mod group;
 pub mod hadoop;
 pub mod log;
 pub mod metadata_rot;
+pub mod mixed;
 pub mod net;
 pub mod oracle;
 mod pace;
+pub mod probes;
 pub mod process;
 mod quota;
 mod rights;
@@ -43,11 +46,14 @@ pub mod workload;
 pub mod world;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::panic::AssertUnwindSafe;
 use std::rc::Rc;
 
 use doldam_namenode::member::probe;
-use doldam_runtime::planted::{Bug, plant};
+use doldam_namenode::replica_probe;
+use doldam_runtime::planted::{Bug, Safeguard, plant, turn_off};
 use doldam_runtime::tasks::inline;
+use futures::FutureExt;
 use tokio::runtime::Builder;
 
 use self::group::patterns::Pattern;
@@ -55,6 +61,9 @@ use self::log::Panics;
 use self::trace::{Fault, Trace};
 use self::world::World;
 use crate::hadoop_client::Event;
+use crate::invariant::good_replicas_remain;
+
+const NO_PANIC: &str = "nothing panics";
 
 /// The parameters of one simulation run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,6 +74,10 @@ pub struct Options {
     pub whole_trace: bool,
     /// A deliberate bug to enable, which tests whether the simulator detects it.
     pub bug: Option<Bug>,
+    /// A safeguard to turn off, which tests whether the simulator notices.
+    pub without: Option<Safeguard>,
+    /// Whether to run the [`mixed`] workload.
+    pub mixed: bool,
     /// The number of namenodes, one of [`settings::NAMENODE_COUNTS`]. By default the seed decides.
     pub namenodes: Option<usize>,
     /// Whether Hadoop clients take part. By default the seed decides.
@@ -83,6 +96,8 @@ impl Options {
             seed,
             whole_trace: false,
             bug: None,
+            without: None,
+            mixed: false,
             namenodes: None,
             hadoop: None,
             pattern: None,
@@ -156,6 +171,7 @@ pub fn run(options: Options) -> Run {
     let panics = Panics::watch();
     let _logging = log::to_trace(&trace);
     plant(options.bug);
+    turn_off(options.without);
     let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
     let entered = inline::enter(Rc::new(pace::DiskPace));
     let (result, shared_history, hadoop) = runtime.block_on(async {
@@ -163,10 +179,14 @@ pub fn run(options: Options) -> Run {
         let world = World::new(&options, &trace);
         pace::reset(world.settings.group.is_some());
         probe::observe(Some(group::observer(&world)));
-        let result = scenario::run(&world, options.skips_recovery).await;
+        replica_probe::observe(Some(good_replicas_remain::observer(&world)));
+        // Servers start on this task, so their panics can end up here.
+        let result = AssertUnwindSafe(scenario::run(&world, options.skips_recovery)).catch_unwind();
+        let result = result.await.unwrap_or_else(|_| Err(Violation::new(NO_PANIC, "")));
         probe::observe(None);
+        replica_probe::observe(None);
         let result = match panics.first() {
-            Some(panic) => Err(Violation::new("nothing panics", panic)),
+            Some(panic) => Err(Violation::new(NO_PANIC, panic)),
             None => result,
         };
         trace.line("end", format_args!("{result:?}"));
@@ -176,6 +196,7 @@ pub fn run(options: Options) -> Run {
     drop(runtime);
     drop(entered);
     plant(None);
+    turn_off(None);
     // The linearizability checker uses threads and real time, so it runs after the simulation.
     let result = result.and_then(|summary| {
         shared_history.check()?;

@@ -14,6 +14,8 @@ mod checkers;
 mod groups;
 #[path = "simulation/hadoop.rs"]
 mod hadoop;
+#[path = "simulation/mixed.rs"]
+mod mixed;
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -87,10 +89,10 @@ fn the_fixed_seeds_keep_every_promise() {
 #[test]
 fn fresh_seeds_keep_every_promise() {
     let count: u64 = std::env::var("DOLDAM_SIM_SEEDS").map_or(0, |text| text.parse().unwrap());
-    for _ in 0..count {
-        let seed = SystemRandom.next_u64() >> 16;
-        println!("seed {seed}");
-        assert_keeps_promises(&run(Options::new(seed)));
+    for number in 0..count {
+        let (seed, mixed) = (SystemRandom.next_u64() >> 16, number % 2 == 1);
+        println!("seed {seed}{}", if mixed { " --mixed" } else { "" });
+        assert_keeps_promises(&run(Options { mixed, ..Options::new(seed) }));
     }
 }
 
@@ -149,6 +151,7 @@ fn the_command_passes_nothing_that_it_did_not_run_as_asked() {
         "--seeds 5..5",
         "--seeds 9..5",
         "--seed 1 --bug Typo",
+        "--seed 1 --without Typo",
         "--typo --seed 1",
         "--seed 1 --namenodes 2",
         "--seed 1 --hadoop maybe",

@@ -8,6 +8,7 @@
 //! The simulator drives it through [`Process`] and [`Observer`]. Other tests use [`SimDisk::with_directory`].
 
 mod content;
+mod file;
 mod host;
 mod names;
 mod seen;
@@ -19,12 +20,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use doldam_runtime::disk::direct::is_aligned;
 use doldam_runtime::disk::{DirEntry, DirLock, Disk, DiskFile, OpenMode, Space};
 use doldam_runtime::random::{Random, SeededRandom};
 use parking_lot::{Mutex, MutexGuard};
 
+pub use self::content::Journal;
 use self::content::{Content, Tearing};
+use self::file::SimFile;
 pub use self::host::{Event, Observer, Process};
 use self::names::{Entry, Inode, Names};
 pub use self::seen::Seen;
@@ -33,8 +35,6 @@ pub use self::standalone::SyncFailure;
 
 /// The free space of a disk that is not simulated as full.
 const ROOM_BYTES: u64 = 16 << 30;
-/// How long a direct write takes on a healthy disk.
-const DIRECT_WRITE_TIME: Duration = Duration::from_millis(4);
 /// The name of the lock file that `lock_dir` creates, as on a real disk.
 const LOCK_NAME: &str = "LOCK";
 
@@ -45,6 +45,8 @@ pub struct Faults {
     pub read_errors: u64,
     /// How many more file syncs succeed before one fails. The data of the failed sync never becomes durable.
     pub sync_fails_after: Option<u64>,
+    /// Whether reads stop returning the data of the failed sync, because its pages are evicted.
+    pub evicts_after_failed_sync: bool,
     /// How many more bytes can be written before the disk is full.
     pub room: Option<u64>,
     /// The extra time that each sync takes.
@@ -108,6 +110,16 @@ impl Machine {
     /// machine.
     pub fn lose_power(&self) {
         if lose_power(&mut self.state.lock().names, &self.chance, Tearing::BetweenSectors) {
+            self.observer.met(Event::PowerLoss);
+        }
+    }
+
+    /// Simulates a power failure just after a journal commit: all names survive, and no cached data does.
+    pub fn lose_page_cache(&self, journal: Journal) {
+        let names = &mut self.state.lock().names;
+        names.make_durable();
+        for inode in names.inodes().filter(|inode| !inode.lock().is_durable()) {
+            inode.lock().lose_page_cache(journal);
             self.observer.met(Event::PowerLoss);
         }
     }
@@ -373,142 +385,6 @@ impl Drop for Lock {
         if locks.get(&self.path).is_some_and(|holder| Arc::ptr_eq(holder, &self.disk.process)) {
             locks.remove(&self.path);
         }
-    }
-}
-
-struct SimFile {
-    disk: SimDisk,
-    inode: Inode,
-    path: PathBuf,
-    writable: bool,
-}
-
-impl SimFile {
-    fn change(&self, what: std::fmt::Arguments<'_>) -> io::Result<MutexGuard<'_, State>> {
-        let state = self.disk.change(what)?;
-        state.plan.check_writable()?;
-        Ok(state)
-    }
-
-    fn sync(&self) -> io::Result<()> {
-        let path = &self.path;
-        let mut state = self.change(format_args!("sync {}", path.display()))?;
-        self.disk.wait_for_sync(state.faults.slow);
-        match &mut state.faults.sync_fails_after {
-            Some(0) => {
-                state.faults.sync_fails_after = None;
-                self.inode.lock().fail_sync();
-                self.disk.machine.observer.line(&self.disk.machine.name, format_args!("it fails"));
-                self.disk.machine.observer.met(Event::SyncError);
-                return Err(io::Error::other("the simulated medium failed"));
-            }
-            Some(left) => *left -= 1,
-            None => {}
-        }
-        let mut content = self.inode.lock();
-        state.plan.count_sync(&mut content)?;
-        content.sync();
-        Ok(())
-    }
-}
-
-impl DiskFile for SimFile {
-    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        let state = self.disk.read()?;
-        let chance = &self.disk.machine.chance;
-        if state.faults.read_errors > 0 && chance.below(1000) < state.faults.read_errors {
-            let path = &self.path;
-            self.disk
-                .machine
-                .observer
-                .line(&self.disk.machine.name, format_args!("cannot read {}", path.display()));
-            self.disk.machine.observer.met(Event::ReadError);
-            return Err(io::Error::other("the simulated medium cannot be read"));
-        }
-        let content = self.inode.lock();
-        if content.has_rot(offset, buffer.len()) {
-            self.disk.machine.observer.met(Event::MetadataRot);
-        }
-        Ok(content.read(buffer, offset))
-    }
-
-    fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        if !self.writable {
-            return Err(ErrorKind::PermissionDenied.into());
-        }
-        let (path, count) = (&self.path, bytes.len());
-        let mut state = self.change(format_args!("write {} {offset}+{count}", path.display()))?;
-        let mut content = self.inode.lock();
-        let before = content.stored_bytes();
-        let grows = (offset + count as u64).saturating_sub(content.allocated_to());
-        if state.faults.room.is_some_and(|room| grows > room) {
-            return Err(ErrorKind::StorageFull.into());
-        }
-        content.write(bytes, offset);
-        let after = content.stored_bytes();
-        let is_preallocated = offset + count as u64 <= content.preallocated_to;
-        if let Some(room) = state.faults.room.as_mut().filter(|_| !is_preallocated) {
-            *room = room.saturating_sub(after.saturating_sub(before));
-        }
-        Ok(())
-    }
-
-    fn read_cached_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<bool> {
-        if self.inode.lock().is_uncached {
-            return Ok(false);
-        }
-        self.read_exact_at(buffer, offset).map(|()| true)
-    }
-
-    fn write_direct_at(&self, parts: &[&[u8]], mut offset: u64) -> io::Result<()> {
-        self.disk.machine.observer.delay(DIRECT_WRITE_TIME + self.disk.read()?.faults.slow);
-        for part in parts {
-            assert!(is_aligned(part, offset), "an unaligned direct write");
-            self.write_all_at(part, offset)?;
-            self.inode.lock().written_directly(offset, part.len());
-            offset += part.len() as u64;
-        }
-        Ok(())
-    }
-
-    fn preallocate(&self, offset: u64, bytes: u64) -> io::Result<()> {
-        let path = self.path.display();
-        let mut state = self.change(format_args!("preallocate {path} {offset}+{bytes}"))?;
-        let mut content = self.inode.lock();
-        let grows = (offset + bytes).saturating_sub(content.allocated_to());
-        if let Some(room) = &mut state.faults.room {
-            *room = room.checked_sub(grows).ok_or(ErrorKind::StorageFull)?;
-        }
-        content.preallocated_to = content.preallocated_to.max(offset + bytes);
-        Ok(())
-    }
-
-    fn release_preallocated(&self) -> io::Result<()> {
-        if self.inode.lock().preallocated_to > 0 {
-            let _state = self.change(format_args!("release space of {}", self.path.display()))?;
-            self.inode.lock().preallocated_to = 0;
-        }
-        Ok(())
-    }
-
-    fn set_len(&self, bytes: u64) -> io::Result<()> {
-        let path = &self.path;
-        let _state = self.change(format_args!("set length of {} to {bytes}", path.display()))?;
-        self.inode.lock().set_len(bytes);
-        Ok(())
-    }
-
-    fn len(&self) -> io::Result<u64> {
-        let _state = self.disk.read()?;
-        Ok(self.inode.lock().len())
-    }
-
-    fn sync_data(&self) -> io::Result<()> {
-        self.sync()
-    }
-
-    fn sync_all(&self) -> io::Result<()> {
-        self.sync()
     }
 }
 

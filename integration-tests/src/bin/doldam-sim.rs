@@ -8,7 +8,7 @@ use std::time::Instant;
 use doldam_integration_tests::simulation::group::patterns::Pattern;
 use doldam_integration_tests::simulation::settings::NAMENODE_COUNTS;
 use doldam_integration_tests::simulation::{Options, Run, run};
-use doldam_runtime::planted::Bug;
+use doldam_runtime::planted::{Bug, Safeguard};
 
 const USAGE: &str = "\
 doldam-sim: a whole cluster under one seed
@@ -18,9 +18,11 @@ doldam-sim: a whole cluster under one seed
   --trace        print the whole trace of --seed in any case
   --namenodes N  start with 1, 3 or 5 namenodes; by default the seed decides
   --hadoop BOOL  run with (true) or without (false) Hadoop clients; by default the seed decides
+  --mixed        run the mixed workload: all features, an administrator, and power failures after a writer dies
   --pattern NAME inject only this pattern of faults into a group of namenodes
   --no-recovery  end each run with the faults, without the recovery and the final verification
   --bug NAME     plant a bug
+  --without NAME turn off a safeguard
 ";
 
 /// The parsed command line.
@@ -47,10 +49,16 @@ fn parse(mut words: impl Iterator<Item = String>) -> Option<Arguments> {
             }
             "--trace" => asked.trace = true,
             "--no-recovery" => asked.options.skips_recovery = true,
+            "--mixed" => asked.options.mixed = true,
             "--hadoop" => asked.options.hadoop = Some(words.next()?.parse().ok()?),
             "--bug" => {
                 let name = words.next()?;
                 asked.options.bug = Some(*Bug::ALL.iter().find(|it| format!("{it:?}") == name)?);
+            }
+            "--without" => {
+                let name = words.next()?;
+                asked.options.without =
+                    Some(*Safeguard::ALL.iter().find(|it| format!("{it:?}") == name)?);
             }
             "--pattern" => {
                 let name = words.next()?;
@@ -70,7 +78,8 @@ fn parse(mut words: impl Iterator<Item = String>) -> Option<Arguments> {
 
 fn main() -> ExitCode {
     let Some(Arguments { seeds, trace, options }) = parse(std::env::args().skip(1)) else {
-        eprintln!("{USAGE}\nPatterns: {:?}\nBugs: {:?}", Pattern::ALL, Bug::ALL);
+        let (patterns, bugs, safeguards) = (Pattern::ALL, Bug::ALL, Safeguard::ALL);
+        eprintln!("{USAGE}\nPatterns: {patterns:?}\nBugs: {bugs:?}\nSafeguards: {safeguards:?}");
         return ExitCode::from(2);
     };
     let is_one = seeds.end - seeds.start == 1;

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::workload::Actor;
 use super::world::{World, home};
-use super::{Violation, hadoop};
+use super::{Violation, hadoop, mixed};
 use crate::invariant::{self, replicas_converge};
 use crate::simulation::oracle::content::ContentId;
 use crate::simulation::oracle::history::Answer;
@@ -50,12 +50,14 @@ pub async fn check(world: &Rc<World>) -> Result<(), Violation> {
     }
     actors[0].0.settle_stream_snapshots(&actors[0].1, deadline).await?;
     hadoop::settle(world, deadline).await?;
+    mixed::settle(world, deadline).await?;
     until_healthy(world, &actors[0].1, deadline).await?;
     world.summary.borrow_mut().healing_secs = began.elapsed().as_secs();
     for (actor, client) in &actors {
         last_puts(world, actor, client).await?;
         actor.read_all(client).await?;
     }
+    mixed::write_last(world, &actors[0].1).await?;
     hadoop::write_last(world).await?;
     actors[0].0.fill_space(&actors[0].1).await?;
     until_healthy(world, &actors[0].1, Instant::now() + HEALING_MAX).await?;
@@ -133,7 +135,11 @@ async fn is_healthy(world: &World, client: &Client) -> Result<(), String> {
     if !world.all_up() {
         return Err("a server is down".to_owned());
     }
-    let report = client.report().await.map_err(|error| with_causes(&error))?;
+    let status = client.cluster_status().await.map_err(|error| with_causes(&error))?;
+    if status.open_files.reserved > 0 {
+        return Err(format!("space is still reserved: {:?}", status.open_files));
+    }
+    let report = status.report;
     let live = report.datanodes.iter().filter(|node| node.node.state == NodeState::Live).count();
     let sick = report.under_replicated + report.corrupt + report.missing;
     if live != world.settings.datanodes

@@ -4,7 +4,7 @@ use std::fmt::Arguments;
 use std::time::Duration;
 
 use doldam_test_support::disk::{Event, Observer, Process};
-pub use doldam_test_support::disk::{Faults, Machine, Seen, SimDisk};
+pub use doldam_test_support::disk::{Faults, Journal, Machine, Seen, SimDisk};
 
 use super::pace;
 use super::process::Incarnation;

@@ -47,9 +47,10 @@ const ALL: [Feature; 7] = [
 ];
 
 impl Feature {
-    /// Picks a random subset of the features, because one feature can mask a bug that shows without it.
-    pub fn mix(chance: &SeededRandom) -> Vec<Self> {
-        ALL.into_iter().filter(|_| chance.below(3) > 0).collect()
+    /// Picks a random subset of the features, because one feature can mask a bug that shows without it. A mixed run has
+    /// them all.
+    pub fn mix(chance: &SeededRandom, is_mixed: bool) -> Vec<Self> {
+        ALL.into_iter().filter(|_| is_mixed || chance.below(3) > 0).collect()
     }
 }
 

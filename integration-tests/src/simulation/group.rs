@@ -18,7 +18,6 @@ use doldam_runtime::random::{Random, SeededRandom};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
-use super::Violation;
 use super::log::current_process;
 use super::settings::{NAMENODES_MAX, namenode_address, namenode_name, pick};
 use super::trace::Fault;
@@ -46,8 +45,6 @@ pub struct Group {
     last_voter: Cell<usize>,
     voted: Notify,
     checks: Cell<usize>,
-    violation: RefCell<Option<Violation>>,
-    violated: Notify,
 }
 
 /// Returns a callback that records and checks each event that a group member reports.
@@ -57,23 +54,12 @@ pub(super) fn observer(world: &Rc<World>) -> Rc<dyn Fn(Event)> {
         let group = &world.group;
         group.track(&world, &event);
         if let Err(violation) = group.observed.borrow_mut().add(&event) {
-            group.violation.borrow_mut().get_or_insert(violation);
-            group.violated.notify_one();
+            world.probes.report(violation);
         }
     })
 }
 
 impl Group {
-    /// Waits until a member's event violates a safety property, and returns the violation.
-    pub async fn first_violation(&self) -> Violation {
-        loop {
-            if let Some(violation) = self.violation.take() {
-                return violation;
-            }
-            self.violated.notified().await;
-        }
-    }
-
     /// Returns the last term in which namenode `number` served as leader, or 0 if it never did.
     pub fn last_term_served(&self, number: usize) -> u64 {
         self.served.borrow().get(&number).copied().unwrap_or(0)

@@ -4,13 +4,13 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use futures::future::{LocalBoxFuture, select_all, try_join, try_join_all, try_join5};
+use futures::future::{LocalBoxFuture, select_all, try_join, try_join_all, try_join3, try_join5};
 use tokio::time::{Instant, sleep};
 
 use super::group::{operator, patterns};
 use super::workload::Actor;
 use super::world::World;
-use super::{Summary, Violation, convergence, hadoop, schedule, shared_paths};
+use super::{Summary, Violation, convergence, hadoop, mixed, schedule, shared_paths};
 use crate::invariant::deposed_leaders_are_fenced;
 
 /// The timeout for starting the whole cluster.
@@ -26,7 +26,7 @@ pub async fn run(world: &Rc<World>, skips_recovery: bool) -> Result<Summary, Vio
         supervised.map(|ended| ended.map(|never| match never {})).boxed_local()
     });
     let mut parts: Vec<LocalBoxFuture<'_, Result<Summary, Violation>>> = servers.collect();
-    parts.push(world.group.first_violation().map(Err).boxed_local());
+    parts.push(world.probes.first_violation().map(Err).boxed_local());
     parts.push(run_phases(world, skips_recovery).boxed_local());
     let (result, _, _) = select_all(parts).await;
     result
@@ -42,8 +42,9 @@ async fn run_phases(world: &Rc<World>, skips_recovery: bool) -> Result<Summary, 
         schedule::heal(world);
         Ok(())
     };
-    let group = try_join(operator::run(world), deposed_leaders_are_fenced::probe(world));
-    try_join5(faults, working, shared_paths::run(world), hadoop::run(world), group).await?;
+    let probe = deposed_leaders_are_fenced::probe(world);
+    let operators = try_join3(operator::run(world), probe, mixed::run(world).map(Ok));
+    try_join5(faults, working, shared_paths::run(world), hadoop::run(world), operators).await?;
     if !skips_recovery {
         convergence::check(world).await?;
     }

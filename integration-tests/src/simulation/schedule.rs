@@ -11,7 +11,7 @@ use super::disk::Faults;
 use super::net::LinkFaults;
 use super::settings::pick;
 use super::world::World;
-use super::{Violation, group, hadoop, metadata_rot, shared_paths};
+use super::{Violation, group, hadoop, metadata_rot, mixed, shared_paths};
 use crate::invariant::{Copy, replica_copies};
 
 /// The maximum jump of a wall clock, in milliseconds.
@@ -148,7 +148,7 @@ fn make(world: &World, trouble: FaultKind, chance: &SeededRandom) {
         | FaultKind::SlowMachine
         | FaultKind::Resets
         | FaultKind::Watermarks => trouble_network(world, trouble, chance),
-        FaultKind::Flip => flip(world, chance),
+        FaultKind::Flip => flip(world, chance, ""),
         FaultKind::ClockJump => {
             world.jump(server, HOUR_MS - i64::from(chance.below(7_200_000) as u32));
         }
@@ -169,6 +169,7 @@ fn trouble_network(world: &World, trouble: FaultKind, chance: &SeededRandom) {
     machines.extend(clients.iter().map(|client| client.name()));
     machines.extend(shared_paths::MACHINES);
     machines.extend(hadoop::MACHINES.into_iter().filter(|_| world.settings.has_hadoop));
+    machines.extend(world.settings.is_mixed.then_some(mixed::MACHINE));
     machines.extend(world.settings.group.map(|_| group::operator::MACHINE));
     let any = || machines[chance.below(machines.len() as u64) as usize];
     match trouble {
@@ -211,7 +212,9 @@ fn trouble_disk(world: &World, trouble: FaultKind, chance: &SeededRandom, server
         FaultKind::ReadErrors => Faults { read_errors: 1 + chance.below(100), ..Faults::default() },
         FaultKind::SyncError => {
             world.may_have_failed_sync.set(true);
-            Faults { sync_fails_after: Some(chance.below(10)), ..Faults::default() }
+            let evicts_after_failed_sync = world.settings.is_mixed && chance.below(2) == 0;
+            let sync_fails_after = Some(chance.below(10));
+            Faults { sync_fails_after, evicts_after_failed_sync, ..Faults::default() }
         }
         FaultKind::FullDisk => Faults { room: Some(chance.below(400_000)), ..Faults::default() },
         _ => Faults { slow: Duration::from_millis(20 + chance.below(4000)), ..Faults::default() },
@@ -219,10 +222,10 @@ fn trouble_disk(world: &World, trouble: FaultKind, chance: &SeededRandom, server
     world.servers.borrow()[server].machine.set_faults(faults);
 }
 
-/// Flips a bit in a random replica. Only blocks with at least three intact, durable replicas qualify, because the
-/// cluster guarantees nothing with fewer. If several blocks share a replica file through hard links, all of them must
-/// qualify.
-fn flip(world: &World, chance: &SeededRandom) {
+/// Flips a bit in a random replica whose name starts with `prefix`. Only blocks with at least three intact, durable
+/// replicas qualify, because the cluster guarantees nothing with fewer. If several blocks share a replica file through
+/// hard links, all of them must qualify.
+pub(super) fn flip(world: &World, chance: &SeededRandom, prefix: &str) {
     let copies = replica_copies(world);
     let mut flipped = world.flipped.borrow_mut();
     let is_safe = |name: &String, all: &[Copy]| {
@@ -236,6 +239,7 @@ fn flip(world: &World, chance: &SeededRandom) {
         unsafe_ones.into_iter().flat_map(|(_, all)| all.iter().map(file)).collect();
     let candidates: Vec<&Copy> = safe
         .into_iter()
+        .filter(|(name, _)| name.starts_with(prefix))
         .flat_map(|(_, all)| all.iter())
         .filter(|copy| copy.is_good && !spared.contains(&file(copy)))
         .collect();
@@ -246,6 +250,7 @@ fn flip(world: &World, chance: &SeededRandom) {
     let data = &chosen.path;
     let path = if chance.below(4) == 0 { data.with_extension("side") } else { data.clone() };
     world.servers.borrow()[chosen.server].machine.flip(&path);
+    world.servers.borrow_mut()[chosen.server].flipped_at = Some(world.now());
     let is_hit = |all: &[Copy]| all.iter().any(|copy| file(copy) == file(chosen));
     let hit = copies.iter().filter(|(_, all)| is_hit(all)).map(|(name, _)| name.clone());
     flipped.extend(hit);

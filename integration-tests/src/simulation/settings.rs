@@ -40,6 +40,8 @@ pub struct Settings {
     pub direct_io_after: ByteSize,
     /// Whether Hadoop clients take part.
     pub has_hadoop: bool,
+    /// Whether the [`mixed`](super::mixed) workload runs.
+    pub is_mixed: bool,
     /// The settings of the namenode group, or `None` for a single namenode.
     pub group: Option<GroupSettings>,
 }
@@ -72,12 +74,24 @@ impl Settings {
             trouble: Duration::from_secs(20 + chance.below(30)),
             direct_io_after: ByteSize(pick(&chance, &[0, 64 << 10, 4 << 20])),
             has_hadoop: options.hadoop.unwrap_or(chance.below(2) == 0),
+            is_mixed: options.mixed,
             group: GroupSettings::new(options),
         };
+        if settings.is_mixed {
+            // Decommissioning needs a datanode to spare.
+            settings.datanodes = settings.datanodes.max(4);
+            settings.direct_io_after = ByteSize(pick(&chance, &[0, 64 << 10]));
+            settings.has_hadoop = options.hadoop.unwrap_or(true);
+        }
         if settings.group.is_some_and(|group| group.pattern.is_some()) {
             settings.trouble = PATTERN_TROUBLE;
         }
         settings
+    }
+
+    /// Returns the block size of the streamed files. In a mixed run, an open block can have several 64 KiB groups.
+    pub fn stream_block_bytes(&self) -> u64 {
+        if self.is_mixed { 256 << 10 } else { 64 << 10 }
     }
 
     /// Returns the number of namenode machines, including spares.

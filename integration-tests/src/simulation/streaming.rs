@@ -8,19 +8,16 @@ use doldam_client::{Client, ClientError, FileStatus, FileWriter, Permissions};
 use doldam_runtime::random::Random;
 use doldam_runtime::tasks::with_causes;
 use tokio::io::AsyncWriteExt;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
-use super::Violation;
-use super::oracle::content::{ContentId, bytes_of};
 use super::process::Incarnation;
 use super::rights::make_world_writable;
 use super::stream_snapshots::DIRECTORY;
 use super::workload::{Actor, SIZES};
 use super::world::World;
+use super::{Violation, mixed};
 use crate::oracle::stream::{Seen, Session};
 
-/// The block size of every streamed file.
-const BLOCK_BYTES: u64 = 64 << 10;
 /// Files longer than this are recreated instead of appended to.
 const LENGTH_MAX: u64 = 400_000;
 
@@ -145,7 +142,8 @@ impl Actor {
         let create = client.create(path_of(file)).overwrite(true);
         let create = create.permissions(Permissions::OLD_FILE);
         let replication = 2 + self.chance().below(2) as u32;
-        match create.replication(replication).block_bytes(BLOCK_BYTES).open().await {
+        let block_bytes = self.world().settings.stream_block_bytes();
+        match create.replication(replication).block_bytes(block_bytes).open().await {
             Ok(writer) => {
                 let session = self.world().streams.borrow_mut()[file].opened_new();
                 self.tell(file, "is created");
@@ -200,11 +198,8 @@ impl Actor {
         for _ in 0..=self.chance().below(4) {
             let size = SIZES[self.chance().below(SIZES.len() as u64) as usize];
             let size = if self.chance().below(2) == 0 { size } else { self.chance().below(90_000) };
-            let number = ContentId((1 << 62) + self.chance().below(1 << 60));
-            let more = bytes_of(number, size);
-            self.world().streams.borrow_mut()[file].writes(&mut session, &more);
-            if let Err(error) = writer.write_all(&more).await {
-                return self.tell(file, &format!("write: {error}"));
+            if !self.write_new_bytes(file, &mut writer, &mut session, size).await {
+                return;
             }
             let step = self.chance().below(8);
             if step < 5 && !self.flush(file, &mut writer, &mut session, step == 0).await {
@@ -223,7 +218,16 @@ impl Actor {
             }
             1 => self.tell(file, "is dropped"),
             2 | 3 => {
+                let is_mixed = self.world().settings.is_mixed;
+                if is_mixed && self.flush(file, &mut writer, &mut session, true).await {
+                    let size = mixed::unflushed_bytes(self.chance());
+                    self.write_new_bytes(file, &mut writer, &mut session, size).await;
+                    // Only a flush sends a partial frame. The writer dies before the namenode hears of it.
+                    let time = Duration::from_millis(1 + self.chance().below(6));
+                    _ = timeout(time, self.flush(file, &mut writer, &mut session, false)).await;
+                }
                 self.tell(file, "its writer is killed");
+                self.world().mixed.writer_died();
                 incarnation.die();
                 self.world().network.drop_process(incarnation, true);
             }
@@ -235,6 +239,20 @@ impl Actor {
                 }
             }
         }
+    }
+
+    /// Writes `size` bytes, and returns whether that succeeded.
+    async fn write_new_bytes(
+        &self,
+        file: usize,
+        writer: &mut FileWriter,
+        session: &mut Session,
+        size: u64,
+    ) -> bool {
+        let more = mixed::new_bytes(self.world(), self.chance(), size);
+        self.world().streams.borrow_mut()[file].writes(session, &more);
+        let written = writer.write_all(&more).await;
+        written.map_err(|error| self.tell(file, &format!("write: {error}"))).is_ok()
     }
 
     async fn flush(
@@ -303,7 +321,8 @@ impl Actor {
             let is_closed = match looked {
                 ReadOutcome::Absent => return Ok(()),
                 ReadOutcome::File(status, _, bytes) if !status.being_written => {
-                    self.world().contents.borrow_mut().knows(&bytes, BLOCK_BYTES);
+                    let block_bytes = self.world().settings.stream_block_bytes();
+                    self.world().contents.borrow_mut().knows(&bytes, block_bytes);
                     if self.read_stream(client, file).await? {
                         return Ok(());
                     }

@@ -19,13 +19,15 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::{Instrument, info_span};
 
 use super::clock::SimClock;
-use super::disk::Machine;
+use super::disk::{Journal, Machine};
 use super::features::{Feature, Note};
 use super::group::Group;
 use super::hadoop::Hadoop;
 use super::metadata_rot::MetadataRot;
+use super::mixed::Mixed;
 use super::net::Network;
 use super::oracle::linearizability::SharedHistory;
+use super::probes::Probes;
 use super::process::Incarnation;
 use super::settings::{Settings, client_config, datanode_config, namenode_config, namenode_name};
 use super::stream_snapshots::StreamSnapshot;
@@ -81,6 +83,10 @@ pub struct Server {
     tasks: BackgroundTasks,
     /// Whether the machine loses power when the current process dies.
     loses_power: bool,
+    /// Decides what survives that power failure. Without it, chance does.
+    journal: Option<Journal>,
+    /// When a bit was last flipped on the server's disk, since the start of the run.
+    pub flipped_at: Option<Duration>,
     down_until: Instant,
     jumped_ms: Arc<AtomicI64>,
 }
@@ -100,6 +106,8 @@ impl Server {
             is_up: false,
             namenode: None,
             loses_power: false,
+            journal: None,
+            flipped_at: None,
             down_until: Instant::now(),
             jumped_ms: Arc::default(),
             name,
@@ -177,6 +185,10 @@ pub struct World {
     pub shared_history: RefCell<SharedHistory>,
     /// The files and events of Hadoop clients.
     pub hadoop: Hadoop,
+    /// The state of the mixed workload.
+    pub mixed: Mixed,
+    /// Receives the violations that probes inside the servers find.
+    pub probes: Probes,
     /// Whether faults are still being injected.
     pub is_injecting_faults: Cell<bool>,
     began: Instant,
@@ -206,7 +218,8 @@ impl World {
             .chain((1..settings.namenode_machines()).map(Role::Namenode));
         let servers = roles.map(|role| Server::new(role, seed, trace)).collect();
         let clients = (0..settings.clients).map(|index| Incarnation::new(&format!("c{index}"), 0));
-        let features = Feature::mix(&SeededRandom::new(derive(seed, "features", 0)));
+        let features =
+            Feature::mix(&SeededRandom::new(derive(seed, "features", 0)), settings.is_mixed);
         trace.line("world", format_args!("seed {seed}: {settings:?}, {features:?}"));
         Rc::new(Self {
             seed,
@@ -238,6 +251,8 @@ impl World {
             group: Group::default(),
             shared_history: RefCell::default(),
             hadoop: Hadoop::default(),
+            mixed: Mixed::default(),
+            probes: Probes::default(),
             is_injecting_faults: Cell::new(true),
             began: Instant::now(),
             allowed: Notify::new(),
@@ -264,6 +279,16 @@ impl World {
         server.loses_power = loses_power;
         server.down_until = Instant::now() + down;
         server.incarnation.die();
+    }
+
+    /// Cuts the power of all running datanodes. Their disks lose the same data, as `journal` determines.
+    pub fn cut_power_of_datanodes(&self, journal: Journal, down: Duration) {
+        for index in 1..=self.settings.datanodes {
+            if self.servers.borrow()[index].is_up {
+                self.kill(index, true, down);
+                self.servers.borrow_mut()[index].journal = Some(journal);
+            }
+        }
     }
 
     /// Sets whether the machine also loses power when the server crashes at a disk operation.
@@ -439,9 +464,13 @@ impl World {
         pace::thaw(&server.name);
         self.network.thaw(&server.name);
         self.network.drop_process(&server.incarnation, !server.loses_power);
+        let journal = server.journal.take();
         if std::mem::take(&mut server.loses_power) {
             self.trace.line(&server.name, format_args!("has lost power"));
-            server.machine.lose_power();
+            match journal {
+                Some(journal) => server.machine.lose_page_cache(journal),
+                None => server.machine.lose_power(),
+            }
             self.contents.borrow_mut().power_lost(self.began.elapsed(), LATE_SYNC_WINDOW);
             if server.is_datanode() {
                 self.lose_memory();

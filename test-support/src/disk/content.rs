@@ -26,6 +26,16 @@ pub(super) enum Tearing {
     AnyByte,
 }
 
+/// A result of a power failure that a real file system produces on every machine alike.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Journal {
+    /// ext4 with `data=ordered`, and XFS: cached data is lost. A file keeps the length that a sync, a direct write or a
+    /// truncation recorded.
+    Ordered,
+    /// ext4 with `data=writeback`, after write-back has begun: cached data is lost, and a file keeps its whole length.
+    Writeback,
+}
+
 /// A file's content. Pages of zeros are not stored, so a preallocated file uses no memory.
 #[derive(Debug, Clone)]
 pub(super) struct Content {
@@ -39,6 +49,8 @@ pub(super) struct Content {
     /// The lengths that the file may have after a power failure: every length that it had or grew through since the
     /// last sync.
     lengths: Vec<RangeInclusive<u64>>,
+    /// The length that an ordered journal has recorded.
+    journaled_bytes: u64,
     dirty: BTreeSet<u64>,
     /// Unsynced versions of pages that were written again, oldest first. Write-back may have stored any of them.
     superseded: Vec<(u64, Arc<Page>)>,
@@ -69,6 +81,7 @@ impl Default for Content {
             durable_pages: BTreeMap::new(),
             durable_bytes: 0,
             lengths: vec![0..=0],
+            journaled_bytes: 0,
             dirty: BTreeSet::new(),
             superseded: Vec::new(),
             direct: BTreeSet::new(),
@@ -168,6 +181,7 @@ impl Content {
                 Arc::make_mut(page)[within..within + part.len()].copy_from_slice(part);
             }
             self.dirty.insert(page);
+            self.direct.remove(&page);
         }
         let end = offset + bytes.len() as u64;
         self.rot.retain(|at, _| !(offset..end).contains(at));
@@ -185,6 +199,13 @@ impl Content {
     pub(super) fn written_directly(&mut self, offset: u64, count: usize) {
         self.direct.extend(spans(offset, count).map(|(page, ..)| page));
         self.is_uncached = true;
+        self.journaled_bytes = self.journaled_bytes.max(offset + count as u64);
+    }
+
+    /// Returns whether any of the first `length` bytes is only in the page cache.
+    pub(super) fn has_cached_bytes(&self, length: u64) -> bool {
+        let mut dirty = self.dirty.range(..length.div_ceil(PAGE_BYTES as u64));
+        dirty.any(|page| !self.direct.contains(page)) && !self.is_durable_to(length)
     }
 
     /// Returns the end offset of the file's allocated space, including preallocation.
@@ -214,6 +235,8 @@ impl Content {
         self.bytes = bytes;
         // Setting the length is an atomic metadata change, so no length in between is possible.
         self.lengths.push(bytes..=bytes);
+        self.journaled_bytes = bytes;
+        self.preallocated_to = self.preallocated_to.min(bytes);
     }
 
     /// Makes the file's data and length durable.
@@ -226,7 +249,7 @@ impl Content {
         }
         self.direct.clear();
         self.superseded.clear();
-        self.durable_bytes = self.bytes;
+        (self.durable_bytes, self.journaled_bytes) = (self.bytes, self.bytes);
         self.lengths = vec![self.bytes..=self.bytes];
     }
 
@@ -235,6 +258,13 @@ impl Content {
         self.has_dropped |= !self.dirty.is_empty();
         self.superseded.clear();
         self.dirty.clear();
+    }
+
+    /// Evicts the pages that a failed sync has marked clean, so that reads return what the disk has.
+    pub(super) fn evict(&mut self) {
+        self.version += 1;
+        self.pages.clone_from(&self.durable_pages);
+        self.pages.retain(|page, _| *page < self.bytes.div_ceil(PAGE_BYTES as u64));
     }
 
     /// Flips one bit in both the cached and the durable bytes, like a failing disk.
@@ -285,8 +315,23 @@ impl Content {
                 [self.durable_bytes, self.bytes, between][chance.below(3) as usize]
             }
         };
+        self.restart_with(pages, bytes);
+    }
+
+    /// Simulates a power failure that keeps only synced data, direct writes, and the length that `journal` has.
+    pub(super) fn lose_page_cache(&mut self, journal: Journal) {
+        self.dirty.retain(|page| self.direct.contains(page));
+        let bytes = if journal == Journal::Ordered { self.journaled_bytes } else { self.bytes };
+        self.sync();
+        let pages = std::mem::take(&mut self.durable_pages);
+        self.restart_with(pages, bytes);
+    }
+
+    fn restart_with(&mut self, pages: BTreeMap<u64, Arc<Page>>, bytes: u64) {
+        let preallocated_to = self.preallocated_to;
         (self.pages, self.bytes) = (pages, u64::MAX);
         self.set_len(bytes);
+        self.preallocated_to = preallocated_to;
         self.pages.retain(|_, page| **page != ZERO_PAGE);
         self.make_durable();
     }
@@ -328,6 +373,7 @@ impl Content {
         self.superseded.clear();
         self.has_dropped = false;
         (self.durable_pages, self.durable_bytes) = (self.pages.clone(), self.bytes);
+        self.journaled_bytes = self.bytes;
         self.lengths = vec![self.bytes..=self.bytes];
     }
 }
@@ -399,6 +445,24 @@ mod tests {
             left.insert(content.len());
         }
         assert_eq!(left, BTreeSet::from([10, 11, 12, 13, 50, 100]));
+    }
+
+    #[test]
+    fn a_truncation_makes_the_length_durable_ahead_of_cached_bytes() {
+        let left = |journal, truncates| {
+            let mut content = Content::default();
+            content.write(b"synced", 0);
+            content.sync();
+            content.write(b"lost", 6);
+            if truncates {
+                content.set_len(10);
+            }
+            content.lose_page_cache(journal);
+            content.to_vec(u64::MAX)
+        };
+        assert_eq!(left(Journal::Ordered, false), b"synced");
+        assert_eq!(left(Journal::Ordered, true), b"synced\0\0\0\0");
+        assert_eq!(left(Journal::Writeback, false), b"synced\0\0\0\0");
     }
 
     #[test]

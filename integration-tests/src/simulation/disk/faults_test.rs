@@ -75,6 +75,30 @@ fn a_full_disk_says_so_and_takes_only_what_needs_no_room() {
 }
 
 #[test]
+fn a_write_that_fills_the_disk_stores_the_pages_that_fit() {
+    let (machine, _, file) = machine_with_file();
+    machine.set_faults(Faults { room: Some(10_000), ..Faults::default() });
+    assert_eq!(file.write_all_at(&[1; 16_000], 0).unwrap_err().kind(), ErrorKind::StorageFull);
+    assert_eq!(bytes_on(&machine), [1; 8192]);
+}
+
+#[test]
+fn the_data_of_a_failed_sync_can_be_evicted() {
+    let (machine, _, file) = machine_with_file();
+    file.write_all_at(b"old", 0).unwrap();
+    file.sync_data().unwrap();
+    let sync_fails_after = Some(0);
+    machine.set_faults(Faults {
+        sync_fails_after,
+        evicts_after_failed_sync: true,
+        ..Faults::default()
+    });
+    file.write_all_at(b"newer", 0).unwrap();
+    file.sync_data().unwrap_err();
+    assert_eq!(bytes_on(&machine), b"old\0\0");
+}
+
+#[test]
 fn a_process_dies_before_the_change_that_is_said_and_the_next_finds_what_it_did_until_then() {
     let (machine, disk, file) = machine_with_file();
     machine.set_faults(Faults { crash_after: Some(1), ..Faults::default() });

@@ -13,15 +13,16 @@ use super::reading::Found;
 use super::{Actor, broken, path_of, with_leases};
 use crate::hadoop_client::{Client, CreateOptions, Error, Writer};
 use crate::oracle::stream::{Seen, Session, StreamFile};
-use crate::simulation::Violation;
-use crate::simulation::oracle::content::{ContentId, bytes_of};
 use crate::simulation::settings::pick;
+use crate::simulation::{Violation, mixed};
 
 /// Write sizes around the boundaries of Hadoop's checksum chunks (512 bytes), its packets, Doldam's checksum chunks (64
 /// KiB) and blocks.
 const SIZES: [u64; 10] = [0, 1, 511, 512, 513, 64_512, 65_535, 65_536, 65_537, 131_072];
 /// A writer's pause that exceeds both the datanode timeouts and the hard lease limit.
 const LONG_PAUSE: Duration = Duration::from_secs(22);
+/// How long a writer needs to send its unflushed bytes.
+const SEND_TIME: Duration = Duration::from_millis(200);
 const APPLIES_ONCE: &str = "a retried call applies once";
 const ONE_WRITER: &str = "one writer";
 const HEALTHY: &str = "a healthy cluster takes files";
@@ -68,8 +69,8 @@ impl Actor<'_> {
     ) -> Result<Option<OpenFile<'a>>, Violation> {
         let path = path_of(file);
         let replication = pick(&self.chance, &[2, 3, 3]);
-        let options =
-            CreateOptions { overwrite, replication, block_bytes: 1 << (16 + self.chance.below(3)) };
+        let block_bytes = self.world.settings.stream_block_bytes() << self.chance.below(3);
+        let options = CreateOptions { overwrite, replication, block_bytes };
         let mut session = self.oracle(file, StreamFile::opened_new);
         self.oracle(file, |oracle| oracle.tries(&mut session));
         let created = client.create(&path, options).await;
@@ -144,7 +145,11 @@ impl Actor<'_> {
         }
         match self.chance.below(8) {
             0 | 1 => {
+                if self.world.settings.is_mixed {
+                    self.tolerate(&path, "write", self.leave_unflushed_bytes(&mut open).await);
+                }
                 self.tell(&path, "its writer is killed");
+                self.world.mixed.writer_died();
                 Ok(false)
             }
             2 => Box::pin(self.fence(client, open)).await,
@@ -189,7 +194,13 @@ impl Actor<'_> {
     }
 
     fn new_bytes(&self, size: u64) -> Vec<u8> {
-        bytes_of(ContentId((1 << 62) + self.chance.below(1 << 60)), size)
+        mixed::new_bytes(self.world, &self.chance, size)
+    }
+
+    async fn leave_unflushed_bytes(&self, open: &mut OpenFile<'_>) -> Result<(), Error> {
+        self.flush(open, true).await?;
+        self.write(open, mixed::unflushed_bytes(&self.chance)).await?;
+        open.writer.idle(SEND_TIME).await
     }
 
     async fn write(&self, open: &mut OpenFile<'_>, size: u64) -> Result<(), Error> {

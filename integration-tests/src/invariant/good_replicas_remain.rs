@@ -1,0 +1,86 @@
+//! Invariant: when the namenode removes a good replica, enough others are intact. A forged replica never counts as
+//! good.
+//!
+//! The namenode reports each such step through [`replica_probe`](doldam_namenode::replica_probe).
+
+use std::path::Path;
+use std::rc::Rc;
+
+use doldam_namenode::engine::namespace::view::Block;
+use doldam_namenode::replica_probe::{Observer, Step};
+use doldam_proto::digest::block::subtree_value;
+use doldam_proto::digest::group::group_chaining_value;
+use doldam_proto::limits::GROUP_BYTES;
+
+use crate::simulation::Violation;
+use crate::simulation::world::{Server, World};
+
+/// The invariant that a removal leaves as many intact replicas as the block needs.
+pub const REMAIN: &str = "good replicas remain";
+/// The invariant that a replica counts only after its content was verified.
+pub const VERIFIED: &str = "only verified replicas count";
+
+/// Returns a callback that compares each step of the namenode with the disks.
+pub fn observer(world: &Rc<World>) -> Observer {
+    let world = Rc::clone(world);
+    Rc::new(move |step, block, address| {
+        if let Err(violation) = check(&world, step, block, address) {
+            world.probes.report(violation);
+        }
+    })
+}
+
+fn check(world: &World, step: Step, block: &Block, address: &str) -> Result<(), Violation> {
+    let servers = world.servers.borrow();
+    let (this, others): (Vec<&Server>, Vec<&Server>) = servers
+        .iter()
+        .filter(|server| server.is_datanode())
+        .partition(|server| address.split(':').next() == Some(&server.name));
+    match step {
+        Step::Added => {
+            let files: Vec<_> = this.iter().flat_map(|server| files_of(server, block)).collect();
+            let is_forged = |(file, _): &(u64, bool)| world.mixed.is_forged(*file);
+            if files.iter().any(is_forged) && !files.iter().any(|(_, is_intact)| *is_intact) {
+                return Err(Violation::new(VERIFIED, format!("{address} is added to {block:?}")));
+            }
+        }
+        Step::Removed { kept, waited } => {
+            // A bit that flips after its replica was verified cannot be noticed in time.
+            let began = world.now().saturating_sub(waited);
+            let counts = |server: &&&Server| {
+                server.flipped_at.is_some_and(|at| at >= began)
+                    || files_of(server, block).iter().any(|(_, is_intact)| *is_intact)
+            };
+            let left = others.iter().filter(counts).count();
+            // An append or a truncation turns replicas into open blocks.
+            if left < kept && !block.being_written {
+                let what = format!("{left} of {kept} are intact without {address}: {block:?}");
+                return Err(Violation::new(REMAIN, what));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Returns the id of each replica file that the server has for `block`, and whether the file has the block's bytes.
+fn files_of(server: &Server, block: &Block) -> Vec<(u64, bool)> {
+    let name = format!("{:016x}_{}_{}.data", block.id.0, block.generation.0, block.length);
+    let has_replicas = |directory: &Path| {
+        directory.iter().nth(2).is_some_and(|place| place == "blocks" || place == "quarantine")
+    };
+    let mut files = Vec::new();
+    server.machine.each_file(has_replicas, |file| {
+        if file.name == name {
+            files.push((file.version().0, is_block(&file.bytes(block.length), block)));
+        }
+    });
+    files
+}
+
+fn is_block(bytes: &[u8], block: &Block) -> bool {
+    let offsets = (block.offset..).step_by(GROUP_BYTES as usize);
+    let groups = offsets.zip(bytes.chunks(GROUP_BYTES as usize));
+    let hashes: Vec<_> =
+        groups.map(|(offset, group)| group_chaining_value(offset, group)).collect();
+    subtree_value(&hashes) == Some(block.chaining_value)
+}

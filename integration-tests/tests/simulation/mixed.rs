@@ -1,0 +1,77 @@
+//! Simulations of the mixed workload.
+
+use std::ops::Range;
+
+use doldam_integration_tests::invariant::good_replicas_remain::{REMAIN, VERIFIED};
+use doldam_integration_tests::simulation::mixed::{REPLICATION, RESERVATIONS};
+use doldam_integration_tests::simulation::{Options, run};
+use doldam_integration_tests::test_size;
+use doldam_runtime::planted::Safeguard;
+
+use super::assert_keeps_promises;
+
+/// The seeds to try. Each safeguard that is turned off must be missed in at least one of them.
+const SEEDS: Range<u64> = 1..40;
+
+fn mixed(seed: u64, namenodes: usize) -> Options {
+    Options { mixed: true, namenodes: Some(namenodes), ..Options::new(seed) }
+}
+
+#[test]
+fn the_mixed_workload_keeps_every_promise() {
+    for (seed, namenodes) in test_size(vec![(1, 1)], vec![(1, 1), (2, 3), (3, 1), (4, 5)]) {
+        assert_keeps_promises(&run(mixed(seed, namenodes)));
+    }
+}
+
+/// Asserts that a run without `safeguard` has a violation whose description contains one of `signs`.
+fn assert_missed(safeguard: Safeguard, signs: &[&str]) {
+    for seed in SEEDS {
+        let result = run(Options { without: Some(safeguard), ..mixed(seed, 1) }).result;
+        if signs.iter().any(|sign| format!("{result:?}").contains(sign)) {
+            println!("{safeguard:?} is missed by seed {seed}: {result:?}");
+            return;
+        }
+    }
+    panic!("{safeguard:?} was not missed by the seeds {SEEDS:?}");
+}
+
+#[test]
+#[ignore = "runs many seeds; `.ci/full long` runs it"]
+fn a_length_that_is_durable_ahead_of_its_bytes_is_found() {
+    assert_missed(Safeguard::SyncBeforeTruncate, &["durable ahead of its bytes"]);
+}
+
+#[test]
+#[ignore = "runs many seeds; `.ci/full long` runs it"]
+fn recovered_bytes_that_no_writer_sent_are_found() {
+    assert_missed(
+        Safeguard::WriterHashes,
+        &["what is flushed is seen", "what is read was written"],
+    );
+}
+
+#[test]
+#[ignore = "runs many seeds; `.ci/full long` runs it"]
+fn a_forged_replica_that_counts_is_found() {
+    assert_missed(Safeguard::VerifyUnlisted, &[VERIFIED]);
+}
+
+#[test]
+#[ignore = "runs many seeds; `.ci/full long` runs it"]
+fn a_removal_that_relies_on_a_corrupt_replica_is_found() {
+    assert_missed(Safeguard::VerifyRemaining, &[REMAIN]);
+}
+
+#[test]
+#[ignore = "runs many seeds; `.ci/full long` runs it"]
+fn a_reservation_that_outlives_its_write_is_found() {
+    assert_missed(Safeguard::ReleaseWithLease, &[RESERVATIONS, "which has no writer"]);
+}
+
+#[test]
+#[ignore = "runs many seeds; `.ci/full long` runs it"]
+fn a_concatenation_with_too_few_replicas_is_found() {
+    assert_missed(Safeguard::ComposeElsewhere, &[REPLICATION]);
+    assert_missed(Safeguard::ComposeWaitsForAll, &[REPLICATION]);
+}
