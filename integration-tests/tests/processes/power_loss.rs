@@ -8,7 +8,7 @@ use std::env;
 use std::fs::{self, File};
 use std::io::Write;
 
-use doldam_client::Durability;
+use doldam_client::{Client, Durability};
 use doldam_integration_tests::cluster::content::bytes;
 use doldam_integration_tests::cluster::disk_fault::files_below;
 use doldam_integration_tests::cluster::layout::{Layout, SHORT_LEASES};
@@ -206,6 +206,25 @@ fn a_power_cut_of_a_lazy_file_system_ends_flushed_files_where_they_were_synced_o
     sandbox::run(sandbox::DISKS, || cut_flushed_files("data=writeback,commit=900,noauto_da_alloc"));
 }
 
+/// Waits until `path` is closed, and checks that it is a prefix of `content` with at least `least` bytes.
+async fn assert_recovered(
+    cluster: &Cluster,
+    client: &Client,
+    path: &str,
+    (content, least): (&[u8], usize),
+) {
+    let is_closed =
+        || async { client.stat(path).await.ok().filter(|status| !status.being_written) };
+    let length = cluster.until("the file is closed", is_closed).await.length as usize;
+    eprintln!("{path} has {length} of {} bytes", content.len());
+    assert!((least..=content.len()).contains(&length), "{path} has {length} bytes");
+    let reader = client.open(path).await.unwrap();
+    assert!(
+        reader.read_at(0, length).await.unwrap() == content[..length],
+        "{path} has other bytes"
+    );
+}
+
 /// Cuts the power with two large files: a closed one, and an open one whose start was written through the page cache
 /// and the rest with direct I/O.
 async fn cut_large_files(options: &'static str) {
@@ -249,12 +268,7 @@ async fn cut_large_files(options: &'static str) {
     }
     let client = patient_client(&machines.cluster).await;
     for (path, least) in [("/open", synced), ("/closed", content.len())] {
-        let is_closed =
-            || async { client.stat(path).await.ok().filter(|status| !status.being_written) };
-        let length = machines.cluster.until("the file is closed", is_closed).await.length as usize;
-        assert!(length >= least, "{path} has {length} bytes");
-        let reader = client.open(path).await.unwrap();
-        assert!(reader.read_at(0, length).await.unwrap() == content[..length], "{path}");
+        assert_recovered(&machines.cluster, &client, path, (&content, least)).await;
     }
     let Machines { cluster, disks, .. } = machines;
     drop(cluster);
@@ -277,15 +291,22 @@ async fn cut_after_writers_died(options: &'static str) {
     let folder = tempfile::Builder::new().prefix("doldam-test-disks-").tempdir().unwrap();
     let mut machines = Machines::start(&folder, options).await;
     let (mut content, synced) = (bytes(1, (13 << 20) + 7), (10 << 20) + 100);
-    content[9 << 20..synced].fill(0); // Zeros that the writer sent are data.
+    content[8 << 20..9 << 20].fill(0); // Zeros that the writer sent are data.
 
-    let client = patient_client(&machines.cluster).await;
-    let create = client.create("/native").block_bytes(BLOCK_BYTES).replication(4);
-    let mut native = create.open().await.unwrap();
-    native.write_all(&content[..synced]).await.unwrap();
-    native.sync().await.unwrap();
-    native.write_all(&content[synced..]).await.unwrap();
-    native.flush().await.unwrap();
+    // The native writer gets its own runtime. Ending that stops it without the clean-up of a dropped writer.
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let (address, all) = (machines.cluster.address().to_owned(), content.clone());
+    let native = runtime.spawn(async move {
+        let client = Client::connect(&address).await.unwrap();
+        let create = client.create("/native").block_bytes(BLOCK_BYTES).replication(4);
+        let mut writer = create.open().await.unwrap();
+        writer.write_all(&all[..synced]).await.unwrap();
+        writer.sync().await.unwrap();
+        writer.write_all(&all[synced..]).await.unwrap();
+        writer.flush().await.unwrap();
+        writer
+    });
+    let native = native.await.unwrap();
     let java = hadoop_client(&machines.cluster);
     let create = CreateOptions { overwrite: false, replication: 4, block_bytes: BLOCK_BYTES };
     let mut hadoop = java.create("/hadoop", create).await.unwrap();
@@ -293,13 +314,18 @@ async fn cut_after_writers_died(options: &'static str) {
     hadoop.flush(true).await.unwrap();
     hadoop.write(&content[synced..]).await.unwrap();
     hadoop.flush(false).await.unwrap();
-    drop((native, hadoop, client));
 
-    let is_idle = || async {
+    let has_streams = async |count| {
         let report = machines.cluster.report().await?;
-        report.datanodes.iter().all(|node| node.active_streams == 0).then_some(())
+        report.datanodes.iter().all(|node| node.active_streams == count).then_some(())
     };
-    machines.cluster.until("the datanodes notice that the writers are gone", is_idle).await;
+    machines.cluster.until("the datanodes report both writers", || has_streams(2)).await;
+    tokio::task::spawn_blocking(move || drop(runtime)).await.unwrap();
+    drop((native, hadoop));
+    machines
+        .cluster
+        .until("the datanodes notice that the writers are gone", || has_streams(0))
+        .await;
     for disk in &machines.disks[1..] {
         // This commits the journal, with any new length of the open blocks but without their cached data.
         File::create(disk.path().join("commit")).unwrap().sync_all().unwrap();
@@ -310,12 +336,7 @@ async fn cut_after_writers_died(options: &'static str) {
 
     let client = patient_client(&machines.cluster).await;
     for path in ["/native", "/hadoop"] {
-        let is_closed =
-            || async { client.stat(path).await.ok().filter(|status| !status.being_written) };
-        let length = machines.cluster.until("the file is closed", is_closed).await.length as usize;
-        assert!((synced..=content.len()).contains(&length), "{path} has {length} bytes");
-        let reader = client.open(path).await.unwrap();
-        assert!(reader.read_at(0, length).await.unwrap() == content[..length], "{path}");
+        assert_recovered(&machines.cluster, &client, path, (&content, synced)).await;
     }
     let Machines { cluster, disks, .. } = machines;
     drop(cluster);
