@@ -22,7 +22,7 @@ use super::format::version_file::FolderIdentity;
 use super::removal::{empty_trash, move_files};
 use super::sync::wal::replay::replay;
 use super::volume::{FolderError, Volume};
-use super::write::hashes_file;
+use super::write::hashes_file::HashesFile;
 use crate::engine::replica::{Replica, ReplicaKey, ReplicaState, VolumeIndex};
 use crate::engine::startup_plan::{Found, Place, StartupState, plan};
 
@@ -52,7 +52,7 @@ pub(crate) struct FoundOpen {
     pub(crate) file_offset: u64,
     /// The length of the data file. After a power failure, any of its bytes may be wrong.
     pub(crate) length: u64,
-    /// The generation stamp of the block's [hashes file](hashes_file), if it has one.
+    /// The generation stamp of the block's [`HashesFile`], if it has one.
     pub(crate) hashes: Option<Generation>,
 }
 
@@ -215,7 +215,7 @@ fn assign_hashes(volume: &Volume, scan: &mut Scan) {
         }
     }
     for key in std::mem::take(&mut scan.hashes) {
-        hashes_file::remove(volume, key);
+        HashesFile::new(volume, key).remove(volume);
     }
 }
 

@@ -9,7 +9,8 @@
 //! renamed, so that the bytes of an earlier writer cannot pass for those of a later one.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::Path;
+use std::sync::Arc;
 
 use doldam_proto::digest::{ChainingValue, VALUE_BYTES};
 use doldam_proto::limits::GROUP_BYTES;
@@ -31,8 +32,13 @@ pub(super) struct Record {
     pub(super) hash: ChainingValue,
 }
 
-fn path(volume: &Volume, key: ReplicaKey) -> PathBuf {
-    volume.layout().file(Place::Writing, &ReplicaName::copy(key), FileKind::Hashes)
+/// The name of one hashes file. The file is not kept open, so that a write needs no further share of the file
+/// descriptors.
+#[derive(Debug, Clone)]
+pub(crate) struct HashesFile {
+    /// The block and the generation stamp of its writer.
+    pub(super) key: ReplicaKey,
+    path: Arc<Path>,
 }
 
 /// Encodes the records from index `first` on, for a block of `length` bytes whose groups have the hashes `groups`.
@@ -46,42 +52,46 @@ pub(super) fn encode(groups: &[ChainingValue], first: usize, length: u64) -> Vec
     bytes
 }
 
-/// Writes encoded `records` from index `first` on. With `is_new`, it replaces any earlier file.
-///
-/// The file is not kept open, so that a write needs no further share of the file descriptors.
-pub(super) fn write(
-    volume: &Volume,
-    key: ReplicaKey,
-    (first, records): (usize, &[u8]),
-    is_new: bool,
-) -> io::Result<()> {
-    let path = path(volume, key);
-    let file = if is_new {
-        create_replacing(volume, &path)?
-    } else {
-        volume.disk().open(&path, OpenMode::Write)?
-    };
-    file.write_all_at(records, (first * RECORD_BYTES) as u64)
-}
+impl HashesFile {
+    pub(crate) fn new(volume: &Volume, key: ReplicaKey) -> Self {
+        let path = volume.layout().file(Place::Writing, &ReplicaName::copy(key), FileKind::Hashes);
+        Self { key, path: path.into() }
+    }
 
-/// Reads up to `count` records. A missing file has none.
-pub(super) fn read(volume: &Volume, key: ReplicaKey, count: usize) -> io::Result<Vec<Record>> {
-    let file = match volume.disk().open(&path(volume, key), OpenMode::Read) {
-        Err(cause) if cause.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        opened => opened?,
-    };
-    let mut bytes = vec![0; file.len()?.min((count * RECORD_BYTES) as u64) as usize];
-    file.read_exact_at(&mut bytes, 0)?;
-    let decode = |record: &[u8]| {
-        let (end, hash) = record.split_first_chunk()?;
-        Some(Record { end: u64::from_le_bytes(*end), hash: ChainingValue::from_slice(hash)? })
-    };
-    Ok(bytes.chunks_exact(RECORD_BYTES).map_while(decode).collect())
-}
+    /// Writes encoded `records` from index `first` on. With `is_new`, it replaces any earlier file.
+    pub(super) fn write(
+        &self,
+        volume: &Volume,
+        (first, records): (usize, &[u8]),
+        is_new: bool,
+    ) -> io::Result<()> {
+        let file = if is_new {
+            create_replacing(volume, &self.path)?
+        } else {
+            volume.disk().open(&self.path, OpenMode::Write)?
+        };
+        file.write_all_at(records, (first * RECORD_BYTES) as u64)
+    }
 
-/// Deletes the file. A failure is only logged, and the next start-up tries again.
-pub(crate) fn remove(volume: &Volume, key: ReplicaKey) {
-    remove_unfinished(volume, &path(volume, key));
+    /// Reads up to `count` records. A missing file has none.
+    pub(super) fn read(&self, volume: &Volume, count: usize) -> io::Result<Vec<Record>> {
+        let file = match volume.disk().open(&self.path, OpenMode::Read) {
+            Err(cause) if cause.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+            opened => opened?,
+        };
+        let mut bytes = vec![0; file.len()?.min((count * RECORD_BYTES) as u64) as usize];
+        file.read_exact_at(&mut bytes, 0)?;
+        let decode = |record: &[u8]| {
+            let (end, hash) = record.split_first_chunk()?;
+            Some(Record { end: u64::from_le_bytes(*end), hash: ChainingValue::from_slice(hash)? })
+        };
+        Ok(bytes.chunks_exact(RECORD_BYTES).map_while(decode).collect())
+    }
+
+    /// Deletes the file. A failure is only logged, and the next start-up tries again.
+    pub(crate) fn remove(&self, volume: &Volume) {
+        remove_unfinished(volume, &self.path);
+    }
 }
 
 #[cfg(test)]

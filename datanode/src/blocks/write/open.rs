@@ -17,7 +17,7 @@ use doldam_runtime::disk::DiskFile;
 use doldam_runtime::planted::{Safeguard, is_off};
 use parking_lot::Mutex;
 
-use super::hashes_file::{self, Record};
+use super::hashes_file::{self, HashesFile, Record};
 use crate::blocks::StoreError;
 use crate::blocks::format::sidecar::groups_of;
 use crate::blocks::read::verify::STEP_BYTES;
@@ -50,8 +50,8 @@ struct View {
     proven: Option<u64>,
     /// The generation stamp of the last writer, as far as it is known.
     written_under: Generation,
-    /// The name of the block's [hashes file](hashes_file), if it has one.
-    hashes: Option<ReplicaKey>,
+    /// The block's [hashes file](hashes_file), if it has one.
+    hashes: Option<HashesFile>,
     /// Whether the directory entry for `path` has been synced.
     is_name_synced: bool,
     /// Whether the file was ever synced, in which case clients may rely on its durability. For a file found at start-up
@@ -91,7 +91,8 @@ impl OpenFile {
     /// Assigns the hashes file that start-up found for this block.
     pub(crate) fn adopt_hashes(&self, key: ReplicaKey) {
         let mut view = self.view.lock();
-        (view.hashes, view.written_under) = (Some(key), key.generation);
+        (view.hashes, view.written_under) =
+            (Some(HashesFile::new(&self.volume, key)), key.generation);
     }
 
     /// Returns the generation stamp of the last writer, as far as it is known.
@@ -119,27 +120,29 @@ impl OpenFile {
     pub(crate) fn record_hashes(&self, key: ReplicaKey, first: usize) {
         let mut view = self.view.lock();
         view.written_under = key.generation;
-        let is_new = view.hashes != Some(key);
+        let current = view.hashes.clone().filter(|file| file.key == key);
+        let is_new = current.is_none();
         let first = if is_new { 0 } else { first };
         let groups = view.groups.as_deref().filter(|groups| groups.len() > 1);
         let Some(records) = groups.map(|it| hashes_file::encode(it, first, view.length)) else {
             return;
         };
-        let older = view.hashes.replace(key).filter(|_| is_new);
+        let file = current.unwrap_or_else(|| HashesFile::new(&self.volume, key));
+        let older = view.hashes.replace(file.clone()).filter(|_| is_new);
         drop(view);
-        if let Err(cause) = hashes_file::write(&self.volume, key, (first, &records), is_new) {
+        if let Err(cause) = file.write(&self.volume, (first, &records), is_new) {
             tracing::debug!(%key, %cause, "cannot record the hashes of an open block");
         }
         if let Some(older) = older {
-            hashes_file::remove(&self.volume, older);
+            older.remove(&self.volume);
         }
     }
 
     /// Deletes the hashes file, once the block is finalized or deleted.
     pub(crate) fn remove_hashes(&self) {
         let hashes = self.view.lock().hashes.take();
-        if let Some(key) = hashes {
-            hashes_file::remove(&self.volume, key);
+        if let Some(file) = hashes {
+            file.remove(&self.volume);
         }
     }
 
@@ -381,9 +384,9 @@ impl OpenFile {
     /// groups have the hashes `groups`.
     fn proven_length(&self, groups: &[ChainingValue], length: u64) -> Result<u64, StoreError> {
         let path = self.path();
-        let hashes = self.view.lock().hashes;
-        let Some(key) = hashes else { return Ok(0) };
-        let records = hashes_file::read(&self.volume, key, groups.len());
+        let hashes = self.view.lock().hashes.clone();
+        let Some(file) = hashes else { return Ok(0) };
+        let records = file.read(&self.volume, groups.len());
         let records = records.map_err(StoreError::disk(&path, "reading the hashes of a block"))?;
         let mut proven = 0;
         for (Record { end, hash }, stored) in records.into_iter().zip(groups) {
