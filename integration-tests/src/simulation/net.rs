@@ -5,6 +5,7 @@
 //! that, either the data in transit arrives or the connection is reset. Killing a process resets its connections. A
 //! machine without power stays silent, and its peers get a reset only after its power returns.
 
+mod late_resets;
 mod pipe;
 mod stream;
 

@@ -11,6 +11,7 @@ use tokio::io::ReadBuf;
 use tokio::time::Instant;
 
 use super::Network;
+use super::late_resets::without_late_resets;
 use crate::simulation::process::Incarnation;
 
 /// The maximum number of bytes in transit. Beyond this a writer blocks, as with a full socket buffer.
@@ -149,6 +150,18 @@ impl Pipe {
     }
 
     pub(super) fn write(&self, context: &Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        let kept = without_late_resets(bytes);
+        // A partial write could not tell the caller where to continue.
+        if kept.len() == bytes.len() || kept.len() > ROOM_BYTES - self.state.lock().bytes {
+            self.send(context, bytes)
+        } else if kept.is_empty() {
+            Poll::Ready(Ok(bytes.len()))
+        } else {
+            self.send(context, &kept).map_ok(|_| bytes.len())
+        }
+    }
+
+    fn send(&self, context: &Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         if !self.from.is_alive() {
             return Poll::Ready(Err(ErrorKind::BrokenPipe.into()));
         }
