@@ -79,7 +79,8 @@ wait_for_three_voters() {
     ask admin members | sed 's/^/   | /'
 }
 all_live() { [ "$(states live "$1")" = 4 ]; }
-under_replicated() { [ "$(field under_replicated "$1")" != 0 ]; }
+# Re-replication can begin and end between two reports.
+loss_noticed() { [ "$(field under_replicated "$1")" != 0 ] || [ "$(states dead "$1")" = 1 ]; }
 healed() { [ "$(states dead "$1")" = 1 ] && [ "$(field under_replicated "$1")" = 0 ]; }
 
 say "Starting three namenodes and four datanodes on two racks."
@@ -116,7 +117,7 @@ wait_for_three_voters
 say "Killing datanode2 (SIGKILL). The cluster re-replicates its blocks automatically."
 since=$SECONDS
 "${compose[@]}" kill -s SIGKILL datanode2 >"$log" 2>&1 || { cat "$log"; fail "datanode2 cannot be killed"; }
-watch_until "the loss is noticed" under_replicated
+watch_until "the loss is noticed" loss_noticed
 watch_until "every block has three replicas again" healed
 
 say "Downloading the file from the three remaining datanodes."
