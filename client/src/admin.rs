@@ -24,7 +24,9 @@ use futures::{Stream, StreamExt, TryStreamExt};
 use serde::Serialize;
 
 pub use self::explain::{ExplainedBlock, ExplainedFile};
-pub use self::group::{Group, Handover, Member, MemberRole, RemovedMember};
+pub use self::group::{
+    Group, Handover, Member, MemberHealth, MemberRole, NamenodeIdentity, RemovedMember,
+};
 pub use self::membership::{
     ClusterStatus, ForgottenDatanode, RefusalCause, RefusedDatanode, ReplacedDatanode,
 };

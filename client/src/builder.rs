@@ -9,7 +9,7 @@ use doldam_runtime::pool::{ConnectionPool, PoolLimits};
 use doldam_runtime::security::{Credentials, Tls};
 use tokio_util::task::TaskTracker;
 
-use crate::admin::Group;
+use crate::admin::{Group, NamenodeIdentity};
 use crate::block_stream::Streams;
 use crate::client::{Client, Inner};
 use crate::config::ClientConfig;
@@ -111,6 +111,21 @@ impl ClientBuilder {
         let (namenodes, within) = (self.addresses(), self.config.connect_timeout);
         let metadata = Metadata::new(namenodes, self.config, seams)?;
         Ok(metadata.members(within).await?.into())
+    }
+
+    /// Returns which namenode responds at each address, whichever cluster it belongs to. Omits the addresses at which
+    /// none responds within the connect timeout, or one is still starting. Cancel-safe.
+    ///
+    /// # Errors
+    /// Fails if a setting or an address is invalid.
+    pub async fn identify(mut self) -> Result<Vec<NamenodeIdentity>, ClientError> {
+        let seams = self.prepare()?;
+        let (namenodes, within) = (self.addresses(), self.config.connect_timeout);
+        let views = Metadata::new(namenodes, self.config, seams)?.all_views(within).await;
+        Ok(views
+            .into_iter()
+            .filter_map(|(address, view)| NamenodeIdentity::of(address, &view))
+            .collect())
     }
 
     /// Validates the settings, and fills in the user and any missing namenode addresses from the credentials. Returns

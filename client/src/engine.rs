@@ -6,6 +6,7 @@
 pub(crate) mod block_tokens;
 pub(crate) mod hedge;
 pub(crate) mod latency;
+pub(crate) mod leader_silence;
 pub(crate) mod namenodes;
 pub(crate) mod ranges;
 pub(crate) mod read_plan;

@@ -90,10 +90,10 @@ mod write;
 pub use admin::{
     AtRisk, BackupPart, BalanceReport, BlockHealth, CheckedFile, ClusterReport, ClusterStatus,
     CopyReason, DatanodeReport, ExplainedBlock, ExplainedFile, ForgottenDatanode, FsckBlock,
-    FsckFile, FsckStream, Group, Handover, Member, MemberRole, MisreplicatedBlock, NodeMode,
-    NodeReason, OpenFiles, Probe, ProbeFailure, ProbeStep, RefusalCause, RefusedDatanode,
-    RemovedMember, RepairReport, ReplacedDatanode, RunningCopy, SpaceHolder, StuckFile,
-    VolumeReport, WaitingBlock,
+    FsckFile, FsckStream, Group, Handover, Member, MemberHealth, MemberRole, MisreplicatedBlock,
+    NamenodeIdentity, NodeMode, NodeReason, OpenFiles, Probe, ProbeFailure, ProbeStep,
+    RefusalCause, RefusedDatanode, RemovedMember, RepairReport, ReplacedDatanode, RunningCopy,
+    SpaceHolder, StuckFile, VolumeReport, WaitingBlock,
 };
 pub use builder::ClientBuilder;
 pub use client::Client;

@@ -381,6 +381,9 @@ impl Metadata {
                 answer.group.clone().map(|view| self.endpoints.without_invalid_addresses(view));
             let (epoch, version) = view.as_ref().map_or((0, 0), |view| (view.epoch, view.version));
             let has_others = self.endpoints.route().addresses > 1;
+            if view.is_none() && has_others && self.is_superseded(endpoint, hello.cluster).await {
+                return Err(wrong_cluster(hello.cluster, Foreign::Superseded).into());
+            }
             self.endpoints
                 .update(|known| known.handle_greeting(&endpoint.address, hello.cluster, view))
                 .map_err(|foreign| wrong_cluster(hello.cluster, foreign))?;
@@ -434,6 +437,10 @@ fn wrong_cluster(cluster: ClusterId, foreign: Foreign) -> FsError {
         Foreign::RetiredGroup => (
             format!("{cluster} (a retired group)"),
             "its recovered or restored successor".to_owned(),
+        ),
+        Foreign::Superseded => (
+            format!("{cluster} (a lone namenode on an old or empty directory)"),
+            "the group at the other addresses".to_owned(),
         ),
     };
     FsError::WrongCluster { expected, found }

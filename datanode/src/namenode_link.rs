@@ -10,6 +10,7 @@
 //! A datanode that is refused keeps its data and retries: the namenode may have started on the wrong directory, or the
 //! process with the same identity or address may stop. A protocol version mismatch ends the link and the process.
 
+mod history;
 mod message;
 mod session;
 mod watch;
@@ -22,8 +23,9 @@ use std::time::Duration;
 use doldam_proto::FsError;
 use doldam_proto::id::{ClusterId, NodeId};
 use doldam_proto::limits::{GRPC_MESSAGE_BYTES_MAX, PROTOCOL_VERSION};
-use doldam_proto::wire;
 use doldam_proto::wire::datanode_service_client::DatanodeServiceClient;
+use doldam_proto::wire::member_service_client::MemberServiceClient;
+use doldam_proto::wire::{self, GroupHistory};
 use doldam_runtime::clock::Uptime;
 use doldam_runtime::grpc::{self, Channel};
 use doldam_runtime::leader::{Leader, NoNamenode};
@@ -120,6 +122,12 @@ impl End {
             _ => None,
         }
     }
+
+    /// Whether the attempt reached a follower, or nobody.
+    fn found_no_leader(&self) -> bool {
+        let Self::Lost(status) = self else { return false };
+        matches!(FsError::from_status(status), None | Some(FsError::NotLeader { .. }))
+    }
 }
 
 impl From<Status> for End {
@@ -160,9 +168,12 @@ pub(crate) async fn keep_link(
         disconnected_at: node.seams.clock.now(),
     };
     let linked = async {
+        let stored = history::load(&node).await;
+        namenodes.update(|choice| choice.restore_history(&stored));
         node.security.enrolled().await;
         tokio::select! {
             biased;
+            never = history::keep(&node, &namenodes) => match never {},
             never = watch_all(&node, &namenodes) => match never {},
             ended = link.run() => ended,
         }
@@ -264,8 +275,17 @@ impl Link<'_> {
         let mut client = DatanodeServiceClient::new(channel.clone())
             .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
             .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX);
-        let registering = register(&mut client, namenode, self.register_request());
-        let (cluster, registration) = unless_left(namenodes, registering).await?;
+        let request = self.register_request();
+        let followed = request.history.clone().unwrap_or_default();
+        let registering = async {
+            let (cluster, registration, history) = register(&mut client, namenode, request).await?;
+            Ok((cluster, registration, check_history(history, &followed, &channel).await?))
+        };
+        let registered = unless_left(namenodes, registering).await;
+        if registered.as_ref().is_err_and(End::found_no_leader) {
+            namenodes.update(|choice| choice.found_no_leader(namenode));
+        }
+        let (cluster, registration, history) = registered?;
         let expected = namenodes.read(NamenodeChoice::expected_cluster);
         if node.membership.cluster().is_none() && expected.is_some_and(|it| it != cluster) {
             return Err(End::Refused(format!(
@@ -278,7 +298,12 @@ impl Link<'_> {
         join(node, namenode, cluster).await?;
         node.membership.register(registration.node);
         node.membership.set_leader(Some(channel));
-        namenodes.update(|choice| choice.registered(cluster, registration.epoch));
+        namenodes.update(|choice| {
+            choice.registered(cluster, registration.epoch);
+            choice.advance_history(&history);
+        });
+        // Store no block for a group that a restart would make the datanode forget.
+        namenodes.until(|choice| choice.is_group_saved().then_some(())).await;
         namenodes.registered.notify_waiters();
         info!(namenode, node = %registration.node, epoch = registration.epoch, "registered");
         if driver.send(LinkEvent::Registered(registration.epoch)).await.is_err() {
@@ -306,6 +331,7 @@ impl Link<'_> {
             incarnation: self.incarnation,
             external_address: node.config.advertise_external.clone().unwrap_or_default(),
             retired_groups,
+            history: Some(self.namenodes.read(|choice| choice.history().clone())),
         }
     }
 }
@@ -326,7 +352,7 @@ async fn register(
     client: &mut DatanodeServiceClient<Channel>,
     namenode: &str,
     request: wire::RegisterRequest,
-) -> Result<(ClusterId, Registration), End> {
+) -> Result<(ClusterId, Registration, Option<GroupHistory>), End> {
     let mut request = Request::new(request);
     request.set_timeout(REGISTER_TIMEOUT);
     let answered = tokio::time::timeout(REGISTER_TIMEOUT, client.register(request)).await;
@@ -341,7 +367,40 @@ async fn register(
     };
     let heartbeat = Duration::from_millis(u64::from(response.heartbeat_ms));
     let heartbeat = heartbeat.clamp(HEARTBEAT_MIN, HEARTBEAT_MAX);
-    Ok((cluster, Registration { node: NodeId(response.node_id), epoch: response.epoch, heartbeat }))
+    let (node, epoch) = (NodeId(response.node_id), response.epoch);
+    Ok((cluster, Registration { node, epoch, heartbeat }, response.history))
+}
+
+/// Returns the history of the namenode at `channel`, which has `sent` it unless its release is older. Fails unless it
+/// continues the history that the datanode has `followed`.
+async fn check_history(
+    sent: Option<GroupHistory>,
+    followed: &GroupHistory,
+    channel: &Channel,
+) -> Result<GroupHistory, End> {
+    let history = match sent {
+        None if followed.groups().next().is_some() => {
+            let mut client = MemberServiceClient::new(channel.clone());
+            let view = client.members(wire::MembersRequest::default());
+            match tokio::time::timeout(REGISTER_TIMEOUT, view).await {
+                Ok(Ok(view)) => GroupHistory::from(view.get_ref()),
+                Ok(Err(status)) if status.code() == Code::Unimplemented => GroupHistory::default(),
+                Ok(Err(status)) => return Err(status.into()),
+                Err(_elapsed) => {
+                    return Err(Status::deadline_exceeded("registration timed out").into());
+                }
+            }
+        }
+        sent => sent.unwrap_or_default(),
+    };
+    if history.continues(followed) {
+        return Ok(history);
+    }
+    Err(End::Refused(format!(
+        "it runs on an old copy of the metadata, and this datanode has served a newer group, at {}; stop that \
+         namenode, empty its directory and join it to the group",
+        followed.addresses.join(", ")
+    )))
 }
 
 /// Classifies a registration error as fatal, a refusal, or a transient failure.

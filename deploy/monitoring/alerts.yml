@@ -37,11 +37,24 @@ groups:
         annotations:
           summary: "The leader cannot reach {{ $value }} voting namenodes."
           action: Check the network between the namenodes. `doldam admin members` names the unreachable ones.
-      - alert: DoldamNoFailureTolerance
-        # The reachable voters are a bare majority.
+      - alert: DoldamMemberUnhealthy
         expr: >-
           max by (job) (
-            doldam_namenode_voters_reachable <= floor(doldam_namenode_voters / 2) + 1
+            doldam_namenode_voters_reachable - doldam_namenode_voters_healthy and doldam_namenode_is_leader == 1
+          ) > 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value }} running namenodes could not store the next change, or could not vote."
+          action: Restart no other namenode. `doldam admin members` names the cause, such as a stalled disk.
+      - alert: DoldamNoFailureTolerance
+        # Release a0d672ed reports only how many voters are reachable.
+        expr: >-
+          max by (job) (
+            (
+              doldam_namenode_failures_tolerated == 0
+              or doldam_namenode_voters_reachable <= floor(doldam_namenode_voters / 2) + 1
+            )
             and doldam_namenode_is_leader == 1 and doldam_namenode_members > 1
           )
         for: 10m

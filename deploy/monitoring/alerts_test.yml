@@ -226,6 +226,25 @@ tests:
           - { labels: '{alertname="DoldamMemberDown"}', value: 1 }
           - { labels: '{alertname="DoldamNoFailureTolerance"}', value: 1 }
 
+  - name: the disk of one of three members hangs
+    interval: 1m
+    input_series:
+      - { series: 'up{job="doldam-namenode", instance="nn1"}', values: "1+0x60" }
+      - { series: 'doldam_namenode_nodes_live{job="doldam-namenode", instance="nn1"}', values: "3+0x60" }
+      - { series: 'doldam_namenode_is_leader{job="doldam-namenode", instance="nn1"}', values: "1+0x60" }
+      - { series: 'doldam_namenode_has_leader{job="doldam-namenode", instance="nn1"}', values: "1+0x60" }
+      - { series: 'doldam_namenode_members{job="doldam-namenode", instance="nn1"}', values: "3+0x60" }
+      - { series: 'doldam_namenode_voters{job="doldam-namenode", instance="nn1"}', values: "3+0x60" }
+      - { series: 'doldam_namenode_voters_reachable{job="doldam-namenode", instance="nn1"}', values: "3+0x60" }
+      - { series: 'doldam_namenode_voters_healthy{job="doldam-namenode", instance="nn1"}', values: "2+0x60" }
+      - { series: 'doldam_namenode_failures_tolerated{job="doldam-namenode", instance="nn1"}', values: "0+0x60" }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="DoldamMemberUnhealthy"}', value: 1 }
+          - { labels: '{alertname="DoldamNoFailureTolerance"}', value: 1 }
+
   - name: one of five members is cut off from the others
     interval: 1m
     input_series:

@@ -7,6 +7,7 @@
 
 pub(crate) mod access_times;
 mod block_reports;
+pub(crate) mod findings;
 pub(crate) mod leases;
 pub(crate) mod links;
 pub(crate) mod periodic;
@@ -171,6 +172,10 @@ impl Control {
         let recovery = self.recovery.stats();
         self.note_stuck(&recovery);
         self.cluster_state.set_repair(stats, recovery);
+        let state = &self.cluster_state;
+        if !state.is_complete() && !self.planner.is_counting() && state.cluster().is_surveyed(now) {
+            state.complete();
+        }
     }
 
     fn plan(

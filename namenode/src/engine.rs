@@ -9,10 +9,13 @@
 
 pub mod cluster;
 pub mod invariant;
+pub(crate) mod leader_choice;
 pub mod lease_recovery;
+pub(crate) mod member_health;
 pub(crate) mod membership;
 pub mod namespace;
 pub mod placement;
 pub mod records;
 pub mod repair;
+pub(crate) mod succession;
 pub mod tables;

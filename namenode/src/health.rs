@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use doldam_proto::id::ClusterId;
 use doldam_proto::node::NodeState;
-use doldam_proto::wire::{Member, MemberRole};
+use doldam_proto::wire::{Member, MemberHealth, MemberRole};
 use doldam_runtime::http::{Health, Pages, escape_html};
 use prometheus_client::registry::Registry;
 
@@ -33,14 +33,22 @@ impl Status {
             _ => "follower",
         };
         let leader = view.members.iter().find(|member| member.role() == MemberRole::Leader);
+        let own_health = own.map(Member::health);
         let health = match (self.0.serving(), leader) {
+            _ if own_health == Some(MemberHealth::DiskStalled) => {
+                Health::new(false).with("state", "disk stalled")
+            }
             (Some(serving), _) => Self::health_of_leader(&serving.context),
             (None, Some(_)) if role == "leader" => Health::new(false).with("state", "starting"),
             (None, Some(_)) => Health::new(true).with("state", "following"),
             (None, None) => Health::new(false).with("state", "no leader"),
         };
         let leader = leader.map_or("", |leader| &leader.address);
-        health.with("cluster", cluster.to_string()).with("role", role).with("leader", leader)
+        health
+            .with("cluster", cluster.to_string())
+            .with("role", role)
+            .with("leader", leader)
+            .with("failures_tolerated", view.failures_tolerated())
     }
 
     fn health_of_leader(Context { driver, cluster_state, .. }: &Context) -> Health {
@@ -51,6 +59,7 @@ impl Status {
         let cluster = cluster_state.cluster();
         Health::new(true)
             .with("state", if repair.paused { "degraded" } else { "serving" })
+            .with("counts_complete", cluster_state.is_complete())
             .with("nodes_live", cluster.count(NodeState::Live))
             .with("nodes_suspect", cluster.count(NodeState::Suspect))
             .with("nodes_dead", cluster.count(NodeState::Dead))

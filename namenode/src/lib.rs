@@ -21,6 +21,7 @@ pub mod rpc;
 mod security;
 mod server;
 pub mod store;
+mod succession;
 
 use std::io;
 use std::sync::Arc;
@@ -191,6 +192,7 @@ async fn start(
     routes: Option<Router>,
 ) -> Result<NamenodeHandle, NamenodeError> {
     config.check()?;
+    member::correct_flipped_bit(seams.disk.as_ref(), &config.dir)?;
     let (listener, local_addr) = listen(&seams, &listen_address(&config, &seams)).await?;
     let mut registry = Registry::default();
     let metrics = Arc::new(Metrics::register(&mut registry));

@@ -12,6 +12,7 @@
 pub(crate) mod address;
 mod consensus;
 mod directory;
+mod disk_check;
 mod error;
 mod identity;
 mod join;
@@ -23,9 +24,11 @@ mod messages;
 pub(crate) mod metrics;
 mod peers;
 pub mod probe;
+pub(crate) mod reach;
 mod recovery;
 mod replay;
 mod runner;
+mod salvage;
 mod snapshot;
 
 use std::sync::atomic::Ordering;
@@ -42,12 +45,16 @@ use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::directory::{convert, remove_leftovers};
 pub use self::error::GroupError;
-pub(crate) use self::identity::{MemberIdentity, complete, read as read_identity};
+pub(crate) use self::identity::{
+    MemberIdentity, complete, correct_flipped_bit, read as read_identity,
+};
+pub(crate) use self::join::running_leader;
 pub use self::recovery::{MemberPosition, Recovered, recover};
 pub(crate) use self::recovery::{RECOVERED_FILE, confirm_recovery, inspect, mark_recovered};
+pub(crate) use self::salvage::has_lost_identity;
 use crate::backup::BackupStream;
 use crate::driver::TermParts;
-use crate::engine::membership::{member, successor};
+use crate::engine::membership::{is_sole_voter, member, successor};
 use crate::engine::records::meta;
 use crate::engine::tables::StoreError;
 
@@ -61,7 +68,7 @@ enum Input {
     Batch {
         from: u64,
         incarnation: u64,
-        batch: PeerBatch,
+        batch: Box<PeerBatch>,
     },
     /// A peer says that this member no longer belongs to the group.
     Rejected(Verdict),
@@ -106,7 +113,7 @@ impl Member {
     /// Passes a batch of Raft messages to the runner thread. The sending peer must have been accepted by
     /// [`judge`](Self::judge). Returns false if the runner has ended.
     pub(crate) async fn deliver(&self, from: u64, incarnation: u64, batch: PeerBatch) -> bool {
-        self.send(Input::Batch { from, incarnation, batch }).await
+        self.send(Input::Batch { from, incarnation, batch: Box::new(batch) }).await
     }
 
     /// Changes the membership, and returns the new one once it is committed.
@@ -137,6 +144,10 @@ impl Member {
         }
         let now_ms = self.parts.seams.clock.wall_ms();
         BackupStream::of(state, self.identity.cluster, now_ms, Box::new(failed)).map(Some)
+    }
+
+    fn is_sole_voter(&self) -> bool {
+        is_sole_voter(&self.membership.lock(), self.identity.id)
     }
 
     pub(crate) fn has_member(&self, id: u64) -> bool {

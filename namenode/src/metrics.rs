@@ -140,6 +140,7 @@ pub struct Gauges {
     pub capacity_bytes: Gauge,
     pub available_bytes: Gauge,
     pub reserved_bytes: Gauge,
+    pub counts_complete: Gauge,
     pub under_replicated: Gauge,
     pub missing: Gauge,
     pub corrupt: Gauge,
@@ -311,6 +312,11 @@ impl Gauges {
                 &self.nodes_suspect,
             ),
             ("nodes_dead", "In-service datanodes that are dead", &self.nodes_dead),
+            (
+                "counts_complete",
+                "1 once the leader has checked all datanodes; until then, counts of faults may be too low",
+                &self.counts_complete,
+            ),
             (
                 "nodes_conflicting",
                 "Datanodes refused because their identity or address is in use",

@@ -5,12 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use doldam_proto::id::ClusterId;
-use doldam_proto::wire::{self, GroupView, MemberRole, Membership};
+use doldam_proto::wire::{self, GroupView, MemberHealth, MemberRole, Membership};
 use doldam_runtime::net::Listener;
 use doldam_runtime::tasks::{BackgroundTasks, run_blocking, with_causes};
 use doldam_runtime::{Seams, grpc};
 use parking_lot::Mutex;
 use tokio::sync::{OnceCell, oneshot};
+use tokio::time::{Instant, sleep_until};
 use tracing::error;
 
 use crate::backup::schedule::{BackupMetrics, Schedule};
@@ -24,6 +25,7 @@ use crate::metrics::Metrics;
 use crate::rpc::{CallerContext, Context, Entry, Gate, HadoopRpc, Services, Serving};
 use crate::security::Port;
 use crate::security::keeper::Keeper;
+use crate::succession::{self, Succession};
 use crate::{NamenodeError, control};
 
 /// How long requests in progress may take to finish when the server stops.
@@ -62,8 +64,7 @@ impl Server {
     /// later failure stops the server.
     pub(crate) async fn run(self, listener: Box<dyn Listener>) -> Result<(), String> {
         let entry = Arc::new(Entry::new(Arc::clone(&self.gate), self.who.audit.clone()));
-        let (services, connections) =
-            (Services::new(Arc::clone(&entry), &self.tasks), self.rpc.clone());
+        let (services, connections) = (Services::new(Arc::clone(&entry)), self.rpc.clone());
         let (hadoop, port) =
             (Arc::new(HadoopRpc(entry)), Arc::new(Port::new(Arc::clone(&self.gate))));
         self.rpc.spawn_critical("rpc", async move {
@@ -98,6 +99,9 @@ impl Server {
             prepared.ok_or(GroupError::Stopped)??;
         }
         while !self.tasks.stopping().is_cancelled() {
+            if member::has_lost_identity(self.seams.disk.as_ref(), dir) {
+                return member::lifecycle::run(self).await;
+            }
             let found = identity::read(self.seams.disk.as_ref(), dir)
                 .map_err(|source| StartError::Identity { dir: dir.clone(), source })?;
             match (found, self.config.join.is_empty()) {
@@ -165,6 +169,7 @@ impl Server {
         tasks: &BackgroundTasks,
     ) -> Result<Option<(Driver, String)>, NamenodeError> {
         let (seams, dir) = (&self.seams, &self.config.dir);
+        let serves_from = Instant::now() + succession::probation(self);
         let driver =
             Driver::start(self.options.clone(), seams.clone(), tasks, Arc::clone(&self.metrics))
                 .await?;
@@ -178,7 +183,12 @@ impl Server {
         }
         self.gate.conversion.send_replace(None);
         let mut conversion = self.gate.conversion.subscribe();
-        self.gate.publish(self.lone_view(driver.cluster_id(), former.as_ref()).await, None);
+        let view = self.lone_view(driver.cluster_id(), former.as_ref()).await;
+        let (mut succession, stopping) =
+            (Succession::open(self, driver.clone(), view)?, self.tasks.stopping());
+        let listened = stopping.run_until_cancelled(sleep_until(serves_from));
+        succession.watch_until(listened).await?.ok_or(GroupError::Stopped)?;
+        succession.publish();
         self.gate.security.load(&driver).await.map_err(NamenodeError::State)?;
         if self.gate.security.is_secured() {
             Box::pin(self.keeper().await.start_alone(&driver)).await?;
@@ -186,7 +196,8 @@ impl Server {
         self.serve(driver.clone(), tasks).await?;
         self.ready(driver.cluster_id());
         let requested = async { conversion.wait_for(Option::is_some).await.ok()?.clone() };
-        let address = self.tasks.stopping().run_until_cancelled(requested).await.flatten();
+        let address =
+            succession.watch_until(stopping.run_until_cancelled(requested)).await?.flatten();
         Ok(address.map(|address| (driver, address)))
     }
 
@@ -204,6 +215,7 @@ impl Server {
             role: MemberRole::Leader.into(),
             external_address: self.config.advertise_external.clone().unwrap_or_default(),
             reachable: true,
+            health: MemberHealth::Healthy.into(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             ..wire::Member::default()
         };

@@ -1,4 +1,8 @@
-//! Limits and gRPC metadata of a group of namenodes.
+//! Limits and gRPC metadata of a group of namenodes, and the order of a cluster's groups.
+
+mod history;
+
+pub use self::history::{decode_file, encode_file, merge_retired};
 
 /// The gRPC request metadata key that names the leader that a call is meant for. The value is that leader's epoch, in
 /// decimal.

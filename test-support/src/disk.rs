@@ -49,6 +49,8 @@ pub struct Faults {
     pub evicts_after_failed_sync: bool,
     /// How many more bytes can be written before the disk is full.
     pub room: Option<u64>,
+    /// Whether removing a file adds its size to `room`. Otherwise other programs take that space.
+    pub regains_room: bool,
     /// The extra time that each sync takes.
     pub slow: Duration,
     /// How many more modifying disk operations succeed before the process crashes.
@@ -85,6 +87,20 @@ impl Machine {
         // The root directory always exists.
         let _ = machine.state.lock().names.create_folders(Path::new("/"));
         Arc::new(machine)
+    }
+
+    /// Returns a machine with an image of this one's disk, including the data that is only cached.
+    #[must_use]
+    pub fn image(&self) -> Arc<Self> {
+        let mut names = self.state.lock().names.deep_copy();
+        names.make_durable();
+        names.inodes().for_each(|inode| inode.lock().make_durable());
+        Arc::new(Self {
+            name: self.name.clone(),
+            state: Mutex::new(State { names, ..State::default() }),
+            chance: SeededRandom::new(self.chance.next_u64()),
+            observer: Arc::clone(&self.observer),
+        })
     }
 
     /// Returns the handle through which `process` accesses this machine's disk.
@@ -306,7 +322,11 @@ impl Disk for SimDisk {
             Ok(()) | Err(_) => {} // A full disk still removes files.
         }
         match state.names.get(path) {
-            Some(Entry::File(_)) => state.names.remove(path),
+            Some(Entry::File(inode)) => {
+                let freed = if state.faults.regains_room { inode.lock().stored_bytes() } else { 0 };
+                state.faults.room = state.faults.room.map(|room| room + freed);
+                state.names.remove(path)
+            }
             Some(Entry::Folder) => Err(ErrorKind::IsADirectory.into()),
             None => Err(ErrorKind::NotFound.into()),
         }

@@ -2,6 +2,7 @@
 //! the most urgent first.
 
 mod findings;
+mod identities;
 pub(super) mod members;
 mod security;
 
@@ -9,13 +10,14 @@ use std::fmt;
 use std::time::Duration;
 
 use doldam_client::{
-    Client, ClusterStatus, FsError, Group, NodeMode, NodeState, OpenFiles, Probe, RepairReport,
-    VolumeReport,
+    Client, ClusterStatus, FsError, Group, MemberHealth, NodeMode, NodeState, OpenFiles, Probe,
+    RepairReport, VolumeReport,
 };
 use doldam_proto::limits::PROTOCOL_VERSION;
 use doldam_web::{Alarm, Severity};
 use futures::stream::{self, StreamExt};
 use serde::Serialize;
+use tokio::time::{Instant, sleep};
 
 use crate::command::admin::report;
 use crate::error::{CommandError, CommandResult};
@@ -26,14 +28,18 @@ use crate::session::Session;
 
 /// The timeout for each step of probing a server, unless `--timeout` is given.
 const STEP_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long to wait for a new leader to learn the state of the cluster, and how often to check.
+const SETTLE_WAIT: Duration = Duration::from_secs(2);
+const SETTLE_POLL: Duration = Duration::from_millis(100);
 /// The number of servers that are probed concurrently.
 const PARALLEL: usize = 64;
 
 /// Diagnose the cluster from this machine and suggest fixes.
 ///
 /// Resolves, connects to and queries every namenode and every datanode. Compares their clocks and versions, and checks
-/// the namenodes' quorum and lag, free and reserved space, failed and slow disks, refused datanodes, re-replication
-/// and certificates. Changes nothing. Problems are listed last, in order of urgency.
+/// that all namenodes belong to one cluster. Checks their quorum and health, free and reserved space, failed and slow
+/// disks, refused datanodes, re-replication and certificates. Changes nothing. Problems are listed last, in order of
+/// urgency.
 ///
 /// The exit code is 0 if nothing needs attention, 1 if something does, and 3 if no namenode responds or the namenodes
 /// have no leader. The warning that an open cluster listens beyond loopback does not affect it.
@@ -118,6 +124,9 @@ pub(crate) async fn run(session: &mut Session, _args: DoctorArgs) -> CommandResu
         findings.extend(probes.iter().filter_map(findings::namenode_clock));
         examined.namenodes.extend(probes);
     }
+    findings.extend(
+        identities::check(session, &examined.namenodes, examined.group.as_ref(), within).await,
+    );
     examined.findings = findings;
     let code = examined.exit_code();
     // The warning about unauthenticated access is added after the exit code is computed, because running without
@@ -144,9 +153,18 @@ async fn ask(
         config.attempt_timeout = config.attempt_timeout.min(within);
     };
     let client = session.connect_with(hurry).await?;
-    let asked = tokio::try_join!(client.cluster_status(), client.repair(0, 0));
-    let (report, repair) = asked.map_err(CommandError::cluster("query", session.cluster_name()))?;
-    Ok((client, report, repair))
+    let deadline = Instant::now() + SETTLE_WAIT.min(within);
+    loop {
+        let asked = tokio::try_join!(client.cluster_status(), client.repair(0, 0));
+        let (status, repair) =
+            asked.map_err(CommandError::cluster("query", session.cluster_name()))?;
+        let is_unknown = status.incomplete
+            || status.group.members.iter().any(|member| member.health == MemberHealth::Unknown);
+        if !is_unknown || Instant::now() >= deadline {
+            return Ok((client, status, repair));
+        }
+        sleep(SETTLE_POLL).await;
+    }
 }
 
 impl Examination {

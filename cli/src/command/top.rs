@@ -85,7 +85,7 @@ async fn look(
 async fn once(session: &mut Session, client: &Client, every: Duration) -> CommandResult {
     let mut rates = Rates::default();
     let mut looks = 0;
-    let (ClusterStatus { report, group, .. }, repair) = loop {
+    let (status, repair) = loop {
         let (status, repair) = look(session, client).await?;
         rates.note(session.now(), &status.report, status.group.term);
         looks += 1;
@@ -96,8 +96,8 @@ async fn once(session: &mut Session, client: &Client, every: Duration) -> Comman
         sleep(every).await;
     };
     let mut answers = ResponseTimes::default();
-    answers.ask(&report, client, TIMEOUT, &session.seams).await;
-    session.output.record(&TopRecord::new(&report, group, &repair, &rates, &answers))?;
+    answers.ask(&status.report, client, TIMEOUT, &session.seams).await;
+    session.output.record(&TopRecord::new(&status, &repair, &rates, &answers))?;
     Ok(ExitCode::Done)
 }
 
@@ -108,10 +108,10 @@ async fn watch(session: &mut Session, client: &Client, every: Duration) -> Comma
     let mut last: Option<TopRecord> = None;
     loop {
         let trouble = match look(session, client).await {
-            Ok((ClusterStatus { report, group, .. }, repair)) => {
-                rates.note(session.now(), &report, group.term);
-                answers.ask(&report, client, TIMEOUT_WITH_NODES, &session.seams).await;
-                last = Some(TopRecord::new(&report, group, &repair, &rates, &answers));
+            Ok((status, repair)) => {
+                rates.note(session.now(), &status.report, status.group.term);
+                answers.ask(&status.report, client, TIMEOUT_WITH_NODES, &session.seams).await;
+                last = Some(TopRecord::new(&status, &repair, &rates, &answers));
                 None
             }
             // Keep showing the last known state, but refresh the namenode group: its members respond even without a

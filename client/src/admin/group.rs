@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use doldam_proto::id::GroupId;
+use doldam_proto::id::{ClusterId, GroupId};
 use doldam_proto::wire;
 use doldam_runtime::address::namenode_address;
 use serde::Serialize;
@@ -20,6 +20,31 @@ pub enum MemberRole {
     Follower,
     /// Replicates the log, but does not vote yet.
     Learner,
+}
+
+/// Whether a namenode could store the next log entry and vote now.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum MemberHealth {
+    /// It could.
+    Healthy,
+    /// That is not known yet, because the member or the leader has only just started.
+    Unknown,
+    /// It does not respond.
+    Unreachable,
+    /// It receives nothing from another member that is running.
+    LinkBroken,
+    /// Another namenode responds at its address.
+    WrongAddress,
+    /// Two processes run as this member.
+    Duplicate,
+    /// Writes to its disk stall or fail.
+    DiskStalled,
+    /// Its disk has no space for another log segment.
+    DiskFull,
+    /// It has not stored entries that were committed two seconds ago.
+    Lagging,
 }
 
 /// A namenode of the group, as seen by the namenode that responded.
@@ -40,10 +65,18 @@ pub struct Member {
     pub silent_ms: u64,
     /// The index of the last log entry that the member reported as applied.
     pub applied_index: u64,
-    /// The number of committed log entries that the member lacks.
+    /// The number of committed log entries that the member has not stored durably.
     pub lag: u64,
     /// The member's software version; empty if unknown.
     pub version: String,
+    /// The member's health. A namenode of release a0d672ed calls every reachable member healthy.
+    pub health: MemberHealth,
+    /// Why the member is not healthy; empty if it is.
+    pub problem: String,
+    /// The size of the disk with the member's directory; 0 if unknown.
+    pub disk_capacity: u64,
+    /// The free space on that disk.
+    pub disk_available: u64,
 }
 
 /// The namenodes of a cluster, as one of them sees them.
@@ -56,6 +89,34 @@ pub struct Group {
     pub term: u64,
     /// The members. A lone namenode lists itself as the leader.
     pub members: Vec<Member>,
+    /// How many more namenodes may fail, whichever they are, without stopping the cluster.
+    pub failures_tolerated: u32,
+}
+
+/// The namenode that responds at an address. See [`ClientBuilder::identify`](crate::ClientBuilder::identify).
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct NamenodeIdentity {
+    /// The `HOST:PORT` that was tried.
+    pub address: String,
+    /// The namenode's cluster.
+    pub cluster_id: ClusterId,
+    /// The id of the namenode's group, in hexadecimal; `None` for a lone namenode.
+    pub group_id: Option<String>,
+    /// The address under which its group lists the namenode.
+    pub member_address: String,
+}
+
+impl NamenodeIdentity {
+    pub(crate) fn of(address: String, view: &wire::GroupView) -> Option<Self> {
+        let own = view.members.iter().find(|member| member.id == view.responder_id)?;
+        Some(Self {
+            address,
+            cluster_id: ClusterId::from_slice(&view.cluster_id)?,
+            group_id: GroupId::from_slice(&view.group_id).map(|id| id.to_string()),
+            member_address: own.address.clone(),
+        })
+    }
 }
 
 /// The result of [`Client::handover`].
@@ -145,6 +206,22 @@ impl fmt::Display for MemberRole {
     }
 }
 
+impl fmt::Display for MemberHealth {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.pad(match self {
+            Self::Healthy => "healthy",
+            Self::Unknown => "unknown",
+            Self::Unreachable => "unreachable",
+            Self::LinkBroken => "link broken",
+            Self::WrongAddress => "wrong address",
+            Self::Duplicate => "duplicate",
+            Self::DiskStalled => "disk stalled",
+            Self::DiskFull => "disk full",
+            Self::Lagging => "lagging",
+        })
+    }
+}
+
 impl From<wire::Member> for Member {
     fn from(member: wire::Member) -> Self {
         let role = match member.role() {
@@ -153,7 +230,25 @@ impl From<wire::Member> for Member {
             // An unknown role, sent by a newer release, must not count towards the quorum.
             wire::MemberRole::Learner | wire::MemberRole::Unspecified => MemberRole::Learner,
         };
+        let health = match wire::MemberHealth::try_from(member.health) {
+            Ok(wire::MemberHealth::Unspecified) if member.reachable => MemberHealth::Healthy,
+            Ok(wire::MemberHealth::Healthy) => MemberHealth::Healthy,
+            Ok(wire::MemberHealth::Unspecified | wire::MemberHealth::Unreachable) => {
+                MemberHealth::Unreachable
+            }
+            Ok(wire::MemberHealth::LinkBroken) => MemberHealth::LinkBroken,
+            Ok(wire::MemberHealth::WrongAddress) => MemberHealth::WrongAddress,
+            Ok(wire::MemberHealth::Duplicate) => MemberHealth::Duplicate,
+            Ok(wire::MemberHealth::DiskStalled) => MemberHealth::DiskStalled,
+            Ok(wire::MemberHealth::DiskFull) => MemberHealth::DiskFull,
+            Ok(wire::MemberHealth::Lagging) => MemberHealth::Lagging,
+            Ok(wire::MemberHealth::Unknown) | Err(_) => MemberHealth::Unknown,
+        };
         Self {
+            health,
+            problem: member.problem,
+            disk_capacity: member.disk_capacity,
+            disk_available: member.disk_available,
             address: member.address,
             role,
             id: format!("{:016x}", member.id),
@@ -169,10 +264,15 @@ impl From<wire::Member> for Member {
 
 impl From<wire::GroupView> for Group {
     fn from(view: wire::GroupView) -> Self {
-        Self {
+        let mut group = Self {
             group_id: GroupId::from_slice(&view.group_id).map(|id| id.to_string()),
             term: view.term,
             members: view.members.into_iter().map(Into::into).collect(),
-        }
+            failures_tolerated: 0,
+        };
+        // Release a0d672ed reports only which members are reachable.
+        let spare = group.reachable_voters().saturating_sub(group.voters() / 2 + 1);
+        group.failures_tolerated = view.failures_tolerated.unwrap_or(spare as u32);
+        group
     }
 }

@@ -25,6 +25,9 @@ pub struct ClusterStatus {
     pub group: Group,
     /// The files that are being written.
     pub open_files: OpenFiles,
+    /// Whether the namenode has not checked all datanodes since it started or became the leader. Until it has, the
+    /// counts of dead datanodes and of missing and under-replicated blocks may be too low.
+    pub incomplete: bool,
 }
 
 /// A datanode process whose registration the namenode refuses.
@@ -137,6 +140,7 @@ impl From<ClusterReport> for ClusterStatus {
             replaced_datanodes: Vec::new(),
             group: Group::default(),
             open_files: OpenFiles::default(),
+            incomplete: false,
         }
     }
 }
@@ -153,6 +157,7 @@ impl TryFrom<wire::ReportResponse> for ClusterStatus {
         Ok(Self {
             group: report.group.take().map(Into::into).unwrap_or_default(),
             open_files: report.open_files.take().map(Into::into).unwrap_or_default(),
+            incomplete: report.incomplete,
             report: report.try_into()?,
             refused_datanodes: refused.collect::<Result<_, _>>()?,
             replaced_datanodes: replaced.collect(),

@@ -204,7 +204,7 @@ impl Probe {
             let started = seams.clock.now();
             let view = match within_deadline(
                 within,
-                method::MEMBERS.send(channel.clone(), signed(wire::MembersRequest {}, key)),
+                method::MEMBERS.send(channel.clone(), signed(wire::MembersRequest::default(), key)),
             )
             .await
             {

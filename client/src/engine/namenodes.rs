@@ -48,6 +48,8 @@ pub(crate) enum Foreign {
     Cluster { ours: ClusterId },
     /// The namenode belongs to a namenode group that a recovery or a restore from backup has since replaced.
     RetiredGroup,
+    /// The namenode runs alone, although it belongs to a group: on an old copy of its directory, or on an empty one.
+    Superseded,
 }
 
 impl Known {
@@ -64,6 +66,17 @@ pub(crate) fn leader_of(view: &GroupView) -> Option<&Member> {
 /// Returns the member whose address or external address is `address`.
 pub(crate) fn member_at<'a>(view: &'a GroupView, address: &str) -> Option<&'a Member> {
     view.members.iter().find(|member| addresses_of(member).any(|known| known == address))
+}
+
+/// Returns whether `group` shows that the lone namenode at `address`, whose own view is `lone`, must not be used.
+pub(crate) fn supersedes(group: &GroupView, lone: &GroupView, address: &str) -> bool {
+    if group.group_id.is_empty() || !lone.group_id.is_empty() {
+        false
+    } else if group.cluster_id == lone.cluster_id {
+        !lone.retired_groups.contains(&group.group_id)
+    } else {
+        member_at(group, address).is_some()
+    }
 }
 
 fn addresses_of(member: &Member) -> impl Iterator<Item = &str> {

@@ -14,6 +14,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::config::ClientConfig;
+use crate::engine::leader_silence::LeaderSilence;
 use crate::engine::namenodes::Namenodes;
 use crate::error::ClientError;
 
@@ -59,6 +60,8 @@ pub(super) struct Endpoints {
     state: Mutex<State>,
     /// Notified when a leader is confirmed or an address is learned.
     pub(super) changed: Notify,
+    pub(super) silence: Mutex<LeaderSilence>,
+    reconnected_at: Mutex<Option<Instant>>,
 }
 
 #[derive(Debug)]
@@ -82,6 +85,8 @@ impl Endpoints {
             connect_timeout: config.attempt_timeout,
             state: Mutex::new(State { namenodes, endpoints: BTreeMap::new() }),
             changed: Notify::new(),
+            silence: Mutex::default(),
+            reconnected_at: Mutex::default(),
         };
         endpoints
             .add_missing(&mut endpoints.state.lock())
@@ -99,6 +104,17 @@ impl Endpoints {
     pub(super) fn candidates(&self) -> Vec<Arc<Endpoint>> {
         let State { namenodes, endpoints } = &*self.state.lock();
         namenodes.candidates().map(|address| Arc::clone(&endpoints[address])).collect()
+    }
+
+    /// Makes all endpoints resolve their names again, unless they did so within the last `interval`. A connection that
+    /// was opened while DNS was wrong would otherwise hide the leader for as long as it lasts.
+    pub(super) fn reconnect(&self, interval: Duration) {
+        let mut last = self.reconnected_at.lock();
+        if last.is_none_or(|last| last.elapsed() >= interval) {
+            *last = Some(Instant::now());
+            let state = self.state.lock();
+            state.endpoints.values().flat_map(|it| &it.channels).for_each(Channel::disconnect);
+        }
     }
 
     pub(super) fn read<T>(&self, read: impl FnOnce(&Namenodes) -> T) -> T {

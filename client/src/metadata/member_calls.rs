@@ -9,7 +9,7 @@ use doldam_proto::FsError;
 use doldam_proto::wire;
 use doldam_runtime::telemetry::TraceId;
 use futures::StreamExt;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join_all};
 use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::{Code, Status};
@@ -53,6 +53,15 @@ impl Metadata {
                 sleep(SURVEY_PAUSE).await;
             }
         })
+    }
+
+    /// Asks each configured address for its view, whichever cluster it belongs to. Omits those that do not respond.
+    pub(crate) async fn all_views(&self, within: Duration) -> Vec<(String, wire::GroupView)> {
+        let views = self.endpoints.candidates().into_iter().map(|endpoint| async move {
+            let view = self.fetch_view(&endpoint, None, within).await.ok()?;
+            Some((endpoint.address.clone(), view))
+        });
+        join_all(views).await.into_iter().flatten().collect()
     }
 
     /// Asks each namenode once for its membership view, including namenodes that are first learned from those views.
@@ -102,7 +111,7 @@ impl Metadata {
         endpoint: &Arc<Endpoint>,
         within: Duration,
     ) -> Result<wire::GroupView, Status> {
-        match self.request_view(endpoint, within).await {
+        match self.request_view(endpoint, None, within).await {
             Ok(view) => view.ok_or_else(|| {
                 Status::unavailable(
                     "it is starting, or belongs to another cluster or a retired group",

@@ -19,6 +19,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 const GROUP_PAUSE_MAX: Duration = Duration::from_millis(150);
 /// The number of redirects that are followed without a pause, in addition to one attempt per address.
 const EXTRA_REDIRECTS: usize = 2;
+/// A call that is still redirected after this long resolves the namenodes' names again.
+const RESOLVE_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
 /// One attempt of a namenode call.
 #[derive(Debug)]
@@ -314,6 +316,9 @@ impl<'a> Retry<'a> {
                 endpoint.greeted.store(false, Ordering::Release);
                 if endpoints.update(|known| known.handle_redirect(address, &leader)) {
                     self.pace = Pace::Follow;
+                }
+                if self.waited() >= RESOLVE_AGAIN_AFTER {
+                    endpoints.reconnect(RESOLVE_AGAIN_AFTER);
                 }
                 self.was_redirected = true;
                 self.note(address, Failure::Refused, refusal.to_string());

@@ -5,11 +5,16 @@
 //! group. An address is *live* while its `Watch` stream delivers views. Without a group, the configured addresses are
 //! tried in turn.
 
+mod history;
+mod reach;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use bytes::Bytes;
 use doldam_proto::group::{MEMBERS_MAX, RETIRED_GROUPS_MAX};
 use doldam_proto::id::ClusterId;
-use doldam_proto::wire::{GroupView, Member, MemberRole};
+use doldam_proto::wire::{GroupHistory, GroupView, Member, MemberRole};
+use doldam_runtime::clock::Uptime;
 
 /// Maximum number of redirects that are followed without a pause in one term. Namenodes with outdated knowledge of the
 /// leader can redirect in a circle.
@@ -58,6 +63,8 @@ struct Responder {
     term: u64,
     leads: bool,
     epoch: u64,
+    /// Whether the namenode does not know the newest group that the datanode has followed.
+    is_outdated: bool,
 }
 
 #[derive(Debug)]
@@ -98,6 +105,11 @@ pub(crate) struct NamenodeChoice {
     redirect: Option<String>,
     redirects: u32,
     turn: usize,
+    history: GroupHistory,
+    saved_history: GroupHistory,
+    /// When each member last sent a view, or became known.
+    heard_at: BTreeMap<u64, Uptime>,
+    resolutions: u64,
 }
 
 impl NamenodeChoice {
@@ -118,6 +130,10 @@ impl NamenodeChoice {
             redirect: None,
             redirects: 0,
             turn: 0,
+            history: GroupHistory::default(),
+            saved_history: GroupHistory::default(),
+            heard_at: BTreeMap::new(),
+            resolutions: 0,
         }
     }
 
@@ -131,12 +147,19 @@ impl NamenodeChoice {
         let leader = view.members.iter().find(|member| member.role() == MemberRole::Leader);
         let leads = leader.is_some_and(|leader| leader.id == view.responder_id);
         let (id, term, epoch) = (view.responder_id, view.term, view.epoch);
-        self.live.insert(address.to_owned(), Responder { cluster, group, id, term, leads, epoch });
+        let history = GroupHistory::from(view);
+        let is_outdated = !history.descends_from(&self.history);
+        let responder = Responder { cluster, group, id, term, leads, epoch, is_outdated };
+        self.live.insert(address.to_owned(), responder);
         if let Some(target) = self.target.as_mut().filter(|target| target.address == address) {
             target.group = group;
         }
-        if self.cluster.is_none_or(|ours| ours == cluster) && !self.is_retired(group) {
-            self.note_retired(cluster, view);
+        if self.cluster.is_none_or(|ours| ours == cluster)
+            && !self.is_retired(group)
+            && !is_outdated
+        {
+            self.advance_history(&history);
+            self.note_retired(cluster, &view.retired_groups);
             if self.is_retired(self.group_id()) {
                 self.group = None;
                 self.recovered = Some(address.to_owned());
@@ -157,8 +180,8 @@ impl NamenodeChoice {
         self.live.remove(address);
     }
 
-    fn note_retired(&mut self, cluster: ClusterId, view: &GroupView) {
-        for id in view.retired_groups.iter().filter_map(|id| GroupId::try_from(&id[..]).ok()) {
+    fn note_retired(&mut self, cluster: ClusterId, groups: &[Bytes]) {
+        for id in groups.iter().filter_map(|id| GroupId::try_from(&id[..]).ok()) {
             if !self.is_retired(Some(id)) {
                 if self.retired.len() == RETIRED_GROUPS_MAX {
                     self.retired.pop_front();
@@ -268,7 +291,7 @@ impl NamenodeChoice {
         let rank = |address: &String| match (&self.group, self.live.get(address)) {
             (None, _) => 0,
             (Some(group), Some(it)) if it.cluster == group.cluster => {
-                u8::from(self.is_retired(it.group))
+                u8::from(it.is_outdated || self.is_retired(it.group))
             }
             (Some(_), Some(_)) if self.cluster.is_none() => 2,
             (Some(_), _) => 1,

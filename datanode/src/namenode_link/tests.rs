@@ -50,7 +50,8 @@ struct Service {
 }
 
 fn welcome(epoch: u64) -> RegisterResponse {
-    RegisterResponse { cluster_id: CLUSTER.to_bytes(), node_id: 5, epoch, heartbeat_ms: 30 }
+    let cluster_id = CLUSTER.to_bytes();
+    RegisterResponse { cluster_id, node_id: 5, epoch, heartbeat_ms: 30, history: None }
 }
 
 #[tonic::async_trait]

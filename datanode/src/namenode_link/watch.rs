@@ -1,4 +1,6 @@
 //! Keeps a `Watch` stream to each namenode, and passes the membership views that it delivers to the [`NamenodeChoice`].
+//!
+//! Each namenode is also told which members the datanode cannot reach, so that a leader that is cut off hands over.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -7,7 +9,8 @@ use std::time::Duration;
 
 use doldam_proto::wire::MembersRequest;
 use doldam_proto::wire::member_service_client::MemberServiceClient;
-use doldam_runtime::grpc;
+use doldam_runtime::grpc::{self, Channel};
+use doldam_runtime::planted::{Safeguard, is_off};
 use doldam_runtime::retry::Backoff;
 use futures::StreamExt as _;
 use futures::future::{AbortHandle, abortable};
@@ -29,6 +32,9 @@ const PAUSE_FIRST: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// The pause before retrying a namenode that does not implement `Watch`.
 const PAUSE_UNIMPLEMENTED: Duration = Duration::from_mins(1);
+/// How often the datanode checks for unreached members, and how often it repeats an unchanged report of them.
+const REACH_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The [`NamenodeChoice`] that the watchers and the link share.
 pub(super) struct Namenodes {
@@ -117,14 +123,67 @@ async fn read_views(
     let channel = grpc::channel(node.namenode_net(), address, VIEW_TIMEOUT)
         .map_err(|bad| Status::invalid_argument(bad.to_string()))?;
     let mut client = MemberServiceClient::new(channel).max_decoding_message_size(VIEW_BYTES_MAX);
-    let opened = timeout(VIEW_TIMEOUT, client.watch(MembersRequest {})).await;
+    let resolutions = namenodes.read(NamenodeChoice::resolutions);
+    let opened = timeout(VIEW_TIMEOUT, client.watch(request(node, namenodes))).await;
     let mut views = opened.map_err(timed_out)??.into_inner();
+    let reading = async {
+        loop {
+            let view = timeout(VIEW_TIMEOUT, views.message()).await.map_err(timed_out)??;
+            let view = view.ok_or_else(|| Status::unavailable("the namenode ended the stream"))?;
+            backoff.reset();
+            let leader = namenodes.update(|choice| {
+                let leader = choice.observe(address, &view);
+                choice.note_heard(address, node.seams.clock.now());
+                leader
+            });
+            if let Some(leader) = leader {
+                info!(namenode = leader.address, term = leader.term, "found a new leader");
+            }
+        }
+    };
+    let is_doubted = |choice: &NamenodeChoice| {
+        (choice.resolutions() != resolutions && !is_off(Safeguard::ResolveAgain)).then_some(())
+    };
+    tokio::select! {
+        biased;
+        ended = reading => return ended,
+        () = namenodes.until(is_doubted) => {}
+        () = report_unreached(node, namenodes, address, &mut client) => {}
+    }
+    Err(Status::aborted("its name may have been resolved wrongly"))
+}
+
+/// Tells the namenode at `address` which members are unreached. Returns if `address` should be resolved again.
+async fn report_unreached(
+    node: &Node,
+    namenodes: &Namenodes,
+    address: &str,
+    client: &mut MemberServiceClient<Channel>,
+) {
+    let (mut reported, mut reported_at) = (Vec::new(), node.seams.clock.now());
     loop {
-        let view = timeout(VIEW_TIMEOUT, views.message()).await.map_err(timed_out)??;
-        let view = view.ok_or_else(|| Status::unavailable("the namenode ended the stream"))?;
-        backoff.reset();
-        if let Some(leader) = namenodes.update(|choice| choice.observe(address, &view)) {
-            info!(namenode = leader.address, term = leader.term, "found a new leader");
+        namenodes.until(NamenodeChoice::group_id).await;
+        tokio::time::sleep(REACH_CHECK_INTERVAL).await;
+        let now = node.seams.clock.now();
+        let unreached = namenodes.read(|choice| choice.unreached(now));
+        let is_due = !unreached.is_empty() && now >= reported_at + REPORT_INTERVAL;
+        if is_due && unreached == reported && namenodes.read(|choice| choice.is_redundant(address))
+        {
+            return;
+        }
+        if is_due || unreached != reported {
+            (reported, reported_at) = (unreached, now);
+            // A lost report is repeated, and an outdated one expires.
+            _ = timeout(REPORT_INTERVAL, client.members(request(node, namenodes))).await;
         }
     }
+}
+
+fn request(node: &Node, namenodes: &Namenodes) -> MembersRequest {
+    let [a, b, c, d, ..] = node.membership.uuid.0;
+    namenodes.read(|choice| MembersRequest {
+        history: Some(choice.history().clone()),
+        unreached: choice.unreached(node.seams.clock.now()),
+        datanode: u32::from_le_bytes([a, b, c, d]).max(1),
+    })
 }

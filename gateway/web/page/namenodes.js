@@ -14,19 +14,26 @@ export function namenodes(group) {
     "section",
     {},
     h("h2", {}, "Namenodes"),
-    h("p", { class: "quiet" }, `${reachable} of ${count(voters.length, "voter")} reachable, term ${number(group.term)}`),
+    h("p", { class: "quiet" }, `${reachable} of ${count(voters.length, "voter")} reachable, term ${number(group.term)}. ${tolerance(group)}`),
     scrollingTable("Namenodes", "nodes", tableHead(COLUMNS), h("tbody", {}, group.members.map(row))),
   );
 }
 
+function tolerance(group) {
+  const spare = group.failures_tolerated;
+  return `The group tolerates ${spare ? count(spare, "more failure") : "no further failure"}.`;
+}
+
 function row(member) {
-  const state = member.reachable ? "reachable" : "unreachable";
+  const state = member.health.replace("_", " ");
+  const kind = { healthy: "live", unreachable: "dead" }[member.health] ?? "suspect";
+  const detail = member.health === "unreachable" ? ` for ${span(member.silent_ms)}` : member.problem && `: ${member.problem}`;
   return h(
     "tr",
-    { class: `member ${member.reachable ? "live" : "dead"}` },
+    { class: `member ${kind}` },
     h("th", { scope: "row" }, member.address),
     h("td", {}, member.role === "leader" ? h("strong", {}, member.role) : member.role),
-    h("td", {}, h("span", { class: "state" }, state), !member.reachable && h("span", { class: "quiet" }, ` for ${span(member.silent_ms)}`)),
+    h("td", {}, h("span", { class: "state" }, state), detail !== "" && h("span", { class: "quiet" }, detail)),
     h("td", { class: "right" }, number(member.applied_index)),
     h("td", { class: "right" }, number(member.lag)),
     h("td", { class: "quiet" }, member.version),

@@ -168,9 +168,13 @@ fn room(report: &ClusterReport, say: &mut impl FnMut(Severity, String, &str)) {
     say(Severity::Warning, format!("only {percent}% of the cluster's space is free"), next_step);
 }
 
+fn is_namenode_disk_low(available: u64, capacity: u64) -> bool {
+    available < (capacity / LOW_SPACE_DIVISOR).min(NAMENODE_BYTES_ENOUGH)
+}
+
 fn namenode_disk(report: &ClusterReport, say: &mut impl FnMut(Severity, String, &str)) {
     let (left, capacity) = (report.namenode_available, report.namenode_capacity);
-    if left < (capacity / LOW_SPACE_DIVISOR).min(NAMENODE_BYTES_ENOUGH) {
+    if is_namenode_disk_low(left, capacity) {
         let what = format!(
             "only {:.1} GB are free on the namenode's disk; the namenode stops when it is full",
             left as f64 / 1e9

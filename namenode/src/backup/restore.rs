@@ -18,6 +18,7 @@ use crate::engine::records::meta;
 use crate::journal::{self, JournalOptions};
 use crate::member::{RECOVERED_FILE, mark_recovered};
 use crate::store::StoreBuilder;
+use crate::succession::history_file;
 
 /// Verifies every checksum of the backup at `path`, in bounded memory. `progress` receives the size of each part read.
 ///
@@ -83,6 +84,7 @@ fn fill(
     if from_group {
         mark_recovered(disk.as_ref(), dir)?;
     }
+    history_file::mark_restored(disk.as_ref(), dir)?;
     let last = reader.info().index;
     journal::create_after(disk.as_ref(), &journal_dir, last, JournalOptions::default())
         .map_err(StartError::from)?;
@@ -115,6 +117,8 @@ fn undo(disk: &dyn Disk, dir: &Path) {
     let removed = ignore_missing(disk.remove_file(&dir.join(identity::FILE_NAME)))
         .and_then(|()| disk.sync_dir(dir))
         .and_then(|()| ignore_missing(disk.remove_file(&dir.join(RECOVERED_FILE))))
+        .and_then(|()| ignore_missing(disk.remove_file(&dir.join(history_file::NAME))))
+        .and_then(|()| ignore_missing(disk.remove_file(&dir.join(history_file::UNFINISHED_NAME))))
         .and_then(|()| ignore_missing(disk.remove_dir_all(&dir.join(STORE_DIR))))
         .and_then(|()| ignore_missing(disk.remove_dir_all(&dir.join(JOURNAL_DIR))));
     if let Err(cause) = removed {

@@ -192,6 +192,7 @@ impl PeriodicTasks {
         set(&gauges.reserved_bytes, driver.reservations().total());
         measure_admin_states(gauges, driver, cluster_state);
         let repair = cluster_state.repair();
+        set(&gauges.counts_complete, cluster_state.is_complete().into());
         set(&gauges.disputed, repair.disputed as u64);
         set(&gauges.repair_todo_bytes, repair.todo_bytes);
         set(&gauges.balance_moves_running, repair.moves_running as u64);
@@ -238,9 +239,7 @@ fn set(gauge: &Gauge, value: u64) {
 /// Updates the capacity and free space gauges. Like the admin report, they sum over all nodes that are not dead.
 fn measure_capacity(gauges: &Gauges, cluster_state: &ClusterState) {
     let (mut capacity, mut available) = (0_u64, 0_u64);
-    for node in
-        cluster_state.cluster().nodes().filter(|node| node.standing().state() != NodeState::Dead)
-    {
+    for node in cluster_state.cluster().nodes().filter(|node| node.state() != NodeState::Dead) {
         capacity = capacity.saturating_add(node.load.capacity);
         available = available.saturating_add(node.load.available);
     }
@@ -253,7 +252,7 @@ fn measure_capacity(gauges: &Gauges, cluster_state: &ClusterState) {
 fn measure_admin_states(gauges: &Gauges, driver: &Driver, cluster_state: &ClusterState) {
     let (mut draining, mut in_maintenance, mut dead) = (Vec::new(), 0, 0);
     for node in cluster_state.cluster().nodes() {
-        let is_dead = node.standing().state() == NodeState::Dead;
+        let is_dead = node.state() == NodeState::Dead;
         match node.mode {
             Mode::InService => dead += u64::from(is_dead),
             Mode::Draining { .. } => draining.push((node.identity.id, is_dead)),

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use doldam_proto::fingerprint::{Fingerprint, ReplicaId};
 use doldam_proto::id::{BlockId, ClusterId, Epoch, NodeId};
+use doldam_proto::wire::ClusterCondition;
 use doldam_runtime::clock::{Clock, Uptime};
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
 use tokio::sync::futures::Notified;
@@ -59,6 +60,8 @@ pub(crate) struct ClusterState {
     leases: Mutex<Leases>,
     doubtful: Mutex<Vec<BlockId>>,
     repair: Mutex<(RepairStats, RecoveryStats)>,
+    /// The previous leader's counts, until this namenode's own are complete.
+    inherited: Mutex<Option<ClusterCondition>>,
     maintenance_left: Mutex<BTreeMap<NodeId, u64>>,
     has_abandoned: AtomicBool,
     unknown_replicas: AtomicU64,
@@ -88,6 +91,7 @@ impl ClusterState {
             leases: Mutex::new(leases),
             doubtful: Mutex::default(),
             repair: Mutex::default(),
+            inherited: Mutex::new(Some(ClusterCondition::default())),
             maintenance_left: Mutex::default(),
             has_abandoned: AtomicBool::new(false),
             unknown_replicas: AtomicU64::new(0),
@@ -261,14 +265,35 @@ impl ClusterState {
         *self.repair.lock() = (stats, recovery);
     }
 
+    /// Reports at least the previous leader's counts of faults until [`complete`](Self::complete) is called.
+    pub(super) fn inherit(&self, counts: ClusterCondition) {
+        *self.inherited.lock() = Some(counts);
+    }
+
+    /// Records that this namenode has checked all datanodes and counted their blocks.
+    pub(super) fn complete(&self) {
+        *self.inherited.lock() = None;
+    }
+
+    pub(crate) fn is_complete(&self) -> bool {
+        self.inherited.lock().is_none()
+    }
+
     /// Returns the latest lease recovery statistics.
     pub(crate) fn recovery(&self) -> RecoveryStats {
-        self.repair.lock().1
+        let inherited = self.inherited.lock().as_ref().map_or(0, |it| it.stuck_files as usize);
+        let stats = self.repair.lock().1;
+        RecoveryStats { stuck: stats.stuck.max(inherited), ..stats }
     }
 
     /// Returns the latest repair statistics.
     pub(crate) fn repair(&self) -> RepairStats {
-        self.repair.lock().0
+        let counts = |it: &ClusterCondition| (it.missing_blocks, it.under_replicated_blocks);
+        let (missing, under) = self.inherited.lock().as_ref().map_or((0, 0), counts);
+        let mut stats = self.repair.lock().0;
+        stats.counts.missing = stats.counts.missing.max(missing);
+        stats.counts.under_replicated = stats.counts.under_replicated.max(under);
+        stats
     }
 
     pub(crate) fn set_unknown_replicas(&self, count: u64) {

@@ -10,6 +10,7 @@ use doldam_runtime::tasks::BackgroundTasks;
 use tokio::sync::mpsc;
 
 use super::access_times::AccessTimes;
+use super::findings::Findings;
 use super::leases::Leases;
 use super::periodic::PeriodicTasks;
 use super::repair_queries::QUERIES_WAITING_MAX;
@@ -51,8 +52,12 @@ pub(crate) async fn start(
             cluster.write_off(node.id);
         }
     }
-    for id in gate.take_lost_datanodes() {
-        cluster.expect_only_until(NodeId(id), now + LOST_DATANODE_WAIT);
+    let findings = gate.findings.lock().clone();
+    if let Some(Findings { lost, condition }) = &findings {
+        cluster.take_over(condition.dead_datanodes.iter().copied().map(NodeId));
+        for id in lost {
+            cluster.expect_only_until(NodeId(*id), now + LOST_DATANODE_WAIT);
+        }
     }
     let leases = inherit_leases(config, driver, now).await?;
     let (sender, messages) = mpsc::channel(MESSAGES_WAITING_MAX);
@@ -63,6 +68,7 @@ pub(crate) async fn start(
     let cluster_state =
         ClusterState::new(Arc::clone(&clock), cluster, leases, driver.epoch(), ways_in, reads);
     let cluster_state = Arc::new(cluster_state);
+    cluster_state.inherit(findings.map(|it| it.condition).unwrap_or_default());
     for node in &known {
         let mode = Mode::of(node.decision, now, clock.wall_ms());
         if node.forgotten {

@@ -36,6 +36,10 @@ pub struct Cluster {
     started: Uptime,
     /// How long after the namenode's start (`started`) the known datanodes are expected to register again.
     rejoin_wait: Duration,
+    /// After a failover: how long the remaining datanodes are expected after the latest first registration.
+    straggler_wait: Option<Duration>,
+    /// When a known datanode last registered for the first time since the start.
+    last_returned: Option<Uptime>,
     refusals: BTreeMap<admission::Claim, admission::Refusal>,
 }
 
@@ -56,6 +60,8 @@ impl Cluster {
             maintenance_live_min: 1,
             started: now,
             rejoin_wait: Duration::ZERO,
+            straggler_wait: None,
+            last_returned: None,
             refusals: BTreeMap::new(),
         }
     }
@@ -104,6 +110,17 @@ impl Cluster {
 
     /// Returns the number of nodes in `state`.
     pub fn count(&self, state: NodeState) -> usize {
-        self.nodes().filter(|node| node.standing().state() == state).count()
+        self.nodes().filter(|node| node.state() == state).count()
+    }
+
+    /// Returns whether each known datanode has either sent its block report or been declared dead since the start.
+    /// After `dead_after`, a datanode that has registered need not have completed its report.
+    pub fn is_surveyed(&self, now: Uptime) -> bool {
+        let is_late = now >= self.started.saturating_add(self.limits.dead_after);
+        self.nodes().all(|node| match node.standing {
+            Liveness::Awaited => node.written_off,
+            Liveness::Joining | Liveness::Live | Liveness::Suspect => node.confirmed || is_late,
+            Liveness::Dead => true,
+        })
     }
 }

@@ -52,6 +52,10 @@ pub(crate) fn voters(membership: &Membership) -> impl Iterator<Item = &MemberRec
     membership.members.iter().filter(|member| member.voter)
 }
 
+pub(crate) fn is_sole_voter(membership: &Membership, id: u64) -> bool {
+    voters(membership).all(|voter| voter.id == id)
+}
+
 /// Whether a majority of the voters is live.
 pub(crate) fn has_quorum(membership: &Membership, is_live: impl Fn(u64) -> bool) -> bool {
     let live = voters(membership).filter(|voter| is_live(voter.id)).count();

@@ -370,6 +370,11 @@ impl RepairPlanner {
         self.scans.has_work() || (!self.paused && has_plans)
     }
 
+    /// Returns whether the [statistics](Self::stats) may still lack under-replicated blocks that a scan will find.
+    pub fn is_counting(&self) -> bool {
+        self.scans.is_finding_faults()
+    }
+
     /// Returns whether a pending removal needs a fresh block report ([`Event::BlockReportConfirmed`]) from this node.
     pub fn awaits(&self, node: NodeId) -> bool {
         self.pending_removals.awaits(node)

@@ -11,6 +11,7 @@ use super::JournalError;
 use super::covered::{self, CoveredDamage, Resume};
 use super::record::{self, AtBody, AtHeader, HEADER_BYTES, Header, RecordRef};
 use super::segment::{RECORDS_START, Segment};
+use super::segment_allocator::SegmentList;
 use super::tail::{self, Stop, Tail};
 use super::window::Window;
 
@@ -105,6 +106,19 @@ impl JournalEnd {
     /// Returns the number and first record index of each segment, oldest first.
     pub(crate) fn segments(&self) -> &[super::SegmentStart] {
         &self.segments
+    }
+
+    /// Durably removes the segments that hold only records before `index`. If there were any, returns the first
+    /// remaining record.
+    pub(crate) fn remove_before(
+        &mut self,
+        index: JournalIndex,
+    ) -> Result<Option<JournalIndex>, JournalError> {
+        let list =
+            SegmentList::new(Arc::clone(&self.disk), self.dir.clone(), self.segments.clone());
+        let removed = list.remove_before(index)?;
+        self.segments = list.all();
+        Ok(self.segments.first().filter(|_| removed > 0).map(|(_, first)| *first))
     }
 
     /// Returns the torn bytes that were erased from the end, if any, for the caller to log.

@@ -7,6 +7,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use doldam_proto::group::merge_retired;
 use doldam_proto::id::{ClusterId, GroupId};
 use doldam_proto::wire::log_entry::Kind;
 use doldam_proto::wire::{LogEntry, Membership};
@@ -15,6 +16,7 @@ use doldam_runtime::disk::{Disk, create_dir_durably};
 use prost::Message;
 use tracing::info;
 
+use super::disk_check::spare_segments;
 use super::identity::{MemberIdentity, State};
 use super::log::{LOG_DIR, StoredLog, damaged};
 use super::replay::{self, READ_BYTES, position_of};
@@ -24,6 +26,7 @@ use crate::engine::records::meta;
 use crate::engine::tables::StoreError;
 use crate::journal::Replay;
 use crate::store::{self, Store, StoreOptions};
+use crate::succession::history_file;
 
 /// The directory in which a snapshot is downloaded and built.
 pub(super) const SNAPSHOT_DIR: &str = "snapshot";
@@ -98,7 +101,10 @@ pub(crate) fn convert(
         return Err(StartError::Unfinished { dir: dir.clone(), what });
     }
     let (group, id) = (GroupId(seams.random.next_id()), seams.random.next_u64().max(1));
-    let first = membership::found(group, id, address.clone(), meta::membership(&store)?.as_ref());
+    let mut first =
+        membership::found(group, id, address.clone(), meta::membership(&store)?.as_ref());
+    let replaced = history_file::read(disk.as_ref(), dir)?.retired_groups;
+    first.retired_groups = merge_retired(replaced.iter().chain(&first.retired_groups));
     let (kind, data) = (Kind::Membership.into(), first.encode_to_vec().into());
     let entry = LogEntry { index: base.index + 1, term: base.term, kind, data };
     recreate(disk.as_ref(), dir, LOG_DIR)?;
@@ -138,6 +144,10 @@ pub(super) fn open(
     let dir = &options.dir;
     let mut store = open_store(disk, dir, options.cache_bytes)?;
     let mut log = StoredLog::scan(disk, dir, true)?;
+    // On a full disk, first remove the entries that only other members need. An error shows again at the next write.
+    if disk.space(dir).is_ok_and(|space| spare_segments(space, options) < 0) {
+        log.remove_before(store.applied_index().0)?;
+    }
     let commit = log.state.commit.max(store.applied_index().0);
     replay::replay(&mut store, &mut log, commit, options.overlay_bytes)?;
     log.state.commit = commit;

@@ -69,4 +69,32 @@ pub enum GroupError {
     Wiped { dir: PathBuf, peer: String },
     #[error("the namenode was stopped before it was ready")]
     Stopped,
+    #[error(
+        "{dir} holds a cluster of its own, but the group of the namenode at {peer} has a member at this address. Check \
+         that the disk is mounted. If the member's directory is lost, run `doldam admin remove-member` for it, move \
+         this directory aside, and start with --join {peer}. To serve this cluster again, run \
+         `doldam namenode recover --dir {dir}` and start it at another address",
+        dir = dir.display()
+    )]
+    InTheWay { dir: PathBuf, peer: String },
+    #[error(
+        "{dir} is an old copy: its cluster has continued with the namenode at {peer}. Run \
+         `doldam admin remove-member` for this address, move this directory aside, and start with --join {peer}. Only \
+         if all newer metadata is permanently lost, run `doldam namenode recover --dir {dir}`",
+        dir = dir.display()
+    )]
+    Outdated { dir: PathBuf, peer: String },
+    #[error(
+        "{dir} was restored from before its cluster's group, whose member at {peer} is still running. To replace \
+         the group, stop all of its members first. To rejoin it, empty the directory and start with --join {peer}",
+        dir = dir.display()
+    )]
+    MembersRunning { dir: PathBuf, peer: String },
+    #[error(
+        "{dir} belongs to a member of a group, but its file VERSION is missing or damaged. Start the other members, \
+         and then this one again. If that fails, run `doldam admin remove-member` for this address, empty the \
+         directory, and start with --join",
+        dir = dir.display()
+    )]
+    IdentityLost { dir: PathBuf },
 }

@@ -5,11 +5,13 @@ use std::sync::Arc;
 
 use doldam_proto::id::{ClusterId, GroupId};
 use doldam_runtime::disk::{Disk, read_file_bounded, write_file_durably};
+use doldam_runtime::planted::{Safeguard, is_off};
+use tracing::warn;
 
-use crate::driver::StartError;
 use crate::driver::identity::{
     self, FILE_BYTES_MAX, FILE_NAME, IdentityError, MAGIC, MEMBER_FORMAT,
 };
+use crate::driver::{StartError, lock_dir};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum State {
@@ -85,6 +87,32 @@ pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<MemberIdentity>
     parsed.map(Some).ok_or_else(|| unusable(IdentityError::Damaged { what }))
 }
 
+/// Rewrites a member's `VERSION` file if one bit of it is flipped. The checksum of so short a text shows which one.
+/// Any other file is left for its readers to judge.
+pub(crate) fn correct_flipped_bit(disk: &dyn Disk, dir: &Path) -> Result<(), StartError> {
+    if read(disk, dir).is_ok()
+        || is_off(Safeguard::RepairIdentity)
+        || corrected(disk, dir).is_none()
+    {
+        return Ok(());
+    }
+    // Read the file again under the lock, because a running member may have replaced it.
+    let _lock = lock_dir(disk, dir)?;
+    let Some(identity) = corrected(disk, dir) else { return Ok(()) };
+    warn!(dir = %dir.display(), "corrected a flipped bit in the file {FILE_NAME}; check the disk");
+    identity.write(disk, dir)
+}
+
+fn corrected(disk: &dyn Disk, dir: &Path) -> Option<MemberIdentity> {
+    let bytes = read_file_bounded(disk, &dir.join(FILE_NAME), FILE_BYTES_MAX).ok()?;
+    (0..bytes.len() * 8).find_map(|bit| {
+        let mut flipped = bytes.clone();
+        flipped[bit / 8] ^= 1 << (bit % 8);
+        let cluster = identity::parse(&flipped).ok()?.cluster;
+        MemberIdentity::parse(cluster, std::str::from_utf8(&flipped).ok()?)
+    })
+}
+
 /// Reads a member's identity, and fails unless its store and log are complete.
 pub(crate) fn complete(disk: &Arc<dyn Disk>, dir: &Path) -> Result<MemberIdentity, StartError> {
     let found = read(disk.as_ref(), dir)?;
@@ -118,6 +146,9 @@ mod tests {
             bad[bit / 8] ^= 1 << (bit % 8);
             std::fs::write(dir.path().join(FILE_NAME), bad).unwrap();
             assert!(read(&RealDisk, dir.path()).is_err(), "bit {bit}");
+            if bit % 7 == 0 {
+                assert_eq!(corrected(&RealDisk, dir.path()).as_ref(), Some(&good), "bit {bit}");
+            }
         }
     }
 }

@@ -10,6 +10,7 @@ use doldam_runtime::address::namenode_address;
 use doldam_runtime::clock::Uptime;
 use doldam_runtime::tasks::with_causes;
 use doldam_runtime::{Seams, grpc};
+use futures::future::join_all;
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
 use tracing::warn;
@@ -29,11 +30,22 @@ pub(super) async fn view_of(seams: &Seams, address: &str) -> Result<GroupView, S
     let channel = grpc::channel(std::sync::Arc::clone(&seams.net), address, VIEW_TIMEOUT);
     let mut client =
         MemberServiceClient::new(channel.map_err(|bad| Status::unavailable(bad.to_string()))?);
-    let view = timeout(VIEW_TIMEOUT, client.members(MembersRequest {})).await;
+    let view = timeout(VIEW_TIMEOUT, client.members(MembersRequest::default())).await;
     Ok(view.map_err(|_elapsed| Status::deadline_exceeded("no response"))??.into_inner())
 }
 
-pub(super) fn leader_in(view: &GroupView) -> Option<&wire::Member> {
+/// Returns the address of the leader of `group`, if one of the namenodes at `addresses` knows one.
+pub(crate) async fn running_leader(
+    seams: &Seams,
+    group: &[u8],
+    addresses: &[String],
+) -> Option<String> {
+    let views = join_all(addresses.iter().map(|address| view_of(seams, address))).await;
+    let mut views = views.into_iter().flatten().filter(|view| view.group_id == group);
+    views.find_map(|view| leader_in(&view).map(|leader| leader.address.clone()))
+}
+
+fn leader_in(view: &GroupView) -> Option<&wire::Member> {
     view.members.iter().find(|member| member.role() == MemberRole::Leader)
 }
 

@@ -7,7 +7,7 @@ use doldam_proto::id::GroupId;
 use doldam_runtime::address::namenode_address;
 use doldam_runtime::disk::create_dir_durably;
 use doldam_runtime::tasks::{BackgroundTasks, with_causes};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::{error, info, warn};
 
 use super::directory::{self, Opened, remove_tree};
@@ -17,14 +17,14 @@ use super::log::LOG_DIR;
 use super::probe::{self, Event};
 use super::runner::{self, Ending, Running};
 use super::snapshot::{Fetch, FetchError, blocking};
-use super::{GroupError, address};
-use crate::NamenodeError;
+use super::{GroupError, address, salvage};
 use crate::driver::identity::{FILE_NAME, require_empty};
 use crate::driver::{LOCK_FILE, STORE_DIR, StartError, lock_dir};
 use crate::engine::membership::successor;
 use crate::engine::records::security;
 use crate::engine::tables::RECOVERY;
 use crate::server::Server;
+use crate::{NamenodeError, succession};
 
 /// The pause after a failed snapshot transfer or rebuild.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -32,19 +32,23 @@ pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Runs a member, or a namenode that is to become one, until the server stops.
 pub(crate) async fn run(server: &Server) -> Result<(), NamenodeError> {
     let (disk, dir) = (Arc::clone(&server.seams.disk), server.config.dir.clone());
-    let (_lock, found) = blocking(move || {
+    let (_lock, found, is_lost) = blocking(move || {
         create_dir_durably(disk.as_ref(), &dir).map_err(StartError::io("creating", &dir))?;
         let lock = lock_dir(disk.as_ref(), &dir)?;
+        if salvage::has_lost_identity(disk.as_ref(), &dir) {
+            return Ok((lock, None, true));
+        }
         let found = identity::read(disk.as_ref(), &dir)?;
         if found.is_none() {
             require_empty(disk.as_ref(), &dir, &[LOCK_FILE])
                 .map_err(|source| StartError::Identity { dir, source })?;
         }
-        Ok::<_, StartError>((lock, found))
+        Ok::<_, StartError>((lock, found, false))
     })
     .await?;
     let mut identity = match found {
         Some(found) => check_address(server, found)?,
+        None if is_lost => replace_lost_identity(server).await?,
         None => new_identity(server).await?,
     };
     loop {
@@ -116,6 +120,19 @@ async fn new_identity(server: &Server) -> Result<MemberIdentity, NamenodeError> 
     let identity = MemberIdentity { cluster, group, id, address, state: State::Joining };
     write(server, &identity).await?;
     Ok(identity)
+}
+
+/// Starts a rebuild of a member whose `VERSION` file is unusable.
+async fn replace_lost_identity(server: &Server) -> Result<MemberIdentity, NamenodeError> {
+    let lost = || GroupError::IdentityLost { dir: server.config.dir.clone() };
+    let mut identity = salvage::identity_in_store(server).await.ok_or_else(lost)?;
+    match rebuild(server, &mut identity, "the file VERSION is missing or damaged").await {
+        Err(NamenodeError::Group(cause)) if !matches!(cause, GroupError::Stopped) => {
+            error!(cause = with_causes(&cause), "cannot rebuild this member");
+            Err(lost().into())
+        }
+        rebuilt => rebuilt.map(|()| identity),
+    }
 }
 
 /// Joins the group as a learner, and downloads the first snapshot.
@@ -216,6 +233,9 @@ async fn participate(server: &Server, identity: &mut MemberIdentity) -> Result<(
             }
             rebuilt => rebuilt?,
         },
+        Ending::Outdated => {
+            rebuild(server, identity, "it is an old copy, from before the group grew").await?;
+        }
         Ending::Replaced => rebuild(server, identity, "the group has already replaced it").await?,
         Ending::Removed => return Err(GroupError::Removed { dir }.into()),
         Ending::Retired => return Err(GroupError::Retired { dir }.into()),
@@ -237,8 +257,13 @@ async fn serve(
     if let Some(Some(record)) = server.gate.peek(security::get) {
         server.gate.security.observe(&record);
     }
+    let mut serves_from = Instant::now();
     if server.ready(identity.cluster) {
         warn_of_foreign_join(server, identity, tasks);
+        // The only voter needs nobody's vote, so it would also lead on an old copy of its directory.
+        if member.is_sole_voter() {
+            serves_from += succession::probation(server);
+        }
     }
     let (stopping, mut services) = (server.tasks.stopping(), tasks.child());
     let ending = loop {
@@ -258,6 +283,9 @@ async fn serve(
                 services = tasks.child();
                 let driver = leading.borrow_and_update().clone();
                 if let Some(driver) = driver {
+                    if Instant::now() < serves_from {
+                        stopping.run_until_cancelled(sleep_until(serves_from)).await;
+                    }
                     // Ignore the error. It means that the leadership has ended, or that the store has failed, which
                     // stops the runner anyway.
                     _ = Box::pin(server.serve(driver, &services)).await;

@@ -54,11 +54,14 @@ struct Outgoing {
     stream: Option<mpsc::Sender<PeerBatch>>,
     /// This member's newest status. It is sent as the first message whenever the stream is reopened.
     status: PeerStatus,
+    /// Whether the last attempt reached another namenode than the peer.
+    finds_other_namenode: bool,
 }
 
 impl Linker {
     pub(super) fn open(&self, address: String, status: PeerStatus) -> Link {
-        let outgoing = Arc::new(Mutex::new(Outgoing { stream: None, status }));
+        let outgoing = Outgoing { stream: None, status, finds_other_namenode: false };
+        let outgoing = Arc::new(Mutex::new(outgoing));
         let stop = self.tasks.stopping().child_token();
         let (linker, shared, stopped) = (self.clone(), Arc::clone(&outgoing), stop.clone());
         let _entered = self.runtime.enter();
@@ -77,7 +80,10 @@ impl Linker {
                     debug!(address, "the peer is not ready");
                 }
                 Ok(verdict) => _ = self.member.send(Input::Rejected(verdict)).await,
-                Err(cause) => debug!(address, %cause, "lost the stream to a peer"),
+                Err(cause) => {
+                    outgoing.lock().finds_other_namenode = false;
+                    debug!(address, %cause, "lost the stream to a peer");
+                }
             }
             sleep(RECONNECT_PAUSE).await;
         }
@@ -94,6 +100,7 @@ impl Linker {
             timeout(self.timeout, client.exchange(batches)).await.map_err(silent)??.into_inner();
         outgoing.lock().stream = Some(sender);
         while let Some(ack) = timeout(self.timeout, acks.message()).await.map_err(silent)?? {
+            outgoing.lock().finds_other_namenode = ack.is_other_namenode;
             if ack.verdict() != Verdict::Unspecified {
                 return Ok(ack.verdict());
             }
@@ -103,6 +110,10 @@ impl Linker {
 }
 
 impl Link {
+    pub(super) fn finds_other_namenode(&self) -> bool {
+        self.outgoing.lock().finds_other_namenode
+    }
+
     pub(super) fn send(
         &self,
         sequence: u64,

@@ -107,6 +107,16 @@ impl StoredLog {
         read(&self.index, &mut self.reader, self.end.segments(), range, bytes_max)
     }
 
+    /// Durably removes the segments that hold only entries before the one at index `checkpoint`.
+    pub(super) fn remove_before(&mut self, checkpoint: u64) -> Result<(), StartError> {
+        if let Some((record, _)) = self.index.locate(checkpoint)
+            && let Some(first) = self.end.remove_before(record)?
+        {
+            self.index.forget_before(first);
+        }
+        Ok(())
+    }
+
     /// Durably discards all entries, and makes the log continue after the position `base`. If `committed` is given, it
     /// becomes the first entry and is marked as committed.
     pub(super) fn reset(
@@ -301,6 +311,12 @@ impl Log {
         {
             self.cache_bytes -= entry_bytes(&oldest);
         }
+    }
+
+    /// Whether entry `index` is stored before the newest segment.
+    pub(super) fn spans_segments(&self, index: u64) -> bool {
+        let record = self.index.locate(index).map_or(JournalIndex(0), |(record, _)| record);
+        self.journal.segments()[1..].last().is_some_and(|(_, first)| record < *first)
     }
 
     /// Discards old entries. Returns the journal record before which segments can now be removed, or `None` if no more

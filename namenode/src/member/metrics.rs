@@ -1,6 +1,6 @@
 //! Metrics of a namenode's role and progress in its group.
 
-use doldam_proto::wire::{GroupView, MemberRole};
+use doldam_proto::wire::{GroupView, MemberHealth, MemberRole};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
@@ -14,6 +14,8 @@ pub(crate) struct GroupMetrics {
     members: Gauge,
     voters: Gauge,
     voters_reachable: Gauge,
+    voters_healthy: Gauge,
+    failures_tolerated: Gauge,
     lag: Gauge,
     applied_index: Gauge,
     pub(super) leader_changes: Counter,
@@ -25,8 +27,7 @@ impl GroupMetrics {
     pub(crate) fn register(registry: &mut Registry) -> Self {
         let registry = registry.sub_registry_with_prefix("doldam_namenode");
         let metrics = Self::default();
-        let lag =
-            "Committed log entries that this member lacks; on the leader, the most of any member";
+        let lag = "Committed log entries that this member has not stored; on the leader, the most of any member";
         for (name, help, gauge) in [
             ("is_leader", "1 on the leader of a group, and on a lone namenode", &metrics.is_leader),
             ("has_leader", "1 while this namenode knows a leader", &metrics.has_leader),
@@ -37,6 +38,16 @@ impl GroupMetrics {
                 "voters_reachable",
                 "Voters that this namenode hears from, including itself",
                 &metrics.voters_reachable,
+            ),
+            (
+                "voters_healthy",
+                "Voters that could store the next log entry and vote now",
+                &metrics.voters_healthy,
+            ),
+            (
+                "failures_tolerated",
+                "Further namenode failures that the cluster survives",
+                &metrics.failures_tolerated,
             ),
             ("member_lag_entries", lag, &metrics.lag),
             (
@@ -83,6 +94,9 @@ impl GroupMetrics {
         set(&self.members, view.members.len() as u64);
         set(&self.voters, voters().count() as u64);
         set(&self.voters_reachable, voters().filter(|voter| voter.reachable).count() as u64);
+        let healthy = voters().filter(|voter| voter.health() == MemberHealth::Healthy);
+        set(&self.voters_healthy, healthy.count() as u64);
+        set(&self.failures_tolerated, view.failures_tolerated().into());
         set(&self.lag, lagging.map(|member| member.lag).max().unwrap_or(0));
         set(&self.applied_index, own.map_or(0, |own| own.applied_index));
     }

@@ -22,13 +22,18 @@ pub(super) struct Peer {
     /// When the last message from the peer arrived, or when the peer became known.
     pub(super) heard_at: Uptime,
     pub(super) was_heard: bool,
+    /// Since when this run of the peer has been heard without a long silence.
+    pub(super) heard_since: Uptime,
+    /// When a message last came from an earlier run of the peer, which shows that two processes run as this member.
+    pub(super) doubled_at: Option<Uptime>,
+    earlier_incarnation: Option<u64>,
     /// When the peer last responded to a heartbeat or append that this member sent as the leader. This shows that the
     /// connection works in both directions.
     pub(super) responded_at: Option<Uptime>,
     /// The incarnation (which identifies one run of the peer) and the sequence number of the last message batch from
     /// the peer.
     last_batch: (u64, u64),
-    link: Link,
+    pub(super) link: Link,
 }
 
 pub(super) struct Peers {
@@ -37,11 +42,13 @@ pub(super) struct Peers {
     /// This member's newest status.
     status: PeerStatus,
     sequence: u64,
+    /// A peer that sends nothing for longer than this is unreachable.
+    pub(super) silence_max: Duration,
 }
 
 impl Peers {
-    pub(super) const fn new(linker: Linker, status: PeerStatus) -> Self {
-        Self { linker, known: BTreeMap::new(), status, sequence: 0 }
+    pub(super) const fn new(linker: Linker, status: PeerStatus, silence_max: Duration) -> Self {
+        Self { linker, known: BTreeMap::new(), status, sequence: 0, silence_max }
     }
 
     pub(super) fn get(&self, id: u64) -> Option<&Peer> {
@@ -73,19 +80,25 @@ impl Peers {
         if id == self.status.from || self.known.contains_key(&id) {
             return;
         }
-        let link =
-            self.linker.open(address.to_owned(), PeerStatus { to: id, ..self.status.clone() });
+        let link = self.linker.open(address.to_owned(), self.status_for(id, address));
         let (address, status) = (address.to_owned(), PeerStatus::default());
         let peer = Peer {
             address,
             status,
             heard_at: now,
             was_heard: false,
+            heard_since: now,
+            doubled_at: None,
+            earlier_incarnation: None,
             responded_at: None,
             last_batch: (0, 0),
             link,
         };
         self.known.insert(id, peer);
+    }
+
+    fn status_for(&self, to: u64, address: &str) -> PeerStatus {
+        PeerStatus { to, to_address: address.to_owned(), ..self.status.clone() }
     }
 
     /// Records a batch received from a peer, and returns its Raft messages. Returns no messages if a later batch has
@@ -104,11 +117,19 @@ impl Peers {
             self.add(from, &status.address, now);
         }
         let Some(peer) = self.known.get_mut(&from) else { return Vec::new() };
+        let is_other_run = incarnation != peer.last_batch.0;
+        if is_other_run && peer.earlier_incarnation.replace(peer.last_batch.0) == Some(incarnation)
+        {
+            peer.doubled_at = Some(now);
+        }
+        if is_other_run || now.saturating_sub(peer.heard_at) > self.silence_max {
+            peer.heard_since = now;
+        }
         (peer.heard_at, peer.was_heard) = (now, true);
         if let Some(status) = batch.status {
             peer.status = status;
         }
-        if incarnation == peer.last_batch.0 && batch.sequence <= peer.last_batch.1 {
+        if !is_other_run && batch.sequence <= peer.last_batch.1 {
             return Vec::new();
         }
         peer.last_batch = (incarnation, batch.sequence);
@@ -127,11 +148,7 @@ impl Peers {
         update(&mut self.status);
         self.sequence += 1;
         for (id, peer) in &self.known {
-            peer.link.send(
-                self.sequence,
-                Some(PeerStatus { to: *id, ..self.status.clone() }),
-                Vec::new(),
-            );
+            peer.link.send(self.sequence, Some(self.status_for(*id, &peer.address)), Vec::new());
         }
     }
 

@@ -8,7 +8,6 @@ use doldam_proto::wire::Membership;
 use doldam_runtime::Seams;
 use doldam_runtime::disk::{Disk, write_file_durably};
 use doldam_runtime::tasks::run_blocking;
-use futures::future::join_all;
 
 use super::directory::{self, recreate, remove_leftovers};
 use super::identity::{self, MemberIdentity, State};
@@ -16,10 +15,12 @@ use super::log::StoredLog;
 use super::replay::replay;
 use super::{GroupError, join};
 use crate::NamenodeError;
+use crate::driver::identity::IdentityError;
 use crate::driver::{self, DriverOptions, JOURNAL_DIR, StartError, lock_dir};
 use crate::engine::records::meta;
 use crate::journal;
 use crate::store::Store;
+use crate::succession::history_file;
 
 /// The name of a marker file. It exists from the time a group's metadata is recovered or restored until a namenode
 /// first serves that metadata.
@@ -73,6 +74,8 @@ pub(crate) fn inspect(
 ///
 /// Changes that only other members stored are lost. If the conversion is interrupted, call this function again.
 ///
+/// `dir` may also belong to a lone namenode that a group has superseded. That namenode may then start again.
+///
 /// # Errors
 /// If the directory is not a member's, is in use or is damaged, or the disk fails.
 pub fn recover(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Recovered, StartError> {
@@ -85,6 +88,12 @@ pub(super) fn recover_with(
 ) -> Result<Recovered, StartError> {
     let dir = options.dir.as_path();
     let not_a_member = || StartError::NotAMember { dir: dir.to_owned() };
+    identity::correct_flipped_bit(disk.as_ref(), dir)?;
+    if identity::read(disk.as_ref(), dir)?.is_none()
+        && history_file::is_superseded(disk.as_ref(), dir)?
+    {
+        return reinstate(disk, options);
+    }
     // Check before locking, because locking would create a file even in an unrelated directory.
     identity::read(disk.as_ref(), dir)?.ok_or_else(not_a_member)?;
     let _lock = lock_dir(disk.as_ref(), dir)?;
@@ -109,10 +118,24 @@ pub(super) fn recover_with(
     recreate(disk.as_ref(), dir, JOURNAL_DIR)?;
     journal::create_after(disk.as_ref(), &dir.join(JOURNAL_DIR), index, options.journal)?;
     mark_recovered(disk.as_ref(), dir)?;
+    history_file::mark_restored(disk.as_ref(), dir)?;
     driver::identity::write(disk.as_ref(), dir, identity.cluster)
         .map_err(|source| StartError::Identity { dir: dir.to_owned(), source })?;
     remove_leftovers(disk.as_ref(), dir)?;
     Ok(Recovered { cluster: identity.cluster, index, uncommitted: last - commit, former_members })
+}
+
+/// Lets a lone namenode start again, and replace the group that had superseded it.
+fn reinstate(disk: &Arc<dyn Disk>, options: &DriverOptions) -> Result<Recovered, StartError> {
+    let dir = &options.dir;
+    let _lock = lock_dir(disk.as_ref(), dir)?;
+    let found = driver::identity::read(disk.as_ref(), dir);
+    let found = found.and_then(|found| found.ok_or(IdentityError::Missing));
+    let cluster =
+        found.map_err(|source| StartError::Identity { dir: dir.clone(), source })?.cluster;
+    let index = directory::open_store(disk, dir, options.cache_bytes)?.applied_index();
+    history_file::mark_restored(disk.as_ref(), dir)?;
+    Ok(Recovered { cluster, index, uncommitted: 0, former_members: Vec::new() })
 }
 
 pub(crate) fn mark_recovered(disk: &dyn Disk, dir: &Path) -> Result<(), StartError> {
@@ -131,11 +154,8 @@ pub(crate) async fn confirm_recovery(
     if disk.file_bytes(&path).map_err(StartError::io("reading", &path))?.is_none() {
         return Ok(());
     }
-    let views =
-        join_all(former.members.iter().map(|member| join::view_of(seams, &member.address))).await;
-    let mut views = views.into_iter().flatten().filter(|view| view.group_id == former.group_id);
-    if let Some(leader) = views.find_map(|view| join::leader_in(&view).map(|it| it.address.clone()))
-    {
+    let addresses: Vec<String> = former.members.iter().map(|it| it.address.clone()).collect();
+    if let Some(leader) = join::running_leader(seams, &former.group_id, &addresses).await {
         return Err(GroupError::GroupAlive { dir: dir.to_owned(), leader }.into());
     }
     let dir = dir.to_owned();

@@ -5,9 +5,11 @@
 
 mod admin;
 mod checkpoints;
+mod health;
 mod start;
 mod state;
 mod view;
+mod yielding;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,7 +17,7 @@ use std::time::Duration;
 
 use doldam_proto::wire::peer_ack::Verdict;
 use doldam_proto::wire::raft_message::Kind;
-use doldam_proto::wire::{PeerBatch, RaftMessage};
+use doldam_proto::wire::{PeerBatch, PeerStatus, RaftMessage};
 use doldam_runtime::clock::Uptime;
 use doldam_runtime::tasks::{inline, with_causes};
 use tokio::sync::{mpsc, watch};
@@ -23,7 +25,9 @@ use tracing::{info, warn};
 
 use self::admin::Requests;
 use self::checkpoints::Checkpoints;
+use self::health::Health;
 pub(super) use self::start::{Running, start};
+use self::yielding::Yielding;
 use super::consensus::{Consensus, ELECTION_TICKS, Finding, HEARTBEAT_TICKS};
 use super::directory::{SNAPSHOT_DIR, remove_tree};
 use super::lifecycle::RETRY_PAUSE;
@@ -34,7 +38,7 @@ use super::probe::{self, Event};
 use super::snapshot::{Fetch, blocking};
 use super::{INPUTS_MAX, Input, Member};
 use crate::config::NamenodeConfig;
-use crate::driver::{Driver, ScrubMetrics, StartError, Term, TermParts};
+use crate::driver::{Driver, DriverOptions, StartError, Term, TermParts};
 use crate::engine::membership::{self, successor};
 use crate::rpc::Gate;
 
@@ -47,6 +51,8 @@ pub(super) enum Ending {
     /// The metadata is damaged, and the group has other voters from which to rebuild it. The string describes the
     /// damage.
     Damaged(String),
+    /// This member runs on an old copy of its directory, in which it was the only voter.
+    Outdated,
     /// The group has admitted another member in place of this one.
     Replaced,
     Removed,
@@ -57,16 +63,18 @@ struct Runner {
     id: u64,
     member: Arc<Member>,
     config: NamenodeConfig,
+    options: DriverOptions,
     parts: TermParts,
     gate: Arc<Gate>,
     metrics: GroupMetrics,
-    scrub: ScrubMetrics,
     inputs: mpsc::Receiver<Input>,
     consensus: Consensus,
     linker: Linker,
     peers: Peers,
     checkpoints: Checkpoints,
     requests: Requests,
+    health: Health,
+    yielding: Yielding,
     /// While this member serves as the leader: the state of that leadership, and its Raft term number.
     term: Option<(Term, u64)>,
     leading: watch::Sender<Option<Driver>>,
@@ -166,7 +174,7 @@ impl Runner {
     fn take(&mut self, input: Input) -> Option<Ending> {
         match input {
             Input::Batch { from, incarnation, batch } => {
-                return self.receive(from, incarnation, batch);
+                return self.receive(from, incarnation, *batch);
             }
             Input::Rejected(Verdict::Retired) => return Some(Ending::Retired),
             Input::Rejected(Verdict::Replaced) => return Some(Ending::Replaced),
@@ -182,6 +190,12 @@ impl Runner {
     }
 
     fn receive(&mut self, from: u64, incarnation: u64, batch: PeerBatch) -> Option<Ending> {
+        // The only voter commits every membership change itself. A crash can make it forget that of the last one.
+        let own = self.consensus.membership();
+        let is_newer = |status: &PeerStatus| status.membership_version > own.version + 1;
+        if batch.status.as_ref().is_some_and(is_newer) && membership::is_sole_voter(own, self.id) {
+            return Some(Ending::Outdated);
+        }
         for message in self.peers.receive(from, incarnation, batch, self.now) {
             match self.consensus.receive(from, message) {
                 Some(Finding::NeedsSnapshot) => self.fetch_snapshot(from),
@@ -255,7 +269,7 @@ impl Runner {
             let is_replaced = membership::member(current, successor(self.id)).is_some();
             return Some(if is_replaced { Ending::Replaced } else { Ending::Removed });
         }
-        if !has_ticked || !self.scrub.has_errors() {
+        if !has_ticked || !self.options.scrub_metrics.has_errors() {
             return None;
         }
         // The background scrubber has found damage, but the member still works. Rebuild it only if the other members

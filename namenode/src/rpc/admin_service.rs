@@ -137,7 +137,7 @@ impl Context {
     pub(super) async fn report(&self) -> Result<wire::ReportResponse, FsError> {
         // Read the repair planner's counts before calling `unsure_blocks`. The counts may omit an under-replicated
         // block because its datanode has just reconnected. In this order, `unsure_blocks` still counts that block.
-        let repair = self.cluster_state.repair();
+        let (incomplete, repair) = (!self.cluster_state.is_complete(), self.cluster_state.repair());
         let read = self.driver.read(|tables| {
             let unsure = unsure_blocks(&self.cluster_state.cluster(), tables)?;
             Ok((view::totals(tables)?, unsure))
@@ -181,6 +181,7 @@ impl Context {
             replaced,
             group: Some(self.gate.view()),
             open_files: Some(open_files),
+            incomplete,
             datanodes,
         })
     }

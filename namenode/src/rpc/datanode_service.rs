@@ -15,7 +15,9 @@ use doldam_proto::limits::PROTOCOL_VERSION;
 use doldam_proto::wire;
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::datanode_service_server::DatanodeService;
-use doldam_proto::wire::{DatanodeMessage, NamenodeMessage, RegisterNodeCommand, outcome};
+use doldam_proto::wire::{
+    DatanodeMessage, GroupHistory, NamenodeMessage, RegisterNodeCommand, outcome,
+};
 use doldam_runtime::grpc::Peer;
 use futures::{Stream, stream};
 use tonic::{Request, Response, Status, Streaming};
@@ -43,7 +45,9 @@ impl DatanodeService for DatanodeApi {
         let peer =
             request.extensions().get().and_then(|Peer(peer)| peer.parse::<SocketAddr>().ok());
         let register = async {
-            self.0.check_identity(enrolled_node(&request), &request.get_ref().node_uuid).await?;
+            let enrolled = enrolled_node(&request);
+            self.0.check_identity(enrolled, &request.get_ref().node_uuid).await?;
+            self.0.check_history(enrolled, request.get_ref()).await?;
             self.0.register(request.into_inner()).await
         };
         let response = self.0.answer(Method::Register, register).await?;
@@ -109,6 +113,33 @@ impl Context {
         Err(FsError::NotAllowed { path: "datanode".to_owned(), why: why.to_owned() })
     }
 
+    /// Refuses a datanode that has followed a newer history of this cluster. A lone namenode then also stops.
+    async fn check_history(
+        &self,
+        enrolled: Option<NodeId>,
+        request: &wire::RegisterRequest,
+    ) -> Result<(), FsError> {
+        let theirs = request.history.clone().unwrap_or_default();
+        let theirs = GroupHistory { cluster_id: request.cluster_id.clone(), ..theirs };
+        let is_trusted = enrolled.is_some() || !self.gate.security.is_secured();
+        if self.gate.membership_version() == 0 && is_trusted && !theirs.cluster_id.is_empty() {
+            let judged =
+                self.stopping.run_until_cancelled(self.gate.sightings.judge_registration(&theirs));
+            judged.await.ok_or_else(stopping)?;
+        }
+        let ours = GroupHistory::from(&self.gate.view());
+        let why = if !ours.group_id.is_empty() && request.retired_groups.contains(&ours.group_id) {
+            "this namenode's group was replaced by a recovery or a restore; stop its members, empty their \
+             directories and join them to the recovered namenode"
+        } else if ours.cluster_id == theirs.cluster_id && !ours.continues(&theirs) {
+            "this namenode runs on an old copy of the metadata, and the datanode has served a newer group; stop it, \
+             empty its directory and join it to that group"
+        } else {
+            return Ok(());
+        };
+        Err(FsError::NotAllowed { path: "datanode".to_owned(), why: why.to_owned() })
+    }
+
     async fn register(
         &self,
         request: wire::RegisterRequest,
@@ -119,12 +150,6 @@ impl Context {
         }
         let cluster = self.driver.cluster_id();
         let their_cluster = parse_cluster(&request.cluster_id)?;
-        let group = self.gate.view().group_id;
-        if !group.is_empty() && request.retired_groups.contains(&group) {
-            let why = "this namenode's group was replaced by a recovery or a restore; stop its members, empty their \
-                       directories and join them to the recovered namenode";
-            return Err(FsError::NotAllowed { path: "datanode".to_owned(), why: why.to_owned() });
-        }
         let uuid = NodeUuid::from_slice(&request.node_uuid)
             .ok_or_else(|| BadMessage::new("node_uuid", "not 16 bytes"))?;
         check_text("address", &request.address)?;
@@ -166,8 +191,13 @@ impl Context {
             node_id: id.0,
             epoch: self.driver.epoch().0,
             heartbeat_ms: self.config.heartbeat.0.as_millis() as u32,
+            history: Some(GroupHistory::from(&self.gate.view())),
         })
     }
+}
+
+fn stopping() -> FsError {
+    FsError::Unavailable { why: "the namenode is stopping".to_owned() }
 }
 
 /// Parses a datanode's cluster id. The field is empty if the datanode has never joined a cluster.
@@ -256,7 +286,7 @@ impl Link {
             recovered: report.recovered,
         };
         if !context.cluster_state.deliver(message).await {
-            return Err(FsError::Unavailable { why: "the namenode is stopping".to_owned() });
+            return Err(stopping());
         }
         let took = context.seams.clock.now().saturating_sub(started);
         context.metrics.call(Method::Heartbeat, CallOutcome::Done, took);

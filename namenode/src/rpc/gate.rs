@@ -15,15 +15,16 @@ use tokio_util::sync::CancellationToken;
 
 use super::services::LeaderServices;
 use super::{Context, DataMover};
+use crate::control::findings::Findings;
 use crate::engine::tables::{StoreError, Tables};
 use crate::member::metrics::GroupMetrics;
+use crate::member::reach::Reach;
 use crate::member::{Member, MemberIdentity};
 use crate::security::Security;
+use crate::succession::Sightings;
 
 /// How long a call waits for an election or a leadership handover to produce a leader.
 const HOLD: Duration = Duration::from_secs(1);
-/// The maximum number of unresponsive datanodes that a leader reports to its followers.
-pub(super) const LOST_DATANODES_MAX: usize = 1000;
 
 /// The RPC services and their state. They exist while this namenode runs alone, or for one term as a group's leader.
 pub(crate) struct Serving {
@@ -56,8 +57,10 @@ pub(crate) struct Gate {
     metrics: GroupMetrics,
     /// The group members that most recently contacted this namenode while it was not running as a member.
     callers: Mutex<VecDeque<PeerStatus>>,
-    /// The datanodes that the most recent leader reported as not live.
-    lost_datanodes: Mutex<Vec<u32>>,
+    /// What the most recent leader found; `None` until this namenode has known a leader.
+    pub(crate) findings: Mutex<Option<Findings>>,
+    pub(crate) reach: Reach,
+    pub(crate) sightings: Sightings,
     /// Set to request that this lone namenode become the first member of a group, at the given address.
     pub(crate) conversion: watch::Sender<Option<String>>,
     pub(crate) data_mover: OnceLock<Arc<dyn DataMover>>,
@@ -85,7 +88,9 @@ impl Gate {
             membership_version: AtomicU64::new(0),
             metrics,
             callers: Mutex::default(),
-            lost_datanodes: Mutex::default(),
+            findings: Mutex::default(),
+            reach: Reach::new(Arc::clone(&security.seams.clock)),
+            sightings: Sightings::default(),
             conversion: watch::Sender::new(None),
             data_mover: OnceLock::new(),
             security,
@@ -152,6 +157,13 @@ impl Gate {
         let view = self.view.lock().clone();
         let serving = self.serving().filter(|_| !view.group_id.is_empty());
         GroupView { epoch: serving.map_or(0, |it| it.context.driver.epoch().0), ..view }
+    }
+
+    /// Returns the current term and the leader's member id, if another member is the leader.
+    pub(super) fn other_leader(&self) -> Option<(u64, u64)> {
+        let view = self.view.lock();
+        let leader = view.members.iter().find(|member| member.role() == MemberRole::Leader)?;
+        (leader.id != view.responder_id).then_some((view.term, leader.id))
     }
 
     /// Returns the version of the group's membership, or 0 if this namenode is not in a group.
@@ -243,27 +255,5 @@ impl Gate {
         let callers = self.callers.lock();
         let peers = callers.iter().filter(|status| status.group_id == identity.group.0[..]);
         peers.map(|status| status.address.clone()).collect()
-    }
-
-    /// Returns the datanodes that are not live. The list is empty if this namenode is not serving, or is still waiting
-    /// for datanodes to register.
-    pub(crate) fn lost_datanodes(&self) -> Vec<u32> {
-        let Some(serving) = self.serving() else { return Vec::new() };
-        let state = &serving.context.cluster_state;
-        let (now, cluster) = (state.now(), state.cluster());
-        if cluster.returning(now).next().is_some() {
-            return Vec::new();
-        }
-        let lost = cluster.nodes().filter(|node| !node.standing().is_live());
-        lost.map(|node| node.identity.id.0).take(LOST_DATANODES_MAX).collect()
-    }
-
-    pub(crate) fn note_lost_datanodes(&self, lost: &[u32]) {
-        lost.clone_into(&mut self.lost_datanodes.lock());
-    }
-
-    /// Removes and returns the list of datanodes that were not live under the previous leader.
-    pub(crate) fn take_lost_datanodes(&self) -> Vec<u32> {
-        std::mem::take(&mut self.lost_datanodes.lock())
     }
 }

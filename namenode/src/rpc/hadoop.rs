@@ -11,6 +11,7 @@ mod locations;
 mod pipeline;
 mod read;
 mod service;
+mod slow_calls;
 mod snapshot;
 mod snapshot_diff;
 mod write;
@@ -35,6 +36,7 @@ use tokio::sync::Notify;
 pub(crate) use self::connection::HadoopRpc;
 use self::locations::DatanodeHosts;
 pub(super) use self::service::HadoopApi;
+use self::slow_calls::SlowCalls;
 use super::Context;
 use crate::engine::membership::HADOOP_FEATURE_LEVEL;
 use crate::engine::namespace::view;
@@ -70,6 +72,7 @@ pub(super) struct HadoopState {
     reported: Notify,
     /// Set once every namenode in the group is known to support [`HadoopCommand`].
     is_enabled: AtomicBool,
+    slow_calls: SlowCalls,
 }
 
 /// One call of a Hadoop client.

@@ -10,6 +10,7 @@ use doldam_proto::wire::{
     RemoveMemberResponse,
 };
 use doldam_runtime::address::namenode_address;
+use doldam_runtime::grpc::Peer;
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
 use tokio::time::timeout;
@@ -17,16 +18,39 @@ use tonic::{Request, Response, Status};
 
 use super::check_text;
 use super::gate::Gate;
+use super::guard::Server;
 use crate::engine::membership::{refusal, voters};
+use crate::engine::succession::Witness;
 use crate::member::MembershipChange;
 use crate::metrics::Method;
 
 /// The maximum time between two membership views sent on a `Watch` stream.
 const WATCH_INTERVAL: Duration = Duration::from_millis(900);
+/// The same on a group's leader. Datanodes report a leader that has sent nothing for a second.
+const LEADER_WATCH_INTERVAL: Duration = Duration::from_millis(450);
 
 pub(super) struct MemberApi(pub(super) Arc<Gate>);
 
 impl MemberApi {
+    /// Records what the caller says about the group. On a secured cluster, only servers may speak as datanodes.
+    fn listen_to(&self, request: &Request<MembersRequest>) {
+        let (gate, MembersRequest { history, unreached, datanode }) = (&self.0, request.get_ref());
+        if *datanode == 0 {
+            if let Some(Peer(peer)) = request.extensions().get()
+                && let Some((_, leader)) =
+                    gate.other_leader().filter(|(_, it)| unreached.contains(it))
+            {
+                gate.reach.note_client(peer, leader);
+            }
+        } else if !gate.security.is_secured() || request.extensions().get::<Server>().is_some() {
+            match history {
+                _ if gate.member().is_some() => gate.reach.note_datanode(*datanode, unreached),
+                Some(history) => gate.sightings.note(history, Witness::Watching),
+                None => {}
+            }
+        }
+    }
+
     /// Returns the member with this address or external address.
     fn find(&self, field: &str, address: &str) -> Result<Member, FsError> {
         check_text(field, address)?;
@@ -64,8 +88,9 @@ impl MemberApi {
 impl MemberService for MemberApi {
     async fn members(
         &self,
-        _request: Request<MembersRequest>,
+        request: Request<MembersRequest>,
     ) -> Result<Response<GroupView>, Status> {
+        self.listen_to(&request);
         Ok(Response::new(self.0.view()))
     }
 
@@ -73,12 +98,15 @@ impl MemberService for MemberApi {
 
     async fn watch(
         &self,
-        _request: Request<MembersRequest>,
+        request: Request<MembersRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
+        self.listen_to(&request);
         let views = stream::unfold((Arc::clone(&self.0), None), |(gate, seen)| async move {
             let waited = match seen {
                 Some(seen) => {
-                    let changed = timeout(WATCH_INTERVAL, gate.changed_since(seen));
+                    let leads = gate.membership_version() != 0 && gate.other_leader().is_none();
+                    let interval = if leads { LEADER_WATCH_INTERVAL } else { WATCH_INTERVAL };
+                    let changed = timeout(interval, gate.changed_since(seen));
                     gate.stopping.run_until_cancelled(changed).await.is_some()
                 }
                 None => true,

@@ -8,40 +8,38 @@ use doldam_proto::id::ClusterId;
 use doldam_proto::wire::peer_ack::Verdict;
 use doldam_proto::wire::peer_service_server::PeerService;
 use doldam_proto::wire::{
-    JoinRequest, JoinResponse, PeerAck, PeerBatch, PeerStatus, SnapshotPart, SnapshotRequest,
+    GroupHistory, JoinRequest, JoinResponse, PeerAck, PeerBatch, PeerStatus, SnapshotPart,
+    SnapshotRequest,
 };
-use doldam_runtime::tasks::BackgroundTasks;
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
-use parking_lot::Mutex;
+use prost::Message as _;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tonic::{Request, Response, Status, Streaming};
-use tracing::{error, info};
+use tracing::info;
 
-use super::gate::{Gate, LOST_DATANODES_MAX};
-use super::{Context, check_text};
+use super::check_text;
+use super::gate::Gate;
 use crate::backup::BackupStream;
 use crate::engine::membership::{FEATURE_LEVEL, refusal};
-use crate::engine::namespace::view;
+use crate::engine::succession::Witness;
 use crate::member::address::{configured, is_connectable, is_loopback};
-use crate::member::{GroupError, Member, MembershipChange};
+use crate::member::{Member, MembershipChange};
 
 /// The maximum number of Raft snapshots sent concurrently. Each snapshot for a new member copies the metadata changes
 /// that are not yet checkpointed.
 const SNAPSHOTS_MAX: usize = 2;
+/// A status with all of its lists at their limits is smaller than this.
+const STATUS_BYTES_MAX: usize = 32 << 10;
 const FIRST_BATCH_TIMEOUT: Duration = Duration::from_secs(5);
 /// The receiver acknowledges a Raft message batch that has at least this many log entries, so that the sender does not
 /// mistake a slow link for a dead one.
 const ACK_ENTRIES: usize = 256;
-const WARN_INTERVAL: Duration = Duration::from_mins(1);
 
 pub(super) struct PeerApi {
     gate: Arc<Gate>,
-    /// The background tasks of the whole server, used to stop it on a fatal error.
-    tasks: BackgroundTasks,
     snapshots: Arc<Semaphore>,
-    warn_at: Mutex<Duration>,
 }
 
 fn invalid(field: &str, why: &str) -> FsError {
@@ -53,18 +51,14 @@ fn check_status(status: &PeerStatus) -> Result<(), FsError> {
     let is_valid = is_connectable(&status.address)
         && (status.external_address.is_empty() || is_connectable(&status.external_address))
         && [&status.cluster_id, &status.group_id].iter().all(|id| id.len() == 16)
-        && status.dead_datanodes.len() <= LOST_DATANODES_MAX;
+        && (status.to_address.is_empty() || is_connectable(&status.to_address))
+        && status.encoded_len() <= STATUS_BYTES_MAX;
     if is_valid { Ok(()) } else { Err(invalid("status", "it is malformed")) }
 }
 
 impl PeerApi {
-    pub(super) fn new(gate: Arc<Gate>, tasks: BackgroundTasks) -> Self {
-        Self {
-            gate,
-            tasks,
-            snapshots: Arc::new(Semaphore::new(SNAPSHOTS_MAX)),
-            warn_at: Mutex::default(),
-        }
+    pub(super) fn new(gate: Arc<Gate>) -> Self {
+        Self { gate, snapshots: Arc::new(Semaphore::new(SNAPSHOTS_MAX)) }
     }
 
     async fn admit(&self, request: JoinRequest) -> Result<JoinResponse, FsError> {
@@ -117,36 +111,21 @@ impl PeerApi {
     }
 
     /// Returns the response to a group member that contacts this namenode while it is not running as a member.
-    fn reject_peer(&self, status: PeerStatus) -> Verdict {
+    fn reject_peer(&self, status: PeerStatus) -> PeerAck {
         let view = self.gate.view();
         if view.cluster_id == status.cluster_id && view.retired_groups.contains(&status.group_id) {
-            return Verdict::Retired;
+            return PeerAck { verdict: Verdict::Retired.into(), is_other_namenode: false };
         }
-        if let Some(serving) = self.gate.serving().filter(|_| view.group_id.is_empty()) {
-            self.check_wiped_member(&serving.context, &status);
-        }
+        let history = GroupHistory {
+            cluster_id: status.cluster_id.clone(),
+            group_id: status.group_id.clone(),
+            addresses: vec![status.address.clone(), status.to_address.clone()],
+            ..GroupHistory::default()
+        };
+        self.gate.sightings.note(&history, Witness::Member);
         self.gate.note_caller(status);
-        Verdict::Stranger
-    }
-
-    /// Handles contact from a namenode group that expects one of its members at this lone namenode's address. If the
-    /// namespace is empty, this is probably that member, wiped and started alone by mistake, so it stops. Otherwise it
-    /// logs an error.
-    fn check_wiped_member(&self, context: &Context, status: &PeerStatus) {
-        let (totals, _) = context.driver.peek(|tables| Ok(view::totals(tables)?));
-        let is_empty = totals.is_ok_and(|totals| totals.files == 0 && totals.directories <= 1);
-        let now = context.seams.clock.now();
-        if is_empty && context.cluster_state.cluster().nodes().next().is_none() {
-            let mistake =
-                GroupError::Wiped { dir: context.config.dir.clone(), peer: status.address.clone() };
-            self.tasks.fail("namenode", &mistake.to_string());
-        } else if *self.warn_at.lock() <= now {
-            *self.warn_at.lock() = now + WARN_INTERVAL;
-            error!(
-                peer = status.address,
-                "a group of namenodes expects a member at this address; check --dir and --listen"
-            );
-        }
+        let is_lone = !view.cluster_id.is_empty() && view.group_id.is_empty();
+        PeerAck { verdict: Verdict::Stranger.into(), is_other_namenode: is_lone }
     }
 
     async fn start_snapshot(
@@ -244,9 +223,11 @@ impl PeerService for PeerApi {
         let status = first.as_ref().and_then(|first| first.status.clone());
         let status = status.ok_or_else(|| invalid("status", "the first batch has none"))?;
         check_status(&status)?;
-        let ack = |verdict: Verdict| Ok(PeerAck { verdict: verdict.into() });
+        let ack = |verdict: Verdict| {
+            Ok(PeerAck { verdict: verdict.into(), is_other_namenode: verdict == Verdict::Stranger })
+        };
         let Some(member) = self.gate.member() else {
-            return Ok(Response::new(stream::iter([ack(self.reject_peer(status))]).boxed()));
+            return Ok(Response::new(stream::iter([Ok(self.reject_peer(status))]).boxed()));
         };
         let exchange = Exchange {
             gate: Arc::clone(&self.gate),

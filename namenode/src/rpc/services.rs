@@ -21,7 +21,7 @@ use doldam_proto::wire::peer_service_server::{PeerServiceServer, SERVICE_NAME as
 use doldam_proto::wire::security_service_server::{
     SERVICE_NAME as SECURITY, SecurityServiceServer,
 };
-use doldam_runtime::grpc::Incoming;
+use doldam_runtime::grpc::{Incoming, Peer};
 use doldam_runtime::tasks::BackgroundTasks;
 use tonic::Status;
 use tonic::body::Body;
@@ -82,11 +82,16 @@ impl Serving {
         {
             return refuse(FsError::NotLeader { leader: gate.own_address() }.into());
         }
-        let answer = self.services.call(request);
         let version = gate.membership_version();
         if version == 0 {
-            return answer;
+            return self.services.call(request);
         }
+        if matches!(method_of(request.uri()), (CLIENT, method) if method != "Hello")
+            && let Some(Peer(peer)) = request.extensions().get()
+        {
+            gate.reach.note_served(peer);
+        }
+        let answer = self.services.call(request);
         Box::pin(async move {
             let mut response = answer.await?;
             response.headers_mut().insert(MEMBERSHIP_KEY, version.into());
@@ -127,10 +132,10 @@ struct AllServices {
 }
 
 impl Services {
-    pub(crate) fn new(entry: Arc<Entry>, tasks: &BackgroundTasks) -> Self {
+    pub(crate) fn new(entry: Arc<Entry>) -> Self {
         let gate = &entry.gate;
         let member = MemberServiceServer::new(MemberApi(Arc::clone(gate)));
-        let peer = limited!(PeerServiceServer::new(PeerApi::new(Arc::clone(gate), tasks.clone())));
+        let peer = limited!(PeerServiceServer::new(PeerApi::new(Arc::clone(gate))));
         Self(Arc::new(AllServices { entry, member, peer }))
     }
 }

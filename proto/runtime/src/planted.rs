@@ -72,6 +72,22 @@ pub enum Safeguard {
     ComposeElsewhere,
     /// A copy or concatenation waits for its slower datanodes.
     ComposeWaitsForAll,
+    /// A lone namenode stops when it learns that a group has superseded it.
+    StopWhenSuperseded,
+    /// After a failover, writes wait only briefly for the last datanodes.
+    ShortRejoinWait,
+    /// A leader that is cut off from datanodes or clients hands over.
+    HandOverWhenCutOff,
+    /// Such a leader also counts the callers that a handover would lose.
+    CountLostCallers,
+    /// A datanode resolves the namenodes' names again if they seem wrong.
+    ResolveAgain,
+    /// A member shortens its log when its disk fills.
+    LogYieldsSpace,
+    /// A member repairs its damaged `VERSION` file.
+    RepairIdentity,
+    /// A member's health depends on its disk and on its links.
+    MemberChecks,
 }
 
 impl Safeguard {
@@ -84,6 +100,14 @@ impl Safeguard {
         Self::ReleaseWithLease,
         Self::ComposeElsewhere,
         Self::ComposeWaitsForAll,
+        Self::StopWhenSuperseded,
+        Self::ShortRejoinWait,
+        Self::HandOverWhenCutOff,
+        Self::CountLostCallers,
+        Self::ResolveAgain,
+        Self::LogYieldsSpace,
+        Self::RepairIdentity,
+        Self::MemberChecks,
     ];
 }
 

@@ -11,7 +11,7 @@ use doldam_client::{Client, Group, Member};
 use futures::future::join_all;
 use serde::Serialize;
 
-use crate::args::parse_local;
+use crate::args::{parse_duration, parse_local};
 use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
 use crate::hadoop::configuration::{CORE_SITE, HDFS_SITE, Properties, define_nameservice, to_xml};
@@ -23,11 +23,20 @@ const DEFAULT_FS: &str = "fs.defaultFS";
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The failover settings for Hadoop clients. Hadoop's defaults wait up to 15 s between attempts, which is much longer
 /// than a leader election. These settings shorten the waits, and allow more attempts to make up for that.
-const FAILOVER: [(&str, &str); 3] = [
-    ("dfs.client.failover.sleep.base.millis", "100"),
-    ("dfs.client.failover.sleep.max.millis", "1000"),
-    ("dfs.client.failover.max.attempts", "60"),
+const FAILOVER: [(&str, &str); 6] = [
+    ("dfs.client.failover.sleep.base.millis", "20"),
+    ("dfs.client.failover.sleep.max.millis", "200"),
+    ("dfs.client.failover.max.attempts", "300"),
+    ("dfs.http.client.failover.sleep.base.millis", "20"),
+    ("dfs.http.client.failover.sleep.max.millis", "200"),
+    ("dfs.http.client.failover.max.attempts", "300"),
 ];
+/// The timeout for a call is this many times that for a connection.
+const CONNECT_TIMEOUT_DIVISOR: u32 = 3;
+/// While a call takes longer than its timeout, the namenode asks the client to retry, about once a second.
+const RETRIES: &str = "100000";
+/// The namenode does not recognize the retry of a call that has run for much less than this.
+const CALL_TIMEOUT_MIN: Duration = Duration::from_millis(600);
 
 /// Print the configuration that Hadoop clients need for this cluster.
 ///
@@ -49,6 +58,12 @@ pub(crate) struct HadoopConfArgs {
     /// On a secured cluster, use this port of each namenode's host for `swebhdfs://`: that of its --http address.
     #[arg(long, value_name = "PORT", default_value_t = 8021)]
     http_port: u16,
+
+    /// With a nameservice, make clients try another namenode after this long without a response. Longer calls still
+    /// succeed. Hadoop applies the timeout to all of its RPC, including YARN's. With 0, clients keep their own
+    /// timeouts, and wait for minutes if the leader freezes.
+    #[arg(long, value_name = "DURATION", default_value = "1500ms", value_parser = parse_call_timeout)]
+    call_timeout: Duration,
 
     /// Write `core-site.xml` and `hdfs-site.xml` into this directory, which is created if necessary.
     #[arg(long, short = 'o', value_name = "DIR", value_parser = parse_local)]
@@ -110,7 +125,7 @@ pub(crate) async fn run(session: &mut Session, args: HadoopConfArgs) -> CommandR
     } else {
         format!("hdfs://{}", nameservice.unwrap_or(first))
     };
-    let core = Properties::from([(DEFAULT_FS.to_owned(), default_fs.clone())]);
+    let mut core = Properties::from([(DEFAULT_FS.to_owned(), default_fs.clone())]);
     let mut hdfs = storage_properties(&client);
     if let Some(nameservice) = nameservice {
         hdfs.extend(define_nameservice(nameservice, &namenodes));
@@ -121,6 +136,7 @@ pub(crate) async fn run(session: &mut Session, args: HadoopConfArgs) -> CommandR
             );
         }
         hdfs.extend(FAILOVER.map(|(name, value)| (name.to_owned(), value.to_owned())));
+        add_timeouts(args.call_timeout, is_secured, &mut core, &mut hdfs);
     }
     let files = match &args.output {
         Some(directory) => save(directory, [(CORE_SITE, &core), (HDFS_SITE, &hdfs)], args.force)?,
@@ -129,6 +145,32 @@ pub(crate) async fn run(session: &mut Session, args: HadoopConfArgs) -> CommandR
     let properties = core.into_iter().chain(hdfs).collect();
     session.output.record(&HadoopConfRecord { default_fs, namenodes, properties, files })?;
     Ok(ExitCode::Done)
+}
+
+/// Adds the timeouts after which a client leaves a namenode that has frozen, or whose packets are dropped.
+fn add_timeouts(call: Duration, is_secured: bool, core: &mut Properties, hdfs: &mut Properties) {
+    if call.is_zero() {
+        return;
+    }
+    let connect_ms = (call / CONNECT_TIMEOUT_DIVISOR).as_millis();
+    if is_secured {
+        // The read timeout of WebHDFS also applies to file data, so it keeps its default.
+        hdfs.insert("dfs.webhdfs.socket.connect-timeout".to_owned(), format!("{connect_ms}ms"));
+    } else {
+        core.insert("ipc.client.rpc-timeout.ms".to_owned(), call.as_millis().to_string());
+        core.insert("ipc.client.connect.timeout".to_owned(), connect_ms.to_string());
+        hdfs.insert("dfs.client.retry.max.attempts".to_owned(), RETRIES.to_owned());
+    }
+}
+
+fn parse_call_timeout(text: &str) -> Result<Duration, String> {
+    if text == "0" {
+        return Ok(Duration::ZERO);
+    }
+    let is_valid = |time: &Duration| (CALL_TIMEOUT_MIN..=Duration::from_hours(1)).contains(time);
+    Some(parse_duration(text)?)
+        .filter(is_valid)
+        .ok_or_else(|| "must be 0, or from 600ms to 1h".to_owned())
 }
 
 /// Returns the Hadoop properties that control writes. Without them, Hadoop clients would use their own default

@@ -2,19 +2,21 @@
 
 use std::fmt;
 
-use doldam_client::{Client, ClientError, FsError, Group, Member};
+use doldam_client::{Client, ClientError, FsError, Group, Member, MemberHealth};
 use serde::Serialize;
 
+use super::report::tolerance;
 use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
 use crate::output::size::{grouped, human_seconds};
 use crate::output::table::table;
 use crate::session::Session;
 
-/// List the namenodes with their roles and replication lag.
+/// List the namenodes with their roles and health, and how many more failures the group tolerates.
 ///
 /// The leader serves all requests. Followers replicate its log and vote in elections. Learners replicate the log but do
-/// not vote; they are promoted automatically. The lag is the number of committed log entries that a member lacks.
+/// not vote; they are promoted automatically. A member is healthy if it could store the next log entry and vote now.
+/// Its lag is the number of committed log entries that it has not stored durably.
 ///
 /// This command needs no quorum. If there is no leader, it lists what a responding member knows and exits with 3.
 #[derive(Debug, clap::Args)]
@@ -24,14 +26,19 @@ Examples:
   doldam admin members --json | jq -r 'select(.role == \"leader\").address'")]
 pub(crate) struct MembersArgs {}
 
-/// One namenode of the group. `--json` prints the fields of [`Member`].
+/// One namenode of the group.
 #[derive(Debug, Serialize)]
-#[serde(transparent)]
-struct MemberRecord<'a>(&'a Member);
+struct MemberRecord {
+    /// The namenode.
+    #[serde(flatten)]
+    member: Member,
+    /// How many more namenodes may fail, whichever they are, without stopping the cluster. It is the same on each line.
+    failures_tolerated: u32,
+}
 
-impl fmt::Display for MemberRecord<'_> {
+impl fmt::Display for MemberRecord {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "{}: {}", self.0.address, self.0.role)
+        write!(formatter, "{}: {}", self.member.address, self.member.role)
     }
 }
 
@@ -46,11 +53,13 @@ pub(crate) async fn run(session: &mut Session, _args: MembersArgs) -> CommandRes
     let group = group.map_err(CommandError::cluster("reach", session.cluster_name()))?;
     session.output.ignore_closed_pipe();
     if session.output.is_json() {
-        for member in &group.members {
-            session.output.record(&MemberRecord(member))?;
+        for member in group.members.iter().cloned() {
+            let failures_tolerated = group.failures_tolerated;
+            session.output.record(&MemberRecord { member, failures_tolerated })?;
         }
     } else if !group.members.is_empty() {
-        session.output.text(&members_table(&group.members))?;
+        let (table, problems) = (members_table(&group.members), problems(&group));
+        session.output.text(&format!("{table}\n\n{problems}The cluster {}.", tolerance(&group)))?;
     }
     session.output.flush()?;
     if group.leader().is_none_or(|leader| !leader.reachable) {
@@ -63,10 +72,10 @@ fn members_table(members: &[Member]) -> String {
     let header = ["address", "role", "state", "lag", "version", "external address"];
     let or_dash = |text: &str| if text.is_empty() { "-".to_owned() } else { text.to_owned() };
     let rows = members.iter().map(|member| {
-        let state = if member.reachable {
-            "reachable".to_owned()
-        } else {
+        let state = if member.health == MemberHealth::Unreachable {
             format!("unresponsive for {}", human_seconds(member.silent_ms as f64 / 1000.0))
+        } else {
+            member.health.to_string()
         };
         [
             member.address.clone(),
@@ -78,6 +87,14 @@ fn members_table(members: &[Member]) -> String {
         ]
     });
     table(header, rows.collect(), &[3])
+}
+
+/// Returns one line for each member whose problem the table does not explain.
+fn problems(group: &Group) -> String {
+    let is_plain =
+        |it: &Member| matches!(it.health, MemberHealth::Healthy | MemberHealth::Unreachable);
+    let unhealthy = group.members.iter().filter(|member| !is_plain(member));
+    unhealthy.map(|member| [&member.address, ": ", &member.problem, "\n"].concat()).collect()
 }
 
 fn no_leader(cluster: &str, group: &Group) -> CommandError {

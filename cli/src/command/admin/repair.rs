@@ -9,6 +9,7 @@ use serde::Serialize;
 use crate::args::parse_duration;
 use crate::command::admin::balance::BalanceRecord;
 use crate::command::admin::leaving::NodeRecord;
+use crate::command::admin::report::INCOMPLETE;
 use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
 use crate::output::size::{counted, grouped, human_bytes, human_rate, human_seconds};
@@ -48,10 +49,15 @@ pub(crate) struct RepairArgs {
     every: Duration,
 }
 
-/// The re-replication report. `--json` prints the fields of [`RepairReport`].
+/// The re-replication report.
 #[derive(Debug, Serialize)]
-#[serde(transparent)]
-struct RepairRecord(RepairReport);
+struct RepairRecord {
+    /// The state of re-replication.
+    #[serde(flatten)]
+    report: RepairReport,
+    /// Whether the namenode has not checked all datanodes yet, so that more blocks may be at risk.
+    incomplete: bool,
+}
 
 /// Prints the report, repeatedly if `--watch` is given.
 ///
@@ -60,9 +66,11 @@ struct RepairRecord(RepairReport);
 pub(crate) async fn run(session: &mut Session, args: RepairArgs) -> CommandResult {
     let client = session.connect().await?;
     loop {
-        let report = client.repair(args.blocks, args.copies).await;
-        let report = report.map_err(CommandError::cluster("query", session.cluster_name()))?;
-        session.output.record(&RepairRecord(report))?;
+        let asked =
+            tokio::try_join!(client.cluster_status(), client.repair(args.blocks, args.copies));
+        let (status, report) =
+            asked.map_err(CommandError::cluster("query", session.cluster_name()))?;
+        session.output.record(&RepairRecord { report, incomplete: status.incomplete })?;
         if !args.watch {
             return Ok(ExitCode::Done);
         }
@@ -76,7 +84,10 @@ pub(crate) async fn run(session: &mut Session, args: RepairArgs) -> CommandResul
 
 impl fmt::Display for RepairRecord {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let report = &self.0;
+        let report = &self.report;
+        if self.incomplete {
+            writeln!(formatter, "INCOMPLETE   {INCOMPLETE}")?;
+        }
         if report.paused {
             writeln!(formatter, "PAUSED       {}", report.alarm)?;
         }
@@ -238,7 +249,7 @@ mod tests {
     fn the_time_to_finish_is_shown_if_the_namenode_knows_it() {
         let shown = |estimate_ms| {
             let report = wire::RepairResponse { todo_bytes: 1, estimate_ms, ..Default::default() };
-            RepairRecord(report.try_into().unwrap()).to_string()
+            RepairRecord { report: report.try_into().unwrap(), incomplete: false }.to_string()
         };
         assert!(shown(90_000).contains(" to copy, about 90 s remaining\n"), "{}", shown(90_000));
         assert!(shown(0).contains(" to copy\n"), "{}", shown(0));

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use doldam_client::{ClusterStatus, Group, NodeMode, NodeState};
+use doldam_client::{ClusterStatus, Group, MemberHealth, NodeMode, NodeState};
 use serde::Serialize;
 
 use crate::command::admin::leaving::progress;
@@ -12,6 +12,10 @@ use crate::output::size::{counted, grouped, human_bytes, human_seconds, percent}
 use crate::output::table::table;
 use crate::output::time::human_age;
 use crate::session::Session;
+
+/// The warning for reports of a namenode that has only just started or become the leader.
+pub(crate) const INCOMPLETE: &str =
+    "the namenode has not checked all datanodes yet; more may be wrong";
 
 /// Show the cluster's namenodes, datanodes, free space and block health.
 #[derive(Debug, clap::Args)]
@@ -56,6 +60,9 @@ impl fmt::Display for ReportRecord {
             grouped(report.blocks)
         )?;
         write_space_and_health(formatter, &self.0)?;
+        if self.0.incomplete {
+            writeln!(formatter, "INCOMPLETE   {INCOMPLETE}")?;
+        }
         let paused = if report.repair_paused {
             ", PAUSED: too many datanodes are offline; see `doldam admin repair`"
         } else {
@@ -127,22 +134,32 @@ fn write_space_and_health(
 pub(crate) fn group_summary(group: &Group) -> String {
     let leader = group.leader().map(|leader| format!("leader {}", leader.address));
     format!(
-        "{}, term {}, {} of {} reachable",
+        "{}, term {}, {} of {} reachable, {}",
         leader.as_deref().unwrap_or("NO LEADER"),
         group.term,
         group.reachable_voters(),
-        counted(group.voters() as u64, "voter", "voters")
+        counted(group.voters() as u64, "voter", "voters"),
+        tolerance(group)
     )
+}
+
+/// Says how many more namenode failures the cluster survives, such as `tolerates 1 more failure`.
+pub(super) fn tolerance(group: &Group) -> String {
+    match group.failures_tolerated {
+        0 => "tolerates no further failure".to_owned(),
+        spare => format!("tolerates {}", counted(spare.into(), "more failure", "more failures")),
+    }
 }
 
 /// Formats a table with one row per namenode of the group.
 pub(crate) fn members(group: &Group) -> String {
     let rows = group.members.iter().map(|member| {
-        let state = if member.reachable { "reachable" } else { "UNREACHABLE" };
+        let (state, is_healthy) =
+            (member.health.to_string(), member.health == MemberHealth::Healthy);
         [
             member.address.clone(),
             member.role.to_string(),
-            state.to_owned(),
+            if is_healthy { state } else { state.to_uppercase() },
             human_seconds(member.silent_ms as f64 / 1000.0),
             grouped(member.lag),
             if member.version.is_empty() { "-".to_owned() } else { member.version.clone() },
@@ -236,7 +253,9 @@ pub(crate) mod tests {
 
     #[test]
     fn a_group_shows_its_leader_and_each_members_state_and_lag() {
-        assert_eq!(group_summary(&group()), "leader nn1:8020, term 7, 2 of 3 voters reachable");
+        let summary =
+            "leader nn1:8020, term 7, 2 of 3 voters reachable, tolerates no further failure";
+        assert_eq!(group_summary(&group()), summary);
         let table = members(&group());
         let last: Vec<&str> = table.lines().last().unwrap().split_whitespace().collect();
         assert_eq!(last[..3], ["nn3:8020", "follower", "UNREACHABLE"]);

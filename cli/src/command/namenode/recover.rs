@@ -24,6 +24,8 @@ use crate::session::Session;
 /// Stop all surviving members, and recover only the most advanced one: `doldam admin verify DIR` prints the last term
 /// and log index of each. Choose the highest term, then the highest index. Run this as the namenode's user, then start
 /// the namenode on DIR. Empty the directories of the other members before they rejoin with --join.
+///
+/// The command also lets a lone namenode start again that has stopped because a group superseded it.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:

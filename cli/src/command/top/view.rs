@@ -3,14 +3,14 @@
 use std::fmt;
 
 use doldam_client::{
-    ClusterReport, CopyReason, DatanodeReport, Group, NodeMode, NodeState, RepairReport,
+    ClusterStatus, CopyReason, DatanodeReport, Group, NodeMode, NodeState, RepairReport,
 };
 use serde::Serialize;
 
 use super::answers::ResponseTimes;
 use super::rates::Rates;
 use crate::command::admin::repair::purpose;
-use crate::command::admin::report::{group_summary, members};
+use crate::command::admin::report::{INCOMPLETE, group_summary, members};
 use crate::outliers::{RESPONSE_US_FLOOR, SYNC_US_FLOOR, slow_above};
 use crate::output::size::{
     counted, grouped, human_bytes, human_millis, human_rate, human_seconds, percent,
@@ -43,6 +43,8 @@ pub(super) struct TopRecord {
     missing: u64,
     /// Whether re-replication is paused because too many datanodes went offline together.
     repair_paused: bool,
+    /// Whether the namenode has not checked all datanodes yet, so that more blocks may be at risk.
+    incomplete: bool,
     /// Number of active transfers.
     repairs_running: u64,
     /// Number of waiting transfers.
@@ -111,8 +113,7 @@ struct CopyRecord {
 
 impl TopRecord {
     pub(super) fn new(
-        report: &ClusterReport,
-        group: Group,
+        ClusterStatus { report, group, incomplete, .. }: &ClusterStatus,
         repair: &RepairReport,
         rates: &Rates,
         answers: &ResponseTimes,
@@ -146,12 +147,13 @@ impl TopRecord {
             under_replicated: report.under_replicated,
             missing: report.missing,
             repair_paused: repair.paused,
+            incomplete: *incomplete,
             repairs_running: repair.running,
             repairs_waiting: repair.waiting,
             repair_todo_bytes: repair.todo_bytes,
             repair_minute_bytes: repair.minute_bytes,
             repair_estimate_ms: repair.estimate_ms,
-            group,
+            group: group.clone(),
             datanodes,
             copies: copies.collect(),
         }
@@ -196,6 +198,7 @@ impl TopRecord {
             repair += &format!(", {} running, {} waiting", grouped(running), grouped(waiting));
         }
         lines.push(format!("repair     {repair}"));
+        lines.extend(self.incomplete.then(|| format!("INCOMPLETE {INCOMPLETE}")));
         if self.repair_todo_bytes > 0 {
             let estimate = self.repair_estimate_ms.map_or_else(String::new, |time| {
                 format!(", about {} remaining", human_seconds(time as f64 / 1000.0))

@@ -146,3 +146,22 @@ fn a_member_without_a_leader_counts_only_while_no_leader_responds() {
     namenodes.handle_view("n2:1", view(2, 1, 0));
     assert_eq!(namenodes.leaderless(), Some("n2:1"));
 }
+
+#[test]
+fn a_group_supersedes_a_lone_namenode_of_its_cluster_or_at_its_address_unless_it_is_retired() {
+    let id = |byte: u8| Bytes::from(vec![byte; 16]);
+    let members = vec![Member { address: "a:1".to_owned(), ..Member::default() }];
+    let group = GroupView { cluster_id: id(1), group_id: id(7), members, ..GroupView::default() };
+    let lone = |cluster, retired: &[u8]| GroupView {
+        cluster_id: id(cluster),
+        retired_groups: retired.iter().copied().map(id).collect(),
+        ..GroupView::default()
+    };
+    assert!(
+        supersedes(&group, &lone(1, &[6]), "other:1") && supersedes(&group, &lone(2, &[]), "a:1")
+    );
+    assert!(
+        !supersedes(&group, &lone(1, &[7]), "a:1") && !supersedes(&group, &lone(2, &[]), "b:1")
+    );
+    assert!(!supersedes(&lone(1, &[]), &lone(1, &[]), "a:1") && !supersedes(&group, &group, "a:1"));
+}

@@ -81,6 +81,7 @@ impl Script {
             version: self.version,
             epoch: if responder == self.leader { self.term } else { 0 },
             retired_groups: Vec::new(),
+            failures_tolerated: None,
         }
     }
 

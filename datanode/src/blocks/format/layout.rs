@@ -4,6 +4,7 @@
 //! DIR/VERSION                              identity of the datanode and its cluster
 //! DIR/DIRECTORIES                          all data directories of the datanode, if it has several
 //! DIR/FORMAT                               created by the operator: this empty directory may be formatted
+//! DIR/GROUP                                the group of namenodes that the datanode has followed, if any
 //! DIR/LOCK                                 held by the process that uses the directory
 //! DIR/SCRUB                                the block scanner's position
 //! DIR/CHECK                                written periodically to check that the disk still works
@@ -167,6 +168,11 @@ impl Layout {
     /// Returns the path of the file that lists all data directories of the datanode.
     pub(crate) fn directories_file(&self) -> PathBuf {
         self.root.join("DIRECTORIES")
+    }
+
+    /// Returns the path of the file that names the group of namenodes that the datanode has followed.
+    pub(crate) fn group_file(&self) -> PathBuf {
+        self.root.join("GROUP")
     }
 
     /// Returns the path of the marker with which an operator permits formatting this directory. Its content is ignored.

@@ -23,7 +23,7 @@ pub(crate) fn view_of(addresses: &[&str], responder: u64, term: u64, leader: u64
         responder_id: responder,
         version: 1,
         epoch: if responder == leader { 100 + term } else { 0 },
-        retired_groups: Vec::new(),
+        ..GroupView::default()
     }
 }
 
@@ -181,7 +181,8 @@ fn a_retired_group_is_left_for_the_recovered_namenode_at_a_learned_address() {
     assert_eq!(choice.watched(), ["a", "c"]);
     // The namenode group that is formed after the recovery starts with a lower term than the old group had.
     let regrown = view_of(&["c", "d"], 1, 2, 2);
-    choice.observe("c", &GroupView { group_id: vec![8; 16].into(), ..regrown });
+    let retired_groups = vec![GROUP.to_vec().into()];
+    choice.observe("c", &GroupView { group_id: vec![8; 16].into(), retired_groups, ..regrown });
     assert_eq!(next(&mut choice), "d");
 }
 
@@ -191,4 +192,44 @@ fn only_the_latest_retired_groups_are_remembered() {
     let groups: Vec<GroupId> = (0..40).map(|number| [number; 16]).collect();
     choice.observe("a", &lone(OURS, &groups));
     assert_eq!(choice.retired_groups().collect::<Vec<_>>(), groups[40 - RETIRED_GROUPS_MAX..]);
+}
+
+#[test]
+fn an_older_history_is_not_followed_even_after_a_restart() {
+    let stored = in_session().unsaved_history().unwrap();
+    let mut choice = choice(&["a", "b"], Some(OURS));
+    choice.restore_history(&[stored.clone(), GroupHistory::default()]);
+    assert_eq!(choice.unsaved_history().as_ref(), Some(&stored), "one directory lacks it");
+    let own_group = GroupView { group_id: vec![8; 16].into(), ..view(1, 9, 1) };
+    for old_copy in [lone(OURS, &[]), own_group] {
+        assert_eq!((choice.observe("a", &old_copy), choice.history()), (None, &stored));
+    }
+    choice.observe("b", &view(2, 6, 0));
+    assert_eq!([next(&mut choice), next(&mut choice)], ["b", "b"]);
+    choice.observe("a", &lone(OURS, &[GROUP]));
+    assert_eq!(choice.history().retired_groups, [GROUP.to_vec()]);
+    assert!(!choice.is_group_saved());
+}
+
+#[test]
+fn a_silent_leader_is_reported_sooner_than_a_silent_follower() {
+    let (mut choice, millis) = (in_session(), std::time::Duration::from_millis);
+    choice.note_heard("a", millis(0));
+    choice.observe("b", &view(2, 5, 1));
+    choice.note_heard("b", millis(900));
+    let unreached = [1000, 1001, 2001].map(|now| choice.unreached(millis(now)));
+    assert_eq!(unreached, [vec![], vec![1], vec![1, 3]]);
+}
+
+#[test]
+fn streams_that_dns_has_misdirected_are_reopened() {
+    let mut choice = in_session();
+    choice.observe("b", &view(2, 5, 1));
+    assert!(!choice.is_redundant("b"));
+    choice.observe("c", &view(2, 5, 1));
+    assert!(choice.is_redundant("c") && !choice.is_redundant("a"));
+    choice.found_no_leader("b");
+    assert_eq!(choice.resolutions(), 0);
+    choice.found_no_leader("a");
+    assert_eq!(choice.resolutions(), 1);
 }

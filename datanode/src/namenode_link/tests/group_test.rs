@@ -27,7 +27,7 @@ impl MemberService for Views {
     }
 
     async fn members(&self, _: Request<MembersRequest>) -> Result<Response<GroupView>, Status> {
-        Err(Status::unimplemented("not for datanodes"))
+        Ok(Response::new(self.0.borrow().clone()))
     }
 
     async fn handover(
@@ -106,4 +106,27 @@ async fn a_retired_leader_is_left_and_its_group_is_named_in_registrations() {
     new_view.send_replace(lone(CLUSTER, &[GROUP]));
     assert_eq!(recovered.next_registration().await.retired_groups, [GROUP.to_vec()]);
     soon(async { while let Ok(Some(_)) = stale.heard.message().await {} }).await;
+}
+
+#[tokio::test]
+async fn a_namenode_with_an_older_history_gets_no_session_even_if_it_accepts_the_datanode() {
+    let (mut namenode, shown) = member(101).await;
+    let address = namenode.address.clone();
+    shown.send_replace(view(&[&address], 1, 1, 1));
+    let datanode = start(&namenode).await;
+    let session = namenode.next_conversation().await;
+    let file = datanode.dir.path().join("GROUP");
+    soon(async {
+        while !file.exists() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    })
+    .await;
+    shown.send_replace(lone(CLUSTER, &[]));
+    drop(session);
+    // A third registration shows that the datanode has abandoned the second.
+    namenode.next_registration().await;
+    namenode.next_registration().await;
+    assert_eq!(namenode.next_registration().await.history.unwrap().group_id, GROUP.to_vec());
+    assert!(namenode.conversations.is_empty());
 }

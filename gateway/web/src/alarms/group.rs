@@ -1,8 +1,8 @@
-//! Alarms about a group of namenodes: its quorum, its size, and members that are unreachable or behind.
+//! Alarms about a group of namenodes: its quorum, its size, and members that are not healthy.
 
-use doldam_client::{Group, Member, MemberRole};
+use doldam_client::{Group, Member, MemberHealth, MemberRole};
 
-use super::{Alarm, Severity, counted, listed};
+use super::{Alarm, Severity, counted, is_namenode_disk_low, listed};
 
 /// A follower that is more than this many committed log entries behind counts as lagging. The Prometheus alert
 /// `DoldamMemberLagging` uses the same threshold.
@@ -23,11 +23,58 @@ impl Alarm {
         if let Some(alarm) = no_leader(group) {
             return vec![alarm];
         }
-        let found = [unreachable, size, lagging, catching_up, versions];
+        let found = [unreachable, size, lagging, unknown, low_space, catching_up, versions];
         let mut found: Vec<Self> = found.iter().filter_map(|check| check(group)).collect();
+        found.extend(group.members.iter().filter_map(|member| faulty(group, member)));
         found.sort_by_key(|alarm| alarm.severity);
         found
     }
+}
+
+fn tolerance(group: &Group) -> String {
+    match group.failures_tolerated {
+        0 => "the group tolerates no further failure".to_owned(),
+        spare => format!("the group tolerates {}", counted(spare.into(), "more failure")),
+    }
+}
+
+/// Returns the alarm for a member that runs, but could not store the next entry or vote.
+fn faulty(group: &Group, member: &Member) -> Option<Alarm> {
+    let next_step = match member.health {
+        MemberHealth::DiskStalled => {
+            "check its disk, and restart no other namenode until it is healthy"
+        }
+        MemberHealth::DiskFull => "free some space on its disk",
+        MemberHealth::LinkBroken => {
+            "check the firewall and the route to it, and that its address still belongs to its machine"
+        }
+        MemberHealth::WrongAddress => "correct DNS, or stop the other namenode at that address",
+        MemberHealth::Duplicate => "stop the process that runs on a copy of its directory",
+        _ => return None,
+    };
+    let what = format!("namenode {}: {}; {}", member.address, member.problem, tolerance(group));
+    Some(alarm(Severity::Warning, what, next_step))
+}
+
+fn unknown(group: &Group) -> Option<Alarm> {
+    let names = addresses(group, |member| member.health == MemberHealth::Unknown)?;
+    let what = format!("the health of these namenodes is not known yet: {names}");
+    Some(alarm(Severity::Warning, what, "check again in a few seconds"))
+}
+
+/// Returns the alarm for nearly full disks. The leader's disk has its own alarm.
+fn low_space(group: &Group) -> Option<Alarm> {
+    let names = addresses(group, |member| {
+        member.role != MemberRole::Leader
+            && member.health == MemberHealth::Healthy
+            && is_namenode_disk_low(member.disk_available, member.disk_capacity)
+    })?;
+    let what = format!("the disks of these namenodes are nearly full: {names}");
+    Some(alarm(
+        Severity::Warning,
+        what,
+        "delete other files on them; a namenode stops when its disk is full",
+    ))
 }
 
 /// Returns the alarm for a group without a leader. Returns `None` if there is a leader, or the namenode is not in a
@@ -59,12 +106,8 @@ pub(crate) fn no_leader(group: &Group) -> Option<Alarm> {
 }
 
 fn unreachable(group: &Group) -> Option<Alarm> {
-    let names = addresses(group, |member| !member.reachable)?;
-    let tolerated = match group.reachable_voters().saturating_sub(quorum(group)) {
-        0 => "no further failure".to_owned(),
-        spare => counted(spare as u64, "more failure"),
-    };
-    let what = format!("unreachable namenodes: {names}; the group tolerates {tolerated}");
+    let names = addresses(group, |member| member.health == MemberHealth::Unreachable)?;
+    let what = format!("unreachable namenodes: {names}; {}", tolerance(group));
     let next_step = "restart them or restore their network; if one is permanently lost, run \
                      `doldam admin remove-member HOST:PORT` and join a new namenode";
     Some(alarm(Severity::Warning, what, next_step))
@@ -100,9 +143,11 @@ fn size(group: &Group) -> Option<Alarm> {
 
 fn lagging(group: &Group) -> Option<Alarm> {
     let is_lagging = |member: &Member| {
-        member.role == MemberRole::Follower && member.reachable && member.lag > LAG_MAX
+        let is_far_behind = member.health == MemberHealth::Healthy && member.lag > LAG_MAX;
+        member.role != MemberRole::Learner
+            && (is_far_behind || member.health == MemberHealth::Lagging)
     };
-    let what = format!("lagging namenodes: {}", with_lag(group, is_lagging)?);
+    let what = format!("lagging namenodes: {}; {}", with_lag(group, is_lagging)?, tolerance(group));
     let next_step = "if the lag does not shrink, check their disks, their network and their logs";
     Some(alarm(Severity::Warning, what, next_step))
 }
@@ -241,6 +286,29 @@ pub(crate) mod tests {
         let found = Alarm::for_group(&group);
         let found: Vec<&str> = found.iter().skip(1).map(|alarm| alarm.what.as_str()).collect();
         let mixed = "the namenodes have mixed versions: the leader runs 1, nn4:8020 runs 2";
-        assert_eq!(found, ["lagging namenodes: nn3:8020 (lag 10001)", mixed]);
+        let lagging = "lagging namenodes: nn3:8020 (lag 10001); the group tolerates 1 more failure";
+        assert_eq!(found, [lagging, mixed]);
+    }
+
+    #[test]
+    fn every_member_that_is_not_healthy_is_named_in_a_warning() {
+        use MemberHealth::*;
+        for health in [
+            Unknown,
+            Unreachable,
+            LinkBroken,
+            WrongAddress,
+            Duplicate,
+            DiskStalled,
+            DiskFull,
+            Lagging,
+        ] {
+            let mut group = group("LFF");
+            group.members[2].health = health;
+            assert_alarms(&group, &[(Severity::Warning, "nn3:8020")]);
+        }
+        let mut group = group("LFF");
+        (group.members[1].disk_capacity, group.members[1].disk_available) = (1000, 99);
+        assert_alarms(&group, &[(Severity::Warning, "nearly full: nn2:8020")]);
     }
 }

@@ -9,6 +9,13 @@ impl Alarm {
     /// about open files and refused, replaced and decommissioned datanodes.
     pub fn for_cluster(status: &ClusterStatus, repair: &RepairReport) -> Vec<Self> {
         let mut found = Self::for_group(&status.group);
+        found.extend(status.incomplete.then(|| Self {
+            severity: Severity::Warning,
+            what: "the namenode has not checked all datanodes since it started or became the leader, so more may be \
+                   wrong than it reports"
+                .to_owned(),
+            next_step: "check again once every datanode is live or dead".to_owned(),
+        }));
         found.extend(foreign(status));
         found.extend(conflicts(status));
         // Exclude replaced datanodes. The alarm for a dead datanode advises restarting it, which is impossible for

@@ -15,6 +15,8 @@
 use std::time::Duration;
 
 use doldam_proto::id::{ClusterId, NodeId, NodeUuid};
+use doldam_proto::node::NodeState;
+use doldam_runtime::planted::{Safeguard, is_off};
 
 use super::node::Stream;
 use super::{Cluster, Liveness, Node, Transition, Uptime};
@@ -26,6 +28,8 @@ const REFUSAL_KEPT: Duration = Duration::from_secs(15);
 /// How long a refusal is remembered for an older release's datanode from another cluster, which exits instead of
 /// retrying.
 const FINAL_REFUSAL_KEPT: Duration = Duration::from_mins(10);
+/// After a failover, the last datanodes are expected for `rejoin_wait` divided by this number.
+const STRAGGLER_DIVISOR: u32 = 5;
 
 /// A datanode process that asks to register.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -74,14 +78,29 @@ impl Cluster {
         self
     }
 
+    /// Records that this namenode has taken over from another leader, which had declared the datanodes `dead` dead.
+    ///
+    /// Running datanodes learn of a new leader together. So once they stop arriving, the rest have probably failed,
+    /// perhaps together with the previous leader.
+    pub fn take_over(&mut self, dead: impl IntoIterator<Item = NodeId>) {
+        self.straggler_wait = Some(self.rejoin_wait / STRAGGLER_DIVISOR)
+            .filter(|_| !is_off(Safeguard::ShortRejoinWait));
+        for id in dead {
+            self.nodes.entry(id).and_modify(|node| node.awaited_as = NodeState::Dead);
+        }
+    }
+
     /// Returns the datanodes that have not been live since the namenode started and are still expected, each with its
     /// remaining wait.
     pub fn returning(&self, now: Uptime) -> impl Iterator<Item = (&Node, Duration)> {
         let any_expected = now < self.last_expected();
         self.nodes().take_while(move |_| any_expected).filter_map(move |node| {
-            let is_pending = matches!(node.standing, Liveness::Awaited | Liveness::Joining);
-            let left = node.expected_until.saturating_sub(now);
-            (is_pending && !left.is_zero()).then_some((node, left))
+            let until = match (node.standing, self.last_returned.zip(self.straggler_wait)) {
+                (Liveness::Awaited, Some((last, wait))) => node.expected_until.min(last + wait),
+                (Liveness::Awaited | Liveness::Joining, _) => node.expected_until,
+                (Liveness::Live | Liveness::Suspect | Liveness::Dead, _) => return None,
+            };
+            (now < until).then(|| (node, until.saturating_sub(now)))
         })
     }
 

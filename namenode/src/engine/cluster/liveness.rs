@@ -59,6 +59,9 @@ impl Cluster {
         let id = identity.id;
         let mut transitions = Vec::new();
         let fresh = Node::awaited(identity.clone(), now);
+        if self.standing(id) == Liveness::Awaited {
+            self.last_returned = Some(now);
+        }
         let node = self.nodes.entry(id).or_insert(fresh);
         if node.stream == Stream::Open {
             transitions.push(Transition::CloseStream(id, node.session));

@@ -150,6 +150,8 @@ pub struct Node {
     /// this.
     pub(super) written_off: bool,
     pub(super) forgotten: bool,
+    /// The state to report while the node is awaited: dead if the previous leader had declared it so.
+    pub(super) awaited_as: NodeState,
 }
 
 /// The state of a session's heartbeat stream.
@@ -183,12 +185,18 @@ impl Node {
             replaced_by: None,
             written_off: false,
             forgotten: false,
+            awaited_as: NodeState::Suspect,
         }
     }
 
     /// Returns the node's liveness.
     pub fn standing(&self) -> Liveness {
         self.standing
+    }
+
+    /// Returns the state to report. A node that the previous leader had declared dead stays dead until it registers.
+    pub fn state(&self) -> NodeState {
+        if self.standing == Liveness::Awaited { self.awaited_as } else { self.standing.state() }
     }
 
     /// Returns the time of the node's last heartbeat or registration, or the namenode's start time if there was none.
@@ -227,7 +235,7 @@ impl Node {
             id: self.identity.id,
             address: self.identity.address.clone(),
             rack: self.identity.rack.clone(),
-            state: self.standing.state(),
+            state: self.state(),
         }
     }
 }

@@ -165,9 +165,14 @@ impl Scans {
         }
     }
 
+    /// Returns whether a scan is running that can find under-replicated blocks.
+    pub fn is_finding_faults(&self) -> bool {
+        !self.nodes.is_empty() || self.debts.is_some()
+    }
+
     /// Returns whether any scan has a batch ready.
     pub fn has_work(&self) -> bool {
-        !self.nodes.is_empty() || self.debts.is_some() || self.tracked.is_some() || self.has_more
+        self.is_finding_faults() || self.tracked.is_some() || self.has_more
     }
 
     /// Returns the next blocks to assess: up to `count` from each running scan.

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use doldam_proto::FsError;
-use doldam_proto::wire::{HandoverResponse, Membership};
+use doldam_proto::wire::{HandoverResponse, MemberHealth, Membership};
 use doldam_runtime::clock::Uptime;
 use tracing::{info, warn};
 
@@ -16,16 +16,11 @@ use crate::member::{MembershipChange, Reply};
 /// A member that lacks at most this many entries is caught up.
 pub(super) const CAUGHT_UP_ENTRIES: u64 = 4096;
 const CHANGES_WAITING_MAX: usize = 16;
-/// If the leader's disk makes no progress for this long, it hands the leadership to another member.
-const DISK_STALL: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 pub(super) struct Requests {
     changes: VecDeque<PendingRequest>,
     handover: Option<Handover>,
-    /// While the leader's disk lags behind the commit index: the index of the last durable entry, and the time since
-    /// which it has not advanced.
-    stalled: Option<(u64, Uptime)>,
 }
 
 struct PendingRequest {
@@ -119,7 +114,7 @@ impl Runner {
     }
 
     /// Whether member `id` responds and is caught up.
-    fn is_ready(&self, id: u64) -> bool {
+    pub(super) fn is_ready(&self, id: u64) -> bool {
         let matched = self.consensus.matched(id);
         id == self.id
             || (self
@@ -133,8 +128,14 @@ impl Runner {
         let followers = membership::voters(self.consensus.membership()).map(|voter| voter.id);
         let ready = followers
             .filter(|id| *id != self.id && wanted.is_none_or(|it| it == *id) && self.is_ready(*id));
+        let own = self.condition();
+        let all = self.evidence(&own);
         let freshness = |id: &u64| {
-            (self.consensus.matched(*id), self.peers.get(*id).and_then(|it| it.responded_at))
+            let is_healthy = all
+                .iter()
+                .any(|it| it.record.id == *id && it.health(&all).0 == MemberHealth::Healthy);
+            let responded_at = self.peers.get(*id).and_then(|it| it.responded_at);
+            (is_healthy, self.consensus.matched(*id), responded_at)
         };
         ready.max_by_key(freshness).ok_or_else(|| match wanted {
             Some(id) => refusal(
@@ -153,8 +154,8 @@ impl Runner {
         if self.term.is_none() || self.requests.is_handing_over() {
             return;
         }
-        if has_ticked {
-            self.watch_disk();
+        if has_ticked && self.ticks.is_multiple_of(HEARTBEAT_TICKS) {
+            self.consider_yielding();
         }
         while self.consensus.has_room()
             && self.consensus.is_membership_settled()
@@ -199,18 +200,6 @@ impl Runner {
         };
         for reply in handover.replies {
             _ = reply.send(result.clone());
-        }
-    }
-
-    /// Hands the leadership to another member if this member's disk has stalled while the others still commit entries.
-    fn watch_disk(&mut self) {
-        let persisted = self.consensus.persisted();
-        let is_behind = persisted < self.consensus.committed();
-        let earlier = self.requests.stalled.filter(|(index, _)| *index == persisted);
-        self.requests.stalled = is_behind.then(|| earlier.unwrap_or((persisted, self.now)));
-        if self.requests.stalled.take_if(|(_, since)| self.now >= *since + DISK_STALL).is_some() {
-            warn!("the disk of the leader has stalled");
-            self.request_handover(None, None);
         }
     }
 

@@ -5,6 +5,7 @@
 //! the leadership ends first.
 
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use doldam_proto::id::JournalIndex;
 use doldam_runtime::clock::Uptime;
@@ -16,6 +17,7 @@ use tracing::debug;
 use super::Runner;
 use crate::driver::{DriverOptions, StartError, TermParts};
 use crate::member::consensus::ELECTION_TICKS;
+use crate::member::disk_check::spare_segments;
 use crate::member::probe::{self, Event};
 use crate::store::{CheckpointPolicy, CheckpointStep, FlushJob};
 
@@ -32,6 +34,8 @@ enum Job {
 pub(super) struct Checkpoints {
     policy: CheckpointPolicy,
     frozen_at: Uptime,
+    /// Set if the disk is nearly full, and a checkpoint would allow log segments to be removed.
+    is_urgent: bool,
     /// A checkpoint whose changes are frozen, but that is not written until its log entries are committed and durable.
     held: Option<FlushJob>,
     jobs: mpsc::Sender<Job>,
@@ -61,7 +65,7 @@ impl Checkpoints {
             overlay_bytes_max: options.overlay_bytes,
             interval: options.checkpoint_interval,
         };
-        Ok(Self { policy, frozen_at: now, held: None, jobs })
+        Ok(Self { policy, frozen_at: now, is_urgent: false, held: None, jobs })
     }
 
     /// Cancels a checkpoint that has not started, unless its last entry is committed.
@@ -93,7 +97,8 @@ async fn perform(parts: &TermParts, job: Job) -> Result<(), StartError> {
 
 impl Runner {
     fn checkpoint_step(&self) -> CheckpointStep {
-        let age = self.now.saturating_sub(self.checkpoints.frozen_at);
+        let Checkpoints { frozen_at, is_urgent, .. } = self.checkpoints;
+        let age = if is_urgent { Duration::MAX } else { self.now.saturating_sub(frozen_at) };
         self.checkpoints.policy.decide(self.parts.store.read().load(), age)
     }
 
@@ -114,23 +119,30 @@ impl Runner {
     pub(super) fn checkpoint(&mut self, has_ticked: bool) {
         if self.checkpoint_step() == CheckpointStep::Freeze {
             self.checkpoints.held = self.parts.store.write().freeze();
-            self.checkpoints.frozen_at = self.now;
+            (self.checkpoints.frozen_at, self.checkpoints.is_urgent) = (self.now, false);
         }
         self.release_checkpoint();
         if has_ticked
             && self.ticks.is_multiple_of(ELECTION_TICKS)
             && self.checkpoints.jobs.capacity() == JOBS_MAX
         {
-            let checkpoint = self.parts.store.read().checkpointed_index().0;
-            let segments =
-                self.config.raft_log_bytes.0.div_ceil(self.config.journal_segment_bytes.0);
-            let needed = self.needed_index();
-            if let Some(record) =
-                self.consensus.log_mut().compact(checkpoint, needed, segments as usize)
-            {
-                _ = self.checkpoints.jobs.try_send(Job::RemoveBefore(record)); // The worker reports failures.
-            }
+            self.shorten_log();
         }
+    }
+
+    /// Removes old log segments. Those that only other members need are kept up to `raft_log_bytes`, and only while the
+    /// disk has space: a member that lacks them can download a snapshot, but a full disk stops this member.
+    fn shorten_log(&mut self) {
+        let checkpoint = self.parts.store.read().checkpointed_index().0;
+        let configured = self.config.raft_log_bytes.0.div_ceil(self.config.journal_segment_bytes.0);
+        let space = self.health.disk.space();
+        let spare = space.map_or(isize::MAX, |space| spare_segments(space, &self.options));
+        let fitting = self.parts.journal.segments().len().saturating_add_signed(spare);
+        let (needed, segments) = (self.needed_index(), fitting.min(configured as usize));
+        if let Some(record) = self.consensus.log_mut().compact(checkpoint, needed, segments) {
+            _ = self.checkpoints.jobs.try_send(Job::RemoveBefore(record)); // The worker reports failures.
+        }
+        self.checkpoints.is_urgent = spare < 0 && self.consensus.log().spans_segments(checkpoint);
     }
 
     fn release_checkpoint(&mut self) {

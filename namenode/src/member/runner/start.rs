@@ -11,6 +11,8 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use super::admin::Requests;
 use super::checkpoints::Checkpoints;
+use super::health::Health;
+use super::yielding::Yielding;
 use super::{Ending, Runner};
 use crate::driver::{Driver, StartError, TermParts, start_scrub};
 use crate::engine::membership::FEATURE_LEVEL;
@@ -63,6 +65,15 @@ pub(in crate::member) async fn start(
     let log = Log::new((index, state, reader), tail, journal, cache_bytes, wakeup);
     let consensus = Consensus::new(identity.id, log, membership)?;
     let runner = Runner::new(server, identity, parts, consensus)?;
+    let (check, seams, dir, stopping) = (
+        Arc::clone(&runner.health.disk),
+        server.seams.clone(),
+        server.config.dir.clone(),
+        tasks.stopping(),
+    );
+    tasks.spawn("disk check", async move {
+        stopping.run_until_cancelled(check.run(seams, dir)).await;
+    });
     let (member, leading) = (Arc::clone(&runner.member), runner.leading.subscribe());
     let (end, ended) = oneshot::channel();
     let work = async move {
@@ -134,11 +145,13 @@ impl Runner {
         let mut runner = Self {
             id: identity.id,
             checkpoints: Checkpoints::start(&server.options, &parts, now)?,
-            peers: Peers::new(linker.clone(), status),
+            peers: Peers::new(linker.clone(), status, 2 * config.election_timeout.0),
             gate: Arc::clone(&server.gate),
             metrics: server.group_metrics.clone(),
-            scrub: server.options.scrub_metrics.clone(),
+            options: server.options.clone(),
             requests: Requests::default(),
+            health: Health::new(now, consensus.committed()),
+            yielding: Yielding::default(),
             term: None,
             leading: watch::Sender::new(None),
             is_fetching: Arc::default(),

@@ -1,9 +1,11 @@
 //! Publishes a member's status, and the group's members and leader as it sees them, to peers, clients and monitoring.
 
-use doldam_proto::wire::{self, GroupView, MemberRecord, MemberRole};
+use doldam_proto::wire::{self, GroupView, MemberRole};
 use tracing::{info, warn};
 
 use super::Runner;
+use crate::control::findings::Findings;
+use crate::engine::member_health::{Evidence, failures_tolerated};
 
 impl Runner {
     /// The oldest entry that some member may still need.
@@ -22,18 +24,23 @@ impl Runner {
 
     /// Sends this member's status to its peers.
     pub(super) fn announce(&mut self) {
+        self.gate.reach.reports().expire(self.now, |id| id == self.id || self.hears(id));
         let leader = self.consensus.leader().and_then(|id| self.peers.get(id));
-        if let Some(leader) = leader {
-            self.gate.note_lost_datanodes(&leader.status.dead_datanodes);
-        }
+        let newest = match self.gate.serving() {
+            Some(serving) => Some(Findings::of(&serving.context.cluster_state)),
+            None => leader.and_then(|leader| Findings::sent_in(&leader.status)),
+        };
+        let findings = newest.or_else(|| self.gate.findings.lock().clone());
+        self.gate.findings.lock().clone_from(&findings);
+        let (lost, cluster) = findings.map(|it| (it.lost, it.condition)).unzip();
         let applied = self.applied().min(self.consensus.committed());
         let needed = if self.consensus.is_leader() { self.needed_index() } else { 0 };
-        let lost = self.gate.lost_datanodes();
         let has_certificate = self.gate.security.identity.cluster().is_some();
+        let condition = Some(self.condition());
         self.peers.announce(|status| {
-            status.has_certificate = has_certificate;
-            (status.applied_index, status.needed_index, status.dead_datanodes) =
-                (applied, needed, lost);
+            (status.has_certificate, status.condition) = (has_certificate, condition);
+            (status.applied_index, status.needed_index) = (applied, needed);
+            (status.dead_datanodes, status.cluster) = (lost.unwrap_or_default(), cluster);
         });
     }
 
@@ -49,6 +56,7 @@ impl Runner {
         let peer = leader.and_then(|id| self.peers.get(id)).map(|peer| peer.address.clone());
         match leader.map(|leader| (term, leader)) {
             Some(new) if self.last_leader != Some(new) => {
+                self.health.leader_since = self.now;
                 if self.last_leader.replace(new).is_some() {
                     self.metrics.leader_changes.inc();
                 }
@@ -61,33 +69,47 @@ impl Runner {
             }
             Some(_) | None => {}
         }
+        let leaders = self.leaders_index();
+        self.health.note_commit(self.now, self.consensus.committed().max(leaders));
+        let own = self.condition();
+        let all = self.evidence(&own);
         let view = GroupView {
             cluster_id: self.parts.cluster.to_bytes(),
             group_id: membership.group_id.clone(),
             term,
-            members: membership.members.iter().map(|member| self.describe(member)).collect(),
+            members: all.iter().map(|member| self.describe(member, &all)).collect(),
             responder_id: self.id,
             version: membership.version,
             epoch: 0,
             retired_groups: membership.retired_groups.clone(),
+            failures_tolerated: Some(failures_tolerated(&all)),
         };
         self.gate.publish(view, peer);
     }
 
-    fn describe(&self, member: &MemberRecord) -> wire::Member {
-        let (id, leader) = (member.id, self.consensus.leader());
-        let role = match member.voter {
-            _ if leader == Some(id) => MemberRole::Leader,
+    /// On a follower, the last committed entry that the leader's status names. Otherwise 0.
+    fn leaders_index(&self) -> u64 {
+        let leader = self.consensus.leader().and_then(|id| self.peers.get(id));
+        leader.map_or(0, |leader| leader.status.applied_index)
+    }
+
+    fn describe(&self, member: &Evidence<'_>, all: &[Evidence<'_>]) -> wire::Member {
+        let id = member.record.id;
+        let role = match member.record.voter {
+            _ if self.consensus.leader() == Some(id) => MemberRole::Leader,
             true => MemberRole::Follower,
             false => MemberRole::Learner,
         };
-        let leaders =
-            leader.and_then(|id| self.peers.get(id)).map_or(0, |peer| peer.status.applied_index);
-        let committed = self.consensus.committed().max(leaders);
+        let committed = self.consensus.committed().max(self.leaders_index());
+        let (health, problem) = member.health(all);
         let known = wire::Member {
             id,
-            address: member.address.clone(),
+            address: member.record.address.clone(),
             role: role.into(),
+            health: health.into(),
+            problem,
+            disk_capacity: member.condition.map_or(0, |it| it.disk_capacity),
+            disk_available: member.condition.map_or(0, |it| it.disk_available),
             ..wire::Member::default()
         };
         let Some(peer) = self.peers.get(id) else {
@@ -95,24 +117,20 @@ impl Runner {
                 external_address: self.config.advertise_external.clone().unwrap_or_default(),
                 reachable: true,
                 applied_index: self.applied().min(committed),
-                lag: committed.saturating_sub(self.consensus.last_index()),
+                lag: committed.saturating_sub(self.stored_index(id)),
                 version: env!("CARGO_PKG_VERSION").to_owned(),
                 ..known
             };
         };
         // A follower learns its peers' progress only from periodic status messages. So it measures their lag against
         // the leader's last status, which is about as old, instead of the current commit index.
-        let (reference, stored) = if self.consensus.is_leader() {
-            (committed, self.consensus.matched(id))
-        } else {
-            (leaders, 0)
-        };
+        let reference = if self.consensus.is_leader() { committed } else { self.leaders_index() };
         wire::Member {
             external_address: peer.status.external_address.clone(),
-            reachable: self.peers.is_heard(id, self.now, 2 * self.election_timeout()),
+            reachable: self.hears(id),
             silent_ms: self.now.saturating_sub(peer.heard_at).as_millis() as u64,
             applied_index: peer.status.applied_index,
-            lag: reference.saturating_sub(stored.max(peer.status.applied_index)),
+            lag: reference.saturating_sub(self.stored_index(id)),
             version: peer.status.version.clone(),
             ..known
         }

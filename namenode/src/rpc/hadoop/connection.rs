@@ -26,7 +26,7 @@ use tracing::debug;
 
 use super::client_id;
 use crate::audit::Origin;
-use crate::rpc::{Entry, Gate};
+use crate::rpc::{Context, Entry, Gate, Serving};
 
 /// The maximum number of calls in progress on one connection. Further calls wait in the socket's buffer.
 const CALLS_MAX: usize = 128;
@@ -38,6 +38,11 @@ const READ_BYTES: usize = 8 << 10;
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a connection stays open after a fatal error, so that the client can read the error.
 const LINGER: Duration = Duration::from_secs(1);
+/// How long a follower holds the call of a client that is cut off from the leader.
+const HANDOVER_WAIT: Duration = Duration::from_millis(450);
+/// `admin hadoop-conf` allows very many retries, for [slow calls](super::slow_calls). After this many, including
+/// failovers, a temporary failure is reported as a permanent one.
+const RETRIES_MAX: i32 = 400;
 
 /// A secured cluster refuses an unauthenticated Hadoop client at its first call. These two constants limit the bytes
 /// that the client may send and the time that it may take until then.
@@ -267,21 +272,49 @@ async fn invoke(gate: &Gate, origin: &Origin, call: &Call) -> Option<Result<Byte
         let state = if gate.serving().is_some() { State::Active } else { State::Standby };
         return Some(Ok(ServiceStateResponse { state: state.into() }.encode_to_vec().into()));
     }
+    let (request, retries) = (request_id(call), call.id.retries.unwrap_or(0));
     let invoked = async {
         let serving = match gate.serving() {
             Some(serving) => serving,
-            None => Box::pin(gate.leader()).await?,
+            None => Box::pin(await_leadership(gate, origin, request.as_ref())).await?,
         };
         if gate.security.is_required() {
             return Ok(Err(Exception::new(class::ACCESS_CONTROL, SECURED)));
         }
-        serving.context.invoke(origin, request_id(call), &call.method, call.body.clone()).await
+        gate.reach.note_served(&origin.client);
+        let Context { hadoop, .. } = &*serving.context;
+        let invoked =
+            serving.context.invoke(origin, request.clone(), &call.method, call.body.clone());
+        match &request {
+            Some(request) => {
+                hadoop.slow_calls.run((&origin.user, request), retries > 0, invoked).await
+            }
+            None => invoked.await,
+        }
     };
     match invoked.await {
         Ok(result) => Some(result),
         Err(FsError::AnswerLost) => None,
+        Err(error @ FsError::Unavailable { .. }) if retries >= RETRIES_MAX => {
+            Some(Err(Exception::new(class::IO, error.to_string())))
+        }
         Err(error) => Some(Err(Exception::from(&error))),
     }
+}
+
+/// Like [`Gate::leader`]. If the client cannot reach the leader, first waits briefly for a handover to this member.
+async fn await_leadership(
+    gate: &Gate,
+    origin: &Origin,
+    request: Option<&RequestId>,
+) -> Result<Arc<Serving>, FsError> {
+    let seen = gate.changes();
+    if let Some(((term, leader), request)) = gate.other_leader().zip(request)
+        && gate.reach.note_redirect(&origin.client, request, term, leader)
+    {
+        _ = timeout(HANDOVER_WAIT, gate.changed_since(seen)).await;
+    }
+    gate.leader().await
 }
 
 /// Derives the retry cache key of a call. A retry repeats the client id, the call id and the request. The sequence

@@ -45,6 +45,7 @@ pub(super) fn registration(number: u8) -> wire::RegisterRequest {
         incarnation: 0,
         external_address: String::new(),
         retired_groups: Vec::new(),
+        history: None,
     }
 }
 

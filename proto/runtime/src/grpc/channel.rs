@@ -60,6 +60,11 @@ impl Channel {
         let (current, connecting) = (Mutex::default(), tokio::sync::Mutex::default());
         Self { shared: Arc::new(Shared { net, server, connect_timeout, current, connecting }) }
     }
+
+    /// Makes the next call resolve the server's name again and open a new connection. Calls in progress continue.
+    pub fn disconnect(&self) {
+        *self.shared.current.lock() = None;
+    }
 }
 
 impl tower::Service<Request<Body>> for Channel {

@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use doldam_client::{BalanceReport, NodeAddress, NodeId};
 
+use doldam_client::ClusterReport;
+
 use super::*;
 
 pub(crate) fn node(id: u32, state: NodeState) -> DatanodeReport {
@@ -99,7 +101,7 @@ fn look_with(nodes: &[DatanodeReport], answers: &ResponseTimes) -> TopRecord {
     };
     let later = report(nodes.iter().map(busy).collect());
     rates.note(Duration::from_secs(2), &later, 0);
-    TopRecord::new(&later, Group::default(), &repair(), &rates, answers)
+    TopRecord::new(&later.into(), &repair(), &rates, answers)
 }
 
 #[test]

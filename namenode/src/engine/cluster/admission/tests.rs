@@ -165,3 +165,35 @@ fn refusals_are_bounded_and_expire() {
     cluster.tick(FINAL_REFUSAL_KEPT);
     assert_eq!(cluster.refused().count(), 0);
 }
+
+#[test]
+fn after_a_failover_the_last_datanodes_are_expected_only_briefly_and_dead_ones_stay_dead() {
+    use crate::engine::cluster::{LivenessLimits, NodeIdentity};
+
+    let millis = Duration::from_millis;
+    let identity = |id: u8| NodeIdentity {
+        id: NodeId(id.into()),
+        uuid: NodeUuid([id; 16]),
+        address: format!("h{id}:1"),
+        rack: "/r".to_owned(),
+    };
+    let limits = LivenessLimits { suspect_after: millis(3000), dead_after: millis(30_000) };
+    let mut cluster = Cluster::new(limits, [1, 2, 3].map(identity), Duration::ZERO)
+        .with_rejoin_wait(millis(4000));
+    cluster.take_over([NodeId(3)]);
+    let awaits_third = |cluster: &Cluster, now| {
+        cluster.returning(millis(now)).any(|(node, _)| node.identity.id == NodeId(3))
+    };
+    assert!(awaits_third(&cluster, 3999), "no datanode has shown how long they take");
+    cluster.register(millis(100), identity(1), String::new());
+    assert!(awaits_third(&cluster, 899) && !awaits_third(&cluster, 900));
+    cluster.register(millis(800), identity(2), String::new());
+    assert!(awaits_third(&cluster, 1599) && !awaits_third(&cluster, 1600));
+    assert_eq!((cluster.count(NodeState::Dead), cluster.is_surveyed(millis(2000))), (1, false));
+    cluster.register(millis(2000), identity(3), String::new());
+    assert_eq!((cluster.count(NodeState::Dead), cluster.is_surveyed(millis(2000))), (0, false));
+    for id in 1..=3 {
+        cluster.confirm(NodeId(id));
+    }
+    assert!(cluster.is_surveyed(millis(2000)));
+}

@@ -1,0 +1,256 @@
+//! Stops a lone namenode that a group has superseded.
+//!
+//! The first member of a group was started without `--join`. On an empty disk or an old image, it therefore starts
+//! alone again, at an address that the group's clients use. Members and datanodes contact that address continually,
+//! and name their group. So a lone namenode listens for a moment before it serves anybody, and stops whenever it
+//! learns of such a group. [`engine::succession`](crate::engine::succession) decides which groups count.
+
+pub(crate) mod history_file;
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use doldam_proto::group::{MEMBERS_MAX, merge_retired};
+use doldam_proto::wire::lone_history::Superseded;
+use doldam_proto::wire::{GroupHistory, GroupView, LoneHistory};
+use doldam_runtime::clock::Uptime;
+use doldam_runtime::planted::{Safeguard, is_off};
+use doldam_runtime::tasks::{run_blocking, with_causes};
+use tokio::sync::{Mutex, mpsc, oneshot};
+use tracing::{error, warn};
+
+use crate::NamenodeError;
+use crate::driver::{Driver, StartError};
+use crate::engine::namespace::view;
+use crate::engine::succession::{Judgement, Lone, Witness};
+use crate::member::{self, GroupError, address};
+use crate::server::Server;
+
+/// How long a starting namenode listens. A member reconnects every 100 ms, but an attempt that began while this machine
+/// was down lasts for a second.
+const PROBATION: Duration = Duration::from_millis(1500);
+const PROBATION_ON_LOOPBACK: Duration = Duration::from_millis(400);
+const SIGHTINGS_MAX: usize = 64;
+const WARN_INTERVAL: Duration = Duration::from_mins(1);
+
+/// Returns how long `server` must listen before it serves without the vote of another namenode.
+pub(crate) fn probation(server: &Server) -> Duration {
+    if server.config.listen.ends_with(":0") && server.config.advertise.is_none() {
+        Duration::ZERO // No client can have been configured with a random port.
+    } else if address::is_loopback(&server.local_addr) {
+        PROBATION_ON_LOOPBACK
+    } else {
+        PROBATION
+    }
+}
+
+/// The history that a member or a datanode has presented.
+struct Sighting {
+    history: GroupHistory,
+    witness: Witness,
+    /// Dropped once the sighting has been judged.
+    _judged: Option<oneshot::Sender<()>>,
+}
+
+/// The queue from the RPC services to a lone namenode's [`Succession`].
+pub(crate) struct Sightings {
+    sender: mpsc::Sender<Sighting>,
+    receiver: Mutex<mpsc::Receiver<Sighting>>,
+}
+
+impl Default for Sightings {
+    fn default() -> Self {
+        let (sender, receiver) = mpsc::channel(SIGHTINGS_MAX);
+        Self { sender, receiver: Mutex::new(receiver) }
+    }
+}
+
+impl Sighting {
+    fn new(history: &GroupHistory, witness: Witness, judged: Option<oneshot::Sender<()>>) -> Self {
+        let id = |id: &Bytes| if id.len() == 16 { id.clone() } else { Bytes::new() };
+        let addresses = history.addresses.iter().filter(|it| address::is_connectable(it));
+        let history = GroupHistory {
+            cluster_id: id(&history.cluster_id),
+            group_id: id(&history.group_id),
+            version: history.version,
+            retired_groups: merge_retired(&history.retired_groups),
+            addresses: addresses.take(MEMBERS_MAX).cloned().collect(),
+        };
+        Self { history, witness, _judged: judged }
+    }
+}
+
+impl Sightings {
+    /// Queues `history` if it names a group. It is dropped if the queue is full, because witnesses return.
+    pub(crate) fn note(&self, history: &GroupHistory, witness: Witness) {
+        if history.groups().next().is_some() {
+            _ = self.sender.try_send(Sighting::new(history, witness, None));
+        }
+    }
+
+    /// Waits until the history of a registering datanode has been judged. The caller must stop waiting when this
+    /// namenode stops serving alone.
+    pub(crate) async fn judge_registration(&self, history: &GroupHistory) {
+        let (judged, wait) = oneshot::channel();
+        _ = self.sender.send(Sighting::new(history, Witness::Registering, Some(judged))).await;
+        _ = wait.await; // The sender is only ever dropped.
+    }
+}
+
+/// A lone namenode's knowledge of its place among the groups of its cluster.
+pub(crate) struct Succession<'a> {
+    server: &'a Server,
+    driver: Driver,
+    stored: LoneHistory,
+    /// Whether the stored history was marked as restored at this start.
+    is_restored: bool,
+    view: GroupView,
+    warn_at: Uptime,
+}
+
+impl<'a> Succession<'a> {
+    /// Reads the stored history of the lone namenode with this `view`. Fails if it was superseded in an earlier run.
+    pub(crate) fn open(
+        server: &'a Server,
+        driver: Driver,
+        mut view: GroupView,
+    ) -> Result<Self, NamenodeError> {
+        let stored = history_file::read(server.seams.disk.as_ref(), &server.config.dir)?;
+        view.retired_groups =
+            merge_retired(stored.retired_groups.iter().chain(&view.retired_groups));
+        let is_restored = stored.is_restored;
+        let succession = Self { server, driver, stored, is_restored, view, warn_at: Uptime::ZERO };
+        succession.check()?;
+        Ok(succession)
+    }
+
+    pub(crate) fn publish(&self) {
+        self.server.gate.publish(self.view.clone(), None);
+    }
+
+    /// Judges the sightings that are waiting, and further ones until `end` completes. Fails if this namenode must stop.
+    pub(crate) async fn watch_until<T>(
+        &mut self,
+        end: impl Future<Output = T>,
+    ) -> Result<T, NamenodeError> {
+        let (mut sightings, mut end) =
+            (self.server.gate.sightings.receiver.lock().await, pin!(end));
+        let mut waiting = sightings.len();
+        loop {
+            let sighting = tokio::select! {
+                biased;
+                ended = &mut end, if waiting == 0 => return Ok(ended),
+                Some(sighting) = sightings.recv() => sighting,
+            };
+            waiting = waiting.saturating_sub(1);
+            Box::pin(self.judge(&sighting)).await.inspect_err(|_| self.server.gate.hold())?;
+        }
+    }
+
+    async fn judge(&mut self, sighting: &Sighting) -> Result<(), NamenodeError> {
+        let Sighting { history: seen, witness, .. } = sighting;
+        let (own, dir) = (GroupHistory::from(&self.view), self.server.config.dir.clone());
+        let is_foreign = seen.cluster_id != own.cluster_id;
+        if !is_foreign && own.descends_from(seen) {
+            return self.note_registration(*witness).await;
+        }
+        let mut others = Vec::new();
+        for address in &seen.addresses {
+            if !address::is_own(self.server, address).await {
+                others.push(address.clone());
+            }
+        }
+        let peer = others.first().map_or("HOST:PORT", String::as_str).to_owned();
+        let (found, _) =
+            self.driver.peek(|tables| Ok((view::nodes(tables)?, view::totals(tables)?)));
+        let (datanodes, totals) = found.map_err(NamenodeError::State)?;
+        let lone = Lone {
+            history: &own,
+            is_restored: self.is_restored,
+            has_datanodes: !datanodes.is_empty(),
+        };
+        let is_empty = totals.files == 0 && totals.directories <= 1 && datanodes.is_empty();
+        match lone.judge(seen, *witness, others.len() < seen.addresses.len()) {
+            _ if is_off(Safeguard::StopWhenSuperseded) => Ok(()),
+            Judgement::Continue => {
+                self.warn_of_member(*witness, &peer);
+                Ok(())
+            }
+            Judgement::Retire => self.retire(seen, &others).await,
+            Judgement::AwaitMembers => Err(GroupError::MembersRunning { dir, peer }.into()),
+            Judgement::Outdated => self.supersede(Superseded::Outdated, peer).await,
+            Judgement::Foreign if is_empty => self.supersede(Superseded::Wiped, peer).await,
+            Judgement::Foreign => self.supersede(Superseded::Foreign, peer).await,
+        }
+    }
+
+    fn warn_of_member(&mut self, witness: Witness, peer: &str) {
+        let now = self.server.seams.clock.now();
+        if witness == Witness::Member && now >= self.warn_at {
+            self.warn_at = now + WARN_INTERVAL;
+            error!(
+                peer,
+                "a group of another cluster expects a member here; check DNS and --listen"
+            );
+        }
+    }
+
+    /// Once a datanode has followed restored metadata, a later copy of this directory is no longer a restore.
+    async fn note_registration(&mut self, witness: Witness) -> Result<(), NamenodeError> {
+        if witness == Witness::Registering && std::mem::take(&mut self.stored.is_restored) {
+            self.save().await?;
+        }
+        Ok(())
+    }
+
+    /// Makes this restored metadata the successor of `seen`, unless that has a leader among the namenodes `others`.
+    async fn retire(
+        &mut self,
+        seen: &GroupHistory,
+        others: &[String],
+    ) -> Result<(), NamenodeError> {
+        if !seen.group_id.is_empty()
+            && let Some(peer) =
+                member::running_leader(&self.server.seams, &seen.group_id, others).await
+        {
+            let dir = self.server.config.dir.clone();
+            return Err(GroupError::MembersRunning { dir, peer }.into());
+        }
+        warn!("the restored metadata replaces a newer group, which the datanodes have followed");
+        self.stored.retired_groups = merge_retired(seen.groups().chain(&self.view.retired_groups));
+        self.stored.is_restored = false;
+        self.save().await?;
+        self.view.retired_groups.clone_from(&self.stored.retired_groups);
+        self.publish();
+        Ok(())
+    }
+
+    /// Stops serving, and records why, so that the namenode does not serve after a restart either. Always fails.
+    async fn supersede(&mut self, how: Superseded, peer: String) -> Result<(), NamenodeError> {
+        self.server.gate.hold();
+        (self.stored.superseded, self.stored.peer) = (how.into(), peer);
+        if let Err(cause) = self.save().await {
+            error!(cause = with_causes(&cause), "cannot record that this namenode is superseded");
+        }
+        Ok(self.check()?)
+    }
+
+    fn check(&self) -> Result<(), GroupError> {
+        let (dir, peer) = (self.server.config.dir.clone(), self.stored.peer.clone());
+        match self.stored.superseded() {
+            Superseded::Unspecified => Ok(()),
+            Superseded::Outdated => Err(GroupError::Outdated { dir, peer }),
+            Superseded::Foreign => Err(GroupError::InTheWay { dir, peer }),
+            Superseded::Wiped => Err(GroupError::Wiped { dir, peer }),
+        }
+    }
+
+    async fn save(&self) -> Result<(), StartError> {
+        let (disk, dir) = (Arc::clone(&self.server.seams.disk), self.server.config.dir.clone());
+        let history = self.stored.clone();
+        let written = run_blocking(move || history_file::write(disk.as_ref(), &dir, &history));
+        written.await.unwrap_or(Err(StartError::Panicked))
+    }
+}
