@@ -314,6 +314,39 @@ def test_operations_apply_once_when_the_leader_dies(start, hadoop, tmp_path):
     assert not [it for it in entries if it.get("being_written")]
 
 
+def test_a_writer_leaves_a_frozen_leader(start, hadoop, tmp_path):
+    cluster, java = start(hadoop, namenodes=3)
+    connect_to_the_group(cluster, java, tmp_path / "conf")
+    java("churn", "/churn", 4)
+    wait_until("the client makes progress", lambda: int(java("progress")) >= 8)
+    cluster.leader().freeze()
+    goal = int(java("progress")) + 16
+    wait_until("the client finds the new leader", lambda: int(java("progress")) >= goal, timeout=30)
+    java("stop")
+    assert len(cluster.records("ls", "/churn")) == int(java("progress"))
+
+
+def test_a_call_may_take_much_longer_than_the_call_timeout(start, hadoop, tmp_path):
+    cluster, java = start(hadoop, namenodes=3)
+    connect_to_the_group(cluster, java, tmp_path / "conf")
+    cluster.run("put", "-", "/target", stdin=CONTENT[:1000])
+    cluster.run("put", "-", "/source", stdin=CONTENT[1000:3000])
+    # The concatenation moves data, so it waits for the datanodes. They return once the leader has missed them.
+    for datanode in cluster.datanodes:
+        datanode.freeze()
+    java.send("concat", "/target", "/source")
+
+    def are_missed():
+        nodes = cluster.records("admin", "report")[0]["datanodes"]
+        return all(node["silent_ms"] > 4500 for node in nodes)
+
+    wait_until("the datanodes have been silent for three call timeouts", are_missed)
+    for datanode in cluster.datanodes:
+        datanode.thaw()
+    java.receive()
+    java.check(cluster, "/target", 3000)
+
+
 def resident_bytes(server):
     return int(re.findall(r"RssAnon:\s*(\d+) kB", Path(f"/proc/{server.process.pid}/status").read_text())[0]) * KIB
 

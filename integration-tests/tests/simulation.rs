@@ -16,6 +16,8 @@ mod groups;
 mod hadoop;
 #[path = "simulation/mixed.rs"]
 mod mixed;
+#[path = "simulation/single_faults.rs"]
+mod single_faults;
 
 use std::collections::BTreeSet;
 use std::ops::Range;

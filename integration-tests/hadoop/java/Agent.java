@@ -75,6 +75,7 @@ public final class Agent {
             case "drop" -> readers.remove(a[1]).close();
             case "log" -> log(writers.get(a[1]), a[2], Integer.parseInt(a[3]));
             case "churn" -> churn(new Path(a[1]), Integer.parseInt(a[2]));
+            case "concat" -> fs.concat(new Path(a[1]), new Path[] {new Path(a[2])});
             case "stop" -> stop();
             default -> {
                 return query(a);

@@ -1,14 +1,17 @@
 //! Tracks the members of a namenode group, and detects when the group has converged.
 //!
-//! [`patterns`] injects the faults that matter for consensus, and [`operator`] changes the membership. Namenodes are
-//! identified by their number, which stays the same when a machine rejoins under a new member id.
+//! [`patterns`] injects the faults that matter for consensus, and [`single_faults`] those that must not interrupt the
+//! service. [`operator`] changes the membership. Namenodes are identified by their number, which stays the same when a
+//! machine rejoins under a new member id.
 
 pub mod operator;
 pub mod patterns;
+pub mod single_faults;
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use doldam_namenode::NamenodeHandle;
@@ -18,6 +21,7 @@ use doldam_runtime::random::{Random, SeededRandom};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
+use super::disk::Machine;
 use super::log::current_process;
 use super::settings::{NAMENODES_MAX, namenode_address, namenode_name, pick};
 use super::trace::Fault;
@@ -34,6 +38,8 @@ pub struct Group {
     pub observed: RefCell<Observed>,
     /// The number of the namenode whose metadata is damaged, until it has rebuilt its metadata from the group.
     pub damaged: Cell<Option<usize>>,
+    /// The disk of namenode 0 from before the group existed, if the run needs it.
+    pub(super) old_image: OnceCell<Arc<Machine>>,
     /// The namenode number for each member id.
     numbers: RefCell<BTreeMap<u64, usize>>,
     /// The member id with which each namenode last opened its log.

@@ -62,6 +62,10 @@ struct State {
     off: BTreeSet<String>,
     frozen: BTreeSet<String>,
     slow: BTreeMap<String, Duration>,
+    /// The names of all machines that have used the network.
+    machines: BTreeSet<String>,
+    /// For a machine and an address: the address to which that machine's DNS wrongly resolves it.
+    wrong_names: BTreeMap<(String, String), String>,
     faults: LinkFaults,
     connections: Vec<Connection>,
     opened: u64,
@@ -93,7 +97,28 @@ impl Network {
 
     /// Returns the handle through which `process` accesses the network.
     pub fn net_of(self: &Arc<Self>, process: &Arc<Incarnation>) -> SimNet {
+        self.state.lock().machines.insert(process.name().to_owned());
         SimNet { network: Arc::clone(self), process: Arc::clone(process) }
+    }
+
+    /// Returns the names of all machines that have used the network.
+    pub fn machines(&self) -> Vec<String> {
+        self.state.lock().machines.iter().cloned().collect()
+    }
+
+    /// Makes `machines` resolve each of two addresses to the other, until [`correct_names`](Self::correct_names).
+    pub fn swap_names(&self, machines: &[String], [one, other]: [&str; 2]) {
+        self.trace.line("net", format_args!("{machines:?} mistake {one} for {other}"));
+        let wrong = &mut self.state.lock().wrong_names;
+        for (from, to) in [(one, other), (other, one)] {
+            wrong.extend(machines.iter().map(|it| ((it.clone(), from.to_owned()), to.to_owned())));
+        }
+    }
+
+    /// Makes all names resolve correctly. Open connections stay as they are.
+    pub fn correct_names(&self) {
+        self.trace.line("net", format_args!("names are correct"));
+        self.state.lock().wrong_names.clear();
     }
 
     /// Sets the latency and the fault rates of all links.
@@ -337,6 +362,9 @@ impl Net for SimNet {
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<BoxStream>> {
         Box::pin(async move {
             self.process.check()?;
+            let name = (self.process.name().to_owned(), address.to_owned());
+            let wrong = self.network.state.lock().wrong_names.get(&name).cloned();
+            let address = wrong.as_deref().unwrap_or(address);
             let machine = address.split(':').next().unwrap_or_default();
             self.network.round_trip(self.process.name(), machine).await;
             self.process.check()?;

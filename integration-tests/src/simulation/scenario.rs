@@ -65,6 +65,9 @@ async fn start(world: &World) -> Result<(), String> {
         sleep(Duration::from_secs(1)).await;
     }
     if let Some(group) = world.settings.group.filter(|group| !group.starts_alone) {
+        if group.pattern == Some(patterns::Pattern::OldImage) {
+            world.group.old_image.set(world.servers.borrow()[0].machine.image()).ok();
+        }
         (1..group.members).for_each(|number| world.enable(world.settings.server_of(number)));
         world.until_group_converges(deadline).await?;
     }

@@ -125,7 +125,7 @@ impl GroupSettings {
         let members = options.namenodes.unwrap_or(drawn);
         let starts_alone = chance.below(4) == 0 && pattern.is_none();
         let contact = chance.below(3) as usize;
-        (members > 1).then(|| Self {
+        let mut settings = Self {
             members,
             starts_alone,
             contact: if starts_alone { 0 } else { contact },
@@ -135,7 +135,14 @@ impl GroupSettings {
             // Usually make the Raft log so small that a member that was offline for a few seconds needs a Raft snapshot
             // to catch up.
             raft_log_bytes: ByteSize(pick(&chance, &[16 << 10, 48 << 10, 1 << 20])),
-        })
+        };
+        if pattern.is_some_and(Pattern::is_single_fault) {
+            // The limit on pauses holds for the default settings.
+            let NamenodeConfig { election_timeout, raft_log_bytes, .. } = NamenodeConfig::default();
+            (settings.election_timeout, settings.raft_log_bytes) =
+                (election_timeout.0, raft_log_bytes);
+        }
+        (members > 1).then_some(settings)
     }
 }
 

@@ -343,6 +343,12 @@ impl World {
         server.machine = Machine::new(&server.name, seed, Arc::clone(&self.trace));
     }
 
+    /// Kills a server and restarts it on the disk of `machine`. Returns its previous machine.
+    pub fn swap_disk(&self, index: usize, machine: Arc<Machine>) -> Arc<Machine> {
+        self.kill(index, false, Duration::ZERO);
+        std::mem::replace(&mut self.servers.borrow_mut()[index].machine, machine)
+    }
+
     /// Returns whether every enabled server is running.
     pub fn all_up(&self) -> bool {
         self.servers.borrow().iter().all(|server| server.is_up || !server.is_enabled)

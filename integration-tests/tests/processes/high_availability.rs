@@ -4,9 +4,11 @@ mod catch_up;
 mod chaos;
 mod failover;
 mod fixtures;
+mod health;
 mod mistakes;
 mod operations;
 mod recovery;
+mod superseded;
 
 use std::collections::BTreeMap;
 use std::fs;

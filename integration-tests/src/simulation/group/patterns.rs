@@ -9,7 +9,7 @@ use std::time::Duration;
 use doldam_runtime::random::{Random, SeededRandom};
 use tokio::time::{sleep, timeout};
 
-use super::between;
+use super::{between, single_faults};
 use crate::simulation::disk::Faults;
 use crate::simulation::settings::{namenode_name, pick};
 use crate::simulation::trace::Fault;
@@ -20,7 +20,7 @@ use crate::simulation::{pace, shared_paths};
 const ELECTION_WAIT: Duration = Duration::from_secs(4);
 
 /// A kind of fault or membership change for a group.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Pattern {
     /// The leader is killed, loses power, or is stopped cleanly.
     LoseLeader,
@@ -50,11 +50,33 @@ pub enum Pattern {
     Resize,
     /// Bits flip in one member's metadata files.
     Damage,
+    /// The leader and a datanode stop together.
+    LoseLeaderHost,
+    /// The leader is cut off from all datanodes.
+    CutOffDatanodes,
+    /// The leader is cut off from all clients.
+    CutOffClients,
+    /// For a moment, datanodes and clients resolve the names of two members to each other.
+    SwapNames,
+    /// Each member is cut off from one datanode, so that none is better placed.
+    CutOffEqually,
+    /// The first member restarts on an empty disk.
+    EmptyDisk,
+    /// The first member restarts on an image from before the group existed.
+    OldImage,
+    /// A member is down, while the others write more log than their disks hold.
+    SmallDisks,
+    /// A member's `VERSION` file is damaged.
+    DamageIdentity,
+    /// A follower's disk hangs.
+    HangDisk,
+    /// One follower cannot send to another.
+    BreakLink,
 }
 
 impl Pattern {
     /// All fault patterns.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 25] = [
         Self::LoseLeader,
         Self::PowerOfMembers,
         Self::PowerAfterVote,
@@ -69,7 +91,29 @@ impl Pattern {
         Self::Replace,
         Self::Resize,
         Self::Damage,
+        Self::LoseLeaderHost,
+        Self::CutOffDatanodes,
+        Self::CutOffClients,
+        Self::SwapNames,
+        Self::CutOffEqually,
+        Self::EmptyDisk,
+        Self::OldImage,
+        Self::SmallDisks,
+        Self::DamageIdentity,
+        Self::HangDisk,
+        Self::BreakLink,
     ];
+
+    /// Returns whether [`single_faults`] injects this pattern.
+    pub fn is_single_fault(self) -> bool {
+        self >= Self::LoseLeaderHost
+    }
+
+    /// Returns whether the group can be expected to survive this pattern together with other faults. The others take
+    /// away a member's metadata, or test something that other faults would disturb.
+    fn is_mixable(self) -> bool {
+        self <= Self::SwapNames
+    }
 
     /// Returns whether the simulated administrator ([`operator`](super::operator)) performs this pattern. Such patterns
     /// run concurrently with the other patterns.
@@ -83,7 +127,9 @@ impl Pattern {
         match world.settings.group.map(|group| group.pattern) {
             None => Vec::new(),
             Some(Some(pattern)) => vec![pattern],
-            Some(None) => Self::ALL.into_iter().filter(|_| chance.below(2) == 0).collect(),
+            Some(None) => {
+                Self::ALL.into_iter().filter(|it| it.is_mixable() && chance.below(2) == 0).collect()
+            }
         }
     }
 }
@@ -107,11 +153,11 @@ pub async fn run(world: &World) {
 }
 
 /// Directed links between machines.
-type Links = BTreeSet<(String, String)>;
+pub(super) type Links = BTreeSet<(String, String)>;
 
-struct Injector<'a> {
-    world: &'a World,
-    chance: SeededRandom,
+pub(super) struct Injector<'a> {
+    pub(super) world: &'a World,
+    pub(super) chance: SeededRandom,
 }
 
 impl Injector<'_> {
@@ -169,6 +215,7 @@ impl Injector<'_> {
                 }
             }
             Pattern::Handover | Pattern::Replace | Pattern::Resize | Pattern::Damage => {}
+            single => single_faults::inject(self, single).await,
         }
     }
 
@@ -176,7 +223,7 @@ impl Injector<'_> {
         between(&self.chance, min_ms, max_ms)
     }
 
-    fn kill(&self, number: usize, loses_power: bool, down: Duration) {
+    pub(super) fn kill(&self, number: usize, loses_power: bool, down: Duration) {
         self.world.kill(self.world.settings.server_of(number), loses_power, down);
     }
 
@@ -252,7 +299,7 @@ impl Injector<'_> {
         &links(&minority, &majority) | &links(&majority, &minority)
     }
 
-    async fn partition(&self, links: Links, meanwhile: impl Future<Output = ()>) {
+    pub(super) async fn partition(&self, links: Links, meanwhile: impl Future<Output = ()>) {
         for (from, to) in &links {
             self.world.network.block(from, to);
         }
@@ -262,10 +309,10 @@ impl Injector<'_> {
     }
 }
 
-fn names(numbers: &[usize]) -> Vec<String> {
+pub(super) fn names(numbers: &[usize]) -> Vec<String> {
     numbers.iter().copied().map(namenode_name).collect()
 }
 
-fn links(from: &[String], to: &[String]) -> Links {
+pub(super) fn links(from: &[String], to: &[String]) -> Links {
     from.iter().flat_map(|from| to.iter().map(|to| (from.clone(), to.clone()))).collect()
 }

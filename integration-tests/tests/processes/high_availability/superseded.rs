@@ -1,0 +1,164 @@
+//! Tests that a namenode on an empty or old directory never becomes a second cluster beside its group.
+
+use std::fs;
+use std::path::PathBuf;
+
+use doldam_integration_tests::cluster::Cluster;
+use doldam_integration_tests::cluster::layout::Layout;
+
+use super::{ALL, Files, copy_directory, expect, expect_exit, layout, members, recover};
+
+const OLD_COPY: &[&str] = &["is an old copy", "remove-member", "--join"];
+
+/// Returns a group that has grown from a lone namenode, a copy of that namenode's directory, and the file in that copy.
+async fn grown(layout: Layout) -> (Cluster, PathBuf, Files) {
+    let mut cluster = Cluster::start_as(layout.settings("default_replication = 1")).await;
+    let (image, mut old) = (cluster.folder().join("image"), Files::default());
+    old.add(&cluster.client().await, "old", 1).await;
+    expect(&cluster, &["admin", "backup", &format!("{}.backup", image.display())], 0, &["saved"]);
+    assert!(cluster.namenode.stop());
+    copy_directory(&cluster.namenodes[0].dir, &image);
+    cluster.namenode.restart();
+    cluster.add_namenode();
+    cluster.add_namenode();
+    cluster.wait_for_group(&ALL).await;
+    Files::default().add(&cluster.client().await, "new", 1).await;
+    (cluster, image, old)
+}
+
+/// Kills the first namenode, and replaces its directory.
+fn put_back(cluster: &mut Cluster, image: &std::path::Path) {
+    cluster.namenode.kill();
+    fs::remove_dir_all(&cluster.namenodes[0].dir).unwrap();
+    copy_directory(image, &cluster.namenodes[0].dir);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_members_of_a_secured_group_stop_an_old_image_for_good() {
+    let (mut cluster, image, _) = grown(Layout::new(1).secure()).await;
+    cluster.datanodes[0].server.kill();
+    put_back(&mut cluster, &image);
+    cluster.restart_alone(0);
+    expect_exit(&mut cluster, 0, OLD_COPY).await;
+    cluster.client().await.stat("/new-0").await.unwrap();
+    cluster.server(1).kill();
+    cluster.server(2).kill();
+    cluster.restart_alone(0);
+    expect_exit(&mut cluster, 0, OLD_COPY).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restarted_datanode_stops_an_old_image_until_the_administrator_recovers_it() {
+    let (mut cluster, image, old) = grown(Layout::new(1)).await;
+    cluster.server(1).kill();
+    cluster.server(2).kill();
+    cluster.datanodes[0].server.kill();
+    put_back(&mut cluster, &image);
+    cluster.restart_alone(0);
+    cluster.datanodes[0].server.restart();
+    expect_exit(&mut cluster, 0, OLD_COPY).await;
+
+    let (code, printed) = recover(&cluster.namenodes[0].dir);
+    assert_eq!(code, Some(0), "{printed}");
+    for _ in 0..2 {
+        cluster.restart_alone(0);
+        cluster.wait_until_live(1).await;
+        old.verify(&cluster.client().await).await;
+        assert!(cluster.namenode.stop());
+    }
+    cluster.restart_alone(0);
+    cluster.server(1).restart();
+    expect_exit(&mut cluster, 1, &["replaced by a recovery or a restore"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_from_before_the_group_replaces_it_only_once_its_members_are_stopped() {
+    let (mut cluster, image, old) = grown(Layout::new(1)).await;
+    let (backup, dir) = (format!("{}.backup", image.display()), cluster.namenodes[0].dir.clone());
+    cluster.namenode.kill();
+    fs::remove_dir_all(&dir).unwrap();
+    expect(
+        &cluster,
+        &["admin", "restore", &backup, "--dir", dir.to_str().unwrap()],
+        0,
+        &["restored"],
+    );
+    cluster.wait_for_leader(&[1, 2]).await;
+    cluster.restart_alone(0);
+    expect_exit(&mut cluster, 0, &["is still running", "stop all of its members"]).await;
+    cluster.server(1).kill();
+    cluster.server(2).kill();
+    cluster.restart_alone(0);
+    cluster.wait_until_live(1).await;
+    old.verify(&cluster.client().await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_empty_cluster_that_has_accepted_changes_stops_and_keeps_them() {
+    let mut cluster = Cluster::start_as(layout(0)).await;
+    for member in ALL {
+        cluster.server(member).kill();
+    }
+    fs::remove_dir_all(&cluster.namenodes[0].dir).unwrap();
+    cluster.restart_alone(0);
+    cluster.client().await.mkdir("/accepted", false).await.unwrap();
+    cluster.server(1).restart();
+    expect_exit(&mut cluster, 0, &["cluster of its own", "disk is mounted", "--join"]).await;
+    cluster.server(1).kill();
+    assert_eq!(recover(&cluster.namenodes[0].dir).0, Some(0));
+    cluster.restart_alone(0);
+    cluster.client().await.stat("/accepted").await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_image_in_which_the_founder_was_the_only_voter_is_rebuilt() {
+    let mut cluster = Cluster::start(0).await;
+    let image = cluster.folder().join("image");
+    cluster.add_namenode();
+    let has_learner =
+        || async { cluster.namenodes[1].view().await.filter(|it| it.members.len() == 2) };
+    cluster.until("the second namenode is a learner", has_learner).await;
+    assert!(cluster.namenode.stop());
+    copy_directory(&cluster.namenodes[0].dir, &image);
+    cluster.namenode.restart();
+    cluster.add_namenode();
+    cluster.wait_for_group(&ALL).await;
+    cluster.client().await.mkdir("/new", false).await.unwrap();
+    let before = members(&cluster);
+    put_back(&mut cluster, &image);
+    cluster.wait_for_leader(&[1, 2]).await;
+    cluster.restart_alone(0);
+    cluster.client().await.stat("/new").await.unwrap();
+    cluster.wait_for_group(&ALL).await;
+    assert_ne!(members(&cluster), before);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_refuses_an_old_image_that_the_group_cannot_reach_and_doctor_reports_it() {
+    let (cluster, image, _) = grown(Layout::new(1)).await;
+    let copy = Cluster::start_as(Layout::new(0).namenode_dir(image)).await;
+    let other = Cluster::start(0).await;
+    let both = format!("{},{}", copy.address(), cluster.address());
+    expect(&cluster, &["--namenode", &both, "test", "-e", "/new-0"], 0, &[]);
+    let words = ["different copies of one cluster", copy.address()];
+    expect(&cluster, &["--namenode", &both, "doctor"], 1, &words);
+    let both = format!("{},{}", cluster.address(), other.address());
+    expect(&cluster, &["--namenode", &both, "doctor"], 1, &["different clusters", other.address()]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_corrects_a_flipped_bit_in_its_identity_and_rebuilds_itself_after_worse_damage() {
+    let mut cluster = Cluster::start_as(layout(0)).await;
+    let (before, path) = (members(&cluster), cluster.namenodes[0].dir.join("VERSION"));
+    let good = fs::read_to_string(&path).unwrap();
+    cluster.namenode.kill();
+    fs::write(&path, good.replace("format 3", "format 2")).unwrap();
+    cluster.namenode.restart();
+    cluster.wait_for_group(&ALL).await;
+    assert_eq!((fs::read_to_string(&path).unwrap(), members(&cluster)), (good, before.clone()));
+    cluster.namenode.kill();
+    fs::write(&path, [0; 100]).unwrap();
+    cluster.namenode.restart();
+    cluster.wait_for_group(&ALL).await;
+    assert_ne!(members(&cluster), before);
+}
