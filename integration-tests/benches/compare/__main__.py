@@ -3,12 +3,13 @@
     python3 integration-tests/benches/compare --large-files [--peers DIR] [--baseline FILE] [--docs docs/benchmarks.md]
     python3 integration-tests/benches/compare [--peers DIR] [--also-in-memory DIR] [--docs docs/benchmarks.md]
     python3 integration-tests/benches/compare --high-availability --namespace DIR [--peers DIR] [--baseline FILE]
+    python3 integration-tests/benches/compare --failover [--docs docs/benchmarks.md]
     python3 integration-tests/benches/compare --hadoop [--peers DIR] [--baseline FILE] [--docs docs/benchmarks.md]
     python3 integration-tests/benches/compare --security [--baseline FILE] [--docs docs/benchmarks.md]
 
-The large-file, high-availability and Hadoop modes take about ten minutes each, the security mode five, and the full
-comparison more than an hour. All print their figures as Markdown tables, and build any program that is not passed as an
-option.
+The large-file, high-availability, failover and Hadoop modes take about ten minutes each, the security mode five, and
+the full comparison more than an hour. All print their figures as Markdown tables, and build any program that is not
+passed as an option.
 
 DIR contains the directories `hdfs` (scripts `up`, `cli`, `down`) and `seaweedfs` (`up`, `put`, `get`, `down`), which
 start and stop a cluster with three data servers. A peer that fails to start is reported and skipped.
@@ -38,6 +39,7 @@ sys.path.append(os.path.dirname(HERE))
 import availability  # noqa: E402
 import document  # noqa: E402
 import elsewhere  # noqa: E402
+import failover  # noqa: E402
 import hadoop  # noqa: E402
 import large  # noqa: E402
 import large_rows  # noqa: E402
@@ -144,7 +146,7 @@ def room_to_stream(folder, options):
 
 def check_room(place, options):
     """Fails if large files do not fit, and tells if fewer bytes do than memory is to be measured with."""
-    copies = COPIES_MAX // 2 if options.high_availability or options.security else COPIES_MAX
+    copies = COPIES_MAX // 2 if options.high_availability or options.failover or options.security else COPIES_MAX
     free, needed = machine.free_bytes(place.folder), copies * options.bytes
     if free < needed:
         raise machine.Failed(f"{place.folder} has room for {free >> 20:,} MiB, and {needed >> 20:,} are needed")
@@ -262,6 +264,7 @@ def measure_mode(bench: Bench, started: list) -> None:
     runs = {
         "large-files": lambda: measure_large_files(bench, started),
         "high-availability": lambda: availability.measure(bench, lambda: started_peer(Hdfs, bench, started)),
+        "failover": lambda: failover.measure(bench),
         "hadoop": lambda: hadoop.Hadoop(bench, started).measure(),
         "security": lambda: security.Security(bench, started).measure(),
     }
@@ -341,16 +344,15 @@ def available_systems(options: argparse.Namespace) -> dict[str, str | None]:
 
 def mode_name(options: argparse.Namespace) -> str:
     """The name of the mode's option, tables and JSON file."""
-    modes = [name for name in ("large_files", "high_availability", "hadoop", "security") if getattr(options, name)]
-    return modes[0].replace("_", "-") if modes else "compare"
+    return next((name for name in MODES if getattr(options, name.replace("-", "_"))), "compare")
 
 
 def check_mode(parser: argparse.ArgumentParser, options: argparse.Namespace) -> None:
     """Refuses the options of the other mode, and fills in this mode's defaults."""
     is_large, is_group = options.large_files, options.high_availability
-    if is_large or is_group or options.hadoop or options.security:
+    if mode_name(options) in MODES:
         mode = f"--{mode_name(options)}"
-        unused = ("systems", "peers") if options.security else ()
+        unused = ("systems", "peers") if options.security or options.failover else ()
         for name in ("also_in_memory", "resume", "http_load", "systems" if is_group else "namespace", *unused):
             if getattr(options, name):
                 parser.error(f"--{name.replace('_', '-')} conflicts with {mode}")
@@ -371,6 +373,8 @@ def check_mode(parser: argparse.ArgumentParser, options: argparse.Namespace) -> 
         options.only = options.only or [part for part in parts if part != "native" or options.baseline]
     if options.security:
         parts = security.PARTS
+    if options.failover:
+        parts = failover.PARTS
     options.only = options.only or parts
     if "catch-up" in options.only and is_group and not options.from_json:
         if not options.namespace or not os.path.isfile(os.path.join(options.namespace, "VERSION")):
@@ -398,7 +402,8 @@ def arguments():
     )
     modes = parser.add_mutually_exclusive_group()
     modes.add_argument("--large-files", action="store_true", help="run the large-file mode")
-    modes.add_argument("--high-availability", action="store_true", help="run the high-availability mode, as root")
+    modes.add_argument("--high-availability", action="store_true", help="run the high-availability mode")
+    modes.add_argument("--failover", action="store_true", help="measure the pauses that faults cause, as root")
     modes.add_argument("--hadoop", action="store_true", help="run Hadoop's Java client against Doldam and HDFS")
     modes.add_argument("--security", action="store_true", help="compare a secured cluster with an open one")
     parser.add_argument("--peers", metavar="DIR", help="find the scripts of HDFS and SeaweedFS in this directory")
@@ -420,7 +425,7 @@ def arguments():
         metavar="PARTS",
         help=f"run only these parts, separated by commas: {', '.join(PARTS)}; large files: {', '.join(large.PARTS)}; "
         f"high availability: {', '.join(availability.PARTS)}; Hadoop: {', '.join(hadoop.PARTS)}; "
-        f"security: {', '.join(security.PARTS)}",
+        f"failover: {', '.join(failover.PARTS)}; security: {', '.join(security.PARTS)}",
     )
     parser.add_argument(
         "--work", metavar="DIR", default=tempfile.gettempdir(), help="keep all data here (default: %(default)s)"
@@ -430,7 +435,7 @@ def arguments():
         "--json",
         metavar="FILE",
         help="also save all figures here after each round (default with --docs NAME.md: NAME/compare.json, "
-        "NAME/large-files.json, NAME/high-availability.json, NAME/hadoop.json or NAME/security.json)",
+        "or NAME/MODE.json, such as NAME/large-files.json)",
     )
     parser.add_argument("--from-json", action="store_true", help="format the saved figures instead of measuring")
     parser.add_argument("--doldam", metavar="FILE", help="use this binary instead of building it")

@@ -1,13 +1,9 @@
-"""The high-availability mode: pauses in a failover, the cost of replicating metadata, and a new member's catch-up."""
+"""The high-availability mode: the cost of replicating metadata, and a new member's catch-up."""
 
 # The modules shared with the full comparison have no annotations.
 # mypy: allow-untyped-calls
 
-import json
 import shutil
-import signal
-import subprocess
-import sys
 import time
 from collections.abc import Callable
 from contextlib import ExitStack
@@ -19,15 +15,11 @@ import machine
 from doldam import META_OPS
 from group import Cluster, Server
 from hdfs import Hdfs
-from network import LOOPBACK, Network
+from network import LOOPBACK
 from rounds import timed
 
-PARTS = ["failover", "meta", "catch-up"]
+PARTS = ["meta", "catch-up"]
 MEMBERS = 3
-LOAD_SECONDS = 4
-LOAD_FILES = 10
-"""Files that the client creates before its load starts."""
-LOAD = ["--rate", 200, "--mix", "stat=75,write=25", "--size", "4KiB", "--min-replication", 3]
 CATCH_UP_SECONDS = 600
 NO_REPAIR = ["--suspect-after", "1h", "--dead-after", "2h"]
 """The datanodes of a filled namespace do not exist."""
@@ -36,7 +28,6 @@ NO_REPAIR = ["--suspect-after", "1h", "--dead-after", "2h"]
 def measure(bench: Any, start_hdfs: Callable[[], Hdfs | None]) -> None:
     """Runs the selected parts. Each has the machine to itself."""
     parts: dict[str, Callable[[Any, ExitStack], None]] = {
-        "failover": failovers,
         "meta": partial(metadata, start_hdfs=start_hdfs),
         "catch-up": catch_up,
     }
@@ -44,78 +35,6 @@ def measure(bench: Any, start_hdfs: Callable[[], Hdfs | None]) -> None:
         if name in bench.options.only:
             with timed(name), ExitStack() as cleanup:
                 part(bench, cleanup)
-
-
-def failovers(bench: Any, cleanup: ExitStack) -> None:
-    """Injects each fault into the leader under load, and then returns that member to the group."""
-    network = Network()
-    cleanup.callback(network.stop)
-    network.start(MEMBERS)
-    cluster = Cluster(bench.programs.doldam, bench.path("failover"), network.hub)
-    cleanup.callback(cluster.stop)
-    cluster.start(network.hosts)
-
-    def send(number: signal.Signals) -> Callable[[Server], None]:
-        return lambda leader: leader.process.send_signal(number)
-
-    def nothing(_leader: Server) -> None:
-        pass
-
-    faults: dict[str, tuple[Callable[[Server], object], Callable[[Server], object]]] = {
-        rows.NO_FAULT: (nothing, nothing),
-        rows.KILLED: (send(signal.SIGKILL), cluster.restart),
-        rows.FROZEN: (send(signal.SIGSTOP), send(signal.SIGCONT)),
-        rows.CUT_OFF: (lambda it: network.disconnect(it.host), lambda it: network.reconnect(it.host)),
-        rows.HANDOVER: (lambda _: cluster.records("admin", "handover"), nothing),
-        rows.TERMINATED: (send(signal.SIGTERM), cluster.restart),
-    }
-    for _ in range(bench.options.runs):
-        for event, (inject, undo) in faults.items():
-            bench.quiet.settle()
-            leader = cluster.leader()
-            operations = load(bench, cluster, partial(inject, leader))
-            if (cluster.leader() is leader) != (event == rows.NO_FAULT):
-                bench.warnings.append(f'The leader {"changed" if inject is nothing else "stayed"} in "{event}".')
-            bench.figures.add(event, rows.PAUSE, max(it["max_ms"] for it in operations))
-            bench.figures.add(event, rows.CALLS, sum(it["calls"] for it in operations))
-            bench.figures.add(event, rows.FAILURES, sum(it["failures"] for it in operations))
-            undo(leader)
-            cluster.wait_until_healthy()
-
-
-def load(bench: Any, cluster: Cluster, inject: Callable[[], object]) -> Any:
-    """Runs `bench load`, calls `inject` while it is starting operations, and returns the results per operation."""
-    path = f"/load-{time.monotonic_ns()}"
-    command = cluster.command("bench", "load", "--path", path, "--seconds", LOAD_SECONDS, "--files", LOAD_FILES, *LOAD)
-    not_started_at = time.monotonic()
-    with subprocess.Popen(command, env=cluster.env, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as it:
-        try:
-
-            def is_under_load() -> bool:
-                nonlocal not_started_at
-                asked_at = time.monotonic()
-                counts = [totals["files"] for totals in cluster.poll("count", path)]
-                if counts and counts[0] < LOAD_FILES:
-                    not_started_at = asked_at
-                return it.poll() is not None or sum(counts) > LOAD_FILES + 20
-
-            machine.wait_until("the client writes files", is_under_load, pause=0.1)
-            # The load must continue for at least a second after the fault.
-            is_in_time = time.monotonic() - not_started_at < LOAD_SECONDS - 1
-            inject()
-            output, errors = it.communicate(timeout=machine.COMMAND_SECONDS)
-        finally:
-            it.kill()
-    if not output:
-        raise machine.Failed(f"bench load reported nothing: {errors[-2000:]}")
-    if not is_in_time and bench.is_full():
-        raise machine.Failed("the load was almost over when the fault was injected: use an idle machine")
-    operations = json.loads(output.splitlines()[0])["operations"]
-    if it.returncode:
-        print(errors, file=sys.stderr, flush=True)
-        if not any(operation["failures"] for operation in operations):
-            raise machine.Failed(f"bench load failed after its load, with exit code {it.returncode}")
-    return operations
 
 
 def metadata(bench: Any, cleanup: ExitStack, start_hdfs: Callable[[], Hdfs | None]) -> None:

@@ -8,15 +8,6 @@ from collections.abc import Iterator
 from figures import Figures, shown
 from tables import Table
 
-NO_FAULT = "No fault"
-KILLED = "Leader killed (SIGKILL)"
-FROZEN = "Leader frozen (SIGSTOP)"
-CUT_OFF = "Leader cut off from the network"
-HANDOVER = "`admin handover`"
-TERMINATED = "Leader stopped (SIGTERM)"
-PAUSE_GOALS = {NO_FAULT: None, KILLED: 3000, FROZEN: 3000, CUT_OFF: 3000, HANDOVER: 200, TERMINATED: 200}
-PAUSE, CALLS, FAILURES = "pause ms", "calls", "failures"
-
 GROUP, LONE, BASELINE, HDFS = "Three members", "Lone namenode", "Baseline", "HDFS"
 OPERATIONS = ["mkdir", "create+close", "rename", "delete", "stat", "list"]
 CPU = "namenode CPU time per call"
@@ -25,14 +16,6 @@ RATIOS = {"Three members ÷ HDFS": (GROUP, HDFS), "Lone ÷ baseline": (LONE, BAS
 NAMESPACE = "Namespace"
 NEW_MEMBERS = ["Second namenode", "Third namenode"]
 SECONDS, MEMORY, LEADER_MEMORY = "Time (s)", "Peak memory (MiB)", "Leader's peak memory (MiB)"
-
-
-def _failovers(figures: Figures) -> Iterator[list[str]]:
-    for event, goal in PAUSE_GOALS.items():
-        if pauses := figures.rows.get((event, PAUSE)):
-            failures, calls = (sum(figures.rows[event, unit]) for unit in (FAILURES, CALLS))
-            median = figures.median(event, PAUSE)
-            yield [event, shown(median), shown(max(pauses)), f"{goal:,}" if goal else "", f"{failures:,} of {calls:,}"]
 
 
 def _metadata(figures: Figures) -> Iterator[list[str]]:
@@ -59,9 +42,7 @@ def has_figures(figures: Figures) -> bool:
 
 def published(figures: Figures) -> list[Table]:
     """The tables of the parts that were measured."""
-    pauses = ["Median pause (ms)", "Longest pause (ms)", "Goal (ms)"]
     tables = [
-        Table(["Event", *pauses, "Failed operations"], list(_failovers(figures)), 1),
         Table(["Metadata, 32 clients", GROUP, LONE, BASELINE, HDFS, *RATIOS], list(_metadata(figures)), 1),
         Table(["Catch-up", "Files", SECONDS, MEMORY, LEADER_MEMORY], list(_catch_up(figures)), 1),
     ]

@@ -27,10 +27,14 @@ class Server:
 
 
 class Cluster:
-    """Servers with default settings in the directory `home`. Datanodes and clients run on `host`."""
+    """Servers with default settings in the directory `home`. Clients run on `host`.
 
-    def __init__(self, program: str, home: str, host: Host = LOOPBACK) -> None:
-        self.program, self.home, self.host = program, home, host
+    In a private network, each namenode has a host of its own and listens on `port`.
+    """
+
+    def __init__(self, program: str, home: str, host: Host = LOOPBACK, port: int = 8020) -> None:
+        self.program, self.home, self.host, self.port = program, home, host, port
+        self.hadoop_conf = f"{home}/hadoop-conf"
         self.namenodes: list[Server] = []
         self.datanodes: list[Server] = []
         machine.make_apart(home)
@@ -39,15 +43,18 @@ class Cluster:
         self.env = {name: value for name, value in os.environ.items() if not name.startswith("DOLDAM_")}
         self.env["DOLDAM_CONFIG"] = config
 
-    def start(self, hosts: Sequence[Host]) -> None:
+    def start(self, hosts: Sequence[Host], datanodes: Host = LOOPBACK, datanode_options: Sequence[str] = ()) -> None:
         """Starts a namenode on each host and three datanodes, and waits until all are in service."""
         self.add_namenode(hosts[0])
         self.wait_until_serving()
         for host in hosts[1:]:
             self.add_namenode(host)
         for index in range(DATANODES):
-            self.datanodes.append(self._serve(self.host, "datanode", "--dir", f"{self.home}/datanode{index}"))
+            arguments = ["datanode", "--dir", f"{self.home}/datanode{index}", *datanode_options]
+            self.datanodes.append(self._serve(datanodes, self.port + 1 + index, *arguments))
         self.wait_until_healthy()
+        if hosts[0] != LOOPBACK:
+            self.records("admin", "hadoop-conf", "--output", self.hadoop_conf)
 
     def stop(self) -> None:
         """Kills all servers, including frozen ones."""
@@ -62,7 +69,8 @@ class Cluster:
     def add_namenode(self, host: Host, *options: str) -> Server:
         """Starts the first namenode, or one that joins it."""
         join = ["--join", self.namenodes[0].address] if self.namenodes else []
-        server = self._serve(host, "namenode", "--dir", self.namenode_dir(len(self.namenodes)), *join, *options)
+        directory = self.namenode_dir(len(self.namenodes))
+        server = self._serve(host, self.port, "namenode", "--dir", directory, *join, *options)
         self.namenodes.append(server)
         self.env["DOLDAM_NAMENODE"] = ",".join(namenode.address for namenode in self.namenodes)
         return server
@@ -108,7 +116,7 @@ class Cluster:
 
         def has_all_voters() -> bool:
             members = self.poll("admin", "members")
-            ready = [it for it in members if it["role"] != "learner" and it["reachable"] and it["lag"] == 0]
+            ready = [it for it in members if it["role"] != "learner" and it["health"] == "healthy" and it["lag"] == 0]
             return len(ready) == len(self.namenodes) and any(it["role"] == "leader" for it in ready)
 
         def has_all_datanodes() -> bool:
@@ -121,10 +129,9 @@ class Cluster:
         if self.datanodes:
             machine.wait_until("all datanodes are live", has_all_datanodes, pause=0.2)
 
-    def _serve(self, host: Host, *arguments: str) -> Server:
+    def _serve(self, host: Host, port: int, *arguments: str) -> Server:
         # In a private network, the port of a stopped server must not be in the range of outgoing connections.
-        port = machine.free_port() if host == LOOPBACK else 8020 + len(self.namenodes) + len(self.datanodes)
-        address = f"{host.ip}:{port}"
+        address = f"{host.ip}:{machine.free_port() if host == LOOPBACK else port}"
         command = [*host.prefix, self.program, *arguments, "--listen", address]
         return Server(host, address, command, self._spawn(address, command))
 

@@ -15,6 +15,7 @@ from typing import Any
 import machine
 from doldam import Doldam
 from hdfs import Hdfs
+from network import LOOPBACK, Host
 
 HERE = os.path.dirname(os.path.abspath(__file__))
 JARS = ("hadoop-client-api", "hadoop-client-runtime", "slf4j-api", "jcl-over-slf4j", "log4j")
@@ -71,8 +72,8 @@ class Client:
             )
 
     @classmethod
-    def java(cls, environment: str, work: str) -> "Client":
-        """Starts HadoopClient.java."""
+    def java(cls, environment: str, work: str, program: str = "HadoopClient", host: Host = LOOPBACK) -> "Client":
+        """Starts a Java program of this directory on `host`."""
         patterns = (f"{glob.escape(environment)}/lib/python3*/site-packages/pyspark/jars/{it}-*.jar" for it in JARS)
         classpath = os.pathsep.join(jar for pattern in patterns for jar in sorted(glob.glob(pattern)))
         # Log4j writes to standard output unless it has a configuration.
@@ -81,7 +82,7 @@ class Client:
             file.write("appender.a.type=Console\nappender.a.name=a\nappender.a.target=SYSTEM_ERR\n")
             file.write("rootLogger.level=warn\nrootLogger.appenderRef.a.ref=a\n")
         options = ["-Xms1g", "-Xmx1g", f"-Dlog4j2.configurationFile={logging}", "-cp", classpath]
-        return cls("Java", ["java", *options, os.path.join(HERE, "HadoopClient.java")], work)
+        return cls("Java", [*host.prefix, "java", *options, os.path.join(HERE, f"{program}.java")], work)
 
     @classmethod
     def spark(cls, environment: str, work: str) -> "Client":

@@ -4,6 +4,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 import availability_tables as availability
+import failover_tables as failover
 import hadoop_tables as hadoop
 import security_tables as security
 import tables
@@ -30,6 +31,7 @@ class Mode(NamedTuple):
 MODES = {
     "large-files": Mode(tables.has_large_files, tables.large_files, tables.large_file_details),
     "high-availability": Mode(availability.has_figures, availability.published, availability.details),
+    "failover": Mode(failover.has_figures, failover.published, availability.details),
     "hadoop": Mode(hadoop.has_figures, hadoop.published, hadoop.details),
     "security": Mode(security.has_figures, security.published, security.details),
 }

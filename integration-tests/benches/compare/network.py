@@ -54,13 +54,21 @@ class Network:
         """Undoes `disconnect`."""
         self._ip(self.hub, f"link set port{self.hosts.index(host)} master switch")
 
+    def block(self, sender: Host, receiver: Host) -> None:
+        """Drops all packets from one host to another, which notices nothing."""
+        self._ip(sender, f"route add blackhole {receiver.ip}/32")
+
+    def unblock(self, sender: Host, receiver: Host) -> None:
+        """Undoes `block`."""
+        self._ip(sender, f"route delete blackhole {receiver.ip}/32")
+
     def _new_host(self) -> Host:
         # The holder prints a line once it is in the new namespace, and exits when its input closes.
         command = ["unshare", "--net", "sh", "-c", "echo; exec cat"]
         holder = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True)
         self.holders.append(holder)
         if not holder.stdout or not holder.stdout.readline():
-            raise machine.Failed("cannot create a network namespace: run as root, or omit the part `failover`")
+            raise machine.Failed("cannot create a network namespace: run as root")
         return Host(f"10.26.0.{len(self.holders)}", ("nsenter", "--target", str(holder.pid), "--net"))
 
     def _bring_up(self, host: Host, device: str) -> None:

@@ -19,7 +19,7 @@ def about(bench) -> list[str]:
     options = bench.options
     sentences = [f"Measured with {bench.programs.version} on {machine.description(bench.work)}."]
     runs = f"{options.runs} run{'s' * (options.runs > 1)}"
-    if options.high_availability:
+    if options.high_availability or options.failover:
         sentences.append(f"The benchmark made {runs}.")
     elif options.hadoop:
         sentences += [f"Figures are medians of {runs}.", f"Each large transfer moves {options.bytes >> 21:,} MiB."]
