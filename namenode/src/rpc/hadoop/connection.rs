@@ -281,13 +281,17 @@ async fn invoke(gate: &Gate, origin: &Origin, call: &Call) -> Option<Result<Byte
         if gate.security.is_required() {
             return Ok(Err(Exception::new(class::ACCESS_CONTROL, SECURED)));
         }
-        gate.reach.note_served(&origin.client);
+        let note_served = || gate.reach.note_served(&origin.client);
+        note_served();
         let Context { hadoop, .. } = &*serving.context;
         let invoked =
             serving.context.invoke(origin, request.clone(), &call.method, call.body.clone());
         match &request {
             Some(request) => {
-                hadoop.slow_calls.run((&origin.user, request), retries > 0, invoked).await
+                hadoop
+                    .slow_calls
+                    .run((&origin.user, request), retries > 0, invoked, note_served)
+                    .await
             }
             None => invoked.await,
         }

@@ -45,11 +45,15 @@ struct SlowCall {
 
 impl SlowCalls {
     /// Runs `call`, unless `is_retry` is set and an earlier attempt of the same `request` is slow.
+    ///
+    /// `on_waiting` is invoked periodically while `call` is slow. The client's retries pass the other namenodes, which
+    /// would otherwise conclude that it cannot reach this one.
     pub(super) async fn run(
         &self,
         (user, request): (&str, &RequestId),
         is_retry: bool,
         call: impl Future<Output = Invoked>,
+        on_waiting: impl Fn(),
     ) -> Invoked {
         let key = || (user.to_owned(), request.client_id.clone(), request.sequence);
         let earlier = is_retry.then(|| self.0.lock().get(&key()).cloned()).flatten();
@@ -57,14 +61,17 @@ impl SlowCalls {
             return earlier.join().await;
         }
         let (started, mut call) = (Instant::now(), pin!(call));
-        let early = match timeout(SLOW_AFTER, &mut call).await {
+        let mut finished = match timeout(SLOW_AFTER, &mut call).await {
             Ok(result) if started.elapsed() < SLOW_AFTER => return result,
             early => early.ok(),
         };
         let recorded = self.record(key(), started);
-        let result = match early {
-            Some(result) => result,
-            None => call.await,
+        let result = loop {
+            on_waiting();
+            match finished {
+                Some(result) => break result,
+                None => finished = timeout(SLOW_AFTER, &mut call).await.ok(),
+            }
         };
         _ = recorded.call.result.set((result.clone(), Instant::now())); // Only this attempt sets it.
         result
@@ -149,13 +156,17 @@ mod tests {
     async fn retries_join_a_slow_call_and_get_a_response_within_their_timeout() {
         let (calls, request, done) = (SlowCalls::default(), request(), Ok(Ok(Bytes::from("done"))));
         let client_timeout = Duration::from_millis(1500);
-        let first = calls.run(("ann", &request), false, after(LONG, done.clone()));
+        let reported = Mutex::new(Instant::now());
+        let report = || *reported.lock() = Instant::now();
+        let first = calls.run(("ann", &request), false, after(LONG, done.clone()), report);
         let retries = async {
             sleep(client_timeout).await;
-            let other = calls.run(("bob", &request), true, async { Ok(Ok(Bytes::new())) });
+            let other = calls.run(("bob", &request), true, async { Ok(Ok(Bytes::new())) }, || ());
             assert_eq!(other.await, Ok(Ok(Bytes::new())), "another user got the result");
             loop {
-                let retry = calls.run(("ann", &request), true, async { unreachable!("ran again") });
+                assert!(reported.lock().elapsed() <= SLOW_AFTER, "the client counts as cut off");
+                let retry =
+                    calls.run(("ann", &request), true, async { unreachable!("ran again") }, || ());
                 match timeout(client_timeout, retry).await.unwrap() {
                     Ok(Err(exception)) => assert_eq!(exception.class, class::RETRIABLE),
                     result => return result,
@@ -163,7 +174,7 @@ mod tests {
             }
         };
         assert_eq!(tokio::join!(first, retries), (done.clone(), done.clone()));
-        let late = calls.run(("ann", &request), true, async { unreachable!("ran again") });
+        let late = calls.run(("ann", &request), true, async { unreachable!("ran again") }, || ());
         assert_eq!(late.await, done);
     }
 
@@ -172,9 +183,12 @@ mod tests {
         let (calls, request) = (SlowCalls::default(), request());
         let busy = Err(FsError::Unavailable { why: "busy".to_owned() });
         for limit in [LONG / 2, LONG * 2] {
-            _ = timeout(limit, calls.run(("ann", &request), false, after(LONG, busy.clone())))
-                .await;
-            let retry = calls.run(("ann", &request), true, async { Ok(Ok(Bytes::new())) });
+            _ = timeout(
+                limit,
+                calls.run(("ann", &request), false, after(LONG, busy.clone()), || ()),
+            )
+            .await;
+            let retry = calls.run(("ann", &request), true, async { Ok(Ok(Bytes::new())) }, || ());
             assert_eq!(retry.await, Ok(Ok(Bytes::new())));
         }
     }
