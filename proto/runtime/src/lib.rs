@@ -15,7 +15,7 @@
 //! - [`security`]: credentials, TLS and the identity of a server.
 //! - [`address`]: default ports and cluster URIs.
 //! - [`external_address`]: reaching datanodes from outside their network.
-//! - `admission`: the connection limit of a server.
+//! - `admission`, `shares`: the connection limit of a server, and each user's share of a resource.
 //! - [`leader`], [`retry`]: tracking the leading namenode, and retry backoff and budgets. Neither does I/O.
 //!
 //! # Process support
@@ -53,6 +53,8 @@ pub mod replacement;
 pub mod retry;
 pub mod seams;
 pub mod security;
+#[cfg(feature = "server")]
+pub mod shares;
 pub mod tasks;
 pub mod telemetry;
 pub mod user;
