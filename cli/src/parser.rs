@@ -9,7 +9,7 @@ use std::ffi::OsString;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
-use clap::{Arg, CommandFactory, FromArgMatches, Parser};
+use clap::{Arg, Args, CommandFactory, FromArgMatches, Parser};
 use doldam_runtime::address::NAMENODE_PORT_DEFAULT;
 use doldam_runtime::printable::{escape, escape_except};
 
@@ -158,29 +158,32 @@ fn has_long(command: &clap::Command, word: &str) -> bool {
     command.get_arguments().any(is_long) && !word.chars().all(is_short)
 }
 
+/// Whether `argument` is an option of `command`, or a group of short ones, whose value is the next argument.
+fn awaits_value(command: &clap::Command, argument: &str) -> bool {
+    let mut with_value = command
+        .get_arguments()
+        .filter(|it| it.get_action().takes_values() && !it.is_require_equals_set());
+    if let Some(name) = argument.strip_prefix("--") {
+        return with_value.any(|it| {
+            it.get_long() == Some(name)
+                || it.get_all_aliases().is_some_and(|all| all.contains(&name))
+        });
+    }
+    let letters: Vec<char> = with_value.filter_map(Arg::get_short).collect();
+    argument.find(&letters[..]).is_some_and(|at| at + 1 == argument.len())
+}
+
 /// The index of the first argument that is neither an option nor an option's value.
 fn subcommand_position(arguments: &[OsString]) -> Option<usize> {
+    // Built lazily, because most command lines begin with the command.
+    let globals = LazyCell::new(|| GlobalArgs::augment_args(clap::Command::new("")));
     let mut is_value = false;
     for (index, argument) in arguments.iter().enumerate().skip(1) {
         let text = argument.to_string_lossy();
         if !is_value && !text.starts_with('-') {
             return Some(index);
         }
-        let takes_value = [
-            "--namenode",
-            "--user",
-            "--umask",
-            "--config",
-            "--color",
-            "--timeout",
-            "--hedge",
-            "--client-host",
-            "--client-rack",
-            "--min-replication",
-            "--threads",
-            "--otlp",
-        ];
-        is_value = !is_value && takes_value.contains(&&*text);
+        is_value = !is_value && awaits_value(&globals, &text);
     }
     None
 }
@@ -197,6 +200,19 @@ mod tests {
     #[test]
     fn the_command_line_is_well_formed() {
         Cli::command().debug_assert();
+    }
+
+    #[test]
+    fn the_value_of_no_global_option_is_taken_for_the_command() {
+        let command = Cli::command();
+        let options = command.get_arguments().filter(|it| it.get_action().takes_values());
+        let names: Vec<&str> =
+            options.filter(|it| !it.is_require_equals_set()).filter_map(Arg::get_long).collect();
+        assert!(names.contains(&"credentials"));
+        for name in names {
+            let line = format!("doldam --{name} ls --json find / -name a");
+            assert_eq!(spelled(&line), line.replace(" -name", " --name"));
+        }
     }
 
     #[test]

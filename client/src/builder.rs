@@ -1,5 +1,6 @@
 //! Connects a [`Client`].
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use doldam_runtime::Seams;
@@ -26,6 +27,7 @@ pub struct ClientBuilder {
     config: ClientConfig,
     credentials: Option<Credentials>,
     seams: Option<Seams>,
+    caller: Option<SocketAddr>,
 }
 
 impl ClientBuilder {
@@ -57,6 +59,13 @@ impl ClientBuilder {
         self
     }
 
+    /// Names `caller` as the origin of the connection attempt, so that the audit log attributes refused credentials to
+    /// that address. For later calls, use [`Client::forwarding_for`].
+    pub fn connecting_for(mut self, caller: Option<SocketAddr>) -> Self {
+        self.caller = caller;
+        self
+    }
+
     /// Replaces the system's clock, randomness, disk and network, for example in a simulator.
     pub fn seams(mut self, seams: Seams) -> Self {
         self.seams = Some(seams);
@@ -73,7 +82,8 @@ impl ClientBuilder {
         let namenodes = self.addresses();
         let net = Arc::clone(&seams.net);
         let choice = Arc::new(ReplicaChoice::new(&self.config, Arc::clone(&seams.clock)));
-        let (metadata, hello) = Metadata::connect(namenodes, self.config.clone(), seams).await?;
+        let (metadata, hello) =
+            Metadata::connect(namenodes, self.caller, self.config.clone(), seams).await?;
         let deadlines = Deadlines {
             connect: self.config.datanode_connect_timeout,
             progress: self.config.read_timeout,

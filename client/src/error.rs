@@ -342,6 +342,13 @@ fn refusal_next_step(refusal: &FsError) -> Option<String> {
         FsError::AnswerLost => {
             "the change may have been applied; check the result before you try again".to_owned()
         }
+        FsError::NamesQuotaExceeded { path, .. } | FsError::SpaceQuotaExceeded { path, .. }
+            if path.starts_with("user ") =>
+        {
+            "delete files and snapshots, and run `doldam trash empty`; or ask a superuser to raise the quota (`doldam \
+             quota set --owner`)"
+                .to_owned()
+        }
         FsError::NamesQuotaExceeded { path, .. } | FsError::SpaceQuotaExceeded { path, .. } => {
             format!(
                 "delete files under {path}, or ask a superuser to raise its quota (`doldam quota set`)"

@@ -115,6 +115,7 @@ pub use forwarded::{HadoopCallKind, HadoopResponse};
 pub use namespace::listing::{ListPage, ListStream};
 pub use namespace::policy::PolicyChange;
 pub use namespace::trash::{DeletedFile, TrashStream};
+pub use namespace::user_quota::UserQuota;
 pub use namespace::walk::WalkStream;
 pub use namespace::xattr::XattrMode;
 pub use read::byte_stream::ByteStream;

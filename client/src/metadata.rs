@@ -21,6 +21,7 @@ mod hadoop_call;
 mod lease;
 mod member_calls;
 pub(crate) mod method;
+mod quota_calls;
 mod requests;
 mod retry;
 mod security_calls;
@@ -117,15 +118,17 @@ pub(crate) struct Timeouts {
 }
 
 impl Metadata {
-    /// Connects to the leader among the namenodes at `addresses`.
+    /// Connects to the leader among the namenodes at `addresses`. The first call names `caller` as its origin.
     pub(crate) fn connect(
         addresses: Vec<String>,
+        caller: Option<SocketAddr>,
         config: ClientConfig,
         seams: Seams,
     ) -> BoxFuture<'static, Result<(Arc<Self>, Hello), ClientError>> {
         Box::pin(async move {
             let metadata = Arc::new(Self::new(addresses, config, seams)?);
-            let hello = metadata.first_hello().await?;
+            let forwarding = caller.map(|caller| metadata.forwarding_for(caller));
+            let hello = forwarding.as_ref().unwrap_or(&metadata).first_hello().await?;
             metadata.find_hosts().await;
             Ok((metadata, hello))
         })

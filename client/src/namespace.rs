@@ -4,5 +4,6 @@ pub(crate) mod listing;
 pub(crate) mod policy;
 pub(crate) mod snapshot;
 pub(crate) mod trash;
+pub(crate) mod user_quota;
 pub(crate) mod walk;
 pub(crate) mod xattr;

@@ -9,6 +9,7 @@ use doldam_runtime::connection::Deadlines;
 use doldam_runtime::descriptors::Budget;
 use doldam_runtime::grpc::Channel;
 use doldam_runtime::pool::ConnectionPool;
+use doldam_runtime::shares::Shares;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -41,6 +42,8 @@ pub(crate) struct Node {
     pub(crate) limits: DescriptorLimits,
     /// Counts the active block streams, and limits their memory.
     pub(crate) streams: StreamSlots,
+    /// The connections on which authenticated users have a request in progress.
+    pub(crate) user_connections: Shares,
     /// Counts the block streams that are re-replication copies.
     pub(crate) repairs: Repairs,
     /// The uptime, in milliseconds, until which the most recent client counts as active.

@@ -12,6 +12,7 @@ use doldam_runtime::http;
 use doldam_runtime::net::{BoxFuture, Listener};
 use doldam_runtime::planted::{Bug, is_planted};
 use doldam_runtime::security::secret_file::FileError;
+use doldam_runtime::shares::Shares;
 use doldam_runtime::tasks::{BackgroundTasks, DataRuntimes, run_blocking, with_causes};
 use tracing::{info, warn};
 
@@ -203,6 +204,7 @@ async fn start(
     let node = Arc::new(Node {
         limits,
         streams: StreamSlots::new(&config),
+        user_connections: Shares::new(limits.connections),
         config,
         seams,
         store,

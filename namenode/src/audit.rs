@@ -13,10 +13,11 @@ use std::time::Duration;
 use doldam_proto::FsError;
 use doldam_proto::account::{FORWARDED_FOR_KEY, NOBODY, USER_KEY, check_account};
 use doldam_proto::limits::PATH_BYTES_MAX;
+use doldam_proto::security::short_id;
 use doldam_proto::wire::{Caller, ConcatFile};
 use doldam_runtime::Seams;
 use doldam_runtime::clock::{Clock, Uptime};
-use doldam_runtime::disk::{Disk, DiskFile, OpenMode};
+use doldam_runtime::disk::{Disk, DiskFile, OpenMode, make_private};
 use doldam_runtime::grpc::Peer;
 use doldam_runtime::security::Session;
 use doldam_runtime::tasks::{BackgroundTasks, inline};
@@ -29,7 +30,7 @@ use tracing::warn;
 
 use crate::config::NamenodeConfig;
 use crate::metrics::Method;
-use crate::rpc::User;
+use crate::rpc::{PresentedKey, User};
 
 /// Maximum number of lines queued for writing.
 const LINES_WAITING_MAX: usize = 4096;
@@ -48,6 +49,12 @@ struct Line {
     /// Whether the user is authenticated. Omitted if false.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     authenticated: bool,
+    /// The id of the access key that the call presented.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key: Option<String>,
+    /// The user that a refused access key names.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    claimed_user: Option<String>,
     /// The client's network address.
     client: String,
     /// The address of the HTTP caller, as reported by the gateway at `client`. The namenode cannot verify it.
@@ -115,6 +122,7 @@ pub(crate) struct Origin {
     pub(crate) user: String,
     /// Set if the user is authenticated.
     pub(crate) caller: Option<Caller>,
+    pub(crate) key: Option<PresentedKey>,
     pub(crate) client: String,
     pub(crate) forwarded_for: Option<SocketAddr>,
     pub(crate) trace: String,
@@ -132,6 +140,7 @@ impl Origin {
         Self {
             user: caller.as_ref().map_or(claimed, |caller| &caller.user).to_owned(),
             caller,
+            key: extensions.get().cloned(),
             client: extensions.get::<Peer>().map(|peer| peer.0.to_string()).unwrap_or_default(),
             forwarded_for: forwarded.and_then(|value| value.to_str().ok()?.parse().ok()),
             trace: extract_trace(metadata).to_string(),
@@ -218,11 +227,13 @@ impl AuditLog {
             // Paths are not validated yet, and an invalid one may be as long as a whole message.
             path.truncate(path.floor_char_boundary(PATH_BYTES_MAX));
         }
-        let Origin { user, caller, client, forwarded_for, trace } = origin;
+        let Origin { user, caller, key, client, forwarded_for, trace } = origin;
         let line = Line {
             time_ms: self.clock.wall_ms(),
             user,
             authenticated: caller.is_some(),
+            key: key.as_ref().map(|key| short_id(key.hash.as_bytes())),
+            claimed_user: key.filter(|_| caller.is_none()).map(|key| key.user),
             client,
             forwarded_for,
             call,
@@ -253,8 +264,13 @@ impl AuditLog {
 }
 
 /// Writes queued lines in batches until all senders are dropped.
-async fn write_all(mut file: LogFile, mut lines: mpsc::Receiver<Line>, dropped: Counter) {
-    let mut is_failing = false;
+async fn write_all(file: LogFile, mut lines: mpsc::Receiver<Line>, dropped: Counter) {
+    let restricted = inline::run_blocking(move || {
+        (0..=file.files_max)
+            .for_each(|number| make_private(file.disk.as_ref(), &file.numbered(number)));
+        file
+    });
+    let (Ok(mut file), mut is_failing) = (restricted.await, false) else { return };
     loop {
         let mut batch = Vec::with_capacity(BATCH_LINES_MAX);
         if lines.recv_many(&mut batch, BATCH_LINES_MAX).await == 0 {

@@ -7,6 +7,7 @@
 
 pub(crate) mod access_times;
 mod block_reports;
+pub(crate) mod census;
 pub(crate) mod findings;
 pub(crate) mod leases;
 pub(crate) mod links;

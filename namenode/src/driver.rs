@@ -56,6 +56,7 @@ pub(crate) use self::term::{Term, TermParts};
 pub use self::verify::{VerifiedDirectory, verify};
 use crate::engine::cluster::capacity::Reservations;
 use crate::engine::namespace::NamespaceError;
+use crate::engine::records::meta;
 use crate::engine::tables::Tables;
 use crate::journal::JournalWriter;
 use crate::metrics::Metrics;
@@ -275,6 +276,15 @@ impl Driver {
     /// Whether the command `index` is durable.
     pub fn is_durable(&self, index: JournalIndex) -> bool {
         self.shared.progress.durable() >= index
+    }
+
+    /// Whether every namenode that applies this driver's changes supports the feature `level`.
+    pub(crate) fn supports(&self, level: u32) -> Result<bool, FsError> {
+        if self.shared.quorum.is_none() {
+            return Ok(true);
+        }
+        let membership = self.peek(|tables| Ok(meta::membership(tables)?)).0?;
+        Ok(membership.is_none_or(|it| it.feature_level >= level))
     }
 
     /// Returns the id of this namenode's cluster.

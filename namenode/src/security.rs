@@ -9,6 +9,7 @@ pub(crate) mod authority;
 pub(crate) mod grants;
 pub(crate) mod keeper;
 pub(crate) mod keyring;
+mod ownership;
 mod port;
 mod setup;
 
@@ -89,6 +90,7 @@ pub(crate) struct Security {
     pub(crate) seams: Seams,
     pub(crate) config: NamenodeConfig,
     pub(crate) refusals: Counter,
+    pub(crate) share_refusals: Counter,
     certificate_expiry: Gauge,
     required_gauge: Gauge,
     is_secured: AtomicBool,
@@ -120,6 +122,7 @@ impl Security {
             seams: seams.clone(),
             config: config.clone(),
             refusals: Counter::default(),
+            share_refusals: Counter::default(),
             certificate_expiry: Gauge::default(),
             required_gauge: Gauge::default(),
             is_secured: is_secured.into(),
@@ -133,6 +136,8 @@ impl Security {
         let registry = registry.sub_registry_with_prefix("doldam_namenode");
         let help = "Calls and connections refused for missing or invalid credentials";
         registry.register("authentication_failures", help, security.refusals.clone());
+        let help = "Calls refused because their user's share of memory or connections was used up";
+        registry.register("share_refusals", help, security.share_refusals.clone());
         let help = "When this namenode's certificate expires, in seconds since the Unix epoch; 0 if it has none";
         registry.register(
             "certificate_expiry_timestamp_seconds",
@@ -174,6 +179,11 @@ impl Security {
         if self.revision.swap(revision, Ordering::AcqRel) != revision {
             self.changed.notify_waiters();
         }
+    }
+
+    /// Closes the connections of users who were disabled or have no key left.
+    pub(crate) fn note_user_change(&self) {
+        self.changed.notify_waiters();
     }
 
     /// Updates the security mode and the metrics after this namenode has stored a new certificate or new keys.

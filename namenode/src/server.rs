@@ -126,7 +126,9 @@ impl Server {
     /// needs it.
     async fn keeper(&self) -> &Keeper {
         let start = async {
-            let keeper = Arc::new(Keeper::new(Arc::clone(&self.gate), &self.local_addr).await);
+            let account = self.who.callers.founder().user.clone();
+            let keeper =
+                Arc::new(Keeper::new(Arc::clone(&self.gate), &self.local_addr, account).await);
             let (running, stopping) = (Arc::clone(&keeper), self.tasks.stopping());
             self.tasks.spawn("security", async move {
                 _ = stopping.run_until_cancelled(Box::pin(running.run())).await;

@@ -106,7 +106,7 @@ pub enum FsError {
         "{path}: name quota of {quota} exceeded: {used} used, {asked} more requested; only a superuser may raise it"
     )]
     NamesQuotaExceeded {
-        /// The directory with the quota.
+        /// The directory with the quota, or `user NAME` for a user quota.
         path: String,
         /// The maximum number of files, directories and unfinished writes under that directory.
         quota: u64,
@@ -121,7 +121,7 @@ pub enum FsError {
          a superuser may raise it"
     )]
     SpaceQuotaExceeded {
-        /// The directory with the quota.
+        /// The directory with the quota, or `user NAME` for a user quota.
         path: String,
         /// The maximum number of bytes under that directory, counting all replicas.
         quota: u64,

@@ -70,7 +70,8 @@ pub struct FileStatus {
     pub modified_ms: u64,
     /// The creation time, in milliseconds since the Unix epoch.
     pub created_ms: u64,
-    /// The BLAKE3 hash of the contents, as `b3sum` prints it. `None` for a directory.
+    /// The BLAKE3 hash of the contents, as `b3sum` prints it. `None` for a directory. On a secured cluster, also `None`
+    /// for a file that the caller may not read.
     pub digest: Option<FileDigest>,
     /// The durability level with which the file was closed. `None` for a directory.
     pub durability: Option<Durability>,
@@ -85,7 +86,8 @@ pub struct FileStatus {
     /// The access time in milliseconds since the Unix epoch, at the namenode's configured precision. It is 0 if no
     /// access was recorded.
     pub accessed_ms: u64,
-    /// A directory's content summary. `None` for a file.
+    /// A directory's content summary. `None` for a file. A secured cluster also withholds it unless the namenode can
+    /// tell immediately that the caller may list the whole tree.
     pub below: Option<DirectoryTotals>,
     /// A directory's quotas and defaults for new files. Empty for a file.
     pub policy: DirectoryPolicy,

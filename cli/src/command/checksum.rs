@@ -6,7 +6,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 
-use doldam_client::{Client, ClientError, FsPath};
+use doldam_client::{Client, ClientError, FileDigest, FileStatus, FsError, FsPath};
 use doldam_proto::limits::STAT_BATCH_MAX;
 use futures::StreamExt;
 use serde::Serialize;
@@ -114,7 +114,8 @@ pub(crate) async fn run(session: &mut Session, args: ChecksumArgs) -> CommandRes
         if args.recursive {
             print_tree(session, &client, entry, &mut outcomes).await?;
         } else {
-            let printed = record(&entry).and_then(|record| session.output.record(&record));
+            let printed =
+                record(&client, &entry).await.and_then(|record| session.output.record(&record));
             outcomes.take(session, printed)?;
         }
     }
@@ -133,7 +134,7 @@ async fn print_tree(
     while let Some(found) = walk.next().await {
         let found = match found {
             Ok((entry, _)) if entry.status.is_dir() => continue,
-            Ok((entry, _)) => record(&entry),
+            Ok((entry, _)) => record(client, &entry).await,
             Err(error) => Err(error),
         };
         if let Some(record) = outcomes.take(session, found)? {
@@ -144,16 +145,24 @@ async fn print_tree(
     Ok(())
 }
 
-fn record(entry: &RemoteEntry) -> Result<ChecksumRecord, CommandError> {
+async fn record(client: &Client, entry: &RemoteEntry) -> Result<ChecksumRecord, CommandError> {
     must_be_file("checksum", entry)?;
-    let path = entry.path.to_string();
-    match entry.status.digest {
-        Some(digest) => Ok(ChecksumRecord { digest: digest.to_string(), path }),
-        None => Err(CommandError::Unmet {
-            what: format!("the namenode sent no digest for {path}"),
-            next_step: "use the same release for the client and the servers".to_owned(),
-        }),
-    }
+    let digest = digest_of(client, &entry.path, &entry.status).await;
+    let digest = digest.map_err(CommandError::cluster("checksum", &entry.path))?;
+    Ok(ChecksumRecord { digest: digest.to_string(), path: entry.path.to_string() })
+}
+
+/// Returns the digest in a file's `status`. If the namenode has withheld it, opening the file gives the reason.
+pub(crate) async fn digest_of(
+    client: &Client,
+    path: &FsPath,
+    status: &FileStatus,
+) -> Result<FileDigest, ClientError> {
+    let digest = match status.digest {
+        None => client.open(path).await?.status().digest,
+        digest => digest,
+    };
+    digest.ok_or_else(|| FsError::IsADirectory { path: path.to_string() }.into())
 }
 
 /// Streams the list at `path` and compares it with the cluster. Invalid lines are reported and counted.
@@ -205,16 +214,24 @@ async fn compare(
 ) -> Result<Vec<Result<CheckRecord, CommandError>>, ClientError> {
     let paths: Vec<FsPath> = listed.iter().flatten().map(|listed| listed.path.clone()).collect();
     let mut found = stat_all(client, &paths).await?.into_iter();
-    let records = listed.into_iter().map(|listed| {
+    let mut check = async |listed: Result<Listed, CommandError>| {
         let Listed { path, expected } = listed?;
-        let status = found.next().transpose().map_err(CommandError::cluster("checksum", &path))?;
-        let digest = status.flatten().and_then(|status| status.digest);
+        let failed = || CommandError::cluster("checksum", &path);
+        let digest =
+            match found.next().transpose().map_err(failed())?.flatten().filter(|it| !it.is_dir()) {
+                Some(status) => Some(digest_of(client, &path, &status).await.map_err(failed())?),
+                None => None,
+            };
         Ok(CheckRecord {
             path: path.to_string(),
             ok: digest == Some(expected),
             expected: expected.to_string(),
             found: digest.map(|digest| digest.to_string()),
         })
-    });
-    Ok(records.collect())
+    };
+    let mut records = Vec::new();
+    for listed in listed {
+        records.push(check(listed).await);
+    }
+    Ok(records)
 }

@@ -112,9 +112,9 @@ impl CountRecord {
         args: &CountArgs,
     ) -> Result<Self, CommandError> {
         // The trash is left out of the totals, but still counts against quotas.
-        let (with_trash, policy) = (usage_of(entry)?, entry.status.policy);
+        let (with_trash, policy) = (usage_of(client, entry).await?, entry.status.policy);
         let usage = without_trash(client, entry, with_trash).await?;
-        let names = entry.status.below.map_or(0, |below| below.names());
+        let names = with_trash.names() - 1; // A quota does not count the entry itself.
         let left =
             |quota: Option<u64>, used: u64| quota.map(|quota| i128::from(quota) - i128::from(used));
         Ok(Self {

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use clap::Subcommand;
+use doldam_client::Client;
 use doldam_client::PolicyChange;
 use doldam_proto::limits::REPLICATION_MAX;
 use serde::Serialize;
@@ -107,7 +108,7 @@ pub(crate) async fn run(session: &mut Session, command: DefaultsCommand) -> Comm
         DefaultsCommand::Clear(args) => (args.paths, Some(0), Some(0)),
     };
     let change = PolicyChange { replication, block_bytes, ..Default::default() };
-    let record = |entry: &RemoteEntry| Ok(DefaultsRecord::new(entry));
+    let record = async |_: &Client, entry: &RemoteEntry| Ok(DefaultsRecord::new(entry));
     set_policy(session, &paths, change, "set the defaults of", record).await
 }
 

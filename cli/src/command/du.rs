@@ -140,7 +140,7 @@ async fn record(
     entry: &RemoteEntry,
     human: bool,
 ) -> Result<UsageRecord, CommandError> {
-    let usage = without_trash(client, entry, usage_of(entry)?).await?;
+    let usage = without_trash(client, entry, usage_of(client, entry).await?).await?;
     Ok(UsageRecord {
         path: entry.path.to_string(),
         bytes: usage.bytes,

@@ -1,9 +1,11 @@
-//! `quota`: manages the name and space quotas of directories.
+//! `quota`: manages the name and space quotas of directories and users.
+
+mod owner;
 
 use std::fmt;
 
 use clap::Subcommand;
-use doldam_client::PolicyChange;
+use doldam_client::{Client, ErrorKind, PolicyChange};
 use serde::Serialize;
 
 use crate::args::{parse_bytes, parse_remote};
@@ -15,17 +17,18 @@ use crate::tree::remote_tree::RemoteEntry;
 use crate::tree::sources::Outcomes;
 use crate::tree::usage::{above, below, set_policy};
 
-/// Manage name and space quotas on directories.
+/// Manage name and space quotas on directories and users.
 ///
 /// Operations that would exceed a quota fail. A quota never blocks a deletion. The quotas of all ancestors of a path
-/// apply.
+/// apply. A user's quota covers everything that the user owns, including the trash, snapshots and extended attributes.
 #[derive(Debug, Subcommand)]
 pub(crate) enum QuotaCommand {
     /// Set quotas, as a superuser; a quota below the current usage prevents further growth.
     #[command(after_help = "\
 Examples:
   doldam quota set /home/ann --space 10TiB
-  doldam quota set /tmp --names 1000000 --space 500GiB")]
+  doldam quota set /tmp --names 1000000 --space 500GiB
+  doldam quota set --owner ann --names 1000000 --space 12TiB")]
     Set(SetArgs),
     /// Remove quotas, as a superuser.
     #[command(after_help = "\
@@ -37,7 +40,9 @@ Examples:
     #[command(after_help = "\
 Examples:
   doldam quota ls /home/ann
-  doldam quota ls '/home/*' --json")]
+  doldam quota ls '/home/*' --json
+  doldam quota ls --owner ann
+  doldam quota ls --all-owners")]
     #[command(visible_alias = "list")]
     Ls(LsArgs),
 }
@@ -46,8 +51,12 @@ Examples:
 #[derive(Debug, clap::Args)]
 pub(crate) struct SetArgs {
     /// Directories or patterns in the cluster.
-    #[arg(required = true, value_name = "DIR", value_parser = parse_remote)]
+    #[arg(required_unless_present = "owner", value_name = "DIR", value_parser = parse_remote)]
     pub(crate) paths: Vec<String>,
+
+    /// Limit everything that USER owns, instead of a directory.
+    #[arg(long, value_name = "USER", conflicts_with = "paths")]
+    owner: Option<String>,
 
     /// Limit the number of files and directories under DIR, including unfinished writes.
     #[arg(long, value_name = "COUNT", required_unless_present = "space")]
@@ -63,8 +72,12 @@ pub(crate) struct SetArgs {
 #[derive(Debug, clap::Args)]
 pub(crate) struct ClearArgs {
     /// Directories or patterns in the cluster.
-    #[arg(required = true, value_name = "DIR", value_parser = parse_remote)]
+    #[arg(required_unless_present = "owner", value_name = "DIR", value_parser = parse_remote)]
     pub(crate) paths: Vec<String>,
+
+    /// Remove the quotas of USER, instead of those of a directory.
+    #[arg(long, value_name = "USER", conflicts_with = "paths")]
+    owner: Option<String>,
 
     /// Remove only the name quota.
     #[arg(long)]
@@ -81,6 +94,14 @@ pub(crate) struct LsArgs {
     /// Directories or patterns in the cluster.
     #[arg(default_value = "/", value_name = "DIR", value_parser = parse_remote)]
     pub(crate) paths: Vec<String>,
+
+    /// Show the quotas and the usage of USER; only a superuser may name another user.
+    #[arg(long, value_name = "USER", conflicts_with = "paths")]
+    owner: Option<String>,
+
+    /// Show the quotas and the usage of all users, as a superuser.
+    #[arg(long, conflicts_with_all = ["paths", "owner"])]
+    all_owners: bool,
 }
 
 fn parse_space(text: &str) -> Result<u64, String> {
@@ -97,13 +118,16 @@ fn parse_space(text: &str) -> Result<u64, String> {
 struct QuotaRecord {
     /// Path of the directory.
     path: String,
-    /// Number of files, directories and unfinished writes under it.
-    names: u64,
+    /// Number of files, directories and unfinished writes under it; absent on a secured cluster if you may not list the
+    /// whole tree.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    names: Option<u64>,
     /// Name quota; absent if none is set.
     #[serde(skip_serializing_if = "Option::is_none")]
     names_quota: Option<u64>,
-    /// Bytes under it, multiplied by each file's replication factor.
-    replicated_bytes: u64,
+    /// Bytes under it, multiplied by each file's replication factor; absent if `names` is.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    replicated_bytes: Option<u64>,
     /// Space quota in bytes; absent if none is set.
     #[serde(skip_serializing_if = "Option::is_none")]
     space_quota: Option<u64>,
@@ -111,31 +135,40 @@ struct QuotaRecord {
 
 impl fmt::Display for QuotaRecord {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { path, names, names_quota, replicated_bytes, space_quota } = self;
-        write!(formatter, "{path}: {} names", grouped(*names))?;
-        if let Some(quota) = names_quota {
-            write!(formatter, " of {}", grouped(*quota))?;
-        }
-        write!(formatter, ", {}", human_bytes(*replicated_bytes))?;
-        if let Some(quota) = space_quota {
-            write!(formatter, " of {}", human_bytes(*quota))?;
-        }
-        if names_quota.is_none() && space_quota.is_none() {
-            formatter.write_str(", no quota")?;
-        }
-        Ok(())
+        let (names, space) =
+            ((self.names, self.names_quota), (self.replicated_bytes, self.space_quota));
+        write!(formatter, "{}: {}", self.path, describe(names, space))
     }
 }
 
+/// Formats the usage and the quota of names, and those of space.
+fn describe(names: (Option<u64>, Option<u64>), space: (Option<u64>, Option<u64>)) -> String {
+    let used =
+        |used: Option<u64>, format: fn(u64) -> String| used.map_or_else(|| "?".to_owned(), format);
+    let of = |quota: Option<u64>, format: fn(u64) -> String| {
+        quota.map(|it| format!(" of {}", format(it))).unwrap_or_default()
+    };
+    let none = if names.1.or(space.1).is_none() { ", no quota" } else { "" };
+    let (used_names, used_space) = (used(names.0, grouped), used(space.0, human_bytes));
+    format!(
+        "{used_names} names{}, {used_space}{}{none}",
+        of(names.1, grouped),
+        of(space.1, human_bytes)
+    )
+}
+
 impl QuotaRecord {
-    fn new(entry: &RemoteEntry) -> Result<Self, CommandError> {
-        let (below, policy) = (below(entry)?, entry.status.policy);
+    async fn new(client: &Client, entry: &RemoteEntry) -> Result<Self, CommandError> {
+        let below = match below(client, entry).await {
+            Err(CommandError::Cluster { source, .. }) if source.kind() == ErrorKind::Denied => None,
+            below => Some(below?),
+        };
         Ok(Self {
             path: entry.path.to_string(),
-            names: below.names(),
-            names_quota: policy.names_quota,
-            replicated_bytes: below.space,
-            space_quota: policy.space_quota,
+            names: below.map(|below| below.names()),
+            names_quota: entry.status.policy.names_quota,
+            replicated_bytes: below.map(|below| below.space),
+            space_quota: entry.status.policy.space_quota,
         })
     }
 }
@@ -145,17 +178,21 @@ impl QuotaRecord {
 /// # Errors
 /// Fails if the cluster is unreachable or standard output cannot be written.
 pub(crate) async fn run(session: &mut Session, command: QuotaCommand) -> CommandResult {
-    let (paths, change) = match command {
-        QuotaCommand::Ls(args) => return list(session, &args.paths).await,
-        QuotaCommand::Set(SetArgs { paths, names, space }) => {
-            (paths, PolicyChange { names_quota: names, space_quota: space, ..Default::default() })
+    let (paths, owner, names_quota, space_quota) = match command {
+        QuotaCommand::Ls(LsArgs { owner: Some(user), .. }) => {
+            return owner::show(session, &user).await;
         }
-        QuotaCommand::Clear(ClearArgs { paths, names, space }) => {
-            let names_quota = (names || !space).then_some(0);
-            let space_quota = (space || !names).then_some(0);
-            (paths, PolicyChange { names_quota, space_quota, ..Default::default() })
+        QuotaCommand::Ls(LsArgs { all_owners: true, .. }) => return owner::list(session).await,
+        QuotaCommand::Ls(args) => return list(session, &args.paths).await,
+        QuotaCommand::Set(SetArgs { paths, owner, names, space }) => (paths, owner, names, space),
+        QuotaCommand::Clear(ClearArgs { paths, owner, names, space }) => {
+            (paths, owner, (names || !space).then_some(0), (space || !names).then_some(0))
         }
     };
+    if let Some(user) = owner {
+        return owner::set(session, &user, names_quota, space_quota).await;
+    }
+    let change = PolicyChange { names_quota, space_quota, ..Default::default() };
     set_policy(session, &paths, change, "set the quota of", QuotaRecord::new).await
 }
 
@@ -171,9 +208,9 @@ async fn list(session: &mut Session, paths: &[String]) -> CommandResult {
         let shown = async {
             let mut records = Vec::new();
             for above in above(&client, &entry).await?.iter().filter(|above| has_quota(above)) {
-                records.push(QuotaRecord::new(above)?);
+                records.push(QuotaRecord::new(&client, above).await?);
             }
-            records.push(QuotaRecord::new(&entry)?);
+            records.push(QuotaRecord::new(&client, &entry).await?);
             Ok(records)
         };
         for record in outcomes.take(session, shown.await)?.into_iter().flatten() {

@@ -19,8 +19,11 @@ use crate::tree::tree_change::{CHANGES_MAX, change_apart};
 /// Returns the usage of the entry and its subtree.
 ///
 /// # Errors
-/// Fails if the namenode is too old to report it.
-pub(crate) fn usage_of(entry: &RemoteEntry) -> Result<DirectoryTotals, CommandError> {
+/// Fails if the user may not list the whole tree, or the namenode is too old to report its usage.
+pub(crate) async fn usage_of(
+    client: &Client,
+    entry: &RemoteEntry,
+) -> Result<DirectoryTotals, CommandError> {
     let status = &entry.status;
     if !status.is_dir() {
         let space = status.length.saturating_mul(u64::from(status.replication));
@@ -31,7 +34,7 @@ pub(crate) fn usage_of(entry: &RemoteEntry) -> Result<DirectoryTotals, CommandEr
             ..DirectoryTotals::default()
         });
     }
-    let below = below(entry)?;
+    let below = below(client, entry).await?;
     Ok(DirectoryTotals { directories: below.directories.saturating_add(1), ..below })
 }
 
@@ -39,14 +42,24 @@ pub(crate) fn usage_of(entry: &RemoteEntry) -> Result<DirectoryTotals, CommandEr
 ///
 /// # Errors
 /// Fails if the entry is a file, and in the same cases as [`usage_of`].
-pub(crate) fn below(entry: &RemoteEntry) -> Result<DirectoryTotals, CommandError> {
+pub(crate) async fn below(
+    client: &Client,
+    entry: &RemoteEntry,
+) -> Result<DirectoryTotals, CommandError> {
     if !entry.status.is_dir() {
         return Err(CommandError::request(
             format!("{} is not a directory", entry.path),
             "specify a directory, such as its parent",
         ));
     }
-    entry.status.below.ok_or_else(|| CommandError::Unmet {
+    if let Some(below) = entry.status.below {
+        return Ok(below);
+    }
+    let status = client
+        .summarize(&entry.path)
+        .await
+        .map_err(CommandError::cluster("summarize", &entry.path))?;
+    status.below.ok_or_else(|| CommandError::Unmet {
         what: format!("the namenode did not report the usage of {}", entry.path),
         next_step: "use the same release for the client and the servers".to_owned(),
     })
@@ -68,7 +81,7 @@ pub(crate) async fn without_trash(
     let found = client.try_stat(&path).await;
     let found = found.map_err(CommandError::cluster("look at", &path))?;
     let Some(status) = found else { return Ok(usage) };
-    let trash = usage_of(&RemoteEntry { path, status })?;
+    let trash = usage_of(client, &RemoteEntry { path, status }).await?;
     // Subtract with saturation, because the two totals come from separate requests and may be inconsistent.
     Ok(DirectoryTotals {
         files: usage.files.saturating_sub(trash.files),
@@ -109,7 +122,7 @@ pub(crate) async fn set_policy<R: Serialize + Display>(
     paths: &[String],
     change: PolicyChange,
     action: &'static str,
-    record: impl Fn(&RemoteEntry) -> Result<R, CommandError>,
+    record: impl AsyncFn(&Client, &RemoteEntry) -> Result<R, CommandError>,
 ) -> CommandResult {
     let client = session.connect().await?;
     let mut outcomes = Outcomes::default();
@@ -118,7 +131,7 @@ pub(crate) async fn set_policy<R: Serialize + Display>(
         let failed = || CommandError::cluster(action, path);
         client.set_policy(path, change).await.map_err(failed())?;
         let status = client.stat(path).await.map_err(failed())?;
-        record(&RemoteEntry { path: path.clone(), status })
+        record(&client, &RemoteEntry { path: path.clone(), status }).await
     };
     // The order does not matter, because every directory gets the same change.
     let mut changes = pin!(change_apart(expand(&client, action, paths), CHANGES_MAX, &set));

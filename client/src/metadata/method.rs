@@ -139,6 +139,8 @@ methods! {
         REMOVE_XATTR = RemoveXattr(RemoveXattrRequest) -> RemoveXattrResponse;
         GET_XATTRS = GetXattrs(GetXattrsRequest) -> GetXattrsResponse;
         SET_POLICY = SetPolicy(SetPolicyRequest) -> SetPolicyResponse;
+        SET_USER_QUOTA = SetUserQuota(SetUserQuotaRequest) -> SetUserQuotaResponse;
+        LIST_USER_QUOTAS = ListUserQuotas(ListUserQuotasRequest) -> ListUserQuotasResponse;
         CREATE_SNAPSHOT = CreateSnapshot(CreateSnapshotRequest) -> CreateSnapshotResponse;
         DELETE_SNAPSHOT = DeleteSnapshot(DeleteSnapshotRequest) -> DeleteSnapshotResponse;
         REPORT_BAD_REPLICA = ReportBadReplica(ReportBadReplicaRequest) -> ReportBadReplicaResponse;

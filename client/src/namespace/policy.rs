@@ -1,4 +1,6 @@
-//! Directory policies: quotas, and default settings for new files.
+//! Content summaries and directory policies: quotas, and default settings for new files.
+
+use doldam_proto::file::FileStatus;
 
 use crate::client::{Client, parse};
 use crate::error::ClientError;
@@ -19,6 +21,15 @@ pub struct PolicyChange {
 }
 
 impl Client {
+    /// Like [`stat`](Self::stat), but a directory's status always has its content summary. A secured cluster may have
+    /// to traverse the tree for that. Cancel-safe.
+    ///
+    /// # Errors
+    /// Fails like `stat`. On a secured cluster, also fails if the caller may not list a directory in the tree.
+    pub async fn summarize(&self, path: impl AsRef<str>) -> Result<FileStatus, ClientError> {
+        self.metadata().summarize(&parse(path.as_ref())?).await
+    }
+
     /// Sets the quotas and file defaults of the directory at `path`, which apply to its whole subtree.
     ///
     /// A quota may be set below the current usage. Operations that would increase the usage then fail until it drops

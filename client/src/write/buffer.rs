@@ -37,6 +37,8 @@ struct State {
     wanted: Option<(u64, bool)>,
     flushed: Option<(u64, bool)>,
     waiting: Option<Waker>,
+    /// The application, while it waits to release the memory.
+    releasing: Option<Waker>,
     abandoned: bool,
 }
 
@@ -52,6 +54,7 @@ impl WriteBuffer {
             wanted: None,
             flushed: visible.map(|length| (length, true)),
             waiting: None,
+            releasing: None,
             abandoned: false,
         };
         let (state, changed) = (Mutex::new(state), Notify::new());
@@ -129,6 +132,28 @@ impl WriteBuffer {
         Poll::Pending
     }
 
+    /// Resolves when the datanodes have all data and its memory is released, or the driver has ended.
+    pub(crate) fn poll_released(&self, context: &mut Context<'_>) -> Poll<()> {
+        let mut state = self.state.lock();
+        if !state
+            .blocks
+            .iter()
+            .all(|(index, block)| *index >= state.whole && block.is_acknowledged())
+        {
+            state.releasing = Some(context.waker().clone());
+            return Poll::Pending;
+        }
+        state.blocks.values().for_each(|block| block.release_acknowledged());
+        self.buffers.clear();
+        Poll::Ready(())
+    }
+
+    fn wake_releasing(&self) {
+        if let Some(releasing) = self.state.lock().releasing.take() {
+            releasing.wake();
+        }
+    }
+
     /// Signals that the application is waiting for memory, so that acknowledged data is released as needed.
     pub(crate) fn press(&self) {
         self.is_waiting_for_memory.store(true, Ordering::SeqCst);
@@ -156,7 +181,7 @@ impl WriteBuffer {
         self.permits.close();
         let mut state = self.state.lock();
         state.blocks.clear();
-        if let Some(waiting) = state.waiting.take() {
+        for waiting in [state.waiting.take(), state.releasing.take()].into_iter().flatten() {
             waiting.wake();
         }
     }
@@ -206,6 +231,7 @@ impl BlockProvider for WriteBuffer {
         if let Some(block) = block {
             block.acknowledged(bytes);
         }
+        self.wake_releasing();
         if self.is_waiting_for_memory.load(Ordering::SeqCst) {
             self.release_piece_if_needed();
         }
@@ -216,6 +242,7 @@ impl BlockProvider for WriteBuffer {
         if let Some(block) = block {
             block.release(&self.buffers);
         }
+        self.wake_releasing();
         if self.is_waiting_for_memory.load(Ordering::SeqCst) {
             self.release_piece_if_needed();
         }

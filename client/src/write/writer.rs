@@ -167,6 +167,32 @@ impl FileWriter {
         poll_fn(|context| self.poll_flush_to(context, true)).await.map_err(ClientError::Earlier)
     }
 
+    /// Sends all bytes written so far, and frees their memory once the datanodes have them. The writer then holds about
+    /// 128 KiB. Call this before a long pause, if many writers are open. Nothing becomes visible.
+    ///
+    /// The current block can then no longer be resent from its start, so recovering it needs one surviving datanode.
+    /// Cancel-safe.
+    ///
+    /// # Errors
+    /// Fails if any error has occurred since the writer was opened. The write is then aborted.
+    pub async fn release_memory(&mut self) -> Result<(), ClientError> {
+        if !matches!(self.state, State::Open(_)) {
+            return Err(ClientError::Earlier(self.not_open()));
+        }
+        self.filling.pause();
+        let released = poll_fn(|context| {
+            if !self.feed.is_closed() {
+                ready!(self.feed.poll_released(context));
+            }
+            if self.feed.is_closed() {
+                self.poll_closed_early(context)
+            } else {
+                Poll::Ready(Ok(()))
+            }
+        });
+        released.await.map_err(ClientError::Earlier)
+    }
+
     fn poll_flush_to(
         &mut self,
         context: &mut Context<'_>,

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use doldam_proto::id::{ClusterId, NodeUuid};
 use doldam_runtime::disk::{
-    DirLock, Disk, OpenMode, Space, Usage, create_dir_durably, read_file_bounded,
+    DirLock, Disk, OpenMode, Space, Usage, create_dir_durably, make_private, read_file_bounded,
     write_file_durably,
 };
 use doldam_runtime::recent::RecentTime;
@@ -152,6 +152,7 @@ impl Volume {
             _ => FolderError::Io { during: "locking the directory", source },
         })?;
         let identity = read_identity(&*disk, &layout)?;
+        make_private(&*disk, root);
         let file_system_id =
             disk.file_system_id(root).map_err(FolderError::io("identifying its file system"))?;
         let volume = Self {

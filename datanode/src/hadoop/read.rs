@@ -113,7 +113,7 @@ impl<'a> Source<'a> {
             block_length: Some(block.length),
             values_only: false,
         };
-        let (slot, active) = (node.streams.for_read(), node.streams.enter());
+        let (slot, active) = (node.streams.for_read(None), node.streams.enter());
         let Prepared { readable, range, proof, .. } =
             prepare_anywhere(node, block.key, request).await?;
         let is_same = readable.generation() == block.key.generation;

@@ -246,13 +246,14 @@ async fn store(
     let tracker = &AckTracker::new(receiver.length(), next.as_ref().map(|next| next.has));
     let storing = async {
         let Some(Next { address, connection, timeouts, has }) = &mut next else {
-            let incoming = Incoming { node, tracker, downstream, next: None };
+            let incoming = Incoming { node, tracker, downstream, user: None, next: None };
             return Framer::new(shared, incoming, receiver, partial)?
                 .store(input, checksum, durability)
                 .await;
         };
         let (responses, frames) = connection.halves();
-        let mut incoming = Incoming { node, tracker, downstream, next: Some((&*address, frames)) };
+        let mut incoming =
+            Incoming { node, tracker, downstream, user: None, next: Some((&*address, frames)) };
         let storing = async {
             incoming.feed(&partial, &receiver, *has).await?;
             Framer::new(shared, incoming, receiver, partial)?

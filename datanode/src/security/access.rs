@@ -15,6 +15,7 @@ use doldam_proto::security::block_token::{Operation, Token, TokenError, Wanted};
 use doldam_proto::wire;
 use doldam_runtime::pool::ConnectionPool;
 use doldam_runtime::security::Session;
+use doldam_runtime::shares::Holder;
 use doldam_runtime::telemetry::TraceId;
 use tokio::time::timeout;
 
@@ -33,6 +34,8 @@ pub(crate) struct Relay {
     pub(crate) trace: TraceId,
     /// The block token. It is empty for a request without TLS.
     pub(crate) token: Bytes,
+    /// The user that the token was issued to, once it is verified. A re-replication has none.
+    pub(crate) user: Option<Holder>,
 }
 
 impl From<TokenError> for Failure {
@@ -64,13 +67,13 @@ impl Node {
         }
     }
 
-    /// Checks the block token of a request that came over TLS.
+    /// Checks the block token of a request that came over TLS, and returns the user that it was issued to.
     pub(crate) async fn authorize(
         &self,
         session: &Session,
         operation: &BlockOperation,
         token: &Bytes,
-    ) -> Result<(), Failure> {
+    ) -> Result<Option<Holder>, Failure> {
         let token = Token::decode(token)?;
         let wanted = match operation {
             BlockOperation::Read(read) => reading(read.id),
@@ -96,7 +99,9 @@ impl Node {
             {
                 Err(TokenError::OtherNode.into())
             }
-            _ => Ok(()),
+            _ => Ok(Some(&*token.claims().user)
+                .filter(|user| !user.is_empty())
+                .map(|user| Holder::User(user.into()))),
         }
     }
 

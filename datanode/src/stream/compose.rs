@@ -96,7 +96,7 @@ async fn compose(
     let Some(here) = node.membership.node_id() else {
         return Err(Failure::here(Code::Busy, "not registered with a namenode yet").into());
     };
-    let _slot = node.streams.for_compose().await?;
+    let _slot = node.streams.for_compose(relay.user.as_ref()).await?;
     tell(connection, 0).await?;
     let is_local = access.iter().all(|access| access.is_local);
     let cloned =

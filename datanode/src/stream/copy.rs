@@ -90,8 +90,11 @@ async fn send_copy(
         repair: Some(expected),
         resume: None,
     };
-    let relay =
-        Relay { trace: trace.clone(), token: node.security.copy_token(order.block, next.id) };
+    let relay = Relay {
+        trace: trace.clone(),
+        token: node.security.copy_token(order.block, next.id),
+        user: None,
+    };
     let mut connection = forward::open(node, &next, request, &relay).await?;
     let done = {
         let here =

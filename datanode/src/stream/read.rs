@@ -14,6 +14,7 @@ use doldam_proto::frame::header::{FrameHeader, FrameKind};
 use doldam_proto::limits::{FRAME_PAYLOAD_BYTES, GROUP_BYTES};
 use doldam_proto::wire;
 use doldam_runtime::connection::{BlockConnection, StreamError};
+use doldam_runtime::shares::Holder;
 use prost::Message;
 use tracing::{debug, info};
 
@@ -52,10 +53,11 @@ pub(crate) async fn serve_read(
     node: &Arc<Node>,
     connection: &mut BlockConnection,
     request: ReadBlock,
+    user: Option<&Holder>,
 ) -> After {
     let key = ReplicaKey { block: request.id, generation: request.generation };
     let started = node.seams.clock.now();
-    let slot = node.streams.for_read();
+    let slot = node.streams.for_read(user);
     let sent = match prepare_anywhere(node, key, request).await {
         Ok(prepared) => send(node, connection, prepared, request.values_only, slot.is_some()).await,
         Err(failure) => Err(ReadAbort::Refused(failure)),

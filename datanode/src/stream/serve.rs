@@ -141,7 +141,8 @@ async fn serve_request(
         return refuse(node, connection, &failure).await;
     }
     let token = std::mem::take(&mut request.token);
-    let relay = Relay { trace, token: if peer.session.is_some() { token } else { Bytes::new() } };
+    let token = if peer.session.is_some() { token } else { Bytes::new() };
+    let mut relay = Relay { trace, token, user: None };
     let tokens = match &request.operation {
         Some(wire::block_request::Operation::Compose(compose)) => {
             piece_tokens(compose.pieces.as_ref())
@@ -164,17 +165,24 @@ async fn serve_request(
         BlockOperation::Compose(_) => Operation::Compose,
     };
     if let Some(session) = &peer.session {
-        if let Err(failure) =
-            Box::pin(node.authorize(session, &request.operation, &relay.token)).await
-        {
-            node.metrics.request(operation, Some(failure.code));
-            return refuse(node, connection, &failure).await;
+        match Box::pin(node.authorize(session, &request.operation, &relay.token)).await {
+            Ok(user) => (relay.user, peer.is_trusted) = (user, true),
+            Err(failure) => {
+                node.metrics.request(operation, Some(failure.code));
+                return refuse(node, connection, &failure).await;
+            }
         }
-        peer.is_trusted = true;
     }
+    // Only connections with a request count towards a user's share, because idle ones are evicted.
+    let share = relay.user.as_ref().map(|user| node.user_connections.try_take(user, 1));
     let _request = peer.is_trusted.then(|| peer.admitted.activity().begin_request());
-    if node.stopping.is_cancelled() {
-        let failure = Failure::here(Code::Stopping, "the datanode is stopping");
+    let refusal = match share {
+        _ if node.stopping.is_cancelled() => Some((Code::Stopping, "the datanode is stopping")),
+        Some(None) => Some((Code::Busy, "this user's share of the connections is used up")),
+        Some(Some(_)) | None => None,
+    };
+    if let Some((code, message)) = refusal {
+        let failure = Failure::here(code, message);
         node.metrics.request(operation, Some(failure.code));
         return match operation {
             Operation::Read => refuse_read(node, connection, &failure).await,
@@ -188,7 +196,7 @@ async fn serve_request(
     };
     let after = match request.operation {
         BlockOperation::Write(write) => serve_write(node, connection, write, &relay).await,
-        BlockOperation::Read(read) => serve_read(node, connection, read).await,
+        BlockOperation::Read(read) => serve_read(node, connection, read, relay.user.as_ref()).await,
         BlockOperation::Compose(compose) => {
             serve_compose(node, connection, (compose, tokens), &relay).await
         }

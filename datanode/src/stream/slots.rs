@@ -10,11 +10,14 @@
 //!   fewer downstream datanodes, so the wait always ends.
 //! * A read holds a slot until it ends, even if the reader pauses. So reads get at most half of the shared slots.
 //!   A read without a slot does not wait: it sends small frames.
+//! * A client can stall in the middle of a frame. So on a secured cluster, each user gets only a share of the reads'
+//!   half of the slots, and a share of the other half for writes.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use doldam_proto::limits::REPLICATION_MAX;
+use doldam_runtime::shares::{Holder, Share, Shares};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::failure::{Code, Failure};
@@ -29,6 +32,8 @@ pub(crate) struct StreamSlots {
     active: AtomicUsize,
     shared: Semaphore,
     reads: Semaphore,
+    user_reads: Shares,
+    user_writes: Shares,
     /// The reserved memory slots that prevent deadlock between pipelines. A write may use the one whose index is its
     /// number of downstream datanodes.
     reserved: Vec<Semaphore>,
@@ -37,7 +42,17 @@ pub(crate) struct StreamSlots {
 }
 
 /// A permit to hold one frame buffer, released when dropped.
-pub(crate) type Slot<'a> = SemaphorePermit<'a>;
+#[derive(Debug)]
+pub(crate) struct Slot<'a> {
+    _permit: SemaphorePermit<'a>,
+    _share: Option<Share>,
+}
+
+impl<'a> Slot<'a> {
+    fn new(permit: SemaphorePermit<'a>, share: Option<Share>) -> Self {
+        Self { _permit: permit, _share: share }
+    }
+}
 
 impl StreamSlots {
     /// Creates the slots, `streams_max` of which are shared.
@@ -47,6 +62,8 @@ impl StreamSlots {
             active: AtomicUsize::new(0),
             shared: Semaphore::new(limit),
             reads: Semaphore::new(limit / 2),
+            user_reads: Shares::new(limit / 2),
+            user_writes: Shares::new(limit.div_ceil(2)),
             reserved: (0..=REPLICATION_MAX).map(|_| Semaphore::new(1)).collect(),
             limit,
             wait: WAIT_MAX.min(config.downstream_timeout.0 / 4),
@@ -68,29 +85,52 @@ impl StreamSlots {
     ///
     /// # Errors
     /// Fails with `Busy` if no slot becomes free in time.
-    pub(crate) async fn for_write(&self, downstream: usize) -> Result<Slot<'_>, Failure> {
-        if let Ok(slot) = self.shared.try_acquire() {
-            return Ok(slot);
+    pub(crate) async fn for_write(
+        &self,
+        downstream: usize,
+        user: Option<&Holder>,
+    ) -> Result<Slot<'_>, Failure> {
+        if user.is_none()
+            && let Ok(permit) = self.shared.try_acquire()
+        {
+            return Ok(Slot::new(permit, None));
         }
         let reserved = &self.reserved[downstream.min(self.reserved.len() - 1)];
         tokio::select! {
             biased;
-            slot = self.wait_for(&self.shared) => slot,
-            Ok(slot) = reserved.acquire() => Ok(slot),
+            slot = self.for_compose(user) => slot,
+            Ok(permit) = reserved.acquire() => Ok(Slot::new(permit, None)),
         }
     }
 
-    /// Waits for a memory slot for composing a block. Cancel-safe.
+    /// Waits for a shared memory slot, as for composing a block. Cancel-safe.
     ///
     /// # Errors
     /// Fails with `Busy` if no slot becomes free in time.
-    pub(crate) async fn for_compose(&self) -> Result<Slot<'_>, Failure> {
-        self.wait_for(&self.shared).await
+    pub(crate) async fn for_compose(&self, user: Option<&Holder>) -> Result<Slot<'_>, Failure> {
+        let acquire = async {
+            let share = match user {
+                Some(user) => Some(self.user_writes.take(user, 1).await),
+                None => None,
+            };
+            Some(Slot::new(self.shared.acquire().await.ok()?, share))
+        };
+        tokio::time::timeout(self.wait, acquire).await.ok().flatten().ok_or_else(|| {
+            let message = format!("{} streams are already moving data (streams_max)", self.limit);
+            Failure::here(Code::Busy, message)
+        })
     }
 
     /// Returns a memory slot for a read, if one is free.
-    pub(crate) fn for_read(&self) -> Option<[Slot<'_>; 2]> {
-        Some([self.reads.try_acquire().ok()?, self.shared.try_acquire().ok()?])
+    pub(crate) fn for_read(&self, user: Option<&Holder>) -> Option<[Slot<'_>; 2]> {
+        let share = match user {
+            Some(user) => Some(self.user_reads.try_take(user, 1)?),
+            None => None,
+        };
+        Some([
+            Slot::new(self.reads.try_acquire().ok()?, share),
+            Slot::new(self.shared.try_acquire().ok()?, None),
+        ])
     }
 
     /// Whether streams may hold more than one frame in memory, which they may while less than a quarter of the memory
@@ -101,15 +141,7 @@ impl StreamSlots {
 
     /// Returns a memory slot for a read-ahead frame, if most slots are free.
     pub(crate) fn for_read_ahead(&self) -> Option<[Slot<'_>; 2]> {
-        self.has_spare().then(|| self.for_read())?
-    }
-
-    async fn wait_for<'a>(&self, slots: &'a Semaphore) -> Result<Slot<'a>, Failure> {
-        let acquired = tokio::time::timeout(self.wait, slots.acquire()).await;
-        acquired.ok().and_then(Result::ok).ok_or_else(|| {
-            let message = format!("{} streams are already moving data (streams_max)", self.limit);
-            Failure::here(Code::Busy, message)
-        })
+        self.has_spare().then(|| self.for_read(None))?
     }
 }
 

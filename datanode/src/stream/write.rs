@@ -30,6 +30,7 @@ use doldam_runtime::connection::{
 };
 use doldam_runtime::planted::{Bug, is_planted};
 use doldam_runtime::pool::PooledConnection;
+use doldam_runtime::shares::Holder;
 use doldam_runtime::tasks::{run_blocking, with_causes};
 use futures::future::try_join;
 use tokio::time::Instant;
@@ -157,8 +158,15 @@ async fn receive_block(
     };
 
     let begun = BegunWrite { partial, receiver };
-    let (stored, receipts) =
-        receive_frames(node, connection, begun, next.as_mut(), (here, sync, downstream)).await?;
+    let (stored, receipts) = receive_frames(
+        node,
+        connection,
+        begun,
+        next.as_mut(),
+        (here, sync, downstream),
+        relay.user.as_ref(),
+    )
+    .await?;
     if let Some(next) = next {
         next.connection.put_back();
     }
@@ -205,6 +213,7 @@ async fn receive_frames(
     BegunWrite { partial, receiver }: BegunWrite,
     next: Option<&mut Next>,
     (here, sync, downstream): (NodeId, bool, usize),
+    user: Option<&Holder>,
 ) -> Result<(Stored, Vec<wire::ReplicaReceipt>), Stop> {
     let (key, fenced) = (partial.key(), partial.fenced());
     let tracker = AckTracker::new(receiver.length(), next.as_ref().map(|next| next.has));
@@ -212,12 +221,12 @@ async fn receive_frames(
     let acknowledging = tracker.acknowledge(writer, here.0);
     let storing = async {
         let Some(Next { address, connection, timeouts, has }) = next else {
-            let incoming = Incoming { node, tracker: &tracker, downstream, next: None };
+            let incoming = Incoming { node, tracker: &tracker, downstream, user, next: None };
             return Ok((incoming.store(reader, receiver, partial, sync).await?, Vec::new()));
         };
         let (answers, frames) = connection.halves();
         let mut incoming =
-            Incoming { node, tracker: &tracker, downstream, next: Some((&*address, frames)) };
+            Incoming { node, tracker: &tracker, downstream, user, next: Some((&*address, frames)) };
         let storing = async {
             incoming.feed(&partial, &receiver, *has).await?;
             incoming.store(reader, receiver, partial, sync).await
@@ -279,6 +288,8 @@ pub(crate) struct Incoming<'a> {
     pub(crate) tracker: &'a AckTracker,
     /// Datanodes after this one in the pipeline.
     pub(crate) downstream: usize,
+    /// The authenticated writer.
+    pub(crate) user: Option<&'a Holder>,
     pub(crate) next: Option<(&'a NodeAddress, &'a mut ConnectionWriter)>,
 }
 
@@ -286,7 +297,7 @@ impl<'a> Incoming<'a> {
     /// Waits for a memory slot, which permits holding one frame in memory.
     pub(crate) async fn slot(&mut self) -> Result<Slot<'a>, Failure> {
         let started = Instant::now();
-        let slot = self.node.streams.for_write(self.downstream).await;
+        let slot = self.node.streams.for_write(self.downstream, self.user).await;
         self.tracker.queued(started.elapsed());
         slot
     }

@@ -23,6 +23,7 @@ use doldam_runtime::config::HumanDuration;
 use doldam_runtime::connection::{BlockConnection, Deadlines, StreamError};
 use doldam_runtime::descriptors::Budget;
 use doldam_runtime::net::{Net, RealNet};
+use doldam_runtime::shares::Shares;
 use doldam_runtime::tasks::{BackgroundTasks, DataRuntimes};
 use prost::Message;
 use tempfile::TempDir;
@@ -90,6 +91,7 @@ impl TestNode {
         let node = Arc::new(Node {
             limits: DescriptorLimits::new(&config, Budget::of_server()),
             streams: StreamSlots::new(&config),
+            user_connections: Shares::new(config.connections_max),
             config,
             seams,
             store: Arc::clone(&store),

@@ -8,12 +8,16 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use axum::http::request::Parts;
-use axum::http::{StatusCode, header};
+use axum::http::{HeaderValue, StatusCode, header};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use doldam_client::{Client, Credentials};
-use doldam_proto::security::{AccessKey, bearer};
-use doldam_runtime::http::{Mode, Transport};
+use doldam_proto::account::NOBODY;
+use doldam_proto::security::{AccessKey, Secret, bearer};
+use doldam_runtime::http::{Mode, RemoteAddress, Transport};
 use doldam_runtime::security::Identity;
+use doldam_runtime::tasks::spawn_detached;
 
 use crate::Web;
 use crate::error::HttpError;
@@ -22,8 +26,11 @@ use crate::gateway::forwarding;
 /// The maximum number of access keys whose clients are cached. Reusing clients matters because the namenode keeps state
 /// for each client for some time.
 const CLIENTS_MAX: usize = 1024;
-const SEND_A_KEY: &str =
-    "log in, or send the `key` of a credentials file in the header `Authorization: Bearer KEY`";
+const SEND_A_KEY: &str = "log in, or send the `key` of a credentials file in the header \
+                          `Authorization: Bearer KEY` or as the password";
+
+/// The maximum number of failed logins that are being reported to the namenode. Further ones are not audited.
+pub(crate) const LOGIN_REPORTS_MAX: usize = 4;
 
 /// The authenticated user of a request. It is a request extension.
 #[derive(Debug, Clone)]
@@ -86,6 +93,19 @@ pub(crate) fn is_open(request: &Parts) -> bool {
     mode == Mode::Open || (mode == Mode::Permissive && !is_encrypted)
 }
 
+/// Returns the bearer token of an `Authorization` header, or the password of basic authentication. The user name is
+/// ignored, because an access key contains its own.
+fn secret_of(header: &HeaderValue) -> String {
+    let value = header.to_str().unwrap_or_default();
+    let password = || {
+        let (_, encoded) =
+            value.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"))?;
+        let decoded = String::from_utf8(STANDARD.decode(encoded.trim()).ok()?).ok()?;
+        Some(decoded.split_once(':')?.1.to_owned())
+    };
+    bearer(value).map(str::to_owned).or_else(password).unwrap_or_default()
+}
+
 pub(crate) fn unauthorized(error: impl Into<String>) -> HttpError {
     HttpError::new(StatusCode::UNAUTHORIZED, error, SEND_A_KEY)
 }
@@ -97,21 +117,22 @@ impl Web {
     /// # Errors
     ///
     /// Returns status 401 if the credentials are missing or invalid, 403 for plain HTTP, and 503 if no leader can check
-    /// them.
+    /// them or the user has too many requests in progress.
     pub async fn authenticate(
         &self,
         request: &mut Parts,
         token: Option<AccessKey>,
     ) -> Result<(), HttpError> {
         let Transport { is_encrypted, mode, identity } = transport(request);
-        let header = request.headers.get(header::AUTHORIZATION);
-        let header = header.map(|value| value.to_str().ok().and_then(bearer).unwrap_or_default());
         // Do not yet reject an `Authorization` header that is not an access key, because a proxy may use the header for
         // its own credentials.
-        let header = header.map(str::parse::<AccessKey>);
+        let header = request
+            .headers
+            .get(header::AUTHORIZATION)
+            .map(|value| secret_of(value).parse::<AccessKey>());
         let has_key = token.is_some() || matches!(header, Some(Ok(_)));
         if mode == Mode::Open || (is_open(request) && !has_key) {
-            return Ok(());
+            return self.admit(request);
         }
         if !is_encrypted {
             let next_step = if has_key {
@@ -123,23 +144,37 @@ impl Web {
             return Err(HttpError::new(StatusCode::FORBIDDEN, error, next_step));
         }
         let key = match (header, token.or_else(|| self.shared.sessions.key_of(request))) {
-            (Some(Ok(key)), _) | (_, Some(key)) => key,
-            (Some(Err(bad)), None) => return Err(unauthorized(bad.to_string())),
+            (Some(Ok(key)), _) | (_, Some(key)) => Ok(key),
+            (Some(Err(bad)), None) => Err(bad.to_string()),
             (None, None) => {
-                return Err(unauthorized(
-                    "this cluster is secured, and the request has no access key",
-                ));
+                Err("this cluster is secured, and the request has no access key".to_owned())
             }
         };
+        let key = key.map_err(|why| {
+            self.report_failed_login(request, identity.clone());
+            unauthorized(why)
+        })?;
         let identity = identity.ok_or_else(HttpError::starting)?;
-        let caller = self.verify(request, key, &identity).await?;
+        let caller = self.verify(request.extensions.get().copied(), key, &identity).await?;
         request.extensions.insert(caller);
-        Ok(())
+        self.admit(request)
+    }
+
+    /// Presents a key of zeros in the background, so that the namenode's audit log records a request without a key.
+    fn report_failed_login(&self, request: &Parts, identity: Option<Arc<Identity>>) {
+        let permit = Arc::clone(&self.shared.login_reports).try_acquire_owned();
+        let (Some(identity), Ok(permit)) = (identity, permit) else { return };
+        let (web, remote) = (self.clone(), request.extensions.get().copied());
+        drop(spawn_detached("report failed login", async move {
+            let key = AccessKey { user: NOBODY.to_owned(), secret: Secret([0; 32]) };
+            _ = web.verify(remote, key, &identity).await; // The refusal is the purpose of the call.
+            drop(permit);
+        }));
     }
 
     async fn verify(
         &self,
-        request: &Parts,
+        remote: Option<RemoteAddress>,
         key: AccessKey,
         identity: &Arc<Identity>,
     ) -> Result<Caller, HttpError> {
@@ -155,10 +190,11 @@ impl Web {
                 None => {
                     let (namenodes, key, roots) = (Vec::new(), key.clone(), roots.clone());
                     let credentials = Credentials { cluster, namenodes, key, roots };
-                    self.builder()?.credentials(credentials).connect().await?
+                    let builder = self.builder()?.connecting_for(remote.map(|remote| remote.0));
+                    builder.credentials(credentials).connect().await?
                 }
             };
-            let user = forwarding(&client, request).who_am_i().await?;
+            let user = forwarding(&client, remote).who_am_i().await?;
             Ok((client, user.superuser))
         };
         match self.shared.outage.read(self, Box::pin(ask)).await {

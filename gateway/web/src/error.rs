@@ -54,10 +54,9 @@ impl HttpError {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "the namenode is starting", next_step)
     }
 
-    /// Returns the 503 error for exceeding a concurrency limit. `places` is the limit, and `what` names the limited
-    /// operations.
-    pub(crate) fn busy(places: usize, what: &str) -> Self {
-        let error = format!("the server is at its limit of {places} concurrent {what}");
+    /// Returns the 503 error for exceeding a user's share of the operations that `what` names.
+    pub(crate) fn busy(what: &str) -> Self {
+        let error = format!("the server is at its limit of concurrent {what} for this user");
         let next_step = "try again later, or run another `doldam web`";
         Self::new(StatusCode::SERVICE_UNAVAILABLE, error, next_step)
     }

@@ -14,10 +14,8 @@ use axum::http::request::Parts;
 use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use doldam_client::{Client, FileStatus, FsPath};
-use doldam_runtime::http::keep_place;
 use percent_encoding::percent_decode_str;
 use serde::de::DeserializeOwned;
-use tokio::sync::OwnedSemaphorePermit;
 
 use self::conditions::{Conditions, Validators};
 use crate::error::{HttpError, bad_request};
@@ -36,36 +34,23 @@ struct Target<'a> {
 /// Responds to any request below `/files`.
 pub(crate) async fn answer(State(web): State<Web>, request: Request) -> Response {
     let (mut parts, mut body) = request.into_parts();
-    let mut response = match admit(&web, &mut parts).await {
-        Ok(place) => {
-            let answered = answer_parts(&web, &parts, &mut body).await;
-            discard_body(&parts, body).await;
-            keep_place(answered.unwrap_or_else(IntoResponse::into_response), place)
-        }
-        Err(refusal) => {
-            if refusal.status != StatusCode::SERVICE_UNAVAILABLE {
-                discard_body(&parts, body).await;
-            }
-            refusal.into_response()
-        }
-    };
-    web.finish_response(&parts, &mut response);
-    response
+    let answered = Box::pin(answer_parts(&web, &mut parts, &mut body)).await;
+    discard_body(&parts, body).await;
+    web.finish_response(&parts, answered.unwrap_or_else(IntoResponse::into_response))
 }
 
 fn reads(parts: &Parts) -> bool {
     parts.method == Method::GET || parts.method == Method::HEAD
 }
 
-/// Checks a request's origin and credentials, and then takes one of the permits that limit concurrent file requests.
-/// The checks come first, so that unauthenticated requests use no permits.
-async fn admit(web: &Web, parts: &mut Parts) -> Result<OwnedSemaphorePermit, HttpError> {
+async fn answer_parts(
+    web: &Web,
+    parts: &mut Parts,
+    body: &mut Body,
+) -> Result<Response, HttpError> {
     web.check_origin(parts, !reads(parts))?;
     web.authenticate(parts, None).await?;
-    web.file_request()
-}
-
-async fn answer_parts(web: &Web, parts: &Parts, body: &mut Body) -> Result<Response, HttpError> {
+    let parts = &*parts;
     if web.read_only && !reads(parts) {
         return Err(HttpError::new(
             StatusCode::FORBIDDEN,

@@ -12,18 +12,20 @@ use axum::http::request::Parts;
 use axum::http::{HeaderName, HeaderValue, header};
 use axum::response::Response;
 use doldam_client::Client;
-use doldam_runtime::http::RemoteAddress;
+use doldam_runtime::http::{RemoteAddress, hold_until_sent};
+use doldam_runtime::shares::Holder;
 use futures::StreamExt;
 use prometheus_client::metrics::gauge::Gauge;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
 pub use self::upload::Upload;
+use crate::Web;
+pub use crate::admission::BeyondShare;
+use crate::admission::{Running, holder};
 pub use crate::authentication::Caller;
 use crate::authentication::{is_open, transport, unauthorized};
 pub use crate::error::HttpError;
 use crate::guard::check_site;
-use crate::{FILE_REQUESTS_MAX, TRANSFERS_MAX, Web};
 
 /// The longest time spent reading and discarding the rest of a request body. Most clients read the response only after
 /// they have sent everything, and would otherwise see a connection reset.
@@ -40,11 +42,11 @@ const PROTECTION: [(HeaderName, HeaderValue); 3] = [
     ),
 ];
 
-/// An upload, download or copy in progress. It is counted, and holds its permit, until it is dropped.
+/// An upload, download or copy in progress. It is counted in the metrics until it is dropped.
 #[derive(Debug)]
 pub struct Transfer {
     in_progress: Gauge,
-    _permit: OwnedSemaphorePermit,
+    holder: Holder,
 }
 
 impl Drop for Transfer {
@@ -76,13 +78,16 @@ impl Web {
     /// Fails if the request lacks required credentials, or the cluster cannot be reached.
     pub async fn client_for(&self, request: &Parts) -> Result<Client, HttpError> {
         if let Some(Caller { client, .. }) = request.extensions.get() {
-            return Ok(forwarding(client, request));
+            return Ok(forwarding(client, request.extensions.get().copied()));
         }
         if !is_open(request) {
             return Err(unauthorized("the request is not authenticated"));
         }
         let connect = || async { Ok::<_, HttpError>(self.builder()?.connect().await?) };
-        Ok(forwarding(self.shared.client.get_or_try_init(connect).await?, request))
+        Ok(forwarding(
+            self.shared.client.get_or_try_init(connect).await?,
+            request.extensions.get().copied(),
+        ))
     }
 
     /// Runs `request`, but fails promptly while the namenodes have no leader. A request that `changes` something is
@@ -103,58 +108,33 @@ impl Web {
         }
     }
 
-    /// Starts a transfer that buffers little data, so that only the limit on concurrent file requests applies to it.
-    ///
-    /// # Errors
-    ///
-    /// Returns status 503 if no permit becomes free `within` the timeout.
-    pub async fn start_transfer(&self, within: Duration) -> Result<Transfer, HttpError> {
-        let permit = acquire(&self.shared.file_requests, within).await;
-        Ok(self.count(permit.ok_or_else(|| HttpError::busy(FILE_REQUESTS_MAX, "file requests"))?))
-    }
-
-    /// Waits for one of the permits that bound the memory and CPU time of all transfers.
-    ///
-    /// # Errors
-    ///
-    /// Returns status 503 if no permit becomes free `within` the timeout.
-    pub async fn transfer_permit(
-        &self,
-        within: Duration,
-    ) -> Result<OwnedSemaphorePermit, HttpError> {
-        let permit = acquire(&self.shared.transfers, within).await;
-        permit.ok_or_else(|| HttpError::busy(TRANSFERS_MAX, "transfers"))
-    }
-
-    /// Adds the security headers to `response`, and records it in the metrics.
-    pub fn finish_response(&self, request: &Parts, response: &mut Response) {
-        response.headers_mut().extend(PROTECTION);
-        self.shared.metrics.answered(&request.method, response.status());
-    }
-
-    pub(crate) fn count(&self, permit: OwnedSemaphorePermit) -> Transfer {
+    /// Counts a transfer of the user of `request`.
+    pub fn start_transfer(&self, request: &Parts) -> Transfer {
         let in_progress = self.shared.metrics.transfers.clone();
         in_progress.inc();
-        Transfer { in_progress, _permit: permit }
+        Transfer { in_progress, holder: holder(request) }
+    }
+
+    /// Adds the security headers to `response`, and records it in the metrics. The request counts towards its user's
+    /// share until the response is sent.
+    pub fn finish_response(&self, request: &Parts, mut response: Response) -> Response {
+        response.headers_mut().extend(PROTECTION);
+        self.shared.metrics.answered(&request.method, response.status());
+        hold_until_sent(response, request.extensions.get::<Arc<Running>>().cloned())
     }
 }
 
-pub(crate) fn forwarding(client: &Client, request: &Parts) -> Client {
-    let remote = request.extensions.get::<RemoteAddress>();
+pub(crate) fn forwarding(client: &Client, remote: Option<RemoteAddress>) -> Client {
     remote.map_or_else(|| client.clone(), |remote| client.forwarding_for(remote.0))
-}
-
-pub(crate) async fn acquire(
-    permits: &Arc<Semaphore>,
-    within: Duration,
-) -> Option<OwnedSemaphorePermit> {
-    timeout(within, Arc::clone(permits).acquire_owned()).await.ok()?.ok()
 }
 
 /// Discards the unread rest of the `body` of `request`, for a limited time.
 pub async fn discard_body(request: &Parts, body: Body) {
-    // A client that waits for `100 Continue` would take a read of the body as the signal to send it.
-    if request.headers.contains_key(header::EXPECT) {
+    // A client that waits for `100 Continue` would take a read of the body as the signal to send it. A user who is
+    // beyond their share must not keep the connection.
+    if request.headers.contains_key(header::EXPECT)
+        || request.extensions.get::<BeyondShare>().is_some()
+    {
         return;
     }
     let mut body = body.into_data_stream();

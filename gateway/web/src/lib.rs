@@ -4,7 +4,7 @@
 //! atomically. [`Web`] is mounted at the HTTP address of a namenode or runs standalone. It has no persistent state, and
 //! only needs a connection to the cluster.
 //!
-//! * `/files/PATH`: [`files`]. Transfers are limited in number, in memory per transfer, and in how long they may stall.
+//! * `/files/PATH`: [`files`]. Users share the connections and the memory for transfers: [`admission`].
 //! * `/api/cluster`: [`cluster`], including human-readable [`alarms`].
 //! * `/api/trash`: [`trash`]. `/api/server` reports whether the server is read-only.
 //! * `/`: [`page`], the web UI: static files that use the routes above.
@@ -16,6 +16,7 @@
 //!
 //! Other protocols on the same address build on [`gateway`].
 
+mod admission;
 mod alarms;
 mod authentication;
 mod cluster;
@@ -35,7 +36,8 @@ mod upload_timeout;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use crate::authentication::{Caller, Clients};
+use crate::admission::{Limits, Running};
+use crate::authentication::{Caller, Clients, LOGIN_REPORTS_MAX};
 use crate::sessions::Sessions;
 use axum::Json;
 use axum::extract::{Request, State};
@@ -45,31 +47,20 @@ use axum::middleware::{self, Next};
 use axum::response::Response;
 use axum::routing::{any, get, post};
 use doldam_client::{Client, ClientBuilder, ClientConfig};
-use doldam_runtime::http::{CONNECTIONS_MAX, Router};
+use doldam_runtime::http::{Router, hold_until_sent};
 use doldam_runtime::security::Identity;
 use serde::de::DeserializeOwned;
 use serde_json::json;
-use tokio::sync::{Mutex, OnceCell, OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{Mutex, OnceCell, Semaphore};
 
 pub use crate::alarms::{Alarm, Severity, alarms};
 use crate::cluster::Snapshot;
 use crate::error::{HttpError, bad_request};
 use crate::files::conditions;
-use crate::gateway::{Transfer, acquire};
 use crate::guard::AllowedHosts;
 use crate::metrics::Metrics;
 use crate::outage::Outage;
 
-/// The maximum number of concurrent file requests. The remaining connections are reserved for the web UI and for
-/// monitoring, which would otherwise report a busy server as down.
-const FILE_REQUESTS_MAX: usize = CONNECTIONS_MAX - 16;
-/// The maximum number of concurrent uploads, downloads and copies.
-const TRANSFERS_MAX: usize = 16;
-/// The maximum number of sorted or filtered listings that are computed concurrently. Each reads a whole directory from
-/// the namenode.
-const SCANS_MAX: usize = 4;
-/// How long a transfer or a directory scan waits for a free permit.
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum number of bytes that each upload buffers until enough datanodes have acknowledged them.
 const RETAINED_BYTES_MAX: u64 = 16 << 20;
 
@@ -90,9 +81,9 @@ struct Shared {
     sessions: Sessions,
     /// The server's TLS identity. It is set when the first request presents an access key.
     identity: OnceLock<Arc<Identity>>,
-    file_requests: Arc<Semaphore>,
-    transfers: Arc<Semaphore>,
-    scans: Arc<Semaphore>,
+    limits: Limits,
+    /// Limits the calls that report failed logins to the namenode.
+    login_reports: Arc<Semaphore>,
     snapshot: Mutex<Option<Snapshot>>,
     outage: Outage,
     metrics: Metrics,
@@ -115,9 +106,8 @@ impl Web {
             clients: Clients::default(),
             sessions: Sessions::default(),
             identity: OnceLock::new(),
-            file_requests: Arc::new(Semaphore::new(FILE_REQUESTS_MAX)),
-            transfers: Arc::new(Semaphore::new(TRANSFERS_MAX)),
-            scans: Arc::new(Semaphore::new(SCANS_MAX)),
+            limits: Limits::default(),
+            login_reports: Arc::new(Semaphore::new(LOGIN_REPORTS_MAX)),
             snapshot: Mutex::new(None),
             outage: Outage::default(),
             metrics: Metrics::default(),
@@ -171,24 +161,6 @@ impl Web {
             .namenodes(namenodes.iter().cloned())
             .config(self.shared.config.clone()))
     }
-
-    /// Takes a permit for a file request, or fails immediately. Waiting for one would occupy a connection.
-    fn file_request(&self) -> Result<OwnedSemaphorePermit, HttpError> {
-        let place = Arc::clone(&self.shared.file_requests).try_acquire_owned();
-        place.map_err(|_| HttpError::busy(FILE_REQUESTS_MAX, "file requests"))
-    }
-
-    /// Waits for a transfer permit, and counts the transfer as in progress.
-    async fn transfer(&self) -> Result<Transfer, HttpError> {
-        Ok(self.count(self.transfer_permit(TRANSFER_TIMEOUT).await?))
-    }
-
-    /// Waits for a permit to scan a whole directory for a sorted or filtered listing.
-    async fn scan(&self) -> Result<OwnedSemaphorePermit, HttpError> {
-        acquire(&self.shared.scans, TRANSFER_TIMEOUT)
-            .await
-            .ok_or_else(|| HttpError::busy(SCANS_MAX, "sorted listings"))
-    }
 }
 
 /// Responds to `GET /api/server`.
@@ -209,7 +181,8 @@ async fn guard_api(
     let (mut parts, body) = request.into_parts();
     web.check_origin(&parts, parts.uri.path() == "/api/login")?;
     web.authenticate(&mut parts, None).await?;
-    let mut response = next.run(Request::from_parts(parts, body)).await;
+    let running = parts.extensions.remove::<Arc<Running>>();
+    let mut response = hold_until_sent(next.run(Request::from_parts(parts, body)).await, running);
     response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     Ok(response)
 }

@@ -45,7 +45,7 @@ async fn list(
 ) -> Result<Page<TrashEntry>, HttpError> {
     let TrashOptions { filter, after, limit } = options;
     let mut selection = Selection::new(Order::Desc, &filter, &after, limit)?;
-    let _permits = (web.file_request()?, web.scan().await?);
+    let _turn = web.scan(parts).await?;
     let mut trash = web.client_for(parts).await?.list_trash();
     while let Some(file) = trash.try_next().await? {
         let position = (number_key(file.deleted_ms), file.path.to_string());

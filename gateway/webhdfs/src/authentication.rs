@@ -9,7 +9,7 @@ use doldam_client::Client;
 use doldam_hadoop::delegation;
 use doldam_hadoop::exception::class;
 use doldam_web::Web;
-use doldam_web::gateway::Caller;
+use doldam_web::gateway::{BeyondShare, Caller};
 
 use crate::JAVA_CLIENT_HEADER;
 use crate::error::{Error, INVALID_TOKEN};
@@ -39,6 +39,7 @@ pub(crate) async fn authenticate(web: &Web, request: &mut Parts) -> Result<(), E
             let cause = "this cluster is secured, and the client has no token for this address";
             Err(Error::new(class::ACCESS_CONTROL, format!("{cause}; {NEW_TOKEN}")))
         }
+        Err(error) if request.extensions.get::<BeyondShare>().is_some() => Err(error.into()),
         Err(error) if error.status == StatusCode::SERVICE_UNAVAILABLE => {
             Err(Error::without_leader(&error, false))
         }

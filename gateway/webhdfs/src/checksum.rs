@@ -9,7 +9,8 @@ use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use doldam_client::FileReader;
 use doldam_hadoop::checksum::{BlockChecksum, CHUNK_BYTES};
-use doldam_web::Web;
+use doldam_runtime::shares::Share;
+use doldam_web::gateway::{HttpError, Transfer};
 use futures::{FutureExt, TryStreamExt, stream};
 use md5::{Digest as _, Md5};
 use serde_json::{Value, json};
@@ -18,10 +19,12 @@ use tracing::warn;
 
 use crate::error::Error;
 use crate::json::{hex, respond};
-use crate::{Call, QUEUE_TIMEOUT, download, redirect};
+use crate::{Call, download, redirect};
 
 /// The longest time without sending anything to the client. Hadoop's client times out after 60 s.
 const KEEP_ALIVE: Duration = Duration::from_secs(20);
+/// How long a checksum waits for its turn. It is long because the client cannot retry once the response has begun.
+const QUEUE_TIMEOUT: Duration = Duration::from_mins(10);
 const MD5_BYTES: u64 = 16;
 /// The initial size of the buffer in which Hadoop collects the MD5s of the blocks. Hadoop also hashes the buffer's
 /// unused zero bytes, so this code must do the same.
@@ -34,7 +37,9 @@ pub(crate) async fn get(call: &Call<'_>) -> Result<Response, Error> {
     if !redirect::is_followed(call.parameters)? {
         return redirect::to_data(call);
     }
-    let mut checksum = compute(call.server.web.clone(), reader).boxed();
+    let web = &call.server.web;
+    let mut checksum =
+        compute(web.job(call.parts, QUEUE_TIMEOUT), web.start_transfer(call.parts), reader).boxed();
     if let Ok(result) = timeout(KEEP_ALIVE, &mut checksum).await {
         return result.map(respond);
     }
@@ -54,9 +59,12 @@ pub(crate) async fn get(call: &Call<'_>) -> Result<Response, Error> {
     Ok(([(header::CONTENT_TYPE, "application/json")], Body::from_stream(text)).into_response())
 }
 
-async fn compute(web: Web, reader: FileReader) -> Result<Value, Error> {
-    let _transfer = web.start_transfer(QUEUE_TIMEOUT).await?;
-    let _permit = web.transfer_permit(QUEUE_TIMEOUT).await?;
+async fn compute(
+    turn: impl Future<Output = Result<Share, HttpError>>,
+    _transfer: Transfer,
+    reader: FileReader,
+) -> Result<Value, Error> {
+    let _turn = turn.await?;
     let (length, block_bytes) = (reader.status().length, reader.status().block_bytes);
     let blocks = length.div_ceil(block_bytes);
     let mut md5 = Md5::new();

@@ -9,7 +9,7 @@ use doldam_hadoop::exception::class;
 use doldam_runtime::http::SendTimeout;
 
 use crate::error::{END_OF_FILE, Error};
-use crate::{Call, IDLE_TIMEOUT, QUEUE_TIMEOUT, redirect};
+use crate::{Call, IDLE_TIMEOUT, redirect};
 
 pub(crate) async fn open(call: &Call<'_>) -> Result<Response, Error> {
     let offset = call.parameters.size("offset")?.unwrap_or(0);
@@ -27,7 +27,7 @@ pub(crate) async fn open(call: &Call<'_>) -> Result<Response, Error> {
         return redirect::to_data(call);
     }
     let web = &call.server.web;
-    let transfer = web.start_transfer(QUEUE_TIMEOUT).await?;
+    let transfer = web.start_transfer(call.parts);
     let file = reader(call).await?;
     let length = file.status().length;
     // Unlike the check before the redirect, allow an offset at the end of the file. After a seek, Hadoop's client

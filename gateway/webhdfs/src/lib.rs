@@ -42,9 +42,6 @@ use crate::upload::Writers;
 const PREFIX: &str = "/webhdfs/v1";
 /// A header that only Hadoop's Java client sends.
 const JAVA_CLIENT_HEADER: &str = "x-hadoop-accept-ez";
-/// How long a transfer waits for a free transfer permit. It is long because Hadoop's client does not retry a refused
-/// transfer.
-const QUEUE_TIMEOUT: Duration = Duration::from_mins(10);
 /// How long a client may take to send or read each 64 KiB. Hadoop programs keep streams open while they compute.
 const IDLE_TIMEOUT: Duration = Duration::from_mins(10);
 
@@ -92,8 +89,7 @@ async fn respond(State(server): State<Arc<Server>>, request: Request) -> Respons
     {
         headers.remove(header::CONTENT_TYPE);
     }
-    server.web.finish_response(&parts, &mut response);
-    response
+    server.web.finish_response(&parts, response)
 }
 
 impl Server {

@@ -1,8 +1,7 @@
 //! `CREATE` and `APPEND`. The bytes become visible atomically, after the whole request body has arrived.
 //!
-//! A large upload takes a transfer permit and opens its file only once it has sent [`SMALL_BYTES_MAX`] bytes. So small
-//! files never wait for large uploads or delay them. Nor do streams that are open but still idle, such as those of
-//! Parquet writers.
+//! An upload opens its file only once it has sent [`SMALL_BYTES_MAX`] bytes. So a stream that is open but still idle,
+//! such as that of a Parquet writer, holds no lease and reserves no block.
 
 use doldam_proto::security::AccessKey;
 use doldam_web::gateway::Caller;
@@ -21,10 +20,10 @@ use doldam_web::gateway::Upload;
 
 use crate::error::Error;
 use crate::namenode::find;
-use crate::{Call, IDLE_TIMEOUT, QUEUE_TIMEOUT, redirect};
+use crate::{Call, IDLE_TIMEOUT, redirect};
 
-/// The maximum number of bytes that an upload buffers without a transfer permit. The last chunk received may exceed it.
-const SMALL_BYTES_MAX: usize = 1 << 20;
+/// The maximum number of bytes that an upload buffers before it opens its file. The last chunk received may exceed it.
+const SMALL_BYTES_MAX: usize = 64 << 10;
 const IDLE_WRITERS_MAX: usize = 1024;
 /// The accepted values of `createflag`. The last four are hints, or request behaviour that Doldam always has.
 const CREATE_FLAGS: [&str; 7] = [
@@ -137,23 +136,19 @@ pub(crate) async fn append(call: &Call<'_>, body: &mut Body) -> Result<Response,
 
 async fn store(call: &Call<'_>, mode: Mode, body: &mut Body) -> Result<(), Error> {
     let web = &call.server.web;
-    let _transfer = web.start_transfer(QUEUE_TIMEOUT).await?;
-    let (mut upload, mut start) = (Upload::new(web, body, IDLE_TIMEOUT), Vec::new());
-    let permit = loop {
-        let Some(bytes) = upload.receive().await? else { break None };
+    let (mut upload, mut start) = (Upload::new(web, call.parts, body, IDLE_TIMEOUT), Vec::new());
+    while start.len() <= SMALL_BYTES_MAX
+        && let Some(bytes) = upload.receive().await?
+    {
         start.extend_from_slice(&bytes);
-        if start.len() > SMALL_BYTES_MAX {
-            break Some(web.transfer_permit(QUEUE_TIMEOUT).await?);
-        }
-    };
-    let rest = permit.is_some().then_some(upload);
+    }
     let writer = call.server.writers.take(call);
     let mut client =
         if writer.0.is_some() { writer.1.clone() } else { writer.1.acting_as(&call.user)? };
     if let Some(RemoteAddress(caller)) = call.parts.extensions.get() {
         client = client.forwarding_for(*caller);
     }
-    let written = write(&client, &call.path, mode, start, rest).await;
+    let written = write(&client, &call.path, mode, start, upload).await;
     // Do not reuse the client if the namenode did not respond. The file may still be open on the namenode, and is
     // released only when this client's lease expires.
     if !written.as_ref().is_err_and(|error| error.is_unanswered) {
@@ -167,7 +162,7 @@ async fn write(
     path: &str,
     mode: Mode,
     start: Vec<u8>,
-    rest: Option<Upload<'_>>,
+    rest: Upload<'_>,
 ) -> Result<(), Error> {
     let mut file = match mode {
         Mode::Create(options) => {
@@ -185,18 +180,11 @@ async fn write(
     Ok(())
 }
 
-async fn fill(
-    file: &mut FileWriter,
-    start: Vec<u8>,
-    rest: Option<Upload<'_>>,
-) -> Result<(), Error> {
+async fn fill(file: &mut FileWriter, start: Vec<u8>, rest: Upload<'_>) -> Result<(), Error> {
     file.write_chunk(&start).await?;
+    let has_ended = start.len() <= SMALL_BYTES_MAX;
     drop(start);
-    let Some(mut rest) = rest else { return Ok(()) };
-    while let Some(bytes) = rest.receive().await? {
-        file.write_chunk(&bytes).await?;
-    }
-    Ok(())
+    if has_ended { Ok(()) } else { rest.write_to(file, |_| ()).await }
 }
 
 fn not_written(error: ClientError) -> Error {

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::UdpSocket;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use tokio::net::TcpSocket;
 
@@ -22,9 +23,12 @@ pub struct ReservedPort {
 impl ReservedPort {
     /// Reserves a free port.
     pub fn take() -> Self {
-        let start = (std::process::id() as u16).wrapping_mul(31) % COUNT;
+        // Continue after the previous port. Another test's servers may still call a port that it has released.
+        static TRIED: AtomicU32 = AtomicU32::new(0);
+        let next =
+            || (std::process::id() * 31 + TRIED.fetch_add(1, Ordering::Relaxed)) % u32::from(COUNT);
         (0..COUNT)
-            .find_map(|step| Self::try_take(FIRST + (start + step) % COUNT))
+            .find_map(|_| Self::try_take(FIRST + next() as u16))
             .expect("12,000 ports are not all taken")
     }
 

@@ -27,6 +27,9 @@ const FILE_BYTES: u64 = 1000;
 const FILES: u64 = 5;
 /// The directory's space quota in bytes, counting all replicas.
 const SPACE_QUOTA: u64 = FILES * FILE_BYTES * REPLICAS;
+/// In a mixed run, this user creates the subdirectories, and has a user quota of [`OWNED`] names.
+const LIMITED: &str = "limited";
+const OWNED: u64 = 2;
 const PROMISE: &str = "quotas hold, and no less";
 
 fn path_of(name: u64) -> String {
@@ -43,11 +46,16 @@ async fn make(client: &Client) -> Result<(), ClientError> {
     client.set_policy(DIRECTORY, quotas).await
 }
 
-/// Returns the number of entries in the directory, and the total bytes of all replicas of its files.
-async fn used(client: &Client) -> Result<(u64, u64), ClientError> {
+/// Returns the number of entries in the directory, the total bytes of all replicas of its files, and the number of
+/// entries that [`LIMITED`] owns.
+async fn used(client: &Client) -> Result<(u64, u64, u64), ClientError> {
     let entries: Vec<FileStatus> = client.list(DIRECTORY).try_collect().await?;
     let space = entries.iter().map(|entry| entry.length * u64::from(entry.replication)).sum();
-    Ok((entries.len() as u64, space))
+    Ok((
+        entries.len() as u64,
+        space,
+        entries.iter().filter(|entry| entry.owner == LIMITED).count() as u64,
+    ))
 }
 
 fn is_full(error: &ClientError) -> bool {
@@ -64,19 +72,31 @@ impl Actor {
         let name = self.chance().below(NAMES);
         let done = match self.chance().below(8) {
             _ if !self.world().has_quota.get() => {
-                let made = make(client).await;
+                let mut made = make(client).await;
+                if made.is_ok() && self.world().settings.is_mixed {
+                    // This also begins the census, after which the invariants cover the usage of every user.
+                    made = client.set_user_quota(LIMITED, Some(OWNED), None).await;
+                }
                 if made.is_ok() {
                     self.world().has_quota.set(true);
                 }
                 made
             }
             0..3 => self.put_small(client, name, FILE_BYTES + name).await,
+            3 if self.world().settings.is_mixed => {
+                async { client.acting_as(LIMITED)?.mkdir(path_of(name), false).await.map(drop) }
+                    .await
+            }
             3 => client.mkdir(path_of(name), false).await.map(drop),
             4 => client.rename(path_of(name), path_of(self.chance().below(NAMES)), true).await,
             5 | 6 => client.delete(path_of(name), true).await,
             _ => match used(client).await {
-                Ok((names, space)) if names > QUOTA || space > SPACE_QUOTA => {
-                    let what = format!("{names} names and {space} bytes in {DIRECTORY}");
+                Ok((names, space, owned))
+                    if names > QUOTA || space > SPACE_QUOTA || owned > OWNED =>
+                {
+                    let what = format!(
+                        "{names} names, {owned} of {LIMITED}, and {space} bytes in {DIRECTORY}"
+                    );
                     return Err(Violation::new(PROMISE, what));
                 }
                 counted => counted.map(drop),

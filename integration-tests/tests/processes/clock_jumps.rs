@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use doldam_client::{Client, NodeState};
+use doldam_client::{Client, Credentials, NodeState};
 use doldam_datanode::DatanodeConfig;
 use doldam_integration_tests::cluster::content::bytes;
 use doldam_integration_tests::cluster::{DEADLINE, POLL_INTERVAL};
-use doldam_namenode::NamenodeConfig;
+use doldam_namenode::{NamenodeConfig, SecureMode};
 use doldam_runtime::Seams;
 use doldam_runtime::clock::{Clock, SystemClock, Uptime};
 use doldam_runtime::config::ByteSize;
@@ -157,4 +157,34 @@ async fn wall_clocks_that_jump_end_no_lease_kill_no_node_and_lose_nothing() {
         }
     }
     cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn certificates_that_were_issued_while_the_clock_was_ahead_lock_no_user_out() {
+    let (dir, clock) = (tempfile::tempdir().unwrap(), Arc::new(JumpingClock::default()));
+    let (seams, tasks) =
+        (Seams { clock: clock.clone(), ..Seams::system() }, BackgroundTasks::default());
+    let now_ms = clock.monotonic.wall_ms();
+    clock.wall_ms.store(now_ms + YEAR_MS, Ordering::Relaxed);
+    let (listen, secure) = ("127.0.0.1:0".to_owned(), Some(SecureMode::Required));
+    let config =
+        NamenodeConfig { dir: dir.path().to_owned(), listen, secure, ..NamenodeConfig::default() };
+    let namenode = doldam_namenode::run(config, seams, &tasks).await.unwrap();
+    clock.wall_ms.store(now_ms, Ordering::Relaxed);
+    let credentials = Credentials::read(dir.path().join("admin.credentials")).unwrap();
+    let client = Client::builder()
+        .namenodes([namenode.local_addr()])
+        .credentials(credentials)
+        .connect()
+        .await
+        .unwrap();
+    let deadline = tokio::time::Instant::now() + DEADLINE;
+    while client.security_status().await.unwrap().block_key_created_ms != now_ms {
+        assert!(
+            tokio::time::Instant::now() < deadline,
+            "the block key from the future stays in use"
+        );
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    tasks.stop();
 }

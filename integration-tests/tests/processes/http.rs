@@ -4,6 +4,7 @@ mod digests;
 mod keep_alive;
 mod listeners;
 mod namespace;
+mod waiting;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,7 +13,8 @@ use doldam_client::ClientConfig;
 use doldam_integration_tests::cluster::Cluster;
 use doldam_integration_tests::cluster::content::bytes;
 use doldam_integration_tests::cluster::disk_fault::{ReplicaFile, flip_bit, replica_file};
-use doldam_runtime::http::{CONNECTIONS_MAX, Health, Pages, serve_with};
+use doldam_runtime::descriptors::Budget;
+use doldam_runtime::http::{Health, Pages, serve_with};
 use doldam_runtime::net::{Net, RealNet};
 use doldam_runtime::tasks::BackgroundTasks;
 use doldam_web::Web;
@@ -201,9 +203,9 @@ async fn however_many_ask_for_files_monitors_are_answered() {
     let cluster = Cluster::start(1).await;
     let server = Server::start(&cluster).await;
     let mut uploads = Vec::new();
-    for at in 0..CONNECTIONS_MAX {
+    for at in 0..Budget::of_server().gateway_connections() * 3 / 4 {
         // Never send the body, so that the upload keeps its connection.
-        uploads.push(server.begin(&format!("PUT /files/{at}"), "", 10, b"").await);
+        uploads.push(server.begin(&format!("PUT /files/{at}?block_size=64KiB"), "", 10, b"").await);
     }
     let refused = cluster
         .until("no more are taken", || async {

@@ -1,13 +1,17 @@
-//! Tests secured clusters. The modules `calls`, `blocks` and `routes` enumerate every entry point, and fail if one has
-//! no access rule in the test.
+//! Tests secured clusters. The modules `calls`, `blocks`, `routes` and `permissions` enumerate every entry point, and
+//! fail if one has no access rule in the test.
 
 mod blocks;
 mod calls;
 mod conversion;
 mod doctor;
+mod operators;
+mod ownership;
+mod permissions;
 mod recovery;
 mod routes;
 mod servers;
+mod shares;
 mod users;
 mod web;
 
@@ -22,10 +26,12 @@ use doldam_client::{Client, Credentials, Permissions};
 use doldam_integration_tests::cluster::Cluster;
 use doldam_integration_tests::cluster::layout::Layout;
 use doldam_integration_tests::cluster::process::{Server, binary, clean_environment};
+use doldam_integration_tests::cluster::security::client_net;
 use doldam_proto::wire::IdentityRecord;
 use doldam_runtime::Seams;
-use doldam_runtime::net::{Net, RealNet};
+use doldam_runtime::net::{BoxStream, Net, RealNet};
 use doldam_runtime::security::{Tls, secret_file};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// Starts a secured cluster whose namenode serves HTTP.
 async fn start(datanodes: usize, settings: &str) -> Cluster {
@@ -128,6 +134,31 @@ fn curl(cluster: &Cluster, arguments: &[&str]) -> (u16, String) {
     let (body, status) = output.stdout.split_at(output.stdout.len() - 3);
     let printed = String::from_utf8_lossy(&[body, &output.stderr].concat()).into_owned();
     (str::from_utf8(status).unwrap().parse().unwrap(), printed)
+}
+
+/// Sends the head of an HTTPS request to the first namenode, and returns the connection.
+async fn begin_https(
+    cluster: &Cluster,
+    credentials: &Credentials,
+    line: &str,
+    length: usize,
+) -> BoxStream {
+    let address = cluster.namenodes[0].http.as_ref().unwrap();
+    let mut stream = client_net(credentials).connect(address).await.unwrap();
+    let key = bearer(&credentials.key.expose());
+    let head = format!(
+        "{line} HTTP/1.1\r\nHost: {address}\r\n{key}\r\nConnection: close\r\nContent-Length: {length}\r\n\r\n"
+    );
+    stream.write_all(head.as_bytes()).await.unwrap();
+    stream.flush().await.unwrap();
+    stream
+}
+
+/// Makes an HTTPS request without a body. Returns the status and the whole response.
+async fn https(cluster: &Cluster, credentials: &Credentials, line: &str) -> (u16, String) {
+    let mut response = String::new();
+    begin_https(cluster, credentials, line, 0).await.read_to_string(&mut response).await.unwrap();
+    (response.split(' ').nth(1).unwrap().parse().unwrap(), response)
 }
 
 fn bearer(key: &str) -> String {

@@ -13,7 +13,7 @@ use std::time::Duration;
 use doldam_proto::id::ClusterId;
 use doldam_proto::moment::Moment;
 use doldam_runtime::Seams;
-use doldam_runtime::disk::{Disk, DiskFile, OpenMode, create_dir_durably};
+use doldam_runtime::disk::{Disk, DiskFile, OpenMode, create_dir_durably, make_private};
 use doldam_runtime::tasks::{run_blocking, with_causes};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
@@ -175,7 +175,13 @@ impl Schedule {
             .interval
             .set(i64::try_from(self.interval.as_secs().max(1)).unwrap_or(i64::MAX));
         let directory = self.directory.clone();
-        let newest_ms = run_blocking(move || directory.newest_ms()).await.ok().flatten();
+        let newest_ms = run_blocking(move || {
+            for (_, path) in directory.list().unwrap_or_default() {
+                make_private(directory.disk.as_ref(), &path);
+            }
+            directory.newest_ms()
+        });
+        let newest_ms = newest_ms.await.ok().flatten();
         let mut pause = Duration::ZERO;
         if let Some(newest_ms) = newest_ms {
             self.metrics.succeeded(newest_ms);

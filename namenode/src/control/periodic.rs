@@ -1,4 +1,4 @@
-//! Periodic tasks: lease expiry, garbage collection, trash expiry, retry cache expiry and metrics.
+//! Periodic tasks: lease expiry, garbage collection, trash expiry, retry cache expiry, the census and metrics.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,6 +15,7 @@ use doldam_runtime::clock::{Clock, Uptime};
 use prometheus_client::metrics::gauge::Gauge;
 use tracing::info;
 
+use super::census;
 use super::shared_state::ClusterState;
 use super::trash::TrashKeeper;
 use crate::config::NamenodeConfig;
@@ -45,6 +46,7 @@ pub(crate) struct PeriodicTasks {
     retention: Duration,
     trash: TrashKeeper,
     collecting: bool,
+    counting: bool,
     forgetting: bool,
     forget_at: Uptime,
     /// The uptime at which the retry cache entries were last aged.
@@ -69,6 +71,7 @@ impl PeriodicTasks {
             retention: config.request_retention.0,
             trash: TrashKeeper::new(config.trash_keep.0, started),
             collecting: false,
+            counting: false,
             forgetting: false,
             forget_at: started + RETRY_CACHE_EXPIRY_INTERVAL,
             aged_to: started,
@@ -103,6 +106,10 @@ impl PeriodicTasks {
             // The error can be ignored, because a store failure already stops the process.
             _ = driver.peek(|tables| Ok(driver.reservations().expire(now, tables)?));
             self.measure(driver, cluster_state);
+            if !self.counting && census::is_due(driver) {
+                self.counting = true;
+                changes.push(census::batch());
+            }
         }
         changes
     }
@@ -127,6 +134,10 @@ impl PeriodicTasks {
                 // If this batch left no garbage, any that appeared since waits for the next tick. `collect` sets
                 // `collecting`, so call it only if its result is proposed, or the flag would stay set forever.
                 if more { self.collect(driver, cluster_state) } else { None }
+            }
+            Change::Census(_) => {
+                self.counting = more;
+                more.then(census::batch)
             }
             Change::ExpireTrash(_) => self.trash.done(outcome),
             Change::ForgetRequests(_) => {

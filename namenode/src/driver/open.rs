@@ -13,7 +13,7 @@ use doldam_proto::id::{ClusterId, Epoch, JournalIndex};
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::{Caller, Command, CountTotalsCommand, FormatCommand, outcome};
 use doldam_runtime::Seams;
-use doldam_runtime::disk::{DirLock, Disk, create_dir_durably};
+use doldam_runtime::disk::{DirLock, Disk, create_dir_durably, make_private};
 use doldam_runtime::tasks::{BackgroundTasks, inline, with_causes};
 use parking_lot::{Mutex, RwLock};
 use prost::Message;
@@ -310,6 +310,7 @@ fn open(options: &DriverOptions, seams: &Seams) -> Result<Opened, StartError> {
             identity::open(disk.as_ref(), dir, &[LOCK_FILE], new_id).map_err(unusable)?
         }
     };
+    make_private(disk.as_ref(), dir);
     let [journal_dir, store_dir] = [JOURNAL_DIR, STORE_DIR].map(|name| dir.join(name));
     for folder in [&journal_dir, &store_dir] {
         create_dir_durably(disk.as_ref(), folder).map_err(StartError::io("creating", folder))?;

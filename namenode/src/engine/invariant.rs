@@ -8,6 +8,7 @@
 //! | The replica, fingerprint and mis-replication tables match the block records | [`replicas`] |
 //! | A directory's totals match its subtree, and changes are marked on all ancestors | [`directories`] |
 //! | Values saved for snapshots are indexed by snapshot, and their references are counted | [`snapshots`] |
+//! | Each user's usage matches the records that the user is charged for | [`owners`] |
 //! | The next ids are above all ids in use, and the global counters match the records | [`totals`] |
 //! | Every extended attribute is counted by its inode, and permission bits are valid | [`attributes`] |
 //!
@@ -18,6 +19,7 @@
 mod attributes;
 mod blocks;
 mod directories;
+mod owners;
 mod replicas;
 mod snapshots;
 mod totals;
@@ -65,6 +67,7 @@ fn check_all(tables: &dyn Tables, found: &mut Findings) -> Result<(), StoreError
     replicas::check(&state, tables, found)?;
     directories::check(&state, tables, found)?;
     snapshots::check(&state, tables, found)?;
+    owners::check(&state, tables, found)?;
     totals::check(&state, tables, found)
 }
 

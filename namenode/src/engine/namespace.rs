@@ -22,12 +22,13 @@
 //! - The old values that snapshots need are saved in one place for all commands ([`snapshot::copy_on_write`]). A
 //!   directory cannot be deleted while it or a descendant has snapshots.
 //! - Content summaries and quotas are also handled in one place ([`attributes::usage`]). A quota rejects only commands
-//!   that increase usage, never those that reduce it.
+//!   that increase usage, never those that reduce it. The same holds for each user's usage ([`attributes::owners`]).
 //! - Renaming a directory may push its descendants past the limits on path length and depth. Renaming it back makes
 //!   them reachable again. Deletion and garbage collection use inode ids and are not affected.
 //! - Moving to the trash is a rename, and expiry from the trash is an ordinary delete.
 //! - The last replica of a block is never removed, whether it is good or corrupt.
 
+pub mod access;
 pub mod apply;
 pub(crate) mod attributes;
 mod block_map;

@@ -2,7 +2,7 @@
 //!
 //! | table | file | key | value |
 //! |---|---|---|---|
-//! | `Meta` | [`meta`], [`security`] | name | see there |
+//! | `Meta` | [`meta`], [`security`], [`owners`] | name | see there |
 //! | `Inodes` | [`inodes`] | inode u64 | `InodeRecord` |
 //! | `Children` | [`children`] | parent inode u64, name (UTF-8) | inode u64 |
 //! | `Pending` | [`pending`] | parent inode u64, name (UTF-8) | inode u64 |
@@ -41,6 +41,7 @@ mod multi_get;
 pub(crate) mod names;
 pub(crate) mod node_uuids;
 pub(crate) mod nodes;
+pub(crate) mod owners;
 pub(crate) mod pending;
 pub(crate) mod replicas;
 pub(crate) mod retry_cache;
@@ -71,7 +72,7 @@ pub(crate) fn damaged(table: Table, what: impl Into<String>) -> StoreError {
 }
 
 /// Decodes a protobuf value of `table`, and reports a failure as damage.
-fn decode<M: Message + Default>(table: Table, value: Bytes) -> Result<M, StoreError> {
+pub(crate) fn decode<M: Message + Default>(table: Table, value: Bytes) -> Result<M, StoreError> {
     M::decode(value).map_err(|error| damaged(table, format!("a value cannot be decoded: {error}")))
 }
 

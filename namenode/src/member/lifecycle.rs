@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use doldam_proto::id::GroupId;
 use doldam_runtime::address::namenode_address;
-use doldam_runtime::disk::create_dir_durably;
+use doldam_runtime::disk::{create_dir_durably, make_private};
 use doldam_runtime::tasks::{BackgroundTasks, with_causes};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::{error, info, warn};
@@ -41,8 +41,9 @@ pub(crate) async fn run(server: &Server) -> Result<(), NamenodeError> {
         let found = identity::read(disk.as_ref(), &dir)?;
         if found.is_none() {
             require_empty(disk.as_ref(), &dir, &[LOCK_FILE])
-                .map_err(|source| StartError::Identity { dir, source })?;
+                .map_err(|source| StartError::Identity { dir: dir.clone(), source })?;
         }
+        make_private(disk.as_ref(), &dir);
         Ok::<_, StartError>((lock, found, false))
     })
     .await?;

@@ -4,15 +4,16 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use doldam_proto::FsError;
-use doldam_proto::permissions::Access;
 use doldam_proto::wire;
 use doldam_proto::wire::admin_service_server::AdminService;
 use futures::{Stream, StreamExt};
 use tonic::{Request, Response, Status};
 
 use super::{Context, User, fsck};
+use crate::engine::namespace::access::{self, Operation, Protocol};
 use crate::engine::namespace::view;
 use crate::engine::repair::assess::unsure_blocks;
+use crate::engine::tables::Tables;
 use crate::metrics::{CallOutcome, Method};
 
 /// Implements the gRPC `AdminService`.
@@ -39,10 +40,12 @@ impl AdminService for AdminApi {
         let path = view::parse_path(&path)?;
         self.0.confirmed(Method::Fsck, self.0.driver.ticket(), Ok(())).await?;
         if let Some(caller) = &caller {
-            self.0
-                .driver
-                .read(|tables| view::check_read(tables, caller, &path, Some(Access::Read)))
-                .await?;
+            let check = |tables: &dyn Tables| {
+                access::check(tables, (caller, Protocol::Native), Operation::Read, &path)
+            };
+            self.0.driver.read(check).await?;
+            // Fail for every private directory. Otherwise the result would reveal which ones contain files.
+            self.0.summarize(caller, &path).await?;
         }
         let metrics = Arc::clone(&self.0.metrics);
         let clock = Arc::clone(&self.0.seams.clock);

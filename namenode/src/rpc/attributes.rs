@@ -1,11 +1,11 @@
 //! Handlers for owners, permissions and extended attributes.
 
 use doldam_proto::FsError;
-use doldam_proto::permissions::Access;
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::{self, Caller};
 
 use super::{Context, request_of};
+use crate::engine::namespace::access::{self, Operation, Protocol};
 use crate::engine::namespace::view;
 
 impl Context {
@@ -53,7 +53,7 @@ impl Context {
     ) -> Result<wire::GetXattrsResponse, FsError> {
         let path = view::parse_path(&request.path)?;
         let xattrs = self.driver.read(|tables| {
-            view::check_read(tables, &caller, &path, Some(Access::Read))?;
+            access::check(tables, (&caller, Protocol::Native), Operation::Read, &path)?;
             view::xattrs(tables, &path, &request.name)
         });
         Ok(wire::GetXattrsResponse { xattrs: xattrs.await? })

@@ -15,6 +15,7 @@ use tonic::{Request, Response, Status};
 
 use super::{Context, check_text, request_of, wrong_outcome};
 use crate::audit::AuditPaths;
+use crate::engine::namespace::access::{self, Operation, Protocol};
 use crate::engine::namespace::view;
 use crate::engine::repair::Event;
 use crate::member::address::is_loopback;
@@ -68,14 +69,16 @@ impl Context {
     ) -> Result<wire::StatResponse, FsError> {
         let path = view::parse_path(&request.path)?;
         let wanted = [(request.to_read, Access::Read), (request.to_write, Access::Write)];
+        let wanted: Vec<Access> =
+            wanted.into_iter().filter_map(|(is, access)| is.then_some(access)).collect();
         let status = self.driver.read(|tables| {
-            view::check_read(tables, &caller, &path, None)?;
-            for (_, access) in wanted.iter().filter(|(is_wanted, _)| *is_wanted) {
-                view::check_read(tables, &caller, &path, Some(*access))?;
-            }
-            view::stat(tables, &path)
+            access::check_access(tables, &caller, &path, &wanted)?;
+            view::stat_for(tables, &caller, &path)
         });
-        let status = status.await?;
+        let mut status = status.await?;
+        if request.summarize && status.is_dir() && status.below.is_none() {
+            status.below = Some(Box::pin(self.summarize(&caller, &path)).await?);
+        }
         Ok(wire::StatResponse { status: Some(status.into()) })
     }
 
@@ -94,8 +97,8 @@ impl Context {
         for paths in paths.chunks(STATS_PER_LOCK) {
             let read = self.driver.read(|tables| {
                 let stat = |path| {
-                    view::check_read(tables, &caller, path, None)?;
-                    Ok(view::stat_if_exists(tables, path)?)
+                    access::check(tables, (&caller, Protocol::Native), Operation::Stat, path)?;
+                    Ok(view::if_exists(view::stat_for(tables, &caller, path))?)
                 };
                 paths.iter().map(stat).collect::<Result<Vec<_>, _>>()
             });
@@ -113,8 +116,8 @@ impl Context {
         let path = view::parse_path(&request.path)?;
         let (after, max) = (request.start_after, request.max_entries);
         let page = self.driver.read(|tables| {
-            view::check_read(tables, caller, &path, Some(Access::Read))?;
-            view::list(tables, &path, &after, max)
+            access::check(tables, (caller, Protocol::Native), Operation::List, &path)?;
+            view::list_for(tables, caller, &path, &after, max)
         });
         page.await
     }
@@ -275,6 +278,8 @@ calls! {
     GetXattrs get_xattrs GetXattrsRequest GetXattrsResponse [path];
     ReportBadReplica report_bad_replica ReportBadReplicaRequest ReportBadReplicaResponse [];
     SetPolicy set_policy SetPolicyRequest SetPolicyResponse [path];
+    SetUserQuota set_user_quota SetUserQuotaRequest SetUserQuotaResponse [user];
+    ListUserQuotas list_user_quotas ListUserQuotasRequest ListUserQuotasResponse [];
     CreateSnapshot create_snapshot CreateSnapshotRequest CreateSnapshotResponse [path name];
     DeleteSnapshot delete_snapshot DeleteSnapshotRequest DeleteSnapshotResponse [path name];
 }

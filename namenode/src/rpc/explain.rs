@@ -12,6 +12,7 @@ use super::fsck::health_of;
 use super::locate::located;
 use crate::control::repair_queries::RepairView;
 use crate::engine::cluster::Cluster;
+use crate::engine::namespace::access::{self, Operation, Protocol};
 use crate::engine::namespace::view::{self, Block};
 use crate::engine::placement::rack_aware::RULE;
 use crate::engine::repair::assess::Assessment;
@@ -32,7 +33,7 @@ impl Context {
         let path = view::parse_path(&request.path)?;
         let max = request.blocks_max.min(BLOCKS_MAX) as usize;
         let found = self.driver.read(|tables| {
-            view::check_read(tables, &caller, &path, None)?;
+            access::check(tables, (&caller, Protocol::Native), Operation::Explain, &path)?;
             let status = view::stat(tables, &path)?;
             let (inode, first) = (status.inode, request.first_block);
             let blocks = view::file_blocks_below(tables, &path, inode, first, max)?;

@@ -7,7 +7,6 @@ use doldam_proto::FsError;
 use doldam_proto::file::FileStatus;
 use doldam_proto::id::NodeId;
 use doldam_proto::path::FsPath;
-use doldam_proto::permissions::Access;
 use doldam_proto::wire;
 use doldam_proto::wire::BlockHealth;
 use futures::{Stream, stream};
@@ -15,6 +14,7 @@ use futures::{Stream, stream};
 use super::Context;
 use crate::engine::cluster::Cluster;
 use crate::engine::cluster::topology::SharedDomain;
+use crate::engine::namespace::access::{self, Operation, Protocol};
 use crate::engine::namespace::view::{self, Block, WalkCursor};
 use crate::engine::repair::assess::Assessment;
 
@@ -111,15 +111,18 @@ impl Walk {
             .map(|(end, _)| end)
             .filter(|end| *end > self.path.as_str().len());
         let checked = self.context.driver.read(|tables| {
-            for end in ends {
-                view::check_read(
+            let check = |operation, path| {
+                access::check(
                     tables,
-                    caller,
-                    &view::parse_path(&file[..end])?,
-                    Some(Access::Read),
-                )?;
+                    (caller, Protocol::Native),
+                    operation,
+                    &view::parse_path(path)?,
+                )
+            };
+            for end in ends {
+                check(Operation::List, &file[..end])?;
             }
-            view::check_read(tables, caller, &view::parse_path(file)?, None)
+            check(Operation::Stat, file)
         });
         checked.await?;
         directory.clone_into(&mut self.listed);

@@ -13,6 +13,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
+use super::fairness::Fairness;
 use super::services::LeaderServices;
 use super::{Context, DataMover};
 use crate::control::findings::Findings;
@@ -60,6 +61,7 @@ pub(crate) struct Gate {
     /// What the most recent leader found; `None` until this namenode has known a leader.
     pub(crate) findings: Mutex<Option<Findings>>,
     pub(crate) reach: Reach,
+    pub(super) fairness: Fairness,
     pub(crate) sightings: Sightings,
     /// Set to request that this lone namenode become the first member of a group, at the given address.
     pub(crate) conversion: watch::Sender<Option<String>>,
@@ -90,6 +92,10 @@ impl Gate {
             callers: Mutex::default(),
             findings: Mutex::default(),
             reach: Reach::new(Arc::clone(&security.seams.clock)),
+            fairness: Fairness::new(
+                Arc::clone(&security.seams.clock),
+                security.share_refusals.clone(),
+            ),
             sightings: Sightings::default(),
             conversion: watch::Sender::new(None),
             data_mover: OnceLock::new(),

@@ -91,6 +91,13 @@ pub(crate) struct User {
     pub(super) key_expires_ms: u64,
 }
 
+/// The access key that a call presented, whether or not it is valid.
+#[derive(Debug, Clone)]
+pub(crate) struct PresentedKey {
+    pub(crate) user: String,
+    pub(crate) hash: blake3::Hash,
+}
+
 /// An authenticated server.
 #[derive(Debug, Clone)]
 pub(super) struct Server(pub(super) ServerRecord);
@@ -201,6 +208,10 @@ impl Guard<'_> {
             let key = key.map_err(|bad| certain(&bad.to_string()))?;
             let (user, hash) =
                 (self.peek(|tables| security::user(tables, &key.user))?, key.secret.hash());
+            // A gateway reports an HTTPS request without a usable key as one with a secret of zeros.
+            if key.secret.0 != [0; 32] {
+                self.request.extensions.insert(PresentedKey { user: key.user, hash });
+            }
             let stored = user.iter().flat_map(|user| &user.keys).find(|it| hash == it.hash[..]);
             let expires_ms = stored.map(|stored| stored.expires_ms);
             user.zip(expires_ms)

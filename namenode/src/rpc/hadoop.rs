@@ -39,8 +39,9 @@ pub(super) use self::service::HadoopApi;
 use self::slow_calls::SlowCalls;
 use super::Context;
 use crate::engine::membership::HADOOP_FEATURE_LEVEL;
-use crate::engine::namespace::view;
-use crate::engine::records::meta;
+use crate::engine::namespace::access::{self, Operation, Protocol};
+use crate::engine::namespace::{NamespaceError, view};
+use crate::engine::tables::Tables;
 
 /// The top-level directory under which HDFS offers special views of the namespace.
 const RESERVED: &str = ".reserved";
@@ -182,11 +183,10 @@ impl Context {
     }
 
     fn check_feature_level(&self) -> Result<(), FsError> {
-        if self.gate.membership_version() == 0 || self.hadoop.is_enabled.load(Ordering::Relaxed) {
+        if self.hadoop.is_enabled.load(Ordering::Relaxed) {
             return Ok(());
         }
-        let membership = self.driver.peek(|tables| Ok(meta::membership(tables)?)).0?;
-        if membership.is_some_and(|it| it.feature_level < HADOOP_FEATURE_LEVEL) {
+        if !self.driver.supports(HADOOP_FEATURE_LEVEL)? {
             let why = "Hadoop clients can write only after all namenodes are upgraded".to_owned();
             return Err(FsError::Unavailable { why });
         }
@@ -196,6 +196,16 @@ impl Context {
 }
 
 impl Invocation<'_> {
+    /// Checks that the caller may perform `operation` on `path`.
+    fn check(
+        &self,
+        tables: &dyn Tables,
+        operation: Operation,
+        path: &FsPath,
+    ) -> Result<(), NamespaceError> {
+        access::check(tables, (&self.caller, Protocol::Hadoop), operation, path)
+    }
+
     /// Applies a change at most once, however often the client retries the call.
     async fn propose_once(
         &self,

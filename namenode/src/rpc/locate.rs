@@ -4,13 +4,13 @@ use doldam_proto::FsError;
 use doldam_proto::block::LocatedBlock;
 use doldam_proto::id::{BlockId, InodeId, NodeId};
 use doldam_proto::node::NodeAddress;
-use doldam_proto::permissions::Access;
 use doldam_proto::wire;
 
 use super::tokens::token_user;
 use super::{Context, check_text};
 use crate::engine::cluster::Cluster;
 use crate::engine::cluster::topology::normal_rack;
+use crate::engine::namespace::access::{self, Operation, Protocol};
 use crate::engine::namespace::view::{self, Block};
 use crate::engine::placement::SeededRng;
 
@@ -29,7 +29,7 @@ impl Context {
         let (offset, max) = (request.offset, request.max_blocks);
         let expected = InodeId(request.expected_inode_id);
         let located = self.driver.read(|tables| {
-            view::check_read(tables, &caller, &path, Some(Access::Read))?;
+            access::check(tables, (&caller, Protocol::Native), Operation::Read, &path)?;
             view::locate(tables, &path, offset, max, expected)
         });
         let located = located.await?;

@@ -22,13 +22,13 @@ use doldam_proto::wire::security_service_server::{
     SERVICE_NAME as SECURITY, SecurityServiceServer,
 };
 use doldam_runtime::grpc::{Incoming, Peer};
+use doldam_runtime::security::Session;
 use doldam_runtime::tasks::BackgroundTasks;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::{Request, Response, Uri};
 use tonic::codegen::{BoxFuture, Service};
 
-use super::Context;
 use super::admin_service::AdminApi;
 use super::backup_service::BackupApi;
 use super::client_service::ClientApi;
@@ -39,6 +39,7 @@ use super::hadoop::HadoopApi;
 use super::member_service::MemberApi;
 use super::peer_service::PeerApi;
 use super::security_service::SecurityApi;
+use super::{Context, Gate, User};
 
 pub(super) type Answer = BoxFuture<Response<Body>, Infallible>;
 
@@ -74,7 +75,7 @@ impl Serving {
         Self { context, services }
     }
 
-    fn call(&self, request: Request<Incoming>) -> Answer {
+    fn call(&self, request: Request<Body>) -> Answer {
         let Context { gate, driver, .. } = &*self.context;
         if let Some(epoch) = request.headers().get(EPOCH_KEY)
             && epoch.to_str().ok().and_then(|text| text.parse().ok()) != Some(driver.epoch().0)
@@ -101,7 +102,7 @@ impl Serving {
 }
 
 impl LeaderServices {
-    fn call(&self, request: Request<Incoming>) -> Answer {
+    fn call(&self, request: Request<Body>) -> Answer {
         match method_of(request.uri()).0 {
             CLIENT => self.client.clone().call(request),
             DATANODE => self.datanode.clone().call(request),
@@ -153,12 +154,20 @@ impl Service<Request<Incoming>> for Services {
         let AllServices { entry, member, peer } = &*self.0;
         match method_of(request.uri()).0 {
             CLIENT | DATANODE | BACKUP | ADMIN | HADOOP | SECURITY => {}
-            MEMBER => return entry.call(request, |request| member.clone().call(request)),
-            PEER => return entry.call(request, |request| peer.clone().call(request)),
+            MEMBER => {
+                let mut member = member.clone();
+                return entry.call(request, |request| {
+                    fairly(&entry.gate, request, move |it| member.call(it))
+                });
+            }
+            PEER => {
+                return entry.call(request, |request| peer.clone().call(request.map(Body::new)));
+            }
             _ => return refuse(Status::unimplemented("")),
         }
         if let Some(serving) = entry.gate.serving() {
-            return entry.call(request, |request| serving.call(request));
+            return entry
+                .call(request, |request| fairly(&entry.gate, request, move |it| serving.call(it)));
         }
         let later = Arc::clone(entry);
         entry.screen(request, move |request| {
@@ -166,12 +175,36 @@ impl Service<Request<Incoming>> for Services {
                 let answer = match later.gate.leader().await {
                     Err(refusal) => refuse(refusal.into()),
                     // Authorize the call again, this time against the leader's metadata.
-                    Ok(serving) => later.call(request, |request| serving.call(request)),
+                    Ok(serving) => later.call(request, |request| {
+                        fairly(&later.gate, request, move |it| serving.call(it))
+                    }),
                 };
                 answer.await
             })
         })
     }
+}
+
+/// Passes an authorized call to `serve`, within its user's share if a user made it.
+fn fairly(
+    gate: &Arc<Gate>,
+    request: Request<Incoming>,
+    serve: impl FnOnce(Request<Body>) -> Answer + Send + 'static,
+) -> Answer {
+    let is_of_server = match method_of(request.uri()) {
+        (DATANODE | BACKUP, _) | (HADOOP, "ResumeBlock" | "ReportBlock") => true,
+        _ if request.extensions().get::<Arc<Session>>().is_some() => {
+            request.extensions().get::<User>().is_none()
+        }
+        (service, method) => (service, method) == (MEMBER, "Watch"),
+    };
+    if is_of_server {
+        return serve(request.map(Body::new));
+    }
+    let gate = Arc::clone(gate);
+    Box::pin(async move {
+        Ok(gate.fairness.serve(request, serve).await.unwrap_or_else(Status::into_http))
+    })
 }
 
 /// Splits a URI path such as `/doldam.v1.ClientService/Stat` into the service name and the method name.

@@ -1,26 +1,77 @@
-//! Checks the permissions for a recursive delete as HDFS does: read, write and execute on every non-empty directory.
+//! Checks the permissions on a whole tree, for a content summary or for a recursive delete by a Hadoop client.
 //!
-//! The tree may be large, so it is read page by page before the delete is proposed. Changes made in between are not
-//! seen.
+//! The tree may be large, so it is read page by page. Changes made in between may not be seen.
 
 use doldam_proto::FsError;
-use doldam_proto::file::FileStatus;
+use doldam_proto::file::{DirectoryTotals, FileStatus};
 use doldam_proto::path::FsPath;
 use doldam_proto::permissions::Access;
 use doldam_proto::wire::{Caller, ListRequest};
 
 use super::Context;
+use crate::engine::namespace::access::{self, Operation, Protocol};
 use crate::engine::namespace::view;
+use crate::engine::tables::Tables;
+
+/// The number of entries that a content summary reads per acquisition of the namespace lock.
+const SUMMARY_PAGE: u32 = 64;
 
 impl Context {
-    /// Fails with `AccessDenied` unless `caller` may delete everything under `path`. Succeeds if the path does not
-    /// exist.
+    /// Returns the content summary of `path`, which is empty for a file. Fails with `AccessDenied` if an authenticated
+    /// `caller` may not list every directory in it. Only directories whose summary is withheld are traversed.
+    pub(super) async fn summarize(
+        &self,
+        caller: &Caller,
+        path: &FsPath,
+    ) -> Result<DirectoryTotals, FsError> {
+        // The directories being traversed, each with the name after which its listing continues.
+        let mut levels = vec![(path.clone(), String::new())];
+        let mut totals = None;
+        while let Some((directory, after)) = levels.last_mut() {
+            let visit = |tables: &dyn Tables| {
+                access::check(tables, (caller, Protocol::Native), Operation::Summarize, directory)?;
+                let seen = view::stat_for(tables, caller, directory)?;
+                if totals.is_none() {
+                    let status = view::stat(tables, directory)?;
+                    if status.is_dir() && status.below.is_none() {
+                        let why = "specify one of these snapshots".to_owned();
+                        return Err(FsError::NotAllowed { path: status.path, why }.into());
+                    }
+                    totals = Some(status.below.unwrap_or_default());
+                }
+                if !seen.is_dir() || seen.below.is_some() {
+                    return Ok(None);
+                }
+                let page = view::list_for(tables, caller, directory, after, SUMMARY_PAGE)?;
+                let withheld =
+                    page.entries.iter().find(|entry| entry.is_dir() && entry.below.is_none());
+                let last = page.entries.last().filter(|_| page.more);
+                Ok(withheld.or(last).map(|next| (next.path.clone(), withheld.is_some())))
+            };
+            match self.driver.read(visit).await {
+                Ok(Some((name, descends))) => {
+                    let child = view::parse_path(&format!("{directory}/{name}"))?;
+                    *after = name;
+                    levels.extend(descends.then(|| (child, String::new())));
+                }
+                Ok(None) => drop(levels.pop()),
+                Err(FsError::NotFound { .. }) if levels.len() > 1 => drop(levels.pop()),
+                Err(error) => return Err(error),
+            }
+            tokio::task::yield_now().await;
+        }
+        Ok(totals.unwrap_or_default())
+    }
+
+    /// Fails with `AccessDenied` unless `caller` has read, write and execute permission on every non-empty directory
+    /// under `path`, as HDFS requires. Succeeds if the path does not exist. For an authenticated caller, the delete
+    /// command checks this itself.
     pub(super) async fn check_subtree(
         &self,
         caller: &Caller,
         path: &FsPath,
     ) -> Result<(), FsError> {
-        if caller.superuser {
+        if caller.superuser || caller.authenticated {
             return Ok(());
         }
         match self.check_directory(caller, path).await {
@@ -34,9 +85,12 @@ impl Context {
         let status = self.driver.read(|tables| {
             let status = view::stat(tables, path)?;
             if has_entries(&status) {
-                for access in [Access::Read, Access::Write, Access::Enter] {
-                    view::check_read(tables, caller, path, Some(access))?;
-                }
+                access::check_access(
+                    tables,
+                    caller,
+                    path,
+                    &[Access::Read, Access::Write, Access::Enter],
+                )?;
             }
             Ok(status)
         });

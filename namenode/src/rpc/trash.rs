@@ -1,11 +1,13 @@
 //! Handlers that move paths to the trash and list the trash. Clients restore an entry by renaming it.
 
 use doldam_proto::FsError;
+use doldam_proto::trash::trash_of;
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::outcome;
 use doldam_proto::wire::{self, Caller};
 
 use super::{Context, request_of, wrong_outcome};
+use crate::engine::namespace::access::{self, Operation, Protocol};
 use crate::engine::namespace::view;
 
 impl Context {
@@ -30,7 +32,13 @@ impl Context {
         request: wire::ListTrashRequest,
     ) -> Result<wire::ListTrashResponse, FsError> {
         let (from, max) = (request.from, request.max_entries);
-        let read = self.driver.read(|tables| view::trash_page(tables, &caller.user, &from, max));
+        let home = view::parse_path(&trash_of(&caller.user))?;
+        let read = self.driver.read(|tables| {
+            if caller.authenticated {
+                access::check(tables, (&caller, Protocol::Native), Operation::List, &home)?;
+            }
+            view::trash_page(tables, &caller, &from, max)
+        });
         let page = read.await?;
         let entry = |deleted: view::Deleted| wire::TrashEntry {
             status: Some(deleted.status.into()),

@@ -142,13 +142,14 @@ impl Context {
         request: wire::AllocateBlockRequest,
     ) -> Result<wire::AllocateBlockResponse, FsError> {
         let user = token_user(&caller);
-        self.check_open_blocks(&request)?;
-        let (asked, client) = request_of(caller, request.request)?;
+        let (asked, client) = request_of(caller, request.request.clone())?;
         check_placement_fields(&request.client_host, &request.excluded_nodes)?;
-        self.check_commits(request.inode_id, &request.commits).await?;
+        self.check_commits((client, request.inode_id), &request.commits).await?;
         let inode = InodeId(request.inode_id);
         let write = self.driver.read(|tables| view::unfinished_write(tables, inode)).await?;
-        let write = write.ok_or(FsError::LeaseLost { inode: inode.0 })?;
+        let write =
+            write.filter(|it| it.client == client).ok_or(FsError::LeaseLost { inode: inode.0 })?;
+        self.check_open_blocks(&request)?;
         self.cluster_state.leases().renew(client, self.cluster_state.now());
         let wish = BlockToPlace {
             writer: write.writer(),
@@ -195,7 +196,7 @@ impl Context {
     ) -> Result<wire::CommitBlocksResponse, FsError> {
         let (asked, client) = request_of(caller, request.request)?;
         self.cluster_state.leases().renew(client, self.cluster_state.now());
-        self.check_commits(request.inode_id, &request.commits).await?;
+        self.check_commits((client, request.inode_id), &request.commits).await?;
         let (inode_id, commits) = (request.inode_id, request.commits.clone());
         let command = wire::CommitBlocksCommand { inode_id, commits };
         self.driver.propose(Some(asked), Change::CommitBlocks(command)).await?;
@@ -208,9 +209,9 @@ impl Context {
         caller: Caller,
         request: wire::CompleteRequest,
     ) -> Result<wire::CompleteResponse, FsError> {
-        let (asked, _) = request_of(caller, request.request)?;
+        let (asked, client) = request_of(caller, request.request)?;
         let wire::CompleteRequest { inode_id, length, commits, .. } = request;
-        self.check_commits(inode_id, &commits).await?;
+        self.check_commits((client, inode_id), &commits).await?;
         let command = wire::CompleteCommand { inode_id, length, commits: commits.clone() };
         let outcome = self.driver.propose(Some(asked), Change::Complete(command)).await?;
         let Some(outcome::Kind::Complete(completed)) = outcome.kind else {
@@ -231,7 +232,7 @@ impl Context {
         let (asked, client) = request_of(caller, request.request)?;
         self.cluster_state.leases().renew(client, self.cluster_state.now());
         let wire::FlushRequest { inode_id, length, commits, open, synced, .. } = request;
-        self.check_commits(inode_id, commits.iter().chain(&open)).await?;
+        self.check_commits((client, inode_id), commits.iter().chain(&open)).await?;
         let asked_about = open.as_ref().filter(|_| request.ask_for_nodes);
         let holders = asked_about.map(|open| open.node_ids.clone());
         let told = commits.clone();

@@ -24,8 +24,6 @@ use super::keyring::Keyring;
 /// Maximum number of CAs kept across rotations. Credentials that trust the oldest of them still work.
 const AUTHORITIES_MAX: usize = 5;
 const AUTHORITY_LIFETIME: Duration = Duration::from_hours(20 * 365 * 24);
-/// Certificates are valid from this long before they are issued, for peers whose clocks are behind.
-const BACKDATED: Duration = Duration::from_hours(24);
 const CA_KEY: &str = "CA key";
 const BLOCK_KEY: &str = "block key";
 
@@ -229,7 +227,8 @@ impl Authority<'_> {
         let at =
             |secs: u64| OffsetDateTime::from_unix_timestamp(secs.cast_signed()).map_err(failed);
         let now = self.now_ms / 1000;
-        params.not_before = at(now.saturating_sub(BACKDATED.as_secs()))?;
+        // With a later start, a certificate that is issued while the clock is ahead would lock everyone out.
+        params.not_before = OffsetDateTime::UNIX_EPOCH;
         params.not_after = at(now + lifetime.as_secs())?;
         params.serial_number = Some(SerialNumber::from_slice(&self.keyring.random::<16>()));
         Ok((now + lifetime.as_secs()) * 1000)

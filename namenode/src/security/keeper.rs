@@ -19,11 +19,12 @@ use tokio::sync::Mutex;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use super::{Security, SecurityError, authority};
+use super::{Security, SecurityError, authority, ownership};
 use crate::config::SecureMode;
+use crate::control::census;
 use crate::driver::{Driver, identity};
 use crate::engine::membership::SECURITY_FEATURE_LEVEL;
-use crate::engine::records::{meta, security};
+use crate::engine::records::security;
 use crate::rpc::Gate;
 
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -40,10 +41,12 @@ pub(crate) struct Keeper {
     gate: Arc<Gate>,
     /// The enrollment state, locked for the duration of each periodic round.
     enrollment: Mutex<Enrollment>,
+    /// The operating system user that runs this namenode.
+    system_account: String,
 }
 
 impl Keeper {
-    pub(crate) async fn new(gate: Arc<Gate>, local_addr: &str) -> Self {
+    pub(crate) async fn new(gate: Arc<Gate>, local_addr: &str, system_account: String) -> Self {
         let Security { config, seams, identity, .. } = &gate.security;
         let address = config.advertise.clone().unwrap_or_else(|| local_addr.to_owned());
         let mut server = ServerDescription {
@@ -67,7 +70,7 @@ impl Keeper {
         }
         let enrollment =
             Enrollment::new(Arc::clone(identity), Arc::clone(&seams.net), server, &config.join);
-        Self { gate, enrollment: Mutex::new(enrollment) }
+        Self { gate, enrollment: Mutex::new(enrollment), system_account }
     }
 
     /// Checks the options against the directory, and uses the join token if this namenode has no certificate.
@@ -201,7 +204,9 @@ impl Keeper {
             ));
         };
         let margin_ms = (this.config.certificate_lifetime.0 / 3).as_millis() as u64;
-        if certificate.expires_ms < this.seams.clock.wall_ms() + margin_ms {
+        if certificate.expires_ms < this.seams.clock.wall_ms() + margin_ms
+            || this.identity.tls().is_premature()
+        {
             let key_id = authority::key_id(&this.identity.public_key().await?);
             let server = self.gate.peek(|tables| security::server(tables, &key_id)).flatten();
             let request = enrollment.sync_request(this.keyring.ids());
@@ -247,6 +252,10 @@ impl Keeper {
                 "the cluster is in permissive mode, which protects nothing; see `doldam admin security status`"
             );
         }
+        ownership::reclaim(driver, &self.system_account).await?;
+        if is_starting && census::is_due(driver) {
+            driver.propose(None, census::batch()).await?; // On a new cluster, this completes it.
+        }
         enrollment.set_address(self.gate.own_address());
         let key_id = self.enroll_self(enrollment, driver, is_starting).await?;
         let grant = this.sync(driver, &key_id, enrollment.sync_request(this.keyring.ids())).await?;
@@ -255,7 +264,8 @@ impl Keeper {
         let (authority, secrets) =
             (this.authority(driver.cluster_id()), record.secrets.unwrap_or_default());
         let created_ms = secrets.block_keys.last().map_or(0, |newest| newest.created_ms);
-        if authority.now_ms.saturating_sub(created_ms) >= BLOCK_KEY_LIFETIME.as_millis() as u64 {
+        // A key that was created while the clock was ahead must not stay in use until that date.
+        if authority.now_ms.abs_diff(created_ms) >= BLOCK_KEY_LIFETIME.as_millis() as u64 {
             this.commit(
                 driver,
                 None,
@@ -267,10 +277,7 @@ impl Keeper {
     }
 
     async fn enable(&self, driver: &Driver) -> Result<SecurityRecord, SecurityError> {
-        let membership = driver.read(|tables| Ok(meta::membership(tables)?)).await?;
-        if self.gate.member().is_some()
-            && membership.is_some_and(|it| it.feature_level < SECURITY_FEATURE_LEVEL)
-        {
+        if !driver.supports(SECURITY_FEATURE_LEVEL)? {
             return Err(SecurityError::Options(
                 "the cluster can be secured only after all namenodes are upgraded",
             ));

@@ -2,7 +2,6 @@
 //!
 //! A *stranger* is a connection that has not presented valid credentials yet. Strangers are limited in number and time.
 
-use std::future::pending;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,15 +13,17 @@ use doldam_runtime::http::{Https, Mode, OperatorCertificate};
 use doldam_runtime::net::{BoxFuture, BoxStream, Listener, Net};
 use doldam_runtime::security::{Session, TLS_FIRST_BYTE};
 use doldam_runtime::tasks::BackgroundTasks;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tracing::debug;
 
 use crate::engine::records::security;
-use crate::rpc::Gate;
+use crate::rpc::{Gate, UserConnection};
 
 /// Maximum number of unauthenticated connections. At the limit, a new one evicts the oldest.
 const STRANGERS_MAX: usize = 512;
 const STRANGER_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a connection beyond its user's share stays open, so that the client can read the error.
+const REFUSAL_LINGER: Duration = Duration::from_millis(200);
 
 pub(crate) struct Port {
     gate: Arc<Gate>,
@@ -44,7 +45,10 @@ impl Port {
         let (stream, session) =
             accepted.inspect_err(|cause| debug!(%cause, "a TLS handshake failed")).ok()?;
         let (gate, session) = (Arc::clone(&self.gate), Arc::new(session));
-        let expelled = Box::pin(expel_tls(gate, Arc::clone(&session), stranger));
+        let connection = Arc::new(UserConnection::default());
+        session.attach(Arc::<UserConnection>::clone(&connection));
+        let stream = connection.pausing(stream);
+        let expelled = Box::pin(expel_tls(gate, Arc::clone(&session), connection, stranger));
         Some(Guarded { stream, session: Some(session), expelled })
     }
 
@@ -72,14 +76,32 @@ impl PortGuard for Port {
     }
 }
 
-/// Resolves when a TLS connection must be closed: it has not authenticated in time, or its peer is a revoked server.
-async fn expel_tls(gate: Arc<Gate>, session: Arc<Session>, stranger: Admitted) {
+/// Resolves when a TLS connection must be closed: it has not authenticated in time, it exceeds its user's share, or its
+/// peer is a disabled user or a revoked server.
+async fn expel_tls(
+    gate: Arc<Gate>,
+    session: Arc<Session>,
+    connection: Arc<UserConnection>,
+    stranger: Admitted,
+) {
     tokio::select! {
         biased;
         () = session.authenticated() => drop(stranger),
         _ = timeout(STRANGER_TIMEOUT, stranger.evicted()) => return,
     }
-    let Some(certificate) = session.certificate else { return pending().await };
+    let Some(certificate) = session.certificate else {
+        let is_disabled = || {
+            let user = connection
+                .only_user()
+                .and_then(|name| gate.peek(|tables| security::user(tables, name)));
+            user.flatten().is_some_and(|user| user.disabled || user.keys.is_empty())
+        };
+        return tokio::select! {
+            biased;
+            () = until(&gate, is_disabled) => {}
+            () = connection.refused() => sleep(REFUSAL_LINGER).await,
+        };
+    };
     // A lagging follower may not know a new member yet, so an unknown server is disconnected only after a later
     // security change.
     let mut is_first = true;
@@ -91,8 +113,8 @@ async fn expel_tls(gate: Arc<Gate>, session: Arc<Session>, stranger: Admitted) {
     .await;
 }
 
-/// Waits until `is_due` returns true. Checks now, and after each change of the mode, the trusted CAs or the revoked
-/// servers.
+/// Waits until `is_due` returns true. Checks now, and after each change of the mode, the trusted CAs, the revoked
+/// servers or a user.
 async fn until(gate: &Gate, mut is_due: impl FnMut() -> bool) {
     loop {
         let changed = gate.security.changed.notified();

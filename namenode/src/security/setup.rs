@@ -21,7 +21,7 @@ use crate::driver::Driver;
 
 /// The file in a namenode's directory that gets the first administrator's credentials.
 pub const ADMIN_CREDENTIALS: &str = "admin.credentials";
-const ADMIN: &str = "admin";
+pub(super) const ADMIN: &str = "admin";
 
 impl Security {
     /// Secures the cluster. The addresses `namenodes` are written to the administrator's credentials. `lost` holds

@@ -19,8 +19,9 @@ const LIMIT_MAX: u64 = 1 << 20;
 const RESERVE_MIN: usize = 64;
 /// The lowest connection limit of a server, however low the descriptor limit is.
 const CONNECTIONS_MIN: usize = 8;
-/// The maximum number of HTTP connections per server.
+/// The maximum number of HTTP connections of a server that offers only monitoring.
 pub(crate) const HTTP_CONNECTIONS_MAX: usize = 64;
+const GATEWAY_CONNECTIONS_MAX: usize = 2048;
 
 /// The number of servers that run in this process and share its descriptor limit.
 static SERVERS: AtomicUsize = AtomicUsize::new(1);
@@ -90,10 +91,15 @@ impl Budget {
         (self.total / 4).clamp(CONNECTIONS_MIN, HTTP_CONNECTIONS_MAX)
     }
 
+    /// Returns the connection limit of an HTTP server that also transfers files.
+    pub fn gateway_connections(self) -> usize {
+        (self.total / 8).clamp(self.http_connections(), GATEWAY_CONNECTIONS_MAX)
+    }
+
     /// Returns the connection limit of the gRPC server. Each HTTP connection is budgeted twice, because it may open a
     /// connection to a datanode.
     pub fn grpc_connections(self) -> usize {
-        self.connections(2 * self.http_connections(), 1)
+        self.connections(2 * self.gateway_connections(), 1)
     }
 
     /// Returns how many connections fit in the budget after `fixed` descriptors are set aside. `each` is the number of
@@ -111,10 +117,10 @@ mod tests {
     fn connections_leave_the_reserve_for_files() {
         for total in [256, 1024, 4096, 65_536] {
             let budget = Budget::new(total);
-            let connections = budget.grpc_connections() + 2 * budget.http_connections();
+            let connections = budget.grpc_connections() + 2 * budget.gateway_connections();
             assert!(connections + RESERVE_MIN <= total, "{connections} of {total}");
         }
-        assert_eq!(Budget::new(1024).grpc_connections(), 768);
+        assert_eq!(Budget::new(1024).grpc_connections(), 640);
     }
 
     #[test]

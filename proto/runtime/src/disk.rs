@@ -16,7 +16,9 @@ pub mod unreliable;
 use std::io;
 use std::path::Path;
 
-pub use publish::{create_dir_durably, read_file_bounded, write_file_durably, write_private_file};
+pub use publish::{
+    create_dir_durably, make_private, read_file_bounded, write_file_durably, write_private_file,
+};
 pub use real::RealDisk;
 
 /// How to open a file.
@@ -26,7 +28,7 @@ pub enum OpenMode {
     Read,
     /// Open an existing file for reading and writing.
     Write,
-    /// Create a file for reading and writing. Fails if the file exists.
+    /// Create a file for reading and writing, to which other accounts have no access. Fails if the file exists.
     CreateNew,
 }
 
@@ -84,9 +86,14 @@ pub trait Disk: Send + Sync + 'static {
     /// Opens or creates the file at `path`.
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn DiskFile>>;
 
-    /// Creates a file as with [`OpenMode::CreateNew`], but readable only by its owner from the start.
+    /// Creates a file as with [`OpenMode::CreateNew`].
     fn create_private(&self, path: &Path) -> io::Result<Box<dyn DiskFile>> {
         self.open(path, OpenMode::CreateNew)
+    }
+
+    /// Removes the permissions of the group and of other accounts from a file or directory.
+    fn restrict(&self, _path: &Path) -> io::Result<()> {
+        Ok(())
     }
 
     /// Renames a file or directory within one file system. An existing file at `to` is replaced atomically.

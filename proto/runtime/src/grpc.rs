@@ -11,6 +11,8 @@ mod body;
 mod channel;
 mod coalescing;
 #[cfg(feature = "server")]
+pub mod metered;
+#[cfg(feature = "server")]
 mod server;
 
 use std::sync::Arc;

@@ -21,10 +21,10 @@ use serde_json::{Map, Value};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-pub use self::connection::RemoteAddress;
 use self::connection::listen;
+pub use self::connection::{Hangup, RemoteAddress};
 pub use self::https::{Https, Mode, OperatorCertificate, Transport};
-pub use self::permit::keep_place;
+pub use self::permit::{hold_until_sent, keep_place};
 pub use self::write_timeout::SendTimeout;
 use crate::descriptors::{Budget, HTTP_CONNECTIONS_MAX};
 use crate::net::Listener;
@@ -33,8 +33,9 @@ use crate::tasks::BackgroundTasks;
 #[cfg(test)]
 mod tests;
 
-/// The maximum number of concurrent HTTP connections. Further ones wait in the kernel's accept queue. Routes added with
-/// [`serve_with`] must limit their slow requests, so that some connections remain for monitoring.
+/// The maximum number of concurrent HTTP connections. Further ones wait in the kernel's accept queue. A server with
+/// routes from [`serve_with`] allows [more](Budget::gateway_connections). Those routes must limit their slow requests,
+/// so that some connections remain for monitoring.
 pub const CONNECTIONS_MAX: usize = HTTP_CONNECTIONS_MAX;
 /// The maximum number of connections to the metrics-only listener. Their file descriptors come from the server's
 /// reserve.
@@ -163,11 +164,13 @@ pub fn serve_on(
         );
     }
     if let Some(listener) = listeners.http {
-        let router = match routes {
-            Some(routes) => monitoring.merge(routes.paths),
-            None => monitoring.route("/", get(front).with_state(pages)),
+        let budget = Budget::of_server();
+        let (router, connections) = match routes {
+            Some(routes) => (monitoring.merge(routes.paths), budget.gateway_connections()),
+            None => {
+                (monitoring.route("/", get(front).with_state(pages)), budget.http_connections())
+            }
         };
-        let connections = Budget::of_server().http_connections();
         listen(listener, router, listeners.https, connections, stopping.clone(), tasks);
     }
     stopping

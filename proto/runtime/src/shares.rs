@@ -7,13 +7,18 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::timeout;
 
 /// A user may hold this multiple of the amount that remains free.
 const FREE_MULTIPLE: usize = 3;
 /// The capacity divided by this number is reserved for [`Holder::Privileged`].
 const RESERVE_DIVISOR: usize = 16;
+/// How often a waiting user checks whether other users have released enough.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The account that a [`Share`] is charged to.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,12 +39,19 @@ struct Ledger {
     capacity: usize,
     used: usize,
     /// Has no entry for a holder of nothing, so its size is bounded by the capacity.
-    held: BTreeMap<Holder, usize>,
+    held: BTreeMap<Holder, Account>,
+}
+
+#[derive(Debug, Default)]
+struct Account {
+    amount: usize,
+    /// Wakes the holder's longest waiting task. It exists once a task has waited.
+    released: Option<Arc<Notify>>,
 }
 
 impl Ledger {
     fn take(&mut self, holder: &Holder, amount: usize) -> bool {
-        let held = self.held.get(holder).copied().unwrap_or(0);
+        let held = self.held.get(holder).map_or(0, |held| held.amount);
         let limit = match holder {
             Holder::User(_) => self.capacity - self.capacity / RESERVE_DIVISOR,
             Holder::Privileged => self.capacity,
@@ -54,7 +66,7 @@ impl Ledger {
                 return false;
             }
             self.used += amount;
-            self.held.insert(holder.clone(), held + amount);
+            self.held.entry(holder.clone()).or_default().amount += amount;
         }
         true
     }
@@ -63,9 +75,14 @@ impl Ledger {
         let Some(held) = self.held.get_mut(holder) else {
             return assert_eq!(amount, 0, "{holder:?} holds nothing");
         };
-        *held = held.checked_sub(amount).expect("a share releases only what it took");
+        held.amount = held.amount.checked_sub(amount).expect("a share releases only what it took");
         self.used -= amount;
-        if *held == 0 {
+        match &held.released {
+            Some(released) if held.amount == 0 => released.notify_waiters(),
+            Some(released) => released.notify_one(),
+            None => {}
+        }
+        if held.amount == 0 {
             self.held.remove(holder);
         }
     }
@@ -83,14 +100,27 @@ impl Shares {
         is_taken.then(|| Share { shares: self.clone(), holder: holder.clone(), amount })
     }
 
+    /// Waits until `holder` may take `amount` units. Cancel-safe.
+    pub async fn take(&self, holder: &Holder, amount: usize) -> Share {
+        loop {
+            let released = {
+                let mut ledger = self.0.lock();
+                if ledger.take(holder, amount) {
+                    return Share { shares: self.clone(), holder: holder.clone(), amount };
+                }
+                let account = ledger.held.get_mut(holder);
+                account
+                    .map(|it| Arc::clone(it.released.get_or_insert_default()))
+                    .unwrap_or_default()
+                    .notified_owned()
+            };
+            _ = timeout(RETRY_INTERVAL, released).await;
+        }
+    }
+
     /// Returns the number of units that are in use.
     pub fn used(&self) -> usize {
         self.0.lock().used
-    }
-
-    /// Returns the number of units that `holder` has.
-    pub fn held_by(&self, holder: &Holder) -> usize {
-        self.0.lock().held.get(holder).copied().unwrap_or(0)
     }
 }
 
@@ -166,12 +196,24 @@ mod tests {
         assert!(held[0].len().abs_diff(held[1].len()) <= 3, "{:?}", held.map(|it| it.len()));
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn a_waiting_user_gets_what_any_user_releases() {
+        let (shares, ann) = (Shares::new(2), user("ann"));
+        for releasing in [&ann, &user("bob")] {
+            let held = shares.try_take(releasing, 2).unwrap();
+            let mut waiting = std::pin::pin!(shares.take(&ann, 1));
+            assert!(timeout(10 * RETRY_INTERVAL, &mut waiting).await.is_err());
+            drop(held);
+            assert_eq!(waiting.await.amount(), 1);
+        }
+    }
+
     #[test]
     fn a_share_that_cannot_grow_keeps_its_size() {
         let (shares, ann) = (Shares::new(1024), user("ann"));
         let mut share = shares.try_take(&ann, 0).unwrap();
         assert!(share.try_resize(700) && !share.try_resize(721));
-        assert_eq!((share.amount(), shares.held_by(&ann)), (700, 700));
+        assert_eq!((share.amount(), shares.used()), (700, 700));
         assert!(share.try_resize(1));
         assert_eq!(shares.used(), 1);
     }

@@ -219,7 +219,7 @@ impl TryFrom<wire::LocatedBlock> for LocatedBlock {
 impl From<DirectoryTotals> for wire::DirectoryTotals {
     fn from(totals: DirectoryTotals) -> Self {
         let DirectoryTotals { files, directories, writes, bytes, space } = totals;
-        Self { files, directories, writes, bytes, space, snapshots: 0 }
+        Self { files, directories, writes, bytes, space, ..Self::default() }
     }
 }
 
@@ -253,6 +253,14 @@ impl From<wire::DirectoryPolicy> for DirectoryPolicy {
     }
 }
 
+/// Returns the placeholder for a digest that the caller may not see. Older clients require 32 bytes, and must not take
+/// two files for equal.
+fn withheld(inode_id: u64) -> FileDigest {
+    let mut digest = FileDigest([0; 32]);
+    digest.0[24..].copy_from_slice(&inode_id.to_be_bytes());
+    digest
+}
+
 impl From<FileStatus> for wire::FileStatus {
     fn from(status: FileStatus) -> Self {
         let kind = match status.kind {
@@ -261,6 +269,7 @@ impl From<FileStatus> for wire::FileStatus {
         };
         let durability =
             status.durability.map_or(wire::Durability::Unspecified, wire::Durability::from);
+        let digest = status.digest.or((!status.is_dir()).then(|| withheld(status.inode.0)));
         Self {
             path: status.path,
             inode_id: status.inode.0,
@@ -269,7 +278,7 @@ impl From<FileStatus> for wire::FileStatus {
             replication: status.replication,
             block_bytes: status.block_bytes,
             modified_ms: status.modified_ms,
-            digest: status.digest.map(FileDigest::to_bytes).unwrap_or_default(),
+            digest: digest.map(FileDigest::to_bytes).unwrap_or_default(),
             durability: durability as i32,
             created_ms: status.created_ms,
             being_written: status.being_written,
@@ -305,6 +314,7 @@ impl TryFrom<wire::FileStatus> for FileStatus {
             FileKind::File => Some(FileDigest(value32("digest", &status.digest)?)),
             FileKind::Directory => None,
         };
+        let digest = digest.filter(|digest| *digest != withheld(status.inode_id));
         Ok(Self {
             path: status.path,
             inode: InodeId(status.inode_id),

@@ -189,7 +189,13 @@ async fn remove(
     if uses_trash && !is_in_trash(path) {
         return client.trash(path, is_recursive).await.map(Some).map_err(Failure::of(shown));
     }
-    let files = status.below.unwrap_or_default().files;
+    let below = match status.below {
+        None if call.has("safely") && status.is_dir() => {
+            client.summarize(path).await.map_err(Failure::of(shown))?.below
+        }
+        below => below,
+    };
+    let files = below.unwrap_or_default().files;
     if call.has("safely") && files > SAFELY_FILES_MAX {
         let why = format!("Contains {files} files; remove -safely to delete them permanently");
         return Err(Failure::at(shown, why));

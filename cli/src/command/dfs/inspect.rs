@@ -6,6 +6,7 @@ use super::failure::{Failure, Outcome};
 use super::ls::{access_ms, account, moment};
 use super::shell::{Item, Purpose, Shell};
 use super::verbs::Call;
+use crate::command::checksum::digest_of;
 use crate::tree::glob::name_matcher;
 use crate::tree::glob::name_pattern::NamePattern;
 
@@ -84,12 +85,12 @@ pub(super) async fn test(shell: &mut Shell<'_>, call: &Call) -> Outcome {
 
 /// Prints the path, the algorithm and the digest of each file.
 pub(super) async fn checksum(shell: &mut Shell<'_>, call: &Call) -> Outcome {
-    let mut found = shell.locate(&call.operands).await?.files();
-    while let Some(Item { status, shown, .. }) = shell.next(&mut found).await? {
-        let mut line = match status.digest {
-            Some(digest) => format!("{shown}\tBLAKE3\t{digest}"),
-            None => format!("{shown}\tNONE\t"),
-        };
+    let paths = shell.locate(&call.operands).await?;
+    let (client, mut found) = (paths.client.clone(), paths.files());
+    while let Some(Item { path, status, shown, .. }) = shell.next(&mut found).await? {
+        let digest = digest_of(&client, &path, &status).await.map_err(Failure::of(&shown));
+        let Some(digest) = shell.check(digest)? else { continue };
+        let mut line = format!("{shown}\tBLAKE3\t{digest}");
         if call.has("v") {
             line += &format!("\tBlockSize={}", status.block_bytes);
         }

@@ -6,7 +6,7 @@ use futures::StreamExt;
 use super::failure::{Failure, Outcome};
 use super::shell::{Item, Purpose, Shell};
 use super::verbs::Call;
-use crate::tree::usage::{usage_of, without_trash};
+use crate::tree::usage::{below, usage_of, without_trash};
 
 /// The number of rows that are aligned together. Columns can become wider in later batches.
 const ROWS_MAX: usize = 10_000;
@@ -59,6 +59,7 @@ pub(super) async fn count(shell: &mut Shell<'_>, call: &Call) -> Outcome {
     };
     let mut found = paths.find(Purpose::Names);
     while let Some(item) = shell.next(&mut found).await? {
+        let Some(item) = shell.check(summarized(&paths.client, item).await)? else { continue };
         let Some(totals) = shell.check(totals(&paths.client, &item).await)? else { continue };
         let (policy, below) = (item.status.policy, item.status.below.unwrap_or_default());
         let mut cells = quota(policy.names_quota, below.names()).to_vec();
@@ -89,9 +90,17 @@ pub(super) async fn df(shell: &mut Shell<'_>, call: &Call) -> Outcome {
     table.flush(shell)
 }
 
+/// Adds a directory's content summary if the namenode has withheld it.
+async fn summarized(client: &Client, mut item: Item) -> Outcome<Item> {
+    if item.status.is_dir() {
+        item.status.below = Some(below(client, &item.entry()).await?);
+    }
+    Ok(item)
+}
+
 async fn totals(client: &Client, item: &Item) -> Outcome<DirectoryTotals> {
     let entry = item.entry();
-    Ok(without_trash(client, &entry, usage_of(&entry)?).await?)
+    Ok(without_trash(client, &entry, usage_of(client, &entry).await?).await?)
 }
 
 /// Formats a number. If `is_human`, uses Hadoop's short form: `512`, `1 K` for exactly 1024, `3.8 K`.

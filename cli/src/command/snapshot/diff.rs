@@ -135,7 +135,12 @@ pub(super) async fn show(
 fn changes(was: Option<FileStatus>, is: Option<FileStatus>) -> Vec<(Change, FileStatus)> {
     match (was, is) {
         (Some(was), Some(is)) if was.is_dir() == is.is_dir() => {
-            let same = (was.length, was.digest) == (is.length, is.digest);
+            // The digest of a file that the user may not read is withheld.
+            let same_content = match was.digest.zip(is.digest) {
+                Some((was, is)) => was == is,
+                None => was.is_dir() || (was.inode, was.modified_ms) == (is.inode, is.modified_ms),
+            };
+            let same = was.length == is.length && same_content;
             if same { Vec::new() } else { vec![(Change::Modified, is)] }
         }
         (was, is) => {

@@ -37,19 +37,26 @@ struct SnapshotRecord {
     name: String,
     /// Creation time in milliseconds since the Unix epoch.
     created_ms: u64,
-    /// Number of files in the snapshot.
-    files: u64,
-    /// Total size of the files in bytes.
-    bytes: u64,
+    /// Number of files in the snapshot; absent on a secured cluster if you may not list all of it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    files: Option<u64>,
+    /// Total size of the files in bytes; absent if `files` is.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    bytes: Option<u64>,
     #[serde(skip)]
     shows_path: bool,
 }
 
 impl fmt::Display for SnapshotRecord {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (files, bytes) = (counted(self.files, "file", "files"), human_bytes(self.bytes));
+        let size = match self.files.zip(self.bytes) {
+            Some((files, bytes)) => {
+                format!("{}, {}", counted(files, "file", "files"), human_bytes(bytes))
+            }
+            None => "size unknown".to_owned(),
+        };
         let name = if self.shows_path { &self.path } else { &self.name };
-        write!(formatter, "{}  {files}, {bytes}  {name}", utc(self.created_ms))
+        write!(formatter, "{}  {size}  {name}", utc(self.created_ms))
     }
 }
 
@@ -106,13 +113,17 @@ async fn list(
     let mut entries = client.list(&folder);
     while let Some(status) = entries.next().await {
         let status = status.map_err(CommandError::cluster("list", &folder))?;
-        let below = status.below.unwrap_or_default();
+        let path = joined(&folder, &status.path)?;
+        let below = match status.below {
+            None => client.summarize(&path).await.ok().and_then(|status| status.below),
+            below => below,
+        };
         session.output.record(&SnapshotRecord {
-            path: joined(&folder, &status.path)?.to_string(),
+            path: path.to_string(),
             name: status.path,
             created_ms: status.created_ms,
-            files: below.files,
-            bytes: below.bytes,
+            files: below.map(|below| below.files),
+            bytes: below.map(|below| below.bytes),
             shows_path,
         })?;
     }

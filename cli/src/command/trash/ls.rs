@@ -79,5 +79,6 @@ async fn bytes_below(client: &Client, entry: &DeletedFile) -> Result<u64, Comman
     let path = entry.path.clone();
     let found = client.try_stat(&path).await.map_err(CommandError::cluster("inspect", &path))?;
     // An entry that no longer exists has expired since it was listed.
-    found.map_or(Ok(0), |status| Ok(usage_of(&RemoteEntry { path, status })?.bytes))
+    let Some(status) = found else { return Ok(0) };
+    Ok(usage_of(client, &RemoteEntry { path, status }).await?.bytes)
 }

@@ -44,6 +44,7 @@ const RECORDS: &[(&str, &str, &str)] = &[
     ("du", LINES, "UsageRecord"),
     ("count", LINES, "CountRecord"),
     ("quota set, quota clear, quota ls", LINES, "QuotaRecord"),
+    ("quota set --owner, quota clear --owner, quota ls --owner", LINES, "UserQuotaRecord"),
     ("defaults set, defaults clear, defaults ls", LINES, "DefaultsRecord"),
     ("snapshot create, snapshot delete", ONE, "ChangedRecord"),
     ("snapshot ls", LINES, "SnapshotRecord"),

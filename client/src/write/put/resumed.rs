@@ -46,13 +46,18 @@ pub(super) async fn put(
     let (reserved, _) = OpenWrite::create(inner, target.clone(), &options.create, false).await?;
     // A directory can set the default block size, so it is known only after the create call.
     let block_bytes = reserved.block_bytes.get();
-    if file.bytes() <= block_bytes {
+    let replace = options.create.overwrite;
+    let stored = if file.bytes() <= block_bytes {
+        None
+    } else {
+        let stored =
+            put_partial_file(inner, Arc::clone(&file), (&partial, &target), options.clone()).await;
+        stored.map_err(|error| with_target_path(error, &partial, &target))?
+    };
+    let Some(report) = stored else {
         let supply = FileBlockProvider { file, block_bytes, kept: None, is_partial: false };
         return send(reserved, WriteStart::New { first: None }, supply, options).await;
-    }
-    let replace = options.create.overwrite;
-    let stored = put_partial_file(inner, Arc::clone(&file), (&partial, &target), options).await;
-    let report = stored.map_err(|error| with_target_path(error, &partial, &target))?;
+    };
     file.verify(report.status.digest).await?;
     inner.metadata.rename(&partial, &target, replace).await?;
     if let Err(error) = reserved.abandon().await {
@@ -97,17 +102,29 @@ fn nothing_sent(status: FileStatus, file: &LocalFile, options: &PutOptions) -> W
     }
 }
 
-/// Uploads `file` to the partial file, reusing the matching blocks of an earlier upload if resuming.
+/// Uploads `file` to the partial file, reusing the matching blocks of an earlier upload if resuming. Returns
+/// `None` if another user occupies its path, which anyone can predict in a shared directory.
 async fn put_partial_file(
     inner: &Arc<Inner>,
     file: Arc<LocalFile>,
     (partial, target): (&FsPath, &FsPath),
     options: PutOptions,
-) -> Result<WriteReport, ClientError> {
+) -> Result<Option<WriteReport>, ClientError> {
     let replaced = options.create.replaced_name(target);
+    let existing = match inner.metadata.stat(partial, None).await {
+        Err(error) if error.is_not_found() => None,
+        status => Some(status?),
+    };
+    // Another user could change such a file after its blocks were compared, and would own the result.
+    let user = inner.config.user_name()?;
+    let is_own = existing
+        .as_ref()
+        .is_some_and(|it| !it.is_dir() && (it.owner.is_empty() || user == it.owner));
     let left = match options.resume {
-        Resume::Now => find_resumable_partial(inner, &file, partial, &options.create).await?,
-        Resume::Later | Resume::Never => None,
+        Resume::Now if is_own => {
+            find_resumable_partial(inner, &file, partial, &options.create).await?
+        }
+        Resume::Now | Resume::Later | Resume::Never => None,
     };
     let left = match left {
         Some(left) if !replaced.is_empty() && is_wider(inner, &left.status, target).await? => None,
@@ -116,8 +133,17 @@ async fn put_partial_file(
     let Some(ResumablePartial { mut status, proven }) = left else {
         let create = WriteOptions { overwrite: true, ..options.create.clone() };
         let (write, first) =
-            OpenWrite::create_replacing(inner, partial.clone(), (&create, replaced), true).await?;
-        return send_remainder(write, WriteStart::New { first }, 0, file, options).await;
+            match OpenWrite::create_replacing(inner, partial.clone(), (&create, replaced), true)
+                .await
+            {
+                Err(ClientError::Refused(
+                    FsError::AccessDenied { .. }
+                    | FsError::IsADirectory { .. }
+                    | FsError::LeaseHeld { .. },
+                )) if !is_own => return Ok(None),
+                created => created?,
+            };
+        return send_remainder(write, WriteStart::New { first }, 0, file, options).await.map(Some);
     };
     if let Some(wanted) = options.create.permissions.filter(|wanted| *wanted != status.permissions)
     {
@@ -126,7 +152,7 @@ async fn put_partial_file(
         status.permissions = wanted;
     }
     if proven == file.bytes() && proven == status.length {
-        return Ok(nothing_sent(status, &file, &options));
+        return Ok(Some(nothing_sent(status, &file, &options)));
     }
     let (write, appended) = OpenWrite::append(inner, partial.clone(), Some(proven)).await?;
     let now = &appended.status;
@@ -139,6 +165,7 @@ async fn put_partial_file(
     }
     send_remainder(write, WriteStart::Behind { length: proven, tail: None }, proven, file, options)
         .await
+        .map(Some)
 }
 
 /// Returns whether the partial file grants more access than the file at `target`, for example after a `chmod` of the

@@ -142,6 +142,24 @@ impl RetainedBlock {
         given_up
     }
 
+    /// Returns whether the whole pipeline has all bytes so far.
+    pub(crate) fn is_acknowledged(&self) -> bool {
+        let content = self.content.lock();
+        content.acknowledged >= content.length
+    }
+
+    /// Releases all acknowledged data that is not needed to resume the block, even a part of a piece.
+    pub(crate) fn release_acknowledged(&self) {
+        while self.release_first_piece() {}
+        let mut content = self.content.lock();
+        let whole = content.acknowledged - content.acknowledged % GROUP_BYTES;
+        let Some(piece) = content.pieces.front_mut() else { return };
+        let skipped = whole.saturating_sub(piece.offset);
+        let bytes = Bytes::copy_from_slice(&piece.bytes[skipped as usize..]);
+        *piece = Piece { offset: piece.offset + skipped, bytes, _permit: None };
+        content.shortened |= skipped > 0;
+    }
+
     /// Returns the block's memory to `buffers`. Call this once the block is acknowledged.
     pub(crate) fn release(&self, buffers: &Buffers) {
         let pieces = std::mem::take(&mut self.content.lock().pieces);
@@ -200,6 +218,10 @@ impl Buffers {
     /// Returns an empty buffer. If the pool has none, the new buffer starts small, because most files are small.
     pub(crate) fn take(&self) -> BytesMut {
         self.free.lock().pop().unwrap_or_default()
+    }
+
+    pub(crate) fn clear(&self) {
+        self.free.lock().clear();
     }
 
     fn put(&self, buffer: BytesMut) {

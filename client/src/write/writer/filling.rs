@@ -113,6 +113,14 @@ impl Filling {
         }
     }
 
+    /// Passes the buffered bytes to the write buffer, and keeps the next buffer small.
+    pub(super) fn pause(&mut self) {
+        if self.filled > self.handed_over {
+            self.hand_over(None);
+        }
+        self.large = false;
+    }
+
     fn hand_over(&mut self, then: Option<Then>) {
         let piece = std::mem::take(&mut self.piece).freeze();
         // If the piece ends inside a 64 KiB group, that partial group is carried over and sent again at the start of

@@ -49,7 +49,7 @@ async fn datanodes_that_forward_to_each_other_progress_without_a_shared_slot() {
 async fn a_busy_datanode_downstream_is_reported_as_busy() {
     let (one, two) = (node(1, 1).await, node(2, 1).await);
     let slots = &two.node.streams;
-    let taken = (slots.for_write(0).await.unwrap(), slots.for_write(0).await.unwrap());
+    let taken = (slots.for_write(0, None).await.unwrap(), slots.for_write(0, None).await.unwrap());
     let refused = put(key(1), &bytes(10), &[&one, &two], Durability::All).await.unwrap_err();
     assert_eq!((refused.code(), refused.node_id), (Code::Busy, 2));
     drop(taken);
@@ -59,8 +59,8 @@ async fn a_busy_datanode_downstream_is_reported_as_busy() {
 #[tokio::test]
 async fn readers_leave_half_of_the_slots_and_are_served_without_one() {
     let node = node(1, 2).await;
-    let _paused_reader = node.node.streams.for_read().unwrap();
-    assert!(node.node.streams.for_read().is_none());
+    let _paused_reader = node.node.streams.for_read(None).unwrap();
+    assert!(node.node.streams.for_read(None).is_none());
     assert_eq!(node.node.streams.shared.available_permits(), 1);
 
     let block = bytes(MIB + 100);
@@ -68,4 +68,18 @@ async fn readers_leave_half_of_the_slots_and_are_served_without_one() {
     let (mut connection, digest) = (node.connect().await, tree_of(0, &block).1);
     let read = read_verified(&mut connection, key(1), &digest, 7, MIB as u64).await;
     assert!(read.unwrap() == block[7..7 + MIB]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_user_who_stalls_in_every_frame_leaves_slots_for_another() {
+    let slots = StreamSlots::new(&DatanodeConfig::default());
+    let [ann, bob] = ["ann", "bob"].map(|name| Holder::User(name.into()));
+    let (reads, mut writes) =
+        (Vec::from_iter(std::iter::from_fn(|| slots.for_read(Some(&bob)))), Vec::new());
+    while let Ok(slot) = slots.for_write(2, Some(&bob)).await {
+        writes.push(slot);
+    }
+    assert!(reads.len() + writes.len() > slots.limit / 2);
+    assert!(slots.for_read(Some(&ann)).is_some());
+    slots.for_write(2, Some(&ann)).await.unwrap();
 }

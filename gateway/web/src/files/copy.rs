@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::change::without_overwrite;
 use super::{Target, parse_path};
+use crate::admission::TURN_TIMEOUT;
 use crate::error::{HttpError, bad_request};
 
 #[derive(Debug, Deserialize)]
@@ -50,7 +51,8 @@ pub(super) async fn answer(target: &Target<'_>) -> Result<Response, HttpError> {
         let error = bad_request(format!("cannot copy {from} into itself"));
         return Err(error.with_next_step("choose a destination outside that directory"));
     }
-    let _permit = target.web.transfer().await?;
+    let _turn = target.web.job(target.parts, TURN_TIMEOUT).await?;
+    let _transfer = target.web.start_transfer(target.parts);
     if let Some(parent) = to.parent().filter(|_| options.parents) {
         client.mkdir(&parent, true).await.map_err(without_overwrite)?;
     }

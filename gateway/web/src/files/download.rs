@@ -137,7 +137,7 @@ async fn send(target: &Target<'_>, reader: FileReader) -> Result<Response, HttpE
     };
     set(&mut response, header::CONTENT_LENGTH, &(range.end - range.start).to_string());
     if target.parts.method != Method::HEAD {
-        let transfer = target.web.transfer().await?;
+        let transfer = target.web.start_transfer(target.parts);
         *response.body_mut() = target.web.download(reader, range, transfer).await?;
     }
     Ok(response)

@@ -76,7 +76,7 @@ pub(super) async fn answer(
     let (sort, order) = (options.sort.unwrap_or_default(), options.order.unwrap_or_default());
     let filter = options.filter.as_deref().unwrap_or_default();
     let mut selection = Selection::new(order, filter, &options.after, options.limit)?;
-    let _permit = target.web.scan().await?;
+    let _turn = target.web.scan(target.parts).await?;
     let mut entries = client.list(&path);
     while let Some(status) = entries.try_next().await? {
         let name = status.path.clone();

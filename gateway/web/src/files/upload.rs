@@ -4,7 +4,7 @@ use axum::Json;
 use axum::body::Body;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use doldam_client::{ClientError, Durability, FileWriter, FsError, WriteOptions};
+use doldam_client::{ClientError, Durability, FsError, WriteOptions};
 use doldam_runtime::config::ByteSize;
 use serde::{Deserialize, Serialize};
 
@@ -48,6 +48,15 @@ pub(super) async fn answer(target: &Target<'_>, body: &mut Body) -> Result<Respo
     // To avoid a race, the write succeeds only if the path is still as the preconditions saw it: a file with the same
     // digest, or no file.
     let current = target.check_change().await?;
+    if let Some(status) = current.as_ref().filter(|it| !it.is_dir() && it.digest.is_none()) {
+        let error =
+            format!("{}: a conditional upload needs read permission on the file", status.path);
+        return Err(HttpError::new(
+            StatusCode::FORBIDDEN,
+            error,
+            "ask the file's owner for access",
+        ));
+    }
     let may_replace = options.overwrite || target.conditions.has_if_match();
     let overwrite =
         may_replace && (current.is_some() || !target.conditions.has_write_precondition());
@@ -64,10 +73,10 @@ pub(super) async fn answer(target: &Target<'_>, body: &mut Body) -> Result<Respo
         ..WriteOptions::default()
     };
     let client = target.client().await?;
-    let _place = target.web.transfer().await?;
+    let upload = Upload::new(target.web, target.parts, body, TIMEOUT);
     let created = client.create(&target.path).options(options).open().await;
     let mut file = created.map_err(refused)?;
-    let filled = fill(&mut file, Upload::new(target.web, body, TIMEOUT), &mut digests).await;
+    let filled = upload.write_to(&mut file, |bytes| digests.update(bytes)).await;
     let verified_digests = match filled.and_then(|()| digests.verify(&target.path)) {
         Ok(verified) => verified,
         Err(error) => {
@@ -101,18 +110,4 @@ fn refusal(error: ClientError, was_absent: bool, was_present: bool) -> HttpError
         FETCH_AGAIN.clone_into(&mut refused.next_step);
     }
     refused
-}
-
-/// Writes the whole request body to `file`, and adds it to `digests`. If the connection breaks, this future fails or is
-/// dropped, and the file is discarded.
-async fn fill(
-    file: &mut FileWriter,
-    mut upload: Upload<'_>,
-    digests: &mut Digests,
-) -> Result<(), HttpError> {
-    while let Some(bytes) = upload.receive().await? {
-        digests.update(&bytes);
-        file.write_chunk(&bytes).await?;
-    }
-    Ok(())
 }

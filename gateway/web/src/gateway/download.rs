@@ -1,17 +1,28 @@
 //! A range of a file as the body of a response.
+//!
+//! The HTTP connection gets copies of small pieces, because a slice would keep a whole frame in memory while the client
+//! pauses. The stream from the datanode is closed during a pause, and opened again afterwards.
 
-use std::io::SeekFrom;
 use std::ops::Range;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
 
 use axum::body::Body;
-use bytes::Bytes;
-use doldam_client::{ClientError, FileReader, FsError};
-use futures::{StreamExt, future, stream};
-use tokio::io::AsyncSeekExt;
+use bytes::{Buf, Bytes};
+use doldam_client::{ByteStream, ClientError, FileReader, FsError};
+use doldam_runtime::shares::Share;
+use doldam_runtime::tasks::spawn_detached;
+use futures::{StreamExt, TryStreamExt, future, stream};
+use tokio::time::{Instant, sleep};
 use tracing::warn;
 
 use super::Transfer;
 use crate::Web;
+use crate::admission::DOWNLOAD_MIB;
+
+const PIECE_BYTES: usize = 128 << 10;
+/// A download releases its large buffers when its client has taken nothing for between one and two times this long.
+const PAUSE: Duration = Duration::from_millis(500);
 
 impl Web {
     /// Returns a response body that streams the verified bytes of `range`, which must be within the file. A later read
@@ -22,14 +33,12 @@ impl Web {
     /// Fails if the first bytes cannot be read.
     pub async fn download(
         &self,
-        mut reader: FileReader,
+        reader: FileReader,
         range: Range<u64>,
         transfer: Transfer,
     ) -> Result<Body, ClientError> {
-        let seek = reader.seek(SeekFrom::Start(range.start)).await;
-        seek.map_err(|why| ClientError::InvalidOption { option: "offset", why: why.to_string() })?;
-        let (path, left) = (reader.status().path.clone(), range.end - range.start);
-        let mut download = Download { web: self.clone(), path, reader, left, _transfer: transfer };
+        let mut download =
+            Download { web: self.clone(), reader, range, source: Arc::default(), transfer };
         let Some(first) = download.next().await? else { return Ok(Body::empty()) };
         let rest = stream::try_unfold(download, Download::step);
         Ok(Body::from_stream(stream::once(future::ready(Ok(first))).chain(rest)))
@@ -39,24 +48,86 @@ impl Web {
 /// The state of a download in progress.
 struct Download {
     web: Web,
-    path: String,
     reader: FileReader,
-    left: u64,
-    _transfer: Transfer,
+    /// The bytes that remain to be sent.
+    range: Range<u64>,
+    source: Arc<Parked>,
+    transfer: Transfer,
+}
+
+/// A stream of the remaining bytes, with large buffers.
+struct Source {
+    stream: ByteStream,
+    /// The unsent part of the stream's latest chunk.
+    chunk: Bytes,
+    _buffers: Share,
+}
+
+/// A download's source while the download waits for its client, and the time at which the wait began.
+#[derive(Default)]
+struct Parked(Mutex<Option<(Source, Instant)>>);
+
+impl Parked {
+    fn lock(&self) -> MutexGuard<'_, Option<(Source, Instant)>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Drops the source once its client pauses.
+    async fn release_when_idle(parked: Weak<Self>) {
+        loop {
+            sleep(PAUSE).await;
+            let Some(parked) = parked.upgrade() else { return };
+            if parked.lock().take_if(|(_, since)| since.elapsed() >= PAUSE).is_some() {
+                return;
+            }
+        }
+    }
 }
 
 impl Download {
     async fn next(&mut self) -> Result<Option<Bytes>, ClientError> {
-        if self.left == 0 {
+        let wanted = (self.range.end - self.range.start).min(PIECE_BYTES as u64) as usize;
+        if wanted == 0 {
             return Ok(None);
         }
-        let Some(mut bytes) = self.reader.read_chunk().await? else {
-            return Err(FsError::FileChanged { path: self.path.clone() }.into());
+        let parked = self.source.lock().take().map(|(source, _)| source);
+        let bytes = if let Some(mut source) = parked.or_else(|| self.open_source()) {
+            if source.chunk.is_empty() {
+                source.chunk = Bytes::new(); // This lets the stream reuse the buffer.
+                source.chunk = source.stream.try_next().await?.unwrap_or_default();
+            }
+            let bytes = Bytes::copy_from_slice(&source.chunk[..wanted.min(source.chunk.len())]);
+            source.chunk.advance(bytes.len());
+            *self.source.lock() = Some((source, Instant::now()));
+            bytes
+        } else {
+            let _turn = self.web.shared.limits.small_reads.take(&self.transfer.holder, 1).await;
+            self.reader.read_at(self.range.start, wanted).await?
         };
-        bytes.truncate(usize::try_from(self.left).unwrap_or(usize::MAX));
-        self.left -= bytes.len() as u64;
+        if bytes.is_empty() {
+            return Err(FsError::FileChanged { path: self.reader.status().path.clone() }.into());
+        }
+        self.range.start += bytes.len() as u64;
         self.web.shared.metrics.sent(bytes.len());
         Ok(Some(bytes))
+    }
+
+    /// Opens a stream if more than one piece remains, and the user's share has space for its buffers.
+    fn open_source(&self) -> Option<Source> {
+        if self.range.end - self.range.start <= PIECE_BYTES as u64 {
+            return None;
+        }
+        let buffers =
+            self.web.shared.limits.buffers.try_take(&self.transfer.holder, DOWNLOAD_MIB)?;
+        drop(spawn_detached(
+            "release download",
+            Parked::release_when_idle(Arc::downgrade(&self.source)),
+        ));
+        Some(Source {
+            stream: self.reader.stream(self.range.clone()),
+            chunk: Bytes::new(),
+            _buffers: buffers,
+        })
     }
 
     /// Returns the next chunk together with the remaining download, as `try_unfold` requires. Logs a read error.
@@ -64,7 +135,8 @@ impl Download {
         match self.next().await {
             Ok(bytes) => Ok(bytes.map(|bytes| (bytes, self))),
             Err(error) => {
-                warn!(path = self.path, left = self.left, %error, "a download was interrupted");
+                let (path, left) = (&self.reader.status().path, self.range.end - self.range.start);
+                warn!(path, left, %error, "a download was interrupted");
                 Err(error)
             }
         }

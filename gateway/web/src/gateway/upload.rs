@@ -1,4 +1,5 @@
-//! Receives the body of an upload, and enforces a minimum transfer rate.
+//! Receives the body of an upload and writes it to a file. It enforces a minimum transfer rate, and holds large buffers
+//! only while data arrives.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -6,26 +7,78 @@ use std::time::Duration;
 
 use axum::body::{Body, HttpBody as _};
 use axum::http::StatusCode;
+use axum::http::request::Parts;
 use bytes::Bytes;
+use doldam_client::{ClientError, FileWriter};
+use tokio::time::timeout;
 
+use super::Transfer;
 use crate::Web;
+use crate::admission::UPLOAD_MIB;
 use crate::error::{HttpError, bad_request};
 use crate::files::digests::check_trailers;
 use crate::upload_timeout::{TooSlow, UploadTimeout};
 
 const SEND_AGAIN: &str = "check the connection, and upload the file again";
+/// The most bytes that an upload buffers while it has no share of the large buffers, apart from its latest chunk.
+const SMALL_BYTES_MAX: usize = 64 << 10;
+/// An upload releases its large buffers when its client has sent nothing for this long.
+const PAUSE: Duration = Duration::from_millis(500);
 
 /// The body of an upload request, which times out if it arrives too slowly.
 pub struct Upload<'a> {
     web: &'a Web,
     body: &'a mut Body,
     pace: UploadTimeout,
+    /// The number of bytes received so far.
+    received: usize,
+    transfer: Transfer,
 }
 
 impl<'a> Upload<'a> {
     /// Wraps the request `body`. The client may take at most `timeout` to send each 64 KiB.
-    pub fn new(web: &'a Web, body: &'a mut Body, timeout: Duration) -> Self {
-        Self { web, body, pace: UploadTimeout::new(timeout) }
+    pub fn new(web: &'a Web, request: &Parts, body: &'a mut Body, timeout: Duration) -> Self {
+        Self {
+            web,
+            body,
+            pace: UploadTimeout::new(timeout),
+            received: 0,
+            transfer: web.start_transfer(request),
+        }
+    }
+
+    /// Writes the rest of the body to `file`, and passes each chunk to `inspect`. If the connection breaks, this future
+    /// fails or is dropped.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`receive`](Self::receive), or if the file cannot be written.
+    pub async fn write_to<E: From<HttpError> + From<ClientError>>(
+        mut self,
+        file: &mut FileWriter,
+        mut inspect: impl FnMut(&[u8]),
+    ) -> Result<(), E> {
+        let (mut buffers, mut held) = (None, self.received);
+        loop {
+            if buffers.is_none() && held > SMALL_BYTES_MAX {
+                buffers =
+                    self.web.shared.limits.buffers.try_take(&self.transfer.holder, UPLOAD_MIB);
+            }
+            let received = match buffers {
+                Some(_) => timeout(PAUSE, self.receive()).await.ok(),
+                None if held > SMALL_BYTES_MAX => None,
+                None => Some(self.receive().await),
+            };
+            let Some(received) = received else {
+                file.release_memory().await?;
+                (buffers, held) = (None, 0);
+                continue;
+            };
+            let Some(bytes) = received? else { return Ok(()) };
+            inspect(&bytes);
+            held = held.saturating_add(bytes.len());
+            file.write_chunk(&bytes).await?;
+        }
     }
 
     /// Returns the next chunk, or `None` once the whole body has arrived.
@@ -56,6 +109,7 @@ impl<'a> Upload<'a> {
             }
             if let Ok(bytes) = frame.into_data() {
                 self.pace.received(bytes.len());
+                self.received = self.received.saturating_add(bytes.len());
                 self.web.shared.metrics.received(bytes.len());
                 return Ok(Some(bytes));
             }

@@ -36,7 +36,7 @@ pub(crate) struct Expectations {
 #[derive(Deserialize)]
 pub(crate) struct Check {
     pub(crate) command: String,
-    records: Vec<Value>,
+    pub(crate) records: Vec<Value>,
 }
 
 impl Expectations {

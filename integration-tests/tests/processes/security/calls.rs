@@ -27,6 +27,8 @@ const RULES: &[(&str, &str, &[&str])] = &[
          GetXattrs SetPolicy CreateSnapshot DeleteSnapshot ReportBadReplica",
         USERS,
     ),
+    // An empty `ListUserQuotas` request asks for the quotas of all users.
+    ("ClientService", "SetUserQuota ListUserQuotas", &["superuser"]),
     ("ClientService", "Hello", &["user", "superuser", "namenode", "datanode", "gateway"]),
     ("MemberService", "Members Watch", &["user", "superuser", "namenode", "datanode", "gateway"]),
     ("MemberService", "Handover RemoveMember", &["superuser"]),
@@ -48,7 +50,7 @@ const RULES: &[(&str, &str, &[&str])] = &[
 ];
 
 /// Returns the paths of all RPCs that the protobuf files declare.
-fn declared() -> BTreeSet<String> {
+pub(super) fn declared() -> BTreeSet<String> {
     let (mut paths, mut service) = (BTreeSet::new(), String::new());
     for file in fs::read_dir(project().join("proto/wire/doldam/v1")).unwrap() {
         for line in source(file.unwrap().path()).lines() {

@@ -136,6 +136,12 @@ async fn the_first_release_is_converted_under_load_rotates_its_keys_and_fails_ov
     let mut checks = Expectations::of(&fixture).always;
     // Skip the checks that use `--user`, because a secured cluster does not accept a claimed user name.
     checks.retain(|check| !check.command.starts_with("--user"));
+    // The conversion gives the shared directories to the administrator.
+    for record in checks.iter_mut().flat_map(|check| &mut check.records) {
+        if record["path"] == "/.trash" {
+            assert_eq!(std::mem::replace(&mut record["owner"], "admin".into()), "ann");
+        }
+    }
     verify(&cluster, &checks).await;
 }
 

@@ -7,7 +7,7 @@ use doldam_proto::id::InodeId;
 use doldam_proto::wire::{DirectoryTotals, TotalsRecord};
 
 use super::{Findings, Snapshot};
-use crate::engine::namespace::attributes::usage::{add, own};
+use crate::engine::namespace::attributes::usage::{add, contribution};
 use crate::engine::records::{CONTINUE, totals};
 use crate::engine::tables::{StoreError, Table, Tables};
 
@@ -23,12 +23,13 @@ pub(super) fn check(
     for (id, record) in state.inodes.iter().filter(|(_, record)| record.file.is_none()) {
         expected.insert(*id, (record.parent_id, DirectoryTotals::default()));
     }
-    for record in state.inodes.values() {
+    for (id, record) in &state.inodes {
+        let own = contribution(&state.counters, *id, record);
         let mut above = InodeId(record.parent_id);
         // The bound guards against directory cycles, which another check reports.
         for _ in 0..=state.inodes.len() {
             let Some((parent, below)) = expected.get_mut(&above) else { break };
-            add(below, &own(record));
+            add(below, &own);
             above = InodeId(*parent);
         }
     }

@@ -5,8 +5,8 @@ use doldam_proto::wire::command::Change;
 use doldam_proto::wire::outcome::Kind;
 use doldam_proto::wire::{Command, Outcome};
 
-use super::attributes::access::check_change;
-use super::attributes::{self, policy, recount_usage, usage, xattr};
+use super::access::Protocol;
+use super::attributes::{self, census, owners, policy, recount_usage, usage, xattr};
 use super::block_map::{node, replica, restore_guard};
 use super::retry_cache::{Lookup, StaleRequests};
 use super::snapshot::{self, copy_on_write};
@@ -32,7 +32,7 @@ pub fn apply(tables: &dyn Tables, command: &Command) -> Result<Applied, StoreErr
 }
 
 /// Replays a command from the journal. It was accepted when it was journaled, so it is never rejected as a stale
-/// request.
+/// request, or for a missing permission.
 ///
 /// # Errors
 /// As [`apply`].
@@ -66,6 +66,7 @@ fn outcome_and_changes(
     if let Change::Format(format) = change {
         return format::format(tables, command, format);
     }
+    let is_replay = matches!(late, StaleRequests::Applied);
     let request = match &command.request {
         Some(id) => match retry_cache::look_up(tables, id, late)? {
             Lookup::New(request) => Some(request),
@@ -74,17 +75,17 @@ fn outcome_and_changes(
         None => None,
     };
     let client = request.as_ref().map(|request| request.client);
-    if let Some(caller) = &command.caller {
-        check_change(tables, caller, change)?;
-    }
-    let mut txn = Transaction::new(tables, command, client)?;
+    let mut txn = Transaction::new(tables, command, client, is_replay)?;
+    txn.authorize(Protocol::Native, |check| check.change(change))?;
     let kind = dispatch(&mut txn, change)?;
     // Abandoning a write and deleting are exempt from quotas.
     let gives_up =
         matches!(hadoop::common(change), Change::Abandon(_) | Change::Delete(_) | Change::Trash(_));
     let of_hadoop = if let Change::Hadoop(command) = change { Some(command) } else { None };
-    usage::settle(&mut txn, (request.is_some() || of_hadoop.is_some()) && !gives_up)?;
+    let is_limited = (request.is_some() || of_hadoop.is_some()) && !gives_up;
+    usage::settle(&mut txn, is_limited)?;
     copy_on_write::keep(&mut txn)?;
+    owners::settle(&mut txn, is_limited && owners::is_limited(hadoop::common(change)))?;
     let outcome = Outcome { kind: Some(kind), ..Outcome::default() };
     if let Some(request) = request
         && of_hadoop.is_none_or(|command| hadoop::must_remember(&txn, command))
@@ -129,6 +130,8 @@ pub(super) fn dispatch(txn: &mut Transaction<'_>, change: &Change) -> Result<Kin
         Change::SetNodeMode(command) => node::set_mode(txn, *command),
         Change::SetPolicy(command) => policy::set_policy(txn, command),
         Change::CountTotals(command) => recount_usage::count(txn, *command),
+        Change::Census(command) => census::count(txn, *command),
+        Change::SetUserQuota(command) => owners::set_quota(txn, command),
         Change::CreateSnapshot(command) => snapshot::create(txn, command),
         Change::DeleteSnapshot(command) => snapshot::delete(txn, command),
         Change::SkipBlocks(command) => restore_guard::skip(txn, *command),

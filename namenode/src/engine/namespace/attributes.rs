@@ -1,6 +1,7 @@
 //! Commands that change the attributes of a file or directory: replication, owner, permissions and times.
 
-pub(crate) mod access;
+pub(crate) mod census;
+pub(crate) mod owners;
 pub(crate) mod policy;
 pub(crate) mod recount_usage;
 pub(crate) mod usage;

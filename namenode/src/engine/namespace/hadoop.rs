@@ -14,13 +14,12 @@ use doldam_proto::wire::command::Change;
 use doldam_proto::wire::hadoop_command::Change as HadoopChange;
 use doldam_proto::wire::outcome::Kind;
 use doldam_proto::wire::{
-    BothTimesCommand, CreateCommand, CreateSnapshotCommand, DeleteSnapshotCommand, Done,
-    FlushCommand, HadoopCommand, MkdirCommand, MkdirOutcome, RemoveXattrCommand, RenameCommand,
-    SetAttributesCommand, SetTimesCommand, SetXattrCommand, SnapshotOutcome,
+    BothTimesCommand, CreateCommand, Done, FlushCommand, HadoopCommand, MkdirCommand, MkdirOutcome,
+    RenameCommand, SetTimesCommand, SnapshotOutcome,
 };
 
+use super::access::{Operation, Protocol, permissions_of};
 use super::apply::dispatch;
-use super::attributes::access::{check_change, permissions_of};
 use super::attributes::check_permissions;
 use super::resolve::{already_exists, lookup, lookup_if_exists, parse, place};
 use super::snapshot::{self, refuse_reserved};
@@ -52,7 +51,9 @@ pub(super) fn apply(
             Ok(Kind::Snapshot(SnapshotOutcome { path }))
         }
         HadoopChange::RenameSnapshot(command) => {
-            check_owner(txn, &command.path)?;
+            txn.authorize(Protocol::Hadoop, |check| {
+                check.operation(Operation::RenameSnapshot, &command.path)
+            })?;
             check_snapshot_name(&command.to)?;
             snapshot::rename(txn, command)
         }
@@ -87,36 +88,12 @@ pub(super) fn must_remember(txn: &Transaction<'_>, command: &HadoopCommand) -> b
 }
 
 fn check(txn: &Transaction<'_>, change: &Change) -> Result<(), NamespaceError> {
-    txn.caller().map_or(Ok(()), |caller| check_change(&txn.set, caller, change))
+    txn.authorize(Protocol::Hadoop, |check| check.change(change))
 }
 
 fn checked(txn: &mut Transaction<'_>, change: &Change) -> Result<Kind, NamespaceError> {
-    // HDFS requires ownership for snapshots, and for xattrs of a sticky directory. Doldam's own rules do not.
-    if let Change::CreateSnapshot(CreateSnapshotCommand { path, .. })
-    | Change::DeleteSnapshot(DeleteSnapshotCommand { path, .. }) = change
-    {
-        check_owner(txn, path)?;
-    } else if let Change::SetXattr(SetXattrCommand { path, .. })
-    | Change::RemoveXattr(RemoveXattrCommand { path, .. }) = change
-        && let Some(inode) = lookup_if_exists(&txn.set, &parse(path)?)?
-        && let record = inodes::require(&txn.set, inode)?
-        && record.file.is_none()
-        && permissions_of(&record).is_sticky()
-    {
-        check_owner(txn, path)?;
-    }
     check(txn, change)?;
     dispatch(txn, change)
-}
-
-fn check_owner(txn: &Transaction<'_>, path: &str) -> Result<(), NamespaceError> {
-    check(
-        txn,
-        &Change::SetAttributes(SetAttributesCommand {
-            path: path.to_owned(),
-            ..Default::default()
-        }),
-    )
 }
 
 fn check_snapshot_name(name: &str) -> Result<(), FsError> {

@@ -13,10 +13,11 @@ use doldam_proto::path::{FsPath, SNAPSHOT_DIR};
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::outcome::Kind;
 use doldam_proto::wire::{
-    Command, CreateSnapshotCommand, DeleteSnapshotCommand, Done, GarbageRecord,
+    Command, CreateSnapshotCommand, DeleteSnapshotCommand, DirectoryTotals, Done, GarbageRecord,
     RenameSnapshotCommand, SnapshotRecord, TotalsRecord, hadoop_command,
 };
 
+use super::attributes::{census, owners};
 use super::resolve::{already_exists, lookup, not_found, parse};
 use super::transaction::Transaction;
 use super::{NamespaceError, hadoop};
@@ -44,10 +45,16 @@ pub(super) fn create(
     txn.counters.last_snapshot += 1;
     txn.counters.snapshots += 1;
     let id = txn.counters.last_snapshot;
-    let record = SnapshotRecord { id, created_ms: txn.time_ms, changes_noted: true };
+    let record = SnapshotRecord {
+        id,
+        created_ms: txn.time_ms,
+        changes_noted: true,
+        census_done: census::is_done(&txn.counters),
+        payer: owners::payer_for(txn, directory)?,
+    };
     snapshots::put(&mut txn.set, directory, &command.name, &record);
     let after = TotalsRecord { snapshots: before.snapshots + 1, newest_snapshot: id, ..before };
-    txn.snapshots_below = Some((InodeId(before.parent_id), 1));
+    count_below(txn, before.parent_id, 1);
     totals::put(&mut txn.set, directory, &after);
     Ok(Kind::Done(Done {}))
 }
@@ -67,13 +74,19 @@ pub(super) fn delete(
     let newest_snapshot = snapshots::newest(&txn.set, directory, &(1..=u64::MAX))?;
     let snapshots = before.snapshots.saturating_sub(1);
     let after = TotalsRecord { snapshots, newest_snapshot, ..before };
-    txn.snapshots_below = Some((InodeId(before.parent_id), 1_u64.wrapping_neg()));
+    count_below(txn, before.parent_id, 1_u64.wrapping_neg());
     totals::put(&mut txn.set, directory, &after);
     let (inode_id, snapshot_id) = (directory.0, gone.id);
     let entry = GarbageRecord { inode_id, snapshot_id, ..GarbageRecord::default() };
     garbage::put(&mut txn.set, txn.counters.garbage_tail, &entry);
     txn.counters.garbage_tail += 1;
     Ok(Kind::Done(Done {}))
+}
+
+/// Adds `snapshots`, modulo 2⁶⁴, to the number of snapshots below the directory `id` and its ancestors.
+fn count_below(txn: &mut Transaction<'_>, id: u64, snapshots: u64) {
+    txn.added_below
+        .push((InodeId(id), DirectoryTotals { snapshots, ..DirectoryTotals::default() }));
 }
 
 /// Renames a snapshot. The new name must be unused.

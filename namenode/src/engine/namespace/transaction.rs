@@ -6,10 +6,11 @@ use doldam_proto::FsError;
 use doldam_proto::id::{BlockId, ClientId, Generation, InodeId, NodeId};
 use doldam_proto::permissions::Permissions;
 use doldam_proto::wire::{
-    Caller, Command, CountersRecord, DroppedReplica, GarbageRecord, InodeRecord,
+    Caller, Command, CountersRecord, DirectoryTotals, DroppedReplica, GarbageRecord, InodeRecord,
 };
 
 use super::NamespaceError;
+use super::access::{ChangeCheck, Protocol};
 use crate::engine::records::{damaged, garbage, inodes, leases, meta};
 use crate::engine::tables::{Changes, StoreError, Table, Tables, WriteSet};
 
@@ -30,8 +31,10 @@ pub(crate) struct Transaction<'a> {
     pub(super) overwrite_target_gone: bool,
     /// The inode that holds the blocks that this command truncated, in case snapshots contain them.
     pub(super) detached_blocks_inode: Option<InodeId>,
-    /// A directory, and the change in the number of snapshots below it: 1, or -1 as a wrapping value.
-    pub(super) snapshots_below: Option<(InodeId, u64)>,
+    /// Changes to the totals of directories and their ancestors that do not follow from changed inodes.
+    pub(super) added_below: Vec<(InodeId, DirectoryTotals)>,
+    /// Whether the command comes from the journal. It then passed the permission checks of the release that wrote it.
+    is_replay: bool,
     client: Option<ClientId>,
     caller: Option<&'a Caller>,
     counters_before: CountersRecord,
@@ -58,6 +61,7 @@ impl<'a> Transaction<'a> {
         tables: &'a dyn Tables,
         command: &'a Command,
         client: Option<ClientId>,
+        is_replay: bool,
     ) -> Result<Self, StoreError> {
         let counters = meta::counters(tables)?;
         Ok(Self {
@@ -68,7 +72,8 @@ impl<'a> Transaction<'a> {
             replaces_file: false,
             overwrite_target_gone: false,
             detached_blocks_inode: None,
-            snapshots_below: None,
+            added_below: Vec::new(),
+            is_replay,
             client,
             caller: command.caller.as_ref(),
             counters_before: counters,
@@ -94,6 +99,23 @@ impl<'a> Transaction<'a> {
     /// Returns the user who requested the command, or `None` if no permissions are checked.
     pub(super) fn caller(&self) -> Option<&'a Caller> {
         self.caller
+    }
+
+    /// Runs a permission check, unless the caller needs none.
+    pub(super) fn authorize(
+        &self,
+        protocol: Protocol,
+        check: impl FnOnce(&ChangeCheck<'_>) -> Result<(), NamespaceError>,
+    ) -> Result<(), NamespaceError> {
+        let Some(caller) = self.caller.filter(|it| !it.superuser && !self.is_replay) else {
+            return Ok(());
+        };
+        check(&ChangeCheck { tables: &self.set, caller, protocol, client: self.client })
+    }
+
+    /// Whether this command added to the garbage queue.
+    pub(super) fn made_garbage(&self) -> bool {
+        self.counters.garbage_tail != self.counters_before.garbage_tail
     }
 
     /// Allocates an inode id.

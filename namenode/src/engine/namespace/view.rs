@@ -37,21 +37,22 @@ use doldam_proto::file::{DirectoryPolicy, FileKind, FileStatus};
 use doldam_proto::id::{InodeId, ROOT_INODE};
 use doldam_proto::limits::{LIST_ENTRIES_MAX, LOCATE_BLOCKS_MAX, NAME_BYTES_MAX};
 use doldam_proto::path::FsPath;
-use doldam_proto::wire::{InodeRecord, TotalsRecord};
+use doldam_proto::wire::{Caller, InodeRecord, TotalsRecord};
 
 use self::place::Place;
 use super::NamespaceError;
-pub use super::attributes::access::check_read;
-use super::attributes::access::permissions_of;
+use super::access::permissions_of;
+use super::access::visibility::Viewer;
+use super::attributes::census;
 pub use super::attributes::xattr::xattrs;
 pub use super::block_map::restore_guard::ReservedIdRanges;
-use super::resolve::{self, AncestorPath, lookup_if_exists};
+use super::resolve::{self, AncestorPath};
 pub use super::retry_cache::was_applied;
 pub(crate) use super::snapshot::HAS_SNAPSHOTS;
 use super::snapshot::snapshot_view::SnapshotView;
 pub use crate::engine::records::fingerprints::ReplicaSum;
 use crate::engine::records::{
-    BREAK, CONTINUE, children, damaged, inodes, totals as totals_records,
+    BREAK, CONTINUE, children, damaged, inodes, meta, totals as totals_records,
 };
 use crate::engine::tables::{StoreError, Table, Tables};
 
@@ -68,11 +69,41 @@ pub fn parse_path(text: &str) -> Result<FsPath, FsError> {
 /// # Errors
 /// `NotFound`, `NotADirectory` if an ancestor is a file, or if the store fails.
 pub fn stat(tables: &dyn Tables, path: &FsPath) -> Result<FileStatus, NamespaceError> {
+    stat_as(tables, Viewer::default(), path)
+}
+
+/// Like [`stat`], but withholds what `caller` may not learn.
+///
+/// # Errors
+/// As [`stat`].
+pub fn stat_for(
+    tables: &dyn Tables,
+    caller: &Caller,
+    path: &FsPath,
+) -> Result<FileStatus, NamespaceError> {
+    stat_as(tables, viewer(tables, caller)?, path)
+}
+
+fn viewer<'a>(tables: &dyn Tables, caller: &'a Caller) -> Result<Viewer<'a>, StoreError> {
+    let viewer = Viewer::of(caller);
+    Ok(Viewer {
+        census_done: viewer.caller.is_some() && census::is_done(&meta::counters(tables)?),
+        ..viewer
+    })
+}
+
+fn stat_as(
+    tables: &dyn Tables,
+    viewer: Viewer<'_>,
+    path: &FsPath,
+) -> Result<FileStatus, NamespaceError> {
     let text = path.as_str().to_owned();
     Ok(match place::find(tables, path)? {
-        Place::Now(inode) => full_status(tables, text, inode, &inodes::require(tables, inode)?)?,
-        Place::Then(past, inode) => snapshot_status(&past, text, inode)?,
-        Place::Snapshots(inode) => status_of(text, inode, &inodes::require(tables, inode)?)?,
+        Place::Now(inode) => full_status(tables, viewer, text, inode)?,
+        Place::Then(past, inode) => snapshot_status(&past, viewer, text, inode)?,
+        Place::Snapshots(inode) => {
+            viewer.redact(status_of(text, inode, &inodes::require(tables, inode)?)?)
+        }
     })
 }
 
@@ -84,16 +115,18 @@ pub fn stat_if_exists(
     tables: &dyn Tables,
     path: &FsPath,
 ) -> Result<Option<FileStatus>, StoreError> {
-    if path.has_snapshot() {
-        return match stat(tables, path) {
-            Ok(status) => Ok(Some(status)),
-            Err(NamespaceError::Refused(_)) => Ok(None),
-            Err(NamespaceError::Store(error)) => Err(error),
-        };
+    if_exists(stat(tables, path))
+}
+
+/// Converts the error for a path that does not exist to `None`.
+pub(crate) fn if_exists(
+    found: Result<FileStatus, NamespaceError>,
+) -> Result<Option<FileStatus>, StoreError> {
+    match found {
+        Ok(status) => Ok(Some(status)),
+        Err(NamespaceError::Refused(_)) => Ok(None),
+        Err(NamespaceError::Store(error)) => Err(error),
     }
-    let Some(inode) = lookup_if_exists(tables, path)? else { return Ok(None) };
-    let record = inodes::require(tables, inode)?;
-    full_status(tables, path.as_str().to_owned(), inode, &record).map(Some)
 }
 
 /// One page of a listing.
@@ -119,6 +152,29 @@ pub fn list(
     start_after: &str,
     max_entries: u32,
 ) -> Result<ListPage, NamespaceError> {
+    list_as(tables, Viewer::default(), path, (start_after, max_entries))
+}
+
+/// Like [`list`], but withholds what `caller` may not learn about the entries.
+///
+/// # Errors
+/// As [`list`].
+pub fn list_for(
+    tables: &dyn Tables,
+    caller: &Caller,
+    path: &FsPath,
+    start_after: &str,
+    max_entries: u32,
+) -> Result<ListPage, NamespaceError> {
+    list_as(tables, viewer(tables, caller)?, path, (start_after, max_entries))
+}
+
+fn list_as(
+    tables: &dyn Tables,
+    viewer: Viewer<'_>,
+    path: &FsPath,
+    (start_after, max_entries): (&str, u32),
+) -> Result<ListPage, NamespaceError> {
     if start_after.len() > NAME_BYTES_MAX {
         let why = format!("{} bytes exceed the maximum name length", start_after.len());
         return Err(FsError::InvalidArgument { field: "start_after".to_owned(), why }.into());
@@ -128,7 +184,9 @@ pub fn list(
     let (tables, inode): (&dyn Tables, InodeId) = match &place {
         Place::Now(inode) => (tables, *inode),
         Place::Then(past, inode) => (past, *inode),
-        Place::Snapshots(inode) => return Ok(snapshots::list(tables, *inode, start_after, max)?),
+        Place::Snapshots(inode) => {
+            return Ok(snapshots::list(tables, viewer, *inode, start_after, max)?);
+        }
     };
     if inodes::require(tables, inode)?.file.is_some() {
         return Err(FsError::NotADirectory { path: path.as_str().to_owned() }.into());
@@ -136,10 +194,10 @@ pub fn list(
     let (names, more) = child_names(tables, inode, start_after, max)?;
     let entries = match &place {
         Place::Then(past, _) => {
-            let status = |(name, child)| snapshot_status(past, name, child);
+            let status = |(name, child)| snapshot_status(past, viewer, name, child);
             names.into_iter().map(status).collect::<Result<_, StoreError>>()?
         }
-        Place::Now(_) | Place::Snapshots(_) => full_statuses(tables, names)?,
+        Place::Now(_) | Place::Snapshots(_) => full_statuses(tables, viewer, names)?,
     };
     Ok(ListPage { inode, entries, more })
 }
@@ -215,20 +273,21 @@ pub fn path_of(tables: &dyn Tables, inode: InodeId) -> Result<Option<String>, St
 /// Returns an inode's full status, which for a directory includes its content summary and policy.
 fn full_status(
     tables: &dyn Tables,
+    viewer: Viewer<'_>,
     path: String,
     inode: InodeId,
-    record: &InodeRecord,
 ) -> Result<FileStatus, StoreError> {
-    let status = status_of(path, inode, record)?;
-    if record.file.is_some() {
-        return Ok(status);
+    let status = status_of(path, inode, &inodes::require(tables, inode)?)?;
+    if !status.is_dir() {
+        return Ok(viewer.redact(status));
     }
-    Ok(with_totals(status, totals_records::require(tables, inode)?))
+    Ok(with_totals(viewer, status, totals_records::require(tables, inode)?))
 }
 
 /// Returns the full status of several inodes, and reads their records in one batch.
 fn full_statuses(
     tables: &dyn Tables,
+    viewer: Viewer<'_>,
     names: Vec<(String, InodeId)>,
 ) -> Result<Vec<FileStatus>, StoreError> {
     let ids: Vec<InodeId> = names.iter().map(|(_, id)| *id).collect();
@@ -240,18 +299,19 @@ fn full_statuses(
         let status = status_of(name, id, &record)?;
         let totals = if record.file.is_none() { totals.next() } else { None };
         Ok(match totals {
-            Some(totals) => with_totals(status, totals),
-            None => status,
+            Some(totals) => with_totals(viewer, status, totals),
+            None => viewer.redact(status),
         })
     };
     names.into_iter().zip(records).map(whole).collect()
 }
 
-fn with_totals(status: FileStatus, totals: TotalsRecord) -> FileStatus {
+fn with_totals(viewer: Viewer<'_>, status: FileStatus, totals: TotalsRecord) -> FileStatus {
+    let below = Some(totals.below.unwrap_or_default()).filter(|below| viewer.sees(&status, below));
     FileStatus {
-        below: Some(totals.below.unwrap_or_default().into()),
+        below: below.map(Into::into),
         policy: totals.policy.unwrap_or_default().into(),
-        changed_below: Some(totals.changed),
+        changed_below: below.map(|_| totals.changed),
         ..status
     }
 }
@@ -259,10 +319,12 @@ fn with_totals(status: FileStatus, totals: TotalsRecord) -> FileStatus {
 /// Returns the status of an inode in a snapshot. A file in a snapshot is never reported as being written.
 fn snapshot_status(
     past: &SnapshotView<'_>,
+    viewer: Viewer<'_>,
     path: String,
     inode: InodeId,
 ) -> Result<FileStatus, StoreError> {
-    let status = full_status(past, path, inode, &inodes::require(past, inode)?)?;
+    let status =
+        full_status(past, Viewer { census_done: past.census_done, ..viewer }, path, inode)?;
     let changed_below = status.changed_below.filter(|_| past.changes_are_noted());
     Ok(FileStatus { being_written: false, changed_below, ..status })
 }

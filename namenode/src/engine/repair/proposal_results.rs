@@ -65,6 +65,8 @@ impl RepairPlanner {
             | Change::NoteReads(_)
             | Change::SetPolicy(_)
             | Change::CountTotals(_)
+            | Change::Census(_)
+            | Change::SetUserQuota(_)
             | Change::CreateSnapshot(_)
             | Change::DeleteSnapshot(_)
             | Change::Format(_) => Ok(()),

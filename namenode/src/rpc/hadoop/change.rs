@@ -3,7 +3,6 @@
 use doldam_hadoop::exception::{check_writable, class, class_of};
 use doldam_hadoop::wire;
 use doldam_proto::FsError;
-use doldam_proto::permissions::Access;
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::hadoop_command::Change as HadoopChange;
 use doldam_proto::wire::{
@@ -15,6 +14,7 @@ use doldam_runtime::net::BoxFuture;
 use super::{
     DataMover, Invocation, Refusal, Reply, invalid, is_missing, mode, or_not_found, parse_path,
 };
+use crate::engine::namespace::access::Operation;
 use crate::engine::namespace::view;
 
 const TRUE: wire::BoolResponse = wire::BoolResponse { result: true };
@@ -245,7 +245,7 @@ impl Invocation<'_> {
         request: wire::TruncateRequest,
     ) -> Reply<wire::BoolResponse> {
         check_writable(&request.path)?;
-        let status = self.existing_file(&request.path, &[Access::Write]).await?;
+        let status = self.file_for(&request.path, Operation::Append).await?;
         if status.length != request.length || status.being_written {
             self.move_data(|mover| {
                 mover.truncate(&self.caller.user, &request.path, request.length)

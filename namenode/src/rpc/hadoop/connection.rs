@@ -2,6 +2,7 @@
 //! shared writes.
 
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,6 +18,7 @@ use doldam_proto::wire::RequestId;
 use doldam_runtime::admission::{Admitted, RequestGuard};
 use doldam_runtime::grpc::OtherProtocol;
 use doldam_runtime::net::{BoxFuture, BoxReadHalf, BoxStream, BoxWriteHalf};
+use doldam_runtime::shares::{Holder, Share};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use prost::Message;
@@ -33,6 +35,8 @@ const CALLS_MAX: usize = 128;
 /// No new call starts while the requests in progress, or the unsent responses, reach this many bytes.
 const BACKLOG_BYTES_MAX: usize = 1 << 20;
 const READ_BYTES: usize = 8 << 10;
+/// Buffered bytes are charged to the user in multiples of this, so that small calls need no lock.
+const CHARGED_BYTES: usize = 16 << 10;
 /// How long a client may stall before sending its connection context, in the middle of a frame, or while responses wait
 /// to be read.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -73,6 +77,8 @@ impl OtherProtocol for HadoopRpc {
                 gate,
                 peer,
                 origin: None,
+                holder: Holder::User(NOBODY.into()),
+                memory: None,
                 decoder: Decoder::default(),
                 input: BytesMut::new(),
                 output: BytesMut::new(),
@@ -106,6 +112,9 @@ struct Connection {
     gate: Arc<Gate>,
     peer: Arc<str>,
     origin: Option<Arc<Origin>>,
+    holder: Holder,
+    /// The part of the user's share of memory that covers this connection's requests and responses.
+    memory: Option<Share>,
     decoder: Decoder,
     input: BytesMut,
     output: BytesMut,
@@ -126,6 +135,7 @@ impl Connection {
             {
                 return Err(self.fail(Exception::new(class::ACCESS_CONTROL, SECURED)));
             }
+            self.charge_memory()?;
             let may_read = self.has_room();
             let is_stalling = !self.output.is_empty()
                 || self.origin.is_none()
@@ -161,6 +171,24 @@ impl Connection {
         }
     }
 
+    /// Ends the connection if its buffers exceed the user's share. The client then retries its calls.
+    fn charge_memory(&mut self) -> io::Result<()> {
+        let bytes = self.input.len() + self.request_bytes + self.output.len();
+        let (wanted, fairness) = (bytes - bytes % CHARGED_BYTES, &self.gate.fairness);
+        if wanted == 0 {
+            self.memory = None;
+        } else if !self
+            .memory
+            .get_or_insert_with(|| fairness.empty_share(&self.holder))
+            .try_resize(wanted)
+        {
+            let refusal = Exception::from(&fairness.refusal("memory for calls"));
+            self.input = BytesMut::new();
+            return Err(self.fail(refusal));
+        }
+        Ok(())
+    }
+
     fn has_room(&self) -> bool {
         self.calls.len() < CALLS_MAX
             && self.request_bytes.max(self.output.len()) < BACKLOG_BYTES_MAX
@@ -183,6 +211,7 @@ impl Connection {
         let user = principal.split(['/', '@']).next().unwrap_or_default();
         check_account(user)
             .map_err(|bad| self.fail(Exception::new(class::ACCESS_CONTROL, bad.to_string())))?;
+        (self.holder, self.memory) = (Holder::User(user.into()), None);
         let (user, client) = (user.to_owned(), self.peer.to_string());
         self.origin = Some(Arc::new(Origin { user, client, ..Origin::default() }));
         Ok(())
@@ -202,10 +231,10 @@ impl Connection {
             self.gate.security.note_plain_caller(&origin.user, &origin.client);
         }
         let (gate, active) = (Arc::clone(&self.gate), self.admitted.activity().begin_request());
-        let request_bytes = call.body.len();
+        let (holder, request_bytes) = (self.holder.clone(), call.body.len());
         self.request_bytes += request_bytes;
         let mut running: BoxFuture<'static, Finished> = Box::pin(async move {
-            let result = invoke(&gate, &origin, &call).await;
+            let result = gate.fairness.in_turn(&holder, pin!(invoke(&gate, &origin, &call))).await;
             Finished { id: call.id, request_bytes, result, _active: active }
         });
         // Most read calls finish on this first poll. Their responses then count towards the backlog before the next

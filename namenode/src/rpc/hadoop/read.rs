@@ -13,6 +13,7 @@ use doldam_proto::wire::ReportBadReplicaRequest;
 use super::locations::{Position, node_ids};
 use super::{Invocation, Refusal, Reply, invalid, is_missing, or_not_found, parse_path};
 use crate::engine::namespace::NamespaceError;
+use crate::engine::namespace::access::{self, Operation};
 use crate::engine::namespace::view::{self, Block};
 use crate::engine::tables::Tables;
 
@@ -71,11 +72,8 @@ impl Invocation<'_> {
         wanted: &[Access],
     ) -> Result<FileStatus, FsError> {
         let read = |tables: &dyn Tables| {
-            view::check_read(tables, &self.caller, path, None)?;
-            for access in wanted {
-                view::check_read(tables, &self.caller, path, Some(*access))?;
-            }
-            view::stat(tables, path)
+            access::check_access(tables, &self.caller, path, wanted)?;
+            view::stat_for(tables, &self.caller, path)
         };
         self.context.driver.read(read).await
     }
@@ -84,12 +82,19 @@ impl Invocation<'_> {
         self.status(&parse_path(path)?, wanted).await.map_err(or_not_found)
     }
 
-    pub(super) async fn existing_file(&self, path: &str, wanted: &[Access]) -> Reply<FileStatus> {
-        let status = self.existing(path, wanted).await?;
+    pub(super) async fn existing_file(&self, path: &str) -> Reply<FileStatus> {
+        let status = self.existing(path, &[]).await?;
         if status.is_dir() {
             return Err(FsError::IsADirectory { path: status.path }.into());
         }
         Ok(status)
+    }
+
+    /// Returns the status of the file at `path`, if the caller may perform `operation` on it.
+    pub(super) async fn file_for(&self, path: &str, operation: Operation) -> Reply<FileStatus> {
+        let parsed = parse_path(path)?;
+        self.context.driver.read(|tables| self.check(tables, operation, &parsed)).await?;
+        self.existing_file(path).await
     }
 
     pub(super) async fn exists(&self, request: wire::PathRequest) -> Reply<wire::Empty> {
@@ -103,8 +108,15 @@ impl Invocation<'_> {
         else {
             return parse_path(text);
         };
-        let path =
-            self.context.driver.read(|tables| Ok(view::path_of(tables, InodeId(id))?)).await?;
+        let read = self.context.driver.read(|tables| {
+            let Some(path) = view::path_of(tables, InodeId(id))? else { return Ok(None) };
+            match self.check(tables, Operation::Stat, &view::parse_path(&path)?) {
+                // A denial would reveal the private directory that contains this inode.
+                Err(NamespaceError::Refused(_)) if self.caller.authenticated => Ok(None),
+                checked => checked.map(|()| Some(path)),
+            }
+        });
+        let path = read.await?;
         parse_path(&path.ok_or_else(|| FsError::NotFound { path: text.to_owned() })?)
     }
 
@@ -123,8 +135,8 @@ impl Invocation<'_> {
     ) -> Reply<wire::StatusResponse> {
         let path = self.path_to_read(&request.path).await?;
         let read = self.context.driver.read(|tables| {
-            view::check_read(tables, &self.caller, &path, Some(Access::Read))?;
-            with_blocks(tables, &path, view::stat(tables, &path)?)
+            self.check(tables, Operation::Read, &path)?;
+            with_blocks(tables, &path, view::stat_for(tables, &self.caller, &path)?)
         });
         let (status, blocks) = read.await.map_err(or_empty)?;
         let locations = blocks.map(|blocks| self.locations(&self.position(), &blocks));
@@ -141,7 +153,7 @@ impl Invocation<'_> {
             return Err(invalid("offset", "must not be negative").into());
         }
         let read = self.context.driver.read(|tables| {
-            view::check_read(tables, &self.caller, &path, Some(Access::Read))?;
+            self.check(tables, Operation::Read, &path)?;
             file_blocks(tables, &path, request.offset, request.length)
         });
         let file = read.await.map_err(or_not_found)?;
@@ -191,18 +203,16 @@ impl Invocation<'_> {
         after: &str,
         with_locations: bool,
     ) -> Result<Page, NamespaceError> {
-        view::check_read(tables, &self.caller, path, None)?;
-        let status = view::stat(tables, path)?;
+        self.check(tables, Operation::Stat, path)?;
+        let status = view::stat_for(tables, &self.caller, path)?;
         if !status.is_dir() {
             let status = FileStatus { path: String::new(), ..status };
             let entry =
                 if with_locations { with_blocks(tables, path, status)? } else { (status, None) };
             return Ok(Page { entries: vec![entry], more: false });
         }
-        for access in [Access::Read, Access::Enter] {
-            view::check_read(tables, &self.caller, path, Some(access))?;
-        }
-        let listed = view::list(tables, path, after, LIST_ENTRIES_MAX)?;
+        self.check(tables, Operation::List, path)?;
+        let listed = view::list_for(tables, &self.caller, path, after, LIST_ENTRIES_MAX)?;
         let (mut page, mut blocks) = (Page { entries: Vec::new(), more: listed.more }, 0);
         for status in listed.entries {
             if blocks >= LOCATE_BLOCKS_MAX as usize {
@@ -225,12 +235,15 @@ impl Invocation<'_> {
         request: wire::PathRequest,
     ) -> Reply<wire::ContentSummaryResponse> {
         let path = parse_path(&request.path)?;
-        let mut status = self.status(&path, &[]).await.map_err(or_not_found)?;
-        if status.is_dir() {
-            status =
-                self.status(&path, &[Access::Read, Access::Enter]).await.map_err(or_not_found)?;
-        }
-        let below = status.below.unwrap_or_default();
+        let read = self.context.driver.read(|tables| {
+            self.check(tables, Operation::Summarize, &path)?;
+            view::stat_for(tables, &self.caller, &path)
+        });
+        let status = read.await.map_err(or_not_found)?;
+        let below = match status.below {
+            Some(below) => below,
+            None => self.context.summarize(&self.caller, &path).await.map_err(or_not_found)?,
+        };
         let summary = wire::content_summary_response::Summary {
             length: status.length + below.bytes,
             files: u64::from(!status.is_dir()) + below.files,
@@ -262,18 +275,14 @@ impl Invocation<'_> {
         &self,
         request: wire::PathRequest,
     ) -> Reply<wire::NumberResponse> {
-        Ok(wire::NumberResponse {
-            number: self.existing_file(&request.path, &[]).await?.block_bytes,
-        })
+        Ok(wire::NumberResponse { number: self.existing_file(&request.path).await?.block_bytes })
     }
 
     pub(super) async fn is_file_closed(
         &self,
         request: wire::PathRequest,
     ) -> Reply<wire::BoolResponse> {
-        Ok(wire::BoolResponse {
-            result: !self.existing_file(&request.path, &[]).await?.being_written,
-        })
+        Ok(wire::BoolResponse { result: !self.existing_file(&request.path).await?.being_written })
     }
 
     pub(super) async fn check_access(
@@ -326,12 +335,13 @@ impl Invocation<'_> {
     }
 }
 
+/// Adds a file's blocks, unless its digest is withheld: their tokens contain the blocks' hashes.
 fn with_blocks(
     tables: &dyn Tables,
     path: &FsPath,
     status: FileStatus,
 ) -> Result<(FileStatus, Option<FileBlocks>), NamespaceError> {
-    let blocks = (!status.is_dir()).then(|| file_blocks(tables, path, 0, u64::MAX)).transpose()?;
+    let blocks = status.digest.map(|_| file_blocks(tables, path, 0, u64::MAX)).transpose()?;
     Ok((status, blocks))
 }
 

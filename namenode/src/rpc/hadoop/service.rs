@@ -127,7 +127,7 @@ impl Context {
         let (token, holder) = writer_of(request.token)?;
         let block = request.block.filter(|block| block.block_id == token.block_id);
         let block = block.ok_or_else(|| invalid("block", "differs from the token's"))?;
-        self.check_commits(token.inode_id, [&block]).await?;
+        self.check_commits((holder, token.inode_id), [&block]).await?;
         let length = token.file_offset.saturating_add(block.length);
         let (commits, open) =
             if request.finalized { (vec![block], None) } else { (Vec::new(), Some(block)) };

@@ -7,7 +7,6 @@ use doldam_hadoop::{convert, wire};
 use doldam_proto::FsError;
 use doldam_proto::file::FileStatus;
 use doldam_proto::path::{FsPath, SNAPSHOT_DIR};
-use doldam_proto::permissions::Access;
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::hadoop_command::Change as HadoopChange;
 use doldam_proto::wire::{
@@ -15,6 +14,7 @@ use doldam_proto::wire::{
 };
 
 use super::{Invocation, Refusal, Reply, or_not_found, parse_path};
+use crate::engine::namespace::access::Operation;
 use crate::engine::namespace::view;
 
 /// The format of HDFS's default snapshot name. Doldam uses UTC.
@@ -53,8 +53,8 @@ impl Invocation<'_> {
     async fn snapshots_of(&self, directory: &FsPath) -> Reply<Vec<FileStatus>> {
         let path = snapshot_path(directory, "")?;
         let read = self.context.driver.read(|tables| {
-            view::check_read(tables, &self.caller, directory, Some(Access::Read))?;
-            view::list(tables, &path, "", doldam_proto::limits::SNAPSHOTS_MAX)
+            self.check(tables, Operation::List, directory)?;
+            view::list_for(tables, &self.caller, &path, "", doldam_proto::limits::SNAPSHOTS_MAX)
         });
         Ok(read.await?.entries)
     }

@@ -9,7 +9,6 @@ use doldam_proto::file::FileStatus;
 use doldam_proto::id::{ClientId, InodeId};
 use doldam_proto::limits::{BLOCK_BYTES_MAX, BLOCK_BYTES_MIN};
 use doldam_proto::path::FsPath;
-use doldam_proto::permissions::Access;
 use doldam_proto::wire::hadoop_command::Change as HadoopChange;
 use doldam_proto::wire::{
     self as doldam, AppendCommand, AppendOutcome, BlockCommand, CreateCommand, Durability, outcome,
@@ -19,6 +18,7 @@ use tokio::time::timeout;
 use super::cluster::check_storage_policy;
 use super::{Invocation, Refusal, Reply, invalid, lease_holder, mode, or_not_found, parse_path};
 use crate::engine::cluster::capacity::Writer;
+use crate::engine::namespace::access::Operation;
 use crate::engine::namespace::view;
 use crate::rpc::write::append::{ATTEMPTS_MAX, is_outdated};
 use crate::rpc::write::placement::BlockToPlace;
@@ -120,7 +120,7 @@ impl Invocation<'_> {
         flags: u32,
     ) -> Reply<AppendOutcome> {
         let tail = self.context.driver.read(|tables| {
-            view::check_read(tables, &self.caller, path, Some(Access::Write))?;
+            self.check(tables, Operation::Append, path)?;
             view::tail(tables, path, None)
         });
         let tail = tail.await.map_err(|error| match error {
@@ -192,7 +192,7 @@ impl Invocation<'_> {
     /// Returns the inode of a writer's file: `file_id`, or the inode at `path` if `file_id` is 0.
     pub(super) async fn inode_of(&self, file_id: u64, path: &str) -> Reply<InodeId> {
         match file_id {
-            0 => Ok(self.existing_file(path, &[]).await?.inode),
+            0 => Ok(self.existing_file(path).await?.inode),
             id => Ok(InodeId(id)),
         }
     }
@@ -273,10 +273,10 @@ impl Invocation<'_> {
         &self,
         request: wire::PathRequest,
     ) -> Reply<wire::BoolResponse> {
-        if !self.existing_file(&request.path, &[]).await?.being_written {
+        if !self.existing_file(&request.path).await?.being_written {
             return Ok(wire::BoolResponse { result: true });
         }
-        let inode = self.existing_file(&request.path, &[Access::Write]).await?.inode;
+        let inode = self.file_for(&request.path, Operation::Modify).await?.inode;
         let result =
             match self.context.driver.read(|tables| view::unfinished_write(tables, inode)).await? {
                 Some(write) => {

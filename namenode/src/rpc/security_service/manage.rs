@@ -77,7 +77,9 @@ impl Context {
                 }
                 None => self.prepare(Action::Unspecified).await?,
             };
-            security.commit(&self.driver, Some(asked), command).await?
+            let record = security.commit(&self.driver, Some(asked), command).await?;
+            security.note_user_change();
+            record
         };
         let roots = authority::roots(&record.secrets.unwrap_or_default());
         let pin =

@@ -3,13 +3,13 @@
 use doldam_proto::FsError;
 use doldam_proto::id::{BlockId, InodeId};
 use doldam_proto::path::FsPath;
-use doldam_proto::permissions::Access;
 use doldam_proto::wire;
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::{AppendCommand, AppendOutcome, OpenTail, outcome};
 
 use super::placement::{BlockToPlace, check_placement_fields};
 use crate::engine::cluster::capacity::Writer;
+use crate::engine::namespace::access::{self, Operation, Protocol};
 use crate::engine::namespace::view::{self, Tail};
 use crate::rpc::locate::{best_first, located};
 use crate::rpc::tokens::token_user;
@@ -34,11 +34,7 @@ impl Context {
             attempts += 1;
             let cut = request.truncate.then_some(request.truncate_to);
             let tail = self.driver.read(|tables| {
-                view::check_read(tables, &asked.caller, &path, Some(Access::Write))?;
-                if asked.caller.authenticated {
-                    // The writer gets a token to read the end of the last block, so it also needs read permission.
-                    view::check_read(tables, &asked.caller, &path, Some(Access::Read))?;
-                }
+                access::check(tables, (&asked.caller, Protocol::Native), Operation::Append, &path)?;
                 view::tail(tables, &path, cut)
             });
             let tail = tail.await?;

@@ -2,7 +2,7 @@
 
 use doldam_proto::FsError;
 use doldam_proto::error::PlacementRejection;
-use doldam_proto::id::InodeId;
+use doldam_proto::id::{ClientId, InodeId};
 use doldam_proto::wire::BlockCommit;
 
 use crate::engine::namespace::view;
@@ -38,7 +38,7 @@ impl Context {
     /// Rejects blocks that were written to too few datanodes, before they become part of the file.
     pub(in crate::rpc) async fn check_commits<'a>(
         &self,
-        inode: u64,
+        (client, inode): (ClientId, u64),
         commits: impl IntoIterator<Item = &'a BlockCommit>,
     ) -> Result<(), FsError> {
         let fewest = commits.into_iter().map(|commit| commit.node_ids.len()).min().unwrap_or(0);
@@ -47,7 +47,9 @@ impl Context {
         }
         let write =
             self.driver.read(|tables| view::unfinished_write(tables, InodeId(inode))).await?;
-        // If the file is no longer open, the command either is a retry that gets its stored outcome, or fails anyway.
-        write.map_or(Ok(()), |write| self.check_pipeline(&write.path, fewest))
+        // Without the lease, the command either is a retry that gets its stored outcome, or fails anyway.
+        write
+            .filter(|it| it.client == client)
+            .map_or(Ok(()), |write| self.check_pipeline(&write.path, fewest))
     }
 }

@@ -31,7 +31,8 @@ impl Context {
             Ok((write, view::writing_block(tables, inode, block)?))
         });
         let (write, writing) = read.await?;
-        let write = write.ok_or(FsError::LeaseLost { inode: inode.0 })?;
+        let write =
+            write.filter(|it| it.client == client).ok_or(FsError::LeaseLost { inode: inode.0 })?;
         self.cluster_state.leases().renew(client, self.cluster_state.now());
         let command = self.recover_block_command(&request, &write, writing.as_ref()).await?;
         let outcome = self.driver.propose(Some(asked), Change::RecoverBlock(command)).await?;

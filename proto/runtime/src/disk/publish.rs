@@ -93,6 +93,17 @@ fn parent_of(path: &Path) -> &Path {
     }
 }
 
+/// Makes a server's existing file or directory inaccessible to other accounts. A failure is only logged, because the
+/// server may be allowed to use a directory that it does not own.
+pub fn make_private(disk: &dyn Disk, path: &Path) {
+    if let Err(cause) = disk.restrict(path)
+        && cause.kind() != io::ErrorKind::NotFound
+    {
+        let path = path.display();
+        tracing::warn!(%path, %cause, "other accounts may be able to read this; give it to the server's account");
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

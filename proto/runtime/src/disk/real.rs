@@ -2,8 +2,7 @@
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io;
-use std::os::unix::fs::OpenOptionsExt;
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
 use rustix::fs::statvfs;
@@ -27,7 +26,7 @@ impl Disk for RealDisk {
         match mode {
             OpenMode::Read => &mut options,
             OpenMode::Write => options.write(true),
-            OpenMode::CreateNew => options.write(true).create_new(true),
+            OpenMode::CreateNew => options.write(true).create_new(true).mode(0o600),
         };
         let file = options.open(path)?;
         // Take a shared lock, which keeps `give_back_gradually` from truncating the file while it is open. If the lock
@@ -40,10 +39,16 @@ impl Disk for RealDisk {
         Ok(Box::new(RealFile { file, direct: DirectIo::default() }))
     }
 
-    fn create_private(&self, path: &Path) -> io::Result<Box<dyn DiskFile>> {
-        let mut options = OpenOptions::new();
-        let file = options.read(true).write(true).create_new(true).mode(0o600).open(path)?;
-        Ok(Box::new(RealFile { file, direct: DirectIo::default() }))
+    fn restrict(&self, path: &Path) -> io::Result<()> {
+        let metadata = fs::metadata(path)?;
+        let mode = metadata.mode() & 0o7777;
+        let private = mode & !0o077;
+        // A log may be a device, such as `/dev/null`, which other accounts need.
+        if private == mode || !(metadata.is_file() || metadata.is_dir()) {
+            Ok(())
+        } else {
+            fs::set_permissions(path, fs::Permissions::from_mode(private))
+        }
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -133,6 +138,7 @@ impl Disk for RealDisk {
             .write(true)
             .create(true)
             .truncate(false)
+            .mode(0o600)
             .open(path.join(LOCK_NAME))?;
         match file.try_lock() {
             Ok(()) => Ok(Box::new(Locked(file))),

@@ -48,6 +48,17 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RemoteAddress(pub SocketAddr);
 
+/// Closes a request's connection, even in the middle of a body. It is a request extension.
+#[derive(Debug, Clone, Default)]
+pub struct Hangup(CancellationToken);
+
+impl Hangup {
+    /// Closes the connection immediately.
+    pub fn close(&self) {
+        self.0.cancel();
+    }
+}
+
 /// The state that all connections of one listener share.
 struct Server {
     router: TowerToHyperService<axum::Router>,
@@ -84,10 +95,10 @@ pub(super) fn listen(
             };
             match accepted {
                 Ok((incoming, admitted)) => {
-                    let (server, stopping) = (Arc::clone(&server), stopping.clone());
+                    let (server, stopping) = (Arc::clone(&server), stopping.child_token());
                     connections.spawn("http connection", async move {
                         let peer = incoming.peer();
-                        let served = server.serve(incoming, &admitted);
+                        let served = server.serve(incoming, &admitted, Hangup(stopping.clone()));
                         if let Some(Err(cause)) = stopping.run_until_cancelled(served).await {
                             debug!(peer, %cause, "an HTTP connection failed or timed out");
                         }
@@ -117,6 +128,7 @@ impl Server {
         self: Arc<Self>,
         incoming: Box<dyn Incoming>,
         admitted: &Admitted,
+        hangup: Hangup,
     ) -> io::Result<()> {
         let remote = incoming.peer().parse().ok().map(RemoteAddress);
         let timeout = Arc::new(Mutex::new(SendTimeout::default()));
@@ -136,7 +148,8 @@ impl Server {
             .header_read_timeout(IDLE_TIMEOUT)
             .max_buf_size(REQUEST_BYTES_MAX);
         let activity = Arc::clone(admitted.activity());
-        let service = service_fn(move |request| {
+        let service = service_fn(move |mut request: Request<IncomingBody>| {
+            request.extensions_mut().insert(hangup.clone());
             let (server, guard) = (Arc::clone(&self), activity.begin_request());
             let timeout = Arc::clone(&timeout);
             async move {

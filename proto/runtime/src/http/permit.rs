@@ -15,10 +15,7 @@ pub fn keep_place(response: Response, place: OwnedSemaphorePermit) -> Response {
 }
 
 /// Attaches `permit` to `response`, so that it is dropped when the whole body has been sent or the connection ends.
-pub(super) fn hold_until_sent<P: Send + Unpin + 'static>(
-    response: Response,
-    permit: P,
-) -> Response {
+pub fn hold_until_sent<P: Send + Unpin + 'static>(response: Response, permit: P) -> Response {
     response.map(|body| Body::new(BodyWithPermit { body, _permit: permit }))
 }
 

@@ -157,7 +157,8 @@ impl Enrollment {
     /// Builds the periodic `Sync` request for a server that holds the cluster keys with these ids.
     pub fn sync_request(&self, cluster_keys: Vec<u64>) -> SyncRequest {
         let ServerDescription { address, host_names, .. } = self.server.clone();
-        let renew = self.identity.certificate().is_none_or(|it| it.host_names != host_names);
+        let renew = self.identity.certificate().is_none_or(|it| it.host_names != host_names)
+            || self.identity.tls().is_premature();
         let report = Some(ServerReport { cluster_keys, ..self.identity.report() });
         SyncRequest { report, address, host_names, renew }
     }

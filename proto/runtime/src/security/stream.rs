@@ -15,6 +15,8 @@ pub(super) type Socket = BufReader<BoxStream>;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Traffic {
     Calls,
+    /// A server has many of these, and most of them wait for their clients.
+    Https,
     Blocks,
 }
 
@@ -27,6 +29,7 @@ impl Traffic {
     pub(super) const fn buffer_bytes(self) -> usize {
         match self {
             Self::Calls => 32 << 10,
+            Self::Https => 64 << 10,
             Self::Blocks => 256 << 10,
         }
     }

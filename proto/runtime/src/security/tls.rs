@@ -1,7 +1,8 @@
 //! The TLS configuration of one process, and both sides of its handshakes.
 
+use std::any::Any;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use doldam_proto::frame::handshake::HANDSHAKE_BYTES;
@@ -22,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::net::SecureNet;
 use super::stream::{Socket, TlsStream, Traffic};
-use super::verify::{PROVIDER, PeerCertificate, ProofOfKey, Trust};
+use super::verify::{PROVIDER, PeerCertificate, ProofOfKey, Trust, is_premature};
 use super::{HANDSHAKE_TIMEOUT, TLS_FIRST_BYTE};
 use crate::net::{BoxStream, Net};
 
@@ -40,7 +41,9 @@ struct Configs {
 }
 
 struct ServerConfigs {
-    mutual: Arc<ServerConfig>,
+    calls: Arc<ServerConfig>,
+    blocks: Arc<ServerConfig>,
+    own: Bytes,
     https: HttpsCertificate,
     roots: RootCertStore,
 }
@@ -51,6 +54,7 @@ pub struct Session {
     /// The certificate that the peer presented. Users present none.
     pub certificate: Option<PeerCertificate>,
     authenticated: CancellationToken,
+    attachment: OnceLock<Arc<dyn Any + Send + Sync>>,
 }
 
 impl Session {
@@ -62,6 +66,16 @@ impl Session {
     /// Waits until the peer has presented valid credentials. Cancel-safe.
     pub async fn authenticated(&self) {
         self.authenticated.cancelled().await;
+    }
+
+    /// Attaches the server's own state of this connection. Only the first call has an effect.
+    pub fn attach(&self, state: Arc<dyn Any + Send + Sync>) {
+        self.attachment.get_or_init(|| state);
+    }
+
+    /// Returns the attached state, if it has the type `T`.
+    pub fn attached<T: Any>(&self) -> Option<&T> {
+        self.attachment.get()?.downcast_ref()
     }
 
     /// Returns the role in the peer's certificate, if the certificate was valid at the handshake.
@@ -104,14 +118,19 @@ impl Tls {
         chain: &[Bytes],
         key: &[u8],
     ) -> io::Result<()> {
+        let first = chain.first().cloned().unwrap_or_default();
         let chain = chain.iter().map(|certificate| certificate.to_vec().into()).collect();
         let own = certified(chain, PrivatePkcs8KeyDer::from(key.to_vec()).into())?;
         let roots = root_store(roots)?;
         let client = client_config(Trust::Roots(roots.clone()), Some(Arc::clone(&own)))?;
-        let mutual = server_config(Arc::clone(&own), Arc::new(ProofOfKey))?;
+        let blocks = server_config(Arc::clone(&own), Arc::new(ProofOfKey))?;
+        // Standard gRPC libraries require ALPN. A client that offers no protocol is also accepted.
+        let mut calls = ServerConfig::clone(&blocks);
+        calls.alpn_protocols = vec![b"h2".to_vec()];
         // HTTPS requests no client certificate, because a browser would prompt its user to choose one.
         let https = HttpsCertificate(server_config(own, Arc::new(NoClientAuth))?);
-        let server = Some(ServerConfigs { mutual, https, roots });
+        let server =
+            Some(ServerConfigs { calls: Arc::new(calls), blocks, own: first, https, roots });
         *self.0.write() = Some(Arc::new(Configs { cluster, client, server }));
         Ok(())
     }
@@ -125,6 +144,12 @@ impl Tls {
     /// Returns the server's current certificate for HTTPS, if it has one.
     pub fn https(&self) -> Option<HttpsCertificate> {
         Some(self.0.read().as_ref()?.server.as_ref()?.https.clone())
+    }
+
+    /// Returns whether this server's certificate is not valid yet, because it was issued while a clock was ahead.
+    pub fn is_premature(&self) -> bool {
+        self.configs()
+            .is_ok_and(|configs| configs.server.as_ref().is_some_and(|it| is_premature(&it.own)))
     }
 
     /// Performs the server side of a TLS handshake on a namenode's RPC connection.
@@ -150,10 +175,15 @@ impl Tls {
     ) -> io::Result<(BoxStream, Session)> {
         let configs = self.configs()?;
         let server = configs.server.as_ref().ok_or_else(no_certificate)?;
-        let stream = accept(&server.mutual, stream, traffic).await?;
+        let config = if traffic == Traffic::Calls { &server.calls } else { &server.blocks };
+        let stream = accept(config, stream, traffic).await?;
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
         let certificate = PeerCertificate::of(chain, configs.cluster, &server.roots);
-        let session = Session { certificate, authenticated: CancellationToken::new() };
+        let session = Session {
+            certificate,
+            authenticated: CancellationToken::new(),
+            attachment: OnceLock::new(),
+        };
         Ok((Box::new(TlsStream(stream.into())), session))
     }
 
@@ -212,7 +242,7 @@ impl HttpsCertificate {
     /// # Errors
     /// Fails if the handshake fails or times out.
     pub async fn accept(&self, stream: BoxStream) -> io::Result<BoxStream> {
-        Ok(Box::new(TlsStream(accept(&self.0, stream, Traffic::Blocks).await?.into())))
+        Ok(Box::new(TlsStream(accept(&self.0, stream, Traffic::Https).await?.into())))
     }
 }
 

@@ -77,6 +77,19 @@ impl PeerCertificate {
     }
 }
 
+/// Returns whether the validity of `certificate` begins in the future. That is checked before its issuer.
+pub(super) fn is_premature(certificate: &[u8]) -> bool {
+    let certificate = CertificateDer::from(certificate);
+    let verified = ParsedCertificate::try_from(&certificate)
+        .and_then(|own| verify_chain(&own, &[], &RootCertStore::empty(), UnixTime::now()));
+    matches!(
+        verified,
+        Err(Error::InvalidCertificate(
+            CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. }
+        ))
+    )
+}
+
 fn verify_chain(
     own: &ParsedCertificate<'_>,
     links: &[CertificateDer<'_>],

@@ -340,6 +340,20 @@ impl ClientService for Shared {
         self.answer(call, || Ok(wire::SetTimesResponse {})).await
     }
 
+    async fn set_user_quota(
+        &self,
+        _request: Request<wire::SetUserQuotaRequest>,
+    ) -> Answered<wire::SetUserQuotaResponse> {
+        Err(Status::unimplemented("this fake has no users"))
+    }
+
+    async fn list_user_quotas(
+        &self,
+        _request: Request<wire::ListUserQuotasRequest>,
+    ) -> Answered<wire::ListUserQuotasResponse> {
+        Err(Status::unimplemented("this fake has no users"))
+    }
+
     async fn set_policy(
         &self,
         request: Request<wire::SetPolicyRequest>,

@@ -21,9 +21,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use doldam_proto::FsError;
 use doldam_proto::id::InodeId;
-use doldam_proto::wire::{DirectoryTotals, FileRecord, InodeRecord, TotalsRecord};
+use doldam_proto::wire::{CountersRecord, DirectoryTotals, FileRecord, InodeRecord, TotalsRecord};
 
+use super::census;
 use crate::engine::namespace::NamespaceError;
+use crate::engine::namespace::access::visibility::restriction;
 use crate::engine::namespace::resolve::{AncestorPath, ascend};
 use crate::engine::namespace::transaction::Transaction;
 use crate::engine::records::{damaged, inodes, totals};
@@ -41,8 +43,21 @@ pub(in crate::engine) fn own(record: &InodeRecord) -> DirectoryTotals {
         writes: u64::from(!is_visible),
         bytes: file.length,
         space: file.length.max(record.reach).wrapping_mul(u64::from(file.replication)),
-        snapshots: 0,
+        ..DirectoryTotals::default()
     }
+}
+
+/// Like [`own`], and includes the inode's [`restriction`] if the census has counted it.
+pub(in crate::engine) fn contribution(
+    counters: &CountersRecord,
+    id: InodeId,
+    record: &InodeRecord,
+) -> DirectoryTotals {
+    let mut totals = own(record);
+    if census::has_counted(counters, id) {
+        add(&mut totals, &restriction(record));
+    }
+    totals
 }
 
 /// Whether a file has a directory entry, which a new file gets when it is first flushed or completed.
@@ -72,27 +87,44 @@ impl<'r> DiffKey<'r> {
     }
 }
 
+fn fields(totals: &mut DirectoryTotals) -> [&mut u64; 9] {
+    let DirectoryTotals {
+        files,
+        directories,
+        writes,
+        bytes,
+        space,
+        snapshots,
+        restricted,
+        restricted_owners,
+        restricted_groups,
+    } = totals;
+    [
+        files,
+        directories,
+        writes,
+        bytes,
+        space,
+        snapshots,
+        restricted,
+        restricted_owners,
+        restricted_groups,
+    ]
+}
+
 /// Adds `more` to `to`. The addition wraps, so a negated value subtracts.
 pub(in crate::engine) fn add(to: &mut DirectoryTotals, more: &DirectoryTotals) {
-    let DirectoryTotals { files, directories, writes, bytes, space, snapshots } = more;
-    to.files = to.files.wrapping_add(*files);
-    to.directories = to.directories.wrapping_add(*directories);
-    to.writes = to.writes.wrapping_add(*writes);
-    to.bytes = to.bytes.wrapping_add(*bytes);
-    to.space = to.space.wrapping_add(*space);
-    to.snapshots = to.snapshots.wrapping_add(*snapshots);
+    for (sum, more) in fields(to).into_iter().zip(fields(&mut { *more })) {
+        *sum = sum.wrapping_add(*more);
+    }
 }
 
 /// Negates `totals` modulo 2⁶⁴, so that adding the result subtracts them.
-fn complement(totals: &DirectoryTotals) -> DirectoryTotals {
-    DirectoryTotals {
-        files: totals.files.wrapping_neg(),
-        directories: totals.directories.wrapping_neg(),
-        writes: totals.writes.wrapping_neg(),
-        bytes: totals.bytes.wrapping_neg(),
-        space: totals.space.wrapping_neg(),
-        snapshots: totals.snapshots.wrapping_neg(),
+fn complement(mut totals: DirectoryTotals) -> DirectoryTotals {
+    for field in fields(&mut totals) {
+        *field = field.wrapping_neg();
     }
+    totals
 }
 
 /// Returns the number of names that count towards a name quota.
@@ -111,14 +143,12 @@ pub(crate) fn settle(txn: &mut Transaction<'_>, is_limited: bool) -> Result<(), 
         next_snapshot: if last == 0 { 0 } else { last.saturating_add(1) },
         ..UsageDeltas::default()
     };
-    if let Some((directory, snapshots)) = txn.snapshots_below.filter(|(id, _)| id.0 != 0) {
-        ledger
-            .direct
-            .insert(directory, DirectoryTotals { snapshots, ..DirectoryTotals::default() });
+    for (directory, more) in txn.added_below.iter().filter(|(id, _)| id.0 != 0) {
+        add(ledger.direct.entry(*directory).or_default(), more);
     }
     for (id, after) in inodes::changed(&txn.set)? {
         let before = if txn.is_new(id) { None } else { inodes::get(txn.set.base(), id)? };
-        ledger.note(&txn.set, id, before.as_ref(), after.as_ref())?;
+        ledger.note(txn, id, before.as_ref(), after.as_ref())?;
     }
     for (directory, change) in std::mem::take(&mut ledger.direct) {
         if change != DirectoryTotals::default() {
@@ -191,7 +221,7 @@ impl UsageDeltas {
     /// Records the usage change of an inode whose record changed from `before` to `after`.
     fn note(
         &mut self,
-        tables: &dyn Tables,
+        txn: &Transaction<'_>,
         id: InodeId,
         before: Option<&InodeRecord>,
         after: Option<&InodeRecord>,
@@ -205,25 +235,33 @@ impl UsageDeltas {
         let parent = |record: Option<&InodeRecord>| record.map_or(0, |record| record.parent_id);
         let mut below = DirectoryTotals::default();
         if before.or(after).is_some_and(|record| record.file.is_none()) {
-            if before.is_some() && after.is_some() && parent(before) == parent(after) {
-                return Ok(());
+            match before.zip(after).filter(|(was, is)| was.parent_id == is.parent_id) {
+                Some((was, is))
+                    if (was.permissions, &was.owner, &was.group)
+                        == (is.permissions, &is.owner, &is.group) =>
+                {
+                    return Ok(());
+                }
+                Some(_) => {}
+                None => {
+                    let since = self.next_snapshot;
+                    let account = match before {
+                        Some(_) => self.account(&txn.set, id)?,
+                        None => self.accounts.entry(id).or_default(),
+                    };
+                    account.parent = InodeId(parent(after));
+                    account.since = since;
+                    account.is_gone = after.is_none();
+                    below = account.before.below.unwrap_or_default();
+                    below.snapshots = below.snapshots.wrapping_add(account.before.snapshots.into());
+                }
             }
-            let since = self.next_snapshot;
-            let account = match before {
-                Some(_) => self.account(tables, id)?,
-                None => self.accounts.entry(id).or_default(),
-            };
-            account.parent = InodeId(parent(after));
-            account.since = since;
-            account.is_gone = after.is_none();
-            below = account.before.below.unwrap_or_default();
-            below.snapshots = below.snapshots.wrapping_add(account.before.snapshots.into());
         }
         for (record, goes) in [(before, true), (after, false)] {
             let Some(record) = record.filter(|record| record.parent_id != 0) else { continue };
-            let mut whole = own(record);
+            let mut whole = contribution(&txn.counters, id, record);
             add(&mut whole, &below);
-            let change = if goes { complement(&whole) } else { whole };
+            let change = if goes { complement(whole) } else { whole };
             add(self.direct.entry(InodeId(record.parent_id)).or_default(), &change);
         }
         Ok(())
@@ -294,7 +332,7 @@ impl UsageDeltas {
 }
 
 /// A quota that the command would exceed.
-struct QuotaViolation {
+pub(super) struct QuotaViolation {
     of_names: bool,
     quota: u64,
     used: u64,
@@ -302,7 +340,13 @@ struct QuotaViolation {
 }
 
 impl QuotaViolation {
-    fn refusal(self, path: String) -> FsError {
+    /// Returns the violation if `asked`, which is negative modulo 2⁶⁴ for a decrease, does not fit into `quota`.
+    pub(super) fn of(of_names: bool, quota: u64, used: u64, asked: u64) -> Option<Self> {
+        let is_exceeded = quota != 0 && asked.cast_signed() > 0 && used.wrapping_add(asked) > quota;
+        is_exceeded.then_some(Self { of_names, quota, used, asked })
+    }
+
+    pub(super) fn refusal(self, path: String) -> FsError {
         let Self { of_names, quota, used, asked } = self;
         if of_names {
             FsError::NamesQuotaExceeded { path, quota, used, asked }
@@ -319,18 +363,13 @@ impl Account {
     fn overrun(&self, txn: &Transaction<'_>) -> Option<QuotaViolation> {
         let policy = self.before.policy?;
         let before = self.before.below.unwrap_or_default();
-        let check = |of_names, quota: u64, used: u64, asked: u64| {
-            let is_passed =
-                quota != 0 && asked.cast_signed() > 0 && used.wrapping_add(asked) > quota;
-            is_passed.then_some(QuotaViolation { of_names, quota, used, asked })
-        };
         let late = u64::from(txn.overwrite_target_gone);
         let used = names(&before).wrapping_sub(late);
         let asked =
             names(&self.change).wrapping_sub(u64::from(txn.replaces_file)).wrapping_add(late);
-        check(true, policy.names_quota, used, asked).or_else(|| {
+        QuotaViolation::of(true, policy.names_quota, used, asked).or_else(|| {
             let asked = self.change.space.wrapping_add(self.space_needed);
-            check(false, policy.space_quota, before.space, asked)
+            QuotaViolation::of(false, policy.space_quota, before.space, asked)
         })
     }
 

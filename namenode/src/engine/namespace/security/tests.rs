@@ -150,9 +150,10 @@ fn the_trash_is_no_way_around_the_rights() {
     run_as(&mut world, "ann", b'a', trash("/shared/x", true)).unwrap();
     assert_refused(
         run_as(&mut world, "ann", b'a', rename("/shared/a", "/.trash/ann/a", false)),
-        "/shared/a/b",
+        "entries in the trash",
     );
-    assert_refused(run_as(&mut world, "ann", b'a', create("/.trash/bob")), "only deleting a file");
+    assert_refused(run_as(&mut world, "ann", b'a', trash("/shared/a", true)), "/shared/a/b");
+    assert_refused(run_as(&mut world, "ann", b'a', create("/.trash/bob")), "entries in the trash");
 }
 
 #[test]

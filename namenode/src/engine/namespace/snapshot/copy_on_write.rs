@@ -21,6 +21,7 @@ use prost::Message;
 use super::versions::shows;
 use super::visibility::{SnapshotRange, VisibilityResolver};
 use crate::engine::namespace::NamespaceError;
+use crate::engine::namespace::attributes::{census, owners};
 use crate::engine::namespace::transaction::Transaction;
 use crate::engine::namespace::write::block::remove;
 use crate::engine::namespace::write::lease::Write;
@@ -79,7 +80,8 @@ fn store(
     for seen_by in resolver {
         let root = InodeId(seen_by.root_id);
         if history::find(&txn.set, table, key, root, seen_by.to)?.is_none() {
-            let record = HistoryRecord { value: value.cloned(), since: seen_by.from };
+            let payer = owners::payer_for(txn, root)?;
+            let record = HistoryRecord { value: value.cloned(), since: seen_by.from, payer };
             history::put(&mut txn.set, table, key, (root, seen_by.to), &record);
             stored += 1;
         }
@@ -209,7 +211,13 @@ pub(crate) fn detach_block(
     let away = txn.detached_blocks_inode.unwrap_or_else(|| {
         let id = txn.next_inode();
         let file = FileRecord { pending: None, ..write.file.clone() };
-        let record = InodeRecord { file: Some(file), ..InodeRecord::default() };
+        // The blocks still count towards their owner's quota.
+        let owner = if census::has_begun(&txn.counters) {
+            write.inode.owner.clone()
+        } else {
+            String::new()
+        };
+        let record = InodeRecord { file: Some(file), owner, ..InodeRecord::default() };
         inodes::put(&mut txn.set, id, &record);
         let entry = GarbageRecord { inode_id: id.0, ..GarbageRecord::default() };
         garbage::put(&mut txn.set, txn.counters.garbage_tail, &entry);

@@ -75,7 +75,7 @@ pub(crate) fn compare_states(world: &World) {
 }
 
 /// Returns a namespace with some files and a snapshot `s` of `/d`.
-fn world() -> World {
+pub(crate) fn world() -> World {
     let mut world = World::new();
     for directory in ["/d/a/b", "/d/a/empty", "/d/quiet", "/out"] {
         world.mkdir(directory);
@@ -105,7 +105,7 @@ fn rewrite_end(world: &mut World) {
 }
 
 /// Appends /out/h to /d/a/b/g.
-fn join(world: &mut World) {
+pub(crate) fn join(world: &mut World) {
     let create = CreateCommand {
         overwrite: true,
         allocate_first: false,
@@ -254,17 +254,17 @@ fn a_change_below_many_directories_reads_each_of_them_a_few_times() {
 
 #[derive(Debug, Clone)]
 #[expect(clippy::large_enum_variant, reason = "a test keeps few of them")]
-enum Op {
+pub(crate) enum Op {
     Ask(Change),
     Write { path: String, length: u64 },
     Collect,
 }
 
-fn any_path() -> impl Strategy<Value = String> {
+pub(crate) fn any_path() -> impl Strategy<Value = String> {
     "(/[ab]){1,3}"
 }
 
-fn op() -> impl Strategy<Value = Op> {
+pub(crate) fn op() -> impl Strategy<Value = Op> {
     let with_snapshots = || (prop_oneof![Just("/".to_owned()), any_path()], "[xyz]");
     prop_oneof![
         6 => (any_path(), 1..3_u64).prop_map(|(path, length)| Op::Write { path, length }),
@@ -280,7 +280,7 @@ fn op() -> impl Strategy<Value = Op> {
 }
 
 /// Applies `op`, and ignores a rejection.
-fn step(world: &mut World, op: Op) {
+pub(crate) fn step(world: &mut World, op: Op) {
     match op {
         Op::Ask(change) => _ = world.request(1, change),
         Op::Write { path, length } => {

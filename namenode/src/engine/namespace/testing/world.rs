@@ -10,7 +10,7 @@ use doldam_proto::path::FsPath;
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::outcome::Kind;
 use doldam_proto::wire::{
-    AllocateBlockCommand, AllocateOutcome, AppendCommand, AppendOutcome, BlockCommit,
+    AllocateBlockCommand, AllocateOutcome, AppendCommand, AppendOutcome, BlockCommit, Caller,
     CollectGarbageCommand, Command, CommitBlocksCommand, CompleteCommand, CompleteOutcome,
     CreateCommand, CreateOutcome, DeleteCommand, DroppedReplica, ExpireTrashCommand, FileStatus,
     FlushCommand, FormatCommand, GarbageOutcome, MkdirCommand, Outcome, RecoverBlockCommand,
@@ -35,6 +35,8 @@ pub(crate) struct World {
     pub(crate) history: Vec<Command>,
     /// The replicas, as node and block id, that may have been written and were not dropped since.
     pub(crate) on_disk: BTreeSet<(u32, u64)>,
+    /// The user of new requests.
+    pub(crate) caller: Option<Caller>,
     time_ms: u64,
     sequences: BTreeMap<u8, u64>,
 }
@@ -54,6 +56,7 @@ impl World {
             tables: MemoryTables::new(),
             history: Vec::new(),
             on_disk: BTreeSet::new(),
+            caller: None,
             time_ms: 1000,
             sequences: BTreeMap::new(),
         };
@@ -108,8 +111,8 @@ impl World {
         Command {
             time_ms: self.time_ms,
             request: Some(request),
+            caller: self.caller.clone(),
             change: Some(change),
-            ..Command::default()
         }
     }
 

@@ -3,7 +3,7 @@
 use doldam_proto::file::FileStatus;
 use doldam_proto::id::InodeId;
 
-use super::{ListPage, snapshot_status};
+use super::{ListPage, Viewer, snapshot_status};
 use crate::engine::namespace::snapshot::snapshot_view::SnapshotView;
 use crate::engine::records::{BREAK, CONTINUE, snapshots};
 use crate::engine::tables::{StoreError, Tables};
@@ -12,6 +12,7 @@ use crate::engine::tables::{StoreError, Tables};
 /// snapshot, and the snapshot's creation time.
 pub(super) fn list(
     tables: &dyn Tables,
+    viewer: Viewer<'_>,
     directory: InodeId,
     after: &str,
     max: usize,
@@ -27,7 +28,7 @@ pub(super) fn list(
     })?;
     let status = |(name, record): (String, doldam_proto::wire::SnapshotRecord)| {
         let past = SnapshotView::of(tables, directory, &record);
-        let status = snapshot_status(&past, name, directory)?;
+        let status = snapshot_status(&past, viewer, name, directory)?;
         Ok(FileStatus { created_ms: record.created_ms, ..status })
     };
     let entries = found.into_iter().map(status).collect::<Result<_, StoreError>>()?;

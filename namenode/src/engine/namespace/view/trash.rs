@@ -3,8 +3,9 @@
 use doldam_proto::file::FileStatus;
 use doldam_proto::limits::LIST_ENTRIES_MAX;
 use doldam_proto::trash::trash_of;
+use doldam_proto::wire::Caller;
 
-use super::{bounded, child_names, parse_path, status_of};
+use super::{Viewer, bounded, child_names, parse_path, status_of};
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::resolve::lookup_if_exists;
 use crate::engine::records::{children, inodes};
@@ -32,18 +33,18 @@ pub struct TrashPage {
     pub next: Option<String>,
 }
 
-/// Lists the entries that `user` deleted, from the cursor `from`, or from the start if that is empty. Returns at most
+/// Lists the entries that `caller` deleted, from the cursor `from`, or from the start if that is empty. Returns at most
 /// `max_entries`; 0 means the protocol's limit.
 ///
 /// # Errors
 /// If the user name is not valid in a path, or the store fails.
 pub fn trash_page(
     tables: &dyn Tables,
-    user: &str,
+    caller: &Caller,
     from: &str,
     max_entries: u32,
 ) -> Result<TrashPage, NamespaceError> {
-    let home = parse_path(&trash_of(user))?;
+    let home = parse_path(&trash_of(&caller.user))?;
     let max = bounded(max_entries, LIST_ENTRIES_MAX);
     // The stack of directories being traversed, each with the last name visited in it.
     let (mut levels, mut next) = (Vec::new(), lookup_if_exists(tables, &home)?);
@@ -67,7 +68,10 @@ pub fn trash_page(
         let record = inodes::require(tables, child)?;
         if record.deleted_ms != 0 {
             let status = status_of(format!("{home}/{}", joined(&levels)), child, &record)?;
-            entries.push(Deleted { status, deleted_ms: record.deleted_ms });
+            entries.push(Deleted {
+                status: Viewer::of(caller).redact(status),
+                deleted_ms: record.deleted_ms,
+            });
         } else if record.file.is_none() {
             levels.push((child, String::new()));
         }

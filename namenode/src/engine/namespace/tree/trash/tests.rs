@@ -4,6 +4,7 @@ use doldam_proto::FsError;
 use doldam_proto::wire::Command;
 use doldam_proto::wire::outcome::Kind;
 
+use crate::engine::namespace::access::tests::caller;
 use crate::engine::namespace::testing::world::{
     World, delete, expire_trash, rename, trash, without_why,
 };
@@ -109,7 +110,7 @@ fn it_is_listed_page_by_page_without_the_directories_that_only_hold_it() {
     world.mkdir("/.trash/ann/mine/empty");
     let (mut found, mut from) = (Vec::new(), String::new());
     loop {
-        let page = trash_page(&world.tables, "ann", &from, 1).unwrap();
+        let page = trash_page(&world.tables, &caller("ann", &[]), &from, 1).unwrap();
         found.extend(page.entries.into_iter().map(|entry| entry.status.path));
         let Some(next) = page.next else { break };
         from = next;
@@ -117,6 +118,9 @@ fn it_is_listed_page_by_page_without_the_directories_that_only_hold_it() {
     let originals: Vec<&str> = found.iter().map(|path| &path[path.find('Z').unwrap()..]).collect();
     assert_eq!(originals[..3], ["Z/a", "Z/d/c", "Z/d/e"]);
     assert!(originals[3].ends_with("/d") && originals.len() == 4, "{originals:?}");
-    assert_eq!(trash_page(&world.tables, "ann", "", 0).unwrap().entries.len(), 4);
-    assert_eq!(trash_page(&world.tables, "ben", "", 0).unwrap(), TrashPage::default());
+    assert_eq!(trash_page(&world.tables, &caller("ann", &[]), "", 0).unwrap().entries.len(), 4);
+    assert_eq!(
+        trash_page(&world.tables, &caller("ben", &[]), "", 0).unwrap(),
+        TrashPage::default()
+    );
 }

@@ -16,41 +16,42 @@ use doldam_proto::wire::{
 use proptest::prelude::*;
 
 use crate::engine::namespace::NamespaceError;
+use crate::engine::namespace::access::check_access;
 use crate::engine::namespace::apply;
 use crate::engine::namespace::snapshot::tests::{delete_snapshot, snapshot};
 use crate::engine::namespace::testing::world::{
     World, complete, create_command, created, delete, mkdir, path, register, rename, trash,
 };
-use crate::engine::namespace::view::{self, check_read};
+use crate::engine::namespace::view;
 use crate::engine::tables::MemoryTables;
 
-fn caller(user: &str, groups: &[&str]) -> Caller {
+pub(crate) fn caller(user: &str, groups: &[&str]) -> Caller {
     let groups = groups.iter().map(ToString::to_string).collect();
     Caller { user: user.to_owned(), groups, superuser: user == "sue", authenticated: false }
 }
 
-fn users() -> [Caller; 3] {
+pub(crate) fn users() -> [Caller; 3] {
     [caller("ann", &["staff"]), caller("bob", &["staff", "devs"]), caller("eve", &[])]
 }
 
 /// Runs a new request on behalf of `caller`.
-fn ask(world: &mut World, caller: &Caller, change: Change) -> Result<Outcome, FsError> {
+pub(crate) fn ask(world: &mut World, caller: &Caller, change: Change) -> Result<Outcome, FsError> {
     let command = Command { caller: Some(caller.clone()), ..world.command(1, change) };
     world.run(command)
 }
 
-fn chmod(path: &str, permissions: u32) -> Change {
+pub(crate) fn chmod(path: &str, permissions: u32) -> Change {
     let (path, permissions) = (path.to_owned(), Some(permissions));
     Change::SetAttributes(SetAttributesCommand { path, permissions, ..Default::default() })
 }
 
-fn chown(path: &str, owner: &str, group: &str) -> Change {
+pub(crate) fn chown(path: &str, owner: &str, group: &str) -> Change {
     let (path, owner, group) = (path.to_owned(), owner.to_owned(), group.to_owned());
     Change::SetAttributes(SetAttributesCommand { path, owner, group, ..Default::default() })
 }
 
 /// Writes an empty file.
-fn write(world: &mut World, caller: &Caller, path: &str) -> Result<Outcome, FsError> {
+pub(crate) fn write(world: &mut World, caller: &Caller, path: &str) -> Result<Outcome, FsError> {
     let command = CreateCommand { overwrite: true, ..create_command(path) };
     let inode = created(ask(world, caller, Change::Create(command))?).inode_id;
     ask(world, caller, complete(inode, 0, vec![]))
@@ -62,14 +63,14 @@ fn attributes(world: &World, path: &str) -> (String, String, u32) {
 }
 
 /// Returns the denied access and the path from an `AccessDenied` error.
-fn denied<T: std::fmt::Debug>(result: Result<T, FsError>) -> (Access, String) {
+pub(crate) fn denied<T: std::fmt::Debug>(result: Result<T, FsError>) -> (Access, String) {
     match result {
         Err(FsError::AccessDenied { wanted, path, .. }) => (wanted, path),
         other => panic!("{other:?}"),
     }
 }
 
-fn is(wanted: Access, path: &str) -> (Access, String) {
+pub(crate) fn is(wanted: Access, path: &str) -> (Access, String) {
     (wanted, path.to_owned())
 }
 
@@ -166,7 +167,7 @@ fn a_refusal_names_user_and_owner_and_superusers_get_none() {
     let sue = caller("sue", &[]);
     ask(&mut world, &sue, mkdir("/a/b", false)).unwrap();
     ask(&mut world, &sue, chown("/a/b", "bob", "devs")).unwrap();
-    check_read(&world.tables, &sue, &path("/a/b"), Some(Access::Read)).unwrap();
+    check_access(&world.tables, &sue, &path("/a/b"), &[Access::Read]).unwrap();
     assert_eq!(denied(ask(&mut world, &ann, chown("/a", "bob", ""))), is(Access::GiveAway, "/a"));
     assert_eq!(denied(ask(&mut world, &ann, chown("/a", "", "devs"))), is(Access::GiveAway, "/a"));
     ask(&mut world, &ann, chown("/a", "ann", "staff")).unwrap();
@@ -413,7 +414,7 @@ fn change_of(op: &Op) -> Change {
 
 fn read(world: &World, caller: &Caller, at: &str, only_status: bool) -> Result<(), FsError> {
     let wanted = (!only_status).then_some(Access::Read);
-    let checked = check_read(&world.tables, caller, &path(at), wanted);
+    let checked = check_access(&world.tables, caller, &path(at), wanted.as_slice());
     let read = checked.and_then(|()| view::stat(&world.tables, &path(at)).map(drop));
     read.map_err(|error| match error {
         NamespaceError::Refused(refusal) => refusal,

@@ -1,0 +1,168 @@
+//! Tries every call of every protocol as the owner, a group member, another user and a superuser. The expected results
+//! come from the namenode's table of permissions. A call without a row fails the test.
+
+mod hadoop;
+mod http;
+mod native;
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use doldam_client::{Client, ClientError, Credentials, ErrorKind, Permissions, XattrMode};
+use doldam_integration_tests::cluster::Cluster;
+use doldam_namenode::engine::namespace::access::{Need, Operation, Protocol};
+use futures::{StreamExt, stream};
+
+use super::start;
+
+/// The owner, a member of the group, another user and a superuser.
+const USERS: [&str; 4] = ["ann", "bob", "eve", "admin"];
+/// The modes of an entry's parent, and of the entry.
+const MODES: [(u32, u32); 4] = [(0o770, 0o750), (0o755, 0o762), (0o1777, 0o1777), (0o777, 0o714)];
+
+/// The entry that a call is tried on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Entry {
+    Missing,
+    /// An empty file with the attribute `user.a`.
+    File,
+    Directory,
+    /// A directory with the snapshot `s`.
+    Snapshotted,
+}
+
+/// A call's name, its entry, and the operations that it performs on that entry.
+type Row = (&'static str, Entry, &'static [Operation]);
+
+/// One attempt at a call.
+struct Trial<'a> {
+    cluster: &'a Cluster,
+    credentials: &'a Credentials,
+    client: &'a Client,
+    path: String,
+    /// An empty file that every user may read and write, in a directory that every user may change.
+    other: String,
+}
+
+/// The text of a successful response, or of a denial. Any other result is a failure of the test.
+type Outcome = Result<String, String>;
+
+fn outcome<T: std::fmt::Debug>(result: Result<T, ClientError>) -> Outcome {
+    result.map(|response| format!("{response:?}")).map_err(|error| {
+        assert_eq!(error.kind(), ErrorKind::Denied, "{error}");
+        error.to_string()
+    })
+}
+
+/// Whether `user` meets `need`, by an implementation that is independent of the namenode's.
+fn meets(need: Need, user: usize, entry: Entry, (parent, mode): (u32, u32)) -> bool {
+    let has = |mode: u32, bits: u32| (mode >> (6 - 3 * user)) & bits == bits;
+    let (is_owner, is_directory) =
+        (user == 0, matches!(entry, Entry::Directory | Entry::Snapshotted));
+    match need {
+        Need::Superuser => false,
+        Need::WriteParent | Need::WriteAncestor => entry != Entry::Missing || has(parent, 2),
+        _ if entry == Entry::Missing => true,
+        Need::Read => has(mode, 4),
+        Need::Write => has(mode, 2),
+        Need::Browse => !is_directory || has(mode, 5),
+        Need::Own => is_owner,
+        Need::OwnIfSticky => is_owner || !is_directory || mode & 0o1000 == 0,
+        Need::Unlink => has(parent, 2) && (is_owner || parent & 0o1000 == 0),
+        Need::BrowseOrOwn | Need::EmptyTree | Need::EmptyTreeOrOwn => {
+            is_owner || !is_directory || has(mode, 5)
+        }
+        Need::WriteIfNotEmpty | Need::OutsideTrash | Need::NotTrashRoot => true,
+    }
+}
+
+fn is_allowed((_, entry, operations): Row, user: usize, modes: (u32, u32)) -> bool {
+    let mut needs = operations.iter().flat_map(|operation| operation.needs(Protocol::Native, true));
+    user == 3
+        || ((modes.0 >> (6 - 3 * user)) & 1 == 1
+            && needs.all(|need| meets(need, user, entry, modes)))
+}
+
+/// Creates a new entry of Ann's. Returns its path, and that of another file.
+async fn prepare(
+    ann: &Client,
+    entry: Entry,
+    (parent, mode): (u32, u32),
+) -> Result<(String, String), ClientError> {
+    static NEXT: AtomicUsize = AtomicUsize::new(0);
+    let (number, bits) =
+        (NEXT.fetch_add(1, Ordering::Relaxed), |bits| Permissions::new(bits).unwrap());
+    let (directory, other) = (format!("/t/{number}"), format!("/t/{number}.other"));
+    let path = format!("{directory}/entry");
+    ann.mkdir(if matches!(entry, Entry::Missing | Entry::File) { &directory } else { &path }, true)
+        .await?;
+    ann.create(&other).permissions(bits(0o666)).open().await?.close().await?;
+    if entry == Entry::File {
+        ann.write(&path, b"").await?;
+        ann.set_xattr(&path, "user.a", "1", XattrMode::default()).await?;
+    }
+    if entry != Entry::Missing {
+        ann.set_permissions(&path, bits(mode)).await?;
+    }
+    ann.set_permissions(&directory, bits(parent)).await?;
+    if entry == Entry::Snapshotted {
+        ann.create_snapshot(&path, "s").await?;
+    }
+    Ok((path, other))
+}
+
+/// Tries the calls in `rows` with `call`. Together with `without_path`, they must be all `declared` calls.
+async fn check(
+    declared: BTreeSet<String>,
+    (rows, without_path): (&[Row], &str),
+    call: impl AsyncFn(&str, &Trial<'_>) -> Outcome,
+) {
+    let names = rows
+        .iter()
+        .map(|row| row.0.split('/').next().unwrap())
+        .chain(without_path.split_whitespace());
+    assert_eq!(names.map(str::to_owned).collect::<BTreeSet<_>>(), declared, "give each call a row");
+    let cluster = start(1, "default_block_bytes = \"64KiB\"").await;
+    let (admin, mut users) = (cluster.client().await, Vec::new());
+    for name in USERS {
+        let credentials = admin.create_access_key(name, None).await.unwrap();
+        users.push((credentials.clone(), cluster.client_with(credentials).await.unwrap()));
+    }
+    cluster.doldam_ok(&["admin", "group", "add", "team", "bob"]);
+    admin.mkdir("/t", false).await.unwrap();
+    admin.set_owner("/t", None, Some("team")).await.unwrap();
+    admin.set_permissions("/t", Permissions::OLD_DIRECTORY).await.unwrap();
+    let (digest, (cluster, users, call)) =
+        (blake3::hash(b"").to_string(), (&cluster, &users, &call));
+    let check_row = async |(row, modes): (Row, (u32, u32))| {
+        let mut paths = None;
+        for (user, (credentials, client)) in users.iter().enumerate().rev() {
+            let (path, other) = match paths.take() {
+                Some(paths) => paths,
+                None => prepare(&users[0].1, row.1, modes).await.unwrap(),
+            };
+            let trial = Trial { cluster, credentials, client, path, other };
+            let result = call(row.0, &trial).await;
+            let case = format!(
+                "{} as {} with the modes {:o} and {:o}: {result:?}",
+                row.0, USERS[user], modes.0, modes.1
+            );
+            assert_eq!(result.is_ok(), is_allowed(row, user, modes), "{case}");
+            let only_reads = row.2.iter().all(|it| {
+                matches!(
+                    it,
+                    Operation::Stat | Operation::Read | Operation::List | Operation::Summarize
+                )
+            });
+            if only_reads
+                && row.1 == Entry::File
+                && !is_allowed((row.0, row.1, &[Operation::Read]), user, modes)
+            {
+                assert!(!case.contains(&digest), "the digest leaked: {case}");
+            }
+            paths = (only_reads || result.is_err()).then_some((trial.path, trial.other));
+        }
+    };
+    let cases = rows.iter().flat_map(|row| MODES.map(|modes| (*row, modes)));
+    stream::iter(cases).for_each_concurrent(16, check_row).await;
+}

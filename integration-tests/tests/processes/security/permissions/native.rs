@@ -1,0 +1,108 @@
+//! The rows of Doldam's gRPC calls.
+
+use doldam_client::{ConcatOptions, FileDigest, Permissions, PolicyChange, XattrMode};
+#[expect(clippy::enum_glob_use, reason = "the table names every operation")]
+use doldam_namenode::engine::namespace::access::Operation::*;
+use futures::TryStreamExt;
+
+use super::Entry::{Directory, File, Missing, Snapshotted};
+use super::{Outcome, Row, Trial, check, outcome};
+use crate::security::calls::declared;
+
+const ROWS: &[Row] = &[
+    ("Stat", File, &[Stat]),
+    ("Stat/summarize", Directory, &[Summarize]),
+    ("StatBatch", File, &[Stat]),
+    ("List", Directory, &[List]),
+    ("List/snapshots", Snapshotted, &[List]),
+    ("Locate", File, &[Read]),
+    ("GetXattrs", File, &[Read]),
+    ("Explain", File, &[Explain]),
+    ("Fsck", Directory, &[Read, Summarize]),
+    ("Mkdir", Missing, &[Add]),
+    ("Create", Missing, &[Add]),
+    ("Create/overwrite", File, &[Overwrite]),
+    ("Create/if unchanged", File, &[Overwrite, CompareDigest]),
+    ("Append", File, &[Append]),
+    ("Concat", File, &[Append, Overwrite]),
+    ("Concat/source", File, &[Delete, CompareDigest]),
+    ("Rename", Directory, &[Rename]),
+    ("Rename/move", Directory, &[Move]),
+    ("Rename/onto", Missing, &[Add]),
+    ("Rename/over", File, &[RenameOver]),
+    ("Delete", Directory, &[Delete]),
+    ("Delete/tree", Directory, &[DeleteTree]),
+    ("Trash", Directory, &[DeleteTree]),
+    ("SetReplication", File, &[Modify]),
+    ("SetTimes", File, &[Modify]),
+    ("SetAttributes", File, &[SetAttributes]),
+    ("SetXattr", Directory, &[SetXattr]),
+    ("RemoveXattr", File, &[SetXattr]),
+    ("SetPolicy", Directory, &[SetDefaults]),
+    ("SetPolicy/quota", Directory, &[SetQuota]),
+    ("SetUserQuota", Missing, &[SetQuota]),
+    ("CreateSnapshot", Directory, &[CreateSnapshot]),
+    ("DeleteSnapshot", Snapshotted, &[DeleteSnapshot]),
+];
+
+/// These need the caller's own lease, concern only the caller, or change and reveal nothing.
+const WITHOUT_PATH: &str = "AllocateBlock CommitBlocks Complete RecoverBlock Flush Abandon RenewLease ListTrash \
+                            ListUserQuotas ReportBadReplica Hello";
+
+async fn call(name: &str, Trial { client, path, other, .. }: &Trial<'_>) -> Outcome {
+    let write = async |create: doldam_client::CreateOptions| create.open().await?.close().await;
+    match name {
+        "Stat" => outcome(client.stat(path).await),
+        "Stat/summarize" => outcome(client.summarize(path).await),
+        "StatBatch" => outcome(client.stat_many(&[path]).await),
+        "List" => outcome(client.list_page(path, "", 0).await),
+        "List/snapshots" => outcome(client.list_page(format!("{path}/.snapshot"), "", 0).await),
+        "Locate" => outcome(client.open(path).await),
+        "GetXattrs" => outcome(client.xattrs(path).await),
+        "Explain" => outcome(client.explain(path, 0, 1).await),
+        "Fsck" => outcome(client.fsck(path, false).try_collect::<Vec<_>>().await),
+        "Mkdir" => outcome(client.mkdir(path, false).await),
+        "Create" => outcome(write(client.create(path)).await),
+        "Create/overwrite" => outcome(write(client.create(path).overwrite(true)).await),
+        "Create/if unchanged" => outcome(
+            write(client.create(path).replacing(FileDigest(blake3::hash(b"").into()))).await,
+        ),
+        "Append" => outcome(async { client.append(path).open().await?.close().await }.await),
+        "Concat" => outcome(client.concat(path, &[other], ConcatOptions::default()).await),
+        "Concat/source" => outcome(client.concat(other, &[path], ConcatOptions::default()).await),
+        "Rename" => outcome(client.rename(path, format!("{path}2"), false).await),
+        "Rename/move" => outcome(client.rename(path, format!("{other}2"), false).await),
+        "Rename/onto" | "Rename/over" => outcome(client.rename(other, path, true).await),
+        "Delete" => outcome(client.delete(path, false).await),
+        "Delete/tree" => outcome(client.delete(path, true).await),
+        "Trash" => outcome(client.trash(path, true).await),
+        "SetReplication" => outcome(client.set_replication(path, 2).await),
+        "SetTimes" => outcome(client.set_modified(path, 1).await),
+        "SetAttributes" => outcome(client.set_permissions(path, Permissions::FILE).await),
+        "SetXattr" => outcome(client.set_xattr(path, "user.b", "1", XattrMode::default()).await),
+        "RemoveXattr" => outcome(client.remove_xattr(path, "user.a").await),
+        "SetPolicy" => outcome(
+            client
+                .set_policy(path, PolicyChange { replication: Some(2), ..Default::default() })
+                .await,
+        ),
+        "SetPolicy/quota" => outcome(
+            client
+                .set_policy(path, PolicyChange { names_quota: Some(9), ..Default::default() })
+                .await,
+        ),
+        "SetUserQuota" => outcome(client.set_user_quota("eve", Some(0), None).await),
+        "CreateSnapshot" => outcome(client.create_snapshot(path, "new").await),
+        "DeleteSnapshot" => outcome(client.delete_snapshot(path, "s").await),
+        _ => unreachable!("{name}"),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_call_follows_the_table() {
+    // The other services admit only superusers and servers, or take no path.
+    let name = |path: String| path.strip_prefix("/doldam.v1.ClientService/").map(str::to_owned);
+    let names =
+        declared().into_iter().filter_map(name).chain(["Explain", "Fsck"].map(str::to_owned));
+    check(names.collect(), (ROWS, WITHOUT_PATH), call).await;
+}

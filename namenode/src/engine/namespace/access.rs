@@ -1,0 +1,229 @@
+//! POSIX permission checks. They run before any other processing of a command or read.
+//!
+//! A call consists of [`Operation`]s on paths, and the table in [`rules`] lists what each one [`Need`]s. Superusers and
+//! the namenode itself skip the checks. For other users, one inode is read for each directory on the path. Only missing
+//! permissions are reported here, and other errors are left to the command's handler: a path that does not exist is
+//! checked as far as it resolves.
+//!
+//! Two rules differ from POSIX:
+//!
+//! - Overwriting a file needs write permission on both the file and its directory, because a new inode takes over the
+//!   name.
+//! - Without authentication, a user who may empty a directory may delete it recursively, whatever the permissions
+//!   further down.
+
+mod entry;
+mod needs;
+pub mod rules;
+pub(in crate::engine) mod visibility;
+
+use doldam_proto::id::{ClientId, InodeId};
+use doldam_proto::path::FsPath;
+use doldam_proto::permissions::Access;
+use doldam_proto::wire::command::Change;
+use doldam_proto::wire::{Caller, CreateCommand, RenameCommand, SetAttributesCommand};
+
+pub(crate) use self::entry::permissions_of;
+use self::entry::{Entry, ResolvedPath};
+use self::needs::{Target, quotas_need_superuser};
+pub use self::rules::{Need, Operation, Protocol};
+use super::NamespaceError;
+use super::resolve::{AncestorPath, ascend, parse};
+use super::write::lease::find_write;
+use crate::engine::records::children;
+use crate::engine::tables::Tables;
+
+/// Checks that `caller` may perform `operation` on `path`, which may be in a snapshot.
+///
+/// # Errors
+/// `AccessDenied`, or if the store fails. A path that does not exist is not an error.
+pub fn check(
+    tables: &dyn Tables,
+    (caller, protocol): (&Caller, Protocol),
+    operation: Operation,
+    path: &FsPath,
+) -> Result<(), NamespaceError> {
+    if caller.superuser {
+        return Ok(());
+    }
+    let target =
+        Target { tables, caller, path, way: ResolvedPath::follow_to_read(tables, caller, path)? };
+    operation.needs(protocol, caller.authenticated).try_for_each(|need| target.check(need))
+}
+
+/// Checks that `caller` may reach `path` and has each `wanted` access to it, for calls that ask about permissions.
+///
+/// # Errors
+/// As [`check`].
+pub fn check_access(
+    tables: &dyn Tables,
+    caller: &Caller,
+    path: &FsPath,
+    wanted: &[Access],
+) -> Result<(), NamespaceError> {
+    if caller.superuser {
+        return Ok(());
+    }
+    let target =
+        Target { tables, caller, path, way: ResolvedPath::follow_to_read(tables, caller, path)? };
+    wanted.iter().try_for_each(|access| target.check_entry(*access))
+}
+
+/// Checks the permissions for the changes of a caller who is not a superuser.
+pub(super) struct ChangeCheck<'a> {
+    pub(super) tables: &'a dyn Tables,
+    pub(super) caller: &'a Caller,
+    pub(super) protocol: Protocol,
+    /// The client whose leases the change may use.
+    pub(super) client: Option<ClientId>,
+}
+
+impl ChangeCheck<'_> {
+    pub(super) fn change(&self, change: &Change) -> Result<(), NamespaceError> {
+        let add = |parents| if parents { Operation::AddWithParents } else { Operation::Add };
+        let delete = |recursive| if recursive { Operation::DeleteTree } else { Operation::Delete };
+        match change {
+            Change::Mkdir(command) => self.operation(add(command.parents), &command.path),
+            Change::Create(command) => {
+                self.operation(add(command.parents), &command.path)?;
+                self.overwrite(command)
+            }
+            Change::Rename(command) => self.rename(command),
+            Change::Delete(command) => self.operation(delete(command.recursive), &command.path),
+            Change::Trash(command) => self.operation(delete(command.recursive), &command.path),
+            Change::Concat(command) => {
+                command.target.iter().try_for_each(|it| self.operation(Operation::Append, &it.path))?;
+                command.sources.iter().try_for_each(|source| {
+                    self.operation(Operation::Delete, &source.path)?;
+                    self.operation(Operation::CompareDigest, &source.path)
+                })
+            }
+            Change::Append(command) => self.operation(Operation::Append, &command.path),
+            Change::SetReplication(command) => self.operation(Operation::Modify, &command.path),
+            Change::SetTimes(command) => self.operation(Operation::Modify, &command.path),
+            Change::SetXattr(command) => self.operation(Operation::SetXattr, &command.path),
+            Change::RemoveXattr(command) => self.operation(Operation::SetXattr, &command.path),
+            Change::SetAttributes(command) => self.set_attributes(command),
+            Change::SetPolicy(command) if command.names_quota.or(command.space_quota).is_some() => {
+                self.operation(Operation::SetQuota, &command.path)
+            }
+            Change::SetPolicy(command) => self.operation(Operation::SetDefaults, &command.path),
+            Change::SetUserQuota(_) => Err(quotas_need_superuser(self.caller).into()),
+            Change::CreateSnapshot(command) => self.operation(Operation::CreateSnapshot, &command.path),
+            Change::DeleteSnapshot(command) => self.operation(Operation::DeleteSnapshot, &command.path),
+            Change::Complete(command) => self.link(InodeId(command.inode_id)),
+            Change::Flush(command) => self.link(InodeId(command.inode_id)),
+            // These continue a write, so the lease authorizes them.
+            Change::AllocateBlock(_)
+            | Change::CommitBlocks(_)
+            | Change::RecoverBlock(_)
+            | Change::Abandon(_)
+            // A Hadoop client's change is checked when its paths are resolved.
+            | Change::Hadoop(_)
+            // A security change is checked before it is proposed.
+            | Change::Security(_)
+            // Only the namenode itself proposes these.
+            | Change::ExpireLease(_)
+            | Change::BeginRecovery(_)
+            | Change::FinishRecovery(_)
+            | Change::RegisterNode(_)
+            | Change::AddReplica(_)
+            | Change::RemoveReplica(_)
+            | Change::MarkBadReplica(_)
+            | Change::CollectGarbage(_)
+            | Change::ExpireTrash(_)
+            | Change::NoteReads(_)
+            | Change::ForgetRequests(_)
+            | Change::CountTotals(_)
+            | Change::Census(_)
+            | Change::SetNodeMode(_)
+            | Change::SkipBlocks(_)
+            | Change::DiscardUnknown(_)
+            | Change::Format(_) => Ok(()),
+        }
+    }
+
+    pub(super) fn operation(&self, operation: Operation, path: &str) -> Result<(), NamespaceError> {
+        self.meets(operation, &self.target(&parse(path)?)?)
+    }
+
+    fn target<'t>(&'t self, path: &'t FsPath) -> Result<Target<'t>, NamespaceError> {
+        let Self { tables, caller, .. } = *self;
+        Ok(Target { tables, caller, path, way: ResolvedPath::follow(tables, caller, path)? })
+    }
+
+    fn meets(&self, operation: Operation, target: &Target<'_>) -> Result<(), NamespaceError> {
+        operation
+            .needs(self.protocol, self.caller.authenticated)
+            .try_for_each(|need| target.check(need))
+    }
+
+    fn overwrite(&self, command: &CreateCommand) -> Result<(), NamespaceError> {
+        if command.overwrite {
+            self.operation(Operation::Overwrite, &command.path)?;
+        }
+        if !command.expected_digest.is_empty() {
+            self.operation(Operation::CompareDigest, &command.path)?;
+        }
+        Ok(())
+    }
+
+    fn rename(&self, command: &RenameCommand) -> Result<(), NamespaceError> {
+        let (from, to) = (parse(&command.from)?, parse(&command.to)?);
+        let source = if from.parent() == to.parent() { Operation::Rename } else { Operation::Move };
+        self.meets(source, &self.target(&from)?)?;
+        let target = self.target(&to)?;
+        self.meets(Operation::Add, &target)?;
+        if command.replace { self.meets(Operation::RenameOver, &target) } else { Ok(()) }
+    }
+
+    /// The owner may not give the entry to another user, and may set only a group that they belong to.
+    fn set_attributes(&self, command: &SetAttributesCommand) -> Result<(), NamespaceError> {
+        let SetAttributesCommand { path, owner, group, .. } = command;
+        let path = parse(path)?;
+        let target = self.target(&path)?;
+        self.meets(Operation::SetAttributes, &target)?;
+        let gives_away = |entry: &&Entry| {
+            let keeps_group = group.is_empty() || *group == entry.record.group;
+            (!owner.is_empty() && *owner != self.caller.user)
+                || !(keeps_group || self.caller.groups.contains(group))
+        };
+        target.refuse(target.way.entry.as_ref().filter(gives_away), Access::GiveAway)
+    }
+
+    /// Checks the permission to overwrite again when a new file gets its directory entry, because another file may have
+    /// taken its path since the create. The handler rejects another client's write, without naming its path.
+    fn link(&self, inode: InodeId) -> Result<(), NamespaceError> {
+        let Some(write) = find_write(self.tables, inode)? else { return Ok(()) };
+        let is_own =
+            self.client.is_some_and(|client| write.pending.client_id == client.0.as_slice());
+        if !is_own || write.pending.visible || !write.pending.overwrite {
+            return Ok(());
+        }
+        let parent = InodeId(write.inode.parent_id);
+        let Some(there) = children::get(self.tables, parent, &write.inode.name)? else {
+            return Ok(());
+        };
+        let (above, entry) = (Entry::read(self.tables, parent)?, Entry::read(self.tables, there)?);
+        // The handler also rejects a path that is unlinked or too long.
+        let AncestorPath::Path(path) = ascend(self.tables, there, &entry.record)? else {
+            return Ok(());
+        };
+        let path = parse(&path)?;
+        let depth = path.components().count() - 1;
+        let way =
+            ResolvedPath { above: Some(above), depth, entry: Some(entry), parent_exists: true };
+        let target = Target { tables: self.tables, caller: self.caller, path: &path, way };
+        self.meets(Operation::Overwrite, &target)?;
+        if write.pending.expected_digest.is_empty() {
+            Ok(())
+        } else {
+            self.meets(Operation::CompareDigest, &target)
+        }
+    }
+}
+
+#[cfg(test)]
+mod secured_test;
+#[cfg(test)]
+pub(crate) mod tests;

@@ -1,0 +1,175 @@
+//! Resolves a path for a permission check, and tests the permission bits of one inode.
+
+use doldam_proto::FsError;
+use doldam_proto::id::{InodeId, ROOT_INODE};
+use doldam_proto::path::{FsPath, SNAPSHOT_DIR};
+use doldam_proto::permissions::{Access, PermissionClass, Permissions};
+use doldam_proto::wire::{Caller, InodeRecord};
+
+use crate::engine::namespace::NamespaceError;
+use crate::engine::namespace::resolve::parse;
+use crate::engine::namespace::view::place::{self, Entered};
+use crate::engine::records::{children, inodes};
+use crate::engine::tables::{StoreError, Tables};
+
+/// An inode found while resolving a path.
+pub(super) struct Entry {
+    pub(super) id: InodeId,
+    pub(super) record: InodeRecord,
+}
+
+/// The result of resolving a path as far as it exists.
+pub(super) struct ResolvedPath {
+    /// The deepest existing ancestor directory; `None` if the path is the root or is in a snapshot.
+    pub(super) above: Option<Entry>,
+    /// The number of path components that lead to `above`.
+    pub(super) depth: usize,
+    /// The inode at the full path, if it exists.
+    pub(super) entry: Option<Entry>,
+    /// Whether the path's parent directory exists.
+    pub(super) parent_exists: bool,
+}
+
+impl ResolvedPath {
+    /// Resolves `path` in the current state, and checks that `caller` may enter each directory on it.
+    pub(super) fn follow(
+        tables: &dyn Tables,
+        caller: &Caller,
+        path: &FsPath,
+    ) -> Result<Self, NamespaceError> {
+        let mut at = Entry::read(tables, ROOT_INODE)?;
+        let (mut above, mut above_depth) = (None, 0);
+        let count = path.components().count();
+        for (depth, name) in path.components().enumerate() {
+            let parent_exists = depth + 1 == count;
+            if at.record.file.is_some() {
+                return Ok(Self { above, depth: above_depth, entry: None, parent_exists: false });
+            }
+            at.check(caller, Access::Enter, || path_prefix(path, depth))?;
+            let child = children::get(tables, at.id, name)?;
+            (above, above_depth) = (Some(at), depth);
+            match child {
+                Some(child) => at = Entry::read(tables, child)?,
+                None => return Ok(Self { above, depth, entry: None, parent_exists }),
+            }
+        }
+        Ok(Self { above, depth: above_depth, entry: Some(at), parent_exists: true })
+    }
+
+    /// Like [`follow`](Self::follow), but also resolves `.snapshot`, which has the permissions of its directory.
+    ///
+    /// Entries in a snapshot have the permissions from the time of the snapshot. The caller must also be allowed to
+    /// enter the snapshot's directory in the current state.
+    pub(super) fn follow_to_read(
+        tables: &dyn Tables,
+        caller: &Caller,
+        path: &FsPath,
+    ) -> Result<Self, NamespaceError> {
+        if !path.has_snapshot() {
+            return Self::follow(tables, caller, path);
+        }
+        let found = |entry| Ok(Self { above: None, depth: 0, entry, parent_exists: false });
+        let Some(Entered { past, directory, depth }) = place::enter(tables, path)? else {
+            let way = Self::follow(tables, caller, path)?;
+            let is_list =
+                way.entry.is_none() && way.parent_exists && path.name() == Some(SNAPSHOT_DIR);
+            return if is_list && caller.authenticated { found(way.above) } else { Ok(way) };
+        };
+        // Strip the last two components, `.snapshot/NAME`.
+        let above = parse(&path_prefix(path, depth - 2))?;
+        if let Some(now) = Self::follow(tables, caller, &above)?.entry {
+            now.check(caller, Access::Enter, || above.as_str().to_owned())?;
+        }
+        let mut at = Entry::read(&past, directory)?;
+        for (depth, name) in path.components().enumerate().skip(depth) {
+            if at.record.file.is_some() {
+                return found(None);
+            }
+            at.check(caller, Access::Enter, || path_prefix(path, depth))?;
+            let Some(child) = children::get(&past, at.id, name)? else { return found(None) };
+            at = Entry::read(&past, child)?;
+        }
+        found(Some(at))
+    }
+}
+
+/// Returns the first `depth` components of `path`.
+pub(super) fn path_prefix(path: &FsPath, depth: usize) -> String {
+    let text = path.as_str();
+    let end = text.match_indices('/').nth(depth).map_or(text.len(), |(at, _)| at);
+    if end == 0 { "/".to_owned() } else { text[..end].to_owned() }
+}
+
+/// Returns whether `permissions` give `caller` the access `wanted` to an inode of this owner and group.
+pub(super) fn allows(
+    (owner, group, permissions): (&str, &str, Permissions),
+    caller: &Caller,
+    wanted: Access,
+) -> bool {
+    let class = if !owner.is_empty() && owner == caller.user {
+        PermissionClass::Owner
+    } else if caller.groups.iter().any(|own| own == group) {
+        PermissionClass::Group
+    } else {
+        PermissionClass::Others
+    };
+    match wanted {
+        Access::Read => permissions.allow(class, 4),
+        Access::Write => permissions.allow(class, 2),
+        Access::Enter => permissions.allow(class, 1),
+        Access::Remove | Access::Change | Access::GiveAway => false,
+    }
+}
+
+impl Entry {
+    pub(super) fn read(tables: &dyn Tables, id: InodeId) -> Result<Self, StoreError> {
+        Ok(Self { id, record: inodes::require(tables, id)? })
+    }
+
+    pub(super) fn is_directory(&self) -> bool {
+        self.record.file.is_none()
+    }
+
+    pub(super) fn is_sticky(&self) -> bool {
+        self.is_directory() && permissions_of(&self.record).is_sticky()
+    }
+
+    pub(super) fn is_owned_by(&self, caller: &Caller) -> bool {
+        !self.record.owner.is_empty() && self.record.owner == caller.user
+    }
+
+    /// Checks that this inode's permissions let `caller` read, write or enter it.
+    pub(super) fn check(
+        &self,
+        caller: &Caller,
+        wanted: Access,
+        path: impl FnOnce() -> String,
+    ) -> Result<(), NamespaceError> {
+        let InodeRecord { owner, group, .. } = &self.record;
+        if allows((owner, group, permissions_of(&self.record)), caller, wanted) {
+            return Ok(());
+        }
+        Err(self.refused(caller, wanted, path()))
+    }
+
+    pub(super) fn refused(&self, caller: &Caller, wanted: Access, path: String) -> NamespaceError {
+        let shown = |name: &str| if name.is_empty() { "-" } else { name }.to_owned();
+        NamespaceError::Refused(FsError::AccessDenied {
+            user: caller.user.clone(),
+            wanted,
+            path,
+            owner: shown(&self.record.owner),
+            group: shown(&self.record.group),
+            permissions: permissions_of(&self.record),
+        })
+    }
+}
+
+/// Returns the permissions of a file or directory. Inodes created before Doldam had permissions are open to all users,
+/// so that an upgrade locks no user out.
+pub(crate) fn permissions_of(record: &InodeRecord) -> Permissions {
+    let old = || {
+        if record.file.is_some() { Permissions::OLD_FILE } else { Permissions::OLD_DIRECTORY }
+    };
+    record.permissions.and_then(Permissions::new).unwrap_or_else(old)
+}

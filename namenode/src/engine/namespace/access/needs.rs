@@ -1,0 +1,176 @@
+//! Evaluates the conditions in the [permission table](super::rules) for one path.
+
+use doldam_proto::FsError;
+use doldam_proto::path::FsPath;
+use doldam_proto::permissions::Access;
+use doldam_proto::trash::{is_in_trash, trash_of};
+use doldam_proto::wire::Caller;
+
+use super::entry::{Entry, ResolvedPath, path_prefix};
+use super::rules::Need;
+use crate::engine::namespace::NamespaceError;
+use crate::engine::namespace::resolve::{AncestorPath, ascend};
+use crate::engine::namespace::tree::delete::is_empty;
+use crate::engine::records::{BREAK, CONTINUE, children, totals};
+use crate::engine::tables::Tables;
+
+/// The most entries that one change inspects, while all other changes wait. The files of a directory that has no
+/// subdirectories and no sticky bit are not inspected.
+const INSPECTED_MAX: usize = if cfg!(test) { 50 } else { 250_000 };
+
+/// A resolved path on which a caller who is not a superuser wants to operate.
+pub(super) struct Target<'a> {
+    pub(super) tables: &'a dyn Tables,
+    pub(super) caller: &'a Caller,
+    pub(super) path: &'a FsPath,
+    pub(super) way: ResolvedPath,
+}
+
+impl Target<'_> {
+    pub(super) fn check(&self, need: Need) -> Result<(), NamespaceError> {
+        let is_own = self.way.entry.as_ref().is_some_and(|entry| entry.is_owned_by(self.caller));
+        match need {
+            Need::Read => self.check_entry(Access::Read),
+            Need::Write => self.check_entry(Access::Write),
+            Need::Own | Need::OwnIfSticky | Need::BrowseOrOwn | Need::EmptyTreeOrOwn if is_own => {
+                Ok(())
+            }
+            Need::Browse | Need::BrowseOrOwn => self
+                .directory()
+                .map_or(Ok(()), |directory| self.browse(directory, || self.path.to_string())),
+            Need::Own => self.refuse(self.way.entry.as_ref(), Access::Change),
+            Need::OwnIfSticky => {
+                self.refuse(self.directory().filter(|it| it.is_sticky()), Access::Remove)
+            }
+            Need::WriteParent if !self.way.parent_exists => Ok(()),
+            Need::WriteParent | Need::WriteAncestor if self.way.entry.is_some() => Ok(()),
+            Need::WriteParent | Need::WriteAncestor => self.write_above(),
+            Need::Unlink => self.unlink(),
+            Need::WriteIfNotEmpty => self.write_if_not_empty(),
+            Need::EmptyTree | Need::EmptyTreeOrOwn => self.empty_tree(),
+            Need::OutsideTrash => self.outside_trash(),
+            Need::NotTrashRoot => self.not_trash_root(),
+            Need::Superuser => Err(quotas_need_superuser(self.caller).into()),
+        }
+    }
+
+    pub(super) fn check_entry(&self, wanted: Access) -> Result<(), NamespaceError> {
+        let check = |entry: &Entry| entry.check(self.caller, wanted, || self.path.to_string());
+        self.way.entry.as_ref().map_or(Ok(()), check)
+    }
+
+    /// Fails with `AccessDenied` for `entry`, if there is one.
+    pub(super) fn refuse(
+        &self,
+        entry: Option<&Entry>,
+        wanted: Access,
+    ) -> Result<(), NamespaceError> {
+        entry.map_or(Ok(()), |entry| Err(entry.refused(self.caller, wanted, self.path.to_string())))
+    }
+
+    fn directory(&self) -> Option<&Entry> {
+        self.way.entry.as_ref().filter(|entry| entry.is_directory())
+    }
+
+    fn browse(&self, directory: &Entry, path: impl Fn() -> String) -> Result<(), NamespaceError> {
+        directory.check(self.caller, Access::Read, &path)?;
+        directory.check(self.caller, Access::Enter, &path)
+    }
+
+    fn write_above(&self) -> Result<(), NamespaceError> {
+        let Some(above) = &self.way.above else { return Ok(()) };
+        above.check(self.caller, Access::Write, || path_prefix(self.path, self.way.depth))
+    }
+
+    fn unlink(&self) -> Result<(), NamespaceError> {
+        let (Some(above), Some(entry)) = (&self.way.above, &self.way.entry) else { return Ok(()) };
+        self.write_above()?;
+        let is_own = entry.is_owned_by(self.caller) || above.is_owned_by(self.caller);
+        self.refuse((above.is_sticky() && !is_own).then_some(entry), Access::Remove)
+    }
+
+    fn write_if_not_empty(&self) -> Result<(), NamespaceError> {
+        let Some(directory) = self.directory().filter(|_| self.way.above.is_some()) else {
+            return Ok(());
+        };
+        if self.caller.authenticated {
+            self.check(Need::BrowseOrOwn)?;
+        }
+        if is_empty(self.tables, directory.id)? { Ok(()) } else { self.check_entry(Access::Write) }
+    }
+
+    fn empty_tree(&self) -> Result<(), NamespaceError> {
+        let (mut waiting, mut inspected) = (Vec::from_iter(self.directory().map(|it| it.id)), 0);
+        while let Some(id) = waiting.pop() {
+            let directory = Entry::read(self.tables, id)?;
+            let (is_own, is_empty) =
+                (directory.is_owned_by(self.caller), is_empty(self.tables, id)?);
+            if !(is_own && is_empty) {
+                self.browse(&directory, || self.path_of(&directory))?;
+            }
+            if is_empty {
+                continue;
+            }
+            directory.check(self.caller, Access::Write, || self.path_of(&directory))?;
+            let is_guarded = directory.is_sticky() && !is_own;
+            let below = totals::get(self.tables, id)?.and_then(|totals| totals.below);
+            if !is_guarded && below.is_some_and(|below| below.directories == 0) {
+                continue;
+            }
+            let mut entries = Vec::new();
+            children::scan(self.tables, id, "", &mut |_, child| {
+                entries.push(child);
+                if inspected + entries.len() > INSPECTED_MAX { BREAK } else { CONTINUE }
+            })?;
+            inspected += entries.len();
+            if inspected > INSPECTED_MAX {
+                return Err(self.not_allowed(format!(
+                    "the permissions of more than {INSPECTED_MAX} entries would have to be checked; work on its \
+                     entries separately, or ask a superuser"
+                )));
+            }
+            for child in entries {
+                let entry = Entry::read(self.tables, child)?;
+                if is_guarded && !entry.is_owned_by(self.caller) {
+                    return Err(entry.refused(self.caller, Access::Remove, self.path_of(&entry)));
+                }
+                waiting.extend(entry.is_directory().then_some(child));
+            }
+        }
+        Ok(())
+    }
+
+    fn outside_trash(&self) -> Result<(), NamespaceError> {
+        if !is_in_trash(self.path) {
+            return Ok(());
+        }
+        Err(self
+            .not_allowed("entries in the trash can only be read, restored or deleted".to_owned()))
+    }
+
+    fn not_trash_root(&self) -> Result<(), NamespaceError> {
+        let is_root = is_in_trash(self.path) && self.path.components().count() <= 2;
+        let Some(directory) = self.directory().filter(|_| is_root) else { return Ok(()) };
+        let policy = totals::get(self.tables, directory.id)?.and_then(|totals| totals.policy);
+        let has_quota = policy.is_some_and(|it| it.names_quota != 0 || it.space_quota != 0);
+        if !has_quota && self.path.as_str() == trash_of(&self.caller.user) {
+            return Ok(());
+        }
+        let why = "only a superuser may change this directory; to empty your trash, run `doldam trash empty`";
+        Err(self.not_allowed(why.to_owned()))
+    }
+
+    fn not_allowed(&self, why: String) -> NamespaceError {
+        FsError::NotAllowed { path: self.path.to_string(), why }.into()
+    }
+
+    /// Returns the path of `entry` for an error message, or only its name if the store fails.
+    fn path_of(&self, entry: &Entry) -> String {
+        ascend(self.tables, entry.id, &entry.record)
+            .map_or_else(|_| entry.record.name.clone(), AncestorPath::display_path)
+    }
+}
+
+pub(super) fn quotas_need_superuser(caller: &Caller) -> FsError {
+    FsError::SuperuserOnly { user: caller.user.clone(), what: "change quotas".to_owned() }
+}
