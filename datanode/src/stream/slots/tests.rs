@@ -75,7 +75,7 @@ async fn one_user_who_stalls_in_every_frame_leaves_slots_for_another() {
     let slots = StreamSlots::new(&DatanodeConfig::default());
     let [ann, bob] = ["ann", "bob"].map(|name| Holder::User(name.into()));
     let (reads, mut writes) =
-        (Vec::from_iter(std::iter::from_fn(|| slots.for_read(Some(&bob)))), Vec::new());
+        (std::iter::from_fn(|| slots.for_read(Some(&bob))).collect::<Vec<_>>(), Vec::new());
     while let Ok(slot) = slots.for_write(2, Some(&bob)).await {
         writes.push(slot);
     }

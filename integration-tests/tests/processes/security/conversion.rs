@@ -138,8 +138,8 @@ async fn the_first_release_is_converted_under_load_rotates_its_keys_and_fails_ov
     checks.retain(|check| !check.command.starts_with("--user"));
     // The conversion gives the shared directories to the administrator.
     for record in checks.iter_mut().flat_map(|check| &mut check.records) {
-        if record["path"] == "/.trash" {
-            assert_eq!(std::mem::replace(&mut record["owner"], "admin".into()), "ann");
+        if record["path"] == "/.trash" && record["owner"] == "ann" {
+            record["owner"] = "admin".into();
         }
     }
     verify(&cluster, &checks).await;

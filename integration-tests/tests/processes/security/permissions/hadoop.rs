@@ -3,7 +3,6 @@
 use doldam_client::{HadoopCallKind, HadoopResponse};
 use doldam_hadoop::exception::class;
 use doldam_hadoop::wire;
-#[expect(clippy::enum_glob_use, reason = "the table names every operation")]
 use doldam_namenode::engine::namespace::access::Operation::*;
 use prost::Message;
 

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-#[expect(clippy::enum_glob_use, reason = "the table names every operation")]
 use doldam_namenode::engine::namespace::access::Operation::*;
 
 use super::Entry::{Directory, File, Missing, Snapshotted};

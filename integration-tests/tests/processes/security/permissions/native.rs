@@ -1,7 +1,6 @@
 //! The rows of Doldam's gRPC calls.
 
 use doldam_client::{ConcatOptions, FileDigest, Permissions, PolicyChange, XattrMode};
-#[expect(clippy::enum_glob_use, reason = "the table names every operation")]
 use doldam_namenode::engine::namespace::access::Operation::*;
 use futures::TryStreamExt;
 
