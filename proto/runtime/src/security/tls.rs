@@ -57,6 +57,10 @@ pub struct Session {
     attachment: OnceLock<Arc<dyn Any + Send + Sync>>,
 }
 
+// These traits are part of the released API. A panic cannot leave the attachment half set.
+impl std::panic::UnwindSafe for Session {}
+impl std::panic::RefUnwindSafe for Session {}
+
 impl Session {
     /// Records that the peer has presented valid credentials.
     pub fn note_authenticated(&self) {
