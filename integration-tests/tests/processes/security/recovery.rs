@@ -95,6 +95,14 @@ async fn secured_clusters_of_all_releases_open() {
         assert_eq!(ann.who_am_i().await.unwrap().groups, ["team"]);
         assert!(ann.read("/ann/before").await.unwrap() == bytes(1, 3000));
         assert!(ann.read("/ann/after").await.unwrap() == bytes(2, 3000));
+        if !["a0d672ed", "secured"]
+            .iter()
+            .any(|old| fixture.archive.parent().unwrap().ends_with(old))
+        {
+            let quota = ann.user_quota("ann").await.unwrap();
+            assert_eq!((quota.names_quota, quota.space_quota), (Some(100), Some(1 << 30)));
+            assert_eq!((quota.names, quota.space), (3, 18_000));
+        }
         ann.write("/ann/new", b"new").await.unwrap();
         assert!(cluster.client_with(read("revoked.credentials")).await.is_err());
         assert_eq!(cluster.client().await.security_status().await.unwrap().servers.len(), 4);
@@ -116,6 +124,7 @@ async fn write_the_secured_fixture() {
     fs::write(dir.join("ann.credentials"), ann.expose()).unwrap();
     fs::write(dir.join("revoked.credentials"), add_user(&cluster, "bob").await.0.expose()).unwrap();
     client.write("/ann/before", bytes(1, 3000)).await.unwrap();
+    cluster.doldam_ok(&["quota", "set", "--owner", "ann", "--names", "100"]);
     // The restart writes a checkpoint, so the changes that follow exist only in the journal.
     assert!(cluster.namenode.stop());
     cluster.namenode.restart();
@@ -128,6 +137,7 @@ async fn write_the_secured_fixture() {
     ] {
         cluster.doldam_ok(&["admin"].into_iter().chain(change.split(' ')).collect::<Vec<_>>());
     }
+    cluster.doldam_ok(&["quota", "set", "--owner", "ann", "--space", "1GiB"]);
     client.write("/ann/after", bytes(2, 3000)).await.unwrap();
     cluster.namenode.kill();
     cluster.datanodes.iter_mut().for_each(|node| node.server.kill());
