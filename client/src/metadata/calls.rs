@@ -277,6 +277,7 @@ impl Metadata {
             to_read: wanted == Some(Access::Read),
             to_write: wanted == Some(Access::Write),
             summarize: false,
+            summary_optional: true,
         };
         let trace = self.new_trace();
         status(call!(self.STAT("stat", self.timeouts(), &trace, request)).await?.status)
@@ -289,7 +290,7 @@ impl Metadata {
         let mut found = Vec::with_capacity(paths.len());
         for batch in paths.chunks(STAT_BATCH_MAX) {
             let paths = batch.iter().map(ToString::to_string).collect();
-            let request = wire::StatBatchRequest { paths };
+            let request = wire::StatBatchRequest { paths, summary_optional: true };
             let trace = self.new_trace();
             let answer = call!(self.STAT_BATCH("stat", self.timeouts(), &trace, request)).await?;
             if answer.entries.len() != batch.len() {
@@ -309,7 +310,12 @@ impl Metadata {
         max_entries: u32,
         trace: &TraceId,
     ) -> Result<Page, ClientError> {
-        let request = wire::ListRequest { path: path.to_string(), start_after, max_entries };
+        let request = wire::ListRequest {
+            path: path.to_string(),
+            start_after,
+            max_entries,
+            summary_optional: true,
+        };
         let answer = call!(self.LIST("list", self.timeouts(), trace, request)).await?;
         let entries: Vec<FileStatus> =
             answer.entries.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use doldam_proto::FsError;
+use doldam_proto::file::FileStatus;
 use doldam_proto::id::{BlockId, Generation, NodeId};
 use doldam_proto::limits::{PROTOCOL_VERSION, STAT_BATCH_MAX};
 use doldam_proto::path::FsPath;
@@ -78,6 +79,8 @@ impl Context {
         let mut status = status.await?;
         if request.summarize && status.is_dir() && status.below.is_none() {
             status.below = Some(Box::pin(self.summarize(&caller, &path)).await?);
+        } else if !request.summary_optional {
+            self.add_summaries(&caller, None, [&mut status]).await?;
         }
         Ok(wire::StatResponse { status: Some(status.into()) })
     }
@@ -93,7 +96,7 @@ impl Context {
         }
         let paths: Vec<FsPath> =
             request.paths.iter().map(|path| view::parse_path(path)).collect::<Result<_, _>>()?;
-        let mut entries = Vec::with_capacity(paths.len());
+        let mut found = Vec::with_capacity(paths.len());
         for paths in paths.chunks(STATS_PER_LOCK) {
             let read = self.driver.read(|tables| {
                 let stat = |path| {
@@ -102,10 +105,14 @@ impl Context {
                 };
                 paths.iter().map(stat).collect::<Result<Vec<_>, _>>()
             });
-            let found = read.await?.into_iter();
-            entries.extend(found.map(|status| wire::StatEntry { status: status.map(Into::into) }));
+            found.extend(read.await?);
         }
-        Ok(wire::StatBatchResponse { entries })
+        if !request.summary_optional {
+            let statuses: Vec<_> = found.iter_mut().flatten().collect();
+            self.add_summaries(&caller, None, statuses).await?;
+        }
+        let entry = |status: Option<FileStatus>| wire::StatEntry { status: status.map(Into::into) };
+        Ok(wire::StatBatchResponse { entries: found.into_iter().map(entry).collect() })
     }
 
     pub(super) async fn list_page(
@@ -127,7 +134,11 @@ impl Context {
         caller: Caller,
         request: wire::ListRequest,
     ) -> Result<wire::ListResponse, FsError> {
-        let page = self.list_page(&caller, request).await?;
+        let summarized = (!request.summary_optional).then(|| request.path.clone());
+        let mut page = self.list_page(&caller, request).await?;
+        if let Some(parent) = summarized {
+            self.add_summaries(&caller, Some(&parent), &mut page.entries).await?;
+        }
         Ok(wire::ListResponse {
             entries: page.entries.into_iter().map(Into::into).collect(),
             more: page.more,

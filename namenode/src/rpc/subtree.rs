@@ -15,6 +15,8 @@ use crate::engine::tables::Tables;
 
 /// The number of entries that a content summary reads per acquisition of the namespace lock.
 const SUMMARY_PAGE: u32 = 64;
+/// The number of pages that one call reads for summaries that its client did not request.
+const UNREQUESTED_PAGES: usize = 4096;
 
 impl Context {
     /// Returns the content summary of `path`, which is empty for a file. Fails with `AccessDenied` if an authenticated
@@ -24,10 +26,55 @@ impl Context {
         caller: &Caller,
         path: &FsPath,
     ) -> Result<DirectoryTotals, FsError> {
+        self.traverse(caller, path, &mut std::iter::repeat(())).await
+    }
+
+    /// Adds the withheld summaries that `caller` may see, for a client of release a0d672ed, which expects one in every
+    /// directory's status. The `statuses` have names relative to `parent`, or absolute paths. The work is limited, so
+    /// that a listing does not time out.
+    pub(super) async fn add_summaries(
+        &self,
+        caller: &Caller,
+        parent: Option<&str>,
+        statuses: impl IntoIterator<Item = &mut FileStatus>,
+    ) -> Result<(), FsError> {
+        let mut pages = std::iter::repeat_n((), UNREQUESTED_PAGES);
+        for status in statuses {
+            if !status.is_dir() || status.below.is_some() {
+                continue;
+            }
+            let path = match parent {
+                Some(parent) => view::parse_path(&format!("{parent}/{}", status.path))?,
+                None => view::parse_path(&status.path)?,
+            };
+            status.below = match Box::pin(self.traverse(caller, &path, &mut pages)).await {
+                Ok(totals) => Some(totals),
+                Err(
+                    FsError::AccessDenied { .. }
+                    | FsError::NotAllowed { .. }
+                    | FsError::NotFound { .. },
+                ) => None,
+                Err(error) => return Err(error),
+            };
+        }
+        Ok(())
+    }
+
+    /// Computes a summary, and takes one item from `pages` for each read.
+    async fn traverse(
+        &self,
+        caller: &Caller,
+        path: &FsPath,
+        pages: &mut impl Iterator<Item = ()>,
+    ) -> Result<DirectoryTotals, FsError> {
         // The directories being traversed, each with the name after which its listing continues.
         let mut levels = vec![(path.clone(), String::new())];
         let mut totals = None;
         while let Some((directory, after)) = levels.last_mut() {
+            if pages.next().is_none() {
+                let why = "the tree is too large to summarize in this call".to_owned();
+                return Err(FsError::NotAllowed { path: path.to_string(), why });
+            }
             let visit = |tables: &dyn Tables| {
                 access::check(tables, (caller, Protocol::Native), Operation::Summarize, directory)?;
                 let seen = view::stat_for(tables, caller, directory)?;
@@ -98,7 +145,8 @@ impl Context {
         let mut next = has_directories.then(String::new);
         while let Some(start_after) = next {
             tokio::task::yield_now().await;
-            let request = ListRequest { path: path.to_string(), start_after, max_entries: 0 };
+            let request =
+                ListRequest { path: path.to_string(), start_after, ..ListRequest::default() };
             let page = self.list_page(caller, request).await?;
             for entry in page.entries.iter().filter(|entry| has_entries(entry)) {
                 let child = view::parse_path(&format!("{path}/{}", entry.path))?;

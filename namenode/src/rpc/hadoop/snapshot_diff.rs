@@ -44,7 +44,8 @@ impl<'a> Listing<'a> {
         if let Some(start_after) = self.after.take_if(|_| self.page.is_empty()) {
             // Yield, so that a long comparison does not delay the other calls on this connection.
             tokio::task::yield_now().await;
-            let request = ListRequest { path: self.path.to_string(), start_after, max_entries: 0 };
+            let request =
+                ListRequest { path: self.path.to_string(), start_after, ..ListRequest::default() };
             let page = self.call.context.list_page(&self.call.caller, request).await?;
             self.after = page.entries.last().filter(|_| page.more).map(|last| last.path.clone());
             self.page = page.entries.into();

@@ -180,6 +180,7 @@ async fn directories_are_listed_in_pages_renamed_and_deleted() {
         path: "/d".to_owned(),
         start_after: start_after.to_owned(),
         max_entries: 2,
+        ..Default::default()
     };
     let names = |page: &wire::ListResponse| -> Vec<String> {
         page.entries.iter().map(|entry| entry.path.clone()).collect()
@@ -201,7 +202,9 @@ async fn directories_are_listed_in_pages_renamed_and_deleted() {
     assert!(matches!(refused, FsError::DirectoryNotEmpty { .. }));
     answer(client.delete(delete(true)).await).unwrap();
     let paths = ["/d", "/e"].map(str::to_owned).to_vec();
-    let batch = answer(client.stat_batch(wire::StatBatchRequest { paths }).await).unwrap();
+    let batch =
+        answer(client.stat_batch(wire::StatBatchRequest { paths, ..Default::default() }).await)
+            .unwrap();
     let there: Vec<bool> = batch.entries.iter().map(|entry| entry.status.is_some()).collect();
     assert_eq!(there, [false, true]);
     server.stop().await;

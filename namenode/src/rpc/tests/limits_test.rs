@@ -49,10 +49,12 @@ async fn paths_and_batches_are_bounded() {
         assert!(matches!(refused, Err(FsError::InvalidPath { .. })), "{path:?}: {refused:?}");
     }
     let paths = vec!["/".to_owned(); STAT_BATCH_MAX + 1];
-    let too_many = wire::StatBatchRequest { paths: paths.clone() };
+    let too_many = wire::StatBatchRequest { paths: paths.clone(), ..Default::default() };
     assert_eq!(field(answer(client.stat_batch(too_many).await)), "paths");
     let paths = paths[1..].to_vec();
-    let all = answer(client.stat_batch(wire::StatBatchRequest { paths }).await).unwrap();
+    let all =
+        answer(client.stat_batch(wire::StatBatchRequest { paths, ..Default::default() }).await)
+            .unwrap();
     assert!(all.entries.iter().all(|entry| entry.status.is_some()));
     server.stop().await;
 }
@@ -98,7 +100,11 @@ async fn registrations_are_checked() {
 async fn a_message_that_is_too_large_is_refused_and_the_server_goes_on() {
     let server = Server::start().await;
     let paths = vec!["x".repeat(1 << 20); 9];
-    let refused = server.client().stat_batch(wire::StatBatchRequest { paths }).await.unwrap_err();
+    let refused = server
+        .client()
+        .stat_batch(wire::StatBatchRequest { paths, ..Default::default() })
+        .await
+        .unwrap_err();
     assert_eq!(refused.code(), tonic::Code::OutOfRange, "{refused}");
     server.report().await;
     server.stop().await;
