@@ -14,6 +14,7 @@ import resource
 import ssl
 import statistics
 import subprocess
+import sys
 import tempfile
 import time
 from collections.abc import Iterator
@@ -92,12 +93,16 @@ def running(binary: str) -> Iterator[Cluster]:
         try:
             cluster.start()
             yield cluster
+        except BaseException:
+            for log in cluster.directory.glob("*.log"):
+                print(f"{log.name} ends with:", *log.read_text().splitlines()[-10:], sep="\n", file=sys.stderr)
+            raise
         finally:
             cluster.stop()
 
 
 class Transfers:
-    """Ann's HTTPS transfers. Each pauses in the middle, until all are open and `resume` is set."""
+    """Ann's WebHDFS transfers. Each pauses in the middle, until all are open and `resume` is set."""
 
     def __init__(self, cluster: Cluster, count: int) -> None:
         credentials = cluster.credentials("ann")
@@ -129,7 +134,9 @@ class Transfers:
             raise SystemExit(f"a transfer failed: {head + await reader.read(1000)!r}")
 
     async def upload(self, number: int) -> None:
-        reader, writer = await self.request(f"PUT /files/ann/uploads/{number}", len(UPLOAD))
+        # Each open block reserves its full size on the datanodes.
+        line = f"PUT /webhdfs/v1/ann/uploads/{number}?op=CREATE&data=true&blocksize={len(UPLOAD)}"
+        reader, writer = await self.request(line, len(UPLOAD))
         for offset in range(0, len(UPLOAD), MIB // 4):
             if offset == len(UPLOAD) // 2:
                 await self.pause()
@@ -139,7 +146,7 @@ class Transfers:
         writer.close()
 
     async def download(self) -> None:
-        reader, writer = await self.request("GET /files/ann/download", 0)
+        reader, writer = await self.request("GET /webhdfs/v1/ann/download?op=OPEN&data=true", 0)
         await self.expect_success(reader)
         for offset in range(0, len(DOWNLOAD), MIB):
             if offset == MIB:
