@@ -7,6 +7,7 @@
 mod acknowledge;
 mod frames;
 mod namenode;
+mod packets;
 mod read;
 mod socket;
 mod write;

@@ -10,6 +10,7 @@
 
 pub mod connection;
 pub mod encode;
+mod fan_out;
 mod reader;
 mod rpc;
 mod streamer;
@@ -29,6 +30,7 @@ use doldam_runtime::random::Random;
 use tokio::time::sleep;
 
 use self::connection::Connection;
+pub use self::fan_out::FanOutWriter;
 pub use self::reader::Reader;
 pub use self::writer::{CreateOptions, Writer};
 
@@ -81,6 +83,8 @@ pub enum Event {
     ReadFailover,
     /// `recoverLease` closed a file that was open.
     LeaseRecovery,
+    /// A fan-out writer closed its file.
+    FanOut,
     /// A server violated the protocol.
     Violation,
 }

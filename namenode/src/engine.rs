@@ -8,6 +8,7 @@
 #![cfg_attr(not(test), deny(clippy::wildcard_enum_match_arm))]
 
 pub mod cluster;
+pub(crate) mod fan_out;
 pub mod invariant;
 pub(crate) mod leader_choice;
 pub mod lease_recovery;

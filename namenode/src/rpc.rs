@@ -177,6 +177,15 @@ impl Context {
         }
     }
 
+    /// Fails unless every namenode supports `level`. `what` names the features that need it.
+    fn require_level(&self, level: u32, what: &str) -> Result<(), FsError> {
+        if self.driver.supports(level)? {
+            return Ok(());
+        }
+        let why = "available only after all namenodes are upgraded".to_owned();
+        Err(FsError::NotAllowed { path: what.to_owned(), why })
+    }
+
     fn rng(&self) -> SeededRng {
         SeededRng::new(self.seams.random.next_u64())
     }

@@ -11,12 +11,17 @@
 //! - The packet that fills or ends the block waits until the namenode has committed the block.
 //!
 //! A *checkpoint* is a block length with its hash. It is reported once the whole pipeline has those bytes.
+//!
+//! A *fan-out* writer, such as HBase's log, sends the same packets to each datanode. Every packet is then a flush, and
+//! only the end of a packet with the sync flag is a synced checkpoint, so that all datanodes report the same ones.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use doldam_hadoop::checksum::CHUNK_BYTES;
 use doldam_hadoop::transfer::PacketHead;
 use doldam_proto::digest::block::BlockDigest;
+use doldam_proto::limits::BLOCK_BYTES_MAX;
 
 use super::receive::{Ack, ReceiveError};
 
@@ -33,6 +38,15 @@ enum Need {
     Visible,
     Synced,
     Committed,
+}
+
+/// How the writer reaches the block's other datanodes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Route {
+    Pipeline,
+    /// The block is a file's first, and has no other datanode. The writer may be of either kind.
+    Alone,
+    FanOut,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -54,6 +68,7 @@ pub(crate) struct Checkpoint {
 /// The packets of one block that are not acknowledged yet.
 #[derive(Debug)]
 pub(crate) struct PacketLedger {
+    route: Route,
     block_bytes: u64,
     /// The length of the block so far, including bytes that existed before this write resumed it.
     length: u64,
@@ -76,6 +91,7 @@ impl PacketLedger {
     /// Creates the ledger for a block that already has `length` bytes, of which `visible` are known to the namenode.
     pub(crate) fn new(block_bytes: u64, length: u64, visible: u64) -> Self {
         Self {
+            route: Route::Pipeline,
             block_bytes,
             length,
             waiting: VecDeque::new(),
@@ -92,11 +108,34 @@ impl PacketLedger {
         }
     }
 
-    /// Records a packet. Returns the number of its leading bytes that were already received.
+    /// Creates the ledger for a new block.
+    pub(crate) fn of_new_block(block_bytes: u64, route: Route) -> Self {
+        Self { route, is_flushing: route == Route::FanOut, ..Self::new(block_bytes, 0, 0) }
+    }
+
+    /// Returns the larger block size that `packet` needs, if the block may grow. A fan-out writer has only one block,
+    /// and ignores the block size.
+    pub(crate) fn growth_for(&self, packet: &PacketHead) -> Option<u64> {
+        let end = packet.offset.saturating_add(packet.data_bytes as u64);
+        let may_grow = self.route != Route::Pipeline && packet.offset <= self.length;
+        (may_grow && self.block_bytes < end && end <= BLOCK_BYTES_MAX).then(|| end.next_power_of_two())
+    }
+
+    /// Records that the namenode has raised the block size.
+    pub(crate) fn note_grown(&mut self, block_bytes: u64) {
+        (self.block_bytes, self.is_flushing) = (block_bytes, true);
+    }
+
+    /// Records a whole packet, as [`accept_part`](Self::accept_part) does.
+    pub(crate) fn accept(&mut self, packet: &PacketHead) -> Result<usize, ReceiveError> {
+        self.accept_part(packet, &(0..packet.data_bytes))
+    }
+
+    /// Records the next `part` of a packet's data. Returns the number of its leading bytes that were already received.
     ///
     /// # Errors
     /// Fails if the packet's offset, length or sequence number is invalid after the previous packets.
-    pub(crate) fn accept(&mut self, packet: &PacketHead) -> Result<usize, ReceiveError> {
+    pub(crate) fn accept_part(&mut self, packet: &PacketHead, part: &Range<usize>) -> Result<usize, ReceiveError> {
         let end = packet.offset.saturating_add(packet.data_bytes as u64);
         let max = if self.is_complete() { self.length } else { self.block_bytes };
         if packet.offset > self.length {
@@ -105,22 +144,28 @@ impl PacketLedger {
             return Err(ReceiveError::TooLong { max, found: end });
         } else if packet.sequence < 0 || self.has_ended {
             return Err(ReceiveError::Protocol { what: "a packet has an invalid sequence number" });
-        } else if packet.last && (end < self.length || end == 0) {
+        } else if packet.last && (end < self.length || (end == 0 && self.route == Route::Pipeline)) {
             return Err(ReceiveError::Protocol {
                 what: "the last packet is not at the end of the data",
             });
         }
-        let repeated = (self.length.min(end) - packet.offset) as usize;
+        let (start, end) = (packet.offset + part.start as u64, packet.offset + part.end as u64);
+        let repeated = (self.length.min(end) - start) as usize;
         self.length = self.length.max(end);
+        if part.end < packet.data_bytes {
+            return Ok(repeated);
+        }
         self.has_ended = packet.last;
         self.full_packet_bytes = self.full_packet_bytes.max(packet.data_bytes);
         // Hadoop 3.3 starts every block after the first with a short packet of one checksum chunk. Do not mistake it
         // for a flush.
         let is_opening =
             packet.offset == 0 && packet.sequence > 0 && packet.data_bytes == CHUNK_BYTES;
+        // A block that could still grow is not committed when it is full, so its writer waits for a flush.
+        let is_full = self.is_flushing && self.length == self.block_bytes;
         if packet.sync && !packet.last {
             self.request_sync();
-        } else if packet.data_bytes < self.full_packet_bytes && !is_opening {
+        } else if self.route == Route::FanOut || is_full || (packet.data_bytes < self.full_packet_bytes && !is_opening) {
             self.is_flushing = true;
             self.flush_to = Some(self.length);
         }
@@ -137,7 +182,18 @@ impl PacketLedger {
 
     /// Whether all data of the block has arrived.
     pub(crate) fn is_complete(&self) -> bool {
-        self.has_ended || self.is_committed || self.length == self.block_bytes
+        let may_grow = self.route != Route::Pipeline && self.is_flushing;
+        self.has_ended || self.is_committed || (self.length == self.block_bytes && !may_grow)
+    }
+
+    /// Whether the block has no data.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.length == 0
+    }
+
+    /// Whether the received bytes must be stored before another packet is read.
+    pub(crate) fn must_send(&self) -> bool {
+        self.route == Route::FanOut && self.is_urgent() && !self.is_complete()
     }
 
     /// Whether the last packet has arrived.
@@ -203,8 +259,8 @@ impl PacketLedger {
         overdue: bool,
         digest: impl FnOnce() -> Option<BlockDigest>,
     ) -> bool {
-        let (synced, is_wanted) =
-            (self.wants_sync(), self.is_urgent() || self.is_flushing || overdue);
+        let synced = self.sync_to.is_some_and(|end| self.route != Route::FanOut || end == length);
+        let is_wanted = self.is_urgent() || self.is_flushing || overdue;
         self.flush_to = self.flush_to.filter(|wanted| *wanted > length);
         self.sync_to = self.sync_to.filter(|wanted| *wanted > length);
         let newest = self.checkpoints.back().map_or(self.reported.received, |last| last.length);
@@ -256,6 +312,7 @@ impl PacketLedger {
     pub(crate) fn next_ack(&mut self) -> Option<i64> {
         let Waiting { sequence, end, need } = *self.waiting.front()?;
         let is_met = match need {
+            Need::Visible | Need::Synced if end == 0 => true,
             Need::Successor => self.waiting.len() > 1 && self.stored.received >= end,
             Need::Visible => self.reported.received >= end,
             Need::Synced => self.reported.synced >= end,

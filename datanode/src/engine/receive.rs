@@ -146,6 +146,12 @@ impl BlockReceiver {
         Ok(Self { tree, length_max, ordered })
     }
 
+    /// Raises the maximum length of a file's first block, whose hashes do not depend on the block size.
+    pub(crate) fn grow(&mut self, length_max: u64) {
+        assert!(length_max > self.length_max, "a block size only grows");
+        self.length_max = length_max;
+    }
+
     /// Bytes verified so far.
     pub(crate) fn length(&self) -> u64 {
         self.tree.length()

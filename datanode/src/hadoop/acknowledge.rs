@@ -28,6 +28,8 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(15);
 pub(super) struct SharedWrite {
     token: BlockToken,
     pub(super) pipeline: Vec<NodeId>,
+    /// Whether the block has other datanodes than `pipeline`, which receive it from the client.
+    pub(super) is_fan_out: bool,
     ledger: Mutex<PacketLedger>,
     owes_heartbeat: AtomicBool,
     changed: Notify,
@@ -37,7 +39,7 @@ impl SharedWrite {
     pub(super) fn new(token: BlockToken, pipeline: Vec<NodeId>, ledger: PacketLedger) -> Self {
         let token = BlockToken { pipeline: Vec::new(), ..token };
         let (ledger, owes_heartbeat) = (Mutex::new(ledger), AtomicBool::new(false));
-        Self { token, pipeline, ledger, owes_heartbeat, changed: Notify::new() }
+        Self { token, pipeline, is_fan_out: false, ledger, owes_heartbeat, changed: Notify::new() }
     }
 
     pub(super) fn read<T>(&self, read: impl FnOnce(&PacketLedger) -> T) -> T {
@@ -96,6 +98,15 @@ impl SharedWrite {
         }
     }
 
+    /// Raises the file's block size. This must precede the bytes beyond the old size, because lease recovery ignores a
+    /// replica that is longer than a block.
+    pub(super) async fn grow(&self, node: &Node, block_bytes: u64) -> Result<(), Failure> {
+        let token = Some(self.token.clone());
+        namenode::report(node, ReportBlockRequest { token, grow_to: block_bytes, ..Default::default() }).await?;
+        self.update(|ledger| ledger.note_grown(block_bytes));
+        Ok(())
+    }
+
     /// Commits the block, which the whole pipeline has finalized.
     pub(super) async fn commit(
         &self,
@@ -124,6 +135,7 @@ impl SharedWrite {
         ReportBlockRequest {
             token: Some(self.token.clone()),
             block: Some(block),
+            independent: self.is_fan_out,
             ..Default::default()
         }
     }

@@ -10,8 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Buf;
-use doldam_hadoop::checksum::PacketChecksum;
-use doldam_hadoop::transfer::{HEARTBEAT, PacketHead};
+use doldam_hadoop::transfer::HEARTBEAT;
 use doldam_proto::digest::VALUE_BYTES;
 use doldam_proto::digest::block::BlockDigest;
 use doldam_proto::file::Durability;
@@ -20,6 +19,7 @@ use doldam_proto::limits::{FRAME_PAYLOAD_BYTES, GROUP_BYTES};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::acknowledge::SharedWrite;
+use super::packets::{Next, Packets, Part};
 use super::socket::{Input, client_gone};
 use crate::blocks::StoreError;
 use crate::blocks::write::partial::PartialReplica;
@@ -27,7 +27,7 @@ use crate::engine::packet_ledger::PacketLedger;
 use crate::engine::receive::{BlockReceiver, ReceiveError};
 use crate::node::Node;
 use crate::stream::buffers::FrameBuffer;
-use crate::stream::failure::{Code, Failure};
+use crate::stream::failure::Failure;
 use crate::stream::slots::Slot;
 use crate::stream::write::disk_queue::{DiskQueue, Payload};
 use crate::stream::write::{Incoming, Stored, sync_open};
@@ -36,8 +36,8 @@ const GROUP: usize = GROUP_BYTES as usize;
 /// The space for the header and the hashes before a frame's payload.
 const LEAD_BYTES: usize = HEADER_BYTES + FRAME_PAYLOAD_BYTES / GROUP * VALUE_BYTES;
 const FRAME_BYTES: usize = LEAD_BYTES + FRAME_PAYLOAD_BYTES + VALUE_BYTES;
-/// The buffer size for one read from a client that sends full packets. A larger packet must first get its own memory
-/// slot (a permit to hold a large buffer).
+/// The buffer size for one read from a client that sends full packets. A packet whose checksums or chunks need more
+/// must first get its own memory slot (a permit to hold a large buffer).
 const INPUT_BYTES: usize = 192 << 10;
 /// If the client sends nothing for this long, its newest packet is treated as the end of an `hflush`.
 const SILENCE: Duration = Duration::from_millis(50);
@@ -51,24 +51,6 @@ pub(super) const CLIENT_SILENCE_MIN: Duration = Duration::from_secs(90);
 /// The number of attempts to get a memory slot (a permit to hold a frame buffer). The datanode retries by itself,
 /// because a Hadoop client excludes a busy datanode instead of retrying.
 const SLOT_ATTEMPTS: usize = 15;
-
-/// Decodes the packet at the start of `input` and verifies its checksums. Returns its header and the header's length
-/// or, if the packet is incomplete, the number of missing bytes.
-pub(super) fn whole_packet(
-    input: &[u8],
-    checksum: PacketChecksum,
-) -> Result<Result<(PacketHead, usize), usize>, Failure> {
-    let Some((head, start)) = PacketHead::decode(input)? else { return Ok(Err(0)) };
-    let Some(body) = input.get(start..start + head.body_bytes()) else {
-        return Ok(Err(start + head.body_bytes() - input.len()));
-    };
-    let (checksums, data) = body.split_at(head.checksum_bytes);
-    if !checksum.matches(checksums, data) {
-        let message = format!("checksum mismatch in the packet at offset {}", head.offset);
-        return Err(Failure::here(Code::Checksum, message));
-    }
-    Ok(Ok((head, start)))
-}
 
 /// A frame that is being filled. Its payload starts at a 64 KiB checksum group boundary of the block.
 struct Frame<'a> {
@@ -141,20 +123,19 @@ impl<'a> Framer<'a> {
         })
     }
 
-    /// Receives packets until the block is complete, and then finalizes the replica.
+    /// Receives packets until the block is complete, and then finalizes the replica. An empty block leaves none.
     pub(super) async fn store(
         mut self,
         input: &mut Input,
-        checksum: PacketChecksum,
+        packets: &mut Packets,
         durability: Durability,
-    ) -> Result<(Stored, BlockDigest), Failure> {
-        match self.receive(input, checksum, durability).await {
-            Ok(digest) => Ok((
-                self.incoming
-                    .publish(self.queue, self.receiver, digest, durability.syncs_at(0))
-                    .await?,
-                digest,
-            )),
+    ) -> Result<Option<(Stored, BlockDigest)>, Failure> {
+        match self.receive(input, packets, durability).await {
+            Ok(None) => Ok(None),
+            Ok(Some(digest)) => {
+                let sync = durability.syncs_at(0);
+                Ok(Some((self.incoming.publish(self.queue, self.receiver, digest, sync).await?, digest)))
+            }
             Err(failure) => {
                 // The verified frames are kept for the next pipeline. The first failure is the one to report.
                 _ = self.queue.drain().await;
@@ -166,23 +147,25 @@ impl<'a> Framer<'a> {
     async fn receive(
         &mut self,
         input: &mut Input,
-        checksum: PacketChecksum,
+        packets: &mut Packets,
         durability: Durability,
-    ) -> Result<BlockDigest, Failure> {
+    ) -> Result<Option<BlockDigest>, Failure> {
         let (mut wanted, mut large_packet, mut is_synced) = (0, None, false);
         while !self.shared.read(PacketLedger::is_complete) {
-            match whole_packet(&input.bytes, checksum)? {
-                Ok((head, start)) => {
-                    let end = start + head.body_bytes();
-                    self.take(&head, &input.bytes[end - head.data_bytes..end]).await?;
-                    input.bytes.advance(end);
-                    (wanted, is_synced) =
-                        (if head.data_bytes > GROUP / 2 { INPUT_BYTES } else { 0 }, head.sync);
-                    if large_packet.take().is_some() {
+            match packets.next(&mut input.bytes)? {
+                Next::Part(part) => {
+                    self.take(&part, &input.bytes[..part.range.len()]).await?;
+                    input.bytes.advance(part.range.len());
+                    wanted = if part.range.len() > GROUP / 2 { INPUT_BYTES } else { 0 };
+                    is_synced = part.packet.sync;
+                    if !packets.is_inside_packet() && large_packet.take().is_some() {
                         input.shrink();
                     }
+                    if self.shared.read(PacketLedger::must_send) {
+                        self.send(usize::MAX, Ending::Open).await?;
+                    }
                 }
-                Err(missing) => {
+                Next::Missing(missing) => {
                     if missing > INPUT_BYTES && large_packet.is_none() {
                         large_packet = Some(self.slot().await?);
                     }
@@ -196,13 +179,16 @@ impl<'a> Framer<'a> {
                 }
             }
         }
+        if self.shared.read(PacketLedger::is_empty) {
+            return Ok(None);
+        }
         if durability != Durability::All
             && (is_synced || self.shared.read(PacketLedger::wants_sync))
         {
             self.send(usize::MAX, Ending::Sync).await?;
         }
         let digest = self.send(usize::MAX, Ending::Last).await?;
-        Ok(digest.ok_or(ReceiveError::Protocol { what: "an empty block" })?)
+        Ok(Some(digest.ok_or(ReceiveError::Protocol { what: "an empty block" })?))
     }
 
     /// Waits for more input, or performs a flush or keep-alive that becomes due first. Returns whether input arrived.
@@ -277,9 +263,9 @@ impl<'a> Framer<'a> {
         self.receiver.length() / GROUP_BYTES * GROUP_BYTES
     }
 
-    async fn take(&mut self, head: &PacketHead, data: &[u8]) -> Result<(), Failure> {
-        let shared = self.shared;
-        if head.sequence == HEARTBEAT && data.is_empty() {
+    async fn take(&mut self, Part { packet, range }: &Part, data: &[u8]) -> Result<(), Failure> {
+        let (shared, offset) = (self.shared, packet.offset.saturating_add(range.start as u64));
+        if packet.sequence == HEARTBEAT && data.is_empty() {
             shared.note_heartbeat();
             return Ok(());
         }
@@ -288,13 +274,17 @@ impl<'a> Framer<'a> {
             self.send(usize::MAX, Ending::Open).await?;
             self.queue.during(pin!(shared.until(|ledger| ledger.has_room().then_some(())))).await?;
         }
-        let (repeated, mut data) = data.split_at(shared.update(|ledger| ledger.accept(head))?);
+        if let Some(block_bytes) = shared.read(|ledger| ledger.growth_for(packet)) {
+            self.queue.during(pin!(shared.grow(self.node, block_bytes))).await??;
+            self.receiver.grow(block_bytes);
+        }
+        let (repeated, mut data) = data.split_at(shared.update(|ledger| ledger.accept_part(packet, range))?);
         // A packet may repeat earlier bytes: the last partial Hadoop chunk after a flush, or already stored data after
         // a pipeline recovery. Check that those still buffered here are unchanged.
-        let stored = self.frame_offset().saturating_sub(head.offset) as usize;
-        let position = head.offset.saturating_sub(self.frame_offset()) as usize;
+        let stored = self.frame_offset().saturating_sub(offset) as usize;
+        let position = offset.saturating_sub(self.frame_offset()) as usize;
         if !self.unsent()[position..].starts_with(repeated.get(stored..).unwrap_or_default()) {
-            return Err(ReceiveError::ResentBytesDiffer { offset: head.offset }.into());
+            return Err(ReceiveError::ResentBytesDiffer { offset }.into());
         }
         while !data.is_empty() {
             let mut frame = self.take_frame().await?;

@@ -1,11 +1,13 @@
 //! Receives a block from a Hadoop writer. This datanode is the first of the pipeline, and the others see an ordinary
 //! block stream. The client sees the whole pipeline and drives its recovery, so a failure is reported with the position
 //! of the failed datanode.
+//!
+//! A fan-out writer uses no pipeline. Each datanode then acts as a pipeline of one, and the namenode compares their
+//! reports.
 
 use std::sync::Arc;
 
 use bytes::Buf;
-use doldam_hadoop::checksum::PacketChecksum;
 use doldam_hadoop::transfer::{self, HEARTBEAT, PacketHead};
 use doldam_hadoop::wire::write_block::Stage;
 use doldam_hadoop::wire::{self, Status};
@@ -24,11 +26,12 @@ use tokio::time::timeout;
 use tracing::info;
 
 use super::acknowledge::SharedWrite;
-use super::frames::{CLIENT_SILENCE_MIN, Framer, whole_packet};
+use super::frames::{CLIENT_SILENCE_MIN, Framer};
+use super::packets::{self, Packets};
 use super::socket::{Input, Socket, client_gone};
 use super::{namenode, refuse, success};
 use crate::blocks::StoreError;
-use crate::engine::packet_ledger::PacketLedger;
+use crate::engine::packet_ledger::{PacketLedger, Route};
 use crate::engine::replica::ReplicaKey;
 use crate::metrics::Operation;
 use crate::node::Node;
@@ -50,7 +53,7 @@ struct Pipeline {
 /// client missed the last acknowledgements.
 struct Setup {
     shared: SharedWrite,
-    checksum: PacketChecksum,
+    packets: Packets,
     pipeline: Option<Pipeline>,
 }
 
@@ -96,7 +99,7 @@ async fn run(
     request: &wire::WriteBlock,
     is_streaming: &mut bool,
 ) -> Result<(), Failure> {
-    let Setup { shared, checksum, pipeline } = set_up(node, request).await?;
+    let Setup { shared, mut packets, pipeline } = set_up(node, request).await?;
     let is_closing = request.stage() == Stage::CloseRecovery;
     if is_closing {
         // In a close recovery the client sends no packets, so simulate the last one. The response then tells the client
@@ -104,7 +107,7 @@ async fn run(
         let last = PacketHead { offset: request.acknowledged, last: true, ..PacketHead::default() };
         shared.update(|ledger| ledger.accept(&last))?;
         if let Some(pipeline) = pipeline {
-            store(node, &shared, pipeline, input, checksum).await?;
+            store(node, &shared, pipeline, input, &mut packets).await?;
         }
         output.put(&success());
         return output.flush().await;
@@ -114,29 +117,39 @@ async fn run(
     output.flush().await?;
     let receiving = async {
         if let Some(pipeline) = pipeline {
-            store(node, &shared, pipeline, input, checksum).await?;
+            store(node, &shared, pipeline, input, &mut packets).await?;
         }
-        discard_rest(node, &shared, input, checksum).await
+        discard_rest(node, &shared, input, &mut packets).await
     };
     tokio::try_join!(biased; receiving, shared.acknowledge(output)).map(drop)
 }
 
 async fn set_up(node: &Arc<Node>, request: &wire::WriteBlock) -> Result<Setup, Failure> {
-    let (token, checksum) =
-        (convert::token_of(&request.header.base)?, request.checksum.try_into()?);
+    let (token, packets) =
+        (convert::token_of(&request.header.base)?, Packets::new(request.checksum.try_into()?));
     let here = node
         .membership
         .node_id()
         .ok_or_else(|| Failure::here(Code::Busy, "not registered with a namenode yet"))?;
     let nodes = std::iter::once(Ok(here)).chain(request.downstream.iter().map(convert::node_id));
     let nodes: Vec<NodeId> = nodes.take(REPLICATION_MAX as usize + 1).collect::<Result<_, _>>()?;
-    let start = start_of(node, request, &token, &nodes).await?;
+    let mut start = start_of(node, request, &token, &nodes).await?;
+    let route = match (request.stage(), token.pipeline.len()) {
+        _ if !token.allows_fan_out || nodes.len() > 1 => Route::Pipeline,
+        (Stage::Create, 1) => Route::Alone,
+        (Stage::Create, _) => Route::FanOut,
+        _ => Route::Pipeline,
+    };
     let mut ledger = PacketLedger::new(token.block_bytes, start.length, start.visible);
+    if route != Route::Pipeline {
+        start.pipeline.retain(|it| it.node_id == here.0);
+        ledger = PacketLedger::of_new_block(token.block_bytes, route);
+    }
     if start.committed {
         ledger.note_committed();
         return Ok(Setup {
             shared: SharedWrite::new(token, nodes, ledger),
-            checksum,
+            packets,
             pipeline: None,
         });
     }
@@ -173,7 +186,9 @@ async fn set_up(node: &Arc<Node>, request: &wire::WriteBlock) -> Result<Setup, F
     let next = fenced.run_until_cancelled(open_next(node, write, &relay)).await;
     let pipeline =
         Some(Pipeline { next: next.ok_or_else(|| fenced_error(key))??, begun, durability });
-    Ok(Setup { shared: SharedWrite::new(token, nodes, ledger), checksum, pipeline })
+    let mut shared = SharedWrite::new(token, nodes, ledger);
+    shared.is_fan_out = route == Route::FanOut;
+    Ok(Setup { shared, packets, pipeline })
 }
 
 /// Determines the starting length and the pipeline of a write. An append or a recovery registers its pipeline with the
@@ -240,7 +255,7 @@ async fn store(
     shared: &SharedWrite,
     Pipeline { begun: BegunWrite { partial, receiver }, mut next, durability }: Pipeline,
     input: &mut Input,
-    checksum: PacketChecksum,
+    packets: &mut Packets,
 ) -> Result<(), Failure> {
     let (key, fenced, downstream) = (partial.key(), partial.fenced(), shared.pipeline.len() - 1);
     let tracker = &AckTracker::new(receiver.length(), next.as_ref().map(|next| next.has));
@@ -248,7 +263,7 @@ async fn store(
         let Some(Next { address, connection, timeouts, has }) = &mut next else {
             let incoming = Incoming { node, tracker, downstream, user: None, next: None };
             return Framer::new(shared, incoming, receiver, partial)?
-                .store(input, checksum, durability)
+                .store(input, packets, durability)
                 .await;
         };
         let (responses, frames) = connection.halves();
@@ -257,11 +272,12 @@ async fn store(
         let storing = async {
             incoming.feed(&partial, &receiver, *has).await?;
             Framer::new(shared, incoming, receiver, partial)?
-                .store(input, checksum, durability)
+                .store(input, packets, durability)
                 .await
         };
         let watching = forward::watch(responses, tracker, address, *timeouts);
-        let ((stored, digest), done) = tokio::try_join!(biased; storing, watching)?;
+        let (stored, done) = tokio::try_join!(biased; storing, watching)?;
+        let (stored, digest) = stored.ok_or(ProtocolError::Invalid("an empty block"))?;
         let receipts = forward::check_done(done, stored.length, stored.value, address)?;
         if !receipts.iter().map(|it| it.node_id).eq(shared.pipeline[1..].iter().map(|node| node.0))
         {
@@ -270,9 +286,9 @@ async fn store(
                 "other datanodes than the pipeline's stored the block",
             ));
         }
-        Ok((stored, digest))
+        Ok(Some((stored, digest)))
     };
-    let (stored, digest) = tokio::select! {
+    let stored = tokio::select! {
         biased;
         () = fenced.cancelled() => return Err(fenced_error(key)),
         stored = Box::pin(storing) => stored?,
@@ -282,6 +298,11 @@ async fn store(
     if let Some(next) = next {
         next.connection.put_back();
     }
+    let Some((stored, digest)) = stored else {
+        // The namenode removes an empty block when the file is closed.
+        shared.update(PacketLedger::note_committed);
+        return Ok(());
+    };
     shared.commit(node, stored.length, &digest).await
 }
 
@@ -290,20 +311,20 @@ async fn discard_rest(
     node: &Node,
     shared: &SharedWrite,
     input: &mut Input,
-    checksum: PacketChecksum,
+    packets: &mut Packets,
 ) -> Result<(), Failure> {
     while !shared.read(PacketLedger::has_ended) {
-        let Ok((head, start)) = whole_packet(&input.bytes, checksum)? else {
+        let packets::Next::Part(part) = packets.next(&mut input.bytes)? else {
             let limit = node.config.client_timeout.0.max(CLIENT_SILENCE_MIN);
             timeout(limit, input.fill(0)).await.map_err(client_gone)??;
             continue;
         };
-        input.bytes.advance(start + head.body_bytes());
-        if head.sequence == HEARTBEAT {
+        input.bytes.advance(part.range.len());
+        if part.packet.sequence == HEARTBEAT {
             shared.note_heartbeat();
         } else {
             shared.until(|ledger| ledger.has_room().then_some(())).await;
-            shared.update(|ledger| ledger.accept(&head))?;
+            shared.update(|ledger| ledger.accept_part(&part.packet, &part.range))?;
         }
     }
     Ok(())

@@ -4,8 +4,10 @@
 //! `hsync` as `sync`. The difference is that a file is visible from its creation, and may grow with any write.
 //!
 //! - `writing`: creates, flushes, appends, lease recovery, and calls that must be applied exactly once.
+//! - `fan_out`: a writer without a pipeline, like HBase's log.
 //! - `reading`: Hadoop and native readers of these files, and Hadoop readers of native files.
 
+mod fan_out;
 mod reading;
 mod writing;
 
@@ -122,9 +124,10 @@ impl<'a> Actor<'a> {
             sleep(Duration::from_millis(self.chance.below(1000))).await;
             let client = self.client(true);
             let operation = async {
-                match self.chance.below(5) {
+                match self.chance.below(6) {
                     _ if self.machine == MACHINES[0] => self.read_any(&client).await,
                     0 => self.change_names(&client).await,
+                    1 => Box::pin(self.write_log(&client)).await,
                     _ => Box::pin(self.write_file(&client)).await,
                 }
             };

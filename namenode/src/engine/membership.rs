@@ -13,13 +13,15 @@ use doldam_proto::wire::{JoinRequest, MemberRecord, Membership};
 /// All members of a namenode group must apply every log entry identically. So a release that adds a command, or changes
 /// a command's effect, raises this number. It uses the new behavior only once the stored [`Membership::feature_level`]
 /// has reached that number.
-pub(crate) const FEATURE_LEVEL: u32 = CENSUS_FEATURE_LEVEL;
+pub(crate) const FEATURE_LEVEL: u32 = ACL_FEATURE_LEVEL;
 /// The feature level from which namenodes apply the changes of Hadoop clients.
 pub(crate) const HADOOP_FEATURE_LEVEL: u32 = 2;
 /// The feature level from which namenodes store security records, and apply the rules for authenticated callers.
 pub(crate) const SECURITY_FEATURE_LEVEL: u32 = 3;
 /// The feature level from which namenodes maintain the usage of each user, and count restricted directories.
 pub(crate) const CENSUS_FEATURE_LEVEL: u32 = 4;
+/// The level from which a group stores ACLs, safe mode, Hadoop's trash, and the names and attributes that came with them.
+pub(crate) const ACL_FEATURE_LEVEL: u32 = 5;
 
 /// Returns the initial membership of a new namenode group. `former` is the group that last wrote the founding
 /// namenode's state, if any.

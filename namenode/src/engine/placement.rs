@@ -5,6 +5,7 @@
 //! node is left. The random number generator is an argument, so the result is deterministic.
 
 pub mod explain;
+pub(crate) mod favoured;
 pub mod policy;
 pub mod rack_aware;
 pub mod rejoin;

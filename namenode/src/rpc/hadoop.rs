@@ -7,6 +7,7 @@ mod change;
 mod cluster;
 mod connection;
 mod dispatch;
+mod fan_out;
 mod locations;
 mod pipeline;
 mod read;
@@ -74,6 +75,7 @@ pub(super) struct HadoopState {
     /// Set once every namenode in the group is known to support [`HadoopCommand`].
     is_enabled: AtomicBool,
     slow_calls: SlowCalls,
+    waiting_reports: fan_out::WaitingReports,
 }
 
 /// One call of a Hadoop client.

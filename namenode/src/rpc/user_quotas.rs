@@ -75,10 +75,7 @@ impl Context {
         if self.driver.read(|tables| Ok(is_done(&meta::counters(tables)?))).await? {
             return Ok(());
         }
-        if !self.driver.supports(CENSUS_FEATURE_LEVEL)? {
-            let why = "they are available only after all namenodes are upgraded".to_owned();
-            return Err(FsError::NotAllowed { path: "user quotas".to_owned(), why });
-        }
+        self.require_level(CENSUS_FEATURE_LEVEL, "user quotas")?;
         self.driver.propose(None, census::batch()).await.map(drop)
     }
 }

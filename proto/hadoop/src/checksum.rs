@@ -38,6 +38,14 @@ impl PacketChecksum {
         self.chunk_bytes
     }
 
+    /// Returns the length of the checksums of `data_bytes` bytes.
+    pub fn checksum_bytes(self, data_bytes: usize) -> usize {
+        match self.kind {
+            ChecksumType::None => 0,
+            ChecksumType::Crc32 | ChecksumType::Crc32c => data_bytes.div_ceil(self.chunk_bytes) * CRC_BYTES,
+        }
+    }
+
     /// Returns whether `checksums` are exactly the CRCs of `data`. The first chunk starts at the start of `data`.
     pub fn matches(self, checksums: &[u8], data: &[u8]) -> bool {
         let crc = match self.kind {
@@ -46,7 +54,7 @@ impl PacketChecksum {
             ChecksumType::Crc32c => crc_fast::crc32_iscsi,
         };
         let mut pairs = data.chunks(self.chunk_bytes).zip(checksums.chunks(CRC_BYTES));
-        checksums.len() == data.len().div_ceil(self.chunk_bytes) * CRC_BYTES
+        checksums.len() == self.checksum_bytes(data.len())
             && pairs.all(|(chunk, expected)| crc(chunk).to_be_bytes() == expected)
     }
 }

@@ -32,7 +32,7 @@ pub const TRANSFER_BLOCK: u8 = 86;
 /// The largest message of an operation.
 pub const MESSAGE_BYTES_MAX: usize = 64 << 10;
 /// The largest packet, with its checksums.
-pub const PACKET_BYTES_MAX: usize = (4 << 20) + (64 << 10);
+pub const PACKET_BYTES_MAX: usize = 16 << 20;
 /// The sequence number of a heartbeat packet.
 pub const HEARTBEAT: i64 = -1;
 /// The sequence number of an acknowledgement that reports a failed datanode.

@@ -28,11 +28,11 @@ const ONE_WRITER: &str = "one writer";
 const HEALTHY: &str = "a healthy cluster takes files";
 
 /// A file that is being written, together with its write session in the oracle.
-struct OpenFile<'a> {
+pub(super) struct OpenFile<'a> {
     file: usize,
     path: String,
-    writer: Writer<'a>,
-    session: Session,
+    pub(super) writer: Writer<'a>,
+    pub(super) session: Session,
 }
 
 impl Actor<'_> {
@@ -55,13 +55,13 @@ impl Actor<'_> {
         Ok(())
     }
 
-    fn new_file(&self) -> usize {
+    pub(super) fn new_file(&self) -> usize {
         let mut files = self.world.hadoop.files.borrow_mut();
         files.push(StreamFile::default());
         files.len() - 1
     }
 
-    async fn create<'a>(
+    pub(super) async fn create<'a>(
         &self,
         client: &'a Client,
         file: usize,
@@ -81,7 +81,7 @@ impl Actor<'_> {
     }
 
     /// Opens a file for appending. The caller must know that the file is closed.
-    async fn append<'a>(
+    pub(super) async fn append<'a>(
         &self,
         client: &'a Client,
         file: usize,
@@ -117,7 +117,7 @@ impl Actor<'_> {
     }
 
     /// Recovers the lease as another client would. Returns the closed file, if it could be read.
-    async fn recover(&self, client: &Client, file: usize) -> Result<Option<Seen>, Violation> {
+    pub(super) async fn recover(&self, client: &Client, file: usize) -> Result<Option<Seen>, Violation> {
         let path = path_of(file);
         let recovered = self.client(true).recover_lease(&path).await;
         if self.tolerate(&path, "recover the lease", recovered).is_none() {
@@ -128,7 +128,7 @@ impl Actor<'_> {
 
     /// Writes and flushes, and then closes the file, abandons it, or has its lease taken away. Returns whether the file
     /// is known to be closed.
-    async fn write_and_end(
+    pub(super) async fn write_and_end(
         &self,
         client: &Client,
         mut open: OpenFile<'_>,
@@ -193,7 +193,7 @@ impl Actor<'_> {
         found.map(|_| idled)
     }
 
-    fn new_bytes(&self, size: u64) -> Vec<u8> {
+    pub(super) fn new_bytes(&self, size: u64) -> Vec<u8> {
         mixed::new_bytes(self.world, &self.chance, size)
     }
 
@@ -230,7 +230,7 @@ impl Actor<'_> {
 
     /// Once a disk sync may have failed, tells the oracles that flushed data may be lost. A failed sync drops unsynced
     /// bytes, like a power failure.
-    fn may_flush(&self) {
+    pub(super) fn may_flush(&self) {
         if self.world.may_have_failed_sync.get() {
             self.world.lose_memory();
         }

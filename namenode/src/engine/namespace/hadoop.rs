@@ -67,6 +67,7 @@ pub(super) fn apply(
         HadoopChange::RenewGeneration(command) => blocks::renew_generation(txn, *command),
         HadoopChange::ResumeBlock(command) => blocks::resume(txn, command),
         HadoopChange::Complete(command) => blocks::complete(txn, *command),
+        HadoopChange::GrowBlock(command) => blocks::grow(txn, *command),
         HadoopChange::Remember(done) => Ok(Kind::Done(*done)),
     }
 }

@@ -6,6 +6,7 @@ mod blocks;
 mod nodes;
 mod open_blocks;
 pub(super) mod place;
+mod progress;
 mod snapshots;
 mod totals;
 mod trash;
@@ -22,6 +23,7 @@ pub use nodes::{
 pub use open_blocks::{
     LeasedFile, OpenBlock, changed_blocks, leased_file, open_blocks_of, released_leases,
 };
+pub(crate) use progress::block_progress;
 pub use totals::{Totals, cluster_id, garbage_waits, totals, totals_are_kept};
 pub use trash::{Deleted, TrashPage, trash_page};
 pub use walk::{WalkCursor, WalkSlice, walk};

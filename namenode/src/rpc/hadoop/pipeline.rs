@@ -14,7 +14,9 @@ use doldam_proto::wire::{AddBlockCommand, BlockToken, Durability, outcome};
 use super::locations::{Position, node_ids};
 use super::write::block_command;
 use super::{Invocation, Refusal, Reply, invalid, lease_holder};
+use crate::engine::membership::ACL_FEATURE_LEVEL;
 use crate::engine::namespace::view::{self, WriteView};
+use crate::engine::placement::favoured::Favoured;
 use crate::rpc::write::placement::{BlockToPlace, check_placement_fields};
 use crate::rpc::wrong_outcome;
 
@@ -48,6 +50,7 @@ impl Invocation<'_> {
     ) -> Reply<wire::LocatedBlock> {
         let (write, state) = self.write_of(client_name, block_id).await?;
         let nodes: Vec<NodeId> = targets.iter().copied().map(NodeId).collect();
+        let allows_fan_out = state.index == 0 && self.context.driver.supports(ACL_FEATURE_LEVEL)?;
         let cluster = self.context.cluster_state.cluster();
         let nodes: Vec<NodeAddress> =
             nodes.into_iter().filter_map(|node| cluster.address(node)).collect();
@@ -60,6 +63,7 @@ impl Invocation<'_> {
             lease_holder: write.client.to_bytes(),
             durability: Durability::from(write.durability).into(),
             pipeline: nodes.iter().cloned().map(Into::into).collect(),
+            allows_fan_out,
             ..BlockToken::default()
         };
         Ok(position.located(&cluster, &token, &nodes))
@@ -82,7 +86,7 @@ impl Invocation<'_> {
             holders: &[],
         };
         self.context.await_returning(&wish).await;
-        let placed = self.context.place(&write.path, &wish);
+        let placed = self.context.place_with(&Favoured(&request.favoured), &write.path, &wish);
         let previous = Some(block_command(inode, request.previous.as_ref()));
         let command =
             AddBlockCommand { previous, targets: placed.clone().unwrap_or_default(), excluded };

@@ -13,6 +13,8 @@ use tonic::{Request, Response, Status};
 use super::{client_id, common, invalid};
 use crate::audit::Origin;
 use crate::callers::own_client_id;
+use crate::engine::fan_out::{Report, Stage};
+use crate::engine::membership::ACL_FEATURE_LEVEL;
 use crate::engine::namespace::view;
 use crate::metrics::Method;
 use crate::rpc::{Context, wrong_outcome};
@@ -125,19 +127,44 @@ impl Context {
         request: wire::ReportBlockRequest,
     ) -> Result<wire::ReportBlockResponse, FsError> {
         let (token, holder) = writer_of(request.token)?;
+        if request.grow_to != 0 {
+            let command = wire::BlockCommand { inode_id: token.inode_id, block_id: token.block_id, length: request.grow_to };
+            self.require_level(ACL_FEATURE_LEVEL, "blocks beyond the block size")?;
+            self.propose_hadoop((None, None), Some(holder), HadoopChange::GrowBlock(command)).await?;
+            return Ok(wire::ReportBlockResponse {});
+        }
         let block = request.block.filter(|block| block.block_id == token.block_id);
         let block = block.ok_or_else(|| invalid("block", "differs from the token's"))?;
+        let stage = match (request.finalized, request.synced) {
+            (true, _) => Stage::Finalized,
+            (false, true) => Stage::Synced,
+            (false, false) => Stage::Received,
+        };
+        if request.independent {
+            self.report_independently((&token, holder), Report { block, stage }).await?;
+        } else {
+            self.record_report((&token, holder), Report { block, stage }).await?;
+        }
+        Ok(wire::ReportBlockResponse {})
+    }
+
+    /// Flushes or commits a block for all of its datanodes.
+    pub(super) async fn record_report(
+        &self,
+        (token, holder): (&BlockToken, ClientId),
+        Report { block, stage }: Report,
+    ) -> Result<(), FsError> {
         self.check_commits((holder, token.inode_id), [&block]).await?;
         let length = token.file_offset.saturating_add(block.length);
         let (commits, open) =
-            if request.finalized { (vec![block], None) } else { (Vec::new(), Some(block)) };
-        let (inode_id, synced) = (token.inode_id, request.synced);
+            if stage == Stage::Finalized { (vec![block], None) } else { (Vec::new(), Some(block)) };
+        let (inode_id, synced) = (token.inode_id, stage == Stage::Synced);
         let command =
             wire::FlushCommand { inode_id, length, commits: commits.clone(), open, synced };
         self.propose_hadoop((None, None), Some(holder), common(Change::Flush(command))).await?;
         self.cluster_state.leases().renew_known(holder, self.cluster_state.now());
         self.queue_suspect_commits(&commits);
         self.hadoop.reported.notify_waiters();
-        Ok(wire::ReportBlockResponse {})
+        Ok(())
     }
 }

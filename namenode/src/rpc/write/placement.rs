@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use crate::engine::cluster::capacity::Writer;
 use crate::engine::namespace::view;
 use crate::engine::placement::rejoin::time_to_wait;
-use crate::engine::placement::{PlacementRequest, RackAware, place};
+use crate::engine::placement::{PlacementPolicy, PlacementRequest, RackAware, place};
 use crate::rpc::{Context, check_text};
 
 /// The maximum number of datanodes that a writer may exclude.
@@ -73,12 +73,22 @@ impl Context {
         path: &str,
         wish: &BlockToPlace<'_>,
     ) -> Result<Vec<u32>, FsError> {
+        self.place_with(&RackAware, path, wish)
+    }
+
+    /// Chooses datanodes for a block with `policy`.
+    pub(in crate::rpc) fn place_with(
+        &self,
+        policy: &dyn PlacementPolicy,
+        path: &str,
+        wish: &BlockToPlace<'_>,
+    ) -> Result<Vec<u32>, FsError> {
         let excluded: Vec<NodeId> = wish.excluded.iter().copied().map(NodeId).collect();
         let request = wish.request(&excluded);
         let mut rng = self.rng();
         let reserved = self.driver.reservations().for_writer(wish.writer);
         let placed =
-            place(&RackAware, &self.cluster_state.cluster(), &reserved, &request, &mut rng);
+            place(policy, &self.cluster_state.cluster(), &reserved, &request, &mut rng);
         match placed {
             Ok(nodes) => {
                 // If the block already has replicas, `min_replication` is checked when the block is committed.

@@ -9,12 +9,13 @@ use doldam_proto::id::{BlockId, Generation, InodeId};
 use doldam_proto::wire::outcome::Kind;
 use doldam_proto::wire::{
     AddBlockCommand, AllocateBlockCommand, AllocateOutcome, BlockCommand, BlockRecord,
-    CompleteCommand, Done, RecoverBlockCommand,
+    CompleteCommand, Done, FileRecord, InodeRecord, RecoverBlockCommand,
 };
 
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::transaction::Transaction;
 use crate::engine::namespace::write::block::{self, mismatch, own_block};
+use crate::engine::namespace::write::create::check_block_bytes;
 use crate::engine::namespace::write::lease::{Write, require_write};
 use crate::engine::namespace::write::open_block::{floor, floor_holders, in_progress, renew};
 use crate::engine::namespace::write::{complete, pipeline_recovery};
@@ -159,6 +160,22 @@ pub(super) fn resume(
     pipeline_recovery::resume_block(txn, &command)
 }
 
+/// Raises the block size of a file whose first block is open. That block's hashes do not depend on the block size.
+pub(super) fn grow(txn: &mut Transaction<'_>, command: BlockCommand) -> Result<Kind, NamespaceError> {
+    let write = require_write(txn, command.inode_id)?;
+    let (index, record) = named(txn, &write, command.block_id)?;
+    check_block_bytes(command.length)?;
+    if command.length > write.file.block_bytes {
+        if index != 0 || record.committed || blocks::get(&txn.set, write.id, 1)?.is_some() {
+            return Err(mismatch(&record, "cannot grow, because it is not its file's only open block").into());
+        }
+        reserve(txn, &write, command.length - floor(&record));
+        let file = FileRecord { block_bytes: command.length, ..write.file };
+        inodes::put(&mut txn.set, write.id, &InodeRecord { file: Some(file), ..write.inode });
+    }
+    Ok(Kind::Done(Done {}))
+}
+
 /// Closes the file. A file that is already closed with this last block counts as a retry.
 pub(super) fn complete(
     txn: &mut Transaction<'_>,
@@ -170,7 +187,7 @@ pub(super) fn complete(
         let is_same = match blocks::get(&txn.set, InodeId(last.inode_id), index)? {
             Some(_) if last.block_id == 0 => file.length.is_multiple_of(file.block_bytes),
             Some(block) => (block.block_id, block.length) == (last.block_id, last.length),
-            None => last.block_id == 0,
+            None => last.length == 0,
         };
         if is_same {
             return Ok(Kind::Done(Done {}));
