@@ -96,12 +96,21 @@ impl Operator<'_> {
             if !self.world.is_injecting_faults.get() {
                 break;
             }
-            if self.world.group.damaged.get().is_none() && self.world.complete_view().is_ok() {
+            if self.world.group.damaged.get().is_none() && self.has_settled_members() {
                 return true;
             }
             sleep(POLL_INTERVAL).await;
         }
         false
+    }
+
+    /// Returns whether all members vote, and a majority knows it. Until a promotion has spread, the group depends on
+    /// the earlier voters.
+    fn has_settled_members(&self) -> bool {
+        let Ok(view) = self.world.complete_view() else { return false };
+        let running =
+            self.world.enabled_namenodes().into_iter().filter_map(|it| self.world.namenode(it));
+        2 * running.filter(|it| it.group().version == view.version).count() > view.members.len()
     }
 
     async fn client(&mut self) -> Result<Client, ClientError> {
