@@ -24,7 +24,7 @@ const ACTIVE_FOR: Duration = Duration::from_mins(1);
 /// The maximum number of users that are tracked. Further ones never wait.
 const USERS_MAX: usize = 4096;
 /// The maximum number of calls in progress in one lane, and so of its changes that precede another user's.
-const RUNNING_MAX: usize = 256;
+const RUNNING_MAX: usize = 64;
 
 /// The recent calls of each user.
 #[derive(Debug, Default)]
