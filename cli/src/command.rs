@@ -30,6 +30,7 @@ pub(crate) mod explain;
 pub(crate) mod find;
 pub(crate) mod fsck;
 pub(crate) mod get;
+pub(crate) mod getfacl;
 pub(crate) mod getfattr;
 pub(crate) mod getmerge;
 pub(crate) mod head;
@@ -44,6 +45,7 @@ pub(crate) mod put;
 pub(crate) mod quota;
 pub(crate) mod rm;
 pub(crate) mod rmdir;
+pub(crate) mod setfacl;
 pub(crate) mod setfattr;
 pub(crate) mod setrep;
 pub(crate) mod snapshot;
@@ -98,6 +100,8 @@ pub(crate) enum Command {
     Chmod(chmod::ChmodArgs),
     Chown(chown::ChownArgs),
     Chgrp(chgrp::ChgrpArgs),
+    Getfacl(getfacl::GetfaclArgs),
+    Setfacl(setfacl::SetfaclArgs),
     Getfattr(getfattr::GetfattrArgs),
     Setfattr(setfattr::SetfattrArgs),
     Checksum(checksum::ChecksumArgs),
@@ -155,6 +159,8 @@ impl Command {
             Self::Chmod(_) => "chmod",
             Self::Chown(_) => "chown",
             Self::Chgrp(_) => "chgrp",
+            Self::Getfacl(_) => "getfacl",
+            Self::Setfacl(_) => "setfacl",
             Self::Getfattr(_) => "getfattr",
             Self::Setfattr(_) => "setfattr",
             Self::Checksum(_) => "checksum",
@@ -283,6 +289,8 @@ impl Command {
             Self::Chmod(args) => Box::pin(chmod::run(session, args)),
             Self::Chown(args) => Box::pin(chown::run(session, args)),
             Self::Chgrp(args) => Box::pin(chgrp::run(session, args)),
+            Self::Getfacl(args) => Box::pin(getfacl::run(session, args)),
+            Self::Setfacl(args) => Box::pin(setfacl::run(session, args)),
             Self::Getfattr(args) => Box::pin(getfattr::run(session, args)),
             Self::Setfattr(args) => Box::pin(setfattr::run(session, args)),
             Self::Checksum(args) => Box::pin(checksum::run(session, args)),

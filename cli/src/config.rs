@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use doldam_client::Durability;
 use doldam_datanode::DatanodeConfig;
-use doldam_namenode::NamenodeConfig;
+use doldam_namenode::{NamenodeConfig, NamenodeOptions};
 use doldam_runtime::config::{
     ByteSize, CONFIG_VARIABLE, ConfigError, HumanDuration, find_config, load_toml_with,
 };
@@ -41,6 +41,8 @@ pub(crate) struct ConfigFile {
     pub(crate) client: ClientSection,
     /// Settings of `doldam namenode` and `doldam local`.
     pub(crate) namenode: NamenodeConfig,
+    /// The newer settings in `[namenode]`, which [`normalize`] moves here.
+    pub(crate) namenode_options: NamenodeOptions,
     /// Settings of `doldam datanode` and `doldam local`.
     pub(crate) datanode: DatanodeConfig,
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use doldam_proto::account::check_account;
+use doldam_proto::account::{check_account, encode_account};
 use doldam_proto::limits::{BLOCK_BYTES_MIN, REPLICATION_MAX, TEXT_BYTES_MAX, WRITE_WINDOW_BYTES};
 use doldam_runtime::security::Credentials;
 use doldam_runtime::user::system_user;
@@ -63,7 +63,8 @@ pub struct ClientConfig {
     pub user: Option<String>,
     /// The credentials for a secured cluster. With them every connection uses TLS. Default none.
     pub credentials: Option<Credentials>,
-    /// The permission bits to clear from 0666 for new files, and from 0777 for new directories. Default 022.
+    /// The permission bits to clear from 0666 for new files, and from 0777 for new directories. A default ACL
+    /// overrides it. Default 022.
     pub umask: u32,
     /// The lease holder's name, shown to other writers. Defaults to the host name and the process id.
     pub holder: Option<String>,
@@ -129,7 +130,7 @@ impl ClientConfig {
         let name = self.user.clone().unwrap_or_else(system_user);
         let refuse = |why: String| ClientError::InvalidOption { option: "user", why };
         check_account(&name).map_err(|bad| refuse(format!("{name:?}: {bad}")))?;
-        name.parse().map_err(|bad| refuse(format!("{name:?}: {bad}")))
+        encode_account(&name).parse().map_err(|bad| refuse(format!("{name:?}: {bad}")))
     }
 
     /// Rejects invalid settings.

@@ -101,6 +101,7 @@ pub use compose::concat::ConcatOptions;
 pub use compose::copy::CopyOptions;
 pub use config::ClientConfig;
 pub use doldam_proto::FsError;
+pub use doldam_proto::acl::{Acl, AclChange, AclEntry, AclKind, AclScope, BadAcl};
 pub use doldam_proto::digest::FileDigest;
 pub use doldam_proto::error::ErrorKind;
 pub use doldam_proto::file::{DirectoryPolicy, DirectoryTotals, Durability, FileKind, FileStatus};

@@ -1,5 +1,6 @@
-//! Metadata operations: listings, snapshots, the trash, extended attributes and quotas.
+//! Metadata operations: listings, snapshots, the trash, ACLs, extended attributes and quotas.
 
+mod acl;
 pub(crate) mod listing;
 pub(crate) mod policy;
 pub(crate) mod snapshot;

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use doldam_proto::FsError;
-use doldam_proto::account::{FORWARDED_FOR_KEY, NOBODY, USER_KEY, check_account};
+use doldam_proto::account::{FORWARDED_FOR_KEY, NOBODY, USER_KEY, decode_account};
 use doldam_proto::limits::PATH_BYTES_MAX;
 use doldam_proto::security::short_id;
 use doldam_proto::wire::{Caller, ConcatFile};
@@ -131,12 +131,14 @@ pub(crate) struct Origin {
 impl Origin {
     /// The origin of a gRPC call. An invalid user name is left empty.
     pub(crate) fn of_call(metadata: &MetadataMap, extensions: &Extensions) -> Self {
-        let user = metadata.get(USER_KEY).map_or(Ok(NOBODY), |value| value.to_str());
-        let user = user.ok().filter(|user| check_account(user).is_ok()).unwrap_or_default();
+        let user = metadata
+            .get(USER_KEY)
+            .map_or(Ok(NOBODY.into()), |value| decode_account(value.as_bytes()));
+        let user = user.unwrap_or_default();
         let forwarded = metadata.get(FORWARDED_FOR_KEY);
         let caller = extensions.get::<User>().map(|user| user.caller.clone());
         // Over TLS, only an authenticated user name is logged.
-        let claimed = if extensions.get::<Arc<Session>>().is_some() { "" } else { user };
+        let claimed = if extensions.get::<Arc<Session>>().is_some() { "" } else { &user };
         Self {
             user: caller.as_ref().map_or(claimed, |caller| &caller.user).to_owned(),
             caller,

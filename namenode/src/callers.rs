@@ -1,17 +1,20 @@
 //! Identifies the user of a call: the authenticated user, or else the name that the call claims.
 //!
 //! Calls without credentials get this far only on an open or permissive cluster. Their user's groups come from the
-//! configuration.
+//! configuration. Any user can have further groups in the operating system.
+
+pub(crate) mod system_groups;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use doldam_proto::FsError;
-use doldam_proto::account::{NOBODY, USER_KEY, check_account};
+use doldam_proto::account::{NOBODY, USER_KEY, decode_account};
 use doldam_proto::wire::Caller;
 use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Request};
 
+use self::system_groups::SystemGroups;
 use crate::config::NamenodeConfig;
 use crate::rpc::User;
 
@@ -25,6 +28,7 @@ pub(crate) struct Callers {
     superusers: BTreeSet<String>,
     /// The groups of each user, sorted by name.
     groups: BTreeMap<String, Vec<String>>,
+    system_groups: Option<SystemGroups>,
 }
 
 impl Callers {
@@ -46,14 +50,55 @@ impl Callers {
             superuser: true,
             authenticated: false,
         };
-        Self { founder, permissions_enabled: config.permissions, superusers, groups }
+        Self {
+            founder,
+            permissions_enabled: config.permissions,
+            superusers,
+            groups,
+            system_groups: None,
+        }
+    }
+
+    pub(crate) fn with_system_groups(self, system_groups: Option<SystemGroups>) -> Self {
+        Self { system_groups, ..self }
+    }
+
+    /// Adds the groups that the operating system reports for `caller`, if they are used.
+    ///
+    /// # Errors
+    /// `Unavailable` if they cannot be looked up.
+    pub(crate) async fn complete(&self, mut caller: Caller) -> Result<Caller, FsError> {
+        // A superuser must not depend on the directory service.
+        if !caller.superuser {
+            self.add_system_groups(&mut caller).await?;
+        }
+        Ok(caller)
+    }
+
+    pub(crate) async fn add_system_groups(&self, caller: &mut Caller) -> Result<(), FsError> {
+        let Some(system) = &self.system_groups else { return Ok(()) };
+        let mut found = Box::pin(system.of(&caller.user)).await?;
+        found.retain(|group| !caller.groups.contains(group));
+        caller.superuser |=
+            !caller.authenticated && self.founder.groups.iter().any(|it| found.contains(it));
+        caller.groups.extend(found);
+        Ok(())
     }
 
     /// Returns the caller of the request with `metadata`, or the user `nobody` if the request names no user.
     ///
     /// # Errors
     /// If the user name is invalid.
-    pub(crate) fn of_call(
+    pub(crate) async fn of_call(
+        &self,
+        metadata: &MetadataMap,
+        extensions: &Extensions,
+    ) -> Result<Caller, FsError> {
+        self.complete(self.claimed(metadata, extensions)?).await
+    }
+
+    /// Like [`of_call`](Self::of_call), without the operating system's groups.
+    pub(crate) fn claimed(
         &self,
         metadata: &MetadataMap,
         extensions: &Extensions,
@@ -63,9 +108,7 @@ impl Callers {
         }
         let Some(value) = metadata.get(USER_KEY) else { return Ok(self.named(NOBODY)) };
         let refuse = |why| FsError::InvalidArgument { field: USER_KEY.to_owned(), why };
-        let user = value.to_str().map_err(|_| refuse("is not valid text".to_owned()))?;
-        check_account(user).map_err(|bad| refuse(bad.to_string()))?;
-        Ok(self.named(user))
+        Ok(self.named(&decode_account(value.as_bytes()).map_err(|bad| refuse(bad.to_string()))?))
     }
 
     /// Returns an unauthenticated caller named `user`, with the configured groups.
@@ -87,12 +130,12 @@ impl Callers {
     ///
     /// # Errors
     /// `SuperuserOnly` for any other user, or `InvalidArgument` if the user name is invalid.
-    pub(crate) fn check_superuser<Q>(
+    pub(crate) async fn check_superuser<Q: Sync>(
         &self,
         request: &Request<Q>,
         what: &str,
     ) -> Result<(), FsError> {
-        let caller = self.of_call(request.metadata(), request.extensions())?;
+        let caller = self.of_call(request.metadata(), request.extensions()).await?;
         if caller.superuser {
             return Ok(());
         }
@@ -153,12 +196,12 @@ mod tests {
     fn a_call_without_a_name_is_nobodys_and_a_bad_name_is_refused() {
         let callers = callers();
         let mut metadata = MetadataMap::new();
-        assert_eq!(callers.of_call(&metadata, &Extensions::new()).unwrap(), callers.named(NOBODY));
+        assert_eq!(callers.claimed(&metadata, &Extensions::new()).unwrap(), callers.named(NOBODY));
         metadata.insert(USER_KEY, "ann".parse().unwrap());
-        assert_eq!(callers.of_call(&metadata, &Extensions::new()).unwrap().user, "ann");
+        assert_eq!(callers.claimed(&metadata, &Extensions::new()).unwrap().user, "ann");
         for bad in ["", "a b", &"a".repeat(65)] {
             metadata.insert(USER_KEY, bad.parse().unwrap());
-            let refusal = callers.of_call(&metadata, &Extensions::new()).unwrap_err();
+            let refusal = callers.claimed(&metadata, &Extensions::new()).unwrap_err();
             assert!(matches!(refusal, FsError::InvalidArgument { field, .. } if field == USER_KEY));
         }
     }

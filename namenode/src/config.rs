@@ -148,7 +148,7 @@ pub struct NamenodeConfig {
     pub superusers: Vec<String>,
     /// Group whose members are superusers.
     pub superuser_group: String,
-    /// The members of each group. Operating system groups are not used.
+    /// The members of each group. See also `system_groups`.
     pub groups: BTreeMap<String, Vec<String>>,
     /// Secures the cluster: `required`, or `permissive` while a running cluster is converted. A cluster stays secured
     /// without this setting. It then ignores `permissions`, `superusers`, `superuser_group` and `groups`, which are

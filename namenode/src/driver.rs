@@ -55,6 +55,8 @@ pub use self::scrub::{ScrubMetrics, ScrubOptions};
 pub(crate) use self::term::{Term, TermParts};
 pub use self::verify::{VerifiedDirectory, verify};
 use crate::engine::cluster::capacity::Reservations;
+use crate::engine::features;
+use crate::engine::membership::ACL_FEATURE_LEVEL;
 use crate::engine::namespace::NamespaceError;
 use crate::engine::records::meta;
 use crate::engine::tables::Tables;
@@ -160,6 +162,9 @@ impl Driver {
         caller: Option<Caller>,
         change: Change,
     ) -> Result<Outcome, FsError> {
+        if let Some(feature) = features::of_acl_level(&change) {
+            self.require_level(ACL_FEATURE_LEVEL, feature)?;
+        }
         let time_ms = self.shared.seams.clock.wall_ms();
         let command = Command { time_ms, request, caller, change: Some(change) };
         let payload = command.encode_to_vec();
@@ -285,6 +290,15 @@ impl Driver {
         }
         let membership = self.peek(|tables| Ok(meta::membership(tables)?)).0?;
         Ok(membership.is_none_or(|it| it.feature_level >= level))
+    }
+
+    /// Fails unless every namenode supports `level`. `what` names the features that need it.
+    pub(crate) fn require_level(&self, level: u32, what: &str) -> Result<(), FsError> {
+        if self.supports(level)? {
+            return Ok(());
+        }
+        let why = "available only after all namenodes are upgraded".to_owned();
+        Err(FsError::NotAllowed { path: what.to_owned(), why })
     }
 
     /// Returns the id of this namenode's cluster.

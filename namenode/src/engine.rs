@@ -9,6 +9,7 @@
 
 pub mod cluster;
 pub(crate) mod fan_out;
+pub(crate) mod features;
 pub mod invariant;
 pub(crate) mod leader_choice;
 pub mod lease_recovery;

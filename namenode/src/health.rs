@@ -2,6 +2,7 @@
 //! unhealthy after a fatal failure.
 
 use std::fmt::Write;
+use std::ops::Deref;
 use std::sync::Arc;
 
 use doldam_proto::id::ClusterId;
@@ -18,9 +19,9 @@ const PAUSED: &str =
     "repair is paused: many datanodes went offline together, which suggests a network partition";
 
 /// The source of the data on the health and status pages.
-struct Status(Arc<Gate>);
+struct Status<G>(G);
 
-impl Status {
+impl<G: Deref<Target = Gate>> Status<G> {
     fn health(&self) -> Health {
         let view = self.0.view();
         let Some(cluster) = ClusterId::from_slice(&view.cluster_id) else {
@@ -105,6 +106,10 @@ impl Status {
         page.push_str("</table>");
         page
     }
+}
+
+pub(crate) fn is_healthy(gate: &Gate) -> bool {
+    Status(gate).health().healthy
 }
 
 /// Returns the namenode's metrics, health and status pages.

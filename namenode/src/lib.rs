@@ -13,9 +13,11 @@ mod disk_monitor;
 pub mod driver;
 pub mod engine;
 mod health;
+mod jmx;
 pub mod journal;
 pub mod member;
 pub mod metrics;
+mod options;
 pub mod replica_probe;
 pub mod rpc;
 mod security;
@@ -43,14 +45,16 @@ use tracing::info;
 use self::audit::AuditLog;
 use self::backup::schedule::BackupMetrics;
 use self::callers::Callers;
+use self::callers::system_groups::SystemGroups;
 pub use self::config::{BadSetting, NamenodeConfig, SecureMode};
 pub use self::driver::StartError;
 use self::driver::{DriverOptions, ScrubMetrics};
 pub use self::member::GroupError;
 use self::member::metrics::GroupMetrics;
 use self::metrics::Metrics;
-pub use self::rpc::DataMover;
+pub use self::options::NamenodeOptions;
 use self::rpc::{CallerContext, Gate};
+pub use self::rpc::{DataMover, Forwarded};
 pub use self::security::{ADMIN_CREDENTIALS, SecurityError};
 use self::security::{PeerNet, Security};
 use self::server::Server;
@@ -171,27 +175,42 @@ pub async fn run_with(
     tasks: &BackgroundTasks,
     routes: Option<Router>,
 ) -> Result<NamenodeHandle, NamenodeError> {
-    start_boxed(config, seams, tasks, routes).await
+    run_with_options(config, NamenodeOptions::default(), seams, tasks, routes).await
+}
+
+/// Like [`run_with`], with further settings.
+///
+/// # Errors
+/// As [`run`].
+pub async fn run_with_options(
+    config: NamenodeConfig,
+    options: NamenodeOptions,
+    seams: Seams,
+    tasks: &BackgroundTasks,
+    routes: Option<Router>,
+) -> Result<NamenodeHandle, NamenodeError> {
+    start_boxed((config, options), seams, tasks, routes).await
 }
 
 /// Starts the namenode through a boxed future, so that its code is compiled only in this crate. An `async fn` would be
 /// compiled in each crate that awaits it, together with all tasks that it spawns.
 fn start_boxed(
-    config: NamenodeConfig,
+    settings: (NamenodeConfig, NamenodeOptions),
     seams: Seams,
     tasks: &BackgroundTasks,
     routes: Option<Router>,
 ) -> BoxFuture<'_, Result<NamenodeHandle, NamenodeError>> {
-    Box::pin(start(config, seams, tasks, routes))
+    Box::pin(start(settings, seams, tasks, routes))
 }
 
 async fn start(
-    config: NamenodeConfig,
+    (config, options): (NamenodeConfig, NamenodeOptions),
     seams: Seams,
     tasks: &BackgroundTasks,
     routes: Option<Router>,
 ) -> Result<NamenodeHandle, NamenodeError> {
     config.check()?;
+    let callers = Arc::new(callers(&config, &options, &seams).await?);
     member::correct_flipped_bit(seams.disk.as_ref(), &config.dir)?;
     let (listener, local_addr) = listen(&seams, &listen_address(&config, &seams)).await?;
     let mut registry = Registry::default();
@@ -207,8 +226,8 @@ async fn start(
     let (monitoring, metrics_addr) = listen_if(&seams, config.metrics_listen.as_deref()).await?;
     let pages = health::pages(Arc::new(registry), Arc::clone(&gate));
     let https = Some(security::https(&gate, tasks)?);
+    let routes = routes.map(|routes| jmx::add_to(routes, &gate));
     http::serve_on(Listeners { http, metrics: monitoring, https }, pages, routes, None, tasks);
-    let callers = Arc::new(Callers::new(&config, &system_user()));
     let options = DriverOptions {
         founder: Some(callers.founder().clone()),
         overlay_bytes: config.overlay_bytes.0 as usize,
@@ -244,6 +263,24 @@ async fn start(
     tasks.spawn("room", async move { _ = stopping.run_until_cancelled(watching).await });
     info!(address = local_addr, %cluster, "the namenode is ready");
     Ok(NamenodeHandle { local_addr, http_addr, metrics_addr, cluster, gate })
+}
+
+async fn callers(
+    config: &NamenodeConfig,
+    options: &NamenodeOptions,
+    seams: &Seams,
+) -> Result<Callers, BadSetting> {
+    let mut system_groups = None;
+    if options.system_groups {
+        let started =
+            SystemGroups::start(options.system_groups_cache.0, Arc::clone(&seams.clock)).await;
+        system_groups =
+            Some(started.map_err(|cause| BadSetting {
+                setting: "system_groups",
+                why: cause.to_string(),
+            })?);
+    }
+    Ok(Callers::new(config, &system_user()).with_system_groups(system_groups))
 }
 
 /// Returns the address to listen on. A group member's address cannot change, so for a member, port 0 means the port

@@ -47,7 +47,7 @@ methods! {
     Hello, Mkdir, Create, AllocateBlock, CommitBlocks, Complete, Concat, RecoverBlock, Flush, Append, Abandon,
     RenewLease, Locate, Stat, StatBatch, List, Rename, Delete, Trash, ListTrash, SetReplication, SetTimes,
     SetAttributes, SetXattr, RemoveXattr, GetXattrs, SetPolicy, CreateSnapshot, DeleteSnapshot,
-    SetUserQuota, ListUserQuotas,
+    SetUserQuota, ListUserQuotas, ChangeAcl, GetAcl, SetSafeMode,
     ReportBadReplica, Register, Heartbeat, Report, Fsck, Repair, Explain, SetNodeMode, Balance,
     DiscardUnknown, Backup, ForgetNode, ResumeRepair, Handover, RemoveMember, RenameSnapshot, RecoverLease,
     Enroll, Sync, WhoAmI, RenewToken, SecurityStatus, ListUsers, Manage,

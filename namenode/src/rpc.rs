@@ -63,8 +63,8 @@ use crate::server::Server;
 pub(crate) use fairness::UserConnection;
 pub(crate) use gate::{Gate, Serving};
 pub(crate) use guard::{Entry, PresentedKey, User};
-pub use hadoop::DataMover;
 pub(crate) use hadoop::HadoopRpc;
+pub use hadoop::{DataMover, Forwarded};
 pub(crate) use services::Services;
 
 /// The state that all RPC handlers share.
@@ -177,15 +177,6 @@ impl Context {
         }
     }
 
-    /// Fails unless every namenode supports `level`. `what` names the features that need it.
-    fn require_level(&self, level: u32, what: &str) -> Result<(), FsError> {
-        if self.driver.supports(level)? {
-            return Ok(());
-        }
-        let why = "available only after all namenodes are upgraded".to_owned();
-        Err(FsError::NotAllowed { path: what.to_owned(), why })
-    }
-
     fn rng(&self) -> SeededRng {
         SeededRng::new(self.seams.random.next_u64())
     }
@@ -200,8 +191,12 @@ impl Context {
     }
 
     /// Asks the repair planner to check each newly committed block that is mis-replicated, or that has a replica on a
-    /// datanode that is not live or not in service.
-    fn queue_suspect_commits(&self, commits: &[wire::BlockCommit]) {
+    /// datanode that is not live or not in service. Also adds the blocks to the used space of their datanodes.
+    fn note_commits(&self, commits: &[wire::BlockCommit]) {
+        if commits.is_empty() {
+            return;
+        }
+        self.cluster_state.note_stored(commits);
         let cluster = self.cluster_state.cluster();
         let is_sound = |node: &NodeId| {
             cluster.standing(*node).is_live() && cluster.mode(*node).is_in_service()

@@ -255,7 +255,20 @@ pub enum FsError {
     },
 }
 
+const SAFE_MODE: &str =
+    "it is in safe mode and accepts no changes; a superuser can run `doldam admin safe-mode leave`";
+
 impl FsError {
+    /// Returns the error for a change that is refused because the cluster is in safe mode.
+    pub fn safe_mode() -> Self {
+        Self::NotAllowed { path: "cluster".to_owned(), why: SAFE_MODE.to_owned() }
+    }
+
+    /// Returns whether a change was refused because the cluster is in safe mode.
+    pub fn is_safe_mode(&self) -> bool {
+        matches!(self, Self::NotAllowed { why, .. } if why == SAFE_MODE)
+    }
+
     /// Returns the error's category, which tells the caller how to respond.
     pub fn kind(&self) -> ErrorKind {
         match self {

@@ -5,6 +5,7 @@
 //! the [`wire`] type to a domain type ([`convert`]).
 
 pub mod account;
+pub mod acl;
 pub mod block;
 pub mod convert;
 pub mod digest;

@@ -47,7 +47,9 @@ pub const XATTR_NAME_BYTES_MAX: usize = 255;
 pub const XATTR_VALUE_BYTES_MAX: usize = 64 << 10;
 /// The maximum number of extended attributes per file or directory.
 pub const XATTRS_MAX: u32 = 32;
-/// The maximum length of a user or group name in bytes.
+/// The maximum number of entries in an access ACL, and in a default ACL.
+pub const ACL_ENTRIES_MAX: usize = 32;
+/// The maximum length of an ASCII user or group name. Other names may have as many characters.
 pub const ACCOUNT_BYTES_MAX: usize = 64;
 
 /// The maximum number of entries in one page of a directory listing.

@@ -6,12 +6,19 @@ use serde::{Deserialize, Serialize};
 
 /// The permission bits of a file or directory: read, write and execute for the owner, the group and others. In a
 /// *sticky* directory, only the owner of an entry or of the directory may delete or rename that entry.
+///
+/// The permissions in a status also tell whether the entry [has an ACL](Self::has_acl), and those for a new entry can
+/// remember a [umask](Self::with_umask). Use [`mode`](Self::mode) to compare only the bits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(try_from = "u32", into = "u32")]
 pub struct Permissions(u32);
 
 /// The sticky bit, which restricts deleting and renaming in a directory to owners.
 const STICKY: u32 = 0o1000;
+const MODE: u32 = 0o1777;
+const HAS_ACL: u32 = 1 << 12;
+/// The position of the nine bits that a umask removed.
+const MASKED_SHIFT: u32 = 16;
 
 impl Permissions {
     /// The default permissions of a new file.
@@ -29,12 +36,48 @@ impl Permissions {
 
     /// Returns the permissions with these bits, or `None` if an unsupported bit is set.
     pub const fn new(bits: u32) -> Option<Self> {
-        if bits <= 0o1777 { Some(Self(bits)) } else { None }
+        if bits <= MODE { Some(Self(bits)) } else { None }
     }
 
     /// Returns the numeric mode, as `chmod` takes it.
     pub const fn bits(self) -> u32 {
-        self.0
+        self.0 & MODE
+    }
+
+    /// Returns only the permission bits, without the ACL flag and the umask.
+    #[must_use]
+    pub const fn mode(self) -> Self {
+        Self(self.bits())
+    }
+
+    /// Returns whether an ACL extends these permissions. With an access ACL, the group bits are its mask.
+    pub const fn has_acl(self) -> bool {
+        self.0 & HAS_ACL != 0
+    }
+
+    /// Sets or clears the flag that [`has_acl`](Self::has_acl) returns.
+    #[must_use]
+    pub const fn with_acl(self, has_acl: bool) -> Self {
+        Self(if has_acl { self.0 | HAS_ACL } else { self.0 & !HAS_ACL })
+    }
+
+    /// Removes the bits of `umask`. For a new entry in a directory with a default ACL, the removed bits still count.
+    #[must_use]
+    pub const fn with_umask(self, umask: u32) -> Self {
+        let removed = self.0 & umask & 0o777;
+        Self(self.0 & !removed | removed << MASKED_SHIFT)
+    }
+
+    /// Returns the bits that [`with_umask`](Self::with_umask) removed.
+    pub const fn masked_bits(self) -> u32 {
+        self.0 >> MASKED_SHIFT
+    }
+
+    /// Returns the permissions for a copy that does not get the ACL. The group bits of an entry with an ACL may exceed
+    /// the rights of its group, so they are limited to those of others, as if by a umask.
+    #[must_use]
+    pub const fn for_copy(self) -> Self {
+        self.mode().with_umask(if self.has_acl() { 0o070 & !(self.0 << 3) } else { 0 })
     }
 
     /// Returns whether the class `who` has the permission `bit`: 4 for read, 2 for write or 1 for execute.
@@ -75,7 +118,7 @@ impl TryFrom<u32> for Permissions {
 
 impl From<Permissions> for u32 {
     fn from(permissions: Permissions) -> Self {
-        permissions.0
+        permissions.bits()
     }
 }
 

@@ -1,5 +1,5 @@
 //! The layout of the trash, where deleted files stay until they are restored or expire:
-//! `/.trash/USER/WHEN/original/path`.
+//! `/.trash/USER/WHEN/original/path`. Hadoop clients use `/user/USER/.Trash/WHEN/original/path` instead.
 
 use crate::path::FsPath;
 
@@ -19,12 +19,33 @@ pub fn is_in_trash(path: &FsPath) -> bool {
     path.components().next() == Some(TRASH_NAME)
 }
 
-/// Returns the original path of an entry in the trash, or `None` if `path` is not such an entry.
-pub fn original_path(path: &FsPath) -> Option<FsPath> {
-    if !is_in_trash(path) {
-        return None;
+/// The name of the directory in the root that contains the home directories.
+pub const HOMES_NAME: &str = "user";
+/// The name of Hadoop's trash directory in a home directory.
+pub const HADOOP_TRASH_NAME: &str = ".Trash";
+
+/// Returns the directory into which Hadoop clients move the files that `user` deletes.
+pub fn hadoop_trash_of(user: &str) -> String {
+    format!("/{HOMES_NAME}/{user}/{HADOOP_TRASH_NAME}")
+}
+
+/// Returns the user whose Hadoop trash directory is `path` or contains it.
+pub fn hadoop_trash_user(path: &FsPath) -> Option<&str> {
+    let mut names = path.components();
+    match (names.next()?, names.next()?, names.next()?) {
+        (HOMES_NAME, user, HADOOP_TRASH_NAME) => Some(user),
+        _ => None,
     }
-    let names: Vec<&str> = path.components().skip(LEVELS_ABOVE).collect();
+}
+
+/// Returns the original path of an entry in either trash, or `None` if `path` is not such an entry.
+pub fn original_path(path: &FsPath) -> Option<FsPath> {
+    let above = if is_in_trash(path) {
+        LEVELS_ABOVE
+    } else {
+        hadoop_trash_user(path).map(|_| LEVELS_ABOVE + 1)?
+    };
+    let names: Vec<&str> = path.components().skip(above).collect();
     if names.is_empty() { None } else { FsPath::parse(&format!("/{}", names.join("/"))).ok() }
 }
 

@@ -21,6 +21,7 @@ pub(crate) mod repair;
 pub(crate) mod report;
 pub(crate) mod restore;
 pub(crate) mod resume_repair;
+pub(crate) mod safe_mode;
 pub(crate) mod security;
 pub(crate) mod user;
 pub(crate) mod verify;
@@ -36,6 +37,7 @@ pub(crate) enum AdminCommand {
     Report(report::ReportArgs),
     Repair(repair::RepairArgs),
     ResumeRepair(resume_repair::ResumeRepairArgs),
+    SafeMode(safe_mode::SafeModeArgs),
     Decommission(decommission::DecommissionArgs),
     Recommission(recommission::RecommissionArgs),
     Maintenance(maintenance::MaintenanceArgs),
@@ -71,6 +73,7 @@ pub(crate) async fn run(session: &mut Session, command: AdminCommand) -> Command
         AdminCommand::Report(args) => report::run(session, args).await,
         AdminCommand::Repair(args) => repair::run(session, args).await,
         AdminCommand::ResumeRepair(args) => resume_repair::run(session, args).await,
+        AdminCommand::SafeMode(args) => safe_mode::run(session, args).await,
         AdminCommand::Decommission(args) => decommission::run(session, args).await,
         AdminCommand::Recommission(args) => recommission::run(session, args).await,
         AdminCommand::Maintenance(args) => maintenance::run(session, args).await,

@@ -15,7 +15,9 @@ use crate::output::progress::Progress;
 use crate::output::size::human_bytes;
 use crate::output::summary::Summary;
 use crate::session::Session;
+use crate::transfer::attributes::Attributes;
 use crate::transfer::destination::{Names, place, remote_path};
+use crate::transfer::preserve::{finish_beside, way};
 use crate::transfer::shortfalls::Shortfalls;
 use crate::transfer::{self, SLOTS_DEFAULT, traversal};
 use crate::tree::expansion::{expand_files, for_target};
@@ -52,6 +54,10 @@ pub(crate) struct CpArgs {
     /// Replace existing files.
     #[arg(long, short = 'f')]
     pub(crate) overwrite: bool,
+
+    /// Keep permissions, ACLs, times and extended attributes, and also the owner and group where that is allowed.
+    #[arg(long, short = 'p')]
+    preserve: bool,
 
     #[command(flatten)]
     write: WriteArgs,
@@ -107,7 +113,14 @@ pub(crate) async fn run(session: &mut Session, args: CpArgs) -> CommandResult {
     session.progress.start("copy");
     session.output.ignore_closed_pipe();
     let umask = session.client_config().umask;
-    let tree = CopyTree { client: client.clone(), target, placement, umask };
+    let (way, filling) = way();
+    let tree = CopyTree {
+        client: client.clone(),
+        target,
+        placement,
+        umask,
+        way: args.preserve.then_some(way),
+    };
     let jobs = traversal::jobs(tree, sources, session.progress.clone());
     let copy = Copy {
         client,
@@ -118,6 +131,7 @@ pub(crate) async fn run(session: &mut Session, args: CpArgs) -> CommandResult {
             overwrite: args.overwrite,
             ..CopyOptions::default()
         },
+        preserve: args.preserve,
         progress: session.progress.clone(),
         shortfalls: session.shortfalls.clone(),
     };
@@ -125,7 +139,7 @@ pub(crate) async fn run(session: &mut Session, args: CpArgs) -> CommandResult {
     let (messages, verbose) = (session.messages.clone(), session.global.verbose > 0);
     let (mut files, mut bytes) = (0, 0);
     let output = &mut session.output;
-    let tally = transfer::run_all(
+    let copying = transfer::run_all(
         &messages,
         slots,
         jobs,
@@ -135,9 +149,9 @@ pub(crate) async fn run(session: &mut Session, args: CpArgs) -> CommandResult {
             bytes += record.bytes;
             if output.is_json() || verbose { output.record(&record) } else { Ok(()) }
         },
-    )
-    .await?;
-    outcomes.add(tally);
+    );
+    let finish = async |(source, target)| copy.keep_attributes(&source, &target).await;
+    outcomes.add(Box::pin(finish_beside(copying, filling, &messages, &finish)).await?);
     session.progress.finish();
     session.shortfalls.warn(&messages);
     if !session.output.is_json() && !session.global.quiet {
@@ -173,13 +187,25 @@ fn check(
 struct Copy {
     client: Client,
     options: CopyOptions,
+    preserve: bool,
     progress: Progress,
     shortfalls: Shortfalls,
 }
 
 impl Copy {
+    async fn keep_attributes(
+        &self,
+        source: &RemoteEntry,
+        target: &FsPath,
+    ) -> Result<(), CommandError> {
+        let all = Attributes { letters: "topax".to_owned(), is_ownership_optional: true };
+        let kept =
+            all.copy(&self.client, (source.path.as_str(), &source.status), target.as_str()).await;
+        kept.map_err(CommandError::cluster("preserve the attributes of", target))
+    }
+
     async fn copy(&self, job: CopyJob) -> Result<CopiedRecord, CommandError> {
-        let CopyJob { source, target } = job;
+        let CopyJob { source, target, inside: _inside } = job;
         if source.path == target {
             return Err(CommandError::request(
                 format!("{target} cannot be copied to itself"),
@@ -191,6 +217,9 @@ impl Copy {
         let copied = self.client.copy(&source.path, &target, options).await;
         let what = format!("{} to {target}", source.path);
         let report = copied.map_err(CommandError::cluster("copy", what))?;
+        if self.preserve {
+            self.keep_attributes(&source, &target).await?;
+        }
         progress.done();
         self.shortfalls.note(&self.client, target.as_str(), &report).await;
         Ok(CopiedRecord {

@@ -118,6 +118,7 @@ async fn dispatch(shell: &mut Shell<'_>, mut call: Call) -> Outcome {
         "mkdir" => change::mkdir(shell, call).await,
         "rm" | "rmr" => change::rm(shell, call).await,
         "rmdir" => change::rmdir(shell, call).await,
+        "setfacl" => attributes::setfacl(shell, call).await,
         "setfattr" => attributes::setfattr(shell, call).await,
         "setrep" => attributes::setrep(shell, call).await,
         "stat" => inspect::stat(shell, call).await,

@@ -20,9 +20,9 @@ const REQUESTS_MAX: usize = 16;
 
 /// List directory contents.
 ///
-/// Names are sorted in byte order, and directories end with `/`. With -l, the columns are type and permissions,
-/// replication, owner, group, size in bytes, modification time (UTC) and name. Other sort orders apply within each
-/// directory; large directories are sorted through a temporary file in TMPDIR.
+/// Names are sorted in byte order, and directories end with `/`. With -l, the columns are type and permissions
+/// (with `+` for an ACL), replication, owner, group, size in bytes, modification time (UTC) and name. Other sort orders
+/// apply within each directory; large directories are sorted through a temporary file in TMPDIR.
 #[derive(Debug, clap::Args)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag of its own")]
 #[command(

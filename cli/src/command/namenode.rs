@@ -173,10 +173,11 @@ pub(crate) async fn run(session: &mut Session, args: NamenodeArgs) -> CommandRes
     let web = args.names.web_of(&mut config, session);
     let has_certificate = config.https_certificate.is_some();
     let routes = Some(server::http_routes(&web, config.http_read_only));
+    let (options, seams) = (session.file.namenode_options.clone(), session.seams.clone());
     // Joining a large cluster takes minutes, so let a signal interrupt the start. The next start resumes the join.
     let started = tokio::select! {
         biased;
-        started = doldam_namenode::run_with(config, session.seams.clone(), &tasks, routes) => Some(started),
+        started = doldam_namenode::run_with_options(config, options, seams, &tasks, routes) => Some(started),
         _ = signals.next() => None,
     };
     let Some(started) = started else {

@@ -58,6 +58,8 @@ fn arguments(command: &mut Command) -> Vec<PathArgument<'_>> {
         Command::Test(args) => one(Read, &mut args.path),
         Command::Fsck(args) => one(Read, &mut args.path),
         Command::Explain(args) => one(Read, &mut args.path),
+        Command::Getfacl(args) => all(Read, &mut args.tree.paths),
+        Command::Setfacl(args) => all(Change, &mut args.tree.paths),
         Command::Getfattr(args) => all(Read, &mut args.tree.paths),
         Command::Checksum(args) => all(Read, args.paths.iter_mut().chain(&mut args.base)),
         Command::Mkdir(args) => all(Write, &mut args.paths),

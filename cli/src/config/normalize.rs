@@ -3,6 +3,7 @@
 //!
 //! It works on the parsed TOML document, so that an error names the line and the key that the user wrote.
 
+use doldam_namenode::NamenodeOptions;
 use doldam_proto::limits::REPLICATION_MAX;
 use doldam_runtime::address::NAMENODE_PORT_DEFAULT;
 use toml::Spanned;
@@ -47,7 +48,21 @@ pub(super) fn document(root: &mut DeTable<'_>) -> Result<(), Spanned<String>> {
             setting(name, key.get_ref(), value).map_err(|why| Spanned::new(span, why))?;
         }
     }
+    move_options(root);
     Ok(())
+}
+
+/// Moves the settings of [`NamenodeOptions`] from `[namenode]` to a section of their own.
+fn move_options(root: &mut DeTable<'_>) {
+    let Some(namenode) = root.get_mut("namenode") else { return };
+    let span = namenode.span();
+    let DeValue::Table(section) = namenode.get_mut() else { return };
+    let options =
+        NamenodeOptions::KEYS.iter().filter_map(|key| section.remove_entry(*key)).collect();
+    root.insert(
+        Spanned::new(span.clone(), "namenode_options".into()),
+        Spanned::new(span, DeValue::Table(options)),
+    );
 }
 
 fn set_namenodes<'i>(

@@ -183,6 +183,7 @@ impl Connection {
             call_id,
             client_id: self.client_id.clone(),
             retry_count: Some(0),
+            state_id: None,
         };
         let header = header.encode_length_delimited_to_vec();
         self.unsent.put_u32((header.len() + messages.len()) as u32);

@@ -35,6 +35,9 @@ pub(crate) struct EntryRecord {
     pub(crate) group: String,
     /// Permissions in octal, such as `0644`.
     pub(crate) permissions: String,
+    /// `true` if an ACL extends the permissions; otherwise absent.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_acl: bool,
     /// Access time in milliseconds since the Unix epoch; absent if the cluster does not record it.
     #[serde(skip_serializing_if = "is_zero")]
     pub(crate) accessed_ms: u64,
@@ -84,6 +87,7 @@ impl EntryRecord {
             owner: status.owner.clone(),
             group: status.group.clone(),
             permissions: octal(status.permissions),
+            has_acl: status.permissions.has_acl(),
             accessed_ms: status.accessed_ms,
             digest: status.digest.map(|digest| digest.to_string()),
             durability: status.durability,
@@ -153,7 +157,8 @@ impl fmt::Display for EntryRecord {
             let modified = utc(self.modified_ms);
             let (letters, owner, group) =
                 (self.letters(), or_dash(&self.owner), or_dash(&self.group));
-            write!(formatter, "{letter}{letters} {replication:>2} {owner:<8} {group:<10} ")?;
+            let acl = if self.has_acl { '+' } else { ' ' };
+            write!(formatter, "{letter}{letters}{acl}{replication:>2} {owner:<8} {group:<10} ")?;
             write!(formatter, "{size:>width$}  {modified}  ")?;
         }
         let name = self.style.name.as_deref().unwrap_or(&self.path);
@@ -218,6 +223,7 @@ mod tests {
             owner: "ann".into(),
             group: String::new(),
             permissions: "0640".into(),
+            has_acl: false,
             accessed_ms: 0,
             digest: None,
             durability: None,

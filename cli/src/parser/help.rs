@@ -14,13 +14,16 @@ const GROUPS: [(&str, &[&str]); 6] = [
     ),
     (
         "Inspect files",
-        &["ls", "stat", "find", "du", "count", "df", "checksum", "test", "getfattr", "snapshot"],
+        &[
+            "ls", "stat", "find", "du", "count", "df", "checksum", "test", "getfacl", "getfattr",
+            "snapshot",
+        ],
     ),
     (
         "Manage files",
         &[
             "mkdir", "cp", "mv", "rm", "rmdir", "trash", "touch", "truncate", "concat", "setrep",
-            "chmod", "chown", "chgrp", "setfattr", "quota", "defaults", "dfs",
+            "chmod", "chown", "chgrp", "setfacl", "setfattr", "quota", "defaults", "dfs",
         ],
     ),
     ("Run a cluster", &["local", "namenode", "datanode", "web"]),

@@ -128,6 +128,9 @@ fn the_reference_of_settings_is_what_the_structs_say() {
     let datanode = toml_of(&DatanodeConfig::default());
     section(&mut page, "client", "cli/src/config.rs", "ClientSection", &toml::Table::new());
     section(&mut page, "namenode", "namenode/src/config.rs", "NamenodeConfig", &namenode);
+    let options = toml_of(&doldam_namenode::NamenodeOptions::default());
+    assert!(options.keys().eq(doldam_namenode::NamenodeOptions::KEYS));
+    rows(&mut page, "namenode/src/options.rs", "NamenodeOptions", &options);
     section(&mut page, "datanode", "datanode/src/config.rs", "DatanodeConfig", &datanode);
     compare("configuration.md", &page);
 }
@@ -140,6 +143,10 @@ fn toml_of(config: &impl Serialize) -> toml::Table {
 fn section(page: &mut String, name: &str, file: &str, of: &str, defaults: &toml::Table) {
     write!(page, "\n## `[{name}]`\n\n| Setting | Default | Description |\n|---|---|---|\n")
         .unwrap();
+    rows(page, file, of, defaults);
+}
+
+fn rows(page: &mut String, file: &str, of: &str, defaults: &toml::Table) {
     let source = fs::read_to_string(root().join(file)).unwrap();
     let (_, body) = source.split_once(&format!("pub struct {of} {{")).unwrap_or_else(|| {
         source.split_once(&format!("pub(crate) struct {of} {{")).expect("the struct is there")
@@ -163,6 +170,6 @@ fn section(page: &mut String, name: &str, file: &str, of: &str, defaults: &toml:
             count += 1;
         }
     }
-    assert!(count > 3, "the fields of {of} were found");
+    assert!(count >= defaults.len().max(1), "the fields of {of} were found");
     assert!(defaults.keys().all(|key| page.contains(&format!("| `{key}` |"))), "{of} lacks one");
 }

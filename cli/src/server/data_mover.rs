@@ -1,13 +1,15 @@
 //! Runs Hadoop's `concat` and `truncate` for a namenode. They copy data, so they need the client library, on which the
-//! namenode does not depend.
+//! namenode does not depend. A follower also uses it to forward calls to the leader.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use doldam_client::{
-    Client, ClientConfig, ClientError, ConcatOptions, ErrorKind, FsError, WriteReport,
+    Client, ClientConfig, ClientError, ConcatOptions, ErrorKind, FsError, HadoopCallKind,
+    HadoopResponse,
 };
-use doldam_namenode::{DataMover, NamenodeHandle};
+use doldam_namenode::{DataMover, Forwarded, NamenodeHandle};
 use doldam_runtime::Seams;
 use doldam_runtime::net::BoxFuture;
 use doldam_runtime::security::Identity;
@@ -48,11 +50,11 @@ pub(crate) fn attach(namenode: &NamenodeHandle, config: ClientConfig) {
 }
 
 impl ClientMover {
-    async fn run<F: Future<Output = Result<WriteReport, ClientError>>>(
+    async fn run<T, F: Future<Output = Result<T, ClientError>>>(
         &self,
         user: &str,
         operation: impl FnOnce(Client) -> F,
-    ) -> Result<(), FsError> {
+    ) -> Result<T, FsError> {
         let Ok(Ok(_permit)) = timeout(QUEUE_TIMEOUT, self.permits.acquire()).await else {
             let why = format!("{OPERATIONS_MAX} concat or truncate operations are in progress");
             return Err(FsError::Unavailable { why });
@@ -70,7 +72,7 @@ impl ClientMover {
         let client = client.map_err(|error| FsError::Unavailable { why: with_causes(&error) })?;
         // Give each operation its own lease. With a shared one, two operations on the same file would abort each other.
         let client = client.with_own_lease().acting_as(user).map_err(|error| refusal(&error))?;
-        operation(client).await.map(drop).map_err(|error| refusal(&error))
+        operation(client).await.map_err(|error| refusal(&error))
     }
 }
 
@@ -82,7 +84,7 @@ impl DataMover for ClientMover {
         sources: &'a [String],
     ) -> BoxFuture<'a, Result<(), FsError>> {
         Box::pin(self.run(user, move |client| async move {
-            client.concat(target, sources, ConcatOptions::default()).await
+            client.concat(target, sources, ConcatOptions::default()).await.map(drop)
         }))
     }
 
@@ -92,7 +94,26 @@ impl DataMover for ClientMover {
         path: &'a str,
         length: u64,
     ) -> BoxFuture<'a, Result<(), FsError>> {
-        Box::pin(self.run(user, move |client| async move { client.truncate(path, length).await }))
+        Box::pin(
+            self.run(
+                user,
+                move |client| async move { client.truncate(path, length).await.map(drop) },
+            ),
+        )
+    }
+
+    fn forward<'a>(
+        &'a self,
+        user: &'a str,
+        method: &'static str,
+        body: Bytes,
+    ) -> BoxFuture<'a, Forwarded> {
+        Box::pin(self.run(user, move |client| async move {
+            Ok(match client.hadoop_call(HadoopCallKind::MoveData, method, body).await? {
+                HadoopResponse::Success(body) => Ok(body),
+                HadoopResponse::Exception { class, message } => Err((class, message)),
+            })
+        }))
     }
 }
 

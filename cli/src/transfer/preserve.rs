@@ -54,7 +54,7 @@ impl PreservedAttributes {
             let set = client.set_permissions(path, permissions).await;
             set.map_err(CommandError::cluster("set the permissions of", path))
         };
-        let mut permissions = now.permissions;
+        let mut permissions = now.permissions.mode();
         if now.modified_ms != self.modified_ms {
             if !permissions.allow(Who::Owner, 2) {
                 // Setting the time requires write permission, even for the owner.
@@ -85,7 +85,7 @@ impl PreservedAttributes {
 
 impl From<&FileStatus> for PreservedAttributes {
     fn from(status: &FileStatus) -> Self {
-        Self { permissions: status.permissions, modified_ms: status.modified_ms }
+        Self { permissions: status.permissions.mode(), modified_ms: status.modified_ms }
     }
 }
 
@@ -112,10 +112,15 @@ pub(crate) async fn keep_private(
     target: &FsPath,
     umask: u32,
 ) -> Result<(), ClientError> {
-    let given = 0o777 & !umask;
-    let kept = (permissions.bits() | 0o700) & given;
-    match Permissions::new(kept) {
-        Some(permissions) if kept != given => client.set_permissions(target, permissions).await,
+    let usual = 0o777 & !umask;
+    if !permissions.has_acl() && (permissions.bits() | 0o700) & usual == usual {
+        return Ok(());
+    }
+    // Under a default ACL, the umask did not apply, and the group bits are the mask.
+    let given = client.stat(target).await?.permissions;
+    let limit = if given.has_acl() { permissions } else { permissions.for_copy() };
+    match Permissions::new((limit.bits() | 0o700) & given.bits()) {
+        Some(kept) if kept != given.mode() => client.set_permissions(target, kept).await,
         Some(_) | None => Ok(()),
     }
 }

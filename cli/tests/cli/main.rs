@@ -3,6 +3,7 @@
 
 #![expect(clippy::unwrap_used, reason = "helpers of tests")]
 
+mod acl;
 mod admin;
 mod append;
 mod cat;
@@ -40,12 +41,14 @@ mod restart;
 mod resume;
 mod rm;
 mod run_as;
+mod safe_mode;
 mod silent_mistakes;
 mod snapshot;
 mod stat;
 mod support;
 mod sync;
 mod sync_hdfs;
+mod system_groups;
 mod traces;
 mod trash;
 mod typed_values;

@@ -28,6 +28,8 @@ pub struct ClusterStatus {
     /// Whether the namenode has not checked all datanodes since it started or became the leader. Until it has, the
     /// counts of dead datanodes and of missing and under-replicated blocks may be too low.
     pub incomplete: bool,
+    /// Whether the cluster is in safe mode, in which it accepts no changes.
+    pub safe_mode: bool,
 }
 
 /// A datanode process whose registration the namenode refuses.
@@ -118,6 +120,15 @@ impl Client {
         Ok(ForgottenDatanode { node: node.try_into()?, replicas: response.replicas })
     }
 
+    /// Enters or leaves safe mode, in which clients can read but not change the namespace. The mode survives restarts
+    /// and failovers. The call is idempotent.
+    ///
+    /// # Errors
+    /// Fails if no namenode responds or the caller is not a superuser.
+    pub async fn set_safe_mode(&self, on: bool) -> Result<(), ClientError> {
+        self.metadata().set_safe_mode(on).await
+    }
+
     /// Resumes paused re-replication, and returns the missing datanodes that caused the pause. The list is empty if
     /// re-replication was not paused.
     ///
@@ -141,6 +152,7 @@ impl From<ClusterReport> for ClusterStatus {
             group: Group::default(),
             open_files: OpenFiles::default(),
             incomplete: false,
+            safe_mode: false,
         }
     }
 }
@@ -158,6 +170,7 @@ impl TryFrom<wire::ReportResponse> for ClusterStatus {
             group: report.group.take().map(Into::into).unwrap_or_default(),
             open_files: report.open_files.take().map(Into::into).unwrap_or_default(),
             incomplete: report.incomplete,
+            safe_mode: report.safe_mode,
             report: report.try_into()?,
             refused_datanodes: refused.collect::<Result<_, _>>()?,
             replaced_datanodes: replaced.collect(),

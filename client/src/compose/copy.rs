@@ -91,7 +91,11 @@ pub(crate) fn copy(
             overwrite: options.overwrite,
             parents: options.parents,
             // Inherit the source's permissions, so that the copy of a private file is private too.
-            permissions: Permissions::new(status.permissions.bits() & 0o777 & !inner.config.umask),
+            permissions: Permissions::new(status.permissions.bits() & 0o777).map(|mode| {
+                mode.with_acl(status.permissions.has_acl())
+                    .for_copy()
+                    .with_umask(inner.config.umask)
+            }),
             shared: options.shared,
             ..WriteOptions::default()
         };

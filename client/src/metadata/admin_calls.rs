@@ -103,6 +103,13 @@ impl Metadata {
         self.call_admin(self.changing("resume repair"), &method::RESUME_REPAIR, request).await
     }
 
+    pub(crate) async fn set_safe_mode(&self, on: bool) -> Result<(), ClientError> {
+        let request = wire::SetSafeModeRequest { on };
+        self.call_admin(self.changing("set safe mode"), &method::SET_SAFE_MODE, request)
+            .await
+            .map(drop)
+    }
+
     fn reading(&self, operation: &'static str) -> Retry<'_> {
         Retry::new(self, operation, self.timeouts())
     }

@@ -1,14 +1,16 @@
-//! The namenode calls for owners, permissions and extended attributes.
+//! The namenode calls for owners, permissions, ACLs and extended attributes.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use doldam_proto::acl::{Acl, AclChange, AclEntry};
+use doldam_proto::file::FileStatus;
 use doldam_proto::path::FsPath;
 use doldam_proto::permissions::Permissions;
 use doldam_proto::wire;
 
-use super::Metadata;
 use super::calls::{call, change};
+use super::{Metadata, bad_answer};
 use crate::error::ClientError;
 
 /// The attributes to change. A field that is empty, `None` or 0 is left unchanged.
@@ -38,6 +40,33 @@ impl Metadata {
         let trace = self.new_trace();
         change!(self.SET_ATTRIBUTES("set attributes", self.timeouts(), &trace, request)).await?;
         Ok(())
+    }
+
+    pub(crate) async fn change_acl(
+        &self,
+        path: &FsPath,
+        change: &AclChange,
+    ) -> Result<(), ClientError> {
+        let guard = self.requests.begin();
+        let request = wire::ChangeAclRequest {
+            request: guard.id(),
+            path: path.to_string(),
+            change: Some(change.into()),
+        };
+        let trace = self.new_trace();
+        change!(self.CHANGE_ACL("change ACL", self.timeouts(), &trace, request)).await?;
+        Ok(())
+    }
+
+    pub(crate) async fn acl(&self, path: &FsPath) -> Result<Acl, ClientError> {
+        let (request, trace) = (wire::GetAclRequest { path: path.to_string() }, self.new_trace());
+        let answer = call!(self.GET_ACL("get ACL", self.timeouts(), &trace, request)).await?;
+        let status = FileStatus::try_from(
+            answer.status.ok_or_else(|| bad_answer("an ACL without a status"))?,
+        )?;
+        let entries: Result<Vec<AclEntry>, _> =
+            answer.entries.iter().map(TryInto::try_into).collect();
+        Ok(Acl::from_parts(status.permissions, entries.map_err(|bad| bad_answer(bad.to_string()))?))
     }
 
     pub(crate) async fn set_xattr(

@@ -9,7 +9,7 @@ use doldam_proto::file::{Durability, FileStatus};
 use doldam_proto::id::{BlockId, Generation, InodeId, NodeId};
 use doldam_proto::limits::{STAT_BATCH_MAX, TEXT_BYTES_MAX};
 use doldam_proto::path::FsPath;
-use doldam_proto::permissions::Access;
+use doldam_proto::permissions::{Access, Permissions};
 use doldam_proto::wire;
 use doldam_runtime::telemetry::TraceId;
 
@@ -102,6 +102,8 @@ impl Metadata {
         excluded: &[NodeId],
         trace: &TraceId,
     ) -> Result<Created, ClientError> {
+        let permissions =
+            options.permissions.unwrap_or(Permissions::OLD_FILE.with_umask(self.config.umask));
         let guard = self.requests.begin();
         let request = wire::CreateRequest {
             request: guard.id(),
@@ -115,10 +117,8 @@ impl Metadata {
             holder: self.holder().to_owned(),
             excluded_nodes: excluded.iter().map(|node| node.0).collect(),
             client_host: self.client_host(),
-            permissions: Some(match options.permissions {
-                Some(chosen) => chosen.bits(),
-                None => 0o666 & !self.config.umask,
-            }),
+            permissions: Some(permissions.bits()),
+            masked_bits: permissions.masked_bits(),
             shared: options.shared,
             replaced_name: replaced_name.to_owned(),
             expected_digest: options.replaces.map(FileDigest::to_bytes).unwrap_or_default(),
@@ -332,6 +332,7 @@ impl Metadata {
             path: path.to_string(),
             parents,
             permissions: Some(0o777 & !self.config.umask),
+            masked_bits: self.config.umask,
         };
         let trace = self.new_trace();
         Ok(change!(self.MKDIR("mkdir", self.timeouts(), &trace, request)).await?.created)
@@ -380,7 +381,7 @@ impl Metadata {
         &self,
         from: String,
     ) -> Result<wire::ListTrashResponse, ClientError> {
-        let request = wire::ListTrashRequest { from, max_entries: 0 };
+        let request = wire::ListTrashRequest { from, max_entries: 0, with_hadoop: true };
         let trace = self.new_trace();
         call!(self.LIST_TRASH("list trash", self.timeouts(), &trace, request)).await
     }

@@ -138,6 +138,8 @@ methods! {
         SET_XATTR = SetXattr(SetXattrRequest) -> SetXattrResponse;
         REMOVE_XATTR = RemoveXattr(RemoveXattrRequest) -> RemoveXattrResponse;
         GET_XATTRS = GetXattrs(GetXattrsRequest) -> GetXattrsResponse;
+        CHANGE_ACL = ChangeAcl(ChangeAclRequest) -> ChangeAclResponse;
+        GET_ACL = GetAcl(GetAclRequest) -> GetAclResponse;
         SET_POLICY = SetPolicy(SetPolicyRequest) -> SetPolicyResponse;
         SET_USER_QUOTA = SetUserQuota(SetUserQuotaRequest) -> SetUserQuotaResponse;
         LIST_USER_QUOTAS = ListUserQuotas(ListUserQuotasRequest) -> ListUserQuotasResponse;
@@ -155,6 +157,7 @@ methods! {
         DISCARD_UNKNOWN = DiscardUnknown(DiscardUnknownRequest) -> DiscardUnknownResponse;
         FORGET_NODE = ForgetNode(ForgetNodeRequest) -> ForgetNodeResponse;
         RESUME_REPAIR = ResumeRepair(ResumeRepairRequest) -> ResumeRepairResponse;
+        SET_SAFE_MODE = SetSafeMode(SetSafeModeRequest) -> SetSafeModeResponse;
     }
     HadoopService {
         HADOOP_CALL = Call(HadoopCallRequest) -> HadoopCallResponse;

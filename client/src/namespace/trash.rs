@@ -30,7 +30,7 @@ pub struct DeletedFile {
 }
 
 /// A stream of the entries in the current user's trash, fetched page by page. They are ordered by trash path, which is
-/// oldest first unless the namenode's wall clock jumped.
+/// oldest first unless the namenode's wall clock jumped. The entries that Hadoop clients deleted come last.
 pub struct TrashStream(BoxStream<'static, Result<DeletedFile, ClientError>>);
 
 impl Client {
@@ -80,7 +80,7 @@ fn deleted(entry: wire::TrashEntry) -> Result<DeletedFile, ClientError> {
     let status = entry.status.ok_or_else(|| bad_answer("a trash entry without a status"))?;
     let status: FileStatus = status.try_into()?;
     let path = parse(&status.path)?;
-    let original = original_path(&path);
+    let original = FsPath::parse(&entry.original).ok().or_else(|| original_path(&path));
     let original = original.ok_or_else(|| bad_answer(format!("{path} in the trash")))?;
     Ok(DeletedFile { original, path, deleted_ms: entry.deleted_ms, status })
 }

@@ -118,7 +118,8 @@ impl PacketLedger {
     pub(crate) fn growth_for(&self, packet: &PacketHead) -> Option<u64> {
         let end = packet.offset.saturating_add(packet.data_bytes as u64);
         let may_grow = self.route != Route::Pipeline && packet.offset <= self.length;
-        (may_grow && self.block_bytes < end && end <= BLOCK_BYTES_MAX).then(|| end.next_power_of_two())
+        (may_grow && self.block_bytes < end && end <= BLOCK_BYTES_MAX)
+            .then(|| end.next_power_of_two())
     }
 
     /// Records that the namenode has raised the block size.
@@ -135,7 +136,11 @@ impl PacketLedger {
     ///
     /// # Errors
     /// Fails if the packet's offset, length or sequence number is invalid after the previous packets.
-    pub(crate) fn accept_part(&mut self, packet: &PacketHead, part: &Range<usize>) -> Result<usize, ReceiveError> {
+    pub(crate) fn accept_part(
+        &mut self,
+        packet: &PacketHead,
+        part: &Range<usize>,
+    ) -> Result<usize, ReceiveError> {
         let end = packet.offset.saturating_add(packet.data_bytes as u64);
         let max = if self.is_complete() { self.length } else { self.block_bytes };
         if packet.offset > self.length {
@@ -144,7 +149,8 @@ impl PacketLedger {
             return Err(ReceiveError::TooLong { max, found: end });
         } else if packet.sequence < 0 || self.has_ended {
             return Err(ReceiveError::Protocol { what: "a packet has an invalid sequence number" });
-        } else if packet.last && (end < self.length || (end == 0 && self.route == Route::Pipeline)) {
+        } else if packet.last && (end < self.length || (end == 0 && self.route == Route::Pipeline))
+        {
             return Err(ReceiveError::Protocol {
                 what: "the last packet is not at the end of the data",
             });
@@ -165,7 +171,10 @@ impl PacketLedger {
         let is_full = self.is_flushing && self.length == self.block_bytes;
         if packet.sync && !packet.last {
             self.request_sync();
-        } else if self.route == Route::FanOut || is_full || (packet.data_bytes < self.full_packet_bytes && !is_opening) {
+        } else if self.route == Route::FanOut
+            || is_full
+            || (packet.data_bytes < self.full_packet_bytes && !is_opening)
+        {
             self.is_flushing = true;
             self.flush_to = Some(self.length);
         }

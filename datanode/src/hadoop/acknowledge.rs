@@ -102,7 +102,11 @@ impl SharedWrite {
     /// replica that is longer than a block.
     pub(super) async fn grow(&self, node: &Node, block_bytes: u64) -> Result<(), Failure> {
         let token = Some(self.token.clone());
-        namenode::report(node, ReportBlockRequest { token, grow_to: block_bytes, ..Default::default() }).await?;
+        namenode::report(
+            node,
+            ReportBlockRequest { token, grow_to: block_bytes, ..Default::default() },
+        )
+        .await?;
         self.update(|ledger| ledger.note_grown(block_bytes));
         Ok(())
     }

@@ -134,7 +134,10 @@ impl<'a> Framer<'a> {
             Ok(None) => Ok(None),
             Ok(Some(digest)) => {
                 let sync = durability.syncs_at(0);
-                Ok(Some((self.incoming.publish(self.queue, self.receiver, digest, sync).await?, digest)))
+                Ok(Some((
+                    self.incoming.publish(self.queue, self.receiver, digest, sync).await?,
+                    digest,
+                )))
             }
             Err(failure) => {
                 // The verified frames are kept for the next pipeline. The first failure is the one to report.
@@ -278,7 +281,8 @@ impl<'a> Framer<'a> {
             self.queue.during(pin!(shared.grow(self.node, block_bytes))).await??;
             self.receiver.grow(block_bytes);
         }
-        let (repeated, mut data) = data.split_at(shared.update(|ledger| ledger.accept_part(packet, range))?);
+        let (repeated, mut data) =
+            data.split_at(shared.update(|ledger| ledger.accept_part(packet, range))?);
         // A packet may repeat earlier bytes: the last partial Hadoop chunk after a flush, or already stored data after
         // a pipeline recovery. Check that those still buffered here are unchanged.
         let stored = self.frame_offset().saturating_sub(offset) as usize;

@@ -48,7 +48,9 @@ impl Packets {
         let (packet, done, checksums) = if let Some(begun) = &mut self.begun {
             begun
         } else {
-            let Some((packet, start)) = PacketHead::decode(input)? else { return Ok(Next::Missing(0)) };
+            let Some((packet, start)) = PacketHead::decode(input)? else {
+                return Ok(Next::Missing(0));
+            };
             if packet.checksum_bytes != self.checksum.checksum_bytes(packet.data_bytes) {
                 return Err(mismatch(&packet));
             }
@@ -69,8 +71,13 @@ impl Packets {
             self.begun.insert((packet, 0, checksums))
         };
         let (packet, range) = (*packet, *done..packet.data_bytes.min(*done + part_bytes));
-        let Some(data) = input.get(..range.len()) else { return Ok(Next::Missing(range.len() - input.len())) };
-        if !self.checksum.matches(&checksums.split_to(self.checksum.checksum_bytes(data.len())), data) {
+        let Some(data) = input.get(..range.len()) else {
+            return Ok(Next::Missing(range.len() - input.len()));
+        };
+        if !self
+            .checksum
+            .matches(&checksums.split_to(self.checksum.checksum_bytes(data.len())), data)
+        {
             return Err(mismatch(&packet));
         }
         *done = range.end;
@@ -82,5 +89,8 @@ impl Packets {
 }
 
 fn mismatch(packet: &PacketHead) -> Failure {
-    Failure::here(Code::Checksum, format!("checksum mismatch in the packet at offset {}", packet.offset))
+    Failure::here(
+        Code::Checksum,
+        format!("checksum mismatch in the packet at offset {}", packet.offset),
+    )
 }

@@ -20,6 +20,9 @@ pub(crate) struct Entry {
     group: String,
     /// The permission bits as four octal digits.
     permissions: String,
+    /// Whether an ACL extends the permissions. Omitted if false.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    has_acl: bool,
     /// The access time. Omitted if the cluster does not record it.
     #[serde(skip_serializing_if = "Option::is_none")]
     accessed_ms: Option<u64>,
@@ -53,6 +56,7 @@ impl From<FileStatus> for Entry {
             owner: status.owner,
             group: status.group,
             permissions: format!("{:04o}", status.permissions.bits()),
+            has_acl: status.permissions.has_acl(),
             accessed_ms: Some(status.accessed_ms).filter(|accessed_ms| *accessed_ms != 0),
             digest: status.digest.map(|digest| digest.to_string()),
             durability: status.durability,

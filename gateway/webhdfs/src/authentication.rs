@@ -63,7 +63,11 @@ pub(crate) fn act_as(
         }
         return Ok((key.user.clone(), client.clone()));
     }
-    let user = match parameters.text("doas").or_else(|| parameters.text("user.name")) {
+    let user = match parameters
+        .text("doas")
+        .or_else(|| parameters.text("user.name"))
+        .or_else(|| parameters.text("ugi"))
+    {
         Some(user) => user.to_owned(),
         // A caller with a delegation token expects the token to identify its user. Refuse the request instead of
         // running it as the server's user.

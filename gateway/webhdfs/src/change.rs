@@ -1,15 +1,15 @@
 //! Operations that change the namespace.
 
 use axum::response::Response;
-use doldam_client::{HadoopCallKind, Permissions};
-use doldam_hadoop::exception::class;
+use doldam_client::{AclEntry, HadoopCallKind, Permissions};
+use doldam_hadoop::convert::acl_entry;
 use doldam_hadoop::wire;
 
 use crate::Call;
 use crate::error::Error;
 use crate::json::{boolean, empty};
 use crate::namenode::invoke;
-use crate::parameters::{missing, rights};
+use crate::parameters::missing;
 
 /// The quota value that means "leave unchanged".
 const SAME_QUOTA: i64 = i64::MAX;
@@ -21,29 +21,25 @@ pub(crate) async fn on_path(call: &Call<'_>, method: &'static str) -> Result<Res
     call.change(method, call.path_request()).await.map(empty)
 }
 
-pub(crate) fn no_acls() -> Error {
-    Error::new(class::ACL, "Doldam does not support ACLs; use SETPERMISSION and SETOWNER")
-}
-
-/// Handles `SETACL`. The namenode accepts only the three base entries, which correspond to the permission bits.
-pub(crate) async fn set_acl(call: &Call<'_>) -> Result<Response, Error> {
-    let entries = call.parameters.required("aclspec")?.split(',').map(base_entry);
-    let entries = entries.collect::<Option<_>>().ok_or_else(no_acls)?;
-    call.change("setAcl", wire::SetAclRequest { path: call.path.clone(), entries }).await.map(empty)
-}
-
-/// Parses an ACL entry that names no user or group, such as `group::r-x`.
-fn base_entry(text: &str) -> Option<wire::set_acl_request::Entry> {
-    let (kind, action) = text.split_once("::")?;
-    let kind = ["user", "group", "mask", "other"].iter().position(|known| *known == kind)? as u32;
-    Some(wire::set_acl_request::Entry { kind, scope: 0, rights: rights(action)?, name: None })
+/// Calls `method` with the entries of the `aclspec` parameter.
+pub(crate) async fn acl(call: &Call<'_>, method: &'static str) -> Result<Response, Error> {
+    let entries =
+        AclEntry::parse_list(call.parameters.required("aclspec")?, method != "removeAclEntries");
+    let entries = entries.map_err(|bad| Error::invalid_parameter("aclspec", bad))?;
+    let request = wire::AclRequest {
+        path: call.path.clone(),
+        entries: entries.iter().map(acl_entry).collect(),
+    };
+    call.change(method, request).await.map(empty)
 }
 
 pub(crate) async fn mkdirs(call: &Call<'_>) -> Result<Response, Error> {
+    let permissions = call.parameters.new_permissions(Permissions::OLD_DIRECTORY)?;
     let request = wire::MkdirsRequest {
         path: call.path.clone(),
-        permission: permission(call)?,
+        permission: wire::Permission { bits: permissions.bits() },
         parents: true,
+        unmasked: Some(wire::Permission { bits: permissions.bits() | permissions.masked_bits() }),
     };
     call.change("mkdirs", request).await.map(boolean)
 }
@@ -54,6 +50,7 @@ pub(crate) async fn rename(call: &Call<'_>) -> Result<Response, Error> {
         let why = format!("{to:?} is not an absolute path");
         return Err(Error::invalid_parameter("destination", why));
     }
+    let to = call.real_path(to).await?;
     let options = call.parameters.words("renameoptions", &["NONE", "OVERWRITE", "TO_TRASH"])?;
     let request = wire::RenameRequest { from: call.path.clone(), to, overwrite: None };
     if options.is_empty() {
@@ -93,7 +90,9 @@ pub(crate) async fn set_permission(call: &Call<'_>) -> Result<Response, Error> {
 }
 
 fn permission(call: &Call<'_>) -> Result<wire::Permission, Error> {
-    Ok(wire::Permission { bits: call.parameters.permission(Permissions::DIRECTORY)?.bits() })
+    Ok(wire::Permission {
+        bits: call.parameters.permission("permission")?.unwrap_or(Permissions::DIRECTORY).bits(),
+    })
 }
 
 pub(crate) async fn set_times(call: &Call<'_>) -> Result<Response, Error> {

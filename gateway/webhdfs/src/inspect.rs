@@ -1,6 +1,7 @@
 //! Operations that describe a path or the cluster.
 
 use axum::response::Response;
+use doldam_hadoop::convert::acl_entries;
 use doldam_hadoop::exception::class;
 use doldam_hadoop::wire;
 use serde_json::{Value, json};
@@ -39,6 +40,10 @@ pub(crate) async fn content_summary(call: &Call<'_>) -> Result<Value, Error> {
         "fileCount": summary.files,
         "length": summary.length,
         "quota": summary.name_quota.cast_signed(),
+        "snapshotDirectoryCount": summary.snapshot_directories(),
+        "snapshotFileCount": summary.snapshot_files(),
+        "snapshotLength": summary.snapshot_length(),
+        "snapshotSpaceConsumed": summary.snapshot_space(),
         "spaceConsumed": summary.space,
         "spaceQuota": summary.space_quota.cast_signed(),
         "typeQuota": {},
@@ -83,8 +88,10 @@ pub(crate) async fn located_blocks(call: &Call<'_>) -> Result<Value, Error> {
 
 pub(crate) async fn acl(call: &Call<'_>) -> Result<Value, Error> {
     let wire::AclStatusResponse { acl } = call.read("getAclStatus", call.path_request()).await?;
+    let entries =
+        acl_entries(&acl.entries).map_err(|bad| Error::new(class::IO, bad.to_string()))?;
     Ok(json!({"AclStatus": {
-        "entries": [],
+        "entries": entries.iter().map(ToString::to_string).collect::<Value>(),
         "group": acl.group,
         "owner": acl.owner,
         "permission": acl.permission.map(json::octal),

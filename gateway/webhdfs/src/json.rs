@@ -2,7 +2,8 @@
 
 use axum::Json;
 use axum::response::{IntoResponse, Response};
-use doldam_hadoop::wire::{self, file_status::Kind};
+use doldam_hadoop::convert::{ACL_BIT, ACL_FLAG, SNAPSHOTTABLE_FLAG};
+use doldam_hadoop::wire::{self, datanode::AdminState, file_status::Kind};
 use serde_json::{Value, json};
 
 /// An empty token in Hadoop's URL encoding. WebHDFS clients do not contact datanodes themselves.
@@ -21,7 +22,7 @@ pub(crate) fn empty(_: wire::Empty) -> Response {
 }
 
 pub(crate) fn octal(permission: wire::Permission) -> String {
-    format!("{:o}", permission.bits)
+    format!("{:o}", permission.bits & !ACL_BIT)
 }
 
 pub(crate) fn hex(bytes: &[u8]) -> String {
@@ -29,7 +30,7 @@ pub(crate) fn hex(bytes: &[u8]) -> String {
 }
 
 pub(crate) fn file_status(status: &wire::FileStatus) -> Value {
-    json!({
+    let mut object = json!({
         "accessTime": status.accessed_ms,
         "blockSize": status.block_size(),
         "childrenNum": status.children(),
@@ -43,7 +44,13 @@ pub(crate) fn file_status(status: &wire::FileStatus) -> Value {
         "replication": status.replication(),
         "storagePolicy": status.storage_policy(),
         "type": if status.kind() == Kind::File { "FILE" } else { "DIRECTORY" },
-    })
+    });
+    for (name, flag) in [("aclBit", ACL_FLAG), ("snapshotEnabled", SNAPSHOTTABLE_FLAG)] {
+        if status.flags() & flag != 0 {
+            object[name] = true.into();
+        }
+    }
+    object
 }
 
 pub(crate) fn storage_policy(policy: &wire::StoragePolicy) -> Value {
@@ -104,7 +111,22 @@ fn address(node: &wire::Datanode) -> String {
 
 fn datanode(node: &wire::Datanode) -> Value {
     json!({
+        "adminState": match node.admin_state() {
+            AdminState::Decommissioning => "DECOMMISSION_INPROGRESS",
+            state => state.as_str_name(),
+        },
+        "blockPoolUsed": node.pool_used(),
+        "cacheCapacity": node.cache_capacity(),
+        "cacheUsed": node.cache_used(),
+        "capacity": node.capacity(),
+        "dfsUsed": node.used(),
         "hostName": node.id.host,
+        "lastBlockReportMonotonic": node.last_block_report_uptime_ms(),
+        "lastBlockReportTime": node.last_block_report_ms(),
+        "lastUpdate": node.last_heartbeat_ms(),
+        "lastUpdateMonotonic": node.last_heartbeat_uptime_ms(),
+        "remaining": node.remaining(),
+        "xceiverCount": node.active_streams(),
         "infoPort": node.id.http_port,
         "infoSecurePort": 0,
         "ipAddr": node.id.ip,

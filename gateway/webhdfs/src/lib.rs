@@ -9,6 +9,7 @@ mod change;
 mod checksum;
 mod download;
 mod error;
+mod fsck;
 mod inspect;
 mod json;
 mod listing;
@@ -28,8 +29,9 @@ use axum::extract::{Request, State};
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use axum::routing::any;
+use axum::routing::{any, get};
 use doldam_client::Client;
+use doldam_hadoop::convert::strip_raw;
 use doldam_hadoop::exception::class;
 use doldam_web::Web;
 use doldam_web::gateway::{HttpError, discard_body};
@@ -64,11 +66,12 @@ struct Call<'a> {
     client: Client,
 }
 
-/// Returns the routes below `/webhdfs/v1` for the cluster that `web` serves. If `read_only` is set, they reject every
-/// change.
+/// Returns `/fsck` and the routes below `/webhdfs/v1` for the cluster that `web` serves. If `read_only` is set, they
+/// reject every change.
 pub fn routes(web: Web, read_only: bool) -> axum::Router {
     let server = Server { web, read_only, writers: Writers::default() };
     axum::Router::new()
+        .route("/fsck", get(fsck::respond))
         .route(PREFIX, any(respond))
         .route(&format!("{PREFIX}/"), any(respond))
         .route(&format!("{PREFIX}/{{*path}}"), any(respond))
@@ -135,7 +138,11 @@ impl Server {
     ) -> Result<Response, Error> {
         let (user, client) = authentication::act_as(&client, parts, parameters)?;
         let path = parameters::decode_path(parts.uri.path())?;
-        operation::run(&Call { server: self, parts, parameters, path, user, client }, op, body)
-            .await
+        let mut call = Call { server: self, parts, parameters, path, user, client };
+        // These operations use the client library, which has no `/.reserved`.
+        let has_data = matches!(op, "OPEN" | "CREATE" | "APPEND" | "GETFILECHECKSUM");
+        let path = strip_raw(&call.path).filter(|_| has_data).unwrap_or(&call.path);
+        call.path = call.real_path(path.to_owned()).await?;
+        operation::run(&call, op, body).await
     }
 }

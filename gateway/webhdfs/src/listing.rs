@@ -7,6 +7,7 @@ use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use doldam_client::{Client, HadoopCallKind};
+use doldam_hadoop::colons;
 use doldam_hadoop::exception::class;
 use doldam_hadoop::wire::{self, file_status::Kind, listing_response::Page};
 use futures::stream::{self, BoxStream};
@@ -17,7 +18,7 @@ use tracing::warn;
 use crate::Call;
 use crate::error::Error;
 use crate::json::{file_status, octal};
-use crate::namenode::{find, invoke};
+use crate::namenode::{find, invoke, is_taken};
 
 /// The parent of all home directories.
 pub(crate) const HOMES: &str = "/user";
@@ -29,7 +30,16 @@ pub(crate) fn trash_root(user: &str) -> String {
 
 pub(crate) async fn batch(call: &Call<'_>) -> Result<Value, Error> {
     let after = call.parameters.text("startafter").unwrap_or_default().to_owned();
-    let page = page(&call.client, &call.path, after.into()).await?;
+    let exists = |path| is_taken(&call.client, path);
+    let after = if call.is_from_java() {
+        colons::real_name(&call.path, &after, exists).await?
+    } else {
+        after
+    };
+    let mut page = page(&call.client, &call.path, after.into()).await?;
+    if call.is_from_java() {
+        page.entries = escaped(call.client.clone(), call.path.clone(), page.entries).await?;
+    }
     Ok(json!({"DirectoryListing": {
         "partialListing": {"FileStatuses": {"FileStatus": statuses(&page.entries)}},
         "remainingEntries": page.remaining,
@@ -37,7 +47,12 @@ pub(crate) async fn batch(call: &Call<'_>) -> Result<Value, Error> {
 }
 
 pub(crate) async fn all(call: &Call<'_>) -> Result<Response, Error> {
-    let pages = pages(call.client.clone(), call.path.clone()).map_ok(|page| statuses(&page));
+    let (client, path) = (call.client.clone(), call.path.clone());
+    let mut pages = pages(client.clone(), path.clone());
+    if call.is_from_java() {
+        pages = pages.and_then(move |page| escaped(client.clone(), path.clone(), page)).boxed();
+    }
+    let pages = pages.map_ok(|page| statuses(&page));
     stream_array("{\"FileStatuses\":{\"FileStatus\":[", pages.boxed(), "\n]}}\n").await
 }
 
@@ -80,6 +95,23 @@ async fn trash_roots_of(client: Client, users: Vec<String>) -> Result<Vec<Value>
         }));
     }
     Ok(roots)
+}
+
+/// Escapes the colons in the names of the `entries` of `directory`.
+async fn escaped(
+    client: Client,
+    directory: String,
+    mut entries: Vec<wire::FileStatus>,
+) -> Result<Vec<wire::FileStatus>, Error> {
+    for entry in &mut entries {
+        if entry.name.contains(&b':') {
+            let name = String::from_utf8_lossy(&entry.name).into_owned();
+            entry.name = colons::listed_name(&directory, &name, |path| is_taken(&client, path))
+                .await?
+                .into();
+        }
+    }
+    Ok(entries)
 }
 
 fn statuses(entries: &[wire::FileStatus]) -> Vec<Value> {

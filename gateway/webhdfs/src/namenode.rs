@@ -2,7 +2,7 @@
 
 use doldam_client::{Client, HadoopCallKind, HadoopResponse};
 use doldam_hadoop::exception::class;
-use doldam_hadoop::wire;
+use doldam_hadoop::{colons, wire};
 use prost::Message;
 
 use crate::Call;
@@ -33,7 +33,32 @@ pub(crate) async fn find(client: &Client, path: &str) -> Result<Option<wire::Fil
     Ok(response.status)
 }
 
+/// Whether `path` exists, as far as the user may know.
+pub(crate) async fn is_taken(client: &Client, path: String) -> Result<bool, Error> {
+    match find(client, &path).await {
+        Err(error)
+            if matches!(&*error.exception.class, class::ACCESS_CONTROL | class::NAME_TOO_LONG) =>
+        {
+            Ok(false)
+        }
+        found => Ok(found?.is_some()),
+    }
+}
+
 impl Call<'_> {
+    /// Whether the client needs [escaped colons](colons).
+    pub(crate) fn is_from_java(&self) -> bool {
+        self.parts.headers.contains_key(crate::JAVA_CLIENT_HEADER)
+    }
+
+    /// Returns the real path for one that the client sent.
+    pub(crate) async fn real_path(&self, path: String) -> Result<String, Error> {
+        if !self.is_from_java() || !colons::may_be_escaped(&path) {
+            return Ok(path);
+        }
+        Box::pin(colons::resolve(&path, |path| is_taken(&self.client, path))).await
+    }
+
     pub(crate) async fn read<R: Message + Default>(
         &self,
         method: &'static str,

@@ -81,9 +81,7 @@ async fn get(call: &Call<'_>, op: &str) -> Result<Response, Error> {
         "GETECCODECS" => json!({"ErasureCodingCodecs": {}}),
         // This exception class makes Hadoop's client fall back to `GETSNAPSHOTDIFF`.
         "GETSNAPSHOTDIFFLISTING" => return Err(Error::unsupported(op, "use GETSNAPSHOTDIFF")),
-        "GETSNAPSHOTTABLEDIRECTORYLIST" => {
-            return Err(Error::unsupported(op, "every directory can have snapshots"));
-        }
+        "GETSNAPSHOTTABLEDIRECTORYLIST" => snapshot::directories(call).await?,
         _ => return Err(unknown(call, op)),
     };
     Ok(respond(body))
@@ -105,8 +103,9 @@ async fn put(call: &Call<'_>, op: &str) -> Result<Response, Error> {
         "RENAMESNAPSHOT" => return snapshot::rename(call).await,
         "ALLOWSNAPSHOT" => "allowSnapshot",
         "DISALLOWSNAPSHOT" => "disallowSnapshot",
-        "SETACL" => return change::set_acl(call).await,
-        "MODIFYACLENTRIES" | "REMOVEACLENTRIES" => return Err(change::no_acls()),
+        "SETACL" => return change::acl(call, "setAcl").await,
+        "MODIFYACLENTRIES" => return change::acl(call, "modifyAclEntries").await,
+        "REMOVEACLENTRIES" => return change::acl(call, "removeAclEntries").await,
         "REMOVEACL" => "removeAcl",
         "REMOVEDEFAULTACL" => "removeDefaultAcl",
         "CREATESYMLINK" => return Err(Error::unsupported(op, "Doldam has no symbolic links")),

@@ -83,13 +83,23 @@ impl Parameters {
         }
     }
 
-    pub(crate) fn permission(&self, default: Permissions) -> Result<Permissions, Error> {
-        let Some(text) = self.text("permission").filter(|text| *text != "null") else {
-            return Ok(default);
-        };
-        u32::from_str_radix(text, 8).ok().and_then(Permissions::new).ok_or_else(|| {
-            let why = format!("{text:?} is not an octal number from 0 to 1777");
-            Error::invalid_parameter("permission", why)
+    pub(crate) fn permission(&self, name: &'static str) -> Result<Option<Permissions>, Error> {
+        let Some(text) = self.text(name).filter(|text| *text != "null") else { return Ok(None) };
+        let why = || format!("{text:?} is not an octal number from 0 to 1777");
+        let permissions = u32::from_str_radix(text, 8).ok().and_then(Permissions::new);
+        permissions.map(Some).ok_or_else(|| Error::invalid_parameter(name, why()))
+    }
+
+    /// Returns the permissions of a new entry. Without a parameter, they are `widest` with a umask of 022.
+    pub(crate) fn new_permissions(&self, widest: Permissions) -> Result<Permissions, Error> {
+        Ok(match (self.permission("permission")?, self.permission("unmaskedpermission")?) {
+            (Some(masked), Some(unmasked)) => {
+                Permissions::new(masked.bits() | unmasked.bits() & 0o777)
+                    .unwrap_or(masked)
+                    .with_umask(!masked.bits())
+            }
+            (Some(masked), None) => masked,
+            (None, _) => widest.with_umask(0o022),
         })
     }
 

@@ -77,3 +77,17 @@ pub(crate) async fn list(call: &Call<'_>) -> Result<Value, Error> {
     });
     Ok(json!({"SnapshotList": snapshots.collect::<Value>()}))
 }
+
+pub(crate) async fn directories(call: &Call<'_>) -> Result<Value, Error> {
+    let wire::SnapshottableResponse { listing } =
+        call.read("getSnapshottableDirListing", wire::Empty {}).await?;
+    let directories = listing.unwrap_or_default().directories.into_iter().map(|directory| {
+        json!({
+            "dirStatus": file_status(&directory.status),
+            "parentFullPath": String::from_utf8_lossy(&directory.parent),
+            "snapshotNumber": directory.snapshots,
+            "snapshotQuota": directory.snapshots_max,
+        })
+    });
+    Ok(json!({"SnapshottableDirectoryList": directories.collect::<Value>()}))
+}

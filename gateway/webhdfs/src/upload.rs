@@ -79,7 +79,7 @@ pub(crate) async fn create(call: &Call<'_>, body: &mut Body) -> Result<Response,
         block_bytes: parameters.size("blocksize")?.filter(|bytes| *bytes > 0).map(round_up),
         overwrite: parameters.flag("overwrite", false)? || flags.contains(&"OVERWRITE"),
         parents: parameters.flag("createparent", true)?,
-        permissions: Some(parameters.permission(Permissions::FILE)?),
+        permissions: Some(parameters.new_permissions(Permissions::OLD_FILE)?),
         ..WriteOptions::default()
     };
     let appends = flags.contains(&"APPEND");
@@ -115,8 +115,12 @@ async fn make_parents(call: &Call<'_>) -> Result<(), Error> {
         if ancestor != parent {
             let permission =
                 wire::Permission { bits: inherited_by_parents(status.permission.bits) };
-            let request =
-                wire::MkdirsRequest { path: parent.to_string(), permission, parents: true };
+            let request = wire::MkdirsRequest {
+                path: parent.to_string(),
+                permission,
+                parents: true,
+                unmasked: None,
+            };
             call.change::<wire::BoolResponse>("mkdirs", request).await?;
         }
         break;

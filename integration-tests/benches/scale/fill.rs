@@ -113,7 +113,12 @@ impl Filling {
         let mkdir = |path| {
             driver.propose(
                 None,
-                Change::Mkdir(MkdirCommand { path, parents: true, permissions: None }),
+                Change::Mkdir(MkdirCommand {
+                    path,
+                    parents: true,
+                    permissions: None,
+                    masked_bits: 0,
+                }),
             )
         };
         let mut made =

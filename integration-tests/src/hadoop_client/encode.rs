@@ -19,6 +19,7 @@ pub fn frame(id: &CallId, messages: &[&[u8]]) -> Vec<u8> {
         call_id: id.number,
         client_id: id.client.clone(),
         retry_count: id.retries,
+        state_id: None,
     };
     let mut body = header.encode_length_delimited_to_vec();
     for message in messages {

@@ -29,9 +29,14 @@ impl Client {
     ///
     /// # Errors
     /// Fails if a server refuses or does not respond.
-    pub async fn fan_out(&self, path: &str, file_id: Option<u64>) -> Result<FanOutWriter<'_>, Error> {
+    pub async fn fan_out(
+        &self,
+        path: &str,
+        file_id: Option<u64>,
+    ) -> Result<FanOutWriter<'_>, Error> {
         let (path, client) = (path.to_owned(), self.name.clone());
-        let request = wire::AddBlockRequest { path: path.clone(), client, file_id, ..Default::default() };
+        let request =
+            wire::AddBlockRequest { path: path.clone(), client, file_id, ..Default::default() };
         let wire::BlockResponse { block } = self.call("addBlock", &request).await?;
         let request = wire::WriteBlock {
             header: self.header(&block.block, &block.token),
@@ -48,14 +53,28 @@ impl Client {
         };
         let connections = try_join_all(block.locations.iter().map(connect)).await?;
         let tail = Vec::new();
-        Ok(FanOutWriter { client: self, path, file_id, block, connections, tail, length: 0, sent: 0, acknowledged: 0 })
+        Ok(FanOutWriter {
+            client: self,
+            path,
+            file_id,
+            block,
+            connections,
+            tail,
+            length: 0,
+            sent: 0,
+            acknowledged: 0,
+        })
     }
 
     /// Creates `path`, and calls [`fan_out`](Self::fan_out).
     ///
     /// # Errors
     /// As [`fan_out`](Self::fan_out).
-    pub async fn create_fan_out(&self, path: &str, options: CreateOptions) -> Result<FanOutWriter<'_>, Error> {
+    pub async fn create_fan_out(
+        &self,
+        path: &str,
+        options: CreateOptions,
+    ) -> Result<FanOutWriter<'_>, Error> {
         let file_id = self.create(path, options).await?.status().file_id;
         self.fan_out(path, file_id).await
     }
@@ -69,7 +88,10 @@ impl FanOutWriter<'_> {
     pub async fn send(&mut self, bytes: &[u8], sync: bool) -> Result<(), Error> {
         let offset = self.length - self.tail.len() as u64;
         self.tail.extend_from_slice(bytes);
-        let packet = encode::packet(PacketHead { offset, sequence: self.sent, sync, ..PacketHead::default() }, &self.tail);
+        let packet = encode::packet(
+            PacketHead { offset, sequence: self.sent, sync, ..PacketHead::default() },
+            &self.tail,
+        );
         self.tail.drain(..self.tail.len() / CHUNK_BYTES * CHUNK_BYTES);
         (self.length, self.sent) = (self.length + bytes.len() as u64, self.sent + 1);
         self.send_to_all(&packet).await
@@ -81,8 +103,14 @@ impl FanOutWriter<'_> {
     /// Fails if a datanode reports an error or does not respond.
     pub async fn heartbeat(&mut self) -> Result<(), Error> {
         self.acknowledged().await?;
-        self.send_to_all(&encode::packet(PacketHead { sequence: HEARTBEAT, ..PacketHead::default() }, &[])).await?;
-        try_join_all(self.connections.iter_mut().map(|connection| expect(connection, HEARTBEAT))).await.map(drop)
+        self.send_to_all(&encode::packet(
+            PacketHead { sequence: HEARTBEAT, ..PacketHead::default() },
+            &[],
+        ))
+        .await?;
+        try_join_all(self.connections.iter_mut().map(|connection| expect(connection, HEARTBEAT)))
+            .await
+            .map(drop)
     }
 
     /// Waits until every datanode has acknowledged every packet.
@@ -103,7 +131,12 @@ impl FanOutWriter<'_> {
     /// # Errors
     /// Fails if a server refuses or does not respond.
     pub async fn close(mut self) -> Result<(), Error> {
-        let last = PacketHead { offset: self.length, sequence: self.sent, last: true, ..PacketHead::default() };
+        let last = PacketHead {
+            offset: self.length,
+            sequence: self.sent,
+            last: true,
+            ..PacketHead::default()
+        };
         self.sent += 1;
         self.send_to_all(&encode::packet(last, &[])).await?;
         self.acknowledged().await?;
@@ -121,7 +154,9 @@ impl FanOutWriter<'_> {
     }
 
     async fn send_to_all(&mut self, packet: &[u8]) -> Result<(), Error> {
-        try_join_all(self.connections.iter_mut().map(|connection| connection.send(packet))).await.map(drop)
+        try_join_all(self.connections.iter_mut().map(|connection| connection.send(packet)))
+            .await
+            .map(drop)
     }
 }
 
@@ -133,7 +168,9 @@ async fn expect(connection: &mut Connection, sequence: i64) -> Result<(), Error>
         } else if ack.sequence == sequence {
             return Ok(());
         } else if ack.sequence != HEARTBEAT {
-            return Err(Error::Protocol(format!("expected the acknowledgement of packet {sequence}: {ack:?}")));
+            return Err(Error::Protocol(format!(
+                "expected the acknowledgement of packet {sequence}: {ack:?}"
+            )));
         }
     }
 }

@@ -263,6 +263,7 @@ impl<'a> Streamer<'a> {
         let (previous, file_id) = (self.block.clone(), self.status.file_id);
         for _ in 0..NEW_BLOCK_ATTEMPTS {
             let request = wire::AddBlockRequest {
+                favoured: Vec::new(),
                 path: path.clone(),
                 client: client.clone(),
                 previous: previous.clone(),

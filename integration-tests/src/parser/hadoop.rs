@@ -82,6 +82,7 @@ fn survives<M: Message + Default + PartialEq + Debug>(bytes: &[u8]) {
 /// A round-trip check for every request type of `ClientProtocol`.
 const REQUESTS: [fn(&[u8]); 33] = [
     survives::<wire::AbandonBlockRequest>,
+    survives::<wire::AclRequest>,
     survives::<wire::AddBlockRequest>,
     survives::<wire::AdditionalDatanodeRequest>,
     survives::<wire::AppendRequest>,
@@ -100,7 +101,6 @@ const REQUESTS: [fn(&[u8]); 33] = [
     survives::<wire::RenameRequest>,
     survives::<wire::RenewLeaseRequest>,
     survives::<wire::SafeModeRequest>,
-    survives::<wire::SetAclRequest>,
     survives::<wire::SetOwnerRequest>,
     survives::<wire::SetPermissionRequest>,
     survives::<wire::SetQuotaRequest>,
@@ -164,6 +164,7 @@ pub(super) fn hadoop_request_seeds() -> Vec<Vec<u8>> {
         }
         .encode_to_vec(),
         wire::AddBlockRequest {
+            favoured: vec!["dn0:8030".to_owned()],
             path: path(),
             client: client(),
             previous,

@@ -104,7 +104,12 @@ fn state(deleted: bool) -> MemoryTables {
         run(Order::RegisterNode(register), None);
     }
     run(
-        Order::Mkdir(MkdirCommand { path: "/d".into(), parents: false, permissions: None }),
+        Order::Mkdir(MkdirCommand {
+            path: "/d".into(),
+            parents: false,
+            permissions: None,
+            masked_bits: 0,
+        }),
         Some(1),
     );
     for (inode, (sequence, name)) in (3..).zip([(2, "/d/f"), (3, "/d/g"), (4, "/d/unfinished")]) {

@@ -4,8 +4,10 @@
 //!
 //! - Writers that leave unflushed bytes and die, followed by a power failure that damages all datanodes alike.
 //! - An `administrator`, who decommissions, balances, lowers replication factors, and botches copies of disks.
+//!   The administrator also changes `acls`, and enters safe mode for a moment.
 //! - Final checks of reserved space and of the replicas that a concatenation gets.
 
+mod acls;
 mod administrator;
 
 use std::cell::RefCell;
@@ -41,6 +43,7 @@ const SLOW_SYNC: Duration = Duration::from_millis(2500);
 /// The state of the mixed workload.
 #[derive(Debug, Default)]
 pub struct Mixed {
+    grants: acls::Grants,
     writer_died: Notify,
     /// The ids of the replica files that a botched copy has created.
     forged: RefCell<BTreeSet<u64>>,

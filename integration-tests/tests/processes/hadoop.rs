@@ -1,8 +1,10 @@
 //! Tests Hadoop's protocols on real servers: a round trip with hdfs-native, and messages that no ordinary client sends.
 //!
+//! - [`fan_out`]: the writer of HBase's log.
 //! - [`rpc`]: the namenode's RPC protocol.
 //! - [`transfer`]: the datanode's data transfer protocol.
 
+mod fan_out;
 mod rpc;
 mod transfer;
 

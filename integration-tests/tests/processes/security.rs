@@ -1,6 +1,7 @@
 //! Tests secured clusters. The modules `calls`, `blocks`, `routes` and `permissions` enumerate every entry point, and
 //! fail if one has no access rule in the test.
 
+mod acls;
 mod blocks;
 mod calls;
 mod conversion;

@@ -169,8 +169,13 @@ impl Raw {
         answered_below: u64,
     ) -> Result<bool, Code> {
         let request = Some(Self::id(sequence, answered_below));
-        let request =
-            MkdirRequest { request, path: path.to_owned(), parents: false, permissions: None };
+        let request = MkdirRequest {
+            request,
+            path: path.to_owned(),
+            parents: false,
+            permissions: None,
+            masked_bits: 0,
+        };
         let answer = self.service.mkdir(request).await.map_err(|status| status.code())?;
         Ok(answer.into_inner().created)
     }

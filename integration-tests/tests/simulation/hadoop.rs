@@ -10,7 +10,8 @@ use super::{assert_keeps_promises, assert_replays};
 
 /// The seeds to try. Across them, the Hadoop clients must report every event in [`PATHS`].
 const SEEDS: Range<u64> = 1..40;
-const PATHS: [Event; 10] = [
+const PATHS: [Event; 11] = [
+    Event::FanOut,
     Event::Retry,
     Event::AbandonedBlock,
     Event::Append,

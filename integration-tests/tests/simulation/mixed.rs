@@ -75,3 +75,9 @@ fn a_concatenation_with_too_few_replicas_is_found() {
     assert_missed(Safeguard::ComposeElsewhere, &[REPLICATION]);
     assert_missed(Safeguard::ComposeWaitsForAll, &[REPLICATION]);
 }
+
+#[test]
+#[ignore = "runs many seeds; `.ci/full long` runs it"]
+fn a_flush_on_the_word_of_one_datanode_is_found() {
+    assert_missed(Safeguard::FanOutWaitsForAll, &["Violation", "Err("]);
+}

@@ -24,6 +24,8 @@ use super::{BackupError, BackupInfo, BackupReader, BackupStream, verify_file};
 use crate::config::NamenodeConfig;
 use crate::driver::Driver;
 
+const SAVED_DIR: &str = "saved";
+const SAVED_MAX: usize = 5;
 const SUFFIX: &str = ".backup";
 /// The maximum delay before a failed backup is retried.
 const RETRY_AFTER: Duration = Duration::from_mins(1);
@@ -167,6 +169,26 @@ impl Schedule {
             seams: seams.clone(),
             metrics,
         })
+    }
+
+    /// Takes one backup for `dfsadmin -saveNamespace`, and returns its path. These backups have their own directory, so
+    /// that they do not displace the scheduled ones.
+    pub(crate) async fn save(
+        config: &NamenodeConfig,
+        driver: &Driver,
+        seams: &Seams,
+    ) -> Result<PathBuf, Failure> {
+        let dir = config.backup_dir.as_ref().unwrap_or(&config.dir).join(SAVED_DIR);
+        let directory =
+            BackupDirectory { disk: Arc::clone(&seams.disk), dir, cluster: driver.cluster_id() };
+        let (driver, seams, metrics) = (driver.clone(), seams.clone(), BackupMetrics::default());
+        let once =
+            Self { directory, interval: Duration::ZERO, keep: SAVED_MAX, driver, seams, metrics };
+        let taken = once.take().await;
+        if taken.is_err() {
+            _ = run_blocking(move || once.directory.discard()).await; // The next attempt also removes it.
+        }
+        Ok(taken?.1)
     }
 
     /// Takes backups until the future is dropped. A failure is logged and counted, and never stops the namenode.

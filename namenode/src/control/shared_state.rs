@@ -111,6 +111,16 @@ impl ClusterState {
         self.cluster.read()
     }
 
+    /// Counts new replicas as used space until their datanodes report it themselves.
+    pub(crate) fn note_stored(&self, commits: &[doldam_proto::wire::BlockCommit]) {
+        let mut cluster = self.cluster.write();
+        for commit in commits {
+            for node in &commit.node_ids {
+                cluster.note_stored(NodeId(*node), commit.length);
+            }
+        }
+    }
+
     pub(crate) fn leases(&self) -> MutexGuard<'_, Leases> {
         self.leases.lock()
     }

@@ -24,6 +24,10 @@ pub(super) struct TrashKeeper {
     every: Duration,
     /// The uptime at which the trash was last aged.
     told_at: Uptime,
+    /// The time that the current round adds to the age of each trash.
+    passed: Duration,
+    /// Whether the current round has finished Doldam's own trash, and is at that of Hadoop clients.
+    of_hadoop: bool,
     running: bool,
 }
 
@@ -31,7 +35,7 @@ impl TrashKeeper {
     /// Creates a schedule that keeps trash for `keep`, or forever if `keep` is 0.
     pub(super) fn new(keep: Duration, now: Uptime) -> Self {
         let every = (keep / ROUNDS).clamp(EVERY.0, EVERY.1);
-        Self { keep, every, told_at: now, running: false }
+        Self { keep, every, told_at: now, passed: Duration::ZERO, of_hadoop: false, running: false }
     }
 
     /// Returns the first command of an expiry round, if a round is due.
@@ -40,7 +44,7 @@ impl TrashKeeper {
         if self.keep.is_zero() || self.running || passed < self.every {
             return None;
         }
-        (self.told_at, self.running) = (now, true);
+        (self.told_at, self.passed, self.of_hadoop, self.running) = (now, passed, false, true);
         Some(self.slice(passed, String::new(), String::new()))
     }
 
@@ -53,6 +57,10 @@ impl TrashKeeper {
         let ExpireTrashOutcome { more, after_user, after_name, expired } = slice.clone();
         if expired > 0 {
             info!(folders = expired, "permanently deleted expired trash entries");
+        }
+        if !more && !self.of_hadoop {
+            (self.of_hadoop, self.running) = (true, true);
+            return Some(self.slice(self.passed, String::new(), String::new()));
         }
         self.running = more;
         more.then(|| self.slice(Duration::ZERO, after_user, after_name))
@@ -68,6 +76,7 @@ impl TrashKeeper {
             after_user,
             after_name,
             max_items: DIRECTORIES_PER_COMMAND,
+            of_hadoop: self.of_hadoop,
         })
     }
 }
@@ -100,6 +109,8 @@ mod tests {
         let slice = ExpireTrashOutcome { more: true, after_user, after_name, expired: 0 };
         let next = command(trash.done(&Ok(outcome(slice)))).unwrap();
         assert_eq!((next.passed_ms, &*next.after_user, &*next.after_name), (0, "ann", "when"));
+        let hadoop = command(trash.done(&Ok(outcome(ExpireTrashOutcome::default())))).unwrap();
+        assert_eq!((hadoop.of_hadoop, hadoop.passed_ms), (true, 101_000));
         assert_eq!(command(trash.done(&Ok(outcome(ExpireTrashOutcome::default())))), None);
         assert_eq!(command(trash.tick(secs(500))).unwrap().passed_ms, 394_000);
     }

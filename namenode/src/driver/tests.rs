@@ -91,7 +91,12 @@ impl Running {
 async fn mkdir(driver: &Driver, number: u64) -> Result<Outcome, FsError> {
     let request =
         RequestId { client_id: CLIENT.to_vec().into(), sequence: number + 1, answered_below: 0 };
-    let command = MkdirCommand { path: format!("/d{number}"), parents: false, permissions: None };
+    let command = MkdirCommand {
+        path: format!("/d{number}"),
+        parents: false,
+        permissions: None,
+        masked_bits: 0,
+    };
     let caller = Caller { superuser: true, ..Caller::default() };
     driver.propose(Some(RequestContext { request, caller }), Change::Mkdir(command)).await
 }

@@ -34,8 +34,10 @@ impl Report {
     /// Whether the two reports cannot describe the same stream of bytes.
     fn contradicts(&self, other: &Self) -> bool {
         let (own, others) = (&self.block, &other.block);
-        let differs = (&own.chaining_value, &own.root_value) != (&others.chaining_value, &others.root_value);
-        (own.length == others.length && differs) || (self.stage == Stage::Finalized && own.length < others.length)
+        let differs =
+            (&own.chaining_value, &own.root_value) != (&others.chaining_value, &others.root_value);
+        (own.length == others.length && differs)
+            || (self.stage == Stage::Finalized && own.length < others.length)
     }
 }
 
@@ -52,7 +54,8 @@ pub(crate) enum Verdict {
 
 /// Compares the waiting `reports` of a block that is being written to `targets`.
 pub(crate) fn compare(targets: &[u32], reports: &BTreeMap<u32, Report>) -> Verdict {
-    let known: Vec<(u32, &Report)> = targets.iter().filter_map(|node| Some((*node, reports.get(node)?))).collect();
+    let known: Vec<(u32, &Report)> =
+        targets.iter().filter_map(|node| Some((*node, reports.get(node)?))).collect();
     for (node, report) in &known {
         if let Some((other, _)) = known.iter().find(|(_, other)| report.contradicts(other)) {
             return Verdict::Conflict(*node, *other);
@@ -62,7 +65,10 @@ pub(crate) fn compare(targets: &[u32], reports: &BTreeMap<u32, Report>) -> Verdi
     let is_complete = known.len() == targets.len() || is_off(Safeguard::FanOutWaitsForAll);
     let Some(shortest) = shortest.filter(|_| is_complete) else { return Verdict::Incomplete };
     let stage = known.iter().fold(shortest.stage, |stage, (_, report)| stage.min(report.stage));
-    let agreed = Report { block: BlockCommit { node_ids: targets.to_vec(), ..shortest.block.clone() }, stage };
+    let agreed = Report {
+        block: BlockCommit { node_ids: targets.to_vec(), ..shortest.block.clone() },
+        stage,
+    };
     let covered = known.iter().filter(|(_, report)| report.position() <= agreed.position());
     let covered = covered.map(|(node, _)| *node).collect();
     Verdict::Agreed(agreed, covered)
@@ -75,14 +81,20 @@ mod tests {
 
     fn verdict(reports: &[(u64, u8, Stage)]) -> Verdict {
         let report = |&(length, hash, stage): &(u64, u8, Stage)| Report {
-            block: BlockCommit { length, chaining_value: vec![hash].into(), ..BlockCommit::default() },
+            block: BlockCommit {
+                length,
+                chaining_value: vec![hash].into(),
+                ..BlockCommit::default()
+            },
             stage,
         };
         compare(&[1, 2, 3], &(1..).zip(reports.iter().map(report)).collect())
     }
 
     fn agreed(reports: &[(u64, u8, Stage)]) -> (u64, Stage, Vec<u32>) {
-        let Verdict::Agreed(report, covered) = verdict(reports) else { panic!("{:?}", verdict(reports)) };
+        let Verdict::Agreed(report, covered) = verdict(reports) else {
+            panic!("{:?}", verdict(reports))
+        };
         assert_eq!(report.block.node_ids, [1, 2, 3]);
         (report.block.length, report.stage, covered)
     }
@@ -90,19 +102,31 @@ mod tests {
     #[test]
     fn the_shortest_report_takes_effect_when_all_datanodes_have_reported() {
         assert_eq!(verdict(&[(9, 9, Received), (9, 9, Received)]), Verdict::Incomplete);
-        assert_eq!(agreed(&[(9, 9, Received), (5, 5, Received), (5, 5, Synced)]), (5, Received, vec![2]));
-        assert_eq!(agreed(&[(9, 9, Finalized), (5, 5, Synced), (5, 5, Synced)]), (5, Synced, vec![2, 3]));
+        assert_eq!(
+            agreed(&[(9, 9, Received), (5, 5, Received), (5, 5, Synced)]),
+            (5, Received, vec![2])
+        );
+        assert_eq!(
+            agreed(&[(9, 9, Finalized), (5, 5, Synced), (5, 5, Synced)]),
+            (5, Synced, vec![2, 3])
+        );
         assert_eq!(agreed(&[(9, 9, Finalized); 3]), (9, Finalized, vec![1, 2, 3]));
     }
 
     #[test]
     fn a_sync_counts_only_if_all_datanodes_have_synced() {
-        assert_eq!(agreed(&[(5, 5, Synced), (9, 9, Received), (9, 9, Synced)]), (5, Received, vec![]));
+        assert_eq!(
+            agreed(&[(5, 5, Synced), (9, 9, Received), (9, 9, Synced)]),
+            (5, Received, vec![])
+        );
     }
 
     #[test]
     fn different_bytes_and_different_ends_are_conflicts() {
         assert_eq!(verdict(&[(9, 9, Received), (9, 8, Synced)]), Verdict::Conflict(1, 2));
-        assert_eq!(verdict(&[(9, 9, Received), (9, 9, Received), (5, 5, Finalized)]), Verdict::Conflict(3, 1));
+        assert_eq!(
+            verdict(&[(9, 9, Received), (9, 9, Received), (5, 5, Finalized)]),
+            Verdict::Conflict(3, 1)
+        );
     }
 }

@@ -20,7 +20,7 @@ pub(crate) const HADOOP_FEATURE_LEVEL: u32 = 2;
 pub(crate) const SECURITY_FEATURE_LEVEL: u32 = 3;
 /// The feature level from which namenodes maintain the usage of each user, and count restricted directories.
 pub(crate) const CENSUS_FEATURE_LEVEL: u32 = 4;
-/// The level from which a group stores ACLs, safe mode, Hadoop's trash, and the names and attributes that came with them.
+/// The feature level from which namenodes store ACLs, and apply the other changes in [`features`](super::features).
 pub(crate) const ACL_FEATURE_LEVEL: u32 = 5;
 
 /// Returns the initial membership of a new namenode group. `former` is the group that last wrote the founding

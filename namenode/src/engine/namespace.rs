@@ -37,6 +37,7 @@ mod garbage;
 mod hadoop;
 mod resolve;
 mod retry_cache;
+mod safe_mode;
 mod security;
 pub(crate) mod snapshot;
 mod transaction;

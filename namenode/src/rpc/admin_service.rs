@@ -6,6 +6,7 @@ use std::sync::Arc;
 use doldam_proto::FsError;
 use doldam_proto::wire;
 use doldam_proto::wire::admin_service_server::AdminService;
+use doldam_proto::wire::command::Change;
 use futures::{Stream, StreamExt};
 use tonic::{Request, Response, Status};
 
@@ -34,7 +35,10 @@ impl AdminService for AdminApi {
         &self,
         request: Request<wire::FsckRequest>,
     ) -> Result<Response<Self::FsckStream>, Status> {
-        let caller = restricted_user(&request).cloned();
+        let caller = match restricted_user(&request).cloned() {
+            Some(caller) => Some(self.0.callers.complete(caller).await?),
+            None => None,
+        };
         let wire::FsckRequest { path, only_findings, check_placement } = request.into_inner();
         let started = self.0.seams.clock.now();
         let path = view::parse_path(&path)?;
@@ -72,7 +76,7 @@ impl AdminService for AdminApi {
     ) -> Result<Response<wire::ExplainResponse>, Status> {
         let (metadata, extensions, request) = request.into_parts();
         let answer = async {
-            self.0.explain(self.0.callers.of_call(&metadata, &extensions)?, request).await
+            self.0.explain(self.0.callers.of_call(&metadata, &extensions).await?, request).await
         };
         self.0.answer(Method::Explain, answer).await
     }
@@ -82,7 +86,10 @@ impl AdminService for AdminApi {
         request: Request<wire::SetNodeModeRequest>,
     ) -> Result<Response<wire::SetNodeModeResponse>, Status> {
         let answer = async {
-            self.0.callers.check_superuser(&request, "change the service state of datanodes")?;
+            self.0
+                .callers
+                .check_superuser(&request, "change the service state of datanodes")
+                .await?;
             self.0.set_node_mode(request.into_inner()).await
         };
         self.0.answer(Method::SetNodeMode, answer).await
@@ -94,7 +101,7 @@ impl AdminService for AdminApi {
     ) -> Result<Response<wire::BalanceResponse>, Status> {
         let answer = async {
             if request.get_ref().action() != wire::balance_request::Action::Unspecified {
-                self.0.callers.check_superuser(&request, "start or stop balancing")?;
+                self.0.callers.check_superuser(&request, "start or stop balancing").await?;
             }
             self.0.balance(request.into_inner()).await
         };
@@ -107,7 +114,7 @@ impl AdminService for AdminApi {
     ) -> Result<Response<wire::DiscardUnknownResponse>, Status> {
         let answer = async {
             let what = "discard unknown replicas";
-            self.0.callers.check_superuser(&request, what)?;
+            self.0.callers.check_superuser(&request, what).await?;
             self.0.discard_unknown().await
         };
         self.0.answer(Method::DiscardUnknown, answer).await
@@ -118,7 +125,7 @@ impl AdminService for AdminApi {
         request: Request<wire::ForgetNodeRequest>,
     ) -> Result<Response<wire::ForgetNodeResponse>, Status> {
         let answer = async {
-            self.0.callers.check_superuser(&request, "forget datanodes")?;
+            self.0.callers.check_superuser(&request, "forget datanodes").await?;
             self.0.forget_node(request.into_inner()).await
         };
         self.0.answer(Method::ForgetNode, answer).await
@@ -129,14 +136,43 @@ impl AdminService for AdminApi {
         request: Request<wire::ResumeRepairRequest>,
     ) -> Result<Response<wire::ResumeRepairResponse>, Status> {
         let answer = async {
-            self.0.callers.check_superuser(&request, "end a repair pause")?;
+            self.0.callers.check_superuser(&request, "end a repair pause").await?;
             self.0.resume_repair().await
         };
         self.0.answer(Method::ResumeRepair, answer).await
     }
+
+    async fn set_safe_mode(
+        &self,
+        request: Request<wire::SetSafeModeRequest>,
+    ) -> Result<Response<wire::SetSafeModeResponse>, Status> {
+        let answer = async {
+            self.0.callers.check_superuser(&request, "enter or leave safe mode").await?;
+            self.0.set_safe_mode(request.get_ref().on).await.map(|()| wire::SetSafeModeResponse {})
+        };
+        self.0.answer(Method::SetSafeMode, answer).await
+    }
 }
 
 impl Context {
+    pub(super) async fn is_in_safe_mode(&self) -> Result<bool, FsError> {
+        self.driver.read(|tables| Ok(view::is_in_safe_mode(tables)?)).await
+    }
+
+    pub(super) async fn set_safe_mode(&self, on: bool) -> Result<(), FsError> {
+        if self.is_in_safe_mode().await? != on {
+            self.driver.propose(None, Change::SetSafeMode(wire::SetSafeModeCommand { on })).await?;
+            tracing::warn!(on, "an administrator changed safe mode");
+        }
+        Ok(())
+    }
+
+    /// Returns the cluster report once a quorum has confirmed that this namenode is the leader.
+    pub(crate) async fn confirmed_report(&self) -> Result<wire::ReportResponse, FsError> {
+        let ticket = self.driver.ticket();
+        self.confirmed(Method::Report, ticket, self.report().await).await
+    }
+
     pub(super) async fn report(&self) -> Result<wire::ReportResponse, FsError> {
         // Read the repair planner's counts before calling `unsure_blocks`. The counts may omit an under-replicated
         // block because its datanode has just reconnected. In this order, `unsure_blocks` still counts that block.
@@ -185,6 +221,7 @@ impl Context {
             group: Some(self.gate.view()),
             open_files: Some(open_files),
             incomplete,
+            safe_mode: self.is_in_safe_mode().await?,
             datanodes,
         })
     }

@@ -40,7 +40,7 @@ impl BackupApi {
 
     async fn start(&self, request: Request<BackupRequest>) -> Result<Parts, FsError> {
         let Context { callers, driver, seams, stopping, .. } = &*self.context;
-        callers.check_superuser(&request, "back up the metadata")?;
+        callers.check_superuser(&request, "back up the metadata").await?;
         let busy = |_| FsError::Unavailable { why: "another backup is running".to_owned() };
         let permit = Arc::clone(&self.running).try_acquire_owned().map_err(busy)?;
         let backup = BackupStream::start(driver, seams.clock.wall_ms()).await?;

@@ -54,8 +54,8 @@ impl Context {
         request: wire::MkdirRequest,
     ) -> Result<wire::MkdirResponse, FsError> {
         let (asked, _) = request_of(caller, request.request)?;
-        let wire::MkdirRequest { path, parents, permissions, .. } = request;
-        let command = wire::MkdirCommand { path, parents, permissions };
+        let wire::MkdirRequest { path, parents, permissions, masked_bits, .. } = request;
+        let command = wire::MkdirCommand { path, parents, permissions, masked_bits };
         let outcome = self.driver.propose(Some(asked), Change::Mkdir(command)).await?;
         match outcome.kind {
             Some(outcome::Kind::Mkdir(made)) => Ok(wire::MkdirResponse { created: made.created }),
@@ -247,7 +247,7 @@ macro_rules! calls {
                         (!about.is_empty()).then(|| (audit, begin()))
                     });
                     let answer = async {
-                        self.0.$name(self.0.callers.of_call(&metadata, &extensions)?, message).await
+                        self.0.$name(self.0.callers.of_call(&metadata, &extensions).await?, message).await
                     };
                     let answered = self.0.answer(Method::$method, answer).await;
                     if let Some((audit, begun)) = begun {
@@ -287,6 +287,8 @@ calls! {
     SetXattr set_xattr SetXattrRequest SetXattrResponse [path];
     RemoveXattr remove_xattr RemoveXattrRequest RemoveXattrResponse [path];
     GetXattrs get_xattrs GetXattrsRequest GetXattrsResponse [path];
+    ChangeAcl change_acl ChangeAclRequest ChangeAclResponse [path];
+    GetAcl get_acl GetAclRequest GetAclResponse [path];
     ReportBadReplica report_bad_replica ReportBadReplicaRequest ReportBadReplicaResponse [];
     SetPolicy set_policy SetPolicyRequest SetPolicyResponse [path];
     SetUserQuota set_user_quota SetUserQuotaRequest SetUserQuotaResponse [user];

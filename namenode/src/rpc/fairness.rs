@@ -12,7 +12,7 @@ mod lanes;
 use std::sync::Arc;
 
 use doldam_proto::FsError;
-use doldam_proto::account::{NOBODY, USER_KEY, check_account};
+use doldam_proto::account::{NOBODY, USER_KEY, decode_account};
 use doldam_proto::limits::GRPC_MESSAGE_BYTES_MAX;
 use doldam_runtime::clock::Clock;
 use doldam_runtime::descriptors::Budget;
@@ -125,10 +125,9 @@ fn holder_of(head: &Parts) -> Holder {
         Some(user) if !user.caller.superuser => Holder::User(user.caller.user.as_str().into()),
         Some(_) => Holder::Privileged,
         None => {
-            let claimed = head.headers.get(USER_KEY).and_then(|value| value.to_str().ok());
-            Holder::User(
-                claimed.filter(|name| check_account(name).is_ok()).unwrap_or(NOBODY).into(),
-            )
+            let claimed =
+                head.headers.get(USER_KEY).and_then(|value| decode_account(value.as_bytes()).ok());
+            Holder::User(claimed.as_deref().unwrap_or(NOBODY).into())
         }
     }
 }

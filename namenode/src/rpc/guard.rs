@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use doldam_proto::FsError;
-use doldam_proto::account::{NOBODY, USER_KEY, check_account};
+use doldam_proto::account::{NOBODY, USER_KEY, decode_account};
 use doldam_proto::error::status::unauthenticated;
 use doldam_proto::security::{
     ACTING_AS_KEY, AUTHORIZATION_KEY, AccessKey, JoinToken, NAMENODE_USER, ServerRole, bearer,
@@ -64,6 +64,7 @@ pub(super) fn rule_of(service: &str, method: &str) -> Option<(Rule, bool)> {
         ("AdminService", "DiscardUnknown") => administrative("discard unknown replicas"),
         ("AdminService", "ForgetNode") => administrative("forget datanodes"),
         ("AdminService", "ResumeRepair") => administrative("end a repair pause"),
+        ("AdminService", "SetSafeMode") => administrative("enter or leave safe mode"),
         ("BackupService", "Backup") => administrative("back up the metadata"),
         ("MemberService", "Handover") => administrative("hand the leadership over"),
         ("MemberService", "RemoveMember") => administrative("remove members"),
@@ -174,15 +175,19 @@ impl Guard<'_> {
             ));
         }
         if matches!(rule, Rule::User | Rule::Superuser(_)) {
-            let user = self.header(USER_KEY).filter(|user| check_account(user).is_ok());
+            let user = self.account(USER_KEY);
             let peer = self.request.extensions.get::<Peer>().map_or("", |peer| &peer.0);
-            security.note_plain_caller(user.unwrap_or(NOBODY), peer);
+            security.note_plain_caller(user.as_deref().unwrap_or(NOBODY), peer);
         }
         Ok(())
     }
 
     fn header(&self, name: &str) -> Option<&str> {
         self.request.headers.get(name)?.to_str().ok()
+    }
+
+    fn account(&self, header: &str) -> Option<String> {
+        Some(decode_account(self.request.headers.get(header)?.as_bytes()).ok()?.into_owned())
     }
 
     fn peek<T>(
@@ -217,7 +222,7 @@ impl Guard<'_> {
             user.zip(expires_ms)
                 .ok_or_else(|| by_state("the access key is unknown or was revoked"))?
         } else if session.role() == Some(ServerRole::Namenode)
-            && let Some(name) = self.header(ACTING_AS_KEY).map(str::to_owned)
+            && let Some(name) = self.account(ACTING_AS_KEY)
         {
             self.enrolled(session)?;
             let user = if name == NAMENODE_USER {

@@ -3,12 +3,15 @@
 //! Calls arrive over Hadoop RPC ([`connection`]), or from a gateway over gRPC ([`service`]). Both go through
 //! [`dispatch`]. See `docs/decisions/0031-hadoop-protocols.md`.
 
+mod acl;
+mod administration;
 mod change;
 mod cluster;
 mod connection;
 mod dispatch;
 mod fan_out;
 mod locations;
+mod paths;
 mod pipeline;
 mod read;
 mod service;
@@ -39,13 +42,16 @@ use self::locations::DatanodeHosts;
 pub(super) use self::service::HadoopApi;
 use self::slow_calls::SlowCalls;
 use super::Context;
-use crate::engine::membership::HADOOP_FEATURE_LEVEL;
+use crate::engine::membership::{ACL_FEATURE_LEVEL, HADOOP_FEATURE_LEVEL};
 use crate::engine::namespace::access::{self, Operation, Protocol};
 use crate::engine::namespace::{NamespaceError, view};
 use crate::engine::tables::Tables;
 
 /// The top-level directory under which HDFS offers special views of the namespace.
 const RESERVED: &str = ".reserved";
+
+/// The result of a forwarded call: the encoded response, or the class and message of an exception.
+pub type Forwarded = Result<Result<Bytes, (String, String)>, FsError>;
 
 /// Performs the Hadoop calls that must move block data, which a namenode cannot do by itself.
 pub trait DataMover: Send + Sync + 'static {
@@ -64,6 +70,17 @@ pub trait DataMover: Send + Sync + 'static {
         path: &'a str,
         length: u64,
     ) -> BoxFuture<'a, Result<(), FsError>>;
+
+    /// Makes an administrative Hadoop call at the leader as `user`, because Hadoop's tools send it to every namenode.
+    /// By default, the call is not forwarded.
+    fn forward<'a>(
+        &'a self,
+        _user: &'a str,
+        _method: &'static str,
+        _body: Bytes,
+    ) -> BoxFuture<'a, Forwarded> {
+        Box::pin(std::future::ready(Err(FsError::NotLeader { leader: String::new() })))
+    }
 }
 
 /// The leader's in-memory state for serving Hadoop clients.
@@ -74,6 +91,8 @@ pub(super) struct HadoopState {
     reported: Notify,
     /// Set once every namenode in the group is known to support [`HadoopCommand`].
     is_enabled: AtomicBool,
+    /// Held while `saveNamespace` writes a backup.
+    saving: tokio::sync::Mutex<()>,
     slow_calls: SlowCalls,
     waiting_reports: fan_out::WaitingReports,
 }
@@ -85,6 +104,10 @@ struct Invocation<'a> {
     /// The key in the retry cache, which identifies retries of this call.
     request: Option<RequestId>,
     peer: Option<IpAddr>,
+    /// Whether the client needs [escaped colons](doldam_hadoop::colons).
+    is_from_java: bool,
+    /// Whether the call's path was under `/.reserved/raw`.
+    is_raw: AtomicBool,
 }
 
 type Reply<T> = Result<T, Refusal>;
@@ -99,6 +122,8 @@ enum Report {
     /// Report the default exception class for the cause.
     Usual,
     Class(&'static str),
+    /// Report this class, with HDFS's message instead of that of the cause.
+    Message(&'static str, String),
     /// Report a normal response, such as `false`, instead of an exception.
     Response(Bytes),
 }
@@ -112,6 +137,10 @@ impl From<FsError> for Refusal {
 impl Refusal {
     fn of_class(class: &'static str, cause: FsError) -> Self {
         Self { cause: Box::new(cause), report: Report::Class(class) }
+    }
+
+    fn saying(class: &'static str, message: impl Into<String>, cause: FsError) -> Self {
+        Self { cause: Box::new(cause), report: Report::Message(class, message.into()) }
     }
 
     fn responding(response: &impl Message, cause: FsError) -> Self {
@@ -156,6 +185,14 @@ fn mode(permission: doldam_hadoop::wire::Permission) -> u32 {
     permission.bits & 0o1777
 }
 
+/// Returns the bits that the client's umask removed from `permission`.
+fn masked_bits(
+    permission: doldam_hadoop::wire::Permission,
+    unmasked: Option<doldam_hadoop::wire::Permission>,
+) -> u32 {
+    unmasked.map_or(0, |unmasked| unmasked.bits & 0o777 & !permission.bits)
+}
+
 /// Derives a client id from a name that a Hadoop client chose.
 fn client_id(kind: &str, name: &[u8]) -> ClientId {
     let mut id = ClientId([0; 16]);
@@ -198,6 +235,19 @@ impl Context {
 }
 
 impl Invocation<'_> {
+    /// Whether every namenode stores ACLs, and has the other features of that level.
+    fn has_acl_level(&self) -> Result<bool, FsError> {
+        self.context.driver.supports(ACL_FEATURE_LEVEL)
+    }
+
+    /// Fails unless the caller is a superuser. `what` describes the operation.
+    fn require_superuser(&self, what: &str) -> Result<(), FsError> {
+        if self.caller.superuser {
+            return Ok(());
+        }
+        Err(FsError::SuperuserOnly { user: self.caller.user.clone(), what: what.to_owned() })
+    }
+
     /// Checks that the caller may perform `operation` on `path`.
     fn check(
         &self,

@@ -124,7 +124,7 @@ impl MemberService for MemberApi {
         request: Request<HandoverRequest>,
     ) -> Result<Response<HandoverResponse>, Status> {
         let context = Arc::clone(&self.0.leader().await?.context);
-        context.callers.check_superuser(&request, "hand the leadership over")?;
+        context.callers.check_superuser(&request, "hand the leadership over").await?;
         // Confirm the leadership before the handover, because this namenode is no longer the leader afterwards.
         context.answer(Method::Handover, async { Ok(()) }).await?;
         match self.hand_over(&request.get_ref().to).await {
@@ -139,7 +139,7 @@ impl MemberService for MemberApi {
     ) -> Result<Response<RemoveMemberResponse>, Status> {
         let context = Arc::clone(&self.0.leader().await?.context);
         let remove = async {
-            context.callers.check_superuser(&request, "remove members")?;
+            context.callers.check_superuser(&request, "remove members").await?;
             self.remove(&request.get_ref().address).await
         };
         context.answer(Method::RemoveMember, remove).await

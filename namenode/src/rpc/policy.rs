@@ -22,6 +22,7 @@ impl Context {
             space_quota: request.space_quota,
             replication: request.replication,
             block_bytes: request.block_bytes,
+            counts_itself: false,
         };
         self.driver.propose(Some(asked), Change::SetPolicy(command)).await?;
         Ok(wire::SetPolicyResponse {})

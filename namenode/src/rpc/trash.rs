@@ -1,7 +1,7 @@
 //! Handlers that move paths to the trash and list the trash. Clients restore an entry by renaming it.
 
 use doldam_proto::FsError;
-use doldam_proto::trash::trash_of;
+use doldam_proto::trash::{hadoop_trash_of, trash_of};
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::outcome;
 use doldam_proto::wire::{self, Caller};
@@ -9,6 +9,9 @@ use doldam_proto::wire::{self, Caller};
 use super::{Context, request_of, wrong_outcome};
 use crate::engine::namespace::access::{self, Operation, Protocol};
 use crate::engine::namespace::view;
+
+/// The prefix of a cursor in the trash of Hadoop clients, which is listed second.
+const HADOOP_CURSOR: &str = "/";
 
 impl Context {
     pub(super) async fn trash(
@@ -31,20 +34,36 @@ impl Context {
         caller: Caller,
         request: wire::ListTrashRequest,
     ) -> Result<wire::ListTrashResponse, FsError> {
-        let (from, max) = (request.from, request.max_entries);
-        let home = view::parse_path(&trash_of(&caller.user))?;
+        let in_hadoop = request.from.strip_prefix(HADOOP_CURSOR);
+        let home = view::parse_path(
+            &in_hadoop.map_or_else(|| trash_of(&caller.user), |_| hadoop_trash_of(&caller.user)),
+        )?;
         let read = self.driver.read(|tables| {
-            if caller.authenticated {
+            if caller.authenticated || in_hadoop.is_some() {
                 access::check(tables, (&caller, Protocol::Native), Operation::List, &home)?;
             }
-            view::trash_page(tables, &caller, &from, max)
+            let from = in_hadoop.unwrap_or(&request.from);
+            let page = view::trash_page_of(tables, &caller, &home, (from, request.max_entries))?;
+            Ok((view::original_paths(tables, &page)?, page))
         });
-        let page = read.await?;
-        let entry = |deleted: view::Deleted| wire::TrashEntry {
+        let (originals, page) = match read.await {
+            // Hadoop clients cannot use a trash that the user may not reach.
+            Err(FsError::AccessDenied { .. }) if in_hadoop.is_some() => Default::default(),
+            read => read?,
+        };
+        let entry = |(deleted, original): (view::Deleted, String)| wire::TrashEntry {
             status: Some(deleted.status.into()),
             deleted_ms: deleted.deleted_ms,
+            original,
         };
-        let entries = page.entries.into_iter().map(entry).collect();
-        Ok(wire::ListTrashResponse { entries, next: page.next.unwrap_or_default() })
+        let next = match (page.next, in_hadoop) {
+            (Some(next), Some(_)) => format!("{HADOOP_CURSOR}{next}"),
+            (None, None) if request.with_hadoop => HADOOP_CURSOR.to_owned(),
+            (next, _) => next.unwrap_or_default(),
+        };
+        Ok(wire::ListTrashResponse {
+            entries: page.entries.into_iter().zip(originals).map(entry).collect(),
+            next,
+        })
     }
 }

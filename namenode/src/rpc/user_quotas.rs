@@ -75,7 +75,7 @@ impl Context {
         if self.driver.read(|tables| Ok(is_done(&meta::counters(tables)?))).await? {
             return Ok(());
         }
-        self.require_level(CENSUS_FEATURE_LEVEL, "user quotas")?;
+        self.driver.require_level(CENSUS_FEATURE_LEVEL, "user quotas")?;
         self.driver.propose(None, census::batch()).await.map(drop)
     }
 }

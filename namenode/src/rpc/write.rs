@@ -111,6 +111,7 @@ impl Context {
             overwrite: request.overwrite,
             parents: request.parents,
             holder: request.holder.clone(),
+            masked_bits: request.masked_bits,
             allocate_first: request.allocate_first,
             first_targets: Vec::new(),
             take_over: false,
@@ -182,7 +183,7 @@ impl Context {
         let Some(outcome::Kind::Allocate(allocated)) = outcome.kind else {
             return Err(wrong_outcome());
         };
-        self.queue_suspect_commits(&request.commits);
+        self.note_commits(&request.commits);
         let block = (BlockId(allocated.block_id), allocated.generation);
         let (index, targets) = (request.index, &allocated.targets);
         let block = self.allocated(user.as_deref(), block, index, targets, write.block_bytes);
@@ -200,7 +201,7 @@ impl Context {
         let (inode_id, commits) = (request.inode_id, request.commits.clone());
         let command = wire::CommitBlocksCommand { inode_id, commits };
         self.driver.propose(Some(asked), Change::CommitBlocks(command)).await?;
-        self.queue_suspect_commits(&request.commits);
+        self.note_commits(&request.commits);
         Ok(wire::CommitBlocksResponse {})
     }
 
@@ -217,7 +218,7 @@ impl Context {
         let Some(outcome::Kind::Complete(completed)) = outcome.kind else {
             return Err(wrong_outcome());
         };
-        self.queue_suspect_commits(&commits);
+        self.note_commits(&commits);
         Ok(wire::CompleteResponse {
             status: completed.status,
             under_replicated_blocks: completed.under_replicated_blocks,
@@ -241,7 +242,7 @@ impl Context {
         let Some(outcome::Kind::Flush(flushed)) = outcome.kind else {
             return Err(wrong_outcome());
         };
-        self.queue_suspect_commits(&commits);
+        self.note_commits(&commits);
         let status = flushed.status;
         let written = status.as_ref().zip(holders);
         let more_nodes =

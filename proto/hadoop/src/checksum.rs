@@ -42,7 +42,9 @@ impl PacketChecksum {
     pub fn checksum_bytes(self, data_bytes: usize) -> usize {
         match self.kind {
             ChecksumType::None => 0,
-            ChecksumType::Crc32 | ChecksumType::Crc32c => data_bytes.div_ceil(self.chunk_bytes) * CRC_BYTES,
+            ChecksumType::Crc32 | ChecksumType::Crc32c => {
+                data_bytes.div_ceil(self.chunk_bytes) * CRC_BYTES
+            }
         }
     }
 

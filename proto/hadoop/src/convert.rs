@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use doldam_proto::account::NOBODY;
+use doldam_proto::acl::{AclEntry, BadAcl};
 use doldam_proto::file::{FileKind, FileStatus};
 use doldam_proto::id::NodeId;
 use doldam_proto::wire::BlockToken;
@@ -13,6 +14,15 @@ use crate::wire::{self, file_status::Kind};
 /// The id of the storage policy `HOT`, the only policy that Doldam supports.
 pub const HOT_POLICY_ID: u32 = 7;
 
+/// The bit in a status's permissions that tells that it has an ACL.
+pub const ACL_BIT: u32 = 1 << 12;
+/// The status flag with the same meaning.
+pub const ACL_FLAG: u32 = 1;
+/// The status flag of a snapshottable directory.
+pub const SNAPSHOTTABLE_FLAG: u32 = 8;
+/// The prefix under which a path shows its `raw.` attributes.
+pub const RAW_PREFIX: &str = "/.reserved/raw";
+
 const TOKEN_KIND: &str = "DOLDAM_BLOCK_TOKEN";
 const UUID_PREFIX: &str = "datanode-";
 
@@ -22,11 +32,12 @@ pub fn file_status(status: &FileStatus, name: &str) -> wire::FileStatus {
     let account = |name: &str| if name.is_empty() { NOBODY } else { name }.to_owned();
     let is_file = status.kind == FileKind::File;
     let is_empty = status.below.is_some_and(|below| below.files + below.directories == 0);
+    let has_acl = u32::from(status.permissions.has_acl());
     wire::FileStatus {
         kind: if is_file { Kind::File } else { Kind::Directory }.into(),
         name: Bytes::copy_from_slice(name.as_bytes()),
         length: status.length,
-        permission: wire::Permission { bits: status.permissions.bits() },
+        permission: wire::Permission { bits: status.permissions.bits() | (has_acl * ACL_BIT) },
         owner: account(&status.owner),
         group: account(&status.group),
         modified_ms: status.modified_ms,
@@ -40,7 +51,43 @@ pub fn file_status(status: &FileStatus, name: &str) -> wire::FileStatus {
         file_id: Some(status.inode.0),
         children: (is_file || is_empty).then_some(0),
         storage_policy: Some(0),
-        flags: Some(0),
+        flags: Some(has_acl * ACL_FLAG),
+    }
+}
+
+/// Converts an ACL entry to Hadoop's message.
+pub fn acl_entry(entry: &AclEntry) -> wire::AclEntry {
+    let doldam_proto::wire::AclEntry { kind, is_default, rights, name } = entry.into();
+    wire::AclEntry {
+        kind,
+        scope: is_default.into(),
+        rights,
+        name: Some(name).filter(|it| !it.is_empty()),
+    }
+}
+
+/// Converts Hadoop's ACL entries.
+///
+/// # Errors
+/// Fails if one has an unknown type or an invalid name.
+pub fn acl_entries(entries: &[wire::AclEntry]) -> Result<Vec<AclEntry>, BadAcl> {
+    let convert = |entry: &wire::AclEntry| {
+        let (kind, rights, name) = (entry.kind, entry.rights, entry.name().to_owned());
+        AclEntry::try_from(&doldam_proto::wire::AclEntry {
+            kind,
+            is_default: entry.scope != 0,
+            rights,
+            name,
+        })
+    };
+    entries.iter().map(convert).collect()
+}
+
+/// Returns `path` without [`RAW_PREFIX`], or `None` if it does not have that prefix.
+pub fn strip_raw(path: &str) -> Option<&str> {
+    match path.strip_prefix(RAW_PREFIX)? {
+        "" => Some("/"),
+        rest => rest.starts_with('/').then_some(rest),
     }
 }
 
@@ -70,6 +117,7 @@ pub fn datanode(id: NodeId, address: &str, rack: &str) -> wire::Datanode {
         transfer_port: port,
         http_port: 0,
         ipc_port: port,
+        https_port: Some(0),
     };
     wire::Datanode { id, rack: Some(rack.to_owned()), ..wire::Datanode::default() }
 }

@@ -27,6 +27,8 @@ pub mod class {
     pub const SNAPSHOT_ACCESS: &str =
         "org.apache.hadoop.hdfs.protocol.SnapshotAccessControlException";
     pub const LEASE_EXPIRED: &str = "org.apache.hadoop.hdfs.server.namenode.LeaseExpiredException";
+    pub const SAFE_MODE: &str = "org.apache.hadoop.hdfs.server.namenode.SafeModeException";
+    pub const XATTR_NOT_FOUND: &str = "org.apache.hadoop.hdfs.protocol.XAttrNotFoundException";
     pub const NO_SUCH_METHOD: &str = "org.apache.hadoop.ipc.RpcNoSuchMethodException";
     pub const NO_SUCH_PROTOCOL: &str = "org.apache.hadoop.ipc.RpcNoSuchProtocolException";
     pub const RETRIABLE: &str = "org.apache.hadoop.ipc.RetriableException";
@@ -61,6 +63,7 @@ impl Exception {
 /// Returns the default exception class for an error. A few calls use another class, as they do in HDFS.
 pub fn class_of(error: &FsError) -> &'static str {
     match error {
+        _ if error.is_safe_mode() => class::SAFE_MODE,
         FsError::NotFound { .. } | FsError::IsADirectory { .. } => class::FILE_NOT_FOUND,
         FsError::AlreadyExists { .. } => class::ALREADY_EXISTS,
         FsError::NotADirectory { .. } => class::PARENT_NOT_DIRECTORY,
@@ -105,7 +108,37 @@ pub fn message_of(error: &FsError) -> String {
         FsError::IsADirectory { path } => format!("Path is not a file: {path}"),
         FsError::AlreadyExists { path } => format!("{path} already exists"),
         FsError::NotADirectory { path } => format!("{path} (is not a directory)"),
-        FsError::DirectoryNotEmpty { path } => format!("{path} is non empty"),
+        FsError::DirectoryNotEmpty { path } => format!("`{path} is non empty': Directory is not empty"),
+        _ if error.is_safe_mode() => "Cannot change the file system. Name node is in safe mode.\nIt was turned on \
+                                      manually. Use \"hdfs dfsadmin -safemode leave\" to turn safe mode off."
+            .to_owned(),
+        FsError::NamesQuotaExceeded { path, quota, used, asked } => format!(
+            "The NameSpace quota (directories and files) of {}{path} is exceeded: quota={quota} file count={}",
+            if path.starts_with('/') { "directory " } else { "" },
+            used.saturating_add(*asked)
+        ),
+        FsError::SpaceQuotaExceeded { path, quota, used, asked } => format!(
+            "The DiskSpace quota of {path} is exceeded: quota = {} but diskspace consumed = {}",
+            size(*quota),
+            size(used.saturating_add(*asked))
+        ),
+        FsError::InvalidArgument { field, why } if field == "ACL" => format!("Invalid ACL: {why}."),
+        FsError::LeaseHeld { path, holder, .. } => {
+            format!("Failed to open {path} for writing because this file lease is currently owned by {holder}")
+        }
+        FsError::LeaseLost { inode } => format!("No lease on inode {inode}: {error}"),
+        FsError::NoDatanodes { path, .. } => {
+            format!("File {path} could only be written to 0 of the 1 minReplication nodes: {error}")
+        }
+        FsError::AccessDenied { user, wanted: Access::Change, path, .. } => {
+            format!("Permission denied. user={user} is not the owner of inode={path}")
+        }
+        FsError::AccessDenied { user, wanted: Access::Remove, path, owner, group, permissions } => {
+            format!("Permission denied by sticky bit: user={user}, path=\"{path}\":{owner}:{group}:{permissions}")
+        }
+        FsError::SuperuserOnly { user, what } => {
+            format!("Permission denied: Access denied for user {user}. Superuser privilege is required to {what}")
+        }
         FsError::AccessDenied {
             user,
             wanted: wanted @ (Access::Read | Access::Write | Access::Enter),
@@ -122,11 +155,23 @@ pub fn message_of(error: &FsError) -> String {
             let inode = format!("\"{path}\":{owner}:{group}:{permissions}");
             format!("Permission denied: user={user}, access={access}, inode={inode}")
         }
-        FsError::AccessDenied { .. } | FsError::SuperuserOnly { .. } => {
-            format!("Permission denied: {error}")
-        }
+        FsError::AccessDenied { .. } => format!("Permission denied: {error}"),
         _ => error.to_string(),
     }
+}
+
+/// Formats a size as HDFS's quota errors do: `5000 B = 4.88 KB`.
+fn size(bytes: u64) -> String {
+    let power = bytes.checked_ilog(1024).unwrap_or(0);
+    let (unit, prefix) =
+        (1_u128 << (10 * power), ["", "K", "M", "G", "T", "P", "E"][power as usize]);
+    let hundredths = (u128::from(bytes) * 100 + unit / 2) / unit;
+    let fraction = if u128::from(bytes).is_multiple_of(unit) {
+        String::new()
+    } else {
+        format!(".{:02}", hundredths % 100)
+    };
+    format!("{bytes} B = {}{fraction} {prefix}B", hundredths / 100)
 }
 
 impl From<&FsError> for Exception {

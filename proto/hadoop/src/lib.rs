@@ -6,9 +6,11 @@
 //! - [`checksum`]: the CRCs of packets, and HDFS's block checksums.
 //! - [`exception`]: the Java exception for each error.
 //! - [`convert`]: files, datanodes and block tokens in Hadoop's messages.
+//! - [`colons`]: names that the Java client cannot represent.
 //! - [`delegation`]: the token with which Hadoop's client authenticates to WebHDFS.
 
 pub mod checksum;
+pub mod colons;
 pub mod convert;
 pub mod delegation;
 pub mod exception;

@@ -18,6 +18,10 @@ pub const MAGIC: [u8; 4] = *b"hrpc";
 pub const VERSION: u8 = 9;
 /// The protocol of HDFS clients.
 pub const CLIENT_PROTOCOL: &str = "org.apache.hadoop.hdfs.protocol.ClientProtocol";
+/// The protocol of `hdfs haadmin`.
+pub const HA_PROTOCOL: &str = "org.apache.hadoop.ha.HAServiceProtocol";
+/// The protocol of `hdfs groups`.
+pub const GROUPS_PROTOCOL: &str = "org.apache.hadoop.tools.GetUserMappingsProtocol";
 /// The maximum frame size. It fits a `concat` request with the maximum number of sources and the longest paths.
 pub const FRAME_BYTES_MAX: usize = 5 << 20;
 /// The call id of the connection context.
@@ -54,6 +58,8 @@ pub struct Call {
     pub method: String,
     /// The encoded request.
     pub body: Bytes,
+    /// Whether the header looks like that of Hadoop's Java client, which counts retries and normally has no state id.
+    pub is_from_java: bool,
 }
 
 /// A decoded client message that the server must handle.
@@ -173,9 +179,10 @@ fn decode_call(header: wire::CallHeader, mut frame: Bytes) -> Result<Call, Proto
     if prost::decode_length_delimiter(&mut frame)? != frame.len() {
         return Err(ProtocolError::Invalid("the length of a request differs from its frame's"));
     }
+    let is_from_java = header.retry_count.is_some() && header.state_id.is_none();
     let id =
         CallId { client: header.client_id, number: header.call_id, retries: header.retry_count };
-    Ok(Call { id, protocol, method, body: frame })
+    Ok(Call { id, protocol, method, body: frame, is_from_java })
 }
 
 fn header_for(id: &CallId, outcome: Outcome) -> wire::ResponseHeader {

@@ -88,6 +88,8 @@ pub enum Safeguard {
     RepairIdentity,
     /// A member's health depends on its disk and on its links.
     MemberChecks,
+    /// A block that a client sends to each datanode itself is flushed only as far as all of them have reported it.
+    FanOutWaitsForAll,
 }
 
 impl Safeguard {
@@ -108,6 +110,7 @@ impl Safeguard {
         Self::LogYieldsSpace,
         Self::RepairIdentity,
         Self::MemberChecks,
+        Self::FanOutWaitsForAll,
     ];
 }
 

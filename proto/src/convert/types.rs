@@ -232,8 +232,11 @@ impl From<wire::DirectoryTotals> for DirectoryTotals {
 
 impl From<DirectoryPolicy> for wire::DirectoryPolicy {
     fn from(policy: DirectoryPolicy) -> Self {
+        // On the wire, 0 means no quota. So a quota of 0 is sent as one that only the directory itself fits into.
+        let counts_itself = policy.names_quota == Some(0);
         Self {
-            names_quota: policy.names_quota.unwrap_or(0),
+            counts_itself,
+            names_quota: policy.names_quota.unwrap_or(0) + u64::from(counts_itself),
             space_quota: policy.space_quota.unwrap_or(0),
             replication: policy.replication.unwrap_or(0),
             block_bytes: policy.block_bytes.unwrap_or(0),
@@ -245,7 +248,8 @@ impl From<wire::DirectoryPolicy> for DirectoryPolicy {
     fn from(policy: wire::DirectoryPolicy) -> Self {
         let set = |value: u64| (value != 0).then_some(value);
         Self {
-            names_quota: set(policy.names_quota),
+            names_quota: set(policy.names_quota)
+                .map(|quota| quota - u64::from(policy.counts_itself)),
             space_quota: set(policy.space_quota),
             replication: (policy.replication != 0).then_some(policy.replication),
             block_bytes: set(policy.block_bytes),
@@ -285,6 +289,7 @@ impl From<FileStatus> for wire::FileStatus {
             owner: status.owner,
             group: status.group,
             permissions: status.permissions.bits(),
+            has_acl: status.permissions.has_acl(),
             accessed_ms: status.accessed_ms,
             below: status.below.map(Into::into),
             policy: (status.policy != DirectoryPolicy::default()).then(|| status.policy.into()),
@@ -330,7 +335,8 @@ impl TryFrom<wire::FileStatus> for FileStatus {
             owner: short_text("owner", status.owner)?,
             group: short_text("group", status.group)?,
             permissions: Permissions::try_from(status.permissions)
-                .map_err(|why| BadMessage::new("permissions", why))?,
+                .map_err(|why| BadMessage::new("permissions", why))?
+                .with_acl(status.has_acl),
             accessed_ms: status.accessed_ms,
             below: status.below.map(Into::into),
             policy: status.policy.unwrap_or_default().into(),

@@ -55,7 +55,7 @@ pub(crate) struct HadoopConfArgs {
     #[arg(long, value_name = "NAME", value_parser = parse_nameservice)]
     nameservice: Option<String>,
 
-    /// On a secured cluster, use this port of each namenode's host for `swebhdfs://`: that of its --http address.
+    /// Use this port of each namenode's host for WebHDFS and `hdfs fsck`: that of its --http address.
     #[arg(long, value_name = "PORT", default_value_t = 8021)]
     http_port: u16,
 
@@ -127,13 +127,15 @@ pub(crate) async fn run(session: &mut Session, args: HadoopConfArgs) -> CommandR
     };
     let mut core = Properties::from([(DEFAULT_FS.to_owned(), default_fs.clone())]);
     let mut hdfs = storage_properties(&client);
+    let web_address =
+        if is_secured { "dfs.namenode.https-address" } else { "dfs.namenode.http-address" };
+    if nameservice.is_none() && !is_secured {
+        hdfs.insert(web_address.to_owned(), https(first));
+    }
     if let Some(nameservice) = nameservice {
         hdfs.extend(define_nameservice(nameservice, &namenodes));
-        for (address, number) in namenodes.iter().zip(1..).filter(|_| is_secured) {
-            hdfs.insert(
-                format!("dfs.namenode.https-address.{nameservice}.nn{number}"),
-                https(address),
-            );
+        for (address, number) in namenodes.iter().zip(1..) {
+            hdfs.insert(format!("{web_address}.{nameservice}.nn{number}"), https(address));
         }
         hdfs.extend(FAILOVER.map(|(name, value)| (name.to_owned(), value.to_owned())));
         add_timeouts(args.call_timeout, is_secured, &mut core, &mut hdfs);
@@ -180,6 +182,8 @@ fn storage_properties(client: &Client) -> Properties {
     Properties::from([
         ("dfs.replication".to_owned(), client.default_replication().to_string()),
         ("dfs.blocksize".to_owned(), client.default_block_bytes().to_string()),
+        // Unlike the default checksum, this one does not depend on the block size, so DistCp can compare files.
+        ("dfs.checksum.combine.mode".to_owned(), "COMPOSITE_CRC".to_owned()),
         (best_effort.to_owned(), "true".to_owned()),
     ])
 }

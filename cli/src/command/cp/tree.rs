@@ -6,7 +6,7 @@ use doldam_proto::path::FsPath;
 use crate::error::CommandError;
 use crate::transfer::Job;
 use crate::transfer::destination::{Placement, below};
-use crate::transfer::preserve::keep_private;
+use crate::transfer::preserve::{DirectoryGuard, DirectoryStack, keep_private};
 use crate::transfer::traversal::{Position, Tree, Walk, walk_cluster};
 use crate::tree::remote_tree::RemoteEntry;
 
@@ -17,6 +17,8 @@ pub(crate) struct CopyJob {
     pub(crate) source: RemoteEntry,
     /// The path of the copy.
     pub(crate) target: FsPath,
+    /// With `--preserve`, a guard that delays setting the parent directory's attributes until this file is copied.
+    pub(crate) inside: Option<DirectoryGuard>,
 }
 
 impl Job for CopyJob {
@@ -32,6 +34,8 @@ pub(super) struct CopyTree {
     pub(super) placement: Placement,
     /// The permissions that new directories do not get.
     pub(super) umask: u32,
+    /// With `--preserve`, queues each source directory and its copy to have their attributes copied.
+    pub(super) way: Option<DirectoryStack<(RemoteEntry, FsPath)>>,
 }
 
 impl Tree for CopyTree {
@@ -53,7 +57,8 @@ impl Tree for CopyTree {
         source: RemoteEntry,
     ) -> Result<Option<CopyJob>, CommandError> {
         let target = root.join(&at.relative).map_err(|error| too_long(&source.path, &error))?;
-        Ok((!at.is_partial()).then_some(CopyJob { source, target }))
+        let inside = self.way.as_mut().and_then(|way| way.go_to(&at.relative));
+        Ok((!at.is_partial()).then_some(CopyJob { source, target, inside }))
     }
 
     async fn create_directory(&mut self, at: &Position, job: CopyJob) -> Result<(), CommandError> {
@@ -66,7 +71,13 @@ impl Tree for CopyTree {
             }
             made => made.map(drop),
         };
-        made.map_err(CommandError::cluster("create the directory", target))
+        made.map_err(CommandError::cluster("create the directory", target))?;
+        // A directory that only receives the contents of the source is not a copy of it.
+        let is_copy = self.placement == Placement::As || *target != self.target;
+        if let Some(way) = self.way.as_mut().filter(|_| is_copy) {
+            way.enter(&at.relative, (job.source, job.target));
+        }
+        Ok(())
     }
 }
 

@@ -1,14 +1,15 @@
-//! Verbs for permissions, owners, replication factors and extended attributes.
+//! Verbs for permissions, ACLs, owners, replication factors and extended attributes.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use doldam_client::XattrMode;
+use doldam_client::{AclChange, XattrMode};
 use doldam_proto::limits::REPLICATION_MAX;
 use futures::StreamExt;
 
 use super::failure::{Failure, Outcome};
-use super::ls::account;
 use super::shell::{Item, Purpose, Shell};
 use super::verbs::Call;
+use crate::command::getfacl::AclRecord;
+use crate::command::setfacl;
 use crate::tree::tree_change::CHANGES_MAX;
 
 /// Implements `-chmod`, `-chown` and `-chgrp`.
@@ -62,22 +63,49 @@ pub(super) async fn setrep(shell: &mut Shell<'_>, call: &Call) -> Outcome {
     Ok(())
 }
 
-/// Prints the permissions as the three entries of a minimal ACL.
+/// Prints the ACL of each match.
 pub(super) async fn getfacl(shell: &mut Shell<'_>, call: &Call) -> Outcome {
-    let mut found = shell.locate(&call.operands).await?.walk(call.has("R"));
-    while let Some(Item { status, shown, .. }) = shell.next(&mut found).await? {
-        shell.print(&format!("# file: {shown}"))?;
-        shell.print(&format!("# owner: {}", account(&status.owner)))?;
-        shell.print(&format!("# group: {}", account(&status.group)))?;
-        let letters = status.permissions.to_string();
-        if status.permissions.is_sticky() {
-            shell.print(&format!("# flags: --{}", &letters[8..]))?;
+    let paths = shell.locate(&call.operands).await?;
+    let mut found = paths.walk(call.has("R"));
+    while let Some(Item { path, status, shown }) = shell.next(&mut found).await? {
+        let read = AclRecord::read(&paths.client, &path, status, shown.clone()).await;
+        if let Some(record) = shell.check(read.map_err(Failure::of(&shown)))? {
+            record.to_string().split('\n').try_for_each(|line| shell.print(line))?;
         }
-        let letters = letters.replace('t', "x").replace('T', "-");
-        for (class, at) in [("user", 0), ("group", 3), ("other", 6)] {
-            shell.print(&format!("{class}::{}", &letters[at..at + 3]))?;
+    }
+    Ok(())
+}
+
+/// Changes the ACL of each match. As in Hadoop, the entries are an operand, so other flags may precede them.
+pub(super) async fn setfacl(shell: &mut Shell<'_>, call: &Call) -> Outcome {
+    let flags: Vec<&str> =
+        ["b", "k", "m", "x", "-set"].into_iter().filter(|flag| call.has(flag)).collect();
+    let change = match (flags.as_slice(), call.operands.as_slice()) {
+        (["b"], [_]) => Ok(AclChange::RemoveAll),
+        (["k"], [_]) => Ok(AclChange::RemoveDefault),
+        (["m"], [entries, _]) => setfacl::parse_modify(entries),
+        (["x"], [entries, _]) => setfacl::parse_remove(entries),
+        (["-set"], [entries, _]) => setfacl::parse_set(entries),
+        _ => {
+            return Err(Failure::usage(
+                "Expected one of -b, -k, -m ENTRIES, -x ENTRIES or --set ENTRIES, and a path",
+            ));
         }
-        shell.print("")?;
+    };
+    let change = &change.map_err(|bad| Failure::Usage(format!("Invalid <aclSpec> : {bad}")))?;
+    let for_files = &if call.has("R") { change.for_files() } else { Some(change.clone()) };
+    let paths = shell.locate(&call.operands[call.operands.len() - 1..]).await?;
+    let client = &paths.client;
+    let changes = paths.walk(call.has("R")).map(|item| async move {
+        let Item { path, status, shown } = item?;
+        match if status.is_dir() { Some(change) } else { for_files.as_ref() } {
+            Some(change) => client.change_acl(&path, change).await.map_err(Failure::of(&shown)),
+            None => Ok(()),
+        }
+    });
+    let mut changes = changes.buffered(CHANGES_MAX);
+    while let Some(changed) = changes.next().await {
+        shell.changed(changed)?;
     }
     Ok(())
 }
@@ -127,7 +155,7 @@ pub(super) async fn setfattr(shell: &mut Shell<'_>, call: &Call) -> Outcome {
         (None, None, Some(name)) => (name, None),
         _ => return Err(Failure::usage("Either -n NAME [-v VALUE] or -x NAME is required")),
     };
-    if !name.starts_with("user.") {
+    if !["user.", "trusted.", "raw."].iter().any(|prefix| name.starts_with(prefix)) {
         return Err(Failure::usage("The name of an attribute must start with `user.'"));
     }
     let paths = shell.locate(&call.operands).await?;

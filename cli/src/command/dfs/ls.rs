@@ -12,6 +12,7 @@ use super::shell::{Found, Item, Purpose, Shell, printable};
 use super::sizes::size;
 use super::verbs::Call;
 use crate::error::CommandError;
+pub(super) use crate::transfer::attributes::access_ms;
 use crate::tree::remote_tree::{Order, SortKey, entries_of, is_trash, joined};
 
 /// The maximum number of entries of one directory that are buffered. The entry count and the column widths must be
@@ -129,8 +130,9 @@ impl Listing<'_> {
         };
         let [owner_width, group_width, size_width] = self.widths;
         format!(
-            "{kind}{} {replication:>3} {:owner_width$} {:group_width$} {:>size_width$} {} {path}",
+            "{kind}{}{}{replication:>3} {:owner_width$} {:group_width$} {:>size_width$} {} {path}",
             status.permissions,
+            if status.permissions.has_acl() { '+' } else { ' ' },
             account(&status.owner),
             account(&status.group),
             size(status.length.into(), self.call.has("h")),
@@ -142,11 +144,6 @@ impl Listing<'_> {
 /// With `-u` the access time replaces the modification time, for printing and for sorting.
 fn with_shown_time(status: FileStatus, uses_access_time: bool) -> FileStatus {
     if uses_access_time { FileStatus { modified_ms: access_ms(&status), ..status } } else { status }
-}
-
-/// Returns the access time. As in HDFS, a file's access time starts as its creation time.
-pub(super) fn access_ms(status: &FileStatus) -> u64 {
-    if status.accessed_ms == 0 && !status.is_dir() { status.created_ms } else { status.accessed_ms }
 }
 
 /// Returns the owner or group name to print: `-` for an empty name, which would shift the columns that scripts parse.

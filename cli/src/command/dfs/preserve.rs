@@ -4,22 +4,20 @@
 use std::fs;
 use std::path::Path;
 
-use doldam_client::{Client, ClientError, XattrMode, is_partial};
+use doldam_client::{Client, is_partial};
 use doldam_proto::path::FsPath;
 use futures::{StreamExt, TryStreamExt};
 
 use super::failure::{Failure, Outcome};
 use super::location::show_below;
-use super::ls::access_ms;
 use super::shell::{Item, Shell};
 use crate::error::CommandError;
-use crate::transfer::preserve::writable;
+use crate::transfer::attributes::Attributes;
 use crate::tree::local_tree::{self, LocalKind};
 use crate::tree::tree_change::CHANGES_MAX;
 
-/// The attributes that `-cp -p` preserves, as letters: times, ownership, permissions, ACLs (only their permission bits)
-/// and extended attributes.
-pub(super) struct Preserved(String);
+/// The attributes that `-cp -p` preserves.
+pub(super) struct Preserved(Attributes);
 
 impl Preserved {
     /// Parses the letters after `-p`.
@@ -27,7 +25,8 @@ impl Preserved {
         if !letters.chars().all(|letter| "topax".contains(letter)) {
             return Err(Failure::Usage(format!("Illegal option -p{letters}")));
         }
-        Ok(Self(if letters.is_empty() { "top" } else { letters }.to_owned()))
+        let letters = if letters.is_empty() { "top" } else { letters }.to_owned();
+        Ok(Self(Attributes { letters, is_ownership_optional: false }))
     }
 
     /// Copies the selected attributes recursively from the source `from` to its copy `to`.
@@ -49,7 +48,10 @@ impl Preserved {
                 && !source.status.is_dir()
                 && source.path.name().is_some_and(is_partial);
             if !is_skipped {
-                self.set(client, &source).await.map_err(Failure::of(&source.shown))?;
+                self.0
+                    .copy(client, (source.path.as_str(), &source.status), &source.shown)
+                    .await
+                    .map_err(Failure::of(&source.shown))?;
             }
             Ok::<_, Failure>(())
         });
@@ -59,41 +61,6 @@ impl Preserved {
         }
         Ok(())
     }
-
-    async fn set(&self, client: &Client, source: &Item) -> Result<(), ClientError> {
-        let (wanted, path) = (&source.status, &source.shown);
-        let copy = client.stat(path).await?;
-        // Setting times and extended attributes needs write access.
-        let current = writable(copy.permissions);
-        if current != copy.permissions {
-            client.set_permissions(path, current).await?;
-        }
-        if self.0.contains('x') {
-            for (name, value) in client.xattrs(&source.path).await? {
-                client.set_xattr(path, &name, value, XattrMode::Any).await?;
-            }
-        }
-        if self.0.contains('t') {
-            client.set_modified(path, wanted.modified_ms).await?;
-            if access_ms(wanted) > 0 {
-                client.set_accessed(path, access_ms(wanted)).await?;
-            }
-        }
-        let last = if self.0.contains(['p', 'a']) { wanted.permissions } else { copy.permissions };
-        if last != current {
-            client.set_permissions(path, last).await?;
-        }
-        let (owner, group) =
-            (change(&copy.owner, &wanted.owner), change(&copy.group, &wanted.group));
-        if self.0.contains('o') && owner.or(group).is_some() {
-            client.set_owner(path, owner, group).await?;
-        }
-        Ok(())
-    }
-}
-
-fn change<'a>(current: &str, wanted: &'a str) -> Option<&'a str> {
-    (current != wanted && !wanted.is_empty()).then_some(wanted)
 }
 
 /// Deletes the local `source` after it was uploaded to `target`. Keeps it if any of its files is missing from `target`

@@ -33,6 +33,8 @@ pub(super) struct Entry {
     /// The modification time in milliseconds since the Unix epoch.
     pub(super) modified_ms: u64,
     pub(super) permissions: Permissions,
+    /// Whether the entry has an ACL. Those of local files are not read.
+    pub(super) has_acl: bool,
     pub(super) ownership: Ownership,
     /// The file's digest, which is known only for files in the cluster.
     pub(super) digest: Option<FileDigest>,

@@ -206,6 +206,7 @@ fn entry_of(folder: &str, name: &str, metadata: &Metadata) -> Entry {
         bytes: if kind == Kind::File { metadata.len() } else { 0 },
         modified_ms: modified.map_or(0, |since| since.as_millis() as u64),
         permissions: portable(metadata.mode(), metadata.is_dir()),
+        has_acl: false,
         ownership: Ownership::default(),
         digest: None,
         origin: None,

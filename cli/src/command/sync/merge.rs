@@ -82,6 +82,7 @@ impl Side {
                         bytes: status.length,
                         modified_ms: status.modified_ms,
                         permissions: portable(status.permissions.bits(), status.is_dir()),
+                        has_acl: status.permissions.has_acl(),
                         ownership: Ownership {
                             owner: Some(status.owner.clone()),
                             group: Some(status.group.clone()),

@@ -183,7 +183,10 @@ impl Plan {
                     return Some(Err(error));
                 }
                 let has_attributes = (!self.preserve || source.permissions == target.permissions)
-                    && (source.origin.is_none() || source.ownership.is_met_by(&target.ownership));
+                    && (source.origin.is_none()
+                        || (source.ownership.is_met_by(&target.ownership)
+                            && !source.has_acl
+                            && !target.has_acl));
                 if source.is_dir() && has_attributes {
                     return None;
                 }

@@ -3,8 +3,8 @@
 use std::fmt;
 use std::time::Duration;
 
-use doldam_client::FsPath;
-use doldam_proto::trash::trash_of;
+use doldam_client::{Client, ErrorKind, FsPath};
+use doldam_proto::trash::{hadoop_trash_of, hadoop_trash_user, trash_of};
 use doldam_runtime::user::system_user;
 use futures::StreamExt;
 use serde::Serialize;
@@ -16,7 +16,7 @@ use crate::output::size::counted;
 use crate::session::Session;
 use crate::transfer::destination::remote_path;
 
-/// Permanently delete the contents of your trash.
+/// Permanently delete the contents of your trash, including what you deleted with Hadoop clients.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -55,24 +55,52 @@ pub(crate) async fn run(session: &mut Session, args: EmptyArgs) -> CommandResult
     let home = remote_path(&trash_of(&user))?;
     let now_ms = session.seams.clock.wall_ms();
     let oldest_ms = args.older_than.map(|age| now_ms.saturating_sub(age.as_millis() as u64));
-    let mut folders = 0;
-    let mut entries = client.list(&home);
-    while let Some(entry) = entries.next().await {
-        let folder = match entry {
-            Ok(folder) => folder,
-            Err(error) if error.is_not_found() => break, // The user has no trash directory yet.
-            Err(error) => return Err(CommandError::cluster("list", &home)(error)),
-        };
-        if oldest_ms.is_some_and(|oldest_ms| folder.created_ms >= oldest_ms) {
-            continue;
+    let mut folders = delete_folders(&client, &home, oldest_ms).await?;
+    if let Some(oldest_ms) = oldest_ms {
+        // A directory in Hadoop's trash collects deletions for a long time, so each entry has its own age.
+        let mut entries = client.list_trash();
+        while let Some(entry) = entries.next().await {
+            let entry = entry.map_err(CommandError::cluster("list", "the trash"))?;
+            if hadoop_trash_user(&entry.path).is_some() && entry.deleted_ms < oldest_ms {
+                delete(&client, &entry.path).await?;
+            }
         }
-        let path: FsPath = crate::tree::remote_tree::joined(&home, &folder.path)?;
-        match client.delete(&path, true).await {
-            Err(error) if error.is_not_found() => {} // It expired after it was listed.
-            deleted => deleted.map_err(CommandError::cluster("delete", &path))?,
-        }
-        folders += 1;
+    } else {
+        folders += delete_folders(&client, &remote_path(&hadoop_trash_of(&user))?, None).await?;
     }
     session.changed(&EmptiedRecord { path: home.to_string(), folders })?;
     Ok(ExitCode::Done)
+}
+
+/// Deletes the entries of `trash` that were created before `oldest_ms`, or all. Returns their number.
+async fn delete_folders(
+    client: &Client,
+    trash: &FsPath,
+    oldest_ms: Option<u64>,
+) -> Result<u64, CommandError> {
+    // Without a trash directory, or a way to it, the user has deleted nothing there.
+    match client.try_stat(trash).await {
+        Ok(Some(_)) => {}
+        Ok(None) => return Ok(0),
+        Err(error) if error.kind() == ErrorKind::Denied && hadoop_trash_user(trash).is_some() => {
+            return Ok(0);
+        }
+        Err(error) => return Err(CommandError::cluster("list", trash)(error)),
+    }
+    let (mut entries, mut folders) = (client.list(trash), 0);
+    while let Some(entry) = entries.next().await {
+        let folder = entry.map_err(CommandError::cluster("list", trash))?;
+        if oldest_ms.is_none_or(|oldest_ms| folder.created_ms < oldest_ms) {
+            delete(client, &crate::tree::remote_tree::joined(trash, &folder.path)?).await?;
+            folders += 1;
+        }
+    }
+    Ok(folders)
+}
+
+async fn delete(client: &Client, path: &FsPath) -> Result<(), CommandError> {
+    match client.delete(path, true).await {
+        Err(error) if error.is_not_found() => Ok(()), // It expired after it was listed.
+        deleted => deleted.map_err(CommandError::cluster("delete", path)),
+    }
 }

@@ -15,6 +15,8 @@ use crate::tree::remote_tree::RemoteEntry;
 use crate::tree::usage::usage_of;
 
 /// List your trash, oldest first, with deletion time, size and original path.
+///
+/// What you deleted with Hadoop clients, which is in /user/NAME/.Trash, is listed last.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:

@@ -7,7 +7,7 @@ use std::iter;
 use std::pin::pin;
 
 use doldam_client::{Client, FsPath};
-use doldam_proto::trash::{is_in_trash, original_path};
+use doldam_proto::trash::{hadoop_trash_user, is_in_trash, original_path};
 use futures::stream::{self, StreamExt};
 use serde::Serialize;
 
@@ -115,7 +115,7 @@ fn are_apart(found: &[(FsPath, FsPath)]) -> bool {
 /// Resolves the argument `typed` to trash entries. Returns the path in the trash and the original path of each.
 async fn find(client: &Client, typed: &str) -> Result<Vec<(FsPath, FsPath)>, CommandError> {
     let path = remote_path(typed)?;
-    if is_in_trash(&path) {
+    if is_in_trash(&path) || hadoop_trash_user(&path).is_some() {
         let original = original_path(&path).ok_or_else(|| not_there(&path))?;
         return Ok(vec![(path, original)]);
     }

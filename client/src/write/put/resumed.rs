@@ -14,7 +14,7 @@ use doldam_proto::path::FsPath;
 use futures::StreamExt;
 
 use super::{FileBlockProvider, PutOptions, ResumeProgress, put_directly, send};
-use crate::client::Inner;
+use crate::client::{Inner, parse};
 use crate::engine::write_pipeline::WriteStart;
 use crate::error::ClientError;
 use crate::metadata::Attributes;
@@ -145,7 +145,8 @@ async fn put_partial_file(
             };
         return send_remainder(write, WriteStart::New { first }, 0, file, options).await.map(Some);
     };
-    if let Some(wanted) = options.create.permissions.filter(|wanted| *wanted != status.permissions)
+    if let Some(wanted) =
+        options.create.permissions.filter(|wanted| wanted.mode() != status.permissions.mode())
     {
         let attributes = Attributes { permissions: Some(wanted), ..Attributes::default() };
         inner.metadata.set_attributes(partial, attributes).await?;
@@ -180,7 +181,15 @@ async fn is_wider(
         status => status?,
     };
     let added = partial.permissions.bits() & !target.permissions.bits();
-    Ok(added & 0o077 != 0 || partial.group != target.group)
+    if added & 0o077 != 0 || partial.group != target.group {
+        return Ok(true);
+    }
+    if !partial.permissions.has_acl() && !target.permissions.has_acl() {
+        return Ok(false);
+    }
+    let of_partial = inner.metadata.acl(&parse(&partial.path)?).await?;
+    let of_target = inner.metadata.acl(&parse(&target.path)?).await?;
+    Ok(!of_partial.extension().eq(of_target.extension()))
 }
 
 /// Uploads the rest of `file`, starting at offset `length`.

@@ -119,6 +119,13 @@ impl AdminService for FakeAdmin {
         Err(Status::unimplemented("tested against a real namenode"))
     }
 
+    async fn set_safe_mode(
+        &self,
+        _request: Request<wire::SetSafeModeRequest>,
+    ) -> Result<Response<wire::SetSafeModeResponse>, Status> {
+        Err(Status::unimplemented("tested against a real namenode"))
+    }
+
     type FsckStream = BoxStream<'static, Result<wire::FsckFile, Status>>;
 
     async fn fsck(

@@ -16,6 +16,15 @@ impl Alarm {
                 .to_owned(),
             next_step: "check again once every datanode is live or dead".to_owned(),
         }));
+        found.extend(
+            status.safe_mode.then(|| Self {
+                severity: Severity::Warning,
+                what: "the cluster is in safe mode, and accepts no changes".to_owned(),
+                next_step:
+                    "when the work that needs it is done, run `doldam admin safe-mode leave`"
+                        .to_owned(),
+            }),
+        );
         found.extend(foreign(status));
         found.extend(conflicts(status));
         // Exclude replaced datanodes. The alarm for a dead datanode advises restarting it, which is impossible for

@@ -7,7 +7,9 @@
 use axum::Json;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use doldam_client::{Client, ClientError, CopyOptions, ErrorKind, FileStatus, FsPath, Permissions};
+use doldam_client::{
+    AclChange, Client, ClientError, CopyOptions, ErrorKind, FileStatus, FsPath, Permissions,
+};
 use futures::TryStreamExt;
 use serde::{Deserialize, Serialize};
 
@@ -88,13 +90,14 @@ impl Copier {
         }
         self.private_directory(to.as_str()).await?;
         // The directories whose contents are being copied, outermost first.
-        let mut open = vec![(root.clone(), to.to_string())];
+        let mut open =
+            vec![(FileStatus { path: from.to_string(), ..root.clone() }, to.to_string())];
         let mut walk = self.client.walk(from);
         while let Some(source) = walk.try_next().await? {
             while open.len() > walk.depth()
                 && let Some((finished, path)) = open.pop()
             {
-                self.keep_attributes(&finished, &path).await?;
+                self.keep_attributes(&finished, &finished.path, &path).await?;
             }
             let parent = open.last().map_or(to.as_str(), |(_, path)| path.as_str());
             let path = format!("{parent}/{}", source.path.rsplit('/').next().unwrap_or_default());
@@ -106,7 +109,7 @@ impl Copier {
             }
         }
         while let Some((finished, path)) = open.pop() {
-            self.keep_attributes(&finished, &path).await?;
+            self.keep_attributes(&finished, &finished.path, &path).await?;
         }
         Ok(())
     }
@@ -120,27 +123,27 @@ impl Copier {
     async fn file(&mut self, source: &FileStatus, from: &str, to: &str) -> Result<(), ClientError> {
         self.client.copy(from, to, CopyOptions::default()).await?;
         self.copied.files += 1;
-        self.keep_attributes(source, to).await
+        self.keep_attributes(source, from, to).await
     }
 
     async fn keep_attributes(
         &mut self,
         source: &FileStatus,
+        from: &str,
         path: &str,
     ) -> Result<(), ClientError> {
         let copy = self.client.stat(path).await?;
         let differs = |wanted: &str, actual: &str| !wanted.is_empty() && wanted != actual;
         let has_group = !differs(&source.group, &copy.group)
             || is_allowed(self.client.set_owner(path, None, Some(&source.group)).await)?;
-        let mut bits = source.permissions.bits();
-        if !has_group {
-            // The copy has a different group, so limit the group's permissions to those that the source gives to
-            // others.
-            bits &= !0o070 | ((bits & 0o007) << 3);
-        }
+        let acl = self.client.acl_of(from, source).await?;
+        let acl = if has_group { acl } else { acl.for_another_group() };
         self.client.set_modified(path, source.modified_ms).await?;
-        let permissions = Permissions::new(bits).unwrap_or(Permissions::PRIVATE);
-        self.client.set_permissions(path, permissions).await?;
+        if source.permissions.has_acl() || copy.permissions.has_acl() {
+            self.client.change_acl(path, &AclChange::Replace(acl.entries().to_vec())).await?;
+        }
+        let permissions = Permissions::new(source.permissions.bits() & !0o777 | acl.mode_bits());
+        self.client.set_permissions(path, permissions.unwrap_or(Permissions::PRIVATE)).await?;
         let has_owner = !differs(&source.owner, &copy.owner)
             || is_allowed(self.client.set_owner(path, Some(&source.owner), None).await)?;
         self.copied.ownership_not_kept += u64::from(!(has_owner && has_group));

@@ -19,9 +19,12 @@ impl Actor<'_> {
     pub(super) async fn write_log(&self, client: &Client) -> Result<(), Violation> {
         let file = self.new_file();
         let Some(open) = self.create(client, file, false).await? else { return Ok(()) };
-        let (path, file_id, mut session) = (path_of(file), open.writer.status().file_id, open.session);
+        let (path, file_id, mut session) =
+            (path_of(file), open.writer.status().file_id, open.session);
         let mut is_closed = false;
-        if let Some(mut writer) = self.tolerate(&path, "connect", client.fan_out(&path, file_id).await) {
+        if let Some(mut writer) =
+            self.tolerate(&path, "connect", client.fan_out(&path, file_id).await)
+        {
             let mut written = Ok(());
             for _ in 0..self.chance.below(5) {
                 written = self.write_edits(&mut writer, file, &mut session).await;
@@ -54,14 +57,22 @@ impl Actor<'_> {
     }
 
     /// Sends up to three packets, and waits for their acknowledgements.
-    async fn write_edits(&self, writer: &mut FanOutWriter<'_>, file: usize, session: &mut Session) -> Result<(), Error> {
+    async fn write_edits(
+        &self,
+        writer: &mut FanOutWriter<'_>,
+        file: usize,
+        session: &mut Session,
+    ) -> Result<(), Error> {
         let mut sync = false;
         for _ in 0..=self.chance.below(3) {
             sync = self.one_in(3);
             self.send_edit(writer, (file, session), sync).await?;
         }
         writer.acknowledged().await?;
-        self.tell(&path_of(file), format!("is acknowledged at {}, synced: {sync}", session.bytes.len()));
+        self.tell(
+            &path_of(file),
+            format!("is acknowledged at {}, synced: {sync}", session.bytes.len()),
+        );
         self.oracle(file, |oracle| oracle.done(session, sync));
         sleep(Duration::from_millis(pick(&self.chance, &[0, 0, 100, 1500]))).await;
         if self.one_in(3) { writer.heartbeat().await } else { Ok(()) }
@@ -80,7 +91,12 @@ impl Actor<'_> {
     }
 
     /// Sends a packet to only one datanode, so that the replicas differ in length.
-    async fn die_in_a_packet(&self, mut writer: FanOutWriter<'_>, file: usize, session: &mut Session) -> Result<(), Error> {
+    async fn die_in_a_packet(
+        &self,
+        mut writer: FanOutWriter<'_>,
+        file: usize,
+        session: &mut Session,
+    ) -> Result<(), Error> {
         let _others = writer.connections.split_off(1);
         self.send_edit(&mut writer, (file, session), false).await?;
         sleep(Duration::from_millis(200)).await;

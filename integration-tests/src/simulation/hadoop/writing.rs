@@ -117,7 +117,11 @@ impl Actor<'_> {
     }
 
     /// Recovers the lease as another client would. Returns the closed file, if it could be read.
-    pub(super) async fn recover(&self, client: &Client, file: usize) -> Result<Option<Seen>, Violation> {
+    pub(super) async fn recover(
+        &self,
+        client: &Client,
+        file: usize,
+    ) -> Result<Option<Seen>, Violation> {
         let path = path_of(file);
         let recovered = self.client(true).recover_lease(&path).await;
         if self.tolerate(&path, "recover the lease", recovered).is_none() {

@@ -53,23 +53,27 @@ impl<'a> Administrator<'a> {
 
     /// Returns all datanodes to service, stops the balancer, and deletes the administrator's files.
     pub(super) async fn undo(mut self, deadline: Instant) -> Result<(), Violation> {
-        while let Err(error) = self.try_undo().await {
-            if Instant::now() >= deadline {
-                return Err(unhealthy(&with_causes(&error)));
+        loop {
+            match self.try_undo().await {
+                Ok(violation) => return violation.map_or(Ok(()), Err),
+                Err(error) if Instant::now() >= deadline => {
+                    return Err(unhealthy(&with_causes(&error)));
+                }
+                Err(_) => sleep(Duration::from_secs(1)).await,
             }
-            sleep(Duration::from_secs(1)).await;
         }
-        Ok(())
     }
 
-    async fn try_undo(&mut self) -> Result<(), ClientError> {
+    async fn try_undo(&mut self) -> Result<Option<Violation>, ClientError> {
         let client = self.connect().await?;
+        client.set_safe_mode(false).await?;
         client.stop_balance().await?;
         for node in client.report().await?.datanodes {
             client.recommission(&node.node.id.to_string()).await?;
         }
         client.mkdir(DIRECTORY, true).await?;
-        client.delete(DIRECTORY, true).await
+        client.delete(DIRECTORY, true).await?;
+        self.world.mixed.grants.check(&client).await
     }
 
     async fn connect(&mut self) -> Result<Client, ClientError> {
@@ -90,7 +94,9 @@ impl<'a> Administrator<'a> {
         let client = self.connect().await?;
         // Only one datanode is ever decommissioned, so that three remain in service.
         let node = "dn0:8030";
-        match self.chance.below(10) {
+        self.world.mixed.grants.add(&client).await?;
+        match self.chance.below(11) {
+            10 => self.pause_changes(&client).await,
             0 | 1 => {
                 self.tell("decommissions dn0");
                 client.decommission(node, false).await.map(drop)
@@ -109,6 +115,17 @@ impl<'a> Administrator<'a> {
             }
             _ => self.lower_replication_of_damaged_file(&client).await,
         }
+    }
+
+    /// Enters safe mode, and leaves it as soon as a namenode responds.
+    async fn pause_changes(&self, client: &Client) -> Result<(), ClientError> {
+        self.tell("enters safe mode");
+        let entered = client.set_safe_mode(true).await;
+        sleep(Duration::from_millis(self.chance.below(500))).await;
+        while client.set_safe_mode(false).await.is_err() {
+            sleep(Duration::from_millis(100)).await;
+        }
+        entered
     }
 
     /// Writes a file with three replicas, damages one, and asks for two.

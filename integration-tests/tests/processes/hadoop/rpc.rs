@@ -50,7 +50,10 @@ fn request(method: &'static str, message: impl Message) -> Request {
 
 fn mkdirs(path: &str) -> Request {
     let permission = wire::Permission { bits: 0o755 };
-    request("mkdirs", wire::MkdirsRequest { path: path.into(), permission, parents: true })
+    request(
+        "mkdirs",
+        wire::MkdirsRequest { path: path.into(), permission, parents: true, unmasked: None },
+    )
 }
 
 async fn names_in_root(cluster: &Cluster) -> Vec<String> {

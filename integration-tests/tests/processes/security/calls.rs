@@ -35,7 +35,7 @@ const RULES: &[(&str, &str, &[&str])] = &[
     ("AdminService", "Fsck Explain", USERS),
     (
         "AdminService",
-        "Report Repair SetNodeMode Balance DiscardUnknown ForgetNode ResumeRepair",
+        "Report Repair SetNodeMode Balance DiscardUnknown ForgetNode ResumeRepair SetSafeMode",
         &["superuser"],
     ),
     ("BackupService", "Backup", &["superuser"]),

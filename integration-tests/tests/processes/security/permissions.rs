@@ -72,7 +72,10 @@ fn meets(need: Need, user: usize, entry: Entry, (parent, mode): (u32, u32)) -> b
         Need::BrowseOrOwn | Need::EmptyTree | Need::EmptyTreeOrOwn => {
             is_owner || !is_directory || has(mode, 5)
         }
-        Need::WriteIfNotEmpty | Need::OutsideTrash | Need::NotTrashRoot => true,
+        Need::WriteIfNotEmpty
+        | Need::OutsideTrash
+        | Need::OutsideHadoopTrash
+        | Need::NotTrashRoot => true,
     }
 }
 

@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Command;
 
-use doldam_client::Credentials;
+use doldam_client::{Client, Credentials};
 use doldam_integration_tests::cluster::Cluster;
 use doldam_integration_tests::cluster::content::bytes;
 use doldam_integration_tests::cluster::fixture::Fixture;
@@ -95,10 +95,11 @@ async fn secured_clusters_of_all_releases_open() {
         assert_eq!(ann.who_am_i().await.unwrap().groups, ["team"]);
         assert!(ann.read("/ann/before").await.unwrap() == bytes(1, 3000));
         assert!(ann.read("/ann/after").await.unwrap() == bytes(2, 3000));
-        if !["a0d672ed", "secured"]
-            .iter()
-            .any(|old| fixture.archive.parent().unwrap().ends_with(old))
-        {
+        let is = |name| fixture.archive.parent().unwrap().ends_with(name);
+        if is("acls") {
+            assert_acls_and_safe_mode(&cluster, &ann).await;
+        }
+        if !is("a0d672ed") && !is("secured") {
             let quota = ann.user_quota("ann").await.unwrap();
             assert_eq!((quota.names_quota, quota.space_quota), (Some(100), Some(1 << 30)));
             assert_eq!((quota.names, quota.space), (3, 18_000));
@@ -107,6 +108,21 @@ async fn secured_clusters_of_all_releases_open() {
         assert!(cluster.client_with(read("revoked.credentials")).await.is_err());
         assert_eq!(cluster.client().await.security_status().await.unwrap().servers.len(), 4);
     }
+}
+
+async fn assert_acls_and_safe_mode(cluster: &Cluster, ann: &Client) {
+    for (path, entry) in [
+        ("/ann", "default:group:domain users:r-x"),
+        ("/ann/after", "group:domain users:r-x"),
+        ("/ann/before", "user:bob:r--"),
+    ] {
+        assert!(
+            ann.acl(path).await.unwrap().entries().iter().any(|it| it.to_string() == entry),
+            "{path}"
+        );
+    }
+    assert!(ann.cluster_status().await.unwrap().safe_mode);
+    cluster.client().await.set_safe_mode(false).await.unwrap();
 }
 
 /// Generates the fixture of a secured cluster. Run it with `FIXTURE=RELEASE cargo test --workspace
@@ -125,6 +141,7 @@ async fn write_the_secured_fixture() {
     fs::write(dir.join("revoked.credentials"), add_user(&cluster, "bob").await.0.expose()).unwrap();
     client.write("/ann/before", bytes(1, 3000)).await.unwrap();
     cluster.doldam_ok(&["quota", "set", "--owner", "ann", "--names", "100"]);
+    cluster.doldam_ok(&["setfacl", "-m", "default:group:domain users:r-x", "/ann"]);
     // The restart writes a checkpoint, so the changes that follow exist only in the journal.
     assert!(cluster.namenode.stop());
     cluster.namenode.restart();
@@ -139,6 +156,8 @@ async fn write_the_secured_fixture() {
     }
     cluster.doldam_ok(&["quota", "set", "--owner", "ann", "--space", "1GiB"]);
     client.write("/ann/after", bytes(2, 3000)).await.unwrap();
+    cluster.doldam_ok(&["setfacl", "-m", "user:bob:r--", "/ann/before"]);
+    cluster.doldam_ok(&["admin", "safe-mode", "enter"]);
     cluster.namenode.kill();
     cluster.datanodes.iter_mut().for_each(|node| node.server.kill());
 

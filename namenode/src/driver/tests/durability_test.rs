@@ -56,6 +56,7 @@ fn other_mkdir(path: &str) -> doldam_proto::wire::command::Change {
         path: path.to_owned(),
         parents: false,
         permissions: None,
+        masked_bits: 0,
     };
     doldam_proto::wire::command::Change::Mkdir(command)
 }

@@ -113,6 +113,13 @@ impl Cluster {
         Ok((before != Liveness::Live).then_some(Transition::Live(id)))
     }
 
+    /// Adds a new replica to the used space that the node last reported, so that reports are current after a write.
+    pub(crate) fn note_stored(&mut self, id: NodeId, bytes: u64) {
+        if let Some(node) = self.nodes.get_mut(&id) {
+            node.load.used = node.load.used.saturating_add(bytes);
+        }
+    }
+
     /// Records that the stream of `session` has ended, which makes the node suspect. Does nothing if the node has
     /// registered again since.
     pub fn stream_closed(

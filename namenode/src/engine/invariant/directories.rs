@@ -7,8 +7,8 @@ use doldam_proto::id::InodeId;
 use doldam_proto::wire::{DirectoryTotals, TotalsRecord};
 
 use super::{Findings, Snapshot};
-use crate::engine::namespace::attributes::usage::{add, contribution};
-use crate::engine::records::{CONTINUE, totals};
+use crate::engine::namespace::attributes::usage::{add, contribution, listed_in};
+use crate::engine::records::{CONTINUE, meta, totals};
 use crate::engine::tables::{StoreError, Table, Tables};
 
 pub(super) fn check(
@@ -33,6 +33,11 @@ pub(super) fn check(
             above = InodeId(*parent);
         }
     }
+    let mut entries: BTreeMap<InodeId, u64> = BTreeMap::new();
+    for directory in state.inodes.values().filter_map(listed_in) {
+        *entries.entry(directory).or_default() += 1;
+    }
+    let (mut snapshottable, mut indexed) = (BTreeMap::new(), BTreeMap::new());
     let (mut stored, mut noted) = (BTreeMap::new(), BTreeMap::new());
     totals::scan_all(tables, &mut |id, record| {
         let mut above = InodeId(record.parent_id);
@@ -41,12 +46,23 @@ pub(super) fn check(
             below.snapshots += u64::from(record.snapshots);
             above = InodeId(*parent);
         }
+        let listed = entries.get(&id).copied().unwrap_or(0);
+        if record.entries.is_some_and(|count| count != listed) {
+            found
+                .add(Table::Totals, format!("{id} has {listed} entries, not {:?}", record.entries));
+        }
+        snapshottable.extend(record.snapshottable.then_some((id, true)));
         let TotalsRecord { parent_id, below, changed, .. } = record;
         stored.insert(id, (parent_id, below.unwrap_or_default()));
         noted.insert(id, (InodeId(parent_id), changed));
         CONTINUE
     })?;
     found.compare(Table::Totals, &expected, &stored);
+    meta::scan_snapshottable(tables, &mut |id| {
+        indexed.insert(id, true);
+        CONTINUE
+    })?;
+    found.compare(Table::Meta, &snapshottable, &indexed);
     let next_snapshot = state.counters.last_snapshot.saturating_add(1);
     for (id, (parent, changed)) in &noted {
         let above = noted.get(parent).map_or(next_snapshot, |(_, changed)| *changed);

@@ -28,6 +28,7 @@ use self::entry::{Entry, ResolvedPath};
 use self::needs::{Target, quotas_need_superuser};
 pub use self::rules::{Need, Operation, Protocol};
 use super::NamespaceError;
+use super::attributes::xattr;
 use super::resolve::{AncestorPath, ascend, parse};
 use super::write::lease::find_write;
 use crate::engine::records::children;
@@ -64,9 +65,8 @@ pub fn check_access(
     if caller.superuser {
         return Ok(());
     }
-    let target =
-        Target { tables, caller, path, way: ResolvedPath::follow_to_read(tables, caller, path)? };
-    wanted.iter().try_for_each(|access| target.check_entry(*access))
+    let entry = ResolvedPath::follow_to_read(tables, caller, path)?.entry;
+    entry.map_or(Ok(()), |entry| entry.check_all(caller, wanted, || path.to_string()))
 }
 
 /// Checks the permissions for the changes of a caller who is not a superuser.
@@ -86,6 +86,9 @@ impl ChangeCheck<'_> {
             Change::Mkdir(command) => self.operation(add(command.parents), &command.path),
             Change::Create(command) => {
                 self.operation(add(command.parents), &command.path)?;
+                if self.caller.authenticated {
+                    self.operation(Operation::Write, &command.path)?;
+                }
                 self.overwrite(command)
             }
             Change::Rename(command) => self.rename(command),
@@ -101,8 +104,9 @@ impl ChangeCheck<'_> {
             Change::Append(command) => self.operation(Operation::Append, &command.path),
             Change::SetReplication(command) => self.operation(Operation::Modify, &command.path),
             Change::SetTimes(command) => self.operation(Operation::Modify, &command.path),
-            Change::SetXattr(command) => self.operation(Operation::SetXattr, &command.path),
-            Change::RemoveXattr(command) => self.operation(Operation::SetXattr, &command.path),
+            Change::SetXattr(command) => self.set_xattr(&command.path, &command.name),
+            Change::RemoveXattr(command) => self.set_xattr(&command.path, &command.name),
+            Change::ChangeAcl(command) => self.operation(Operation::SetAttributes, &command.path),
             Change::SetAttributes(command) => self.set_attributes(command),
             Change::SetPolicy(command) if command.names_quota.or(command.space_quota).is_some() => {
                 self.operation(Operation::SetQuota, &command.path)
@@ -120,8 +124,9 @@ impl ChangeCheck<'_> {
             | Change::Abandon(_)
             // A Hadoop client's change is checked when its paths are resolved.
             | Change::Hadoop(_)
-            // A security change is checked before it is proposed.
+            // These are checked before they are proposed.
             | Change::Security(_)
+            | Change::SetSafeMode(_)
             // Only the namenode itself proposes these.
             | Change::ExpireLease(_)
             | Change::BeginRecovery(_)
@@ -166,6 +171,13 @@ impl ChangeCheck<'_> {
             self.operation(Operation::CompareDigest, &command.path)?;
         }
         Ok(())
+    }
+
+    fn set_xattr(&self, path: &str, name: &str) -> Result<(), NamespaceError> {
+        if xattr::is_restricted(name) {
+            return Err(xattr::needs_superuser(&self.caller.user).into());
+        }
+        self.operation(Operation::SetXattr, path)
     }
 
     fn rename(&self, command: &RenameCommand) -> Result<(), NamespaceError> {

@@ -6,7 +6,7 @@ use doldam_proto::wire::outcome::Kind;
 use doldam_proto::wire::{Command, Outcome};
 
 use super::access::Protocol;
-use super::attributes::{self, census, owners, policy, recount_usage, usage, xattr};
+use super::attributes::{self, acl, census, owners, policy, recount_usage, usage, xattr};
 use super::block_map::{node, replica, restore_guard};
 use super::retry_cache::{Lookup, StaleRequests};
 use super::snapshot::{self, copy_on_write};
@@ -15,7 +15,7 @@ use super::tree::{delete, mkdir, rename, trash};
 use super::write::{
     append, block, complete, concat, create, flush, lease, lease_recovery, pipeline_recovery,
 };
-use super::{Applied, NamespaceError, format, garbage, hadoop, retry_cache, security};
+use super::{Applied, NamespaceError, format, garbage, hadoop, retry_cache, safe_mode, security};
 use crate::engine::tables::{Changes, StoreError, Tables};
 
 /// Computes the outcome and the changes of `command` in the state `tables`.
@@ -76,6 +76,7 @@ fn outcome_and_changes(
     };
     let client = request.as_ref().map(|request| request.client);
     let mut txn = Transaction::new(tables, command, client, is_replay)?;
+    safe_mode::check(&txn, change)?;
     txn.authorize(Protocol::Native, |check| check.change(change))?;
     let kind = dispatch(&mut txn, change)?;
     // Abandoning a write and deleting are exempt from quotas.
@@ -118,6 +119,8 @@ pub(super) fn dispatch(txn: &mut Transaction<'_>, change: &Change) -> Result<Kin
         Change::SetReplication(command) => attributes::set_replication(txn, command),
         Change::SetTimes(command) => attributes::set_times(txn, command),
         Change::SetAttributes(command) => attributes::set_attributes(txn, command),
+        Change::ChangeAcl(command) => acl::change(txn, command),
+        Change::SetSafeMode(command) => Ok(safe_mode::set(txn, *command)),
         Change::NoteReads(command) => attributes::note_reads(txn, command),
         Change::SetXattr(command) => xattr::set(txn, command),
         Change::RemoveXattr(command) => xattr::remove(txn, command),

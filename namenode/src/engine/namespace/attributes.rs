@@ -1,5 +1,6 @@
 //! Commands that change the attributes of a file or directory: replication, owner, permissions and times.
 
+pub(crate) mod acl;
 pub(crate) mod census;
 pub(crate) mod owners;
 pub(crate) mod policy;
@@ -125,6 +126,16 @@ pub(super) fn note_reads(
 pub(super) fn check_permissions(bits: Option<u32>) -> Result<Option<Permissions>, FsError> {
     let refuse = |why| FsError::InvalidArgument { field: "permissions".to_owned(), why };
     bits.map(Permissions::try_from).transpose().map_err(refuse)
+}
+
+/// Returns the permissions for a new inode. `masked_bits` are those that the client's umask removed.
+pub(super) fn new_permissions(
+    bits: Option<u32>,
+    masked_bits: u32,
+    default: Permissions,
+) -> Result<Permissions, FsError> {
+    let unmasked = check_permissions(bits.map(|bits| bits | masked_bits & 0o777))?;
+    Ok(unmasked.map_or(default, |unmasked| unmasked.with_umask(masked_bits)))
 }
 
 /// Sets the modification time of a file or directory.

@@ -20,11 +20,11 @@ use doldam_proto::wire::{
 
 use super::access::{Operation, Protocol, permissions_of};
 use super::apply::dispatch;
-use super::attributes::check_permissions;
+use super::attributes::{check_permissions, new_permissions};
 use super::resolve::{already_exists, lookup, lookup_if_exists, parse, place};
 use super::snapshot::{self, refuse_reserved};
 use super::transaction::Transaction;
-use super::tree::{delete, mkdir};
+use super::tree::{delete, hadoop_trash, mkdir};
 use super::write::create::lease_held;
 use super::write::{create, flush};
 use super::{NamespaceError, write};
@@ -42,6 +42,23 @@ pub(super) fn apply(
         HadoopChange::Common(common) => checked(txn, common.change.as_ref().ok_or_else(malformed)?),
         HadoopChange::Create(command) => create(txn, command),
         HadoopChange::Mkdirs(command) => mkdirs(txn, command),
+        HadoopChange::MkdirsInTrash(command) => {
+            hadoop_trash::provide(txn)?;
+            mkdirs(txn, command)
+        }
+        HadoopChange::MoveToTrash(command) => {
+            txn.authorize(Protocol::Hadoop, |check| {
+                check.operation(Operation::DeleteTree, &command.from)
+            })?;
+            check(txn, &Change::Rename(command.clone()))?;
+            hadoop_trash::move_in(txn, command)
+        }
+        HadoopChange::AllowSnapshot(command) => {
+            txn.authorize(Protocol::Hadoop, |check| {
+                check.operation(Operation::SetAttributes, &command.path)
+            })?;
+            snapshot::allow(txn, command)
+        }
         HadoopChange::MoveInto(command) => move_into(txn, command),
         HadoopChange::SetTimes(command) => set_times(txn, command),
         HadoopChange::CreateSnapshot(command) => {
@@ -123,7 +140,7 @@ fn create(txn: &mut Transaction<'_>, command: &CreateCommand) -> Result<Kind, Na
         }
     } else if command.parents {
         let inherited = inherited_permissions(txn, &path)?;
-        make_parents(txn, &path, inherited)?;
+        make_parents(txn, &path, inherited, 0)?;
     }
     let command = CreateCommand { overwrite: false, parents: false, ..command.clone() };
     let Kind::Create(created) = create::create(txn, &command)? else {
@@ -144,8 +161,14 @@ fn inherited_permissions(txn: &Transaction<'_>, path: &FsPath) -> Result<u32, Na
     Ok(inherited_by_parents(permissions_of(&inodes::require(&txn.set, nearest)?).bits()))
 }
 
-fn make_parents(txn: &mut Transaction<'_>, path: &FsPath, bits: u32) -> Result<(), NamespaceError> {
-    let permissions = Permissions::new(implicit_directory(bits)).unwrap_or(Permissions::DIRECTORY);
+fn make_parents(
+    txn: &mut Transaction<'_>,
+    path: &FsPath,
+    bits: u32,
+    masked_bits: u32,
+) -> Result<(), NamespaceError> {
+    let bits = implicit_directory(bits);
+    let permissions = new_permissions(Some(bits), masked_bits & !bits, Permissions::DIRECTORY)?;
     let mut names = path.components();
     names.next_back();
     mkdir::make_missing(txn, path, names, permissions).map(drop)
@@ -164,7 +187,7 @@ fn mkdirs(txn: &mut Transaction<'_>, command: &MkdirCommand) -> Result<Kind, Nam
     }
     if command.parents {
         let permissions = check_permissions(command.permissions)?.unwrap_or(Permissions::DIRECTORY);
-        make_parents(txn, &path, permissions.bits())?;
+        make_parents(txn, &path, permissions.bits(), command.masked_bits)?;
     }
     mkdir::mkdir(txn, &MkdirCommand { parents: false, ..command.clone() })
 }

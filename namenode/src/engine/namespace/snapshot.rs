@@ -13,15 +13,15 @@ use doldam_proto::path::{FsPath, SNAPSHOT_DIR};
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::outcome::Kind;
 use doldam_proto::wire::{
-    Command, CreateSnapshotCommand, DeleteSnapshotCommand, DirectoryTotals, Done, GarbageRecord,
-    RenameSnapshotCommand, SnapshotRecord, TotalsRecord, hadoop_command,
+    AllowSnapshotCommand, Command, CreateSnapshotCommand, DeleteSnapshotCommand, DirectoryTotals,
+    Done, GarbageRecord, RenameSnapshotCommand, SnapshotRecord, TotalsRecord, hadoop_command,
 };
 
 use super::attributes::{census, owners};
 use super::resolve::{already_exists, lookup, not_found, parse};
 use super::transaction::Transaction;
 use super::{NamespaceError, hadoop};
-use crate::engine::records::{BREAK, CONTINUE, children, garbage, inodes, snapshots, totals};
+use crate::engine::records::{BREAK, CONTINUE, children, garbage, inodes, meta, snapshots, totals};
 use crate::engine::tables::StoreError;
 
 /// The end of the error message for deleting a directory that has snapshots.
@@ -104,6 +104,24 @@ pub(super) fn rename(
         }
         snapshots::delete(&mut txn.set, directory, &command.from);
         snapshots::put(&mut txn.set, directory, &command.to, &record);
+    }
+    Ok(Kind::Done(Done {}))
+}
+
+/// Sets whether a directory is listed as snapshottable while it has no snapshots.
+pub(super) fn allow(
+    txn: &mut Transaction<'_>,
+    command: &AllowSnapshotCommand,
+) -> Result<Kind, NamespaceError> {
+    let (_, directory) = directory(txn, &command.path)?;
+    let before = totals::require(&txn.set, directory)?;
+    if before.snapshottable != command.allowed {
+        totals::put(
+            &mut txn.set,
+            directory,
+            &TotalsRecord { snapshottable: command.allowed, ..before },
+        );
+        meta::put_snapshottable(&mut txn.set, directory, command.allowed);
     }
     Ok(Kind::Done(Done {}))
 }

@@ -6,11 +6,13 @@ use doldam_proto::FsError;
 use doldam_proto::id::{BlockId, ClientId, Generation, InodeId, NodeId};
 use doldam_proto::permissions::Permissions;
 use doldam_proto::wire::{
-    Caller, Command, CountersRecord, DirectoryTotals, DroppedReplica, GarbageRecord, InodeRecord,
+    Caller, Command, CountersRecord, DirectoryTotals, DroppedReplica, FileRecord, GarbageRecord,
+    InodeRecord,
 };
 
 use super::NamespaceError;
 use super::access::{ChangeCheck, Protocol};
+use super::attributes::acl;
 use crate::engine::records::{damaged, garbage, inodes, leases, meta};
 use crate::engine::tables::{Changes, StoreError, Table, Tables, WriteSet};
 
@@ -126,27 +128,39 @@ impl<'a> Transaction<'a> {
     }
 
     /// Builds the record of a new inode `name` in the directory `parent`. The caller owns it. Its group is the
-    /// directory's, or the caller's first group if the directory has none.
+    /// directory's, or the caller's first group if the directory has none. It inherits the directory's default ACL.
     pub(super) fn new_record(
         &self,
-        parent: InodeId,
-        name: &str,
+        (parent, name): (InodeId, &str),
         permissions: Permissions,
+        file: Option<FileRecord>,
     ) -> Result<InodeRecord, StoreError> {
         let record = InodeRecord {
             parent_id: parent.0,
             name: name.to_owned(),
             modified_ms: self.time_ms,
             created_ms: self.time_ms,
+            file,
             ..InodeRecord::default()
         };
         let Some(caller) = self.caller else { return Ok(record) };
-        let mut group = inodes::require(&self.set, parent)?.group;
+        let parent = inodes::require(&self.set, parent)?;
+        let inherited = if parent.acl.is_empty() {
+            None
+        } else {
+            let mode = permissions.bits() | permissions.masked_bits();
+            acl::acl_of(&parent)?.inherited(mode, record.file.is_none())
+        };
+        let mut group = parent.group;
         if group.is_empty() {
             group = caller.groups.first().cloned().unwrap_or_default();
         }
         let (owner, permissions) = (caller.user.clone(), Some(permissions.bits()));
-        Ok(InodeRecord { owner, group, permissions, ..record })
+        let record = InodeRecord { owner, group, permissions, ..record };
+        Ok(match inherited {
+            Some(inherited) => acl::with_acl(record, &inherited),
+            None => record,
+        })
     }
 
     /// Allocates a block id.

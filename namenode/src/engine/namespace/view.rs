@@ -3,6 +3,7 @@
 //! Every function reads a bounded part of the state. Results that may be large are paginated.
 
 mod blocks;
+mod directories;
 mod nodes;
 mod open_blocks;
 pub(super) mod place;
@@ -17,6 +18,9 @@ pub use blocks::{
     Block, ReplicaVerdict, block, blocks_after, debts, file_blocks, file_blocks_below, next_block,
     seen_block, standing,
 };
+pub(crate) use directories::{
+    DirectoryDetails, acl, directory_details, entries_after, snapshottable,
+};
 pub use nodes::{
     Decision, Node, blocks_of_node, bucket, bucket_sums, node, node_by_uuid, nodes, replica_sum,
 };
@@ -24,14 +28,17 @@ pub use open_blocks::{
     LeasedFile, OpenBlock, changed_blocks, leased_file, open_blocks_of, released_leases,
 };
 pub(crate) use progress::block_progress;
+pub(crate) use totals::is_in_safe_mode;
 pub use totals::{Totals, cluster_id, garbage_waits, totals, totals_are_kept};
 pub use trash::{Deleted, TrashPage, trash_page};
+pub(crate) use trash::{original_paths, trash_page_of};
 pub use walk::{WalkCursor, WalkSlice, walk};
 pub use writes::{
     BlockState, Floor, Recovering, Tail, WriteView, WritingBlock, block_state, in_recovery,
     lease_holders, open_block, open_blocks_on, recovering, tail, unfinished_write, writer_of_path,
     writes_anything, writing_block,
 };
+pub(crate) use writes::{is_writing_to, leased_after};
 
 use doldam_proto::FsError;
 use doldam_proto::digest::FileDigest;
@@ -103,9 +110,7 @@ fn stat_as(
     Ok(match place::find(tables, path)? {
         Place::Now(inode) => full_status(tables, viewer, text, inode)?,
         Place::Then(past, inode) => snapshot_status(&past, viewer, text, inode)?,
-        Place::Snapshots(inode) => {
-            viewer.redact(status_of(text, inode, &inodes::require(tables, inode)?)?)
-        }
+        Place::Snapshots(inode) => status_of(text, inode, &inodes::require(tables, inode)?)?,
     })
 }
 
@@ -279,11 +284,12 @@ fn full_status(
     path: String,
     inode: InodeId,
 ) -> Result<FileStatus, StoreError> {
-    let status = status_of(path, inode, &inodes::require(tables, inode)?)?;
+    let record = inodes::require(tables, inode)?;
+    let status = status_of(path, inode, &record)?;
     if !status.is_dir() {
-        return Ok(viewer.redact(status));
+        return Ok(viewer.redact(status, &record));
     }
-    Ok(with_totals(viewer, status, totals_records::require(tables, inode)?))
+    Ok(with_totals(viewer, status, &record, totals_records::require(tables, inode)?))
 }
 
 /// Returns the full status of several inodes, and reads their records in one batch.
@@ -301,15 +307,20 @@ fn full_statuses(
         let status = status_of(name, id, &record)?;
         let totals = if record.file.is_none() { totals.next() } else { None };
         Ok(match totals {
-            Some(totals) => with_totals(viewer, status, totals),
-            None => viewer.redact(status),
+            Some(totals) => with_totals(viewer, status, &record, totals),
+            None => viewer.redact(status, &record),
         })
     };
     names.into_iter().zip(records).map(whole).collect()
 }
 
-fn with_totals(viewer: Viewer<'_>, status: FileStatus, totals: TotalsRecord) -> FileStatus {
-    let below = Some(totals.below.unwrap_or_default()).filter(|below| viewer.sees(&status, below));
+fn with_totals(
+    viewer: Viewer<'_>,
+    status: FileStatus,
+    record: &InodeRecord,
+    totals: TotalsRecord,
+) -> FileStatus {
+    let below = Some(totals.below.unwrap_or_default()).filter(|below| viewer.sees(record, below));
     FileStatus {
         below: below.map(Into::into),
         policy: totals.policy.unwrap_or_default().into(),

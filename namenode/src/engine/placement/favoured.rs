@@ -22,8 +22,11 @@ impl PlacementPolicy for Favoured<'_> {
         let mut chosen = Vec::new();
         for address in self.0.iter().take(REPLICATION_MAX as usize) {
             let (host, port) = (host_of(address).unwrap_or(address), address.rsplit(':').next());
-            let has_port = |node| cluster.address(node).is_some_and(|it| it.address.rsplit(':').next() == port);
-            let on_host = candidates.iter().enumerate().filter(|(_, it)| cluster.is_on_host(it.node, host));
+            let has_port = |node| {
+                cluster.address(node).is_some_and(|it| it.address.rsplit(':').next() == port)
+            };
+            let on_host =
+                candidates.iter().enumerate().filter(|(_, it)| cluster.is_on_host(it.node, host));
             if let Some((index, _)) = on_host.min_by_key(|(_, it)| !has_port(it.node))
                 && chosen.len() < request.replicas
             {
@@ -31,7 +34,11 @@ impl PlacementPolicy for Favoured<'_> {
             }
         }
         let holders = [request.holders, &chosen].concat();
-        let rest = PlacementRequest { replicas: request.replicas - chosen.len(), holders: &holders, ..*request };
+        let rest = PlacementRequest {
+            replicas: request.replicas - chosen.len(),
+            holders: &holders,
+            ..*request
+        };
         chosen.extend(RackAware.choose(cluster, candidates, &rest, rng));
         chosen
     }

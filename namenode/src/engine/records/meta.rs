@@ -8,12 +8,15 @@
 //! - `skipped_blocks`: a `SkippedBlocks`. Absent unless the namenode was restored from an old copy.
 //! - `membership`: the `Membership` of the group that wrote this state. Absent until a group forms.
 //! - `term`: the Raft term of the last entry, u64. Absent until a group forms.
+//! - `snapshottable/` and an inode id (8 bytes): no value. It indexes the directories with `TotalsRecord.snapshottable`.
+
+use std::ops::Bound;
 
 use bytes::Bytes;
-use doldam_proto::id::ClusterId;
+use doldam_proto::id::{ClusterId, InodeId};
 use doldam_proto::wire::{CountersRecord, Membership, SkippedBlocks};
 
-use super::{damaged, decode, encode, exactly};
+use super::{Flow, damaged, decode, encode, exactly};
 use crate::engine::tables::{StoreError, Table, Tables, WriteSet};
 
 const CLUSTER_ID: &[u8] = b"cluster_id";
@@ -23,6 +26,7 @@ const TRASH_MS: &[u8] = b"trash_ms";
 const SKIPPED_BLOCKS: &[u8] = b"skipped_blocks";
 const MEMBERSHIP: &[u8] = b"membership";
 const TERM: &[u8] = b"term";
+const SNAPSHOTTABLE: &[u8] = b"snapshottable/";
 
 /// Returns the cluster id, or `None` if the namespace is not formatted yet.
 pub(crate) fn cluster_id(tables: &dyn Tables) -> Result<Option<ClusterId>, StoreError> {
@@ -105,4 +109,24 @@ pub(crate) fn term(tables: &dyn Tables) -> Result<u64, StoreError> {
 /// Sets the Raft term of the last entry in this state.
 pub(crate) fn put_term(set: &mut WriteSet<'_>, term: u64) {
     set.put(Table::Meta, TERM, term.to_be_bytes().to_vec());
+}
+
+/// Adds a directory to the index of snapshottable directories, or removes it.
+pub(crate) fn put_snapshottable(set: &mut WriteSet<'_>, directory: InodeId, is_listed: bool) {
+    let key = [SNAPSHOTTABLE, &directory.0.to_be_bytes()].concat();
+    if is_listed {
+        set.put(Table::Meta, &key, Bytes::new());
+    } else {
+        set.delete(Table::Meta, &key);
+    }
+}
+
+/// Visits the snapshottable directories in order of ids.
+pub(crate) fn scan_snapshottable(
+    tables: &dyn Tables,
+    visit: &mut dyn FnMut(InodeId) -> Flow,
+) -> Result<(), StoreError> {
+    super::scan(tables, Table::Meta, SNAPSHOTTABLE, Bound::Excluded(SNAPSHOTTABLE), &mut |id, _| {
+        visit(InodeId(u64::from_be_bytes(exactly(Table::Meta, id)?)))
+    })
 }

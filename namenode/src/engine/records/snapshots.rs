@@ -9,7 +9,7 @@ use doldam_proto::id::InodeId;
 use doldam_proto::wire::SnapshotRecord;
 
 use super::names::NameKey;
-use super::{CONTINUE, Flow, damaged, decode, encode};
+use super::{BREAK, CONTINUE, Flow, damaged, decode, encode, split};
 use crate::engine::tables::{StoreError, Table, Tables, WriteSet};
 
 /// Returns the snapshot `name` of a directory.
@@ -65,4 +65,17 @@ pub(crate) fn newest(
         })?;
     }
     Ok(newest)
+}
+
+/// Returns the first directory after `after` that has snapshots.
+pub(crate) fn next_directory(
+    tables: &dyn Tables,
+    after: InodeId,
+) -> Result<Option<InodeId>, StoreError> {
+    let (from, mut found) = (after.0.saturating_add(1).to_be_bytes(), None);
+    super::scan(tables, Table::Snapshots, &[], Bound::Included(&from), &mut |key, _| {
+        found = Some(InodeId(u64::from_be_bytes(split(Table::Snapshots, key)?.0)));
+        BREAK
+    })?;
+    Ok(found)
 }

@@ -67,6 +67,8 @@ impl RepairPlanner {
             | Change::CountTotals(_)
             | Change::Census(_)
             | Change::SetUserQuota(_)
+            | Change::ChangeAcl(_)
+            | Change::SetSafeMode(_)
             | Change::CreateSnapshot(_)
             | Change::DeleteSnapshot(_)
             | Change::Format(_) => Ok(()),

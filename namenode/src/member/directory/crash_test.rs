@@ -37,7 +37,12 @@ fn real() -> Arc<dyn Disk> {
 }
 
 fn mkdir(path: &str) -> Command {
-    Command::Mkdir(MkdirCommand { path: path.to_owned(), parents: false, permissions: None })
+    Command::Mkdir(MkdirCommand {
+        path: path.to_owned(),
+        parents: false,
+        permissions: None,
+        masked_bits: 0,
+    })
 }
 
 fn has(tables: &dyn Tables, path: &str) -> bool {

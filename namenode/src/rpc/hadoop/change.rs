@@ -3,6 +3,8 @@
 use doldam_hadoop::exception::{check_writable, class, class_of};
 use doldam_hadoop::wire;
 use doldam_proto::FsError;
+use doldam_proto::path::FsPath;
+use doldam_proto::trash::hadoop_trash_user;
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::hadoop_command::Change as HadoopChange;
 use doldam_proto::wire::{
@@ -12,7 +14,8 @@ use doldam_proto::wire::{
 use doldam_runtime::net::BoxFuture;
 
 use super::{
-    DataMover, Invocation, Refusal, Reply, invalid, is_missing, mode, or_not_found, parse_path,
+    DataMover, Invocation, Refusal, Reply, common, invalid, is_missing, masked_bits, mode,
+    or_not_found, parse_path,
 };
 use crate::engine::namespace::access::Operation;
 use crate::engine::namespace::view;
@@ -37,11 +40,28 @@ fn is_impossible(error: &FsError) -> bool {
 }
 
 impl Invocation<'_> {
+    /// Whether `path` is in the caller's Hadoop trash, and the namenodes look after that trash.
+    fn is_in_own_trash(&self, path: &FsPath) -> Result<bool, FsError> {
+        Ok(hadoop_trash_user(path) == Some(&self.caller.user) && self.has_acl_level()?)
+    }
+
+    /// Checks the permissions to delete a tree, unless this call is the retry of one that succeeded.
+    async fn check_tree(&self, path: &FsPath) -> Result<(), FsError> {
+        match self.context.check_subtree(&self.caller, path).await {
+            Err(denied) if !self.was_applied().await? => Err(denied),
+            _ => Ok(()),
+        }
+    }
+
     pub(super) async fn mkdirs(&self, request: wire::MkdirsRequest) -> Reply<wire::BoolResponse> {
-        let wire::MkdirsRequest { path, permission, parents } = request;
-        parse_path(&path)?;
-        let command = MkdirCommand { path, parents, permissions: Some(mode(permission)) };
-        self.propose_once(None, HadoopChange::Mkdirs(command)).await?;
+        let wire::MkdirsRequest { path, permission, parents, unmasked } = request;
+        let is_in_trash = self.is_in_own_trash(&parse_path(&path)?)?;
+        let (permissions, masked_bits) =
+            (Some(mode(permission)), masked_bits(permission, unmasked));
+        let change =
+            if is_in_trash && parents { HadoopChange::MkdirsInTrash } else { HadoopChange::Mkdirs };
+        self.propose_once(None, change(MkdirCommand { path, parents, permissions, masked_bits }))
+            .await?;
         Ok(TRUE)
     }
 
@@ -73,7 +93,13 @@ impl Invocation<'_> {
         }
         let command =
             RenameCommand { replace: request.overwrite(), from: request.from, to: request.to };
-        let Err(error) = self.propose_common(Change::Rename(command)).await else {
+        let change = if self.is_in_own_trash(&to)? && hadoop_trash_user(&from).is_none() {
+            self.check_tree(&from).await?;
+            HadoopChange::MoveToTrash(command)
+        } else {
+            common(Change::Rename(command))
+        };
+        let Err(error) = self.propose_once(None, change).await else {
             return Ok(wire::Empty {});
         };
         // The failed call changed nothing. These reads only determine which exception class to report.
@@ -95,15 +121,18 @@ impl Invocation<'_> {
         Err(Refusal::of_class(class, error))
     }
 
-    /// Deletes a path without using Doldam's trash, because Hadoop clients implement their own.
+    /// Deletes a path without using Doldam's trash. Hadoop clients rename it into their own instead.
     pub(super) async fn delete(&self, request: wire::DeleteRequest) -> Reply<wire::BoolResponse> {
         let wire::DeleteRequest { path, recursive } = request;
         let parsed = parse_path(&path)?;
-        if recursive
-            && let Err(denied) = self.context.check_subtree(&self.caller, &parsed).await
-            && !self.was_applied().await?
-        {
-            return Err(denied.into());
+        if recursive {
+            self.check_tree(&parsed).await?;
+        } else if parsed.is_root() {
+            let first =
+                self.context.driver.read(|tables| view::entries_after(tables, &parsed, "", 1));
+            if first.await? > 0 {
+                return Err(FsError::DirectoryNotEmpty { path }.into());
+            }
         }
         match self.propose_common(Change::Delete(DeleteCommand { path, recursive })).await {
             Ok(_) => Ok(TRUE),
@@ -127,25 +156,6 @@ impl Invocation<'_> {
     ) -> Reply<wire::Empty> {
         let (path, permissions) = (request.path, Some(mode(request.permission)));
         self.set_attributes(SetAttributesCommand { path, permissions, ..Default::default() }).await
-    }
-
-    /// Accepts an ACL that has only the three base entries, and stores it as permission bits. Spark restores such an
-    /// ACL when it truncates a table.
-    pub(super) async fn set_acl(&self, request: wire::SetAclRequest) -> Reply<wire::Empty> {
-        let wire::SetAclRequest { path, entries } = request;
-        let rights = |kind| {
-            let mut base =
-                entries.iter().filter(|entry| entry.scope == 0 && entry.name().is_empty());
-            base.find(|entry| entry.kind == kind).map(|entry| entry.rights & 7)
-        };
-        let (3, Some(owner), Some(group), Some(others)) =
-            (entries.len(), rights(0), rights(1), rights(3))
-        else {
-            return self.refuse_acl(wire::PathRequest { path }).await;
-        };
-        let sticky = self.existing(&path, &[]).await?.permissions.bits() & !0o777;
-        let permission = wire::Permission { bits: sticky | owner << 6 | group << 3 | others };
-        self.set_permission(wire::SetPermissionRequest { path, permission }).await
     }
 
     pub(super) async fn set_owner(&self, request: wire::SetOwnerRequest) -> Reply<wire::Empty> {
@@ -203,8 +213,9 @@ impl Invocation<'_> {
         if request.storage_type.is_some() {
             return Err(Refusal::unsupported(&request.path, "quotas by storage type"));
         }
-        // HDFS counts the directory itself towards its quota and Doldam does not, so that amount (`own`) is subtracted.
-        // In a `SetPolicyCommand`, 0 clears the quota.
+        // HDFS counts the directory itself towards its quota. Older namenodes cannot, so that amount (`own`) is
+        // subtracted for them. In a `SetPolicyCommand`, 0 clears the quota.
+        let counts_itself = self.has_acl_level()?;
         let quota = |field, value: u64, own: u64| match value {
             QUOTA_UNCHANGED => Ok(None),
             MINUS_ONE => Ok(Some(0)),
@@ -215,7 +226,8 @@ impl Invocation<'_> {
         };
         let command = SetPolicyCommand {
             path: request.path,
-            names_quota: quota("name quota", request.name_quota, 1)?,
+            names_quota: quota("name quota", request.name_quota, u64::from(!counts_itself))?,
+            counts_itself,
             space_quota: quota("space quota", request.space_quota, 0)?,
             ..SetPolicyCommand::default()
         };

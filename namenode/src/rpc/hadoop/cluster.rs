@@ -3,17 +3,19 @@
 #![expect(clippy::unused_async, reason = "all entries of the method table have one shape")]
 
 use doldam_hadoop::checksum::CHUNK_BYTES;
-use doldam_hadoop::convert::HOT_POLICY_ID;
+use doldam_hadoop::convert::{self, HOT_POLICY_ID};
 use doldam_hadoop::wire;
 use doldam_hadoop::wire::datanode::AdminState;
 use doldam_hadoop::wire::datanode_report_request::Selection;
-use doldam_hadoop::wire::safe_mode_request::Action;
+use doldam_hadoop::wire::storage_report_response::{Node, Report, Storage};
 use doldam_proto::node::{NodeAddress, NodeState};
-use doldam_proto::wire::{DatanodeReport, NodeMode};
+use doldam_proto::wire::{DatanodeReport, NodeMode, RepairRequest};
 
 use super::{Invocation, Refusal, Reply};
 
 const HOT: &str = "HOT";
+/// The trash interval of a cluster that never empties its trash: 100 years.
+const FOREVER_MINUTES: u64 = 100 * 365 * 24 * 60;
 
 fn admin_state(report: &DatanodeReport) -> AdminState {
     match (report.mode(), report.safe_to_stop) {
@@ -42,8 +44,13 @@ impl Invocation<'_> {
             replication: config.default_replication,
             buffer_bytes: 4096,
             encrypt_transfer: Some(false),
-            // With 0, the client uses its own `fs.trash.interval`.
-            trash_interval: Some(0),
+            trash_interval: Some(match config.trash_keep.0.as_millis().div_ceil(60_000) {
+                // With 0, the client uses its own `fs.trash.interval`.
+                _ if !self.has_acl_level()? => 0,
+                0 => FOREVER_MINUTES,
+                minutes => minutes.min(FOREVER_MINUTES.into()) as u64,
+            }),
+            snapshot_trash_root: Some(false),
             checksum_type: Some(wire::ChecksumType::Crc32c.into()),
             key_provider: Some(String::new()),
             storage_policy: Some(HOT_POLICY_ID),
@@ -60,7 +67,63 @@ impl Invocation<'_> {
             under_replicated: report.under_replicated,
             corrupt: report.corrupt,
             missing: report.missing,
+            missing_single: Some(0),
+            in_future: Some(0),
+            pending_deletion: Some(0),
         })
+    }
+
+    pub(super) async fn block_stats(&self, _: wire::Empty) -> Reply<wire::BlockStatsResponse> {
+        let wire::FsStatsResponse { under_replicated, corrupt, missing, .. } =
+            self.fs_stats(wire::Empty {}).await?;
+        let repair =
+            self.context.gate.leader().await?.context.repair(RepairRequest::default()).await?;
+        Ok(wire::BlockStatsResponse {
+            under_replicated,
+            corrupt,
+            missing,
+            pending_deletion: repair.drops_waiting,
+            one_replica_left: Some(
+                repair.at_risk.iter().filter(|it| it.live == 1).map(|it| it.blocks).sum(),
+            ),
+            badly_distributed: Some(0),
+            ..Default::default()
+        })
+    }
+
+    pub(super) async fn stripe_stats(&self, _: wire::Empty) -> Reply<wire::StripeStatsResponse> {
+        Ok(wire::StripeStatsResponse {
+            highest_priority: Some(0),
+            badly_distributed: Some(0),
+            ..Default::default()
+        })
+    }
+
+    pub(super) async fn empty_page(&self, _: wire::Empty) -> Reply<wire::EmptyPageResponse> {
+        Ok(wire::EmptyPageResponse { more: false })
+    }
+
+    /// Reports each datanode as one storage, as the locations of blocks do.
+    pub(super) async fn storage_report(
+        &self,
+        request: wire::DatanodeReportRequest,
+    ) -> Reply<wire::StorageReportResponse> {
+        let node = |datanode: wire::Datanode| {
+            let id = format!("DS-{}", convert::node_id(&datanode).map_or(0, |id| id.0));
+            let storage = Storage {
+                id: id.clone(),
+                state: Some(0),
+                r#type: Some(wire::StorageType::Disk.into()),
+            };
+            let wire::Datanode { capacity, used, remaining, pool_used, non_dfs_used, .. } =
+                datanode;
+            let (failed, storage) = (Some(false), Some(storage));
+            let report =
+                Report { id, failed, capacity, used, remaining, pool_used, storage, non_dfs_used };
+            Node { datanode, storages: vec![report] }
+        };
+        let datanodes = self.datanode_report(request).await?.datanodes;
+        Ok(wire::StorageReportResponse { nodes: datanodes.into_iter().map(node).collect() })
     }
 
     pub(super) async fn datanode_report(
@@ -68,7 +131,7 @@ impl Invocation<'_> {
         request: wire::DatanodeReportRequest,
     ) -> Reply<wire::DatanodeReportResponse> {
         let reports = self.context.reports_of(|_| true).await?;
-        let (position, now) = (self.position(), self.context.seams.clock.wall_ms());
+        let position = self.position();
         let cluster = self.context.cluster_state.cluster();
         let describe = |report: &DatanodeReport| {
             let (node, state) =
@@ -82,17 +145,8 @@ impl Invocation<'_> {
                 Selection::InMaintenance => state == AdminState::InMaintenance,
             };
             is_selected.then(|| wire::Datanode {
-                capacity: Some(report.capacity),
-                used: Some(report.used),
-                remaining: Some(report.available),
-                pool_used: Some(report.used),
-                last_heartbeat_ms: Some(now.saturating_sub(report.silent_ms)),
-                active_streams: Some(report.active_streams),
-                non_dfs_used: Some(
-                    report.capacity.saturating_sub(report.used.saturating_add(report.available)),
-                ),
                 admin_state: Some(state.into()),
-                blocks: Some(report.replicas as u32),
+                version: Some(report.version.clone()),
                 ..position.datanode(&cluster, &node)
             })
         };
@@ -101,18 +155,11 @@ impl Invocation<'_> {
         })
     }
 
-    pub(super) async fn safe_mode(
-        &self,
-        request: wire::SafeModeRequest,
-    ) -> Reply<wire::BoolResponse> {
-        if request.action() == Action::Enter {
-            return Err(Refusal::unsupported("/", "safe mode"));
-        }
-        Ok(wire::BoolResponse { result: false })
-    }
-
     pub(super) async fn service_state(&self, _: wire::Empty) -> Reply<wire::ServiceStateResponse> {
-        Ok(wire::ServiceStateResponse { state: wire::service_state_response::State::Active.into() })
+        Ok(wire::ServiceStateResponse {
+            state: wire::service_state_response::State::Active.into(),
+            ready: None,
+        })
     }
 
     pub(super) async fn enclosing_root(&self, _: wire::Empty) -> Reply<wire::PathResponse> {
@@ -125,7 +172,14 @@ impl Invocation<'_> {
     ) -> Reply<wire::StoragePoliciesResponse> {
         let for_creation =
             wire::storage_policy::Types { types: vec![wire::StorageType::Disk.into()] };
-        let hot = wire::StoragePolicy { id: HOT_POLICY_ID, name: HOT.to_owned(), for_creation };
+        let none = || Some(wire::storage_policy::Types::default());
+        let hot = wire::StoragePolicy {
+            id: HOT_POLICY_ID,
+            name: HOT.to_owned(),
+            for_creation,
+            creation_fallbacks: none(),
+            replication_fallbacks: none(),
+        };
         Ok(wire::StoragePoliciesResponse { policies: vec![hot] })
     }
 

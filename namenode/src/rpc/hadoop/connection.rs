@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use doldam_hadoop::exception::{Exception, class};
-use doldam_hadoop::rpc::{self, CLIENT_PROTOCOL, Call, CallId, Decoder, Event};
+use doldam_hadoop::rpc::{
+    self, CLIENT_PROTOCOL, Call, CallId, Decoder, Event, GROUPS_PROTOCOL, HA_PROTOCOL,
+};
 use doldam_hadoop::wire::ServiceStateResponse;
 use doldam_hadoop::wire::service_state_response::State;
 use doldam_proto::FsError;
@@ -26,7 +28,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, sleep_until, timeout};
 use tracing::debug;
 
-use super::client_id;
+use super::{Forwarded, client_id};
 use crate::audit::Origin;
 use crate::rpc::{Context, Entry, Gate, Serving};
 
@@ -293,19 +295,37 @@ impl Connection {
 }
 
 async fn invoke(gate: &Gate, origin: &Origin, call: &Call) -> Option<Result<Bytes, Exception>> {
-    if call.protocol != CLIENT_PROTOCOL {
-        let message = format!("Unknown protocol: {}", call.protocol.escape_debug());
-        return Some(Err(Exception::new(class::NO_SUCH_PROTOCOL, message)));
-    }
-    if call.method == "getHAServiceState" {
+    let state = |ready| {
         let state = if gate.serving().is_some() { State::Active } else { State::Standby };
-        return Some(Ok(ServiceStateResponse { state: state.into() }.encode_to_vec().into()));
+        Some(Ok(ServiceStateResponse { state: state.into(), ready }.encode_to_vec().into()))
+    };
+    match (call.protocol.as_str(), call.method.as_str()) {
+        (CLIENT_PROTOCOL, "getHAServiceState") => return state(None),
+        (HA_PROTOCOL, "getServiceStatus") => return state(Some(true)),
+        (HA_PROTOCOL, "monitorHealth") => return Some(check_health(gate)),
+        (HA_PROTOCOL, _) => {
+            let message =
+                "Doldam elects its leader; to choose another, run `doldam admin handover`";
+            return Some(Err(Exception::new(class::UNSUPPORTED, message)));
+        }
+        (CLIENT_PROTOCOL, _) | (GROUPS_PROTOCOL, "getGroupsForUser") => {}
+        (protocol, _) => {
+            let message = format!("Unknown protocol: {}", protocol.escape_debug());
+            return Some(Err(Exception::new(class::NO_SUCH_PROTOCOL, message)));
+        }
     }
     let (request, retries) = (request_id(call), call.id.retries.unwrap_or(0));
     let invoked = async {
         let serving = match gate.serving() {
             Some(serving) => serving,
-            None => Box::pin(await_leadership(gate, origin, request.as_ref())).await?,
+            None => match forward(gate, origin, call) {
+                Some(sent) => {
+                    return Ok(sent
+                        .await?
+                        .map_err(|(class, message)| Exception { class, message }));
+                }
+                None => Box::pin(await_leadership(gate, origin, request.as_ref())).await?,
+            },
         };
         if gate.security.is_required() {
             return Ok(Err(Exception::new(class::ACCESS_CONTROL, SECURED)));
@@ -313,8 +333,12 @@ async fn invoke(gate: &Gate, origin: &Origin, call: &Call) -> Option<Result<Byte
         let note_served = || gate.reach.note_served(&origin.client);
         note_served();
         let Context { hadoop, .. } = &*serving.context;
-        let invoked =
-            serving.context.invoke(origin, request.clone(), &call.method, call.body.clone());
+        let invoked = serving.context.invoke(
+            origin,
+            request.clone(),
+            (&call.method, call.body.clone()),
+            call.is_from_java,
+        );
         match &request {
             Some(request) => {
                 hadoop
@@ -333,6 +357,25 @@ async fn invoke(gate: &Gate, origin: &Origin, call: &Call) -> Option<Result<Byte
         }
         Err(error) => Some(Err(Exception::from(&error))),
     }
+}
+
+fn check_health(gate: &Gate) -> Result<Bytes, Exception> {
+    let message = "this namenode is not healthy; see its /health page";
+    if crate::health::is_healthy(gate) {
+        Ok(Bytes::new())
+    } else {
+        Err(Exception::new(class::IO, message))
+    }
+}
+
+/// Passes a call on to the leader, if it is one that `hdfs dfsadmin` expects every namenode to answer.
+fn forward<'a>(
+    gate: &'a Gate,
+    origin: &'a Origin,
+    call: &Call,
+) -> Option<BoxFuture<'a, Forwarded>> {
+    let method = ["setSafeMode", "saveNamespace"].into_iter().find(|name| *name == call.method)?;
+    Some(gate.data_mover.get()?.forward(&origin.user, method, call.body.clone()))
 }
 
 /// Like [`Gate::leader`]. If the client cannot reach the leader, first waits briefly for a handover to this member.

@@ -11,6 +11,7 @@ use doldam_proto::wire::RequestId;
 use doldam_runtime::net::BoxFuture;
 use prost::Message;
 
+use super::paths::PathField;
 use super::{Invocation, Refusal, Reply, Report, invalid};
 use crate::audit::{AuditPaths, Origin};
 use crate::metrics::{CallOutcome, Method};
@@ -34,9 +35,11 @@ macro_rules! methods {
         ) -> Result<Option<Prepared<'a>>, prost::DecodeError> {
             match name {
                 $($($name)|+ => {
-                    let request = wire::$request::decode(body)?;
+                    #[allow(unused_mut, reason = "some requests have no paths")]
+                    let mut request = wire::$request::decode(body)?;
                     let paths = audited_paths(call.context, &[$(&request.$about),*]);
                     let run = Box::pin(async move {
+                        $(call.resolve_paths(Method::$method, request.$about.texts()).await?;)*
                         Ok(call.$handler(request).await?.encode_to_vec().into())
                     });
                     Ok(Some(Prepared { method: Method::$method, paths, run }))
@@ -47,7 +50,7 @@ macro_rules! methods {
     };
 }
 
-// The brackets list the request fields that the audit log records. Calls with empty brackets are not audited.
+// The brackets list the request fields with paths, which the audit log records. Calls with empty brackets are not audited.
 methods! {
     "getFileInfo" | "getFileLinkInfo" => file_info(PathRequest) as Stat [path];
     "getLocatedFileInfo" => located_file_info(PathRequest) as Locate [path];
@@ -56,7 +59,7 @@ methods! {
     "getContentSummary" => content_summary(PathRequest) as Stat [path];
     "getQuotaUsage" => quota_usage(PathRequest) as Stat [path];
     "getPreferredBlockSize" => block_size(PathRequest) as Stat [path];
-    "getAclStatus" => acl_status(PathRequest) as Stat [path];
+    "getAclStatus" => acl_status(PathRequest) as GetAcl [path];
     "checkAccess" => check_access(CheckAccessRequest) as Stat [path];
     "isFileClosed" => is_file_closed(PathRequest) as Stat [path];
     "getStoragePolicy" => storage_policy(PathRequest) as Stat [path];
@@ -75,20 +78,23 @@ methods! {
     "setQuota" => set_quota(SetQuotaRequest) as SetPolicy [path];
     "concat" => concat(ConcatRequest) as Concat [target sources];
     "truncate" => truncate(TruncateRequest) as Append [path];
-    "setAcl" => set_acl(SetAclRequest) as SetAttributes [path];
-    "modifyAclEntries" | "removeAclEntries" => refuse_acl(PathRequest) as SetAttributes [path];
-    "removeAcl" | "removeDefaultAcl" => exists(PathRequest) as Stat [path];
+    "setAcl" => set_acl(AclRequest) as ChangeAcl [path];
+    "modifyAclEntries" => modify_acl(AclRequest) as ChangeAcl [path];
+    "removeAclEntries" => remove_acl_entries(AclRequest) as ChangeAcl [path];
+    "removeAcl" => remove_acl(PathRequest) as ChangeAcl [path];
+    "removeDefaultAcl" => remove_default_acl(PathRequest) as ChangeAcl [path];
 
     "setXAttr" => set_xattr(XattrRequest) as SetXattr [path];
     "removeXAttr" => remove_xattr(XattrRequest) as RemoveXattr [path];
     "getXAttrs" => xattrs(XattrsRequest) as GetXattrs [path];
     "listXAttrs" => xattr_names(PathRequest) as GetXattrs [path];
 
-    "allowSnapshot" => allow_snapshot(PathRequest) as Stat [path];
-    "disallowSnapshot" => disallow_snapshot(PathRequest) as Stat [path];
+    "allowSnapshot" => allow_snapshot(PathRequest) as SetPolicy [path];
+    "disallowSnapshot" => disallow_snapshot(PathRequest) as SetPolicy [path];
     "createSnapshot" => create_snapshot(SnapshotRequest) as CreateSnapshot [path name];
     "deleteSnapshot" => delete_snapshot(SnapshotRequest) as DeleteSnapshot [path name];
     "renameSnapshot" => rename_snapshot(SnapshotPairRequest) as RenameSnapshot [path from to];
+    "getSnapshottableDirListing" => snapshottable(Empty) as List [];
     "getSnapshotListing" => snapshots(PathRequest) as List [path];
     "getSnapshotDiffReport" => snapshot_diff(SnapshotPairRequest) as List [path from to];
 
@@ -107,7 +113,17 @@ methods! {
     "getServerDefaults" => server_defaults(Empty) as Hello [];
     "getFsStats" => fs_stats(Empty) as Report [];
     "getDatanodeReport" => datanode_report(DatanodeReportRequest) as Report [];
-    "setSafeMode" => safe_mode(SafeModeRequest) as Hello [];
+    "getDatanodeStorageReport" => storage_report(DatanodeReportRequest) as Report [];
+    "getFsReplicatedBlockStats" => block_stats(Empty) as Report [];
+    "getFsECBlockGroupStats" => stripe_stats(Empty) as Report [];
+    "listOpenFiles" => open_files(OpenFilesRequest) as Report [path];
+    "listCorruptFileBlocks" => corrupt_files(CorruptFilesRequest) as Fsck [path];
+    "setSafeMode" => safe_mode(SafeModeRequest) as SetSafeMode [];
+    "saveNamespace" => save_namespace(Empty) as Backup [];
+    "getGroupsForUser" => groups(GroupsRequest) as Hello [];
+    "listCachePools" | "listCacheDirectives" | "listEncryptionZones" | "listReencryptionStatus" =>
+        empty_page(Empty) as Hello [];
+    "getErasureCodingCodecs" | "getSlowDatanodeReport" => nothing(Empty) as Hello [];
     "getHAServiceState" => service_state(Empty) as Hello [];
     "getStoragePolicies" => storage_policies(Empty) as Hello [];
     "getEnclosingRoot" => enclosing_root(Empty) as Hello [];
@@ -134,23 +150,27 @@ impl Context {
         &self,
         origin: &Origin,
         request: Option<RequestId>,
-        name: &str,
-        body: Bytes,
+        (name, body): (&str, Bytes),
+        is_from_java: bool,
     ) -> Result<Result<Bytes, Exception>, FsError> {
         let (started, ticket) = (self.seams.clock.now(), self.driver.ticket());
         let peer = origin.client.parse::<SocketAddr>().ok().map(|peer| peer.ip().to_canonical());
         let caller = origin.caller.clone().unwrap_or_else(|| self.callers.named(&origin.user));
+        let caller = self.callers.complete(caller).await?;
         if let Some(why) =
             caller.authenticated.then(|| denial_reason(name, caller.superuser)).flatten()
         {
             return Ok(Err(Exception::new(class::ACCESS_CONTROL, format!("{name}: {why}"))));
         }
-        let call = Invocation { context: self, caller, request, peer };
+        let call =
+            Invocation { context: self, caller, request, peer, is_from_java, is_raw: false.into() };
         let Prepared { method, paths, run } = match prepare(&call, name, body) {
             Ok(Some(prepared)) => prepared,
             Ok(None) => return Ok(Err(self.unknown_method(name))),
             Err(cause) => return Ok(Err(Exception::from(&invalid("request", cause.to_string())))),
         };
+        // These calls have no paths, but change the cluster.
+        let paths = paths.or(matches!(method, Method::SetSafeMode | Method::Backup).then(Vec::new));
         let audit = self.audit.as_ref().zip(paths);
         let audit =
             audit.map(|(audit, paths)| (audit, audit.begin_for(method, origin.clone(), paths)));
@@ -168,6 +188,10 @@ impl Context {
         match reply {
             Err(Refusal { cause, .. }) if must_retry(&cause) => Err(*cause),
             Ok(body) | Err(Refusal { report: Report::Response(body), .. }) => Ok(Ok(body)),
+            Err(Refusal { cause, .. }) if cause.is_safe_mode() => Ok(Err(Exception::from(&*cause))),
+            Err(Refusal { report: Report::Message(class, message), .. }) => {
+                Ok(Err(Exception::new(class, message)))
+            }
             Err(Refusal { cause, report: Report::Usual }) => Ok(Err(Exception::from(&*cause))),
             Err(Refusal { cause, report: Report::Class(class) }) => {
                 Ok(Err(Exception::new(class, message_of(&cause))))
@@ -203,7 +227,9 @@ fn denial_reason(name: &str, is_superuser: bool) -> Option<&'static str> {
         | "updatePipeline" => {
             Some("a secured cluster does not accept Hadoop's data transfer protocol")
         }
-        "getDatanodeReport" if !is_superuser => Some("superuser privilege is required"),
+        "getDatanodeReport" | "getDatanodeStorageReport" if !is_superuser => {
+            Some("superuser privilege is required")
+        }
         _ => None,
     }
 }

@@ -47,11 +47,17 @@ impl Drop for Cleanup<'_> {
 }
 
 fn mismatch(report: &Report, why: String) -> FsError {
-    FsError::BlockMismatch { block: report.block.block_id, generation: report.block.generation, why }
+    FsError::BlockMismatch {
+        block: report.block.block_id,
+        generation: report.block.generation,
+        why,
+    }
 }
 
 fn try_again() -> FsError {
-    FsError::Unavailable { why: "the block's other datanodes have not reported these bytes yet".to_owned() }
+    FsError::Unavailable {
+        why: "the block's other datanodes have not reported these bytes yet".to_owned(),
+    }
 }
 
 /// Returns the datanodes that must confirm `report`, or `None` if it has already taken effect.
@@ -62,9 +68,12 @@ fn unconfirmed(
 ) -> Result<Option<Vec<u32>>, NamespaceError> {
     let is_own = view::unfinished_write(tables, inode)?.is_some_and(|write| write.client == holder);
     let progress = view::block_progress(tables, inode, BlockId(report.block.block_id))?;
-    let progress = progress.filter(|progress| is_own && progress.generation == report.block.generation);
+    let progress =
+        progress.filter(|progress| is_own && progress.generation == report.block.generation);
     let progress = progress.ok_or(FsError::LeaseLost { inode: inode.0 })?;
-    if progress.length == report.block.length && progress.chaining_value != report.block.chaining_value {
+    if progress.length == report.block.length
+        && progress.chaining_value != report.block.chaining_value
+    {
         return Err(mismatch(report, "has other bytes on its other datanodes".to_owned()).into());
     }
     let has_effect = match report.stage {
@@ -75,7 +84,9 @@ fn unconfirmed(
     match progress.targets {
         _ if has_effect => Ok(None),
         Some(targets) => Ok(Some(targets)),
-        None => Err(mismatch(report, format!("is committed with {} bytes", progress.length)).into()),
+        None => {
+            Err(mismatch(report, format!("is committed with {} bytes", progress.length)).into())
+        }
     }
 }
 
@@ -86,7 +97,8 @@ impl Context {
         (token, holder): (&BlockToken, ClientId),
         report: Report,
     ) -> Result<(), FsError> {
-        let read = |tables: &dyn Tables| unconfirmed(tables, (InodeId(token.inode_id), holder), &report);
+        let read =
+            |tables: &dyn Tables| unconfirmed(tables, (InodeId(token.inode_id), holder), &report);
         let Some(targets) = self.driver.read(read).await? else { return Ok(()) };
         let node = match report.block.node_ids[..] {
             [node] if targets.contains(&node) => node,
@@ -109,7 +121,10 @@ impl Context {
                 }
             };
             round.reports.retain(|node, _| !nodes.contains(node));
-            (decided, nodes.iter().filter_map(|node| round.waiters.remove(node)).collect::<Vec<_>>())
+            (
+                decided,
+                nodes.iter().filter_map(|node| round.waiters.remove(node)).collect::<Vec<_>>(),
+            )
         };
         if let Some(decided) = decided {
             let result = match decided {
@@ -117,7 +132,8 @@ impl Context {
                 Err(conflict) => Err(conflict),
             };
             // A repeated report may have been overtaken by a longer one, which the next attempt finds.
-            let is_overtaken = matches!(&result, Err(FsError::InvalidArgument { field, .. }) if field == "length");
+            let is_overtaken =
+                matches!(&result, Err(FsError::InvalidArgument { field, .. }) if field == "length");
             for waiter in waiters {
                 _ = waiter.send(if is_overtaken { Err(try_again()) } else { result.clone() }); // Its call may have ended.
             }

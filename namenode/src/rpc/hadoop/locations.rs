@@ -4,13 +4,15 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use doldam_hadoop::wire::datanode::AdminState;
 use doldam_hadoop::{convert, wire};
 use doldam_proto::id::NodeId;
 use doldam_proto::node::{NodeAddress, host_of};
 use doldam_proto::wire::BlockToken;
+use doldam_runtime::clock::Uptime;
 
 use super::{Invocation, Reply, invalid};
-use crate::engine::cluster::Cluster;
+use crate::engine::cluster::{Cluster, Mode};
 use crate::engine::namespace::view::Block;
 use crate::rpc::locate::best_first;
 
@@ -53,13 +55,45 @@ pub(super) struct Position {
     /// Whether the client is outside the datanodes' network, and therefore gets their external addresses.
     is_outside: bool,
     pool_id: String,
+    /// The current time by the wall clock, and as the namenode's uptime.
+    now: (u64, Uptime),
 }
 
 impl Position {
     pub(super) fn datanode(&self, cluster: &Cluster, node: &NodeAddress) -> wire::Datanode {
         let external =
             Some(cluster.external_address(node.id)).filter(|it| self.is_outside && !it.is_empty());
-        convert::datanode(node.id, external.unwrap_or(&node.address), &node.rack)
+        let described = convert::datanode(node.id, external.unwrap_or(&node.address), &node.rack);
+        let Some(known) = cluster.node(node.id) else { return described };
+        let (load, (now_ms, now)) = (&known.load, self.now);
+        let heard_ms =
+            Some(now_ms.saturating_sub(now.saturating_sub(known.heard_at()).as_millis() as u64));
+        let heard_uptime_ms = Some(known.heard_at().as_millis() as u64);
+        let state = match known.mode {
+            Mode::InService => AdminState::Normal,
+            Mode::Draining { .. } => AdminState::Decommissioning,
+            Mode::Maintenance { .. } => AdminState::EnteringMaintenance,
+        };
+        wire::Datanode {
+            capacity: Some(load.capacity),
+            used: Some(load.used),
+            remaining: Some(load.available),
+            pool_used: Some(load.used),
+            non_dfs_used: Some(
+                load.capacity.saturating_sub(load.used.saturating_add(load.available)),
+            ),
+            active_streams: Some(load.active_streams),
+            admin_state: Some(state.into()),
+            cache_capacity: Some(0),
+            cache_used: Some(0),
+            last_heartbeat_ms: heard_ms,
+            last_heartbeat_uptime_ms: heard_uptime_ms,
+            // Heartbeats carry the block reports.
+            last_block_report_ms: heard_ms,
+            last_block_report_uptime_ms: heard_uptime_ms,
+            blocks: Some(load.replicas as u32),
+            ..described
+        }
     }
 
     /// Builds Hadoop's `LocatedBlock` from a block token and the replica locations `nodes`.
@@ -91,8 +125,9 @@ impl Position {
 impl Invocation<'_> {
     pub(super) fn position(&self) -> Position {
         let pool_id = format!("BP-{}", self.context.driver.cluster_id());
+        let now = (self.context.seams.clock.wall_ms(), self.context.cluster_state.now());
         let Some(ip) = self.peer else {
-            return Position { hosts: String::new(), is_outside: false, pool_id };
+            return Position { hosts: String::new(), is_outside: false, pool_id, now };
         };
         let (neighbour, is_outside) = {
             let known = self.context.hadoop.hosts.read();
@@ -104,7 +139,7 @@ impl Invocation<'_> {
             Some(host) => format!("{ip},{host}"),
             None => ip.to_string(),
         };
-        Position { hosts, is_outside, pool_id }
+        Position { hosts, is_outside, pool_id, now }
     }
 
     /// Converts `blocks` to located blocks with read tokens, with the nearest replica first.

@@ -1,6 +1,5 @@
 //! Calls that read the namespace: status, listings, block locations and summaries.
 
-use doldam_hadoop::exception::class;
 use doldam_hadoop::{convert, wire};
 use doldam_proto::FsError;
 use doldam_proto::file::FileStatus;
@@ -14,13 +13,15 @@ use super::locations::{Position, node_ids};
 use super::{Invocation, Refusal, Reply, invalid, is_missing, or_not_found, parse_path};
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::access::{self, Operation};
-use crate::engine::namespace::view::{self, Block};
+use crate::engine::namespace::view::{self, Block, DirectoryDetails};
 use crate::engine::tables::Tables;
 
 /// The maximum number of blocks in one response. Some clients request all blocks of a file when they open it.
 const BLOCKS_MAX: usize = 1 << 16;
 /// The maximum number of replicas in one `reportBadBlocks` call.
 const BAD_REPLICAS_MAX: usize = 1000;
+/// A page of a listing counts at most this many of the entries that follow it.
+const REMAINING_MAX: u64 = 4000;
 /// Java's -1, for a quota that is not set.
 const NO_QUOTA: u64 = u64::MAX;
 
@@ -125,8 +126,22 @@ impl Invocation<'_> {
         request: wire::PathRequest,
     ) -> Reply<wire::StatusResponse> {
         let path = self.path_to_read(&request.path).await?;
-        let status = self.status(&path, &[]).await.map_err(or_empty)?;
-        Ok(wire::StatusResponse { status: Some(convert::file_status(&status, "")) })
+        let read = self.context.driver.read(|tables| {
+            self.check(tables, Operation::Stat, &path)?;
+            self.described(tables, &path, &view::stat_for(tables, &self.caller, &path)?)
+        });
+        Ok(wire::StatusResponse { status: Some(read.await.map_err(or_empty)?) })
+    }
+
+    /// Converts the `status` of `path` to Hadoop's message, without a name.
+    pub(super) fn described(
+        &self,
+        tables: &dyn Tables,
+        path: &FsPath,
+        status: &FileStatus,
+    ) -> Result<wire::FileStatus, NamespaceError> {
+        let details = view::directory_details(tables, &self.caller, path, [status])?;
+        Ok(with_details(convert::file_status(status, ""), details[0]))
     }
 
     pub(super) async fn located_file_info(
@@ -136,11 +151,12 @@ impl Invocation<'_> {
         let path = self.path_to_read(&request.path).await?;
         let read = self.context.driver.read(|tables| {
             self.check(tables, Operation::Read, &path)?;
-            with_blocks(tables, &path, view::stat_for(tables, &self.caller, &path)?)
+            let status = view::stat_for(tables, &self.caller, &path)?;
+            Ok((self.described(tables, &path, &status)?, with_blocks(tables, &path, status)?.1))
         });
         let (status, blocks) = read.await.map_err(or_empty)?;
         let locations = blocks.map(|blocks| self.locations(&self.position(), &blocks));
-        let status = wire::FileStatus { locations, ..convert::file_status(&status, "") };
+        let status = wire::FileStatus { locations, ..status };
         Ok(wire::StatusResponse { status: Some(status) })
     }
 
@@ -180,19 +196,38 @@ impl Invocation<'_> {
         let path = parse_path(&request.path)?;
         let after = str::from_utf8(&request.start_after)
             .map_err(|_| invalid("startAfter", "is not valid UTF-8"))?;
-        let read = |tables: &dyn Tables| self.page(tables, &path, after, request.with_locations);
-        let Page { entries, more } = self.context.driver.read(read).await.map_err(or_empty)?;
-        let position = request.with_locations.then(|| self.position());
-        let entry = |(status, blocks): &(FileStatus, Option<FileBlocks>)| wire::FileStatus {
-            locations: position
-                .as_ref()
-                .zip(blocks.as_ref())
-                .map(|(at, it)| self.locations(at, it)),
-            ..convert::file_status(status, &status.path)
+        let after = self.real_name(&path, after).await?;
+        let read = |tables: &dyn Tables| {
+            let Page { entries, more } =
+                self.page(tables, &path, &after, request.with_locations)?;
+            let details = view::directory_details(
+                tables,
+                &self.caller,
+                &path,
+                entries.iter().map(|it| &it.0),
+            )?;
+            let last = entries.last().filter(|_| more);
+            let rest = last
+                .map(|last| view::entries_after(tables, &path, &last.0.path, REMAINING_MAX))
+                .transpose()?;
+            Ok((entries, details, rest.map_or(0, |rest| rest.max(1) as u32)))
         };
-        let entries = entries.iter().map(entry).collect();
+        let (entries, details, remaining) =
+            self.context.driver.read(read).await.map_err(or_empty)?;
+        let position = request.with_locations.then(|| self.position());
+        let entry = |((status, blocks), details): (&(FileStatus, Option<FileBlocks>), _)| {
+            wire::FileStatus {
+                locations: position
+                    .as_ref()
+                    .zip(blocks.as_ref())
+                    .map(|(at, it)| self.locations(at, it)),
+                ..with_details(convert::file_status(status, &status.path), details)
+            }
+        };
+        let mut entries: Vec<_> = entries.iter().zip(details).map(entry).collect();
+        self.escape_names(&path, &mut entries).await?;
         Ok(wire::ListingResponse {
-            page: Some(wire::listing_response::Page { entries, remaining: more.into() }),
+            page: Some(wire::listing_response::Page { entries, remaining }),
         })
     }
 
@@ -252,6 +287,11 @@ impl Invocation<'_> {
             name_quota: status.policy.names_quota.map_or(NO_QUOTA, |quota| quota.saturating_add(1)),
             space: status.length * u64::from(status.replication) + below.space,
             space_quota: status.policy.space_quota.unwrap_or(NO_QUOTA),
+            // The figures above never include what only snapshots keep.
+            snapshot_length: Some(0),
+            snapshot_files: Some(0),
+            snapshot_directories: Some(0),
+            snapshot_space: Some(0),
             erasure_coding: Some(if status.is_dir() { "" } else { "Replicated" }.to_owned()),
         };
         Ok(wire::ContentSummaryResponse { summary })
@@ -295,25 +335,6 @@ impl Invocation<'_> {
         self.existing(&request.path, &wanted).await.map(|_| wire::Empty {})
     }
 
-    /// Returns an ACL status with only the owner, group and permissions, and no extended entries.
-    pub(super) async fn acl_status(
-        &self,
-        request: wire::PathRequest,
-    ) -> Reply<wire::AclStatusResponse> {
-        let status = self.existing(&request.path, &[]).await?;
-        let wire::FileStatus { owner, group, permission, .. } = convert::file_status(&status, "");
-        let sticky = status.permissions.is_sticky();
-        let acl =
-            wire::acl_status_response::Acl { owner, group, sticky, permission: Some(permission) };
-        Ok(wire::AclStatusResponse { acl })
-    }
-
-    pub(super) async fn refuse_acl(&self, request: wire::PathRequest) -> Reply<wire::Empty> {
-        self.existing(&request.path, &[]).await?;
-        let why = "Doldam does not support ACLs; use owners, groups and permissions".to_owned();
-        Err(Refusal::of_class(class::ACL, FsError::NotAllowed { path: request.path, why }))
-    }
-
     pub(super) async fn report_bad_blocks(
         &self,
         request: wire::BadBlocksRequest,
@@ -332,6 +353,17 @@ impl Invocation<'_> {
             }
         }
         Ok(wire::Empty {})
+    }
+}
+
+fn with_details(status: wire::FileStatus, details: DirectoryDetails) -> wire::FileStatus {
+    let entries = details.entries.map(|count| count.try_into().unwrap_or(i32::MAX));
+    wire::FileStatus {
+        children: entries.or(status.children),
+        flags: Some(
+            status.flags() | (u32::from(details.is_snapshottable) * convert::SNAPSHOTTABLE_FLAG),
+        ),
+        ..status
     }
 }
 

@@ -14,7 +14,6 @@ use super::{client_id, common, invalid};
 use crate::audit::Origin;
 use crate::callers::own_client_id;
 use crate::engine::fan_out::{Report, Stage};
-use crate::engine::membership::ACL_FEATURE_LEVEL;
 use crate::engine::namespace::view;
 use crate::metrics::Method;
 use crate::rpc::{Context, wrong_outcome};
@@ -29,19 +28,20 @@ impl HadoopService for HadoopApi {
         request: Request<wire::HadoopCallRequest>,
     ) -> Result<Response<wire::HadoopCallResponse>, Status> {
         let (metadata, extensions, mut call) = request.into_parts();
-        let caller = self.0.callers.of_call(&metadata, &extensions)?;
+        let caller = self.0.callers.claimed(&metadata, &extensions)?;
         if let Some(request) = &mut call.request {
             request.client_id = own_client_id(&caller, &request.client_id);
         }
         let origin = Origin::of_call(&metadata, &extensions);
-        let response = match self.0.invoke(&origin, call.request, &call.method, call.body).await? {
-            Ok(body) => wire::HadoopCallResponse { body, ..Default::default() },
-            Err(exception) => wire::HadoopCallResponse {
-                exception_class: exception.class,
-                exception_message: exception.message,
-                ..Default::default()
-            },
-        };
+        let response =
+            match self.0.invoke(&origin, call.request, (&call.method, call.body), false).await? {
+                Ok(body) => wire::HadoopCallResponse { body, ..Default::default() },
+                Err(exception) => wire::HadoopCallResponse {
+                    exception_class: exception.class,
+                    exception_message: exception.message,
+                    ..Default::default()
+                },
+            };
         Ok(Response::new(response))
     }
 
@@ -128,9 +128,13 @@ impl Context {
     ) -> Result<wire::ReportBlockResponse, FsError> {
         let (token, holder) = writer_of(request.token)?;
         if request.grow_to != 0 {
-            let command = wire::BlockCommand { inode_id: token.inode_id, block_id: token.block_id, length: request.grow_to };
-            self.require_level(ACL_FEATURE_LEVEL, "blocks beyond the block size")?;
-            self.propose_hadoop((None, None), Some(holder), HadoopChange::GrowBlock(command)).await?;
+            let command = wire::BlockCommand {
+                inode_id: token.inode_id,
+                block_id: token.block_id,
+                length: request.grow_to,
+            };
+            self.propose_hadoop((None, None), Some(holder), HadoopChange::GrowBlock(command))
+                .await?;
             return Ok(wire::ReportBlockResponse {});
         }
         let block = request.block.filter(|block| block.block_id == token.block_id);
@@ -163,7 +167,7 @@ impl Context {
             wire::FlushCommand { inode_id, length, commits: commits.clone(), open, synced };
         self.propose_hadoop((None, None), Some(holder), common(Change::Flush(command))).await?;
         self.cluster_state.leases().renew_known(holder, self.cluster_state.now());
-        self.queue_suspect_commits(&commits);
+        self.note_commits(&commits);
         self.hadoop.reported.notify_waiters();
         Ok(())
     }

@@ -1,16 +1,21 @@
-//! Creating, renaming, deleting and listing snapshots. Every directory allows snapshots.
+//! Creating, renaming, deleting and listing snapshots. Every directory allows snapshots, so `allowSnapshot` only adds
+//! it to the list of snapshottable directories.
 
+use bytes::Bytes;
 use chrono::DateTime;
 use doldam_hadoop::exception::class;
 use doldam_hadoop::wire::snapshot_listing_response::{Listing, Snapshot};
+use doldam_hadoop::wire::snapshottable_response::Directory;
 use doldam_hadoop::{convert, wire};
 use doldam_proto::FsError;
 use doldam_proto::file::FileStatus;
+use doldam_proto::limits::SNAPSHOTS_MAX;
 use doldam_proto::path::{FsPath, SNAPSHOT_DIR};
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::hadoop_command::Change as HadoopChange;
 use doldam_proto::wire::{
-    CreateSnapshotCommand, DeleteSnapshotCommand, RenameSnapshotCommand, outcome,
+    AllowSnapshotCommand, CreateSnapshotCommand, DeleteSnapshotCommand, RenameSnapshotCommand,
+    outcome,
 };
 
 use super::{Invocation, Refusal, Reply, or_not_found, parse_path};
@@ -19,6 +24,8 @@ use crate::engine::namespace::view;
 
 /// The format of HDFS's default snapshot name. Doldam uses UTC.
 const DEFAULT_NAME: &str = "s%Y%m%d-%H%M%S%.3f";
+/// The list of snapshottable directories has no pages.
+const SNAPSHOTTABLE_MAX: usize = 10_000;
 
 /// Converts an error from a snapshot operation on `directory` to the exception that HDFS reports.
 pub(super) fn refusal(directory: &FsPath, error: FsError) -> Refusal {
@@ -54,18 +61,58 @@ impl Invocation<'_> {
         let path = snapshot_path(directory, "")?;
         let read = self.context.driver.read(|tables| {
             self.check(tables, Operation::List, directory)?;
-            view::list_for(tables, &self.caller, &path, "", doldam_proto::limits::SNAPSHOTS_MAX)
+            view::list_for(tables, &self.caller, &path, "", SNAPSHOTS_MAX)
         });
         Ok(read.await?.entries)
     }
 
     pub(super) async fn allow_snapshot(&self, request: wire::PathRequest) -> Reply<wire::Empty> {
-        self.directory(&request.path).await.map(|_| wire::Empty {})
+        self.directory(&request.path).await?;
+        self.list_as_snapshottable(request.path, true).await
+    }
+
+    async fn list_as_snapshottable(&self, path: String, allowed: bool) -> Reply<wire::Empty> {
+        if self.has_acl_level()? {
+            let change = HadoopChange::AllowSnapshot(AllowSnapshotCommand { path, allowed });
+            self.propose_once(None, change).await.map_err(or_not_found)?;
+        }
+        Ok(wire::Empty {})
+    }
+
+    pub(super) async fn snapshottable(&self, _: wire::Empty) -> Reply<wire::SnapshottableResponse> {
+        let read = self.context.driver.read(|tables| {
+            let too_many = || FsError::NotAllowed {
+                path: "/".to_owned(),
+                why: format!("more than {SNAPSHOTTABLE_MAX} directories are snapshottable"),
+            };
+            let mut directories = Vec::new();
+            for (status, snapshots) in view::snapshottable(tables, &self.caller, SNAPSHOTTABLE_MAX)?
+                .ok_or_else(too_many)?
+            {
+                let path = view::parse_path(&status.path)?;
+                let name = Bytes::from(path.name().unwrap_or_default().to_owned());
+                directories.push(Directory {
+                    status: wire::FileStatus { name, ..self.described(tables, &path, &status)? },
+                    snapshots_max: SNAPSHOTS_MAX,
+                    snapshots,
+                    parent: path
+                        .parent()
+                        .map(|parent| parent.to_string())
+                        .unwrap_or_default()
+                        .into(),
+                });
+            }
+            Ok(directories)
+        });
+        let directories = read.await?;
+        let listing = (!directories.is_empty())
+            .then_some(wire::snapshottable_response::Listing { directories });
+        Ok(wire::SnapshottableResponse { listing })
     }
 
     pub(super) async fn disallow_snapshot(&self, request: wire::PathRequest) -> Reply<wire::Empty> {
         if self.snapshots_of(&self.directory(&request.path).await?).await?.is_empty() {
-            return Ok(wire::Empty {});
+            return self.list_as_snapshottable(request.path, false).await;
         }
         let why = format!("it {}", view::HAS_SNAPSHOTS);
         Err(Refusal::of_class(class::SNAPSHOT, FsError::NotAllowed { path: request.path, why }))
@@ -120,7 +167,7 @@ impl Invocation<'_> {
         let directory = self.directory(&request.path).await?;
         let mut found = self.snapshots_of(&directory).await?;
         found.sort_by_key(|status| status.created_ms);
-        let root = bytes::Bytes::copy_from_slice(directory.as_str().as_bytes());
+        let root = Bytes::copy_from_slice(directory.as_str().as_bytes());
         let snapshot = |(status, id): (&FileStatus, u32)| {
             let status = convert::file_status(status, &status.path);
             Snapshot { status, id, root: root.clone(), deleted: false }

@@ -16,7 +16,9 @@ use doldam_proto::wire::{
 use tokio::time::timeout;
 
 use super::cluster::check_storage_policy;
-use super::{Invocation, Refusal, Reply, invalid, lease_holder, mode, or_not_found, parse_path};
+use super::{
+    Invocation, Refusal, Reply, invalid, lease_holder, masked_bits, mode, or_not_found, parse_path,
+};
 use crate::engine::cluster::capacity::Writer;
 use crate::engine::namespace::access::Operation;
 use crate::engine::namespace::view;
@@ -69,6 +71,7 @@ impl Invocation<'_> {
             parents: request.parents,
             holder: request.client.clone(),
             permissions: Some(mode(request.permission)),
+            masked_bits: masked_bits(request.permission, request.unmasked),
             path: request.path,
             ..doldam::CreateRequest::default()
         };

@@ -20,7 +20,13 @@ async fn a_call_is_its_users_and_the_audit_log_tells_of_it() {
     let mut client = server.client();
     let path = || "/ann".to_owned();
     let request = Some(server.request(1));
-    let mkdir = wire::MkdirRequest { request, path: path(), parents: false, permissions: None };
+    let mkdir = wire::MkdirRequest {
+        request,
+        path: path(),
+        parents: false,
+        permissions: None,
+        masked_bits: 0,
+    };
     answer(client.mkdir(of("ann", mkdir)).await).unwrap();
     let stat = wire::StatRequest { path: path(), ..Default::default() };
     let status = answer(client.stat(of("bob", stat)).await).unwrap().status.unwrap();

@@ -173,6 +173,7 @@ async fn directories_are_listed_in_pages_renamed_and_deleted() {
             path,
             parents: false,
             permissions: None,
+            masked_bits: 0,
         };
         assert!(answer(client.mkdir(mkdir).await).unwrap().created);
     }

@@ -69,6 +69,7 @@ async fn changes_need_a_request_id_of_a_client() {
             path: "/d".to_owned(),
             parents: false,
             permissions: None,
+            masked_bits: 0,
         };
         assert_eq!(field(answer(server.client().mkdir(mkdir).await)), "request");
     }

@@ -25,7 +25,7 @@ impl Context {
         let Some(outcome::Kind::Complete(joined)) = outcome.kind else {
             return Err(wrong_outcome());
         };
-        self.queue_suspect_commits(&commits);
+        self.note_commits(&commits);
         Ok(wire::ConcatResponse {
             status: joined.status,
             under_replicated_blocks: joined.under_replicated_blocks,

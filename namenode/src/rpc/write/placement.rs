@@ -87,8 +87,7 @@ impl Context {
         let request = wish.request(&excluded);
         let mut rng = self.rng();
         let reserved = self.driver.reservations().for_writer(wish.writer);
-        let placed =
-            place(policy, &self.cluster_state.cluster(), &reserved, &request, &mut rng);
+        let placed = place(policy, &self.cluster_state.cluster(), &reserved, &request, &mut rng);
         match placed {
             Ok(nodes) => {
                 // If the block already has replicas, `min_replication` is checked when the block is committed.

@@ -1,6 +1,6 @@
-//! Gives a copy the owner, group, permissions and times of its source.
+//! Gives a copy the owner, group, permissions, ACL and times of its source.
 
-use doldam_client::{Client, ClientError, ErrorKind, FileStatus, FsPath};
+use doldam_client::{Acl, AclChange, AclEntry, Client, ClientError, ErrorKind, FileStatus, FsPath};
 
 use super::walk::for_another_group;
 use crate::command::sync::change::Entry;
@@ -38,11 +38,33 @@ pub(super) async fn set_ownership(
     Ok(refusal)
 }
 
+/// Returns the mode and the ACL entries for a copy of `source`. `now` is the copy's current status.
+fn access(source: &Entry, now: &FileStatus) -> (u32, Option<Vec<AclEntry>>) {
+    let (mode, acl) =
+        (source.permissions.bits(), source.origin.as_ref().and_then(|origin| origin.acl.clone()));
+    let has_group = source.ownership.group.as_ref().is_none_or(|group| *group == now.group);
+    if has_group { (mode, acl) } else { for_another_group(mode, acl) }
+}
+
 /// Returns the permissions and modification time to set on a copy of `source`. `now` is the copy's current status.
 pub(super) fn preserved(source: &Entry, now: &FileStatus) -> PreservedAttributes {
-    let mut permissions = source.permissions;
-    if source.ownership.group.as_ref().is_some_and(|group| *group != now.group) {
-        permissions = portable(for_another_group(permissions.bits()), source.is_dir());
+    PreservedAttributes {
+        permissions: portable(access(source, now).0, source.is_dir()),
+        modified_ms: source.modified_ms,
     }
-    PreservedAttributes { permissions, modified_ms: source.modified_ms }
+}
+
+/// Returns the change that gives `path` the ACL of `source`, or `None` if it has that ACL. `now` is its current status.
+pub(super) async fn acl_change(
+    client: &Client,
+    path: &FsPath,
+    source: &Entry,
+    now: &FileStatus,
+) -> Result<Option<AclChange>, CommandError> {
+    let (mode, Some(entries)) = access(source, now) else { return Ok(None) };
+    let wanted = Acl::from_parts(portable(mode, true), entries);
+    let current =
+        client.acl_of(path, now).await.map_err(CommandError::cluster("read the ACL of", path))?;
+    Ok((!wanted.extension().eq(current.extension()))
+        .then(|| AclChange::Replace(wanted.entries().to_vec())))
 }

@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use doldam_client::{Client, FileStatus, FsPath, Permissions, WriteOptions};
 
-use super::attributes::{preserved, set_ownership};
+use super::attributes::{acl_change, preserved, set_ownership};
 use super::content::{Reader, Uploader};
 use super::omissions::{Metadata, Omissions};
 use super::source::Source;
@@ -154,10 +154,12 @@ impl Importer {
         target: &Entry,
         path: &FsPath,
     ) -> Result<Action, CommandError> {
+        let acl_differs = (source.has_acl || target.has_acl)
+            && acl_change(&self.client, path, source, &self.stat(path).await?).await?.is_some();
         let action = |owner_differs, permissions, modified_ms| {
             if owner_differs {
                 Action::Owner
-            } else if permissions != target.permissions {
+            } else if permissions != target.permissions || acl_differs {
                 Action::Mode
             } else if modified_ms != target.modified_ms && !source.is_dir() {
                 Action::Time
@@ -217,8 +219,8 @@ impl Importer {
         self.set_attributes(source, &path, self.stat(&path).await?).await.map(drop)
     }
 
-    /// Copies the owner, group, permissions and modification time of `source` to `path`. `now` is the current status of
-    /// `path`, and is returned with the new owner and group.
+    /// Copies the owner, group, permissions, ACL and modification time of `source` to `path`. `now` is the current
+    /// status of `path`, and is returned with the new owner and group.
     async fn set_attributes(
         &self,
         source: &Entry,
@@ -228,6 +230,11 @@ impl Importer {
         if let Some(refusal) = set_ownership(&self.client, path, source, &mut now).await? {
             let uri = self.inspector.source.uri(&source.relative);
             self.omissions.report(Metadata::Owners, &uri, &refusal.to_string());
+        }
+        if let Some(change) = acl_change(&self.client, path, source, &now).await? {
+            let changed = self.client.change_acl(path, &change).await;
+            changed.map_err(CommandError::cluster("set the ACL of", path))?;
+            now = self.stat(path).await?;
         }
         preserved(source, &now).set_in_cluster(&self.client, path, &now).await?;
         Ok(now)

@@ -1,14 +1,12 @@
 //! The status of a file or directory in HDFS, reduced to what a sync needs.
 
+use doldam_hadoop::convert::{ACL_BIT, ACL_FLAG};
 use doldam_hadoop::wire::{self, file_status::Kind};
 use serde::{Deserialize, Serialize};
 
 use crate::error::{CommandError, HdfsFailure};
 
-/// Hadoop 2 stores the ACL and encryption flags in the permission bits. Hadoop 3 also has a separate field for them.
-const ACL_BIT: u32 = 1 << 12;
 const ENCRYPTED_BIT: u32 = 1 << 13;
-const ACL_FLAG: u32 = 1;
 const ENCRYPTED_FLAG: u32 = 2;
 
 /// Why an entry cannot be copied.

@@ -11,7 +11,7 @@ use crate::output::size::counted;
 /// Metadata that a copy from HDFS may lack.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub(in crate::command::sync) enum Metadata {
-    /// Access control lists, which are never copied.
+    /// Access control lists.
     Acls,
     /// Extended attributes, which are never copied.
     Xattrs,
@@ -30,9 +30,7 @@ impl Metadata {
 
     fn next_step(self) -> &'static str {
         match self {
-            Self::Acls => {
-                "grant access with the owner, group and permissions, and add --ignore acls"
-            }
+            Self::Acls => "fix the ACL in the source, or add --ignore acls",
             Self::Xattrs => "set those you need with `doldam setfattr`, and add --ignore xattrs",
             Self::Owners => {
                 "pass a superuser as --user, fix invalid names in the source, or add --ignore owners"

@@ -9,7 +9,6 @@ use doldam_hadoop::exception::class;
 use doldam_hadoop::wire;
 use doldam_proto::path::SNAPSHOT_DIR;
 use doldam_runtime::user::system_user;
-use prost::Message;
 
 use super::inode::Inode;
 use crate::args::cluster_path::join;
@@ -205,15 +204,15 @@ impl Source {
         }
     }
 
-    /// The three permission bits that the ACL gives the owning group; `None` if there is only a default ACL.
-    pub(super) async fn acl_group_bits(&self, relative: &str) -> Result<Option<u32>, RpcError> {
+    /// Returns the entries of an ACL that its permission bits do not hold.
+    pub(super) async fn acl_entries(
+        &self,
+        relative: &str,
+    ) -> Result<Vec<wire::AclEntry>, RpcError> {
         let request = wire::PathRequest { path: self.path(relative) };
-        let response: AclResponse = self.namenodes.call("getAclStatus", &request).await?;
-        let mut entries = response.acl.into_iter().flat_map(|acl| acl.entries);
-        let group = entries.find(|entry| {
-            (entry.kind, entry.scope) == (ACL_GROUP, ACL_ACCESS) && entry.name.is_empty()
-        });
-        Ok(group.map(|entry| entry.bits & 0o7))
+        let response: wire::AclStatusResponse =
+            self.namenodes.call("getAclStatus", &request).await?;
+        Ok(response.acl.entries)
     }
 }
 
@@ -267,32 +266,4 @@ pub(super) fn failure(action: &str, uri: &str, error: RpcError) -> CommandError 
         ),
     };
     CommandError::Hdfs { what: format!("cannot {action} {uri}: {error}"), next_step, failure }
-}
-
-const ACL_GROUP: u32 = 1;
-const ACL_ACCESS: u32 = 0;
-
-/// The response to `getAclStatus`, including the ACL entries, which Doldam's own servers never send.
-#[derive(Message)]
-struct AclResponse {
-    #[prost(message, optional, tag = "1")]
-    acl: Option<Acl>,
-}
-
-#[derive(Message)]
-struct Acl {
-    #[prost(message, repeated, tag = "4")]
-    entries: Vec<AclEntry>,
-}
-
-#[derive(Message)]
-struct AclEntry {
-    #[prost(uint32, tag = "1")]
-    kind: u32,
-    #[prost(uint32, tag = "2")]
-    scope: u32,
-    #[prost(uint32, tag = "3")]
-    bits: u32,
-    #[prost(string, tag = "4")]
-    name: String,
 }

@@ -8,7 +8,8 @@ use std::io;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use doldam_client::FsPath;
+use doldam_client::{Acl, AclEntry, AclKind, AclScope, FsPath};
+use doldam_hadoop::convert::acl_entries;
 use doldam_proto::account::check_account;
 use doldam_proto::trash::TRASH_NAME;
 use futures::stream::{self, StreamExt, TryStreamExt};
@@ -34,6 +35,8 @@ const REQUESTS_MAX: usize = 8;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::command::sync) struct Origin {
     pub(super) inode: Inode,
+    /// The entries of the ACL that the permission bits do not hold. `None` if ACLs are ignored.
+    pub(super) acl: Option<Vec<AclEntry>>,
     /// The metadata that the copy will lack, and why.
     pub(super) omissions: Vec<(Metadata, String)>,
 }
@@ -60,15 +63,27 @@ impl Inspector {
             RpcError::Unreachable(_) => Err(failure("read", &self.source.uri(&relative), error)),
             _ => Ok(error),
         };
+        let mut acl = (!self.ignored.contains(&Metadata::Acls)).then(Vec::new);
         if inode.has_acl && inode.obstacle.is_none() {
-            // If an entry has an ACL, the group bits of its mode hold the ACL's mask, which may grant more than the
-            // owning group has. Restrict them to the group's own ACL entry.
-            let group_bits = match self.source.acl_group_bits(&relative).await {
-                Ok(bits) => bits.unwrap_or(0o7),
-                Err(error) => reachable(error).map(|_| 0)?,
+            let entries = match self.source.acl_entries(&relative).await {
+                Ok(entries) => acl_entries(&entries).map_err(|bad| bad.to_string()),
+                Err(error) => Err(reachable(error)?.to_string()),
             };
-            mode &= !0o070 | (group_bits << 3);
-            omissions.push((Metadata::Acls, "ACLs are not supported".to_owned()));
+            // The group bits are the ACL's mask. A copy without the ACL gets only the rights of the group's own entry.
+            match (entries, &mut acl) {
+                (Ok(entries), Some(acl)) => *acl = entries,
+                (Ok(entries), None) => {
+                    let is_group = |it: &&AclEntry| {
+                        (it.scope, it.kind, &*it.name) == (AclScope::Access, AclKind::Group, "")
+                    };
+                    mode &=
+                        !0o070 | entries.iter().find(is_group).map_or(7, |group| group.rights) << 3;
+                }
+                (Err(why), _) => {
+                    mode &= !0o070;
+                    omissions.push((Metadata::Acls, why));
+                }
+            }
         }
         if !self.ignored.contains(&Metadata::Xattrs) && inode.obstacle.is_none() {
             let why = match self.source.xattr_names(&relative).await {
@@ -91,7 +106,7 @@ impl Inspector {
             ownership = Ownership { owner: valid(&inode.owner), group: valid(&inode.group) };
             omissions.extend(refused.map(|why| (Metadata::Owners, why)));
             if ownership.group.is_none() {
-                mode = for_another_group(mode);
+                (mode, acl) = for_another_group(mode, acl);
             }
         }
         omissions.retain(|(metadata, _)| !self.ignored.contains(metadata));
@@ -101,9 +116,10 @@ impl Inspector {
             bytes: inode.length,
             modified_ms: inode.modified_ms,
             permissions: portable(mode, inode.is_dir),
+            has_acl: inode.has_acl,
             ownership,
             digest: None,
-            origin: Some(Box::new(Origin { inode, omissions })),
+            origin: Some(Box::new(Origin { inode, acl, omissions })),
         })
     }
 
@@ -115,10 +131,15 @@ impl Inspector {
     }
 }
 
-/// Restricts `mode` for a copy that could not be given its source's group: the copy's group gets no more permissions
-/// than other users have.
-pub(super) fn for_another_group(mode: u32) -> u32 {
-    mode & (!0o070 | ((mode & 0o007) << 3))
+/// Restricts `mode` and `acl` for a copy that could not be given its source's group: the copy's group gets no more
+/// permissions than other users have.
+pub(super) fn for_another_group(
+    mode: u32,
+    acl: Option<Vec<AclEntry>>,
+) -> (u32, Option<Vec<AclEntry>>) {
+    let limited =
+        Acl::from_parts(portable(mode, true), acl.iter().flatten().cloned()).for_another_group();
+    (mode & !0o777 | limited.mode_bits(), acl.map(|_| limited.extension().cloned().collect()))
 }
 
 /// A depth-first walk of the HDFS source. For each directory level, it holds the sorted listing and one batch of

@@ -347,6 +347,20 @@ impl ClientService for Shared {
         Err(Status::unimplemented("this fake has no users"))
     }
 
+    async fn change_acl(
+        &self,
+        _request: Request<wire::ChangeAclRequest>,
+    ) -> Answered<wire::ChangeAclResponse> {
+        Err(Status::unimplemented("this fake has no users"))
+    }
+
+    async fn get_acl(
+        &self,
+        _request: Request<wire::GetAclRequest>,
+    ) -> Answered<wire::GetAclResponse> {
+        Err(Status::unimplemented("this fake has no users"))
+    }
+
     async fn list_user_quotas(
         &self,
         _request: Request<wire::ListUserQuotasRequest>,

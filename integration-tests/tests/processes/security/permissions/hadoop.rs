@@ -21,10 +21,15 @@ const ROWS: &[Row] = &[
     ("setStoragePolicy", File, &[Stat]),
     ("unsetStoragePolicy", File, &[Stat]),
     ("getErasureCodingPolicy", File, &[Stat]),
-    ("removeAcl", File, &[Stat]),
-    ("removeDefaultAcl", File, &[Stat]),
-    ("allowSnapshot", Directory, &[Stat]),
-    ("disallowSnapshot", Directory, &[List]),
+    ("modifyAclEntries", File, &[SetAttributes]),
+    ("removeAclEntries", File, &[SetAttributes]),
+    ("removeAcl", File, &[SetAttributes]),
+    ("removeDefaultAcl", File, &[SetAttributes]),
+    ("allowSnapshot", Directory, &[SetAttributes]),
+    ("disallowSnapshot", Directory, &[List, SetAttributes]),
+    ("listOpenFiles", Directory, &[SetQuota]), // Only superusers may call these three.
+    ("listCorruptFileBlocks", Directory, &[SetQuota]),
+    ("saveNamespace", Missing, &[SetQuota]),
     ("checkAccess", File, &[Read]),
     ("getLocatedFileInfo", File, &[Read]),
     ("getBlockLocations", File, &[Read]),
@@ -57,13 +62,15 @@ const ROWS: &[Row] = &[
 /// These concern the whole cluster, are unsupported, or are refused on a secured cluster.
 const WITHOUT_PATH: &str = "reportBadBlocks getServerDefaults getFsStats getDatanodeReport setSafeMode \
     getHAServiceState getStoragePolicies getEnclosingRoot msync getEZForPath getDelegationToken getDataEncryptionKey \
-    getErasureCodingPolicies modifyAclEntries removeAclEntries create append addBlock abandonBlock fsync complete \
+    getErasureCodingPolicies create append addBlock abandonBlock fsync complete getDatanodeStorageReport \
+    getErasureCodingCodecs getFsECBlockGroupStats getFsReplicatedBlockStats getGroupsForUser getSlowDatanodeReport \
+    getSnapshottableDirListing listCacheDirectives listCachePools listEncryptionZones listReencryptionStatus \
     renewLease getAdditionalDatanode updateBlockForPipeline updatePipeline";
 
 fn request(name: &str, path: String, other: String) -> Vec<u8> {
     let (permission, s) = (wire::Permission { bits: 0o700 }, || "s".to_owned());
     let xattr = Some(wire::Xattr { name: "a".to_owned(), ..Default::default() });
-    let entry = |kind| wire::set_acl_request::Entry { kind, rights: 7, ..Default::default() };
+    let entry = |kind| wire::AclEntry { kind, rights: 7, ..Default::default() };
     match name {
         "setStoragePolicy" => {
             wire::SetStoragePolicyRequest { path, policy: "HOT".to_owned() }.encode_to_vec()
@@ -74,7 +81,9 @@ fn request(name: &str, path: String, other: String) -> Vec<u8> {
         "getSnapshotDiffReport" => {
             wire::SnapshotPairRequest { path, from: s(), to: String::new() }.encode_to_vec()
         }
-        "mkdirs" => wire::MkdirsRequest { path, permission, parents: true }.encode_to_vec(),
+        "mkdirs" => {
+            wire::MkdirsRequest { path, permission, parents: true, unmasked: None }.encode_to_vec()
+        }
         "rename" => wire::RenameRequest { to: format!("{path}2"), from: path, overwrite: None }
             .encode_to_vec(),
         "rename2" => wire::RenameRequest { from: path, to: format!("{other}2"), overwrite: None }
@@ -83,8 +92,11 @@ fn request(name: &str, path: String, other: String) -> Vec<u8> {
         "setPermission" => wire::SetPermissionRequest { path, permission }.encode_to_vec(),
         "setOwner" => wire::SetOwnerRequest { path, owner: None, group: Some("team".to_owned()) }
             .encode_to_vec(),
-        "setAcl" => {
-            wire::SetAclRequest { path, entries: [0, 1, 3].map(entry).into() }.encode_to_vec()
+        "listOpenFiles" => {
+            wire::OpenFilesRequest { path: Some(path), ..Default::default() }.encode_to_vec()
+        }
+        "setAcl" | "modifyAclEntries" => {
+            wire::AclRequest { path, entries: [0, 1, 3].map(entry).into() }.encode_to_vec()
         }
         "setReplication" => wire::SetReplicationRequest { path, replication: 2 }.encode_to_vec(),
         "setQuota" => {

@@ -1,6 +1,6 @@
 //! The rows of Doldam's gRPC calls.
 
-use doldam_client::{ConcatOptions, FileDigest, Permissions, PolicyChange, XattrMode};
+use doldam_client::{AclChange, ConcatOptions, FileDigest, Permissions, PolicyChange, XattrMode};
 use doldam_namenode::engine::namespace::access::Operation::*;
 use futures::TryStreamExt;
 
@@ -35,6 +35,8 @@ const ROWS: &[Row] = &[
     ("SetReplication", File, &[Modify]),
     ("SetTimes", File, &[Modify]),
     ("SetAttributes", File, &[SetAttributes]),
+    ("GetAcl", File, &[Stat]),
+    ("ChangeAcl", File, &[SetAttributes]),
     ("SetXattr", Directory, &[SetXattr]),
     ("RemoveXattr", File, &[SetXattr]),
     ("SetPolicy", Directory, &[SetDefaults]),
@@ -78,6 +80,8 @@ async fn call(name: &str, Trial { client, path, other, .. }: &Trial<'_>) -> Outc
         "SetReplication" => outcome(client.set_replication(path, 2).await),
         "SetTimes" => outcome(client.set_modified(path, 1).await),
         "SetAttributes" => outcome(client.set_permissions(path, Permissions::FILE).await),
+        "GetAcl" => outcome(client.acl(path).await),
+        "ChangeAcl" => outcome(client.change_acl(path, &AclChange::RemoveAll).await),
         "SetXattr" => outcome(client.set_xattr(path, "user.b", "1", XattrMode::default()).await),
         "RemoveXattr" => outcome(client.remove_xattr(path, "user.a").await),
         "SetPolicy" => outcome(

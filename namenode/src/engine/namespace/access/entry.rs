@@ -1,10 +1,11 @@
-//! Resolves a path for a permission check, and tests the permission bits of one inode.
+//! Resolves a path for a permission check, and tests the permissions and the ACL of one inode.
 
 use doldam_proto::FsError;
 use doldam_proto::id::{InodeId, ROOT_INODE};
 use doldam_proto::path::{FsPath, SNAPSHOT_DIR};
-use doldam_proto::permissions::{Access, PermissionClass, Permissions};
-use doldam_proto::wire::{Caller, InodeRecord};
+use doldam_proto::permissions::{Access, Permissions};
+use doldam_proto::wire::acl_entry::Kind;
+use doldam_proto::wire::{AclEntry, Caller, InodeRecord};
 
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::resolve::parse;
@@ -100,25 +101,35 @@ pub(super) fn path_prefix(path: &FsPath, depth: usize) -> String {
     if end == 0 { "/".to_owned() } else { text[..end].to_owned() }
 }
 
-/// Returns whether `permissions` give `caller` the access `wanted` to an inode of this owner and group.
-pub(super) fn allows(
-    (owner, group, permissions): (&str, &str, Permissions),
-    caller: &Caller,
-    wanted: Access,
-) -> bool {
-    let class = if !owner.is_empty() && owner == caller.user {
-        PermissionClass::Owner
-    } else if caller.groups.iter().any(|own| own == group) {
-        PermissionClass::Group
-    } else {
-        PermissionClass::Others
+/// Returns whether the permissions and the ACL of an inode give `caller` all of the `wanted` access. As in POSIX, one
+/// entry must grant all of it.
+pub(super) fn allows(record: &InodeRecord, caller: &Caller, wanted: &[Access]) -> bool {
+    let bit = |access: &Access| match access {
+        Access::Read => 4,
+        Access::Write => 2,
+        Access::Enter => 1,
+        // No permission grants these.
+        Access::Remove | Access::Change | Access::GiveAway => 8,
     };
-    match wanted {
-        Access::Read => permissions.allow(class, 4),
-        Access::Write => permissions.allow(class, 2),
-        Access::Enter => permissions.allow(class, 1),
-        Access::Remove | Access::Change | Access::GiveAway => false,
+    let wanted = wanted.iter().map(bit).fold(0, |all, bit| all | bit);
+    let grants = |rights: u32| rights & 7 & wanted == wanted;
+    let mode = permissions_of(record).bits();
+    if !record.owner.is_empty() && record.owner == caller.user {
+        return grants(mode >> 6);
     }
+    let entries = || record.acl.iter().filter(|entry| !entry.is_default);
+    if entries().next().is_none() {
+        return grants(if caller.groups.contains(&record.group) { mode >> 3 } else { mode });
+    }
+    if let Some(own) = entries().find(|it| it.kind() == Kind::User && it.name == caller.user) {
+        return grants(own.rights & mode >> 3);
+    }
+    let is_member = |entry: &&AclEntry| {
+        let group = if entry.name.is_empty() { &record.group } else { &entry.name };
+        entry.kind() == Kind::Group && caller.groups.contains(group)
+    };
+    let of_groups = entries().filter(is_member).map(|entry| grants(entry.rights & mode >> 3)).max();
+    of_groups.unwrap_or_else(|| grants(mode))
 }
 
 impl Entry {
@@ -145,11 +156,22 @@ impl Entry {
         wanted: Access,
         path: impl FnOnce() -> String,
     ) -> Result<(), NamespaceError> {
-        let InodeRecord { owner, group, .. } = &self.record;
-        if allows((owner, group, permissions_of(&self.record)), caller, wanted) {
+        self.check_all(caller, &[wanted], path)
+    }
+
+    /// Like [`check`](Self::check), for several kinds of access at once. The error names one that is missing.
+    pub(super) fn check_all(
+        &self,
+        caller: &Caller,
+        wanted: &[Access],
+        path: impl FnOnce() -> String,
+    ) -> Result<(), NamespaceError> {
+        if allows(&self.record, caller, wanted) {
             return Ok(());
         }
-        Err(self.refused(caller, wanted, path()))
+        let missing =
+            wanted.iter().find(|it| !allows(&self.record, caller, &[**it])).or(wanted.last());
+        missing.map_or(Ok(()), |missing| Err(self.refused(caller, *missing, path())))
     }
 
     pub(super) fn refused(&self, caller: &Caller, wanted: Access, path: String) -> NamespaceError {
@@ -160,7 +182,7 @@ impl Entry {
             path,
             owner: shown(&self.record.owner),
             group: shown(&self.record.group),
-            permissions: permissions_of(&self.record),
+            permissions: permissions_of(&self.record).mode(),
         })
     }
 }
@@ -171,5 +193,9 @@ pub(crate) fn permissions_of(record: &InodeRecord) -> Permissions {
     let old = || {
         if record.file.is_some() { Permissions::OLD_FILE } else { Permissions::OLD_DIRECTORY }
     };
-    record.permissions.and_then(Permissions::new).unwrap_or_else(old)
+    record
+        .permissions
+        .and_then(Permissions::new)
+        .unwrap_or_else(old)
+        .with_acl(!record.acl.is_empty())
 }

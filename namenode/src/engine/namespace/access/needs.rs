@@ -3,7 +3,7 @@
 use doldam_proto::FsError;
 use doldam_proto::path::FsPath;
 use doldam_proto::permissions::Access;
-use doldam_proto::trash::{is_in_trash, trash_of};
+use doldam_proto::trash::{hadoop_trash_user, is_in_trash, trash_of};
 use doldam_proto::wire::Caller;
 
 use super::entry::{Entry, ResolvedPath, path_prefix};
@@ -48,7 +48,8 @@ impl Target<'_> {
             Need::Unlink => self.unlink(),
             Need::WriteIfNotEmpty => self.write_if_not_empty(),
             Need::EmptyTree | Need::EmptyTreeOrOwn => self.empty_tree(),
-            Need::OutsideTrash => self.outside_trash(),
+            Need::OutsideTrash => self.outside_trash(is_in_trash(self.path)),
+            Need::OutsideHadoopTrash => self.outside_trash(hadoop_trash_user(self.path).is_some()),
             Need::NotTrashRoot => self.not_trash_root(),
             Need::Superuser => Err(quotas_need_superuser(self.caller).into()),
         }
@@ -73,8 +74,7 @@ impl Target<'_> {
     }
 
     fn browse(&self, directory: &Entry, path: impl Fn() -> String) -> Result<(), NamespaceError> {
-        directory.check(self.caller, Access::Read, &path)?;
-        directory.check(self.caller, Access::Enter, &path)
+        directory.check_all(self.caller, &[Access::Read, Access::Enter], path)
     }
 
     fn write_above(&self) -> Result<(), NamespaceError> {
@@ -140,8 +140,8 @@ impl Target<'_> {
         Ok(())
     }
 
-    fn outside_trash(&self) -> Result<(), NamespaceError> {
-        if !is_in_trash(self.path) {
+    fn outside_trash(&self, is_inside: bool) -> Result<(), NamespaceError> {
+        if !is_inside {
             return Ok(());
         }
         Err(self

@@ -19,6 +19,8 @@ pub enum Operation {
     Add,
     /// Creates a file or directory, and its missing ancestors.
     AddWithParents,
+    /// Writes a new file, in addition to adding it.
+    Write,
     /// Replaces a file with a new one.
     Overwrite,
     /// Makes a change conditional on a file's digest.
@@ -39,7 +41,7 @@ pub enum Operation {
     Modify,
     /// Sets or removes an extended attribute.
     SetXattr,
-    /// Sets the permissions, the owner or the group.
+    /// Sets the permissions, the ACL, the owner or the group.
     SetAttributes,
     /// Sets a directory's default replication factor or block size.
     SetDefaults,
@@ -82,6 +84,8 @@ pub enum Need {
     EmptyTreeOrOwn,
     /// The path is outside the trash, which grows only through deletions.
     OutsideTrash,
+    /// The path is outside the trash of Hadoop clients, which a user gets even without a writable home directory.
+    OutsideHadoopTrash,
     /// The path is not `/.trash`, another user's trash, or a trash with a quota.
     NotTrashRoot,
     /// Being a superuser.
@@ -114,8 +118,8 @@ impl Operation {
     #[rustfmt::skip]
     const fn row(self) -> [&'static [Need]; 3] {
         use Need::{
-            Browse, BrowseOrOwn, EmptyTree, EmptyTreeOrOwn, NotTrashRoot, OutsideTrash, Own, OwnIfSticky, Read,
-            Superuser, Unlink, Write, WriteAncestor, WriteIfNotEmpty, WriteParent,
+            Browse, BrowseOrOwn, EmptyTree, EmptyTreeOrOwn, NotTrashRoot, OutsideHadoopTrash, OutsideTrash, Own,
+            OwnIfSticky, Read, Superuser, Unlink, Write, WriteAncestor, WriteIfNotEmpty, WriteParent,
         };
         match self {
             Self::Stat =>           [&[],                        &[],            &[]],
@@ -126,8 +130,9 @@ impl Operation {
             Self::CompareDigest =>  [&[],                        &[],            &[Read]],
             Self::Add =>            [&[WriteParent],             &[],            &[OutsideTrash]],
             Self::AddWithParents => [&[WriteAncestor],           &[],            &[OutsideTrash]],
+            Self::Write =>          [&[],                        &[],            &[OutsideHadoopTrash]],
             Self::Overwrite =>      [&[Write, Unlink],           &[],            &[]],
-            Self::Append =>         [&[Write],                   &[],            &[Read, OutsideTrash]],
+            Self::Append =>         [&[Write],                   &[],            &[Read, OutsideTrash, OutsideHadoopTrash]],
             Self::Delete =>         [&[Unlink],                  &[],            &[NotTrashRoot, BrowseOrOwn]],
             Self::DeleteTree =>     [&[Unlink, WriteIfNotEmpty], &[],            &[NotTrashRoot, EmptyTree]],
             Self::Rename =>         [&[Unlink],                  &[],            &[NotTrashRoot]],

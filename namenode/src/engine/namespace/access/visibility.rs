@@ -21,14 +21,16 @@ fn hash(name: &str) -> u64 {
 /// Returns what an inode adds to the `restricted` fields of its ancestors' totals.
 pub(in crate::engine) fn restriction(record: &InodeRecord) -> DirectoryTotals {
     let grants = |bits| permissions_of(record).bits() & bits == bits;
-    if record.file.is_some() || grants(0o555) {
+    // An ACL entry that grants less can take the access of any user but the owner away.
+    let is_denied = record.acl.iter().any(|entry| !entry.is_default && entry.rights & 5 != 5);
+    if record.file.is_some() || (grants(0o555) && !is_denied) {
         return DirectoryTotals::default();
     }
     DirectoryTotals {
         restricted: 1,
         restricted_owners: if grants(0o500) { hash(&record.owner) } else { 0 },
         // The owner's bits apply to an owner who is in the group.
-        restricted_groups: if grants(0o550) { hash(&record.group) } else { 0 },
+        restricted_groups: if grants(0o550) && !is_denied { hash(&record.group) } else { 0 },
         ..DirectoryTotals::default()
     }
 }
@@ -51,23 +53,26 @@ impl<'a> Viewer<'a> {
         }
     }
 
-    fn may(self, status: &FileStatus, wanted: Access) -> bool {
-        self.caller.is_none_or(|caller| {
-            allows((&status.owner, &status.group, status.permissions), caller, wanted)
-        })
+    pub(in crate::engine::namespace) fn may(self, record: &InodeRecord, wanted: &[Access]) -> bool {
+        self.caller.is_none_or(|caller| allows(record, caller, wanted))
     }
 
-    pub(in crate::engine::namespace) fn redact(self, mut status: FileStatus) -> FileStatus {
-        if !self.may(&status, Access::Read) {
+    /// Removes the digest from the `status` of the file `record`, unless the viewer may read the file.
+    pub(in crate::engine::namespace) fn redact(
+        self,
+        mut status: FileStatus,
+        record: &InodeRecord,
+    ) -> FileStatus {
+        if !self.may(record, &[Access::Read]) {
             status.digest = None;
         }
         status
     }
 
-    /// Whether the viewer may see the totals `below` of the directory with this `status`.
+    /// Whether the viewer may see the totals `below` of the directory `record`.
     pub(in crate::engine::namespace) fn sees(
         self,
-        status: &FileStatus,
+        record: &InodeRecord,
         below: &DirectoryTotals,
     ) -> bool {
         let Some(caller) = self.caller else { return true };
@@ -77,8 +82,7 @@ impl<'a> Viewer<'a> {
                 || is_all(&caller.user, below.restricted_owners)
                 || caller.groups.iter().any(|group| is_all(group, below.restricted_groups))
         };
-        self.may(status, Access::Read)
-            && self.may(status, Access::Enter)
+        self.may(record, &[Access::Read, Access::Enter])
             && (below.directories == 0 || (self.census_done && may_list_all()))
     }
 }

@@ -31,6 +31,9 @@ pub(crate) fn set_policy(
     let was = before.policy.unwrap_or_default();
     let policy = DirectoryPolicy {
         names_quota: command.names_quota.unwrap_or(was.names_quota),
+        counts_itself: command
+            .names_quota
+            .map_or(was.counts_itself, |quota| quota != 0 && command.counts_itself),
         space_quota: command.space_quota.unwrap_or(was.space_quota),
         replication: command.replication.unwrap_or(was.replication),
         block_bytes: command.block_bytes.unwrap_or(was.block_bytes),

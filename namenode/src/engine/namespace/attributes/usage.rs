@@ -24,11 +24,12 @@ use doldam_proto::id::InodeId;
 use doldam_proto::wire::{CountersRecord, DirectoryTotals, FileRecord, InodeRecord, TotalsRecord};
 
 use super::census;
+use crate::engine::membership::ACL_FEATURE_LEVEL;
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::access::visibility::restriction;
 use crate::engine::namespace::resolve::{AncestorPath, ascend};
 use crate::engine::namespace::transaction::Transaction;
-use crate::engine::records::{damaged, inodes, totals};
+use crate::engine::records::{damaged, inodes, meta, totals};
 use crate::engine::tables::{StoreError, Table, Tables};
 
 /// Returns the usage that an inode itself adds to its ancestors, excluding its descendants.
@@ -63,6 +64,11 @@ pub(in crate::engine) fn contribution(
 /// Whether a file has a directory entry, which a new file gets when it is first flushed or completed.
 fn is_visible(file: &FileRecord) -> bool {
     file.pending.as_ref().is_none_or(|write| write.visible)
+}
+
+/// Returns the directory that has an entry for the inode.
+pub(in crate::engine) fn listed_in(record: &InodeRecord) -> Option<InodeId> {
+    DiffKey::of(record).map(|shown| shown.directory)
 }
 
 /// The properties of an inode that a snapshot diff compares.
@@ -155,6 +161,10 @@ pub(crate) fn settle(txn: &mut Transaction<'_>, is_limited: bool) -> Result<(), 
             ledger.climb(&txn.set, directory, |account| add(&mut account.change, &change))?;
         }
     }
+    for (directory, added) in std::mem::take(&mut ledger.entries) {
+        let account = ledger.account(&txn.set, directory)?;
+        account.entries = account.entries.map(|count| count.wrapping_add_signed(added));
+    }
     for directory in std::mem::take(&mut ledger.changed) {
         ledger.note_change(&txn.set, directory)?;
     }
@@ -196,6 +206,8 @@ impl CycleGuard {
 struct UsageDeltas {
     /// The change in usage from each directory's direct children.
     direct: BTreeMap<InodeId, DirectoryTotals>,
+    /// The change in the number of each directory's entries.
+    entries: BTreeMap<InodeId, i64>,
     /// Directories in which an entry was added or removed, or a file's content changed. Empty if no snapshot was ever
     /// created.
     changed: BTreeSet<InodeId>,
@@ -211,6 +223,7 @@ struct Account {
     parent: InodeId,
     since: u64,
     changed: u64,
+    entries: Option<u64>,
     change: DirectoryTotals,
     /// The minimum space that the client is about to write below this directory.
     space_needed: u64,
@@ -232,22 +245,31 @@ impl UsageDeltas {
                 self.changed.extend([was, is].into_iter().flatten().map(|shown| shown.directory));
             }
         }
+        let (left, entered) = (before.and_then(listed_in), after.and_then(listed_in));
+        for (directory, added) in [(left, -1), (entered, 1)].into_iter().filter(|_| left != entered)
+        {
+            if let Some(directory) = directory {
+                *self.entries.entry(directory).or_default() += added;
+            }
+        }
         let parent = |record: Option<&InodeRecord>| record.map_or(0, |record| record.parent_id);
         let mut below = DirectoryTotals::default();
         if before.or(after).is_some_and(|record| record.file.is_none()) {
             match before.zip(after).filter(|(was, is)| was.parent_id == is.parent_id) {
                 Some((was, is))
-                    if (was.permissions, &was.owner, &was.group)
-                        == (is.permissions, &is.owner, &is.group) =>
+                    if (was.permissions, &was.owner, &was.group, &was.acl)
+                        == (is.permissions, &is.owner, &is.group, &is.acl) =>
                 {
                     return Ok(());
                 }
                 Some(_) => {}
                 None => {
                     let since = self.next_snapshot;
-                    let account = match before {
-                        Some(_) => self.account(&txn.set, id)?,
-                        None => self.accounts.entry(id).or_default(),
+                    let account = if before.is_some() {
+                        self.account(&txn.set, id)?
+                    } else {
+                        let entries = counts_entries(&txn.set)?.then_some(0);
+                        self.accounts.entry(id).or_insert(Account { entries, ..Account::default() })
                     };
                     account.parent = InodeId(parent(after));
                     account.since = since;
@@ -272,9 +294,16 @@ impl UsageDeltas {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(new) => {
                 let before = totals::require(tables, id)?;
-                let TotalsRecord { parent_id, since, changed, .. } = before;
+                let TotalsRecord { parent_id, since, changed, entries, .. } = before;
                 let parent = InodeId(parent_id);
-                new.insert(Account { before, parent, since, changed, ..Account::default() })
+                new.insert(Account {
+                    before,
+                    parent,
+                    since,
+                    changed,
+                    entries,
+                    ..Account::default()
+                })
             }
         })
     }
@@ -331,6 +360,11 @@ impl UsageDeltas {
     }
 }
 
+/// Whether new directories count their entries. An older member of the group would not maintain the count.
+fn counts_entries(tables: &dyn Tables) -> Result<bool, StoreError> {
+    Ok(meta::membership(tables)?.is_none_or(|group| group.feature_level >= ACL_FEATURE_LEVEL))
+}
+
 /// A quota that the command would exceed.
 pub(super) struct QuotaViolation {
     of_names: bool,
@@ -364,7 +398,7 @@ impl Account {
         let policy = self.before.policy?;
         let before = self.before.below.unwrap_or_default();
         let late = u64::from(txn.overwrite_target_gone);
-        let used = names(&before).wrapping_sub(late);
+        let used = names(&before).wrapping_sub(late).wrapping_add(policy.counts_itself.into());
         let asked =
             names(&self.change).wrapping_sub(u64::from(txn.replaces_file)).wrapping_add(late);
         QuotaViolation::of(true, policy.names_quota, used, asked).or_else(|| {
@@ -376,13 +410,16 @@ impl Account {
     fn close(self, txn: &mut Transaction<'_>, id: InodeId) {
         if self.is_gone {
             totals::delete(&mut txn.set, id);
+            if self.before.snapshottable {
+                meta::put_snapshottable(&mut txn.set, id, false);
+            }
             return;
         }
         let mut below = self.before.below.unwrap_or_default();
         add(&mut below, &self.change);
         let below = (below != DirectoryTotals::default()).then_some(below);
-        let Self { parent, since, changed, before, .. } = self;
-        let after = TotalsRecord { parent_id: parent.0, since, changed, below, ..before };
+        let Self { parent, since, changed, entries, before, .. } = self;
+        let after = TotalsRecord { parent_id: parent.0, since, changed, entries, below, ..before };
         if after != before {
             totals::put(&mut txn.set, id, &after);
         }

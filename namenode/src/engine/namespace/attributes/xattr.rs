@@ -18,8 +18,20 @@ use crate::engine::namespace::view::place::{self, Place};
 use crate::engine::records::{CONTINUE, inodes, xattrs};
 use crate::engine::tables::{StoreError, Tables};
 
-/// The required prefix of attribute names. Other prefixes are reserved for Doldam.
-const PREFIX: &str = "user.";
+/// The prefix of the attributes that every user can set.
+const USER: &str = "user.";
+/// The prefixes of the attributes that only superusers can see and set.
+const RESTRICTED: [&str; 2] = ["trusted.", "raw."];
+
+/// Whether only superusers can see and set the attribute `name`.
+pub(crate) fn is_restricted(name: &str) -> bool {
+    RESTRICTED.iter().any(|prefix| name.starts_with(prefix))
+}
+
+pub(crate) fn needs_superuser(user: &str) -> FsError {
+    let what = "use attributes outside the user namespace".to_owned();
+    FsError::SuperuserOnly { user: user.to_owned(), what }
+}
 
 /// Sets one attribute.
 pub(crate) fn set(
@@ -127,9 +139,13 @@ fn check_name(name: &str) -> Result<(), FsError> {
     if name.len() > XATTR_NAME_BYTES_MAX {
         return refuse(format!("{} bytes exceed the limit of {XATTR_NAME_BYTES_MAX}", name.len()));
     }
-    let own = name.strip_prefix(PREFIX).unwrap_or_default();
+    let own = RESTRICTED
+        .iter()
+        .chain([&USER])
+        .find_map(|prefix| name.strip_prefix(prefix))
+        .unwrap_or_default();
     if own.is_empty() || own.chars().any(char::is_control) {
-        return refuse(format!("invalid name {name:?}: expected {PREFIX} followed by a name"));
+        return refuse(format!("invalid name {name:?}: expected {USER} followed by a name"));
     }
     Ok(())
 }

@@ -161,13 +161,20 @@ pub(super) fn resume(
 }
 
 /// Raises the block size of a file whose first block is open. That block's hashes do not depend on the block size.
-pub(super) fn grow(txn: &mut Transaction<'_>, command: BlockCommand) -> Result<Kind, NamespaceError> {
+pub(super) fn grow(
+    txn: &mut Transaction<'_>,
+    command: BlockCommand,
+) -> Result<Kind, NamespaceError> {
     let write = require_write(txn, command.inode_id)?;
     let (index, record) = named(txn, &write, command.block_id)?;
     check_block_bytes(command.length)?;
     if command.length > write.file.block_bytes {
         if index != 0 || record.committed || blocks::get(&txn.set, write.id, 1)?.is_some() {
-            return Err(mismatch(&record, "cannot grow, because it is not its file's only open block").into());
+            return Err(mismatch(
+                &record,
+                "cannot grow, because it is not its file's only open block",
+            )
+            .into());
         }
         reserve(txn, &write, command.length - floor(&record));
         let file = FileRecord { block_bytes: command.length, ..write.file };

@@ -56,7 +56,12 @@ fn run_as(world: &mut World, user: &str, client: u8, change: Command) -> Result<
 }
 
 fn mkdir(world: &mut World, user: &str, path: &str, bits: u32) {
-    let command = MkdirCommand { path: path.to_owned(), parents: false, permissions: Some(bits) };
+    let command = MkdirCommand {
+        path: path.to_owned(),
+        parents: false,
+        permissions: Some(bits),
+        masked_bits: 0,
+    };
     run_as(world, user, user.as_bytes()[0], Command::Mkdir(command)).unwrap();
 }
 

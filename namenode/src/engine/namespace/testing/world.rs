@@ -288,7 +288,12 @@ pub(crate) fn register(node: u32) -> Change {
 }
 
 pub(crate) fn mkdir(path: &str, parents: bool) -> Change {
-    Change::Mkdir(MkdirCommand { path: path.to_owned(), parents, permissions: None })
+    Change::Mkdir(MkdirCommand {
+        path: path.to_owned(),
+        parents,
+        permissions: None,
+        masked_bits: 0,
+    })
 }
 
 pub(crate) fn create_command(path: &str) -> CreateCommand {

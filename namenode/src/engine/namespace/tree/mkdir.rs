@@ -4,10 +4,10 @@ use doldam_proto::id::{InodeId, ROOT_INODE};
 use doldam_proto::path::FsPath;
 use doldam_proto::permissions::Permissions;
 use doldam_proto::wire::outcome::Kind;
-use doldam_proto::wire::{MkdirCommand, MkdirOutcome};
+use doldam_proto::wire::{InodeRecord, MkdirCommand, MkdirOutcome};
 
 use crate::engine::namespace::NamespaceError;
-use crate::engine::namespace::attributes::check_permissions;
+use crate::engine::namespace::attributes::new_permissions;
 use crate::engine::namespace::resolve::{already_exists, not_a_directory, parse, place};
 use crate::engine::namespace::snapshot::refuse_reserved;
 use crate::engine::namespace::transaction::Transaction;
@@ -21,7 +21,8 @@ pub(crate) fn mkdir(
 ) -> Result<Kind, NamespaceError> {
     let path = parse(&command.path)?;
     refuse_reserved(&path)?;
-    let permissions = check_permissions(command.permissions)?.unwrap_or(Permissions::DIRECTORY);
+    let permissions =
+        new_permissions(command.permissions, command.masked_bits, Permissions::DIRECTORY)?;
     let created = if command.parents {
         let (inode, created) = make_missing(txn, &path, path.components(), permissions)?;
         if !created && inodes::require(&txn.set, inode)?.file.is_some() {
@@ -78,9 +79,29 @@ fn make(
     permissions: Permissions,
 ) -> Result<InodeId, StoreError> {
     let inode = txn.next_inode();
-    let record = txn.new_record(parent, name, permissions)?;
+    let record = txn.new_record((parent, name), permissions, None)?;
     inodes::put(&mut txn.set, inode, &record);
     children::put(&mut txn.set, parent, name, inode);
     txn.counters.directories += 1;
     Ok(inode)
+}
+
+/// Like [`make_missing`], for the directories of a trash. They inherit no ACL, so that a trash stays private.
+pub(crate) fn make_missing_without_acl<'p>(
+    txn: &mut Transaction<'_>,
+    path: &FsPath,
+    names: impl Iterator<Item = &'p str>,
+    permissions: Permissions,
+) -> Result<(InodeId, bool), NamespaceError> {
+    let first = txn.counters.next_inode;
+    let made = make_missing(txn, path, names, permissions)?;
+    for id in (first..txn.counters.next_inode).map(InodeId) {
+        let record = inodes::require(&txn.set, id)?;
+        if !record.acl.is_empty() {
+            let record =
+                InodeRecord { acl: Vec::new(), permissions: Some(permissions.bits()), ..record };
+            inodes::put(&mut txn.set, id, &record);
+        }
+    }
+    Ok(made)
 }

@@ -50,6 +50,7 @@ pub(crate) fn rename(
         unlink_target(txn, &record, &to_path, &to, existing)?;
     }
     record.deleted_ms = 0; // Clear the deletion time, which moving to the trash sets.
+    record.deleted_from.clear();
     relink(txn, &from, &to, inode, record)?;
     Ok(Kind::Done(Done {}))
 }

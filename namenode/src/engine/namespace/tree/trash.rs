@@ -19,7 +19,7 @@ use doldam_proto::wire::{
 };
 
 use super::delete::{is_empty, unlink};
-use super::mkdir::make_missing;
+use super::mkdir::make_missing_without_acl;
 use super::rename::relink;
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::resolve::{Place, not_found, parse, place};
@@ -29,7 +29,7 @@ use crate::engine::records::{BREAK, CONTINUE, children, inodes, meta};
 use crate::engine::tables::{StoreError, Tables};
 
 /// Maximum number of trash directories that one command examines.
-const DIRECTORIES_MAX: u32 = 1000;
+pub(super) const DIRECTORIES_MAX: u32 = 1000;
 
 /// Moves a path to the trash if deleting it would succeed, and returns its new path.
 pub(crate) fn trash(
@@ -57,7 +57,7 @@ pub(crate) fn trash(
     let target = parse(&format!("{folder}{path}"))?;
     let mut names = target.components();
     let Some(name) = names.next_back() else { return Err(not_found(&target).into()) };
-    let (parent, _) = make_missing(txn, &target, names, Permissions::DIRECTORY)?;
+    let (parent, _) = make_missing_without_acl(txn, &target, names, Permissions::DIRECTORY)?;
     // 0 would mean that the entry was never deleted.
     let record = InodeRecord { deleted_ms: txn.time_ms.max(1), ..record };
     relink(txn, &from, &Place { parent, name }, inode, record)?;
@@ -72,7 +72,8 @@ fn trash_directory_for(
 ) -> Result<String, NamespaceError> {
     let home = parse(&trash_of(user))?;
     // `/.trash` is shared by all users and sticky; each user's directory in it is private.
-    let (trash, is_first) = make_missing(txn, &home, home.components().take(1), Permissions::ROOT)?;
+    let (trash, is_first) =
+        make_missing_without_acl(txn, &home, home.components().take(1), Permissions::ROOT)?;
     let is_strict = txn.caller().is_some_and(|caller| caller.authenticated);
     if is_first && is_strict {
         // Give `/.trash` to the owner of the root directory, because whoever owns it can remove other users' trash.
@@ -80,7 +81,8 @@ fn trash_directory_for(
         let record = InodeRecord { owner, ..inodes::require(&txn.set, trash)? };
         inodes::put(&mut txn.set, trash, &record);
     }
-    let (home_id, created) = make_missing(txn, &home, home.components(), Permissions::PRIVATE)?;
+    let (home_id, created) =
+        make_missing_without_acl(txn, &home, home.components(), Permissions::PRIVATE)?;
     if !created && inodes::require(&txn.set, home_id)?.file.is_some() {
         return Err(FsError::NotADirectory { path: home.as_str().to_owned() }.into());
     }
@@ -101,7 +103,8 @@ fn trash_directory_for(
         name = format!("{name}-{:010}", txn.counters.next_inode);
     }
     let folder = parse(&format!("{home}/{name}"))?;
-    let (id, _) = make_missing(txn, &folder, folder.components(), Permissions::PRIVATE)?;
+    let (id, _) =
+        make_missing_without_acl(txn, &folder, folder.components(), Permissions::PRIVATE)?;
     let record = inodes::require(&txn.set, id)?;
     inodes::put(&mut txn.set, id, &InodeRecord { trash_ms: Some(age), ..record });
     Ok(folder.as_str().to_owned())
@@ -126,6 +129,9 @@ pub(crate) fn expire(
     txn: &mut Transaction<'_>,
     command: &ExpireTrashCommand,
 ) -> Result<Kind, NamespaceError> {
+    if command.of_hadoop {
+        return super::hadoop_trash::expire(txn, command);
+    }
     let mut outcome = ExpireTrashOutcome::default();
     let Some(trash) = children::get(&txn.set, ROOT_INODE, TRASH_NAME)? else {
         return Ok(Kind::ExpireTrash(outcome));
@@ -164,7 +170,7 @@ pub(crate) fn expire(
 }
 
 /// Returns the first `max` entries of a directory after the name `after`. A file has none.
-fn entries_after(
+pub(super) fn entries_after(
     tables: &dyn Tables,
     directory: InodeId,
     after: &str,

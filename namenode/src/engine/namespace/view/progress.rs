@@ -27,13 +27,19 @@ pub(crate) fn block_progress(
     inode: InodeId,
     id: BlockId,
 ) -> Result<Option<BlockProgress>, StoreError> {
-    let Some((_, index)) = block_owners::get(tables, id)?.filter(|(owner, _)| *owner == inode) else {
+    let Some((_, index)) = block_owners::get(tables, id)?.filter(|(owner, _)| *owner == inode)
+    else {
         return Ok(None);
     };
     Ok(blocks::get(tables, inode, index)?.map(|block| {
-        let (length, hash) = seen(&block).map_or((0, &[][..]), |seen| (seen.length, seen.chaining_value));
+        let (length, hash) =
+            seen(&block).map_or((0, &[][..]), |seen| (seen.length, seen.chaining_value));
         let targets = in_progress(&block).map(|writing| writing.targets.to_vec());
-        let synced = if targets.is_none() { length } else { block.synced.as_ref().map_or(0, |it| it.length) };
+        let synced = if targets.is_none() {
+            length
+        } else {
+            block.synced.as_ref().map_or(0, |it| it.length)
+        };
         let chaining_value = Bytes::copy_from_slice(hash);
         BlockProgress { generation: newest(&block), targets, length, chaining_value, synced }
     }))

@@ -63,3 +63,8 @@ pub fn totals_are_kept(tables: &dyn Tables) -> Result<bool, StoreError> {
 pub fn garbage_waits(tables: &dyn Tables) -> Result<bool, StoreError> {
     Ok(totals(tables)?.garbage > 0)
 }
+
+/// Whether the cluster is in safe mode, in which clients cannot change the namespace.
+pub(crate) fn is_in_safe_mode(tables: &dyn Tables) -> Result<bool, StoreError> {
+    Ok(meta::counters(tables)?.safe_mode)
+}

@@ -2,6 +2,7 @@
 
 use doldam_proto::file::FileStatus;
 use doldam_proto::limits::LIST_ENTRIES_MAX;
+use doldam_proto::path::FsPath;
 use doldam_proto::trash::trash_of;
 use doldam_proto::wire::Caller;
 
@@ -9,7 +10,7 @@ use super::{Viewer, bounded, child_names, parse_path, status_of};
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::resolve::lookup_if_exists;
 use crate::engine::records::{children, inodes};
-use crate::engine::tables::Tables;
+use crate::engine::tables::{StoreError, Tables};
 
 /// Maximum number of entries examined for one page. The page may be empty if all of them are only ancestors of deleted
 /// entries.
@@ -44,10 +45,30 @@ pub fn trash_page(
     from: &str,
     max_entries: u32,
 ) -> Result<TrashPage, NamespaceError> {
-    let home = parse_path(&trash_of(&caller.user))?;
+    trash_page_of(tables, caller, &parse_path(&trash_of(&caller.user))?, (from, max_entries))
+}
+
+/// Returns the stored original path of each entry of `page`, which is empty if its path in the trash ends with it.
+pub(crate) fn original_paths(
+    tables: &dyn Tables,
+    page: &TrashPage,
+) -> Result<Vec<String>, StoreError> {
+    page.entries
+        .iter()
+        .map(|it| Ok(inodes::require(tables, it.status.inode)?.deleted_from))
+        .collect()
+}
+
+/// Like [`trash_page`], for the trash directory `home`.
+pub(crate) fn trash_page_of(
+    tables: &dyn Tables,
+    caller: &Caller,
+    home: &FsPath,
+    (from, max_entries): (&str, u32),
+) -> Result<TrashPage, NamespaceError> {
     let max = bounded(max_entries, LIST_ENTRIES_MAX);
     // The stack of directories being traversed, each with the last name visited in it.
-    let (mut levels, mut next) = (Vec::new(), lookup_if_exists(tables, &home)?);
+    let (mut levels, mut next) = (Vec::new(), lookup_if_exists(tables, home)?);
     for name in from.split('/') {
         let Some(directory) = next else { break };
         levels.push((directory, name.to_owned()));
@@ -66,10 +87,11 @@ pub fn trash_page(
         after.clone_from(&name);
         looked += 1;
         let record = inodes::require(tables, child)?;
-        if record.deleted_ms != 0 {
+        // The first level holds the directories that are named after the time.
+        if record.deleted_ms != 0 && levels.len() > 1 {
             let status = status_of(format!("{home}/{}", joined(&levels)), child, &record)?;
             entries.push(Deleted {
-                status: Viewer::of(caller).redact(status),
+                status: Viewer::of(caller).redact(status, &record),
                 deleted_ms: record.deleted_ms,
             });
         } else if record.file.is_none() {

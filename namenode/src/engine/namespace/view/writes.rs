@@ -446,6 +446,37 @@ pub fn open_blocks_on(
     Ok(found)
 }
 
+/// Returns the lowest `max` inode ids above `after` among the files that are being written.
+pub(crate) fn leased_after(
+    tables: &dyn Tables,
+    after: InodeId,
+    max: usize,
+) -> Result<Vec<InodeId>, StoreError> {
+    let mut lowest = std::collections::BinaryHeap::new();
+    leases::scan_all(tables, &mut |_, inode| {
+        lowest.extend((inode > after).then_some(inode));
+        if lowest.len() > max {
+            lowest.pop();
+        }
+        CONTINUE
+    })?;
+    Ok(lowest.into_sorted_vec())
+}
+
+/// Whether the file `inode` has an open block on one of `nodes`.
+pub(crate) fn is_writing_to(
+    tables: &dyn Tables,
+    inode: InodeId,
+    nodes: &[NodeId],
+) -> Result<bool, StoreError> {
+    let mut found = false;
+    blocks::scan(tables, inode, 0, &mut |_, block| {
+        found = nodes.iter().any(|node| is_open_on(&block, node.0));
+        if found { BREAK } else { CONTINUE }
+    })?;
+    Ok(found)
+}
+
 /// Whether `node` has or is receiving uncommitted data of this block.
 fn is_open_on(block: &BlockRecord, node: u32) -> bool {
     let finished = block.open.as_ref().and_then(|open| open.commit.as_ref());

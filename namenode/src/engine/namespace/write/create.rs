@@ -16,7 +16,7 @@ use super::block::{check_targets, put_new_block};
 use super::complete::check_expected;
 use super::lease::abort_write;
 use crate::engine::namespace::NamespaceError;
-use crate::engine::namespace::attributes::check_permissions;
+use crate::engine::namespace::attributes::new_permissions;
 use crate::engine::namespace::resolve::{
     Place, already_exists, not_a_directory, not_found, parse, place,
 };
@@ -42,7 +42,7 @@ pub(crate) fn create(
     let path = parse(&command.path)?;
     refuse_reserved(&path)?;
     let durability = check(command)?;
-    let permissions = check_permissions(command.permissions)?.unwrap_or(Permissions::FILE);
+    let permissions = new_permissions(command.permissions, command.masked_bits, Permissions::FILE)?;
     let place = place_of_new_file(txn, &path, command.parents)?;
     if let Some(existing) = children::get(&txn.set, place.parent, place.name)? {
         let Some(file) = inodes::require(&txn.set, existing)?.file else {
@@ -79,16 +79,14 @@ pub(crate) fn create(
     };
     let key = pending::key(place.name, &write, inode);
     pending::put(&mut txn.set, place.parent, &key, inode);
-    let record = InodeRecord {
-        file: Some(FileRecord {
-            replication: command.replication,
-            block_bytes: command.block_bytes,
-            durability: durability.into(),
-            pending: Some(write),
-            ..FileRecord::default()
-        }),
-        ..txn.new_record(place.parent, place.name, permissions)?
+    let file = FileRecord {
+        replication: command.replication,
+        block_bytes: command.block_bytes,
+        durability: durability.into(),
+        pending: Some(write),
+        ..FileRecord::default()
     };
+    let record = txn.new_record((place.parent, place.name), permissions, Some(file))?;
     let record = no_wider_than_replaced(txn, record, &command.replaced_name)?;
     inodes::put(&mut txn.set, inode, &record);
     leases::put(&mut txn.set, client, inode);
@@ -109,7 +107,7 @@ pub(crate) fn create(
 }
 
 /// Keeps an overwrite from widening access. If the file `name` exists in the same directory, the new file gets its
-/// group. The new file's permissions for group and others are limited to those of the old file.
+/// group and ACL. The new file's permissions for group and others are limited to those of the old file.
 fn no_wider_than_replaced(
     txn: &Transaction<'_>,
     record: InodeRecord,
@@ -127,7 +125,8 @@ fn no_wider_than_replaced(
     else {
         return Ok(record);
     };
-    Ok(InodeRecord { permissions: Some(bits & (allowed | 0o700)), group: replaced.group, ..record })
+    let InodeRecord { group, acl, .. } = replaced;
+    Ok(InodeRecord { permissions: Some(bits & (allowed | 0o700)), group, acl, ..record })
 }
 
 fn no_datanodes(path: &FsPath) -> FsError {
@@ -191,7 +190,8 @@ fn place_of_new_file<'p>(
     }
     let mut names = path.components();
     let name = names.next_back().ok_or_else(is_root)?;
-    let (parent, created) = make_missing(txn, path, names, Permissions::DIRECTORY)?;
+    let (parent, created) =
+        make_missing(txn, path, names, Permissions::OLD_DIRECTORY.with_umask(0o022))?;
     if !created && inodes::require(&txn.set, parent)?.file.is_some() {
         return Err(not_a_directory(path, path.components().count() - 1).into());
     }

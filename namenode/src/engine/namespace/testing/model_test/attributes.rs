@@ -85,6 +85,7 @@ fn policy() -> impl Strategy<Value = Change> {
             space_quota,
             replication,
             block_bytes,
+            counts_itself: false,
         })
     })
 }

@@ -1,0 +1,31 @@
+//! The namenode's settings that were added after release a0d672ed. [`NamenodeConfig`](crate::NamenodeConfig) cannot
+//! gain fields, because programs construct it. The configuration file has both kinds in one section.
+
+use std::time::Duration;
+
+use doldam_runtime::config::HumanDuration;
+use serde::{Deserialize, Serialize};
+
+/// Further settings of a namenode. Start from [`default`](Self::default), and assign the fields that differ.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct NamenodeOptions {
+    /// Whether users also have the groups that the namenode's operating system reports for them, for example from LDAP
+    /// through SSSD. It needs the programs `id` and `getent`.
+    pub system_groups: bool,
+    /// How long the operating system's groups of a user are cached. An unknown user is looked up again after at most
+    /// 30 s.
+    pub system_groups_cache: HumanDuration,
+}
+
+impl NamenodeOptions {
+    /// The names of these settings.
+    pub const KEYS: &[&str] = &["system_groups", "system_groups_cache"];
+}
+
+impl Default for NamenodeOptions {
+    fn default() -> Self {
+        Self { system_groups: false, system_groups_cache: HumanDuration(Duration::from_mins(5)) }
+    }
+}
