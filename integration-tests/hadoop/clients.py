@@ -6,20 +6,43 @@ import os
 import select
 import signal
 import subprocess
-from collections.abc import Sequence
+from abc import ABC, abstractmethod
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
+from xml.sax.saxutils import escape
 
 HERE = Path(__file__).parent
 CACHE = Path(os.environ.get("DOLDAM_CLIENTS_CACHE") or HERE / "../../target/hadoop-clients")
 # Short-lived JVMs start faster and use less CPU without the optimizing compiler and the parallel collector.
 JVM_OPTIONS = ("-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1")
 JARS = ("hadoop-client-api-", "hadoop-client-runtime-", "slf4j-api-", "jcl-over-slf4j-", "log4j-")
+INTERNALS = "java.lang java.lang.reflect java.nio java.util sun.nio.ch jdk.internal.misc jdk.internal.ref"
+
+
+class Java(ABC):
+    """Compiles and runs programs with a set of jars."""
+
+    @property
+    @abstractmethod
+    def classpath(self) -> str:
+        """The class path that contains the jars."""
+
+    def compile(self, sources: Sequence[Path], classes: Path) -> None:
+        """Compiles Java files into the directory `classes`."""
+        options = [f"-J{option}" for option in JVM_OPTIONS]
+        command = ["javac", *options, "-encoding", "UTF-8", "-proc:none", "-cp", self.classpath, "-d", str(classes)]
+        subprocess.run([*command, *sources], check=True, timeout=300)
+
+    def java(self, *arguments: str, before: Sequence[Path] = ()) -> list[str]:
+        """A `java` command. `before` lists directories of classes or site files that precede the class path."""
+        classpath = os.pathsep.join([*map(str, before), self.classpath])
+        return ["java", *JVM_OPTIONS, "-cp", classpath, *arguments]
 
 
 @dataclass(frozen=True)
-class Hadoop:
+class Hadoop(Java):
     """Hadoop's Java client of one version, and the Spark release that contains it."""
 
     version: str
@@ -37,21 +60,42 @@ class Hadoop:
         jars = sorted(jar for jar in directory.iterdir() if jar.name.startswith(JARS))
         return os.pathsep.join(map(str, [HERE / "conf", *jars]))
 
-    def compile(self, sources: Sequence[Path], classes: Path) -> None:
-        """Compiles Java files into the directory `classes`."""
-        options = [f"-J{option}" for option in JVM_OPTIONS]
-        command = ["javac", *options, "-encoding", "UTF-8", "-proc:none", "-cp", self.classpath, "-d", str(classes)]
-        subprocess.run([*command, *sources], check=True, timeout=300)
+
+@dataclass(frozen=True)
+class MavenJars(Java):
+    """The jars that a file in `maven` lists."""
+
+    name: str
+
+    @property
+    def classpath(self) -> str:
+        """The jars, and a directory with the settings of their log."""
+        return os.pathsep.join([str(HERE / "maven"), str(CACHE / self.name / "jars/*")])
 
     def java(self, *arguments: str, before: Sequence[Path] = ()) -> list[str]:
-        """A `java` command. `before` lists directories of classes or site files that precede the class path."""
-        classpath = os.pathsep.join([*map(str, before), self.classpath])
-        return ["java", *JVM_OPTIONS, "-cp", classpath, *arguments]
+        """A `java` command that may use the JDK's internals, as with the start scripts of Hadoop and HBase."""
+        opened = (f"--add-opens=java.base/{package}=ALL-UNNAMED" for package in INTERNALS.split())
+        return super().java(*opened, "-Djava.net.preferIPv4Stack=true", *arguments, before=before)
+
+    @staticmethod
+    def local_jobs(directory: Path) -> dict[str, object]:
+        """The settings with which MapReduce jobs run in the client's process, and keep their files in `directory`."""
+        directories = ("hadoop.tmp.dir", "mapreduce.jobtracker.staging.root.dir", "mapreduce.jobtracker.system.dir")
+        polls = {f"mapreduce.client.{what}.pollinterval": 100 for what in ("completion", "progressmonitor")}
+        return {**{name: directory / name for name in directories}, **polls}
 
 
 HADOOP_33 = Hadoop("3.3", "spark3")
 HADOOP_35 = Hadoop("3.5", "spark4")
 HADOOPS = (HADOOP_33, HADOOP_35)
+TOOLS = MavenJars("tools")
+HBASE = MavenJars("hbase")
+
+
+def write_site(path: Path, settings: Mapping[str, object]) -> None:
+    """Writes a configuration file in Hadoop's format."""
+    properties = (f"<name>{name}</name><value>{escape(str(value))}</value>" for name, value in settings.items())
+    path.write_text(f"<configuration>{''.join(f'<property>{it}</property>' for it in properties)}</configuration>")
 
 
 def content(size: int, seed: str = "") -> bytes:
@@ -66,6 +110,12 @@ class Worker:
         self._command, self._directory = command, directory
         self.log = directory / "worker.log"
         self._process: subprocess.Popen[bytes] | None = None
+
+    def __enter__(self) -> "Worker":
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.kill()
 
     def call(self, request: str, timeout: float = 600) -> Any:
         """Starts the program if it is not running, sends a request, and returns the response."""

@@ -141,7 +141,7 @@ class Cluster:
         command: list[str | Path] = [self.binary, "--config", self._config, "datanode", "--rack", rack]
         directory = self.directory / f"datanode-{len(self.datanodes)}"
         command += ["--namenode", self.addresses, *self._security_options("datanode")]
-        server = Server(command, self._reserve_address(), directory, rack)
+        server = Server(command, self.reserve_address(), directory, rack)
         self.datanodes.append(server)
         server.start()
         return server
@@ -206,10 +206,10 @@ class Cluster:
 
     def _add_namenode(self) -> None:
         directory = self.directory / f"namenode-{len(self.namenodes)}"
-        config, http = directory.with_suffix(".toml"), self._reserve_address()
+        config, http = directory.with_suffix(".toml"), self.reserve_address()
         join = ["--join", self.namenodes[0].address] if self.namenodes else []
         command: list[str | Path] = [self.binary, "--config", config, "namenode", "--http", http, *join]
-        server = Server([*command, *self._security_options("namenode")], self._reserve_address(), directory)
+        server = Server([*command, *self._security_options("namenode")], self.reserve_address(), directory)
         server.http = http
         audit = f"[namenode]\naudit_log = {json.dumps(str(server.audit_log))}\n"
         config.write_text(self._settings.replace("[namenode]\n", audit, 1))
@@ -225,7 +225,8 @@ class Cluster:
         token.write_bytes(self.run("admin", "join-token", "--role", role))
         return ["--join-token-file", str(token)]
 
-    def _reserve_address(self) -> str:
+    def reserve_address(self) -> str:
+        """Returns a free loopback address for a server."""
         # A socket that is bound but does not listen keeps other programs off the port while its server is down.
         reserved = socket.socket()
         reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)

@@ -1,11 +1,11 @@
 """Every verb of `hadoop fs`, with both client versions, over hdfs:// and webhdfs://."""
 
-import base64
 import gzip
 import subprocess
 
 import pytest
-from clients import HADOOP_33, HERE, Worker, content
+from clients import HADOOP_33, content
+from shell import Shell, start_worker
 
 MIB = 1 << 20
 SMALL_BLOCKS = ("-D", f"dfs.blocksize={MIB}")
@@ -13,50 +13,10 @@ SMALL_BLOCKS = ("-D", f"dfs.blocksize={MIB}")
 DATA = content(5 * MIB // 2 + 77)
 
 
-class Shell:
-    """Runs commands. A leading `@` in an argument stands for the URL of the test's directory."""
-
-    def __init__(self, worker, place, scheme):
-        self.worker, self.place = worker, place
-        self.url = getattr(place, scheme)
-
-    def run(self, *arguments, stdin=b"", user=None):
-        words = [self.url + word[1:] if word.startswith("@") else word for word in map(str, arguments)]
-        fields = [stdin, *(word.encode() for word in (user or self.place.user, *words))]
-        code, out, err = self.worker.call(" ".join(base64.b64encode(field).decode() for field in fields))
-        return code, base64.b64decode(out), base64.b64decode(err).decode()
-
-    def bytes(self, *arguments, **options):
-        code, out, err = self.run(*arguments, **options)
-        assert code == 0, f"{arguments}: {err}"
-        return out
-
-    def __call__(self, *arguments, **options):
-        return self.bytes(*arguments, **options).decode().replace(self.url, "@").strip()
-
-    def fails(self, *arguments, **options):
-        code, _, err = self.run(*arguments, **options)
-        assert code != 0, f"{arguments} succeeded"
-        return err
-
-    def put(self, target, data, *options):
-        self(*options, "-put", "-", target, stdin=data)
-
-    def names(self, *arguments):
-        return self("-ls", "-C", *arguments).splitlines()
-
-    def check(self, name, expected):
-        assert self.bytes("-cat", f"@/{name}") == expected
-        self.place.check_natively(name, expected)
-
-
 @pytest.fixture(scope="module")
 def worker(hadoop, tmp_path_factory):
-    directory = tmp_path_factory.mktemp("shell")
-    hadoop.compile([HERE / "programs/Shell.java"], directory)
-    worker = Worker(hadoop.java("Shell", before=[directory]), directory)
-    yield worker
-    worker.kill()
+    with start_worker(hadoop, tmp_path_factory.mktemp("shell")) as worker:
+        yield worker
 
 
 @pytest.fixture(params=["hdfs", "webhdfs"])
@@ -239,6 +199,15 @@ def test_trash_and_expunge(fs, cluster):
     assert fs.names(f"{root}/user/{fs.place.user}/.Trash") == []
 
 
+def test_rm_can_be_undone_without_settings(fs, cluster):
+    fs.put("@/home/file", b"needed after all")
+    fs("-rm", "@/home/file")
+    (entry,) = (it for it in cluster.records("trash", "ls") if it["path"] == f"{fs.place.path}/home/file")
+    assert entry["trash_path"] == f"/user/{fs.place.user}/.Trash/Current{entry['path']}"
+    cluster.run("trash", "restore", entry["path"])
+    fs.check("home/file", b"needed after all")
+
+
 def test_owners_and_permissions(fs):
     fs.put("@/home/file", b"private")
     fs("-chown", "-R", "ann", "@/home")
@@ -324,14 +293,28 @@ def test_getfacl_shows_the_mode(fs):
     assert fs("-getfacl", "@").splitlines()[3:] == ["user::rwx", "group::r-x", "other::---"]
 
 
-def test_unsupported_features_are_refused(fs, cluster):
+def test_trusted_attributes_are_for_superusers(fs):
     fs.put("@/file", b"data")
-    for option in ("-m", "--set"):
-        assert "ACL" in fs.fails("-setfacl", option, "user::rw-,user:ann:rw-,group::r--,other::r--", "@/file")
-    assert "ACL" in fs.fails("-setfacl", "-m", "default:user::rwx", "@")
-    assert fs("-getfacl", "@/file").splitlines()[3:] == ["user::rw-", "group::r--", "other::r--"]
-    assert "user" in fs.fails("-setfattr", "-n", "trusted.k", "-v", "v", "@/file")
-    assert fs("-getfattr", "-d", "@/file").splitlines()[1:] == []
+    fs("-chown", "ann", "@/file")
+    fs("-setfattr", "-n", "trusted.k", "-v", "v", "@/file")
+    assert fs("-getfattr", "-d", "@/file").splitlines()[1:] == ['trusted.k="v"']
+    assert fs("-getfattr", "-d", "@/file", user="ann").splitlines()[1:] == []
+    fs.fails("-setfattr", "-x", "trusted.k", "@/file", user="ann")
+
+
+def test_names_with_colons_are_escaped(fs, cluster):
+    for name in ("log-12:30.txt", "a:b", "a%3Ab"):
+        cluster.run("put", "-", f"{fs.place.path}/{name}", stdin=name.encode())
+    assert sorted(fs.names("@")) == ["@/a%3Ab", "@/a%3ab", "@/log-12%3A30.txt"]
+    assert [fs("-cat", f"@/{name}") for name in ("a%3Ab", "a%3ab", "log*")] == ["a%3Ab", "a:b", "log-12:30.txt"]
+    fs("-mv", "@/log-12%3A30.txt", "@/log")
+    fs.check("log", b"log-12:30.txt")
+
+
+def test_users_and_groups_in_other_scripts(fs):
+    fs("-chmod", "777", "@")
+    fs("-put", "-", "@/file", user="민지")
+    assert fs("-stat", "%u", "@/file") == "민지"
 
 
 def test_append_in_a_new_block_needs_a_full_last_block(worker, hadoop, place, cluster):

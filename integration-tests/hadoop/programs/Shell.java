@@ -11,8 +11,10 @@ import org.apache.hadoop.conf.Configuration;
 import org.apache.hadoop.fs.FileSystem;
 import org.apache.hadoop.fs.FsShell;
 import org.apache.hadoop.fs.Path;
+import org.apache.hadoop.fs.permission.FsAction;
 import org.apache.hadoop.hdfs.DistributedFileSystem;
 import org.apache.hadoop.hdfs.HdfsConfiguration;
+import org.apache.hadoop.security.AccessControlException;
 import org.apache.hadoop.security.UserGroupInformation;
 import org.apache.hadoop.util.ToolRunner;
 
@@ -50,12 +52,23 @@ public final class Shell {
         }
     }
 
-    /** Also offers two commands of `hdfs dfsadmin`, which the client jars do not contain. */
+    /** Also offers two commands of `hdfs dfsadmin`, which the client jars do not contain, and `access PATH`. */
     private static int run(Configuration conf, String[] arguments) throws Exception {
-        if (!arguments[0].equals("dfsadmin")) {
+        if (arguments[0].startsWith("-")) {
             return ToolRunner.run(conf, new FsShell(), arguments);
         }
         var path = new Path(arguments[arguments.length - 1]);
+        if (arguments[0].equals("access")) {
+            for (FsAction action : new FsAction[] {FsAction.READ, FsAction.WRITE, FsAction.EXECUTE, FsAction.ALL}) {
+                try {
+                    path.getFileSystem(conf).access(path, action);
+                    System.out.print("y");
+                } catch (AccessControlException denied) {
+                    System.out.print("n");
+                }
+            }
+            return 0;
+        }
         var fs = (DistributedFileSystem) path.getFileSystem(conf);
         switch (arguments[1]) {
             case "-allowSnapshot" -> fs.allowSnapshot(path);

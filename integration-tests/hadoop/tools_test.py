@@ -1,0 +1,115 @@
+"""Hadoop 3.5's own tools for administrators, and DistCp."""
+
+import json
+import subprocess
+import urllib.request
+
+import pytest
+from clients import TOOLS, content, write_site
+from cluster import Cluster, wait_until
+
+MAIN = {
+    "dfs": "fs.FsShell",
+    "dfsadmin": "hdfs.tools.DFSAdmin",
+    "haadmin": "hdfs.tools.DFSHAAdmin",
+    "fsck": "hdfs.tools.DFSck",
+    "groups": "hdfs.tools.GetGroups",
+    "cacheadmin": "hdfs.tools.CacheAdmin",
+    "crypto": "hdfs.tools.CryptoAdmin",
+    "lsSnapshottableDir": "hdfs.tools.snapshot.LsSnapshottableDir",
+    "distcp": "tools.DistCp",
+}
+
+
+@pytest.fixture(scope="module")
+def cluster(binary, tmp_path_factory):
+    settings = 'groups = { ann = ["domain users", "개발"] }\ndead_after = "15s"'
+    with Cluster(binary, tmp_path_factory.mktemp("cluster"), namenodes=3, namenode_settings=settings) as running:
+        yield running
+
+
+@pytest.fixture(scope="module")
+def hdfs(cluster, tmp_path_factory):
+    """Runs a tool with the site files of `admin hadoop-conf`, and returns all its output."""
+    directory = tmp_path_factory.mktemp("conf")
+    cluster.run("admin", "hadoop-conf", "--output", directory)
+    write_site(directory / "mapred-site.xml", TOOLS.local_jobs(directory))
+
+    def run(tool, *arguments, code=0):
+        command = TOOLS.java(f"org.apache.hadoop.{MAIN[tool]}", *arguments, before=[directory])
+        done = subprocess.run(command, cwd=directory, capture_output=True, text=True, timeout=300)
+        assert done.returncode == code, done.stdout + done.stderr
+        return done.stdout + done.stderr
+
+    return run
+
+
+def bean(namenode, name):
+    with urllib.request.urlopen(f"http://{namenode.http}/jmx?qry=Hadoop:service=NameNode,name={name}") as response:
+        return json.load(response)["beans"][0]
+
+
+def test_report_and_groups(hdfs, cluster):
+    report = hdfs("dfsadmin", "-report")
+    assert "Live datanodes (3):" in report
+    assert all(f"Name: {node.address}" in report for node in cluster.datanodes)
+    assert "ann : domain users 개발" in hdfs("groups", "ann")
+
+
+def test_tools_find_the_active_namenode(hdfs, cluster):
+    states = ["active" if namenode is cluster.leader() else "standby" for namenode in cluster.namenodes]
+    assert [bean(namenode, "NameNodeStatus")["State"] for namenode in cluster.namenodes] == states
+    lines = [line.split() for line in hdfs("haadmin", "-getAllServiceState").splitlines()]
+    assert [line[1] for line in lines if len(line) == 2 and line[1] in states] == states
+    assert states[0] in hdfs("haadmin", "-getServiceState", "nn1").split()
+
+
+def test_a_backup_script_and_a_failover_in_safe_mode(hdfs, cluster):
+    assert "Safe mode is ON" in hdfs("dfsadmin", "-safemode", "enter")
+    assert "Save namespace successful" in hdfs("dfsadmin", "-saveNamespace")
+    leader = cluster.leader()
+    assert list((leader.directory / "saved").iterdir())
+    leader.restart()
+    cluster.wait_until_healthy()
+    assert "safe mode" in hdfs("dfs", "-mkdir", "/refused", code=1)
+    assert bean(cluster.leader(), "FSNamesystemState")["FSState"] == "safeMode"
+    assert "Safe mode is OFF" in hdfs("dfsadmin", "-safemode", "leave")
+    hdfs("dfs", "-mkdir", "/refused")
+
+
+def test_lists(hdfs, cluster):
+    cluster.run("mkdir", "/marked")
+    hdfs("dfsadmin", "-allowSnapshot", "/marked")
+    assert " /marked\n" in hdfs("lsSnapshottableDir")
+    assert "Found 0 results" in hdfs("cacheadmin", "-listPools")
+    assert "Found 0 entries" in hdfs("cacheadmin", "-listDirectives")
+    hdfs("crypto", "-listZones")
+    append = [cluster.binary, "--namenode", cluster.addresses, "put", "-", "/open"]
+    with subprocess.Popen(append, stdin=subprocess.PIPE):
+        wait_until("the file is listed as open", lambda: "/open" in hdfs("dfsadmin", "-listOpenFiles"))
+
+
+def test_distcp_compares_checksums_and_keeps_acls(hdfs, cluster):
+    """The requested block size is rounded up, so the blocks of the source and the target differ."""
+    data = content(3_500_000)
+    cluster.run("mkdir", "/from")
+    cluster.run("put", "--block-size", "1MiB", "-", "/from/file", stdin=data)
+    cluster.run("setfacl", "-R", "-m", "g:domain users:rx,d:u:ann:rwx", "/from")
+    hdfs("distcp", "-D", "dfs.blocksize=1536000", "-update", "-pugpta", "/from", "/to")
+    assert cluster.run("cat", "/to/file") == data
+    assert [it["block_bytes"] for it in cluster.records("stat", "/from/file", "/to/file")] == [1 << 20, 2 << 20]
+    source, target = cluster.records("getfacl", "/from/file", "/to/file")
+    assert target["entries"] == source["entries"] and "group:domain users:r-x" in source["entries"]
+
+
+def test_fsck_and_jmx_report_missing_blocks(hdfs, cluster):
+    cluster.run("mkdir", "/checked")
+    cluster.run("put", "--replication", "1", "-", "/checked/file", stdin=b"data")
+    assert "is HEALTHY" in (report := hdfs("fsck", "/checked", "-files", "-blocks", "-locations"))
+    (holder,) = (node for node in cluster.datanodes if node.address in report)
+    holder.kill()
+    wait_until("the block is missing", lambda: bean(cluster.leader(), "FSNamesystem")["MissingBlocks"] == 1)
+    assert bean(cluster.leader(), "FSNamesystemState")["NumLiveDataNodes"] == 2
+    assert "is CORRUPT" in hdfs("fsck", "/checked", code=1)
+    assert "/checked/file" in hdfs("fsck", "/", "-list-corruptfileblocks", code=255)
+    holder.start()
