@@ -280,7 +280,7 @@ mod tests {
             ("doldam --namenode :1 ls", "HOST:PORT"),
             ("doldam --namenode a:99999 ls", "invalid port"),
             ("doldam --timeout 0s ls", "longer than 0"),
-            ("doldam --user a:b ls", "without `:` and `,`"),
+            ("doldam --user a:b ls", "without `:`, `,`"),
             ("doldam get --hedge 1s /a .", "50ms..400ms"),
             ("doldam namenode --dir d --format --join a:1", "cannot be used with"),
             ("doldam namenode --dir d recover", "cannot be used with"),

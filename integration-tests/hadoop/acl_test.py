@@ -14,7 +14,7 @@ from clients import HADOOP_35, HERE
 from cluster import Cluster
 from shell import Shell, start_worker
 
-GROUPS = {"ann": ["red"], "bob": ["red", "blue"], "eve": ["green"]}
+GROUPS = {"red": ["ann", "bob"], "blue": ["bob"], "green": ["eve"]}
 RECORDED = Path(os.environ.get("DOLDAM_ACL_RECORDED", HERE / "acl_recorded.txt"))
 STEPS = int(os.environ.get("DOLDAM_ACL_STEPS", 150))
 DIRECTORIES = ["@/d", "@/d/d"]
@@ -24,7 +24,7 @@ NAMES = ["user:", "user:bob", "user:eve", "group:", "group:red", "group:blue", "
 
 @pytest.fixture(scope="module")
 def cluster(binary, tmp_path_factory):
-    settings = "\n".join(f"groups.{user} = {groups}" for user, groups in GROUPS.items())
+    settings = "\n".join(f"groups.{group} = {users}" for group, users in GROUPS.items())
     with Cluster(binary, tmp_path_factory.mktemp("cluster"), namenode_settings=settings) as running:
         yield running
 
@@ -59,7 +59,7 @@ def describe(fs, path):
     code, out, _ = fs.run("-getfacl", path)
     if code != 0:
         return "missing"
-    access = [fs("access", path, user=user) for user in GROUPS]
+    access = [fs("access", path, user=user) for user in ("ann", "bob", "eve")]
     acl = [re.sub(r"\s+", "", line) for line in out.decode().splitlines()[1:] if line]
     return " ".join([fs("-ls", "-d", path).split()[0], *acl, *access]).replace(f":{fs.place.user} ", ":SUPERUSER ")
 
@@ -70,7 +70,7 @@ def transcript(fs):
     fs("-chown", "ann:red", "@")
     fs("-chmod", "755", "@")
     for _ in range(STEPS):
-        path, user = chance.choice(PATHS), chance.choice(["ann", "ann", "ann", None, None, "bob"])
+        path, user = chance.choice(PATHS), chance.choice(["ann", "ann", None, None, None, "bob"])
         arguments = command(chance, path)
         if fs.run("-test", "-e", path)[0] != 0:
             fs.run("-mkdir", "-p", path if path in DIRECTORIES else path.removesuffix("/f"), user="ann")

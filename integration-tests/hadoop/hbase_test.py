@@ -70,7 +70,7 @@ def test_no_put_is_lost_when_servers_are_killed(cluster, hbase):
     hbase.advance()
     port = hbase.call("port")
 
-    log = max(files(cluster, "/hbase/WALs"), key=lambda it: it["length"])
+    log = max(files(cluster, "/hbase/WALs"), key=lambda it: it["bytes"])
     assert len(replicas := log["blocks"][0]["replicas"]) == 3
     cluster.datanode(replicas[0]["address"]).kill()
     hbase.advance()

@@ -311,7 +311,10 @@ def test_names_with_colons_are_escaped(fs, cluster):
     fs.check("log", b"log-12:30.txt")
 
 
-def test_users_and_groups_in_other_scripts(fs):
+def test_a_user_name_in_another_script(worker, place):
+    # The WebHDFS client refuses such names by default.
+    fs = Shell(worker, place, "hdfs")
+    fs("-mkdir", "-p", "@")
     fs("-chmod", "777", "@")
     fs("-put", "-", "@/file", user="민지")
     assert fs("-stat", "%u", "@/file") == "민지"

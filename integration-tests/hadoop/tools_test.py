@@ -23,21 +23,26 @@ MAIN = {
 
 @pytest.fixture(scope="module")
 def cluster(binary, tmp_path_factory):
-    settings = 'groups = { ann = ["domain users", "개발"] }\ndead_after = "15s"'
+    settings = 'groups = { "domain users" = ["ann"], "개발" = ["ann"] }\ndead_after = "15s"'
     with Cluster(binary, tmp_path_factory.mktemp("cluster"), namenodes=3, namenode_settings=settings) as running:
         yield running
 
 
 @pytest.fixture(scope="module")
-def hdfs(cluster, tmp_path_factory):
-    """Runs a tool with the site files of `admin hadoop-conf`, and returns all its output."""
+def conf(cluster, tmp_path_factory):
     directory = tmp_path_factory.mktemp("conf")
     cluster.run("admin", "hadoop-conf", "--output", directory)
     write_site(directory / "mapred-site.xml", TOOLS.local_jobs(directory))
+    return directory
+
+
+@pytest.fixture(scope="module")
+def hdfs(conf):
+    """Runs a tool with the site files of `admin hadoop-conf`, and returns all its output."""
 
     def run(tool, *arguments, code=0):
-        command = TOOLS.java(f"org.apache.hadoop.{MAIN[tool]}", *arguments, before=[directory])
-        done = subprocess.run(command, cwd=directory, capture_output=True, text=True, timeout=300)
+        command = TOOLS.java(f"org.apache.hadoop.{MAIN[tool]}", *arguments, before=[conf])
+        done = subprocess.run(command, cwd=conf, capture_output=True, text=True, timeout=300)
         assert done.returncode == code, done.stdout + done.stderr
         return done.stdout + done.stderr
 
@@ -102,7 +107,10 @@ def test_distcp_compares_checksums_and_keeps_acls(hdfs, cluster):
     assert target["entries"] == source["entries"] and "group:domain users:r-x" in source["entries"]
 
 
-def test_fsck_and_jmx_report_missing_blocks(hdfs, cluster):
+def test_fsck_and_jmx_report_missing_blocks(hdfs, cluster, conf):
+    # The site files give all namenodes one HTTP port.
+    port = cluster.leader().http.split(":")[1]
+    cluster.run("admin", "hadoop-conf", "--http-port", port, "--force", "--output", conf)
     cluster.run("mkdir", "/checked")
     cluster.run("put", "--replication", "1", "-", "/checked/file", stdin=b"data")
     assert "is HEALTHY" in (report := hdfs("fsck", "/checked", "-files", "-blocks", "-locations"))

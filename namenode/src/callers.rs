@@ -199,7 +199,7 @@ mod tests {
         assert_eq!(callers.claimed(&metadata, &Extensions::new()).unwrap(), callers.named(NOBODY));
         metadata.insert(USER_KEY, "ann".parse().unwrap());
         assert_eq!(callers.claimed(&metadata, &Extensions::new()).unwrap().user, "ann");
-        for bad in ["", "a b", &"a".repeat(65)] {
+        for bad in ["", "a,b", &"a".repeat(65)] {
             metadata.insert(USER_KEY, bad.parse().unwrap());
             let refusal = callers.claimed(&metadata, &Extensions::new()).unwrap_err();
             assert!(matches!(refusal, FsError::InvalidArgument { field, .. } if field == USER_KEY));

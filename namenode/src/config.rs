@@ -485,7 +485,7 @@ mod tests {
             let named = refused(|config| config.journal_segment_bytes = odd);
             assert_eq!(named, "journal_segment_bytes");
         }
-        assert_eq!(refused(|config| config.superusers = vec!["a b".to_owned()]), "superusers");
+        assert_eq!(refused(|config| config.superusers = vec!["a:b".to_owned()]), "superusers");
         let odd = [("analysts".to_owned(), vec!["a,b".to_owned()])].into();
         assert_eq!(refused(|config| config.groups = odd), "groups");
     }

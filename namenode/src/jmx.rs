@@ -90,7 +90,12 @@ fn beans(gate: &Gate, report: Option<&ReportResponse>) -> Vec<(&'static str, Map
     let (state, is_secured) =
         (if report.is_some() { "active" } else { "standby" }, gate.security.is_secured());
     let version = env!("CARGO_PKG_VERSION");
-    let status = json!({"HostAndPort": gate.own_address(), "NNRole": "NameNode", "SecurityEnabled": is_secured, "State": state});
+    let status = json!({
+        "HostAndPort": gate.own_address(),
+        "NNRole": "NameNode",
+        "SecurityEnabled": is_secured,
+        "State": state,
+    });
     let mut parts = vec![
         ("NameNodeStatus", vec![status]),
         ("FSNamesystem", vec![json!({"tag.Context": "dfs", "tag.HAState": state})]),

@@ -119,7 +119,7 @@ mod tests {
         assert_eq!(parts("ann:"), Ok((some("ann"), None)));
         assert_eq!(parts("ann:staff"), Ok((some("ann"), some("staff"))));
         assert_eq!(parts(":staff"), Ok((None, some("staff"))));
-        for text in ["", ":", "a:b:c", "a b"] {
+        for text in ["", ":", "a:b:c", "a,b"] {
             assert!(parts(text).is_err(), "{text:?}");
         }
     }

@@ -17,6 +17,8 @@ fn a_lone_namenode_is_the_default_file_system_and_other_files_are_not_overwritte
         "dfs.replication": "2",
         "dfs.blocksize": "1048576",
         "dfs.client.block.write.replace-datanode-on-failure.best-effort": "true",
+        "dfs.checksum.combine.mode": "COMPOSITE_CRC",
+        "dfs.namenode.http-address": "127.0.0.1:8021",
     });
     assert_eq!(conf(&["--json"]).ok().json()[0]["properties"], expected);
     conf(&["--nameservice", "a.b"]).expect(2).says(&["expected ASCII letters"]);

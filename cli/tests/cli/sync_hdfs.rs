@@ -186,7 +186,7 @@ fn entries() -> Vec<wire::FileStatus> {
         file("é", 0o644),
         file("acl", 0o10670),
         file("encrypted", 0o20644),
-        wire::FileStatus { group: "domain users".to_owned(), ..file("group", 0o640) },
+        wire::FileStatus { group: "a,b".to_owned(), ..file("group", 0o640) },
         file("line\nbreak", 0o644),
         wire::FileStatus { kind: 3, ..file("link", 0o777) },
         wire::FileStatus { locations: Some(open), ..file("open", 0o644) },
@@ -240,7 +240,6 @@ fn features_that_only_hdfs_has_are_reported_and_its_order_deletes_nothing() {
     let sync = || {
         let arguments = ["--json", "sync", "--delete", "hdfs://old/d", ":/d"];
         finish(new.command().env("HADOOP_CONF_DIR", "conf").args(arguments), b"").expect(4).says(&[
-            "the ACL of hdfs://old/d/acl",
             "hdfs://old/d/encrypted: the file is in an encryption zone",
             "the ownership of hdfs://old/d/group: invalid name",
             "break: control characters",
@@ -252,7 +251,9 @@ fn features_that_only_hdfs_has_are_reported_and_its_order_deletes_nothing() {
     assert_eq!(sync().text(), "");
     assert_eq!(new.content("/d/open"), b"earlier");
     let modes = run(&new, "--json stat /d/acl /d/group").ok().json();
-    assert_eq!([&modes[0]["permissions"], &modes[1]["permissions"]], ["0640", "0600"]);
+    assert_eq!([&modes[0]["permissions"], &modes[1]["permissions"]], ["0670", "0600"]);
+    let acl = run(&new, "--json getfacl /d/acl").ok().json();
+    assert_eq!(acl[0]["entries"], serde_json::json!(["user::rw-", "group::r--", "mask::rwx", "other::---"]));
 }
 
 #[test]

@@ -35,8 +35,8 @@ impl Client {
     /// Sets the extended attribute `name` of a file or directory. Attributes survive a rename and are deleted with the
     /// file.
     ///
-    /// Names must start with `user.`, or for a superuser with `trusted.` or `raw.`, and are limited to 255 bytes. Values
-    /// are limited to 64 KiB, and each file or directory to 32 attributes.
+    /// Names must start with `user.`, or for a superuser with `trusted.` or `raw.`, and are limited to 255 bytes.
+    /// Values are limited to 64 KiB, and each file or directory to 32 attributes.
     ///
     /// If the future is dropped, the attribute may or may not have been set. With [`XattrMode::Any`], the call is
     /// idempotent.

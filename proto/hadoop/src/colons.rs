@@ -1,7 +1,7 @@
 //! Names with colons, which are valid in Doldam but make a whole listing fail in Hadoop's Java client.
 //!
-//! That client is shown `%3A` in place of each colon, as Hive writes it in partition names, and can use the name in that
-//! form. A name that exists as written always wins, so the other spelling, `%3a`, is listed if the first is taken.
+//! That client is shown `%3A` in place of each colon, as Hive writes it in partition names, and can use the name in
+//! that form. A name that exists as written wins, so the other spelling, `%3a`, is listed if the first is taken.
 
 const SPELLINGS: [&str; 2] = ["%3A", "%3a"];
 

@@ -1,4 +1,4 @@
-//! A Hadoop client that writes as HBase's log does: to all datanodes in parallel, with lease recovery after any failure.
+//! A Hadoop client that writes as HBase's log does: to all datanodes in parallel, with lease recovery after a failure.
 
 use std::time::Duration;
 

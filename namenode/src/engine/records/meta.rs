@@ -8,7 +8,7 @@
 //! - `skipped_blocks`: a `SkippedBlocks`. Absent unless the namenode was restored from an old copy.
 //! - `membership`: the `Membership` of the group that wrote this state. Absent until a group forms.
 //! - `term`: the Raft term of the last entry, u64. Absent until a group forms.
-//! - `snapshottable/` and an inode id (8 bytes): no value. It indexes the directories with `TotalsRecord.snapshottable`.
+//! - `snapshottable/` and an inode id (8 bytes): no value. It indexes directories with `TotalsRecord.snapshottable`.
 
 use std::ops::Bound;
 

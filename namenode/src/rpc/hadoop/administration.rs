@@ -98,7 +98,7 @@ impl Invocation<'_> {
                 |tables: &dyn Tables| open_files(tables, &mut after, &prefix, leaving.as_deref());
             let page = self.context.driver.read(read).await?;
             if !page.more || !page.files.is_empty() {
-                return Ok(page);
+                return Ok(wire::OpenFilesResponse { selections: request.selections, ..page });
             }
             tokio::task::yield_now().await;
         }
@@ -142,7 +142,7 @@ fn open_files(
 ) -> Result<wire::OpenFilesResponse, NamespaceError> {
     let inodes = view::leased_after(tables, *after, PAGE_ENTRIES)?;
     let mut page =
-        wire::OpenFilesResponse { files: Vec::new(), more: inodes.len() == PAGE_ENTRIES };
+        wire::OpenFilesResponse { more: inodes.len() == PAGE_ENTRIES, ..Default::default() };
     for inode in inodes {
         *after = inode;
         if let Some(write) = view::unfinished_write(tables, inode)?

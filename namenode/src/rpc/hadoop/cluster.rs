@@ -146,6 +146,7 @@ impl Invocation<'_> {
             };
             is_selected.then(|| wire::Datanode {
                 admin_state: Some(state.into()),
+                blocks: Some(report.replicas as u32),
                 version: Some(report.version.clone()),
                 ..position.datanode(&cluster, &node)
             })

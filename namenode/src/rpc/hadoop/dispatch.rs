@@ -50,7 +50,7 @@ macro_rules! methods {
     };
 }
 
-// The brackets list the request fields with paths, which the audit log records. Calls with empty brackets are not audited.
+// The brackets list the request fields with paths, which the audit log records. Calls without any are not audited.
 methods! {
     "getFileInfo" | "getFileLinkInfo" => file_info(PathRequest) as Stat [path];
     "getLocatedFileInfo" => located_file_info(PathRequest) as Locate [path];

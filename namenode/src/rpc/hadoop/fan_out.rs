@@ -135,7 +135,8 @@ impl Context {
             let is_overtaken =
                 matches!(&result, Err(FsError::InvalidArgument { field, .. }) if field == "length");
             for waiter in waiters {
-                _ = waiter.send(if is_overtaken { Err(try_again()) } else { result.clone() }); // Its call may have ended.
+                // Its call may have ended.
+_ = waiter.send(if is_overtaken { Err(try_again()) } else { result.clone() });
             }
         }
         match self.stopping.run_until_cancelled(timeout(WAIT_MAX, released)).await {

@@ -49,7 +49,7 @@ fn a_call_is_decoded_with_its_last_byte_and_pings_are_skipped() {
         protocol: CLIENT_PROTOCOL.to_owned(),
         method: "mkdirs".to_owned(),
         body: "ab".into(),
-        is_from_java: true,
+        is_from_java: false,
     };
     let events = decode(&[PLAIN, &context(), &ping, &call]);
     assert_eq!(events, Ok(vec![connected(), Event::Call(expected)]));

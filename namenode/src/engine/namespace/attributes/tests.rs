@@ -97,7 +97,7 @@ fn owners_groups_and_permissions_that_cannot_be_are_refused() {
     world.mkdir("/d");
     let before = world.stat("/d");
     for (field, owner, group, permissions) in [
-        ("owner", "a b", "staff", 0o700),
+        ("owner", " a", "staff", 0o700),
         ("group", "ann", "a,b", 0o700),
         ("permissions", "ann", "staff", 0o2755),
     ] {

@@ -5,14 +5,14 @@ use doldam_proto::file::{DirectoryPolicy, DirectoryTotals};
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::outcome::Kind;
 use doldam_proto::wire::{
-    AppendCommand, Command, CountTotalsCommand, SetPolicyCommand, SetReplicationCommand,
+    AppendCommand, Command, CountTotalsCommand, SetPolicyCommand, SetReplicationCommand, TotalsRecord,
 };
 
 use crate::engine::namespace::testing::world::{
     BLOCK, World, append_command, commit, commit_blocks, complete, delete, path, rename, rich_state,
 };
 use crate::engine::namespace::{apply, view};
-use crate::engine::records::meta;
+use crate::engine::records::{CONTINUE, meta, totals};
 use crate::engine::tables::{Table, WriteSet};
 
 fn below(world: &World, path: &str) -> DirectoryTotals {
@@ -91,7 +91,16 @@ fn the_totals_of_an_old_state_are_counted_in_slices() {
             break;
         }
     }
-    assert_eq!(tables, expected);
+    // Old directories have no count of their entries. It is computed on demand.
+    let mut uncounted = WriteSet::new(&expected);
+    totals::scan_all(&expected, &mut |id, record| {
+        totals::put(&mut uncounted, id, &TotalsRecord { entries: None, ..record });
+        CONTINUE
+    })
+    .unwrap();
+    let mut counted = expected.clone();
+    counted.apply_changes(uncounted.into_changes());
+    assert_eq!(tables, counted);
     assert!(apply(&tables, &command).unwrap().changes.is_empty(), "once is enough");
 }
 
