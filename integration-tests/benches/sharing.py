@@ -189,19 +189,22 @@ def stat_latency(cluster: Cluster, seconds: int) -> tuple[float, float]:
     return stat["p50_ms"], stat["p99_ms"]
 
 
-def measure_flood(cluster: Cluster, rounds: int, seconds: int, clients: int) -> None:
+def measure_flood(cluster: Cluster, other: Cluster, rounds: int, seconds: int, clients: int) -> None:
+    """A flood of the `other` cluster is the control: it shows the delay that comes only from sharing the processors."""
     flood = ["--json", "bench", "meta", "--clients", str(clients), "--connections", str(FLOOD_CONNECTIONS)]
-    ratios = []
-    for _ in range(rounds):
-        idle = stat_latency(cluster, seconds)
+
+    def during_flood_of(target: Cluster) -> tuple[float, float]:
         with ThreadPoolExecutor(1) as pool:
-            flooded = pool.submit(stat_latency, cluster, seconds)
-            while not flooded.done():
-                cluster.run("bob", *flood, "--ops", "20000", "--path", "/bob")
-        busy = flooded.result()
-        ratios.append(busy[1] / idle[1])
-        print("stat p50 and p99: {:.2f} and {:.2f} ms idle, {:.2f} and {:.2f} ms in a flood".format(*idle, *busy))
-    print(f"median ratio of the 99th percentiles: {statistics.median(ratios):.1f}")
+            latency = pool.submit(stat_latency, cluster, seconds)
+            while not latency.done():
+                target.run("bob", *flood, "--ops", "6000", "--path", "/bob")
+        return latency.result()
+
+    results = [(stat_latency(cluster, seconds), *map(during_flood_of, (other, cluster))) for _ in range(rounds)]
+    for column, name in enumerate(("idle", "control", "flood")):
+        p50, p99 = (statistics.median(result[column][index] for result in results) for index in (0, 1))
+        ratios = [round(result[column][1] / result[0][1], 1) for result in results]
+        print(f"{name}: p50 {p50:.2f} ms, p99 {p99:.2f} ms, p99 to idle {statistics.median(ratios)} of {ratios}")
     print(f"namenode memory: {cluster.memory('namenode', 'VmHWM')} MiB at the peak")
 
 
@@ -212,7 +215,7 @@ def main() -> None:
     parser.add_argument("--transfers", type=int, default=1000, help="open this many transfers")
     parser.add_argument("--clients", type=int, default=1024, help="keep this many calls of the flood in progress")
     parser.add_argument("--rounds", type=int, default=3, help="alternate this often between idle and flood")
-    parser.add_argument("--seconds", type=int, default=15, help="measure each latency for this many seconds")
+    parser.add_argument("--seconds", type=int, default=8, help="measure each latency for this many seconds")
     options = parser.parse_args()
     _, open_files = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (open_files, open_files))
@@ -220,8 +223,8 @@ def main() -> None:
         with running(options.doldam) as cluster:
             asyncio.run(measure_transfers(cluster, options.transfers))
     if options.only != "transfers":
-        with running(options.doldam) as cluster:
-            measure_flood(cluster, options.rounds, options.seconds, options.clients)
+        with running(options.doldam) as cluster, running(options.doldam) as other:
+            measure_flood(cluster, other, options.rounds, options.seconds, options.clients)
 
 
 if __name__ == "__main__":

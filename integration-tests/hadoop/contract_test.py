@@ -8,7 +8,7 @@ from clients import HERE, TOOLS, write_site
 from cluster import Cluster
 
 
-@pytest.mark.parametrize(("scheme", "at_least"), [("hdfs", 470), ("webhdfs", 400)])
+@pytest.mark.parametrize(("scheme", "at_least"), [("hdfs", 513), ("webhdfs", 416)])
 def test_contract(binary, scheme, at_least, tmp_path):
     (tmp_path / "Suites.java").write_text(contract.source())
     TOOLS.compile([tmp_path / "Suites.java", *(HERE / "contract").glob("*.java")], tmp_path)

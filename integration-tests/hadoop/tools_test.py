@@ -116,8 +116,8 @@ def test_fsck_and_jmx_report_missing_blocks(hdfs, cluster, conf):
     assert "is HEALTHY" in (report := hdfs("fsck", "/checked", "-files", "-blocks", "-locations"))
     (holder,) = (node for node in cluster.datanodes if node.address in report)
     holder.kill()
+    wait_until("the datanode is dead", lambda: bean(cluster.leader(), "FSNamesystemState")["NumLiveDataNodes"] == 2)
     wait_until("the block is missing", lambda: bean(cluster.leader(), "FSNamesystem")["MissingBlocks"] == 1)
-    assert bean(cluster.leader(), "FSNamesystemState")["NumLiveDataNodes"] == 2
     assert "is CORRUPT" in hdfs("fsck", "/checked", code=1)
     assert "/checked/file" in hdfs("fsck", "/", "-list-corruptfileblocks", code=255)
     holder.start()

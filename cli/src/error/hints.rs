@@ -14,6 +14,9 @@ pub(super) fn for_cluster(command: &str, action: &str, path: &str, error: &Clien
         ClientError::SourceChanged { .. } if command == "sync" => {
             Some("try again when no program is modifying it, or skip it with --exclude")
         }
+        _ if error.refusal().is_some_and(FsError::is_safe_mode) => {
+            Some("try again when safe mode has ended")
+        }
         _ => error.refusal().and_then(|refusal| {
             for_command(command, action, refusal).or_else(|| for_action(action, path, refusal))
         }),

@@ -253,7 +253,10 @@ fn features_that_only_hdfs_has_are_reported_and_its_order_deletes_nothing() {
     let modes = run(&new, "--json stat /d/acl /d/group").ok().json();
     assert_eq!([&modes[0]["permissions"], &modes[1]["permissions"]], ["0670", "0600"]);
     let acl = run(&new, "--json getfacl /d/acl").ok().json();
-    assert_eq!(acl[0]["entries"], serde_json::json!(["user::rw-", "group::r--", "mask::rwx", "other::---"]));
+    assert_eq!(
+        acl[0]["entries"],
+        serde_json::json!(["user::rw-", "group::r--", "mask::rwx", "other::---"])
+    );
 }
 
 #[test]

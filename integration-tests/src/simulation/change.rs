@@ -158,6 +158,7 @@ async fn put(
 /// Classifies `error` by whether the change was refused, failed, or may have been applied.
 pub(super) fn answer_of(error: &ClientError) -> Answer {
     match error {
+        ClientError::Refused(refusal) if refusal.is_safe_mode() => Answer::Failed,
         ClientError::Refused(refusal) => match refusal {
             FsError::NotFound { .. }
             | FsError::AlreadyExists { .. }

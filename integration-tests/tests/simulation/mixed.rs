@@ -79,5 +79,8 @@ fn a_concatenation_with_too_few_replicas_is_found() {
 #[test]
 #[ignore = "runs many seeds; `.ci/full long` runs it"]
 fn a_flush_on_the_word_of_one_datanode_is_found() {
-    assert_missed(Safeguard::FanOutWaitsForAll, &["Violation", "Err("]);
+    assert_missed(
+        Safeguard::FanOutWaitsForAll,
+        &["what is flushed is seen", "what is read was written"],
+    );
 }

@@ -124,7 +124,7 @@ pub fn message_of(error: &FsError) -> String {
         ),
         FsError::InvalidArgument { field, why } if field == "ACL" => format!("Invalid ACL: {why}."),
         FsError::LeaseHeld { path, holder, .. } => {
-            format!("Failed to open {path} for writing because this file lease is currently owned by {holder}")
+            format!("Failed to open {path} for writing because this file lease is currently owned by {holder}: {error}")
         }
         FsError::LeaseLost { inode } => format!("No lease on inode {inode}: {error}"),
         FsError::NoDatanodes { path, .. } => {

@@ -125,6 +125,8 @@ async fn released_exit_codes_and_error_records_are_unchanged() {
     let absent = ["DOLDAM_ABSENT=0 doldam ls /: 2", "doldam --json ls /missing: 0 absent"];
     assert_kept("exit_codes.txt", &absent, |line, names| {
         let line = line.replace("{closed}", &format!("127.0.0.1:{}", closed.number()));
+        // This line stands for a verb that is not supported, and `-setfacl` now is.
+        let line = line.replace("dfs -setfacl -b", "dfs -moveToLocal");
         let mut command = command(&line, cluster.address(), directory);
         if names == ["130"] {
             return interrupt(&mut command).iter().map(ToString::to_string).collect();

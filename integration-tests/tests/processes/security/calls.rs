@@ -24,7 +24,7 @@ const RULES: &[(&str, &str, &[&str])] = &[
         "ClientService",
         "Mkdir Create AllocateBlock CommitBlocks Complete Concat RecoverBlock Flush Append Abandon RenewLease Locate \
          Stat StatBatch List Rename Delete Trash ListTrash SetReplication SetTimes SetAttributes SetXattr RemoveXattr \
-         GetXattrs SetPolicy CreateSnapshot DeleteSnapshot ReportBadReplica",
+         GetXattrs GetAcl ChangeAcl SetPolicy CreateSnapshot DeleteSnapshot ReportBadReplica",
         USERS,
     ),
     // An empty `ListUserQuotas` request asks for the quotas of all users.

@@ -121,8 +121,9 @@ async fn assert_acls_and_safe_mode(cluster: &Cluster, ann: &Client) {
             "{path}"
         );
     }
-    assert!(ann.cluster_status().await.unwrap().safe_mode);
-    cluster.client().await.set_safe_mode(false).await.unwrap();
+    let admin = cluster.client().await;
+    assert!(admin.cluster_status().await.unwrap().safe_mode);
+    admin.set_safe_mode(false).await.unwrap();
 }
 
 /// Generates the fixture of a secured cluster. Run it with `FIXTURE=RELEASE cargo test --workspace

@@ -24,6 +24,8 @@ const RULES: &[(&str, &str, &str, Rule)] = &[
     ("\"/livez\"", "GET", "/livez", Rule::Monitoring),
     ("\"/readyz\"", "GET", "/readyz", Rule::Monitoring),
     ("\"/metrics\"", "GET", "/metrics", Rule::Monitoring),
+    ("\"/jmx\"", "GET", "/jmx", Rule::Monitoring),
+    ("\"/fsck\"", "GET", "/fsck?path=/ann", Rule::User),
     ("\"/\"", "GET", "/", Rule::Public),
     // The static files of the web UI.
     ("path", "GET", "/page/login.js", Rule::Public),
@@ -81,7 +83,9 @@ async fn every_route_admits_exactly_the_callers_of_its_rule() {
     let (_gateway, gateway_address) = start_gateway(&cluster, "gateway", &[]).await;
 
     for server in [cluster.namenodes[0].http.as_ref().unwrap(), &gateway_address] {
-        for (_, methods, path, rule) in RULES {
+        // Only namenodes serve `/jmx`.
+        let is_served = |path| path != "/jmx" || *server != gateway_address;
+        for (_, methods, path, rule) in RULES.iter().filter(|rule| is_served(rule.2)) {
             for method in methods.split(' ') {
                 let check = |caller: &str, scheme: &str, key: Option<&str>, expected: bool| {
                     let url = format!("{scheme}://{server}{path}");

@@ -136,7 +136,7 @@ impl Context {
                 matches!(&result, Err(FsError::InvalidArgument { field, .. }) if field == "length");
             for waiter in waiters {
                 // Its call may have ended.
-_ = waiter.send(if is_overtaken { Err(try_again()) } else { result.clone() });
+                _ = waiter.send(if is_overtaken { Err(try_again()) } else { result.clone() });
             }
         }
         match self.stopping.run_until_cancelled(timeout(WAIT_MAX, released)).await {

@@ -5,7 +5,8 @@ use doldam_proto::file::{DirectoryPolicy, DirectoryTotals};
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::outcome::Kind;
 use doldam_proto::wire::{
-    AppendCommand, Command, CountTotalsCommand, SetPolicyCommand, SetReplicationCommand, TotalsRecord,
+    AppendCommand, Command, CountTotalsCommand, SetPolicyCommand, SetReplicationCommand,
+    TotalsRecord,
 };
 
 use crate::engine::namespace::testing::world::{
