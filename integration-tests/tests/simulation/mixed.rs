@@ -79,8 +79,5 @@ fn a_concatenation_with_too_few_replicas_is_found() {
 #[test]
 #[ignore = "runs many seeds; `.ci/full long` runs it"]
 fn a_flush_on_the_word_of_one_datanode_is_found() {
-    assert_missed(
-        Safeguard::FanOutWaitsForAll,
-        &["what is flushed is seen", "what is read was written"],
-    );
+    assert_missed(Safeguard::FanOutWaitsForAll, &["flushed bytes are on all datanodes"]);
 }

@@ -82,10 +82,15 @@ impl Acl {
     /// # Errors
     /// Fails if the result would lack a required entry, or have too many entries or duplicates.
     pub fn changed(&self, change: &AclChange) -> Result<Self, BadAcl> {
-        let mut result: Vec<AclEntry> = Vec::new();
-        for scope in [AclScope::Access, AclScope::Default] {
+        let edited = |scope| {
             let mut entries = self.entries.iter().filter(|it| it.scope == scope).cloned().collect();
-            let is_mask_stale = change.edit(scope, &mut entries)?;
+            change.edit(scope, &mut entries).map(|is_mask_stale| (scope, entries, is_mask_stale))
+        };
+        let mut result: Vec<AclEntry> = Vec::new();
+        // As in HDFS, an invalid edit of either scope is reported before an invalid result.
+        for (scope, mut entries, is_mask_stale) in
+            [edited(AclScope::Access)?, edited(AclScope::Default)?]
+        {
             if scope == AclScope::Default && entries.iter().all(|it| it.kind == AclKind::Mask) {
                 break;
             }

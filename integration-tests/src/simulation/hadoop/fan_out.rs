@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use doldam_hadoop::wire;
 use doldam_runtime::random::Random;
 use tokio::time::sleep;
 
@@ -25,7 +26,7 @@ impl Actor<'_> {
         if let Some(mut writer) =
             self.tolerate(&path, "connect", client.fan_out(&path, file_id).await)
         {
-            let mut written = Ok(());
+            let (mut written, is_shared) = (Ok(()), writer.connections.len() > 1);
             for _ in 0..self.chance.below(5) {
                 written = self.write_edits(&mut writer, file, &mut session).await;
                 if written.is_err() {
@@ -36,7 +37,12 @@ impl Actor<'_> {
             }
             if self.tolerate(&path, "write in parallel", written).is_some() {
                 let ended = if self.one_in(3) {
-                    self.die_in_a_packet(writer, file, &mut session).await.map(|()| false)
+                    let on_all = session.bytes.len() as u64;
+                    let died = self.die_in_a_packet(writer, file, &mut session).await;
+                    if is_shared {
+                        self.check_length(client, &path, on_all).await?;
+                    }
+                    died.map(|()| false)
                 } else {
                     self.may_flush();
                     writer.close().await.map(|()| true)
@@ -52,6 +58,24 @@ impl Actor<'_> {
             && let Some(open) = self.append(client, file).await?
         {
             Box::pin(self.write_and_end(client, open)).await?;
+        }
+        Ok(())
+    }
+
+    /// Checks that the file, if it is still open, does not count bytes beyond those that are `on_all` datanodes.
+    async fn check_length(
+        &self,
+        client: &Client,
+        path: &str,
+        on_all: u64,
+    ) -> Result<(), Violation> {
+        let Ok(Some(status)) = client.status(path).await else { return Ok(()) };
+        let request = wire::PathRequest { path: path.to_owned() };
+        let closed = client.call::<wire::BoolResponse>("isFileClosed", &request).await;
+        if status.length > on_all && closed.is_ok_and(|closed| !closed.result) {
+            let what =
+                format!("{path} has {} bytes, but only {on_all} were sent to all", status.length);
+            return Err(Violation::new("flushed bytes are on all datanodes", what));
         }
         Ok(())
     }
