@@ -1,6 +1,7 @@
 """Hadoop 3.5's own tools for administrators, and DistCp."""
 
 import json
+import re
 import subprocess
 import urllib.request
 
@@ -64,9 +65,9 @@ def test_report_and_groups(hdfs, cluster):
 def test_tools_find_the_active_namenode(hdfs, cluster):
     states = ["active" if namenode is cluster.leader() else "standby" for namenode in cluster.namenodes]
     assert [bean(namenode, "NameNodeStatus")["State"] for namenode in cluster.namenodes] == states
-    lines = [line.split() for line in hdfs("haadmin", "-getAllServiceState").splitlines()]
-    assert [line[1] for line in lines if len(line) == 2 and line[1] in states] == states
-    assert states[0] in hdfs("haadmin", "-getServiceState", "nn1").split()
+    listed = dict(re.findall(r":(\d+) +(active|standby)", hdfs("haadmin", "-getAllServiceState")))
+    assert [listed[namenode.address.split(":")[1]] for namenode in cluster.namenodes] == states
+    assert next(iter(listed.values())) in hdfs("haadmin", "-getServiceState", "nn1").split()
 
 
 def test_a_backup_script_and_a_failover_in_safe_mode(hdfs, cluster):
