@@ -1,7 +1,8 @@
 //! Administration of a secured cluster: users, access keys, join tokens, servers and key rotation.
 //!
-//! All calls except [`Client::who_am_i`] and [`Client::cluster_totals`] are for superusers. Secrets are generated in
-//! the client, and the namenode receives only their hashes. `docs/security.md` describes the procedures.
+//! All calls except [`Client::who_am_i`], [`Client::derive_key`] and [`Client::cluster_totals`] are for superusers.
+//! Access keys and join tokens are generated in the client, and the namenode receives only their hashes.
+//! `docs/security.md` describes the procedures.
 
 mod status;
 
@@ -13,7 +14,7 @@ use doldam_proto::wire;
 use doldam_proto::wire::manage_request::{Action, Change};
 use doldam_runtime::security::Credentials;
 
-pub use self::status::{Key, PlainCaller, SecurityStatus, Server, User, WhoAmI};
+pub use self::status::{ExposedKey, Key, PlainCaller, SecurityStatus, Server, User, WhoAmI};
 use crate::admin::{ClusterReport, ClusterStatus};
 use crate::client::Client;
 use crate::error::ClientError;
@@ -51,6 +52,25 @@ pub enum SecurityAction {
     RetireCa,
     /// Invalidates all join tokens.
     RevokeJoinTokens,
+    /// Lets Hadoop clients log in over `hdfs://`, whose encryption is weaker than TLS.
+    AllowHadoopTokens,
+    /// Refuses such logins again, and ends the current ones.
+    DenyHadoopTokens,
+    /// Replaces the key that signs derived keys, which invalidates all of them.
+    RotateCredentialKey,
+}
+
+/// A key that stands in for an access key until it expires. It cannot administer the cluster or derive further keys,
+/// and it is revoked with its access key.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DerivedKey {
+    /// The key, which works wherever an access key does.
+    pub key: AccessKey,
+    /// When it expires, in milliseconds since the Unix epoch.
+    pub expires_ms: u64,
+    /// Whether the cluster currently lets Hadoop clients log in over `hdfs://`.
+    pub allows_hadoop_tokens: bool,
 }
 
 #[expect(
@@ -60,12 +80,30 @@ pub enum SecurityAction {
 impl Client {
     /// Returns the authenticated user.
     pub async fn who_am_i(&self) -> Result<WhoAmI, ClientError> {
-        let query = self.metadata().query_security(
-            "authenticate",
-            &method::WHO_AM_I,
-            wire::WhoAmIRequest {},
+        self.authenticate(false).await
+    }
+
+    /// Like [`who_am_i`](Self::who_am_i), for gateways. `from_url` says that the key arrived in a URL.
+    #[doc(hidden)]
+    pub async fn authenticate(&self, from_url: bool) -> Result<WhoAmI, ClientError> {
+        let request = wire::WhoAmIRequest { from_url };
+        Ok(self.metadata().query_security("authenticate", &method::WHO_AM_I, request).await?.into())
+    }
+
+    /// Derives a key from this client's access key. It lasts for `lifetime`, which is at most 366 days, or until the
+    /// access key expires.
+    pub async fn derive_key(&self, lifetime: Duration) -> Result<DerivedKey, ClientError> {
+        let (user, request) = (
+            self.who_am_i().await?.user,
+            wire::DeriveKeyRequest { lifetime_ms: milliseconds(lifetime) },
         );
-        Ok(query.await?.into())
+        let wire::DeriveKeyResponse { secret, expires_ms, allows_hadoop_tokens } =
+            self.metadata().query_security("derive a key", &method::DERIVE_KEY, request).await?;
+        let secret = Secret::from_slice(&secret).ok_or_else(|| ClientError::BadAnswer {
+            peer: "the namenode".to_owned(),
+            what: "the derived key is not 32 bytes".to_owned(),
+        })?;
+        Ok(DerivedKey { key: AccessKey { user, secret }, expires_ms, allows_hadoop_tokens })
     }
 
     /// Like [`report`](Self::report), but available to any user of a secured cluster. The servers are listed only for a
@@ -172,6 +210,9 @@ impl Client {
             SecurityAction::RotateCa => Action::RotateCa,
             SecurityAction::RetireCa => Action::RetireCa,
             SecurityAction::RevokeJoinTokens => Action::RevokeJoinTokens,
+            SecurityAction::AllowHadoopTokens => Action::AllowHadoopTokens,
+            SecurityAction::DenyHadoopTokens => Action::DenyHadoopTokens,
+            SecurityAction::RotateCredentialKey => Action::RotateCredentialKey,
         };
         self.metadata().manage("change security", Change::Action(action.into())).await.map(drop)
     }

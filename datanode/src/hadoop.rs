@@ -2,10 +2,12 @@
 //!
 //! * [`write`](mod@write): the first datanode of a pipeline turns packets into an ordinary block stream.
 //! * [`read`]: verifies a replica against its BLAKE3 hash, and sends it with CRCs.
+//! * [`login`]: on a secured cluster, authenticates the client and encrypts the connection.
 //! * [`namenode`]: the calls that this datanode makes for the client.
 
 mod acknowledge;
 mod frames;
+mod login;
 mod namenode;
 mod packets;
 mod read;
@@ -15,11 +17,14 @@ mod write;
 use std::sync::Arc;
 use std::time::Duration;
 
-use doldam_hadoop::ProtocolError;
 use doldam_hadoop::transfer::{self, Operation};
 use doldam_hadoop::wire::{OperationResponse, Status};
+use doldam_hadoop::{ProtocolError, handshake};
+use doldam_proto::wire::DatanodeLogin;
 use doldam_runtime::admission::Admitted;
 use doldam_runtime::net::BoxStream;
+use doldam_runtime::shares::{Holder, Share};
+use futures::future::OptionFuture;
 use tracing::debug;
 
 use self::socket::Socket;
@@ -37,45 +42,94 @@ impl From<ProtocolError> for Failure {
     }
 }
 
-/// Serves the operations of one connection.
-pub(crate) async fn serve(node: &Arc<Node>, stream: BoxStream, peer: &str, admitted: &Admitted) {
+/// The other end of a connection.
+#[derive(Clone, Copy)]
+struct Peer<'a> {
+    address: &'a str,
+    admitted: &'a Admitted,
+    login: Option<&'a DatanodeLogin>,
+}
+
+impl Peer<'_> {
+    /// Counts the connection towards its user's share during an operation. Idle connections are evicted instead.
+    fn share(self, node: &Node) -> Result<Option<Share>, Failure> {
+        let take = |login: &DatanodeLogin| {
+            let share =
+                node.user_connections.try_take(&Holder::User(login.user.as_str().into()), 1);
+            share.ok_or_else(|| {
+                Failure::here(Code::Busy, "this user's share of the connections is used up")
+            })
+        };
+        self.login.map(take).transpose()
+    }
+}
+
+/// Serves one connection.
+pub(crate) async fn serve(node: &Arc<Node>, stream: BoxStream, address: &str, admitted: &Admitted) {
     let mut socket = Socket::new(stream, node.config.client_timeout.0);
+    if !socket.input.await_more(node, admitted).await {
+        return;
+    }
+    let mut login = None;
+    if node.is_secured() && socket.input.bytes[0] == handshake::MAGIC[0] {
+        login = tokio::select! {
+            biased;
+            () = node.stopping.cancelled() => return,
+            login = Box::pin(login::log_in(node, &mut socket, address)) => login,
+            () = admitted.evicted() => return,
+        };
+        if login.is_none() {
+            return socket.linger().await;
+        }
+    }
+    let peer = Peer { address, admitted, login: login.as_ref() };
+    let after = tokio::select! {
+        biased;
+        Some(()) = OptionFuture::from(peer.login.map(|login| node.revoked(login))) => After::Close,
+        after = serve_operations(node, &mut socket, peer) => after,
+    };
+    if after == After::Linger {
+        socket.linger().await;
+    }
+}
+
+async fn serve_operations(node: &Arc<Node>, socket: &mut Socket, peer: Peer<'_>) -> After {
     let mut after = After::Next;
-    while after == After::Next && socket.input.await_more(node, admitted).await {
-        if let Err(failure) = node.check_plain() {
+    while after == After::Next && socket.input.await_more(node, peer.admitted).await {
+        if let (None, Err(failure)) = (peer.login, node.check_plain()) {
             node.metrics.request(metrics::Operation::Unknown, Some(failure.code));
-            after = refuse(&mut socket, Status::Error, &failure, None).await;
-            break;
+            return refuse(socket, Status::Error, &failure, None).await;
         }
         let received = socket.input.receive(transfer::decode_operation, OPERATION_TIMEOUT).await;
         after = match received {
-            Ok(Operation::Read(request)) => read::read(node, &mut socket, request, admitted).await,
-            Ok(Operation::Checksum(request)) => {
-                read::checksum(node, &mut socket, request, admitted).await
-            }
+            Ok(Operation::Read(request)) => read::read(node, socket, request, peer).await,
+            Ok(Operation::Checksum(request)) => read::checksum(node, socket, request, peer).await,
             Ok(Operation::Write(request)) => {
-                let _active = (admitted.activity().begin_request(), node.streams.enter());
-                Box::pin(write::write(node, &mut socket, request, peer)).await
+                let _active = (peer.admitted.activity().begin_request(), node.streams.enter());
+                Box::pin(write::write(node, socket, request, peer)).await
             }
             // Accept the `Transfer` request without copying anything. A replacement datanode gets the block from its
             // predecessor when the pipeline is set up again.
-            Ok(Operation::Transfer(_)) => respond(&mut socket, &success()).await,
+            Ok(Operation::Transfer(_)) => respond(socket, &success()).await,
             Ok(Operation::Unsupported(code)) => {
                 let failure =
                     Failure::here(Code::BadRequest, format!("operation {code} is not supported"));
                 node.metrics.request(metrics::Operation::Unknown, Some(failure.code));
-                refuse(&mut socket, Status::ErrorUnsupported, &failure, None).await
+                refuse(socket, Status::ErrorUnsupported, &failure, None).await
             }
             Err(failure) => {
-                debug!(peer, %failure, "invalid operation from a Hadoop client");
+                debug!(peer = peer.address, %failure, "invalid operation from a Hadoop client");
                 node.metrics.request(metrics::Operation::Unknown, Some(failure.code));
-                refuse(&mut socket, Status::Error, &failure, None).await
+                refuse(socket, Status::Error, &failure, None).await
             }
         };
     }
-    if after == After::Linger {
-        socket.linger().await;
-    }
+    after
+}
+
+/// Returns the status for an operation that could not start. After `ErrorAccessToken`, a reader fetches a new token.
+fn status_of(failure: &Failure) -> Status {
+    if failure.code == Code::Unauthorized { Status::ErrorAccessToken } else { Status::Error }
 }
 
 /// Builds a success response. As in HDFS, it has an empty `first_bad_link`: Go's client rejects a response of fewer

@@ -2,6 +2,7 @@
 //! neither.
 
 pub(crate) mod access;
+pub(crate) mod hadoop;
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -11,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use doldam_proto::id::{BlockId, NodeId};
 use doldam_proto::security::ServerRole;
-use doldam_proto::wire::{self, BlockKey, order};
+use doldam_proto::wire::{self, BlockKey, LoginRevocation, order};
 use doldam_runtime::Seams;
 use doldam_runtime::clock::Uptime;
 use doldam_runtime::net::Net;
@@ -41,6 +42,7 @@ type CopyKey = (BlockId, Option<NodeId>);
 struct Keys {
     node: NodeId,
     blocks: Vec<BlockKey>,
+    revocations: Vec<LoginRevocation>,
     /// The leading namenode's wall clock at the time `received`. Token expiry is judged by that clock, never by this
     /// datanode's own.
     wall_ms: u64,
@@ -156,6 +158,7 @@ pub(crate) async fn keep_current(node: &Node) -> EnrollError {
                 let keys = Keys {
                     node: NodeId(grant.node_id),
                     blocks: grant.block_keys,
+                    revocations: grant.login_revocations,
                     wall_ms: grant.wall_ms,
                     received: now,
                 };

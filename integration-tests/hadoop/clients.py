@@ -37,7 +37,9 @@ class Java(ABC):
 
     def java(self, *arguments: str, before: Sequence[Path] = ()) -> list[str]:
         """A `java` command. `before` lists directories of classes or site files that precede the class path."""
-        classpath = os.pathsep.join([*map(str, before), self.classpath])
+        # As Hadoop's start scripts do.
+        sites = [os.environ["HADOOP_CONF_DIR"]] if "HADOOP_CONF_DIR" in os.environ else []
+        classpath = os.pathsep.join([*map(str, before), *sites, self.classpath])
         return ["java", *JVM_OPTIONS, "-cp", classpath, *arguments]
 
 
@@ -89,6 +91,7 @@ HADOOP_33 = Hadoop("3.3", "spark3")
 HADOOP_35 = Hadoop("3.5", "spark4")
 HADOOPS = (HADOOP_33, HADOOP_35)
 TOOLS = MavenJars("tools")
+CONTRACT_33 = MavenJars("contract33")
 HBASE = MavenJars("hbase")
 
 

@@ -191,6 +191,15 @@ class Cluster:
         """Runs a `doldam` command with `--json`, and returns its records."""
         return [json.loads(line) for line in self.run("--json", *arguments).splitlines()]
 
+    def log_in(self, user: str, directory: Path, *options: str) -> dict[str, str]:
+        """Writes the site files and a token of `user` into `directory`, and returns the variables that name them."""
+        credentials = self.directory / f"{user}.credentials"
+        if not credentials.exists():
+            self.run("admin", "security", "allow", "hadoop-tokens")
+            self.run("admin", "key", "create", user, "--output", credentials)
+        self.run("--credentials", credentials, "admin", "hadoop-conf", "--with-token", "--output", directory, *options)
+        return {"HADOOP_CONF_DIR": str(directory), "HADOOP_TOKEN_FILE_LOCATION": str(directory / "token")}
+
     def stop(self) -> None:
         """Kills all servers, including frozen ones."""
         for server in (*self.datanodes, *self.namenodes):

@@ -7,7 +7,7 @@ import getpass
 import os
 import shutil
 import uuid
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -86,6 +86,17 @@ def cluster(
         yield running
     if not request.session.testsfailed:
         shutil.rmtree(running.directory)
+
+
+@pytest.fixture
+def log_in(monkeypatch: pytest.MonkeyPatch) -> Callable[..., None]:
+    """Like `Cluster.log_in`, and gives the variables to all clients that the test starts afterwards."""
+
+    def log_in(secured: Cluster, user: str, directory: Path, *options: str) -> None:
+        for name, value in secured.log_in(user, directory, *options).items():
+            monkeypatch.setenv(name, value)
+
+    return log_in
 
 
 def _new_place(request: pytest.FixtureRequest) -> Place:

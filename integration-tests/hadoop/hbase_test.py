@@ -16,7 +16,8 @@ class HBase:
     def __init__(self, cluster, directory, stack):
         self.directory, self.stack = directory, stack
         zookeeper, *ports = (int(cluster.reserve_address().split(":")[1]) for _ in range(3))
-        cluster.run("admin", "hadoop-conf", "--output", directory)
+        if not cluster.secure:
+            cluster.run("admin", "hadoop-conf", "--output", directory)
         site = {"hbase.rootdir": "hdfs://doldam/hbase", "hbase.cluster.distributed": "true"}
         site |= {"hbase.zookeeper.quorum": f"127.0.0.1:{zookeeper}", "hbase.tmp.dir": directory / "tmp"}
         site |= {"hbase.master.hostname": "127.0.0.1", "hbase.unsafe.regionserver.hostname": "127.0.0.1"}
@@ -47,9 +48,12 @@ class HBase:
         wait_until("HBase acknowledges more puts", lambda: self.call("progress") >= goal, timeout=300)
 
 
-@pytest.fixture
-def cluster(binary, tmp_path):
-    with Cluster(binary, tmp_path / "cluster", namenodes=3, racks=["/r1"] * 4) as running:
+@pytest.fixture(params=["open", "secured"])
+def cluster(binary, log_in, tmp_path, request):
+    secure = request.param == "secured"
+    with Cluster(binary, tmp_path / "cluster", namenodes=3, racks=["/r1"] * 4, secure=secure) as running:
+        if secure:
+            log_in(running, "hbase", tmp_path / "hbase")
         yield running
 
 

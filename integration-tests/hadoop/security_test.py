@@ -1,4 +1,4 @@
-"""`hadoop fs` against a secured cluster: swebhdfs:// with a token works, and everything else is refused."""
+"""`hadoop fs` against a secured cluster: swebhdfs:// with a token works, and plain protocols are refused."""
 
 import os
 import subprocess

@@ -6,11 +6,13 @@
 //! - [`Client`]: sends RPCs to the namenodes, with retries and failover.
 //! - [`Reader`]: verifies CRCs and fails over between replicas.
 //! - [`Writer`]: splits a file into packets. Its `streamer` sends them and recovers the pipeline.
+//! - [`login`]: logs in to the servers of a secured cluster.
 //! - [`connection`] and [`encode`]: send individual messages, for tests that send input that no real client would.
 
 pub mod connection;
 pub mod encode;
 mod fan_out;
+pub mod login;
 mod reader;
 mod rpc;
 mod streamer;
@@ -25,6 +27,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use doldam_hadoop::exception::Exception;
 use doldam_hadoop::wire;
+use doldam_proto::security::AccessKey;
 use doldam_runtime::net::Net;
 use doldam_runtime::random::Random;
 use tokio::time::sleep;
@@ -99,6 +102,8 @@ pub struct Config {
     pub namenodes: Vec<String>,
     /// The effective user.
     pub user: String,
+    /// The derived key of the token with which the client logs in. It replaces `user`.
+    pub token: Option<AccessKey>,
     /// How long to wait for an unresponsive server. Heartbeats and lease renewals are sent at half this interval.
     pub timeout: Duration,
     /// With `Some(n)`, each RPC has a one in `n` chance that the client closes the connection after sending it, which
@@ -116,6 +121,7 @@ impl Config {
         Self {
             namenodes,
             user: user.to_owned(),
+            token: None,
             timeout: Duration::from_mins(1),
             interrupts_one_call_in: None,
             is_best_effort: false,
@@ -217,8 +223,43 @@ impl Client {
         error
     }
 
-    async fn connect(&self, address: &str) -> Result<Connection, Error> {
-        Connection::open(self.net.as_ref(), address, self.config.timeout).await
+    /// Connects to a datanode, and logs in if this client has a token.
+    ///
+    /// # Errors
+    /// Fails if the datanode is unreachable, or if a server refuses the login.
+    pub async fn connect(&self, address: &str) -> Result<Connection, Error> {
+        let mut connection =
+            Connection::open(self.net.as_ref(), address, self.config.timeout).await?;
+        if self.config.token.is_some() {
+            Box::pin(async {
+                login::to_datanode(&mut connection, &self.encryption_key().await?).await
+            })
+            .await?;
+        }
+        Ok(connection)
+    }
+
+    /// Requests a data encryption key.
+    ///
+    /// # Errors
+    /// Fails in the same cases as [`call`](Self::call), or if this client has not logged in.
+    pub async fn encryption_key(&self) -> Result<wire::encryption_key_response::Key, Error> {
+        let response: wire::EncryptionKeyResponse =
+            self.call("getDataEncryptionKey", &wire::Empty {}).await?;
+        response
+            .key
+            .ok_or_else(|| Error::Failed("the namenode has no data encryption key".to_owned()))
+    }
+
+    /// Connects to a namenode. Also returns the bytes that must precede the first call.
+    async fn connect_to_namenode(&self, address: &str) -> Result<(Connection, Vec<u8>), Error> {
+        let mut connection =
+            Connection::open(self.net.as_ref(), address, self.config.timeout).await?;
+        let Some(key) = &self.config.token else {
+            return Ok((connection, encode::greeting(&self.config.user)));
+        };
+        Box::pin(login::to_namenode(&mut connection, &login::Token::of(key))).await?;
+        Ok((connection, encode::context(&key.user)))
     }
 
     fn take_idle(&self, address: &str) -> Option<Connection> {

@@ -6,6 +6,7 @@
 
 mod folder;
 mod hadoop;
+mod hadoop_login;
 mod journal;
 mod log_segment;
 mod member;
@@ -21,6 +22,7 @@ mod text;
 
 pub use folder::folder_file;
 pub use hadoop::{hadoop_operation, hadoop_packet, hadoop_request, hadoop_rpc, hadoop_token};
+pub use hadoop_login::{hadoop_login, hadoop_wrapped};
 pub use journal::journal_segment;
 pub use log_segment::log_segment;
 pub use member::raft_log;
@@ -76,6 +78,12 @@ pub const PARSERS: &[Parser] = &[
     },
     Parser { name: "hadoop_packet", feed: hadoop_packet, seeds: hadoop::hadoop_packet_seeds },
     Parser { name: "hadoop_token", feed: hadoop_token, seeds: hadoop::hadoop_token_seeds },
+    Parser { name: "hadoop_login", feed: hadoop_login, seeds: hadoop_login::hadoop_login_seeds },
+    Parser {
+        name: "hadoop_wrapped",
+        feed: hadoop_wrapped,
+        seeds: hadoop_login::hadoop_wrapped_seeds,
+    },
     Parser { name: "secret", feed: secret, seeds: security::secret_seeds },
     Parser { name: "credentials", feed: credentials, seeds: security::credentials_seeds },
     Parser { name: "block_token", feed: block_token, seeds: security::block_token_seeds },

@@ -52,6 +52,9 @@ struct Line {
     /// The id of the access key that the call presented.
     #[serde(skip_serializing_if = "Option::is_none")]
     key: Option<String>,
+    /// Whether the call presented a token that is derived from that key.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    token: bool,
     /// The user that a refused access key names.
     #[serde(skip_serializing_if = "Option::is_none")]
     claimed_user: Option<String>,
@@ -123,6 +126,8 @@ pub(crate) struct Origin {
     /// Set if the user is authenticated.
     pub(crate) caller: Option<Caller>,
     pub(crate) key: Option<PresentedKey>,
+    /// Whether the user logged in over Hadoop RPC.
+    pub(crate) is_hadoop_login: bool,
     pub(crate) client: String,
     pub(crate) forwarded_for: Option<SocketAddr>,
     pub(crate) trace: String,
@@ -143,6 +148,7 @@ impl Origin {
             user: caller.as_ref().map_or(claimed, |caller| &caller.user).to_owned(),
             caller,
             key: extensions.get().cloned(),
+            is_hadoop_login: false,
             client: extensions.get::<Peer>().map(|peer| peer.0.to_string()).unwrap_or_default(),
             forwarded_for: forwarded.and_then(|value| value.to_str().ok()?.parse().ok()),
             trace: extract_trace(metadata).to_string(),
@@ -229,12 +235,13 @@ impl AuditLog {
             // Paths are not validated yet, and an invalid one may be as long as a whole message.
             path.truncate(path.floor_char_boundary(PATH_BYTES_MAX));
         }
-        let Origin { user, caller, key, client, forwarded_for, trace } = origin;
+        let Origin { user, caller, key, client, forwarded_for, trace, .. } = origin;
         let line = Line {
             time_ms: self.clock.wall_ms(),
             user,
             authenticated: caller.is_some(),
             key: key.as_ref().map(|key| short_id(key.hash.as_bytes())),
+            token: key.as_ref().is_some_and(|key| key.derivation.is_some()),
             claimed_user: key.filter(|_| caller.is_none()).map(|key| key.user),
             client,
             forwarded_for,

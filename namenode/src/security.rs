@@ -21,7 +21,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use doldam_proto::FsError;
 use doldam_proto::group::MEMBERS_MAX;
 use doldam_proto::security::block_token::MasterKey;
-use doldam_proto::wire::{PlainCaller, SecurityRecord};
+use doldam_proto::wire::{ExposedKey, PlainCaller, SecurityRecord};
 use doldam_runtime::Seams;
 use doldam_runtime::security::secret_file::FileError;
 use doldam_runtime::security::{EnrollError, Identity};
@@ -33,12 +33,32 @@ use prometheus_client::registry::Registry;
 use tokio::sync::Notify;
 
 use self::keyring::Keyring;
-pub(crate) use self::port::{PeerNet, Port, https};
+pub(crate) use self::port::{PeerNet, Port, https, until};
 pub use self::setup::ADMIN_CREDENTIALS;
 use crate::config::{NamenodeConfig, SecureMode};
 
-/// Maximum number of callers without credentials that are tracked in permissive mode.
-const PLAIN_CALLERS_MAX: usize = 1000;
+/// Maximum number of entries in [`Sightings`].
+const SIGHTINGS_MAX: usize = 1000;
+
+/// When each user was last seen with some detail that an administrator should change.
+#[derive(Default)]
+struct Sightings(Mutex<BTreeMap<(String, String), u64>>);
+
+impl Sightings {
+    fn note(&self, user: &str, detail: &str, now_ms: u64) {
+        let mut sightings = self.0.lock();
+        sightings.insert((user.to_owned(), detail.to_owned()), now_ms);
+        if sightings.len() > SIGHTINGS_MAX {
+            let oldest = sightings.values().min().copied();
+            sightings.retain(|_, seen| Some(*seen) != oldest);
+        }
+    }
+
+    fn list<T>(&self, entry: impl Fn(String, String, u64) -> T) -> Vec<T> {
+        let sightings = self.0.lock().clone().into_iter();
+        sightings.map(|((user, detail), seen_ms)| entry(user, detail, seen_ms)).collect()
+    }
+}
 
 /// Why a namenode cannot start securely.
 #[derive(Debug, thiserror::Error)]
@@ -102,7 +122,8 @@ pub(crate) struct Security {
     block_keys: RwLock<(u64, Arc<[MasterKey]>)>,
     /// The addresses of the members that have announced that they accept TLS.
     secured_peers: Mutex<BTreeSet<String>>,
-    plain_callers: Mutex<BTreeMap<(String, String), u64>>,
+    plain_callers: Sightings,
+    exposed_keys: Sightings,
 }
 
 impl Security {
@@ -131,7 +152,8 @@ impl Security {
             changed: Notify::new(),
             block_keys: RwLock::default(),
             secured_peers: Mutex::default(),
-            plain_callers: Mutex::default(),
+            plain_callers: Sightings::default(),
+            exposed_keys: Sightings::default(),
         };
         let registry = registry.sub_registry_with_prefix("doldam_namenode");
         let help = "Calls and connections refused for missing or invalid credentials";
@@ -218,18 +240,19 @@ impl Security {
     /// key.
     pub(crate) fn note_plain_caller(&self, user: &str, peer: &str) {
         let host = peer.rsplit_once(':').map_or(peer, |(host, _port)| host);
-        let mut callers = self.plain_callers.lock();
-        callers.insert((user.to_owned(), host.to_owned()), self.seams.clock.wall_ms());
-        if callers.len() > PLAIN_CALLERS_MAX {
-            let oldest = callers.values().min().copied();
-            callers.retain(|_, seen| Some(*seen) != oldest);
-        }
+        self.plain_callers.note(user, host, self.seams.clock.wall_ms());
     }
 
     pub(crate) fn plain_callers(&self) -> Vec<PlainCaller> {
-        let callers = self.plain_callers.lock().clone().into_iter();
-        callers
-            .map(|((user, host), last_seen_ms)| PlainCaller { user, host, last_seen_ms })
-            .collect()
+        self.plain_callers.list(|user, host, last_seen_ms| PlainCaller { user, host, last_seen_ms })
+    }
+
+    /// Records that the permanent access key `id` was sent in a URL, so that `doctor` can report it.
+    pub(crate) fn note_exposed_key(&self, user: &str, id: &str) {
+        self.exposed_keys.note(user, id, self.seams.clock.wall_ms());
+    }
+
+    pub(crate) fn exposed_keys(&self) -> Vec<ExposedKey> {
+        self.exposed_keys.list(|user, id, last_seen_ms| ExposedKey { user, id, last_seen_ms })
     }
 }

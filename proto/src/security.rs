@@ -1,9 +1,11 @@
 //! The secrets and names of a secured cluster, as text and as bytes.
 //!
 //! An [`AccessKey`] identifies a user, and a [`JoinToken`] admits a server. Servers prove their role with a certificate
-//! for a [`role_name`]. A [`block_token`] lets its holder read or write one block.
+//! for a [`role_name`]. A [`block_token`] lets its holder read or write one block. A [`derived_key`] stands in
+//! for an access key until it expires.
 
 pub mod block_token;
+pub mod derived_key;
 #[cfg(test)]
 mod tests;
 

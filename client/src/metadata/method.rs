@@ -169,6 +169,7 @@ methods! {
     }
     SecurityService {
         WHO_AM_I = WhoAmI(WhoAmIRequest) -> WhoAmIResponse;
+        DERIVE_KEY = DeriveKey(DeriveKeyRequest) -> DeriveKeyResponse;
         RENEW_TOKEN = RenewToken(RenewTokenRequest) -> RenewTokenResponse;
         TOTALS = Totals(ReportRequest) -> ReportResponse;
         SECURITY_STATUS = SecurityStatus(SecurityStatusRequest) -> SecurityStatusResponse;

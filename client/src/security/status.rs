@@ -12,7 +12,7 @@ pub struct WhoAmI {
     pub user: String,
     /// The user's groups.
     pub groups: Vec<String>,
-    /// Whether the user bypasses all permission checks.
+    /// Whether the user bypasses all permission checks. It is false for a derived key, which cannot administer.
     pub superuser: bool,
     /// When the access key expires, if it does.
     pub key_expires_ms: Option<u64>,
@@ -72,6 +72,22 @@ pub struct SecurityStatus {
     pub unenrolled: Vec<String>,
     /// The users that have called the current leader without credentials.
     pub plain_callers: Vec<PlainCaller>,
+    /// Whether Hadoop clients may log in over `hdfs://`.
+    pub allows_hadoop_tokens: bool,
+    /// The valid access keys that the current leader has seen in URLs.
+    pub exposed_keys: Vec<ExposedKey>,
+}
+
+/// An access key that was sent in a URL, from a token file of release a0d672ed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct ExposedKey {
+    /// The key's user.
+    pub user: String,
+    /// The key's public name.
+    pub id: String,
+    /// The time of the last such request.
+    pub last_seen_ms: u64,
 }
 
 /// An enrolled server.
@@ -153,6 +169,10 @@ impl From<wire::SecurityStatusResponse> for SecurityStatus {
             let wire::PlainCaller { user, host, last_seen_ms } = caller;
             PlainCaller { user, host, last_seen_ms }
         });
+        let exposed_keys = status.exposed_keys.into_iter().map(|key| {
+            let wire::ExposedKey { user, id, last_seen_ms } = key;
+            ExposedKey { user, id, last_seen_ms }
+        });
         Self {
             required: status.required,
             time_ms: status.wall_ms,
@@ -164,6 +184,8 @@ impl From<wire::SecurityStatusResponse> for SecurityStatus {
             servers,
             unenrolled: status.unenrolled,
             plain_callers: plain_callers.collect(),
+            allows_hadoop_tokens: status.allows_hadoop_tokens,
+            exposed_keys: exposed_keys.collect(),
         }
     }
 }

@@ -10,11 +10,11 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use doldam_hadoop::ProtocolError;
 use doldam_hadoop::checksum::{self, BlockChecksum, CHUNK_BYTES, CRC_BYTES};
 use doldam_hadoop::transfer::{self, PacketHead};
 use doldam_hadoop::wire::checksum_options::Combination;
-use doldam_hadoop::wire::{self, ChecksumType, OperationResponse, Status, operation_response};
-use doldam_hadoop::{ProtocolError, convert};
+use doldam_hadoop::wire::{self, ChecksumType, OperationResponse, operation_response};
 use doldam_proto::convert::block_stream::ReadBlock;
 use doldam_proto::digest::ChainingValue;
 use doldam_proto::digest::group::group_chaining_value;
@@ -22,15 +22,16 @@ use doldam_proto::digest::proof::verify_proof;
 use doldam_proto::id::{BlockId, Generation};
 use doldam_proto::limits::{BLOCK_BYTES_MAX, FRAME_PAYLOAD_BYTES, GROUP_BYTES};
 use doldam_proto::wire::ReportBadReplicaRequest;
-use doldam_runtime::admission::Admitted;
+use doldam_runtime::shares::Holder;
 use tracing::{debug, warn};
 
 use super::socket::{Output, Socket, client_gone};
-use super::{OPERATION_TIMEOUT, namenode, refuse, respond};
+use super::{OPERATION_TIMEOUT, Peer, namenode, refuse, respond, status_of};
 use crate::blocks::format::sidecar::groups_of;
 use crate::engine::replica::ReplicaKey;
 use crate::metrics::Operation;
 use crate::node::Node;
+use crate::security::hadoop::{Access, Purpose};
 use crate::stream::failure::{Code, Failure};
 use crate::stream::read::{Prepared, prepare_anywhere};
 use crate::stream::read_ahead::{Caching, ReadAhead};
@@ -52,15 +53,21 @@ struct Expected {
 }
 
 impl Expected {
-    fn of(header: &wire::BlockHeader) -> Result<Self, ProtocolError> {
-        let token = convert::token_of(header)?;
+    /// Checks the block token in `header`. Also returns its user, if the client has logged in.
+    async fn of(
+        node: &Node,
+        peer: Peer<'_>,
+        header: &wire::BlockHeader,
+    ) -> Result<(Self, Option<Holder>), Failure> {
+        let Access { token, relay } =
+            node.authorize_hadoop(peer.login, header, Purpose::Read).await?;
         let value = ChainingValue::from_slice(&token.chaining_value);
         let value = value.filter(|_| (1..=BLOCK_BYTES_MAX).contains(&token.length));
         let value =
             value.ok_or(ProtocolError::Invalid("the block token does not allow reading"))?;
         let key =
             ReplicaKey { block: BlockId(token.block_id), generation: Generation(token.generation) };
-        Ok(Self { key, length: token.length, value })
+        Ok((Self { key, length: token.length, value }, relay.user))
     }
 }
 
@@ -102,7 +109,7 @@ struct Source<'a> {
 impl<'a> Source<'a> {
     async fn open(
         node: &'a Arc<Node>,
-        block: Expected,
+        (block, user): (Expected, Option<&Holder>),
         range: Range<u64>,
     ) -> Result<Self, Failure> {
         let request = ReadBlock {
@@ -113,7 +120,7 @@ impl<'a> Source<'a> {
             block_length: Some(block.length),
             values_only: false,
         };
-        let (slot, active) = (node.streams.for_read(None), node.streams.enter());
+        let (slot, active) = (node.streams.for_read(user), node.streams.enter());
         let Prepared { readable, range, proof, .. } =
             prepare_anywhere(node, block.key, request).await?;
         let is_same = readable.generation() == block.key.generation;
@@ -133,6 +140,7 @@ impl<'a> Source<'a> {
 /// A read in progress.
 struct Reading {
     block: Expected,
+    user: Option<Holder>,
     /// The byte range that is not queued for sending yet. It starts at a boundary of Hadoop's checksum chunks.
     range: Range<u64>,
     with_checksums: bool,
@@ -141,15 +149,21 @@ struct Reading {
 }
 
 impl Reading {
-    fn new(request: &wire::ReadBlock) -> Result<Self, ProtocolError> {
-        let block = Expected::of(&request.header.base)?;
+    async fn new(node: &Node, peer: Peer<'_>, request: &wire::ReadBlock) -> Result<Self, Failure> {
+        let (block, user) = Expected::of(node, peer, &request.header.base).await?;
         let end = request.offset.checked_add(request.length).filter(|end| *end <= block.length);
         let end = end.ok_or(ProtocolError::Invalid("the range is beyond the end of the block"))?;
         let chunk = CHUNK_BYTES as u64;
         let start = request.offset / chunk * chunk;
         let end =
             if request.length == 0 { start } else { end.next_multiple_of(chunk).min(block.length) };
-        Ok(Self { block, range: start..end, with_checksums: request.with_checksums(), sequence: 0 })
+        Ok(Self {
+            block,
+            user,
+            range: start..end,
+            with_checksums: request.with_checksums(),
+            sequence: 0,
+        })
     }
 
     /// Queues the packet header and checksums for `data`. A packet without data is the last one.
@@ -177,7 +191,8 @@ impl Reading {
 
     /// Sends packets until the range ends or the client stalls.
     async fn send_some(&mut self, node: &Arc<Node>, output: &mut Output) -> Result<(), Failure> {
-        let mut source = Source::open(node, self.block, self.range.clone()).await?;
+        let mut source =
+            Source::open(node, (self.block, self.user.as_ref()), self.range.clone()).await?;
         while !self.range.is_empty() {
             let frame = source.frames.next().await?;
             assert!(!frame.is_empty(), "the frames cover the range");
@@ -199,11 +214,11 @@ impl Reading {
         &mut self,
         node: &Arc<Node>,
         output: &mut Output,
-        admitted: &Admitted,
+        peer: Peer<'_>,
     ) -> Result<(), Failure> {
         loop {
             if !self.range.is_empty() {
-                let _request = admitted.activity().begin_request();
+                let _request = (peer.share(node)?, peer.admitted.activity().begin_request());
                 self.send_some(node, output).await?;
                 node.served_client();
             }
@@ -214,7 +229,7 @@ impl Reading {
             let is_sent = tokio::select! {
                 biased;
                 is_sent = output.send(&[], STALL_TIMEOUT) => is_sent?,
-                () = admitted.evicted() => false,
+                () = peer.admitted.evicted() => false,
                 () = node.stopping.cancelled() => false,
             };
             match (is_sent, is_done) {
@@ -231,21 +246,21 @@ pub(super) async fn read(
     node: &Arc<Node>,
     socket: &mut Socket,
     request: wire::ReadBlock,
-    admitted: &Admitted,
+    peer: Peer<'_>,
 ) -> After {
     let started = node.seams.clock.now();
-    let mut reading = match Reading::new(&request) {
+    let mut reading = match Reading::new(node, peer, &request).await {
         Ok(reading) => reading,
-        Err(invalid) => return fail(node, Some(socket), None, invalid.into()).await,
+        Err(failure) => return fail(node, Some(socket), None, failure).await,
     };
-    if let Err(failure) = reading.send_all(node, &mut socket.output, admitted).await {
+    if let Err(failure) = reading.send_all(node, &mut socket.output, peer).await {
         return fail(node, (reading.sequence == 0).then_some(socket), Some(reading.block), failure)
             .await;
     }
     node.metrics.request(Operation::Read, None);
     node.metrics.served(Operation::Read, node.seams.clock.now().saturating_sub(started));
     // A client that wants to reuse the connection first sends a `ReadStatus` message.
-    let is_reused = socket.input.await_more(node, admitted).await
+    let is_reused = socket.input.await_more(node, peer.admitted).await
         && socket
             .input
             .receive::<wire::ReadStatus>(transfer::decode_message, OPERATION_TIMEOUT)
@@ -259,15 +274,17 @@ pub(super) async fn checksum(
     node: &Arc<Node>,
     socket: &mut Socket,
     request: wire::ChecksumBlock,
-    admitted: &Admitted,
+    peer: Peer<'_>,
 ) -> After {
-    let _request = admitted.activity().begin_request();
-    let block = match Expected::of(&request.header) {
-        Ok(block) => block,
-        Err(invalid) => return fail(node, Some(socket), None, invalid.into()).await,
+    let _request = peer.admitted.activity().begin_request();
+    let allowed =
+        async { Ok((Expected::of(node, peer, &request.header).await?, peer.share(node)?)) };
+    let ((block, user), _share) = match allowed.await {
+        Ok(allowed) => allowed,
+        Err(failure) => return fail(node, Some(socket), None, failure).await,
     };
     let (length, options) = (request.header.block.length(), request.options.unwrap_or_default());
-    let value = match compute(node, block, length, options).await {
+    let value = match compute(node, (block, user.as_ref()), length, options).await {
         Ok(value) => value,
         Err(failure) => return fail(node, Some(socket), Some(block), failure).await,
     };
@@ -284,7 +301,7 @@ pub(super) async fn checksum(
 
 async fn compute(
     node: &Arc<Node>,
-    block: Expected,
+    (block, user): (Expected, Option<&Holder>),
     length: u64,
     options: wire::ChecksumOptions,
 ) -> Result<bytes::Bytes, Failure> {
@@ -296,7 +313,7 @@ async fn compute(
         Combination::CompositeCrc => BlockChecksum::composite(),
     };
     if length > 0 {
-        let mut source = Source::open(node, block, 0..length).await?;
+        let mut source = Source::open(node, (block, user), 0..length).await?;
         while source.verifier.offset < length {
             let frame = source.frames.next().await?;
             assert!(!frame.is_empty(), "the frames cover the range");
@@ -319,7 +336,7 @@ async fn fail(
     node.metrics.request(Operation::Read, Some(failure.code));
     debug!(%failure, "cannot serve a Hadoop reader");
     let after = match socket {
-        Some(socket) => refuse(socket, Status::Error, &failure, None).await,
+        Some(socket) => refuse(socket, status_of(&failure), &failure, None).await,
         None => After::Close,
     };
     if let (Code::Checksum, Some(Expected { key, .. }), Some(here)) =

@@ -1,9 +1,10 @@
-//! The two buffered directions of a connection to a Hadoop client.
+//! The two buffered directions of a connection to a Hadoop client. After a login, both are encrypted.
 
 use std::io::{self, IoSlice};
 use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
+use doldam_hadoop::handshake::Keystream;
 use doldam_hadoop::transfer::Decoded;
 use doldam_runtime::admission::Admitted;
 use doldam_runtime::net::{BoxReadHalf, BoxStream, BoxWriteHalf};
@@ -16,6 +17,7 @@ use crate::stream::failure::{Code, Failure};
 
 /// The minimum free buffer space for one socket read.
 const READ_BYTES: usize = 1 << 10;
+const IDLE_BYTES_MAX: usize = 16 << 10;
 /// How long input is read and discarded after a failure. If the connection were closed immediately, the client's socket
 /// write would fail, and the client would blame this datanode.
 const LINGER: Duration = Duration::from_secs(2);
@@ -29,8 +31,18 @@ impl Socket {
     /// Wraps `stream`. `stall_timeout` limits how long the client may go without accepting output.
     pub(super) fn new(stream: BoxStream, stall_timeout: Duration) -> Self {
         let (reader, writer) = stream.into_halves();
-        let input = Input { reader, bytes: BytesMut::new() };
-        Self { input, output: Output { writer, bytes: BytesMut::new(), stall_timeout } }
+        let input = Input { reader, bytes: BytesMut::new(), cipher: None };
+        Self {
+            input,
+            output: Output { writer, bytes: BytesMut::new(), stall_timeout, cipher: None },
+        }
+    }
+
+    /// Decrypts all input that is not consumed yet, and encrypts all further output.
+    pub(super) fn encrypt(&mut self, mut input: Keystream, output: Keystream) {
+        input.apply(&mut self.input.bytes);
+        (self.input.cipher, self.output.cipher) =
+            (Some(input), Some((output, self.output.bytes.len())));
     }
 
     /// Closes the connection after the client has had time to read a failure.
@@ -51,6 +63,7 @@ pub(super) struct Input {
     reader: BoxReadHalf,
     /// Bytes that were received and not consumed yet.
     pub(super) bytes: BytesMut,
+    cipher: Option<Keystream>,
 }
 
 impl Input {
@@ -59,7 +72,13 @@ impl Input {
         self.bytes.reserve(wanted.max(READ_BYTES));
         match self.reader.read_buf(&mut self.bytes).await {
             Ok(0) => Err(client_gone("it was closed")),
-            Ok(_) => Ok(()),
+            Ok(count) => {
+                if let Some(cipher) = &mut self.cipher {
+                    let start = self.bytes.len() - count;
+                    cipher.apply(&mut self.bytes[start..]);
+                }
+                Ok(())
+            }
             Err(cause) => Err(client_gone(cause)),
         }
     }
@@ -106,6 +125,8 @@ pub(super) struct Output {
     /// Bytes that are queued and not sent yet.
     pub(super) bytes: BytesMut,
     stall_timeout: Duration,
+    /// The keystream, and the number of queued bytes that it has already encrypted.
+    cipher: Option<(Keystream, usize)>,
 }
 
 impl Output {
@@ -124,6 +145,12 @@ impl Output {
     /// Sends the queued bytes, and then `data`. If the client accepts nothing for `limit`, queues the rest and returns
     /// false. Cancel-safe if `data` is empty.
     pub(super) async fn send(&mut self, mut data: &[u8], limit: Duration) -> Result<bool, Failure> {
+        let had_data = !data.is_empty();
+        if let Some((cipher, encrypted)) = &mut self.cipher {
+            self.bytes.extend_from_slice(std::mem::take(&mut data));
+            cipher.apply(&mut self.bytes[*encrypted..]);
+            *encrypted = self.bytes.len();
+        }
         while !(self.bytes.is_empty() && data.is_empty()) {
             let parts = [IoSlice::new(&self.bytes), IoSlice::new(data)];
             let parts = &parts[usize::from(self.bytes.is_empty())..];
@@ -138,6 +165,13 @@ impl Output {
             let queued = written.min(self.bytes.len());
             self.bytes.advance(queued);
             data = &data[written - queued..];
+            if let Some((_, encrypted)) = &mut self.cipher {
+                *encrypted -= queued;
+            }
+        }
+        // An encrypted read has copied whole packets into the buffer, which an idle connection must not keep.
+        if !had_data && self.bytes.try_reclaim(IDLE_BYTES_MAX) {
+            self.bytes = BytesMut::new();
         }
         Ok(true)
     }

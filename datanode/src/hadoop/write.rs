@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use bytes::Buf;
+use bytes::{Buf, Bytes};
 use doldam_hadoop::transfer::{self, HEARTBEAT, PacketHead};
 use doldam_hadoop::wire::write_block::Stage;
 use doldam_hadoop::wire::{self, Status};
@@ -20,6 +20,7 @@ use doldam_proto::id::{BlockId, Generation, NodeId};
 use doldam_proto::limits::REPLICATION_MAX;
 use doldam_proto::wire::{self as doldam, BlockToken, ResumeBlockRequest, ResumeBlockResponse};
 use doldam_runtime::planted::{Safeguard, is_off};
+use doldam_runtime::shares::Holder;
 use doldam_runtime::tasks::run_blocking;
 use doldam_runtime::telemetry::TraceId;
 use tokio::time::timeout;
@@ -29,13 +30,14 @@ use super::acknowledge::SharedWrite;
 use super::frames::{CLIENT_SILENCE_MIN, Framer};
 use super::packets::{self, Packets};
 use super::socket::{Input, Socket, client_gone};
-use super::{namenode, refuse, success};
+use super::{Peer, namenode, refuse, status_of, success};
 use crate::blocks::StoreError;
 use crate::engine::packet_ledger::{PacketLedger, Route};
 use crate::engine::replica::ReplicaKey;
 use crate::metrics::Operation;
 use crate::node::Node;
 use crate::security::access::Relay;
+use crate::security::hadoop::{Access, Purpose};
 use crate::stream::failure::{Code, Failure};
 use crate::stream::serve::After;
 use crate::stream::write::ack::AckTracker;
@@ -47,6 +49,7 @@ struct Pipeline {
     begun: BegunWrite,
     next: Option<Next>,
     durability: Durability,
+    user: Option<Holder>,
 }
 
 /// The state of a write after setup. It has no pipeline if the block is already committed, which happens when the
@@ -62,13 +65,13 @@ pub(super) async fn write(
     node: &Arc<Node>,
     socket: &mut Socket,
     request: wire::WriteBlock,
-    peer: &str,
+    peer: Peer<'_>,
 ) -> After {
     let (started, mut is_streaming) = (node.seams.clock.now(), false);
     let written = tokio::select! {
         biased;
         () = node.stopping.cancelled() => Err(Failure::here(Code::Stopping, "the datanode is stopping")),
-        written = run(node, socket, &request, &mut is_streaming) => written,
+        written = run(node, socket, (&request, peer), &mut is_streaming) => written,
     };
     node.served_client();
     node.metrics.request(Operation::Write, written.as_ref().err().map(|failure| failure.code));
@@ -77,7 +80,8 @@ pub(super) async fn write(
         // Heartbeats may follow the last packet, so the connection cannot be used again.
         return After::Linger;
     };
-    info!(block = request.header.base.block.id, peer, %failure, "cannot store a block of a Hadoop client");
+    let id = request.header.base.block.id;
+    info!(block = id, peer = peer.address, %failure, "cannot store a block of a Hadoop client");
     let is_failed = |node: &wire::Datanode| {
         failure.elsewhere.as_ref().is_some_and(|(id, _)| convert::node_id(node) == Ok(NodeId(*id)))
     };
@@ -86,7 +90,7 @@ pub(super) async fn write(
         let link = failed
             .map(|at| &request.downstream[at].id)
             .map(|id| format!("{}:{}", id.ip, id.transfer_port));
-        return refuse(socket, Status::Error, &failure, link).await;
+        return refuse(socket, status_of(&failure), &failure, link).await;
     }
     let status = if failure.code == Code::Checksum { Status::ErrorChecksum } else { Status::Error };
     transfer::put_failure(failed.map_or(0, |at| at + 1), status, &mut socket.output.bytes);
@@ -96,10 +100,14 @@ pub(super) async fn write(
 async fn run(
     node: &Arc<Node>,
     Socket { input, output }: &mut Socket,
-    request: &wire::WriteBlock,
+    (request, peer): (&wire::WriteBlock, Peer<'_>),
     is_streaming: &mut bool,
 ) -> Result<(), Failure> {
-    let Setup { shared, mut packets, pipeline } = set_up(node, request).await?;
+    let purpose =
+        if request.stage == Stage::Create as i32 { Purpose::Create } else { Purpose::Resume };
+    let access = node.authorize_hadoop(peer.login, &request.header.base, purpose).await?;
+    let _share = peer.share(node)?;
+    let Setup { shared, mut packets, pipeline } = set_up(node, request, access).await?;
     let is_closing = request.stage() == Stage::CloseRecovery;
     if is_closing {
         // In a close recovery the client sends no packets, so simulate the last one. The response then tells the client
@@ -124,16 +132,19 @@ async fn run(
     tokio::try_join!(biased; receiving, shared.acknowledge(output)).map(drop)
 }
 
-async fn set_up(node: &Arc<Node>, request: &wire::WriteBlock) -> Result<Setup, Failure> {
-    let (token, packets) =
-        (convert::token_of(&request.header.base)?, Packets::new(request.checksum.try_into()?));
+async fn set_up(
+    node: &Arc<Node>,
+    request: &wire::WriteBlock,
+    Access { token, relay }: Access,
+) -> Result<Setup, Failure> {
+    let packets = Packets::new(request.checksum.try_into()?);
     let here = node
         .membership
         .node_id()
         .ok_or_else(|| Failure::here(Code::Busy, "not registered with a namenode yet"))?;
     let nodes = std::iter::once(Ok(here)).chain(request.downstream.iter().map(convert::node_id));
     let nodes: Vec<NodeId> = nodes.take(REPLICATION_MAX as usize + 1).collect::<Result<_, _>>()?;
-    let mut start = start_of(node, request, &token, &nodes).await?;
+    let mut start = start_of(node, request, (&token, relay.token), &nodes).await?;
     let route = match (request.stage(), token.pipeline.len()) {
         _ if !token.allows_fan_out || nodes.len() > 1 => Route::Pipeline,
         (Stage::Create, 1) => Route::Alone,
@@ -182,10 +193,14 @@ async fn set_up(node: &Arc<Node>, request: &wire::WriteBlock) -> Result<Setup, F
     }
     let (begun, durability) = (begin(node, &write, here, key, None).await?, write.durability);
     let (fenced, trace) = (begun.partial.fenced(), TraceId::new(&*node.seams.random));
-    let relay = Relay { trace, ..Relay::default() };
+    let relay = Relay { trace, token: start.signed_token, user: relay.user };
     let next = fenced.run_until_cancelled(open_next(node, write, &relay)).await;
-    let pipeline =
-        Some(Pipeline { next: next.ok_or_else(|| fenced_error(key))??, begun, durability });
+    let pipeline = Some(Pipeline {
+        next: next.ok_or_else(|| fenced_error(key))??,
+        begun,
+        durability,
+        user: relay.user,
+    });
     let mut shared = SharedWrite::new(token, nodes, ledger);
     shared.is_fan_out = route == Route::FanOut;
     Ok(Setup { shared, packets, pipeline })
@@ -196,12 +211,13 @@ async fn set_up(node: &Arc<Node>, request: &wire::WriteBlock) -> Result<Setup, F
 async fn start_of(
     node: &Node,
     request: &wire::WriteBlock,
-    token: &BlockToken,
+    (token, signed_token): (&BlockToken, Bytes),
     nodes: &[NodeId],
 ) -> Result<ResumeBlockResponse, Failure> {
     match Stage::try_from(request.stage) {
         Ok(Stage::Create) if !token.lease_holder.is_empty() => Ok(ResumeBlockResponse {
             pipeline: token.pipeline.clone(),
+            signed_token,
             ..ResumeBlockResponse::default()
         }),
         Ok(
@@ -211,7 +227,12 @@ async fn start_of(
                 (Some(token.clone()), nodes.iter().map(|node| node.0).collect());
             namenode::resume(
                 node,
-                ResumeBlockRequest { token, acknowledged: request.acknowledged, node_ids },
+                ResumeBlockRequest {
+                    token,
+                    acknowledged: request.acknowledged,
+                    node_ids,
+                    signed_token,
+                },
             )
             .await
         }
@@ -253,7 +274,7 @@ async fn resume_of(
 async fn store(
     node: &Arc<Node>,
     shared: &SharedWrite,
-    Pipeline { begun: BegunWrite { partial, receiver }, mut next, durability }: Pipeline,
+    Pipeline { begun: BegunWrite { partial, receiver }, mut next, durability, user }: Pipeline,
     input: &mut Input,
     packets: &mut Packets,
 ) -> Result<(), Failure> {
@@ -261,14 +282,19 @@ async fn store(
     let tracker = &AckTracker::new(receiver.length(), next.as_ref().map(|next| next.has));
     let storing = async {
         let Some(Next { address, connection, timeouts, has }) = &mut next else {
-            let incoming = Incoming { node, tracker, downstream, user: None, next: None };
+            let incoming = Incoming { node, tracker, downstream, user: user.as_ref(), next: None };
             return Framer::new(shared, incoming, receiver, partial)?
                 .store(input, packets, durability)
                 .await;
         };
         let (responses, frames) = connection.halves();
-        let mut incoming =
-            Incoming { node, tracker, downstream, user: None, next: Some((&*address, frames)) };
+        let mut incoming = Incoming {
+            node,
+            tracker,
+            downstream,
+            user: user.as_ref(),
+            next: Some((&*address, frames)),
+        };
         let storing = async {
             incoming.feed(&partial, &receiver, *has).await?;
             Framer::new(shared, incoming, receiver, partial)?

@@ -88,7 +88,7 @@ impl Node {
                 write: Some((compose.generation, compose.block_bytes.get())),
             },
         };
-        let (keys, now_ms) = self.keys_for(&token).await?;
+        let (keys, now_ms) = self.keys_for(token.claims().key_id).await?;
         token.check(wanted, keys.node, &keys.blocks, now_ms)?;
         if wanted.operation == Operation::Copy && session.role() != Some(ServerRole::Datanode) {
             return Err(Failure::here(Code::Unauthorized, "only a datanode may send a copy"));
@@ -121,7 +121,7 @@ impl Node {
                 continue;
             }
             let (token, wanted) = (Token::decode(&bytes)?, reading(piece.source.id));
-            let (keys, now_ms) = self.keys_for(&token).await?;
+            let (keys, now_ms) = self.keys_for(token.claims().key_id).await?;
             token.check_addresses(wanted, &keys.blocks, now_ms)?;
             piece.source.replicas.retain(|replica| token.lists(replica));
             let is_local = token.check(wanted, keys.node, &keys.blocks, now_ms).is_ok();
@@ -140,12 +140,10 @@ impl Node {
         pool.ok_or_else(|| Failure::here(Code::Busy, "not registered with a namenode yet"))
     }
 
-    /// Returns the block token keys and the leader's current time. Fetches the keys first if `token` was signed with a
-    /// newer key.
-    async fn keys_for(&self, token: &Token) -> Result<(Arc<Keys>, u64), Failure> {
+    /// Returns the block token keys and the leader's current time. Fetches the keys first if `key_id` is newer.
+    pub(super) async fn keys_for(&self, key_id: u32) -> Result<(Arc<Keys>, u64), Failure> {
         let security = &self.security;
-        let is_current =
-            |keys: &Arc<Keys>| keys.blocks.iter().any(|key| key.id >= token.claims().key_id);
+        let is_current = |keys: &Arc<Keys>| keys.blocks.iter().any(|key| key.id >= key_id);
         let fetched = async {
             loop {
                 let granted = security.granted.notified();

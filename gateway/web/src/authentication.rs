@@ -143,6 +143,7 @@ impl Web {
             let error = "this cluster is secured, and does not accept plain HTTP";
             return Err(HttpError::new(StatusCode::FORBIDDEN, error, next_step));
         }
+        let from_url = token.is_some() && !matches!(header, Some(Ok(_)));
         let key = match (header, token.or_else(|| self.shared.sessions.key_of(request))) {
             (Some(Ok(key)), _) | (_, Some(key)) => Ok(key),
             (Some(Err(bad)), None) => Err(bad.to_string()),
@@ -155,7 +156,8 @@ impl Web {
             unauthorized(why)
         })?;
         let identity = identity.ok_or_else(HttpError::starting)?;
-        let caller = self.verify(request.extensions.get().copied(), key, &identity).await?;
+        let caller =
+            self.verify(request.extensions.get().copied(), (key, from_url), &identity).await?;
         request.extensions.insert(caller);
         self.admit(request)
     }
@@ -167,7 +169,7 @@ impl Web {
         let (web, remote) = (self.clone(), request.extensions.get().copied());
         drop(spawn_detached("report failed login", async move {
             let key = AccessKey { user: NOBODY.to_owned(), secret: Secret([0; 32]) };
-            _ = web.verify(remote, key, &identity).await; // The refusal is the purpose of the call.
+            _ = web.verify(remote, (key, false), &identity).await; // The refusal is the purpose of the call.
             drop(permit);
         }));
     }
@@ -175,7 +177,7 @@ impl Web {
     async fn verify(
         &self,
         remote: Option<RemoteAddress>,
-        key: AccessKey,
+        (key, from_url): (AccessKey, bool),
         identity: &Arc<Identity>,
     ) -> Result<Caller, HttpError> {
         let cluster = identity.cluster().ok_or_else(HttpError::starting)?;
@@ -194,7 +196,7 @@ impl Web {
                     builder.credentials(credentials).connect().await?
                 }
             };
-            let user = forwarding(&client, remote).who_am_i().await?;
+            let user = forwarding(&client, remote).authenticate(from_url).await?;
             Ok((client, user.superuser))
         };
         match self.shared.outage.read(self, Box::pin(ask)).await {

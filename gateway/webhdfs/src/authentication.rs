@@ -12,7 +12,7 @@ use doldam_web::Web;
 use doldam_web::gateway::{BeyondShare, Caller};
 
 use crate::JAVA_CLIENT_HEADER;
-use crate::error::{Error, INVALID_TOKEN};
+use crate::error::Error;
 use crate::parameters::Parameters;
 
 const NEW_TOKEN: &str = "create a token file with `doldam admin hadoop-token`, and name it in \
@@ -30,7 +30,7 @@ pub(crate) async fn authenticate(web: &Web, request: &mut Parts) -> Result<(), E
         // Report an invalid token instead of status 401, because Hadoop's client hides the body of a 401 response.
         Err(error) if error.status == StatusCode::UNAUTHORIZED && token.is_some() => {
             let cause = if is_malformed { "the token is not one of Doldam" } else { &error.error };
-            Err(Error::new(INVALID_TOKEN, format!("{cause}; {NEW_TOKEN}")))
+            Err(Error::new(class::INVALID_TOKEN, format!("{cause}; {NEW_TOKEN}")))
         }
         Err(error)
             if error.status == StatusCode::UNAUTHORIZED
@@ -73,7 +73,7 @@ pub(crate) fn act_as(
         // running it as the server's user.
         None if parameters.text("delegation").is_some() => {
             let message = "this cluster issues no delegation tokens; pass user.name instead";
-            return Err(Error::new(INVALID_TOKEN, message));
+            return Err(Error::new(class::INVALID_TOKEN, message));
         }
         None => client.config().user.clone().unwrap_or_else(doldam_runtime::user::system_user),
     };

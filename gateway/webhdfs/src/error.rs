@@ -12,8 +12,6 @@ use doldam_web::gateway::HttpError;
 use serde_json::json;
 
 pub(crate) const END_OF_FILE: &str = "java.io.EOFException";
-pub(crate) const INVALID_TOKEN: &str =
-    "org.apache.hadoop.security.token.SecretManager$InvalidToken";
 const INVALID_PARAMETER: &str = "java.lang.IllegalArgumentException";
 
 /// A failed request.

@@ -5,6 +5,7 @@ import java.net.URI;
 import java.nio.ByteBuffer;
 import java.util.ArrayList;
 import java.util.Arrays;
+import java.util.Collections;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
@@ -18,6 +19,7 @@ import org.apache.hadoop.fs.FileSystem;
 import org.apache.hadoop.fs.Path;
 import org.apache.hadoop.fs.permission.FsPermission;
 import org.apache.hadoop.security.AccessControlException;
+import org.apache.hadoop.security.UserGroupInformation;
 
 /**
  * The client of the Hadoop mode, with default settings.
@@ -31,6 +33,7 @@ public final class HadoopClient {
     private static final String USER = "nobody";
     private static final int THREADS_MAX = 32;
     private static final int ENTRIES = 10;
+    private static final int LARGE_ENTRIES = 1000;
     private static final int MIB = 1 << 20;
     private static final int SMALL_FILE_BYTES = 4096;
     private static final int RECORD_BYTES = 1024;
@@ -78,6 +81,10 @@ public final class HadoopClient {
     /** Creates `/bench` for the user, and checks that the cluster enforces permissions. */
     private static List<FileSystem> connect(URI url) throws Exception {
         var conf = new Configuration();
+        if (!UserGroupInformation.getCurrentUser().getTokens().isEmpty()) {
+            // On a secured cluster, the token decides the user.
+            return Collections.nCopies(THREADS_MAX, FileSystem.newInstance(url, conf));
+        }
         try (FileSystem superuser = FileSystem.newInstance(url, conf)) {
             superuser.mkdirs(new Path("/bench"));
             superuser.setOwner(new Path("/bench"), USER, null);
@@ -114,6 +121,8 @@ public final class HadoopClient {
         switch (operation) {
             case "prepare":
                 return fs.mkdirs(new Path(home + "/listed/" + index % ENTRIES));
+            case "listLarge":
+                return fs.listStatus(new Path(home).getParent().suffix("/0")).length == LARGE_ENTRIES;
             case "mkdirs":
                 return fs.mkdirs(new Path(home + "/directory" + index));
             case "create+close":

@@ -61,28 +61,33 @@ def install() -> str:
 class Client:
     """A program that responds to each line with the seconds that the request took."""
 
-    def __init__(self, name: str, command: Sequence[str], work: str) -> None:
+    def __init__(self, name: str, command: Sequence[str], work: str, token: str | None = None) -> None:
         self.name, self.log = name, os.path.join(work, f"{name}.log")
         env = {key: value for key, value in os.environ.items() if not key.startswith(("HADOOP_", "SPARK_", "PYSPARK_"))}
         env.update(SPARK_LOCAL_IP="127.0.0.1", SPARK_LOCAL_DIRS=work, PYSPARK_PYTHON=command[0])
-        with open(self.log, "wb") as log:
+        if token:
+            env["HADOOP_TOKEN_FILE_LOCATION"] = token
+        with open(self.log, "ab") as log:
             pipe = subprocess.PIPE
             self.process = subprocess.Popen(
                 command, cwd=work, env=env, stdin=pipe, stdout=pipe, stderr=log, bufsize=0, start_new_session=True
             )
 
     @classmethod
-    def java(cls, environment: str, work: str, program: str = "HadoopClient", host: Host = LOOPBACK) -> "Client":
-        """Starts a Java program of this directory on `host`."""
+    def java(
+        cls, environment: str, work: str, program: str = "HadoopClient", host: Host = LOOPBACK, sites: str = ""
+    ) -> "Client":
+        """Starts a Java program of this directory on `host`. The directory `sites` has site files and a token."""
         patterns = (f"{glob.escape(environment)}/lib/python3*/site-packages/pyspark/jars/{it}-*.jar" for it in JARS)
         classpath = os.pathsep.join(jar for pattern in patterns for jar in sorted(glob.glob(pattern)))
+        classpath, token = (f"{sites}{os.pathsep}{classpath}", f"{sites}/token") if sites else (classpath, None)
         # Log4j writes to standard output unless it has a configuration.
         logging = os.path.join(work, "log4j2.properties")
         with open(logging, "w") as file:
             file.write("appender.a.type=Console\nappender.a.name=a\nappender.a.target=SYSTEM_ERR\n")
             file.write("rootLogger.level=warn\nrootLogger.appenderRef.a.ref=a\n")
         options = ["-Xms1g", "-Xmx1g", f"-Dlog4j2.configurationFile={logging}", "-cp", classpath]
-        return cls("Java", [*host.prefix, "java", *options, os.path.join(HERE, f"{program}.java")], work)
+        return cls("Java", [*host.prefix, "java", *options, os.path.join(HERE, f"{program}.java")], work, token)
 
     @classmethod
     def spark(cls, environment: str, work: str) -> "Client":

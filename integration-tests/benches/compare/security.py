@@ -10,12 +10,13 @@ from functools import partial
 
 import machine
 import memory
+import security_hadoop
 import security_tables as rows
 from doldam import Doldam
 from rounds import Rounds
 from system import GIB, MB
 
-PARTS = ["large", "meta", "start"]
+PARTS = ["large", "meta", "start", "hadoop"]
 STARTS = 50
 """Commands per round."""
 
@@ -27,13 +28,15 @@ class Secured(Doldam):
         super().start()
         credentials = f"{self.home}/user.credentials"
         machine.run(self.command("admin", "key", "create", "bench", "--output", credentials), self.env)
+        machine.run(self.command("admin", "security", "allow", "hadoop-tokens"), self.env)
         self.env["DOLDAM_CREDENTIALS"] = credentials
 
     def _serve(self, *role: str) -> None:
         if role[0] != "namenode":
             super()._serve(*role, "--join-token-file", f"{self.home}/datanode.token")
             return
-        super()._serve(*role, "--secure")
+        self.http = f"127.0.0.1:{machine.free_port()}"
+        super()._serve(*role, "--secure", "--http", self.http)
         self.env["DOLDAM_CREDENTIALS"] = f"{self.home}/namenode/admin.credentials"
         machine.wait_until("the secured namenode issues a join token", self._write_token, pause=0.2)
 
@@ -60,7 +63,8 @@ class Security(Rounds):
 
     def measure(self) -> None:
         """Runs the selected parts."""
-        clusters: list[Doldam] = [Secured(self.bench, rows.SECURED), Open(self.bench, rows.OPEN)]
+        secured = Secured(self.bench, rows.SECURED)
+        clusters: list[Doldam] = [secured, Open(self.bench, rows.OPEN)]
         if self.options.baseline:
             clusters.append(Open(self.bench, rows.BASELINE, self.options.baseline))
         for cluster in clusters:
@@ -68,6 +72,8 @@ class Security(Rounds):
         for part, work in (("start", self.command_start), ("meta", self.metadata), ("large", self.large_files)):
             if part in self.options.only:
                 work(clusters)
+        if "hadoop" in self.options.only:
+            security_hadoop.measure(self, secured, secured.http, clusters[1])
 
     def transfer(self, row: rows.Row, cluster: Doldam, work: Callable[[], machine.Ran]) -> None:
         """Records the rate of a command that moves the large file, and the CPU time of it and the servers."""

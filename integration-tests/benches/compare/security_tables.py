@@ -27,6 +27,26 @@ MEASUREMENTS = [
     *((row, row.unit) for row in (*METADATA.values(), START)),
 ]
 
+WEB = "`swebhdfs://`"
+CLIENT_CPU, SERVER_CPU = "client CPU s/GiB", "server CPU s/GiB"
+STREAMS = {1: "one stream", 4: "four streams"}
+HADOOP_WRITE = {count: Row(f"Write, {text}", "MB/s", 0.8) for count, text in STREAMS.items()}
+HADOOP_READ = {count: Row(f"Cached read, {text}", "MB/s", 0.8) for count, text in STREAMS.items()}
+HADOOP_METADATA = {
+    operation: Row(f"`{operation}`, 16 threads", "/s")
+    for operation in ("mkdirs", "create+close", "getFileStatus", "listStatus", "rename", "delete")
+}
+HADOOP_LISTING = Row("`listStatus` of 1,000 entries, 16 threads", "/s")
+WEB_GOALS = {HADOOP_WRITE[4]: 2, HADOOP_READ[4]: 2}
+HADOOP_MEASUREMENTS = [
+    *(
+        (row, unit)
+        for row in (*HADOOP_WRITE.values(), *HADOOP_READ.values())
+        for unit in (row.unit, CLIENT_CPU, SERVER_CPU)
+    ),
+    *((row, row.unit) for row in (*HADOOP_METADATA.values(), HADOOP_LISTING)),
+]
+
 
 def _compared(row: Row, ours: float, other: float) -> str:
     return f"{ours - other:+.1f} ms" if row == START else f"{ours / other:.2f}"
@@ -51,18 +71,36 @@ def _lines(figures: Figures) -> Iterator[list[str]]:
             yield [row.name, unit, shown(secured), shown(opened), _compared(row, secured, opened), goal, *before]
 
 
+def _ratio(ours: float, other: float, goal: float | None) -> str:
+    verdict = "" if goal is None else f" (goal {goal:g}{'' if ours / other >= goal else ', **missed**'})"
+    return f"{ours / other:.2f}{verdict}"
+
+
+def _hadoop_lines(figures: Figures) -> Iterator[list[str]]:
+    for row, unit in HADOOP_MEASUREMENTS:
+        secured, opened, web = (figures.median(*row.key(system, unit)) for system in (SECURED, OPEN, WEB))
+        if secured and opened and web:
+            goals = (row.goal, WEB_GOALS.get(row)) if unit == row.unit else (None, None)
+            ratios = [_ratio(secured, other, goal) for other, goal in zip((opened, web), goals, strict=True)]
+            yield [row.name, unit, shown(secured), shown(opened), shown(web), *ratios]
+
+
 def has_figures(figures: Figures) -> bool:
     """Whether these figures are from this mode."""
-    return any(_lines(figures))
+    return any(_lines(figures)) or any(_hadoop_lines(figures))
 
 
 def published(figures: Figures) -> list[Table]:
-    """The table of the parts that were measured."""
+    """The tables of the parts that were measured."""
     header = ["Workload", "Unit", SECURED, OPEN, "Secured to open", "Goal", BASELINE, "Open to baseline"]
     lines = list(_lines(figures))
-    return [Table(header[: max(map(len, lines), default=None)], lines, 2)]
+    tables = [Table(header[: max(map(len, lines))], lines, 2)] if lines else []
+    if hadoop := list(_hadoop_lines(figures)):
+        header = ["Hadoop's Java client", "Unit", "Secured `hdfs://`", "Open `hdfs://`", WEB, "To open", f"To {WEB}"]
+        tables.append(Table(header, hadoop, 2))
+    return tables
 
 
 def details(figures: Figures) -> list[Table]:
     """Every run."""
-    return [all_runs(figures, MEASUREMENTS, SYSTEMS)]
+    return [all_runs(figures, MEASUREMENTS + HADOOP_MEASUREMENTS, [*SYSTEMS, WEB])]

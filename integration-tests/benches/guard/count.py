@@ -3,8 +3,9 @@
 
     integration-tests/benches/guard/count.py [--update] [--binary FILE]
 
-Unlike times, counts do not depend on the machine's load. They are compared with `expected.json`, within tolerances of
-several times the spread of ten runs. Lower counts are reported; use `--update` to record them.
+Unlike times, counts hardly depend on the machine's load. But the servers' timers make about 30 allocations a second, so
+do not overload it. Counts are compared with `expected.json`, within tolerances of several times the spread of ten runs.
+Lower counts are reported; use `--update` to record them.
 
 Each figure is the difference between two runs of different sizes, which excludes the startup cost. Needs valgrind
 (callgrind for instructions, memcheck for allocations) and strace. Builds the `guard` benchmark unless given a binary.

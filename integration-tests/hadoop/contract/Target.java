@@ -1,5 +1,7 @@
+import java.io.File;
 import java.io.IOException;
 import java.net.URI;
+import java.security.PrivilegedExceptionAction;
 import java.util.List;
 import org.apache.hadoop.conf.Configuration;
 import org.apache.hadoop.fs.FileContext;
@@ -7,6 +9,8 @@ import org.apache.hadoop.fs.FileSystem;
 import org.apache.hadoop.fs.Path;
 import org.apache.hadoop.fs.contract.AbstractFSContract;
 import org.apache.hadoop.ipc.RemoteException;
+import org.apache.hadoop.security.Credentials;
+import org.apache.hadoop.security.UserGroupInformation;
 
 /** The file system under test, with the behaviour that Hadoop expects of HDFS. */
 final class Target extends AbstractFSContract {
@@ -57,7 +61,11 @@ final class Target extends AbstractFSContract {
         FileSystem superuser = FileSystem.get(URL, new Configuration());
         superuser.mkdirs(directory);
         superuser.setOwner(directory, "ann", null);
-        return FileSystem.newInstance(URL, new Configuration(), "ann");
+        var ann = UserGroupInformation.createRemoteUser("ann");
+        if (System.getProperty("ann.token") != null) {
+            ann.addCredentials(Credentials.readTokenStorageFile(new File(System.getProperty("ann.token")), null));
+        }
+        return ann.doAs((PrivilegedExceptionAction<FileSystem>) () -> FileSystem.newInstance(URL, new Configuration()));
     }
 
     static FileContext context() throws IOException {

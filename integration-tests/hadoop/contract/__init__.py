@@ -1,7 +1,7 @@
 """Binds Hadoop's abstract file system tests to a cluster, by generating a subclass of each."""
 
 FS = "org.apache.hadoop.fs"
-IMPORTS = f"import java.io.IOException; import {FS}.*; import org.junit.jupiter.api.BeforeEach;"
+IMPORTS = f"import java.io.IOException; import {FS}.*;"
 CONTRACT = (
     f"protected {FS}.contract.AbstractFSContract createContract(org.apache.hadoop.conf.Configuration conf) "
     "{ return new Target(conf); }"
@@ -21,7 +21,7 @@ SUITES: dict[str, tuple[str, ...]] = {
     "VectoredRead": (
         f"{FS}.contract.AbstractContractVectoredReadTest",
         CONTRACT,
-        'VectoredRead() { super("array"); }',
+        'public VectoredRead() { super("array"); }',
     ),
     "MultipartUploader": (
         f"{FS}.contract.AbstractContractMultipartUploaderTest",
@@ -32,7 +32,7 @@ SUITES: dict[str, tuple[str, ...]] = {
     ),
     "Base": (
         "FileSystemContractBaseTest",
-        "@BeforeEach void connect() throws IOException { fs = Target.withUmask(TEST_UMASK); }",
+        "@BeforeEach public void connect() throws IOException { fs = Target.withUmask(TEST_UMASK); }",
         "protected String getDefaultWorkingDirectory() { return fs.getHomeDirectory().toUri().getPath(); }",
     ),
     "Operations": (
@@ -82,7 +82,12 @@ FAIL_ON_HDFS = {
 }
 
 
-def source() -> str:
-    """Returns the Java source of all suites."""
-    classes = (f"class {name} extends {base} {{ {' '.join(members)} }}" for name, (base, *members) in SUITES.items())
-    return "\n".join([IMPORTS, *classes])
+def sources(version: str) -> dict[str, str]:
+    """Returns the Java source of each suite that a version of Hadoop has."""
+    absent = ("BulkDelete", "WrappedIO") if version == "3.3" else ()
+    before = "@org.junit.Before" if version == "3.3" else "@org.junit.jupiter.api.BeforeEach"
+    return {
+        name: f"{IMPORTS} public class {name} extends {base} {{ {' '.join(members)} }}".replace("@BeforeEach", before)
+        for name, (base, *members) in SUITES.items()
+        if name not in absent
+    }

@@ -30,6 +30,8 @@ import org.apache.hadoop.hdfs.DFSOutputStream;
 import org.apache.hadoop.hdfs.DistributedFileSystem;
 import org.apache.hadoop.hdfs.client.HdfsDataInputStream;
 import org.apache.hadoop.hdfs.protocol.DatanodeInfo;
+import org.apache.hadoop.security.Credentials;
+import org.apache.hadoop.security.UserGroupInformation;
 
 /**
  * A Hadoop client that a test steers. Each line of standard input is a command with tab-separated arguments. Each gets
@@ -76,6 +78,8 @@ public final class Agent {
             case "log" -> log(writers.get(a[1]), a[2], Integer.parseInt(a[3]));
             case "churn" -> churn(new Path(a[1]), Integer.parseInt(a[2]));
             case "concat" -> fs.concat(new Path(a[1]), new Path[] {new Path(a[2])});
+            case "reload" -> UserGroupInformation.getLoginUser()
+                    .addCredentials(Credentials.readTokenStorageFile(new File(a[1]), new Configuration()));
             case "stop" -> stop();
             default -> {
                 return query(a);

@@ -3,16 +3,26 @@
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
+use doldam_hadoop::digest::Layer;
+use doldam_hadoop::handshake::Keystream;
 use doldam_hadoop::transfer::{Decoded, PacketHead, decode_message};
-use doldam_hadoop::wire;
+use doldam_hadoop::{ProtocolError, wire};
 use doldam_runtime::net::{BoxStream, Net};
 use prost::Message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
-use super::Error;
+use super::{Error, encode};
 
 const READ_BYTES: usize = 16 << 10;
+
+/// The encryption of a connection after a login.
+pub(super) enum Encryption {
+    /// For a namenode. The buffer holds wrapped frames that are not complete yet.
+    Wrapped(Box<Layer>, BytesMut),
+    /// For a datanode.
+    Counter { sending: Keystream, receiving: Keystream },
+}
 
 /// A byte stream with a buffer of input that is not decoded yet. Receiving a message is cancel-safe.
 pub struct Connection {
@@ -20,6 +30,7 @@ pub struct Connection {
     input: BytesMut,
     address: String,
     timeout: Duration,
+    pub(super) encryption: Option<Encryption>,
 }
 
 /// Waits for `work` for at most `limit`.
@@ -39,7 +50,13 @@ impl Connection {
     /// Fails if the connection cannot be established within `timeout`.
     pub async fn open(net: &dyn Net, address: &str, timeout: Duration) -> Result<Self, Error> {
         let stream = bounded(address, timeout, net.connect(address)).await?;
-        Ok(Self { stream, input: BytesMut::new(), address: address.to_owned(), timeout })
+        Ok(Self {
+            stream,
+            input: BytesMut::new(),
+            address: address.to_owned(),
+            timeout,
+            encryption: None,
+        })
     }
 
     /// Sends `bytes`.
@@ -47,7 +64,15 @@ impl Connection {
     /// # Errors
     /// Fails if the connection breaks or times out.
     pub async fn send(&mut self, bytes: &[u8]) -> Result<(), Error> {
-        bounded(&self.address, self.timeout, self.stream.write_all(bytes)).await
+        let mut bytes = bytes.to_vec();
+        match &mut self.encryption {
+            Some(Encryption::Wrapped(layer, _)) => {
+                bytes = encode::sasl(wire::sasl::State::Wrap, Some(layer.wrap(&bytes).into()));
+            }
+            Some(Encryption::Counter { sending, .. }) => sending.apply(&mut bytes),
+            None => {}
+        }
+        bounded(&self.address, self.timeout, self.stream.write_all(&bytes)).await
     }
 
     /// Shuts down the sending side, and returns all bytes that the server sends until it closes or resets the
@@ -131,9 +156,37 @@ impl Connection {
 
     async fn fill(&mut self) -> Result<(), Error> {
         self.input.reserve(READ_BYTES);
-        match bounded(&self.address, self.timeout, self.stream.read_buf(&mut self.input)).await? {
-            0 => Err(Error::Network(format!("{}: the connection is closed", self.address))),
-            _ => Ok(()),
+        let start = self.input.len();
+        if bounded(&self.address, self.timeout, self.stream.read_buf(&mut self.input)).await? == 0 {
+            return Err(Error::Network(format!("{}: the connection is closed", self.address)));
         }
+        match &mut self.encryption {
+            Some(Encryption::Wrapped(layer, wrapped)) => {
+                wrapped.unsplit(self.input.split_off(start));
+                let unwrapped = unwrap_frames(layer, wrapped, &mut self.input);
+                unwrapped.map_err(|error| Error::Protocol(format!("{}: {error}", self.address)))?;
+            }
+            Some(Encryption::Counter { receiving, .. }) => {
+                receiving.apply(&mut self.input[start..]);
+            }
+            None => {}
+        }
+        Ok(())
     }
+}
+
+fn unwrap_frames(
+    layer: &mut Layer,
+    wrapped: &mut BytesMut,
+    plain: &mut BytesMut,
+) -> Result<(), ProtocolError> {
+    while let Some(end) =
+        wrapped.first_chunk().map(|length| 4 + u32::from_be_bytes(*length) as usize)
+        && end <= wrapped.len()
+    {
+        let mut frame = wrapped.split_to(end).freeze().slice(4..);
+        wire::ResponseHeader::decode_length_delimited(&mut frame)?;
+        plain.extend(layer.unwrap(wire::Sasl::decode_length_delimited(frame)?.token())?);
+    }
+    Ok(())
 }

@@ -1,6 +1,6 @@
 //! Encodes the messages that a Hadoop client sends.
 
-use bytes::{BufMut, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
 use doldam_hadoop::checksum::{CHUNK_BYTES, put_crcs};
 use doldam_hadoop::rpc::{self, CallId};
 use doldam_hadoop::transfer::{self, PacketHead};
@@ -47,6 +47,14 @@ pub fn context(user: &str) -> Vec<u8> {
 /// Encodes the preamble and the connection context, which precede the first call on a connection without SASL.
 pub fn greeting(user: &str) -> Vec<u8> {
     [preamble(false), context(user)].concat()
+}
+
+/// Encodes a SASL frame. The method `TOKEN` is named only in the state `Initiate`.
+pub fn sasl(state: wire::sasl::State, token: Option<Bytes>) -> Vec<u8> {
+    let method = wire::sasl::Method { name: "TOKEN".to_owned(), ..Default::default() };
+    let methods = Vec::from_iter((state == wire::sasl::State::Initiate).then_some(method));
+    let id = CallId { number: rpc::SASL_CALL_ID, retries: Some(-1), ..CallId::default() };
+    frame(&id, &[&wire::Sasl { state: state.into(), token, methods }.encode_to_vec()])
 }
 
 /// Encodes a call of `method` with an already encoded `request`.

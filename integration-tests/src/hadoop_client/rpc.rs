@@ -69,7 +69,7 @@ impl Client {
         let address = &self.config.namenodes[namenode];
         let (mut connection, greeting) = match self.take_idle(address) {
             Some(connection) => (connection, Vec::new()),
-            None => (self.connect(address).await?, encode::greeting(&self.config.user)),
+            None => self.connect_to_namenode(address).await?,
         };
         connection.send(&[greeting, encode::call(id, method, request)].concat()).await?;
         if self.config.interrupts_one_call_in.is_some_and(|calls| self.random.below(calls) == 0) {

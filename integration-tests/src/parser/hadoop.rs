@@ -22,7 +22,7 @@ pub fn hadoop_rpc(bytes: &[u8]) {
     let mut is_connected = false;
     for event in whole.0 {
         match event {
-            Event::Negotiate => assert!(!is_connected),
+            Event::Negotiate | Event::Login(_) => assert!(!is_connected),
             Event::Connected(_) => assert!(!std::mem::replace(&mut is_connected, true)),
             Event::Call(call) => {
                 assert!(is_connected && call.id.number >= 0 && call.id.client.len() <= 16);
@@ -58,8 +58,8 @@ fn events_of(
 pub(super) fn hadoop_rpc_seeds() -> Vec<Vec<u8>> {
     let id = |number| CallId { client: Bytes::from_static(&[7; 16]), number, retries: Some(0) };
     let sasl = |state: wire::sasl::State| {
-        let simple = wire::sasl::Method { name: "SIMPLE".into(), mechanism: String::new() };
-        let message = wire::Sasl { state: state.into(), methods: vec![simple] };
+        let simple = wire::sasl::Method { name: "SIMPLE".into(), ..Default::default() };
+        let message = wire::Sasl { state: state.into(), token: None, methods: vec![simple] };
         encode::frame(&id(rpc::SASL_CALL_ID), &[&message.encode_to_vec()])
     };
     let request = wire::PathRequest { path: "/ü".into() }.encode_to_vec();

@@ -1,7 +1,7 @@
 //! Fuzzes the parsers of access keys, join tokens, credentials files and block tokens.
 
 use bytes::Bytes;
-use doldam_hadoop::delegation;
+use doldam_hadoop::delegation::{self, Scheme};
 use doldam_proto::id::{BlockId, ClusterId, NodeId};
 use doldam_proto::security::block_token::{MasterKey, Operation, Token, Wanted};
 use doldam_proto::security::{AccessKey, JoinToken, Secret, ServerRole, bearer};
@@ -20,7 +20,10 @@ fn key() -> AccessKey {
 /// Parses an access key or a join token from plain text, from an `Authorization` header and from a Hadoop token.
 pub fn secret(bytes: &[u8]) {
     if let Some(key) = delegation::access_key(bytes) {
-        assert_eq!(delegation::access_key(&delegation::token(&key, "", 0, 0)), Some(key));
+        assert_eq!(
+            delegation::access_key(&delegation::token(&key, Scheme::Swebhdfs, "", 0)),
+            Some(key)
+        );
     }
     let Ok(text) = str::from_utf8(bytes) else { return };
     let text = bearer(text).unwrap_or(text);
@@ -39,7 +42,7 @@ pub(super) fn secret_seeds() -> Vec<Vec<u8>> {
         role: ServerRole::Datanode,
         secret: key().secret,
     };
-    let hadoop = delegation::token(&key(), "host:8021", 1 << 40, 1 << 41);
+    let hadoop = delegation::token(&key(), Scheme::Swebhdfs, "host:8021", 1 << 40);
     vec![key().expose().into(), format!("Bearer {}", token.expose()).into(), hadoop]
 }
 

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use doldam_proto::FsError;
 use doldam_proto::account::{NOBODY, USER_KEY, decode_account};
 use doldam_proto::limits::GRPC_MESSAGE_BYTES_MAX;
+use doldam_proto::wire::Caller;
 use doldam_runtime::clock::Clock;
 use doldam_runtime::descriptors::Budget;
 use doldam_runtime::grpc::metered::{self, MeterError};
@@ -109,6 +110,11 @@ impl Fairness {
         self.memory.try_take(holder, 0).expect("nothing always fits")
     }
 
+    /// Counts a connection towards the share of `holder`. Returns `None` if that is used up.
+    pub(super) fn connection(&self, holder: &Holder) -> Option<Share> {
+        self.connections.try_take(holder, 1)
+    }
+
     /// Counts a refused call, and returns its error, after which clients retry.
     pub(super) fn refusal(&self, resource: &str) -> FsError {
         self.refusals.inc();
@@ -120,14 +126,16 @@ impl Fairness {
     }
 }
 
+/// Returns the holder whose shares the calls of an authenticated user are charged to.
+pub(super) fn holder_for(caller: &Caller) -> Holder {
+    if caller.superuser { Holder::Privileged } else { Holder::User(caller.user.as_str().into()) }
+}
+
 fn holder_of(head: &Parts) -> Holder {
-    match head.extensions.get::<User>() {
-        Some(user) if !user.caller.superuser => Holder::User(user.caller.user.as_str().into()),
-        Some(_) => Holder::Privileged,
-        None => {
-            let claimed =
-                head.headers.get(USER_KEY).and_then(|value| decode_account(value.as_bytes()).ok());
-            Holder::User(claimed.as_deref().unwrap_or(NOBODY).into())
-        }
+    if let Some(user) = head.extensions.get::<User>() {
+        return holder_for(&user.caller);
     }
+    let claimed =
+        head.headers.get(USER_KEY).and_then(|value| decode_account(value.as_bytes()).ok());
+    Holder::User(claimed.as_deref().unwrap_or(NOBODY).into())
 }

@@ -4,6 +4,7 @@
 //! in the request's extensions, as a [`User`], a [`Server`] or an [`Invitation`].
 
 mod entry;
+mod keys;
 
 use std::sync::Arc;
 
@@ -21,6 +22,8 @@ use tonic::Status;
 use tonic::codegen::http::request::Parts;
 
 pub(crate) use self::entry::Entry;
+pub(crate) use self::keys::PresentedKey;
+pub(super) use self::keys::{Derivation, KnownKey};
 use super::Gate;
 use crate::engine::records::security;
 use crate::engine::tables::{StoreError, Tables};
@@ -32,12 +35,14 @@ pub(super) enum Rule {
     Anyone,
     /// Any user. The handler checks permissions.
     User,
-    /// Only a superuser. The string describes the action for the error message.
+    /// Any user or datanode.
+    UserOrDatanode,
+    /// Any user with an access key, as opposed to a token. The string describes the action for the error message.
+    KeyOwner(&'static str),
+    /// Only a superuser with an access key. The string describes the action.
     Superuser(&'static str),
     /// A server with this role.
     Server(ServerRole),
-    /// A datanode that acts for a Hadoop client. Allowed only in permissive mode.
-    HadoopDatanode,
     /// A server with an enrolled key, even if its certificate has expired.
     EnrolledKey,
     /// The holder of a join token.
@@ -52,6 +57,9 @@ pub(super) fn rule_of(service: &str, method: &str) -> Option<(Rule, bool)> {
         ("ClientService", "Hello") | ("MemberService", "Members" | "Watch") => {
             (Rule::Anyone, false)
         }
+        ("ClientService", "ReportBadReplica") => (Rule::UserOrDatanode, false),
+        ("ClientService", "SetUserQuota") => (Rule::KeyOwner("change user quotas"), false),
+        ("SecurityService", "DeriveKey") => (Rule::KeyOwner("create other credentials"), true),
         ("ClientService", _)
         | ("HadoopService", "Call")
         | ("AdminService", "Explain")
@@ -73,10 +81,10 @@ pub(super) fn rule_of(service: &str, method: &str) -> Option<(Rule, bool)> {
         ("SecurityService", "Manage") => (Rule::Superuser("manage security"), false),
         ("SecurityService", "Enroll") => (Rule::JoinToken, true),
         ("SecurityService", "Sync") => (Rule::EnrolledKey, false),
-        ("DatanodeService", "Register" | "Heartbeat") => {
+        ("DatanodeService", "Register" | "Heartbeat")
+        | ("HadoopService", "ResumeBlock" | "ReportBlock") => {
             (Rule::Server(ServerRole::Datanode), false)
         }
-        ("HadoopService", "ResumeBlock" | "ReportBlock") => (Rule::HadoopDatanode, false),
         ("PeerService", "Join" | "Exchange" | "Snapshot") => {
             (Rule::Server(ServerRole::Namenode), false)
         }
@@ -90,13 +98,8 @@ pub(crate) struct User {
     pub(crate) caller: Caller,
     /// When the user's access key expires, in milliseconds since the Unix epoch, or 0 if it never expires.
     pub(super) key_expires_ms: u64,
-}
-
-/// The access key that a call presented, whether or not it is valid.
-#[derive(Debug, Clone)]
-pub(crate) struct PresentedKey {
-    pub(crate) user: String,
-    pub(crate) hash: blake3::Hash,
+    /// Whether the user presented a derived key, which cannot administer the cluster.
+    pub(super) has_token: bool,
 }
 
 /// An authenticated server.
@@ -142,15 +145,13 @@ impl Guard<'_> {
             Rule::Anyone if !has_bearer && session.certificate.is_some() => {
                 self.server(&session, None)?;
             }
-            Rule::Anyone | Rule::User => drop(self.user(&session)?),
+            Rule::UserOrDatanode if !has_bearer && session.role() == Some(ServerRole::Datanode) => {
+                self.enrolled(&session)?;
+            }
+            Rule::Anyone | Rule::User | Rule::UserOrDatanode => drop(self.user(&session)?),
+            Rule::KeyOwner(what) => drop(self.key_owner(&session, what)?),
             Rule::Superuser(what) => self.superuser(&session, what)?,
             Rule::Server(role) => self.server(&session, Some(role))?,
-            Rule::HadoopDatanode if self.gate.security.is_required() => {
-                return Err(certain(
-                    "a secured cluster does not accept Hadoop's data transfer protocol",
-                ));
-            }
-            Rule::HadoopDatanode => self.server(&session, Some(ServerRole::Datanode))?,
             Rule::EnrolledKey => self.enrolled(&session)?,
             Rule::JoinToken => self.invited()?,
         }
@@ -162,7 +163,7 @@ impl Guard<'_> {
         let security = &self.gate.security;
         if security.is_required() {
             return Err(certain(match rule {
-                Rule::Server(_) | Rule::HadoopDatanode => {
+                Rule::Server(_) => {
                     "this cluster is secured; create a token with `doldam admin join-token`, and restart this server \
                      with it in DOLDAM_JOIN_TOKEN"
                 }
@@ -174,7 +175,7 @@ impl Guard<'_> {
                 "users and keys can be managed only with credentials, also in permissive mode",
             ));
         }
-        if matches!(rule, Rule::User | Rule::Superuser(_)) {
+        if matches!(rule, Rule::User | Rule::KeyOwner(_) | Rule::Superuser(_)) {
             let user = self.account(USER_KEY);
             let peer = self.request.extensions.get::<Peer>().map_or("", |peer| &peer.0);
             security.note_plain_caller(user.as_deref().unwrap_or(NOBODY), peer);
@@ -197,8 +198,17 @@ impl Guard<'_> {
         self.gate.peek(read).ok_or(Refusal::NoState)
     }
 
+    fn key_owner(&mut self, session: &Session, what: &str) -> Result<&Caller, Refusal> {
+        let user = self.user(session)?;
+        if user.has_token {
+            session.note_authenticated();
+            return Err(certain(&token_cannot(what)));
+        }
+        Ok(&user.caller)
+    }
+
     fn superuser(&mut self, session: &Session, what: &str) -> Result<(), Refusal> {
-        let Caller { user, superuser, .. } = self.user(session)?;
+        let Caller { user, superuser, .. } = self.key_owner(session, what)?;
         if *superuser {
             return Ok(());
         }
@@ -207,20 +217,20 @@ impl Guard<'_> {
         Err(Refusal::ByState(refusal.into()))
     }
 
-    fn user(&mut self, session: &Session) -> Result<&Caller, Refusal> {
-        let (user, key_expires_ms) = if let Some(value) = self.header(AUTHORIZATION_KEY) {
+    fn user(&mut self, session: &Session) -> Result<&User, Refusal> {
+        let user = if let Some(value) = self.header(AUTHORIZATION_KEY) {
             let key = bearer(value).unwrap_or_default().parse::<AccessKey>();
             let key = key.map_err(|bad| certain(&bad.to_string()))?;
-            let (user, hash) =
-                (self.peek(|tables| security::user(tables, &key.user))?, key.secret.hash());
-            // A gateway reports an HTTPS request without a usable key as one with a secret of zeros.
-            if key.secret.0 != [0; 32] {
-                self.request.extensions.insert(PresentedKey { user: key.user, hash });
-            }
-            let stored = user.iter().flat_map(|user| &user.keys).find(|it| hash == it.hash[..]);
-            let expires_ms = stored.map(|stored| stored.expires_ms);
-            user.zip(expires_ms)
-                .ok_or_else(|| by_state("the access key is unknown or was revoked"))?
+            let Some(known) = KnownKey::find(self.gate, &key)? else {
+                // A gateway reports an HTTPS request without a usable key as one with a secret of zeros.
+                if key.secret.0 != [0; 32] {
+                    let (hash, user) = (key.secret.hash(), key.user);
+                    self.request.extensions.insert(PresentedKey { user, hash, derivation: None });
+                }
+                return Err(by_state("the access key is unknown or was revoked"));
+            };
+            self.request.extensions.insert(known.presented());
+            known.admit(self.gate)?
         } else if session.role() == Some(ServerRole::Namenode)
             && let Some(name) = self.account(ACTING_AS_KEY)
         {
@@ -230,24 +240,12 @@ impl Guard<'_> {
             } else {
                 self.peek(|tables| security::user(tables, &name))?
             };
-            (user.ok_or_else(|| by_state("the user does not exist"))?, 0)
+            keys::admit_user(user.ok_or_else(|| by_state("the user does not exist"))?)?
         } else {
             return Err(certain("the request has no access key"));
         };
-        if (1..=self.gate.security.seams.clock.wall_ms()).contains(&key_expires_ms) {
-            return Err(by_state(&format!("the access key of {} has expired", user.name)));
-        }
-        if user.disabled {
-            return Err(by_state(&format!("the user {} is disabled", user.name)));
-        }
-        Ok(self.accept(user, key_expires_ms))
-    }
-
-    fn accept(&mut self, user: UserRecord, key_expires_ms: u64) -> &Caller {
-        let UserRecord { name, groups, superuser, .. } = user;
-        let caller = Caller { user: name, groups, superuser, authenticated: true };
         self.request.extensions.remove::<User>();
-        &self.request.extensions.get_or_insert(User { caller, key_expires_ms }).caller
+        Ok(self.request.extensions.get_or_insert(user))
     }
 
     fn server(&mut self, session: &Session, wanted: Option<ServerRole>) -> Result<(), Refusal> {
@@ -305,6 +303,11 @@ impl Guard<'_> {
         self.request.extensions.insert(Invitation(token.role, hash.as_bytes().to_vec().into()));
         Ok(())
     }
+}
+
+/// Explains that `what` needs an access key.
+pub(super) fn token_cannot(what: &str) -> String {
+    format!("a token cannot {what}; use `doldam` with a credentials file")
 }
 
 fn revoked() -> Refusal {

@@ -5,12 +5,15 @@
 
 mod acl;
 mod administration;
+mod buffers;
+mod call;
 mod change;
 mod cluster;
 mod connection;
 mod dispatch;
 mod fan_out;
 mod locations;
+mod login;
 mod paths;
 mod pipeline;
 mod read;
@@ -18,6 +21,7 @@ mod service;
 mod slow_calls;
 mod snapshot;
 mod snapshot_diff;
+mod tokens;
 mod write;
 mod xattr;
 
@@ -42,6 +46,8 @@ use self::locations::DatanodeHosts;
 pub(super) use self::service::HadoopApi;
 use self::slow_calls::SlowCalls;
 use super::Context;
+use super::guard::{Derivation, token_cannot};
+use crate::callers::own_client_id;
 use crate::engine::membership::{ACL_FEATURE_LEVEL, HADOOP_FEATURE_LEVEL};
 use crate::engine::namespace::access::{self, Operation, Protocol};
 use crate::engine::namespace::{NamespaceError, view};
@@ -104,6 +110,10 @@ struct Invocation<'a> {
     /// The key in the retry cache, which identifies retries of this call.
     request: Option<RequestId>,
     peer: Option<IpAddr>,
+    /// Whether the caller presented a token, over any protocol.
+    has_token: bool,
+    /// The token with which the caller logged in over Hadoop RPC.
+    login: Option<Derivation>,
     /// Whether the client needs [escaped colons](doldam_hadoop::colons).
     is_from_java: bool,
     /// Whether the call's path was under `/.reserved/raw`.
@@ -200,7 +210,7 @@ fn client_id(kind: &str, name: &[u8]) -> ClientId {
     id
 }
 
-fn lease_holder(client_name: &str) -> ClientId {
+fn chosen_holder(client_name: &str) -> ClientId {
     client_id("lease:", client_name.as_bytes())
 }
 
@@ -248,6 +258,24 @@ impl Invocation<'_> {
         Err(FsError::SuperuserOnly { user: self.caller.user.clone(), what: what.to_owned() })
     }
 
+    /// Fails unless the caller is a superuser with an access key. `what` describes the operation.
+    fn require_administrator(&self, what: &str) -> Reply<()> {
+        self.require_superuser(what)?;
+        if self.has_token {
+            let cause =
+                FsError::SuperuserOnly { user: self.caller.user.clone(), what: what.to_owned() };
+            return Err(Refusal::saying(class::ACCESS_CONTROL, token_cannot(what), cause));
+        }
+        Ok(())
+    }
+
+    /// Returns the holder of the leases of the caller's client `client_name`. On a secured cluster, another user's
+    /// client of the same name is another holder.
+    fn lease_holder(&self, client_name: &str) -> ClientId {
+        let own = own_client_id(&self.caller, &chosen_holder(client_name).to_bytes());
+        ClientId::from_slice(&own).expect("a client id keeps its length")
+    }
+
     /// Checks that the caller may perform `operation` on `path`.
     fn check(
         &self,
@@ -280,6 +308,8 @@ impl Invocation<'_> {
         client_name: &str,
         change: HadoopChange,
     ) -> Result<Outcome, FsError> {
-        self.context.propose_hadoop((None, None), Some(lease_holder(client_name)), change).await
+        self.context
+            .propose_hadoop((None, None), Some(self.lease_holder(client_name)), change)
+            .await
     }
 }

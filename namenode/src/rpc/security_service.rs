@@ -3,21 +3,26 @@
 mod manage;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use doldam_proto::FsError;
-use doldam_proto::security::ServerRole;
+use doldam_proto::security::derived_key::Claim;
+use doldam_proto::security::{ServerRole, short_id};
 use doldam_proto::wire::security_service_server::SecurityService;
 use doldam_proto::wire::{self, AuthorityStatus, Grant, ServerRecord};
 use tonic::{Request, Response, Status};
 use tracing::info;
 
-use super::guard::{Invitation, Server, User};
+use super::guard::{Invitation, PresentedKey, Server, User};
 use super::{Context, check_text};
+use crate::engine::membership::TOKEN_FEATURE_LEVEL;
 use crate::engine::records::security;
 use crate::metrics::Method;
+use crate::security::authority;
 
 /// The maximum number of users in one response. Each user is sent with all of their groups and keys.
 const USERS_PER_PAGE: usize = 200;
+const TOKEN_LIFETIME_MAX: Duration = Duration::from_hours(366 * 24);
 
 pub(super) struct SecurityApi(pub(super) Arc<Context>);
 
@@ -59,12 +64,29 @@ impl SecurityService for SecurityApi {
         request: Request<wire::WhoAmIRequest>,
     ) -> Result<Response<wire::WhoAmIResponse>, Status> {
         let answer = async {
-            let User { caller: wire::Caller { user, groups, superuser, .. }, key_expires_ms } =
-                checked(&request)?;
+            let User { caller, key_expires_ms, has_token } = checked(&request)?;
+            if request.get_ref().from_url && !has_token {
+                let id = short_id(checked::<PresentedKey, _>(&request)?.hash.as_bytes());
+                self.0.gate.security.note_exposed_key(&caller.user, &id);
+            }
+            // Gateways show the cluster's state to superusers, which a token must not see.
+            let (user, groups, superuser) =
+                (caller.user, caller.groups, caller.superuser && !has_token);
             let required = self.0.gate.security.is_required();
             Ok(wire::WhoAmIResponse { user, groups, superuser, key_expires_ms, required })
         };
         self.0.answer(Method::WhoAmI, answer).await
+    }
+
+    async fn derive_key(
+        &self,
+        request: Request<wire::DeriveKeyRequest>,
+    ) -> Result<Response<wire::DeriveKeyResponse>, Status> {
+        let answer = async {
+            let lifetime = Duration::from_millis(request.get_ref().lifetime_ms);
+            self.0.derive_key(checked(&request)?, checked(&request)?, lifetime).await
+        };
+        self.0.answer(Method::DeriveKey, answer).await
     }
 
     async fn renew_token(
@@ -142,6 +164,57 @@ impl SecurityService for SecurityApi {
 }
 
 impl Context {
+    /// Returns the cluster's secrets, if they include the credential key.
+    async fn secrets_for_tokens(&self) -> Result<wire::Secrets, FsError> {
+        self.driver.require_level(TOKEN_FEATURE_LEVEL, "tokens")?;
+        let secrets = self.gate.security.record(&self.driver).await?.secrets;
+        let why = "the leader has not created the credential key yet".to_owned();
+        secrets.filter(|it| it.credential_key.is_some()).ok_or(FsError::Unavailable { why })
+    }
+
+    async fn derive_key(
+        &self,
+        user: User,
+        key: PresentedKey,
+        lifetime: Duration,
+    ) -> Result<wire::DeriveKeyResponse, FsError> {
+        if lifetime.is_zero() || lifetime > TOKEN_LIFETIME_MAX {
+            let why = "must be from 1ms to 366d".to_owned();
+            return Err(FsError::InvalidArgument { field: "lifetime".to_owned(), why });
+        }
+        let secrets = self.secrets_for_tokens().await?;
+        let signer = authority::credential_key(&self.gate.security.keyring, &secrets)?;
+        let mut expires_ms = self.seams.clock.wall_ms() + lifetime.as_millis() as u64;
+        if user.key_expires_ms != 0 {
+            expires_ms = expires_ms.min(user.key_expires_ms);
+        }
+        let hash = key.hash.as_bytes();
+        let claim = Claim::new(key.user, std::array::from_fn(|index| hash[index]), expires_ms);
+        let secret =
+            claim.sign(&signer.expect("the secrets include it"), hash).secret.0.to_vec().into();
+        Ok(wire::DeriveKeyResponse {
+            secret,
+            expires_ms,
+            allows_hadoop_tokens: secrets.allows_hadoop_tokens,
+        })
+    }
+
+    /// Lists the access keys that were sent in URLs, and can still be used.
+    async fn exposed_keys(&self, now_ms: u64) -> Result<Vec<wire::ExposedKey>, FsError> {
+        let mut usable = Vec::new();
+        for exposed in self.gate.security.exposed_keys() {
+            let user =
+                self.driver.read(|tables| Ok(security::user(tables, &exposed.user)?)).await?;
+            let mut keys = user.into_iter().flat_map(|user| user.keys);
+            if keys.any(|it| {
+                short_id(&it.hash) == exposed.id && !(1..=now_ms).contains(&it.expires_ms)
+            }) {
+                usable.push(exposed);
+            }
+        }
+        Ok(usable)
+    }
+
     async fn enrolled_servers(&self) -> Result<Vec<ServerRecord>, FsError> {
         self.driver.read(|tables| Ok(security::servers(tables)?)).await
     }
@@ -178,6 +251,8 @@ impl Context {
             block_key_created_ms: secrets.block_keys.last().map_or(0, |newest| newest.created_ms),
             cluster_key: secrets.cluster_key,
             certificate_lifetime_ms: self.config.certificate_lifetime.0.as_millis() as u64,
+            allows_hadoop_tokens: secrets.allows_hadoop_tokens,
+            exposed_keys: self.exposed_keys(wall_ms).await?,
         })
     }
 

@@ -12,7 +12,7 @@ pub(super) fn token_user(caller: &Caller) -> Option<String> {
     caller.authenticated.then(|| caller.user.clone())
 }
 
-fn claims(
+pub(super) fn claims(
     operation: Operation,
     user: &str,
     block_id: u64,
@@ -27,7 +27,7 @@ fn claims(
 impl Context {
     /// Signs a block token with the newest block key. Returns an empty token if no key is available. Clients never see
     /// that case, because a leader that lacks the cluster key accepts no TLS connections.
-    fn sign(&self, claims: AccessClaims) -> Bytes {
+    pub(super) fn sign(&self, claims: AccessClaims) -> Bytes {
         let lifetime_ms = self.config.block_token_lifetime.0.as_millis() as u64;
         let claims = AccessClaims {
             lifetime_ms,
@@ -74,16 +74,20 @@ impl Context {
         }
     }
 
+    /// Checks that this cluster signed `token`. Does not check its expiry.
+    pub(super) fn verify_token(&self, token: &Bytes) -> Result<Token, TokenError> {
+        let (token, keys) = (Token::decode(token)?, self.gate.security.block_keys());
+        let key = keys.iter().find(|key| key.id == token.claims().key_id);
+        key.ok_or(TokenError::UnknownKey)?.verify(&token).map(|()| token)
+    }
+
     /// Renews a block token that was issued to `caller`. As in POSIX, permissions are not checked again for an open
     /// file.
     pub(super) fn renew_token(&self, caller: &Caller, token: &Bytes) -> Result<Bytes, FsError> {
         let refuse = |why: String| FsError::NotAllowed { path: "block token".to_owned(), why };
-        let verified = Token::decode(token).and_then(|token| {
-            let keys = self.gate.security.block_keys();
-            let key = keys.iter().find(|key| key.id == token.claims().key_id);
-            key.ok_or(TokenError::UnknownKey)?.verify(&token).map(|()| token)
-        });
-        let token = verified.map_err(|error| refuse(format!("{error}; open the file again")))?;
+        let token = self
+            .verify_token(token)
+            .map_err(|error| refuse(format!("{error}; open the file again")))?;
         if token.claims().user != caller.user {
             return Err(refuse(format!("it was not issued to {}", caller.user)));
         }

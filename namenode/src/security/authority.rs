@@ -1,5 +1,5 @@
-//! Creates, rotates and uses the cluster's CA and the keys that sign block tokens. Each change returns the next version
-//! of the [`Secrets`].
+//! Creates, rotates and uses the cluster's CA and the keys that sign block tokens and derived keys. Each change returns
+//! the next version of the [`Secrets`].
 //!
 //! Every CA is signed by its predecessor, and a server presents this chain of signatures. A peer that trusts only an
 //! earlier CA therefore still accepts the server.
@@ -26,6 +26,7 @@ const AUTHORITIES_MAX: usize = 5;
 const AUTHORITY_LIFETIME: Duration = Duration::from_hours(20 * 365 * 24);
 const CA_KEY: &str = "CA key";
 const BLOCK_KEY: &str = "block key";
+const CREDENTIAL_KEY: &str = "credential key";
 
 /// An uncompressed P-256 point.
 struct PublicKey<'a>(&'a [u8]);
@@ -66,6 +67,16 @@ pub(super) fn block_keys(
     secrets.block_keys.iter().map(unseal).collect()
 }
 
+/// Returns the key that signs derived keys, or `None` if the cluster has none yet.
+pub(crate) fn credential_key(
+    keyring: &Keyring,
+    secrets: &Secrets,
+) -> Result<Option<Secret>, SecurityError> {
+    let Some(key) = &secrets.credential_key else { return Ok(None) };
+    let secret = keyring.unseal(secrets.cluster_key, CREDENTIAL_KEY, &key.sealed_key)?;
+    Secret::from_slice(&secret).map(Some).ok_or_else(|| keyring.missing())
+}
+
 fn failed(error: impl std::fmt::Display) -> SecurityError {
     FsError::Internal { what: format!("cannot create a certificate: {error}") }.into()
 }
@@ -89,26 +100,41 @@ impl Authority<'_> {
         let mut secrets =
             self.rotate_ca(&Secrets { version, cluster_key, ..Secrets::default() })?;
         let last = lost.and_then(|lost| lost.block_keys.last());
-        secrets.block_keys = vec![self.new_block_key(cluster_key, last)?];
+        secrets.block_keys = vec![self.new_key(cluster_key, BLOCK_KEY, last)?];
         Ok(secrets)
     }
 
     /// Generates a new key for signing block tokens. The previous one is kept, so that its tokens can be renewed.
     pub(crate) fn rotate_block_key(&self, secrets: &Secrets) -> Result<Secrets, SecurityError> {
         let last = secrets.block_keys.last();
-        let new = self.new_block_key(secrets.cluster_key, last)?;
+        let new = self.new_key(secrets.cluster_key, BLOCK_KEY, last)?;
         Ok(Secrets {
             block_keys: last.cloned().into_iter().chain([new]).collect(),
             ..next(secrets)
         })
     }
 
-    fn new_block_key(
+    /// Generates a new key for signing derived keys, which invalidates all earlier ones.
+    pub(crate) fn rotate_credential_key(
+        &self,
+        secrets: &Secrets,
+    ) -> Result<Secrets, SecurityError> {
+        let new =
+            self.new_key(secrets.cluster_key, CREDENTIAL_KEY, secrets.credential_key.as_ref())?;
+        Ok(Secrets { credential_key: Some(new), ..next(secrets) })
+    }
+
+    pub(crate) fn allow_hadoop_tokens(secrets: &Secrets, allows_hadoop_tokens: bool) -> Secrets {
+        Secrets { allows_hadoop_tokens, ..next(secrets) }
+    }
+
+    fn new_key(
         &self,
         cluster_key: u64,
+        purpose: &str,
         last: Option<&MasterKeyRecord>,
     ) -> Result<MasterKeyRecord, SecurityError> {
-        let sealed_key = self.keyring.seal(cluster_key, BLOCK_KEY, &self.keyring.random::<32>())?;
+        let sealed_key = self.keyring.seal(cluster_key, purpose, &self.keyring.random::<32>())?;
         Ok(MasterKeyRecord {
             id: last.map_or(1, |last| last.id + 1),
             sealed_key,
@@ -162,7 +188,11 @@ impl Authority<'_> {
         let (former, mut secrets) = (secrets.cluster_key, Secrets { cluster_key, ..next(secrets) });
         let authorities = secrets.authorities.iter_mut().map(|it| (CA_KEY, &mut it.sealed_key));
         let block_keys = secrets.block_keys.iter_mut().map(|it| (BLOCK_KEY, &mut it.sealed_key));
-        for (purpose, sealed) in authorities.chain(block_keys).filter(|(_, it)| !it.is_empty()) {
+        let credential_key =
+            secrets.credential_key.iter_mut().map(|it| (CREDENTIAL_KEY, &mut it.sealed_key));
+        for (purpose, sealed) in
+            authorities.chain(block_keys).chain(credential_key).filter(|(_, it)| !it.is_empty())
+        {
             let secret = self.keyring.unseal(former, purpose, sealed)?;
             *sealed = self.keyring.seal(cluster_key, purpose, &secret)?;
         }

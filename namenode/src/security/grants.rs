@@ -158,6 +158,12 @@ impl Security {
                     .take(count)
                     .map(|key| key.for_node(NodeId(server.node_id)))
                     .collect();
+                // A login lasts at most as long as that overlap.
+                let recent = record
+                    .login_revocations
+                    .iter()
+                    .filter(|it| now_ms <= it.time_ms + 3 * overlap_ms);
+                grant.login_revocations = recent.cloned().collect();
             }
             ServerRole::Gateway | ServerRole::Unspecified => {}
         }

@@ -23,7 +23,7 @@ use super::{Security, SecurityError, authority, ownership};
 use crate::config::SecureMode;
 use crate::control::census;
 use crate::driver::{Driver, identity};
-use crate::engine::membership::SECURITY_FEATURE_LEVEL;
+use crate::engine::membership::{SECURITY_FEATURE_LEVEL, TOKEN_FEATURE_LEVEL};
 use crate::engine::records::security;
 use crate::rpc::Gate;
 
@@ -265,14 +265,15 @@ impl Keeper {
             (this.authority(driver.cluster_id()), record.secrets.unwrap_or_default());
         let created_ms = secrets.block_keys.last().map_or(0, |newest| newest.created_ms);
         // A key that was created while the clock was ahead must not stay in use until that date.
-        if authority.now_ms.abs_diff(created_ms) >= BLOCK_KEY_LIFETIME.as_millis() as u64 {
-            this.commit(
-                driver,
-                None,
-                Change::ReplaceSecrets(authority.rotate_block_key(&secrets)?),
-            )
-            .await?;
-        }
+        let next = if authority.now_ms.abs_diff(created_ms) >= BLOCK_KEY_LIFETIME.as_millis() as u64
+        {
+            authority.rotate_block_key(&secrets)?
+        } else if secrets.credential_key.is_none() && driver.supports(TOKEN_FEATURE_LEVEL)? {
+            authority.rotate_credential_key(&secrets)?
+        } else {
+            return Ok(());
+        };
+        this.commit(driver, None, Change::ReplaceSecrets(next)).await?;
         Ok(())
     }
 

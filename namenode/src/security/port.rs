@@ -115,7 +115,7 @@ async fn expel_tls(
 
 /// Waits until `is_due` returns true. Checks now, and after each change of the mode, the trusted CAs, the revoked
 /// servers or a user.
-async fn until(gate: &Gate, mut is_due: impl FnMut() -> bool) {
+pub(crate) async fn until(gate: &Gate, mut is_due: impl FnMut() -> bool) {
     loop {
         let changed = gate.security.changed.notified();
         if is_due() {

@@ -137,12 +137,19 @@ pub fn token(identifier: &BlockToken) -> wire::Token {
     wire::Token { identifier, kind: TOKEN_KIND.to_owned(), ..wire::Token::default() }
 }
 
-/// Decodes the block token in the header of a data transfer operation.
+/// Wraps a signed block token, an encoded `AccessToken`, in a Hadoop token. The identifier is that of HDFS with only an
+/// expiry, because hdfs-native parses it.
+pub fn signed_token(password: Bytes, expires_ms: u64) -> wire::Token {
+    let identifier = expires_ms.encode_to_vec().into();
+    wire::Token { identifier, password, kind: TOKEN_KIND.to_owned(), ..wire::Token::default() }
+}
+
+/// Decodes the unsigned block token in the header of a data transfer operation.
 ///
 /// # Errors
 /// Fails if the token is missing, malformed or for another block.
 pub fn token_of(header: &wire::BlockHeader) -> Result<BlockToken, ProtocolError> {
-    let token = header.token.as_ref().filter(|token| token.kind == TOKEN_KIND);
+    let token = header.token.as_ref().filter(|it| it.kind == TOKEN_KIND && it.password.is_empty());
     let token = token.ok_or(ProtocolError::Invalid("the block token is missing or foreign"))?;
     let token = BlockToken::decode(token.identifier.clone())?;
     if token.block_id != header.block.id {

@@ -7,13 +7,17 @@
 //! - [`exception`]: the Java exception for each error.
 //! - [`convert`]: files, datanodes and block tokens in Hadoop's messages.
 //! - [`colons`]: names that the Java client cannot represent.
-//! - [`delegation`]: the token with which Hadoop's client authenticates to WebHDFS.
+//! - [`delegation`]: the tokens with which Hadoop's client authenticates.
+//! - [`digest`]: the login with such a token, and the encryption of Hadoop RPC.
+//! - [`handshake`]: the login and the encryption of the data transfer protocol.
 
 pub mod checksum;
 pub mod colons;
 pub mod convert;
 pub mod delegation;
+pub mod digest;
 pub mod exception;
+pub mod handshake;
 pub mod rpc;
 pub mod transfer;
 

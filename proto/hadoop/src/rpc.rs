@@ -3,10 +3,14 @@
 //! A connection starts with a seven-byte preamble. Then each *frame* is a big-endian `u32` length and several messages,
 //! each after its length as a varint. The first message of a frame is a header with a call id. Calls are multiplexed,
 //! and responses may arrive in any order.
+//!
+//! After a login, the frames form a byte stream that is encrypted in pieces of any size. Each piece is a *wrapped*
+//! frame of its own.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
 
+use crate::digest::{self, Nonce};
 use crate::exception::{Exception, class};
 use crate::wire::response_header::{Detail, Outcome};
 use crate::wire::{self, sasl};
@@ -31,6 +35,8 @@ pub const PING_CALL_ID: i32 = -4;
 /// The call id of SASL messages.
 pub const SASL_CALL_ID: i32 = -33;
 
+/// The maximum size of a wrapped frame. Clients wrap a large frame as one piece.
+const WRAPPED_BYTES_MAX: usize = FRAME_BYTES_MAX + 1024;
 const PREAMBLE_BYTES: usize = 7;
 const CLIENT_ID_BYTES_MAX: usize = 16;
 const NAME_BYTES_MAX: usize = 256;
@@ -67,6 +73,9 @@ pub struct Call {
 pub enum Event {
     /// The client starts a SASL negotiation; respond with [`put_sasl_offer`].
     Negotiate,
+    /// The client logs in with a token, and sends this response to the challenge. Respond with [`put_sasl_success`],
+    /// and pass all further input through [`take_wrapped`].
+    Login(Bytes),
     /// The client sent its connection context, with a user name if it has one. This precedes all calls.
     Connected(Option<String>),
     /// The client calls a method.
@@ -98,14 +107,7 @@ impl Decoder {
         if self.phase == Phase::Preamble && !self.take_preamble(input)? {
             return Ok(None);
         }
-        while let Some(length) = input.first_chunk().copied().map(u32::from_be_bytes) {
-            let length = check_size("a frame", length.into(), FRAME_BYTES_MAX)?;
-            if input.len() < 4 + length {
-                break;
-            }
-            // Copy the frame, so that a call in progress does not keep the whole input buffer alive.
-            let frame = Bytes::copy_from_slice(&input[4..4 + length]);
-            input.advance(4 + length);
+        while let Some(frame) = take_frame(input, FRAME_BYTES_MAX)? {
             if let Some(event) = self.decode_frame(frame)? {
                 return Ok(Some(event));
             }
@@ -153,19 +155,48 @@ impl Decoder {
 
     /// Handles a SASL message. A client that chooses `SIMPLE` expects no response, so that message yields no event.
     fn decode_sasl(&mut self, message: &wire::Sasl) -> Result<Option<Event>, ProtocolError> {
-        let is_simple = message.methods.first().is_some_and(|method| method.name == "SIMPLE");
-        match (self.phase, message.state()) {
-            (Phase::Negotiate, sasl::State::Negotiate) => {
+        let method = message.methods.first().map(|method| method.name.as_str());
+        match (self.phase, message.state(), method) {
+            (Phase::Negotiate, sasl::State::Negotiate, _) => {
                 self.phase = Phase::Initiate;
                 Ok(Some(Event::Negotiate))
             }
-            (_, sasl::State::Initiate) if is_simple => {
+            (_, sasl::State::Initiate, Some("SIMPLE")) => {
                 self.phase = Phase::Context;
                 Ok(None)
             }
-            _ => Err(ProtocolError::Invalid("only SIMPLE authentication is supported")),
+            (Phase::Initiate, sasl::State::Initiate, Some("TOKEN")) => {
+                self.phase = Phase::Context;
+                Ok(Some(Event::Login(message.token.clone().unwrap_or_default())))
+            }
+            _ => Err(ProtocolError::Invalid("only SIMPLE and TOKEN authentication are supported")),
         }
     }
+}
+
+fn take_frame(input: &mut BytesMut, bytes_max: usize) -> Result<Option<Bytes>, ProtocolError> {
+    let Some(length) = input.first_chunk().copied().map(u32::from_be_bytes) else {
+        return Ok(None);
+    };
+    let length = check_size("a frame", length.into(), bytes_max)?;
+    // Copy the frame, so that a call in progress does not keep the whole input buffer alive.
+    let frame = input.get(4..4 + length).map(Bytes::copy_from_slice);
+    Ok(frame.inspect(|_| input.advance(4 + length)))
+}
+
+/// Consumes a client's wrapped frame, and returns its encrypted message. Returns `None` if more bytes are needed.
+///
+/// # Errors
+/// Fails if the frame is too large, malformed or not wrapped.
+pub fn take_wrapped(input: &mut BytesMut) -> Result<Option<Bytes>, ProtocolError> {
+    let Some(mut frame) = take_frame(input, WRAPPED_BYTES_MAX)? else { return Ok(None) };
+    let not_wrapped = ProtocolError::Invalid("a frame after the login is not encrypted");
+    if wire::CallHeader::decode_length_delimited(&mut frame)?.call_id != SASL_CALL_ID {
+        return Err(not_wrapped);
+    }
+    let message = wire::Sasl::decode_length_delimited(frame)?;
+    let is_wrapped = message.state() == sasl::State::Wrap;
+    message.token.filter(|_| is_wrapped).map(Some).ok_or(not_wrapped)
 }
 
 fn decode_call(header: wire::CallHeader, mut frame: Bytes) -> Result<Call, ProtocolError> {
@@ -227,7 +258,7 @@ pub fn put_exception(id: &CallId, exception: Exception, out: &mut BytesMut) {
 pub fn put_fatal(exception: Exception, out: &mut BytesMut) {
     let detail = match exception.class.as_str() {
         class::VERSION_MISMATCH => Detail::VersionMismatch,
-        class::ACCESS_CONTROL => Detail::Unauthorized,
+        class::ACCESS_CONTROL | class::INVALID_TOKEN => Detail::Unauthorized,
         _ => Detail::InvalidHeader,
     };
     let id = CallId { number: -1, ..CallId::default() };
@@ -244,12 +275,38 @@ fn put_failure(header: wire::ResponseHeader, detail: Detail, cause: Exception, o
     put_frame(&header, None, out);
 }
 
-/// Appends the response to [`Event::Negotiate`], which offers only `SIMPLE`.
-pub fn put_sasl_offer(out: &mut BytesMut) {
-    let simple = sasl::Method { name: "SIMPLE".to_owned(), mechanism: String::new() };
-    let offer = wire::Sasl { state: sasl::State::Negotiate.into(), methods: vec![simple] };
+/// Appends the response to [`Event::Negotiate`]. With a `nonce`, it offers `TOKEN` first. It always offers `SIMPLE`, so
+/// that a client without a token gets far enough to be told how to obtain one.
+pub fn put_sasl_offer(nonce: Option<&Nonce>, out: &mut BytesMut) {
+    let token = nonce.map(|nonce| sasl::Method {
+        name: "TOKEN".to_owned(),
+        mechanism: digest::MECHANISM.to_owned(),
+        protocol: Some(String::new()),
+        server: Some("default".to_owned()),
+        challenge: Some(digest::challenge(nonce)),
+    });
+    let simple = sasl::Method { name: "SIMPLE".to_owned(), ..sasl::Method::default() };
+    put_sasl(sasl::State::Negotiate, None, token.into_iter().chain([simple]).collect(), out);
+}
+
+/// Appends the response to a successful [`Event::Login`].
+pub fn put_sasl_success(confirmation: Bytes, out: &mut BytesMut) {
+    put_sasl(sasl::State::Success, Some(confirmation), Vec::new(), out);
+}
+
+/// Appends a wrapped frame with an encrypted message.
+pub fn put_wrapped(message: Bytes, out: &mut BytesMut) {
+    put_sasl(sasl::State::Wrap, Some(message), Vec::new(), out);
+}
+
+fn put_sasl(
+    state: sasl::State,
+    token: Option<Bytes>,
+    methods: Vec<sasl::Method>,
+    out: &mut BytesMut,
+) {
     let id = CallId { number: SASL_CALL_ID, ..CallId::default() };
-    put_success(&id, &offer.encode_to_vec(), out);
+    put_success(&id, &wire::Sasl { state: state.into(), token, methods }.encode_to_vec(), out);
 }
 
 impl From<ProtocolError> for Exception {

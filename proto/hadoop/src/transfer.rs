@@ -17,7 +17,7 @@
 use bytes::{BufMut, BytesMut};
 use prost::Message;
 
-use crate::{ProtocolError, check_size, put_delimited, wire};
+use crate::{ProtocolError, check_size, handshake, put_delimited, wire};
 
 /// The version at the start of each operation.
 pub const VERSION: u16 = 28;
@@ -46,10 +46,8 @@ pub type Decoded<T> = Result<Option<(T, usize)>, ProtocolError>;
 /// Returns whether a connection that starts with `byte` uses the data transfer protocol, or the SASL handshake that may
 /// precede it.
 pub fn starts_with(byte: u8) -> bool {
-    byte == VERSION.to_be_bytes()[0] || byte == SASL_MAGIC[0]
+    byte == VERSION.to_be_bytes()[0] || byte == handshake::MAGIC[0]
 }
-
-const SASL_MAGIC: [u8; 2] = [0xde, 0xad];
 
 /// A request to a datanode.
 #[derive(Debug, Clone, PartialEq)]
@@ -75,8 +73,10 @@ pub fn decode_operation(input: &[u8]) -> Decoded<Operation> {
         Ok(decode_message(rest)?.map(|(message, bytes)| (wrap(message), 3 + bytes)))
     }
     let Some((&[high, low, code], rest)) = input.split_first_chunk() else { return Ok(None) };
-    if [high, low] == SASL_MAGIC {
-        return Err(ProtocolError::Invalid("SASL is not supported for data transfer"));
+    if handshake::MAGIC.starts_with(&[high, low]) {
+        return Err(ProtocolError::Invalid(
+            "SASL needs a secured cluster, and must start the connection",
+        ));
     }
     let found = u16::from_be_bytes([high, low]);
     if found != VERSION {

@@ -8,13 +8,16 @@ use std::time::Duration;
 use std::{fmt, fs};
 
 use doldam_client::{Client, Group, Member};
+use doldam_hadoop::delegation::{self, FILE_HEADER, Scheme};
 use futures::future::join_all;
 use serde::Serialize;
 
+use super::hadoop_token::{self, LIFETIME_DEFAULT, parse_lifetime};
 use crate::args::{parse_duration, parse_local};
 use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
 use crate::hadoop::configuration::{CORE_SITE, HDFS_SITE, Properties, define_nameservice, to_xml};
+use crate::output::time::utc;
 use crate::session::Session;
 
 const NAMESERVICE_DEFAULT: &str = "doldam";
@@ -31,6 +34,14 @@ const FAILOVER: [(&str, &str); 6] = [
     ("dfs.http.client.failover.sleep.max.millis", "200"),
     ("dfs.http.client.failover.max.attempts", "300"),
 ];
+/// The settings for a login: two for `core-site.xml`, and one for `hdfs-site.xml`. With Hadoop's default buffer, a
+/// client makes a system call for every 8 KiB.
+const ENCRYPTION: [(&str, &str); 3] = [
+    ("hadoop.rpc.protection", "privacy"),
+    ("hadoop.security.crypto.buffer.size", "131072"),
+    ("dfs.encrypt.data.transfer.cipher.suites", "AES/CTR/NoPadding"),
+];
+const TOKEN_FILE: &str = "token";
 /// The timeout for a call is this many times that for a connection.
 const CONNECT_TIMEOUT_DIVISOR: u32 = 3;
 /// While a call takes longer than its timeout, the namenode asks the client to retry, about once a second.
@@ -43,13 +54,15 @@ const CALL_TIMEOUT_MIN: Duration = Duration::from_millis(600);
 /// The output works as `core-site.xml`. A group of namenodes becomes a nameservice with automatic failover. Run the
 /// command in the clients' network: it chooses each namenode's advertised or external address by what it can reach.
 ///
-/// With credentials, the output is for `swebhdfs://`, and the clients also need `doldam admin hadoop-token`.
+/// On a secured cluster, add --with-token to use `hdfs://`. Otherwise the output is for `swebhdfs://`, and the clients
+/// also need `doldam admin hadoop-token`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   doldam admin hadoop-conf > core-site.xml
   doldam admin hadoop-conf --output conf           then set HADOOP_CONF_DIR=conf
-  doldam admin hadoop-conf --nameservice lake      for paths such as hdfs://lake/logs")]
+  doldam admin hadoop-conf --nameservice lake      for paths such as hdfs://lake/logs
+  doldam admin hadoop-conf --with-token -o conf    then also set HADOOP_TOKEN_FILE_LOCATION=conf/token")]
 pub(crate) struct HadoopConfArgs {
     /// Use this name for the nameservice. Default: `doldam` for a group, and no nameservice for a lone namenode.
     #[arg(long, value_name = "NAME", value_parser = parse_nameservice)]
@@ -69,6 +82,16 @@ pub(crate) struct HadoopConfArgs {
     #[arg(long, short = 'o', value_name = "DIR", value_parser = parse_local)]
     output: Option<PathBuf>,
 
+    /// On a secured cluster, also write your token for `hdfs://` to the file `token` in the --output directory. An
+    /// earlier token file is replaced.
+    #[arg(long, requires = "output")]
+    with_token: bool,
+
+    /// Make the token expire after this long, at most 366d. It never outlasts the access key.
+    #[arg(long, value_name = "DURATION", default_value = LIFETIME_DEFAULT, value_parser = parse_lifetime)]
+    #[arg(requires = "with_token")]
+    expires_in: Duration,
+
     /// With --output, overwrite files that have different content.
     #[arg(long, short = 'f', requires = "output")]
     force: bool,
@@ -85,6 +108,9 @@ struct HadoopConfRecord {
     properties: BTreeMap<String, String>,
     /// The files in the `--output` directory; empty without that option.
     files: Vec<String>,
+    /// With `--with-token`: when the token expires, in milliseconds since the Unix epoch.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    token_expires_ms: Option<u64>,
 }
 
 impl fmt::Display for HadoopConfRecord {
@@ -92,7 +118,11 @@ impl fmt::Display for HadoopConfRecord {
         if self.files.is_empty() {
             return formatter.write_str(to_xml(&self.properties).trim_end());
         }
-        write!(formatter, "wrote {} for {}", self.files.join(" and "), self.default_fs)
+        write!(formatter, "wrote {} for {}", self.files.join(" and "), self.default_fs)?;
+        self.token_expires_ms.map_or(Ok(()), |at| {
+            let variables = "name the directory in HADOOP_CONF_DIR, and the token in HADOOP_TOKEN_FILE_LOCATION";
+            write!(formatter, "\nthe token expires at {}; {variables}", utc(at))
+        })
     }
 }
 
@@ -101,6 +131,9 @@ impl fmt::Display for HadoopConfRecord {
 /// # Errors
 /// Fails if the cluster is unreachable, or if a file cannot be written or would be overwritten without `--force`.
 pub(crate) async fn run(session: &mut Session, args: HadoopConfArgs) -> CommandResult {
+    if args.with_token {
+        hadoop_token::check_credentials(session)?;
+    }
     let client = session.connect().await?;
     let group = client.members().await;
     let group = group.map_err(CommandError::cluster("reach", session.cluster_name()))?;
@@ -120,7 +153,8 @@ pub(crate) async fn run(session: &mut Session, args: HadoopConfArgs) -> CommandR
         format!("{}:{}", address.rsplit_once(':').map_or(address, |(host, _)| host), args.http_port)
     };
     let is_secured = session.credentials.is_some();
-    let default_fs = if is_secured {
+    let uses_webhdfs = is_secured && !args.with_token;
+    let default_fs = if uses_webhdfs {
         format!("swebhdfs://{}", nameservice.map_or_else(|| https(first), str::to_owned))
     } else {
         format!("hdfs://{}", nameservice.unwrap_or(first))
@@ -129,7 +163,7 @@ pub(crate) async fn run(session: &mut Session, args: HadoopConfArgs) -> CommandR
     let mut hdfs = storage_properties(&client);
     let web_address =
         if is_secured { "dfs.namenode.https-address" } else { "dfs.namenode.http-address" };
-    if nameservice.is_none() && !is_secured {
+    if nameservice.is_none() && !uses_webhdfs {
         hdfs.insert(web_address.to_owned(), https(first));
     }
     if let Some(nameservice) = nameservice {
@@ -138,24 +172,65 @@ pub(crate) async fn run(session: &mut Session, args: HadoopConfArgs) -> CommandR
             hdfs.insert(format!("{web_address}.{nameservice}.nn{number}"), https(address));
         }
         hdfs.extend(FAILOVER.map(|(name, value)| (name.to_owned(), value.to_owned())));
-        add_timeouts(args.call_timeout, is_secured, &mut core, &mut hdfs);
+        add_timeouts(args.call_timeout, uses_webhdfs, &mut core, &mut hdfs);
     }
-    let files = match &args.output {
-        Some(directory) => save(directory, [(CORE_SITE, &core), (HDFS_SITE, &hdfs)], args.force)?,
-        None => Vec::new(),
-    };
+    let mut token = None;
+    if args.with_token {
+        for (name, value) in ENCRYPTION {
+            let site = if name.starts_with("dfs.") { &mut hdfs } else { &mut core };
+            site.insert(name.to_owned(), value.to_owned());
+        }
+        let web: Vec<String> = namenodes.iter().map(|address| https(address)).collect();
+        token = Some(
+            token_file(session, &client, args.expires_in, nameservice, [&namenodes, &web]).await?,
+        );
+    }
+    let (token, token_expires_ms) = token.unzip();
+    let sites = [(CORE_SITE, &core), (HDFS_SITE, &hdfs)];
+    let saved = args.output.map(|directory| save(&directory, sites, token, args.force));
+    let files = saved.transpose()?.unwrap_or_default();
     let properties = core.into_iter().chain(hdfs).collect();
-    session.output.record(&HadoopConfRecord { default_fs, namenodes, properties, files })?;
+    session.output.record(&HadoopConfRecord {
+        default_fs,
+        namenodes,
+        properties,
+        files,
+        token_expires_ms,
+    })?;
     Ok(ExitCode::Done)
 }
 
+/// Returns a token file for the namenodes' RPC and HTTP addresses, and its expiry.
+async fn token_file(
+    session: &Session,
+    client: &Client,
+    lifetime: Duration,
+    nameservice: Option<&str>,
+    [rpc, web]: [&[String]; 2],
+) -> Result<(Vec<u8>, u64), CommandError> {
+    let derived = hadoop_token::derive_key(client, lifetime).await?;
+    if !derived.allows_hadoop_tokens {
+        return Err(CommandError::request(
+            "this cluster does not accept tokens over hdfs://",
+            "ask an administrator to run `doldam admin security allow hadoop-tokens`, or omit --with-token to use \
+             swebhdfs://",
+        ));
+    }
+    let mut services = hadoop_token::services(session, Scheme::Hdfs, nameservice, rpc).await?;
+    services.extend(hadoop_token::services(session, Scheme::Swebhdfs, nameservice, web).await?);
+    Ok((
+        delegation::token_file(&derived.key, &services, session.seams.clock.wall_ms()),
+        derived.expires_ms,
+    ))
+}
+
 /// Adds the timeouts after which a client leaves a namenode that has frozen, or whose packets are dropped.
-fn add_timeouts(call: Duration, is_secured: bool, core: &mut Properties, hdfs: &mut Properties) {
+fn add_timeouts(call: Duration, uses_webhdfs: bool, core: &mut Properties, hdfs: &mut Properties) {
     if call.is_zero() {
         return;
     }
     let connect_ms = (call / CONNECT_TIMEOUT_DIVISOR).as_millis();
-    if is_secured {
+    if uses_webhdfs {
         // The read timeout of WebHDFS also applies to file data, so it keeps its default.
         hdfs.insert("dfs.webhdfs.socket.connect-timeout".to_owned(), format!("{connect_ms}ms"));
     } else {
@@ -234,14 +309,21 @@ fn candidates(group: &Group, member: &Member, configured: &[String]) -> Vec<Stri
 /// Writes the files into `directory`, and returns their paths. Writes none if any would be overwritten without `force`.
 fn save(
     directory: &Path,
-    files: [(&str, &Properties); 2],
+    sites: [(&str, &Properties); 2],
+    token: Option<Vec<u8>>,
     force: bool,
 ) -> Result<Vec<String>, CommandError> {
-    let files = files.map(|(name, properties)| (directory.join(name), to_xml(properties)));
+    let sites = sites.map(|(name, properties)| (name, to_xml(properties).into_bytes(), 0o666));
+    let files = sites.into_iter().chain(token.map(|bytes| (TOKEN_FILE, bytes, 0o600)));
+    let files: Vec<_> =
+        files.map(|(name, bytes, mode)| (directory.join(name), bytes, mode)).collect();
     let mut outdated = Vec::new();
-    for (path, xml) in &files {
+    for file @ (path, bytes, _) in &files {
         match fs::read(path) {
-            Ok(old) if old == xml.as_bytes() => {}
+            Ok(old) if old == *bytes => {}
+            Ok(old) if old.starts_with(FILE_HEADER) && bytes.starts_with(FILE_HEADER) => {
+                outdated.push(file);
+            }
             Ok(_) if !force => {
                 return Err(CommandError::request(
                     format!("{} exists and has different content", path.display()),
@@ -251,22 +333,22 @@ fn save(
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 return Err(CommandError::local("read", path)(error));
             }
-            Ok(_) | Err(_) => outdated.push((path, xml)),
+            Ok(_) | Err(_) => outdated.push(file),
         }
     }
     fs::create_dir_all(directory)
         .map_err(CommandError::local("create the directory", directory))?;
-    for (path, xml) in outdated {
-        replace(directory, path, xml).map_err(CommandError::local("write", path))?;
+    for (path, bytes, mode) in outdated {
+        replace(directory, path, bytes, *mode).map_err(CommandError::local("write", path))?;
     }
-    Ok(files.iter().map(|(path, _)| path.display().to_string()).collect())
+    Ok(files.iter().map(|(path, ..)| path.display().to_string()).collect())
 }
 
-/// Replaces the file at `path`, which is in `directory`, atomically.
-fn replace(directory: &Path, path: &Path, text: &str) -> io::Result<()> {
-    let before_umask = fs::Permissions::from_mode(0o666);
-    let mut file = tempfile::Builder::new().permissions(before_umask).tempfile_in(directory)?;
-    file.write_all(text.as_bytes())?;
+/// Replaces the file at `path`, which is in `directory`, atomically. The umask applies to `mode`.
+fn replace(directory: &Path, path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
+    let permissions = fs::Permissions::from_mode(mode);
+    let mut file = tempfile::Builder::new().permissions(permissions).tempfile_in(directory)?;
+    file.write_all(bytes)?;
     file.as_file().sync_all()?;
     file.persist(path)?;
     Ok(())

@@ -27,10 +27,24 @@ pub(crate) enum SecurityCommand {
     Status,
     /// End permissive mode permanently: refuse all connections without credentials.
     ///
-    /// It is refused while a namenode or a live datanode has no certificate. Clients without credentials and Hadoop
-    /// clients on hdfs:// stop working.
+    /// It is refused while a namenode or a live datanode has no certificate. Clients without credentials stop
+    /// working, including Hadoop clients without a token.
     #[command(after_help = "Examples:\n  doldam admin security require")]
     Require,
+    /// Turn on a feature that is off by default.
+    #[command(after_help = "Examples:\n  doldam admin security allow hadoop-tokens")]
+    Allow {
+        /// The feature to turn on.
+        #[arg(value_name = "FEATURE")]
+        feature: Feature,
+    },
+    /// Turn a feature off again, and close the connections that use it.
+    #[command(after_help = "Examples:\n  doldam admin security deny hadoop-tokens")]
+    Deny {
+        /// The feature to turn off.
+        #[arg(value_name = "FEATURE")]
+        feature: Feature,
+    },
     /// Replace a key of the cluster, without interrupting it.
     #[command(after_help = "\
 Examples:
@@ -73,12 +87,21 @@ pub(crate) enum KeyChoice {
     ClusterKey,
     /// Issues the servers' certificates. The old CA stays trusted until `retire-ca`.
     Ca,
+    /// Signs the tokens of Hadoop clients. All existing tokens stop working.
+    CredentialKey,
+}
+
+/// An optional feature of a secured cluster.
+#[derive(Debug, Clone, Copy, ValueEnum)]
+pub(crate) enum Feature {
+    /// Logins over hdfs:// with a token. Their encryption is weaker than TLS: read SECURITY.md first.
+    HadoopTokens,
 }
 
 /// A completed change to a secured cluster.
 #[derive(Debug, Serialize)]
 struct SecurityChangeRecord {
-    /// The user or server that was changed, or `join tokens`.
+    /// The user, server or feature that was changed, or `join tokens`.
     name: String,
     /// A description of the change.
     change: String,
@@ -133,6 +156,27 @@ pub(crate) async fn run(session: &mut Session, command: SecurityCommand) -> Comm
             let revoked = client.change_security(SecurityAction::RevokeJoinTokens).await;
             revoked.map_err(explain("revoke", "the join tokens"))?;
             return changed(session, "join tokens", "revoked all join tokens".to_owned());
+        }
+        SecurityCommand::Allow { feature: Feature::HadoopTokens } => {
+            let allowed = client.change_security(SecurityAction::AllowHadoopTokens).await;
+            allowed.map_err(explain("allow", "Hadoop tokens"))?;
+            return changed(
+                session,
+                "hadoop-tokens",
+                "allowed Hadoop tokens over hdfs://".to_owned(),
+            );
+        }
+        SecurityCommand::Deny { feature: Feature::HadoopTokens } => {
+            let denied = client.change_security(SecurityAction::DenyHadoopTokens).await;
+            denied.map_err(explain("deny", "Hadoop tokens"))?;
+            return changed(
+                session,
+                "hadoop-tokens",
+                "denied Hadoop tokens over hdfs://".to_owned(),
+            );
+        }
+        SecurityCommand::Rotate { key: KeyChoice::CredentialKey } => {
+            (SecurityAction::RotateCredentialKey, "rotate", "the credential key")
         }
         SecurityCommand::Require => {
             (SecurityAction::Require, "require", "credentials for all connections")

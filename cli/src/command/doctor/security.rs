@@ -10,7 +10,7 @@ use doldam_web::{Alarm, Severity};
 use crate::output::time::utc;
 
 const YEAR_MS: u64 = 365 * 24 * 3600 * 1000;
-/// The maximum number of servers that one finding lists.
+/// The maximum number of servers or keys that one finding lists.
 const NAMES_MAX: usize = 5;
 
 fn warning(what: String, next_step: &str) -> Alarm {
@@ -79,6 +79,15 @@ pub(super) fn of_status(status: &SecurityStatus) -> Vec<Alarm> {
         found.push(warning(
             format!("certificates expire soon or have expired: {names}{more}"),
             "start these servers, which then renew them, or remove them with `doldam admin security revoke`",
+        ));
+    }
+    if !status.exposed_keys.is_empty() {
+        let keys = status.exposed_keys.iter().take(NAMES_MAX);
+        let names: Vec<String> = keys.map(|key| format!("{} of {}", key.id, key.user)).collect();
+        let more = if status.exposed_keys.len() > NAMES_MAX { ", ..." } else { "" };
+        found.push(warning(
+            format!("old token files send permanent access keys in URLs: {}{more}", names.join(", ")),
+            "give these users new keys and new files from `doldam admin hadoop-token`, and revoke the old keys",
         ));
     }
     if status.ca_expires_ms < status.time_ms + YEAR_MS {

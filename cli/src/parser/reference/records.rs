@@ -86,7 +86,8 @@ const RECORDS: &[(&str, &str, &str)] = &[
     ("admin group ls", LINES, "GroupRecord"),
     (
         "admin key revoke, admin user create, admin user set, admin user disable, admin user enable, admin group add, \
-         admin group remove, admin security revoke, admin security revoke-join-tokens",
+         admin group remove, admin security allow, admin security deny, admin security revoke, \
+         admin security revoke-join-tokens",
         LINES,
         "SecurityChangeRecord",
     ),

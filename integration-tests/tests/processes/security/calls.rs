@@ -16,7 +16,9 @@ use tonic_prost::ProstCodec;
 
 use super::{add_user, identity_in, invalid_keys, net_with, project, source, start, start_gateway};
 
-const USERS: &[&str] = &["user", "superuser"];
+/// A `token` is a key that is derived from the superuser's.
+const USERS: &[&str] = &["user", "superuser", "token"];
+const ANYONE: &[&str] = &["user", "superuser", "token", "namenode", "datanode", "gateway"];
 
 /// The callers that are allowed to make each RPC. All other callers must be refused.
 const RULES: &[(&str, &str, &[&str])] = &[
@@ -24,13 +26,15 @@ const RULES: &[(&str, &str, &[&str])] = &[
         "ClientService",
         "Mkdir Create AllocateBlock CommitBlocks Complete Concat RecoverBlock Flush Append Abandon RenewLease Locate \
          Stat StatBatch List Rename Delete Trash ListTrash SetReplication SetTimes SetAttributes SetXattr RemoveXattr \
-         GetXattrs GetAcl ChangeAcl SetPolicy CreateSnapshot DeleteSnapshot ReportBadReplica",
+         GetXattrs GetAcl ChangeAcl SetPolicy CreateSnapshot DeleteSnapshot",
         USERS,
     ),
     // An empty `ListUserQuotas` request asks for the quotas of all users.
-    ("ClientService", "SetUserQuota ListUserQuotas", &["superuser"]),
-    ("ClientService", "Hello", &["user", "superuser", "namenode", "datanode", "gateway"]),
-    ("MemberService", "Members Watch", &["user", "superuser", "namenode", "datanode", "gateway"]),
+    ("ClientService", "ListUserQuotas", &["superuser", "token"]),
+    ("ClientService", "SetUserQuota", &["superuser"]),
+    ("ClientService", "ReportBadReplica", &["user", "superuser", "token", "datanode"]),
+    ("ClientService", "Hello", ANYONE),
+    ("MemberService", "Members Watch", ANYONE),
     ("MemberService", "Handover RemoveMember", &["superuser"]),
     ("AdminService", "Fsck Explain", USERS),
     (
@@ -41,9 +45,10 @@ const RULES: &[(&str, &str, &[&str])] = &[
     ("BackupService", "Backup", &["superuser"]),
     ("DatanodeService", "Register Heartbeat", &["datanode"]),
     ("HadoopService", "Call", USERS),
-    ("HadoopService", "ResumeBlock ReportBlock", &[]),
+    ("HadoopService", "ResumeBlock ReportBlock", &["datanode"]),
     ("PeerService", "Join Exchange Snapshot", &["namenode"]),
     ("SecurityService", "WhoAmI RenewToken Totals", USERS),
+    ("SecurityService", "DeriveKey", &["user", "superuser"]),
     ("SecurityService", "SecurityStatus ListUsers Manage", &["superuser"]),
     ("SecurityService", "Enroll", &["join token"]),
     ("SecurityService", "Sync", &["namenode", "datanode", "gateway", "expired certificate"]),
@@ -129,6 +134,11 @@ async fn every_call_admits_exactly_the_callers_of_its_rule() {
         check(&cluster, caller, &tls, Some(&key)).await;
     }
     check(&cluster, "user", &tls, Some(&add_user(&cluster, "ann").await.0.key.expose())).await;
+
+    let derived = admin.derive_key(Duration::from_hours(1)).await.unwrap().key.expose();
+    check(&cluster, "token", &tls, Some(&derived)).await;
+    admin.change_security(SecurityAction::RotateCredentialKey).await.unwrap();
+    check(&cluster, "token of a former credential key", &tls, Some(&derived)).await;
 
     let token = cluster.join_token("datanode");
     check(&cluster, "join token", &tls, Some(&token)).await;

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::process::Command;
+use std::time::Duration;
 
 use doldam_client::{Client, Credentials};
 use doldam_integration_tests::cluster::Cluster;
@@ -9,6 +10,7 @@ use doldam_integration_tests::cluster::content::bytes;
 use doldam_integration_tests::cluster::fixture::Fixture;
 use doldam_integration_tests::cluster::layout::Layout;
 
+use super::hadoop_tokens::client_with;
 use super::{add_user, assert_contains, start};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -96,8 +98,22 @@ async fn secured_clusters_of_all_releases_open() {
         assert!(ann.read("/ann/before").await.unwrap() == bytes(1, 3000));
         assert!(ann.read("/ann/after").await.unwrap() == bytes(2, 3000));
         let is = |name| fixture.archive.parent().unwrap().ends_with(name);
-        if is("acls") {
+        if is("acls") || is("tokens") {
             assert_acls_and_safe_mode(&cluster, &ann).await;
+        }
+        if is("tokens") {
+            // The stored token may have expired by now. Only a genuine one gets that error.
+            let stored = cluster.client_with(read("token.credentials")).await;
+            stored.map_or_else(
+                |error| assert_contains(&error.to_string(), "the token of ann has expired"),
+                drop,
+            );
+            let hadoop =
+                client_with(&cluster, ann.derive_key(Duration::from_hours(1)).await.unwrap().key);
+            assert!(
+                hadoop.open("/ann/after").await.unwrap().unwrap().read_all().await.unwrap()
+                    == bytes(2, 3000)
+            );
         }
         if !is("a0d672ed") && !is("secured") {
             let quota = ann.user_quota("ann").await.unwrap();
@@ -142,6 +158,9 @@ async fn write_the_secured_fixture() {
     fs::write(dir.join("revoked.credentials"), add_user(&cluster, "bob").await.0.expose()).unwrap();
     client.write("/ann/before", bytes(1, 3000)).await.unwrap();
     cluster.doldam_ok(&["quota", "set", "--owner", "ann", "--names", "100"]);
+    let token = client.derive_key(Duration::from_hours(366 * 24)).await.unwrap().key;
+    fs::write(dir.join("token.credentials"), Credentials { key: token, ..ann.clone() }.expose())
+        .unwrap();
     cluster.doldam_ok(&["setfacl", "-m", "default:group:domain users:r-x", "/ann"]);
     // The restart writes a checkpoint, so the changes that follow exist only in the journal.
     assert!(cluster.namenode.stop());
@@ -149,6 +168,7 @@ async fn write_the_secured_fixture() {
     cluster.wait_until_live(3).await;
     for change in [
         "group add team ann",
+        "security allow hadoop-tokens",
         "key revoke bob --all",
         "security rotate ca",
         "security rotate cluster-key",

@@ -164,9 +164,16 @@ async fn strangers_are_disconnected_and_cost_little_memory() {
     let (own, processes) =
         (cluster.own_credentials().unwrap(), [cluster.namenode.id(), datanode.server.id()]);
     let (before, tls) = (processes.map(resident_bytes), client_net(&own));
-    // The first bytes that each connection sends: nothing, an unfinished TLS record, or the start of HTTP/2 or of a
-    // block stream.
-    let openings: [&[u8]; 4] = [b"", b"\x16\x03\x01\x3f\xff\x01", b"PRI * HTTP/2.0\r\n", b"DLDM"];
+    // The first bytes that each connection sends: nothing, an unfinished TLS record, or the start of HTTP/2, of a
+    // block stream or of a Hadoop client's login.
+    let openings: [&[u8]; 6] = [
+        b"",
+        b"\x16\x03\x01\x3f\xff\x01",
+        b"PRI * HTTP/2.0\r\n",
+        b"DLDM",
+        b"hrpc\x09\x00\xdf\x00\x40",
+        b"\xde\xad\xbe\xef\x7f",
+    ];
     let (mut streams, mut talkers) = (Vec::new(), Vec::new());
     for address in [&namenode.address, &datanode.address, namenode.http.as_ref().unwrap()] {
         for opening in openings.iter().cycle().take(STRANGERS) {
@@ -205,5 +212,5 @@ async fn hadoop_rpc_is_refused_with_an_explanation() {
     let client =
         hdfs_native::ClientBuilder::new().with_url(format!("hdfs://{}", cluster.address()));
     let refusal = client.build().unwrap().get_file_info("/").await.unwrap_err();
-    assert_contains(&format!("{refusal:?}"), "swebhdfs://");
+    assert_contains(&format!("{refusal:?}"), "hadoop-conf --with-token");
 }

@@ -5,7 +5,7 @@ use std::fs;
 
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
-use doldam_hadoop::delegation;
+use doldam_hadoop::delegation::{self, Scheme};
 
 use super::{add_user, assert_contains, bearer, curl, start, start_gateway};
 
@@ -17,8 +17,9 @@ async fn uploads_and_downloads_act_as_the_owner_of_the_key() {
         cluster.client().await,
         [add_user(&cluster, "ann").await, add_user(&cluster, "bob").await],
     );
-    let token =
-        |index: usize| URL_SAFE_NO_PAD.encode(delegation::token(&users[index].0.key, "", 0, 0));
+    let token = |index: usize| {
+        URL_SAFE_NO_PAD.encode(delegation::token(&users[index].0.key, Scheme::Swebhdfs, "", 0))
+    };
     let send = |index: usize, method: &str, path: &str| {
         let (header, url) = (bearer(&users[index].0.key.expose()), format!("{server}{path}"));
         curl(

@@ -2,6 +2,7 @@
 //!
 //! Before the leader proposes a change, it has checked the caller, and has generated and encrypted every secret in it.
 
+mod logins;
 mod servers;
 #[cfg(test)]
 mod tests;
@@ -26,6 +27,7 @@ pub(super) fn apply(
         return Err(refuse("cluster", "it is not secured"));
     }
     let mut record = before.clone().unwrap_or_default();
+    let logins = logins::Before::read(txn, &record, change)?;
     match change {
         Change::Enable(command) => enable(txn, &mut record, command)?,
         Change::Require(_) => record.required = true,
@@ -45,6 +47,7 @@ pub(super) fn apply(
             record.secrets = Some(secrets.clone());
         }
     }
+    logins.revoke_ended(txn, &mut record)?;
     if before.as_ref() != Some(&record) {
         security::put(&mut txn.set, &record);
     }

@@ -27,6 +27,8 @@ pub(crate) struct Transaction<'a> {
     /// A directory, and the minimum space that is about to be written below it. The command fails if that exceeds a
     /// quota.
     pub(super) space_needed: Option<(InodeId, u64)>,
+    /// The same for the quota of a user.
+    pub(super) user_space_needed: Option<(String, u64)>,
     /// Whether the new file overwrites an existing one, and so needs no name quota.
     pub(super) replaces_file: bool,
     /// Whether a file needs name quota after all, because the file that it was to overwrite was moved or deleted.
@@ -71,6 +73,7 @@ impl<'a> Transaction<'a> {
             counters,
             time_ms: command.time_ms,
             space_needed: None,
+            user_space_needed: None,
             replaces_file: false,
             overwrite_target_gone: false,
             detached_blocks_inode: None,

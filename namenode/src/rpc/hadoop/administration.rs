@@ -40,14 +40,14 @@ impl Invocation<'_> {
             Action::Enter => true,
             Action::Leave | Action::ForceExit => false,
         };
-        self.require_superuser("enter or leave safe mode")?;
+        self.require_administrator("enter or leave safe mode")?;
         self.context.set_safe_mode(on).await?;
         Ok(wire::BoolResponse { result: on })
     }
 
     /// Writes a backup of the metadata. Unlike in HDFS, this does not need safe mode.
     pub(super) async fn save_namespace(&self, _: wire::Empty) -> Reply<wire::BoolResponse> {
-        self.require_superuser("back up the metadata")?;
+        self.require_administrator("back up the metadata")?;
         let context = self.context;
         let _saving = context.hadoop.saving.lock().await;
         let saved =

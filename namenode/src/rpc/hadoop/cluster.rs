@@ -43,7 +43,7 @@ impl Invocation<'_> {
             packet_bytes: 64 << 10,
             replication: config.default_replication,
             buffer_bytes: 4096,
-            encrypt_transfer: Some(false),
+            encrypt_transfer: Some(self.login.is_some()),
             trash_interval: Some(match config.trash_keep.0.as_millis().div_ceil(60_000) {
                 // With 0, the client uses its own `fs.trash.interval`.
                 _ if !self.has_acl_level()? => 0,

@@ -1,42 +1,43 @@
 //! Serves one Hadoop RPC connection. Its calls run concurrently in one task, and their responses are batched into
 //! shared writes.
+//!
+//! If the cluster requires credentials, a connection is a *stranger* until it has logged in.
 
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
+use doldam_hadoop::digest::{Nonce, Side};
 use doldam_hadoop::exception::{Exception, class};
-use doldam_hadoop::rpc::{
-    self, CLIENT_PROTOCOL, Call, CallId, Decoder, Event, GROUPS_PROTOCOL, HA_PROTOCOL,
-};
-use doldam_hadoop::wire::ServiceStateResponse;
-use doldam_hadoop::wire::service_state_response::State;
+use doldam_hadoop::rpc::{self, Call, CallId, Decoder, Event};
 use doldam_proto::FsError;
 use doldam_proto::account::{NOBODY, check_account};
 use doldam_proto::error::status::unauthenticated;
-use doldam_proto::wire::RequestId;
 use doldam_runtime::admission::{Admitted, RequestGuard};
 use doldam_runtime::grpc::OtherProtocol;
 use doldam_runtime::net::{BoxFuture, BoxReadHalf, BoxStream, BoxWriteHalf};
 use doldam_runtime::shares::{Holder, Share};
+use futures::future::OptionFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
-use prost::Message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tracing::debug;
 
-use super::{Forwarded, client_id};
+use super::buffers::{Buffers, Queues};
+use super::call::invoke;
+use super::login::{self, Attempt, Login};
 use crate::audit::Origin;
-use crate::rpc::{Context, Entry, Gate, Serving};
+use crate::rpc::fairness::holder_for;
+use crate::rpc::{Entry, Gate, PresentedKey};
+use crate::security::until;
 
 /// The maximum number of calls in progress on one connection. Further calls wait in the socket's buffer.
 const CALLS_MAX: usize = 128;
 /// No new call starts while the requests in progress, or the unsent responses, reach this many bytes.
 const BACKLOG_BYTES_MAX: usize = 1 << 20;
-const READ_BYTES: usize = 8 << 10;
 /// Buffered bytes are charged to the user in multiples of this, so that small calls need no lock.
 const CHARGED_BYTES: usize = 16 << 10;
 /// How long a client may stall before sending its connection context, in the middle of a frame, or while responses wait
@@ -44,19 +45,9 @@ const CHARGED_BYTES: usize = 16 << 10;
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a connection stays open after a fatal error, so that the client can read the error.
 const LINGER: Duration = Duration::from_secs(1);
-/// How long a follower holds the call of a client that is cut off from the leader.
-const HANDOVER_WAIT: Duration = Duration::from_millis(450);
-/// `admin hadoop-conf` allows very many retries, for [slow calls](super::slow_calls). After this many, including
-/// failovers, a temporary failure is reported as a permanent one.
-const RETRIES_MAX: i32 = 400;
-
-/// A secured cluster refuses an unauthenticated Hadoop client at its first call. These two constants limit the bytes
-/// that the client may send and the time that it may take until then.
+/// The bytes that a stranger may have in the buffers.
 const STRANGER_BYTES_MAX: usize = 64 << 10;
 const STRANGER_TIMEOUT: Duration = Duration::from_secs(5);
-
-const SECURED: &str = "this Doldam cluster is secured, and does not accept plain Hadoop RPC; use swebhdfs:// with \
-                       a token file from `doldam admin hadoop-token`";
 
 /// Serves Hadoop RPC on the namenode's port.
 pub(crate) struct HadoopRpc(pub(crate) Arc<Entry>);
@@ -72,29 +63,28 @@ impl OtherProtocol for HadoopRpc {
         peer: Arc<str>,
         admitted: Admitted,
     ) -> BoxFuture<'static, ()> {
-        let (gate, entry) = (Arc::clone(&self.0.gate), Arc::clone(&self.0));
+        let entry = Arc::clone(&self.0);
         Box::pin(async move {
             let (reader, writer) = stream.into_halves();
             let mut connection = Connection {
-                gate,
+                gate: Arc::clone(&entry.gate),
+                entry,
                 peer,
+                login_deadline: Instant::now() + STRANGER_TIMEOUT,
+                nonce: None,
+                login: None,
                 origin: None,
                 holder: Holder::User(NOBODY.into()),
                 memory: None,
                 decoder: Decoder::default(),
-                input: BytesMut::new(),
-                output: BytesMut::new(),
+                buffers: Buffers::default(),
                 calls: FuturesUnordered::new(),
                 request_bytes: 0,
                 reader,
                 writer,
                 admitted,
             };
-            if connection.gate.security.is_required() {
-                let origin = Origin { client: connection.peer.to_string(), ..Origin::default() };
-                entry.refused_hadoop(origin, &unauthenticated(SECURED));
-                _ = timeout(STRANGER_TIMEOUT, connection.run()).await; // Ends once the client is refused.
-            } else if let Err(cause) = connection.run().await {
+            if let Err(cause) = connection.run().await {
                 debug!(peer = &*connection.peer, %cause, "a Hadoop RPC connection ended");
             }
             connection.close().await;
@@ -110,16 +100,28 @@ struct Finished {
     _active: RequestGuard,
 }
 
+struct LoggedIn {
+    login: Arc<Login>,
+    /// Resolves when a change of the cluster's security has invalidated the token.
+    revoked: BoxFuture<'static, ()>,
+    _connection: Share,
+}
+
 struct Connection {
     gate: Arc<Gate>,
+    entry: Arc<Entry>,
     peer: Arc<str>,
+    login_deadline: Instant,
+    /// The nonce of the challenge that the client was sent.
+    nonce: Option<Nonce>,
+    login: Option<LoggedIn>,
+    /// Set once the client has sent its connection context.
     origin: Option<Arc<Origin>>,
     holder: Holder,
     /// The part of the user's share of memory that covers this connection's requests and responses.
     memory: Option<Share>,
     decoder: Decoder,
-    input: BytesMut,
-    output: BytesMut,
+    buffers: Buffers,
     calls: FuturesUnordered<BoxFuture<'static, Finished>>,
     request_bytes: usize,
     reader: BoxReadHalf,
@@ -131,38 +133,39 @@ impl Connection {
     async fn run(&mut self) -> io::Result<()> {
         let mut progress = Instant::now();
         loop {
-            self.start_calls()?;
-            if self.gate.security.is_required()
-                && self.input.len() + self.output.len() > STRANGER_BYTES_MAX
-            {
-                return Err(self.fail(Exception::new(class::ACCESS_CONTROL, SECURED)));
+            self.start_calls().await?;
+            let (is_stranger, unread, unsent) =
+                (self.is_stranger(), self.buffers.unread(), self.buffers.unsent());
+            if is_stranger && unread + unsent > STRANGER_BYTES_MAX {
+                return Err(self.refuse(login::no_token(), None));
             }
             self.charge_memory()?;
-            let may_read = self.has_room();
-            let is_stalling = !self.output.is_empty()
-                || self.origin.is_none()
-                || (may_read && !self.input.is_empty());
-            if self.input.is_empty() && self.input.capacity() > 8 * READ_BYTES {
-                self.input = BytesMut::new();
+            let is_worn_out = self.buffers.is_worn_out();
+            if is_worn_out && self.calls.is_empty() && unsent == 0 {
+                return Ok(());
             }
-            self.input.reserve(READ_BYTES / 2);
+            let may_read = self.has_room() && !is_worn_out;
+            let is_stalling = unsent > 0 || self.origin.is_none() || (may_read && unread > 0);
+            let Queues { input, output } = self.buffers.for_socket().await;
+            let revoked = self.login.as_mut().map(|it| &mut it.revoked);
             tokio::select! {
                 biased;
+                () = async { sleep_until(self.login_deadline).await }, if is_stranger => {
+                    return Err(self.refuse(login::no_token(), None));
+                }
                 Some(finished) = self.calls.next() => self.respond(finished)?,
-                written = self.writer.write_buf(&mut self.output), if !self.output.is_empty() => {
+                written = self.writer.write_buf(output), if !output.is_empty() => {
                     if written? == 0 {
                         return Err(io::ErrorKind::WriteZero.into());
                     }
-                    if self.output.is_empty() && self.output.capacity() > 8 * READ_BYTES {
-                        self.output = BytesMut::new();
-                    }
                 }
                 () = self.gate.stopping.cancelled() => return Ok(()),
-                read = self.reader.read_buf(&mut self.input), if may_read => {
+                read = self.reader.read_buf(input), if may_read => {
                     if read? == 0 {
                         return Ok(());
                     }
                 }
+                Some(()) = OptionFuture::from(revoked) => return Ok(()),
                 () = self.admitted.evicted() => return Ok(()),
                 () = async { sleep_until(progress + STALL_TIMEOUT).await }, if is_stalling => {
                     let why = format!("the client made no progress for {STALL_TIMEOUT:?}");
@@ -173,9 +176,13 @@ impl Connection {
         }
     }
 
+    fn is_stranger(&self) -> bool {
+        self.login.is_none() && self.gate.security.is_required()
+    }
+
     /// Ends the connection if its buffers exceed the user's share. The client then retries its calls.
     fn charge_memory(&mut self) -> io::Result<()> {
-        let bytes = self.input.len() + self.request_bytes + self.output.len();
+        let bytes = self.buffers.unread() + self.request_bytes + self.buffers.unsent();
         let (wanted, fairness) = (bytes - bytes % CHARGED_BYTES, &self.gate.fairness);
         if wanted == 0 {
             self.memory = None;
@@ -185,7 +192,7 @@ impl Connection {
             .try_resize(wanted)
         {
             let refusal = Exception::from(&fairness.refusal("memory for calls"));
-            self.input = BytesMut::new();
+            self.buffers.discard_input();
             return Err(self.fail(refusal));
         }
         Ok(())
@@ -193,45 +200,104 @@ impl Connection {
 
     fn has_room(&self) -> bool {
         self.calls.len() < CALLS_MAX
-            && self.request_bytes.max(self.output.len()) < BACKLOG_BYTES_MAX
+            && self.request_bytes.max(self.buffers.unsent()) < BACKLOG_BYTES_MAX
     }
 
-    fn start_calls(&mut self) -> io::Result<()> {
+    async fn start_calls(&mut self) -> io::Result<()> {
         while self.has_room() {
-            match self.decoder.next(&mut self.input).map_err(|error| self.fail(error.into()))? {
-                None => break,
-                Some(Event::Negotiate) => rpc::put_sasl_offer(&mut self.output),
-                Some(Event::Connected(user)) => self.connect(user.as_deref().unwrap_or(NOBODY))?,
+            let event = self.decoder.next(&mut self.buffers.plain.input);
+            match event.map_err(|error| self.fail(error.into()))? {
+                None => {
+                    let decrypted = self.buffers.decrypt_next().await;
+                    if !decrypted.map_err(|error| self.fail(error.into()))? {
+                        break;
+                    }
+                }
+                Some(Event::Negotiate) => {
+                    let security = &self.gate.security;
+                    self.nonce = security.is_secured().then(|| security.seams.random.next_id());
+                    rpc::put_sasl_offer(self.nonce.as_ref(), &mut self.buffers.plain.output);
+                }
+                Some(Event::Login(response)) => Box::pin(self.log_in(response)).await?,
+                Some(Event::Connected(user)) => self.connect(user.as_deref())?,
                 Some(Event::Call(call)) => self.start(call)?,
             }
         }
         Ok(())
     }
 
-    fn connect(&mut self, principal: &str) -> io::Result<()> {
+    async fn log_in(&mut self, response: Bytes) -> io::Result<()> {
+        let Some(nonce) = self.nonce.take() else {
+            let why = "this cluster is not secured, and supports only SIMPLE authentication";
+            return Err(self.fail(Exception::new(class::RPC_SERVER, why)));
+        };
+        let attempt =
+            Attempt::parse(&response, nonce).map_err(|refusal| self.refuse(refusal, None))?;
+        let checked = timeout_at(self.login_deadline, attempt.check(&self.gate, &self.peer)).await;
+        let (login, session) = match checked {
+            Ok(Ok(accepted)) => accepted,
+            Ok(Err(refusal)) => return Err(self.refuse(refusal, Some(attempt.presented()))),
+            Err(_elapsed) => {
+                let why = "no leader has checked the token in time";
+                return Err(self.fail(Exception::new(class::STANDBY, why)));
+            }
+        };
+        (self.holder, self.memory) = (holder_for(&login.caller), None);
+        let Some(connection) = self.gate.fairness.connection(&self.holder) else {
+            return Err(self.fail(Exception::from(&self.gate.fairness.refusal("connections"))));
+        };
+        rpc::put_sasl_success(session.confirmation(), &mut self.buffers.plain.output);
+        self.buffers.encrypt(session.layer(Side::Server));
+        let (gate, login) = (Arc::clone(&self.gate), Arc::new(login));
+        let watched = Arc::clone(&login);
+        let revoked =
+            Box::pin(async move { until(&gate, || watched.origin(&gate).is_err()).await });
+        self.login = Some(LoggedIn { login, revoked, _connection: connection });
+        Ok(())
+    }
+
+    fn connect(&mut self, principal: Option<&str>) -> io::Result<()> {
         // As with Hadoop's default rules, the principal `ann/host@REALM` maps to the user `ann`.
-        let user = principal.split(['/', '@']).next().unwrap_or_default();
+        let user = principal.unwrap_or(NOBODY).split(['/', '@']).next().unwrap_or_default();
         check_account(user)
             .map_err(|bad| self.fail(Exception::new(class::ACCESS_CONTROL, bad.to_string())))?;
-        (self.holder, self.memory) = (Holder::User(user.into()), None);
+        match self.login.as_ref().map(|it| &it.login.caller.user) {
+            Some(own) if principal.is_some_and(|named| named != own) => {
+                let why = format!("{own} cannot act as {user}; use a token of that user");
+                return Err(self.fail(Exception::new(class::ACCESS_CONTROL, why)));
+            }
+            Some(_) => {}
+            None => (self.holder, self.memory) = (Holder::User(user.into()), None),
+        }
         let (user, client) = (user.to_owned(), self.peer.to_string());
         self.origin = Some(Arc::new(Origin { user, client, ..Origin::default() }));
         Ok(())
     }
 
-    fn start(&mut self, call: Call) -> io::Result<()> {
-        let Some(origin) = self.origin.clone() else {
-            unreachable!("the context precedes all calls")
-        };
-        if self.gate.security.is_required() {
-            // Fail the call itself too, because some clients do not show the message of a fatal connection error.
-            let refusal = Exception::new(class::ACCESS_CONTROL, SECURED);
-            rpc::put_exception(&call.id, refusal.clone(), &mut self.output);
-            return Err(io::Error::other(refusal));
+    /// Returns the origin of a call, or the exception after which the connection must close.
+    fn authenticate(&self) -> Result<Arc<Origin>, Exception> {
+        if let Some(LoggedIn { login, .. }) = &self.login {
+            // A client that retries logs in again. It may have a newer token by now, and only the leader may refuse it.
+            let retriable = |refusal: Exception| Exception::new(class::RETRIABLE, refusal.message);
+            return login.origin(&self.gate).map(Arc::new).map_err(retriable);
         }
+        if self.is_stranger() {
+            return Err(login::no_token());
+        }
+        let origin = self.origin.clone().expect("the context precedes all calls");
         if self.gate.security.is_secured() {
             self.gate.security.note_plain_caller(&origin.user, &origin.client);
         }
+        Ok(origin)
+    }
+
+    fn start(&mut self, call: Call) -> io::Result<()> {
+        let origin = self.authenticate().map_err(|refusal| {
+            // Fail the call itself, because some clients do not show the message of a fatal connection error.
+            self.audit(&refusal, None);
+            rpc::put_exception(&call.id, refusal.clone(), &mut self.buffers.plain.output);
+            io::Error::other(refusal)
+        })?;
         let (gate, active) = (Arc::clone(&self.gate), self.admitted.activity().begin_request());
         let (holder, request_bytes) = (self.holder.clone(), call.body.len());
         self.request_bytes += request_bytes;
@@ -251,16 +317,31 @@ impl Connection {
     fn respond(&mut self, finished: Finished) -> io::Result<()> {
         self.request_bytes -= finished.request_bytes;
         match finished.result {
-            Some(Ok(body)) => rpc::put_success(&finished.id, &body, &mut self.output),
-            Some(Err(exception)) => rpc::put_exception(&finished.id, exception, &mut self.output),
+            Some(Ok(body)) => rpc::put_success(&finished.id, &body, &mut self.buffers.plain.output),
+            Some(Err(exception)) => {
+                rpc::put_exception(&finished.id, exception, &mut self.buffers.plain.output);
+            }
             // Closing the connection is the only way to tell a Hadoop client that its call may have been applied.
             None => return Err(io::Error::other(FsError::AnswerLost)),
         }
         Ok(())
     }
 
+    /// Counts and audits refused credentials, unless the client is only told to try again.
+    fn audit(&self, refusal: &Exception, key: Option<PresentedKey>) {
+        if ![class::STANDBY, class::RETRIABLE].contains(&refusal.class.as_str()) {
+            let origin = Origin { key, client: self.peer.to_string(), ..Origin::default() };
+            self.entry.refused_hadoop(origin, &unauthenticated(&refusal.message));
+        }
+    }
+
+    fn refuse(&mut self, refusal: Exception, key: Option<PresentedKey>) -> io::Error {
+        self.audit(&refusal, key);
+        self.fail(refusal)
+    }
+
     fn fail(&mut self, exception: Exception) -> io::Error {
-        rpc::put_fatal(exception.clone(), &mut self.output);
+        rpc::put_fatal(exception.clone(), &mut self.buffers.plain.output);
         io::Error::other(exception)
     }
 
@@ -282,127 +363,20 @@ impl Connection {
             () = finishing => {}
             () = grace => {}
         }
-        if self.output.is_empty() {
+        if self.buffers.unsent() == 0 {
             return;
         }
         let lingering = async {
-            self.writer.write_all(&self.output).await?;
+            loop {
+                let output = &mut self.buffers.for_socket().await.output;
+                if output.is_empty() {
+                    break;
+                }
+                self.writer.write_all_buf(output).await?;
+            }
             self.writer.shutdown().await?;
             tokio::io::copy(&mut self.reader, &mut tokio::io::sink()).await
         };
         _ = timeout(LINGER, lingering).await; // The client may have disconnected.
     }
-}
-
-async fn invoke(gate: &Gate, origin: &Origin, call: &Call) -> Option<Result<Bytes, Exception>> {
-    let state = |ready| {
-        let state = if gate.serving().is_some() { State::Active } else { State::Standby };
-        Some(Ok(ServiceStateResponse { state: state.into(), ready }.encode_to_vec().into()))
-    };
-    match (call.protocol.as_str(), call.method.as_str()) {
-        (CLIENT_PROTOCOL, "getHAServiceState") => return state(None),
-        (HA_PROTOCOL, "getServiceStatus") => return state(Some(true)),
-        (HA_PROTOCOL, "monitorHealth") => return Some(check_health(gate)),
-        (HA_PROTOCOL, _) => {
-            let message =
-                "Doldam elects its leader; to choose another, run `doldam admin handover`";
-            return Some(Err(Exception::new(class::UNSUPPORTED, message)));
-        }
-        (CLIENT_PROTOCOL, _) | (GROUPS_PROTOCOL, "getGroupsForUser") => {}
-        (protocol, _) => {
-            let message = format!("Unknown protocol: {}", protocol.escape_debug());
-            return Some(Err(Exception::new(class::NO_SUCH_PROTOCOL, message)));
-        }
-    }
-    let (request, retries) = (request_id(call), call.id.retries.unwrap_or(0));
-    let invoked = async {
-        let serving = match gate.serving() {
-            Some(serving) => serving,
-            None => match forward(gate, origin, call) {
-                Some(sent) => {
-                    return Ok(sent
-                        .await?
-                        .map_err(|(class, message)| Exception { class, message }));
-                }
-                None => Box::pin(await_leadership(gate, origin, request.as_ref())).await?,
-            },
-        };
-        if gate.security.is_required() {
-            return Ok(Err(Exception::new(class::ACCESS_CONTROL, SECURED)));
-        }
-        let note_served = || gate.reach.note_served(&origin.client);
-        note_served();
-        let Context { hadoop, .. } = &*serving.context;
-        let invoked = serving.context.invoke(
-            origin,
-            request.clone(),
-            (&call.method, call.body.clone()),
-            call.is_from_java,
-        );
-        match &request {
-            Some(request) => {
-                hadoop
-                    .slow_calls
-                    .run((&origin.user, request), retries > 0, invoked, note_served)
-                    .await
-            }
-            None => invoked.await,
-        }
-    };
-    match invoked.await {
-        Ok(result) => Some(result),
-        Err(FsError::AnswerLost) => None,
-        Err(error @ FsError::Unavailable { .. }) if retries >= RETRIES_MAX => {
-            Some(Err(Exception::new(class::IO, error.to_string())))
-        }
-        Err(error) => Some(Err(Exception::from(&error))),
-    }
-}
-
-fn check_health(gate: &Gate) -> Result<Bytes, Exception> {
-    let message = "this namenode is not healthy; see its /health page";
-    if crate::health::is_healthy(gate) {
-        Ok(Bytes::new())
-    } else {
-        Err(Exception::new(class::IO, message))
-    }
-}
-
-/// Passes a call on to the leader, if it is one that `hdfs dfsadmin` expects every namenode to answer.
-fn forward<'a>(
-    gate: &'a Gate,
-    origin: &'a Origin,
-    call: &Call,
-) -> Option<BoxFuture<'a, Forwarded>> {
-    let method = ["setSafeMode", "saveNamespace"].into_iter().find(|name| *name == call.method)?;
-    Some(gate.data_mover.get()?.forward(&origin.user, method, call.body.clone()))
-}
-
-/// Like [`Gate::leader`]. If the client cannot reach the leader, first waits briefly for a handover to this member.
-async fn await_leadership(
-    gate: &Gate,
-    origin: &Origin,
-    request: Option<&RequestId>,
-) -> Result<Arc<Serving>, FsError> {
-    let seen = gate.changes();
-    if let Some(((term, leader), request)) = gate.other_leader().zip(request)
-        && gate.reach.note_redirect(&origin.client, request, term, leader)
-    {
-        _ = timeout(HANDOVER_WAIT, gate.changed_since(seen)).await;
-    }
-    gate.leader().await
-}
-
-/// Derives the retry cache key of a call. A retry repeats the client id, the call id and the request. The sequence
-/// number includes the request's checksum, so that a client that reuses a call id does not get another call's outcome.
-fn request_id(call: &Call) -> Option<RequestId> {
-    if call.id.client.is_empty() {
-        return None;
-    }
-    let content = crc32c::crc32c_append(crc32c::crc32c(call.method.as_bytes()), &call.body);
-    Some(RequestId {
-        client_id: client_id("rpc:", &call.id.client).to_bytes(),
-        sequence: (u64::from(call.id.number.cast_unsigned()) + 1) << 32 | u64::from(content),
-        answered_below: 0,
-    })
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use doldam_hadoop::exception::{Exception, class, message_of};
 use doldam_hadoop::wire;
 use doldam_proto::FsError;
-use doldam_proto::wire::RequestId;
+use doldam_proto::wire::{Caller, RequestId};
 use doldam_runtime::net::BoxFuture;
 use prost::Message;
 
@@ -127,8 +127,8 @@ methods! {
     "getHAServiceState" => service_state(Empty) as Hello [];
     "getStoragePolicies" => storage_policies(Empty) as Hello [];
     "getEnclosingRoot" => enclosing_root(Empty) as Hello [];
-    "msync" | "getEZForPath" | "getDelegationToken" | "getDataEncryptionKey" | "getErasureCodingPolicies" =>
-        nothing(Empty) as Hello [];
+    "getDataEncryptionKey" => encryption_key(Empty) as Hello [];
+    "msync" | "getEZForPath" | "getDelegationToken" | "getErasureCodingPolicies" => nothing(Empty) as Hello [];
 }
 
 fn audited_paths(context: &Context, about: &[&dyn AuditPaths]) -> Option<Vec<String>> {
@@ -157,13 +157,21 @@ impl Context {
         let peer = origin.client.parse::<SocketAddr>().ok().map(|peer| peer.ip().to_canonical());
         let caller = origin.caller.clone().unwrap_or_else(|| self.callers.named(&origin.user));
         let caller = self.callers.complete(caller).await?;
-        if let Some(why) =
-            caller.authenticated.then(|| denial_reason(name, caller.superuser)).flatten()
-        {
+        let token = origin.key.as_ref().and_then(|key| key.derivation);
+        let (has_token, login) = (token.is_some(), token.filter(|_| origin.is_hadoop_login));
+        if let Some(why) = denial_reason(name, &caller, login.is_some()) {
             return Ok(Err(Exception::new(class::ACCESS_CONTROL, format!("{name}: {why}"))));
         }
-        let call =
-            Invocation { context: self, caller, request, peer, is_from_java, is_raw: false.into() };
+        let call = Invocation {
+            context: self,
+            caller,
+            request,
+            peer,
+            has_token,
+            login,
+            is_from_java,
+            is_raw: false.into(),
+        };
         let Prepared { method, paths, run } = match prepare(&call, name, body) {
             Ok(Some(prepared)) => prepared,
             Ok(None) => return Ok(Err(self.unknown_method(name))),
@@ -212,9 +220,10 @@ impl Context {
 }
 
 /// Returns the reason why an authenticated user may not call the method `name`, or `None` if the call is allowed.
-fn denial_reason(name: &str, is_superuser: bool) -> Option<&'static str> {
+fn denial_reason(name: &str, caller: &Caller, is_hadoop_login: bool) -> Option<&'static str> {
     match name {
-        // These methods identify the lease holder by a client name, which any user could claim.
+        _ if !caller.authenticated => None,
+        // A gateway has no use for these, and its caller could not connect to the datanodes.
         "create"
         | "append"
         | "addBlock"
@@ -224,10 +233,12 @@ fn denial_reason(name: &str, is_superuser: bool) -> Option<&'static str> {
         | "renewLease"
         | "getAdditionalDatanode"
         | "updateBlockForPipeline"
-        | "updatePipeline" => {
-            Some("a secured cluster does not accept Hadoop's data transfer protocol")
+        | "updatePipeline"
+            if !is_hadoop_login =>
+        {
+            Some("on a secured cluster, this call needs a login over Hadoop RPC")
         }
-        "getDatanodeReport" | "getDatanodeStorageReport" if !is_superuser => {
+        "getDatanodeReport" | "getDatanodeStorageReport" if !caller.superuser => {
             Some("superuser privilege is required")
         }
         _ => None,

@@ -11,6 +11,7 @@ use doldam_proto::node::{NodeAddress, host_of};
 use doldam_proto::wire::BlockToken;
 use doldam_runtime::clock::Uptime;
 
+use super::tokens::Purpose;
 use super::{Invocation, Reply, invalid};
 use crate::engine::cluster::{Cluster, Mode};
 use crate::engine::namespace::view::Block;
@@ -96,11 +97,11 @@ impl Position {
         }
     }
 
-    /// Builds Hadoop's `LocatedBlock` from a block token and the replica locations `nodes`.
+    /// Builds Hadoop's `LocatedBlock` from a block token, its Hadoop form `wrapped`, and the replica locations.
     pub(super) fn located(
         &self,
         cluster: &Cluster,
-        token: &BlockToken,
+        (token, wrapped): (&BlockToken, wire::Token),
         nodes: &[NodeAddress],
     ) -> wire::LocatedBlock {
         let block = wire::Block {
@@ -114,7 +115,7 @@ impl Position {
             offset: token.file_offset,
             locations: nodes.iter().map(|node| self.datanode(cluster, node)).collect(),
             corrupt: false,
-            token: convert::token(token),
+            token: wrapped,
             cached: vec![false; nodes.len()],
             storage_types: vec![wire::StorageType::Disk.into(); nodes.len()],
             storage_ids: nodes.iter().map(|node| format!("DS-{}", node.id.0)).collect(),
@@ -123,8 +124,12 @@ impl Position {
 }
 
 impl Invocation<'_> {
+    pub(super) fn pool_id(&self) -> String {
+        format!("BP-{}", self.context.driver.cluster_id())
+    }
+
     pub(super) fn position(&self) -> Position {
-        let pool_id = format!("BP-{}", self.context.driver.cluster_id());
+        let pool_id = self.pool_id();
         let now = (self.context.seams.clock.wall_ms(), self.context.cluster_state.now());
         let Some(ip) = self.peer else {
             return Position { hosts: String::new(), is_outside: false, pool_id, now };
@@ -142,11 +147,12 @@ impl Invocation<'_> {
         Position { hosts, is_outside, pool_id, now }
     }
 
-    /// Converts `blocks` to located blocks with read tokens, with the nearest replica first.
+    /// Converts `blocks` to located blocks with the nearest replica first. They have read tokens if `may_read`.
     pub(super) fn readable(
         &self,
         position: &Position,
         blocks: &[Block],
+        may_read: bool,
     ) -> Vec<wire::LocatedBlock> {
         let (mut rng, cluster) = (self.context.rng(), self.context.cluster_state.cluster());
         let reader = (position.hosts.as_str(), cluster.rack_of_host(&position.hosts));
@@ -162,7 +168,12 @@ impl Invocation<'_> {
             };
             let nodes = best_first(&cluster, block, reader, &mut rng);
             let corrupt = block.good.is_empty();
-            wire::LocatedBlock { corrupt, ..position.located(&cluster, &token, &nodes) }
+            let wrapped = if may_read {
+                self.block_token(Purpose::Read, &token, nodes.iter().map(|node| node.id))
+            } else {
+                wire::Token::default()
+            };
+            wire::LocatedBlock { corrupt, ..position.located(&cluster, (&token, wrapped), &nodes) }
         };
         blocks.iter().map(located).collect()
     }

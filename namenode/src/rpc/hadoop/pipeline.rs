@@ -12,8 +12,9 @@ use doldam_proto::wire::hadoop_command::Change as HadoopChange;
 use doldam_proto::wire::{AddBlockCommand, BlockToken, Durability, outcome};
 
 use super::locations::{Position, node_ids};
+use super::tokens::Purpose;
 use super::write::block_command;
-use super::{Invocation, Refusal, Reply, invalid, lease_holder};
+use super::{Invocation, Refusal, Reply, invalid};
 use crate::engine::membership::ACL_FEATURE_LEVEL;
 use crate::engine::namespace::view::{self, WriteView};
 use crate::engine::placement::favoured::Favoured;
@@ -38,14 +39,14 @@ impl Invocation<'_> {
             )
         };
         let state = state.await?.ok_or_else(gone)?;
-        Ok((self.own_write(state.inode, lease_holder(client_name)).await?, state))
+        Ok((self.own_write(state.inode, self.lease_holder(client_name)).await?, state))
     }
 
     /// Builds a located block with a token for writing it to `targets`.
     pub(super) async fn writable(
         &self,
         position: &Position,
-        client_name: &str,
+        (purpose, client_name): (Purpose, &str),
         (block_id, generation, targets): (u64, u64, &[u32]),
     ) -> Reply<wire::LocatedBlock> {
         let (write, state) = self.write_of(client_name, block_id).await?;
@@ -66,7 +67,8 @@ impl Invocation<'_> {
             allows_fan_out,
             ..BlockToken::default()
         };
-        Ok(position.located(&cluster, &token, &nodes))
+        let wrapped = self.block_token(purpose, &token, targets.iter().copied().map(NodeId));
+        Ok(position.located(&cluster, (&token, wrapped), &nodes))
     }
 
     pub(super) async fn add_block(
@@ -76,7 +78,7 @@ impl Invocation<'_> {
         let inode = self.inode_of(request.file_id(), &request.path).await?;
         let (excluded, position) = (node_ids(&request.excluded)?, self.position());
         check_placement_fields("", &excluded)?;
-        let write = self.own_write(inode, lease_holder(&request.client)).await?;
+        let write = self.own_write(inode, self.lease_holder(&request.client)).await?;
         let wish = BlockToPlace {
             writer: write.writer(),
             replicas: write.replication as usize,
@@ -102,7 +104,9 @@ impl Invocation<'_> {
             return Err(wrong_outcome().into());
         };
         let block = (block.block_id, block.generation, block.targets.as_slice());
-        Ok(wire::BlockResponse { block: self.writable(&position, &request.client, block).await? })
+        Ok(wire::BlockResponse {
+            block: self.writable(&position, (Purpose::Create, &request.client), block).await?,
+        })
     }
 
     pub(super) async fn abandon_block(
@@ -143,7 +147,7 @@ impl Invocation<'_> {
         self.context.await_returning(&wish).await;
         let targets = self.context.extend_pipeline(wanted, &wish);
         let block = (request.block.id, state.generation.0, targets.as_slice());
-        let mut block = self.writable(&position, &request.client, block).await?;
+        let mut block = self.writable(&position, (Purpose::Resume, &request.client), block).await?;
         block.block = request.block;
         Ok(wire::BlockResponse { block })
     }
@@ -163,7 +167,8 @@ impl Invocation<'_> {
             return Err(wrong_outcome().into());
         };
         let block = (block.block_id, block.generation, block.targets.as_slice());
-        let mut block = self.writable(&self.position(), &request.client, block).await?;
+        let mut block =
+            self.writable(&self.position(), (Purpose::Resume, &request.client), block).await?;
         block.block.length = request.block.length;
         Ok(wire::BlockResponse { block })
     }

@@ -155,7 +155,7 @@ impl Invocation<'_> {
             Ok((self.described(tables, &path, &status)?, with_blocks(tables, &path, status)?.1))
         });
         let (status, blocks) = read.await.map_err(or_empty)?;
-        let locations = blocks.map(|blocks| self.locations(&self.position(), &blocks));
+        let locations = blocks.map(|blocks| self.locations(&self.position(), &blocks, true));
         let status = wire::FileStatus { locations, ..status };
         Ok(wire::StatusResponse { status: Some(status) })
     }
@@ -174,17 +174,24 @@ impl Invocation<'_> {
         });
         let file = read.await.map_err(or_not_found)?;
         self.context.cluster_state.reads.note(&file.status, self.context.seams.clock.wall_ms());
-        Ok(wire::LocationsResponse { locations: Some(self.locations(&self.position(), &file)) })
+        Ok(wire::LocationsResponse {
+            locations: Some(self.locations(&self.position(), &file, true)),
+        })
     }
 
     /// Builds a file's `LocatedBlocks`. An open file ends at its flushed length. Its last block is reported as
     /// complete, so the Java client does not ask a datanode for the length.
-    fn locations(&self, position: &Position, file: &FileBlocks) -> wire::LocatedBlocks {
+    fn locations(
+        &self,
+        position: &Position,
+        file: &FileBlocks,
+        may_read: bool,
+    ) -> wire::LocatedBlocks {
         wire::LocatedBlocks {
             file_length: file.status.length,
-            blocks: self.readable(position, &file.blocks),
+            blocks: self.readable(position, &file.blocks, may_read),
             under_construction: file.status.being_written,
-            last_block: self.readable(position, file.last.as_slice()).pop(),
+            last_block: self.readable(position, file.last.as_slice(), may_read).pop(),
             last_block_complete: true,
         }
     }
@@ -215,12 +222,14 @@ impl Invocation<'_> {
         let (entries, details, remaining) =
             self.context.driver.read(read).await.map_err(or_empty)?;
         let position = request.with_locations.then(|| self.position());
+        // A listing does not check that the files may be read, and a token would reveal a block's hash or its data.
+        let may_read = !self.caller.authenticated;
         let entry = |((status, blocks), details): (&(FileStatus, Option<FileBlocks>), _)| {
             wire::FileStatus {
                 locations: position
                     .as_ref()
                     .zip(blocks.as_ref())
-                    .map(|(at, it)| self.locations(at, it)),
+                    .map(|(at, it)| self.locations(at, it, may_read)),
                 ..with_details(convert::file_status(status, &status.path), details)
             }
         };
@@ -373,7 +382,8 @@ fn with_blocks(
     path: &FsPath,
     status: FileStatus,
 ) -> Result<(FileStatus, Option<FileBlocks>), NamespaceError> {
-    let blocks = status.digest.map(|_| file_blocks(tables, path, 0, u64::MAX)).transpose()?;
+    // The Java client fails on a file without locations, even if its user may not read that file.
+    let blocks = (!status.is_dir()).then(|| file_blocks(tables, path, 0, u64::MAX)).transpose()?;
     Ok((status, blocks))
 }
 

@@ -10,12 +10,14 @@ use doldam_proto::wire::hadoop_service_server::HadoopService;
 use doldam_proto::wire::{self, BlockToken, RequestId, outcome};
 use tonic::{Request, Response, Status};
 
+use super::tokens::write_claims;
 use super::{client_id, common, invalid};
 use crate::audit::Origin;
 use crate::callers::own_client_id;
 use crate::engine::fan_out::{Report, Stage};
 use crate::engine::namespace::view;
 use crate::metrics::Method;
+use crate::rpc::guard::Server;
 use crate::rpc::{Context, wrong_outcome};
 
 /// Implements the gRPC `HadoopService`.
@@ -49,16 +51,17 @@ impl HadoopService for HadoopApi {
         &self,
         request: Request<wire::ResumeBlockRequest>,
     ) -> Result<Response<wire::ResumeBlockResponse>, Status> {
-        self.0.answer(Method::RecoverBlock, self.0.resume_block(request.into_inner())).await
+        let sender = self.0.checked_sender(&request);
+        self.0.answer(Method::RecoverBlock, self.0.resume_as(sender, request.into_inner())).await
     }
 
     async fn report_block(
         &self,
         request: Request<wire::ReportBlockRequest>,
     ) -> Result<Response<wire::ReportBlockResponse>, Status> {
-        let request = request.into_inner();
+        let (sender, request) = (self.0.checked_sender(&request), request.into_inner());
         let method = if request.finalized { Method::CommitBlocks } else { Method::Flush };
-        self.0.answer(method, self.0.report_block(request)).await
+        self.0.answer(method, self.0.report_block(sender, request)).await
     }
 }
 
@@ -67,7 +70,70 @@ fn writer_of(token: Option<BlockToken>) -> Result<(BlockToken, ClientId), FsErro
     token.zip(holder).ok_or_else(|| invalid("token", "is not a token for writing"))
 }
 
+fn not_of_pipeline(node: u32) -> FsError {
+    FsError::NotAllowed {
+        path: format!("datanode {node}"),
+        why: "it is not in the block's pipeline".to_owned(),
+    }
+}
+
 impl Context {
+    /// Returns the id of the calling datanode, if the cluster requires credentials.
+    fn checked_sender<Q>(&self, request: &Request<Q>) -> Option<u32> {
+        let server = request.extensions().get::<Server>();
+        server.filter(|_| self.gate.security.is_required()).map(|server| server.0.node_id)
+    }
+
+    /// Registers a pipeline. If the client's token is signed, exchanges it for a write token for that pipeline.
+    async fn resume_as(
+        &self,
+        sender: Option<u32>,
+        request: wire::ResumeBlockRequest,
+    ) -> Result<wire::ResumeBlockResponse, FsError> {
+        if let Some(node) = sender.filter(|node| request.node_ids.first() != Some(node)) {
+            return Err(not_of_pipeline(node));
+        }
+        if sender.is_none() && request.signed_token.is_empty() {
+            return self.resume_block(request).await;
+        }
+        let (user, token) = self.resume_token(&request.signed_token)?;
+        let request = wire::ResumeBlockRequest { token: Some(token.clone()), ..request };
+        let resumed = self.resume_block(request).await?;
+        let signed_token = self.sign(write_claims(&user, &token, &resumed.pipeline));
+        Ok(wire::ResumeBlockResponse { signed_token, ..resumed })
+    }
+
+    /// Checks that a report comes from a datanode that is writing the block. No signature is needed, so a block can
+    /// stay open for longer than its token and its key last. Returns false if the report repeats the block's commit.
+    async fn check_reporter(
+        &self,
+        node: u32,
+        token: &BlockToken,
+        block: Option<&wire::BlockCommit>,
+    ) -> Result<bool, FsError> {
+        let (inode, id) = (InodeId(token.inode_id), BlockId(token.block_id));
+        let progress =
+            self.driver.read(|tables| Ok(view::block_progress(tables, inode, id)?)).await?;
+        let progress = progress.filter(|it| it.generation == token.generation);
+        let progress = progress.ok_or(FsError::LeaseLost { inode: inode.0 })?;
+        match (progress.targets, block) {
+            (_, Some(block))
+                if block.node_ids.first() != Some(&node)
+                    || block.generation != token.generation =>
+            {
+                Err(not_of_pipeline(node))
+            }
+            (Some(targets), _) if targets.contains(&node) => Ok(true),
+            (None, Some(block))
+                if (block.length, &block.chaining_value)
+                    == (progress.length, &progress.chaining_value) =>
+            {
+                Ok(false)
+            }
+            _ => Err(not_of_pipeline(node)),
+        }
+    }
+
     async fn resume_block(
         &self,
         request: wire::ResumeBlockRequest,
@@ -117,16 +183,22 @@ impl Context {
             chaining_value: known.map(|seen| seen.chaining_value.to_bytes()).unwrap_or_default(),
             holders: resumed.holders,
             pipeline: self.addresses(&resumed.targets),
-            committed: false,
             visible: seen.map_or(0, |seen| seen.length),
+            ..Default::default()
         })
     }
 
     async fn report_block(
         &self,
+        sender: Option<u32>,
         request: wire::ReportBlockRequest,
     ) -> Result<wire::ReportBlockResponse, FsError> {
         let (token, holder) = writer_of(request.token)?;
+        if let Some(node) = sender
+            && !self.check_reporter(node, &token, request.block.as_ref()).await?
+        {
+            return Ok(wire::ReportBlockResponse {});
+        }
         if request.grow_to != 0 {
             let command = wire::BlockCommand {
                 inode_id: token.inode_id,

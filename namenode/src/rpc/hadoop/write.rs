@@ -16,8 +16,9 @@ use doldam_proto::wire::{
 use tokio::time::timeout;
 
 use super::cluster::check_storage_policy;
+use super::tokens::Purpose;
 use super::{
-    Invocation, Refusal, Reply, invalid, lease_holder, masked_bits, mode, or_not_found, parse_path,
+    Invocation, Refusal, Reply, chosen_holder, invalid, masked_bits, mode, or_not_found, parse_path,
 };
 use crate::engine::cluster::capacity::Writer;
 use crate::engine::namespace::access::Operation;
@@ -109,7 +110,8 @@ impl Invocation<'_> {
         let mut last_block = None;
         if opened.block_id != 0 {
             let tail = (opened.block_id, opened.generation, opened.targets.as_slice());
-            let mut located = self.writable(&position, &request.client, tail).await?;
+            let mut located =
+                self.writable(&position, (Purpose::Resume, &request.client), tail).await?;
             located.block.length = Some(opened.length % status.block_bytes);
             last_block = Some(located);
         }
@@ -153,7 +155,7 @@ impl Invocation<'_> {
         path: &FsPath,
         change: impl Fn(bool) -> HadoopChange,
     ) -> Reply<outcome::Kind> {
-        let (context, holder) = (self.context, lease_holder(client_name));
+        let (context, holder) = (self.context, self.lease_holder(client_name));
         let propose = |take_over| self.propose_once(Some(holder), change(take_over));
         // Start the lease timer before the change. Otherwise a cancelled call could leave a lease that never expires.
         context.cluster_state.leases().renew(holder, context.cluster_state.now());
@@ -225,7 +227,7 @@ impl Invocation<'_> {
             let mut awaited = None;
             loop {
                 let reported = self.context.hadoop.reported.notified();
-                let write = self.own_write(inode, lease_holder(&request.client)).await?;
+                let write = self.own_write(inode, self.lease_holder(&request.client)).await?;
                 let open =
                     self.context.driver.read(|tables| Ok(view::open_block(tables, inode)?)).await?;
                 // A full block needs no wait, because it is committed before its last bytes are acknowledged.
@@ -266,7 +268,7 @@ impl Invocation<'_> {
 
     pub(super) async fn renew_lease(&self, request: wire::RenewLeaseRequest) -> Reply<wire::Empty> {
         let request =
-            doldam::RenewLeaseRequest { client_id: lease_holder(&request.client).to_bytes() };
+            doldam::RenewLeaseRequest { client_id: chosen_holder(&request.client).to_bytes() };
         self.context.renew_lease(self.caller.clone(), request).await?;
         Ok(wire::Empty {})
     }

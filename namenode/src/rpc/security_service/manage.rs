@@ -106,6 +106,20 @@ impl Context {
             Action::RotateBlockKey => {
                 Command::ReplaceSecrets(authority.rotate_block_key(&secrets)?)
             }
+            Action::RotateCredentialKey => Command::ReplaceSecrets(
+                authority.rotate_credential_key(&self.secrets_for_tokens().await?)?,
+            ),
+            Action::AllowHadoopTokens => {
+                let why = "have no certificate; restart each with a join token";
+                self.await_servers(true, why, |_| true).await?;
+                Command::ReplaceSecrets(Authority::allow_hadoop_tokens(
+                    &self.secrets_for_tokens().await?,
+                    true,
+                ))
+            }
+            Action::DenyHadoopTokens => {
+                Command::ReplaceSecrets(Authority::allow_hadoop_tokens(&secrets, false))
+            }
             Action::RotateCa => Command::ReplaceSecrets(authority.rotate_ca(&secrets)?),
             Action::RetireCa => {
                 if authority::roots(&secrets).len() < 2 {

@@ -20,8 +20,12 @@ fn context() -> Vec<u8> {
 }
 
 fn sasl(state: sasl::State, methods: &[&str]) -> Vec<u8> {
-    let method = |name: &&str| sasl::Method { name: (*name).to_owned(), mechanism: String::new() };
-    let message = wire::Sasl { state: state.into(), methods: methods.iter().map(method).collect() };
+    let method = |name: &&str| sasl::Method { name: (*name).to_owned(), ..Default::default() };
+    let message = wire::Sasl {
+        state: state.into(),
+        token: None,
+        methods: methods.iter().map(method).collect(),
+    };
     frame(SASL_CALL_ID, b"", &[message.encode_length_delimited_to_vec()])
 }
 
@@ -59,13 +63,17 @@ fn a_call_is_decoded_with_its_last_byte_and_pings_are_skipped() {
 }
 
 #[test]
-fn sasl_ends_when_the_client_chooses_simple() {
+fn sasl_ends_when_the_client_chooses_simple_or_a_token() {
     let negotiate = sasl(sasl::State::Negotiate, &[]);
     let [simple, token] = ["SIMPLE", "TOKEN"].map(|name| sasl(sasl::State::Initiate, &[name]));
     let events = decode(&[WITH_SASL, &negotiate, &simple, &context()]);
     assert_eq!(events, Ok(vec![Event::Negotiate, connected()]));
     assert_eq!(decode(&[WITH_SASL, &simple, &context()]), Ok(vec![connected()]));
-    for refused in [&token, &negotiate] {
+    let events = decode(&[WITH_SASL, &negotiate, &token, &context()]);
+    assert_eq!(events, Ok(vec![Event::Negotiate, Event::Login(Bytes::new()), connected()]));
+    assert!(decode(&[WITH_SASL, &token]).is_err());
+    assert!(decode(&[WITH_SASL, &negotiate, &token, &token]).is_err());
+    for refused in [&sasl(sasl::State::Initiate, &["KERBEROS"]), &negotiate] {
         assert!(decode(&[WITH_SASL, &negotiate, refused]).is_err());
     }
     assert!(decode(&[PLAIN, &negotiate]).is_err());
@@ -125,7 +133,7 @@ fn failures_and_the_sasl_offer_name_their_call() {
     let (header, _) = response(|out| put_fatal(unknown(), out));
     assert_eq!((header.call_id, header.outcome()), (u32::MAX, Outcome::Fatal));
 
-    let (header, body) = response(put_sasl_offer);
+    let (header, body) = response(|out| put_sasl_offer(None, out));
     let offer = wire::Sasl::decode_length_delimited(body).unwrap();
     assert_eq!((header.call_id.cast_signed(), offer.state()), (-33, sasl::State::Negotiate));
     assert_eq!(offer.methods.iter().map(|method| &method.name).collect::<Vec<_>>(), ["SIMPLE"]);

@@ -28,6 +28,8 @@ impl fmt::Display for StatusRecord {
             utc(status.ca_expires_ms)
         )?;
         writeln!(formatter, "block key    from {}", utc(status.block_key_created_ms))?;
+        let hadoop = if status.allows_hadoop_tokens { "tokens allowed" } else { "tokens denied" };
+        writeln!(formatter, "hdfs://      {hadoop}")?;
         writeln!(formatter, "join tokens  {} valid\n", status.join_tokens)?;
         let rows = status.servers.iter().map(|server| row(server, status.time_ms)).collect();
         formatter.write_str(&table(
@@ -51,6 +53,16 @@ impl fmt::Display for StatusRecord {
                 formatter,
                 "\n\nUsers without credentials:\n{}",
                 table(["user", "host", "last call"], rows, &[])
+            )?;
+        }
+        if !status.exposed_keys.is_empty() {
+            let keys = status.exposed_keys.iter();
+            let rows =
+                keys.map(|it| [it.user.clone(), it.id.clone(), utc(it.last_seen_ms)]).collect();
+            write!(
+                formatter,
+                "\n\nAccess keys in old token files:\n{}",
+                table(["user", "key", "last call"], rows, &[])
             )?;
         }
         Ok(())

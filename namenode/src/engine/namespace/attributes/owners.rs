@@ -109,6 +109,9 @@ pub(crate) fn settle(txn: &mut Transaction<'_>, is_limited: bool) -> Result<(), 
             }
         }
     }
+    if let Some((user, space)) = &txn.user_space_needed {
+        ledger.of(user).space_needed = *space;
+    }
     ledger.store(txn, is_limited)
 }
 

@@ -29,11 +29,12 @@ fn named(
     own_block(txn, write, BlockId(id), Generation(0))
 }
 
-/// Checks in advance that the space quota allows `bytes` more. If the block's commit exceeded the quota later, the
+/// Checks in advance that the space quotas allow `bytes` more. If the block's commit exceeded one later, the
 /// client would take that for a datanode failure.
 fn reserve(txn: &mut Transaction<'_>, write: &Write, bytes: u64) {
     let space = bytes * u64::from(write.file.replication);
     txn.space_needed = Some((InodeId(write.inode.parent_id), space));
+    txn.user_space_needed = Some((write.inode.owner.clone(), space));
 }
 
 /// Checks that the space quota allows filling the partial block that an append reopened.

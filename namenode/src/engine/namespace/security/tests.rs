@@ -1,12 +1,14 @@
 //! Tests of enrollment, access keys, and the rules for authenticated callers.
 
 use bytes::Bytes;
+use doldam_proto::security::short_id;
 use doldam_proto::wire::command::Change as Command;
 use doldam_proto::wire::{
-    AddJoinToken, AddKey, Caller, EnrollServer, MkdirCommand, Outcome, Secrets, ServerRecord,
-    ServerRole, SetUser,
+    AddJoinToken, AddKey, Caller, EnrollServer, MasterKeyRecord, MkdirCommand, Outcome, RevokeKey,
+    Secrets, ServerRecord, ServerRole, SetUser,
 };
 
+use super::logins::REVOCATIONS_MAX;
 use super::users::KEYS_MAX;
 use super::*;
 use crate::engine::namespace::testing::world::{World, create, delete, rename, trash};
@@ -171,4 +173,55 @@ fn a_recursive_delete_inspects_a_limited_number_of_entries() {
     }
     assert_refused(run_as(&mut world, "ann", b'a', delete("/shared/big", true)), "ask a superuser");
     run_as(&mut world, "root", b'r', delete("/shared/big", true)).unwrap();
+}
+
+#[test]
+fn logins_are_revoked_with_their_key_their_user_or_the_credential_key() {
+    let mut world = secured();
+    let mut version = 0;
+    let mut replace = |world: &mut World, id, allows_hadoop_tokens| {
+        version += 1;
+        let credential_key = Some(MasterKeyRecord { id, ..MasterKeyRecord::default() });
+        let secrets =
+            Secrets { version, credential_key, allows_hadoop_tokens, ..Secrets::default() };
+        change(world, Change::ReplaceSecrets(secrets)).unwrap();
+    };
+    let add = |world: &mut World, key| {
+        let command = AddKey { user: "ann".to_owned(), hash: hash(key), lifetime_ms: 0 };
+        change(world, Change::AddKey(command)).unwrap();
+    };
+    let revoke = |world: &mut World, key| {
+        let command = RevokeKey { user: "ann".to_owned(), id: short_id(&hash(key)) };
+        change(world, Change::RevokeKey(command)).unwrap();
+    };
+    let disable = |world: &mut World, disabled| {
+        let command = SetUser { name: "ann".to_owned(), disabled, ..SetUser::default() };
+        change(world, Change::SetUser(command)).unwrap();
+    };
+    let revoked = |world: &World| -> Vec<(u64, Option<u8>)> {
+        let list = security::get(&world.tables).unwrap().unwrap().login_revocations;
+        list.iter().map(|it| (it.serial, it.access_key.first().copied())).collect()
+    };
+
+    (1..=4).for_each(|key| add(&mut world, key));
+    revoke(&mut world, 1);
+    replace(&mut world, 1, true);
+    replace(&mut world, 1, true);
+    disable(&mut world, None);
+    assert_eq!(revoked(&world), []);
+
+    revoke(&mut world, 2);
+    disable(&mut world, Some(true));
+    disable(&mut world, Some(false));
+    replace(&mut world, 2, true);
+    replace(&mut world, 2, false);
+    assert_eq!(revoked(&world), [(1, Some(2)), (2, Some(3)), (2, Some(4)), (3, None), (4, None)]);
+
+    replace(&mut world, 2, true);
+    let rounds = REVOCATIONS_MAX - 4;
+    for _ in 0..rounds {
+        add(&mut world, 9);
+        revoke(&mut world, 9);
+    }
+    assert_eq!(revoked(&world), [(4 + rounds as u64, None)]);
 }

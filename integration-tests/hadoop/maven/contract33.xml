@@ -1,0 +1,37 @@
+<!-- The file system contract tests of Hadoop 3.3, which use JUnit 4. -->
+<project>
+  <modelVersion>4.0.0</modelVersion>
+  <groupId>doldam.tests</groupId><artifactId>contract33</artifactId><version>1</version>
+  <dependencies>
+    <dependency>
+      <groupId>org.apache.hadoop</groupId><artifactId>hadoop-common</artifactId><version>3.3.6</version>
+    </dependency>
+    <dependency>
+      <groupId>org.apache.hadoop</groupId><artifactId>hadoop-hdfs-client</artifactId><version>3.3.6</version>
+    </dependency>
+    <dependency>
+      <groupId>org.apache.hadoop</groupId><artifactId>hadoop-distcp</artifactId><version>3.3.6</version>
+    </dependency>
+    <dependency>
+      <groupId>org.apache.hadoop</groupId><artifactId>hadoop-mapreduce-client-common</artifactId><version>3.3.6</version>
+    </dependency>
+    <dependency>
+      <groupId>org.apache.hadoop</groupId><artifactId>hadoop-common</artifactId><version>3.3.6</version><classifier>tests</classifier>
+    </dependency>
+    <dependency>
+      <groupId>org.apache.hadoop</groupId><artifactId>hadoop-distcp</artifactId><version>3.3.6</version><classifier>tests</classifier>
+    </dependency>
+    <dependency>
+      <groupId>org.junit.vintage</groupId><artifactId>junit-vintage-engine</artifactId><version>5.13.3</version>
+    </dependency>
+    <dependency>
+      <groupId>org.junit.platform</groupId><artifactId>junit-platform-launcher</artifactId><version>1.13.3</version>
+    </dependency>
+    <dependency>
+      <groupId>org.assertj</groupId><artifactId>assertj-core</artifactId><version>3.12.2</version>
+    </dependency>
+    <dependency>
+      <groupId>org.mockito</groupId><artifactId>mockito-core</artifactId><version>4.11.0</version>
+    </dependency>
+  </dependencies>
+</project>

@@ -1,0 +1,135 @@
+//! The client's side of the logins to a namenode and to a datanode.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::{Bytes, BytesMut};
+use doldam_hadoop::digest::{Response, Session, Side};
+use doldam_hadoop::exception::Exception;
+use doldam_hadoop::handshake::{AES_CTR, Keystream, MAGIC};
+use doldam_hadoop::wire::encryption_key_response::Key;
+use doldam_hadoop::wire::handshake::{Cipher, Outcome};
+use doldam_hadoop::wire::sasl::State;
+use doldam_hadoop::{delegation, wire};
+use doldam_proto::security::AccessKey;
+use doldam_proto::security::derived_key::Claim;
+use prost::Message;
+
+use super::connection::{Connection, Encryption};
+use super::{Error, encode};
+
+/// A delegation token for Hadoop RPC.
+#[derive(Debug, Clone)]
+pub struct Token {
+    /// The part that the client sends.
+    pub identifier: Vec<u8>,
+    /// The part that the client proves.
+    pub password: [u8; 32],
+}
+
+impl Token {
+    /// Returns the token of a derived key.
+    pub fn of(key: &AccessKey) -> Self {
+        let identifier = delegation::identifier(&Claim::of(key), 1 << 40);
+        Self { password: delegation::password(key, &identifier), identifier }
+    }
+}
+
+/// Returns the response to a DIGEST-MD5 `challenge`, and the session that it leads to.
+pub fn respond(challenge: &[u8], user: &str, password: &[u8]) -> (Bytes, Session) {
+    let challenge = String::from_utf8_lossy(challenge);
+    let nonce = challenge
+        .split("nonce=\"")
+        .nth(1)
+        .and_then(|rest| rest.split('"').next())
+        .unwrap_or_default();
+    let (client_nonce, uri) = ("abc".to_owned(), "/default".to_owned());
+    let response = Response {
+        user: user.to_owned(),
+        nonce: nonce.to_owned(),
+        client_nonce,
+        uri,
+        ..Response::default()
+    };
+    let session = response.session(password);
+    let fields = format!(r#"username="{user}",nonce="{nonce}",cnonce="abc",digest-uri="/default""#);
+    (format!("{fields},qop=auth-conf,cipher=3des,response={}", session.proof()).into(), session)
+}
+
+/// Returns the second message of a handshake with a datanode, and the session that it leads to.
+pub fn request(challenge: &[u8], key: &Key) -> (wire::Handshake, Session) {
+    let user = format!("{} {} {}", key.key_id, key.pool_id, STANDARD.encode(&key.nonce));
+    let (response, session) = respond(challenge, &user, &key.secret);
+    let ciphers = vec![Cipher { suite: AES_CTR, ..Cipher::default() }];
+    (wire::Handshake { payload: Some(response), ciphers, ..wire::Handshake::default() }, session)
+}
+
+fn violation(what: &str) -> Error {
+    Error::Protocol(format!("the server's login has no valid {what}"))
+}
+
+async fn receive_sasl(connection: &mut Connection) -> Result<wire::Sasl, Error> {
+    let (header, body) = connection.response().await?;
+    if header.outcome() != wire::response_header::Outcome::Success {
+        return Err(Error::Remote(Exception::new(
+            header.exception_class(),
+            header.exception_message(),
+        )));
+    }
+    wire::Sasl::decode(body).map_err(|_| violation("SASL message"))
+}
+
+/// Logs in on a new connection to a namenode. The connection context must follow.
+///
+/// # Errors
+/// Returns [`Error::Remote`] if the namenode refuses the token.
+pub async fn to_namenode(connection: &mut Connection, token: &Token) -> Result<(), Error> {
+    connection
+        .send(&[encode::preamble(true), encode::sasl(State::Negotiate, None)].concat())
+        .await?;
+    let offer = receive_sasl(connection).await?;
+    let challenge = offer.methods.first().ok_or_else(|| violation("method"))?.challenge();
+    let (response, session) =
+        respond(challenge, &STANDARD.encode(&token.identifier), &token.password);
+    connection.send(&encode::sasl(State::Initiate, Some(response))).await?;
+    if receive_sasl(connection).await?.token != Some(session.confirmation()) {
+        return Err(violation("confirmation"));
+    }
+    connection.encryption =
+        Some(Encryption::Wrapped(Box::new(session.layer(Side::Client)), BytesMut::new()));
+    Ok(())
+}
+
+async fn receive_handshake(connection: &mut Connection) -> Result<wire::Handshake, Error> {
+    let message: wire::Handshake = connection.message().await?;
+    match message.outcome() {
+        Outcome::Success => Ok(message),
+        outcome => Err(Error::Failed(format!("{outcome:?}: {}", message.message()))),
+    }
+}
+
+/// Logs in on a new connection to a datanode.
+///
+/// # Errors
+/// Returns [`Error::Failed`] if the datanode refuses the key.
+pub async fn to_datanode(connection: &mut Connection, key: &Key) -> Result<(), Error> {
+    connection
+        .send(&[&MAGIC[..], &wire::Handshake::default().encode_length_delimited_to_vec()].concat())
+        .await?;
+    let (request, session) = request(receive_handshake(connection).await?.payload(), key);
+    connection.send(&request.encode_length_delimited_to_vec()).await?;
+    let accepted = receive_handshake(connection).await?;
+    let cipher =
+        accepted.ciphers.first().filter(|_| accepted.payload == Some(session.confirmation()));
+    let (cipher, mut layer) =
+        (cipher.ok_or_else(|| violation("confirmation"))?, session.layer(Side::Client));
+    let mut keystream = |key: &[u8], iv: &[u8]| {
+        let key = layer.unwrap(key).ok().and_then(|key| key.try_into().ok());
+        key.zip(iv.try_into().ok())
+            .map(|(key, iv)| Keystream::new(key, iv))
+            .ok_or_else(|| violation("key"))
+    };
+    let sending = keystream(cipher.in_key(), cipher.in_iv())?;
+    let receiving = keystream(cipher.out_key(), cipher.out_iv())?;
+    connection.encryption = Some(Encryption::Counter { sending, receiving });
+    Ok(())
+}

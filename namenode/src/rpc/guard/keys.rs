@@ -1,0 +1,109 @@
+//! Checks access keys, and the keys that are derived from them, against this namenode's copy of the metadata.
+
+use doldam_proto::security::AccessKey;
+use doldam_proto::security::derived_key::{Claim, KEY_ID_BYTES};
+use doldam_proto::wire::{Caller, KeyRecord, UserRecord};
+
+use super::{Refusal, User, by_state};
+use crate::engine::records::security;
+use crate::rpc::Gate;
+use crate::security::authority;
+
+/// The access key that a call presented, whether or not it is valid.
+#[derive(Debug, Clone)]
+pub(crate) struct PresentedKey {
+    pub(crate) user: String,
+    /// For a genuine derived key, the hash of its access key.
+    pub(crate) hash: blake3::Hash,
+    pub(crate) derivation: Option<Derivation>,
+}
+
+/// The facts about a genuine derived key, at the time when it was checked.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Derivation {
+    pub(in crate::rpc) key_id: [u8; KEY_ID_BYTES],
+    pub(in crate::rpc) expires_ms: u64,
+    pub(in crate::rpc) allows_hadoop_tokens: bool,
+    /// The serial number of the latest revocation of datanode logins.
+    pub(in crate::rpc) serial: u64,
+}
+
+/// A genuine key. It may have expired, and its user may be disabled.
+pub(in crate::rpc) struct KnownKey {
+    user: UserRecord,
+    stored: KeyRecord,
+    derivation: Option<Derivation>,
+}
+
+impl KnownKey {
+    /// Looks up an access key or a derived key. Returns `None` if it is neither.
+    pub(in crate::rpc) fn find(gate: &Gate, key: &AccessKey) -> Result<Option<Self>, Refusal> {
+        let user = gate.peek(|tables| security::user(tables, &key.user)).ok_or(Refusal::NoState)?;
+        let (Some(user), hash) = (user, key.secret.hash()) else { return Ok(None) };
+        if let Some(stored) = user.keys.iter().find(|it| hash == it.hash[..]).cloned() {
+            return Ok(Some(Self { user, stored, derivation: None }));
+        }
+        let derived = Self::derive_for(gate, user, &Claim::of(key))?;
+        Ok(derived.filter(|(genuine, _)| genuine == key).map(|(_, known)| known))
+    }
+
+    /// Computes the derived key that `claim` describes. The caller must check that its peer has that key.
+    pub(in crate::rpc) fn derive(
+        gate: &Gate,
+        claim: &Claim,
+    ) -> Result<Option<(AccessKey, Self)>, Refusal> {
+        let user =
+            gate.peek(|tables| security::user(tables, &claim.user)).ok_or(Refusal::NoState)?;
+        user.map_or(Ok(None), |user| Self::derive_for(gate, user, claim))
+    }
+
+    fn derive_for(
+        gate: &Gate,
+        user: UserRecord,
+        claim: &Claim,
+    ) -> Result<Option<(AccessKey, Self)>, Refusal> {
+        let Some(stored) = user.keys.iter().find(|it| it.hash.starts_with(&claim.key_id)).cloned()
+        else {
+            return Ok(None);
+        };
+        let record = gate.peek(security::get).ok_or(Refusal::NoState)?.unwrap_or_default();
+        let secrets = record.secrets.unwrap_or_default();
+        let signer = authority::credential_key(&gate.security.keyring, &secrets);
+        let Some(signer) = signer.map_err(|_| Refusal::NoState)? else { return Ok(None) };
+        let derivation = Some(Derivation {
+            key_id: claim.key_id,
+            expires_ms: claim.expires_ms,
+            allows_hadoop_tokens: secrets.allows_hadoop_tokens,
+            serial: record.login_revocations.last().map_or(0, |last| last.serial),
+        });
+        Ok(Some((claim.sign(&signer, &stored.hash), Self { user, stored, derivation })))
+    }
+
+    pub(in crate::rpc) fn presented(&self) -> PresentedKey {
+        let hash = blake3::Hash::from_slice(&self.stored.hash).expect("a stored hash has 32 bytes");
+        PresentedKey { user: self.user.name.clone(), hash, derivation: self.derivation }
+    }
+
+    /// Returns the key's user, unless the key has expired or the user is disabled.
+    pub(in crate::rpc) fn admit(self, gate: &Gate) -> Result<User, Refusal> {
+        let (now_ms, name) = (gate.security.seams.clock.wall_ms(), &self.user.name);
+        if (1..=now_ms).contains(&self.stored.expires_ms) {
+            return Err(by_state(&format!("the access key of {name} has expired")));
+        }
+        if self.derivation.is_some_and(|it| it.expires_ms <= now_ms) {
+            return Err(by_state(&format!("the token of {name} has expired")));
+        }
+        let key_expires_ms = self.derivation.map_or(self.stored.expires_ms, |it| it.expires_ms);
+        Ok(User { key_expires_ms, has_token: self.derivation.is_some(), ..admit_user(self.user)? })
+    }
+}
+
+/// Returns `user` as an authenticated user, unless that user is disabled.
+pub(super) fn admit_user(user: UserRecord) -> Result<User, Refusal> {
+    let UserRecord { name, groups, superuser, disabled, .. } = user;
+    if disabled {
+        return Err(by_state(&format!("the user {name} is disabled")));
+    }
+    let caller = Caller { user: name, groups, superuser, authenticated: true };
+    Ok(User { caller, key_expires_ms: 0, has_token: false })
+}

@@ -1,0 +1,66 @@
+//! Tests the login and the security layer. Real clients check both in `integration-tests/hadoop`.
+
+use super::*;
+
+const NONCE: Nonce = [7; 16];
+
+fn response(password: &[u8]) -> Response {
+    let unproven = Response {
+        user: "a\"b".to_owned(),
+        nonce: STANDARD.encode(NONCE),
+        client_nonce: "c,d".to_owned(),
+        uri: "/default".to_owned(),
+        ..Response::default()
+    };
+    Response { proof: unproven.session(password).proof(), ..unproven }
+}
+
+#[test]
+fn a_response_is_parsed_only_if_it_is_unambiguous_and_chooses_encryption() {
+    let Response { nonce, proof, .. } = response(b"secret");
+    let layer = "qop=auth-conf,cipher=3des";
+    let text = format!(
+        r#"username="a\"b", nonce="{nonce}",cnonce="c,d",digest-uri="/default",response={proof},{layer}"#
+    );
+    assert_eq!(Response::parse(text.as_bytes()), Ok(response(b"secret")));
+    for bad in [
+        text.replace("auth-conf", "auth"),
+        text.replace("3des", "rc4"),
+        text.replace("cnonce", "other"),
+        format!("{text},username=eve"),
+        format!("{text},open=\""),
+        format!("{text},long={}", "x".repeat(RESPONSE_BYTES_MAX)),
+    ] {
+        assert!(Response::parse(bad.as_bytes()).is_err(), "{bad}");
+    }
+}
+
+#[test]
+fn a_response_counts_only_for_its_password_and_its_challenge() {
+    let response = response(b"secret");
+    assert!(response.verify(&NONCE, b"secret").is_some());
+    assert!(response.verify(&NONCE, b"other").is_none());
+    assert!(response.verify(&[8; 16], b"secret").is_none());
+}
+
+#[test]
+fn messages_arrive_only_unaltered_in_order_and_in_their_direction() {
+    let session = response(b"secret").session(b"secret");
+    let (mut client, mut server) = (session.layer(Side::Client), session.layer(Side::Server));
+    for length in 0..20 {
+        let text = vec![length; length.into()];
+        assert_eq!(server.unwrap(&client.wrap(&text)).as_ref(), Ok(&text));
+        assert_eq!(client.unwrap(&server.wrap(&text)), Ok(text));
+    }
+
+    let mut client = session.layer(Side::Client);
+    let (first, second) = (client.wrap(b"the first message"), client.wrap(b"the second"));
+    assert!(session.layer(Side::Server).unwrap(&second).is_err());
+    assert!(session.layer(Side::Client).unwrap(&first).is_err());
+    for index in 0..first.len() {
+        let mut altered = first.clone();
+        altered[index] ^= 1;
+        assert!(session.layer(Side::Server).unwrap(&altered).is_err(), "byte {index}");
+        assert!(session.layer(Side::Server).unwrap(&first[..index]).is_err(), "{index} bytes");
+    }
+}
