@@ -34,7 +34,7 @@ def test_contract(binary, scheme, at_least, tmp_path):
         assert run_suites(tmp_path, "3.5", target, contract.FAIL_ON_HDFS[scheme]) >= at_least
 
 
-@pytest.mark.parametrize(("version", "at_least"), [("3.3", 450), ("3.5", 512)])
+@pytest.mark.parametrize(("version", "at_least"), [("3.3", 463), ("3.5", 512)])
 def test_contract_on_a_secured_group(binary, version, at_least, log_in, tmp_path):
     settings = 'default_block_bytes = "1MiB"'
     with Cluster(binary, tmp_path / "cluster", namenodes=3, secure=True, namenode_settings=settings) as cluster:
@@ -48,4 +48,7 @@ def test_contract_on_a_secured_group(binary, version, at_least, log_in, tmp_path
         write_site(tmp_path / "core-site.xml", generated["properties"] | TOOLS.local_jobs(tmp_path) | local)
         # A token cannot enter safe mode.
         omitted = [*contract.FAIL_ON_HDFS["hdfs"], "SafeMode[.].*"]
+        if version == "3.3":
+            # Its client fails these without asking a server.
+            omitted.append("VectoredRead.test(VectoredReadCapability|NegativeOffsetRange).*")
         assert run_suites(tmp_path, version, "hdfs://doldam", omitted, f"-Dann.token={token}") >= at_least

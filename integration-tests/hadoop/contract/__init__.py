@@ -84,10 +84,16 @@ FAIL_ON_HDFS = {
 
 def sources(version: str) -> dict[str, str]:
     """Returns the Java source of each suite that a version of Hadoop has."""
-    absent = ("BulkDelete", "WrappedIO") if version == "3.3" else ()
-    before = "@org.junit.Before" if version == "3.3" else "@org.junit.jupiter.api.BeforeEach"
+    suites, before = dict(SUITES), "@org.junit.jupiter.api.BeforeEach"
+    if version == "3.3":
+        del suites["BulkDelete"], suites["WrappedIO"]
+        suites["PathHandle"] += (
+            "public PathHandle(String name, Options.HandleOpt[] options, boolean isSerialized) "
+            "{ super(name, options, isSerialized); }",
+        )
+        suites["VectoredRead"] = (*suites["VectoredRead"][:2], "public VectoredRead(String kind) { super(kind); }")
+        before = "@org.junit.Before"
     return {
         name: f"{IMPORTS} public class {name} extends {base} {{ {' '.join(members)} }}".replace("@BeforeEach", before)
-        for name, (base, *members) in SUITES.items()
-        if name not in absent
+        for name, (base, *members) in suites.items()
     }
