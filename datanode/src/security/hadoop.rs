@@ -14,6 +14,10 @@ use super::access::Relay;
 use crate::node::Node;
 use crate::stream::failure::{Code, Failure};
 
+/// How long a logged-in client may read with an expired block token. hdfs-native never fetches a new one, and HDFS's
+/// tokens last this long. Unlike the token, the login can be revoked.
+const READ_GRACE_MS: u64 = 10 * 3_600_000;
+
 /// What an operation does with its block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Purpose {
@@ -90,6 +94,7 @@ impl Node {
         let wanted = |operation, write| Wanted { operation, block, write };
         match purpose {
             Purpose::Read => {
+                let now_ms = now_ms.saturating_sub(READ_GRACE_MS);
                 decoded.check(wanted(Operation::Read, None), keys.node, &keys.blocks, now_ms)?;
             }
             Purpose::Create => {

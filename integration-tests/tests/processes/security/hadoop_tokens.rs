@@ -83,6 +83,13 @@ async fn a_stream_outlives_its_block_tokens_the_keys_and_the_leader() {
     writer.write(&content[..1000]).await.unwrap();
     writer.flush(false).await.unwrap();
     let stale = ann.open("/ann/log").await.unwrap().unwrap();
+    let key = ann.encryption_key().await.unwrap();
+    let has_expired = || async {
+        let mut connection = connect(&cluster.datanodes[0].address).await;
+        login::to_datanode(&mut connection, &key).await.err()
+    };
+    cluster.until("a login that is newer than the reader's tokens expires", has_expired).await;
+    assert!(stale.read_all().await.unwrap() == content[..1000]);
 
     for key in ["block-key", "block-key", "cluster-key", "ca"] {
         cluster.doldam_ok(&["admin", "security", "rotate", key]);
