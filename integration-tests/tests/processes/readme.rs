@@ -139,7 +139,9 @@ fn commands_in_tables(text: &str) -> Vec<String> {
 /// Extracts the `doldam` commands that act on a running cluster from a document's shell blocks.
 fn commands_in_blocks(text: &str) -> Vec<String> {
     let blocks = code(text, "sh");
-    let lines = blocks.iter().flat_map(|block| block.lines());
+    // `.ci/containers-secure` runs the commands for the secured containers.
+    let blocks = blocks.iter().filter(|block| !block.contains("deploy/compose/secure"));
+    let lines = blocks.flat_map(|block| block.lines());
     let starts_a_server = ["doldam namenode", "doldam datanode", "doldam admin health"];
     lines
         .filter(|line| line.starts_with("doldam "))
