@@ -1,7 +1,7 @@
 //! The replicas on this node's disks.
 //!
 //! A replica is two files that never change after they are published: the block's bytes, and a sidecar with their hash
-//! tree. `docs/formats.md` specifies both.
+//! tree. A small replica is instead a record in a pack. `docs/formats.md` specifies all of them.
 //!
 //! * [`store`]: the replicas of all data directories, and what may be read, written and deleted.
 //! * [`volume`]: one data directory: its identity, free space and health.
@@ -10,7 +10,9 @@
 //! * [`format`](mod@format): file names and formats.
 //! * [`write`](mod@write): replicas being written, their publication, and recovery.
 //! * [`read`]: reading and verifying.
-//! * [`sync`]: deferred syncs and the write-ahead log.
+//! * [`pack`]: small replicas.
+//! * [`old_log`]: upgrades the small replicas of layout version 1.
+//! * [`sync`]: deferred syncs.
 //! * [`removal`]: quarantine and deletion.
 //!
 //! Everything here blocks. Block streams call operations that touch only the page cache inline. Bulk writes, uncached
@@ -18,6 +20,8 @@
 
 pub(crate) mod directories;
 pub(crate) mod format;
+pub(crate) mod old_log;
+pub(crate) mod pack;
 pub(crate) mod read;
 pub(crate) mod reinstate;
 pub(crate) mod removal;

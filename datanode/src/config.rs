@@ -18,11 +18,9 @@ pub const LISTEN_DEFAULT: &str = "127.0.0.1:8030";
 /// Upper limit on the reserved free space (`reserve_bytes`), as a percentage of the disk's capacity.
 pub(crate) const RESERVE_PERCENT_MAX: u64 = 5;
 
-/// Minimum size of the write-ahead log for small blocks. Each of its two segments must fit a record of the largest
-/// block that is logged.
+/// The smallest value of `small_log_bytes`, other than 0.
 const SMALL_LOG_BYTES_MIN: u64 = 256 << 10;
-/// Maximum size of the write-ahead log for small blocks. Startup reads one segment, half of the log, into memory at a
-/// time.
+/// The largest value of `small_log_bytes`. Earlier releases accept it, although packs are smaller.
 const SMALL_LOG_BYTES_MAX: u64 = 1 << 30;
 /// Minimum interval between two rounds of the background sync of unsynced replicas.
 const LATE_SYNC_PAUSE_MIN: Duration = Duration::from_millis(10);
@@ -54,8 +52,8 @@ pub struct DatanodeConfig {
     pub metrics_listen: Option<String>,
     /// Space to keep free on the disk of each data directory, capped at 5% of the disk.
     pub reserve_bytes: ByteSize,
-    /// Size of the log in each data directory that speeds up durable writes of small blocks; 0 disables it. The log is
-    /// created on first use, if the disk has sixteen times as much free space.
+    /// Size of the packs that store blocks of up to 64 KiB, of which at most 64 MiB is used. 0 stores new blocks as
+    /// files, which is much slower but lets earlier releases open a data directory that has no pack yet.
     pub small_log_bytes: ByteSize,
     /// Bypass the page cache for large writes, the first long read of uncached data, re-replication and the scrubber. A
     /// file system without direct I/O falls back to the page cache automatically.
@@ -196,7 +194,7 @@ impl DatanodeConfig {
         if log != 0 && !(SMALL_LOG_BYTES_MIN..=SMALL_LOG_BYTES_MAX).contains(&log) {
             return bad(
                 "small_log_bytes",
-                "must be between 256 KiB and 1 GiB, or 0 to disable the log",
+                "must be between 256 KiB and 1 GiB, or 0 to disable packs",
             );
         }
         if self.scrub_bytes_per_sec.0 == 0 {

@@ -3,14 +3,16 @@
 use doldam_runtime::descriptors::Budget;
 use doldam_runtime::pool::PoolLimits;
 
+use crate::blocks::pack::read::HANDLES_MAX;
 use crate::blocks::read::handle_cache::KEPT_MAX;
 use crate::config::DatanodeConfig;
 
 /// Descriptors per connection: its socket, plus either a replica's two files or an open block and the next datanode's
 /// socket.
 const PER_CONNECTION: usize = 3;
-/// Descriptors per data directory: the lock file, two log segments and the two files of the replica being scrubbed.
-const PER_DIRECTORY: usize = 5;
+/// Descriptors per data directory: the lock file, the open pack, a marks file, the two files of the replica being
+/// scrubbed, and the packs that are open for reading.
+const PER_DIRECTORY: usize = 5 + HANDLES_MAX;
 /// Descriptors per data thread: its event loop, and the files that its blocking threads open briefly.
 const PER_THREAD: usize = 8;
 /// The number of entries in a cache is limited to the file descriptor budget divided by this value.

@@ -6,7 +6,7 @@
 //! - [`replica`]: the replica types and states.
 //! - [`inventory`]: all replicas of the datanode, with incrementally updated fingerprints.
 //! - [`failed_volume_grace`]: how long the replicas of a failed data directory are left untouched.
-//! - [`wal_segments`]: which segment of the small-block log is being filled, and which may be reused.
+//! - [`pack_plan`]: when a pack is compacted, and which copy of a packed replica is kept.
 //! - [`receive`]: frame order, limits, verification and acknowledgement of an incoming block.
 //! - [`packet_ledger`]: when the packets of a Hadoop writer are flushed and acknowledged.
 //! - [`open_blocks`]: unfinalized blocks, their writers, and the rules for resuming them.
@@ -28,6 +28,7 @@ pub(crate) mod namenode_choice;
 pub(crate) mod open_blocks;
 pub(crate) mod orders;
 pub(crate) mod outbox;
+pub(crate) mod pack_plan;
 pub(crate) mod packet_ledger;
 pub(crate) mod read_history;
 pub(crate) mod receive;
@@ -36,5 +37,4 @@ pub(crate) mod replica;
 pub(crate) mod scrub_plan;
 pub(crate) mod startup_plan;
 pub(crate) mod volume_choice;
-pub(crate) mod wal_segments;
 pub(crate) mod write_route;

@@ -1,5 +1,7 @@
 //! Parses the files of a data directory without a running datanode, for tools and fuzzing. It never writes.
 
+use std::ops::Range;
+
 use doldam_proto::digest::block::{stored_nodes, subtree_value};
 use doldam_proto::digest::{ChainingValue, VALUE_BYTES};
 use doldam_proto::id::{BlockId, ClusterId, Generation, NodeUuid};
@@ -10,7 +12,8 @@ use crate::blocks::format::sidecar::{
     SIDECAR_HEADER_BYTES, SidecarError, SidecarHeader, sidecar_bytes,
 };
 use crate::blocks::format::version_file::{FolderIdentity, VersionFileError};
-use crate::blocks::sync::wal::format::{Record, read_segment};
+use crate::blocks::old_log::format::{Record, read_segment};
+use crate::blocks::pack::format::{HEADER_BYTES, Mark, PackFile, PackName};
 
 /// The replica metadata stored in a sidecar (checksum file).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -70,7 +73,44 @@ pub fn sidecar(bytes: &[u8]) -> Result<SidecarFacts, BadSidecar> {
     })
 }
 
-/// A block in the write-ahead log for small blocks.
+/// A replica in a pack.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PackedReplica {
+    /// The block id.
+    pub block: BlockId,
+    /// The block's generation stamp.
+    pub generation: Generation,
+    /// The offset of the record's header in the pack.
+    pub header: usize,
+    /// The position of the block's bytes in the pack. It may exceed a pack that is torn.
+    pub data: Range<usize>,
+    /// Whether the replica is marked as corrupt.
+    pub is_quarantined: bool,
+}
+
+/// Lists the replicas of a pack that are not marked as deleted. `name` is the name of its `.pack` file, and the other
+/// arguments are the contents of its three files. `records` is scanned only if `index` is invalid. It never panics,
+/// whatever the input.
+pub fn pack(name: &str, records: &[u8], index: &[u8], marks: &[u8]) -> Vec<PackedReplica> {
+    let Some((name, PackFile::Records)) = PackName::parse(name) else { return Vec::new() };
+    let entries = name.decode_index(index).unwrap_or_else(|| name.scan(records).entries);
+    let marks = name.decode_marks(marks);
+    let live = entries.into_iter().filter(|it| marks.get(&it.offset) != Some(&Mark::Deleted));
+    let replicas = live.map(|entry| {
+        let (header, start) = (entry.offset as usize, entry.offset as usize + HEADER_BYTES);
+        PackedReplica {
+            block: entry.key.block,
+            generation: entry.key.generation,
+            header,
+            data: start..start + entry.length as usize,
+            is_quarantined: marks.get(&entry.offset) == Some(&Mark::Quarantined),
+        }
+    });
+    replicas.collect()
+}
+
+/// A block in the small-block log of layout version 1.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LoggedBlock {
     /// The block id.
@@ -81,8 +121,7 @@ pub struct LoggedBlock {
     pub data: Vec<u8>,
 }
 
-/// Returns the blocks recorded in a segment of the write-ahead log for small blocks. It never panics, whatever the
-/// input.
+/// Returns the blocks recorded in a segment of the small-block log. It never panics, whatever the input.
 pub fn log_segment(bytes: &[u8]) -> Vec<LoggedBlock> {
     let records = read_segment(bytes).records.into_iter();
     let logged = records.map(|Record { header, data, .. }| LoggedBlock {

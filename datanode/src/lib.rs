@@ -22,9 +22,10 @@
 //! - `blocks`: replica storage, including all file names and formats.
 //! - `stream`: the block stream server, and the streams that it opens to other datanodes.
 //! - `namenode_link`, `driver`: registration, heartbeats and datanode commands.
-//! - `scrubber`, `sync_worker`, `volume_checker`: background tasks.
+//! - `compactor`, `scrubber`, `sync_worker`, `volume_checker`: background tasks.
 
 mod blocks;
+mod compactor;
 mod config;
 mod descriptor_limits;
 mod driver;

@@ -111,7 +111,9 @@ impl Scrubber {
     async fn verify_slowly(&self, key: ReplicaKey) -> Verified {
         let store = Arc::clone(&self.node.store);
         let is_direct = self.node.config.direct_io && store.is_synced(key);
-        let begin = move || Ok(Verification::begin(store.open(key)?, None)?.direct(is_direct));
+        let begin = move || {
+            Ok(Verification::begin(store.open_with(key, is_direct)?, None)?.direct(is_direct))
+        };
         // An unresponsive disk must not prevent the server from stopping.
         let stopping = || self.node.stopping.cancelled();
         let begun = tokio::select! {

@@ -23,6 +23,7 @@ use crate::blocks::startup::{
 };
 use crate::blocks::store::BlockStore;
 use crate::blocks::volume::{FolderError, Volume};
+use crate::compactor::compact_packs;
 use crate::config::{BadSetting, DatanodeConfig};
 use crate::descriptor_limits::DescriptorLimits;
 use crate::driver::Driver;
@@ -248,6 +249,7 @@ fn start_tasks(
     tasks.spawn_critical("late syncer", sync_all_deferred(Arc::clone(node)));
     tasks.spawn_critical("directory watch", watch_volumes(Arc::clone(node)));
     tasks.spawn_critical("quarantine checker", check_quarantine(Arc::clone(node)));
+    tasks.spawn_critical("compactor", compact_packs(Arc::clone(node)));
     tasks.spawn_critical("scrubber", scrub_volumes(Arc::clone(node)));
 }
 
@@ -288,7 +290,7 @@ async fn open_store(
     let opened = in_thread(move || open_layouts(&opening, layouts, reserve, auto_format)).await?;
     let (volumes, identity) = opened.map_err(failed)?;
     for volume in &volumes {
-        volume.small_log().set_segment_bytes(config.small_log_bytes.0 / 2);
+        volume.packs().configure(config.small_log_bytes.0, seams.random.next_u64());
     }
 
     let started = seams.clock.now();
@@ -369,9 +371,6 @@ pub(crate) fn build_store(volumes: Vec<Arc<Volume>>, found: Vec<Scan>) -> Arc<Bl
     store.queue_found_unsynced(unsynced);
     for (key, what) in damage {
         store.report_bad(key, &what);
-    }
-    for volume in store.volumes() {
-        store.release_log(volume);
     }
     store
 }

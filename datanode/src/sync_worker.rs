@@ -23,21 +23,16 @@ const PART_LENGTH_MIN: usize = 8;
 /// rewritten. Each batch is completed separately, so that another crash does not lose the progress, and new replicas
 /// get synced in between.
 const REWRITE_BATCH_BYTES: u64 = 256 << 20;
-/// Replicas recorded in the write-ahead log for small blocks are already durable. So they are synced only once in this
-/// many rounds, unless their log space is needed.
-const LOGGED_ROUNDS: u32 = 15;
 
 /// Tracks the running batch of deferred syncs in each data directory.
 struct SyncWorker {
     store: Arc<BlockStore>,
     running: BTreeMap<VolumeIndex, JoinHandle<bool>>,
-    rounds: u32,
 }
 
 /// Runs deferred syncs until the server stops, and then runs a final round.
 pub(crate) async fn sync_all_deferred(node: Arc<Node>) -> Result<(), Infallible> {
-    let mut syncer =
-        SyncWorker { store: Arc::clone(&node.store), running: BTreeMap::new(), rounds: 0 };
+    let mut syncer = SyncWorker { store: Arc::clone(&node.store), running: BTreeMap::new() };
     loop {
         tokio::select! {
             biased;
@@ -52,19 +47,18 @@ pub(crate) async fn sync_all_deferred(node: Arc<Node>) -> Result<(), Infallible>
         }
         if node.stopping.is_cancelled() {
             syncer.finish().await;
-            syncer.begin(true).await;
+            syncer.begin().await;
             syncer.finish().await;
             return Ok(());
         }
-        syncer.rounds = (syncer.rounds + 1) % LOGGED_ROUNDS;
-        syncer.begin(syncer.rounds == 0).await;
+        syncer.begin().await;
     }
 }
 
 impl SyncWorker {
     /// Starts a sync batch in each data directory, except in those whose previous batch is still running.
-    async fn begin(&mut self, all_logged: bool) {
-        for (index, batch) in self.store.take_deferred(REWRITE_BATCH_BYTES, all_logged) {
+    async fn begin(&mut self) {
+        for (index, batch) in self.store.take_deferred(REWRITE_BATCH_BYTES) {
             if let Some(running) = self.running.remove(&index) {
                 if !running.is_finished() {
                     self.running.insert(index, running);
@@ -139,17 +133,16 @@ mod tests {
         assert_eq!([1, 2].map(|block| state(block).volume.0), [0, 1]);
 
         disk.hold_syncs_below(one.path());
-        let mut syncer =
-            SyncWorker { store: Arc::clone(&store), running: BTreeMap::new(), rounds: 0 };
-        syncer.begin(true).await;
+        let mut syncer = SyncWorker { store: Arc::clone(&store), running: BTreeMap::new() };
+        syncer.begin().await;
         let second = syncer.running.remove(&VolumeIndex(1)).unwrap();
         end(second).await;
         assert_eq!(state(2).state, ReplicaState::Final);
         assert_eq!(state(1).state, ReplicaState::Unsynced);
         // A sync that is queued for the blocked directory meanwhile is not lost.
         store.deferred_syncs().push(key(1), false);
-        syncer.begin(true).await;
-        assert_eq!(store.take_deferred(0, true).len(), 1);
+        syncer.begin().await;
+        assert_eq!(store.take_deferred(0).len(), 1);
         disk.release();
         syncer.finish().await;
         assert_eq!(state(1).state, ReplicaState::Final);

@@ -52,13 +52,34 @@ pub(crate) fn tree_of(file_offset: u64, bytes: &[u8]) -> (BlockTree, BlockDigest
 
 /// Opens a block store on `dirs`, as datanode startup does.
 pub(crate) fn open_store(disk: Arc<dyn Disk>, dirs: &[&Path]) -> Arc<BlockStore> {
-    store_over(disk, dirs.iter().map(|dir| Layout::new(dir.to_path_buf())))
+    store_over(disk, dirs.iter().map(|dir| Layout::new(dir.to_path_buf())), 0)
 }
 
-fn store_over(disk: Arc<dyn Disk>, layouts: impl IntoIterator<Item = Layout>) -> Arc<BlockStore> {
+/// Like [`open_store`], for a store that packs small blocks.
+pub(crate) fn open_packing_store(
+    disk: Arc<dyn Disk>,
+    dir: &Path,
+    pack_bytes: u64,
+) -> Arc<BlockStore> {
+    store_over(disk, [Layout::new(dir.to_owned())], pack_bytes)
+}
+
+/// Compacts and deletes packs until none is due or a step fails.
+pub(crate) fn reclaim_all(store: &BlockStore) {
+    for volume in store.volumes() {
+        while volume.pack_to_reclaim().is_some_and(|due| store.reclaim(volume, due).is_ok()) {}
+    }
+}
+
+fn store_over(
+    disk: Arc<dyn Disk>,
+    layouts: impl IntoIterator<Item = Layout>,
+    pack_bytes: u64,
+) -> Arc<BlockStore> {
     let (volumes, _) = open_layouts(&Seams { disk, ..Seams::system() }, layouts, 0, true).unwrap();
     let (mut inventory, mut open) = (Inventory::new(), Vec::new());
     for volume in &volumes {
+        volume.packs().configure(pack_bytes, 7);
         let found = scan(volume).unwrap();
         for (key, replica) in found.replicas {
             inventory.insert(key, replica);

@@ -13,6 +13,7 @@ mod member;
 mod memory_folder;
 mod message;
 mod namespace;
+mod pack;
 mod security;
 mod settings;
 mod sidecar;
@@ -28,6 +29,7 @@ pub use log_segment::log_segment;
 pub use member::raft_log;
 pub use message::{error_status, wire_message};
 pub use namespace::path;
+pub use pack::pack;
 pub use security::{block_token, credentials, secret};
 pub use settings::config;
 pub use sidecar::sidecar;
@@ -62,6 +64,7 @@ pub const PARSERS: &[Parser] = &[
     Parser { name: "raft_log", feed: raft_log, seeds: member::raft_log_seeds },
     Parser { name: "sidecar", feed: sidecar, seeds: sidecar::sidecar_seeds },
     Parser { name: "log_segment", feed: log_segment, seeds: log_segment::log_segment_seeds },
+    Parser { name: "pack", feed: pack, seeds: pack::pack_seeds },
     Parser { name: "config", feed: config, seeds: settings::config_seeds },
     Parser { name: "folder_file", feed: folder_file, seeds: folder::folder_file_seeds },
     Parser { name: "table_records", feed: table_records, seeds: tables::table_records_seeds },

@@ -166,12 +166,18 @@ impl Machine {
 
     /// Flips a random bit of the file at `path`. Returns false if the file is missing or empty.
     pub fn flip(&self, path: &Path) -> bool {
+        self.flip_within(path, 0..u64::MAX)
+    }
+
+    /// Like [`flip`](Self::flip), for a bit in `range`.
+    pub fn flip_within(&self, path: &Path, range: std::ops::Range<u64>) -> bool {
         let Some(inode) = self.inode(path) else { return false };
         let mut content = inode.lock();
-        if content.len() == 0 {
+        let count = range.end.min(content.len()).saturating_sub(range.start);
+        if count == 0 {
             return false;
         }
-        let (offset, bit) = (self.chance.below(content.len()), self.chance.below(8) as u8);
+        let (offset, bit) = (range.start + self.chance.below(count), self.chance.below(8) as u8);
         self.observer.line(
             &self.name,
             format_args!("flips bit {bit} of byte {offset} of {}", path.display()),

@@ -30,7 +30,7 @@ use crate::engine::startup_plan::Place;
 use crate::start::build_store;
 use crate::testing::cluster::key;
 use crate::testing::open::LOSSES;
-use crate::testing::{bytes, folder, healthy_disk, tree_of, try_store_block};
+use crate::testing::{bytes, folder, healthy_disk, reclaim_all, tree_of, try_store_block};
 
 /// A block that is synced and acknowledged before the scenario starts.
 const HELD: u64 = 1;
@@ -40,9 +40,9 @@ const UNSYNCED: u64 = 2;
 const BAD: u64 = 3;
 /// A block that does not exist when the scenario starts.
 const NEW: u64 = 4;
-/// An acknowledged block that is durable only through the write-ahead log.
-const LOGGED: u64 = 1010;
-/// A block small enough for the write-ahead log, which does not exist when the scenario starts.
+/// An acknowledged block in a pack.
+const PACKED: u64 = 1010;
+/// A block small enough for a pack, which does not exist when the scenario starts.
 const NEW_SMALL: u64 = 1011;
 /// A full block of two 64 KiB groups, which does not exist when the scenario starts.
 const FULL: u64 = 2001;
@@ -50,8 +50,8 @@ const FULL: u64 = 2001;
 const FULL_TWIN: u64 = 2002;
 /// A clone of `HELD`, with the same bytes.
 const HELD_TWIN: u64 = 2003;
-/// The size of a write-ahead log segment. It has space for two records.
-const SEGMENT_BYTES: u64 = 4 << 10;
+/// The size of a pack, which its third batch reaches.
+const PACK_BYTES: u64 = 8 << 10;
 
 /// The guarantees that must still hold after the fault.
 #[derive(Debug, Clone)]
@@ -161,45 +161,53 @@ const LATE_SYNC: Scenario = Scenario {
     },
 };
 
-const LOGGED_WRITE: Scenario = Scenario {
+const PACKED_WRITE: Scenario = Scenario {
     run: |store, promises| {
         if write(store, NEW_SMALL, true).is_ok() {
             promises.durable.insert(NEW_SMALL);
         }
-    },
-};
-
-const LOGGED_DROP: Scenario = Scenario {
-    run: |store, promises| {
-        promises.take_back(LOGGED);
-        if store.drop_replica(key(LOGGED)).is_err() && !has_crashed(store) {
-            promises.durable.insert(LOGGED);
+        let (held, (tree, digest)) = (NEW_SMALL + 1, tree_of(0, &content(NEW_SMALL + 1)));
+        let Ok(mut partial) = store.begin_write(key(held), 0, 1 << 20) else { return };
+        if partial.hold(&content(held)) && partial.publish(&tree, &digest, true).is_ok() {
+            promises.durable.insert(held);
         }
     },
 };
 
-const LOGGED_QUARANTINE: Scenario = Scenario {
+const PACKED_DROP: Scenario = Scenario {
     run: |store, promises| {
-        promises.take_back(LOGGED);
-        promises.kept.insert(LOGGED);
-        store.quarantine(key(LOGGED), "a test");
+        promises.take_back(PACKED);
+        if store.drop_replica(key(PACKED)).is_err() && !has_crashed(store) {
+            promises.durable.insert(PACKED);
+        }
     },
 };
 
-/// An append to a block that is durable only through the write-ahead log. The writer then abandons the block.
-const LOGGED_APPEND: Scenario = Scenario {
+const PACKED_QUARANTINE: Scenario = Scenario {
     run: |store, promises| {
-        append_to_logged(store);
+        promises.take_back(PACKED);
+        promises.kept.insert(PACKED);
+        store.quarantine(key(PACKED), "a test");
+        if write(store, PACKED, true).is_ok() {
+            promises.durable.insert(PACKED);
+        }
+    },
+};
+
+/// An append to a packed block. The writer then abandons the block.
+const PACKED_APPEND: Scenario = Scenario {
+    run: |store, promises| {
+        append_to_packed(store);
         // A replica that cannot be read is quarantined, whatever the cause of the error.
-        if matches!(store.find(key(LOGGED)), Err(StoreError::Quarantined { .. })) {
-            promises.take_back(LOGGED);
-            promises.kept.insert(LOGGED);
+        if matches!(store.find(key(PACKED)), Err(StoreError::Quarantined { .. })) {
+            promises.take_back(PACKED);
+            promises.kept.insert(PACKED);
         }
     },
 };
 
-fn append_to_logged(store: &Arc<BlockStore>) {
-    let (there, newer) = (content(LOGGED), ReplicaKey::new(LOGGED, 2));
+fn append_to_packed(store: &Arc<BlockStore>) {
+    let (there, newer) = (content(PACKED), ReplicaKey::new(PACKED, 2));
     let (value, length) = (tree_of(0, &there).1.chaining_value, there.len() as u64);
     let start = Start { file_offset: 0, length, value, length_max: 1 << 20 };
     let Ok(take) = store.begin_take_over(newer) else { return };
@@ -210,16 +218,19 @@ fn append_to_logged(store: &Arc<BlockStore>) {
     }
 }
 
-/// A full cycle of the write-ahead log: it fills up, the deferred sync frees it, and it is reused.
-const LOGGED_AGAIN: Scenario = Scenario {
+/// The life of a pack: it fills up, loses a replica, and is compacted and deleted.
+const PACKED_AGAIN: Scenario = Scenario {
     run: |store, promises| {
-        for block in NEW_SMALL..NEW_SMALL + 5 {
-            if write(store, block, true).is_ok() {
-                promises.durable.insert(block);
-            }
-            // Both segments are full by this point, so one block has bypassed the log and synced its own files.
-            if block == NEW_SMALL + 3 {
-                store.sync_all_deferred();
+        let blocks = NEW_SMALL..NEW_SMALL + 3;
+        promises.durable.extend(blocks.filter(|block| write(store, *block, true).is_ok()));
+        promises.take_back(NEW_SMALL);
+        _ = store.drop_replica(key(NEW_SMALL));
+        reclaim_all(store);
+        // A replica that cannot be read is quarantined, whatever the cause of the error.
+        for block in [PACKED, NEW_SMALL + 1, NEW_SMALL + 2] {
+            if matches!(store.find(key(block)), Err(StoreError::Quarantined { .. })) {
+                promises.take_back(block);
+                promises.kept.insert(block);
             }
         }
     },
@@ -303,8 +314,8 @@ fn content(block: u64) -> Vec<u8> {
         return bytes(2 * GROUP_BYTES as usize);
     }
     let block = if block == HELD_TWIN { HELD } else { block };
-    // Blocks with ids from `LOGGED` on are small enough for the write-ahead log.
-    bytes(if block < LOGGED { 70_000 } else { 0 } + block as usize)
+    // Blocks with ids from `PACKED` on are small enough for a pack.
+    bytes(if block < PACKED { 70_000 } else { 0 } + block as usize)
 }
 
 fn write(store: &Arc<BlockStore>, block: u64, sync: bool) -> Result<(), StoreError> {
@@ -326,6 +337,7 @@ fn start(disk: Arc<dyn Disk>, root: &Path) -> Result<Arc<BlockStore>, Refused> {
     let (volumes, _) = open_layouts(&Seams { disk, ..Seams::system() }, layouts(root), 0, true)?;
     let mut found = Vec::new();
     for volume in &volumes {
+        volume.packs().configure(PACK_BYTES, 7);
         if !volume.has_failed() {
             match scan(volume) {
                 Ok(scan) => found.push(scan),
@@ -335,9 +347,7 @@ fn start(disk: Arc<dyn Disk>, root: &Path) -> Result<Arc<BlockStore>, Refused> {
             }
         }
     }
-    let store = build_store(volumes, found);
-    store.volumes().iter().for_each(|volume| volume.small_log().set_segment_bytes(SEGMENT_BYTES));
-    Ok(store)
+    Ok(build_store(volumes, found))
 }
 
 fn restart(root: &Path) -> Arc<BlockStore> {
@@ -355,11 +365,11 @@ fn world(folders: usize) -> World {
     write(&store, UNSYNCED, false).unwrap();
     write(&store, BAD, true).unwrap();
     store.quarantine(key(BAD), "a test");
-    write(&store, LOGGED, true).unwrap();
-    assert!(store.volumes()[0].small_log().covers(key(LOGGED)));
+    write(&store, PACKED, true).unwrap();
+    assert!(store.find(key(PACKED)).unwrap().packed.is_some());
     disk.strike_below(&dirs(root.path())[0]);
     let promises = Guarantees {
-        durable: [HELD, LOGGED].into(),
+        durable: [HELD, PACKED].into(),
         volatile: [UNSYNCED].into(),
         kept: [BAD].into(),
         scrub_passes: 0,
@@ -411,7 +421,7 @@ fn files(root: &Path) -> BTreeSet<PathBuf> {
 /// its files.
 fn assert_accounted(store: &BlockStore, root: &Path, when: &str) {
     let mut left = files(root);
-    for (key, replica) in replicas(store) {
+    for (key, replica) in replicas(store).into_iter().filter(|(_, it)| it.packed.is_none()) {
         let name = ReplicaName::whole(key, replica.length);
         let layout = store.volume(replica.volume).layout();
         let mut take = |place, kind| left.remove(&layout.file(place, &name, kind));
@@ -458,6 +468,8 @@ fn check_after_start(root: &Path, promises: &Guarantees, process_only: bool, whe
         }
         assert_accounted(&store, root, when);
         assert_open_is_not_less(&store, promises, when);
+        // Every start moves the last batch of the open pack.
+        let found: Vec<_> = found.iter().map(|(key, it)| (*key, it.length, it.state)).collect();
         if let Some(before) = before.replace(found.clone()) {
             assert_eq!(found, before, "{when}: a second start finds something else");
         }
@@ -522,8 +534,6 @@ fn check_going_on(world: &World, errno: i32, when: &str) {
     assert!(!failed[1] && (errno != ENOSPC || !failed[0]), "{when}: {failed:?}");
     // The datanode still accepts new blocks, using the other data directory if necessary.
     let next = key(77);
-    // Use a block that is too large for the write-ahead log. Otherwise, replaying the log would restore it after the
-    // deletion below.
     try_store_block(store, next, &content(77), true)
         .unwrap_or_else(|cause| panic!("{when}: {cause}"));
     let taken = store.state().inventory.get(next).unwrap();
@@ -555,11 +565,11 @@ everywhere! {
     anywhere_in_the_drop_of_a_bad_replica_keeps_every_promise: BAD_DROP;
     anywhere_in_a_quarantine_keeps_every_promise: QUARANTINE;
     anywhere_in_a_late_sync_keeps_every_promise: LATE_SYNC;
-    anywhere_in_a_logged_write_keeps_every_promise: LOGGED_WRITE;
-    anywhere_in_the_drop_of_a_logged_replica_keeps_every_promise: LOGGED_DROP;
-    anywhere_in_the_quarantine_of_a_logged_replica_keeps_every_promise: LOGGED_QUARANTINE;
-    anywhere_in_an_append_to_a_logged_replica_keeps_every_promise: LOGGED_APPEND;
-    anywhere_in_the_life_of_a_log_keeps_every_promise: LOGGED_AGAIN;
+    anywhere_in_a_packed_write_keeps_every_promise: PACKED_WRITE;
+    anywhere_in_the_drop_of_a_packed_replica_keeps_every_promise: PACKED_DROP;
+    anywhere_in_the_quarantine_of_a_packed_replica_keeps_every_promise: PACKED_QUARANTINE;
+    anywhere_in_an_append_to_a_packed_replica_keeps_every_promise: PACKED_APPEND;
+    anywhere_in_the_life_of_a_pack_keeps_every_promise: PACKED_AGAIN;
     anywhere_in_the_making_of_twins_keeps_every_promise: TWINS;
     anywhere_in_saving_the_place_of_the_scrubber_keeps_every_promise: SCRUB_SAVE;
 }

@@ -1,5 +1,6 @@
 //! Reading and verifying replicas.
 
 pub(crate) mod handle_cache;
+pub(crate) mod memory_file;
 pub(crate) mod readable;
 pub(crate) mod verify;

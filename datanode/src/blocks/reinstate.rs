@@ -14,6 +14,7 @@ use tracing::{info, warn};
 
 use super::StoreError;
 use super::format::layout::ReplicaName;
+use super::pack::format::Mark;
 use super::read::verify::Verification;
 use super::removal::move_files;
 use super::store::{BlockStore, Claim, unresponsive_error};
@@ -87,6 +88,9 @@ impl BlockStore {
         // If this fails, a concurrent deletion has removed the replica from the inventory. Move the files back, because
         // the deletion looks only in `quarantine/`.
         if !self.state().inventory.set_state(key, ReplicaState::Final) {
+            if replica.packed.is_some() {
+                return Ok(());
+            }
             let name = ReplicaName::whole(key, replica.length);
             return move_files(
                 self.volume(replica.volume),
@@ -129,6 +133,9 @@ impl BlockStore {
     /// leaves one file in `quarantine/`, and start-up then quarantines both.
     fn move_back(&self, key: ReplicaKey, replica: Replica) -> Result<(), StoreError> {
         let (volume, name) = (self.volume(replica.volume), ReplicaName::whole(key, replica.length));
+        if let Some(slot) = replica.packed {
+            return volume.mark_packed(slot, Mark::Live);
+        }
         let sync = |path: std::path::PathBuf| {
             volume.disk().sync_dir(&path).map_err(StoreError::disk(&path, "reinstating a replica"))
         };

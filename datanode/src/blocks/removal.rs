@@ -8,6 +8,8 @@
 //! partial replica behind, and the next start-up finishes the deletion. Deletions are not synced: if a machine crash
 //! brings a deleted replica back, the namenode detects it by comparing fingerprints (hashes of the replica set) and
 //! deletes it again.
+//!
+//! A packed replica stays in its [pack](super::pack), where it is marked as quarantined or deleted.
 
 use std::io;
 use std::sync::Arc;
@@ -17,6 +19,7 @@ use tracing::warn;
 
 use super::StoreError;
 use super::format::layout::{FileKind, ReplicaName};
+use super::pack::format::Mark;
 use super::store::{BlockStore, Claim, unresponsive_error};
 use super::volume::Volume;
 use crate::engine::open_blocks::Claimed;
@@ -53,7 +56,11 @@ impl BlockStore {
         warn!(block = %key.block, generation = %key.generation,
             directory = %volume.layout().root().display(), what, "quarantined a corrupt replica");
         let name = ReplicaName::whole(key, replica.length);
-        if let Err(failure) = move_files(volume, &name, Place::Blocks, Place::Quarantine) {
+        if let Some(slot) = replica.packed {
+            if let Err(failure) = volume.mark_packed(slot, Mark::Quarantined) {
+                warn!(%failure, "cannot mark a bad replica");
+            }
+        } else if let Err(failure) = move_files(volume, &name, Place::Blocks, Place::Quarantine) {
             // The inventory already marks the replica as corrupt. After a restart, the corruption will be detected
             // again.
             volume.note_error(&failure);
@@ -149,6 +156,7 @@ impl BlockStore {
         // A corrupt replica may still be in `blocks/` if moving it to quarantine failed. Look there only while holding
         // the claim on the replica, because otherwise those files may belong to a new copy.
         let places: &[Place] = match (replica.state, &claim) {
+            _ if replica.packed.is_some() => &[],
             (ReplicaState::Quarantined, None) => &[Place::Quarantine],
             (ReplicaState::Quarantined, Some(_)) => &[Place::Quarantine, Place::Blocks],
             (ReplicaState::Final | ReplicaState::Unsynced, _) => &[Place::Blocks],
@@ -175,8 +183,10 @@ impl BlockStore {
                 Ok(()) => {}
             }
         }
-        if is_whole_in_trash {
-            empty_trash(volume, &name);
+        match replica.packed {
+            Some(slot) => volume.delete_packed(slot, replica.length),
+            None if is_whole_in_trash => empty_trash(volume, &name),
+            None => {}
         }
         if is_bad {
             self.remove_other_bad(key);
@@ -194,6 +204,10 @@ impl BlockStore {
             let (volume, name) = (self.volume(other.volume), ReplicaName::whole(key, other.length));
             if volume.has_failed() || volume.is_unresponsive() {
                 continue; // Start-up will find this copy once the data directory works again.
+            }
+            if let Some(slot) = other.packed {
+                volume.delete_packed(slot, other.length);
+                continue;
             }
             match move_files(volume, &name, Place::Quarantine, Place::Trash) {
                 Err(failure) if failure.is_full() => {
@@ -258,8 +272,12 @@ impl BlockStore {
             return;
         }
         let _moving = self.quarantining(bad.volume);
+        if let Some(slot) = bad.packed {
+            return volume.delete_packed(slot, bad.length);
+        }
         // The corrupt files may still be in `blocks/`, unless the good replica has taken over the same paths.
-        let same_files = (bad.volume, bad.length) == (good.volume, good.length);
+        let same_files =
+            good.packed.is_none() && (bad.volume, bad.length) == (good.volume, good.length);
         let places: &[Place] =
             if same_files { &[Place::Quarantine] } else { &[Place::Quarantine, Place::Blocks] };
         for place in places {

@@ -1,7 +1,7 @@
 //! Datanode start-up: identifies the data directories, builds the replica inventory from their files, and finishes
 //! operations that a crash interrupted.
 //!
-//! Start-up lists directories but reads no replica, because file names contain everything that the inventory needs.
+//! Start-up reads no replica file, because file names and the indexes of packs have all that the inventory needs.
 //! [`startup_plan`](crate::engine::startup_plan) decides how to handle each replica's files, and this module carries
 //! out the decision. Unknown files are left in place, with a warning.
 
@@ -19,8 +19,9 @@ use super::directories::KnownDirectories;
 use super::format::layout::{FileKind, Layout, ReplicaName};
 use super::format::sidecar::sidecar_bytes;
 use super::format::version_file::FolderIdentity;
+use super::old_log;
+use super::pack::load::Loader;
 use super::removal::{empty_trash, move_files};
-use super::sync::wal::replay::replay;
 use super::volume::{FolderError, Volume};
 use super::write::hashes_file::HashesFile;
 use crate::engine::replica::{Replica, ReplicaKey, ReplicaState, VolumeIndex};
@@ -139,7 +140,7 @@ pub(crate) fn open_layouts(
         if found != Some(identity) && !volume.has_failed() {
             let root = volume.layout().root().to_owned();
             info!(directory = %root.display(), node = %identity.node, "setting up a data directory");
-            let discarded = if found.is_none() { volume.discard_log() } else { Ok(()) };
+            let discarded = if found.is_none() { old_log::discard(&volume) } else { Ok(()) };
             let discarded = discarded.map_err(FolderError::io("removing an old small-block log"));
             match discarded.and_then(|()| volume.adopt(&identity)) {
                 Err(cause) if cause.is_broken_disk() => volume.give_up(&cause),
@@ -168,16 +169,17 @@ pub(crate) fn require_one(volumes: &[Arc<Volume>]) -> Result<(), Refused> {
     }
 }
 
-/// Replays a data directory's write-ahead log, lists its files, finishes operations that a crash interrupted, and
+/// Loads a data directory's packs, lists its files, finishes operations that a crash interrupted, and
 /// returns the replicas found. Performs blocking I/O.
 ///
 /// # Errors
 ///
-/// Fails if the log cannot be replayed or the directory cannot be listed.
+/// Fails if the directory cannot be listed, or its packs cannot be opened.
 pub(crate) fn scan(volume: &Volume) -> io::Result<Scan> {
-    // Replay first: the steps below would quarantine torn files that the log can restore.
-    replay(volume)?;
     let mut scan = Scan::default();
+    let mut packed = Loader::load(volume, &mut scan)?;
+    // Replay first, because the steps below empty `trash/`.
+    old_log::replay(volume, &mut packed)?;
     // These directories are small and are listed up front. The shards may be large, so they are processed one at a
     // time.
     let mut aside = BTreeMap::new();
@@ -197,6 +199,7 @@ pub(crate) fn scan(volume: &Volume) -> io::Result<Scan> {
     for (key, files) in aside {
         settle(volume, key, &files, &mut scan);
     }
+    packed.finish(&mut scan)?;
     assign_hashes(volume, &mut scan);
     for path in &scan.unknown {
         warn!(path = %path.display(), "ignoring an unknown file in a data directory");
@@ -373,7 +376,7 @@ fn settle_published(volume: &Volume, key: ReplicaKey, files: &Files, scan: &mut 
         FileKind::UnsyncedSide => ReplicaState::Unsynced,
         FileKind::Data | FileKind::Copy | FileKind::Side | FileKind::Hashes => ReplicaState::Final,
     };
-    scan.replicas.insert(key, Replica { length, volume: volume.index(), state });
+    scan.replicas.insert(key, Replica { length, volume: volume.index(), state, packed: None });
 }
 
 fn settle_bad(
@@ -393,7 +396,7 @@ fn settle_bad(
     }
     let length = name.length.unwrap_or_default();
     let state = ReplicaState::Quarantined;
-    scan.replicas.insert(key, Replica { length, volume: volume.index(), state });
+    scan.replicas.insert(key, Replica { length, volume: volume.index(), state, packed: None });
     if let Some(what) = damage {
         warn!(%key, what, "quarantined a corrupt replica");
         scan.damage.push((key, what));
@@ -450,12 +453,15 @@ pub(crate) fn resolve_duplicate(
     }
 }
 
-/// Deletes the files of a replica that also exists in another data directory.
+/// Deletes a replica that also exists elsewhere.
 pub(crate) fn remove_duplicate(volume: &Volume, key: ReplicaKey, replica: &Replica) {
+    if let Some(slot) = replica.packed {
+        return volume.delete_packed(slot, replica.length);
+    }
     let name = ReplicaName::whole(key, replica.length);
     for place in [Place::Blocks, Place::Quarantine] {
         if let Err(failure) = move_files(volume, &name, place, Place::Trash) {
-            warn!(%failure, "cannot remove a replica that is duplicated in another data directory");
+            warn!(%failure, "cannot remove a replica that is stored twice");
         }
     }
     empty_trash(volume, &name);

@@ -1,8 +1,8 @@
 //! The block store, which tracks the replicas of all data directories and controls reading, writing and deleting them.
 //!
 //! One lock guards the inventory and the table of open blocks. It is never held during I/O. A replica is in the
-//! inventory only while both of its files are complete and published (see [`publish`](super::write::publish)), so any
-//! replica found there can be opened.
+//! inventory only while its record or both of its files are complete (see [`publish`](super::write::publish)),
+//! so any replica found there can be opened.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -165,17 +165,29 @@ impl BlockStore {
     ///
     /// Fails like [`find`](Self::find), or if the replica is corrupt or cannot be opened.
     pub(crate) fn open(&self, key: ReplicaKey) -> Result<OpenReplica, StoreError> {
-        let replica = self.find(key)?;
-        let volume = self.volume(replica.volume);
-        if volume.is_unresponsive() {
-            return Err(unresponsive_error(volume));
-        }
-        match self.open_files(key, replica) {
-            Ok(open) => Ok(open),
-            Err(failure) => {
-                // If the replica was deleted after the lookup above, report that instead of corruption.
-                self.find(key)?;
-                Err(self.note_read_error(key, failure))
+        self.open_with(key, false)
+    }
+
+    /// Like [`open`](Self::open). With `is_direct`, a packed replica is read from the disk instead of the page cache.
+    pub(crate) fn open_with(
+        &self,
+        key: ReplicaKey,
+        is_direct: bool,
+    ) -> Result<OpenReplica, StoreError> {
+        loop {
+            let replica = self.find(key)?;
+            let volume = self.volume(replica.volume);
+            if volume.is_unresponsive() {
+                return Err(unresponsive_error(volume));
+            }
+            let opened = match replica.packed {
+                Some(slot) => volume.open_packed(key, (slot, replica.length), is_direct),
+                None => self.open_files(key, replica),
+            };
+            match opened {
+                // A replica that was deleted or moved after the lookup above is not corrupt.
+                Err(_) if self.find(key)?.packed != replica.packed => {}
+                opened => return opened.map_err(|failure| self.note_read_error(key, failure)),
             }
         }
     }
@@ -211,6 +223,9 @@ impl BlockStore {
         replica: Replica,
     ) -> Result<OpenReplica, StoreError> {
         let (volume, name) = (self.volume(replica.volume), ReplicaName::whole(key, replica.length));
+        if let Some(slot) = replica.packed {
+            return volume.open_packed(key, (slot, replica.length), false);
+        }
         let path = |kind| volume.layout().file(place, &name, kind);
         let data_path = path(FileKind::Data);
         let data = volume

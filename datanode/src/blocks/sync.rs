@@ -1,5 +1,4 @@
-//! Makes replicas durable after their acknowledgement: deferred syncs and the write-ahead log.
+//! Makes replicas durable after their acknowledgement.
 
 pub(crate) mod deferred;
 pub(crate) mod rewrite;
-pub(crate) mod wal;

@@ -22,7 +22,7 @@ use self::file_system::fits_replica;
 use super::format::layout::Layout;
 use super::format::sidecar::sidecar_bytes;
 use super::format::version_file::{FolderIdentity, VERSION_FILE_BYTES, VersionFileError};
-use super::sync::wal::Wal;
+use super::pack::Packs;
 use super::{StoreError, is_folder_failure};
 use crate::config::RESERVE_PERCENT_MAX;
 use crate::engine::replica::VolumeIndex;
@@ -124,7 +124,7 @@ pub(crate) struct Volume {
     checks: AtomicU64,
     /// The file system's usage at the last query.
     seen_usage: Mutex<Usage>,
-    small_log: Wal,
+    packs: Packs,
     /// Held while a large file is deleted, so that such deletions run one at a time.
     removing: Mutex<()>,
     failure: Mutex<Option<Failure>>,
@@ -204,7 +204,7 @@ impl Volume {
             scrub: Mutex::default(),
             checks: AtomicU64::new(0),
             seen_usage: Mutex::new(unknown),
-            small_log: Wal::default(),
+            packs: Packs::default(),
             removing: Mutex::default(),
             failure: Mutex::new(None),
             _lock: None,
@@ -233,8 +233,24 @@ impl Volume {
         for folder in [self.layout.place(Place::Blocks), self.layout.root().to_owned()] {
             self.disk.sync_dir(&folder).map_err(FolderError::io("syncing the directory"))?;
         }
-        write_file_durably(&*self.disk, &self.layout.version_file(), &identity.encode())
-            .map_err(FolderError::io("writing the VERSION file"))
+        let written = self.disk.file_bytes(&self.layout.packs()).and_then(|packs| {
+            let version = identity.encode(packs.is_some());
+            write_file_durably(&*self.disk, &self.layout.version_file(), &version)
+        });
+        written.map_err(FolderError::io("writing the VERSION file"))
+    }
+
+    /// Creates the directory of the packs, and raises the layout version, so that no earlier release overlooks them.
+    pub(super) fn allow_packs(&self) -> io::Result<()> {
+        let path = self.layout.version_file();
+        let found = read_file_bounded(&*self.disk, &path, VERSION_FILE_BYTES as u64)?;
+        let raised = FolderIdentity::decode(&found).map_err(io::Error::other)?.encode(true);
+        self.disk.create_dir_all(&self.layout.packs())?;
+        if found == raised {
+            // An earlier attempt may have ended before its sync.
+            return self.disk.sync_dir(self.layout.root());
+        }
+        write_file_durably(&*self.disk, &path, &raised)
     }
 
     /// Returns this directory's position in the configured list of data directories.
@@ -308,9 +324,9 @@ impl Volume {
         }
     }
 
-    /// Returns this directory's write-ahead log for small blocks.
-    pub(crate) fn small_log(&self) -> &Wal {
-        &self.small_log
+    /// Returns this directory's packs of small replicas.
+    pub(crate) fn packs(&self) -> &Packs {
+        &self.packs
     }
 
     /// Returns the cause of the data directory's failure, or `None` if it is healthy.
@@ -508,7 +524,7 @@ pub(super) fn read_identity(
 
 /// Returns whether any of the subdirectories for replicas contains a file.
 fn holds_replicas(disk: &dyn Disk, layout: &Layout) -> Result<bool, FolderError> {
-    for folder in layout.folders() {
+    for folder in layout.folders().into_iter().chain([layout.packs()]) {
         match disk.list(&folder) {
             Ok(entries) if entries.iter().any(|entry| !entry.is_dir) => return Ok(true),
             Ok(_) => {}

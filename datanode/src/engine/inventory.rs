@@ -1,7 +1,7 @@
 //! The in-memory index of all replicas on the datanode, with the fingerprints (set hashes) that are reported to the
 //! namenode.
 //!
-//! It takes about 60 bytes per replica. Quarantined (corrupt) replicas stay in the index until the namenode commands
+//! It takes about 80 bytes per replica. Quarantined (corrupt) replicas stay in the index until the namenode commands
 //! their deletion. Fingerprints and block reports exclude them, and contain only the replicas that the datanode
 //! *vouches for*, meaning that the namenode may rely on them. Corrupt replicas are reported in an incremental block
 //! report, and again whenever the datanode registers.
@@ -16,7 +16,7 @@ use doldam_proto::fingerprint::{Fingerprint, ReplicaId, bucket_of};
 use doldam_proto::id::{BlockId, Generation};
 use doldam_proto::limits::REPORT_BUCKETS;
 
-use super::replica::{Replica, ReplicaKey, ReplicaState, VolumeIndex};
+use super::replica::{PackSlot, Replica, ReplicaKey, ReplicaState, VolumeIndex};
 
 /// The index of all replicas on a datanode.
 #[derive(Debug)]
@@ -78,6 +78,13 @@ impl Inventory {
         self.quarantined += u64::from(!after.is_good());
         self.replicas.insert(key, after);
         true
+    }
+
+    /// Records that a packed replica has moved to `slot`.
+    pub(crate) fn set_slot(&mut self, key: ReplicaKey, slot: PackSlot) {
+        if let Some(replica) = self.replicas.get_mut(&key) {
+            replica.packed = Some(slot);
+        }
     }
 
     /// Excludes a good replica from block reports. Returns whether it was included before.
@@ -230,7 +237,7 @@ mod tests {
     use super::*;
 
     fn replica(length: u64, state: ReplicaState) -> Replica {
-        Replica { length, volume: VolumeIndex((length % 2) as u16), state }
+        Replica { length, volume: VolumeIndex((length % 2) as u16), state, packed: None }
     }
 
     fn sum<'a>(replicas: impl Iterator<Item = &'a ReplicaId>) -> Fingerprint {

@@ -1,6 +1,7 @@
 //! Types that identify and describe a replica: this datanode's copy of a block with one generation stamp.
 
 use std::fmt;
+use std::num::NonZeroU32;
 
 use doldam_proto::fingerprint::ReplicaId;
 use doldam_proto::id::{BlockId, Generation};
@@ -54,6 +55,17 @@ pub(crate) struct Replica {
     pub(crate) volume: VolumeIndex,
     /// Whether the replica is synced, unsynced or quarantined.
     pub(crate) state: ReplicaState,
+    /// The replica's record, unless it is stored as files. A packed replica is never unsynced.
+    pub(crate) packed: Option<PackSlot>,
+}
+
+/// The position of a record among the packs of a data directory. Newer records have greater positions.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct PackSlot {
+    /// The number of the pack.
+    pub(crate) pack: NonZeroU32,
+    /// The offset of the record in the pack.
+    pub(crate) offset: u32,
 }
 
 impl Replica {

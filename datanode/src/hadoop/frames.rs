@@ -354,7 +354,11 @@ impl<'a> Framer<'a> {
         self.queue.during(pin!(forwarding)).await??;
         let range = start + count - (end - before) as usize..start + count;
         self.queue
-            .push(Payload { buffer, range, offset: before }, self.receiver.tree(), slot)
+            .push(
+                Payload { buffer, range, offset: before, is_last: last },
+                self.receiver.tree(),
+                slot,
+            )
             .await?;
         self.node.metrics.received(end - before);
         if sync {

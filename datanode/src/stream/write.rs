@@ -417,8 +417,8 @@ impl<'a> Incoming<'a> {
         }
         let (new_bytes, finished) = verified?;
         let payload_end = start + lead + header.payload_bytes as usize;
-        let payload =
-            Payload { buffer, range: payload_end - new_bytes..payload_end, offset: before };
+        let (range, is_last) = (payload_end - new_bytes..payload_end, header.last && !header.sync);
+        let payload = Payload { buffer, range, offset: before, is_last };
         queue.push(payload, receiver.tree(), slot).await?;
         self.node.metrics.received(end - before);
         if header.sync {

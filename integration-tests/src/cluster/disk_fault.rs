@@ -5,6 +5,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use doldam_client::BlockId;
+use doldam_datanode::inspect::{self, PackedReplica};
 
 /// One of the two files that make up a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,11 +53,28 @@ pub fn replica_file(folder: &Path, block: BlockId, which: ReplicaFile) -> Option
     })
 }
 
-/// Returns the total size of all block data files in the data directory `folder`.
+/// Lists the replicas in the packs of the data directory `folder`, each with the path of its pack.
+pub fn packed_replicas(folder: &Path) -> Vec<(PathBuf, PackedReplica)> {
+    let mut found = Vec::new();
+    for path in files_below(&folder.join("packs")) {
+        let name = path.file_name().unwrap().to_string_lossy();
+        if name.ends_with(".pack") {
+            // The marks are read first, because a running datanode deletes them last.
+            let [marks, index, records] = ["marks", "index", "pack"]
+                .map(|kind| fs::read(path.with_extension(kind)).unwrap_or_default());
+            let replicas = inspect::pack(&name, &records, &index, &marks);
+            found.extend(replicas.into_iter().map(|replica| (path.clone(), replica)));
+        }
+    }
+    found
+}
+
+/// Returns the total size of all block data in the data directory `folder`.
 pub fn stored_bytes(folder: &Path) -> u64 {
     let files = files_below(folder);
     let data = files.iter().filter(|path| path.extension().is_some_and(|end| end == "data"));
-    data.filter_map(|path| fs::metadata(path).ok()).map(|file| file.len()).sum()
+    let packed = packed_replicas(folder).into_iter().map(|(_, replica)| replica.data.len() as u64);
+    data.filter_map(|path| fs::metadata(path).ok()).map(|file| file.len()).chain(packed).sum()
 }
 
 /// Flips a bit in every occurrence of `text` in the files below `folder`. Panics if there is none.

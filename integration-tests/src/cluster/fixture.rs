@@ -19,7 +19,8 @@ pub struct Fixture {
 }
 
 impl Fixture {
-    /// Returns the fixture of `release` in `state`, which is `clean`, `killed`, `group`, `secured` or `hadoop`.
+    /// Returns the fixture of `release` in `state`, which is `clean`, `killed`, `group`, `secured`, `hadoop` or
+    /// `packed`.
     pub fn new(release: &str, state: &str) -> Self {
         let stem = directory().join(release).join(state);
         Self { archive: stem.with_extension("tar.gz"), expectations: stem.with_extension("json") }
@@ -43,6 +44,16 @@ impl Fixture {
         all.retain(|fixture| fixture.archive.exists() || fixture.expectations.exists());
         assert!(!all.is_empty(), "{} contains no {state} fixture", directory().display());
         all
+    }
+
+    /// Writes the archive from the directories of a stopped cluster, which are in `source`.
+    pub fn pack(&self, source: &Path) {
+        fs::create_dir_all(self.archive.parent().unwrap()).unwrap();
+        let mut tar = Command::new("tar");
+        tar.args(["--sparse", "--sort=name", "--owner=0", "--group=0", "--numeric-owner", "-czf"]);
+        tar.arg(&self.archive).arg("-C").arg(source);
+        tar.args(["namenode", "datanode-0", "datanode-1", "datanode-2"]);
+        assert!(tar.status().unwrap().success());
     }
 
     /// Extracts the directories `namenode` and `datanode-0` to `datanode-2` into the existing directory `target`, and

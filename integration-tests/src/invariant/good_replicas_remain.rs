@@ -3,7 +3,6 @@
 //!
 //! The namenode reports each such step through [`replica_probe`](doldam_namenode::replica_probe).
 
-use std::path::Path;
 use std::rc::Rc;
 
 use doldam_namenode::engine::namespace::view::Block;
@@ -12,6 +11,7 @@ use doldam_proto::digest::block::subtree_value;
 use doldam_proto::digest::group::group_chaining_value;
 use doldam_proto::limits::GROUP_BYTES;
 
+use super::stored_replicas::each_replica;
 use crate::simulation::Violation;
 use crate::simulation::world::{Server, World};
 
@@ -38,7 +38,8 @@ fn check(world: &World, step: Step, block: &Block, address: &str) -> Result<(), 
         .partition(|server| address.split(':').next() == Some(&server.name));
     match step {
         Step::Added => {
-            let files: Vec<_> = this.iter().flat_map(|server| files_of(server, block)).collect();
+            let files: Vec<_> =
+                this.iter().flat_map(|server| files_of(world, server, block)).collect();
             let is_forged = |(file, _): &(u64, bool)| world.mixed.is_forged(*file);
             if files.iter().any(is_forged) && !files.iter().any(|(_, is_intact)| *is_intact) {
                 return Err(Violation::new(VERIFIED, format!("{address} is added to {block:?}")));
@@ -49,7 +50,7 @@ fn check(world: &World, step: Step, block: &Block, address: &str) -> Result<(), 
             let began = world.now().saturating_sub(waited);
             let counts = |server: &&&Server| {
                 server.flipped_at.is_some_and(|at| at >= began)
-                    || files_of(server, block).iter().any(|(_, is_intact)| *is_intact)
+                    || files_of(world, server, block).iter().any(|(_, is_intact)| *is_intact)
             };
             let left = others.iter().filter(counts).count();
             // An append or a truncation turns replicas into open blocks.
@@ -63,15 +64,12 @@ fn check(world: &World, step: Step, block: &Block, address: &str) -> Result<(), 
 }
 
 /// Returns the id of each replica file that the server has for `block`, and whether the file has the block's bytes.
-fn files_of(server: &Server, block: &Block) -> Vec<(u64, bool)> {
-    let name = format!("{:016x}_{}_{}.data", block.id.0, block.generation.0, block.length);
-    let has_replicas = |directory: &Path| {
-        directory.iter().nth(2).is_some_and(|place| place == "blocks" || place == "quarantine")
-    };
+fn files_of(world: &World, server: &Server, block: &Block) -> Vec<(u64, bool)> {
+    let name = format!("{:016x}_{}_{}", block.id.0, block.generation.0, block.length);
     let mut files = Vec::new();
-    server.machine.each_file(has_replicas, |file| {
-        if file.name == name {
-            files.push((file.version().0, is_block(&file.bytes(block.length), block)));
+    each_replica(world, server, |found| {
+        if found.name == name {
+            files.push((found.file.version().0, is_block(&found.bytes(), block)));
         }
     });
     files

@@ -234,8 +234,8 @@ pub(super) fn flip(world: &World, chance: &SeededRandom, prefix: &str) {
     };
     let (safe, unsafe_ones): (Vec<_>, Vec<_>) =
         copies.iter().partition(|(name, all)| is_safe(name, all));
-    let file = |copy: &Copy| (copy.server, copy.file);
-    let spared: BTreeSet<(usize, u64)> =
+    let file = |copy: &Copy| (copy.server, copy.file, copy.record.as_ref().map(|it| it.start));
+    let spared: BTreeSet<_> =
         unsafe_ones.into_iter().flat_map(|(_, all)| all.iter().map(file)).collect();
     let candidates: Vec<&Copy> = safe
         .into_iter()
@@ -248,8 +248,10 @@ pub(super) fn flip(world: &World, chance: &SeededRandom, prefix: &str) {
     }
     let chosen = candidates[chance.below(candidates.len() as u64) as usize];
     let data = &chosen.path;
-    let path = if chance.below(4) == 0 { data.with_extension("side") } else { data.clone() };
-    world.servers.borrow()[chosen.server].machine.flip(&path);
+    let is_sidecar = chance.below(4) == 0 && chosen.record.is_none();
+    let path = if is_sidecar { data.with_extension("side") } else { data.clone() };
+    let range = chosen.record.clone().unwrap_or(0..u64::MAX);
+    world.servers.borrow()[chosen.server].machine.flip_within(&path, range);
     world.servers.borrow_mut()[chosen.server].flipped_at = Some(world.now());
     let is_hit = |all: &[Copy]| all.iter().any(|copy| file(copy) == file(chosen));
     let hit = copies.iter().filter(|(_, all)| is_hit(all)).map(|(name, _)| name.clone());

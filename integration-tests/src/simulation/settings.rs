@@ -204,8 +204,8 @@ pub(super) fn datanode_config(index: usize, settings: &Settings) -> DatanodeConf
         namenodes: settings.addresses_for(index),
         rack: format!("/r{}", index % 2),
         reserve_bytes: ByteSize(1 << 20),
-        // Small enough that the small-block log occasionally fills up.
-        small_log_bytes: ByteSize(512 << 10),
+        // Small enough that packs fill up and are compacted.
+        small_log_bytes: ByteSize(256 << 10),
         direct_io_after: settings.direct_io_after,
         scrub_interval: secs(20),
         data_threads: 1,

@@ -125,9 +125,6 @@ impl Server {
     }
 }
 
-/// The version of a small-block log file, and the hashes of the blocks in that version.
-pub type Logged = (u64, Vec<[u8; 32]>);
-
 /// The state of one simulation run: its machines, network, oracles and trace.
 #[derive(Debug)]
 pub struct World {
@@ -173,8 +170,8 @@ pub struct World {
     pub summary: RefCell<Summary>,
     /// A cache of replica hashes, by file id, file version and length.
     pub hashes: RefCell<BTreeMap<(u64, u64, u64), blake3::Hash>>,
-    /// A cache of the block hashes in each small-block log file, by file id.
-    pub logged: RefCell<BTreeMap<u64, Logged>>,
+    /// A cache of the replicas in each pack, by its name.
+    pub packs: RefCell<BTreeMap<String, crate::invariant::KnownPack>>,
     /// The names of the replicas in which a bit was flipped.
     pub flipped: RefCell<BTreeSet<String>>,
     /// The bit rot that was injected into the namenode's metadata files.
@@ -245,7 +242,7 @@ impl World {
             may_have_failed_sync: Cell::new(false),
             summary: RefCell::default(),
             hashes: RefCell::default(),
-            logged: RefCell::default(),
+            packs: RefCell::default(),
             flipped: RefCell::default(),
             metadata_rot: MetadataRot::default(),
             group: Group::default(),

@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use super::writer::{directory, snapshots};
 use super::{Load, read};
-use crate::cluster::disk_fault::files_below;
+use crate::cluster::disk_fault::{files_below, packed_replicas};
 use crate::cluster::{Cluster, POLL_INTERVAL, is_fully_replicated};
 use crate::oracle::{Content, History};
 
@@ -100,6 +100,9 @@ fn stored(cluster: &Cluster) -> BTreeSet<(usize, String)> {
     let mut found = BTreeSet::new();
     for (index, node) in cluster.datanodes.iter().enumerate() {
         for dir in &node.dirs {
+            for (_, it) in packed_replicas(dir).iter().filter(|(_, it)| !it.is_quarantined) {
+                found.insert((index, format!("{:016x}_{}", it.block.0, it.generation.0)));
+            }
             for place in ["blocks", "writing"] {
                 for file in files_below(&dir.join(place)) {
                     // File names have the form `BLOCK_GENERATION_LENGTH.data`.

@@ -11,7 +11,9 @@ use std::time::Duration;
 
 use doldam_client::{BlockId, Client, ClientConfig, GetOptions, PutOptions};
 use doldam_integration_tests::cluster::content::{b3sum, bytes, write_file};
-use doldam_integration_tests::cluster::disk_fault::{ReplicaFile, files_below, replica_file};
+use doldam_integration_tests::cluster::disk_fault::{
+    ReplicaFile, files_below, packed_replicas, replica_file,
+};
 use doldam_integration_tests::cluster::midway::{self, Midway};
 use doldam_integration_tests::cluster::{Cluster, Datanode, is_fully_replicated, live};
 use futures::{StreamExt, TryStreamExt};
@@ -336,7 +338,8 @@ async fn blocks_below(cluster: &Cluster, path: &str) -> Vec<BlockId> {
 fn replicas_on_disk(cluster: &Cluster, blocks: &[BlockId]) -> usize {
     let on = |node: &Datanode| {
         let (dir, kind) = (&node.dir, ReplicaFile::Data);
-        blocks.iter().filter(|block| replica_file(dir, **block, kind).is_some()).count()
+        let packed = packed_replicas(dir).into_iter().filter(|(_, it)| blocks.contains(&it.block));
+        packed.count() + blocks.iter().filter(|it| replica_file(dir, **it, kind).is_some()).count()
     };
     cluster.datanodes.iter().map(on).sum()
 }

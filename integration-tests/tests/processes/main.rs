@@ -26,6 +26,7 @@ mod metadata_damage;
 mod min_replication;
 mod monitoring;
 mod open_files;
+mod packs;
 mod partition;
 mod power_loss;
 mod readme;

@@ -3,7 +3,9 @@
 
 use doldam_client::{BlockId, Client, FsckBlock};
 use doldam_integration_tests::cluster::content::bytes;
-use doldam_integration_tests::cluster::disk_fault::{ReplicaFile, replica_file, stored_bytes};
+use doldam_integration_tests::cluster::disk_fault::{
+    ReplicaFile, packed_replicas, replica_file, stored_bytes,
+};
 use doldam_integration_tests::cluster::{Cluster, Datanode};
 use doldam_proto::wire::client_service_client::ClientServiceClient;
 use doldam_proto::wire::{DeleteRequest, MkdirRequest, RenameRequest, RequestId};
@@ -82,9 +84,11 @@ async fn a_datanode_back_from_a_long_absence_loses_nothing_and_revives_nothing()
 
 /// Returns the generation stamp of the replica of `block` on a datanode's disk, or the oldest if there are several.
 fn generation_on(node: &Datanode, block: BlockId) -> Option<u64> {
-    let file = replica_file(&node.dir, block, ReplicaFile::Data)?;
     // File names have the form `BLOCK_GENERATION_LENGTH.data`.
-    file.file_stem()?.to_str()?.split('_').nth(1)?.parse().ok()
+    let of_file = replica_file(&node.dir, block, ReplicaFile::Data)
+        .and_then(|file| file.file_stem()?.to_str()?.split('_').nth(1)?.parse().ok());
+    let packed = packed_replicas(&node.dir).into_iter().filter(|(_, it)| it.block == block);
+    packed.map(|(_, it)| it.generation.0).chain(of_file).min()
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -21,8 +21,6 @@ fn a_crash_anywhere_in_a_start_is_made_up_for_by_the_next() {
         leave(Place::Writing, 64 + 3, FileKind::Side);
         leave(Place::Blocks, 64 + 4, FileKind::Data);
         leave(Place::Quarantine, 64 + 4, FileKind::Side);
-        let logged = ReplicaName::whole(key(LOGGED), content(LOGGED).len() as u64);
-        std::fs::remove_file(layout.file(Place::Blocks, &logged, FileKind::Data)).unwrap();
     };
     let run = |world: &World, fault: Option<Fault>| {
         let disk = UnreliableDisk::over(world.root.path()).unwrap();
@@ -72,6 +70,25 @@ fn what_is_final_after_a_failed_sync_and_a_start_survives_a_loss_of_power() {
         let (names, bytes) = LOSSES[4];
         disk.lose_power(names, bytes).unwrap();
         check_after_start(root.path(), &promises, false, &when);
+    }
+}
+
+/// The same for a pack, whose failed batch the next start finds in the page cache.
+#[test]
+fn a_record_that_is_served_after_a_failed_sync_and_a_start_survives_a_loss_of_power() {
+    let (count, _) = operations_of(&PACKED_WRITE, 1);
+    for at in 0..count {
+        let World { root, disk, store, mut promises } = world(1);
+        disk.plan(Fault::From { at, errno: EIO });
+        (PACKED_WRITE.run)(&store, &mut promises);
+        disk.heal();
+        drop(store);
+        let store = start(Arc::new(disk.clone()), root.path()).unwrap();
+        promises.durable.extend((NEW_SMALL..NEW_SMALL + 2).filter(|it| store.is_synced(key(*it))));
+        drop(store);
+        let (names, bytes) = LOSSES[4];
+        disk.lose_power(names, bytes).unwrap();
+        check_after_start(root.path(), &promises, false, &format!("errors from {at} of {count}"));
     }
 }
 

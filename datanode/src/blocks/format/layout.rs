@@ -8,7 +8,8 @@
 //! DIR/LOCK                                 held by the process that uses the directory
 //! DIR/SCRUB                                the block scanner's position
 //! DIR/CHECK                                written periodically to check that the disk still works
-//! DIR/LOG.0, LOG.1                         write-ahead log of small blocks whose files are not synced yet
+//! DIR/LOG.0, LOG.1                         the small-block log of layout version 1, until start-up has packed it
+//! DIR/packs/<number>_<salt>.pack           small replicas; .index lists them, and .marks has their states
 //! DIR/blocks/<shard>/<name>.data           the bytes of a replica
 //! DIR/blocks/<shard>/<name>.side           its sidecar (checksum file); .unsynced until both are synced
 //! DIR/writing/<block>_<generation>@<offset>.data   an open block: being written, or abandoned by its writer
@@ -24,8 +25,8 @@
 //! decimal. `<shard>` is the block id modulo 64, as two hexadecimal digits. `<offset>` is the block's offset in its
 //! file, in decimal, which is needed to verify the bytes of an open block.
 //!
-//! File names therefore contain everything that the inventory needs, and start-up reads no replica file. The unsynced
-//! state is also part of a name, because a rename is atomic and overwriting a byte is not.
+//! File names and the indexes of packs contain everything that the inventory needs, so start-up reads no replica
+//! file. The unsynced state is also part of a name, because a rename is atomic and overwriting a byte is not.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -191,7 +192,12 @@ impl Layout {
         self.root.join("CHECK")
     }
 
-    /// Returns the path of a segment of the write-ahead log for small blocks.
+    /// Returns the directory of the packs, which is created for the first one.
+    pub(crate) fn packs(&self) -> PathBuf {
+        self.root.join("packs")
+    }
+
+    /// Returns the path of a segment of the small-block log.
     pub(crate) fn log_file(&self, segment: usize) -> PathBuf {
         self.root.join(format!("LOG.{segment}"))
     }

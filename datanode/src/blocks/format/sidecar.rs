@@ -31,6 +31,7 @@ use doldam_proto::limits::{BLOCK_BYTES_MAX, GROUP_BYTES};
 use doldam_runtime::disk::{Disk, DiskFile, OpenMode};
 
 use crate::blocks::StoreError;
+use crate::blocks::read::memory_file::MemoryFile;
 use crate::engine::replica::ReplicaKey;
 
 /// The length of the sidecar's header.
@@ -206,6 +207,21 @@ impl Sidecar {
             header.map_err(|cause| StoreError::Damaged { key, what: cause.to_string() })?;
         let (was_requested, nodes) = (AtomicBool::new(false), OnceLock::new());
         Ok(Self { path: path.to_owned(), file, header, was_requested, nodes })
+    }
+
+    /// Builds the sidecar of a block that has a single group, whose hash is therefore its whole tree.
+    pub(crate) fn of_one_group(
+        key: ReplicaKey,
+        length: u64,
+        file_offset: u64,
+        value: ChainingValue,
+    ) -> Self {
+        let nodes_hash = *blake3::hash(&value.0).as_bytes();
+        let header = SidecarHeader { key, length, file_offset, value, nodes_hash };
+        let mut bytes = vec![0; SIDECAR_HEADER_BYTES + VALUE_BYTES]; // The header is never read from the file.
+        bytes[SIDECAR_HEADER_BYTES..].copy_from_slice(&value.0);
+        let (file, was_requested) = (Box::new(MemoryFile(bytes)), AtomicBool::new(false));
+        Self { path: PathBuf::new(), file, header, was_requested, nodes: OnceLock::new() }
     }
 
     /// Returns the decoded header.

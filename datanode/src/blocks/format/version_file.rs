@@ -4,7 +4,7 @@
 //! | offset | bytes | field |
 //! |---|---|---|
 //! | 0 | 4 | magic `DLDV` |
-//! | 4 | 2 | version, 1 |
+//! | 4 | 2 | version: 2 if the directory may have packs, and otherwise 1 |
 //! | 6 | 2 | flags: bit 0, the datanode has joined a cluster |
 //! | 8 | 16 | UUID of the datanode |
 //! | 24 | 16 | id of the cluster; zeros without bit 0 |
@@ -14,8 +14,8 @@ use doldam_proto::id::{ClusterId, NodeUuid};
 
 /// The length of the `VERSION` file.
 pub(crate) const VERSION_FILE_BYTES: usize = 48;
-/// The version of the on-disk layout of a whole data directory.
-pub(crate) const LAYOUT_VERSION: u16 = 1;
+/// The newest version of the on-disk layout of a whole data directory.
+pub(crate) const LAYOUT_VERSION: u16 = 2;
 const MAGIC: [u8; 4] = *b"DLDV";
 const FLAG_JOINED: u16 = 1;
 const CHECKED_BYTES: usize = 40;
@@ -49,11 +49,12 @@ pub enum VersionFileError {
 }
 
 impl FolderIdentity {
-    /// Encodes the identity as the contents of a `VERSION` file.
-    pub(crate) fn encode(&self) -> [u8; VERSION_FILE_BYTES] {
+    /// Encodes the identity as the contents of a `VERSION` file. Earlier releases refuse one that `has_packs`.
+    pub(crate) fn encode(&self, has_packs: bool) -> [u8; VERSION_FILE_BYTES] {
+        let version = if has_packs { LAYOUT_VERSION } else { 1 };
         let mut bytes = [0; VERSION_FILE_BYTES];
         bytes[..4].copy_from_slice(&MAGIC);
-        bytes[4..6].copy_from_slice(&LAYOUT_VERSION.to_le_bytes());
+        bytes[4..6].copy_from_slice(&version.to_le_bytes());
         bytes[8..24].copy_from_slice(&self.node.0);
         if let Some(cluster) = self.cluster {
             bytes[6..8].copy_from_slice(&FLAG_JOINED.to_le_bytes());
@@ -75,7 +76,7 @@ impl FolderIdentity {
         }
         let found = u16::from_le_bytes([bytes[4], bytes[5]]);
         // Check the version before the checksum, because another version may have a different length.
-        if found != LAYOUT_VERSION {
+        if !(1..=LAYOUT_VERSION).contains(&found) {
             return Err(VersionFileError::OtherVersion { expected: LAYOUT_VERSION, found });
         }
         if bytes.len() != VERSION_FILE_BYTES || checksum(bytes) != bytes[CHECKED_BYTES..] {
@@ -114,13 +115,15 @@ mod tests {
     fn what_is_written_is_read_back() {
         for cluster in [None, Some(ClusterId([9; 16])), Some(ClusterId([0; 16]))] {
             let identity = identity(cluster);
-            assert_eq!(FolderIdentity::decode(&identity.encode()), Ok(identity));
+            for has_packs in [false, true] {
+                assert_eq!(FolderIdentity::decode(&identity.encode(has_packs)), Ok(identity));
+            }
         }
     }
 
     #[test]
     fn one_flipped_bit_at_any_place_is_refused() {
-        let bytes = identity(Some(ClusterId([9; 16]))).encode();
+        let bytes = identity(Some(ClusterId([9; 16]))).encode(false);
         for place in 0..bytes.len() {
             for bit in 0..8 {
                 let mut flipped = bytes;
@@ -132,16 +135,16 @@ mod tests {
 
     #[test]
     fn another_version_is_refused_with_both_numbers() {
-        let mut bytes = identity(None).encode();
-        bytes[4] = 2;
-        let other = VersionFileError::OtherVersion { expected: 1, found: 2 };
+        let mut bytes = identity(None).encode(false);
+        bytes[4] = 3;
+        let other = VersionFileError::OtherVersion { expected: 2, found: 3 };
         assert_eq!(FolderIdentity::decode(&bytes), Err(other.clone()));
         assert_eq!(FolderIdentity::decode(&bytes[..10]), Err(other));
     }
 
     #[test]
     fn no_length_panics() {
-        let bytes = identity(None).encode();
+        let bytes = identity(None).encode(false);
         for length in 0..bytes.len() {
             assert!(FolderIdentity::decode(&bytes[..length]).is_err());
         }

@@ -65,7 +65,9 @@ impl ReplicaHandleCache {
 }
 
 fn is_of(open: &OpenReplica, held: Replica) -> bool {
-    held.is_good() && (open.volume, open.length) == (held.volume, held.length)
+    held.is_good()
+        && held.packed.is_none()
+        && (open.volume, open.length) == (held.volume, held.length)
 }
 
 impl BlockStore {
@@ -82,6 +84,9 @@ impl BlockStore {
     /// Fails if the replica is missing, is corrupt or cannot be opened.
     pub(crate) fn open_for_reader(&self, key: ReplicaKey) -> Result<Arc<OpenReplica>, StoreError> {
         let replica = self.find(key)?;
+        if replica.packed.is_some() {
+            return self.open(key).map(Arc::new);
+        }
         let kept = self.state().handle_cache.get(key, replica);
         if let Some(open) = kept.filter(|_| !self.volume(replica.volume).is_unresponsive()) {
             return Ok(open);

@@ -255,7 +255,7 @@ fn folders_of_two_nodes_or_clusters_are_refused() {
     let node = NodeUuid([1; 16]);
     for (folder, cluster) in [(&one, 2), (&two, 3)] {
         let identity = FolderIdentity { node, cluster: Some(ClusterId([cluster; 16])) };
-        fs::write(folder.path().join("VERSION"), identity.encode()).unwrap();
+        fs::write(folder.path().join("VERSION"), identity.encode(false)).unwrap();
     }
     let refused = open_folders(&Seams::system(), &both, 0).err().unwrap();
     assert!(matches!(refused.1, FolderError::OtherCluster { .. }), "{refused:?}");
@@ -267,7 +267,7 @@ fn an_empty_folder_is_taken_in_with_the_identity_of_the_others() {
     let cluster = Some(ClusterId([5; 16]));
     let identity = FolderIdentity { node: NodeUuid([1; 16]), cluster };
     drop(rescan(one.path()));
-    fs::write(one.path().join("VERSION"), identity.encode()).unwrap();
+    fs::write(one.path().join("VERSION"), identity.encode(false)).unwrap();
     let both = [two.path().to_owned(), one.path().to_owned()];
     let (_, found) = open_folders(&Seams::system(), &both, 0).unwrap();
     assert_eq!(found, identity);
@@ -295,7 +295,12 @@ fn a_folder_in_use_or_of_unknown_origin_is_refused() {
 
 #[test]
 fn of_two_copies_in_two_folders_a_verified_one_is_kept() {
-    let copy = |volume, length, state| Replica { length, volume: VolumeIndex(volume), state };
+    let copy = |volume, length, state| Replica {
+        length,
+        volume: VolumeIndex(volume),
+        state,
+        packed: None,
+    };
     let (good, bad) = (ReplicaState::Final, ReplicaState::Quarantined);
     let judge = |first, second, verified| {
         resolve_duplicate(&copy(0, 5, first), &copy(1, 5, second), || verified)

@@ -4,9 +4,6 @@
 //! of its files and their directory are synced, and its sidecar loses the suffix `.unsynced`. A replica that still has
 //! that suffix at start-up is verified and [rewritten](super::rewrite) first: after a power failure its files may hold
 //! anything, and after a failed sync the disk may hold less than a read returns.
-//!
-//! Replicas in the write-ahead log wait here too, bounded only by the size of the log. Their log records keep them
-//! durable, so they wait until the log needs the space, or for half a minute. By then many are deleted or written back.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::{Path, PathBuf};
@@ -32,8 +29,7 @@ const WAITING_MAX: usize = 1024;
 #[derive(Debug, Default)]
 pub(crate) struct DeferredSyncs {
     waiting: Mutex<VecDeque<DeferredSync>>,
-    /// The number of queued replicas that count against `WAITING_MAX`: those neither in the write-ahead log nor found
-    /// at start-up.
+    /// The number of queued replicas that count against `WAITING_MAX`: those not found at start-up.
     bare: AtomicUsize,
     /// Unsynced replicas that were found at start-up and are not verified yet.
     unverified: Mutex<BTreeSet<ReplicaKey>>,
@@ -50,14 +46,12 @@ pub(crate) struct DeferredSync {
     key: ReplicaKey,
     /// Whether the replica was found unsynced at start-up, and so must be verified first.
     verify_first: bool,
-    /// Whether the replica is recorded in the write-ahead log.
-    is_logged: bool,
 }
 
 impl DeferredSync {
     /// Returns whether this entry counts against `WAITING_MAX`.
     fn counts_against_limit(&self) -> bool {
-        !self.is_logged && !self.verify_first
+        !self.verify_first
     }
 }
 
@@ -83,12 +77,7 @@ impl DeferredSyncs {
         if verify_first {
             self.unverified.lock().insert(key);
         }
-        self.add(DeferredSync { key, verify_first, is_logged: false });
-    }
-
-    /// Queues a replica that is recorded in the write-ahead log.
-    pub(crate) fn push_logged(&self, key: ReplicaKey) {
-        self.add(DeferredSync { key, verify_first: false, is_logged: true });
+        self.add(DeferredSync { key, verify_first });
     }
 
     fn add(&self, late: DeferredSync) {
@@ -127,20 +116,11 @@ impl DeferredSyncs {
 impl BlockStore {
     /// Queues the replicas that start-up found unsynced, to be verified and synced.
     pub(crate) fn queue_found_unsynced(&self, found: impl IntoIterator<Item = ReplicaKey>) {
-        let restored: Vec<BTreeSet<ReplicaKey>> =
-            self.volumes().iter().map(|volume| volume.small_log().restored_replicas()).collect();
         let is_unsynced = |key: &ReplicaKey| {
             self.find(*key).is_ok_and(|held| held.state == ReplicaState::Unsynced)
         };
-        let is_new = |key: &ReplicaKey| {
-            self.find(*key).is_ok_and(|held| restored[usize::from(held.volume.0)].contains(key))
-        };
-        let found = found.into_iter().filter(is_unsynced);
-        let (logged, others): (Vec<_>, Vec<_>) = found.partition(is_new);
-        self.deferred_syncs().doubtful.lock().extend(&others);
-        // Queue the replicas restored from the write-ahead log first. They are small, and the log accepts no new
-        // records until they are synced.
-        for key in logged.into_iter().chain(others) {
+        for key in found.into_iter().filter(is_unsynced) {
+            self.deferred_syncs().doubtful.lock().insert(key);
             self.deferred_syncs().push(key, true);
         }
     }
@@ -148,31 +128,22 @@ impl BlockStore {
     /// Syncs all queued replicas sequentially.
     #[cfg(test)]
     pub(crate) fn sync_all_deferred(self: &Arc<Self>) {
-        for (index, batch) in self.take_deferred(u64::MAX, true) {
+        for (index, batch) in self.take_deferred(u64::MAX) {
             let synced = self.sync_part(batch);
             self.confirm(index, synced);
         }
     }
 
-    /// Takes replicas from the deferred sync queue, in one batch per data directory. A directory whose write-ahead log
-    /// is in use always gets a batch, even an empty one, so that its log segments can be released.
+    /// Takes replicas from the deferred sync queue, in one batch per data directory.
     ///
-    /// Deleted replicas are discarded. Two kinds of replicas may stay queued:
-    ///
-    /// - Those found unsynced at start-up, once about `found_bytes` of them have been taken from their directory.
-    /// - Those in a write-ahead log segment that is not full, unless `all_logged` is set.
+    /// Deleted replicas are discarded. Those found unsynced at start-up stay queued, once about `found_bytes` of them
+    /// have been taken from their directory.
     pub(crate) fn take_deferred(
         &self,
         found_bytes: u64,
-        all_logged: bool,
     ) -> BTreeMap<VolumeIndex, VecDeque<DeferredSync>> {
         let mut batches: BTreeMap<VolumeIndex, VecDeque<DeferredSync>> = BTreeMap::new();
         let waiting = self.deferred_syncs().take();
-        for volume in self.volumes().iter().filter(|volume| volume.small_log().is_used()) {
-            batches.insert(volume.index(), VecDeque::new());
-        }
-        let full: Vec<BTreeSet<ReplicaKey>> =
-            self.volumes().iter().map(|volume| volume.small_log().full()).collect();
         let mut taken: BTreeMap<VolumeIndex, u64> = BTreeMap::new();
         let mut rest = VecDeque::new();
         let state = self.state();
@@ -182,13 +153,6 @@ impl BlockStore {
                 self.deferred_syncs().doubtful.lock().remove(&late.key);
                 continue;
             };
-            if late.is_logged
-                && !all_logged
-                && !full[usize::from(held.volume.0)].contains(&late.key)
-            {
-                rest.push_back(late);
-                continue;
-            }
             if late.verify_first {
                 let taken = taken.entry(held.volume).or_default();
                 if *taken >= found_bytes {
@@ -236,8 +200,10 @@ impl BlockStore {
                 }
                 None => continue,
             }
-            // A replica that was deleted or quarantined in the meantime needs no sync.
-            let Ok(replica) = self.find(key) else { continue };
+            // A replica that was deleted, quarantined or replaced in the meantime needs no sync.
+            let Some(replica) = self.find(key).ok().filter(|it| it.packed.is_none()) else {
+                continue;
+            };
             match self.sync_files(key, replica) {
                 Ok(()) => synced.push((key, replica)),
                 Err(failure) => self.note_sync_failure(key, replica, &failure),
@@ -334,8 +300,7 @@ impl BlockStore {
     }
 
     /// Finishes the sync of replicas whose files are already synced: syncs each of their directories once, and then
-    /// renames the sidecars to their final names. Only then may their write-ahead log records be released. Performs
-    /// blocking I/O.
+    /// renames the sidecars to their final names. Performs blocking I/O.
     ///
     /// This order ensures that a final name always implies durable data, so start-up can trust the name however the
     /// previous process ended. If a power failure undoes the rename, the `.unsynced` name only causes the replica to be
@@ -363,7 +328,6 @@ impl BlockStore {
         for (key, replica) in synced {
             let volume = self.volume(replica.volume);
             if failed.contains(&folder_of(key, replica)) {
-                volume.small_log().keep(key);
                 continue;
             }
             let name = ReplicaName::whole(key, replica.length);
@@ -380,10 +344,6 @@ impl BlockStore {
                 }
             }
         }
-        let volume = self.volume(index);
-        if !volume.is_unresponsive() {
-            self.release_log(volume);
-        }
     }
 
     fn note_sync_failure(&self, key: ReplicaKey, replica: Replica, failure: &StoreError) {
@@ -391,7 +351,6 @@ impl BlockStore {
         if !is_gone(failure) {
             warn!(%failure, "a deferred sync failed");
             let volume = self.volume(replica.volume);
-            volume.small_log().keep(key);
             self.deferred_syncs().doubtful.lock().insert(key);
             volume.note_error(failure);
         }
@@ -446,7 +405,7 @@ mod tests {
         store.queue_found_unsynced((1..=3).map(key));
         store_block(&store, key(4), &bytes(10), false);
         let taken = |found_bytes| -> Vec<ReplicaKey> {
-            let batches = store.take_deferred(found_bytes, true);
+            let batches = store.take_deferred(found_bytes);
             batches.into_values().flatten().map(|late| late.key).collect()
         };
         assert_eq!(taken(15), [1, 2, 4].map(key));

@@ -24,6 +24,8 @@ use tracing::warn;
 use super::open::OpenFile;
 use crate::blocks::StoreError;
 use crate::blocks::format::layout::{FileKind, ReplicaName};
+use crate::blocks::pack::format::PACKED_BYTES_MAX;
+use crate::blocks::read::memory_file::MemoryFile;
 use crate::blocks::store::{BlockStore, Claim};
 use crate::blocks::volume::{Reservation, Volume};
 use crate::engine::outbox::ReplicaEvent;
@@ -45,6 +47,17 @@ pub(crate) enum Purpose {
     Copy,
 }
 
+/// Where the bytes of a block are while it is received.
+#[derive(PartialEq, Eq)]
+pub(super) enum Content {
+    /// None have arrived. If small blocks are packed, the file is created only for the first write.
+    Absent,
+    /// The whole block is [held](PartialReplica::hold) in memory.
+    Held(Vec<u8>),
+    /// They are in the open file.
+    InFile,
+}
+
 /// A block that is being received.
 pub(crate) struct PartialReplica {
     pub(crate) store: Arc<BlockStore>,
@@ -62,6 +75,7 @@ pub(crate) struct PartialReplica {
     preallocated_to: Option<u64>,
     /// Whether the file may have bytes that are only in the page cache.
     pub(super) has_cached_bytes: bool,
+    pub(super) content: Content,
     fenced: CancellationToken,
     /// Declared last, so that all other fields are dropped before another writer can claim the block.
     _claim: Claim,
@@ -84,11 +98,11 @@ impl BlockStore {
         let fenced = CancellationToken::new();
         let claim = self.claim_for_new_write(key, &fenced)?;
         let needed = length_max.min(RESERVATION_STEP_BYTES);
-        let (file, reservation) = self.create_open(key, file_offset, needed)?;
+        let (file, reservation) = self.choose_file(key, Purpose::Write, file_offset, needed)?;
         let partial =
             self.partial(key, file, Purpose::Write, reservation, length_max, fenced, claim);
         self.state().open.insert(key, Arc::clone(&partial.file));
-        Ok(partial)
+        partial.without_file()
     }
 
     /// Starts receiving a block of `length` bytes through re-replication. With `may_resume`, it continues after the
@@ -115,17 +129,17 @@ impl BlockStore {
             }
             Some((file, reservation?, groups))
         });
-        let (file, reservation, groups) = if let Some(kept) = kept {
-            kept
-        } else {
-            let (name, kind) = (ReplicaName::copy(key), FileKind::Copy);
-            let (file, reservation) =
-                self.create(key, &name, kind, length.min(RESERVATION_STEP_BYTES))?;
-            (file, reservation, Vec::new())
-        };
-        let fenced = CancellationToken::new();
-        let partial = self.partial(key, file, Purpose::Copy, reservation, length, fenced, claim);
-        Ok((partial, groups))
+        let (purpose, fenced) = (Purpose::Copy, CancellationToken::new());
+        if let Some((file, reservation, groups)) = kept {
+            return Ok((
+                self.partial(key, file, purpose, reservation, length, fenced, claim),
+                groups,
+            ));
+        }
+        let (file, reservation) =
+            self.choose_file(key, purpose, 0, length.min(RESERVATION_STEP_BYTES))?;
+        let partial = self.partial(key, file, purpose, reservation, length, fenced, claim);
+        Ok((partial.without_file()?, Vec::new()))
     }
 
     #[expect(clippy::too_many_arguments, reason = "the parts of one value, each made elsewhere")]
@@ -145,6 +159,7 @@ impl BlockStore {
             key,
             has_cached_bytes: file.length() > 0,
             preallocated_to: None,
+            content: Content::InFile,
             file,
             purpose,
             published: false,
@@ -156,43 +171,23 @@ impl BlockStore {
         }
     }
 
-    fn create_open(
+    /// Chooses a data directory, and reserves `needed` bytes in it. Returns an empty placeholder for the block's file.
+    fn choose_file(
         &self,
         key: ReplicaKey,
+        purpose: Purpose,
         file_offset: u64,
         needed: u64,
     ) -> Result<(Arc<OpenFile>, Reservation), StoreError> {
-        self.create(key, &ReplicaName::open(key, file_offset), FileKind::Data, needed)
-    }
-
-    /// Chooses a data directory, reserves `needed` bytes in it, and creates the block's file there.
-    fn create(
-        &self,
-        key: ReplicaKey,
-        name: &ReplicaName,
-        kind: FileKind,
-        needed: u64,
-    ) -> Result<(Arc<OpenFile>, Reservation), StoreError> {
-        // If the chosen data directory fails, the next iteration chooses another.
-        loop {
-            let (volume, reservation) = self.choose_volume(needed)?;
-            let path = volume.layout().file(Place::Writing, name, kind);
-            match create_replacing(&volume, &path) {
-                Ok(data) => {
-                    let (offset, nothing) =
-                        (name.file_offset.unwrap_or_default(), (0, Some(Vec::new())));
-                    let file = OpenFile::new(volume, path, offset, key.generation, data, nothing);
-                    return Ok((Arc::new(file), reservation));
-                }
-                Err(cause) => {
-                    let failure = StoreError::disk(path, "creating a block")(cause);
-                    volume.note_error(&failure);
-                    if !volume.has_failed() {
-                        return Err(failure);
-                    }
-                }
-            }
-        }
+        let (volume, reservation) = self.choose_volume(needed)?;
+        let (name, kind) = match purpose {
+            Purpose::Write => (ReplicaName::open(key, file_offset), FileKind::Data),
+            Purpose::Copy => (ReplicaName::copy(key), FileKind::Copy),
+        };
+        let path = volume.layout().file(Place::Writing, &name, kind);
+        let (data, nothing) = (Box::<MemoryFile>::default(), (0, Some(Vec::new())));
+        let file = OpenFile::new(volume, path, file_offset, key.generation, data, nothing);
+        Ok((Arc::new(file), reservation))
     }
 
     fn choose_volume(&self, needed: u64) -> Result<(Arc<Volume>, Reservation), StoreError> {
@@ -217,6 +212,54 @@ impl BlockStore {
 }
 
 impl PartialReplica {
+    /// Notes that the file does not exist yet, and creates it unless the block may be packed.
+    fn without_file(mut self) -> Result<Self, StoreError> {
+        self.content = Content::Absent;
+        if !self.volume.packs().is_enabled() {
+            self.create_file()?;
+        }
+        Ok(self)
+    }
+
+    /// Creates the file unless it exists. If its data directory fails, another one is chosen.
+    pub(super) fn create_file(&mut self) -> Result<(), StoreError> {
+        while self.content != Content::InFile {
+            let (key, file_offset) = (self.key, self.file.file_offset);
+            if self.volume.has_failed() {
+                let needed = self.length_max.min(RESERVATION_STEP_BYTES);
+                (self.file, self.reservation) =
+                    self.store.choose_file(key, self.purpose, file_offset, needed)?;
+                self.volume = Arc::clone(&self.file.volume);
+            }
+            let (volume, path) = (Arc::clone(&self.volume), self.file.path());
+            let created = create_replacing(&volume, &path);
+            match self.note(created.map_err(StoreError::disk(&path, "creating a block"))) {
+                Ok(data) => {
+                    let nothing = (0, Some(Vec::new()));
+                    let file =
+                        OpenFile::new(volume, path, file_offset, key.generation, data, nothing);
+                    (self.file, self.content) = (Arc::new(file), Content::InFile);
+                    if self.purpose == Purpose::Write {
+                        self.store.state().open.insert(key, Arc::clone(&self.file));
+                    }
+                }
+                Err(_) if volume.has_failed() => {}
+                Err(failure) => return Err(failure),
+            }
+        }
+        Ok(())
+    }
+
+    /// Keeps `bytes`, which must end the block, in memory if they are the whole block and can be packed. Returns
+    /// whether it did. They are then not readable, and must not be acknowledged, until the block is published.
+    pub(crate) fn hold(&mut self, bytes: &[u8]) -> bool {
+        let can_hold = self.content == Content::Absent && bytes.len() as u64 <= PACKED_BYTES_MAX;
+        if can_hold {
+            self.content = Content::Held(bytes.to_vec());
+        }
+        can_hold
+    }
+
     /// Returns the block id and generation stamp.
     pub(crate) fn key(&self) -> ReplicaKey {
         self.key
@@ -238,6 +281,7 @@ impl PartialReplica {
     ///
     /// Fails if the disk is full or returns an error. The caller must not write any more after that.
     pub(crate) fn write(&mut self, offset: u64, bytes: &[u8]) -> Result<(), StoreError> {
+        self.create_file()?;
         let new = self.reserve(offset..offset + bytes.len() as u64)?;
         self.has_cached_bytes = true;
         self.note_write(self.file.data().write_all_at(bytes, offset))?;
@@ -265,6 +309,7 @@ impl PartialReplica {
                 self.write(start, part)
             });
         }
+        self.create_file()?;
         // Otherwise a power failure could keep the direct write and leave zeros before it.
         self.sync_cached_bytes()?;
         let range = offset..offset + parts.iter().map(|part| part.len() as u64).sum::<u64>();
@@ -383,7 +428,9 @@ impl Drop for PartialReplica {
         } else if length > 0 && !self.spoiled && !self.volume.has_failed() {
             return self.store.keep_copy(self.key, Arc::clone(&self.file));
         }
-        remove_unfinished(&self.volume, &self.file.path());
+        if self.content == Content::InFile {
+            remove_unfinished(&self.volume, &self.file.path());
+        }
     }
 }
 

@@ -22,12 +22,8 @@
 //! sync has performed both steps ([`deferred`](crate::blocks::sync::deferred)). If start-up finds such a name, it
 //! verifies every byte of the replica.
 //!
-//! A small block whose client does wait for durability also skips steps 2 and 4. Before step 5, the whole block is
-//! appended to the data directory's write-ahead log, where concurrent writers share one sync
-//! ([`wal`](crate::blocks::sync::wal)). That makes the block durable, and the deferred sync later syncs its own files.
-//! If the log does not accept the block, its files are synced immediately and its sidecar gets its final name. A block
-//! that replaces a corrupt replica, or may have done so, is never logged, because start-up could not tell which of the
-//! two is newer.
+//! A small block that must be durable replaces steps 1 to 4 with a record in a [pack](crate::blocks::pack). Its open
+//! file, if it has one, is deleted afterwards. If the pack does not accept the block, it is published as files.
 //!
 //! A block that was synced while it was open must survive a crash, whichever renames the crash undoes. It is published
 //! with all syncs, and `writing/` is also synced before step 3, so that the sidecar's directory entry is durable too. A
@@ -38,44 +34,20 @@ use std::sync::Arc;
 
 use doldam_proto::digest::BlockTree;
 use doldam_proto::digest::block::BlockDigest;
-use doldam_proto::digest::group::group_chaining_value;
-use doldam_runtime::disk::OpenMode;
 use doldam_runtime::planted::{Bug, is_planted};
 
-use super::partial::{PartialReplica, Purpose, create_replacing, remove_unfinished};
+use super::partial::{Content, PartialReplica, create_replacing, remove_unfinished};
 use crate::blocks::StoreError;
 use crate::blocks::format::layout::{FileKind, ReplicaName};
 use crate::blocks::format::sidecar::encode_sidecar;
-use crate::blocks::sync::wal::Logged;
-use crate::blocks::sync::wal::format::LOGGED_BYTES_MAX;
-use crate::engine::replica::{Replica, ReplicaState};
+use crate::blocks::pack::append::Record;
+use crate::blocks::pack::format::{Header, PACKED_BYTES_MAX};
+use crate::engine::replica::{PackSlot, Replica, ReplicaState};
 use crate::engine::startup_plan::Place;
-
-/// How a block is made durable when it is finalized.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum SyncMode {
-    /// The block's files are synced before it is acknowledged.
-    Synced,
-    /// The block is appended to the write-ahead log before it is acknowledged. If the log does not accept it, its files
-    /// are synced.
-    Logged,
-    /// The block is acknowledged first, and synced later by the deferred sync.
-    Unsynced,
-}
-
-impl SyncMode {
-    /// Returns the replica's state once its files are in `blocks/`.
-    fn state(self) -> ReplicaState {
-        match self {
-            Self::Synced => ReplicaState::Final,
-            Self::Logged | Self::Unsynced => ReplicaState::Unsynced,
-        }
-    }
-}
 
 impl PartialReplica {
     /// Finalizes the block, whose bytes must all be written and verified, as a replica. With `sync`, it is durable on
-    /// return, either in its own files or in the write-ahead log. Without `sync`, the sync is deferred, unless too many
+    /// return, either in its own files or in a pack. Without `sync`, the sync is deferred, unless too many
     /// replicas are already waiting for one. Returns whether the replica is durable.
     ///
     /// Performs blocking I/O. On an error, the block stays unfinished.
@@ -90,13 +62,61 @@ impl PartialReplica {
         sync: bool,
     ) -> Result<bool, StoreError> {
         self.spoiled = true; // If finalizing a re-replicated block fails, its data is not kept for a retry.
-        let way = self.way(tree.length(), sync);
-        let sync = way == SyncMode::Synced;
+        let must_sync = sync
+            || self.file.was_synced()
+            || self.replaces_durable()
+            || !self.store.deferred_syncs().has_room();
+        if must_sync && let Some(slot) = self.pack(tree, digest)? {
+            self.published = true;
+            self.enter(tree.length(), ReplicaState::Final, Some(slot));
+            if self.content == Content::InFile {
+                remove_unfinished(&self.volume, &self.file.path());
+            }
+            return Ok(true);
+        }
+        if let Content::Held(bytes) = &mut self.content {
+            let bytes = std::mem::take(bytes);
+            self.write(0, &bytes)?;
+            self.advance(tree, 0);
+        }
+        self.publish_files(tree, digest, must_sync).map(|()| must_sync)
+    }
+
+    /// Appends the block to a pack. Returns `None` if it cannot be packed.
+    fn pack(&self, tree: &BlockTree, digest: &BlockDigest) -> Result<Option<PackSlot>, StoreError> {
+        let (key, length, hash) = (self.key, tree.length(), digest.chaining_value);
+        if length > PACKED_BYTES_MAX
+            || !self.volume.packs().is_enabled()
+            || self.volume.has_failed()
+        {
+            return Ok(None);
+        }
+        let header = Header { key, length: length as u32, file_offset: tree.file_offset(), hash };
+        let data = if let Content::Held(data) = &self.content {
+            data.clone()
+        } else {
+            let mut data = vec![0; length as usize];
+            if self.file.data().read_exact_at(&mut data, 0).is_err() || !header.matches(&data) {
+                return Ok(None);
+            }
+            data
+        };
+        self.check_newest()?;
+        let packed = self.volume.pack(vec![Record { header, data }]);
+        Ok(packed.ok().and_then(|slots| slots.first().copied()))
+    }
+
+    fn publish_files(
+        mut self,
+        tree: &BlockTree,
+        digest: &BlockDigest,
+        sync: bool,
+    ) -> Result<(), StoreError> {
         let name = ReplicaName::whole(self.key, tree.length());
         let volume = Arc::clone(&self.volume);
         let layout = volume.layout();
         let aside = layout.file(Place::Writing, &name, FileKind::Side);
-        let state = way.state();
+        let state = if sync { ReplicaState::Final } else { ReplicaState::Unsynced };
         let data = layout.file(Place::Blocks, &name, FileKind::Data);
         let side = layout.file(Place::Blocks, &name, FileKind::side_of(state));
         let open = self.file.path();
@@ -109,12 +129,9 @@ impl PartialReplica {
             .and_then(|()| self.check_newest())
             .and_then(|()| self.rename(&open, &data));
         let published = prepared.and_then(|()| {
-            let renamed = self.rename(&aside, &side).and_then(|()| match way {
-                SyncMode::Synced => self.sync_folder(&data).map(|()| (state, None)),
-                SyncMode::Unsynced => Ok((state, None)),
-                SyncMode::Logged => self.log_or_sync(&name, &sidecar, digest),
-            });
-            renamed.inspect_err(|_| {
+            let renamed = self.rename(&aside, &side);
+            let synced = renamed.and_then(|()| if sync { self.sync_folder(&data) } else { Ok(()) });
+            synced.inspect_err(|_| {
                 let sides = [FileKind::UnsyncedSide, FileKind::Side];
                 for kind in sides {
                     remove_unfinished(&self.volume, &layout.file(Place::Blocks, &name, kind));
@@ -124,37 +141,10 @@ impl PartialReplica {
                 }
             })
         });
-        let (state, logged) = match self.note(published) {
-            Ok(published) => published,
-            Err(failure) => {
-                remove_unfinished(&self.volume, &aside);
-                return Err(failure);
-            }
-        };
+        self.note(published).inspect_err(|_| remove_unfinished(&self.volume, &aside))?;
         self.published = true;
-        self.enter(name, state, logged.is_some());
-        drop(logged); // From here on, the inventory entry keeps the log record from being released.
-        Ok(way != SyncMode::Unsynced)
-    }
-
-    /// Chooses how to make a block of `length` bytes durable.
-    fn way(&self, length: u64, sync: bool) -> SyncMode {
-        let is_logged = || {
-            let inventory = &self.store.state().inventory;
-            self.purpose == Purpose::Write
-                && length <= LOGGED_BYTES_MAX
-                && inventory.get(self.key).is_none()
-                && !self.volume.has_failed()
-        };
-        if self.file.was_synced() {
-            SyncMode::Synced
-        } else if sync || self.replaces_durable() {
-            if is_logged() { SyncMode::Logged } else { SyncMode::Synced }
-        } else if self.store.deferred_syncs().has_room() {
-            SyncMode::Unsynced
-        } else {
-            SyncMode::Synced
-        }
+        self.enter(tree.length(), state, None);
+        Ok(())
     }
 
     /// Returns whether a durable replica of this block with an older generation stamp exists. If so, this block's sync
@@ -164,38 +154,6 @@ impl PartialReplica {
         let state = self.store.state();
         let mut older = state.inventory.of_block(self.key.block);
         older.any(|(_, held)| held.state == ReplicaState::Final)
-    }
-
-    /// Makes a block whose files are already in `blocks/` durable: through the write-ahead log if possible, and
-    /// otherwise by syncing its files.
-    fn log_or_sync(
-        &self,
-        name: &ReplicaName,
-        sidecar: &[u8],
-        digest: &BlockDigest,
-    ) -> Result<(ReplicaState, Option<Logged>), StoreError> {
-        if let Some(data) = self.content(name, digest)
-            && let Some(logged) = self.volume.log_small(self.key, sidecar, &data)
-        {
-            return Ok((ReplicaState::Unsynced, Some(logged)));
-        }
-        self.sync_data()?;
-        let file = |kind| self.volume.layout().file(Place::Blocks, name, kind);
-        let (unsynced, side) = (file(FileKind::UnsyncedSide), file(FileKind::Side));
-        let opened = self.volume.disk().open(&unsynced, OpenMode::Read);
-        let synced = opened.and_then(|file| file.sync_data());
-        synced.map_err(StoreError::disk(&unsynced, "syncing a sidecar"))?;
-        self.rename(&unsynced, &side)?;
-        self.sync_folder(&side)?;
-        Ok((ReplicaState::Final, None))
-    }
-
-    /// Reads back the bytes of a small block. Returns `None` if they cannot be read or do not match `digest`.
-    fn content(&self, name: &ReplicaName, digest: &BlockDigest) -> Option<Vec<u8>> {
-        let mut data = vec![0; name.length? as usize];
-        self.file.data().read_exact_at(&mut data, 0).ok()?;
-        let value = group_chaining_value(self.file.file_offset, &data);
-        (value == digest.chaining_value).then_some(data)
     }
 
     fn write_sidecar(&mut self, aside: &Path, bytes: &[u8], sync: bool) -> Result<(), StoreError> {
@@ -244,9 +202,8 @@ impl PartialReplica {
         synced.map_err(StoreError::disk(folder, "syncing a directory of replicas"))
     }
 
-    fn enter(&self, name: ReplicaName, state: ReplicaState, is_logged: bool) {
-        let length = name.length.unwrap_or_default();
-        let replica = Replica { length, volume: self.volume.index(), state };
+    fn enter(&self, length: u64, state: ReplicaState, packed: Option<PackSlot>) {
+        let replica = Replica { length, volume: self.volume.index(), state, packed };
         // Swap the open block for the replica under one lock, so that a reader always finds one of them.
         let (replaced, superseded) = {
             let mut state = self.store.state();
@@ -260,12 +217,8 @@ impl PartialReplica {
             remove_unfinished(&open.volume, &open.path());
             open.remove_hashes();
         }
-        match state {
-            ReplicaState::Unsynced if is_logged => {
-                self.store.deferred_syncs().push_logged(self.key);
-            }
-            ReplicaState::Unsynced => self.store.deferred_syncs().push(self.key, false),
-            ReplicaState::Final | ReplicaState::Quarantined => {}
+        if state == ReplicaState::Unsynced {
+            self.store.deferred_syncs().push(self.key, false);
         }
         if let Some(bad) = replaced {
             // The replaced replica was corrupt or on a failed data directory (see `check_absent`). Its files can be

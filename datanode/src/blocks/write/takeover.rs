@@ -10,7 +10,7 @@
 //! A data file may have several hard links. An append continues in the replica's own file, after the replica's end.
 //! Both blocks stay valid, because each records its own length. For that reason, bytes below the length of any other
 //! local copy of the block are never overwritten or truncated. If a takeover would require that, the prefix is copied
-//! to a new file instead.
+//! to a new file instead, as is that of a packed replica.
 
 use std::io;
 use std::path::Path;
@@ -254,7 +254,9 @@ impl BlockStore {
         let tree = tree_of(from, data, path, file_offset, start.length, &groups)?;
         let volume = Arc::clone(self.volume(replica.volume));
         check_usable(&volume, start.length_max)?;
-        if !may_share_file(&self.state().held_with_corrupt(key), source, start.length) {
+        let is_packed = path.starts_with(volume.layout().packs());
+        if is_packed || !may_share_file(&self.state().held_with_corrupt(key), source, start.length)
+        {
             let bytes = Bytes { key: from, data, path, groups: &groups };
             return Ok((self.copy_to(&volume, key, start, bytes)?, tree));
         }
@@ -322,8 +324,8 @@ impl BlockStore {
     }
 
     /// Copies a block's prefix to a new open block in the same data directory, and verifies it on the way. The copy
-    /// gets its final name only when it is complete. If it replaces a file of that name, it is synced first, because a
-    /// client may rely on that file being durable.
+    /// gets its final name only when it is complete. If it replaces a file of that name or continues a packed replica,
+    /// it is synced first, because a client may rely on those bytes being durable.
     fn copy_to(
         &self,
         volume: &Arc<Volume>,
@@ -344,7 +346,8 @@ impl BlockStore {
         self.delete_partial_copy(key);
         let copied = create_replacing(volume, &aside).map_err(failed).and_then(|data| {
             from.copy(volume, &*data, &aside, start)?;
-            let synced = if replaced.is_some() { data.sync_data() } else { Ok(()) };
+            let must_sync = replaced.is_some() || from.path.starts_with(volume.layout().packs());
+            let synced = if must_sync { data.sync_data() } else { Ok(()) };
             let named = synced.and_then(|()| volume.disk().rename(&aside, &path));
             named.map_err(failed).inspect_err(|failure| volume.note_error(failure))?;
             Ok(data)

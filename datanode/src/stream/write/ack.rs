@@ -1,6 +1,7 @@
 //! Decides when the frames of a write are acknowledged, and measures the time that this datanode spends storing and
 //! forwarding them.
 
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -39,6 +40,8 @@ pub(crate) struct AckTracker {
     /// upstream.
     downstream_timings: Mutex<Vec<wire::NodeTiming>>,
     has_downstream_timings: AtomicBool,
+    /// Until this time, waiting for the disk counts as progress.
+    syncing_until: OnceLock<Instant>,
 }
 
 /// The bytes that this datanode has stored for a write, and the time that it has spent.
@@ -68,6 +71,7 @@ impl AckTracker {
             work: Work::default(),
             downstream_timings: Mutex::default(),
             has_downstream_timings: AtomicBool::new(false),
+            syncing_until: OnceLock::new(),
         }
     }
 
@@ -87,6 +91,12 @@ impl AckTracker {
     pub(crate) fn written(&self, end: u64) {
         self.progress.lock().local(end);
         self.acknowledge.notify_one();
+    }
+
+    /// Records that the whole block has arrived, but cannot be acknowledged before it is synced. The sender then gets
+    /// reports for at most `limit`, so that it grants the sync its usual timeout.
+    pub(crate) fn syncing_for(&self, limit: Duration) {
+        self.syncing_until.get_or_init(|| Instant::now() + limit);
     }
 
     /// Records that the first `end` bytes are on local stable storage.
@@ -206,7 +216,8 @@ impl AckTracker {
             };
             let (bytes, moved) =
                 (self.work.bytes.load(Ordering::Relaxed), self.work.moved.load(Ordering::Relaxed));
-            if is_due && moved == moved_before {
+            let is_syncing = || self.syncing_until.get().is_some_and(|end| Instant::now() < *end);
+            if is_due && moved == moved_before && !is_syncing() {
                 continue; // Send nothing without progress, so that the sender detects a stalled pipeline.
             }
             let is_due = is_due || bytes - reported >= REPORT_BYTES;

@@ -21,6 +21,7 @@ use doldam_runtime::tasks::run_blocking;
 use tokio::task::JoinError;
 
 use super::ack::AckTracker;
+use super::forward::Timeouts;
 use crate::blocks::StoreError;
 use crate::blocks::write::partial::{PartialReplica, Purpose};
 use crate::engine::write_route::{Route, WriteRouter};
@@ -41,6 +42,8 @@ pub(crate) struct Payload {
     pub(crate) range: Range<usize>,
     /// The offset of the bytes in the block.
     pub(crate) offset: u64,
+    /// Whether the block is finalized next, without a sync of its open file.
+    pub(crate) is_last: bool,
 }
 
 impl Payload {
@@ -130,6 +133,13 @@ impl<'a> DiskQueue<'a> {
         slot: Slot<'a>,
     ) -> Result<(), Failure> {
         let (offset, bytes) = (payload.offset, payload.bytes());
+        if payload.is_last && offset == 0 && self.partial.as_mut().is_some_and(|it| it.hold(bytes))
+        {
+            let Timeouts { acknowledge, finish } = Timeouts::of(&self.node.config, 0);
+            self.tracker.syncing_for(finish.saturating_sub(acknowledge));
+            self.tracker.worked(bytes.len() as u64, Duration::ZERO, Duration::ZERO);
+            return Ok(());
+        }
         let is_aligned = is_aligned(bytes, offset) && offset.is_multiple_of(GROUP_BYTES);
         if bytes.is_empty() || self.router.route(bytes.len() as u64, is_aligned) == Route::Inline {
             let (clock, tracker) = (&self.node.seams.clock, self.tracker);

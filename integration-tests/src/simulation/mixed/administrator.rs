@@ -161,7 +161,9 @@ impl<'a> Administrator<'a> {
         world.kill(target, false, Duration::from_millis(chance.below(1000)));
         let machine = |server: usize| Arc::clone(&world.servers.borrow()[server].machine);
         for copies in replica_copies(world).values() {
-            if copies.iter().any(|copy| copy.server == target) || chance.below(2) == 0 {
+            let is_packed = copies[0].record.is_some();
+            if is_packed || copies.iter().any(|copy| copy.server == target) || chance.below(2) == 0
+            {
                 continue;
             }
             let (from, to, data) = (machine(copies[0].server), machine(target), &copies[0].path);

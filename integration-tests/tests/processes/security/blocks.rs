@@ -7,7 +7,7 @@ use bytes::Bytes;
 use doldam_client::security::SecurityAction;
 use doldam_client::{Credentials, WriteOptions};
 use doldam_integration_tests::cluster::content::bytes;
-use doldam_integration_tests::cluster::disk_fault::files_below;
+use doldam_integration_tests::cluster::disk_fault::{files_below, packed_replicas};
 use doldam_integration_tests::cluster::security::{client_net, with_bearer};
 use doldam_integration_tests::cluster::{Cluster, DEADLINE};
 use doldam_proto::id::ClusterId;
@@ -162,6 +162,9 @@ fn caller(cluster: &Cluster) -> Caller {
 fn stored_blocks(cluster: &Cluster) -> BTreeSet<(&str, String)> {
     let mut blocks = BTreeSet::new();
     for node in &cluster.datanodes {
+        for (_, packed) in packed_replicas(&node.dir) {
+            blocks.insert((&*node.address, format!("{:016x}", packed.block.0)));
+        }
         for place in ["writing", "blocks", "quarantine", "trash"] {
             for file in files_below(&node.dir.join(place)) {
                 let name = file.file_name().unwrap().to_str().unwrap();

@@ -1,7 +1,6 @@
 //! Tests lost keys, backups, and the on-disk format of a secured cluster.
 
 use std::fs;
-use std::process::Command;
 use std::time::Duration;
 
 use doldam_client::{Client, Credentials};
@@ -182,15 +181,5 @@ async fn write_the_secured_fixture() {
     cluster.namenode.kill();
     cluster.datanodes.iter_mut().for_each(|node| node.server.kill());
 
-    fs::create_dir_all(archive.parent().unwrap()).unwrap();
-    let mut tar = Command::new("tar");
-    tar.args(["--sparse", "--sort=name", "--owner=0", "--group=0", "--numeric-owner", "-czf"])
-        .arg(archive);
-    tar.arg("-C").arg(cluster.folder()).args([
-        "namenode",
-        "datanode-0",
-        "datanode-1",
-        "datanode-2",
-    ]);
-    assert!(tar.status().unwrap().success());
+    Fixture::new(&release, "secured").pack(cluster.folder());
 }

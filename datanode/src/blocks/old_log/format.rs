@@ -1,4 +1,4 @@
-//! The format of `LOG.0` and `LOG.1`, the segments of the write-ahead log for small blocks. All numbers are
+//! The format of `LOG.0` and `LOG.1`, the segments of the small-block log of layout version 1. All numbers are
 //! little-endian.
 //!
 //! A segment consists of 512-byte sectors. The first sector is its header:
@@ -37,7 +37,7 @@ use crate::blocks::format::sidecar::{SIDECAR_HEADER_BYTES, SidecarHeader, sideca
 /// The unit that a disk writes atomically.
 pub(crate) const SECTOR_BYTES: usize = 512;
 /// The length of the largest block that fits in a log record.
-pub(crate) const LOGGED_BYTES_MAX: u64 = GROUP_BYTES;
+const LOGGED_BYTES_MAX: u64 = GROUP_BYTES;
 /// The version of the log format.
 const VERSION: u16 = 1;
 const SEGMENT_MAGIC: [u8; 4] = *b"DLDL";
@@ -76,6 +76,7 @@ pub(crate) struct Segment {
 }
 
 /// Encodes the header sector of a segment.
+#[cfg(test)]
 pub(crate) fn encode_segment_header(epoch: u64) -> [u8; SECTOR_BYTES] {
     let mut bytes = [0; SECTOR_BYTES];
     bytes[..4].copy_from_slice(&SEGMENT_MAGIC);
@@ -104,6 +105,7 @@ pub(crate) fn record_bytes(length: u64) -> u64 {
 }
 
 /// Appends an encoded record to `bytes`, which must end at a sector boundary.
+#[cfg(test)]
 pub(crate) fn encode_record(
     bytes: &mut Vec<u8>,
     epoch: u64,

@@ -1,0 +1,221 @@
+//! Appends records to a data directory's open pack. Concurrent writers share one write and one sync.
+//!
+//! A batch starts on a new page, so that a torn write cannot damage earlier records. It is written only after the
+//! previous batch was synced. A failure seals the pack, because a sync that succeeds after a failed one proves nothing.
+
+use std::io;
+use std::num::NonZeroU32;
+use std::sync::{Arc, OnceLock};
+
+use doldam_runtime::disk::direct::ALIGNMENT;
+use doldam_runtime::disk::{DiskFile, OpenMode};
+use doldam_runtime::planted::{Bug, is_planted};
+use parking_lot::{Condvar, Mutex, MutexGuard};
+use tracing::debug;
+
+use super::Pack;
+use super::format::{Entry, Header, PackFile, PackName, record_bytes};
+use crate::blocks::StoreError;
+use crate::blocks::volume::Volume;
+use crate::blocks::write::partial::create_replacing;
+use crate::engine::pack_plan::PackUsage;
+use crate::engine::replica::PackSlot;
+
+/// The largest size at which a pack is sealed. Start-up reads a pack without an index into memory.
+pub(super) const PACK_BYTES_MAX: u32 = 64 << 20;
+/// Zeros are written ahead of the records in steps of this size, so that most syncs change no metadata.
+const ZEROED_STEP_BYTES: u32 = 1 << 20;
+
+/// A verified block, ready to be packed.
+pub(crate) struct Record {
+    pub(crate) header: Header,
+    pub(crate) data: Vec<u8>,
+}
+
+/// The slots of a batch's records, or the error that the disk returned.
+type Outcome = Result<Vec<PackSlot>, io::Error>;
+
+/// The queue of records that wait for the open pack.
+#[derive(Default)]
+pub(super) struct Appender {
+    queue: Mutex<Queue>,
+    /// Locked by the one thread that writes.
+    open: Mutex<Option<OpenPack>>,
+}
+
+#[derive(Default)]
+struct Queue {
+    records: Vec<Record>,
+    /// The batch that `records` will form.
+    next: Arc<Batch>,
+    is_writing: bool,
+}
+
+#[derive(Default)]
+struct Batch {
+    outcome: OnceLock<Outcome>,
+    /// Signalled for all writers when the outcome is set, and for one when the batch may be written.
+    changed: Condvar,
+}
+
+struct OpenPack {
+    name: PackName,
+    file: Box<dyn DiskFile>,
+    /// The records that are synced.
+    entries: Vec<Entry>,
+    zeroed_to: u32,
+}
+
+#[cfg(test)]
+impl Appender {
+    /// Returns the number of records that wait for the current write, if there is one.
+    pub(super) fn waiting(&self) -> Option<usize> {
+        let queue = self.queue.lock();
+        queue.is_writing.then_some(queue.records.len())
+    }
+}
+
+impl OpenPack {
+    fn end(&self) -> u32 {
+        self.entries.last().map_or(0, Entry::end)
+    }
+}
+
+/// Passes the turn to write on when dropped, also after a panic.
+struct Turn<'a> {
+    queue: MutexGuard<'a, Queue>,
+    batch: &'a Batch,
+}
+
+impl Drop for Turn<'_> {
+    fn drop(&mut self) {
+        self.batch.outcome.get_or_init(|| Err(io::Error::other("the write panicked")));
+        self.batch.changed.notify_all();
+        self.queue.is_writing = false;
+        self.queue.next.changed.notify_one();
+    }
+}
+
+impl Volume {
+    /// Appends `records` to the open pack and syncs it. Returns their slots. Performs blocking I/O.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the disk is full or returns an error.
+    pub(crate) fn pack(&self, records: Vec<Record>) -> Result<Vec<PackSlot>, StoreError> {
+        if records.is_empty() {
+            return Ok(Vec::new());
+        }
+        let mut queue = self.packs().appender.queue.lock();
+        let (batch, first) = (Arc::clone(&queue.next), queue.records.len());
+        let own = first..first + records.len();
+        queue.records.extend(records);
+        while queue.is_writing && batch.outcome.get().is_none() {
+            batch.changed.wait(&mut queue);
+        }
+        if batch.outcome.get().is_none() {
+            let Queue { records, .. } = std::mem::take(&mut *queue);
+            queue.is_writing = true;
+            let mut turn = Turn { queue, batch: &batch };
+            let outcome = MutexGuard::unlocked(&mut turn.queue, || self.write_batch(&records));
+            batch.outcome.get_or_init(|| outcome);
+        } else {
+            drop(queue);
+        }
+        let cause = match batch.outcome.wait() {
+            Ok(slots) => return Ok(slots[own].to_vec()),
+            Err(cause) => cause.raw_os_error().map_or_else(
+                || io::Error::new(cause.kind(), cause.to_string()),
+                io::Error::from_raw_os_error,
+            ),
+        };
+        let failure = StoreError::disk(self.layout().packs(), "writing a pack")(cause);
+        self.note_error(&failure);
+        Err(failure)
+    }
+
+    fn write_batch(&self, records: &[Record]) -> Outcome {
+        let packs = self.packs();
+        let mut open = packs.appender.open.lock();
+        let size = packs.table.lock().size.map_or(PACK_BYTES_MAX, NonZeroU32::get);
+        let mut pack = match open.take() {
+            Some(pack) => pack,
+            None => self.create_pack()?,
+        };
+        let start = pack.end().next_multiple_of(ALIGNMENT as u32);
+        let live: u32 = records.iter().map(|record| record_bytes(record.header.length)).sum();
+        let mut bytes = Vec::with_capacity(live as usize);
+        let put = |Record { header, data }: &Record| {
+            pack.name.put_record((start, &mut bytes), header, data)
+        };
+        let (entries, end): (Vec<Entry>, _) = (records.iter().map(put).collect(), start + live);
+        let written = pack.file.write_all_at(&bytes, start.into()).and_then(|()| {
+            if end > pack.zeroed_to && end < size {
+                pack.zeroed_to = end.next_multiple_of(ZEROED_STEP_BYTES).min(size);
+                match pack.file.preallocate_zeroed(pack.zeroed_to.into()) {
+                    Err(cause) if !crate::blocks::is_full(&cause) => return Err(cause),
+                    Ok(()) | Err(_) => {}
+                }
+            }
+            if is_planted(Bug::AckBeforeSync) { Ok(()) } else { pack.file.sync_data() }
+        });
+        if let Err(cause) = written {
+            self.seal(&pack);
+            return Err(cause);
+        }
+        let number = pack.name.number;
+        packs.update(number, |usage| (usage.end, usage.live) = (end, usage.live + live));
+        let slots = entries.iter().map(|it| PackSlot { pack: number, offset: it.offset }).collect();
+        pack.entries.extend(entries);
+        if end < size {
+            *open = Some(pack);
+        } else {
+            self.seal(&pack);
+        }
+        Ok(slots)
+    }
+
+    fn create_pack(&self) -> io::Result<OpenPack> {
+        self.allow_packs()?;
+        let name = {
+            let mut table = self.packs().table.lock();
+            let number = table.last_number.checked_add(1).and_then(NonZeroU32::new);
+            let number = number.ok_or(io::ErrorKind::StorageFull)?;
+            table.last_number = number.get();
+            PackName { number, salt: table.salt }
+        };
+        let file =
+            self.disk().open(&self.pack_path(&name, PackFile::Records), OpenMode::CreateNew)?;
+        let named = self.disk().sync_dir(&self.layout().packs());
+        // After a failure, the empty pack is registered as sealed, so that it gets deleted.
+        let usage = PackUsage { is_open: named.is_ok(), ..PackUsage::default() };
+        self.packs().table.lock().packs.insert(name.number, Pack { name, usage });
+        named.map(|()| OpenPack { name, file, entries: Vec::new(), zeroed_to: 0 })
+    }
+
+    /// Seals the pack `number` if it is the open one.
+    pub(super) fn seal_open_pack(&self, number: NonZeroU32) {
+        let mut open = self.packs().appender.open.lock();
+        if let Some(pack) = open.take_if(|pack| pack.name.number == number) {
+            self.seal(&pack);
+        }
+    }
+
+    fn seal(&self, pack: &OpenPack) {
+        // This frees the zeros, and the records of a failed batch.
+        if let Err(cause) = pack.file.set_len(pack.end().into()) {
+            debug!(pack = %pack.name, %cause, "cannot truncate a pack");
+        }
+        self.write_index(&pack.name, &pack.entries);
+        self.packs().update(pack.name.number, |usage| usage.is_open = false);
+    }
+
+    /// Writes the index of a pack, whose `entries` must be synced. The index needs no sync, because a pack without a
+    /// valid index is scanned.
+    pub(super) fn write_index(&self, name: &PackName, entries: &[Entry]) {
+        let created = create_replacing(self, &self.pack_path(name, PackFile::Index));
+        if let Err(cause) = created.and_then(|it| it.write_all_at(&name.encode_index(entries), 0)) {
+            debug!(pack = %name, %cause, "cannot write the index of a pack");
+        }
+    }
+}

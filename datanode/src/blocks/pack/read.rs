@@ -1,0 +1,143 @@
+//! Reads the records and the small files of packs.
+
+use std::io;
+use std::num::NonZeroU32;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use doldam_runtime::disk::direct::{ALIGNMENT, padding};
+use doldam_runtime::disk::{DiskFile, OpenMode, read_file_bounded};
+
+use super::append::{PACK_BYTES_MAX, Record};
+use super::format::{Entry, HEADER_BYTES, PackFile, PackName};
+use crate::blocks::format::sidecar::Sidecar;
+use crate::blocks::read::memory_file::MemoryFile;
+use crate::blocks::store::OpenReplica;
+use crate::blocks::volume::Volume;
+use crate::blocks::{StoreError, is_damage};
+use crate::engine::replica::{PackSlot, ReplicaKey};
+
+/// The number of packs that a data directory keeps open for reading.
+pub(crate) const HANDLES_MAX: usize = 4;
+/// The most bytes that are read from one of a pack's files. The last batch may end after the size of a pack.
+const FILE_BYTES_MAX: u64 = 4 * PACK_BYTES_MAX as u64;
+
+impl Volume {
+    /// Reads a packed replica into memory. With `is_direct`, it bypasses the page cache.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the record cannot be read, or its header is corrupt. Readers verify the data.
+    pub(crate) fn open_packed(
+        &self,
+        key: ReplicaKey,
+        (slot, length): (PackSlot, u64),
+        is_direct: bool,
+    ) -> Result<OpenReplica, StoreError> {
+        let entry = Entry { key, offset: slot.offset, length: length as u32 };
+        let (Record { header, data }, data_path) = self.read_record(slot.pack, entry, is_direct)?;
+        let sidecar = Sidecar::of_one_group(key, length, header.file_offset, header.hash);
+        let data = Box::new(MemoryFile(data));
+        Ok(OpenReplica { key, length, data, data_path, volume: self.index(), sidecar })
+    }
+
+    /// Reads a record and verifies its data. Returns `None` if it is corrupt.
+    ///
+    /// # Errors
+    ///
+    /// Fails for a transient cause, such as a lack of file descriptors.
+    pub(super) fn intact_record(
+        &self,
+        pack: NonZeroU32,
+        entry: Entry,
+    ) -> Result<Option<Record>, StoreError> {
+        match self.read_record(pack, entry, false) {
+            Ok((record, _)) => Ok(Some(record).filter(|it| it.header.matches(&it.data))),
+            Err(StoreError::Damaged { .. }) => Ok(None),
+            Err(StoreError::Disk { source, .. }) if is_damage(&source) => Ok(None),
+            Err(failure) => Err(failure),
+        }
+    }
+
+    fn read_record(
+        &self,
+        pack: NonZeroU32,
+        Entry { key, offset, length }: Entry,
+        is_direct: bool,
+    ) -> Result<(Record, PathBuf), StoreError> {
+        let name = self.packs().name(pack).ok_or(StoreError::NotFound { key })?;
+        let path = self.pack_path(&name, PackFile::Records);
+        let count = HEADER_BYTES + length as usize;
+        let read = self.handle(&name).and_then(|file| read_range(&*file, offset, count, is_direct));
+        let mut data = read.map_err(|cause| StoreError::disk(&path, "reading a pack")(cause))?;
+        let header = name.header(offset, &data).map(|(header, _)| header);
+        let Some(header) = header.filter(|it| (it.key, it.length) == (key, length)) else {
+            let what = format!("its header in pack {name} at offset {offset} is damaged");
+            return Err(StoreError::Damaged { key, what });
+        };
+        data.drain(..HEADER_BYTES);
+        Ok((Record { header, data }, path))
+    }
+
+    fn handle(&self, name: &PackName) -> io::Result<Arc<dyn DiskFile>> {
+        let table = &self.packs().table;
+        if let Some((_, file)) = table.lock().handles.iter().find(|(it, _)| *it == name.number) {
+            return Ok(Arc::clone(file));
+        }
+        let opened = self.disk().open(&self.pack_path(name, PackFile::Records), OpenMode::Read)?;
+        let (file, mut table) = (Arc::from(opened), table.lock());
+        if table.packs.contains_key(&name.number) {
+            table.handles.push_front((name.number, Arc::clone(&file)));
+        }
+        let oldest = (table.handles.len() > HANDLES_MAX).then(|| table.handles.pop_back());
+        drop(table);
+        drop(oldest);
+        Ok(file)
+    }
+
+    /// Reads a pack's index or marks. A file that is missing or unreadable is returned as empty.
+    pub(super) fn read_beside(&self, name: &PackName, kind: PackFile) -> io::Result<Vec<u8>> {
+        match read_file_bounded(self.disk(), &self.pack_path(name, kind), FILE_BYTES_MAX) {
+            Err(cause) if is_damage(&cause) => Ok(Vec::new()),
+            read => read,
+        }
+    }
+
+    /// Reads a whole pack, with zeros in place of unreadable pages. Also returns whether all of it was read.
+    pub(super) fn read_pack(&self, name: &PackName) -> io::Result<(Vec<u8>, bool)> {
+        let file = self.handle(name)?;
+        let length = file.len()?;
+        let mut bytes = vec![0; length.min(FILE_BYTES_MAX) as usize];
+        let mut is_whole = length <= FILE_BYTES_MAX;
+        if file.read_exact_at(&mut bytes, 0).is_ok() {
+            return Ok((bytes, is_whole));
+        }
+        for (page, offset) in bytes.chunks_mut(ALIGNMENT).zip((0..).step_by(ALIGNMENT)) {
+            match file.read_exact_at(page, offset) {
+                Err(cause) if is_damage(&cause) => {
+                    page.fill(0);
+                    is_whole = false;
+                }
+                read => read?,
+            }
+        }
+        Ok((bytes, is_whole))
+    }
+}
+
+fn read_range(
+    file: &dyn DiskFile,
+    offset: u32,
+    count: usize,
+    is_direct: bool,
+) -> io::Result<Vec<u8>> {
+    if !is_direct {
+        let mut bytes = vec![0; count];
+        return file.read_exact_at(&mut bytes, offset.into()).map(|()| bytes);
+    }
+    let lead = offset as usize % ALIGNMENT;
+    let mut buffer = vec![0; lead + count + 2 * ALIGNMENT];
+    let start = padding(&buffer, 0);
+    file.read_direct_at(&mut buffer[start..], lead + count, u64::from(offset) - lead as u64)?;
+    Ok(buffer[start + lead..][..count].to_vec())
+}

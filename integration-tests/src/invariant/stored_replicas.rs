@@ -1,0 +1,140 @@
+//! Finds the replicas on the simulated disks, as files and in packs, including quarantined ones.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+use doldam_datanode::inspect::{self, PackedReplica};
+
+use crate::simulation::disk::Seen;
+use crate::simulation::world::{Server, World};
+
+/// One replica on a simulated disk.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Copy {
+    /// The index in `World::servers` of the datanode that stores the file.
+    pub server: usize,
+    /// The path of the data file or the pack.
+    pub path: PathBuf,
+    /// The file's inode id, which all hard links to the file share.
+    pub file: u64,
+    /// The position of the record, if the file is a pack.
+    pub record: Option<Range<u64>>,
+    /// The hash of the replica's bytes.
+    pub hash: blake3::Hash,
+    /// Whether the bytes match a block that a client wrote, and are not quarantined in a pack.
+    pub is_good: bool,
+    /// Whether the bytes would survive a power failure.
+    pub is_durable: bool,
+}
+
+/// The replicas that were last found in a pack, and the versions of its three files at that time.
+#[derive(Debug, Default)]
+pub struct KnownPack {
+    versions: Vec<(u64, u64)>,
+    /// Each replica with its name and the hash of its bytes.
+    replicas: Vec<(String, PackedReplica, blake3::Hash)>,
+}
+
+/// A replica, while its file is being visited.
+pub(super) struct Found<'a> {
+    /// `BLOCK_GENERATION_LENGTH`.
+    pub(super) name: &'a str,
+    pub(super) file: &'a Seen<'a>,
+    packed: Option<&'a PackedReplica>,
+    end: u64,
+    hash: blake3::Hash,
+}
+
+impl Found<'_> {
+    pub(super) fn bytes(&self) -> Vec<u8> {
+        let start = self.packed.map_or(0, |packed| packed.data.start);
+        self.file.bytes(self.end).get(start..).unwrap_or_default().to_vec()
+    }
+}
+
+/// Returns the hashes of all replicas on all disks.
+pub fn replica_hashes(world: &World) -> BTreeSet<[u8; 32]> {
+    let mut hashes = BTreeSet::new();
+    for server in world.servers.borrow().iter().filter(|server| server.is_datanode()) {
+        each_replica(world, server, |found| _ = hashes.insert(*found.hash.as_bytes()));
+    }
+    hashes
+}
+
+/// Returns all replicas on all disks, grouped by name.
+pub fn replica_copies(world: &World) -> BTreeMap<String, Vec<Copy>> {
+    let mut copies: BTreeMap<String, Vec<Copy>> = BTreeMap::new();
+    let (contents, servers) = (world.contents.borrow(), world.servers.borrow());
+    for (index, server) in servers.iter().enumerate().filter(|(_, it)| it.is_datanode()) {
+        each_replica(world, server, |&Found { name, file, packed, end, hash }| {
+            copies.entry(name.to_owned()).or_default().push(Copy {
+                server: index,
+                path: file.path(),
+                file: file.version().0,
+                record: packed.map(|packed| packed.header as u64..end),
+                hash,
+                is_good: contents.is_block(&hash) && packed.is_none_or(|it| !it.is_quarantined),
+                is_durable: file.is_durable(end),
+            });
+        });
+    }
+    copies
+}
+
+/// Calls `see` for each replica of a datanode.
+pub(super) fn each_replica(world: &World, server: &Server, mut see: impl FnMut(&Found<'_>)) {
+    read_packs(world, server);
+    let (mut hashes, packs) = (world.hashes.borrow_mut(), world.packs.borrow());
+    server.machine.each_file(is_in(&["blocks", "quarantine", "packs"]), |file| {
+        if let Some(name) = file.name.strip_suffix(".data") {
+            // Take the length from the name, because an append may have added bytes after the replica's end.
+            let end = name.rsplit('_').next().and_then(|it| it.parse().ok()).unwrap_or(u64::MAX);
+            let (id, version) = file.version();
+            let known = hashes.entry((id, version, end));
+            let hash = *known.or_insert_with(|| blake3::hash(&file.bytes(end)));
+            see(&Found { name, file, packed: None, end, hash });
+        } else if let Some(pack) = file.name.strip_suffix(".pack").and_then(|it| packs.get(it)) {
+            for (name, packed, hash) in &pack.replicas {
+                let end = packed.data.end as u64;
+                see(&Found { name, file, packed: Some(packed), end, hash: *hash });
+            }
+        }
+    });
+}
+
+/// Parses the packs that have changed. Their random names are unique among all directories.
+fn read_packs(world: &World, server: &Server) {
+    let mut versions: BTreeMap<String, Vec<(u64, u64)>> = BTreeMap::new();
+    server.machine.each_file(is_in(&["packs"]), |file| {
+        let (stem, _) = file.name.split_once('.').unwrap_or_default();
+        versions.entry(stem.to_owned()).or_default().push(file.version());
+    });
+    for (stem, versions) in versions {
+        let mut packs = world.packs.borrow_mut();
+        if packs.get(&stem).is_some_and(|known| known.versions == versions) {
+            continue;
+        }
+        let names = ["pack", "index", "marks"].map(|extension| format!("{stem}.{extension}"));
+        let mut files: [Vec<u8>; 3] = Default::default();
+        server.machine.each_file(is_in(&["packs"]), |file| {
+            if let Some(kind) = names.iter().position(|name| name == file.name) {
+                files[kind] = file.bytes(u64::MAX);
+            }
+        });
+        let [records, index, marks] = &files;
+        let replicas = inspect::pack(&names[0], records, index, marks).into_iter().map(|it| {
+            let name = format!("{:016x}_{}_{}", it.block.0, it.generation.0, it.data.len());
+            let hash = blake3::hash(records.get(it.data.clone()).unwrap_or_default());
+            (name, it, hash)
+        });
+        packs.insert(stem, KnownPack { versions, replicas: replicas.collect() });
+    }
+}
+
+/// Returns a test for the subdirectories `places` of any data directory.
+fn is_in(places: &[&str]) -> impl Fn(&Path) -> bool {
+    move |directory| {
+        directory.iter().nth(2).is_some_and(|it| places.iter().any(|place| it == *place))
+    }
+}
