@@ -28,6 +28,7 @@ mod damage_test;
 mod database;
 mod file;
 mod header;
+mod lookup_cache;
 mod migration;
 mod overlay;
 mod pinned;
@@ -53,6 +54,7 @@ pub use self::checkpoint::{
     OVERLAY_BYTES_DEFAULT, Retired, StoreLoad,
 };
 use self::database::{Database, Snapshot, Verification};
+use self::lookup_cache::LookupCache;
 use self::overlay::{Entry, Overlay};
 pub use self::pinned::PinnedState;
 pub use self::scrub::{ScrubStep, Scrubber};
@@ -84,6 +86,7 @@ pub struct Store {
     snapshot: Snapshot,
     frozen: Option<Arc<Overlay>>,
     active: Overlay,
+    recent: LookupCache,
 }
 
 impl Store {
@@ -140,7 +143,7 @@ impl Store {
         let database = Arc::new(database);
         let snapshot = database.snapshot()?;
         let active = Overlay::after(snapshot.checkpointed);
-        Ok(Self { database, snapshot, frozen: None, active })
+        Ok(Self { database, snapshot, frozen: None, active, recent: LookupCache::default() })
     }
 
     /// Returns the file whose copy of the header was damaged when the store opened, if any. The other copy was used.
@@ -159,6 +162,9 @@ impl Store {
     /// # Panics
     /// If `index` was already applied, because no command may be applied twice.
     pub fn commit(&mut self, changes: Changes, index: JournalIndex) {
+        changes
+            .iter()
+            .for_each(|(table, key, change)| self.recent.update(table, key, change.value(), index));
         self.active.commit(changes, index);
     }
 
@@ -236,6 +242,7 @@ impl Store {
         if cancelled.is_some() {
             self.frozen = None;
         }
+        self.recent = LookupCache::default();
         let kept = self.frozen.as_ref().map_or(self.snapshot.checkpointed, |it| it.applied());
         (cancelled, std::mem::replace(&mut self.active, Overlay::after(kept)))
     }
@@ -300,12 +307,16 @@ impl Reader<'_> {
 
 impl Tables for Reader<'_> {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        let Store { active, frozen, snapshot, .. } = self.store;
-        let mut overlays = std::iter::once(active).chain(frozen.as_deref());
-        match overlays.find_map(|overlay| overlay.get(table, key)) {
-            Some(entry) => Ok(self.seen(entry).value().cloned()),
-            None => snapshot.get(table, key),
-        }
+        let Store { active, frozen, snapshot, recent, .. } = self.store;
+        let (value, index) = recent.get(table, key, || {
+            let mut overlays = std::iter::once(active).chain(frozen.as_deref());
+            match overlays.find_map(|overlay| overlay.get(table, key)) {
+                Some(entry) => Ok((entry.change.value().cloned(), entry.index)),
+                None => snapshot.get(table, key).map(|value| (value, snapshot.checkpointed)),
+            }
+        })?;
+        self.rests_on.set(self.rests_on.get().max(index));
+        Ok(value)
     }
 
     fn scan(

@@ -33,14 +33,26 @@ impl Store {
             "the database is ahead of the state"
         );
         let (database, frozen) = (Arc::clone(&self.database), self.frozen.clone());
-        Ok(PinnedState(Self { database, snapshot, frozen, active: self.active.clone() }))
+        Ok(PinnedState(Self {
+            database,
+            snapshot,
+            frozen,
+            active: self.active.clone(),
+            recent: super::LookupCache::default(),
+        }))
     }
 
     /// Returns a point-in-time view of the last checkpoint. This copies nothing.
     pub(crate) fn pin_checkpoint(&self) -> Result<PinnedState, StoreError> {
         let (database, snapshot) = (Arc::clone(&self.database), self.database.snapshot()?);
         let active = Overlay::after(snapshot.checkpointed);
-        Ok(PinnedState(Self { database, snapshot, frozen: None, active }))
+        Ok(PinnedState(Self {
+            database,
+            snapshot,
+            frozen: None,
+            active,
+            recent: super::LookupCache::default(),
+        }))
     }
 }
 
