@@ -36,6 +36,7 @@ public final class HadoopClient {
     private static final int LARGE_ENTRIES = 1000;
     private static final int MIB = 1 << 20;
     private static final int SMALL_FILE_BYTES = 4096;
+    private static final int RANGE_BYTES = 64 << 10;
     private static final int RECORD_BYTES = 1024;
     private static final byte[] RANDOM = new byte[MIB];
     private static final Map<String, List<FileSystem>> CLIENTS = new HashMap<>();
@@ -107,6 +108,7 @@ public final class HadoopClient {
         switch (operation) {
             case "write" -> write(fs, new Path(home), count);
             case "read" -> read(fs, new Path(home), count);
+            case "pread" -> readRandomly(fs, new Path(home).getParent().suffix("/0"), count);
             case "hflush" -> flush(fs, new Path(home), count);
             default -> {
                 for (int index = 0; index < count; index++) {
@@ -171,6 +173,20 @@ public final class HadoopClient {
                 check(buffer.getInt(0) == index, "read of " + file);
             }
             check(in.read() == -1 && Arrays.equals(buffer.array(), 4, MIB, RANDOM, 4, MIB), "read of " + file);
+        }
+    }
+
+    /** Reads unaligned ranges of a file that `write` made. */
+    private static void readRandomly(FileSystem fs, Path file, int count) throws IOException {
+        long mebibytes = fs.getFileStatus(file).getLen() / MIB;
+        var random = new Random();
+        var range = new byte[RANGE_BYTES];
+        try (var in = fs.open(file)) {
+            for (int index = 0; index < count; index++) {
+                int inside = random.nextInt(4, MIB - RANGE_BYTES);
+                in.readFully(random.nextLong(mebibytes) * MIB + inside, range);
+                check(Arrays.equals(range, 0, RANGE_BYTES, RANDOM, inside, inside + RANGE_BYTES), "read of " + file);
+            }
         }
     }
 

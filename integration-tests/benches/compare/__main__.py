@@ -1,6 +1,7 @@
 """Doldam, the limits of this machine, and the peers that are installed, measured in one run.
 
     python3 integration-tests/benches/compare --large-files [--peers DIR] [--baseline FILE] [--docs docs/benchmarks.md]
+    python3 integration-tests/benches/compare --small-files [--peers DIR] [--baseline FILE] [--docs docs/benchmarks.md]
     python3 integration-tests/benches/compare [--peers DIR] [--also-in-memory DIR] [--docs docs/benchmarks.md]
     python3 integration-tests/benches/compare --high-availability --namespace DIR [--peers DIR] [--baseline FILE]
     python3 integration-tests/benches/compare --failover [--docs docs/benchmarks.md]
@@ -46,6 +47,7 @@ import large_rows  # noqa: E402
 import machine  # noqa: E402
 import report  # noqa: E402
 import security  # noqa: E402
+import small  # noqa: E402
 import tables as published  # noqa: E402
 from doldam import Doldam  # noqa: E402
 from figures import Figures  # noqa: E402
@@ -264,6 +266,7 @@ def measure_mode(bench: Bench, started: list) -> None:
     runs = {
         "large-files": lambda: measure_large_files(bench, started),
         "high-availability": lambda: availability.measure(bench, lambda: started_peer(Hdfs, bench, started)),
+        "small-files": lambda: small.SmallFiles(bench, started).measure(),
         "failover": lambda: failover.measure(bench),
         "hadoop": lambda: hadoop.Hadoop(bench, started).measure(),
         "security": lambda: security.Security(bench, started).measure(),
@@ -296,7 +299,7 @@ def built(options):
     is_full_comparison = mode_name(options) == "compare"
     if is_full_comparison or ("limit" in options.systems and "put" in options.only):
         limits = os.path.abspath(options.limits or cargo("bench", "--no-run", *tests, "--bench", "limits"))
-    if is_full_comparison:
+    if is_full_comparison or (options.small_files and "seaweedfs" in options.systems):
         http_load = os.path.abspath(options.http_load or cargo("build", "--release", *tests, "--example", "http_load"))
     version = machine.run([doldam, "--version"]).output.strip()
     return Programs(doldam, limits, http_load, f"{version} (commit {commit})" if commit else version)
@@ -353,7 +356,8 @@ def check_mode(parser: argparse.ArgumentParser, options: argparse.Namespace) -> 
     if mode_name(options) in MODES:
         mode = f"--{mode_name(options)}"
         unused = ("systems", "peers") if options.security or options.failover else ()
-        for name in ("also_in_memory", "resume", "http_load", "systems" if is_group else "namespace", *unused):
+        unused += () if options.small_files else ("http_load",)
+        for name in ("also_in_memory", "resume", "systems" if is_group else "namespace", *unused):
             if getattr(options, name):
                 parser.error(f"--{name.replace('_', '-')} conflicts with {mode}")
     else:
@@ -373,6 +377,8 @@ def check_mode(parser: argparse.ArgumentParser, options: argparse.Namespace) -> 
         options.only = options.only or [part for part in parts if part != "native" or options.baseline]
     if options.security:
         parts = security.PARTS
+    if options.small_files:
+        parts = small.PARTS
     if options.failover:
         parts = failover.PARTS
     options.only = options.only or parts
@@ -402,6 +408,7 @@ def arguments():
     )
     modes = parser.add_mutually_exclusive_group()
     modes.add_argument("--large-files", action="store_true", help="run the large-file mode")
+    modes.add_argument("--small-files", action="store_true", help="compare small files with SeaweedFS")
     modes.add_argument("--high-availability", action="store_true", help="run the high-availability mode")
     modes.add_argument("--failover", action="store_true", help="measure the pauses that faults cause, as root")
     modes.add_argument("--hadoop", action="store_true", help="run Hadoop's Java client against Doldam and HDFS")
@@ -425,7 +432,8 @@ def arguments():
         metavar="PARTS",
         help=f"run only these parts, separated by commas: {', '.join(PARTS)}; large files: {', '.join(large.PARTS)}; "
         f"high availability: {', '.join(availability.PARTS)}; Hadoop: {', '.join(hadoop.PARTS)}; "
-        f"failover: {', '.join(failover.PARTS)}; security: {', '.join(security.PARTS)}",
+        f"failover: {', '.join(failover.PARTS)}; security: {', '.join(security.PARTS)}; "
+        f"small files: {', '.join(small.PARTS)}",
     )
     parser.add_argument(
         "--work", metavar="DIR", default=tempfile.gettempdir(), help="keep all data here (default: %(default)s)"

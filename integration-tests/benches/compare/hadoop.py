@@ -6,7 +6,8 @@
 import itertools
 import os
 import sys
-from collections.abc import Callable, Sequence
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Any
 
@@ -16,17 +17,20 @@ import memory
 from doldam import Doldam
 from hadoop_clients import CheckedHdfs, Client, Cluster, install, url
 from hadoop_tables import Row
-from rounds import TOLERANCE, Rounds
+from rounds import TOLERANCE, Rounds, timed
 from system import MB
 
-PARTS = ["native", "write", "read", "meta-shared", "meta-own", "hflush", "spark", "small"]
+PARTS = ["native", "write", "read", "pread", "meta-shared", "meta-own", "hflush", "hbase", "spark", "small"]
 SYSTEMS = ["doldam", "hdfs", "hdfs-sync", "baseline"]
 MIB = 1 << 20
-META_THREADS, META_CALLS = 32, 200
+META_THREADS, META_CALLS = 32, 400
 """Calls of each operation per thread."""
-META_WARM_UPS = 2
-SMALL_THREADS, SMALL_FILES, SMALL_READS = 16, 30, 5
-FLUSHES = {1: 2_000, 16: 300}
+STEADY_GAIN, STEADY_ROUNDS, WARM_UPS_MAX = 0.05, 2, 12
+"""The warm-up ends when no system has beaten its best round by this share for so many rounds."""
+PREADS, PREAD_MIB = {1: 8_000, 8: 1_500}, 256
+HBASE_PUTS = 8_000
+SMALL_THREADS, SMALL_FILES, SMALL_READS = 16, 40, 10
+FLUSHES = {1: 8_000, 16: 1_000}
 SPARK_ROWS = 2_000_000
 
 
@@ -37,6 +41,8 @@ class Hadoop(Rounds):
         super().__init__(bench, started)
         self.parts = set(self.options.only)
         self.clusters: list[Cluster] = []
+        self.seconds: dict[str, float] = defaultdict(float)
+        """The time that each system has taken in this round."""
         self.names = map(str, itertools.count())
 
     def measure(self) -> None:
@@ -60,11 +66,15 @@ class Hadoop(Rounds):
             self.java.request("prepare", url(cluster, "first"), 1, 1, "shared")
         if self.parts & {"write", "read"}:
             self.large_files()
+        if "pread" in self.parts:
+            self.positioned_reads()
         for connections in rows.METADATA:
             if f"meta-{connections}" in self.parts:
                 self.metadata(connections)
         if "hflush" in self.parts:
             self.hflush()
+        if "hbase" in self.parts:
+            self.hbase()
         if "spark" in self.parts:
             self.spark(environment)
         # Last, because the servers are busy with thousands of new replicas afterwards.
@@ -78,6 +88,24 @@ class Hadoop(Rounds):
             builds.append(Doldam(self.bench, rows.BASELINE, self.options.baseline))
         return [self.start(build) for build in builds]
 
+    def steady_rounds(self, part: str) -> Iterator[list[Cluster]]:
+        """Like `rounds`, but warms up until the JVMs have stopped getting faster."""
+        self.bench.figures.recording = False
+        best: dict[str, float] = defaultdict(lambda: float("inf"))
+        steady = 0
+        for _ in range(self.bench.count(WARM_UPS_MAX)):
+            self.seconds.clear()
+            with timed(f"{part}, warm-up"):
+                yield self.clusters
+            is_faster = any(took < (1 - STEADY_GAIN) * best[name] for name, took in self.seconds.items())
+            best.update({name: min(took, best[name]) for name, took in self.seconds.items()})
+            steady = 0 if is_faster else steady + 1
+            if steady == STEADY_ROUNDS:
+                break
+        else:
+            self.bench.warnings.append(f"The part `{part}` was still getting faster after its warm-up.")
+        yield from self.rounds(part, self.clusters, warm_ups=0)
+
     def record(
         self, row: Row, cluster: Cluster, client: Client, amount: float | None, work: Callable[[], float]
     ) -> None:
@@ -85,6 +113,7 @@ class Hadoop(Rounds):
         groups = {rows.CLIENT_CPU: client.pids(), rows.SERVER_CPU: cluster.pids()}
         before = {unit: machine.cpu_seconds(pids) for unit, pids in groups.items()}
         seconds = work()
+        self.seconds[cluster.name] += seconds
         self.add(cluster.name, row, amount / seconds if amount else seconds)
         for unit, pids in groups.items():
             self.bench.figures.add(*row.key(cluster.name, unit), machine.cpu_seconds(pids) - before[unit])
@@ -102,7 +131,7 @@ class Hadoop(Rounds):
         writers = list(self.clusters)
         if "hdfs-sync" in self.options.systems and "write" in self.parts:
             writers.append(self.start(CheckedHdfs(self.bench, rows.HDFS_SYNCED, "dfs.datanode.synconclose=true")))
-        for clusters in self.rounds("large files", writers):
+        for clusters in self.rounds("large files", writers, warm_ups=2):
             total = self.options.bytes // MIB // (2 if self.bench.figures.recording else 4)
             sizes = {streams: max(1, total // streams) for streams in rows.STREAMS}
             for streams, size in sizes.items():
@@ -134,12 +163,31 @@ class Hadoop(Rounds):
                     print(f"warning: {warning}", file=sys.stderr, flush=True)
                     self.bench.warnings.append(warning)
 
+    def positioned_reads(self) -> None:
+        """Reads random ranges of one cached file."""
+        for cluster in self.clusters:
+            self.java.request("write", url(cluster, "random"), 1, self.bench.count(PREAD_MIB), "shared")
+        for clusters in self.steady_rounds("pread"):
+            for cluster in clusters:
+                memory.cache(cluster.data_folders())
+                self.rest()
+                for threads, count in PREADS.items():
+                    self.run(rows.PREAD[threads], cluster, "pread", "random", threads, self.bench.count(count))
+
+    def hbase(self) -> None:
+        """Each put waits for a flush of HBase's log."""
+        hbase, puts = Client.hbase(self.bench.work), self.bench.count(HBASE_PUTS)
+        self.started.append(hbase)
+        for clusters in self.steady_rounds("hbase"):
+            for cluster in clusters:
+                self.rest()
+                self.record(rows.HBASE, cluster, hbase, puts, partial(hbase.request, url(cluster, "hbase"), puts))
+        hbase.stop()
+
     def metadata(self, connections: str) -> None:
         """Each thread works in a directory of its own."""
         is_own, calls = connections == "own", self.bench.count(META_CALLS)
-        # The JVMs need longest to compile the code of these calls, and the first part warms up the second.
-        warm_ups = 1 if is_own and "meta-shared" in self.parts else META_WARM_UPS
-        for clusters in self.rounds(f"meta-{connections}", self.clusters, warm_ups):
+        for clusters in self.steady_rounds(f"meta-{connections}"):
             for cluster in clusters:
                 path = next(self.names)
                 # This also opens the connections.
@@ -150,7 +198,7 @@ class Hadoop(Rounds):
 
     def hflush(self) -> None:
         """Each writer appends records of 1 KiB to its own file, and flushes each."""
-        for clusters in self.rounds("hflush", self.clusters):
+        for clusters in self.steady_rounds("hflush"):
             for cluster in clusters:
                 self.rest()
                 for writers, count in FLUSHES.items():
@@ -166,7 +214,7 @@ class Hadoop(Rounds):
             request = ("read-small", location, SMALL_THREADS, files, "shared")
             return sum(self.java.request(*request) for _ in range(SMALL_READS))
 
-        for clusters in self.rounds("small", self.clusters):
+        for clusters in self.steady_rounds("small"):
             for cluster in clusters:
                 path = next(self.names)
                 self.rest()
@@ -178,7 +226,7 @@ class Hadoop(Rounds):
         """Runs the job in one Spark session for all clusters."""
         spark = Client.spark(environment, self.bench.work)
         self.started.append(spark)
-        for clusters in self.rounds("spark", self.clusters):
+        for clusters in self.steady_rounds("spark"):
             for cluster in clusters:
                 self.rest()
                 job = partial(spark.request, url(cluster, next(self.names)), self.bench.count(SPARK_ROWS))

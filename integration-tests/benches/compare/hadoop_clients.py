@@ -20,6 +20,7 @@ from network import LOOPBACK, Host
 HERE = os.path.dirname(os.path.abspath(__file__))
 JARS = ("hadoop-client-api", "hadoop-client-runtime", "slf4j-api", "jcl-over-slf4j", "log4j")
 HDFS_PORTS = 50
+INTERNALS = "java.lang java.lang.reflect java.nio java.util sun.nio.ch jdk.internal.misc jdk.internal.ref"
 
 
 class CheckedHdfs(Hdfs):
@@ -52,10 +53,10 @@ def url(cluster: Cluster, path: str) -> str:
     return f"hdfs://{address}/bench/{path}"
 
 
-def install() -> str:
-    """Installs Spark 3.5, which contains Hadoop 3.3's client, and returns its Python environment."""
-    cache = machine.run([os.path.join(HERE, "../../hadoop/install"), "spark3"]).output.strip()
-    return os.path.join(cache, "spark3")
+def install(part: str = "spark3") -> str:
+    """Installs a client, and returns its directory. The default is Spark 3.5, which contains Hadoop 3.3's client."""
+    cache = machine.run([os.path.join(HERE, "../../hadoop/install"), part]).output.strip()
+    return os.path.join(cache, part)
 
 
 class Client:
@@ -93,6 +94,14 @@ class Client:
     def spark(cls, environment: str, work: str) -> "Client":
         """Starts hadoop_spark.py."""
         return cls("Spark", [os.path.join(environment, "bin/python"), os.path.join(HERE, "hadoop_spark.py")], work)
+
+    @classmethod
+    def hbase(cls, work: str) -> "Client":
+        """Installs HBase, and starts HBaseClient.java."""
+        classpath = os.pathsep.join([os.path.join(HERE, "../../hadoop/maven"), f"{install('hbase')}/jars/*"])
+        opened = (f"--add-opens=java.base/{package}=ALL-UNNAMED" for package in INTERNALS.split())
+        options = ["-Xmx2g", *opened, "-Djava.net.preferIPv4Stack=true", "-cp", classpath]
+        return cls("HBase", ["java", *options, os.path.join(HERE, "HBaseClient.java")], work)
 
     def request(self, *words: object) -> float:
         """Sends a request and returns its time."""

@@ -15,7 +15,7 @@ CLIENT_CPU, SERVER_CPU = "client CPU s", "server CPU s"
 
 
 class Row(NamedTuple):
-    """One measurement. `goal` is the least factor by which Doldam should be faster than HDFS."""
+    """One measurement. `goal` is the least factor by which Doldam should be faster than the other system."""
 
     name: str
     unit: str
@@ -27,26 +27,30 @@ class Row(NamedTuple):
 
 
 STREAMS = {1: "one stream", 4: "four streams"}
-WRITE = {count: Row(f"Write, {label}", "MB/s", 1.5) for count, label in STREAMS.items()}
-COLD_READ = {count: Row(f"Cold read, {label}", "MB/s", 1) for count, label in STREAMS.items()}
-CACHED_READ = {count: Row(f"Cached read, {label}", "MB/s", 1) for count, label in STREAMS.items()}
+WRITE = {count: Row(f"Write, {label}", "MB/s") for count, label in STREAMS.items()}
+COLD_READ = {count: Row(f"Cold read, {label}", "MB/s") for count, label in STREAMS.items()}
+CACHED_READ = {count: Row(f"Cached read, {label}", "MB/s") for count, label in STREAMS.items()}
 OPERATIONS = ["mkdirs", "create+close", "getFileStatus", "listStatus", "rename", "delete"]
 METADATA = {
-    connections: {operation: Row(f"`{operation}`, {label}", "/s", 2) for operation in OPERATIONS}
+    connections: {operation: Row(f"`{operation}`, {label}", "/s") for operation in OPERATIONS}
     for connections, label in (("shared", "one connection"), ("own", "32 connections"))
 }
 SMALL_WRITE, SMALL_READ = (Row(f"{verb} 4 KiB files, 16 threads", "/s") for verb in ("Write", "Read"))
 HFLUSH = {1: Row("`hflush`, one writer", "/s"), 16: Row("`hflush`, 16 writers", "/s")}
+PREAD = {1: Row("Positioned reads of 64 KiB, one thread", "/s"), 8: Row("Positioned reads of 64 KiB, 8 threads", "/s")}
+HBASE = Row("HBase puts, one thread", "/s")
 SPARK = Row("Spark job", "s")
 JAVA = [
     *WRITE.values(),
     *COLD_READ.values(),
     *CACHED_READ.values(),
+    *PREAD.values(),
     *METADATA["shared"].values(),
     *METADATA["own"].values(),
     SMALL_WRITE,
     SMALL_READ,
     *HFLUSH.values(),
+    HBASE,
     SPARK,
 ]
 
@@ -76,11 +80,9 @@ def _java_lines(figures: Figures) -> Iterator[list[str]]:
             cells, speedup = _medians(figures, row, other)
             cpu = [_cpu(figures, row, system) for system in (DOLDAM, other)]
             if other == HDFS and any(cells):
-                is_missed = row.goal and speedup and speedup < row.goal
-                goal = f"{row.goal:g}{' (**missed**)' if is_missed else ''}" if row.goal else ""
-                yield [row.name, row.unit, *cells, goal, *cpu]
+                yield [row.name, row.unit, *cells, *cpu]
             elif cells[1]:
-                yield [f"{row.name}, {other}", row.unit, *cells, "", *cpu]
+                yield [f"{row.name}, {other}", row.unit, *cells, *cpu]
 
 
 def _native_lines(figures: Figures) -> Iterator[list[str]]:
@@ -99,7 +101,7 @@ def published(figures: Figures) -> list[Table]:
     """The tables of the parts that were measured."""
     cpu = ["CPU s, client + Doldam", "CPU s, client + HDFS"]
     tables = [
-        Table(["Java client", "Unit", DOLDAM, HDFS, "Speedup", "Goal", *cpu], list(_java_lines(figures)), 2),
+        Table(["Java client", "Unit", DOLDAM, HDFS, "Speedup", *cpu], list(_java_lines(figures)), 2),
         Table(["Native client", "Unit", DOLDAM, BASELINE, "Speedup"], list(_native_lines(figures)), 2),
     ]
     return [table for table in tables if table.lines]

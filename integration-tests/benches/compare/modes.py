@@ -7,6 +7,7 @@ import availability_tables as availability
 import failover_tables as failover
 import hadoop_tables as hadoop
 import security_tables as security
+import small
 import tables
 from figures import Figures
 from tables import Table
@@ -30,6 +31,7 @@ class Mode(NamedTuple):
 
 MODES = {
     "large-files": Mode(tables.has_large_files, tables.large_files, tables.large_file_details),
+    "small-files": Mode(small.has_figures, small.published, small.details),
     "high-availability": Mode(availability.has_figures, availability.published, availability.details),
     "failover": Mode(failover.has_figures, failover.published, availability.details),
     "hadoop": Mode(hadoop.has_figures, hadoop.published, hadoop.details),

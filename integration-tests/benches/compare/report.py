@@ -21,6 +21,8 @@ def about(bench) -> list[str]:
     runs = f"{options.runs} run{'s' * (options.runs > 1)}"
     if options.high_availability or options.failover:
         sentences.append(f"The benchmark made {runs}.")
+    elif options.small_files:
+        sentences.append(f"Figures are medians of {runs}.")
     elif options.hadoop:
         sentences += [f"Figures are medians of {runs}.", f"Each large transfer moves {options.bytes >> 21:,} MiB."]
     else:

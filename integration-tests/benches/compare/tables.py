@@ -5,7 +5,7 @@
 
 import textwrap
 from collections.abc import Iterable, Iterator, Sequence
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import large_rows as rows
 from figures import Figures, shown
@@ -65,11 +65,11 @@ def _cell(ours: float | None, theirs: float | None) -> str:
     return f"{shown(theirs)} ({shown(ours / theirs)}×)" if ours and theirs else str(shown(theirs))
 
 
-def _comparison(systems: Sequence[str], medians: Sequence[tuple[Row, Sequence[float | None]]]) -> Table:
+def comparison(systems: Sequence[str], medians: Sequence[tuple[Sequence[Any], Sequence[float | None]]]) -> Table:
     """A column per system, starting with Doldam. Omits rows and columns without figures."""
     medians = [(row, values) for row, values in medians if any(value is not None for value in values)]
     columns = [index for index in range(len(systems)) if any(values[index] is not None for _, values in medians)]
-    lines = [[*row, *(_cell(values[0] if at else None, values[at]) for at in columns)] for row, values in medians]
+    lines = [[*row[:2], *(_cell(values[0] if at else None, values[at]) for at in columns)] for row, values in medians]
     return Table(["Workload", "Unit", *(systems[at] for at in columns)], lines, 2)
 
 
@@ -81,7 +81,7 @@ def has_large_files(figures: Figures) -> bool:
 def large_files(figures: Figures) -> list[Table]:
     """The published results of the large-file mode."""
     medians = [(row, [figures.median(*row.key(system)) for system in rows.SYSTEMS]) for row in rows.PUBLISHED]
-    return [_comparison(rows.SYSTEMS, medians)]
+    return [comparison(rows.SYSTEMS, medians)]
 
 
 def _goal_lines(figures: Figures) -> Iterator[list[str]]:
@@ -119,10 +119,6 @@ def _small_rows() -> Iterator[tuple[Row, str, str]]:
         name = f"random reads of 64 KiB, {readers} concurrent"
         for unit in ("/s", "p50 µs", "p99 µs"):
             yield Row(f"Cached random reads of 64 KiB, {label}", unit), name, name
-    for clients, label in ((1, "one client"), (16, "16 clients")):
-        put, get = (f"{verb} of 4 KiB files, {clients} concurrent" for verb in ("put", "get"))
-        yield Row(f"Write 4 KiB files, {label}", "/s"), put.replace("files,", "files, synced,"), put
-        yield Row(f"Read 4 KiB files, {label}", "/s"), get, get
     for operation, row in rows.METADATA.items():
         yield row, operation, operation
 
@@ -139,7 +135,7 @@ SMALL_LIMITS = {
 
 
 def small_operations(figures: Figures) -> str:
-    """The published results of the full comparison. Large files are published from the large-file mode only."""
+    """The published results of the full comparison. Large and small files are published from their own modes."""
     systems = [rows.DOLDAM, rows.HDFS, rows.SEAWEEDFS]
     medians = [
         (row, [figures.median(f"{it} {ours if it == rows.DOLDAM else theirs}", row.unit) for it in systems])
@@ -147,7 +143,7 @@ def small_operations(figures: Figures) -> str:
     ]
     rates = {label: figures.median(PROTOTYPE + name, "/s") for name, label in SMALL_LIMITS.items()}
     limits = [[label, shown(rate)] for label, rate in rates.items() if rate is not None]
-    tables = [_comparison(systems, medians)]
+    tables = [comparison(systems, medians)]
     if limits:
         tables.append(Table(["Limit of the machine, without a file system", "/s"], limits, 1))
     return write(figures, tables)
