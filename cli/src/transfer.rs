@@ -22,6 +22,8 @@ use crate::output::messages::Messages;
 
 /// The default number of slots, which is the number of small files that are transferred concurrently.
 pub(crate) const SLOTS_DEFAULT: usize = 16;
+/// The number of [tiny](Job::is_tiny) files that share a slot.
+const TINY_PER_SLOT: usize = 4;
 /// Files of at least this size count as large.
 const LARGE_BYTES_MIN: u64 = 8 << 20;
 /// After this many consecutive files have failed because the cluster is unavailable, the remaining files are not
@@ -32,6 +34,11 @@ const FAILURES_IN_A_ROW_MAX: u64 = 32;
 pub(crate) trait Job {
     /// Returns the file's size, if it is known.
     fn bytes(&self) -> Option<u64>;
+
+    /// Returns whether the job mostly waits for syncs and needs few resources, so that it can share a slot.
+    fn is_tiny(&self) -> bool {
+        false
+    }
 
     /// Returns the number of slots that the job occupies if its file is large, out of `slots` in total.
     fn large_weight(&self, slots: usize) -> usize {
@@ -61,14 +68,14 @@ where
     let mut jobs = std::pin::pin!(jobs.fuse());
     let mut running = FuturesUnordered::new();
     let mut failures = Failures::new(messages);
-    let mut free = slots;
+    let mut free = slots * TINY_PER_SLOT;
     let mut waiting: Option<(J, usize)> = None;
     while !failures.should_abort() {
         let wants_job = waiting.is_none() && !jobs.is_done();
         tokio::select! {
             job = jobs.next(), if wants_job => match job {
                 Some(Ok(job)) => {
-                    let weight = weight(&job, slots);
+                    let weight = if job.is_tiny() { 1 } else { weight(&job, slots) * TINY_PER_SLOT };
                     waiting = Some((job, weight));
                 }
                 Some(Err(error)) => failures.add(&error),

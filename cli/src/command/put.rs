@@ -185,8 +185,16 @@ pub(crate) async fn run(session: &mut Session, args: PutArgs) -> CommandResult {
     session.output.ignore_closed_pipe();
     let (way, filling) = preserve::way();
     let way = args.preserve.then_some(way);
-    let tree =
-        PutTree { client: store.client.clone(), target, placement, parents: args.parents, way };
+    let tree = PutTree {
+        client: store.client.clone(),
+        target,
+        placement,
+        parents: args.parents,
+        way,
+        creates_ahead: std::sync::Arc::default(),
+        // Each upload needs a local file and a connection.
+        shares_slots: settings.parallel.is_none() && doldam_runtime::descriptors::limit() >= 512,
+    };
     let jobs = traversal::jobs(tree, sources, session.progress.clone());
     let slots = settings.parallel.unwrap_or(SLOTS_DEFAULT);
     let several = count > 1 || !is_one_file(&args.sources[0]);

@@ -1,10 +1,14 @@
 //! The steps of a `put` in a traversal: walks local sources, and creates directories in the cluster.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use doldam_client::Client;
 use doldam_proto::path::FsPath;
+use doldam_runtime::tasks::spawn_detached;
 use futures::stream::{self, StreamExt, TryStreamExt};
+use tokio_util::task::AbortOnDropHandle;
 
 use super::{existing, is_stdin};
 use crate::error::CommandError;
@@ -15,6 +19,11 @@ use crate::transfer::preserve::{
 };
 use crate::transfer::traversal::{Position, Tree, Walk};
 use crate::tree::local_tree::{self, LocalEntry, LocalKind};
+
+/// How many entries ahead of the uploads the directories are created.
+const LOOK_AHEAD: usize = 128;
+/// The size up to which datanodes pack a file's replicas.
+const TINY_BYTES_MAX: u64 = 64 << 10;
 
 /// One file to upload.
 #[derive(Debug)]
@@ -27,9 +36,13 @@ pub(crate) struct PutJob {
     pub(crate) kind: LocalKind,
     /// With `--preserve`, a guard that delays setting the parent directory's attributes until this file is uploaded.
     pub(crate) inside: Option<DirectoryGuard>,
+    may_share_slot: bool,
 }
 
 impl Job for PutJob {
+    fn is_tiny(&self) -> bool {
+        self.may_share_slot && self.bytes().is_some_and(|bytes| bytes <= TINY_BYTES_MAX)
+    }
     fn bytes(&self) -> Option<u64> {
         match self.kind {
             LocalKind::File(bytes) => Some(bytes),
@@ -47,6 +60,44 @@ pub(super) struct PutTree {
     pub(super) parents: bool,
     /// With `--preserve`, queues directories to have their attributes set.
     pub(super) way: Option<DirectoryStack<(FsPath, PreservedAttributes)>>,
+    /// Whether the current source's subdirectories may be created concurrently, with their parents. That needs its own
+    /// directory to exist. With `--preserve`, a directory must be made private before it gets any entry.
+    pub(super) creates_ahead: Arc<AtomicBool>,
+    /// Whether tiny files may exceed the number of slots.
+    pub(super) shares_slots: bool,
+}
+
+impl PutTree {
+    /// Creates the directories of `walk` concurrently, and removes them from it. One that fails stays in the walk, so
+    /// that the traversal tries it again, reports it and skips its contents.
+    fn create_ahead(
+        &self,
+        root: FsPath,
+        walk: Walk<(PathBuf, LocalKind)>,
+    ) -> Walk<(PathBuf, LocalKind)> {
+        let (client, is_allowed) = (self.client.clone(), Arc::clone(&self.creates_ahead));
+        is_allowed.store(false, Ordering::Relaxed);
+        let create = move |found: Result<(Position, (PathBuf, LocalKind)), CommandError>| {
+            let directory = found
+                .as_ref()
+                .ok()
+                .filter(|(at, _)| at.is_dir && is_allowed.load(Ordering::Relaxed));
+            let target =
+                directory.and_then(|(at, (source, _))| target_of(&root, &at.relative, source).ok());
+            // A task, because the walk is not polled while all slots are taken.
+            let creating = target.map(|target| {
+                let client = client.clone();
+                AbortOnDropHandle::new(spawn_detached("create directory", async move {
+                    client.mkdir(&target, true).await.is_ok()
+                }))
+            });
+            async move {
+                let Some(creating) = creating else { return Some(found) };
+                (!creating.await.unwrap_or(false)).then_some(found)
+            }
+        };
+        walk.map(create).buffered(LOOK_AHEAD).filter_map(std::future::ready).boxed()
+    }
 }
 
 impl Tree for PutTree {
@@ -74,7 +125,7 @@ impl Tree for PutTree {
         let walk = local_tree::walk(source).map_ok(|LocalEntry { path, relative, kind }| {
             (Position { relative, is_dir: kind == LocalKind::Directory }, (path, kind))
         });
-        Ok((root, walk.boxed()))
+        Ok((root.clone(), self.create_ahead(root, walk.boxed())))
     }
 
     fn plan(
@@ -88,7 +139,7 @@ impl Tree for PutTree {
         }
         let target = target_of(root, &at.relative, &source)?;
         let inside = self.way.as_mut().and_then(|way| way.go_to(&at.relative));
-        Ok(Some(PutJob { source, target, kind, inside }))
+        Ok(Some(PutJob { source, target, kind, inside, may_share_slot: self.shares_slots }))
     }
 
     async fn create_directory(&mut self, at: &Position, job: PutJob) -> Result<(), CommandError> {
@@ -99,6 +150,7 @@ impl Tree for PutTree {
         // It exists if an earlier attempt is being resumed.
         let exists = checked && existing(client, target).await? == Existing::Directory;
         let is_new = client.mkdir(target, !checked || exists).await.map_err(failed())?;
+        self.creates_ahead.store(self.way.is_none(), Ordering::Relaxed);
         // A directory that only receives the contents of the source is not a copy of it.
         let is_copy = self.placement == Placement::As || *target != self.target;
         if let Some(way) = self.way.as_mut().filter(|_| is_copy) {
