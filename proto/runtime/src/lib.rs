@@ -26,6 +26,7 @@
 //! - [`descriptors`]: the file descriptor budget.
 //! - [`user`]: the operating system user that runs the process.
 //! - [`recent`]: a moving average of recent durations.
+//! - `pacing`: how many writers share one sync.
 //! - `printable`: escaping control characters in terminal output and logs.
 //! - `replacement`: giving a new local file the access rights of the file that it replaces.
 
@@ -44,6 +45,8 @@ pub mod grpc;
 pub mod http;
 pub mod leader;
 pub mod net;
+#[cfg(feature = "server")]
+pub mod pacing;
 pub mod planted;
 pub mod pool;
 pub mod printable;

@@ -37,7 +37,7 @@ pub struct PoolLimits {
 
 impl Default for PoolLimits {
     fn default() -> Self {
-        Self { idle_per_peer_max: 8, idle_max: 64, idle_age_max: Duration::from_mins(1) }
+        Self { idle_per_peer_max: 32, idle_max: 64, idle_age_max: Duration::from_mins(1) }
     }
 }
 

@@ -228,6 +228,15 @@ impl DiskFile for RealFile {
         direct::preallocate(&self.file, offset, bytes)
     }
 
+    fn preallocate_zeroed(&self, bytes: u64) -> io::Result<()> {
+        // Linux sizes a folio by the write that creates it, and each later write or sync visits all blocks of its folio.
+        static ZEROS: [u8; 32 << 10] = [0; 32 << 10];
+        let write = |offset: u64| {
+            self.write_all_at(&ZEROS[..ZEROS.len().min((bytes - offset) as usize)], offset)
+        };
+        (self.len()?..bytes).step_by(ZEROS.len()).try_for_each(write)
+    }
+
     fn release_preallocated(&self) -> io::Result<()> {
         // Truncating to the same length frees the blocks after the end.
         self.file.set_len(self.len()?)
