@@ -14,6 +14,7 @@
 
 mod admin_calls;
 mod attribute_calls;
+mod batch;
 mod calls;
 mod endpoints;
 mod failover;
@@ -52,7 +53,7 @@ use tonic::metadata::AsciiMetadataValue;
 use tonic::{Code, Response, Status};
 
 pub(crate) use attribute_calls::Attributes;
-pub(crate) use calls::{Created, Located, Page, bad_answer};
+pub(crate) use calls::{Created, FirstBlock, Located, Page, bad_answer};
 use endpoints::{Endpoint, Endpoints};
 pub(crate) use lease::Lease;
 use lease::Leases;
@@ -278,7 +279,11 @@ impl Metadata {
                 let attempt = self.next_attempt(retry, trace).await?;
                 let request = self.addressed(request.clone(), &attempt, trace);
                 let response = pin!(async {
-                    let response = method::send(attempt.endpoint.channel(), path, request).await?;
+                    let response = if attempt.is_first {
+                        batch::send(&attempt.endpoint, path, request).await?
+                    } else {
+                        method::send(attempt.endpoint.channel(), path, request).await?
+                    };
                     let (headers, bytes, extensions) = response.into_parts();
                     Ok(Response::from_parts(headers, accept(bytes)?, extensions))
                 });

@@ -180,6 +180,15 @@ impl Client {
         Ok(self.call::<wire::StatusResponse>("getFileInfo", &request).await?.status)
     }
 
+    /// Deletes a file or an empty directory. Returns whether it existed.
+    ///
+    /// # Errors
+    /// Fails if the namenode refuses, or none responds.
+    pub async fn delete(&self, path: &str) -> Result<bool, Error> {
+        let request = wire::DeleteRequest { path: path.to_owned(), recursive: false };
+        Ok(self.call::<wire::BoolResponse>("delete", &request).await?.result)
+    }
+
     /// Renews this client's leases for as long as it is polled.
     pub async fn renew_leases(&self) -> Infallible {
         let request = wire::RenewLeaseRequest { client: self.name.clone() };

@@ -8,6 +8,8 @@ mod admin_service;
 mod admission;
 mod attributes;
 mod backup_service;
+mod batch;
+mod catch_up;
 mod client_service;
 mod datanode_service;
 mod explain;
@@ -84,6 +86,7 @@ pub(crate) struct Context {
     pub(crate) deciding: tokio::sync::Mutex<()>,
     claims: admission::PendingClaims,
     hadoop: hadoop::HadoopState,
+    rounds: catch_up::Rounds,
     /// The first block id that this run of the namenode allocates.
     pub(crate) first_block: BlockId,
 }
@@ -120,6 +123,7 @@ impl Context {
             deciding,
             claims: admission::PendingClaims::default(),
             hadoop: hadoop::HadoopState::default(),
+            rounds: catch_up::Rounds::default(),
             first_block,
         }
     }

@@ -60,6 +60,8 @@ pub const LOCATE_BLOCKS_MAX: u32 = 1000;
 pub const CONCAT_SOURCES_MAX: usize = 1000;
 /// The maximum number of paths in one `StatBatch` request.
 pub const STAT_BATCH_MAX: usize = 1000;
+/// The maximum number of calls in one `Batch` request.
+pub const BATCH_CALLS_MAX: usize = 64;
 /// The maximum number of blocks per file.
 pub const FILE_BLOCKS_MAX: u32 = 1 << 24;
 /// The maximum size of a gRPC message in either direction.

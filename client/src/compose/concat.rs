@@ -15,6 +15,7 @@ use crate::Progress;
 use crate::client::Inner;
 use crate::compose::{ComposedBlocks, Planner, make_blocks};
 use crate::error::ClientError;
+use crate::metadata::FirstBlock;
 use crate::read::open_file::OpenFile;
 use crate::write::create::WriteOptions;
 use crate::write::driver::OpenWrite;
@@ -63,7 +64,7 @@ pub(crate) fn concat(
             permissions: Some(status.permissions),
             ..WriteOptions::default()
         };
-        let (mut write, _) = OpenWrite::create(inner, target, &create, false).await?;
+        let (mut write, _) = OpenWrite::create(inner, target, &create, FirstBlock::Later).await?;
         let span = request_span(&write.trace, "join files");
         let joined = join(&mut write, &file, sources, &options).instrument(span).await;
         if joined.is_err() {

@@ -16,6 +16,7 @@ use crate::Progress;
 use crate::client::Inner;
 use crate::compose::{ComposedBlocks, Planner, make_blocks};
 use crate::error::ClientError;
+use crate::metadata::FirstBlock;
 use crate::read::open_file::OpenFile;
 use crate::write::create::{WriteOptions, check_options};
 use crate::write::driver::OpenWrite;
@@ -102,7 +103,8 @@ pub(crate) fn copy(
         check_options(&create)?;
         let replaced = target.name().filter(|_| options.overwrite).unwrap_or_default().to_owned();
         let (mut write, _) =
-            OpenWrite::create_replacing(inner, target, (&create, &replaced), false).await?;
+            OpenWrite::create_replacing(inner, target, (&create, &replaced), FirstBlock::Later)
+                .await?;
         let span = request_span(&write.trace, "copy file");
         let copied = copy_blocks(&mut write, file, &options).instrument(span).await;
         if copied.is_err() {

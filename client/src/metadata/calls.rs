@@ -19,6 +19,21 @@ use crate::error::ClientError;
 use crate::namespace::policy::PolicyChange;
 use crate::write::create::WriteOptions;
 
+/// Whether the call that creates a file also allocates its first block.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum FirstBlock {
+    Later,
+    Now,
+    /// Now, unless the file will be empty. The namenode reserves no more space than this length needs.
+    ForLength(u64),
+}
+
+impl FirstBlock {
+    pub(crate) fn is_allocated(self) -> bool {
+        !matches!(self, Self::Later | Self::ForLength(0))
+    }
+}
+
 /// The result of creating a file for writing.
 #[derive(Debug)]
 pub(crate) struct Created {
@@ -98,7 +113,7 @@ impl Metadata {
         &self,
         path: &FsPath,
         (options, replaced_name): (&WriteOptions, &str),
-        allocate_first: bool,
+        first: FirstBlock,
         excluded: &[NodeId],
         trace: &TraceId,
     ) -> Result<Created, ClientError> {
@@ -113,7 +128,8 @@ impl Metadata {
             durability: wire::Durability::from(options.durability) as i32,
             overwrite: options.overwrite,
             parents: options.parents,
-            allocate_first,
+            allocate_first: first.is_allocated(),
+            expected_bytes: if let FirstBlock::ForLength(bytes) = first { bytes } else { 0 },
             holder: self.holder().to_owned(),
             excluded_nodes: excluded.iter().map(|node| node.0).collect(),
             client_host: self.client_host(),

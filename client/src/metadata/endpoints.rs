@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use super::batch::Batches;
 use crate::config::ClientConfig;
 use crate::engine::leader_silence::LeaderSilence;
 use crate::engine::namenodes::Namenodes;
@@ -33,6 +34,7 @@ pub(super) struct Endpoint {
     pub(super) membership: AtomicU64,
     /// The earliest time at which this endpoint may be polled again in the search for a leader.
     pub(super) next_poll: Mutex<Option<Instant>>,
+    pub(super) batches: Batches,
 }
 
 impl Endpoint {
@@ -165,6 +167,7 @@ impl Endpoints {
                 epoch: AtomicU64::new(0),
                 membership: AtomicU64::new(0),
                 next_poll: Mutex::new(None),
+                batches: Batches::default(),
             };
             state.endpoints.insert(address.to_owned(), Arc::new(endpoint));
         }

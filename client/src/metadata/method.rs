@@ -147,6 +147,7 @@ methods! {
         DELETE_SNAPSHOT = DeleteSnapshot(DeleteSnapshotRequest) -> DeleteSnapshotResponse;
         REPORT_BAD_REPLICA = ReportBadReplica(ReportBadReplicaRequest) -> ReportBadReplicaResponse;
         HELLO = Hello(HelloRequest) -> HelloResponse;
+        BATCH = Batch(BatchRequest) -> BatchResponse;
     }
     AdminService {
         REPORT = Report(ReportRequest) -> ReportResponse;

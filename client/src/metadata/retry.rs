@@ -29,6 +29,7 @@ pub(super) struct Attempt {
     pub(super) within: Duration,
     /// When to start looking for another leader; `None` if there is no other namenode.
     pub(super) poll_after: Option<Duration>,
+    pub(super) is_first: bool,
 }
 
 /// When the next attempt starts.
@@ -216,7 +217,7 @@ impl<'a> Retry<'a> {
         let poll_after = (route.addresses > 1 || self.was_redirected).then_some(delay);
         self.tries += 1;
         self.tries_since_pause += 1;
-        Ok(Attempt { endpoint: route.endpoint, within, poll_after })
+        Ok(Attempt { endpoint: route.endpoint, within, poll_after, is_first: self.tries == 1 })
     }
 
     /// Pauses after a failed attempt at the address `failed`, if a pause is due. The pause ends early if the leader is

@@ -8,6 +8,7 @@ use doldam_proto::permissions::Permissions;
 
 use crate::client::{Client, parse};
 use crate::error::ClientError;
+use crate::metadata::FirstBlock;
 use crate::write::driver::OpenWrite;
 use crate::write::writer::FileWriter;
 
@@ -134,7 +135,7 @@ impl CreateOptions {
         let path = parse(&self.path)?;
         check_options(&self.options)?;
         let inner = self.client.inner();
-        let (write, first) = OpenWrite::create(inner, path, &self.options, true).await?;
+        let (write, first) = OpenWrite::create(inner, path, &self.options, FirstBlock::Now).await?;
         Ok(FileWriter::create(write, first, inner.config.retained_bytes_max))
     }
 }

@@ -34,7 +34,7 @@ use crate::engine::write_pipeline::{
     WriteStart,
 };
 use crate::error::ClientError;
-use crate::metadata::{Appended, Created, Lease, Recovered, bad_answer};
+use crate::metadata::{Appended, Created, FirstBlock, Lease, Recovered, bad_answer};
 use crate::write::create::WriteOptions;
 use crate::write::source::BlockSource;
 use crate::write::writer::WriteReport;
@@ -78,15 +78,15 @@ pub(crate) struct OpenWrite {
 }
 
 impl OpenWrite {
-    /// Creates the file on the namenode. With `allocate_first`, also allocates and returns block 0.
+    /// Creates the file on the namenode. Also returns block 0 if `first` asks for it.
     pub(crate) async fn create(
         inner: &Arc<Inner>,
         path: FsPath,
         options: &WriteOptions,
-        allocate_first: bool,
+        first: FirstBlock,
     ) -> Result<(Self, Option<AllocatedBlock>), ClientError> {
         let replaced = options.replaced_name(&path).to_owned();
-        Self::create_replacing(inner, path, (options, &replaced), allocate_first).await
+        Self::create_replacing(inner, path, (options, &replaced), first).await
     }
 
     /// Like [`create`](Self::create), but limits the new file's permissions to those of the named file in the same
@@ -95,18 +95,17 @@ impl OpenWrite {
         inner: &'a Arc<Inner>,
         path: FsPath,
         options: (&'a WriteOptions, &'a str),
-        allocate_first: bool,
+        first: FirstBlock,
     ) -> BoxFuture<'a, Result<(Self, Option<AllocatedBlock>), ClientError>> {
         Box::pin(async move {
             let trace = inner.metadata.new_trace();
             let lease = Lease::hold(&inner.metadata);
             // Exclude unresponsive datanodes only if one replica is enough. With a higher minimum replication, a
             // possibly unresponsive datanode is better than a pipeline that is certainly too short.
-            let may_exclude = allocate_first && inner.config.min_replication == 1;
+            let may_exclude = first.is_allocated() && inner.config.min_replication == 1;
             let excluded_from_writes =
                 if may_exclude { inner.choice.excluded_from_writes() } else { Vec::new() };
-            let create =
-                |excluded| inner.metadata.create(&path, options, allocate_first, excluded, &trace);
+            let create = |excluded| inner.metadata.create(&path, options, first, excluded, &trace);
             let created = match create(&excluded_from_writes).await {
                 // Retry without exclusions: a possibly unresponsive datanode is better than none.
                 Err(ClientError::Refused(FsError::NoDatanodes { .. }))

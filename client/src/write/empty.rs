@@ -7,6 +7,7 @@ use doldam_runtime::net::BoxFuture;
 use crate::client::{Client, parse};
 use crate::engine::write_pipeline::{WriteEvent, WriteStart};
 use crate::error::ClientError;
+use crate::metadata::FirstBlock;
 use crate::write::create::{WriteOptions, check_options};
 use crate::write::driver::{BlockProvider, OpenWrite, WriteDriver};
 use crate::write::source::BlockSource;
@@ -28,7 +29,8 @@ impl Client {
     ) -> Result<WriteReport, ClientError> {
         let path = parse(path.as_ref())?;
         check_options(&options)?;
-        let (write, first) = OpenWrite::create(self.inner(), path, &options, false).await?;
+        let (write, first) =
+            OpenWrite::create(self.inner(), path, &options, FirstBlock::Later).await?;
         WriteDriver::new(write, WriteStart::New { first }, None, Arc::new(Nothing), 1, None)
             .run()
             .await

@@ -15,6 +15,7 @@ use crate::Progress;
 use crate::client::Inner;
 use crate::engine::write_pipeline::{WriteEvent, WriteStart};
 use crate::error::ClientError;
+use crate::metadata::FirstBlock;
 use crate::resume::Resume;
 use crate::write::create::{WriteOptions, check_options};
 use crate::write::driver::{BlockProvider, OpenWrite, WriteDriver};
@@ -109,8 +110,8 @@ async fn put_directly(
     target: FsPath,
     options: PutOptions,
 ) -> Result<WriteReport, ClientError> {
-    let allocate_first = file.bytes() > 0;
-    let created = OpenWrite::create(inner, target, &options.create, allocate_first);
+    let created =
+        OpenWrite::create(inner, target, &options.create, FirstBlock::ForLength(file.bytes()));
     let (write, first) = created.await?;
     let supply = FileBlockProvider {
         file,

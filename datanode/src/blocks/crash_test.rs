@@ -112,14 +112,14 @@ fn copy_in_two_parts(store: &Arc<BlockStore>, block: u64) -> Result<(), StoreErr
     let length = content.len() as u64;
     let (mut broken, _) = store.begin_copy(key(block), length, true)?;
     broken.write(0, &content[..group])?;
-    broken.advance(&tree_of(0, &content[..group]).0, 0);
+    broken.advance(&tree_of(0, &content[..group]).0, 0)?;
     // The transfer is interrupted in the middle of the next frame.
     broken.write(group as u64, &content[group..group + 9])?;
     drop(broken);
     let (mut copy, here) = store.begin_copy(key(block), length, true)?;
     let here = here.len() * group;
     copy.write(here as u64, &content[here..])?;
-    copy.advance(&tree, here as u64);
+    copy.advance(&tree, here as u64)?;
     copy.publish(&tree, &digest, true).map(|_durable| ())
 }
 
@@ -214,7 +214,7 @@ fn append_to_packed(store: &Arc<BlockStore>) {
     let Ok((mut partial, _)) = store.take_over(take, start) else { return };
     let whole = [there, b"appended".to_vec()].concat();
     if partial.write(length, b"appended").is_ok() {
-        partial.advance(&tree_of(0, &whole).0, length);
+        _ = partial.advance(&tree_of(0, &whole).0, length);
     }
 }
 

@@ -24,6 +24,7 @@ use self::append::Appender;
 use self::format::{MARK_BYTES, Mark, PackFile, PackName, record_bytes};
 use super::StoreError;
 use super::volume::Volume;
+use super::write::publish_queue::PublishQueue;
 use crate::engine::pack_plan::PackUsage;
 use crate::engine::replica::PackSlot;
 
@@ -32,6 +33,7 @@ use crate::engine::replica::PackSlot;
 pub(crate) struct Packs {
     table: Mutex<Table>,
     appender: Appender,
+    pub(super) publish_queue: PublishQueue,
     /// Held while a marks file is written.
     marking: Mutex<()>,
 }

@@ -21,6 +21,7 @@ use super::format::sidecar::Sidecar;
 use super::read::handle_cache::ReplicaHandleCache;
 use super::sync::deferred::DeferredSyncs;
 use super::volume::Volume;
+use super::write::hashes_file::HandleBudget;
 use super::write::open::OpenFile;
 use super::write::partial::Purpose;
 use super::write::partial_copies::PartialCopies;
@@ -41,6 +42,7 @@ pub(crate) struct BlockStore {
     quarantining: Vec<Mutex<()>>,
     deferred_syncs: DeferredSyncs,
     copy_prefixes: PartialCopies,
+    pub(super) hashes_handles: HandleBudget,
     pending_reports: Arc<PendingReports>,
     /// Notified whenever a claim (the exclusive right to write or delete a block) is released.
     released: Notify,
@@ -100,6 +102,7 @@ impl BlockStore {
             quarantining,
             deferred_syncs,
             copy_prefixes,
+            hashes_handles: HandleBudget::default(),
             pending_reports,
             released,
         }

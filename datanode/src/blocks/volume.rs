@@ -448,9 +448,15 @@ impl Volume {
 
     /// Registers a writer and reserves `bytes` of disk space for it. Returns `None` if there is not enough free space.
     pub(crate) fn reserve(self: &Arc<Self>, bytes: u64) -> Option<Reservation> {
+        self.space();
+        self.reserve_as_seen(bytes)
+    }
+
+    /// Like [`reserve`](Self::reserve), for a caller that has just queried the free space.
+    pub(crate) fn reserve_as_seen(self: &Arc<Self>, bytes: u64) -> Option<Reservation> {
         self.writers.fetch_add(1, Ordering::Relaxed);
         let mut reservation = Reservation { volume: Arc::clone(self), outstanding: 0, sidecar: 0 };
-        reservation.extend(bytes).then_some(reservation)
+        reservation.extend_as_seen(bytes).then_some(reservation)
     }
 }
 
@@ -469,6 +475,10 @@ impl Reservation {
         // Refresh the free space before locking, because the disk may be slow. Other writers can write only a frame or
         // two in the meantime.
         self.volume.space();
+        self.extend_as_seen(bytes)
+    }
+
+    fn extend_as_seen(&mut self, bytes: u64) -> bool {
         let sidecar = sidecar_bytes(bytes);
         let mut promised = self.volume.writers_reserved_bytes.lock();
         let available = self.volume.space_excluding(*promised).available;

@@ -32,8 +32,15 @@ pub(super) async fn recover(
     let take = node.store.begin_recovery(key)?;
     node.store.wait_for_older_writers(key, node.config.downstream_timeout.0).await?;
     let store = Arc::clone(&node.store);
-    let recovered = in_thread(move || store.recover(&take, order)).await?;
-    let report = Report::Recovered(epoch, report_of(order_id, key, recovered));
+    let (recovered, measurement) = in_thread(move || {
+        let recovered = store.recover(&take, order)?;
+        let measured =
+            recovered.copy.as_ref().map(|copy| store.measure(copy.written_under, order.shown));
+        Ok((recovered, measured.transpose()?))
+    })
+    .await?;
+    let report = wire::RecoveredReplica { measurement, ..report_of(order_id, key, recovered) };
+    let report = Report::Recovered(epoch, report);
     node.store.pending_reports().report(vec![report]).map_err(|why| failed("reporting", why))
 }
 

@@ -10,6 +10,9 @@
 //! - A packet with the sync flag waits until the namenode knows that it is on stable storage.
 //! - The packet that fills or ends the block waits until the namenode has committed the block.
 //!
+//! The namenode may respond to a report by letting the pipeline *defer* its flushes. A packet without the sync flag then
+//! waits only for the datanodes, and the namenode asks them when it needs the length.
+//!
 //! A *checkpoint* is a block length with its hash. It is reported once the whole pipeline has those bytes.
 //!
 //! A *fan-out* writer, such as HBase's log, sends the same packets to each datanode. Every packet is then a flush, and
@@ -67,6 +70,7 @@ pub(crate) struct Checkpoint {
 
 /// The packets of one block that are not acknowledged yet.
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts about one write")]
 pub(crate) struct PacketLedger {
     route: Route,
     block_bytes: u64,
@@ -76,6 +80,9 @@ pub(crate) struct PacketLedger {
     most_waiting: usize,
     full_packet_bytes: usize,
     is_flushing: bool,
+    is_deferring: bool,
+    /// The block length at the end of the last frame.
+    sent: u64,
     /// The block length that must be flushed and reported to the namenode immediately.
     flush_to: Option<u64>,
     sync_to: Option<u64>,
@@ -98,6 +105,8 @@ impl PacketLedger {
             most_waiting: 0,
             full_packet_bytes: FULL_PACKET_BYTES,
             is_flushing: false,
+            is_deferring: false,
+            sent: length,
             flush_to: None,
             sync_to: None,
             checkpoints: VecDeque::new(),
@@ -228,7 +237,7 @@ impl PacketLedger {
 
     /// Returns whether the newest packet must be treated as the end of an `hflush` if the client sends nothing more.
     pub(crate) fn awaits_silence(&self) -> bool {
-        let covered = self.checkpoints.back().map_or(self.reported.received, |last| last.length);
+        let covered = if self.is_deferring { self.sent } else { self.newest_checkpoint() };
         self.waiting
             .back()
             .is_some_and(|newest| newest.need == Need::Successor || covered < newest.end)
@@ -269,13 +278,38 @@ impl PacketLedger {
         digest: impl FnOnce() -> Option<BlockDigest>,
     ) -> bool {
         let synced = self.sync_to.is_some_and(|end| self.route != Route::FanOut || end == length);
-        let is_wanted = self.is_urgent() || self.is_flushing || overdue;
+        let is_wanted = overdue || (!self.is_deferring && (self.is_urgent() || self.is_flushing));
+        self.sent = length;
         self.flush_to = self.flush_to.filter(|wanted| *wanted > length);
         self.sync_to = self.sync_to.filter(|wanted| *wanted > length);
-        let newest = self.checkpoints.back().map_or(self.reported.received, |last| last.length);
+        let newest = self.newest_checkpoint();
         let digest = (synced || (is_wanted && length > newest)).then(digest).flatten();
         self.checkpoints.extend(digest.map(|digest| Checkpoint { length, digest, synced }));
         digest.is_some()
+    }
+
+    fn newest_checkpoint(&self) -> u64 {
+        self.checkpoints.back().map_or(self.reported.received, |last| last.length)
+    }
+
+    /// Whether the writer flushes, so that deferring would help it.
+    pub(crate) fn is_flushing(&self) -> bool {
+        self.is_flushing
+    }
+
+    /// Records that the namenode has durably allowed this pipeline to defer its flushes.
+    pub(crate) fn note_deferring(&mut self) {
+        self.is_deferring = true;
+    }
+
+    /// Whether flushes are deferred. All datanodes of the pipeline then also accept continuation frames.
+    pub(crate) fn is_deferring(&self) -> bool {
+        self.is_deferring
+    }
+
+    /// Whether there are deferred flushes that no checkpoint covers.
+    pub(crate) fn owes_checkpoint(&self) -> bool {
+        self.is_deferring && self.sent > self.newest_checkpoint()
     }
 
     /// Records the lengths that the whole pipeline has received and synced.
@@ -323,6 +357,7 @@ impl PacketLedger {
         let is_met = match need {
             Need::Visible | Need::Synced if end == 0 => true,
             Need::Successor => self.waiting.len() > 1 && self.stored.received >= end,
+            Need::Visible if self.is_deferring => self.stored.received >= end,
             Need::Visible => self.reported.received >= end,
             Need::Synced => self.reported.synced >= end,
             Need::Committed => false,

@@ -167,6 +167,11 @@ impl BlockReceiver {
         &self.tree
     }
 
+    /// Returns the hash tree of a block that has ended.
+    pub(crate) fn into_tree(self) -> BlockTree {
+        self.tree
+    }
+
     /// Checks the header of the next frame, before its body is read.
     ///
     /// # Errors
@@ -176,11 +181,14 @@ impl BlockReceiver {
             return Err(ReceiveError::Protocol { what: "a non-data frame in a write" });
         }
         let (length, payload_bytes) = (self.tree.length(), u64::from(header.payload_bytes));
-        let expected = self.next_offset();
+        let expected = if header.offset == length { length } else { self.next_offset() };
         if header.offset != expected && payload_bytes > 0 {
             return Err(ReceiveError::OutOfOrder { expected, found: header.offset });
         }
         let found = if payload_bytes > 0 { expected + payload_bytes } else { length };
+        if expected > self.next_offset() && found > self.next_offset() + GROUP_BYTES {
+            return Err(ReceiveError::Protocol { what: "a continuation frame exceeds its group" });
+        }
         if found < length {
             let what = "a partial group was resent with fewer bytes than before";
             return Err(ReceiveError::Protocol { what });
@@ -196,14 +204,14 @@ impl BlockReceiver {
     }
 
     /// Returns the offset at which the next non-empty frame must start: the end of the last full checksum group. A
-    /// partial group is sent again, followed by the new bytes.
+    /// partial group is sent again, followed by the new bytes. Only a continuation frame starts at the block's end.
     fn next_offset(&self) -> u64 {
         self.tree.length() / GROUP_BYTES * GROUP_BYTES
     }
 
-    /// Returns the length of the trailing partial checksum group, or 0 if the last group is full.
-    fn partial_bytes(&self) -> usize {
-        (self.tree.length() % GROUP_BYTES) as usize
+    /// Returns the number of a frame's leading payload bytes that were received before.
+    fn known_bytes(&self, header: &FrameHeader) -> usize {
+        if header.payload_bytes > 0 { (self.tree.length() - header.offset) as usize } else { 0 }
     }
 
     /// Verifies a frame whose header passed [`check_header`](Self::check_header). `body` is the rest of the frame.
@@ -222,18 +230,24 @@ impl BlockReceiver {
             });
         }
         let offset = self.tree.length();
-        let known = if header.payload_bytes > 0 { self.partial_bytes() } else { 0 };
+        let known = self.known_bytes(header);
         let (values, rest) = body.split_at(header.groups() * VALUE_BYTES);
         let (payload, announced) = rest.split_at(header.payload_bytes as usize);
-        if known > 0 {
-            self.reopen_last_group(payload, known)?;
-        }
         let groups = payload.chunks(GROUP_BYTES as usize).zip(values.chunks_exact(VALUE_BYTES));
+        // Resent bytes are neither stored nor hashed. The sender's hash must match the stored ones and the new ones.
+        let mut resent = known;
         for (group, value) in groups {
-            let offset = self.tree.length();
-            if self.tree.push_group(group).0 != value {
-                return Err(ReceiveError::BadGroup { offset });
+            let offset = self.next_offset();
+            if self.tree.extend_group(&group[resent..]).0 != value {
+                let is_intact = resent > 0
+                    && group_chaining_value(self.tree.file_offset() + offset, group).0 == value;
+                return Err(if is_intact {
+                    ReceiveError::ResentBytesDiffer { offset }
+                } else {
+                    ReceiveError::BadGroup { offset }
+                });
             }
+            resent = 0;
         }
         let finished = if header.last { Some(self.finish(announced)?) } else { None };
         Ok(Verified { offset, payload: &payload[known..], finished })
@@ -254,32 +268,18 @@ impl BlockReceiver {
         assert_eq!(body.len(), header.write_body_bytes(), "the body fits its header");
         let (values, rest) = body.split_at_mut(header.groups() * VALUE_BYTES);
         let (payload, block_value) = rest.split_at_mut(header.payload_bytes as usize);
-        if !payload.is_empty() && self.partial_bytes() > 0 {
-            self.reopen_last_group(payload, self.partial_bytes())?;
-        }
+        let mut resent = self.known_bytes(header);
         for (group, value) in
             payload.chunks(GROUP_BYTES as usize).zip(values.chunks_exact_mut(VALUE_BYTES))
         {
-            value.copy_from_slice(&self.tree.push_group(group).0);
+            value.copy_from_slice(&self.tree.extend_group(&group[resent..]).0);
+            resent = 0;
         }
         let digest = header.last.then(|| self.tree.digest()).flatten();
         if let Some(digest) = &digest {
             block_value.copy_from_slice(&digest.chaining_value.0);
         }
         Ok(digest)
-    }
-
-    /// Handles a partial checksum group that is sent again. Its first `known` bytes are already stored and are not
-    /// rewritten, so the resent bytes must match them.
-    fn reopen_last_group(&mut self, payload: &[u8], known: usize) -> Result<(), ReceiveError> {
-        let offset = self.next_offset();
-        let again = payload.get(..known).ok_or(ReceiveError::ResentBytesDiffer { offset })?;
-        let value = group_chaining_value(self.tree.file_offset() + offset, again);
-        if self.tree.groups().last() != Some(&value) {
-            return Err(ReceiveError::ResentBytesDiffer { offset });
-        }
-        self.tree.keep_groups((offset / GROUP_BYTES) as usize);
-        Ok(())
     }
 
     fn finish(&self, announced: &[u8]) -> Result<BlockDigest, ReceiveError> {

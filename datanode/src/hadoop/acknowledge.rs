@@ -86,13 +86,14 @@ impl SharedWrite {
         loop {
             let checkpoint = self.until(|ledger| ledger.next_report()).await;
             let request = self.report(checkpoint.length, &checkpoint.digest);
-            match namenode::report(
-                node,
-                ReportBlockRequest { synced: checkpoint.synced, ..request },
-            )
-            .await
-            {
-                Ok(()) => self.update(|ledger| ledger.note_reported(checkpoint)),
+            let (synced, defer) = (checkpoint.synced, self.read(PacketLedger::is_flushing));
+            match namenode::report(node, ReportBlockRequest { synced, defer, ..request }).await {
+                Ok(response) => self.update(|ledger| {
+                    ledger.note_reported(checkpoint);
+                    if response.deferred {
+                        ledger.note_deferring();
+                    }
+                }),
                 Err(failure) => return failure,
             }
         }

@@ -2,7 +2,7 @@
 //!
 //! Packets do not align with Doldam's 64 KiB checksum groups. A frame is sent when it is full, and earlier only when
 //! the client waits for it, so that bulk writes stay aligned for direct I/O. A partial group is kept and sent again
-//! with the next frame.
+//! with the next frame, unless that frame can be a continuation.
 
 use std::future::pending;
 use std::pin::pin;
@@ -44,7 +44,7 @@ const SILENCE: Duration = Duration::from_millis(50);
 /// If a client with a full send window sends nothing for this long, it is assumed to be waiting for acknowledgements.
 const WINDOW_SILENCE: Duration = Duration::from_millis(1);
 /// The longest time between two length reports to the namenode while data arrives. It bounds the wait of the client's
-/// `fsync` call.
+/// `fsync` call, and how long content summaries and quotas lag behind deferred flushes.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
 /// The minimum timeout for a writer that sends nothing. Hadoop clients send a heartbeat every 30 seconds.
 pub(super) const CLIENT_SILENCE_MIN: Duration = Duration::from_secs(90);
@@ -66,6 +66,7 @@ enum Idle {
     SendAll,
     SendGroups,
     NoteSilence,
+    Checkpoint,
     KeepAlive,
     GiveUp,
 }
@@ -101,7 +102,7 @@ impl<'a> Framer<'a> {
         receiver: BlockReceiver,
         partial: PartialReplica,
     ) -> Result<Self, Failure> {
-        // Reload the trailing partial checksum group. The receiver verifies it against its hash when it is resent.
+        // Reload the trailing partial checksum group, which the takeover has just verified.
         let mut tail = vec![0; receiver.length() as usize % GROUP];
         let (file, offset) = (partial.file(), receiver.length() - tail.len() as u64);
         file.data()
@@ -198,6 +199,7 @@ impl<'a> Framer<'a> {
     async fn wait(&mut self, input: &mut Input, wanted: usize) -> Result<bool, Failure> {
         let (node, shared, sent) = (self.node, self.shared, self.receiver.length());
         let has_groups = self.frame.as_ref().is_some_and(|frame| frame.filled >= GROUP);
+        let next_checkpoint = self.last_checkpoint + CHECKPOINT_INTERVAL;
         let due = async {
             if shared.read(PacketLedger::is_urgent) {
                 return Idle::SendAll;
@@ -214,7 +216,11 @@ impl<'a> Framer<'a> {
                 }
             }
             if !shared.read(PacketLedger::awaits_silence) {
-                return pending().await;
+                if !shared.read(PacketLedger::owes_checkpoint) {
+                    return pending().await;
+                }
+                sleep_until(next_checkpoint).await;
+                return Idle::Checkpoint;
             }
             sleep(SILENCE).await;
             Idle::NoteSilence
@@ -240,7 +246,7 @@ impl<'a> Framer<'a> {
             return Ok(true);
         };
         let (limit, ending) = match idle {
-            Idle::SendAll => (usize::MAX, Ending::Open),
+            Idle::SendAll | Idle::Checkpoint => (usize::MAX, Ending::Open),
             Idle::SendGroups => (self.unsent().len() / GROUP * GROUP, Ending::Open),
             Idle::NoteSilence => {
                 shared.update(PacketLedger::note_silence);
@@ -341,8 +347,12 @@ impl<'a> Framer<'a> {
             (count.unwrap_or(0), self.take_frame().await?);
         self.tail.clear();
         self.tail.extend_from_slice(&buffer[start + count / GROUP * GROUP..start + filled]);
-        let header = FrameHeader { sync, ..FrameHeader::data(offset, count, last) };
-        let first = start - HEADER_BYTES - header.groups() * VALUE_BYTES;
+        let is_continuation =
+            (1..=GROUP).contains(&count) && self.shared.read(PacketLedger::is_deferring);
+        let known = if is_continuation { (before - offset) as usize } else { 0 };
+        let header =
+            FrameHeader { sync, ..FrameHeader::data(offset + known as u64, count - known, last) };
+        let first = start + known - HEADER_BYTES - header.groups() * VALUE_BYTES;
         let frame = &mut buffer[first..first + HEADER_BYTES + header.write_body_bytes()];
         frame[..HEADER_BYTES].copy_from_slice(&header.encode());
         let digest = self.receiver.seal(&header, &mut frame[HEADER_BYTES..])?;

@@ -32,7 +32,7 @@ pub(super) async fn log_in(node: &Node, socket: &mut Socket, peer: &str) -> Opti
     let outcome =
         if failure.code == Code::Unauthorized { Outcome::UnknownKey } else { Outcome::Error };
     socket.output.put(&handshake::refusal(outcome, failure.message));
-    _ = socket.output.send(&[], Duration::from_secs(1)).await; // The connection closes either way.
+    _ = socket.output.send([&[], &[]], Duration::from_secs(1)).await; // The connection closes either way.
     None
 }
 

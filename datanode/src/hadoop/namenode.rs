@@ -8,7 +8,8 @@ use doldam_proto::error::ErrorKind;
 use doldam_proto::wire::client_service_client::ClientServiceClient;
 use doldam_proto::wire::hadoop_service_client::HadoopServiceClient;
 use doldam_proto::wire::{
-    ReportBadReplicaRequest, ReportBlockRequest, ResumeBlockRequest, ResumeBlockResponse,
+    ReportBadReplicaRequest, ReportBlockRequest, ReportBlockResponse, ResumeBlockRequest,
+    ResumeBlockResponse,
 };
 use doldam_runtime::grpc::Channel;
 use doldam_runtime::retry::Backoff;
@@ -39,12 +40,15 @@ pub(super) async fn resume(
     call(node, RESUME_TIMEOUT, attempt).await
 }
 
-pub(super) async fn report(node: &Node, request: ReportBlockRequest) -> Result<(), Failure> {
+pub(super) async fn report(
+    node: &Node,
+    request: ReportBlockRequest,
+) -> Result<ReportBlockResponse, Failure> {
     let request = &request;
     let attempt = |channel| async move {
         HadoopServiceClient::new(channel).report_block(request.clone()).await
     };
-    call(node, REPORT_TIMEOUT, attempt).await.map(drop)
+    call(node, REPORT_TIMEOUT, attempt).await
 }
 
 /// Reports a suspect replica. The namenode then has this datanode verify it against the block's recorded hash.

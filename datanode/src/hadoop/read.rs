@@ -132,7 +132,8 @@ impl<'a> Source<'a> {
         let verifier =
             Verifier { file_offset, offset: range.start, hashes: hashes.into_iter(), mismatch };
         let frame_bytes = if slot.is_some() { FRAME_PAYLOAD_BYTES as u64 } else { GROUP_BYTES };
-        let frames = ReadAhead::new(node, readable, range, frame_bytes, Caching::IfRepeated);
+        let frames = ReadAhead::new(node, readable, range, frame_bytes, Caching::IfRepeated)
+            .with_cached_frames_of(PACKET_BYTES);
         Ok(Self { frames, verifier, _resources: (slot, active) })
     }
 }
@@ -146,6 +147,8 @@ struct Reading {
     with_checksums: bool,
     /// The next packet's sequence number. While it is 0, no response was sent, so a failure can be reported normally.
     sequence: i64,
+    /// Whether the empty packet that ends the read is queued.
+    has_ended: bool,
 }
 
 impl Reading {
@@ -163,6 +166,7 @@ impl Reading {
             range: start..end,
             with_checksums: request.with_checksums(),
             sequence: 0,
+            has_ended: false,
         })
     }
 
@@ -186,6 +190,7 @@ impl Reading {
         head.put(&mut output.bytes);
         checksum::put_crcs(checked, &mut output.bytes);
         self.sequence += 1;
+        self.has_ended = data.is_empty();
         self.range.start += data.len() as u64;
     }
 
@@ -193,6 +198,7 @@ impl Reading {
     async fn send_some(&mut self, node: &Arc<Node>, output: &mut Output) -> Result<(), Failure> {
         let mut source =
             Source::open(node, (self.block, self.user.as_ref()), self.range.clone()).await?;
+        let mut trailer = Vec::new();
         while !self.range.is_empty() {
             let frame = source.frames.next().await?;
             assert!(!frame.is_empty(), "the frames cover the range");
@@ -202,7 +208,14 @@ impl Reading {
                     ..(self.range.end.min(at.end) - at.start) as usize];
                 self.put_head(data, output);
                 node.metrics.sent(data.len() as u64);
-                if !output.send(data, STALL_AFTER).await? {
+                if self.range.is_empty() {
+                    // One write for both packets wakes the client only once.
+                    let queued = output.bytes.len();
+                    self.put_head(&[], output);
+                    trailer = output.bytes[queued..].to_vec();
+                    output.bytes.truncate(queued);
+                }
+                if !output.send([data, &trailer], STALL_AFTER).await? {
                     return Ok(());
                 }
             }
@@ -223,12 +236,12 @@ impl Reading {
                 node.served_client();
             }
             let is_done = self.range.is_empty();
-            if is_done {
+            if is_done && !self.has_ended {
                 self.put_head(&[], output);
             }
             let is_sent = tokio::select! {
                 biased;
-                is_sent = output.send(&[], STALL_TIMEOUT) => is_sent?,
+                is_sent = output.send([&[], &[]], STALL_TIMEOUT) => is_sent?,
                 () = peer.admitted.evicted() => false,
                 () = node.stopping.cancelled() => false,
             };

@@ -136,7 +136,7 @@ impl Output {
 
     /// Sends all queued bytes. Cancel-safe.
     pub(super) async fn flush(&mut self) -> Result<(), Failure> {
-        if self.send(&[], self.stall_timeout).await? {
+        if self.send([&[], &[]], self.stall_timeout).await? {
             return Ok(());
         }
         Err(client_gone(format_args!("it has taken nothing for {:?}", self.stall_timeout)))
@@ -144,18 +144,25 @@ impl Output {
 
     /// Sends the queued bytes, and then `data`. If the client accepts nothing for `limit`, queues the rest and returns
     /// false. Cancel-safe if `data` is empty.
-    pub(super) async fn send(&mut self, mut data: &[u8], limit: Duration) -> Result<bool, Failure> {
-        let had_data = !data.is_empty();
+    pub(super) async fn send(
+        &mut self,
+        mut data: [&[u8]; 2],
+        limit: Duration,
+    ) -> Result<bool, Failure> {
+        let is_empty = |data: [&[u8]; 2]| data.iter().all(|part| part.is_empty());
+        let had_data = !is_empty(data);
         if let Some((cipher, encrypted)) = &mut self.cipher {
-            self.bytes.extend_from_slice(std::mem::take(&mut data));
+            for part in std::mem::take(&mut data) {
+                self.bytes.extend_from_slice(part);
+            }
             cipher.apply(&mut self.bytes[*encrypted..]);
             *encrypted = self.bytes.len();
         }
-        while !(self.bytes.is_empty() && data.is_empty()) {
-            let parts = [IoSlice::new(&self.bytes), IoSlice::new(data)];
-            let parts = &parts[usize::from(self.bytes.is_empty())..];
+        while !(self.bytes.is_empty() && is_empty(data)) {
+            let parts = [&self.bytes, data[0], data[1]].map(IoSlice::new);
+            let parts = &parts[parts.iter().take_while(|part| part.is_empty()).count()..];
             let Ok(written) = timeout(limit, self.writer.write_vectored(parts)).await else {
-                self.bytes = BytesMut::from(&[&self.bytes[..], data].concat()[..]);
+                self.bytes = BytesMut::from(&[&self.bytes[..], data[0], data[1]].concat()[..]);
                 return Ok(false);
             };
             let written = match written.map_err(client_gone)? {
@@ -164,7 +171,8 @@ impl Output {
             };
             let queued = written.min(self.bytes.len());
             self.bytes.advance(queued);
-            data = &data[written - queued..];
+            let of_first = data[0].len().min(written - queued);
+            data = [&data[0][of_first..], &data[1][written - queued - of_first..]];
             if let Some((_, encrypted)) = &mut self.cipher {
                 *encrypted -= queued;
             }

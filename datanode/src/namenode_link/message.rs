@@ -62,6 +62,7 @@ pub(crate) fn compose(
         sync_us,
         received_bytes: node.metrics.received_bytes(),
         sent_bytes: node.metrics.sent_bytes(),
+        can_measure: true,
         ..Default::default()
     };
     match bundle.report {

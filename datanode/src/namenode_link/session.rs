@@ -4,11 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use doldam_proto::convert::datanode::Order;
+use doldam_proto::id::{BlockId, Generation};
 use doldam_proto::limits::TEXT_BYTES_MAX;
 use doldam_proto::wire;
 use doldam_proto::wire::datanode_service_client::DatanodeServiceClient;
 use doldam_runtime::clock::Uptime;
 use doldam_runtime::grpc::Channel;
+use doldam_runtime::tasks::run_blocking;
+use futures::StreamExt;
 use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
 use tokio_stream::wrappers::ReceiverStream;
@@ -19,6 +22,7 @@ use super::message::compose;
 use super::{End, Registration, report_deletable_replicas};
 use crate::driver::LinkEvent;
 use crate::engine::orders::Answer;
+use crate::engine::replica::ReplicaKey;
 use crate::node::Node;
 
 /// Maximum number of heartbeats queued for the stream.
@@ -28,6 +32,10 @@ const EVENTS_PER_MESSAGE: usize = 1000;
 /// How often corrupt replicas and abandoned open blocks are reported again, so that the namenode can command their
 /// deletion. It may have missed the earlier report, or may still have needed the data at that time.
 const REREPORT_INTERVAL: Duration = Duration::from_mins(1);
+/// Maximum number of queued measurements. The namenode treats further ones as it treats an unresponsive datanode.
+const MEASUREMENTS_QUEUED_MAX: usize = 4096;
+/// Maximum number of concurrent measurements.
+const MEASUREMENTS_MAX: usize = 8;
 /// Timeout for opening the heartbeat stream, and for queueing a message on it.
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -44,7 +52,7 @@ pub(super) async fn run(
     let told_at = node.seams.clock.now();
     let mut session = Session { node, registration, outgoing, sequence: 0, told_at };
     // Queue the first heartbeat before opening the stream, because the server may wait for it before responding.
-    if let Err(end) = session.send().await {
+    if let Err(end) = session.send(Vec::new()).await {
         return end;
     }
     let opening = client.heartbeat(ReceiverStream::new(messages));
@@ -61,6 +69,19 @@ pub(super) async fn run(
     node.membership.set_connected(true);
     node.metrics.registered(true);
     session.talk(driver, orders).await
+}
+
+async fn measure(node: &Node, order_id: u64, order: wire::MeasureOrder) -> wire::MeasuredReplica {
+    let key =
+        ReplicaKey { block: BlockId(order.block_id), generation: Generation(order.generation) };
+    let (store, shown) = (Arc::clone(&node.store), order.shown.and_then(|it| it.try_into().ok()));
+    let measuring = run_blocking(move || {
+        store
+            .measure(key, shown)
+            .inspect_err(|failure| warn!(%key, %failure, "cannot measure an open block"))
+            .ok()
+    });
+    wire::MeasuredReplica { order_id, measurement: measuring.await.ok().flatten() }
 }
 
 struct Session<'a> {
@@ -80,15 +101,23 @@ impl Session<'_> {
         let mut beat = tokio::time::interval(self.registration.heartbeat);
         beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
         beat.reset(); // The first heartbeat has just been sent.
+        // A reader waits for each measurement, so these bypass the driver's queues.
+        let (to_measure, queued) = mpsc::channel(MEASUREMENTS_QUEUED_MAX);
+        let node = self.node;
+        let measuring = ReceiverStream::new(queued).map(|(id, order)| measure(node, id, order));
+        let mut measuring =
+            measuring.buffer_unordered(MEASUREMENTS_MAX).ready_chunks(MEASUREMENTS_MAX);
         loop {
+            let mut measured = Vec::new();
             tokio::select! {
                 biased; // Heartbeats come first, so that a flood of commands cannot delay them.
                 () = self.node.stopping.cancelled() => return End::Stopping,
                 _ = beat.tick() => {}
+                Some(finished) = measuring.next() => measured = finished,
                 () = self.node.store.pending_reports().changed() => {}
                 message = orders.message() => match message {
                     Ok(Some(message)) => {
-                        if self.hear(driver, message).await.is_err() {
+                        if self.hear(driver, &to_measure, message).await.is_err() {
                             return End::Stopping; // The command driver is gone, so the server is stopping.
                         }
                         continue;
@@ -97,7 +126,7 @@ impl Session<'_> {
                     Err(status) => return End::Lost(status),
                 },
             }
-            if let Err(end) = self.send().await {
+            if let Err(end) = self.send(measured).await {
                 return end;
             }
         }
@@ -107,12 +136,17 @@ impl Session<'_> {
     async fn hear(
         &self,
         driver: &mpsc::Sender<LinkEvent>,
+        to_measure: &mpsc::Sender<(u64, wire::MeasureOrder)>,
         message: wire::NamenodeMessage,
     ) -> Result<(), mpsc::error::SendError<LinkEvent>> {
         let mut orders = Vec::with_capacity(message.orders.len());
         for mut order in message.orders {
             self.node.security.keep_copy_token(&mut order);
             let id = order.order_id;
+            if let Some(wire::order::Kind::Measure(order)) = order.kind {
+                _ = to_measure.try_send((id, order));
+                continue;
+            }
             match Order::try_from(order) {
                 Ok(order) => orders.push(order),
                 Err(bad) => {
@@ -129,7 +163,7 @@ impl Session<'_> {
     }
 
     /// Sends a heartbeat with the pending events, reports and command results.
-    async fn send(&mut self) -> Result<(), End> {
+    async fn send(&mut self, measured: Vec<wire::MeasuredReplica>) -> Result<(), End> {
         let now = self.node.seams.clock.now();
         let pending_reports = self.node.store.pending_reports();
         pending_reports.stream_alive(now);
@@ -145,6 +179,7 @@ impl Session<'_> {
         }
         self.sequence += 1;
         let message = compose(self.node, self.registration, self.sequence, bundle);
+        let message = wire::DatanodeMessage { measured, ..message };
         match self.outgoing.send_timeout(message, SEND_TIMEOUT).await {
             Ok(()) => {
                 self.node.metrics.heartbeat();

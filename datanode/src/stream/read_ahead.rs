@@ -45,6 +45,8 @@ pub(crate) struct ReadAhead<'a> {
     readable: Readable,
     caching: Caching,
     frame_bytes: u64,
+    /// The size of a frame that is copied from the page cache.
+    cached_frame_bytes: usize,
     /// The part of the range that has not been requested from the disk yet.
     unread: Range<u64>,
     /// The offset up to which the kernel has been asked to prefetch.
@@ -74,6 +76,7 @@ impl<'a> ReadAhead<'a> {
             readable,
             caching,
             frame_bytes,
+            cached_frame_bytes: usize::MAX,
             unread,
             prefetched: 0,
             buffer,
@@ -83,6 +86,12 @@ impl<'a> ReadAhead<'a> {
         };
         this.buffer = this.take_buffer();
         this
+    }
+
+    /// Limits the frames that come from the page cache to `bytes`, a multiple of 64 KiB. A caller that reads them
+    /// several times then finds them in the processor's cache.
+    pub(crate) fn with_cached_frames_of(self, bytes: usize) -> Self {
+        Self { cached_frame_bytes: bytes, ..self }
     }
 
     /// Returns the next frame, or an empty slice after the end of the range. Not cancel-safe.
@@ -102,7 +111,8 @@ impl<'a> ReadAhead<'a> {
     async fn read(&mut self) -> io::Result<Range<usize>> {
         if self.ready.is_empty() && self.job.is_none() {
             if self.caching != Caching::Direct {
-                let frame = self.buffer.aligned(self.next_frame_bytes(), 0);
+                let frame =
+                    self.buffer.aligned(self.next_frame_bytes().min(self.cached_frame_bytes), 0);
                 let data = self.readable.data();
                 if data.read_cached_at(&mut self.buffer[frame.clone()], self.unread.start)? {
                     self.unread.start += frame.len() as u64;

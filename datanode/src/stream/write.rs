@@ -357,26 +357,30 @@ impl<'a> Incoming<'a> {
     ) -> Result<Stored, Failure> {
         let partial = queue.finish().await?;
         let length = receiver.length();
-        let node = Arc::clone(self.node);
-        // Use a blocking thread, so that this thread can serve other streams meanwhile.
-        let published = run_blocking(move || {
-            let started = node.seams.clock.now();
-            let (key, volume) = (partial.key(), Arc::clone(&partial.file().volume));
-            let durable = partial.publish(receiver.tree(), &digest, sync)?;
-            let took = node.seams.clock.now().saturating_sub(started);
-            node.metrics.published(took);
-            volume.recent_publish().note(took);
-            if receiver.is_ordered() {
-                // Report a re-replicated block even if downstream datanodes fail. A client's block is not reported,
-                // because the client commits it.
-                let (length, value) = (receiver.length(), digest.chaining_value);
-                node.store.pending_reports().event(key, ReplicaEvent::Stored { length, value });
-            }
-            Ok::<_, StoreError>(durable)
-        });
-        let durable = published
-            .await
-            .map_err(|_panicked| Failure::here(Code::Disk, "publishing the block failed"))??;
+        let (started, volume) = (self.node.seams.clock.now(), Arc::clone(&partial.volume));
+        let published = if sync && !receiver.is_ordered() && partial.fits_pack(length) {
+            let published = partial.publish_in_batch(receiver.into_tree(), digest).await;
+            published.map(|result| result.map(|()| true))
+        } else {
+            // Use a blocking thread, so that this thread can serve other streams meanwhile.
+            let publishing = run_blocking(move || {
+                let (key, store) = (partial.key(), Arc::clone(&partial.store));
+                let durable = partial.publish(receiver.tree(), &digest, sync)?;
+                if receiver.is_ordered() {
+                    // Report a re-replicated block even if downstream datanodes fail. A client's block is not reported,
+                    // because the client commits it.
+                    let value = digest.chaining_value;
+                    store.pending_reports().event(key, ReplicaEvent::Stored { length, value });
+                }
+                Ok::<_, StoreError>(durable)
+            });
+            publishing.await.ok()
+        };
+        let durable =
+            published.ok_or_else(|| Failure::here(Code::Disk, "publishing the block failed"))??;
+        let took = self.node.seams.clock.now().saturating_sub(started);
+        self.node.metrics.published(took);
+        volume.recent_publish().note(took);
         Ok(Stored { length, value: digest.chaining_value, durable })
     }
 

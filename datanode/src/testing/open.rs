@@ -57,7 +57,7 @@ pub(crate) fn start(content: &[u8]) -> Start {
 pub(crate) fn writer(store: &Arc<BlockStore>, key: ReplicaKey, content: &[u8]) -> PartialReplica {
     let mut partial = store.begin_write(key, 0, MIB).unwrap();
     partial.write(0, content).unwrap();
-    partial.advance(&tree_of(0, content).0, 0);
+    partial.advance(&tree_of(0, content).0, 0).unwrap();
     partial
 }
 
@@ -74,7 +74,7 @@ pub(crate) fn append(store: &Arc<BlockStore>, key: ReplicaKey, content: &[u8], t
     let (mut partial, _) = take_over(store, key, &content[..there]).unwrap();
     partial.write(there as u64, &content[there..]).unwrap();
     let (tree, digest) = tree_of(0, content);
-    partial.advance(&tree, there as u64);
+    partial.advance(&tree, there as u64).unwrap();
     partial.publish(&tree, &digest, true).unwrap();
 }
 

@@ -180,6 +180,7 @@ fn requests() -> Vec<Vec<u8>> {
         ..wire::RegisterRequest::default()
     };
     let recovered = wire::RecoveredReplica {
+        measurement: None,
         order_id: 4,
         block_id: 7,
         generation: 1,

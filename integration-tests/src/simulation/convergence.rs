@@ -68,6 +68,10 @@ pub async fn check(world: &Rc<World>) -> Result<(), Violation> {
         actor.clear_stream_snapshots(client).await;
     }
     until_healthy(world, &actors[0].1, Instant::now() + HEALING_MAX).await?;
+    for fault in hadoop::deferred::FAULTS.into_iter().filter(|_| world.settings.is_mixed) {
+        Box::pin(hadoop::deferred::check(world, fault)).await?;
+        until_healthy(world, &actors[0].1, Instant::now() + HEALING_MAX).await?;
+    }
     invariant::check(world)
 }
 

@@ -5,8 +5,10 @@
 //!
 //! - `writing`: creates, flushes, appends, lease recovery, and calls that must be applied exactly once.
 //! - `fan_out`: a writer without a pipeline, like HBase's log.
+//! - `deferred`: flushes that only the datanodes know of, with one fault at a time.
 //! - `reading`: Hadoop and native readers of these files, and Hadoop readers of native files.
 
+pub mod deferred;
 mod fan_out;
 mod reading;
 mod writing;

@@ -1,9 +1,11 @@
 //! Tests Hadoop's protocols on real servers: a round trip with hdfs-native, and messages that no ordinary client sends.
 //!
+//! - [`deferred`]: flushes that the namenode learns of later.
 //! - [`fan_out`]: the writer of HBase's log.
 //! - [`rpc`]: the namenode's RPC protocol.
 //! - [`transfer`]: the datanode's data transfer protocol.
 
+mod deferred;
 mod fan_out;
 mod rpc;
 mod transfer;

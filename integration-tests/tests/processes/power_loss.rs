@@ -348,6 +348,45 @@ fn a_power_cut_after_the_death_of_writers_leaves_a_prefix_of_their_files() {
     sandbox::run(sandbox::DISKS, || cut_after_writers_died("defaults"));
 }
 
+/// Cuts the power of `datanodes` after flushes that the namenode does not know of. The other servers are only killed.
+async fn cut_after_deferred_flushes(datanodes: &[usize]) {
+    let folder = tempfile::Builder::new().prefix("doldam-test-disks-").tempdir().unwrap();
+    let mut machines = Machines::start(&folder, "data=writeback,commit=900,noauto_da_alloc").await;
+    let (java, content, synced) = (hadoop_client(&machines.cluster), bytes(1, 150_000), 2000);
+    let create = CreateOptions { overwrite: false, replication: 4, block_bytes: 1 << 20 };
+    let mut log = java.create("/log", create).await.unwrap();
+    for (record, end) in content.chunks(1000).zip((1000..).step_by(1000)) {
+        log.write(record).await.unwrap();
+        log.flush(end == synced).await.unwrap();
+        if end == synced {
+            machines.cluster.namenode.kill();
+        }
+    }
+    machines.cut_power(datanodes);
+    for machine in (1..=DATANODES).filter(|it| !datanodes.contains(it)) {
+        machines.server(machine).kill();
+        machines.server(machine).restart();
+    }
+    machines.power_on(datanodes);
+    machines.cluster.namenode.restart();
+
+    let client = patient_client(&machines.cluster).await;
+    let least = if datanodes.len() < DATANODES { content.len() } else { synced };
+    assert_recovered(&machines.cluster, &client, "/log", (&content, least)).await;
+    let Machines { cluster, disks, .. } = machines;
+    drop(cluster);
+    drop(disks);
+}
+
+#[test]
+fn deferred_flushes_survive_while_one_datanode_has_power_and_never_become_other_bytes() {
+    sandbox::run(sandbox::DISKS, || async {
+        for datanodes in [&[1, 2, 4][..], &[1, 2, 3, 4]] {
+            Box::pin(cut_after_deferred_flushes(datanodes)).await;
+        }
+    });
+}
+
 /// Cuts the power of a new disk and asserts that synced data survives. Returns whether all unsynced data was lost.
 fn cut_takes_what_was_not_synced() -> bool {
     let folder = tempfile::tempdir().unwrap();

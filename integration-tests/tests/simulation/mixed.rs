@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use doldam_integration_tests::invariant::good_replicas_remain::{REMAIN, VERIFIED};
+use doldam_integration_tests::simulation::hadoop::deferred::SURVIVE;
 use doldam_integration_tests::simulation::mixed::{REPLICATION, RESERVATIONS};
 use doldam_integration_tests::simulation::{Options, run};
 use doldam_integration_tests::test_size;
@@ -80,4 +81,11 @@ fn a_concatenation_with_too_few_replicas_is_found() {
 #[ignore = "runs many seeds; `.ci/full long` runs it"]
 fn a_flush_on_the_word_of_one_datanode_is_found() {
     assert_missed(Safeguard::FanOutWaitsForAll, &["flushed bytes are on all datanodes"]);
+}
+
+#[test]
+#[ignore = "runs many seeds; `.ci/full long` runs it"]
+fn a_lost_deferred_flush_is_found() {
+    assert_missed(Safeguard::CatchUp, &["what is flushed is seen"]);
+    assert_missed(Safeguard::HashesOfShortBlocks, &[SURVIVE]);
 }

@@ -68,6 +68,8 @@ pub(super) struct ProposalQueue {
 struct Inner {
     waiting: VecDeque<Proposal>,
     closed: bool,
+    /// The number of proposals for which the consumer is lingering.
+    wanted: usize,
 }
 
 /// The result of taking from the queue.
@@ -113,14 +115,24 @@ impl ProposalQueue {
         }
         inner.waiting.push_back(proposal);
         self.count.store(inner.waiting.len(), Ordering::Relaxed);
-        let was_empty = inner.waiting.len() == 1;
+        let is_awaited = inner.waiting.len() == inner.wanted.max(1);
         drop(inner);
         match &self.wakeup {
-            _ if !was_empty => {}
+            _ if !is_awaited => {}
             Some(wakeup) => wakeup.wake(),
             None => self.arrived.notify_one(),
         }
         Ok(())
+    }
+
+    /// Waits up to `timeout` until `count` proposals are queued. The earlier ones do not wake the consumer.
+    pub(super) async fn linger(&self, count: usize, timeout: Duration) {
+        let is_ready = |inner: &mut Inner| {
+            inner.wanted = count;
+            (inner.waiting.len() >= count || inner.closed).then_some(())
+        };
+        self.arrived.wait_for(&self.inner, timeout, is_ready).await;
+        self.inner.lock().wanted = 0;
     }
 
     /// Takes all queued proposals. If there are none, waits up to `timeout` for the first.

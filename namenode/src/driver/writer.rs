@@ -7,6 +7,7 @@ use bytes::Bytes;
 use doldam_proto::id::{BlockId, Generation, JournalIndex, NodeId};
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::{Command, Outcome};
+use doldam_runtime::pacing::Pacer;
 use doldam_runtime::planted::{Bug, is_planted};
 
 use super::checkpoint::Checkpoints;
@@ -21,6 +22,9 @@ use crate::journal::{JournalError, Record};
 pub(super) const BATCH_COMMANDS_MAX: usize = 256;
 /// The longest time that the thread sleeps when it is idle.
 const TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long a proposal waits for others that can share its sync.
+const LINGER_MAX: Duration = Duration::from_millis(2);
 
 /// Why the driver thread failed.
 #[derive(Debug, thiserror::Error)]
@@ -46,10 +50,15 @@ pub(super) async fn run(shared: &Arc<Shared>, checkpoints: Checkpoints) -> Resul
 }
 
 async fn work(shared: &Arc<Shared>, mut checkpoints: Checkpoints) -> Result<(), WriterError> {
-    let mut refusals = Watermarks::default();
+    let (mut refusals, mut pacer) = (Watermarks::default(), Pacer::default());
     loop {
+        if pacer.target() > 1 {
+            shared.queue.linger(pacer.target(), LINGER_MAX).await;
+        }
         match shared.queue.take(TIMEOUT).await {
             Taken::Proposals(mut proposals) => {
+                let is_syncing = shared.progress.durable() < shared.store.read().applied_index();
+                pacer.note_batch(proposals.len(), is_syncing);
                 while !proposals.is_empty() {
                     let count = proposals.len().min(BATCH_COMMANDS_MAX);
                     shared.journal.room().await;
@@ -96,7 +105,7 @@ pub(super) fn decide(
             let index = store.applied_index().next();
             record(index, payload, &applied.changes);
             let now = shared.seams.clock.now();
-            shared.reservations.lock().follow(now, &applied.changes, &*store)?;
+            shared.reservations.lock().follow(now, &command, &applied.changes, &*store)?;
             store.commit(applied.changes, index);
         }
         held.answers.push((answer, outcome));

@@ -13,10 +13,14 @@
 //! A byte is kept only if it matches a hash from the writer: one that the namenode recorded at a flush, or one that a
 //! datanode recorded on arrival. Agreement between replicas is no evidence, because a power failure damages them alike.
 //!
+//! If the block has [deferred flushes](super::deferred_flush), the first successful attempt only records them. So no
+//! reader can be shown more bytes while the next attempt truncates the replicas.
+//!
 //! Like [`RepairPlanner`](super::repair::RepairPlanner), [`LeaseRecoveryPlanner`] takes events and returns actions.
 
 mod common_prefix;
 mod phase;
+mod report;
 mod salvage;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,18 +28,19 @@ use std::time::Duration;
 
 use doldam_proto::digest::{ChainingValue, FileDigest};
 use doldam_proto::fingerprint::ReplicaId;
-use doldam_proto::id::{BlockId, Generation, InodeId, NodeId};
+use doldam_proto::id::{Generation, InodeId, NodeId};
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::{
     BeginRecoveryCommand, BlockCommit, BlockStart, FinishOrder, FinishRecoveryCommand, Order,
     RecoverOrder, order,
 };
-use doldam_runtime::planted::{Safeguard, is_off};
 
 use self::common_prefix::{RecoveredPrefix, agree};
 use self::phase::{Asking, Finishing, Phase, Stuck};
+pub use self::report::{RecoveredReplica, Starts};
 use self::salvage::{SalvagedLength, remains};
 use super::cluster::{Cluster, Node, Uptime};
+use super::deferred_flush::Absent;
 use super::namespace::view::{self, Recovering};
 use super::repair::{Action, Event, OrderEnd, ProposalEnd};
 use super::tables::{StoreError, Tables};
@@ -59,51 +64,6 @@ pub const ANSWER_MAX: Duration = Duration::from_secs(20);
 const READ_RATE_MIN: u64 = 16 << 20;
 /// How long to wait for the other datanodes after the first has finalized its replica.
 pub const STRAGGLERS_MAX: Duration = Duration::from_secs(10);
-
-/// A datanode's report of its replica of a block under lease recovery.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RecoveredReplica {
-    /// The id of the datanode command that requested this report.
-    pub order: u64,
-    /// The block being recovered.
-    pub block: BlockId,
-    /// The generation stamp under which the replica was written.
-    pub generation: Generation,
-    /// The replica's length in bytes; 0 if the node has no data for the block.
-    pub length: u64,
-    /// The length of the prefix that matches the hashes that the datanode recorded when the writer sent it. Datanodes
-    /// of version 0.1.0 report 0.
-    pub received: u64,
-    /// The hash of each 64 KiB checksum chunk (group) of the replica.
-    pub groups: Vec<ChainingValue>,
-    /// The BLAKE3 root hash of the first 64 KiB checksum chunk. Set only for a file's first block.
-    pub first_root: Option<FileDigest>,
-    /// Whether the replica starts with the expected bytes; `None` if the datanode did not report that.
-    pub starts: Option<Starts>,
-}
-
-impl RecoveredReplica {
-    /// Returns the length of the prefix that the file's last writer is known to have sent. A replica with an older
-    /// generation stamp proves nothing, because it may hold the bytes of an earlier append that was abandoned.
-    fn proven_length(&self, what: &Recovering) -> u64 {
-        if is_off(Safeguard::WriterHashes) {
-            return self.length;
-        }
-        if self.generation >= what.flushed_under { self.received } else { 0 }
-    }
-}
-
-/// Whether a datanode's replica starts with the flushed bytes and with the synced bytes, which the recovery command
-/// describes. A datanode reports a mismatch only if it could check all its data directories.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Starts {
-    /// The replica starts with the flushed bytes, which readers can see.
-    pub shown: bool,
-    /// The replica starts with the bytes known to be on stable storage.
-    pub floor: bool,
-    /// The replica is finalized.
-    pub is_replica: bool,
-}
 
 /// Lease recovery statistics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -184,8 +144,14 @@ impl LeaseRecoveryPlanner {
     ) -> Result<(), StoreError> {
         match event {
             Event::NodeLive(node) => self.retry_for_node(now, *node),
-            Event::NodeSuspect(node) | Event::NodeDead(node) | Event::NodeRegistered(node) => {
+            Event::NodeSuspect(node) | Event::NodeRegistered(node) => self.node_left(now, *node),
+            Event::NodeDead(node) => {
                 self.node_left(now, *node);
+                self.retry_for_node(now, *node); // Deferred flushes may no longer depend on it.
+            }
+            Event::Proposed(Change::CatchUp(command), end) => {
+                let pause = if *end == ProposalEnd::Refused { RETRY_AFTER } else { Duration::ZERO };
+                self.wait(now + pause, InodeId(command.inode_id), None);
             }
             Event::Stored(node, replica, value) => self.stored(now, *node, replica, *value),
             Event::Answered(node, order, OrderEnd::Failed | OrderEnd::Unsent) => {
@@ -352,7 +318,9 @@ impl LeaseRecoveryPlanner {
         });
         let asked = nodes.into_iter().map(|node| (node, self.order(node, kind.clone(), timeout)));
         let asked = asked.collect();
-        let asking = Asking { what, asked, found: BTreeMap::new(), until: now + timeout };
+        let deferred = view::deferred_block(tables, inode)?
+            .map(|block| Box::new((Absent::among(&block.nodes, cluster), block)));
+        let asking = Asking { what, deferred, asked, found: BTreeMap::new(), until: now + timeout };
         self.put(inode, Phase::Asking(asking));
         Ok(())
     }
@@ -361,6 +329,20 @@ impl LeaseRecoveryPlanner {
     fn decide(&mut self, now: Uptime, inode: InodeId) {
         let Some(Phase::Asking(asking)) = self.files.get(&inode) else { return };
         let what = asking.what.clone();
+        match asking.catch_up() {
+            Some(Ok(command)) => {
+                self.actions.push(Action::Propose(Change::CatchUp(command)));
+                return self.put(inode, Phase::Beginning);
+            }
+            Some(Err(missing)) => {
+                return self.wait(
+                    now + PARKED_FOR,
+                    inode,
+                    Some(Stuck { nodes: what.nodes, missing }),
+                );
+            }
+            None => {}
+        }
         if let Some(agreed) = agree(&what, &asking.found) {
             self.finish(now, inode, what, agreed);
             return;

@@ -13,7 +13,7 @@ use doldam_proto::wire::{JoinRequest, MemberRecord, Membership};
 /// All members of a namenode group must apply every log entry identically. So a release that adds a command, or changes
 /// a command's effect, raises this number. It uses the new behavior only once the stored [`Membership::feature_level`]
 /// has reached that number.
-pub(crate) const FEATURE_LEVEL: u32 = TOKEN_FEATURE_LEVEL;
+pub(crate) const FEATURE_LEVEL: u32 = DEFERRAL_FEATURE_LEVEL;
 /// The feature level from which namenodes apply the changes of Hadoop clients.
 pub(crate) const HADOOP_FEATURE_LEVEL: u32 = 2;
 /// The feature level from which namenodes store security records, and apply the rules for authenticated callers.
@@ -24,6 +24,8 @@ pub(crate) const CENSUS_FEATURE_LEVEL: u32 = 4;
 pub(crate) const ACL_FEATURE_LEVEL: u32 = 5;
 /// The feature level from which namenodes store the credential key, and the revocations of Hadoop clients' logins.
 pub(crate) const TOKEN_FEATURE_LEVEL: u32 = 6;
+/// The feature level from which datanodes may [defer flushes](super::deferred_flush).
+pub(crate) const DEFERRAL_FEATURE_LEVEL: u32 = 7;
 
 /// Returns the initial membership of a new namenode group. `former` is the group that last wrote the founding
 /// namenode's state, if any.

@@ -14,6 +14,7 @@ use doldam_proto::wire::outcome;
 use doldam_proto::wire::{self, Caller};
 use tonic::{Request, Response, Status};
 
+use super::catch_up::IfUnknown;
 use super::{Context, check_text, request_of, wrong_outcome};
 use crate::audit::AuditPaths;
 use crate::engine::namespace::access::{self, Operation, Protocol};
@@ -48,7 +49,7 @@ impl Context {
         })
     }
 
-    async fn mkdir(
+    pub(super) async fn mkdir(
         &self,
         caller: Caller,
         request: wire::MkdirRequest,
@@ -72,9 +73,9 @@ impl Context {
         let wanted = [(request.to_read, Access::Read), (request.to_write, Access::Write)];
         let wanted: Vec<Access> =
             wanted.into_iter().filter_map(|(is, access)| is.then_some(access)).collect();
-        let status = self.driver.read(|tables| {
+        let status = self.read_current(IfUnknown::UseRecorded, |tables, open| {
             access::check_access(tables, &caller, &path, &wanted)?;
-            view::stat_for(tables, &caller, &path)
+            view::stat_for(tables, &caller, &path).inspect(|status| open.note(status))
         });
         let mut status = status.await?;
         if request.summarize && status.is_dir() && status.below.is_none() {
@@ -98,10 +99,11 @@ impl Context {
             request.paths.iter().map(|path| view::parse_path(path)).collect::<Result<_, _>>()?;
         let mut found = Vec::with_capacity(paths.len());
         for paths in paths.chunks(STATS_PER_LOCK) {
-            let read = self.driver.read(|tables| {
+            let read = self.read_current(IfUnknown::UseRecorded, |tables, open| {
                 let stat = |path| {
                     access::check(tables, (&caller, Protocol::Native), Operation::Stat, path)?;
-                    Ok(view::if_exists(view::stat_for(tables, &caller, path))?)
+                    Ok(view::if_exists(view::stat_for(tables, &caller, path))?
+                        .inspect(|status| open.note(status)))
                 };
                 paths.iter().map(stat).collect::<Result<Vec<_>, _>>()
             });
@@ -122,9 +124,11 @@ impl Context {
     ) -> Result<view::ListPage, FsError> {
         let path = view::parse_path(&request.path)?;
         let (after, max) = (request.start_after, request.max_entries);
-        let page = self.driver.read(|tables| {
+        let page = self.read_current(IfUnknown::UseRecorded, |tables, open| {
             access::check(tables, (caller, Protocol::Native), Operation::List, &path)?;
-            view::list_for(tables, caller, &path, &after, max)
+            let page = view::list_for(tables, caller, &path, &after, max)?;
+            page.entries.iter().for_each(|status| open.note(status));
+            Ok(page)
         });
         page.await
     }
@@ -233,6 +237,13 @@ macro_rules! calls {
             ) -> Result<Response<wire::HelloResponse>, Status> {
                 let answer = async { self.0.hello(request.into_inner()) };
                 self.0.answer(Method::Hello, answer).await
+            }
+
+            async fn batch(
+                &self,
+                request: Request<wire::BatchRequest>,
+            ) -> Result<Response<wire::BatchResponse>, Status> {
+                self.0.batch(request).await
             }
 
             $(

@@ -268,11 +268,12 @@ impl Link {
         }
     }
 
-    async fn take(&mut self, message: DatanodeMessage) -> Result<(), FsError> {
+    async fn take(&mut self, mut message: DatanodeMessage) -> Result<(), FsError> {
         let context = Arc::clone(&self.context);
         let started = context.seams.clock.now();
         let node = NodeId(message.node_id);
         let session = self.session(node, message.epoch)?;
+        context.rounds.deliver(node, std::mem::take(&mut message.measured));
         let report = heartbeat::check(node, message, context.seams.clock.wall_ms())?;
         let registered = context.cluster_state.heartbeat(node, session, report.load);
         registered.map_err(|_| FsError::NotRegistered { node: node.0 })?;

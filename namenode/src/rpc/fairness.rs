@@ -66,7 +66,7 @@ impl Fairness {
         request: Request<Incoming>,
         serve: impl FnOnce(Request<Body>) -> Answer,
     ) -> Result<Response<Body>, Status> {
-        let (head, body) = request.into_parts();
+        let (mut head, body) = request.into_parts();
         let (holder, session) = (holder_of(&head), head.extensions.get::<Arc<Session>>().cloned());
         let connection = session.as_ref().and_then(|session| session.attached::<UserConnection>());
         if connection.is_some_and(|connection| !connection.join(&self.connections, &holder)) {
@@ -85,7 +85,13 @@ impl Fairness {
             self.memory.try_take(&holder, base).ok_or_else(|| refuse(MeterError::OverBudget))?;
         let body =
             metered::receive(body, &mut share, GRPC_MESSAGE_BYTES_MAX).await.map_err(refuse)?;
-        let Ok(response) = self.in_turn(&holder, serve(Request::from_parts(head, body))).await;
+        let Ok(response) = if method_of(&head.uri).1 == "Batch" {
+            // Each call in it takes its own turn.
+            head.extensions.insert(holder);
+            serve(Request::from_parts(head, body)).await
+        } else {
+            self.in_turn(&holder, serve(Request::from_parts(head, body))).await
+        };
         let (head, body) = response.into_parts();
         // A change whose response is refused has been applied. Its retry gets the outcome from the retry cache.
         let body = if is_streamed {
@@ -103,6 +109,13 @@ impl Fairness {
             Some(lane) => lane.run(call).await,
             None => call.await,
         }
+    }
+
+    /// Charges the `count` calls of a batch to the share of `holder`.
+    pub(super) fn charge_calls(&self, holder: &Holder, count: usize) -> Result<Share, FsError> {
+        self.memory
+            .try_take(holder, count * CALL_BYTES)
+            .ok_or_else(|| self.refusal("memory for calls"))
     }
 
     /// Returns an empty share of the memory budget, for a connection that charges its own buffers.

@@ -13,6 +13,7 @@ use doldam_proto::wire::replica_event::Kind;
 use tracing::warn;
 
 use crate::engine::cluster::{Load, VolumeLoad};
+use crate::engine::deferred_flush::Measurement;
 use crate::engine::lease_recovery::{RecoveredReplica, Starts};
 use crate::engine::repair::{Event, OrderEnd};
 
@@ -42,6 +43,7 @@ pub(super) fn check(
         sync_us: message.sync_us,
         received_bytes: message.received_bytes,
         sent_bytes: message.sent_bytes,
+        can_measure: message.can_measure,
         ..load(message.volumes, message.active_streams, message.replica_count)?
     };
     let root = fingerprint("fingerprint", &message.fingerprint)?;
@@ -182,6 +184,7 @@ fn recovered(replica: wire::RecoveredReplica) -> Result<RecoveredReplica, BadMes
         length: replica.length,
         received: replica.received.min(replica.length),
         groups: values.iter().copied().map(ChainingValue).collect(),
+        measurement: replica.measurement.as_ref().and_then(Measurement::of),
         first_root,
         starts: replica.starts.map(|starts| {
             let wire::StartsFound { shown, floor, is_replica } = starts;

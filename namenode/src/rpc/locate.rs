@@ -6,6 +6,7 @@ use doldam_proto::id::{BlockId, InodeId, NodeId};
 use doldam_proto::node::NodeAddress;
 use doldam_proto::wire;
 
+use super::catch_up::IfUnknown;
 use super::tokens::token_user;
 use super::{Context, check_text};
 use crate::engine::cluster::Cluster;
@@ -28,9 +29,9 @@ impl Context {
         let wanted_rack = rack_of(&request)?;
         let (offset, max) = (request.offset, request.max_blocks);
         let expected = InodeId(request.expected_inode_id);
-        let located = self.driver.read(|tables| {
+        let located = self.read_current(IfUnknown::Fail, |tables, open| {
             access::check(tables, (&caller, Protocol::Native), Operation::Read, &path)?;
-            view::locate(tables, &path, offset, max, expected)
+            view::locate(tables, &path, offset, max, expected).inspect(|it| open.note(&it.status))
         });
         let located = located.await?;
         self.cluster_state.reads.note(&located.status, self.seams.clock.wall_ms());

@@ -5,6 +5,7 @@ use doldam_proto::wire::command::Change;
 use doldam_proto::wire::{self, Caller};
 
 use super::{Context, request_of};
+use crate::engine::namespace::access::Protocol;
 
 impl Context {
     pub(super) async fn create_snapshot(
@@ -14,6 +15,7 @@ impl Context {
     ) -> Result<wire::CreateSnapshotResponse, FsError> {
         let (asked, _) = request_of(caller, request.request)?;
         let wire::CreateSnapshotRequest { path, name, .. } = request;
+        self.catch_up_for_snapshot((&asked.caller, Protocol::Native), &path).await?;
         let change = Change::CreateSnapshot(wire::CreateSnapshotCommand { path, name });
         self.driver.propose(Some(asked), change).await?;
         Ok(wire::CreateSnapshotResponse {})

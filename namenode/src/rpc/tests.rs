@@ -2,6 +2,7 @@
 //! real protocol but are scripted by the test.
 
 mod access_test;
+mod batch_test;
 mod client_test;
 mod datanode_test;
 mod fake_datanode;

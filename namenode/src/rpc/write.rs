@@ -119,6 +119,7 @@ impl Context {
             shared: request.shared,
             expected_digest: request.expected_digest.clone(),
             replaced_name: request.replaced_name.clone(),
+            expected_bytes: request.expected_bytes,
         })
     }
 
@@ -237,7 +238,8 @@ impl Context {
         let asked_about = open.as_ref().filter(|_| request.ask_for_nodes);
         let holders = asked_about.map(|open| open.node_ids.clone());
         let told = commits.clone();
-        let command = wire::FlushCommand { inode_id, length, commits: told, open, synced };
+        let command =
+            wire::FlushCommand { inode_id, length, commits: told, open, synced, defer: false };
         let outcome = self.driver.propose(Some(asked), Change::Flush(command)).await?;
         let Some(outcome::Kind::Flush(flushed)) = outcome.kind else {
             return Err(wrong_outcome());

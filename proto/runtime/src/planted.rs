@@ -90,6 +90,10 @@ pub enum Safeguard {
     MemberChecks,
     /// A block that a client sends to each datanode itself is flushed only as far as all of them have reported it.
     FanOutWaitsForAll,
+    /// The namenode records the flushes that datanodes have deferred before it relies on a block's length.
+    CatchUp,
+    /// A datanode also records the hashes of an open block of one group, so that deferred flushes survive its restart.
+    HashesOfShortBlocks,
 }
 
 impl Safeguard {
@@ -111,6 +115,8 @@ impl Safeguard {
         Self::RepairIdentity,
         Self::MemberChecks,
         Self::FanOutWaitsForAll,
+        Self::CatchUp,
+        Self::HashesOfShortBlocks,
     ];
 }
 

@@ -148,6 +148,9 @@ impl TryFrom<wire::Order> for Order {
             Some(Kind::Recover(recover)) => OrderKind::Recover(recover.try_into()?),
             Some(Kind::Finish(finish)) => OrderKind::Finish(finish.try_into()?),
             Some(Kind::Cancel(cancel)) => OrderKind::Cancel(cancel.copy_order_id),
+            Some(Kind::Measure(_)) => {
+                return Err(BadMessage::new("kind", "a measurement is not a queued command"));
+            }
             None => return Err(BadMessage::new("kind", "a command unknown to this version")),
         };
         let deadline = Duration::from_millis(u64::from(order.deadline_ms));

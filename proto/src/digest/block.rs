@@ -1,9 +1,9 @@
 //! Merges the hashes of a block's groups (64 KiB checksum chunks) into the block's hash, as a left-balanced tree. Also
 //! defines the order in which that tree is stored.
 
-use blake3::hazmat::{Mode, merge_subtrees_non_root, merge_subtrees_root};
+use blake3::hazmat::{HasherExt, Mode, merge_subtrees_non_root, merge_subtrees_root};
 
-use super::group::{GroupValue, group_value};
+use super::group::{GroupValue, group_value, value_of};
 use super::{ChainingValue, FileDigest};
 use crate::limits::{BLOCK_BYTES_MAX, GROUP_BYTES};
 
@@ -43,6 +43,8 @@ pub struct BlockTree {
     groups: Vec<ChainingValue>,
     first_root: Option<FileDigest>,
     length: u64,
+    /// The hash state of the last group, if that is short.
+    partial: Option<Box<blake3::Hasher>>,
 }
 
 impl BlockTree {
@@ -52,7 +54,7 @@ impl BlockTree {
     /// Panics if `file_offset` is not a multiple of the checksum chunk size (64 KiB).
     pub fn new(file_offset: u64) -> Self {
         assert!(file_offset.is_multiple_of(GROUP_BYTES), "blocks start at a multiple of a group");
-        Self { file_offset, groups: Vec::new(), first_root: None, length: 0 }
+        Self { file_offset, groups: Vec::new(), first_root: None, length: 0, partial: None }
     }
 
     /// Creates a tree from the hashes of a block's full groups (64 KiB checksum chunks), so that a write can resume
@@ -78,7 +80,7 @@ impl BlockTree {
         let length = count as u64 * GROUP_BYTES;
         assert!(length <= self.length, "{count} full groups of {} bytes", self.length);
         self.groups.truncate(count);
-        self.length = length;
+        (self.length, self.partial) = (length, None);
     }
 
     /// Returns the digest that the file has if it ends with its first group (64 KiB checksum chunk). Returns `None` if
@@ -94,13 +96,37 @@ impl BlockTree {
     /// Panics if `bytes` is empty, is longer than a group, or follows a short group.
     pub fn push_group(&mut self, bytes: &[u8]) -> ChainingValue {
         assert!(self.length.is_multiple_of(GROUP_BYTES), "only the last group may be short");
-        let GroupValue { chaining_value, root_value } =
-            group_value(self.file_offset + self.length, bytes);
-        if self.length == 0 {
+        self.extend_group(bytes)
+    }
+
+    /// Appends `bytes` to the last group if that is short, and otherwise as a new group. Returns that group's hash.
+    /// Only the new bytes are hashed.
+    ///
+    /// # Panics
+    /// Panics if the group would be empty or too long.
+    pub fn extend_group(&mut self, bytes: &[u8]) -> ChainingValue {
+        let start = self.length / GROUP_BYTES * GROUP_BYTES;
+        self.length += bytes.len() as u64;
+        assert!((1..=GROUP_BYTES).contains(&(self.length - start)), "a group has 1..=64 KiB");
+        let file_offset = self.file_offset + start;
+        let GroupValue { chaining_value, root_value } = if bytes.len() as u64 == GROUP_BYTES {
+            group_value(file_offset, bytes)
+        } else {
+            let hasher = self.partial.get_or_insert_with(|| {
+                let mut hasher = Box::<blake3::Hasher>::default();
+                hasher.set_input_offset(file_offset);
+                hasher
+            });
+            value_of(hasher.update(bytes), file_offset)
+        };
+        if self.length - start == GROUP_BYTES {
+            self.partial = None;
+        }
+        if start == 0 {
             self.first_root = root_value;
         }
+        self.groups.truncate((start / GROUP_BYTES) as usize);
         self.groups.push(chaining_value);
-        self.length += bytes.len() as u64;
         chaining_value
     }
 

@@ -25,7 +25,11 @@ pub fn group_value(file_offset: u64, bytes: &[u8]) -> GroupValue {
     assert!(file_offset.is_multiple_of(GROUP_BYTES), "a group starts at a multiple of its size");
     assert!(!bytes.is_empty() && bytes.len() as u64 <= GROUP_BYTES, "a group has 1..=64 KiB");
     let mut hasher = blake3::Hasher::new();
-    hasher.set_input_offset(file_offset).update(bytes);
+    value_of(hasher.set_input_offset(file_offset).update(bytes), file_offset)
+}
+
+/// Returns the hashes of the group at `file_offset`, whose bytes `hasher` has consumed.
+pub(super) fn value_of(hasher: &blake3::Hasher, file_offset: u64) -> GroupValue {
     GroupValue {
         chaining_value: ChainingValue(hasher.finalize_non_root()),
         root_value: (file_offset == 0).then(|| FileDigest(*hasher.finalize().as_bytes())),

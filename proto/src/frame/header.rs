@@ -6,12 +6,13 @@
 //! | 1 | 1 | flags: bit 0 LAST, bit 1 SYNC (data frames of a write, not both) |
 //! | 2 | 2 | reserved, 0 |
 //! | 4 | 4 | payload bytes |
-//! | 8 | 8 | offset of the payload in the block; a multiple of 64 KiB (0 for proof and error) |
+//! | 8 | 8 | offset of the payload in the block; a multiple of 64 KiB, except in a continuation (0 for proof and error) |
 //!
 //! In a *write*, a data frame's header is followed by the 32-byte hash of each checksum chunk (one per full or partial
 //! 64 KiB), and then by the payload. In the frame with LAST, the block's 32-byte hash follows the payload. SYNC makes
 //! the datanodes sync all data received so far, which `WriteProgress.synced` then confirms. A frame with LAST or SYNC
-//! may have an empty payload.
+//! may have an empty payload. A *continuation* starts at the end of a partial chunk and stays within that chunk. Its
+//! hash covers the chunk from its start.
 //!
 //! In a *read*, data frames carry only the payload. A preceding proof frame holds the hashes, in a whole number of
 //! 32-byte entries.
@@ -128,13 +129,17 @@ impl FrameHeader {
     }
 
     fn check(&self) -> Result<(), &'static str> {
+        let inside = self.offset % GROUP_BYTES;
         match self.kind {
             FrameKind::Data if self.last && self.sync => Err("both LAST and SYNC"),
             FrameKind::Data if self.payload_bytes == 0 && !self.last && !self.sync => {
                 Err("an empty data frame")
             }
-            FrameKind::Data if !self.offset.is_multiple_of(GROUP_BYTES) => {
-                Err("a data frame starts inside a group")
+            FrameKind::Data
+                if inside > 0
+                    && !(1..=GROUP_BYTES - inside).contains(&self.payload_bytes.into()) =>
+            {
+                Err("a data frame starts inside a group, and is not a continuation")
             }
             FrameKind::Data => {
                 let end = self.offset.checked_add(u64::from(self.payload_bytes));

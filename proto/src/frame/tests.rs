@@ -47,7 +47,9 @@ fn a_header_is_laid_out_as_documented() {
 fn each_rule_of_a_header_refuses_what_it_forbids_and_nothing_less() {
     assert!(malformed(FrameHeader::data(0, 0, false)), "an empty data frame");
     assert!(!malformed(FrameHeader::data(0, 0, true)), "but the last may be empty");
-    assert!(malformed(FrameHeader::data(GROUP_BYTES - 1, 1, false)));
+    assert!(!malformed(FrameHeader::data(GROUP_BYTES - 1, 1, false)), "a continuation");
+    assert!(malformed(FrameHeader::data(GROUP_BYTES - 1, 2, false)), "it must stay in its group");
+    assert!(malformed(FrameHeader::data(GROUP_BYTES - 1, 0, true)), "it must not be empty");
     assert!(!malformed(FrameHeader::data(BLOCK_BYTES_MAX - GROUP_BYTES, GROUP, true)));
     assert!(malformed(FrameHeader::data(BLOCK_BYTES_MAX - GROUP_BYTES, GROUP + 1, true)));
     assert!(malformed(FrameHeader::data(BLOCK_BYTES_MAX, 1, true)));

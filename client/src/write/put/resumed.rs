@@ -18,6 +18,7 @@ use crate::client::{Inner, parse};
 use crate::engine::write_pipeline::WriteStart;
 use crate::error::ClientError;
 use crate::metadata::Attributes;
+use crate::metadata::FirstBlock;
 use crate::read::open_file::OpenFile;
 use crate::resume::{Resume, common_blocks, has_same_content, partial_name};
 use crate::write::create::WriteOptions;
@@ -43,7 +44,8 @@ pub(super) async fn put(
     let Some(partial) = partial else { return put_directly(inner, file, target, options).await };
     // Reserve the target like any other write, so that problems with it are reported immediately. The final rename
     // would report them late. It also would not check write permission on the file that it replaces.
-    let (reserved, _) = OpenWrite::create(inner, target.clone(), &options.create, false).await?;
+    let (reserved, _) =
+        OpenWrite::create(inner, target.clone(), &options.create, FirstBlock::Later).await?;
     // A directory can set the default block size, so it is known only after the create call.
     let block_bytes = reserved.block_bytes.get();
     let replace = options.create.overwrite;
@@ -132,17 +134,21 @@ async fn put_partial_file(
     };
     let Some(ResumablePartial { mut status, proven }) = left else {
         let create = WriteOptions { overwrite: true, ..options.create.clone() };
-        let (write, first) =
-            match OpenWrite::create_replacing(inner, partial.clone(), (&create, replaced), true)
-                .await
-            {
-                Err(ClientError::Refused(
-                    FsError::AccessDenied { .. }
-                    | FsError::IsADirectory { .. }
-                    | FsError::LeaseHeld { .. },
-                )) if !is_own => return Ok(None),
-                created => created?,
-            };
+        let (write, first) = match OpenWrite::create_replacing(
+            inner,
+            partial.clone(),
+            (&create, replaced),
+            FirstBlock::Now,
+        )
+        .await
+        {
+            Err(ClientError::Refused(
+                FsError::AccessDenied { .. }
+                | FsError::IsADirectory { .. }
+                | FsError::LeaseHeld { .. },
+            )) if !is_own => return Ok(None),
+            created => created?,
+        };
         return send_remainder(write, WriteStart::New { first }, 0, file, options).await.map(Some);
     };
     if let Some(wanted) =

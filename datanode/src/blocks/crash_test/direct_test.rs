@@ -31,9 +31,9 @@ fn write_mixed(store: &Arc<BlockStore>) -> Result<PartialReplica, StoreError> {
     let content = content(FULL);
     let mut partial = store.begin_write(key(FULL), 0, LENGTH_MAX)?;
     partial.write(0, &content[..GROUP])?;
-    partial.advance(&tree_of(0, &content[..GROUP]).0, 0);
+    partial.advance(&tree_of(0, &content[..GROUP]).0, 0)?;
     write_direct(&mut partial, GROUP, &content[GROUP..])?;
-    partial.advance(&tree_of(0, &content).0, GROUP_BYTES);
+    partial.advance(&tree_of(0, &content).0, GROUP_BYTES)?;
     Ok(partial)
 }
 

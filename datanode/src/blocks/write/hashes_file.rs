@@ -14,7 +14,9 @@ use std::sync::Arc;
 
 use doldam_proto::digest::{ChainingValue, VALUE_BYTES};
 use doldam_proto::limits::GROUP_BYTES;
-use doldam_runtime::disk::OpenMode;
+use doldam_runtime::descriptors::Budget;
+use doldam_runtime::disk::{DiskFile, OpenMode};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::partial::{create_replacing, remove_unfinished};
 use crate::blocks::format::layout::{FileKind, ReplicaName};
@@ -32,13 +34,38 @@ pub(super) struct Record {
     pub(super) hash: ChainingValue,
 }
 
-/// The name of one hashes file. The file is not kept open, so that a write needs no further share of the file
-/// descriptors.
+/// The name of one hashes file.
 #[derive(Debug, Clone)]
 pub(crate) struct HashesFile {
     /// The block and the generation stamp of its writer.
     pub(super) key: ReplicaKey,
     path: Arc<Path>,
+}
+
+/// Limits the hashes files that stay open between writes to an eighth of the descriptors that are reserved for files.
+pub(crate) struct HandleBudget(Arc<Semaphore>);
+
+impl Default for HandleBudget {
+    fn default() -> Self {
+        Self(Arc::new(Semaphore::new(Budget::of_server().total() / 64)))
+    }
+}
+
+/// A writer's open hashes file.
+#[derive(Default)]
+pub(crate) struct Handle {
+    file: Option<Box<dyn DiskFile>>,
+    permit: Option<OwnedSemaphorePermit>,
+}
+
+impl Handle {
+    /// Closes the file unless it fits into `budget`.
+    pub(super) fn keep_within(&mut self, budget: &HandleBudget) {
+        if self.file.is_some() && self.permit.is_none() {
+            self.permit = Arc::clone(&budget.0).try_acquire_owned().ok();
+            self.file.take_if(|_| self.permit.is_none());
+        }
+    }
 }
 
 /// Encodes the records from index `first` on, for a block of `length` bytes whose groups have the hashes `groups`.
@@ -64,13 +91,16 @@ impl HashesFile {
         volume: &Volume,
         (first, records): (usize, &[u8]),
         is_new: bool,
+        handle: &mut Handle,
     ) -> io::Result<()> {
-        let file = if is_new {
-            create_replacing(volume, &self.path)?
-        } else {
-            volume.disk().open(&self.path, OpenMode::Write)?
+        let file = match handle.file.take() {
+            _ if is_new => create_replacing(volume, &self.path)?,
+            Some(file) => file,
+            None => volume.disk().open(&self.path, OpenMode::Write)?,
         };
-        file.write_all_at(records, (first * RECORD_BYTES) as u64)
+        file.write_all_at(records, (first * RECORD_BYTES) as u64)?;
+        handle.file = Some(file);
+        Ok(())
     }
 
     /// Reads up to `count` records. A missing file has none.

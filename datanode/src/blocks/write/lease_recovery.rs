@@ -151,7 +151,7 @@ impl BlockStore {
 
     /// Checks that no copy of the block can have been overlooked: no data directory has failed, and start-up could load
     /// every unfinished copy of the block.
-    fn check_all_known(&self, key: ReplicaKey) -> Result<(), StoreError> {
+    pub(super) fn check_all_known(&self, key: ReplicaKey) -> Result<(), StoreError> {
         if let Some(volume) = self.volumes().iter().find(|volume| volume.has_failed()) {
             return Err(StoreError::Disk {
                 path: volume.layout().root().to_owned(),

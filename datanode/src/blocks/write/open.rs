@@ -48,6 +48,8 @@ struct View {
     /// For a file found at start-up, the length of the prefix that matches its hashes file. It is valid once `groups`
     /// is set. `None` if this process received all bytes.
     proven: Option<u64>,
+    /// Whether a verification has discarded bytes of the last writer.
+    is_shortened: bool,
     /// The generation stamp of the last writer, as far as it is known.
     written_under: Generation,
     /// The block's [hashes file](hashes_file), if it has one.
@@ -79,6 +81,7 @@ impl OpenFile {
             length,
             groups,
             proven: is_found.then_some(0),
+            is_shortened: false,
             written_under,
             hashes: None,
             is_name_synced: false,
@@ -112,30 +115,49 @@ impl OpenFile {
         Ok(view.proven.map_or(view.length, |proven| proven.min(view.length)))
     }
 
-    /// Records on disk that the writer `key` has sent all verified bytes. `first` is the index of the first 64 KiB
-    /// group that is new or has changed.
+    /// Returns the length and the group hashes of the file, if it certainly has all bytes that were acknowledged to its
+    /// last writer.
+    pub(super) fn complete_content(&self) -> Option<(u64, Vec<ChainingValue>)> {
+        let view = self.view.lock();
+        let groups =
+            view.groups.as_ref().filter(|_| view.proven.is_none() && !view.is_shortened)?;
+        Some((view.length, groups.clone()))
+    }
+
+    /// Records on disk that the writer `key` has sent all verified bytes, of which the first `before` are not new.
     ///
-    /// A block of one group gets no hashes file, so that small files cost nothing. A failure is only logged, because it
-    /// can only shorten the prefix that counts after a restart.
-    pub(crate) fn record_hashes(&self, key: ReplicaKey, first: usize) {
+    /// The first bytes of a block of one group get no record, so that small files cost nothing. If they are flushed,
+    /// the namenode has their hash.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the record cannot be written. The bytes would then not count after a restart.
+    pub(crate) fn record_hashes(
+        &self,
+        key: ReplicaKey,
+        before: u64,
+        handle: &mut hashes_file::Handle,
+    ) -> Result<(), StoreError> {
         let mut view = self.view.lock();
         view.written_under = key.generation;
         let current = view.hashes.clone().filter(|file| file.key == key);
         let is_new = current.is_none();
-        let first = if is_new { 0 } else { first };
-        let groups = view.groups.as_deref().filter(|groups| groups.len() > 1);
+        let first = if is_new { 0 } else { (before / GROUP_BYTES) as usize };
+        let is_needed = before > 0 && !is_off(Safeguard::HashesOfShortBlocks);
+        let groups = view.groups.as_deref().filter(|groups| groups.len() > 1 || is_needed);
         let Some(records) = groups.map(|it| hashes_file::encode(it, first, view.length)) else {
-            return;
+            return Ok(());
         };
         let file = current.unwrap_or_else(|| HashesFile::new(&self.volume, key));
         let older = view.hashes.replace(file.clone()).filter(|_| is_new);
         drop(view);
-        if let Err(cause) = file.write(&self.volume, (first, &records), is_new) {
-            tracing::debug!(%key, %cause, "cannot record the hashes of an open block");
-        }
+        let written = file.write(&self.volume, (first, &records), is_new, handle);
         if let Some(older) = older {
             older.remove(&self.volume);
         }
+        written.map_err(|cause| {
+            StoreError::disk(self.path(), "recording the hashes of a block")(cause)
+        })
     }
 
     /// Deletes the hashes file, once the block is finalized or deleted.
@@ -244,7 +266,7 @@ impl OpenFile {
             self.data.set_len(length).map_err(cutting)?;
         }
         let mut view = self.view.lock();
-        view.length = length;
+        (view.length, view.is_shortened) = (length, false);
         view.groups = Some(groups);
         Ok(())
     }
@@ -291,7 +313,7 @@ impl OpenFile {
             let good_bytes = good as u64 * GROUP_BYTES;
             tracing::error!(path = %path.display(), good_bytes, "an open block was corrupted on disk");
             let mut view = self.view.lock();
-            view.length = good_bytes;
+            (view.length, view.is_shortened) = (good_bytes, true);
             view.groups = Some(known[..good].to_vec());
         }
         Ok(())

@@ -18,9 +18,11 @@ use doldam_proto::digest::{BlockTree, ChainingValue};
 use doldam_proto::limits::GROUP_BYTES;
 use doldam_runtime::disk::{DiskFile, OpenMode};
 use doldam_runtime::planted::{Safeguard, is_off};
+use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
+use super::hashes_file::Handle;
 use super::open::OpenFile;
 use crate::blocks::StoreError;
 use crate::blocks::format::layout::{FileKind, ReplicaName};
@@ -76,6 +78,7 @@ pub(crate) struct PartialReplica {
     /// Whether the file may have bytes that are only in the page cache.
     pub(super) has_cached_bytes: bool,
     pub(super) content: Content,
+    hashes: Mutex<Handle>,
     fenced: CancellationToken,
     /// Declared last, so that all other fields are dropped before another writer can claim the block.
     _claim: Claim,
@@ -160,6 +163,7 @@ impl BlockStore {
             has_cached_bytes: file.length() > 0,
             preallocated_to: None,
             content: Content::InFile,
+            hashes: Mutex::default(),
             file,
             purpose,
             published: false,
@@ -204,7 +208,7 @@ impl BlockStore {
         };
         let Some(index) = volume_choice::choose(&candidates, needed) else { return Err(full()) };
         let volume = Arc::clone(self.volume(index));
-        match volume.reserve(needed) {
+        match volume.reserve_as_seen(needed) {
             Some(reservation) => Ok((volume, reservation)),
             None => Err(full()),
         }
@@ -217,6 +221,9 @@ impl PartialReplica {
         self.content = Content::Absent;
         if !self.volume.packs().is_enabled() {
             self.create_file()?;
+        } else if self.purpose == Purpose::Write {
+            // Many small files are written at once. A block that turns out to be larger reserves the space again.
+            self.reservation.used(self.reservation.outstanding().saturating_sub(PACKED_BYTES_MAX));
         }
         Ok(self)
     }
@@ -373,18 +380,31 @@ impl PartialReplica {
 
     /// Records that all bytes of `tree` are written and verified, which makes them readable. `before` is the previous
     /// verified length.
-    pub(crate) fn advance(&self, tree: &BlockTree, before: u64) {
+    pub(crate) fn advance(&self, tree: &BlockTree, before: u64) -> Result<(), StoreError> {
         let first = (before / GROUP_BYTES) as usize;
-        self.extend(tree.length(), first, &tree.groups()[first.min(tree.groups().len())..]);
+        self.extend(before..tree.length(), &tree.groups()[first.min(tree.groups().len())..])
     }
 
-    /// Records that the first `length` bytes are written and verified, which makes them readable. `new` has the hashes
-    /// of the 64 KiB groups from index `first` on.
-    pub(crate) fn extend(&self, length: u64, first: usize, new: &[ChainingValue]) {
-        self.file.extend(length, first, new);
+    /// Records that the bytes in `range` are written and verified, which makes them readable. `new` has the hashes of
+    /// the 64 KiB groups that they touch.
+    pub(crate) fn extend(
+        &self,
+        range: Range<u64>,
+        new: &[ChainingValue],
+    ) -> Result<(), StoreError> {
+        self.file.extend(range.end, (range.start / GROUP_BYTES) as usize, new);
         if self.purpose == Purpose::Write {
-            self.file.record_hashes(self.key, first);
+            self.note(self.record_hashes(range.start))?;
         }
+        Ok(())
+    }
+
+    /// Updates the hashes file for the bytes from the offset `before` on.
+    pub(super) fn record_hashes(&self, before: u64) -> Result<(), StoreError> {
+        let mut handle = self.hashes.lock();
+        self.file.record_hashes(self.key, before, &mut handle)?;
+        handle.keep_within(&self.store.hashes_handles);
+        Ok(())
     }
 
     /// Marks a re-replicated block as not matching the namenode's copy command, so that the received bytes are deleted

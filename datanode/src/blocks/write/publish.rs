@@ -66,29 +66,48 @@ impl PartialReplica {
             || self.file.was_synced()
             || self.replaces_durable()
             || !self.store.deferred_syncs().has_room();
-        if must_sync && let Some(slot) = self.pack(tree, digest)? {
+        let record = if must_sync { self.record(tree, digest)? } else { None };
+        let slot = self.volume.pack(record.into_iter().collect()).unwrap_or_default().pop();
+        self.publish_as(slot, tree, digest, must_sync).map(|()| must_sync)
+    }
+
+    /// Finalizes the block as the synced record in `slot`, or else as files.
+    pub(super) fn publish_as(
+        mut self,
+        slot: Option<PackSlot>,
+        tree: &BlockTree,
+        digest: &BlockDigest,
+        sync: bool,
+    ) -> Result<(), StoreError> {
+        if let Some(slot) = slot {
             self.published = true;
             self.enter(tree.length(), ReplicaState::Final, Some(slot));
             if self.content == Content::InFile {
                 remove_unfinished(&self.volume, &self.file.path());
             }
-            return Ok(true);
+            return Ok(());
         }
         if let Content::Held(bytes) = &mut self.content {
             let bytes = std::mem::take(bytes);
             self.write(0, &bytes)?;
-            self.advance(tree, 0);
+            self.advance(tree, 0)?;
         }
-        self.publish_files(tree, digest, must_sync).map(|()| must_sync)
+        self.publish_files(tree, digest, sync)
     }
 
-    /// Appends the block to a pack. Returns `None` if it cannot be packed.
-    fn pack(&self, tree: &BlockTree, digest: &BlockDigest) -> Result<Option<PackSlot>, StoreError> {
+    /// Whether this block can be packed if it ends after `length` bytes.
+    pub(crate) fn fits_pack(&self, length: u64) -> bool {
+        length <= PACKED_BYTES_MAX && self.volume.packs().is_enabled() && !self.volume.has_failed()
+    }
+
+    /// Returns the block as a record for a pack, or `None` if it cannot be packed.
+    pub(super) fn record(
+        &self,
+        tree: &BlockTree,
+        digest: &BlockDigest,
+    ) -> Result<Option<Record>, StoreError> {
         let (key, length, hash) = (self.key, tree.length(), digest.chaining_value);
-        if length > PACKED_BYTES_MAX
-            || !self.volume.packs().is_enabled()
-            || self.volume.has_failed()
-        {
+        if !self.fits_pack(length) {
             return Ok(None);
         }
         let header = Header { key, length: length as u32, file_offset: tree.file_offset(), hash };
@@ -102,8 +121,7 @@ impl PartialReplica {
             data
         };
         self.check_newest()?;
-        let packed = self.volume.pack(vec![Record { header, data }]);
-        Ok(packed.ok().and_then(|slots| slots.first().copied()))
+        Ok(Some(Record { header, data }))
     }
 
     fn publish_files(

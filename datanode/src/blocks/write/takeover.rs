@@ -175,7 +175,7 @@ impl BlockStore {
                     let (purpose, max) = (Purpose::Write, start.length_max);
                     let partial = self.partial(key, file, purpose, reservation, max, fenced, claim);
                     if start.length < max {
-                        partial.file.record_hashes(key, 0); // The new writer's hash has confirmed the prefix.
+                        partial.record_hashes(0)?; // The new writer's hash has confirmed the prefix.
                     }
                     return Ok((partial, tree));
                 }

@@ -72,6 +72,12 @@ async fn a_writer_is_ended_its_bytes_reported_and_made_a_replica() {
     let values: Vec<u8> =
         tree_of(0, &block[..2 * GROUP]).0.groups().iter().flat_map(|value| value.0).collect();
     let expected = wire::RecoveredReplica {
+        measurement: Some(wire::Measurement {
+            length: 2 * GROUP as u64,
+            chaining_value: tree_of(0, &block[..2 * GROUP]).1.chaining_value.to_bytes(),
+            root_value: blake3::hash(&block[..2 * GROUP]).as_bytes().to_vec().into(),
+            complete: true,
+        }),
         order_id: 77,
         block_id: 1,
         generation: 1,

@@ -109,3 +109,20 @@ fn gaps_overruns_and_early_ends_are_refused() {
     assert_eq!(committed.accept(&packet(0, 0, 100)), Ok(100), "a packet may be sent again");
     assert!(committed.accept(&packet(1, 100, 1)).is_err(), "but it cannot add bytes");
 }
+
+#[test]
+fn a_deferred_flush_waits_for_the_pipeline_and_a_sync_still_for_the_namenode() {
+    let mut ledger = PacketLedger::new(BLOCK, 10, 10);
+    ledger.note_deferring();
+    ledger.accept(&packet(1, 0, 20)).unwrap();
+    assert_eq!(acks(&mut ledger), [0; 0]);
+    store(&mut ledger, 20);
+    assert_eq!((report(&mut ledger), acks(&mut ledger)), (None, vec![1]));
+    assert!(ledger.owes_checkpoint());
+
+    ledger.accept(&PacketHead { sync: true, ..packet(2, 0, 30) }).unwrap();
+    store(&mut ledger, 30);
+    assert_eq!(acks(&mut ledger), [0; 0]);
+    assert_eq!((report(&mut ledger), acks(&mut ledger)), (Some((30, true)), vec![2]));
+    assert!(!ledger.owes_checkpoint());
+}

@@ -306,3 +306,26 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_continuation_is_verified_with_the_start_of_its_group() {
+    let (block, file_offset) = (bytes(GROUP + 1), 4 * GROUP_BYTES);
+    let part = |start: usize, end: usize| {
+        let body = [&values(file_offset, &block[..end])[0].0, &block[start..end]].concat();
+        (FrameHeader::data(start as u64, end - start, false), body)
+    };
+    let begun = || {
+        let mut receiver = BlockReceiver::new(file_offset, 4 * GROUP_BYTES, None).unwrap();
+        for (start, end) in [(0, 1), (1, 1024), (1024, 5000)] {
+            assert_eq!(take(&mut receiver, &part(start, end)), Ok(end as u64));
+        }
+        receiver
+    };
+    let mut rest = part(5000, GROUP);
+    assert_eq!(take(&mut begun(), &rest), Ok(GROUP_BYTES));
+    rest.1[100] ^= 1;
+    assert_eq!(take(&mut begun(), &rest), Err(ReceiveError::BadGroup { offset: 0 }));
+    for (start, end) in [(4999, 6000), (5001, 6000), (5000, GROUP + 1)] {
+        assert!(begun().check_header(&part(start, end).0).is_err(), "{start}..{end}");
+    }
+}

@@ -75,7 +75,7 @@ impl Batch {
         let parts: Vec<&[u8]> = self.payloads.iter().map(Payload::bytes).collect();
         partial.write_bulk(offset, &parts, direct)?;
         let end = self.payloads.last().map_or(offset, Payload::end);
-        partial.extend(end, (offset / GROUP_BYTES) as usize, &self.groups);
+        partial.extend(offset..end, &self.groups)?;
         Ok(offset..end)
     }
 }
@@ -147,7 +147,7 @@ impl<'a> DiskQueue<'a> {
             let begun = clock.now();
             if !bytes.is_empty() {
                 partial.write(offset, bytes)?;
-                partial.advance(tree, offset);
+                partial.advance(tree, offset)?;
             }
             tracker.worked(bytes.len() as u64, clock.now().saturating_sub(begun), Duration::ZERO);
             tracker.written(payload.end());

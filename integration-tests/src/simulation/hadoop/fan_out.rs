@@ -39,7 +39,8 @@ impl Actor<'_> {
                 let ended = if self.one_in(3) {
                     let on_all = session.bytes.len() as u64;
                     let died = self.die_in_a_packet(writer, file, &mut session).await;
-                    if is_shared {
+                    // After the first flush, a reader may be shown the replica of the only datanode that responds.
+                    if is_shared && on_all == 0 {
                         self.check_length(client, &path, on_all).await?;
                     }
                     died.map(|()| false)

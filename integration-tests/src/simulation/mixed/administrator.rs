@@ -73,7 +73,10 @@ impl<'a> Administrator<'a> {
         }
         client.mkdir(DIRECTORY, true).await?;
         client.delete(DIRECTORY, true).await?;
-        self.world.mixed.grants.check(&client).await
+        match self.world.mixed.bursts.check(&client).await? {
+            None => self.world.mixed.grants.check(&client).await,
+            violation => Ok(violation),
+        }
     }
 
     async fn connect(&mut self) -> Result<Client, ClientError> {
@@ -94,6 +97,7 @@ impl<'a> Administrator<'a> {
         let client = self.connect().await?;
         // Only one datanode is ever decommissioned, so that three remain in service.
         let node = "dn0:8030";
+        Box::pin(self.world.mixed.bursts.add(&client)).await?;
         self.world.mixed.grants.add(&client).await?;
         match self.chance.below(11) {
             10 => self.pause_changes(&client).await,

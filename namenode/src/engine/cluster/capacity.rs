@@ -14,6 +14,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use doldam_proto::id::{ClientId, InodeId, NodeId};
+use doldam_proto::wire::Command;
+use doldam_proto::wire::command::Change;
 use doldam_runtime::planted::{Safeguard, is_off};
 
 use super::{Cluster, Uptime};
@@ -124,13 +126,14 @@ impl OpenFile {
 }
 
 impl Reservations {
-    /// Follows the `changes` that one command makes to `tables`.
+    /// Follows the `changes` that `command` makes to `tables`.
     ///
     /// # Errors
     /// Fails if the store cannot be read.
     pub fn follow(
         &mut self,
         now: Uptime,
+        command: &Command,
         changes: &Changes,
         tables: &dyn Tables,
     ) -> Result<(), StoreError> {
@@ -139,12 +142,20 @@ impl Reservations {
                 self.take(inode);
             }
         }
+        let bytes_max = match &command.change {
+            Some(Change::Create(create)) if create.expected_bytes > 0 => create.expected_bytes,
+            _ => u64::MAX,
+        };
+        let look_up = |inode| {
+            let file = view::leased_file(tables, changes, inode)?;
+            Ok(file.map(|file| LeasedFile { block_bytes: file.block_bytes.min(bytes_max), ..file }))
+        };
         view::changed_blocks(changes, &mut |place, block| {
             let Some(block) = block else {
                 self.remove(place);
                 return Ok(());
             };
-            self.set(now, place, block, &|inode| view::leased_file(tables, changes, inode))
+            self.set(now, place, block, &look_up)
         })
     }
 

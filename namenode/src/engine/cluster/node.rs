@@ -105,6 +105,8 @@ pub struct Load {
     pub received_bytes: u64,
     /// The block bytes sent since the datanode started.
     pub sent_bytes: u64,
+    /// Whether the node can measure its open blocks, which deferred flushes require.
+    pub can_measure: bool,
 }
 
 /// The statistics that a datanode reports for one working volume.

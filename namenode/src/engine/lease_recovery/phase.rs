@@ -3,18 +3,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use doldam_proto::id::NodeId;
+use doldam_proto::wire::CatchUpCommand;
 
 use super::RecoveredReplica;
 use super::common_prefix::RecoveredPrefix;
 use crate::engine::cluster::Uptime;
-use crate::engine::namespace::view::Recovering;
+use crate::engine::deferred_flush::{Absent, Measurement, choose};
+use crate::engine::namespace::view::{DeferredBlock, Recovering};
 
 /// The current phase of one file's lease recovery.
 #[derive(Debug)]
 pub(super) enum Phase {
     /// The next attempt starts at `until`, or earlier if a datanode that the last attempt needed returns.
     Waiting { until: Uptime, stuck: Option<Stuck> },
-    /// A new generation stamp has been requested.
+    /// A new generation stamp has been requested, or deferred flushes are being recorded.
     Beginning,
     /// The datanodes have been asked to report their replicas.
     Asking(Asking),
@@ -37,6 +39,7 @@ pub(super) struct Stuck {
 #[derive(Debug)]
 pub(super) struct Asking {
     pub(super) what: Recovering,
+    pub(super) deferred: Option<Box<(Absent, DeferredBlock)>>,
     /// The id of the outstanding command for each datanode that has not responded.
     pub(super) asked: BTreeMap<NodeId, u64>,
     pub(super) found: BTreeMap<NodeId, RecoveredReplica>,
@@ -44,6 +47,28 @@ pub(super) struct Asking {
 }
 
 impl Asking {
+    /// If the block has deferred flushes, returns the command that records them, or else the datanodes to wait for. A
+    /// datanode fences the writer before it responds, so there can be no later flush.
+    pub(super) fn catch_up(&self) -> Option<Result<CatchUpCommand, Vec<NodeId>>> {
+        let (absent, block) = self.deferred.as_deref()?;
+        let responses = self.found.iter().map(|(node, replica)| {
+            let is_recorded = |it: &Measurement| it.digest.chaining_value == block.chaining_value;
+            let measurement = if replica.generation == block.generation {
+                replica.measurement
+            } else {
+                replica
+                    .measurement
+                    .filter(is_recorded)
+                    .map(|it| Measurement { is_complete: false, ..it })
+            };
+            (*node, measurement)
+        });
+        Some(
+            choose(block, &responses.collect(), absent)
+                .map(|it| CatchUpCommand { ends_deferral: true, ..it }),
+        )
+    }
+
     /// Returns the datanodes that may have the flushed bytes and have not conclusively reported whether they do.
     pub(super) fn missing(&self) -> Vec<NodeId> {
         let told = |node: &NodeId| self.found.get(node).is_some_and(|told| told.starts.is_some());

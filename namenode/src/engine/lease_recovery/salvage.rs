@@ -36,7 +36,10 @@ pub(super) fn remains(
     let candidates = found.iter().filter(|(_, replica)| is_candidate(replica));
     let candidates: Vec<(NodeId, &RecoveredReplica)> =
         candidates.map(|(node, replica)| (*node, replica)).collect();
-    let proven = proven_whole_groups(what, &candidates);
+    let proven = complete_replica(what, &candidates)
+        .into_iter()
+        .chain(proven_whole_groups(what, &candidates));
+    let proven = proven.max_by_key(|prefix| prefix.length);
     if let Some(proven) = proven.filter(|proven| proven.length > what.floor.length()) {
         return Some(SalvagedLength::Block(proven));
     }
@@ -62,6 +65,26 @@ pub(super) fn remains(
 /// replica that merely has the same bytes.
 fn is_replica_of(replica: &RecoveredReplica, generation: Generation) -> bool {
     replica.generation == generation && replica.starts.is_some_and(|starts| starts.is_replica)
+}
+
+/// Returns the longest replica that has lost nothing, with all datanodes that have the same bytes. It is shorter than
+/// the visible length if it was still receiving those bytes when another datanode measured them.
+fn complete_replica(
+    what: &Recovering,
+    candidates: &[(NodeId, &RecoveredReplica)],
+) -> Option<RecoveredPrefix> {
+    let complete =
+        candidates.iter().filter(|(_, replica)| replica.generation == what.flushed_under);
+    let complete = complete.filter_map(|(node, replica)| {
+        Some((*node, replica.measurement.filter(|it| it.is_complete && it.length < what.length)?))
+    });
+    let (_, longest) = complete.clone().max_by_key(|(_, it)| it.length)?;
+    Some(RecoveredPrefix {
+        length: longest.length,
+        chaining_value: longest.digest.chaining_value,
+        root_value: longest.digest.root_value,
+        nodes: complete.filter(|(_, it)| *it == longest).map(|(node, _)| node).collect(),
+    })
 }
 
 /// Returns the longest prefix of whole checksum chunks that the writer is known to have sent, with all datanodes that

@@ -166,7 +166,8 @@ impl World {
     fn flush(&mut self, generation: u64, length: u64, nodes: &[u32], synced: bool) {
         let open = Some(self.part(generation, length, nodes));
         let inode_id = self.inode.0;
-        let flush = wire::FlushCommand { inode_id, length, commits: vec![], open, synced };
+        let flush =
+            wire::FlushCommand { inode_id, length, commits: vec![], open, synced, defer: false };
         self.apply(Change::Flush(flush), true);
     }
 
@@ -327,6 +328,7 @@ impl World {
                 let wrong = bytes.iter().zip(&self.stream).position(|(it, sent)| it != sent);
                 let received = wrong.map_or(bytes.len() as u64, |at| at as u64 / GROUP * GROUP);
                 let replica = RecoveredReplica {
+                    measurement: None,
                     received: if self.has_lost_hashes || self.is_old { 0 } else { received },
                     starts: Some(starts).filter(|_| !self.is_old),
                     order: order.order_id,

@@ -336,6 +336,7 @@ fn replicas(lengths: &[u64]) -> BTreeMap<NodeId, RecoveredReplica> {
             tree.push_group(group);
         }
         RecoveredReplica {
+            measurement: None,
             order: 0,
             block: BlockId(1),
             generation: Generation(1),

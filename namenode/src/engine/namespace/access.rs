@@ -131,6 +131,7 @@ impl ChangeCheck<'_> {
             | Change::ExpireLease(_)
             | Change::BeginRecovery(_)
             | Change::FinishRecovery(_)
+            | Change::CatchUp(_)
             | Change::RegisterNode(_)
             | Change::AddReplica(_)
             | Change::RemoveReplica(_)

@@ -109,6 +109,7 @@ pub(super) fn dispatch(txn: &mut Transaction<'_>, change: &Change) -> Result<Kin
         Change::ExpireLease(command) => lease::expire(txn, command),
         Change::RecoverBlock(command) => pipeline_recovery::recover_block(txn, command),
         Change::Flush(command) => flush::flush(txn, command),
+        Change::CatchUp(command) => flush::catch_up(txn, command),
         Change::Append(command) => append::append(txn, command),
         Change::BeginRecovery(command) => lease_recovery::begin(txn, *command),
         Change::FinishRecovery(command) => lease_recovery::finish(txn, command),

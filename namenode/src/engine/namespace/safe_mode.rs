@@ -45,6 +45,7 @@ pub(super) fn check(txn: &Transaction<'_>, change: &Change) -> Result<(), Namesp
         | Change::ExpireLease(_)
         | Change::BeginRecovery(_)
         | Change::FinishRecovery(_)
+        | Change::CatchUp(_)
         | Change::RegisterNode(_)
         | Change::SetNodeMode(_)
         | Change::AddReplica(_)

@@ -3,6 +3,7 @@
 //! Every function reads a bounded part of the state. Results that may be large are paginated.
 
 mod blocks;
+mod deferred;
 mod directories;
 mod nodes;
 mod open_blocks;
@@ -18,6 +19,8 @@ pub use blocks::{
     Block, ReplicaVerdict, block, blocks_after, debts, file_blocks, file_blocks_below, next_block,
     seen_block, standing,
 };
+pub use deferred::DeferredBlock;
+pub(crate) use deferred::deferred_block;
 pub(crate) use directories::{
     DirectoryDetails, acl, directory_details, entries_after, snapshottable,
 };

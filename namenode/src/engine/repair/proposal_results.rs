@@ -45,6 +45,7 @@ impl RepairPlanner {
             | Change::Append(_)
             | Change::BeginRecovery(_)
             | Change::FinishRecovery(_)
+            | Change::CatchUp(_)
             | Change::Abandon(_)
             | Change::ExpireLease(_)
             | Change::Rename(_)

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -25,6 +26,8 @@ const ACTIVE_FOR: Duration = Duration::from_mins(1);
 const USERS_MAX: usize = 4096;
 /// The maximum number of calls in progress in one lane, and so of its changes that precede another user's.
 const RUNNING_MAX: usize = 64;
+/// The number of a lane's calls after which the runtime looks for other users' requests. Each look costs system calls.
+const CALLS_PER_YIELD: usize = 4;
 
 /// The recent calls of each user.
 #[derive(Debug, Default)]
@@ -79,6 +82,7 @@ impl Lanes {
 pub(super) struct Lane {
     running: Semaphore,
     starting: Semaphore,
+    calls: AtomicUsize,
 }
 
 impl Lane {
@@ -87,6 +91,7 @@ impl Lane {
         Arc::new(Self {
             running: Semaphore::new(RUNNING_MAX),
             starting: Semaphore::new(threads.div_ceil(2)),
+            calls: AtomicUsize::new(0),
         })
     }
 
@@ -94,8 +99,9 @@ impl Lane {
     pub(super) async fn run<F: Future + Unpin>(&self, mut call: F) -> F::Output {
         let _running = self.running.acquire().await;
         let turn = self.starting.acquire().await;
-        // Let the runtime look for other users' requests first.
-        tokio::task::yield_now().await;
+        if self.calls.fetch_add(1, Ordering::Relaxed).is_multiple_of(CALLS_PER_YIELD) {
+            tokio::task::yield_now().await;
+        }
         if let Poll::Ready(output) =
             poll_fn(|context| Poll::Ready(Pin::new(&mut call).poll(context))).await
         {

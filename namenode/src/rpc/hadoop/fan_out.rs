@@ -96,6 +96,7 @@ impl Context {
         &self,
         (token, holder): (&BlockToken, ClientId),
         report: Report,
+        defer: bool,
     ) -> Result<(), FsError> {
         let read =
             |tables: &dyn Tables| unconfirmed(tables, (InodeId(token.inode_id), holder), &report);
@@ -128,7 +129,7 @@ impl Context {
         };
         if let Some(decided) = decided {
             let result = match decided {
-                Ok(agreed) => self.record_report((token, holder), agreed).await,
+                Ok(agreed) => self.record_report((token, holder), agreed, defer).await,
                 Err(conflict) => Err(conflict),
             };
             // A repeated report may have been overtaken by a longer one, which the next attempt finds.

@@ -15,6 +15,7 @@ use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::access::{self, Operation};
 use crate::engine::namespace::view::{self, Block, DirectoryDetails};
 use crate::engine::tables::Tables;
+use crate::rpc::catch_up::{IfUnknown, OpenFiles};
 
 /// The maximum number of blocks in one response. Some clients request all blocks of a file when they open it.
 const BLOCKS_MAX: usize = 1 << 16;
@@ -126,9 +127,11 @@ impl Invocation<'_> {
         request: wire::PathRequest,
     ) -> Reply<wire::StatusResponse> {
         let path = self.path_to_read(&request.path).await?;
-        let read = self.context.driver.read(|tables| {
+        let read = self.context.read_current(IfUnknown::UseRecorded, |tables, open| {
             self.check(tables, Operation::Stat, &path)?;
-            self.described(tables, &path, &view::stat_for(tables, &self.caller, &path)?)
+            let status = view::stat_for(tables, &self.caller, &path)?;
+            open.note(&status);
+            self.described(tables, &path, &status)
         });
         Ok(wire::StatusResponse { status: Some(read.await.map_err(or_empty)?) })
     }
@@ -149,9 +152,10 @@ impl Invocation<'_> {
         request: wire::PathRequest,
     ) -> Reply<wire::StatusResponse> {
         let path = self.path_to_read(&request.path).await?;
-        let read = self.context.driver.read(|tables| {
+        let read = self.context.read_current(IfUnknown::Fail, |tables, open| {
             self.check(tables, Operation::Read, &path)?;
             let status = view::stat_for(tables, &self.caller, &path)?;
+            open.note(&status);
             Ok((self.described(tables, &path, &status)?, with_blocks(tables, &path, status)?.1))
         });
         let (status, blocks) = read.await.map_err(or_empty)?;
@@ -168,9 +172,10 @@ impl Invocation<'_> {
         if request.offset.cast_signed() < 0 {
             return Err(invalid("offset", "must not be negative").into());
         }
-        let read = self.context.driver.read(|tables| {
+        let read = self.context.read_current(IfUnknown::Fail, |tables, open| {
             self.check(tables, Operation::Read, &path)?;
             file_blocks(tables, &path, request.offset, request.length)
+                .inspect(|it| open.note(&it.status))
         });
         let file = read.await.map_err(or_not_found)?;
         self.context.cluster_state.reads.note(&file.status, self.context.seams.clock.wall_ms());
@@ -204,9 +209,12 @@ impl Invocation<'_> {
         let after = str::from_utf8(&request.start_after)
             .map_err(|_| invalid("startAfter", "is not valid UTF-8"))?;
         let after = self.real_name(&path, after).await?;
-        let read = |tables: &dyn Tables| {
+        let read = |tables: &dyn Tables, open: &mut OpenFiles| {
             let Page { entries, more } =
                 self.page(tables, &path, &after, request.with_locations)?;
+            for (status, _) in &entries {
+                open.note(status);
+            }
             let details = view::directory_details(
                 tables,
                 &self.caller,
@@ -220,7 +228,7 @@ impl Invocation<'_> {
             Ok((entries, details, rest.map_or(0, |rest| rest.max(1) as u32)))
         };
         let (entries, details, remaining) =
-            self.context.driver.read(read).await.map_err(or_empty)?;
+            self.context.read_current(IfUnknown::UseRecorded, read).await.map_err(or_empty)?;
         let position = request.with_locations.then(|| self.position());
         // A listing does not check that the files may be read, and a token would reveal a block's hash or its data.
         let may_read = !self.caller.authenticated;
@@ -279,9 +287,9 @@ impl Invocation<'_> {
         request: wire::PathRequest,
     ) -> Reply<wire::ContentSummaryResponse> {
         let path = parse_path(&request.path)?;
-        let read = self.context.driver.read(|tables| {
+        let read = self.context.read_current(IfUnknown::UseRecorded, |tables, open| {
             self.check(tables, Operation::Summarize, &path)?;
-            view::stat_for(tables, &self.caller, &path)
+            view::stat_for(tables, &self.caller, &path).inspect(|status| open.note(status))
         });
         let status = read.await.map_err(or_not_found)?;
         let below = match status.below {

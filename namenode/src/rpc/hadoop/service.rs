@@ -155,6 +155,7 @@ impl Context {
                 ..Default::default()
             });
         }
+        self.end_deferral(&token).await?;
         let command = wire::RecoverBlockCommand {
             inode_id: inode.0,
             block_id: block.0,
@@ -197,7 +198,7 @@ impl Context {
         if let Some(node) = sender
             && !self.check_reporter(node, &token, request.block.as_ref()).await?
         {
-            return Ok(wire::ReportBlockResponse {});
+            return Ok(wire::ReportBlockResponse::default());
         }
         if request.grow_to != 0 {
             let command = wire::BlockCommand {
@@ -207,7 +208,7 @@ impl Context {
             };
             self.propose_hadoop((None, None), Some(holder), HadoopChange::GrowBlock(command))
                 .await?;
-            return Ok(wire::ReportBlockResponse {});
+            return Ok(wire::ReportBlockResponse::default());
         }
         let block = request.block.filter(|block| block.block_id == token.block_id);
         let block = block.ok_or_else(|| invalid("block", "differs from the token's"))?;
@@ -217,11 +218,17 @@ impl Context {
             (false, false) => Stage::Received,
         };
         if request.independent {
-            self.report_independently((&token, holder), Report { block, stage }).await?;
+            self.report_independently((&token, holder), Report { block, stage }, request.defer)
+                .await?;
         } else {
-            self.record_report((&token, holder), Report { block, stage }).await?;
+            self.record_report((&token, holder), Report { block, stage }, request.defer).await?;
         }
-        Ok(wire::ReportBlockResponse {})
+        let is_own = |it: view::DeferredBlock| {
+            (it.id.0, it.generation.0) == (token.block_id, token.generation)
+        };
+        let deferred = request.defer
+            && self.deferred_block(InodeId(token.inode_id)).await?.is_some_and(is_own);
+        Ok(wire::ReportBlockResponse { deferred })
     }
 
     /// Flushes or commits a block for all of its datanodes.
@@ -229,14 +236,16 @@ impl Context {
         &self,
         (token, holder): (&BlockToken, ClientId),
         Report { block, stage }: Report,
+        defer: bool,
     ) -> Result<(), FsError> {
+        let defer = defer && self.may_defer(&block.node_ids)?;
         self.check_commits((holder, token.inode_id), [&block]).await?;
         let length = token.file_offset.saturating_add(block.length);
         let (commits, open) =
             if stage == Stage::Finalized { (vec![block], None) } else { (Vec::new(), Some(block)) };
         let (inode_id, synced) = (token.inode_id, stage == Stage::Synced);
         let command =
-            wire::FlushCommand { inode_id, length, commits: commits.clone(), open, synced };
+            wire::FlushCommand { inode_id, length, commits: commits.clone(), open, synced, defer };
         self.propose_hadoop((None, None), Some(holder), common(Change::Flush(command))).await?;
         self.cluster_state.leases().renew_known(holder, self.cluster_state.now());
         self.note_commits(&commits);

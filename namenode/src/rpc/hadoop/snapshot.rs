@@ -128,6 +128,9 @@ impl Invocation<'_> {
                 DateTime::from_timestamp_millis(self.context.seams.clock.wall_ms().cast_signed());
             now.unwrap_or_default().format(DEFAULT_NAME).to_string()
         });
+        self.context
+            .catch_up_for_snapshot((&self.caller, super::Protocol::Hadoop), &request.path)
+            .await?;
         let command = CreateSnapshotCommand { path: request.path, name };
         let created = self.propose_once(None, HadoopChange::CreateSnapshot(command)).await;
         // Return the path from the outcome, so that a retry gets the original name instead of a new default name.

@@ -23,6 +23,7 @@ use super::{
 use crate::engine::cluster::capacity::Writer;
 use crate::engine::namespace::access::Operation;
 use crate::engine::namespace::view;
+use crate::rpc::catch_up::IfUnknown;
 use crate::rpc::write::append::{ATTEMPTS_MAX, is_outdated};
 use crate::rpc::write::placement::BlockToPlace;
 use crate::rpc::{check_text, wrong_outcome};
@@ -219,7 +220,8 @@ impl Invocation<'_> {
     }
 
     /// Waits until the acknowledged bytes of the last block are visible to readers. Usually the datanode has already
-    /// made them visible. The exception is when they end on a packet boundary and another client thread kept writing.
+    /// made them visible. The exceptions are a deferred flush, and one that ends on a packet boundary while another
+    /// client thread keeps writing.
     pub(super) async fn fsync(&self, request: wire::FsyncRequest) -> Reply<wire::Empty> {
         let inode = self.inode_of(request.file_id(), &request.path).await?;
         let wanted = u64::try_from(request.last_block_length()).unwrap_or(0);
@@ -238,6 +240,13 @@ impl Invocation<'_> {
                 };
                 if *awaited.get_or_insert(open.index) != open.index {
                     return Ok(wire::Empty {});
+                }
+                if let Some(block) = self.context.deferred_block(inode).await? {
+                    return Ok(self
+                        .context
+                        .catch_up(block, IfUnknown::Fail)
+                        .await
+                        .map(|()| wire::Empty {})?);
                 }
                 reported.await;
             }

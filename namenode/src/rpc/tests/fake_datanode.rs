@@ -192,6 +192,7 @@ impl FakeDatanode {
         assert_eq!(recover.block_id, block);
         let mut message = self.message();
         message.recovered.push(wire::RecoveredReplica {
+            measurement: None,
             order_id: order.order_id,
             block_id: block,
             generation: 1,

@@ -179,6 +179,11 @@ impl ClientService for Shared {
         .await
     }
 
+    /// Responds like a released namenode, so that the tests cover the return to single calls.
+    async fn batch(&self, _: Request<wire::BatchRequest>) -> Answered<wire::BatchResponse> {
+        Err(Status::unimplemented(""))
+    }
+
     async fn stat_batch(
         &self,
         request: Request<wire::StatBatchRequest>,

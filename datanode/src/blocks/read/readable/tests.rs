@@ -23,7 +23,7 @@ fn a_reader_never_misses_a_block_that_moves() {
     let key = |generation| ReplicaKey::new(1, generation);
     let mut partial = store.begin_write(key(1), 0, 1 << 20).unwrap();
     partial.write(0, &content).unwrap();
-    partial.advance(&tree, 0);
+    partial.advance(&tree, 0).unwrap();
     let is_done = AtomicBool::new(false);
     std::thread::scope(|scope| {
         scope.spawn(|| {

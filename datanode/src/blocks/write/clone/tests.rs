@@ -69,7 +69,7 @@ fn who_cuts_a_block_and_goes_on_with_it_leaves_its_twin_as_it_was() {
     partial.write(there as u64, &[0xff; 1000]).unwrap();
     let other = [&content[..there], &[0xff; 1000]].concat();
     let (tree, digest) = tree_of(0, &other);
-    partial.advance(&tree, there as u64);
+    partial.advance(&tree, there as u64).unwrap();
     partial.publish(&tree, &digest, true).unwrap();
     store.drop_replica(original()).unwrap();
     assert!(read(store, newer, other.len()) == other);

@@ -279,7 +279,9 @@ fn check_going_on(setup: impl Fn(&Arc<BlockStore>), there: usize) {
             return there;
         }
         let (tree, digest) = tree_of(0, &whole);
-        partial.advance(&tree, there as u64);
+        if partial.advance(&tree, there as u64).is_err() {
+            return there;
+        }
         let synced = partial.file().sync().is_ok();
         let published = partial.publish(&tree, &digest, true).is_ok();
         if synced || published { whole.len() } else { there }

@@ -33,7 +33,7 @@ impl Fixture {
         let (mut copy, here) = self.store.begin_copy(key(block), length as u64, true).unwrap();
         assert!(here.is_empty());
         copy.write(0, content).unwrap();
-        copy.advance(&tree_of(0, content).0, 0);
+        copy.advance(&tree_of(0, content).0, 0).unwrap();
         copy
     }
 
@@ -58,7 +58,7 @@ fn the_full_groups_of_a_copy_that_broke_are_gone_on_with_to_the_whole() {
         assert_eq!(copy.file().data().len().unwrap(), kept as u64, "cut to what is known");
         copy.write(kept as u64, &content[kept..]).unwrap();
         let (tree, digest) = tree_of(0, &content);
-        copy.advance(&tree, kept as u64);
+        copy.advance(&tree, kept as u64).unwrap();
         assert!(copy.publish(&tree, &digest, true).unwrap());
         fixture.store.verify(key(1), None).unwrap();
         assert_eq!(fixture.writing(), 0);

@@ -45,7 +45,7 @@ fn a_writer_of_which_nothing_is_verified_vanishes_and_a_repair_copy_is_no_open_b
     drop(store.begin_write(key(1), 0, MIB).unwrap());
     let (mut copy, _) = store.begin_copy(key(1), 100, true).unwrap();
     copy.write(0, &bytes(50)).unwrap();
-    copy.advance(&tree_of(0, &bytes(50)).0, 0);
+    copy.advance(&tree_of(0, &bytes(50)).0, 0).unwrap();
     assert_eq!(
         files(dir.path()).into_iter().collect::<Vec<_>>(),
         ["writing/00000000000001ab_1.copy"]
@@ -109,7 +109,7 @@ fn an_append_shares_the_file_of_the_replica_and_neither_changes_the_other() {
     let written = 2 * GROUP;
     let mut partial = partial;
     partial.write(before as u64, &content[before..written]).unwrap();
-    partial.advance(&tree_of(0, &content[..written]).0, before as u64);
+    partial.advance(&tree_of(0, &content[..written]).0, before as u64).unwrap();
     store.verify(key(1), None).unwrap();
     assert!(read(store, key(1), before) == content[..before]);
     assert!(read(store, key(2), written) == content[..written]);

@@ -46,7 +46,7 @@ impl World {
         });
         let command = Command { time_ms: 1, request, caller, change: Some(change) };
         let applied = apply(&self.tables, &command).unwrap();
-        self.reservations.follow(Duration::ZERO, &applied.changes, &self.tables).unwrap();
+        self.reservations.follow(Duration::ZERO, &command, &applied.changes, &self.tables).unwrap();
         self.tables.apply_changes(applied.changes);
         applied.outcome.unwrap().kind
     }
@@ -92,6 +92,24 @@ fn ten_bytes(block_id: u64) -> wire::BlockCommit {
         chaining_value: vec![7; 32].into(),
         root_value: vec![8; 32].into(),
         node_ids: vec![NODE.0],
+    }
+}
+
+#[test]
+fn a_file_of_known_length_reserves_no_more_than_that() {
+    for (expected_bytes, reserved) in [(100, 100), (3 * BLOCK, BLOCK), (0, BLOCK)] {
+        let create = wire::CreateCommand {
+            path: "/f".to_owned(),
+            replication: 1,
+            block_bytes: BLOCK,
+            allocate_first: true,
+            first_targets: vec![NODE.0],
+            expected_bytes,
+            ..Default::default()
+        };
+        let mut world = World::new();
+        world.apply(Some("ann"), Change::Create(create));
+        assert_eq!(world.seen_by("ann", 0, u64::MAX), reserved);
     }
 }
 

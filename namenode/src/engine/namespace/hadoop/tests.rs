@@ -58,8 +58,14 @@ fn report(
 ) -> Result<Outcome, FsError> {
     let commit = commit_of(generation, at.block_id, 0, at.length, &[1, 2, 3]);
     let (commits, open) = if finalized { (vec![commit], None) } else { (vec![], Some(commit)) };
-    let flush =
-        FlushCommand { inode_id: at.inode_id, length: at.length, commits, open, synced: false };
+    let flush = FlushCommand {
+        inode_id: at.inode_id,
+        length: at.length,
+        commits,
+        open,
+        synced: false,
+        defer: false,
+    };
     let common = Command { change: Some(Change::Flush(flush)), ..Command::default() };
     run(world, 1, HadoopChange::Common(Box::new(common)))
 }
@@ -188,4 +194,42 @@ fn outcomes_of_hadoop_calls_expire_early() {
             |it: &Command| view::was_applied(&world.tables, it.request.as_ref().unwrap()).unwrap();
         assert_eq!([is_kept(&hadoop), is_kept(&native)], expected);
     }
+}
+
+#[test]
+fn catching_up_only_lengthens_a_file_and_only_until_the_deferral_ends() {
+    let mut world = World::new();
+    let inode_id = create(&mut world, 1, "/log", false).unwrap();
+    let block_id = add_block(&mut world, block(inode_id, 0, 0), &[]).unwrap().block_id;
+    let prefix = |length| Some(commit_of(1, block_id, 0, length, &[1, 2, 3]));
+    let catch_up = |world: &mut World, length, ends_deferral| {
+        let longer = prefix(length);
+        let command = doldam_proto::wire::CatchUpCommand {
+            inode_id,
+            block_id,
+            generation: 1,
+            longer,
+            ends_deferral,
+        };
+        world.own(Change::CatchUp(command)).unwrap();
+        world.stat("/log").length
+    };
+    report(&mut world, block(inode_id, block_id, 5), 1, false).unwrap();
+    assert_eq!(catch_up(&mut world, 7, false), 5, "nothing is deferred");
+    let flush = FlushCommand {
+        inode_id,
+        length: 10,
+        open: prefix(10),
+        defer: true,
+        ..FlushCommand::default()
+    };
+    let common = Command { change: Some(Change::Flush(flush)), ..Command::default() };
+    run(&mut world, 1, HadoopChange::Common(Box::new(common))).unwrap();
+
+    assert_eq!(catch_up(&mut world, 30, true), 30);
+    report(&mut world, block(inode_id, block_id, 20), 1, false).unwrap();
+    assert_eq!(catch_up(&mut world, 25, false), 30);
+    run(&mut world, 1, HadoopChange::RenewGeneration(block(inode_id, block_id, 30))).unwrap();
+    assert_eq!(catch_up(&mut world, 40, true), 40, "the deferral of a running pipeline ended");
+    assert_eq!(catch_up(&mut world, 50, false), 40, "the replicas may be truncated by now");
 }

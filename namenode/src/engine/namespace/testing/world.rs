@@ -369,13 +369,20 @@ pub(crate) fn commit_of(
 }
 
 pub(crate) fn flush(inode_id: u64, length: u64, open: Option<BlockCommit>) -> Change {
-    Change::Flush(FlushCommand { inode_id, length, commits: vec![], open, synced: false })
+    Change::Flush(FlushCommand {
+        inode_id,
+        length,
+        commits: vec![],
+        open,
+        synced: false,
+        defer: false,
+    })
 }
 
 /// Builds a flush that reports the open block as synced to disk.
 pub(crate) fn sync(inode_id: u64, length: u64, open: BlockCommit) -> Change {
     let (open, synced) = (Some(open), true);
-    Change::Flush(FlushCommand { inode_id, length, commits: vec![], open, synced })
+    Change::Flush(FlushCommand { inode_id, length, commits: vec![], open, synced, defer: false })
 }
 
 /// Builds a pipeline recovery onto `targets`, of which the first `holders` already have `length` bytes.

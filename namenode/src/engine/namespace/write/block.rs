@@ -186,6 +186,7 @@ fn refuse_unless_same(
 fn as_flushed(block: &BlockRecord) -> Option<wire::FlushedBlock> {
     let seen = block.committed.then(|| committed(block))?;
     Some(wire::FlushedBlock {
+        deferred: false,
         generation: seen.generation,
         length: seen.length,
         chaining_value: block.chaining_value.clone(),

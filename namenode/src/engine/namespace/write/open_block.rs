@@ -41,6 +41,11 @@ pub(crate) fn in_progress(block: &BlockRecord) -> Option<InProgress<'_>> {
     }
 }
 
+/// Returns the last recorded flush of an open block, if its datanodes may have acknowledged later ones.
+pub(crate) fn deferred(block: &BlockRecord) -> Option<&FlushedBlock> {
+    block.flushed.as_ref().filter(|flushed| flushed.deferred && in_progress(block).is_some())
+}
+
 /// Returns the newest generation stamp issued for the block.
 pub(in crate::engine) fn newest(block: &BlockRecord) -> u64 {
     block.last_generation.max(block.generation)

@@ -33,6 +33,7 @@ fn a_flush_shows_the_file_and_the_write_goes_on() {
     assert_eq!(world.standing(1, 1, 1, 9), ReplicaVerdict::BeingWritten, "no replica yet");
 
     let more = Change::Flush(FlushCommand {
+        defer: false,
         inode_id: write.inode_id,
         length: BLOCK + 7,
         commits: vec![commit(1, 0, BLOCK, &[1, 2])],
