@@ -21,11 +21,23 @@ import document  # noqa: E402
 EXPECTED = os.path.join(HERE, "expected.json")
 DOCS = os.path.normpath(os.path.join(HERE, "..", "..", "..", "docs", "benchmarks.md"))
 # Work, the two amounts, and what one of them is.
-WORKS = [("write", 32, 160, "MiB"), ("read", 32, 160, "MiB"), ("names", 100, 400, "name")]
+WORKS = [
+    ("write", 32, 160, "MiB"),
+    ("read", 32, 160, "MiB"),
+    ("names", 100, 400, "name"),
+    ("small", 160, 800, "file"),
+    ("hflush", 200, 1200, "flush"),
+    ("hadoop-read", 16, 80, "MiB"),
+    ("hadoop-names", 100, 400, "name"),
+]
 SHOWN = {
     "write": "Write 1 MiB with three replicas, not synced",
     "read": "Read and verify 1 MiB",
     "names": "Create, close, stat and delete an empty file",
+    "small": "Write and read 4 KiB with three synced replicas, 16 files at a time",
+    "hflush": "Hadoop client: write 1,000 bytes and `hflush`",
+    "hadoop-read": "Hadoop client: read 1 MiB",
+    "hadoop-names": "Hadoop client: create, stat and delete a directory",
 }
 STRACES = 7
 # How much more than expected is taken for a change: in parts of one. Threads meet differently in each run.

@@ -8,6 +8,8 @@
 //! Every run includes the startup cost, so run it with two amounts and take the difference. All timeouts are generous:
 //! such tools slow everything down about fifty times, which must not be mistaken for a node failure.
 
+mod hadoop;
+
 use std::time::Duration;
 
 use clap::{Parser, ValueEnum};
@@ -31,7 +33,7 @@ const LONG: Duration = Duration::from_mins(10);
 #[derive(Debug, Parser)]
 struct Arguments {
     work: Work,
-    /// Amount of work: MiB for `write` and `read`, or the number of files for `names`.
+    /// Amount of work: the number of MiB, names or flushes.
     amount: usize,
     /// Passed by `cargo bench`, and ignored.
     #[arg(long, hide = true)]
@@ -46,11 +48,19 @@ enum Work {
     Read,
     /// Create, stat and delete empty files.
     Names,
+    /// Write and read files of 4 KiB with three synced replicas, 16 at a time.
+    Small,
+    /// Write records of 1,000 bytes as a Hadoop client, each with `hflush`.
+    Hflush,
+    /// Read data as a Hadoop client.
+    HadoopRead,
+    /// Create, stat and delete directories as a Hadoop client.
+    HadoopNames,
 }
 
 struct Cluster {
     client: Client,
-    _namenode: NamenodeHandle,
+    namenode: NamenodeHandle,
     _datanodes: Vec<DatanodeHandle>,
 }
 
@@ -59,7 +69,7 @@ async fn main() -> Outcome<()> {
     let arguments = Arguments::parse();
     let (tasks, dir) = (BackgroundTasks::default(), tempfile::tempdir()?);
     let cluster = start(&tasks, dir.path()).await?;
-    let client = &cluster.client;
+    let (client, java) = (&cluster.client, hadoop::connect(cluster.namenode.local_addr()));
     match arguments.work {
         Work::Write => write(client, arguments.amount, 3).await?,
         Work::Read => {
@@ -67,8 +77,15 @@ async fn main() -> Outcome<()> {
             read(client, arguments.amount).await?;
         }
         Work::Names => names(client, arguments.amount).await?,
+        Work::Small => small(client, arguments.amount).await?,
+        Work::Hflush => hadoop::flush(&java, arguments.amount).await?,
+        Work::HadoopRead => {
+            write(client, 8, 1).await?;
+            hadoop::read(&java, arguments.amount).await?;
+        }
+        Work::HadoopNames => hadoop::names(&java, arguments.amount).await?,
     }
-    drop(cluster);
+    drop((java, cluster));
     tasks.shutdown(LONG).await?;
     Ok(())
 }
@@ -112,7 +129,7 @@ async fn start(tasks: &BackgroundTasks, dir: &std::path::Path) -> Outcome<Cluste
     };
     let namenodes = [namenode.local_addr().to_owned()];
     let client = Client::builder().namenodes(namenodes).config(config).connect().await?;
-    Ok(Cluster { client, _namenode: namenode, _datanodes: datanodes })
+    Ok(Cluster { client, namenode, _datanodes: datanodes })
 }
 
 async fn write(client: &Client, mib: usize, replication: u32) -> Outcome<()> {
@@ -132,6 +149,21 @@ async fn read(client: &Client, mib: usize) -> Outcome<()> {
     for _ in 0..mib / 8 {
         let mut file = client.open("/file").await?;
         while file.read_chunk().await?.is_some() {}
+    }
+    Ok(())
+}
+
+async fn small(client: &Client, count: usize) -> Outcome<()> {
+    let write_and_read = async |index: usize| -> Outcome<()> {
+        let path = format!("/file-{index}");
+        let mut file = client.create(&path).block_bytes(BLOCK_BYTES).open().await?;
+        file.write_all(&[7; 4096]).await?;
+        file.close().await?;
+        client.open(&path).await?.read_chunk().await?;
+        Ok(())
+    };
+    for first in (0..count).step_by(16) {
+        futures::future::try_join_all((first..first + 16).map(write_and_read)).await?;
     }
     Ok(())
 }
