@@ -1,4 +1,4 @@
-# Alert rules for Prometheus. docs/operations.md explains how to respond to each.
+# Alert rules for Prometheus. Each has a suggested action. See also docs/troubleshooting.md.
 # The rules for a group of namenodes expect all of its members, and no other group, in one job.
 groups:
   - name: doldam
@@ -198,7 +198,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "The scrubber found {{ $value }} damaged pages in the namenode's metadata."
-          action: Keep the existing backups. Follow the steps for damaged metadata in docs/operations.md.
+          action: Keep the existing backups. Follow the steps for damaged metadata in docs/troubleshooting.md.
       - alert: DoldamBlocksDisputed
         expr: doldam_namenode_disputed_blocks > 0
         labels: { severity: critical }

@@ -27,7 +27,7 @@ const WRITE_REFERENCE: &str =
     "DOLDAM_WRITE_DOCS=1 cargo test -p doldam-integration-tests --test processes monitoring";
 const INTRODUCTION: &str = "\
 Servers export these metrics at `/metrics`, on their `--metrics-listen` and `--http` addresses. Each histogram consists
-of `NAME_bucket`, `NAME_sum` and `NAME_count`. See [Monitoring](operations.md#monitoring) for the Prometheus
+of `NAME_bucket`, `NAME_sum` and `NAME_count`. See [Monitoring](monitoring.md) for the Prometheus
 configuration, a dashboard and alert rules.
 ";
 

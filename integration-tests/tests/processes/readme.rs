@@ -79,11 +79,15 @@ fn every_command_shown_is_one_that_the_binary_knows() {
     let mut checked = 0;
     for name in [
         "README.md",
+        "docs/access-control.md",
         "docs/architecture.md",
+        "docs/backup.md",
         "docs/high-availability.md",
+        "docs/monitoring.md",
         "docs/operations.md",
         "docs/reliability.md",
         "docs/testing.md",
+        "docs/user-guide.md",
     ] {
         let blocks = code(&document(name), "sh");
         let lines = blocks.iter().flat_map(|block| block.lines());
@@ -240,8 +244,9 @@ async fn every_command_that_is_shown_for_a_running_cluster_does_what_it_should()
     let mut stage = Stage { cluster: Cluster::start_as(layout).await };
     let mut commands = commands_in_tables(&document("docs/switching.md"));
     assert!(commands.len() > 50, "{commands:#?}");
-    commands.extend(commands_in_blocks(&document("docs/operations.md")));
-    commands.extend(commands_in_blocks(&document("docs/json.md")));
+    for page in ["operations", "user-guide", "access-control", "monitoring", "backup", "json"] {
+        commands.extend(commands_in_blocks(&document(&format!("docs/{page}.md"))));
+    }
     // Skip the commands that need `jq` if it is missing. `.ci/run` installs it.
     let has_jq = Command::new("jq").arg("--version").output().is_ok();
     commands.retain(|command| has_jq || !command.contains("| jq "));
@@ -274,7 +279,7 @@ async fn every_command_that_is_shown_for_a_running_cluster_does_what_it_should()
     assert!(failed.is_empty(), "{}", failed.join("\n"));
     // The audit log is complete only after the namenode has stopped.
     assert!(stage.cluster.namenode.stop());
-    let blocks = code(&document("docs/operations.md"), "sh");
+    let blocks = code(&document("docs/access-control.md"), "sh");
     let question = blocks.iter().find(|block| block.starts_with("jq ")).unwrap();
     let (is_done, told) = stage.run(&format!("cd {} && {question}", logs.path().display()));
     assert!(!has_jq || (is_done && told.contains("\tTrash\t/")), "{told}");
@@ -424,7 +429,7 @@ async fn the_commands_that_restore_a_backup_bring_back_the_namespace() {
     assert!(is_saved, "{said}");
     let (is_moved, said) = stage.run("doldam mv /a.csv /later");
     assert!(is_moved, "{said}");
-    let blocks = code(&document("docs/operations.md"), "sh");
+    let blocks = code(&document("docs/backup.md"), "sh");
     let block = blocks.iter().find(|block| block.starts_with("systemctl stop")).unwrap();
     // Skip the security steps, because this cluster is not secured. The systemd test restores a secured one.
     for line in block.lines().filter(|line| !line.contains("/security")) {
@@ -486,7 +491,8 @@ fn the_commands_for_several_machines_make_a_cluster() {
         let commands = code(section, "sh").remove(0);
         let operations = code(&document("docs/operations.md"), "sh");
         assert!(commands.starts_with(&operations[0]), "both documents start the same cluster");
-        let lines = operations.iter().flat_map(|block| block.lines());
+        let monitoring = code(&document("docs/monitoring.md"), "sh");
+        let lines = monitoring.iter().flat_map(|block| block.lines());
         let asks_a_page =
             |line: &&str| line.starts_with("doldam admin health") || line.starts_with("curl ");
         let pages: Vec<&str> = lines.filter(asks_a_page).collect();

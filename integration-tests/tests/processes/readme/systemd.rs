@@ -114,7 +114,7 @@ fn the_commands_for_systemd_install_servers_that_work() {
              systemctl start doldam-datanode");
         wait_until(is_readable);
 
-        let blocks = code(&operations, "sh");
+        let blocks = code(&document("docs/backup.md"), "sh");
         let restore = blocks.iter().find(|block| block.starts_with("systemctl stop")).unwrap();
         let (restore, checks) = restore.split_at(restore.find("doldam admin report").unwrap());
         as_admin(
