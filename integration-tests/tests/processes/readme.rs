@@ -1,6 +1,7 @@
 //! Tests that the commands and settings in the documentation work with the real binary. The quick start is run by
 //! `.ci/quickstart` instead, and the container commands by `.ci/containers`.
 
+mod guides;
 mod systemd;
 
 use std::collections::BTreeSet;
