@@ -81,7 +81,7 @@ def _record(hdfs_url: str, webhdfs_url: str) -> None:
 
 def _write(runs: dict[tuple[str, str], dict[str, str]]) -> None:
     lines = [
-        "# Results of HDFS 2.7.3, written by results.py. `!` marks an exception; `org.apache.hadoop.` is left out.",
+        "# Results of HDFS 3.5.0, written by results.py. `!` marks an exception; `org.apache.hadoop.` is left out.",
         "# A line with tags overrides the lines before it for that scheme or client version.",
     ]
     for name in runs["hdfs", "3.5"]:
