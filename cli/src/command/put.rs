@@ -219,16 +219,27 @@ pub(crate) async fn run(session: &mut Session, args: PutArgs) -> CommandResult {
     outcomes.add(preserve::finish_beside(transferred, filling, &messages, &finish).await?);
     session.progress.finish();
     session.shortfalls.warn(&messages);
-    if several && !session.output.is_json() && !session.global.quiet {
-        let failed = outcomes.tally().failed();
-        let seconds = session.seconds_since(start);
+    if !session.output.is_json() && !quiet {
+        let (failed, seconds) = (outcomes.tally().failed(), session.seconds_since(start));
         let (files, bytes) = (totals.files, totals.bytes - totals.saved);
-        session.output.text(&Summary { verb: "stored", files, bytes, seconds, failed })?;
-    }
-    if totals.saved > 0 && !session.output.is_json() && !session.global.quiet {
-        session.output.text(&resume::saved_line(totals.saved, "sent"))?;
+        let summary = Summary { verb: "stored", files, bytes, seconds, failed };
+        print_totals(session, several.then_some(summary), totals.saved)?;
     }
     Ok(outcomes.exit_code())
+}
+
+fn print_totals(
+    session: &mut Session,
+    summary: Option<Summary>,
+    saved: u64,
+) -> Result<(), CommandError> {
+    if let Some(summary) = summary {
+        session.output.text(&summary)?;
+    }
+    if saved > 0 {
+        session.output.text(&resume::saved_line(saved, "sent"))?;
+    }
+    Ok(())
 }
 
 /// Decides whether the sources are copied into the target directory, or a single source is copied under the target's

@@ -10,8 +10,8 @@
 //! - A packet with the sync flag waits until the namenode knows that it is on stable storage.
 //! - The packet that fills or ends the block waits until the namenode has committed the block.
 //!
-//! The namenode may respond to a report by letting the pipeline *defer* its flushes. A packet without the sync flag then
-//! waits only for the datanodes, and the namenode asks them when it needs the length.
+//! The namenode may respond to a report by letting the pipeline *defer* its flushes. A packet without the sync flag
+//! then waits only for the datanodes, and the namenode asks them when it needs the length.
 //!
 //! A *checkpoint* is a block length with its hash. It is reported once the whole pipeline has those bytes.
 //!

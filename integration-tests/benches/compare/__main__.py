@@ -196,7 +196,7 @@ def steps(limits, doldam, hdfs, seaweedfs):
     if hdfs:
         yield Step("meta", "HDFS, metadata", hdfs.meta)
     if seaweedfs:
-        yield Step("small", "SeaweedFS, small files and metadata", seaweedfs.http, warms_up=False)
+        yield Step("meta", "SeaweedFS, small files and metadata", seaweedfs.http, warms_up=False)
     yield Step("small", "Doldam, small files, 16 writers", lambda: doldam.small(16), warms_up=False)
     if hdfs:
         yield Step("small", "HDFS, small files, 16 writers", lambda: hdfs.small(16))

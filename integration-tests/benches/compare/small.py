@@ -12,8 +12,8 @@ from pathlib import Path
 import machine
 from doldam import Doldam
 from figures import Figures
-from large_rows import BASELINE, DOLDAM, SEAWEEDFS
 from hadoop_tables import Row, all_runs
+from large_rows import BASELINE, DOLDAM, SEAWEEDFS
 from rounds import Rounds
 from seaweedfs import CODES, Seaweedfs
 from tables import Table, comparison

@@ -6,7 +6,7 @@
 //! | 1 | 1 | flags: bit 0 LAST, bit 1 SYNC (data frames of a write, not both) |
 //! | 2 | 2 | reserved, 0 |
 //! | 4 | 4 | payload bytes |
-//! | 8 | 8 | offset of the payload in the block; a multiple of 64 KiB, except in a continuation (0 for proof and error) |
+//! | 8 | 8 | payload offset in the block; a multiple of 64 KiB, except in a continuation (0 for proof and error) |
 //!
 //! In a *write*, a data frame's header is followed by the 32-byte hash of each checksum chunk (one per full or partial
 //! 64 KiB), and then by the payload. In the frame with LAST, the block's 32-byte hash follows the payload. SYNC makes

@@ -39,6 +39,7 @@ pub(crate) struct OpenFile {
 }
 
 /// The mutable state of an open file: its current path, verified length and sync status.
+#[expect(clippy::struct_excessive_bools, reason = "independent facts about one file")]
 struct View {
     path: PathBuf,
     length: u64,

@@ -25,7 +25,7 @@ impl Server {
         in_time(line, async { while !self.page("/metrics").await.contains(line) {} }).await;
     }
 
-    async fn join_all(&self, count: u8) -> Vec<FakeDatanode> {
+    pub(super) async fn join_all(&self, count: u8) -> Vec<FakeDatanode> {
         let mut nodes = Vec::new();
         for number in 1..=count {
             nodes.push(FakeDatanode::join(self, number).await);

@@ -229,7 +229,7 @@ impl DiskFile for RealFile {
     }
 
     fn preallocate_zeroed(&self, bytes: u64) -> io::Result<()> {
-        // Linux sizes a folio by the write that creates it, and each later write or sync visits all blocks of its folio.
+        // Linux sizes a folio by the write that creates it, and each later write or sync visits the whole folio.
         static ZEROS: [u8; 32 << 10] = [0; 32 << 10];
         let write = |offset: u64| {
             self.write_all_at(&ZEROS[..ZEROS.len().min((bytes - offset) as usize)], offset)

@@ -3,6 +3,7 @@
 use doldam_client::{AclChange, ConcatOptions, FileDigest, Permissions, PolicyChange, XattrMode};
 use doldam_namenode::engine::namespace::access::Operation::*;
 use futures::TryStreamExt;
+use futures::future::join_all;
 
 use super::Entry::{Directory, File, Missing, Snapshotted};
 use super::{Outcome, Row, Trial, check, outcome};
@@ -15,6 +16,7 @@ const ROWS: &[Row] = &[
     ("List", Directory, &[List]),
     ("List/snapshots", Snapshotted, &[List]),
     ("Locate", File, &[Read]),
+    ("Batch", File, &[Read]),
     ("GetXattrs", File, &[Read]),
     ("Explain", File, &[Explain]),
     ("Fsck", Directory, &[Read, Summarize]),
@@ -59,6 +61,8 @@ async fn call(name: &str, Trial { client, path, other, .. }: &Trial<'_>) -> Outc
         "List" => outcome(client.list_page(path, "", 0).await),
         "List/snapshots" => outcome(client.list_page(format!("{path}/.snapshot"), "", 0).await),
         "Locate" => outcome(client.open(path).await),
+        // The client batches the last of these calls.
+        "Batch" => outcome(join_all([path; 6].map(|path| client.open(path))).await.remove(5)),
         "GetXattrs" => outcome(client.xattrs(path).await),
         "Explain" => outcome(client.explain(path, 0, 1).await),
         "Fsck" => outcome(client.fsck(path, false).try_collect::<Vec<_>>().await),

@@ -45,8 +45,8 @@ pub(crate) fn flush(
     Ok(Kind::Flush(FlushOutcome { status: Some(status.into()) }))
 }
 
-/// Records [deferred flushes](crate::engine::deferred_flush). They are already acknowledged, so neither a lost lease nor
-/// a quota prevents that.
+/// Records [deferred flushes](crate::engine::deferred_flush). They are already acknowledged, so neither a lost lease
+/// nor a quota prevents that.
 pub(crate) fn catch_up(
     txn: &mut Transaction<'_>,
     command: &CatchUpCommand,
@@ -109,8 +109,8 @@ fn show(txn: &mut Transaction<'_>, write: Write, length: u64, content: &Content)
 }
 
 /// Records the flushed length of the open block, and whether it is synced. Older partial replicas on datanodes that
-/// left the pipeline are deleted, except that synced ones are kept until the next sync. Returns the flushed length, which
-/// exceeds that of `open` if [`catch_up`] has overtaken it.
+/// left the pipeline are deleted, except that synced ones are kept until the next sync. Returns the flushed length,
+/// which exceeds that of `open` if [`catch_up`] has overtaken it.
 fn note_open(
     txn: &mut Transaction<'_>,
     write: &Write,
