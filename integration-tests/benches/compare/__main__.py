@@ -384,7 +384,7 @@ def check_mode(parser: argparse.ArgumentParser, options: argparse.Namespace) -> 
     options.only = options.only or parts
     if "catch-up" in options.only and is_group and not options.from_json:
         if not options.namespace or not os.path.isfile(os.path.join(options.namespace, "VERSION")):
-            parser.error("the part catch-up needs --namespace with a namenode's directory; see docs/benchmarks.md")
+            parser.error("the part catch-up needs --namespace with a namenode's directory; see benches/README.md")
     options.systems = options.systems or [system for system, need in needs.items() if not need]
     for option, chosen, known in (("--only", options.only, parts), ("--systems", options.systems, list(needs))):
         for name in set(chosen) - set(known):
