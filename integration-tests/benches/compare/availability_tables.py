@@ -46,7 +46,13 @@ def published(figures: Figures) -> list[Table]:
         Table(["Metadata, 32 clients", GROUP, LONE, BASELINE, HDFS, *RATIOS], list(_metadata(figures)), 1),
         Table(["Catch-up", "Files", SECONDS, MEMORY, LEADER_MEMORY], list(_catch_up(figures)), 1),
     ]
-    return [table for table in tables if table.lines]
+    return [_without_empty_columns(table) for table in tables if table.lines]
+
+
+def _without_empty_columns(table: Table) -> Table:
+    kept = [index for index in range(len(table.header)) if any(line[index] for line in table.lines)]
+    header, *lines = ([cells[index] for index in kept] for cells in (table.header, *table.lines))
+    return Table(header, lines, table.text_columns)
 
 
 def details(figures: Figures) -> list[Table]:
