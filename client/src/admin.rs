@@ -1,6 +1,7 @@
 //! Administration: cluster reports, file health and re-replication status, and the operations that manage them.
 
 mod backup;
+mod disks;
 mod explain;
 mod group;
 mod membership;
@@ -23,6 +24,7 @@ use futures::stream::{self, BoxStream};
 use futures::{Stream, StreamExt, TryStreamExt};
 use serde::Serialize;
 
+pub use self::disks::{DiskReport, DiskState};
 pub use self::explain::{ExplainedBlock, ExplainedFile};
 pub use self::group::{
     Group, Handover, Member, MemberHealth, MemberRole, NamenodeIdentity, RemovedMember,
@@ -30,7 +32,7 @@ pub use self::group::{
 pub use self::membership::{
     ClusterStatus, ForgottenDatanode, RefusalCause, RefusedDatanode, ReplacedDatanode,
 };
-pub use self::open_files::{OpenFiles, SpaceHolder};
+pub use self::open_files::{BlockingFile, OpenFiles, SpaceHolder};
 pub use self::placement::{CheckedFile, MisreplicatedBlock};
 pub use self::probe::{Probe, ProbeFailure, ProbeStep};
 pub use self::repair::{
@@ -59,7 +61,7 @@ pub struct ClusterReport {
     /// Number of blocks with too few replicas on live datanodes. Only replicas that their datanode has confirmed count.
     /// An open file with too few replicas counts as one block.
     pub under_replicated: u64,
-    /// Number of blocks with a replica that is known to be corrupt.
+    /// Number of blocks with a replica that is known to be corrupt, or whose last replica is lost.
     pub corrupt: u64,
     /// Number of blocks without a good replica on any live datanode.
     pub missing: u64,
@@ -124,7 +126,7 @@ pub struct DatanodeReport {
     pub clock_ahead_ms: i64,
     /// Recent latency of block syncs in the slowest data directory, in microseconds; 0 if no block was written.
     pub sync_us: u64,
-    /// The datanode's working data directories.
+    /// The datanode's data directories that are in service.
     pub volumes: Vec<VolumeReport>,
     /// Block bytes received since the datanode started.
     pub received_bytes: u64,
@@ -209,7 +211,7 @@ pub struct FsckBlock {
     pub unconfirmed: u32,
     /// Locations of all good replicas.
     pub replicas: Vec<NodeAddress>,
-    /// Replicas that are known to be corrupt.
+    /// Replicas that are known to be corrupt, and a last replica that its datanode no longer has.
     pub bad_replicas: Vec<NodeAddress>,
 }
 

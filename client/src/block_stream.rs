@@ -46,6 +46,8 @@ pub(crate) struct Streams {
     pub(crate) stall_timeout: Duration,
     /// A human-readable name of the writer (the lease holder).
     pub(crate) writer: Arc<str>,
+    /// Slows down the transfers of local files.
+    pub(crate) bandwidth: Option<crate::BandwidthLimit>,
 }
 
 impl Streams {

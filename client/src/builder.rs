@@ -102,6 +102,7 @@ impl ClientBuilder {
             },
             stall_timeout: self.config.stall_timeout,
             writer: metadata.holder().into(),
+            bandwidth: None,
             metadata: Arc::clone(&metadata),
         };
         let (config, unfinished) = (self.config, TaskTracker::new());

@@ -37,6 +37,13 @@ pub struct NodeFailure {
     pub bad_data: bool,
 }
 
+impl NodeFailure {
+    /// Whether the datanode responded that it has no replica. The cause ends with the code of its response.
+    fn is_lost(&self) -> bool {
+        self.bad_data && self.cause.trim_end_matches(')').ends_with("not_found")
+    }
+}
+
 /// The error of a client operation.
 ///
 /// [`kind`](Self::kind) classifies errors by how the caller should react:
@@ -224,8 +231,12 @@ impl ClientError {
                 ))
             }
             Self::BadAnswer { .. } => {
-                Some("use the same release of Doldam on both sides".to_owned())
+                Some("run `doldam doctor`, which checks the servers' addresses and compares their versions".to_owned())
             }
+            Self::BlockUnreadable { path, tried, .. } if tried.iter().any(NodeFailure::is_lost) => Some(format!(
+                "a datanode has lost its replica: run `doldam doctor`, which shows failed and removed disks, and \
+                 `doldam fsck {path}`"
+            )),
             Self::BlockUnreadable { path, .. } if self.kind() == ErrorKind::Damaged => Some(format!(
                 "all replicas are corrupt: run `doldam fsck {path}`, and restore the file from another copy"
             )),

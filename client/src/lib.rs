@@ -71,6 +71,7 @@
 //! connections. The effect of dropping a future before it completes is documented on [`Client`] and on each method.
 
 pub mod admin;
+mod bandwidth;
 mod block_stream;
 mod builder;
 mod client;
@@ -88,13 +89,15 @@ mod whole;
 mod write;
 
 pub use admin::{
-    AtRisk, BackupPart, BalanceReport, BlockHealth, CheckedFile, ClusterReport, ClusterStatus,
-    CopyReason, DatanodeReport, ExplainedBlock, ExplainedFile, ForgottenDatanode, FsckBlock,
-    FsckFile, FsckStream, Group, Handover, Member, MemberHealth, MemberRole, MisreplicatedBlock,
-    NamenodeIdentity, NodeMode, NodeReason, OpenFiles, Probe, ProbeFailure, ProbeStep,
-    RefusalCause, RefusedDatanode, RemovedMember, RepairReport, ReplacedDatanode, RunningCopy,
-    SpaceHolder, StuckFile, VolumeReport, WaitingBlock,
+    AtRisk, BackupPart, BalanceReport, BlockHealth, BlockingFile, CheckedFile, ClusterReport,
+    ClusterStatus, CopyReason, DatanodeReport, DiskReport, DiskState, ExplainedBlock,
+    ExplainedFile, ForgottenDatanode, FsckBlock, FsckFile, FsckStream, Group, Handover, Member,
+    MemberHealth, MemberRole, MisreplicatedBlock, NamenodeIdentity, NodeMode, NodeReason,
+    OpenFiles, Probe, ProbeFailure, ProbeStep, RefusalCause, RefusedDatanode, RemovedMember,
+    RepairReport, ReplacedDatanode, RunningCopy, SpaceHolder, StuckFile, VolumeReport,
+    WaitingBlock,
 };
+pub use bandwidth::BandwidthLimit;
 pub use builder::ClientBuilder;
 pub use client::Client;
 pub use compose::concat::ConcatOptions;
@@ -113,8 +116,11 @@ pub use doldam_proto::security::AccessKey;
 pub use doldam_runtime::security::{Credentials, CredentialsError};
 pub use error::{ClientError, NamenodeFailure, NodeFailure};
 pub use forwarded::{HadoopCallKind, HadoopResponse};
+pub use namespace::attributes::Preserve;
 pub use namespace::listing::{ListPage, ListStream};
+pub use namespace::managed::ManagedDirectory;
 pub use namespace::policy::PolicyChange;
+pub use namespace::restore::{RecreatedParents, Restorer};
 pub use namespace::trash::{DeletedFile, TrashStream};
 pub use namespace::user_quota::UserQuota;
 pub use namespace::walk::WalkStream;

@@ -1,8 +1,11 @@
 //! Metadata operations: listings, snapshots, the trash, ACLs, extended attributes and quotas.
 
 mod acl;
+pub(crate) mod attributes;
 pub(crate) mod listing;
+pub(crate) mod managed;
 pub(crate) mod policy;
+pub(crate) mod restore;
 pub(crate) mod snapshot;
 pub(crate) mod trash;
 pub(crate) mod user_quota;

@@ -6,6 +6,7 @@
 //! * [`store`]: the replicas of all data directories, and what may be read, written and deleted.
 //! * [`volume`]: one data directory: its identity, free space and health.
 //! * [`directories`]: tells a new disk from one that failed to mount.
+//! * [`disks`] and [`relocate`]: add and drain data directories while the datanode runs.
 //! * [`startup`]: builds the inventory from the files on disk.
 //! * [`format`](mod@format): file names and formats.
 //! * [`write`](mod@write): replicas being written, their publication, and recovery.
@@ -19,11 +20,13 @@
 //! reads, syncs and verification run on blocking threads.
 
 pub(crate) mod directories;
+pub(crate) mod disks;
 pub(crate) mod format;
 pub(crate) mod old_log;
 pub(crate) mod pack;
 pub(crate) mod read;
 pub(crate) mod reinstate;
+pub(crate) mod relocate;
 pub(crate) mod removal;
 pub(crate) mod startup;
 pub(crate) mod store;

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use doldam_runtime::tasks::{run_blocking, with_causes};
-use futures::future::join_all;
 use tracing::warn;
 
 use crate::blocks::volume::Volume;
@@ -16,16 +15,15 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Compacts packs until the server stops.
 pub(crate) async fn compact_packs(node: Arc<Node>) -> Result<(), Infallible> {
-    let volumes = node.store.volumes().iter().map(|volume| compact_volume(&node, volume));
-    node.stopping.run_until_cancelled(join_all(volumes)).await;
+    node.stopping.run_until_cancelled(node.for_each_volume(compact_volume)).await;
     Ok(())
 }
 
-async fn compact_volume(node: &Node, volume: &Arc<Volume>) {
+async fn compact_volume(node: Arc<Node>, volume: Arc<Volume>) {
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        while let Some(due) = volume.pack_to_reclaim().filter(|_| !volume.has_failed()) {
-            let (store, volume) = (Arc::clone(&node.store), Arc::clone(volume));
+        while let Some(due) = volume.pack_to_reclaim().filter(|_| volume.takes_blocks()) {
+            let (store, volume) = (Arc::clone(&node.store), Arc::clone(&volume));
             // A panic is logged where it happens.
             let Ok(reclaimed) = run_blocking(move || store.reclaim(&volume, due)).await else {
                 break;

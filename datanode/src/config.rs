@@ -5,17 +5,22 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use doldam_proto::node::host_of;
+use doldam_proto::limits::DATA_DIRECTORIES_MAX;
+use doldam_proto::node::{host_of, normal_rack};
 use doldam_proto::security::JoinToken;
 use doldam_runtime::config::{ByteSize, HumanDuration};
 use doldam_runtime::connection::Deadlines;
 use serde::{Deserialize, Serialize};
 
+use crate::blocks::pack::append::PACK_BYTES_MAX;
 use crate::engine::repair_throttle::RepairThrottle;
+use crate::scrubber::INTERVAL_MIN;
 
 /// Default address on which a datanode listens for block transfers.
 pub const LISTEN_DEFAULT: &str = "127.0.0.1:8030";
-/// Upper limit on the reserved free space (`reserve_bytes`), as a percentage of the disk's capacity.
+/// The default of `reserve_bytes`.
+pub(crate) const RESERVE_BYTES_DEFAULT: u64 = 1 << 30;
+/// Upper limit on the default reserve, as a percentage of the disk's capacity.
 pub(crate) const RESERVE_PERCENT_MAX: u64 = 5;
 
 /// The smallest value of `small_log_bytes`, other than 0.
@@ -50,7 +55,7 @@ pub struct DatanodeConfig {
     pub http: Option<String>,
     /// `HOST:PORT` of a listener that serves only `/metrics` and the health checks; disabled by default.
     pub metrics_listen: Option<String>,
-    /// Space to keep free on the disk of each data directory, capped at 5% of the disk.
+    /// Space to keep free on the disk of each data directory. Only the default is capped, at 5% of the disk.
     pub reserve_bytes: ByteSize,
     /// Size of the packs that store blocks of up to 64 KiB, of which at most 64 MiB is used. 0 stores new blocks as
     /// files, which is much slower but lets earlier releases open a data directory that has no pack yet.
@@ -120,7 +125,7 @@ impl Default for DatanodeConfig {
             rack: "/default".to_owned(),
             http: None,
             metrics_listen: None,
-            reserve_bytes: ByteSize(1 << 30),
+            reserve_bytes: ByteSize(RESERVE_BYTES_DEFAULT),
             small_log_bytes: ByteSize(32 << 20),
             direct_io: true,
             direct_io_after: ByteSize(4 << 20),
@@ -169,14 +174,26 @@ impl DatanodeConfig {
         if sorted.windows(2).any(|pair| pair[0] == pair[1]) {
             return bad("dirs", "a data directory is listed twice");
         }
-        if self.dirs.len() > usize::from(u16::MAX) {
-            return bad("dirs", "at most 65535 data directories are supported");
+        if self.dirs.len() > DATA_DIRECTORIES_MAX {
+            return bad(
+                "dirs",
+                &format!("at most {DATA_DIRECTORIES_MAX} data directories are supported"),
+            );
         }
         if self.namenodes.is_empty() {
             return bad("namenodes", "at least one namenode (HOST:PORT) is required");
         }
         if !self.rack.starts_with('/') {
             return bad("rack", "must be a path such as /r1");
+        }
+        if let Err(why) = normal_rack(&self.rack) {
+            return bad("rack", why);
+        }
+        if self.advertise.as_deref().is_some_and(|address| host_of(address).is_none()) {
+            return bad(
+                "advertise",
+                "must be a HOST:PORT that clients can connect to, without port 0",
+            );
         }
         if self.advertise_external.as_deref().is_some_and(|address| !is_connectable(address)) {
             let why = "must be a HOST:PORT that clients can connect to, without port 0 or a wildcard address";
@@ -210,6 +227,26 @@ impl DatanodeConfig {
             return bad("disk_timeout", "must be greater than 0");
         }
         Ok(())
+    }
+
+    /// Logs each setting that is valid, but is replaced by a limit.
+    pub(crate) fn log_adjustments(&self) {
+        let adjusted = [
+            (
+                "small_log_bytes",
+                self.small_log_bytes.0 > PACK_BYTES_MAX.into(),
+                ByteSize(PACK_BYTES_MAX.into()).to_string(),
+            ),
+            (
+                "late_sync_after",
+                self.late_sync_after.0 < LATE_SYNC_PAUSE_MIN,
+                format!("{LATE_SYNC_PAUSE_MIN:?}"),
+            ),
+            ("scrub_interval", self.scrub_interval.0 < INTERVAL_MIN, format!("{INTERVAL_MIN:?}")),
+        ];
+        for (setting, _, limit) in adjusted.into_iter().filter(|(_, is_beyond, _)| *is_beyond) {
+            tracing::warn!(setting, limit, "a setting is beyond its limit; using the limit");
+        }
     }
 
     /// Returns the interval between two rounds of the background sync. It is never 0, because replicas on a busy disk

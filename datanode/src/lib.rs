@@ -22,12 +22,13 @@
 //! - `blocks`: replica storage, including all file names and formats.
 //! - `stream`: the block stream server, and the streams that it opens to other datanodes.
 //! - `namenode_link`, `driver`: registration, heartbeats and datanode commands.
-//! - `compactor`, `scrubber`, `sync_worker`, `volume_checker`: background tasks.
+//! - `compactor`, `disk_manager`, `scrubber`, `sync_worker`, `volume_checker`: background tasks.
 
 mod blocks;
 mod compactor;
 mod config;
 mod descriptor_limits;
+mod disk_manager;
 mod driver;
 mod engine;
 mod hadoop;

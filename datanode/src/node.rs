@@ -10,11 +10,13 @@ use doldam_runtime::descriptors::Budget;
 use doldam_runtime::grpc::Channel;
 use doldam_runtime::pool::ConnectionPool;
 use doldam_runtime::shares::Shares;
+use futures::stream::{FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use crate::blocks::store::BlockStore;
+use crate::blocks::volume::Volume;
 use crate::config::DatanodeConfig;
 use crate::descriptor_limits::{DescriptorLimits, pool_limits};
 use crate::metrics::Metrics;
@@ -57,6 +59,32 @@ pub(crate) struct Node {
 }
 
 impl Node {
+    /// Runs `work` for each data directory, including those that are added later. A directory's work is dropped when it
+    /// has been drained. Returns once the server is stopping and all work has ended.
+    pub(crate) async fn for_each_volume<F: Future<Output = ()>>(
+        self: &Arc<Self>,
+        work: impl Fn(Arc<Self>, Arc<Volume>) -> F,
+    ) {
+        let (mut running, mut started) = (FuturesUnordered::new(), 0);
+        loop {
+            let added = self.store.disks.added.notified();
+            for volume in self.store.disks.all().skip(started) {
+                let released = volume.service.released.clone();
+                running.push(
+                    released.run_until_cancelled_owned(work(Arc::clone(self), Arc::clone(volume))),
+                );
+                started += 1;
+            }
+            tokio::select! {
+                biased;
+                Some(_) = running.next() => {}
+                () = added => {}
+                () = self.stopping.cancelled() => break,
+            }
+        }
+        running.count().await;
+    }
+
     /// Returns the number of blocks being written, read or copied.
     pub(crate) fn active_streams(&self) -> usize {
         self.streams.active()

@@ -45,7 +45,7 @@ fn health(node: &Node) -> Health {
         let why = volume.failure()?;
         Some(format!("{}: {why}", volume.layout().root().display()))
     };
-    let failed: Vec<String> = node.store.volumes().iter().filter_map(failure).collect();
+    let failed: Vec<String> = node.store.volumes().into_iter().filter_map(failure).collect();
     let connected = node.membership.is_connected();
     let serving = failed.len() < node.store.volumes().len();
     let (replicas, quarantined, withdrawn) = {
@@ -91,7 +91,8 @@ fn page(node: &Node) -> String {
         let (space, usage) = (volume.seen_space(), volume.seen_usage());
         let inodes = usage.inodes.map_or("unlimited".to_owned(), |it| it.available.to_string());
         let folder = escape_html(&volume.layout().root().display().to_string());
-        let state = volume.failure().map_or("ok".to_owned(), |why| escape_html(&why));
+        let working = if volume.is_draining() { "draining" } else { "ok" };
+        let state = volume.failure().map_or(working.to_owned(), |why| escape_html(&why));
         let stored = node.store.state().inventory.stored_bytes(volume.index());
         _ = writeln!(
             rows,

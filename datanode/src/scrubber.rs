@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use doldam_runtime::clock::Uptime;
 use doldam_runtime::tasks::{run_blocking, with_causes};
-use futures::future::join_all;
 use tracing::{info, warn};
 
 use crate::blocks::StoreError;
@@ -27,21 +26,20 @@ use crate::node::Node;
 /// The longest time that an idle scrubber sleeps before it checks for work again.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Minimum time between the starts of two passes. Without it, a scrubber with no replicas would spin.
-const INTERVAL_MIN: Duration = Duration::from_secs(1);
+pub(crate) const INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// How often the position is saved during a pass. After a crash, the replicas since the last save are read again.
 const SAVE_INTERVAL: Duration = Duration::from_mins(1);
 
 /// Verifies the replicas of all data directories until the server stops.
 pub(crate) async fn scrub_volumes(node: Arc<Node>) -> Result<(), Infallible> {
-    let volumes = node.store.volumes().iter().map(Arc::clone);
-    join_all(volumes.map(|volume| async {
-        let (of, node) = (Arc::clone(&volume), Arc::clone(&node));
+    node.for_each_volume(|node, volume| async {
+        let of = Arc::clone(&volume);
         let position = run_blocking(move || {
             if of.has_failed() { ScrubPosition::default() } else { load_position(&of) }
         });
         let position = position.await.unwrap_or_default();
         Scrubber::new(node, volume, position).run().await;
-    }))
+    })
     .await;
     Ok(())
 }

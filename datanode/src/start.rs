@@ -16,6 +16,7 @@ use doldam_runtime::shares::Shares;
 use doldam_runtime::tasks::{BackgroundTasks, DataRuntimes, run_blocking, with_causes};
 use tracing::{info, warn};
 
+use crate::blocks::directories::Unlisted;
 use crate::blocks::format::layout::Layout;
 use crate::blocks::format::version_file::FolderIdentity;
 use crate::blocks::startup::{
@@ -26,6 +27,7 @@ use crate::blocks::volume::{FolderError, Volume};
 use crate::compactor::compact_packs;
 use crate::config::{BadSetting, DatanodeConfig};
 use crate::descriptor_limits::DescriptorLimits;
+use crate::disk_manager::{self, Origin};
 use crate::driver::Driver;
 use crate::engine::inventory::Inventory;
 use crate::engine::replica::{Replica, ReplicaKey, ReplicaState};
@@ -127,6 +129,31 @@ impl DatanodeHandle {
         self.node.membership.registered().await
     }
 
+    /// Starts to use the data directory `dir`, or returns it to service if it is draining. Add it to
+    /// [`DatanodeConfig::dirs`] too, or the next start will be without it.
+    ///
+    /// # Errors
+    /// Fails if the directory cannot be used or formatted, or already has replicas.
+    pub fn add_directory(&self, dir: PathBuf) -> BoxFuture<'_, io::Result<()>> {
+        Box::pin(async {
+            disk_manager::add(&self.node, dir, Origin::Settings)
+                .await
+                .map(drop)
+                .map_err(io::Error::other)
+        })
+    }
+
+    /// Starts to move the replicas of the data directory `dir` to the others. It stays in use until it is empty, even
+    /// if the next start does not name it in [`DatanodeConfig::dirs`].
+    ///
+    /// # Errors
+    /// Fails if the directory is unknown, has failed, or is the last one in service.
+    pub fn drain_directory(&self, dir: PathBuf) -> BoxFuture<'_, io::Result<()>> {
+        Box::pin(async {
+            disk_manager::drain(&self.node, dir).await.map(drop).map_err(io::Error::other)
+        })
+    }
+
     /// Returns the error that made the datanode stop itself, if any.
     pub fn failure(&self) -> Option<&str> {
         self.failure.get().map(String::as_str)
@@ -172,6 +199,7 @@ async fn start(
     tasks: &BackgroundTasks,
 ) -> Result<DatanodeHandle, DatanodeError> {
     config.check()?;
+    config.log_adjustments();
     // Bind the port first, so that a second process for the same datanode fails before it touches the data directories.
     let (listener, local_addr) = bind(&seams, &config.listen).await?;
     let (http, http_addr) = bind_if(&seams, config.http.as_deref()).await?;
@@ -184,7 +212,7 @@ async fn start(
     // If the start fails, dropping the guard frees the ports.
     let http_guard = http::serve_on(listeners, pages, None, Some(readiness), tasks).drop_guard();
     let (store, identity) = open_store(&config, &seams).await?;
-    let working = store.volumes().iter().filter(|volume| !volume.has_failed());
+    let working = store.volumes().into_iter().filter(|volume| !volume.has_failed());
     let dirs: Vec<PathBuf> = working.map(|volume| volume.layout().root().to_owned()).collect();
     let security = Security::open(&config, &seams, &dirs).map_err(DatanodeError::Identity)?;
     let membership = Membership::new(identity.node, address);
@@ -251,6 +279,7 @@ fn start_tasks(
     tasks.spawn_critical("quarantine checker", check_quarantine(Arc::clone(node)));
     tasks.spawn_critical("compactor", compact_packs(Arc::clone(node)));
     tasks.spawn_critical("scrubber", scrub_volumes(Arc::clone(node)));
+    tasks.spawn_critical("disk drainer", disk_manager::drain_volumes(Arc::clone(node)));
 }
 
 async fn bind_if(
@@ -287,7 +316,11 @@ async fn open_store(
     let layouts: Vec<Layout> = config.dirs.iter().cloned().map(Layout::new).collect();
     let (reserve, auto_format, opening) =
         (config.reserve_bytes.0, config.auto_format, seams.clone());
-    let opened = in_thread(move || open_layouts(&opening, layouts, reserve, auto_format)).await?;
+    let (opened, removed) = in_thread(move || {
+        let Unlisted { added, removed } = Unlisted::find(&*opening.disk, &layouts);
+        (open_layouts(&opening, layouts.into_iter().chain(added), reserve, auto_format), removed)
+    })
+    .await?;
     let (volumes, identity) = opened.map_err(failed)?;
     for volume in &volumes {
         volume.packs().configure(config.small_log_bytes.0, seams.random.next_u64());
@@ -317,6 +350,7 @@ async fn open_store(
     }
     require_one(&volumes).map_err(failed)?;
     let store = in_thread(move || build_store(volumes, found)).await?;
+    store.disks.note_removed(removed);
     let took = seams.clock.now().saturating_sub(started);
     let replicas = store.state().inventory.len();
     info!(node = %identity.node, replicas, ?took, "scanned the data directories");

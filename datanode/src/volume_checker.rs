@@ -13,7 +13,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use doldam_runtime::clock::Uptime;
-use futures::future::join_all;
 use tracing::{error, info, warn};
 
 use crate::blocks::StoreError;
@@ -32,15 +31,8 @@ const VERIFY_TIMEOUT_FACTOR: u32 = 10;
 
 /// Monitors all data directories until the server stops.
 pub(crate) async fn watch_volumes(node: Arc<Node>) -> Result<(), Infallible> {
-    let volumes = node.store.volumes().iter().map(Arc::clone);
-    let watching = volumes.map(|volume| Watch::new(Arc::clone(&node), volume).run());
-    tokio::select! {
-        biased;
-        // The monitors end only if every directory has failed. The datanode then keeps serving the replicas that it can
-        // still read.
-        _ = join_all(watching) => node.stopping.cancelled().await,
-        () = node.stopping.cancelled() => {}
-    }
+    let watching = node.for_each_volume(|node, volume| Watch::new(node, volume).run());
+    node.stopping.run_until_cancelled(watching).await;
     Ok(())
 }
 

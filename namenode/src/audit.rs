@@ -2,6 +2,8 @@
 //!
 //! No call waits for the log. Lines go to a background task that writes them in batches. A line is dropped and counted
 //! if the queue is full or the write fails. The file is never synced, so a power loss may lose the last lines.
+//!
+//! The file is opened for each batch, so other programs can move, truncate or delete it at any time.
 
 use std::borrow::Cow;
 use std::io;
@@ -24,7 +26,7 @@ use doldam_runtime::tasks::{BackgroundTasks, inline};
 use doldam_runtime::telemetry::extract_trace;
 use prometheus_client::metrics::counter::Counter;
 use serde::Serialize;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tonic::{Extensions, Status, metadata::MetadataMap};
 use tracing::warn;
 
@@ -167,6 +169,7 @@ pub(crate) struct AuditLog {
     lines: mpsc::Sender<Line>,
     dropped: Counter,
     clock: Arc<dyn Clock>,
+    failure: watch::Receiver<Option<String>>,
 }
 
 /// A call in progress, with its unfinished log line.
@@ -188,13 +191,18 @@ impl AuditLog {
             path: config.audit_log.clone()?,
             bytes_max: config.audit_log_bytes.0,
             files_max: config.audit_log_files,
-            open: None,
             disk: Arc::clone(&seams.disk),
         };
         let (sender, lines) = mpsc::channel(LINES_WAITING_MAX);
-        tasks.spawn("audit log", write_all(file, lines, dropped.clone()));
+        let (failing, failure) = watch::channel(None);
+        tasks.spawn("audit log", write_all(file, lines, dropped.clone(), failing));
         let (dropped, clock) = (dropped.clone(), Arc::clone(&seams.clock));
-        Some(Self { lines: sender, dropped, clock })
+        Some(Self { lines: sender, dropped, clock, failure })
+    }
+
+    /// Returns the file and the cause if the last write failed.
+    pub(crate) fn failure(&self) -> Option<String> {
+        self.failure.borrow().clone()
     }
 
     /// Starts the log line for a gRPC call. `named` holds the request fields that contain its paths.
@@ -273,13 +281,18 @@ impl AuditLog {
 }
 
 /// Writes queued lines in batches until all senders are dropped.
-async fn write_all(file: LogFile, mut lines: mpsc::Receiver<Line>, dropped: Counter) {
+async fn write_all(
+    file: LogFile,
+    mut lines: mpsc::Receiver<Line>,
+    dropped: Counter,
+    failure: watch::Sender<Option<String>>,
+) {
     let restricted = inline::run_blocking(move || {
         (0..=file.files_max)
             .for_each(|number| make_private(file.disk.as_ref(), &file.numbered(number)));
         file
     });
-    let (Ok(mut file), mut is_failing) = (restricted.await, false) else { return };
+    let Ok(mut file) = restricted.await else { return };
     loop {
         let mut batch = Vec::with_capacity(BATCH_LINES_MAX);
         if lines.recv_many(&mut batch, BATCH_LINES_MAX).await == 0 {
@@ -295,12 +308,12 @@ async fn write_all(file: LogFile, mut lines: mpsc::Receiver<Line>, dropped: Coun
         file = same;
         if let Err(cause) = &result {
             dropped.inc_by(count);
-            if !is_failing {
+            if failure.borrow().is_none() {
                 let path = file.path.display();
                 warn!(%path, %cause, "cannot write the audit log; dropping lines until it is writable");
             }
         }
-        is_failing = result.is_err();
+        failure.send_replace(result.err().map(|cause| format!("{}: {cause}", file.path.display())));
     }
 }
 
@@ -320,25 +333,18 @@ struct LogFile {
     path: PathBuf,
     bytes_max: u64,
     files_max: usize,
-    /// The open file and its length.
-    open: Option<(Box<dyn DiskFile>, u64)>,
     disk: Arc<dyn Disk>,
 }
 
 impl LogFile {
-    fn append(&mut self, text: &[u8]) -> io::Result<()> {
-        let (mut file, mut end) = match self.open.take() {
-            Some(open) => open,
-            None => self.open()?,
-        };
+    fn append(&self, text: &[u8]) -> io::Result<()> {
+        let (mut file, mut end) = self.open()?;
         if end > 0 && end + text.len() as u64 > self.bytes_max {
             drop(file);
             self.rotate()?;
             (file, end) = self.open()?;
         }
-        file.write_all_at(text, end)?;
-        self.open = Some((file, end + text.len() as u64));
-        Ok(())
+        file.write_all_at(text, end)
     }
 
     fn open(&self) -> io::Result<(Box<dyn DiskFile>, u64)> {
@@ -387,10 +393,9 @@ mod tests {
             path: path.clone(),
             bytes_max: 10,
             files_max: 2,
-            open: None,
             disk: Arc::new(RealDisk),
         };
-        let mut file = new();
+        let file = new();
         for text in ["one\n", "two\n", "three\n", "a line longer than a file\n"] {
             file.append(text.as_bytes()).unwrap();
         }

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use doldam_proto::FsError;
 use doldam_proto::account::{NOBODY, USER_KEY, decode_account};
 use doldam_proto::wire::Caller;
+use parking_lot::RwLock;
 use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Request};
 
@@ -23,17 +24,22 @@ use crate::rpc::User;
 pub(crate) struct Callers {
     /// The owner of the root directory of a new namespace.
     founder: Caller,
+    configured: RwLock<Configured>,
+    system_groups: Option<SystemGroups>,
+}
+
+/// The settings that can change while the namenode runs.
+#[derive(Debug)]
+struct Configured {
     /// Whether permissions are enforced.
     permissions_enabled: bool,
     superusers: BTreeSet<String>,
     /// The groups of each user, sorted by name.
     groups: BTreeMap<String, Vec<String>>,
-    system_groups: Option<SystemGroups>,
 }
 
-impl Callers {
-    /// Reads the users and groups from `config`. `own_user`, who runs the namenode, is also a superuser.
-    pub(crate) fn new(config: &NamenodeConfig, own_user: &str) -> Self {
+impl Configured {
+    fn new(config: &NamenodeConfig, founder: &Caller) -> Self {
         let mut groups: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for (group, users) in &config.groups {
             for user in users {
@@ -41,22 +47,30 @@ impl Callers {
             }
         }
         let mut superusers: BTreeSet<String> = config.superusers.iter().cloned().collect();
-        superusers
-            .extend(config.groups.get(&config.superuser_group).into_iter().flatten().cloned());
-        superusers.insert(own_user.to_owned());
+        superusers.extend(
+            founder.groups.iter().filter_map(|group| config.groups.get(group)).flatten().cloned(),
+        );
+        superusers.insert(founder.user.clone());
+        Self { permissions_enabled: config.permissions, superusers, groups }
+    }
+}
+
+impl Callers {
+    /// Reads the users and groups from `config`. `own_user`, who runs the namenode, is also a superuser.
+    pub(crate) fn new(config: &NamenodeConfig, own_user: &str) -> Self {
         let founder = Caller {
             user: own_user.to_owned(),
             groups: vec![config.superuser_group.clone()],
             superuser: true,
             authenticated: false,
         };
-        Self {
-            founder,
-            permissions_enabled: config.permissions,
-            superusers,
-            groups,
-            system_groups: None,
-        }
+        Self { configured: Configured::new(config, &founder).into(), founder, system_groups: None }
+    }
+
+    /// Reads the users and groups again, and forgets the cached groups of the operating system.
+    pub(crate) fn reload(&self, config: &NamenodeConfig) {
+        *self.configured.write() = Configured::new(config, &self.founder);
+        self.system_groups.iter().for_each(SystemGroups::forget_all);
     }
 
     pub(crate) fn with_system_groups(self, system_groups: Option<SystemGroups>) -> Self {
@@ -113,10 +127,11 @@ impl Callers {
 
     /// Returns an unauthenticated caller named `user`, with the configured groups.
     pub(crate) fn named(&self, user: &str) -> Caller {
+        let configured = self.configured.read();
         Caller {
             user: user.to_owned(),
-            groups: self.groups.get(user).cloned().unwrap_or_default(),
-            superuser: !self.permissions_enabled || self.superusers.contains(user),
+            groups: configured.groups.get(user).cloned().unwrap_or_default(),
+            superuser: !configured.permissions_enabled || configured.superusers.contains(user),
             authenticated: false,
         }
     }

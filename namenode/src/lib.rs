@@ -67,6 +67,7 @@ pub struct NamenodeHandle {
     metrics_addr: Option<String>,
     cluster: ClusterId,
     gate: Arc<Gate>,
+    callers: Arc<Callers>,
 }
 
 impl NamenodeHandle {
@@ -100,6 +101,18 @@ impl NamenodeHandle {
     /// security has no certificate.
     pub fn identity(&self) -> &Arc<Identity> {
         &self.gate.security.identity
+    }
+
+    /// Applies the settings `permissions`, `superusers` and `groups` of `config`, and looks the operating system's
+    /// groups up again.
+    ///
+    /// # Errors
+    /// Fails, and changes nothing, if one of these settings is invalid.
+    pub fn reload_users(&self, config: &NamenodeConfig) -> Result<(), BadSetting> {
+        let NamenodeConfig { permissions, superusers, groups, .. } = config.clone();
+        let config =
+            NamenodeConfig { permissions, superusers, groups, ..NamenodeConfig::default() };
+        config.check().map(|()| self.callers.reload(&config))
     }
 
     /// Enables `concat` and `truncate` for Hadoop clients. Only the first call has an effect.
@@ -244,7 +257,7 @@ async fn start(
     let audit = AuditLog::start(&config, &seams, &metrics.gauges.audit_lines_dropped, tasks);
     let (ready, started) = oneshot::channel();
     let server = Server {
-        who: CallerContext { callers, audit: audit.map(Arc::new) },
+        who: CallerContext { callers: Arc::clone(&callers), audit: audit.map(Arc::new) },
         local_addr: local_addr.clone(),
         gate: Arc::clone(&gate),
         tasks: tasks.clone(),
@@ -262,7 +275,7 @@ async fn start(
     let cluster = started.await.unwrap_or(Err(StartError::Panicked.into()))?;
     tasks.spawn("room", async move { _ = stopping.run_until_cancelled(watching).await });
     info!(address = local_addr, %cluster, "the namenode is ready");
-    Ok(NamenodeHandle { local_addr, http_addr, metrics_addr, cluster, gate })
+    Ok(NamenodeHandle { local_addr, http_addr, metrics_addr, cluster, gate, callers })
 }
 
 async fn callers(

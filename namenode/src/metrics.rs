@@ -50,7 +50,7 @@ methods! {
     SetUserQuota, ListUserQuotas, ChangeAcl, GetAcl, SetSafeMode,
     ReportBadReplica, Register, Heartbeat, Report, Fsck, Repair, Explain, SetNodeMode, Balance,
     DiscardUnknown, Backup, ForgetNode, ResumeRepair, Handover, RemoveMember, RenameSnapshot, RecoverLease,
-    Enroll, Sync, WhoAmI, DeriveKey, RenewToken, SecurityStatus, ListUsers, Manage,
+    Enroll, Sync, WhoAmI, DeriveKey, RenewToken, SecurityStatus, ListUsers, Manage, ChangeDisk, ListManaged,
 }
 
 /// How a call ended.

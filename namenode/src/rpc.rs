@@ -12,6 +12,7 @@ mod batch;
 mod catch_up;
 mod client_service;
 mod datanode_service;
+mod disks;
 mod explain;
 mod fairness;
 mod fsck;
@@ -20,6 +21,7 @@ mod guard;
 mod hadoop;
 mod heartbeat;
 mod locate;
+mod managed;
 mod member_service;
 mod node_mode;
 mod open_files;
@@ -87,6 +89,7 @@ pub(crate) struct Context {
     claims: admission::PendingClaims,
     hadoop: hadoop::HadoopState,
     rounds: catch_up::Rounds,
+    disk_orders: disks::DiskOrders,
     /// The first block id that this run of the namenode allocates.
     pub(crate) first_block: BlockId,
 }
@@ -124,6 +127,7 @@ impl Context {
             claims: admission::PendingClaims::default(),
             hadoop: hadoop::HadoopState::default(),
             rounds: catch_up::Rounds::default(),
+            disk_orders: disks::DiskOrders::default(),
             first_block,
         }
     }

@@ -133,6 +133,11 @@ pub struct DirectoryPolicy {
 }
 
 impl FileStatus {
+    /// Returns the access time. As in HDFS, a file's access time starts as its creation time.
+    pub fn effective_accessed_ms(&self) -> u64 {
+        if self.accessed_ms == 0 && !self.is_dir() { self.created_ms } else { self.accessed_ms }
+    }
+
     /// Returns whether this is a directory.
     pub fn is_dir(&self) -> bool {
         self.kind == FileKind::Directory

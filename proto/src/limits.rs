@@ -18,6 +18,8 @@ pub const BLOCK_BYTES_DEFAULT: u64 = 128 << 20;
 pub const REPLICATION_MAX: u32 = 16;
 /// The default replication factor.
 pub const REPLICATION_DEFAULT: u32 = 3;
+/// The maximum number of data directories of one datanode.
+pub const DATA_DIRECTORIES_MAX: usize = 256;
 
 /// The frame payload size for bulk transfers. It performed best in the measurements in docs/benchmarks.md.
 pub const FRAME_PAYLOAD_BYTES: usize = 1 << 20;

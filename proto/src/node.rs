@@ -72,6 +72,31 @@ pub fn host_of(address: &str) -> Option<&str> {
     (!host.is_empty() && host.chars().all(is_plain)).then_some(host)
 }
 
+/// The rack of a node that has none configured.
+pub const DEFAULT_RACK: &str = "/default";
+/// The maximum length of a rack name, in bytes.
+pub const RACK_BYTES_MAX: usize = 255;
+
+/// Normalizes a rack name, which must start with `/`, by removing trailing slashes. An empty name means the default
+/// rack.
+///
+/// # Errors
+/// Returns the naming rule that `text` violates.
+pub fn normal_rack(text: &str) -> Result<String, &'static str> {
+    let rack = text.trim_end_matches('/');
+    if text.is_empty() {
+        Ok(DEFAULT_RACK.to_owned())
+    } else if !rack.starts_with('/') {
+        Err("a rack name must be `/` followed by a name, such as /r1")
+    } else if rack.len() > RACK_BYTES_MAX {
+        Err("longer than 255 bytes")
+    } else if rack.chars().any(|letter| letter.is_control() || letter.is_whitespace()) {
+        Err("spaces and control characters are not allowed")
+    } else {
+        Ok(rack.to_owned())
+    }
+}
+
 impl std::fmt::Display for NodeAddress {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(formatter, "datanode {} ({})", self.id, self.address)

@@ -5,7 +5,7 @@ use doldam_proto::node::NodeAddress;
 use doldam_proto::wire;
 use serde::Serialize;
 
-use super::{ClusterReport, Group, OpenFiles};
+use super::{BlockingFile, ClusterReport, DiskReport, Group, OpenFiles};
 use crate::client::Client;
 use crate::error::ClientError;
 use crate::metadata::bad_answer;
@@ -30,6 +30,12 @@ pub struct ClusterStatus {
     pub incomplete: bool,
     /// Whether the cluster is in safe mode, in which it accepts no changes.
     pub safe_mode: bool,
+    /// The data directories of all datanodes.
+    pub disks: Vec<DiskReport>,
+    /// A few of the files for which each leaving datanode and each draining data directory waits.
+    pub blocking_files: Vec<BlockingFile>,
+    /// Why the namenode cannot write its audit log; `None` if it can, or has none.
+    pub audit_failure: Option<String>,
 }
 
 /// A datanode process whose registration the namenode refuses.
@@ -153,6 +159,9 @@ impl From<ClusterReport> for ClusterStatus {
             open_files: OpenFiles::default(),
             incomplete: false,
             safe_mode: false,
+            disks: Vec::new(),
+            blocking_files: Vec::new(),
+            audit_failure: None,
         }
     }
 }
@@ -171,6 +180,9 @@ impl TryFrom<wire::ReportResponse> for ClusterStatus {
             open_files: report.open_files.take().map(Into::into).unwrap_or_default(),
             incomplete: report.incomplete,
             safe_mode: report.safe_mode,
+            disks: report.datanodes.iter_mut().flat_map(DiskReport::take_all).collect(),
+            blocking_files: report.blocking_files.drain(..).map(Into::into).collect(),
+            audit_failure: Some(report.audit_failure.clone()).filter(|why| !why.is_empty()),
             report: report.try_into()?,
             refused_datanodes: refused.collect::<Result<_, _>>()?,
             replaced_datanodes: replaced.collect(),

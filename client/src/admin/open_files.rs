@@ -1,7 +1,78 @@
-//! The part of the cluster's status that describes the files that are being written.
+//! The files that are being written: their part of the cluster's status, and lease recovery.
 
-use doldam_proto::wire;
+use std::time::Duration;
+
+use doldam_proto::id::NodeId;
+use doldam_proto::{FsError, wire};
 use serde::Serialize;
+use tokio::time::{Instant, sleep};
+
+use crate::client::{Client, parse};
+use crate::error::ClientError;
+
+/// How often a lease recovery is polled.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A file that keeps a datanode or a data directory from leaving service.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct BlockingFile {
+    /// The datanode's id.
+    pub node: NodeId,
+    /// The draining data directory; `None` if the whole datanode is leaving.
+    pub directory: Option<String>,
+    /// Path of the file.
+    pub path: String,
+    /// The client that is writing the file; `None` if the file is closed.
+    pub writer: Option<String>,
+}
+
+impl From<wire::BlockingFile> for BlockingFile {
+    fn from(file: wire::BlockingFile) -> Self {
+        let set = |text: String| Some(text).filter(|text| !text.is_empty());
+        Self {
+            node: NodeId(file.node_id),
+            directory: set(file.directory),
+            path: file.path,
+            writer: set(file.writer),
+        }
+    }
+}
+
+impl Client {
+    /// Takes the lease of an open file from its writer, and waits until the file is closed with at least its flushed
+    /// data. The writer's next call fails. With `abort`, an upload that has flushed nothing is discarded.
+    ///
+    /// If the future is dropped, the recovery may continue.
+    ///
+    /// # Errors
+    /// Fails unless the caller is a superuser, or if the file is not closed within the operation timeout.
+    pub async fn recover_lease(
+        &self,
+        path: impl AsRef<str>,
+        abort: bool,
+    ) -> Result<(), ClientError> {
+        let mut request = wire::RecoverLeaseRequest {
+            path: parse(path.as_ref())?.to_string(),
+            abort,
+            inode_id: 0,
+        };
+        let began = Instant::now();
+        loop {
+            request.inode_id = self.metadata().recover_lease(request.clone()).await?.recovering;
+            if request.inode_id == 0 {
+                return Ok(());
+            }
+            if began.elapsed() > self.inner.config.operation_timeout {
+                let why =
+                    "lease recovery is waiting for datanodes, which `doldam admin repair` lists"
+                        .to_owned();
+                return Err(FsError::Unavailable { why }.into());
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+}
 
 /// The files that are being written. All numbers are 0 if the namenode has version 0.1.0.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]

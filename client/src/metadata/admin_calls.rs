@@ -103,6 +103,32 @@ impl Metadata {
         self.call_admin(self.changing("resume repair"), &method::RESUME_REPAIR, request).await
     }
 
+    pub(crate) async fn change_disk(
+        &self,
+        request: wire::ChangeDiskRequest,
+    ) -> Result<wire::ChangeDiskResponse, ClientError> {
+        self.call_admin(self.changing("change disk"), &method::CHANGE_DISK, request).await
+    }
+
+    pub(crate) async fn recover_lease(
+        &self,
+        request: wire::RecoverLeaseRequest,
+    ) -> Result<wire::RecoverLeaseResponse, ClientError> {
+        self.call_admin(self.changing("recover lease"), &method::RECOVER_LEASE, request).await
+    }
+
+    pub(crate) async fn list_managed(
+        &self,
+        after: u64,
+    ) -> Result<wire::ListManagedResponse, ClientError> {
+        self.call_admin(
+            self.reading("list"),
+            &method::LIST_MANAGED,
+            wire::ListManagedRequest { after },
+        )
+        .await
+    }
+
     pub(crate) async fn set_safe_mode(&self, on: bool) -> Result<(), ClientError> {
         let request = wire::SetSafeModeRequest { on };
         self.call_admin(self.changing("set safe mode"), &method::SET_SAFE_MODE, request)

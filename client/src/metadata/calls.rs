@@ -466,6 +466,19 @@ impl Metadata {
         Ok(())
     }
 
+    pub(crate) async fn rename_snapshot(
+        &self,
+        path: &FsPath,
+        from: String,
+        to: String,
+    ) -> Result<(), ClientError> {
+        let (guard, trace) = (self.requests.begin(), self.new_trace());
+        let request =
+            wire::RenameSnapshotRequest { request: guard.id(), path: path.to_string(), from, to };
+        change!(self.RENAME_SNAPSHOT("rename snapshot", self.timeouts(), &trace, request)).await?;
+        Ok(())
+    }
+
     pub(crate) async fn delete_snapshot(
         &self,
         path: &FsPath,

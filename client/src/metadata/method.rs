@@ -145,6 +145,7 @@ methods! {
         LIST_USER_QUOTAS = ListUserQuotas(ListUserQuotasRequest) -> ListUserQuotasResponse;
         CREATE_SNAPSHOT = CreateSnapshot(CreateSnapshotRequest) -> CreateSnapshotResponse;
         DELETE_SNAPSHOT = DeleteSnapshot(DeleteSnapshotRequest) -> DeleteSnapshotResponse;
+        RENAME_SNAPSHOT = RenameSnapshot(RenameSnapshotRequest) -> RenameSnapshotResponse;
         REPORT_BAD_REPLICA = ReportBadReplica(ReportBadReplicaRequest) -> ReportBadReplicaResponse;
         HELLO = Hello(HelloRequest) -> HelloResponse;
         BATCH = Batch(BatchRequest) -> BatchResponse;
@@ -159,6 +160,9 @@ methods! {
         FORGET_NODE = ForgetNode(ForgetNodeRequest) -> ForgetNodeResponse;
         RESUME_REPAIR = ResumeRepair(ResumeRepairRequest) -> ResumeRepairResponse;
         SET_SAFE_MODE = SetSafeMode(SetSafeModeRequest) -> SetSafeModeResponse;
+        CHANGE_DISK = ChangeDisk(ChangeDiskRequest) -> ChangeDiskResponse;
+        RECOVER_LEASE = RecoverLease(RecoverLeaseRequest) -> RecoverLeaseResponse;
+        LIST_MANAGED = ListManaged(ListManagedRequest) -> ListManagedResponse;
     }
     HadoopService {
         HADOOP_CALL = Call(HadoopCallRequest) -> HadoopCallResponse;

@@ -20,6 +20,21 @@ impl Client {
         self.metadata().create_snapshot(&parse(path.as_ref())?, name).await
     }
 
+    /// Renames a snapshot of the directory at `path`. If the future is dropped, it may have either name.
+    ///
+    /// # Errors
+    /// Fails if `from` does not exist, `to` exists, or the caller does not own the directory.
+    pub async fn rename_snapshot(
+        &self,
+        path: impl AsRef<str>,
+        from: &str,
+        to: &str,
+    ) -> Result<(), ClientError> {
+        self.metadata()
+            .rename_snapshot(&parse(path.as_ref())?, from.to_owned(), to.to_owned())
+            .await
+    }
+
     /// Deletes a snapshot of the directory at `path`. Data that only this snapshot referenced is freed in the
     /// background.
     ///

@@ -274,6 +274,19 @@ impl Fetch {
         }
     }
 
+    /// Starts to read `range` of a block. Under a bandwidth limit, it waits for its turn and reads only the start.
+    async fn open(
+        &self,
+        index: u32,
+        mut range: std::ops::Range<u64>,
+    ) -> Result<BlockReader, ClientError> {
+        if let Some(limit) = &self.file.inner.streams.bandwidth {
+            range.end = range.end.min(range.start + limit.step_bytes());
+            limit.wait(range.end - range.start).await;
+        }
+        BlockReader::open(&self.file, index, range).await
+    }
+
     /// Fetches and writes one block.
     async fn block(
         &self,
@@ -285,9 +298,16 @@ impl Fetch {
         let offset = u64::from(index) * self.file.status.block_bytes;
         let alone = self.file.block_count() == 1;
         let (mut groups, mut root_value) = (Vec::new(), None);
-        let mut reader = BlockReader::open(&self.file, index, 0..length).await?;
+        let mut reader = self.open(index, 0..length).await?;
         writer.expect(offset, length);
-        while let Some(bytes) = reader.next(buffer).await? {
+        loop {
+            let Some(bytes) = reader.next(buffer).await? else {
+                if reader.position() == length {
+                    break;
+                }
+                reader = self.open(index, reader.position()..length).await?;
+                continue;
+            };
             let count = bytes.len() as u64;
             let start = reader.position() - count;
             if alone {

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use doldam_proto::digest::FileDigest;
-use doldam_proto::limits::{FRAME_PAYLOAD_BYTES, GROUP_BYTES};
+use doldam_proto::limits::GROUP_BYTES;
 
 use crate::error::ClientError;
 pub(crate) use retained::{Buffers, RetainedBlock, Then};
@@ -72,10 +72,11 @@ pub(crate) enum BlockSource {
 }
 
 impl BlockSource {
-    /// Allocates the scratch buffer for [`next`](Self::next). It is empty if this source needs none.
-    pub(crate) fn scratch(&self) -> Vec<u8> {
+    /// Allocates the scratch buffer for [`next`](Self::next), which limits a frame to `frame_bytes`, a whole number of
+    /// groups. It is empty if this source needs none.
+    pub(crate) fn scratch(&self, frame_bytes: u64) -> Vec<u8> {
         match self {
-            Self::File { bytes, .. } => vec![0; (*bytes).min(FRAME_PAYLOAD_BYTES as u64) as usize],
+            Self::File { bytes, .. } => vec![0; (*bytes).min(frame_bytes) as usize],
             Self::Retained(_) => Vec::new(),
         }
     }
@@ -94,7 +95,7 @@ impl BlockSource {
         match self {
             Self::File { file, start, bytes } => {
                 let from = position - position % GROUP_BYTES;
-                let length = (bytes - from).min(FRAME_PAYLOAD_BYTES as u64);
+                let length = (bytes - from).min(scratch.len() as u64);
                 file.read(start + from, &mut scratch[..length as usize])?;
                 let (payload, last) = (Payload::Scratch(length as usize), from + length == *bytes);
                 Ok(Next { payload, last, mark: None })

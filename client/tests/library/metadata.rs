@@ -207,3 +207,15 @@ async fn settings_and_paths_are_checked_before_anything_is_sent() {
     assert!(matches!(error, ClientError::InvalidPath { .. }));
     assert_eq!(cluster.namenode.call_names(), [""; 0]);
 }
+
+#[tokio::test]
+async fn concurrent_calls_are_batched_and_sent_alone_to_a_namenode_without_batches() {
+    let cluster = FakeCluster::start(0).await;
+    let client = cluster.client().await;
+    let count = |name| cluster.namenode.call_names().iter().filter(|it| **it == name).count();
+    for round in 1..=2 {
+        let calls = (0..16).map(|number| client.mkdir(format!("/{round}-{number}"), false));
+        assert_eq!(futures::future::try_join_all(calls).await.unwrap(), [true; 16]);
+        assert_eq!((count("batch"), count("mkdir")), (1, round * 16));
+    }
+}

@@ -280,7 +280,7 @@ const SCRUB_SAVE: Scenario = Scenario {
     run: |store, promises| {
         for passes in 1..=2 {
             let position = ScrubPosition { passes, ..Default::default() };
-            if save_position(&store.volumes()[0], &position).is_ok() {
+            if save_position(store.volumes()[0], &position).is_ok() {
                 promises.scrub_passes = passes;
             }
         }
@@ -451,7 +451,7 @@ fn check_after_start(root: &Path, promises: &Guarantees, process_only: bool, whe
     let mut before = None;
     for _ in 0..2 {
         let store = restart(root);
-        assert!(load_position(&store.volumes()[0]).passes >= promises.scrub_passes, "{when}");
+        assert!(load_position(store.volumes()[0]).passes >= promises.scrub_passes, "{when}");
         store.sync_all_deferred(); // This verifies the replicas that were never synced.
         promises.durable.iter().for_each(|block| assert_whole(&store, *block, when));
         if process_only {
@@ -575,4 +575,5 @@ everywhere! {
 }
 
 mod direct_test;
+mod drain_test;
 mod start_test;

@@ -22,8 +22,8 @@ use super::format::directories_file::{FILE_BYTES_MAX, decode, encode};
 use super::format::layout::Layout;
 use super::volume::{FolderError, Volume, read_identity};
 
-/// Marks the empty directory `dir` as a new or replacement disk, creating it if necessary. A datanode formats it at its
-/// next start. Returns `false`, and changes nothing, if it is already a data directory.
+/// Marks the empty directory `dir` as a new or replacement disk, creating it if necessary. A datanode formats it when
+/// it is added. Returns `false`, and changes nothing, if it is already a data directory.
 ///
 /// # Errors
 /// If it cannot be read or written, or contains replicas of an unknown datanode.
@@ -36,6 +36,72 @@ pub fn prepare_directory(disk: &dyn Disk, dir: &Path) -> Result<bool, FolderErro
     write_file_durably(disk, &layout.format_marker(), b"")
         .map_err(FolderError::io("writing the FORMAT file"))?;
     Ok(true)
+}
+
+/// The content of the `DRAIN` file once the directory is empty. Until then the file is empty.
+pub(super) const DRAINED: &[u8] = b"drained\n";
+
+/// The data directories of the datanode's previous run that its settings do not name.
+#[derive(Debug, Default)]
+pub(crate) struct Unlisted {
+    /// Those that remain in use, because they were added while the datanode ran or are still draining.
+    pub(crate) added: Vec<Layout>,
+    /// Those that are no longer used.
+    pub(crate) removed: Vec<PathBuf>,
+}
+
+impl Unlisted {
+    pub(crate) fn find(disk: &dyn Disk, configured: &[Layout]) -> Self {
+        let mut found = Self::default();
+        let mut seen: BTreeSet<_> = configured.iter().map(|it| absolute(it.root())).collect();
+        let mut known = KnownDirectories::read(disk, configured).paths;
+        let identity =
+            |layout: &Layout| read_identity(disk, layout).ok().flatten().map(|it| it.node);
+        for layout in configured.iter().filter(|it| has_marker(disk, &it.added_marker())) {
+            if let Err(cause) = set_marker(disk, &layout.added_marker(), false) {
+                warn!(directory = %layout.root().display(), %cause, "cannot delete the ADDED file");
+            }
+        }
+        while let Some(layout) = known.pop_first().map(Layout::new) {
+            if !seen.insert(layout.root().to_owned()) {
+                continue;
+            }
+            let drain = disk.file_bytes(&layout.drain_marker()).ok().flatten();
+            let is_marked = drain.is_some() || has_marker(disk, &layout.added_marker());
+            if !is_marked || identity(&layout) != configured.iter().find_map(identity) {
+                found.removed.push(layout.root().to_owned());
+                continue;
+            }
+            // The list of a drained directory lacks those that were added later.
+            known.extend(read_list(disk, &layout).unwrap_or_default());
+            if drain.is_none_or(|bytes| bytes == 0) && !is_among(disk, &layout, configured) {
+                found.added.push(layout);
+            }
+        }
+        found
+    }
+}
+
+/// Whether `layout` is one of `others` under another path, or is used by another process.
+fn is_among(disk: &dyn Disk, layout: &Layout, others: &[Layout]) -> bool {
+    let formatted = others.iter().filter(|it| has_marker(disk, &it.version_file()));
+    let _locks: Vec<_> = formatted.map(|it| disk.lock_dir(it.root())).collect();
+    disk.lock_dir(layout.root()).is_err_and(|cause| cause.kind() == io::ErrorKind::WouldBlock)
+}
+
+pub(super) fn has_marker(disk: &dyn Disk, path: &Path) -> bool {
+    matches!(disk.file_bytes(path), Ok(Some(_)))
+}
+
+/// Durably creates or deletes the empty file `path`.
+pub(super) fn set_marker(disk: &dyn Disk, path: &Path, is_set: bool) -> io::Result<()> {
+    if is_set {
+        return write_file_durably(disk, path, b"");
+    }
+    match disk.remove_file(path) {
+        Err(cause) if cause.kind() != io::ErrorKind::NotFound => Err(cause),
+        Ok(()) | Err(_) => disk.sync_dir(path.parent().unwrap_or(path)),
+    }
 }
 
 /// The data directories that a datanode has used before, as recorded in the `DIRECTORIES` file of each.
@@ -82,7 +148,7 @@ impl KnownDirectories {
             }
             Ok(Some(_)) | Err(_) => return None,
         }
-        if matches!(disk.file_bytes(&layout.format_marker()), Ok(Some(_))) {
+        if has_marker(disk, &layout.format_marker()) {
             return None;
         }
         let cause = if was_used {
@@ -122,8 +188,13 @@ impl KnownDirectories {
     }
 }
 
-fn update(disk: &dyn Disk, layout: &Layout, paths: &BTreeSet<PathBuf>) -> Result<(), FolderError> {
-    if matches!(disk.file_bytes(&layout.format_marker()), Ok(Some(_))) {
+/// Writes `paths` to one directory's list, and deletes its `FORMAT` marker.
+pub(super) fn update(
+    disk: &dyn Disk,
+    layout: &Layout,
+    paths: &BTreeSet<PathBuf>,
+) -> Result<(), FolderError> {
+    if has_marker(disk, &layout.format_marker()) {
         disk.remove_file(&layout.format_marker())
             .map_err(FolderError::io("deleting the FORMAT file"))?;
     }
@@ -145,7 +216,7 @@ fn read_list(disk: &dyn Disk, layout: &Layout) -> io::Result<BTreeSet<PathBuf>> 
 }
 
 /// Makes `path` absolute. Symbolic links are not resolved, because a link to an unmounted disk has no target.
-fn absolute(path: &Path) -> PathBuf {
+pub(super) fn absolute(path: &Path) -> PathBuf {
     std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
 }
 

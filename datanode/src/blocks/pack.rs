@@ -70,6 +70,13 @@ impl Packs {
         self.table.lock().size.is_some()
     }
 
+    /// Closes all files, so that the disk can be unmounted.
+    pub(super) fn close(&self) {
+        drop(self.appender.open.lock().take());
+        let handles = std::mem::take(&mut self.table.lock().handles);
+        drop(handles);
+    }
+
     fn name(&self, number: NonZeroU32) -> Option<PackName> {
         self.table.lock().packs.get(&number).map(|pack| pack.name)
     }

@@ -16,6 +16,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
+use super::disks::Disks;
 use super::format::layout::{FileKind, ReplicaName};
 use super::format::sidecar::Sidecar;
 use super::read::handle_cache::ReplicaHandleCache;
@@ -35,11 +36,8 @@ use crate::incremental_block_report::PendingReports;
 
 /// The replicas in all data directories of a datanode.
 pub(crate) struct BlockStore {
-    volumes: Vec<Arc<Volume>>,
+    pub(crate) disks: Disks,
     state: Mutex<State>,
-    /// One lock per data directory, held while files move into or out of its quarantine, so that no file is orphaned
-    /// there.
-    quarantining: Vec<Mutex<()>>,
     deferred_syncs: DeferredSyncs,
     copy_prefixes: PartialCopies,
     pub(super) hashes_handles: HandleBudget,
@@ -92,14 +90,12 @@ impl BlockStore {
         let (other_bad, rechecked) = (BTreeMap::new(), BTreeMap::new());
         let read_history = ReadHistory::default();
         let state = State { inventory, open, handle_cache, read_history, other_bad, rechecked };
-        let quarantining = volumes.iter().map(|_| Mutex::default()).collect();
         let deferred_syncs = DeferredSyncs::default();
         let (copy_prefixes, released) = (PartialCopies::default(), Notify::new());
         let state = Mutex::new(state);
         Self {
-            volumes,
+            disks: Disks::new(volumes),
             state,
-            quarantining,
             deferred_syncs,
             copy_prefixes,
             hashes_handles: HandleBudget::default(),
@@ -108,14 +104,14 @@ impl BlockStore {
         }
     }
 
-    /// Returns the data directories in their configured order.
-    pub(crate) fn volumes(&self) -> &[Arc<Volume>] {
-        &self.volumes
+    /// Returns the data directories in their configured order, except those that have been drained.
+    pub(crate) fn volumes(&self) -> Vec<&Arc<Volume>> {
+        self.disks.all().filter(|volume| !volume.is_released()).collect()
     }
 
     /// Returns the data directory at `index`.
     pub(crate) fn volume(&self, index: VolumeIndex) -> &Arc<Volume> {
-        &self.volumes[usize::from(index.0)]
+        self.disks.get(index)
     }
 
     /// Locks the inventory and the table of open blocks. Do not hold the guard during I/O.
@@ -126,7 +122,7 @@ impl BlockStore {
     /// Takes the lock that must be held while files move into or out of a data directory's quarantine. Take it before
     /// [`state`](Self::state).
     pub(crate) fn quarantining(&self, volume: VolumeIndex) -> MutexGuard<'_, ()> {
-        self.quarantining[usize::from(volume.0)].lock()
+        self.volume(volume).quarantining.lock()
     }
 
     /// Returns the queue of replicas that wait for a deferred sync.
@@ -189,7 +185,7 @@ impl BlockStore {
             };
             match opened {
                 // A replica that was deleted or moved after the lookup above is not corrupt.
-                Err(_) if self.find(key)?.packed != replica.packed => {}
+                Err(_) if self.find(key)?.location() != replica.location() => {}
                 opened => return opened.map_err(|failure| self.note_read_error(key, failure)),
             }
         }

@@ -2,6 +2,7 @@
 
 pub(crate) mod failure;
 mod file_system;
+pub(crate) mod service;
 
 use std::io;
 use std::path::Path;
@@ -19,12 +20,12 @@ use parking_lot::Mutex;
 use tracing::error;
 
 use self::file_system::fits_replica;
+use self::service::Service;
 use super::format::layout::Layout;
 use super::format::sidecar::sidecar_bytes;
 use super::format::version_file::{FolderIdentity, VERSION_FILE_BYTES, VersionFileError};
 use super::pack::Packs;
 use super::{StoreError, is_folder_failure};
-use crate::config::RESERVE_PERCENT_MAX;
 use crate::engine::replica::VolumeIndex;
 use crate::engine::scrub_plan::ScrubPosition;
 use crate::engine::startup_plan::Place;
@@ -128,8 +129,11 @@ pub(crate) struct Volume {
     /// Held while a large file is deleted, so that such deletions run one at a time.
     removing: Mutex<()>,
     failure: Mutex<Option<Failure>>,
-    /// The lock on the directory, or `None` if the directory could not be opened.
-    _lock: Option<DirLock>,
+    /// Held while files move into or out of the quarantine, so that no file is orphaned there.
+    pub(super) quarantining: Mutex<()>,
+    pub(crate) service: Service,
+    /// The lock on the directory, or `None` if the directory could not be opened or has been drained.
+    lock: Mutex<Option<DirLock>>,
 }
 
 impl Volume {
@@ -157,10 +161,12 @@ impl Volume {
             disk.file_system_id(root).map_err(FolderError::io("identifying its file system"))?;
         let volume = Self {
             file_system_id,
-            _lock: Some(lock),
+            lock: Mutex::new(Some(lock)),
+            service: Service::read(&*disk, &layout),
             ..Self::of(disk, layout, index, reserve_bytes)
         };
         volume.space(); // Fill the cached usage, so that it is valid before the first periodic query.
+        volume.log_reserve();
         Ok((volume, identity))
     }
 
@@ -207,7 +213,9 @@ impl Volume {
             packs: Packs::default(),
             removing: Mutex::default(),
             failure: Mutex::new(None),
-            _lock: None,
+            quarantining: Mutex::default(),
+            service: Service::default(),
+            lock: Mutex::default(),
         }
     }
 
@@ -292,7 +300,11 @@ impl Volume {
     pub(crate) fn seen_space(&self) -> Space {
         let promised = *self.writers_reserved_bytes.lock();
         let space = self.space_excluding(promised);
-        if self.lacks_inodes() { Space { available: 0, ..space } } else { space }
+        if self.lacks_inodes() || self.is_draining() {
+            Space { available: 0, ..space }
+        } else {
+            space
+        }
     }
 
     /// Returns the usage of the whole file system from the last query.
@@ -308,8 +320,7 @@ impl Volume {
 
     fn space_excluding(&self, promised: u64) -> Space {
         let space = self.seen_usage().space;
-        let reserve = self.reserve_bytes.min(space.total / 100 * RESERVE_PERCENT_MAX);
-        let kept = reserve.saturating_add(promised);
+        let kept = self.reserve_on(space.total).saturating_add(promised);
         let available = if self.has_failed() { 0 } else { space.available.saturating_sub(kept) };
         Space { total: space.total, available }
     }
@@ -320,7 +331,7 @@ impl Volume {
             volume: self.index,
             available: self.space().available,
             writers: self.writers.load(Ordering::Relaxed),
-            failed: self.has_failed(),
+            failed: !self.takes_blocks(),
         }
     }
 
@@ -482,7 +493,9 @@ impl Reservation {
         let sidecar = sidecar_bytes(bytes);
         let mut promised = self.volume.writers_reserved_bytes.lock();
         let available = self.volume.space_excluding(*promised).available;
-        let fits = !self.volume.has_failed() && available >= bytes.saturating_add(sidecar);
+        let fits = !self.volume.has_failed()
+            && !self.volume.is_released()
+            && available >= bytes.saturating_add(sidecar);
         if fits {
             *promised += bytes + sidecar;
             self.outstanding += bytes;

@@ -24,7 +24,8 @@ pub(crate) struct Inventory {
     replicas: BTreeMap<ReplicaKey, Replica>,
     buckets: Vec<Fingerprint>,
     root: Fingerprint,
-    stored_bytes: BTreeMap<VolumeIndex, u64>,
+    /// The number of replicas in each data directory, and their total length.
+    stored: BTreeMap<VolumeIndex, (u64, u64)>,
     quarantined: u64,
     /// Replicas that are not corrupt, but are excluded from block reports because their data directory failed.
     withdrawn: BTreeSet<ReplicaKey>,
@@ -37,7 +38,7 @@ impl Inventory {
             replicas: BTreeMap::new(),
             buckets: vec![Fingerprint::default(); REPORT_BUCKETS as usize],
             root: Fingerprint::default(),
-            stored_bytes: BTreeMap::new(),
+            stored: BTreeMap::new(),
             quarantined: 0,
             withdrawn: BTreeSet::new(),
         }
@@ -47,7 +48,9 @@ impl Inventory {
     pub(crate) fn insert(&mut self, key: ReplicaKey, replica: Replica) -> Option<Replica> {
         let replaced = self.remove(key);
         self.add_to_fingerprints(key, &replica);
-        *self.stored_bytes.entry(replica.volume).or_default() += replica.length;
+        let (count, bytes) = self.stored.entry(replica.volume).or_default();
+        *count += 1;
+        *bytes += replica.length;
         self.quarantined += u64::from(!replica.is_good());
         self.replicas.insert(key, replica);
         replaced
@@ -58,7 +61,8 @@ impl Inventory {
         let replica = self.replicas.remove(&key)?;
         self.remove_from_fingerprints(key, &replica);
         self.withdrawn.remove(&key);
-        if let Some(bytes) = self.stored_bytes.get_mut(&replica.volume) {
+        if let Some((count, bytes)) = self.stored.get_mut(&replica.volume) {
+            *count -= 1;
             *bytes -= replica.length;
         }
         self.quarantined -= u64::from(!replica.is_good());
@@ -224,7 +228,12 @@ impl Inventory {
 
     /// Returns the total length of the replicas in one data directory.
     pub(crate) fn stored_bytes(&self, volume: VolumeIndex) -> u64 {
-        self.stored_bytes.get(&volume).copied().unwrap_or(0)
+        self.stored.get(&volume).map_or(0, |(_, bytes)| *bytes)
+    }
+
+    /// Returns the number of replicas in one data directory.
+    pub(crate) fn count_in(&self, volume: VolumeIndex) -> u64 {
+        self.stored.get(&volume).map_or(0, |(count, _)| *count)
     }
 }
 

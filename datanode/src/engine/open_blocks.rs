@@ -188,6 +188,19 @@ impl<F, S> OpenBlocks<F, S> {
         })
     }
 
+    /// Returns whether `block` is claimed with any generation stamp.
+    pub(crate) fn is_in_use(&self, block: BlockId) -> bool {
+        self.claims.range(all_of(block)).next().is_some()
+    }
+
+    /// Returns the open blocks below the directory `root` that could not be loaded.
+    pub(crate) fn unloadable_in(&self, root: &Path) -> impl Iterator<Item = BlockId> {
+        self.unloadable
+            .iter()
+            .filter(move |(_, path)| path.starts_with(root))
+            .map(|(block, _)| *block)
+    }
+
     /// Returns the current claim on `key`, if any.
     pub(crate) fn claimed(&self, key: ReplicaKey) -> Option<&Claimed<S>> {
         self.claims.get(&key)

@@ -74,6 +74,11 @@ impl Replica {
         ReplicaId { block: key.block, generation: key.generation, length: self.length }
     }
 
+    /// Returns where the replica is stored. Compaction and draining change it.
+    pub(crate) fn location(&self) -> (VolumeIndex, Option<PackSlot>) {
+        (self.volume, self.packed)
+    }
+
     /// Returns `true` unless the replica is known to be corrupt.
     pub(crate) fn is_good(&self) -> bool {
         match self.state {

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use doldam_proto::limits::TEXT_BYTES_MAX;
-use doldam_proto::wire;
+use doldam_proto::limits::{DATA_DIRECTORIES_MAX, TEXT_BYTES_MAX};
 use doldam_proto::wire::replica_event::Kind;
+use doldam_proto::wire::{self, VolumeMode};
 use tracing::trace;
 
 use super::Registration;
@@ -24,7 +24,14 @@ pub(crate) fn compose(
     sequence: u64,
     bundle: Bundle,
 ) -> wire::DatanodeMessage {
-    let volumes: Vec<wire::VolumeStatus> = volumes(node);
+    let shown = node.store.disks.current();
+    let mut volumes: Vec<_> = shown.iter().map(|volume| status_of(node, volume)).collect();
+    volumes.extend(node.store.disks.removed().iter().map(|path| wire::VolumeStatus {
+        path: path.display().to_string(),
+        mode: VolumeMode::Removed.into(),
+        ..Default::default()
+    }));
+    volumes.truncate(DATA_DIRECTORIES_MAX);
     let working = volumes.iter().filter(|volume| !volume.failed);
     let sync_us = working.map(|volume| volume.sync_us).max().unwrap_or(0);
     let (fingerprint, replicas, quarantined, withdrawn, left_open) = {
@@ -41,7 +48,7 @@ pub(crate) fn compose(
         quarantined,
         left_open,
         withdrawn,
-        folders: volumes.iter().zip(node.store.volumes()).map(gauges).collect(),
+        folders: volumes.iter().zip(shown).map(gauges).collect(),
     });
     trace!(sequence, replicas, events = bundle.events.len(), "heartbeat");
     // Discard the results of commands from other namenode epochs. Such commands can finish while the datanode is
@@ -79,24 +86,38 @@ pub(crate) fn compose(
     message
 }
 
-fn volumes(node: &Node) -> Vec<wire::VolumeStatus> {
-    let of = |volume: &Arc<Volume>| {
-        let (space, scrub) = (node.store.reported_space(volume), volume.scrub());
-        let mut failure = volume.failure().unwrap_or_default();
-        failure.truncate(failure.floor_char_boundary(TEXT_BYTES_MAX));
-        wire::VolumeStatus {
-            path: volume.layout().root().display().to_string(),
-            capacity: space.total,
-            used: node.store.used_bytes(volume.index()),
-            available: space.available,
-            failed: volume.has_failed(),
-            failure,
-            scrub_passes: scrub.passes,
-            scrub_oldest_secs: scrub.oldest_ms(node.seams.clock.wall_ms()) / 1000,
-            sync_us: volume.recent_publish().micros(),
-        }
-    };
-    node.store.volumes().iter().map(of).collect()
+/// Shortens `text` to the length that the namenode accepts.
+pub(super) fn shortened(mut text: String) -> String {
+    text.truncate(text.floor_char_boundary(TEXT_BYTES_MAX));
+    text
+}
+
+pub(super) fn status_of(node: &Node, volume: &Volume) -> wire::VolumeStatus {
+    let path = volume.layout().root().display().to_string();
+    if volume.is_released() {
+        return wire::VolumeStatus { path, mode: VolumeMode::Drained.into(), ..Default::default() };
+    }
+    let mode = if volume.is_draining() { VolumeMode::Draining } else { VolumeMode::InService };
+    let obstacle = volume.service.obstacle.lock().clone();
+    let replicas = node.store.state().inventory.count_in(volume.index());
+    let (space, scrub) = (node.store.reported_space(volume), volume.scrub());
+    let failure = shortened(volume.failure().unwrap_or_default());
+    wire::VolumeStatus {
+        path,
+        mode: mode.into(),
+        replicas,
+        obstacle: shortened(obstacle.why),
+        held_blocks: obstacle.blocks.iter().map(|block| block.0).collect(),
+        unlisted: volume.is_unlisted(),
+        capacity: space.total,
+        used: node.store.used_bytes(volume.index()),
+        available: space.available,
+        failed: volume.has_failed(),
+        failure,
+        scrub_passes: scrub.passes,
+        scrub_oldest_secs: scrub.oldest_ms(node.seams.clock.wall_ms()) / 1000,
+        sync_us: volume.recent_publish().micros(),
+    }
 }
 
 fn gauges((volume, directory): (&wire::VolumeStatus, &Arc<Volume>)) -> FolderGauges {

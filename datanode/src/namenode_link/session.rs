@@ -18,8 +18,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 use tracing::warn;
 
-use super::message::compose;
+use super::message::{compose, shortened, status_of};
 use super::{End, Registration, report_deletable_replicas};
+use crate::disk_manager::{self, Origin};
 use crate::driver::LinkEvent;
 use crate::engine::orders::Answer;
 use crate::engine::replica::ReplicaKey;
@@ -36,6 +37,8 @@ const REREPORT_INTERVAL: Duration = Duration::from_mins(1);
 const MEASUREMENTS_QUEUED_MAX: usize = 4096;
 /// Maximum number of concurrent measurements.
 const MEASUREMENTS_MAX: usize = 8;
+/// Maximum number of queued changes of data directories. Further ones time out.
+const DISK_ORDERS_MAX: usize = 64;
 /// Timeout for opening the heartbeat stream, and for queueing a message on it.
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -52,7 +55,7 @@ pub(super) async fn run(
     let told_at = node.seams.clock.now();
     let mut session = Session { node, registration, outgoing, sequence: 0, told_at };
     // Queue the first heartbeat before opening the stream, because the server may wait for it before responding.
-    if let Err(end) = session.send(Vec::new()).await {
+    if let Err(end) = session.send(Vec::new(), None).await {
         return end;
     }
     let opening = client.heartbeat(ReceiverStream::new(messages));
@@ -84,6 +87,16 @@ async fn measure(node: &Node, order_id: u64, order: wire::MeasureOrder) -> wire:
     wire::MeasuredReplica { order_id, measurement: measuring.await.ok().flatten() }
 }
 
+async fn change_disk(node: &Arc<Node>, order_id: u64, order: wire::DiskOrder) -> wire::DiskResult {
+    let changed = if order.drain {
+        disk_manager::drain(node, order.path.into()).await
+    } else {
+        disk_manager::add(node, order.path.into(), Origin::Command).await
+    };
+    let disk = changed.as_ref().ok().map(|volume| status_of(node, volume));
+    wire::DiskResult { order_id, disk, error: changed.err().map(shortened).unwrap_or_default() }
+}
+
 struct Session<'a> {
     node: &'a Arc<Node>,
     registration: Registration,
@@ -107,17 +120,21 @@ impl Session<'_> {
         let measuring = ReceiverStream::new(queued).map(|(id, order)| measure(node, id, order));
         let mut measuring =
             measuring.buffer_unordered(MEASUREMENTS_MAX).ready_chunks(MEASUREMENTS_MAX);
+        let (to_change, queued) = mpsc::channel(DISK_ORDERS_MAX);
+        let mut changing =
+            ReceiverStream::new(queued).then(|(id, order)| Box::pin(change_disk(node, id, order)));
         loop {
-            let mut measured = Vec::new();
+            let (mut measured, mut disk) = (Vec::new(), None);
             tokio::select! {
                 biased; // Heartbeats come first, so that a flood of commands cannot delay them.
                 () = self.node.stopping.cancelled() => return End::Stopping,
                 _ = beat.tick() => {}
                 Some(finished) = measuring.next() => measured = finished,
+                Some(finished) = changing.next() => disk = Some(finished),
                 () = self.node.store.pending_reports().changed() => {}
                 message = orders.message() => match message {
                     Ok(Some(message)) => {
-                        if self.hear(driver, &to_measure, message).await.is_err() {
+                        if self.hear(driver, &to_measure, &to_change, message).await.is_err() {
                             return End::Stopping; // The command driver is gone, so the server is stopping.
                         }
                         continue;
@@ -126,7 +143,7 @@ impl Session<'_> {
                     Err(status) => return End::Lost(status),
                 },
             }
-            if let Err(end) = self.send(measured).await {
+            if let Err(end) = self.send(measured, disk).await {
                 return end;
             }
         }
@@ -137,6 +154,7 @@ impl Session<'_> {
         &self,
         driver: &mpsc::Sender<LinkEvent>,
         to_measure: &mpsc::Sender<(u64, wire::MeasureOrder)>,
+        to_change: &mpsc::Sender<(u64, wire::DiskOrder)>,
         message: wire::NamenodeMessage,
     ) -> Result<(), mpsc::error::SendError<LinkEvent>> {
         let mut orders = Vec::with_capacity(message.orders.len());
@@ -145,6 +163,10 @@ impl Session<'_> {
             let id = order.order_id;
             if let Some(wire::order::Kind::Measure(order)) = order.kind {
                 _ = to_measure.try_send((id, order));
+                continue;
+            }
+            if let Some(wire::order::Kind::Disk(order)) = order.kind {
+                _ = to_change.try_send((id, order));
                 continue;
             }
             match Order::try_from(order) {
@@ -163,7 +185,11 @@ impl Session<'_> {
     }
 
     /// Sends a heartbeat with the pending events, reports and command results.
-    async fn send(&mut self, measured: Vec<wire::MeasuredReplica>) -> Result<(), End> {
+    async fn send(
+        &mut self,
+        measured: Vec<wire::MeasuredReplica>,
+        disk: Option<wire::DiskResult>,
+    ) -> Result<(), End> {
         let now = self.node.seams.clock.now();
         let pending_reports = self.node.store.pending_reports();
         pending_reports.stream_alive(now);
@@ -179,7 +205,8 @@ impl Session<'_> {
         }
         self.sequence += 1;
         let message = compose(self.node, self.registration, self.sequence, bundle);
-        let message = wire::DatanodeMessage { measured, ..message };
+        let message =
+            wire::DatanodeMessage { measured, disk_results: Vec::from_iter(disk), ..message };
         match self.outgoing.send_timeout(message, SEND_TIMEOUT).await {
             Ok(()) => {
                 self.node.metrics.heartbeat();

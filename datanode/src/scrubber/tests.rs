@@ -17,7 +17,7 @@ async fn node() -> TestNode {
 }
 
 fn saved(node: &TestNode) -> ScrubPosition {
-    load_position(&node.store.volumes()[0])
+    load_position(node.store.volumes()[0])
 }
 
 /// Runs the scrubber until it has completed one pass, stops it, and returns the saved position.
@@ -94,7 +94,7 @@ async fn the_scrubber_takes_up_where_it_was() {
         pass_bytes: 200,
         ..Default::default()
     };
-    save_position(&node.store.volumes()[0], &position).unwrap();
+    save_position(node.store.volumes()[0], &position).unwrap();
     assert_eq!(saved(&node), position);
     let after = one_pass(&node).await;
     assert_eq!(bad_blocks(&node), [0_u64; 0]);

@@ -10,7 +10,7 @@ async fn node() -> TestNode {
 }
 
 fn watch(node: &TestNode) -> Watch {
-    Watch::new(Arc::clone(&node.node), Arc::clone(&node.store.volumes()[0]))
+    Watch::new(Arc::clone(&node.node), Arc::clone(node.store.volumes()[0]))
 }
 
 fn failure(node: &TestNode) -> Option<String> {

@@ -50,6 +50,10 @@ impl std::fmt::Debug for SystemGroups {
 }
 
 impl SystemGroups {
+    pub(super) fn forget_all(&self) {
+        self.users.lock().clear();
+    }
+
     /// Creates an empty cache. Fails if the programs for the lookup cannot be run.
     pub(crate) async fn start(lifetime: Duration, clock: Arc<dyn Clock>) -> io::Result<Self> {
         for (program, arguments) in [("id", ["-G", "0"]), ("getent", ["group", "0"])] {

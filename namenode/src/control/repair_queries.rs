@@ -75,18 +75,19 @@ impl Control {
                     .filter_map(|block| explain(block).transpose())
                     .collect::<Result<_, _>>()?
             };
+            let mut paths =
+                view::paths_of_blocks(tables, explanations.iter().map(|it| it.block.id))?;
             let with_path = |explanation: Explanation| {
-                let path = view::path_of(tables, explanation.block.inode)?;
-                Ok((explanation, path))
+                let path = paths.remove(&explanation.block.id);
+                (explanation, path)
             };
-            let waiting: Result<Vec<_>, StoreError> =
-                explanations.into_iter().map(with_path).collect();
+            let waiting = explanations.into_iter().map(with_path).collect();
             let with_path = |file: StuckFile| {
                 let path = view::path_of(tables, file.inode)?;
                 Ok((file, path))
             };
             let stuck = self.recovery.stuck(blocks_max).into_iter().map(with_path);
-            Ok((waiting?, stuck.collect::<Result<Vec<_>, StoreError>>()?))
+            Ok((waiting, stuck.collect::<Result<Vec<_>, StoreError>>()?))
         });
         // The error can be ignored, because a store failure already stops the process.
         let Ok((waiting, stuck)) = explained else { return };

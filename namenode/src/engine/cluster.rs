@@ -21,7 +21,7 @@ use doldam_proto::node::{NodeAddress, NodeState};
 
 pub use liveness::{LivenessLimits, NotRegistered, Transition};
 pub use mode::Mode;
-pub use node::{Liveness, Load, Node, NodeIdentity, Session, VolumeLoad};
+pub use node::{Liveness, Load, Node, NodeIdentity, Session};
 
 /// Time since the namenode started, on a monotonic clock.
 pub type Uptime = Duration;

@@ -34,7 +34,8 @@ pub(crate) fn is_connectable(address: &str) -> bool {
 }
 
 pub(crate) fn is_loopback(address: &str) -> bool {
-    host_of(address) == Some("localhost") || ip_of(address).is_some_and(|ip| ip.is_loopback())
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
+    host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
 }
 
 /// Returns the address at which other members reach this namenode, according to its settings. Returns `None` if it

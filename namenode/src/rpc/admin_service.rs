@@ -152,6 +152,41 @@ impl AdminService for AdminApi {
         };
         self.0.answer(Method::SetSafeMode, answer).await
     }
+
+    async fn change_disk(
+        &self,
+        request: Request<wire::ChangeDiskRequest>,
+    ) -> Result<Response<wire::ChangeDiskResponse>, Status> {
+        let answer = async {
+            self.0.callers.check_superuser(&request, "add or drain disks").await?;
+            self.0.change_disk(request.into_inner()).await
+        };
+        self.0.answer(Method::ChangeDisk, answer).await
+    }
+
+    async fn recover_lease(
+        &self,
+        request: Request<wire::RecoverLeaseRequest>,
+    ) -> Result<Response<wire::RecoverLeaseResponse>, Status> {
+        let answer = async {
+            self.0.callers.check_superuser(&request, "take a lease from its writer").await?;
+            self.0.recover_lease(request.into_inner()).await
+        };
+        self.0.answer(Method::RecoverLease, answer).await
+    }
+
+    async fn list_managed(
+        &self,
+        request: Request<wire::ListManagedRequest>,
+    ) -> Result<Response<wire::ListManagedResponse>, Status> {
+        let (metadata, extensions, request) = request.into_parts();
+        let answer = async {
+            self.0
+                .list_managed(self.0.callers.of_call(&metadata, &extensions).await?, request)
+                .await
+        };
+        self.0.answer(Method::ListManaged, answer).await
+    }
 }
 
 impl Context {
@@ -222,6 +257,12 @@ impl Context {
             open_files: Some(open_files),
             incomplete,
             safe_mode: self.is_in_safe_mode().await?,
+            blocking_files: self.blocking_files(&datanodes).await?,
+            audit_failure: self
+                .audit
+                .as_ref()
+                .and_then(|audit| audit.failure())
+                .unwrap_or_default(),
             datanodes,
         })
     }

@@ -306,4 +306,5 @@ calls! {
     ListUserQuotas list_user_quotas ListUserQuotasRequest ListUserQuotasResponse [];
     CreateSnapshot create_snapshot CreateSnapshotRequest CreateSnapshotResponse [path name];
     DeleteSnapshot delete_snapshot DeleteSnapshotRequest DeleteSnapshotResponse [path name];
+    RenameSnapshot rename_snapshot RenameSnapshotRequest RenameSnapshotResponse [path from to];
 }

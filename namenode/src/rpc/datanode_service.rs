@@ -274,9 +274,11 @@ impl Link {
         let node = NodeId(message.node_id);
         let session = self.session(node, message.epoch)?;
         context.rounds.deliver(node, std::mem::take(&mut message.measured));
+        let disk_results = std::mem::take(&mut message.disk_results);
         let report = heartbeat::check(node, message, context.seams.clock.wall_ms())?;
         let registered = context.cluster_state.heartbeat(node, session, report.load);
         registered.map_err(|_| FsError::NotRegistered { node: node.0 })?;
+        context.disk_orders.deliver(node, disk_results);
         let message = NodeMessage {
             node,
             session,

@@ -62,7 +62,7 @@ pub(super) fn rule_of(service: &str, method: &str) -> Option<(Rule, bool)> {
         ("SecurityService", "DeriveKey") => (Rule::KeyOwner("create other credentials"), true),
         ("ClientService", _)
         | ("HadoopService", "Call")
-        | ("AdminService", "Explain")
+        | ("AdminService", "Explain" | "ListManaged")
         | ("SecurityService", "WhoAmI" | "RenewToken" | "Totals") => (Rule::User, false),
         ("AdminService", "Fsck") => (Rule::User, true),
         ("AdminService", "Report") => (Rule::Superuser("see the cluster report"), false),
@@ -73,6 +73,8 @@ pub(super) fn rule_of(service: &str, method: &str) -> Option<(Rule, bool)> {
         ("AdminService", "ForgetNode") => administrative("forget datanodes"),
         ("AdminService", "ResumeRepair") => administrative("end a repair pause"),
         ("AdminService", "SetSafeMode") => administrative("enter or leave safe mode"),
+        ("AdminService", "ChangeDisk") => administrative("add or drain disks"),
+        ("AdminService", "RecoverLease") => administrative("take a lease from its writer"),
         ("BackupService", "Backup") => administrative("back up the metadata"),
         ("MemberService", "Handover") => administrative("hand the leadership over"),
         ("MemberService", "RemoveMember") => administrative("remove members"),

@@ -214,12 +214,12 @@ fn chosen_holder(client_name: &str) -> ClientId {
     client_id("lease:", client_name.as_bytes())
 }
 
-fn common(change: Change) -> HadoopChange {
+pub(super) fn common(change: Change) -> HadoopChange {
     HadoopChange::Common(Box::new(Command { change: Some(change), ..Command::default() }))
 }
 
 impl Context {
-    async fn propose_hadoop(
+    pub(super) async fn propose_hadoop(
         &self,
         (request, caller): (Option<RequestId>, Option<Caller>),
         holder: Option<ClientId>,

@@ -7,18 +7,18 @@ use doldam_proto::convert::types::short_text;
 use doldam_proto::digest::{ChainingValue, FileDigest, VALUE_BYTES};
 use doldam_proto::fingerprint::{Fingerprint, ReplicaId, bucket_of};
 use doldam_proto::id::{BlockId, Generation, NodeId};
-use doldam_proto::limits::{BLOCK_BYTES_MAX, GROUP_BYTES, REPORT_BUCKETS};
+use doldam_proto::limits::{BLOCK_BYTES_MAX, DATA_DIRECTORIES_MAX, GROUP_BYTES, REPORT_BUCKETS};
 use doldam_proto::wire;
 use doldam_proto::wire::replica_event::Kind;
 use tracing::warn;
 
-use crate::engine::cluster::{Load, VolumeLoad};
+use crate::engine::cluster::Load;
 use crate::engine::deferred_flush::Measurement;
 use crate::engine::lease_recovery::{RecoveredReplica, Starts};
 use crate::engine::repair::{Event, OrderEnd};
 
-/// The maximum number of volumes per datanode.
-const VOLUMES_MAX: usize = 256;
+/// The maximum number of blocks that are looked up for one draining volume.
+const HELD_BLOCKS_MAX: usize = 5;
 
 /// The validated contents of a heartbeat.
 #[derive(Debug)]
@@ -76,36 +76,39 @@ fn clock_ahead(theirs: u64, ours: u64) -> i64 {
     if theirs == 0 { 0 } else { limited(theirs).saturating_sub(limited(ours)) }
 }
 
+pub(super) fn is_in_service(volume: &wire::VolumeStatus) -> bool {
+    !volume.failed
+        && matches!(volume.mode(), wire::VolumeMode::Unspecified | wire::VolumeMode::InService)
+}
+
 fn load(
     volumes: Vec<wire::VolumeStatus>,
     active_streams: u32,
     replicas: u64,
 ) -> Result<Load, BadMessage> {
-    if volumes.len() > VOLUMES_MAX {
-        let why = format!("{} exceed the limit of {VOLUMES_MAX}", volumes.len());
+    if volumes.len() > DATA_DIRECTORIES_MAX {
+        let why = format!("{} exceed the limit of {DATA_DIRECTORIES_MAX}", volumes.len());
         return Err(BadMessage::new("volumes", why));
     }
     let mut load = Load { active_streams, replicas, ..Load::default() };
-    let working = volumes.iter().filter(|volume| !volume.failed);
+    let working = volumes.iter().filter(|volume| is_in_service(volume));
     load.scrub_passes = working.map(|volume| volume.scrub_passes).min().unwrap_or(0);
-    for volume in volumes {
-        let path = short_text("volumes.path", volume.path)?;
-        let failure = short_text("volumes.failure", volume.failure)?;
+    for mut volume in volumes {
+        let path = short_text("volumes.path", volume.path.clone())?;
+        let failure = short_text("volumes.failure", volume.failure.clone())?;
+        volume.obstacle = short_text("volumes.obstacle", volume.obstacle)?;
+        volume.held_blocks.truncate(HELD_BLOCKS_MAX);
         if volume.failed {
             let why = if failure.is_empty() { path } else { format!("{path}: {failure}") };
             load.failed_volumes.push(why);
+            load.volumes.push(volume);
             continue;
         }
         load.capacity = load.capacity.saturating_add(volume.capacity);
         load.used = load.used.saturating_add(volume.used);
         load.available = load.available.saturating_add(volume.available);
         load.scrub_oldest_secs = load.scrub_oldest_secs.max(volume.scrub_oldest_secs);
-        load.volumes.push(VolumeLoad {
-            path,
-            capacity: volume.capacity,
-            available: volume.available,
-            sync_us: volume.sync_us,
-        });
+        load.volumes.push(volume);
     }
     Ok(load)
 }

@@ -84,22 +84,35 @@ impl Context {
         };
         let mut after: Option<BlockId> = None;
         for _ in 0..BLOCKS_CHECKED_MAX / SLICE_BLOCKS {
-            let (last, wanted) = self
+            let (last, wanted, file) = self
                 .driver
                 .read(|tables| {
                     let blocks = view::blocks_of_node(tables, node, after, SLICE_BLOCKS)?;
-                    let mut wanted = 0;
-                    for block in &blocks {
-                        let block = view::block(tables, *block)?.filter(|block| !block.unlinked);
-                        wanted = wanted.max(block.map_or(0, |block| block.wanted as usize));
+                    let (mut wanted, mut most) = (0, BlockId(0));
+                    for id in &blocks {
+                        let block = view::block(tables, *id)?.filter(|block| !block.unlinked);
+                        (wanted, most) = (wanted, most)
+                            .max((block.map_or(0, |block| block.wanted as usize), *id));
                     }
-                    Ok((blocks.last().copied().filter(|_| blocks.len() == SLICE_BLOCKS), wanted))
+                    let file = view::paths_of_blocks(tables, (wanted > stay).then_some(most))?
+                        .remove(&most);
+                    Ok((
+                        blocks.last().copied().filter(|_| blocks.len() == SLICE_BLOCKS),
+                        wanted,
+                        file,
+                    ))
                 })
                 .await?;
             if wanted > stay {
+                let example = file.map(|path| format!(" (such as {path})")).unwrap_or_default();
+                let remedy = if example.contains("/.snapshot/") {
+                    "delete the snapshots"
+                } else {
+                    "lower the replication"
+                };
                 let why = format!(
                     "it stores blocks that require {wanted} replicas, but only {stay} other datanodes are in service: \
-                     add datanodes, lower the replication of these files, or force it to accept fewer replicas"
+                     add datanodes, {remedy} of these files{example}, or force it to accept fewer replicas"
                 );
                 return Err(FsError::NotAllowed {
                     path: format!("datanode {node} ({address})"),
@@ -150,7 +163,7 @@ impl Context {
         let (replicas, open) = self
             .driver
             .read(|tables| {
-                let open = view::open_blocks_on(tables, id, WRITES_MAX)?;
+                let open = view::open_blocks_on(tables, id, WRITES_MAX)?.len() as u64;
                 Ok((view::replica_sum(tables, id)?.count, open))
             })
             .await?;
@@ -220,12 +233,15 @@ pub(super) fn find<'a>(cluster: &'a Cluster, text: &str) -> Result<&'a Node, FsE
 
 /// Builds a datanode's report, without its decommissioning or maintenance progress.
 fn datanode(node: &Node, now: Uptime) -> wire::DatanodeReport {
-    let volumes = node.load.volumes.iter().map(|volume| wire::WorkingVolume {
-        path: volume.path.clone(),
-        sync_us: volume.sync_us,
-        capacity: volume.capacity,
-        available: volume.available,
-    });
+    let volumes =
+        node.load.volumes.iter().filter(|it| super::heartbeat::is_in_service(it)).map(|volume| {
+            wire::WorkingVolume {
+                path: volume.path.clone(),
+                sync_us: volume.sync_us,
+                capacity: volume.capacity,
+                available: volume.available,
+            }
+        });
     let external_address = node.external_address.clone();
     wire::DatanodeReport {
         node: Some(wire::NodeAddress { external_address, ..node.to_address().into() }),
@@ -246,6 +262,7 @@ fn datanode(node: &Node, now: Uptime) -> wire::DatanodeReport {
         sent_bytes: node.load.sent_bytes,
         unconfirmed: node.standing().is_live() && !node.confirmed,
         volumes: volumes.collect(),
+        disks: node.load.volumes.clone(),
         ..wire::DatanodeReport::default()
     }
 }

@@ -1,15 +1,115 @@
-//! Reports the space that open files reserve, and the open files that have too few replicas.
+//! Administration of open files: the space that they reserve, their replicas, the datanodes that wait for them, and
+//! their leases.
 
 use doldam_proto::FsError;
-use doldam_proto::wire;
+use doldam_proto::id::{BlockId, InodeId, NodeId};
+use doldam_proto::wire::{self, command::Change};
 
 use super::Context;
+use super::hadoop::common;
+use super::node_mode::WRITES_MAX;
 use crate::engine::namespace::view;
+use crate::engine::records::block_owners;
 
 /// The maximum number of users, and of paths, that a report names.
 const LISTED_MAX: usize = 5;
+/// The maximum number of files that a report names for all leaving datanodes and disks together.
+const BLOCKING_MAX: usize = 100;
 
 impl Context {
+    /// Returns a few of the files for which each leaving datanode and each draining disk waits.
+    pub(super) async fn blocking_files(
+        &self,
+        datanodes: &[wire::DatanodeReport],
+    ) -> Result<Vec<wire::BlockingFile>, FsError> {
+        let read = self.driver.read(|tables| {
+            let mut held: Vec<(u32, &str, BlockId)> = Vec::new();
+            for report in datanodes {
+                let node = report.node.as_ref().map_or(0, |node| node.node_id);
+                if report.open_blocks_left > 0 && held.len() < BLOCKING_MAX {
+                    let open = view::open_blocks_on(tables, NodeId(node), WRITES_MAX)?;
+                    held.extend(open.into_iter().take(LISTED_MAX).map(|block| (node, "", block)));
+                }
+                for disk in &report.disks {
+                    held.extend(
+                        disk.held_blocks
+                            .iter()
+                            .map(|block| (node, disk.path.as_str(), BlockId(*block))),
+                    );
+                }
+            }
+            held.truncate(BLOCKING_MAX);
+            let (paths, mut files) =
+                (view::paths_of_blocks(tables, held.iter().map(|(.., block)| *block))?, Vec::new());
+            for (node_id, directory, block) in held {
+                if let Some((path, (inode, _))) =
+                    paths.get(&block).cloned().zip(block_owners::get(tables, block)?)
+                {
+                    let writer = view::unfinished_write(tables, inode)?
+                        .map(|write| write.holder)
+                        .unwrap_or_default();
+                    files.push(wire::BlockingFile {
+                        node_id,
+                        directory: directory.to_owned(),
+                        path,
+                        writer,
+                    });
+                }
+            }
+            files.dedup();
+            Ok(files)
+        });
+        read.await
+    }
+
+    pub(super) async fn recover_lease(
+        &self,
+        request: wire::RecoverLeaseRequest,
+    ) -> Result<wire::RecoverLeaseResponse, FsError> {
+        let path = view::parse_path(&request.path)?;
+        let found = self.driver.read(|tables| {
+            if request.inode_id != 0 {
+                return Ok(view::unfinished_write(tables, InodeId(request.inode_id))?
+                    .filter(view::WriteView::is_in_recovery));
+            }
+            if let Some(write) = view::writer_of_path(tables, &path)? {
+                return Ok(Some(write));
+            }
+            // A shared write reserves no path.
+            for inode in view::leased_after(tables, InodeId(0), WRITES_MAX)? {
+                if let Some(write) =
+                    view::unfinished_write(tables, inode)?.filter(|it| it.path == path.as_str())
+                {
+                    return Ok(Some(write));
+                }
+            }
+            view::stat(tables, &path).map(|_| None)
+        });
+        let Some(write) = found.await? else { return Ok(wire::RecoverLeaseResponse::default()) };
+        if write.visible {
+            let is_open = write.is_in_recovery() || self.begin_recovery(&write).await?;
+            return Ok(wire::RecoverLeaseResponse {
+                recovering: if is_open { write.inode.0 } else { 0 },
+            });
+        }
+        if !request.abort {
+            let why = format!(
+                "{} is uploading it and has flushed nothing, so no data would remain",
+                write.holder
+            );
+            return Err(FsError::NotAllowed { path: request.path, why });
+        }
+        tracing::warn!(
+            path = write.path,
+            holder = write.holder,
+            "an administrator aborted an upload"
+        );
+        let abandon = common(Change::Abandon(wire::AbandonCommand { inode_id: write.inode.0 }));
+        self.propose_hadoop((None, None), Some(write.client), abandon).await?;
+        self.cluster_state.note_abandoned();
+        Ok(wire::RecoverLeaseResponse { recovering: write.inode.0 }) // The writer may just have flushed.
+    }
+
     pub(super) async fn open_files(&self) -> Result<wire::OpenFiles, FsError> {
         let (reserved, holders, short) = {
             let cluster = self.cluster_state.cluster();

@@ -27,7 +27,7 @@ impl Context {
         let refuse = |why| FsError::NotAllowed { path: address.to_string(), why };
         check_offline(&self.cluster_state.cluster(), id).map_err(refuse)?;
         let read = self.driver.read(|tables| {
-            let open = view::open_blocks_on(tables, id, WRITES_MAX)?;
+            let open = view::open_blocks_on(tables, id, WRITES_MAX)?.len() as u64;
             Ok(view::replica_sum(tables, id)?.count + open)
         });
         let replicas = read.await?;

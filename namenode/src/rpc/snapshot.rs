@@ -1,4 +1,4 @@
-//! Handlers that create and delete snapshots. The ordinary read calls also read snapshots.
+//! Handlers that create, rename and delete snapshots. The ordinary read calls also read snapshots.
 
 use doldam_proto::FsError;
 use doldam_proto::wire::command::Change;
@@ -19,6 +19,22 @@ impl Context {
         let change = Change::CreateSnapshot(wire::CreateSnapshotCommand { path, name });
         self.driver.propose(Some(asked), change).await?;
         Ok(wire::CreateSnapshotResponse {})
+    }
+
+    pub(super) async fn rename_snapshot(
+        &self,
+        caller: Caller,
+        request: wire::RenameSnapshotRequest,
+    ) -> Result<wire::RenameSnapshotResponse, FsError> {
+        let (asked, _) = request_of(caller, request.request)?;
+        let wire::RenameSnapshotRequest { path, from, to, .. } = request;
+        let change = wire::hadoop_command::Change::RenameSnapshot(wire::RenameSnapshotCommand {
+            path,
+            from,
+            to,
+        });
+        self.propose_hadoop((Some(asked.request), Some(asked.caller)), None, change).await?;
+        Ok(wire::RenameSnapshotResponse {})
     }
 
     pub(super) async fn delete_snapshot(

@@ -130,11 +130,11 @@ fn read_text(path: &Path) -> Result<String, ConfigError> {
         return Err(ConfigError::TooLarge { path: path.to_owned(), bytes, max: CONFIG_BYTES_MAX });
     }
     let why = "it is not valid UTF-8; save it with that encoding";
-    decode(&content).ok_or_else(|| failed(io::Error::new(io::ErrorKind::InvalidData, why)))
+    decode_text(&content).ok_or_else(|| failed(io::Error::new(io::ErrorKind::InvalidData, why)))
 }
 
-/// Decodes UTF-8 or UTF-16, and removes the byte order mark.
-fn decode(content: &[u8]) -> Option<String> {
+/// Decodes UTF-8 or UTF-16, and removes the byte order mark, which UTF-16 must have.
+pub fn decode_text(content: &[u8]) -> Option<String> {
     let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
         let (pairs, []) = bytes.as_chunks::<2>() else { return None };
         char::decode_utf16(pairs.iter().copied().map(unit)).map(Result::ok).collect()

@@ -196,7 +196,7 @@ pub async fn verify_identity(
         Some(failure) if failure.code() == Code::Busy => {
             io::Error::new(io::ErrorKind::ResourceBusy, "the datanode is at its connection limit")
         }
-        Some(_) => io::Error::other("the datanode is of an older release"),
+        Some(_) => io::Error::other("the datanode refuses to identify itself"),
         None => return Ok(()),
     };
     Err(StreamError::Connect { peer: connection.peer().into(), source })

@@ -24,6 +24,13 @@ pub fn system_user() -> String {
         .unwrap_or_else(|| if id.is_root() { "root".to_owned() } else { id.as_raw().to_string() })
 }
 
+/// Returns the home directory of the user `name` in `/etc/passwd`.
+pub fn home_of(name: &str) -> Option<String> {
+    let accounts = std::fs::read_to_string(ACCOUNTS_FILE).ok()?;
+    let line = accounts.lines().find(|line| line.split(':').next() == Some(name))?;
+    line.split(':').nth(5).map(ToOwned::to_owned)
+}
+
 /// Finds the name of the user `id` in `/etc/passwd` lines (`name:password:id:...`).
 fn name_in<'a>(accounts: &'a str, id: &str) -> Option<&'a str> {
     accounts.lines().find_map(|line| {

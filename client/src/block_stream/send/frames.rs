@@ -9,6 +9,7 @@ use tokio::time::timeout;
 
 use super::window::Window;
 use super::{Failure, Outgoing, SendFailure, SendWatch, commit_of};
+use crate::BandwidthLimit;
 use crate::block_stream::Streams;
 use crate::write::source::{BlockSource, Mark, Next, Payload};
 
@@ -26,7 +27,9 @@ pub(super) async fn send_frames(
     watch: &dyn SendWatch,
 ) -> Result<(), Failure> {
     let mut head = BytesMut::with_capacity(HEAD_BYTES);
-    let mut scratch = source.scratch();
+    let limit = streams.bandwidth.as_ref().filter(|_| matches!(source, BlockSource::File { .. }));
+    let mut scratch =
+        source.scratch(limit.map_or(FRAME_PAYLOAD_BYTES as u64, BandwidthLimit::step_bytes));
     let mut noted = None;
     loop {
         let Next { payload, last, mark } =
@@ -38,6 +41,9 @@ pub(super) async fn send_frames(
         noted = mark.or(noted);
         let frame = Frame::new(tree.length(), payload.len(), last, mark, window);
         if frame.is_due() {
+            if let Some(limit) = limit {
+                limit.wait(payload.len() as u64).await;
+            }
             window.room(payload.len() as u64).await;
             head.clear();
             head.put_slice(&frame.header().encode());

@@ -105,7 +105,8 @@ fn nothing_sent(status: FileStatus, file: &LocalFile, options: &PutOptions) -> W
 }
 
 /// Uploads `file` to the partial file, reusing the matching blocks of an earlier upload if resuming. Returns
-/// `None` if another user occupies its path, which anyone can predict in a shared directory.
+/// `None` if another user occupies its path, which anyone can predict in a shared directory, or if a name quota has
+/// no space for it.
 async fn put_partial_file(
     inner: &Arc<Inner>,
     file: Arc<LocalFile>,
@@ -147,6 +148,7 @@ async fn put_partial_file(
                 | FsError::IsADirectory { .. }
                 | FsError::LeaseHeld { .. },
             )) if !is_own => return Ok(None),
+            Err(ClientError::Refused(FsError::NamesQuotaExceeded { .. })) => return Ok(None),
             created => created?,
         };
         return send_remainder(write, WriteStart::New { first }, 0, file, options).await.map(Some);

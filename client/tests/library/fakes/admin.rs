@@ -126,6 +126,27 @@ impl AdminService for FakeAdmin {
         Err(Status::unimplemented("tested against a real namenode"))
     }
 
+    async fn change_disk(
+        &self,
+        _request: Request<wire::ChangeDiskRequest>,
+    ) -> Result<Response<wire::ChangeDiskResponse>, Status> {
+        Err(Status::unimplemented("tested against a real namenode"))
+    }
+
+    async fn recover_lease(
+        &self,
+        _request: Request<wire::RecoverLeaseRequest>,
+    ) -> Result<Response<wire::RecoverLeaseResponse>, Status> {
+        Err(Status::unimplemented("tested against a real namenode"))
+    }
+
+    async fn list_managed(
+        &self,
+        _request: Request<wire::ListManagedRequest>,
+    ) -> Result<Response<wire::ListManagedResponse>, Status> {
+        Err(Status::unimplemented("tested against a real namenode"))
+    }
+
     type FsckStream = BoxStream<'static, Result<wire::FsckFile, Status>>;
 
     async fn fsck(

@@ -4,6 +4,8 @@
 //! DIR/VERSION                              identity of the datanode and its cluster
 //! DIR/DIRECTORIES                          all data directories of the datanode, if it has several
 //! DIR/FORMAT                               created by the operator: this empty directory may be formatted
+//! DIR/ADDED                                the directory is used although the settings do not name it
+//! DIR/DRAIN                                its replicas move to the other directories
 //! DIR/GROUP                                the group of namenodes that the datanode has followed, if any
 //! DIR/LOCK                                 held by the process that uses the directory
 //! DIR/SCRUB                                the block scanner's position
@@ -179,6 +181,16 @@ impl Layout {
     /// Returns the path of the marker with which an operator permits formatting this directory. Its content is ignored.
     pub(crate) fn format_marker(&self) -> PathBuf {
         self.root.join("FORMAT")
+    }
+
+    /// Returns the path of the marker of a directory that was added to a running datanode.
+    pub(crate) fn added_marker(&self) -> PathBuf {
+        self.root.join("ADDED")
+    }
+
+    /// Returns the path of the marker of a directory that is draining or drained.
+    pub(crate) fn drain_marker(&self) -> PathBuf {
+        self.root.join("DRAIN")
     }
 
     /// Returns the path of the file that stores the block scanner's position.

@@ -22,7 +22,7 @@ use crate::engine::pack_plan::PackUsage;
 use crate::engine::replica::PackSlot;
 
 /// The largest size at which a pack is sealed. Start-up reads a pack without an index into memory.
-pub(super) const PACK_BYTES_MAX: u32 = 64 << 20;
+pub(crate) const PACK_BYTES_MAX: u32 = 64 << 20;
 /// Zeros are written ahead of the records in steps of this size, so that most syncs change no metadata.
 const ZEROED_STEP_BYTES: u32 = 1 << 20;
 
@@ -40,7 +40,7 @@ type Outcome = Result<Vec<PackSlot>, io::Error>;
 pub(super) struct Appender {
     queue: Mutex<Queue>,
     /// Locked by the one thread that writes.
-    open: Mutex<Option<OpenPack>>,
+    pub(super) open: Mutex<Option<OpenPack>>,
 }
 
 #[derive(Default)]
@@ -58,7 +58,7 @@ struct Batch {
     changed: Condvar,
 }
 
-struct OpenPack {
+pub(super) struct OpenPack {
     name: PackName,
     file: Box<dyn DiskFile>,
     /// The records that are synced.

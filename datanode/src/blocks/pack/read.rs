@@ -46,7 +46,7 @@ impl Volume {
     /// # Errors
     ///
     /// Fails for a transient cause, such as a lack of file descriptors.
-    pub(super) fn intact_record(
+    pub(in crate::blocks) fn intact_record(
         &self,
         pack: NonZeroU32,
         entry: Entry,

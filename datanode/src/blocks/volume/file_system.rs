@@ -1,15 +1,37 @@
-//! The file system under a data directory: its inodes, and the other data directories that share it.
+//! The file system under a data directory: its reserve, its inodes, and the other data directories that share it.
 
 use doldam_runtime::disk::{Inodes, Space};
 
 use super::Volume;
 use crate::blocks::store::BlockStore;
-use crate::config::RESERVE_PERCENT_MAX;
+use crate::config::{RESERVE_BYTES_DEFAULT, RESERVE_PERCENT_MAX};
 
 /// The number of inodes that new blocks must leave free, capped at [`RESERVE_PERCENT_MAX`] percent of all inodes.
 const INODE_RESERVE: u64 = 1024;
 /// A replica is a data file and a sidecar.
 const INODES_PER_REPLICA: u64 = 2;
+
+impl Volume {
+    /// Returns the space to keep free on a disk of `capacity` bytes.
+    pub(super) fn reserve_on(&self, capacity: u64) -> u64 {
+        match self.reserve_bytes {
+            RESERVE_BYTES_DEFAULT => {
+                RESERVE_BYTES_DEFAULT.min(capacity / 100 * RESERVE_PERCENT_MAX)
+            }
+            configured => configured,
+        }
+    }
+
+    pub(super) fn log_reserve(&self) {
+        let (space, directory) = (self.seen_usage().space, self.layout.root().display());
+        let reserve = self.reserve_on(space.total);
+        if reserve > 0 && reserve >= space.available {
+            tracing::warn!(%directory, reserve, "`reserve_bytes` leaves no space for blocks on this disk");
+        } else if reserve < self.reserve_bytes {
+            tracing::info!(%directory, reserve, "the default `reserve_bytes` is capped on this small disk");
+        }
+    }
+}
 
 impl BlockStore {
     /// Returns the space to report for `volume`. Healthy directories on the same file system report equal shares of it,
@@ -17,7 +39,7 @@ impl BlockStore {
     pub(crate) fn reported_space(&self, volume: &Volume) -> Space {
         let space = volume.seen_space();
         let Some(id) = volume.file_system_id else { return space };
-        let same = self.volumes().iter().filter(|other| other.file_system_id == Some(id));
+        let same = self.volumes().into_iter().filter(|other| other.file_system_id == Some(id));
         let directories = same.filter(|other| !other.has_failed()).count().max(1) as u64;
         Space { total: space.total / directories, available: space.available / directories }
     }

@@ -86,7 +86,7 @@ fn directories_on_one_file_system_share_its_space() {
     disk.set_file_system_id(1);
     let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let store = open_store(disk.handle(), &[dirs[0].path(), dirs[1].path()]);
-    let [first, second] = store.volumes() else { panic!("two directories") };
+    let [first, second] = store.volumes()[..] else { panic!("two directories") };
     let half = Space { total: 1 << 39, available: 50 * MIB };
     assert_eq!([store.reported_space(first), store.reported_space(second)], [half, half]);
 

@@ -94,7 +94,7 @@ impl BlockStore {
             && twin.length > GROUP_BYTES;
         let is_final = self.find(replica.key).is_ok_and(|found| found.state == ReplicaState::Final);
         let volume = self.volume(replica.volume);
-        if !is_full || !is_final || volume.has_failed() {
+        if !is_full || !is_final || !volume.takes_blocks() {
             return Ok(None);
         }
         // If this data directory is full, fall back to a copy, which may fit in another directory.

@@ -194,8 +194,16 @@ impl BlockStore {
         Ok((Arc::new(file), reservation))
     }
 
-    fn choose_volume(&self, needed: u64) -> Result<(Arc<Volume>, Reservation), StoreError> {
-        let candidates: Vec<_> = self.volumes().iter().map(|volume| volume.candidate()).collect();
+    pub(in crate::blocks) fn choose_volume(
+        &self,
+        needed: u64,
+    ) -> Result<(Arc<Volume>, Reservation), StoreError> {
+        let candidates: Vec<_> = self
+            .disks
+            .all()
+            .filter(|it| !it.is_released())
+            .map(|volume| volume.candidate())
+            .collect();
         let best = candidates.iter().map(|candidate| candidate.available).max().unwrap_or(0);
         if candidates.iter().all(|candidate| candidate.failed) {
             return Err(StoreError::NoFolder);

@@ -107,6 +107,17 @@ impl BlockStore {
         }
     }
 
+    /// Deletes all prefixes in one data directory.
+    pub(crate) fn delete_partial_copies(&self, folder: VolumeIndex) {
+        let parts = self.copy_prefixes().parts.lock();
+        let keys: Vec<_> =
+            parts.iter().filter(|it| it.file.volume.index() == folder).map(|it| it.key).collect();
+        drop(parts);
+        for key in keys {
+            self.delete_partial_copy(key);
+        }
+    }
+
     /// Deletes the expired prefixes in one data directory. Performs blocking I/O on that directory only, so that a hung
     /// disk does not stall the maintenance of the others.
     pub(crate) fn expire_partial_copies(&self, folder: VolumeIndex, now: Uptime) {

@@ -99,6 +99,9 @@ impl<'a> Administrator<'a> {
         let node = "dn0:8030";
         Box::pin(self.world.mixed.bursts.add(&client)).await?;
         self.world.mixed.grants.add(&client).await?;
+        if self.world.settings.folders > 1 && self.chance.below(2) == 0 {
+            self.swap_disks(&client).await?;
+        }
         match self.chance.below(11) {
             10 => self.pause_changes(&client).await,
             0 | 1 => {
@@ -119,6 +122,16 @@ impl<'a> Administrator<'a> {
             }
             _ => self.lower_replication_of_damaged_file(&client).await,
         }
+    }
+
+    /// Returns one data directory of a datanode to service, and drains the other.
+    async fn swap_disks(&self, client: &Client) -> Result<(), ClientError> {
+        let node = format!("dn{}:8030", self.chance.below(self.world.settings.datanodes as u64));
+        let (from, to) = if self.chance.below(2) == 0 { ("/d0", "/d1") } else { ("/d1", "/d0") };
+        client.add_disk(&node, to).await?;
+        client.drain_disk(&node, from).await?;
+        self.tell(&format!("drains {from} of {node}"));
+        Ok(())
     }
 
     /// Enters safe mode, and leaves it as soon as a namenode responds.

@@ -26,7 +26,7 @@ const RULES: &[(&str, &str, &[&str])] = &[
         "ClientService",
         "Mkdir Create AllocateBlock CommitBlocks Complete Concat RecoverBlock Flush Append Abandon RenewLease Locate \
          Stat StatBatch List Rename Delete Trash ListTrash SetReplication SetTimes SetAttributes SetXattr RemoveXattr \
-         GetXattrs GetAcl ChangeAcl SetPolicy CreateSnapshot DeleteSnapshot Batch",
+         GetXattrs GetAcl ChangeAcl SetPolicy CreateSnapshot DeleteSnapshot RenameSnapshot Batch",
         USERS,
     ),
     // An empty `ListUserQuotas` request asks for the quotas of all users.
@@ -36,10 +36,10 @@ const RULES: &[(&str, &str, &[&str])] = &[
     ("ClientService", "Hello", ANYONE),
     ("MemberService", "Members Watch", ANYONE),
     ("MemberService", "Handover RemoveMember", &["superuser"]),
-    ("AdminService", "Fsck Explain", USERS),
+    ("AdminService", "Fsck Explain ListManaged", USERS),
     (
         "AdminService",
-        "Report Repair SetNodeMode Balance DiscardUnknown ForgetNode ResumeRepair SetSafeMode",
+        "Report Repair SetNodeMode Balance DiscardUnknown ForgetNode ResumeRepair SetSafeMode ChangeDisk RecoverLease",
         &["superuser"],
     ),
     ("BackupService", "Backup", &["superuser"]),

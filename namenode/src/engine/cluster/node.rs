@@ -99,27 +99,14 @@ pub struct Load {
     pub clock_ahead_ms: i64,
     /// The recent time to sync a block on the slowest volume, in microseconds; 0 if no block was written.
     pub sync_us: u64,
-    /// The statistics of each working volume.
-    pub volumes: Vec<VolumeLoad>,
+    /// The state of each volume.
+    pub volumes: Vec<doldam_proto::wire::VolumeStatus>,
     /// The block bytes received since the datanode started.
     pub received_bytes: u64,
     /// The block bytes sent since the datanode started.
     pub sent_bytes: u64,
     /// Whether the node can measure its open blocks, which deferred flushes require.
     pub can_measure: bool,
-}
-
-/// The statistics that a datanode reports for one working volume.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct VolumeLoad {
-    /// The path of the data directory on the datanode.
-    pub path: String,
-    /// The size of the disk, in bytes.
-    pub capacity: u64,
-    /// The bytes available for new blocks.
-    pub available: u64,
-    /// The recent time to sync a block on this volume, in microseconds; 0 if no block was written.
-    pub sync_us: u64,
 }
 
 /// The namenode's in-memory state for one datanode.

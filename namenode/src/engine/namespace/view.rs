@@ -2,6 +2,7 @@
 //!
 //! Every function reads a bounded part of the state. Results that may be large are paginated.
 
+mod block_paths;
 mod blocks;
 mod deferred;
 mod directories;
@@ -15,6 +16,7 @@ mod trash;
 mod walk;
 mod writes;
 
+pub(crate) use block_paths::paths_of_blocks;
 pub use blocks::{
     Block, ReplicaVerdict, block, blocks_after, debts, file_blocks, file_blocks_below, next_block,
     seen_block, standing,

@@ -53,8 +53,23 @@ pub(crate) fn scan_all(
     tables: &dyn Tables,
     visit: &mut dyn FnMut(InodeId, TotalsRecord) -> Flow,
 ) -> Result<(), StoreError> {
-    super::scan(tables, Table::Totals, &[], Bound::Unbounded, &mut |key, value| {
-        let id = InodeId(u64::from_be_bytes(exactly(Table::Totals, key)?));
-        visit(id, decode(Table::Totals, bytes::Bytes::copy_from_slice(value))?)
-    })
+    scan_after(tables, InodeId(0), visit)
+}
+
+/// Visits the directories after `after` in order of ids.
+pub(crate) fn scan_after(
+    tables: &dyn Tables,
+    after: InodeId,
+    visit: &mut dyn FnMut(InodeId, TotalsRecord) -> Flow,
+) -> Result<(), StoreError> {
+    super::scan(
+        tables,
+        Table::Totals,
+        &[],
+        Bound::Excluded(&after.0.to_be_bytes()),
+        &mut |key, value| {
+            let id = InodeId(u64::from_be_bytes(exactly(Table::Totals, key)?));
+            visit(id, decode(Table::Totals, bytes::Bytes::copy_from_slice(value))?)
+        },
+    )
 }

@@ -24,7 +24,7 @@ const FILE_NAME: &str = "identity";
 /// A server's security identity. A copy is stored as `security/identity` in each of the server's directories.
 pub struct Identity {
     disk: Arc<dyn Disk>,
-    files: Vec<PathBuf>,
+    files: Mutex<Vec<PathBuf>>,
     tls: Tls,
     record: Mutex<IdentityRecord>,
     required: AtomicBool,
@@ -38,8 +38,7 @@ impl Identity {
     /// # Errors
     /// Fails if a copy is unreadable or damaged, and there is no good copy.
     pub fn open(disk: Arc<dyn Disk>, dirs: &[PathBuf]) -> Result<Self, FileError> {
-        let files: Vec<PathBuf> =
-            dirs.iter().map(|dir| dir.join(secret_file::DIRECTORY).join(FILE_NAME)).collect();
+        let files = files_in(dirs);
         let (mut copies, mut failure) = (Vec::<IdentityRecord>::new(), None);
         for file in &files {
             match secret_file::read(disk.as_ref(), file) {
@@ -59,7 +58,7 @@ impl Identity {
         install(&tls, &record).map_err(|error| FileError::of("read", &files[0])(error))?;
         Ok(Self {
             disk,
-            files,
+            files: files.into(),
             tls,
             record: record.into(),
             required,
@@ -153,6 +152,36 @@ impl Identity {
         .await
     }
 
+    /// Stores the identity in `dirs` from now on, and deletes its copies in the other directories.
+    ///
+    /// # Errors
+    /// Fails, and deletes nothing, if it cannot be stored in any of `dirs`.
+    pub async fn move_to(&self, dirs: &[PathBuf]) -> Result<(), FileError> {
+        let _storing = self.storing.lock().await;
+        if dirs.is_empty() {
+            return Err(self.error(io::Error::other("no other directory works")));
+        }
+        let (disk, record) = (Arc::clone(&self.disk), self.record.lock().clone());
+        let (old, new) = (self.files.lock().clone(), files_in(dirs));
+        let moved = run_blocking(move || {
+            if record == IdentityRecord::default() {
+                return Ok(new);
+            }
+            write_copies(disk.as_ref(), &new, &record)?;
+            for file in old.iter().filter(|file| !new.contains(file)) {
+                if let Some(cause) =
+                    disk.remove_file(file).err().filter(|it| it.kind() != io::ErrorKind::NotFound)
+                {
+                    warn!(file = %file.display(), %cause, "cannot delete a copy of this server's key");
+                }
+            }
+            Ok(new)
+        });
+        let files = moved.await.map_err(|panicked| self.error(io::Error::other(panicked)))??;
+        *self.files.lock() = files;
+        Ok(())
+    }
+
     async fn update(&self, change: impl FnOnce(&mut IdentityRecord)) -> Result<(), FileError> {
         let _storing = self.storing.lock().await;
         let mut record = self.record.lock().clone();
@@ -164,7 +193,8 @@ impl Identity {
         // clients.
         self.required.store(record.required, Ordering::Release);
         install(&Tls::default(), &record).map_err(|error| self.error(error))?;
-        let (disk, files, stored) = (Arc::clone(&self.disk), self.files.clone(), record.clone());
+        let (disk, files, stored) =
+            (Arc::clone(&self.disk), self.files.lock().clone(), record.clone());
         let written = run_blocking(move || write_copies(disk.as_ref(), &files, &stored)).await;
         written.map_err(|panicked| self.error(io::Error::other(panicked)))??;
         install(&self.tls, &record).map_err(|error| self.error(error))?;
@@ -173,7 +203,7 @@ impl Identity {
     }
 
     fn error(&self, source: io::Error) -> FileError {
-        FileError::of("write", &self.files[0])(source)
+        FileError::of("write", &self.files.lock()[0])(source)
     }
 }
 
@@ -181,6 +211,10 @@ impl std::fmt::Debug for Identity {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         formatter.debug_struct("Identity").field("files", &self.files).finish_non_exhaustive()
     }
+}
+
+fn files_in(dirs: &[PathBuf]) -> Vec<PathBuf> {
+    dirs.iter().map(|dir| dir.join(secret_file::DIRECTORY).join(FILE_NAME)).collect()
 }
 
 fn install(tls: &Tls, record: &IdentityRecord) -> io::Result<()> {

@@ -181,6 +181,7 @@ impl ClientService for Shared {
 
     /// Responds like a released namenode, so that the tests cover the return to single calls.
     async fn batch(&self, _: Request<wire::BatchRequest>) -> Answered<wire::BatchResponse> {
+        self.answer(Call::Other("batch", None), || Ok(())).await?;
         Err(Status::unimplemented(""))
     }
 
@@ -387,6 +388,13 @@ impl ClientService for Shared {
     ) -> Answered<wire::CreateSnapshotResponse> {
         let call = Call::Other("create snapshot", request.into_inner().request);
         self.answer(call, || Ok(wire::CreateSnapshotResponse {})).await
+    }
+
+    async fn rename_snapshot(
+        &self,
+        _: Request<wire::RenameSnapshotRequest>,
+    ) -> Answered<wire::RenameSnapshotResponse> {
+        Err(Status::unimplemented("tested against a real namenode"))
     }
 
     async fn delete_snapshot(

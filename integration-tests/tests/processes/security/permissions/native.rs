@@ -46,6 +46,7 @@ const ROWS: &[Row] = &[
     ("SetUserQuota", Missing, &[SetQuota]),
     ("CreateSnapshot", Directory, &[CreateSnapshot]),
     ("DeleteSnapshot", Snapshotted, &[DeleteSnapshot]),
+    ("RenameSnapshot", Snapshotted, &[RenameSnapshot]),
 ];
 
 /// These need the caller's own lease, concern only the caller, or change and reveal nothing.
@@ -101,6 +102,7 @@ async fn call(name: &str, Trial { client, path, other, .. }: &Trial<'_>) -> Outc
         "SetUserQuota" => outcome(client.set_user_quota("eve", Some(0), None).await),
         "CreateSnapshot" => outcome(client.create_snapshot(path, "new").await),
         "DeleteSnapshot" => outcome(client.delete_snapshot(path, "s").await),
+        "RenameSnapshot" => outcome(client.rename_snapshot(path, "s", "t").await),
         _ => unreachable!("{name}"),
     }
 }

@@ -425,7 +425,7 @@ pub fn writes_anything(tables: &dyn Tables, client: ClientId) -> Result<bool, St
     Ok(any)
 }
 
-/// Counts the blocks being written to `node`. Examines at most `writes_max` unfinished writes.
+/// Returns the blocks being written to `node`. Examines at most `writes_max` unfinished writes.
 ///
 /// # Errors
 /// If the store fails.
@@ -433,12 +433,12 @@ pub fn open_blocks_on(
     tables: &dyn Tables,
     node: NodeId,
     writes_max: usize,
-) -> Result<u64, StoreError> {
-    let (mut writes, mut found) = (0, 0);
+) -> Result<Vec<BlockId>, StoreError> {
+    let (mut writes, mut found) = (0, Vec::new());
     leases::scan_all(tables, &mut |_, inode| {
         writes += 1;
         blocks::scan(tables, inode, 0, &mut |_, block| {
-            found += u64::from(is_open_on(&block, node.0));
+            found.extend(is_open_on(&block, node.0).then_some(BlockId(block.block_id)));
             CONTINUE
         })?;
         if writes == writes_max { BREAK } else { CONTINUE }

@@ -1,0 +1,196 @@
+//! The list of data directories, and its changes while the datanode runs.
+//!
+//! Errors are sentences for the administrator who asked for the change.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
+
+use doldam_proto::limits::DATA_DIRECTORIES_MAX;
+use doldam_runtime::Seams;
+use doldam_runtime::disk::{read_file_bounded, write_file_durably};
+use doldam_runtime::tasks::with_causes;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use super::directories::{absolute, has_marker, update};
+use super::format::layout::Layout;
+use super::format::version_file::FolderIdentity;
+use super::old_log;
+use super::startup::scan;
+use super::store::BlockStore;
+use super::volume::{FolderError, Volume, read_identity};
+use crate::config::DatanodeConfig;
+use crate::engine::replica::VolumeIndex;
+
+const GROUP_FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// Who asks for a directory to be added.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Origin {
+    /// A remote administrator, who can only add a directory that was prepared on this machine.
+    Command,
+    /// The datanode's own settings.
+    Settings,
+}
+
+/// Every data directory that this process has had. The list only grows, so a [`VolumeIndex`] stays valid.
+pub(crate) struct Disks {
+    slots: Vec<OnceLock<Arc<Volume>>>,
+    /// The directories of the previous run that this one was started without.
+    removed: Mutex<Vec<PathBuf>>,
+    pub(crate) added: Notify,
+    /// Held while a directory is added, starts to drain or is released.
+    pub(crate) changing: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl Disks {
+    pub(super) fn new(volumes: Vec<Arc<Volume>>) -> Self {
+        let mut slots: Vec<_> = volumes.into_iter().map(OnceLock::from).collect();
+        slots.resize_with(DATA_DIRECTORIES_MAX.max(slots.len()), OnceLock::new);
+        Self { slots, removed: Mutex::default(), added: Notify::new(), changing: Arc::default() }
+    }
+
+    pub(super) fn get(&self, index: VolumeIndex) -> &Arc<Volume> {
+        self.slots[usize::from(index.0)].get().expect("a directory is listed before it is used")
+    }
+
+    pub(crate) fn all(&self) -> impl Iterator<Item = &Arc<Volume>> {
+        self.slots.iter().map_while(OnceLock::get)
+    }
+
+    /// Returns all directories, except drained ones that have been added again.
+    pub(crate) fn current(&self) -> Vec<&Arc<Volume>> {
+        let is_last = |volume: &Volume| {
+            self.named(volume.layout().root()).is_some_and(|it| it.index() == volume.index())
+        };
+        self.all().filter(|volume| !volume.is_released() || is_last(volume)).collect()
+    }
+
+    pub(crate) fn note_removed(&self, paths: Vec<PathBuf>) {
+        *self.removed.lock() = paths;
+    }
+
+    pub(crate) fn removed(&self) -> Vec<PathBuf> {
+        self.removed.lock().iter().filter(|path| self.named(path).is_none()).cloned().collect()
+    }
+
+    fn named(&self, path: &Path) -> Option<&Arc<Volume>> {
+        let path = absolute(path);
+        self.all().filter(|volume| absolute(volume.layout().root()) == path).last()
+    }
+}
+
+fn check_works(volume: &Volume) -> Result<(), String> {
+    let failed =
+        |why| Err(format!("it has failed ({why}); replace or remove it, and restart the datanode"));
+    volume.failure().map_or(Ok(()), failed)
+}
+
+impl BlockStore {
+    /// Durably marks the data directory `path` as draining. Performs blocking I/O.
+    pub(crate) fn begin_drain(&self, path: &Path) -> Result<Arc<Volume>, String> {
+        let Some(volume) = self.disks.named(path) else {
+            return Err("it is not a data directory; `doldam admin disk ls` lists them".to_owned());
+        };
+        if !volume.is_released() {
+            check_works(volume)?;
+            if !self
+                .disks
+                .all()
+                .any(|other| other.index() != volume.index() && other.takes_blocks())
+            {
+                return Err("no other data directory is in service; add one with `doldam admin disk add`, or move all \
+                            replicas off the datanode with `doldam admin decommission`"
+                    .to_owned());
+            }
+            volume
+                .set_draining(true)
+                .map_err(|cause| format!("cannot write the DRAIN file: {cause}"))?;
+        }
+        Ok(Arc::clone(volume))
+    }
+
+    /// Puts the directory `path` into service, and formats it for `identity` if it is new. Performs blocking I/O.
+    pub(crate) fn add_volume(
+        &self,
+        (path, origin): (PathBuf, Origin),
+        identity: &FolderIdentity,
+        config: &DatanodeConfig,
+        seams: &Seams,
+    ) -> Result<Arc<Volume>, String> {
+        let is_unlisted = origin == Origin::Command
+            && config.dirs.iter().all(|dir| absolute(dir) != absolute(&path));
+        let former = self.disks.named(&path);
+        if let Some(volume) = former.filter(|it| !it.is_released()) {
+            check_works(volume)?;
+            let resumed =
+                volume.set_unlisted(is_unlisted).and_then(|()| volume.set_draining(false));
+            return resumed
+                .map(|()| Arc::clone(volume))
+                .map_err(|cause| format!("cannot write to it: {cause}"));
+        }
+        let (layout, disk, index) =
+            (Layout::new(path), Arc::clone(&seams.disk), self.disks.all().count());
+        let slot = self
+            .disks
+            .slots
+            .get(index)
+            .ok_or("too many directories were added; restart the datanode")?;
+        let failed = |cause: FolderError| with_causes(&cause);
+        let may_format = origin == Origin::Settings && config.auto_format && former.is_none();
+        match read_identity(&*disk, &layout).map_err(failed)? {
+            Some(found) if found.node != identity.node => {
+                return Err(failed(FolderError::OtherNode {
+                    expected: identity.node,
+                    found: found.node,
+                }));
+            }
+            None if !may_format && !has_marker(&*disk, &layout.format_marker()) => {
+                let dir = layout.root().display();
+                return Err(format!(
+                    "it is not prepared; mount its disk, and run `doldam datanode --prepare-dir {dir}`"
+                ));
+            }
+            Some(_) | None => {}
+        }
+        let (volume, found) =
+            Volume::open(disk, layout, VolumeIndex(index as u16), config.reserve_bytes.0)
+                .map_err(failed)?;
+        volume.packs().configure(config.small_log_bytes.0, seams.random.next_u64());
+        if found.is_none() {
+            old_log::discard(&volume)
+                .map_err(|cause| format!("cannot remove an old small-block log: {cause}"))?;
+        }
+        volume.adopt(identity).map_err(failed)?;
+        let content = scan(&volume).map_err(|cause| format!("cannot list it: {cause}"))?;
+        if !content.replicas.is_empty() || !content.open.is_empty() {
+            return Err(
+                "it has replicas; add it to the datanode's settings, and restart the datanode"
+                    .to_owned(),
+            );
+        }
+        self.introduce(&volume, is_unlisted).map_err(failed)?;
+        let volume = slot.get_or_init(|| Arc::new(volume));
+        self.disks.added.notify_waiters();
+        Ok(Arc::clone(volume))
+    }
+
+    /// Makes sure that the next start finds the `new` directory, before it gets any replica.
+    fn introduce(&self, new: &Volume, is_unlisted: bool) -> Result<(), FolderError> {
+        let marked = new.set_unlisted(is_unlisted).and_then(|()| new.set_draining(false));
+        marked.map_err(FolderError::io("writing to the directory"))?;
+        let working: Vec<&Volume> =
+            self.volumes().into_iter().map(AsRef::as_ref).filter(|it| !it.has_failed()).collect();
+        let group = |it: &&Volume| {
+            read_file_bounded(it.disk(), &it.layout().group_file(), GROUP_FILE_BYTES_MAX).ok()
+        };
+        if let Some(group) = working.iter().find_map(group) {
+            let written = write_file_durably(new.disk(), &new.layout().group_file(), &group);
+            written.map_err(FolderError::io("writing the GROUP file"))?;
+        }
+        let all = self.disks.all().map(AsRef::as_ref).chain([new]);
+        let paths: BTreeSet<_> = all.map(|it| absolute(it.layout().root())).collect();
+        [new].into_iter().chain(working).try_for_each(|it| update(it.disk(), it.layout(), &paths))
+    }
+}
