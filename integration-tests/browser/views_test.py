@@ -194,6 +194,20 @@ class Views(page_test.Page):
         self.click("dialog button", "Delete")
         self.see("This directory has no snapshots")
 
+    def test_disks_quotas_and_all_snapshots_are_listed(self) -> None:
+        self.click(".disks summary", "1 disk")
+        self.element(".disks li", json.loads(self.cluster.run("--json", "admin", "disk", "ls").splitlines()[0])["path"])
+        self.check_view("disks")
+        self.store("/limited/deep/file", b"text")
+        self.cluster.run("quota", "set", "/limited", "--names", "7", "--space", "200MiB")
+        self.cluster.run("snapshot", "create", "/limited/deep", "weekly")
+        self.click("nav a", "Quotas")
+        self.see("/limited", "2 of 7", "12 B of 200.0 MiB")
+        self.check_view("quotas")
+        self.click("nav a", "Snapshots")
+        self.see("/limited/deep", "weekly")
+        self.check_view("all-snapshots")
+
     def test_a_read_only_server_offers_no_changes(self) -> None:
         self.store("/read-only/file", b"text")
         self.store("/read-only/deleted", b"text")

@@ -74,7 +74,7 @@ export async function restore(path, messages) {
   const text = [
     isTaken && `${original} exists, and will not be replaced.`,
     inSnapshot(path) && "A copy is made; the snapshot does not change.",
-    "Missing parent directories are created with default permissions.",
+    "Missing parent directories are recreated with their former permissions.",
   ];
   const input = !isTaken ? original : original === "/" ? "/restored" : `${original}.restored`;
   const to = await question({ title: `Restore ${lastName(path)}`, text: text.filter(Boolean).join(" "), label: "Restore to", yes: "Restore", input });

@@ -28,7 +28,7 @@ export function showCluster(main) {
     patch(status, headline(state.report, state.alarms));
     patch(problems, h("div", {}, alarmList(state.alarms)));
     patch(members, namenodes(state.report.group));
-    datanodes.update(state.report.datanodes);
+    datanodes.update(state.report.datanodes, state.report.disks);
     patch(rest, h("div", {}, repair(state.repair, state.report), facts(state.report)));
   };
   return watch(() => ask("/api/cluster"), REFRESH_MS, show, REFRESH_MS_MAX);
@@ -47,7 +47,7 @@ function headline(report, alarms) {
       "p",
       {},
       `${count(report.files, "file")} in ${count(report.blocks, "block")} on ${count(live, "live datanode")}. `,
-      `${size(report.used)} of ${size(report.used + report.available)} used.`,
+      `${size(report.used)} of ${size(report.capacity)} used, ${size(report.available)} available.`,
     ),
   );
 }

@@ -11,18 +11,19 @@ const COLUMNS = [
   { label: "Rack", sort: "rack" },
   { label: "State", sort: "state" },
   { label: "Used", sort: "used", first: "desc" },
+  { label: "Disks" },
   { label: "Replicas", sort: "replicas", kind: "right", first: "desc" },
   { label: "Activity", sort: "activity", first: "desc" },
   { label: "Version", sort: "version" },
 ];
 const collator = new Intl.Collator("en", { numeric: true });
 
-const capacity = (node) => node.used + node.available;
 /** Datanodes that need attention have the lowest rank. */
 const rank = (node) => [node.state === "dead", node.state !== "live", node.failed_volumes.length > 0, node.mode in MODES, true].indexOf(true);
 const NUMBERS = {
   state: rank,
-  used: (node) => node.used / Math.max(1, capacity(node)),
+  // As in `df`, the share leaves out the space that other data takes.
+  used: (node) => node.used / Math.max(1, node.used + node.available),
   replicas: (node) => node.replicas,
   activity: (node) => node.rates.received + node.rates.sent,
 };
@@ -59,9 +60,10 @@ export class DatanodeTable {
     this.#footer,
   );
 
-  update(nodes) {
+  update(nodes, disks) {
+    const disksOf = Map.groupBy(disks, (disk) => disk.node);
     const now = performance.now();
-    this.#nodes = nodes.map((node) => ({ ...node, rates: this.#rates.of(node, now) }));
+    this.#nodes = nodes.map((node) => ({ ...node, disks: disksOf.get(node.id) ?? [], rates: this.#rates.of(node, now) }));
     const states = ["live", "suspect", "dead"].map((state) => [state, nodes.filter((node) => node.state === state).length]);
     const counts = states.filter(([state, total]) => total > 0 || state === "live").map(([state, total]) => `${number(total)} ${state}`);
     patch(this.#summary, h("p", { class: "quiet" }, `${counts.join(", ")} in ${count(new Set(nodes.map((node) => node.rack)).size, "rack")}`));
@@ -92,8 +94,14 @@ export class DatanodeTable {
 
 function notes(node) {
   const progress = node.safe_to_stop ? "safe to stop" : `${count(node.blocks_left, "block")} left`;
-  const failures = node.failed_volumes.map((why) => `failed directory ${why}`);
-  return node.mode in MODES ? [`${MODES[node.mode]}: ${progress}`, ...failures] : failures;
+  const draining = node.disks.filter((disk) => disk.state === "draining").map((disk) => `draining ${disk.path}: ${size(disk.used)} left`);
+  const disks = [...node.failed_volumes.map((why) => `failed directory ${why}`), ...draining];
+  return node.mode in MODES ? [`${MODES[node.mode]}: ${progress}`, ...disks] : disks;
+}
+
+function diskItem({ path, state, used, capacity, available, problem }) {
+  const text = state === "in_service" ? `${size(used)} of ${size(capacity)} used, ${size(available)} available` : state;
+  return h("li", {}, h("code", {}, path), h("p", { class: "quiet" }, text, problem && `: ${problem}`));
 }
 
 function row(node) {
@@ -107,9 +115,10 @@ function row(node) {
     h(
       "td",
       { class: "used" },
-      h("p", { class: "figures" }, h("span", {}, `${size(node.used)} of ${size(capacity(node))}`), h("span", {}, `${Math.round(100 * share)} %`)),
+      h("p", { class: "figures" }, h("span", {}, `${size(node.used)} of ${size(node.capacity)}`), h("span", {}, `${Math.round(100 * share)} %`)),
       bar(share, share > 0.9 ? "warning" : ""),
     ),
+    h("td", { class: "disks" }, h("details", {}, h("summary", {}, count(node.disks.length, "disk")), h("ul", {}, node.disks.map(diskItem)))),
     h("td", { class: "right" }, number(node.replicas)),
     h("td", { class: "quiet activity" }, activity(node)),
     h("td", { class: "quiet" }, node.version),

@@ -80,12 +80,13 @@ function blockMap(blocks, file) {
 
 function blockRow(block, file) {
   const bytes = Math.min(file.block_bytes, file.bytes - block.index * file.block_bytes);
+  const bad = block.health === "missing" ? "lost or corrupt" : "corrupt";
   const replica = (kind) => (node) =>
-    h("li", { class: kind ?? node.state }, h("span", {}, node.address), h("span", { class: "quiet" }, `${node.rack} · ${kind ? "corrupt" : node.state}`));
+    h("li", { class: kind ?? node.state }, h("span", {}, node.address), h("span", { class: "quiet" }, `${node.rack} · ${kind ? bad : node.state}`));
   return h(
     "tr",
     {},
-    h("th", { scope: "row" }, `${block.index + 1}`, h("span", { class: "quiet" }, ` · ${size(bytes)}`)),
+    h("th", { scope: "row" }, `${block.index}`, h("span", { class: "quiet" }, ` · id ${block.id} · ${size(bytes)}`)),
     h("td", { class: block.health }, HEALTH[block.health]),
     h("td", {}, h("ul", { class: "replicas" }, block.replicas.map(replica(null)), block.bad_replicas.map(replica("bad")))),
   );

@@ -1,4 +1,5 @@
-// Chooses the view: `#/` the cluster, `#/files/a/` a directory, `#/files/a/b` a file, `#/snapshots/a` and `#/trash`.
+// Chooses the view: `#/` the cluster, `#/files/a/` a directory, `#/files/a/b` a file, `#/snapshots/a` a directory's
+// snapshots, `#/snapshots` all of them, `#/quotas` and `#/trash`.
 
 import { server } from "./api.js";
 import { showCluster } from "./cluster.js";
@@ -6,7 +7,8 @@ import { showDetails } from "./details.js";
 import { showDirectory } from "./files.js";
 import { logOut, showLogin } from "./login.js";
 import { lastName, parent } from "./paths.js";
-import { showSnapshots } from "./snapshots.js";
+import { showQuotas } from "./quotas.js";
+import { showAllSnapshots, showSnapshots } from "./snapshots.js";
 import { showTrash } from "./trash.js";
 import { visible } from "./words.js";
 
@@ -24,9 +26,10 @@ function view() {
   } catch {
     path = "/";
   }
-  const snapshots = (directory) => [`${directory} · Snapshots`, "#/snapshots/", (target) => showSnapshots(target, directory)];
+  const snapshots = (directory) => [`${directory} · Snapshots`, "#/snapshots", (target) => showSnapshots(target, directory)];
   if (section === "trash") return ["Trash", "#/trash", showTrash];
-  if (section === "snapshots") return snapshots(path);
+  if (section === "quotas") return ["Quotas", "#/quotas", showQuotas];
+  if (section === "snapshots") return encoded.length > 0 ? snapshots(path) : ["Snapshots", "#/snapshots", showAllSnapshots];
   if (section !== "files" && server.superuser === false) return ["/ · Files", "#/files/", (target) => showDirectory(target, "/")];
   if (section !== "files") return ["Cluster", "#/", showCluster];
   if (lastName(path) === ".snapshot") return snapshots(parent(path));

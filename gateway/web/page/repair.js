@@ -59,7 +59,7 @@ function waiting({ blocks, waiting: all }) {
     h(
       "li",
       {},
-      h("p", {}, h("strong", {}, block.path || "an unfinished upload"), ` · ${count(1 + others.length, "block")} with ${block.live} of ${block.wanted} replicas live: ${block.why}`),
+      h("p", {}, h("strong", {}, block.path || `block ${block.block}`), ` · ${count(1 + others.length, "block")} with ${block.live} of ${block.wanted} replicas live: ${block.why}`),
       h("ul", { class: "quiet" }, block.nodes.slice(0, ROWS_MAX).map(({ node, reason }) => h("li", {}, `${node}: ${reason}`))),
     );
   return h(

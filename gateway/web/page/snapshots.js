@@ -1,4 +1,4 @@
-// The view of a directory's snapshots.
+// The views of all snapshots, and of one directory's.
 
 import { Messages, restore } from "./actions.js";
 import { Refusal, ask, server } from "./api.js";
@@ -6,11 +6,41 @@ import { question } from "./ask.js";
 import { h, say } from "./dom.js";
 import { entryLink, entrySize } from "./files.js";
 import { Listing } from "./listing.js";
-import { fileUrl, join, snapshotsUrl, viewUrl } from "./paths.js";
-import { field, rowAction, scrollingTable, tableHead } from "./table.js";
+import { fileUrl, join, lastName, parent, snapshotsUrl, viewUrl } from "./paths.js";
+import { field, filterField, rowAction, scrollingTable, tableHead } from "./table.js";
 import { moment, number } from "./words.js";
 
 const COLUMNS = [{ label: "Name" }, { label: "Files", kind: "right aside" }, { label: "Size", kind: "right aside" }, { label: "Created" }];
+
+const open = ({ target }) => (location.hash = snapshotsUrl(target.value.replace(/^\/*/, "/")));
+
+export function showAllSnapshots(main) {
+  const messages = new Messages();
+  const withDirectory = (entry) => {
+    const directory = parent(parent(entry.path));
+    const element = row(parent(entry.path), { ...entry, path: lastName(entry.path) });
+    element.prepend(h("td", {}, h("a", { href: snapshotsUrl(directory) }, directory)));
+    return element;
+  };
+  const list = new Listing({
+    fetch: (options) => ask(`/api/snapshots?${new URLSearchParams(options)}`),
+    row: withDirectory,
+    actions: { Restore: ({ path }) => restore(path, messages), Delete: ({ path }) => remove(parent(path), lastName(path)) },
+    empty: "No directory that you may list has snapshots.",
+    messages,
+    query: { filter: "" },
+  });
+  const columns = [{ label: "Directory" }, ...COLUMNS, ...(server.writable ? [{ label: "Actions", kind: "actions" }] : [])];
+  main.append(
+    h("header", { class: "title" }, h("h1", {}, "Snapshots")),
+    h("p", { class: "intro" }, "The snapshots of all directories, most recent first. To create one, enter its directory."),
+    messages.element,
+    h("div", { class: "fields" }, field("Directory", "directory", { onchange: open }), filterField("Filter by path", (filter) => list.select({ filter }))),
+    scrollingTable("Snapshots", "files", tableHead(columns), list.body),
+    list.footer,
+  );
+  list.refresh();
+}
 
 export function showSnapshots(main, path) {
   const directory = path.replace(/\/+$/, "") || "/";
@@ -25,7 +55,6 @@ export function showSnapshots(main, path) {
     query: {},
   });
   const add = () => messages.attempt(() => create(snapshots)).then((created) => created && list.refresh());
-  const open = ({ target }) => (location.hash = snapshotsUrl(target.value.replace(/^\/*/, "/")));
   const columns = server.writable ? [...COLUMNS, { label: "Actions", kind: "actions" }] : COLUMNS;
   const buttons = [h("a", { class: "button", href: viewUrl(join(directory, "")) }, "Current files"), server.writable && h("button", { class: "main", onclick: add }, "New snapshot")];
   main.append(

@@ -1,8 +1,11 @@
 //! Derives alarms, each with a next step, from the state of a cluster. It does no I/O.
 
+mod disks;
 pub(crate) mod group;
 mod membership;
 mod open_files;
+
+use std::collections::BTreeSet;
 
 use doldam_client::{ClusterReport, DatanodeReport, NodeMode, NodeState, RepairReport};
 use serde::Serialize;
@@ -62,10 +65,16 @@ fn blocks(
     say: &mut impl FnMut(Severity, String, &str),
 ) {
     if report.missing > 0 {
-        let what =
-            format!("{} no good replica on any live datanode", have(report.missing, "block"));
-        let next_step =
-            "start a datanode that has their replicas; `doldam admin repair` lists these datanodes";
+        let missing =
+            repair.blocks.iter().filter(|block| block.live == 0 && !block.path.is_empty());
+        let paths: BTreeSet<String> = missing.map(|block| block.path.clone()).collect();
+        let files = listed(paths.into_iter()).map(|paths| paths + ": ").unwrap_or_default();
+        let what = format!(
+            "{files}{} no good replica on any live datanode",
+            have(report.missing, "block")
+        );
+        let next_step = "start a datanode or return a disk that has their replicas; `doldam admin repair` lists these \
+                         datanodes, and `doldam fsck --include-snapshots` all the files";
         say(Severity::Danger, what, next_step);
     }
     if repair.paused {
@@ -80,8 +89,10 @@ fn blocks(
             "run `doldam admin repair` to list them and the datanodes that each is waiting for";
         say(Severity::Warning, what, next_step);
     }
-    if report.corrupt > 0 {
-        let what = format!("{} a corrupt replica", have(report.corrupt, "block"));
+    // A missing block counts as corrupt even if its last replica is only lost, and nothing can replace that.
+    let replaceable = report.corrupt.saturating_sub(report.missing);
+    if replaceable > 0 {
+        let what = format!("{} a corrupt replica", have(replaceable, "block"));
         say(
             Severity::Notice,
             what,
@@ -150,10 +161,11 @@ fn datanodes(report: &ClusterReport, say: &mut impl FnMut(Severity, String, &str
         let next_step = "no action is needed yet: they are read last and get no new blocks until their next heartbeat";
         say(Severity::Notice, format!("unresponsive datanodes: {suspect}"), next_step);
     }
-    if let Some(failed) =
-        names(report.datanodes.iter().filter(|node| !node.failed_volumes.is_empty()))
-    {
-        let next_step = "mount or replace the disk, then restart the datanode; `doldam admin report` shows the cause";
+    let failures = report.datanodes.iter().filter(|node| !node.failed_volumes.is_empty());
+    if let Some(failed) = listed(
+        failures.map(|node| format!("{} ({})", node.node.address, node.failed_volumes.join(", "))),
+    ) {
+        let next_step = "mount or replace the disk, then restart the datanode";
         say(Severity::Warning, format!("data directories have failed on {failed}"), next_step);
     }
 }

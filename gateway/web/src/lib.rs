@@ -25,6 +25,7 @@ mod error;
 mod files;
 pub mod gateway;
 mod guard;
+mod managed;
 mod metrics;
 mod outage;
 mod page;
@@ -127,6 +128,8 @@ impl Web {
         let paths = axum::Router::new()
             .route("/api/cluster", get(cluster::answer))
             .route("/api/trash", get(trash::answer))
+            .route("/api/snapshots", get(managed::snapshots))
+            .route("/api/quotas", get(managed::quotas))
             .route("/api/server", get(describe))
             .route("/api/login", post(sessions::login))
             .route_layer(middleware::from_fn_with_state(self.clone(), guard_api))

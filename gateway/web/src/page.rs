@@ -47,6 +47,7 @@ const FILES: &[(&str, &str, &str)] = files![
     ("/page/api.js", SCRIPT, "api.js"),
     ("/page/login.js", SCRIPT, "login.js"),
     ("/page/dom.js", SCRIPT, "dom.js"),
+    ("/page/quotas.js", SCRIPT, "quotas.js"),
     ("/page/words.js", SCRIPT, "words.js"),
     ("/page/paths.js", SCRIPT, "paths.js"),
     ("/page/cluster.js", SCRIPT, "cluster.js"),

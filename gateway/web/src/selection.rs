@@ -10,6 +10,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{HttpError, bad_request};
 
+/// The query of a listing with a fixed order.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct PageOptions {
+    pub(crate) filter: String,
+    pub(crate) after: String,
+    pub(crate) limit: u32,
+}
+
 /// The maximum number of entries that one request scans.
 const SCAN_MAX: u64 = 1_000_000;
 /// The maximum, and default, number of entries in a page.

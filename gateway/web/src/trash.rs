@@ -4,20 +4,12 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::request::Parts;
 use futures::TryStreamExt;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 use crate::entry::Entry;
 use crate::error::HttpError;
-use crate::selection::{Order, Page, Selection, number_key};
+use crate::selection::{Order, Page, PageOptions, Selection, number_key};
 use crate::{Web, query};
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-struct TrashOptions {
-    filter: String,
-    after: String,
-    limit: u32,
-}
 
 /// A deleted file or directory.
 #[derive(Debug, Serialize)]
@@ -41,9 +33,9 @@ pub(crate) async fn answer(
 async fn list(
     web: &Web,
     parts: &Parts,
-    options: TrashOptions,
+    options: PageOptions,
 ) -> Result<Page<TrashEntry>, HttpError> {
-    let TrashOptions { filter, after, limit } = options;
+    let PageOptions { filter, after, limit } = options;
     let mut selection = Selection::new(Order::Desc, &filter, &after, limit)?;
     let _turn = web.scan(parts).await?;
     let mut trash = web.client_for(parts).await?.list_trash();

@@ -16,7 +16,7 @@ pub(crate) async fn invoke<R: Message + Default>(
 ) -> Result<R, Error> {
     match client.hadoop_call(kind, method, request.encode_to_vec().into()).await? {
         HadoopResponse::Success(body) => R::decode(body).map_err(|cause| {
-            let next_step = "use the same release of Doldam on both sides";
+            let next_step = "run `doldam doctor`, which compares the servers' versions";
             let message =
                 format!("{method}: invalid response from the namenode: {cause}; {next_step}");
             Error::new(class::IO, message)

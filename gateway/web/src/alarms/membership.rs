@@ -37,6 +37,14 @@ impl Alarm {
         report.under_replicated = report.under_replicated.saturating_sub(open);
         found.extend(open_files::under_replicated(&status.open_files));
         found.extend(open_files::reserved_space(status));
+        found.extend(open_files::blocking(status));
+        found.extend(super::disks::all(status));
+        found.extend(status.audit_failure.as_ref().map(|why| Self {
+            severity: Severity::Warning,
+            what: format!("the namenode cannot write its audit log, and drops the lines: {why}"),
+            next_step:
+                "check that the log's directory exists, is writable and has free space".to_owned(),
+        }));
         let are_refused = !status.refused_datanodes.is_empty();
         let general = alarms(&report, repair).into_iter();
         found.extend(general.filter(|alarm| !(are_refused && alarm.what == NO_DATANODES)));

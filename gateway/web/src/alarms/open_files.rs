@@ -21,6 +21,17 @@ pub(super) fn under_replicated(files: &OpenFiles) -> Option<Alarm> {
     Some(Alarm { severity: Severity::Warning, what, next_step: next_step.to_owned() })
 }
 
+pub(super) fn blocking(status: &ClusterStatus) -> Option<Alarm> {
+    let open = status.blocking_files.iter().filter(|file| file.writer.is_some());
+    let paths = listed(open.map(|file| format!("{} (datanode {})", file.path, file.node)))?;
+    Some(Alarm {
+        severity: Severity::Notice,
+        what: format!("open files keep datanodes or disks from leaving service: {paths}"),
+        next_step: "wait for their writers, or close each with `doldam admin recover-lease PATH`"
+            .to_owned(),
+    })
+}
+
 pub(super) fn reserved_space(status: &ClusterStatus) -> Option<Alarm> {
     let (files, available) = (&status.open_files, status.report.available);
     if files.reserved <= available / RESERVED_DIVISOR {

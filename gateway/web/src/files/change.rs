@@ -1,11 +1,11 @@
 //! `MKCOL`, `DELETE` and `MOVE`: changes of the namespace that transfer no data.
 //!
-//! At `DIRECTORY/.snapshot/NAME`, `MKCOL` and `DELETE` create and delete a snapshot.
+//! At `DIRECTORY/.snapshot/NAME`, they create, delete and rename a snapshot.
 
 use axum::Json;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use doldam_client::{ClientError, FsError, FsPath};
+use doldam_client::{Client, ClientError, FsError, FsPath, RecreatedParents, Restorer};
 use doldam_proto::path::SNAPSHOT_DIR;
 use doldam_proto::trash::is_in_trash;
 use serde::Deserialize;
@@ -91,10 +91,16 @@ pub(super) async fn rename(target: &Target<'_>) -> Result<Response, HttpError> {
     let (to, client) = (parse_path(&options.to)?, target.client().await?);
     // Check that the source exists first, so that a later "not found" error must refer to the parent of `to`.
     target.check_source().await?;
-    if let Some(parent) = to.parent().filter(|_| options.parents) {
-        client.mkdir(&parent, true).await.map_err(without_overwrite)?;
+    let from = parse_path(&target.path)?;
+    if let Some(((directory, old), (_, new))) =
+        snapshot_at(&from).zip(snapshot_at(&to)).filter(|(from, to)| from.0 == to.0)
+    {
+        client.rename_snapshot(&directory, old, new).await.map_err(without_overwrite)?;
+        return Ok(Json(json!({ "path": to.as_str() })).into_response());
     }
-    let renamed = client.rename(&target.path, &to, options.overwrite).await;
+    let parents = create_parents(&client, &from, &to, options.parents).await?;
+    let renamed =
+        client.rename(&from, &to, options.overwrite).await.and(parents.finish(&client).await);
     renamed.map_err(|error| match error.refusal() {
         Some(FsError::DirectoryNotEmpty { .. }) => {
             HttpError::from(error).with_next_step("choose another name, or empty that directory")
@@ -102,6 +108,19 @@ pub(super) async fn rename(target: &Target<'_>) -> Result<Response, HttpError> {
         _ => HttpError::from(error).for_new(),
     })?;
     Ok(Json(json!({ "path": to.as_str() })).into_response())
+}
+
+/// Implements the parameter `parents`.
+pub(super) async fn create_parents(
+    client: &Client,
+    from: &FsPath,
+    to: &FsPath,
+    is_wanted: bool,
+) -> Result<RecreatedParents, HttpError> {
+    if !is_wanted {
+        return Ok(RecreatedParents::default());
+    }
+    Restorer::new(client).create_parents(from, to).await.map_err(without_overwrite)
 }
 
 /// Converts the error of a request that has no `overwrite` parameter, so that the next step does not suggest one.

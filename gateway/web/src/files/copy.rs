@@ -1,19 +1,17 @@
 //! `COPY`: copies a file or a directory tree within the cluster, for example out of a snapshot.
 //!
-//! A copy never replaces anything. It keeps permissions and modification times, and owners and groups as far as the
-//! server's user may set them. Each file appears atomically, but a tree does not: its directories stay private to the
-//! server's user until their contents are complete.
+//! A copy never replaces anything. It keeps all attributes, as far as the server's user may set them. Each file appears
+//! atomically, but a tree does not: its directories stay private to the server's user until their contents are
+//! complete.
 
 use axum::Json;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use doldam_client::{
-    AclChange, Client, ClientError, CopyOptions, ErrorKind, FileStatus, FsPath, Permissions,
-};
+use doldam_client::{Client, ClientError, CopyOptions, FileStatus, FsPath, Permissions, Preserve};
 use futures::TryStreamExt;
 use serde::{Deserialize, Serialize};
 
-use super::change::without_overwrite;
+use super::change::{create_parents, without_overwrite};
 use super::{Target, parse_path};
 use crate::admission::TURN_TIMEOUT;
 use crate::error::{HttpError, bad_request};
@@ -55,12 +53,12 @@ pub(super) async fn answer(target: &Target<'_>) -> Result<Response, HttpError> {
     }
     let _turn = target.web.job(target.parts, TURN_TIMEOUT).await?;
     let _transfer = target.web.start_transfer(target.parts);
-    if let Some(parent) = to.parent().filter(|_| options.parents) {
-        client.mkdir(&parent, true).await.map_err(without_overwrite)?;
-    }
+    let parents = create_parents(&client, &from, &to, options.parents).await?;
     let mut copier =
         Copier { client, copied: Copied { path: to.to_string(), ..Copied::default() } };
-    match copier.tree(&source, &from, &to).await {
+    let copied = copier.tree(&source, &from, &to).await;
+    let finished = parents.finish(&copier.client).await;
+    match copied.and(finished).map(|count| copier.copied.ownership_not_kept += count) {
         Ok(()) => Ok((StatusCode::CREATED, Json(copier.copied)).into_response()),
         Err(error) if copier.copied.files + copier.copied.directories == 0 => {
             Err(without_overwrite(error).for_new())
@@ -132,29 +130,13 @@ impl Copier {
         from: &str,
         path: &str,
     ) -> Result<(), ClientError> {
-        let copy = self.client.stat(path).await?;
-        let differs = |wanted: &str, actual: &str| !wanted.is_empty() && wanted != actual;
-        let has_group = !differs(&source.group, &copy.group)
-            || is_allowed(self.client.set_owner(path, None, Some(&source.group)).await)?;
-        let acl = self.client.acl_of(from, source).await?;
-        let acl = if has_group { acl } else { acl.for_another_group() };
-        self.client.set_modified(path, source.modified_ms).await?;
-        if source.permissions.has_acl() || copy.permissions.has_acl() {
-            self.client.change_acl(path, &AclChange::Replace(acl.entries().to_vec())).await?;
-        }
-        let permissions = Permissions::new(source.permissions.bits() & !0o777 | acl.mode_bits());
-        self.client.set_permissions(path, permissions.unwrap_or(Permissions::PRIVATE)).await?;
-        let has_owner = !differs(&source.owner, &copy.owner)
-            || is_allowed(self.client.set_owner(path, Some(&source.owner), None).await)?;
-        self.copied.ownership_not_kept += u64::from(!(has_owner && has_group));
+        let preserve = if parse_path(from).is_ok_and(|it| it.has_snapshot()) {
+            Preserve::RESTORE
+        } else {
+            Preserve::COPY
+        };
+        let is_kept = self.client.copy_attributes(from, source, path, preserve).await?;
+        self.copied.ownership_not_kept += u64::from(!is_kept);
         Ok(())
-    }
-}
-
-/// Returns whether a change succeeded. A permission error yields `false`, and any other error is propagated.
-fn is_allowed(result: Result<(), ClientError>) -> Result<bool, ClientError> {
-    match result {
-        Err(error) if error.kind() == ErrorKind::Denied => Ok(false),
-        other => other.map(|()| true),
     }
 }

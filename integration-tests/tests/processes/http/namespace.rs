@@ -160,3 +160,23 @@ async fn a_copy_out_of_a_snapshot_keeps_contents_and_attributes() {
     assert_eq!(server.status("DELETE /files/d/.snapshot/s?skip_trash=true", "").await, 204);
     assert_eq!(server.get("/files/d/.snapshot/s").await.status, 404);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn all_snapshots_and_quotas_are_listed_except_in_forbidden_directories() {
+    let cluster = Cluster::start(1).await;
+    let (server, client) = (Server::start(&cluster).await, cluster.client().await);
+    for path in ["/open", "/private/secret"] {
+        client.mkdir(path, true).await.unwrap();
+        client.create_snapshot(path, "s").await.unwrap();
+        cluster.doldam_ok(&["quota", "set", path, "--names", "5"]);
+    }
+    cluster.doldam_ok(&["chmod", "711", "/private"]);
+    assert_eq!(server.status("MOVE /files/open/.snapshot/s?to=/open/.snapshot/t", "").await, 200);
+    assert_eq!(server.listed("/api/snapshots?filter=open", "path").await, ["/open/.snapshot/t"]);
+    assert_eq!(server.listed("/api/quotas?filter=", "path").await, ["/open", "/private/secret"]);
+    let seen: Vec<_> =
+        futures::TryStreamExt::try_collect(client.acting_as("eve").unwrap().managed_directories())
+            .await
+            .unwrap();
+    assert_eq!(seen.iter().map(|it| &it.path).collect::<Vec<_>>(), ["/open"]);
+}

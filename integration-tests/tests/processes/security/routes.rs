@@ -33,6 +33,8 @@ const RULES: &[(&str, &str, &str, Rule)] = &[
     ("\"/api/login\"", "POST", "/api/login", Rule::User),
     ("\"/api/server\"", "GET", "/api/server", Rule::User),
     ("\"/api/trash\"", "GET", "/api/trash", Rule::User),
+    ("\"/api/snapshots\"", "GET", "/api/snapshots", Rule::User),
+    ("\"/api/quotas\"", "GET", "/api/quotas", Rule::User),
     ("\"/api/cluster\"", "GET", "/api/cluster", Rule::Superuser),
     ("\"/files\"", "GET", "/files", Rule::User),
     ("\"/files/\"", "GET", "/files/", Rule::User),

@@ -1,0 +1,36 @@
+//! Alarms about data directories that were added, drained or removed.
+
+use doldam_client::{ClusterStatus, DiskReport, DiskState};
+
+use super::{Alarm, Severity, listed};
+
+pub(super) fn all(status: &ClusterStatus) -> impl Iterator<Item = Alarm> {
+    let alarm = |severity, lead: &str, next_step: &str, applies: &dyn Fn(&DiskReport) -> bool| {
+        let names = listed(status.disks.iter().filter(|disk| applies(disk)).map(|disk| {
+            let problem = disk.problem.as_ref().map(|why| format!(" ({why})")).unwrap_or_default();
+            format!("{} on {}{problem}", disk.path, disk.address)
+        }))?;
+        Some(Alarm { severity, what: format!("{lead}: {names}"), next_step: next_step.to_owned() })
+    };
+    let alarms = [
+        alarm(
+            Severity::Danger,
+            "datanodes were started without data directories, which may have the missing blocks",
+            "restart the datanodes with these directories; then empty each with `doldam admin disk drain`",
+            &|disk| disk.state == DiskState::Removed && status.report.missing > 0,
+        ),
+        alarm(
+            Severity::Notice,
+            "draining data directories are waiting",
+            "`doldam admin disk ls` shows their progress",
+            &|disk| disk.state == DiskState::Draining && disk.problem.is_some(),
+        ),
+        alarm(
+            Severity::Notice,
+            "added data directories are not in their datanodes' settings",
+            "add them to `dirs` or --dir, so that a disk that fails to mount is reported",
+            &|disk| disk.state == DiskState::InService && disk.unlisted,
+        ),
+    ];
+    alarms.into_iter().flatten()
+}
