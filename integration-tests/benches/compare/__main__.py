@@ -106,7 +106,6 @@ class Bench:
             self.figures.about = []
         # A smoke test must end soon, also beside others, and its figures say nothing.
         self.quiet = machine.Quiet((5 if place.in_full else 20) if self.is_full() else 1)
-        self.began = time.monotonic()
         self.left_out = []
         """Peers, and why."""
         self.warnings = []

@@ -22,14 +22,14 @@ FLIPPED_BIT = "Leader restarted with a flipped bit in `VERSION`"
 EMPTY_DISK = "Leader restarted on an empty disk"
 SMALL_DISKS = "Follower down for more log than the disks hold"
 FAULTS = [KILLED, FROZEN, CUT_OFF, NO_DATANODES, NO_CLIENTS, HOST_KILLED, WRONG_NAMES, FLIPPED_BIT, EMPTY_DISK]
-PAUSE_GOALS = {NO_FAULT: None, HANDOVER: 200, TERMINATED: 200, **dict.fromkeys([*FAULTS, SMALL_DISKS], 3000)}
+ROWS = [NO_FAULT, HANDOVER, TERMINATED, *FAULTS, SMALL_DISKS]
 
 NATIVE, JAVA = "native", "Java"
 PAUSE, CALLS, FAILURES = "pause ms", "calls", "failures"
 
 
 def _rows(figures: Figures) -> Iterator[list[str]]:
-    for event, goal in PAUSE_GOALS.items():
+    for event in ROWS:
         cells, failures, calls = [], 0, 0
         for row in (f"{event}, {client}" for client in (NATIVE, JAVA)):
             pauses = figures.rows.get((row, PAUSE))
@@ -37,13 +37,13 @@ def _rows(figures: Figures) -> Iterator[list[str]]:
             failures += sum(figures.rows.get((row, FAILURES), []))
             calls += sum(figures.rows.get((row, CALLS), []))
         if calls:
-            yield [event, *cells, f"{goal:,}" if goal else "", f"{failures:,} of {calls:,}"]
+            yield [event, *cells, f"{failures:,} of {calls:,}"]
 
 
 def published(figures: Figures) -> list[Table]:
     """The table of pauses, if any event was measured."""
     pauses = [f"{client}, {kind}" for client in ("Native client", "Java client") for kind in ("median", "longest")]
-    table = Table(["Pause (ms)", *pauses, "Goal", "Failed operations"], list(_rows(figures)), 1)
+    table = Table(["Pause (ms)", *pauses, "Failed operations"], list(_rows(figures)), 1)
     return [table] if table.lines else []
 
 

@@ -15,11 +15,10 @@ CLIENT_CPU, SERVER_CPU = "client CPU s", "server CPU s"
 
 
 class Row(NamedTuple):
-    """One measurement. `goal` is the least factor by which Doldam should be faster than the other system."""
+    """One measurement."""
 
     name: str
     unit: str
-    goal: float | None = None
 
     def key(self, system: str, unit: str | None = None) -> tuple[str, str]:
         """The row and unit under which `Figures` keeps this measurement of `system`, or its CPU time."""

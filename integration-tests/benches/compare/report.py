@@ -1,7 +1,6 @@
 """What is printed: Markdown tables."""
 
 import textwrap
-import time
 
 import bars
 import machine
@@ -32,8 +31,6 @@ def about(bench) -> list[str]:
         sentences.append(f"The file streamed for the memory figures has {bench.streamed >> 20:,} MiB{less}.")
     if "baseline" in options.systems:
         sentences.append(f"The baseline is {options.baseline_name}.")
-    if not options.resume:
-        sentences.append(f"The benchmark took {(time.monotonic() - bench.began) / 60:.1f} minutes.")
     if bench.left_out:
         sentences.append(f"Skipped after failing to start: {', '.join(bench.left_out)}.")
     quiet = bench.quiet

@@ -14,14 +14,13 @@ SECURED, OPEN, BASELINE = "Secured", "Open", "Baseline"
 SYSTEMS = [SECURED, OPEN, BASELINE]
 CPU = "CPU s/GiB"
 
-# A goal is the least ratio of secured to open. For START, it is the most additional time.
-PUT, GET = Row("`put`, three replicas", "MB/s", 0.6), Row("`get` to a file, cold", "MB/s", 0.6)
+PUT, GET = Row("`put`, three replicas", "MB/s"), Row("`get` to a file, cold", "MB/s")
 CACHED = Row("`cat`, cached", "MB/s")
 METADATA = {
-    operation: Row(f"`{operation}`, 32 clients", "/s", 0.85)
+    operation: Row(f"`{operation}`, 32 clients", "/s")
     for operation in ("mkdir", "create+close", "stat", "list", "rename", "delete")
 }
-START = Row("Command start (`stat /`)", "ms", 20)
+START = Row("Command start (`stat /`)", "ms")
 MEASUREMENTS = [
     *((row, unit) for row in (PUT, GET, CACHED) for unit in (row.unit, CPU)),
     *((row, row.unit) for row in (*METADATA.values(), START)),
@@ -30,14 +29,13 @@ MEASUREMENTS = [
 WEB = "`swebhdfs://`"
 CLIENT_CPU, SERVER_CPU = "client CPU s/GiB", "server CPU s/GiB"
 STREAMS = {1: "one stream", 4: "four streams"}
-HADOOP_WRITE = {count: Row(f"Write, {text}", "MB/s", 0.8) for count, text in STREAMS.items()}
-HADOOP_READ = {count: Row(f"Cached read, {text}", "MB/s", 0.8) for count, text in STREAMS.items()}
+HADOOP_WRITE = {count: Row(f"Write, {text}", "MB/s") for count, text in STREAMS.items()}
+HADOOP_READ = {count: Row(f"Cached read, {text}", "MB/s") for count, text in STREAMS.items()}
 HADOOP_METADATA = {
     operation: Row(f"`{operation}`, 16 threads", "/s")
     for operation in ("mkdirs", "create+close", "getFileStatus", "listStatus", "rename", "delete")
 }
 HADOOP_LISTING = Row("`listStatus` of 1,000 entries, 16 threads", "/s")
-WEB_GOALS = {HADOOP_WRITE[4]: 2, HADOOP_READ[4]: 2}
 HADOOP_MEASUREMENTS = [
     *(
         (row, unit)
@@ -52,36 +50,19 @@ def _compared(row: Row, ours: float, other: float) -> str:
     return f"{ours - other:+.1f} ms" if row == START else f"{ours / other:.2f}"
 
 
-def _goal(row: Row, secured: float, opened: float) -> str:
-    if row.goal is None:
-        return ""
-    if row == START:
-        text, is_met = f"≤ +{row.goal:g} ms", secured - opened <= row.goal
-    else:
-        text, is_met = f"≥ {row.goal:g}", secured / opened >= row.goal
-    return text if is_met else f"{text} (**missed**)"
-
-
 def _lines(figures: Figures) -> Iterator[list[str]]:
     for row, unit in MEASUREMENTS:
         secured, opened, baseline = (figures.median(*row.key(system, unit)) for system in SYSTEMS)
         if secured and opened:
-            goal = _goal(row, secured, opened) if unit == row.unit else ""
             before = [shown(baseline), _compared(row, opened, baseline)] if baseline else []
-            yield [row.name, unit, shown(secured), shown(opened), _compared(row, secured, opened), goal, *before]
-
-
-def _ratio(ours: float, other: float, goal: float | None) -> str:
-    verdict = "" if goal is None else f" (goal {goal:g}{'' if ours / other >= goal else ', **missed**'})"
-    return f"{ours / other:.2f}{verdict}"
+            yield [row.name, unit, shown(secured), shown(opened), _compared(row, secured, opened), *before]
 
 
 def _hadoop_lines(figures: Figures) -> Iterator[list[str]]:
     for row, unit in HADOOP_MEASUREMENTS:
         secured, opened, web = (figures.median(*row.key(system, unit)) for system in (SECURED, OPEN, WEB))
         if secured and opened and web:
-            goals = (row.goal, WEB_GOALS.get(row)) if unit == row.unit else (None, None)
-            ratios = [_ratio(secured, other, goal) for other, goal in zip((opened, web), goals, strict=True)]
+            ratios = [_compared(row, secured, other) for other in (opened, web)]
             yield [row.name, unit, shown(secured), shown(opened), shown(web), *ratios]
 
 
@@ -92,7 +73,7 @@ def has_figures(figures: Figures) -> bool:
 
 def published(figures: Figures) -> list[Table]:
     """The tables of the parts that were measured."""
-    header = ["Workload", "Unit", SECURED, OPEN, "Secured to open", "Goal", BASELINE, "Open to baseline"]
+    header = ["Workload", "Unit", SECURED, OPEN, "Secured to open", BASELINE, "Open to baseline"]
     lines = list(_lines(figures))
     tables = [Table(header[: max(map(len, lines))], lines, 2)] if lines else []
     if hadoop := list(_hadoop_lines(figures)):

@@ -278,7 +278,7 @@ def circumstances(figures):
     """On what it was measured, and what was not."""
     at, left_out = figures["circumstances"], figures["left_out"]
     commit = f" (commit {at['commit']})" if at.get("commit") else ""
-    yield f"Measured on {at['cores']} cores{commit}. The load average before the run was {at['load_before']:.1f}."
+    yield f"Measured on {at['cores']} cores{commit}."
     if left_out:
         yield f"Skipped: {'; '.join(left_out)}."
 
