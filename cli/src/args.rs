@@ -6,6 +6,7 @@
 pub(crate) mod cluster_path;
 pub(crate) mod environment;
 pub(crate) mod hedge;
+pub(crate) mod local_path;
 pub(crate) mod permission_change;
 
 use std::path::PathBuf;
@@ -16,7 +17,7 @@ use doldam_proto::account::{BadAccount, check_account};
 use doldam_proto::block::BlockBytes;
 use doldam_proto::file::Durability;
 use doldam_proto::limits::REPLICATION_MAX;
-use doldam_runtime::address::{namenode_address, strip_cluster_scheme, with_default_port};
+use doldam_runtime::address::{namenode_address, with_default_port};
 use doldam_runtime::config::{ByteSize, HumanDuration};
 
 use crate::args::cluster_path::ClusterPath;
@@ -258,28 +259,6 @@ pub(crate) fn parse_umask(text: &str) -> Result<u32, String> {
 /// The argument must also be listed in `command/paths.rs`, which resolves it before the command runs.
 pub(crate) fn parse_remote(text: &str) -> Result<String, String> {
     ClusterPath::parse(text).map(|_| text.to_owned())
-}
-
-/// Parses a local path. A URI is refused, because it would create a directory named after its scheme.
-pub(crate) fn parse_local(text: &str) -> Result<PathBuf, String> {
-    local_path(text.into())
-}
-
-/// Like [`parse_local`], but for an argument that need not be UTF-8.
-pub(crate) fn local_path(path: PathBuf) -> Result<PathBuf, String> {
-    let text = path.to_string_lossy();
-    let is_scheme = |scheme: &str| {
-        scheme.starts_with(|first: char| first.is_ascii_alphabetic())
-            && scheme.chars().all(|letter| letter.is_ascii_alphanumeric() || "+-.".contains(letter))
-    };
-    let is_uri = |(scheme, rest): (&str, &str)| {
-        let is_known = scheme.eq_ignore_ascii_case("file") || strip_cluster_scheme(&text).is_some();
-        is_scheme(scheme) && (rest.starts_with('/') || is_known)
-    };
-    if text.split_once(":/").is_some_and(is_uri) {
-        return Err("a URI is not a local path; give a plain path, or start it with ./".to_owned());
-    }
-    Ok(path)
 }
 
 /// Parses a size, such as `64KiB`, `128MiB` or `1000`.

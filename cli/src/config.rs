@@ -48,7 +48,7 @@ pub(crate) struct ConfigFile {
 }
 
 /// Settings of client commands.
-#[derive(Debug, Default, Clone, Deserialize)]
+#[derive(Debug, Default, Clone, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct ClientSection {
     /// `HOST[:PORT]` of each namenode, as a list or a string. `namenode` is an alias. Default: `127.0.0.1:8020`.

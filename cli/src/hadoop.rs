@@ -2,3 +2,4 @@
 
 pub(crate) mod configuration;
 pub(crate) mod rpc;
+pub(crate) mod site;

@@ -130,6 +130,11 @@ async fn run(command: Command, global: &GlobalArgs, progress: &Progress) -> Comm
         let result = Box::pin(command.run(&mut session, Cli::command)).await;
         return result.inspect_err(|error| name_variables(&session, error));
     }
+    if let Some(rack) = &session.settings.rack
+        && let Err(why) = doldam_proto::node::normal_rack(rack)
+    {
+        session.messages.warn(&format!("no datanode can be in this client's rack {rack:?}: {why}"));
+    }
     let mut signals = Signals::listen()?;
     signals::start_exit_watchdog()?;
     let (messages, resumption) = (session.messages.clone(), command.resumption());

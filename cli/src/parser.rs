@@ -4,16 +4,19 @@ pub(crate) mod completion;
 mod errors;
 pub(crate) mod help;
 
+use std::any::TypeId;
 use std::cell::LazyCell;
 use std::ffi::OsString;
+use std::path::PathBuf;
 
+use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{Arg, Args, CommandFactory, FromArgMatches, Parser};
 use doldam_runtime::address::NAMENODE_PORT_DEFAULT;
 use doldam_runtime::printable::{escape, escape_except};
 
-use crate::args::{GlobalArgs, parse_address_or_host};
+use crate::args::{GlobalArgs, local_path, parse_address_or_host};
 use crate::command::Command;
 use crate::config::DATANODE_PORT_DEFAULT;
 use crate::error::ErrorRecord;
@@ -32,7 +35,7 @@ const WEB_PORT_DEFAULT: u16 = 8080;
 #[derive(Debug, Parser)]
 #[command(name = "doldam", version, after_help = EXIT_CODES_HELP, max_term_width = help::WIDTH_MAX)]
 #[command(subcommand_required = true, arg_required_else_help = true)]
-#[command(mut_args = ignore_case, mut_subcommands = accept_common_spellings)]
+#[command(mut_args = accept_values, mut_subcommands = accept_common_spellings)]
 pub(crate) struct Cli {
     #[command(flatten)]
     pub(crate) global: GlobalArgs,
@@ -91,7 +94,9 @@ impl Cli {
             }
         });
         let name = subcommand_position(&arguments).map(|position| &*arguments[position]);
-        let matches = matches.map_err(|error| errors::clarify(error, &command, name))?;
+        let matches = matches.map_err(|error| {
+            errors::clarify(errors::name_whole_word(error, &command, &arguments), &command, name)
+        })?;
         let mut cli = Self::from_arg_matches(&matches)?;
         cli.global.namenode_is_flag =
             matches.value_source("namenode") == Some(ValueSource::CommandLine);
@@ -100,13 +105,18 @@ impl Cli {
     }
 }
 
-/// Accepts enumerated values in any letter case.
-fn ignore_case(argument: Arg) -> Arg {
+/// Accepts enumerated values in any letter case, and local paths that no shell has expanded.
+fn accept_values(argument: Arg) -> Arg {
+    if argument.get_value_parser().type_id() == TypeId::of::<PathBuf>() {
+        let is_directory = argument.get_value_names().is_some_and(|names| names == ["DIR"]);
+        let interpret = if is_directory { local_path::directory } else { local_path::file };
+        return argument.value_parser(PathBufValueParser::new().try_map(interpret));
+    }
     let takes_values = argument.get_action().takes_values();
     argument.ignore_case(takes_values)
 }
 
-/// Accepts enumerated values in any letter case, and a host without a port in `--listen`.
+/// Applies [`accept_values`] to all subcommands, and accepts a host without a port in `--listen`.
 fn accept_common_spellings(command: clap::Command) -> clap::Command {
     let port = match command.get_name() {
         "local" | "namenode" => Some(NAMENODE_PORT_DEFAULT),
@@ -118,7 +128,7 @@ fn accept_common_spellings(command: clap::Command) -> clap::Command {
         Some(port) if argument.get_id() == "listen" => {
             argument.value_parser(move |text: &str| parse_address_or_host(text, port))
         }
-        _ => ignore_case(argument),
+        _ => accept_values(argument),
     });
     command.mut_subcommands(accept_common_spellings)
 }
@@ -129,8 +139,13 @@ pub(crate) fn spell_out(mut arguments: Vec<OsString>) -> Vec<OsString> {
     let name = arguments[at].clone();
     // Built lazily, because few command lines have a long option with a single dash.
     let commands = LazyCell::new(Cli::command);
-    let is_option =
-        |word: &str| commands.find_subcommand(&name).is_some_and(|command| has_long(command, word));
+    let words: Vec<OsString> = arguments[at..].iter().take(3).cloned().collect();
+    let is_option = |word: &str| {
+        let command = words
+            .iter()
+            .fold(&*commands, |command, name| command.find_subcommand(name).unwrap_or(command));
+        has_long(command, word)
+    };
     for argument in arguments[at + 1..].iter_mut().take_while(|argument| *argument != "--") {
         let Some(word) = argument.to_str().and_then(|text| text.strip_prefix('-')) else {
             continue;

@@ -3,7 +3,9 @@
 pub(crate) mod data_mover;
 pub(crate) mod gateway;
 pub(crate) mod ready;
+pub(crate) mod reload;
 pub(crate) mod security;
+pub(crate) mod settings;
 
 use std::error::Error;
 use std::io;
@@ -69,7 +71,13 @@ impl HttpArgs {
     /// Adds these options to a namenode's `config`, and returns its web server.
     pub(crate) fn web_of(&self, config: &mut NamenodeConfig, session: &Session) -> Web {
         let names = self.http_names.iter().chain(&config.http_names).cloned().collect();
+        let names_count = self.http_names.len() + config.http_names.len();
         config.http_names.extend(self.certificate_names());
+        if names_count > CERTIFICATE_NAMES_MAX {
+            session.messages.warn(&format!(
+                "a built-in certificate has only the first {CERTIFICATE_NAMES_MAX} HTTP names"
+            ));
+        }
         config.http_names.truncate(CERTIFICATE_NAMES_MAX);
         if self.https_certificate.is_some() {
             config.https_certificate.clone_from(&self.https_certificate);
@@ -101,7 +109,7 @@ pub(crate) fn http_routes(web: &Web, read_only: bool) -> Router {
     Router { paths: paths.merge(doldam_webhdfs::routes(web.clone(), read_only)), registry }
 }
 
-/// Waits for a signal or a failure, then stops `tasks`.
+/// Waits for a signal or a failure, then stops `tasks`. Until then, SIGHUP reloads `servers`.
 ///
 /// # Errors
 /// Fails if an essential task failed, or the tasks did not stop in time.
@@ -110,9 +118,19 @@ pub(crate) async fn serve(
     name: &str,
     tasks: &BackgroundTasks,
     signals: &mut Signals,
+    mut servers: reload::Servers,
 ) -> CommandResult {
-    let stopping = tasks.stopping();
+    let (stopping, mut requests) = (tasks.stopping(), signals.reload.take());
+    let reloading = async {
+        while let Some((requests, log)) = &mut requests
+            && requests.recv().await.is_some()
+        {
+            servers.reload(session, log.as_deref()).await;
+        }
+        std::future::pending().await
+    };
     let signalled = tokio::select! {
+        never = Box::pin(reloading) => never,
         signal = signals.next() => Some(signal),
         () = stopping.cancelled() => None,
     };

@@ -93,6 +93,16 @@ impl Session {
     /// # Errors
     /// Fails if the file is unreadable or invalid, or if a different user is configured.
     pub(crate) fn authenticate(&mut self) -> Result<(), CommandError> {
+        if self.global.credentials.is_none() {
+            let expanded =
+                self.file.client.credentials.take().map(crate::args::local_path::file).transpose();
+            self.file.client.credentials = expanded.map_err(|why| {
+                CommandError::request(
+                    format!("invalid `credentials`: {why}"),
+                    "correct the configuration file",
+                )
+            })?;
+        }
         let Some(path) = self.global.credentials.as_ref().or(self.file.client.credentials.as_ref())
         else {
             return Ok(());

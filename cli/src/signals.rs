@@ -1,4 +1,4 @@
-//! Handles the signals that stop the process: SIGINT (Ctrl-C), SIGTERM and SIGHUP.
+//! Handles SIGINT (Ctrl-C), SIGTERM and SIGHUP. SIGHUP stops a server only if its terminal has closed.
 
 use std::io;
 use std::time::Duration;
@@ -18,6 +18,9 @@ pub(crate) struct Signals {
     terminate: Signal,
     /// SIGHUP, which means that the terminal was closed or disconnected. It is ignored after any first signal.
     hang_up: Option<Signal>,
+    is_server: bool,
+    /// A second listener for a server's SIGHUP, which asks it to reload, and the file of its log.
+    pub(crate) reload: Option<(Signal, Option<std::path::PathBuf>)>,
 }
 
 impl Signals {
@@ -31,28 +34,55 @@ impl Signals {
             interrupt: listen(SignalKind::interrupt())?,
             terminate: listen(SignalKind::terminate())?,
             hang_up: should_handle_sighup().then(|| listen(SignalKind::hangup())).transpose()?,
+            is_server: false,
+            reload: None,
+        })
+    }
+
+    /// Like [`listen`](Self::listen), for a server.
+    ///
+    /// # Errors
+    /// Fails if a signal handler cannot be installed.
+    pub(crate) fn for_server() -> Result<Self, CommandError> {
+        let signals = Self::listen()?;
+        let reload = Some((
+            signal(SignalKind::hangup()).map_err(cannot_listen)?,
+            crate::server::reload::log_file(),
+        ));
+        Ok(Self {
+            hang_up: signals.hang_up.filter(|_| has_terminal()),
+            is_server: true,
+            reload,
+            ..signals
         })
     }
 
     /// Waits for the next signal, and returns a word that describes it. Cancel-safe.
     pub(crate) async fn next(&mut self) -> &'static str {
-        let Self { interrupt, terminate, hang_up } = self;
+        let Self { interrupt, terminate, hang_up, is_server, .. } = self;
         let hang_up = async {
             match hang_up {
-                Some(hang_up) => hang_up.recv().await,
+                Some(hang_up) => {
+                    while hang_up.recv().await.is_some() && *is_server && has_terminal() {}
+                }
                 None => std::future::pending().await,
             }
         };
         let name = tokio::select! {
             _ = interrupt.recv() => "interrupted",
             _ = terminate.recv() => "terminated",
-            _ = hang_up => "hung up",
+            () = hang_up => "hung up",
         };
         // Both the shell and the kernel send SIGHUP when a terminal closes. The duplicate must not count as a second
         // signal, which forces an exit.
         self.hang_up = None;
         name
     }
+}
+
+/// Whether the process has a controlling terminal. The kernel detaches a terminal that hangs up.
+fn has_terminal() -> bool {
+    std::fs::File::open("/dev/tty").is_ok()
 }
 
 /// Whether to listen for SIGHUP. False if the parent process set the signal to be ignored, as `nohup` does, because

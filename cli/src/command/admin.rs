@@ -2,8 +2,10 @@
 
 pub(crate) mod backup;
 pub(crate) mod balance;
+mod blockers;
 pub(crate) mod decommission;
 pub(crate) mod discard_unknown;
+pub(crate) mod disk;
 pub(crate) mod forget;
 pub(crate) mod group;
 pub(crate) mod hadoop_conf;
@@ -16,6 +18,7 @@ pub(crate) mod leaving;
 pub(crate) mod maintenance;
 pub(crate) mod members;
 pub(crate) mod recommission;
+pub(crate) mod recover_lease;
 pub(crate) mod remove_member;
 pub(crate) mod repair;
 pub(crate) mod report;
@@ -37,11 +40,17 @@ pub(crate) enum AdminCommand {
     Report(report::ReportArgs),
     Repair(repair::RepairArgs),
     ResumeRepair(resume_repair::ResumeRepairArgs),
+    #[command(alias = "safemode")]
     SafeMode(safe_mode::SafeModeArgs),
     Decommission(decommission::DecommissionArgs),
     Recommission(recommission::RecommissionArgs),
     Maintenance(maintenance::MaintenanceArgs),
     Forget(forget::ForgetArgs),
+    #[command(subcommand)]
+    Disk(disk::DiskCommand),
+    #[command(alias = "recoverLease")]
+    RecoverLease(recover_lease::RecoverLeaseArgs),
+    #[command(alias = "balancer")]
     Balance(balance::BalanceArgs),
     DiscardUnknown(discard_unknown::DiscardUnknownArgs),
     Health(health::HealthArgs),
@@ -78,6 +87,8 @@ pub(crate) async fn run(session: &mut Session, command: AdminCommand) -> Command
         AdminCommand::Recommission(args) => recommission::run(session, args).await,
         AdminCommand::Maintenance(args) => maintenance::run(session, args).await,
         AdminCommand::Forget(args) => forget::run(session, args).await,
+        AdminCommand::Disk(command) => Box::pin(disk::run(session, command)).await,
+        AdminCommand::RecoverLease(args) => recover_lease::run(session, args).await,
         AdminCommand::Balance(args) => balance::run(session, args).await,
         AdminCommand::DiscardUnknown(args) => discard_unknown::run(session, args).await,
         AdminCommand::Health(args) => health::run(session, args).await,

@@ -65,7 +65,7 @@ async fn stream_file(
     let mut reader = opened.map_err(CommandError::cluster("read", &entry.path))?;
     let poured = sink.stream_out(&mut reader, &*progress.advance()).await;
     let verification = VerificationRecord::from(&reader.verification());
-    for text in verification.warnings(entry.path.as_str()) {
+    for text in verification.warnings(entry.path.as_str(), poured.is_ok()) {
         session.messages.warn(&text);
     }
     let goes_on = poured.map_err(CommandError::cluster("read", &entry.path))?;

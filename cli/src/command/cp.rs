@@ -4,7 +4,7 @@ pub(crate) mod tree;
 
 use std::fmt;
 
-use doldam_client::{Client, CopyOptions, FsPath};
+use doldam_client::{Client, CopyOptions, FsPath, Preserve};
 use futures::StreamExt;
 use serde::Serialize;
 
@@ -15,7 +15,6 @@ use crate::output::progress::Progress;
 use crate::output::size::human_bytes;
 use crate::output::summary::Summary;
 use crate::session::Session;
-use crate::transfer::attributes::Attributes;
 use crate::transfer::destination::{Names, place, remote_path};
 use crate::transfer::preserve::{finish_beside, way};
 use crate::transfer::shortfalls::Shortfalls;
@@ -70,13 +69,13 @@ pub(crate) struct CpArgs {
 #[derive(Debug, Serialize)]
 pub(crate) struct CopiedRecord {
     /// Path of the source.
-    from: String,
+    pub(crate) from: String,
     /// Path of the copy.
-    to: String,
+    pub(crate) to: String,
     /// Length in bytes.
-    bytes: u64,
+    pub(crate) bytes: u64,
     /// BLAKE3 digest, as `b3sum` prints it.
-    digest: Option<String>,
+    pub(crate) digest: Option<String>,
 }
 
 impl fmt::Display for CopiedRecord {
@@ -103,6 +102,11 @@ pub(crate) async fn run(session: &mut Session, args: CpArgs) -> CommandResult {
     if first.is_empty() {
         return Ok(outcomes.exit_code());
     }
+    if !args.preserve && first[0].path.has_snapshot() {
+        session
+            .messages
+            .note("copies belong to you; -p and `doldam snapshot restore` keep their owners");
+    }
     let count = outcomes.count_sources(&args.sources, &first);
     let existing = existing(&client, &target).await?;
     let typed = if first[0].status.is_dir() { target.as_str() } else { &args.target };
@@ -114,13 +118,8 @@ pub(crate) async fn run(session: &mut Session, args: CpArgs) -> CommandResult {
     session.output.ignore_closed_pipe();
     let umask = session.client_config().umask;
     let (way, filling) = way();
-    let tree = CopyTree {
-        client: client.clone(),
-        target,
-        placement,
-        umask,
-        way: args.preserve.then_some(way),
-    };
+    let way = args.preserve.then_some(way);
+    let tree = CopyTree { client: client.clone(), target, placement, umask, way };
     let jobs = traversal::jobs(tree, sources, session.progress.clone());
     let copy = Copy {
         client,
@@ -198,10 +197,11 @@ impl Copy {
         source: &RemoteEntry,
         target: &FsPath,
     ) -> Result<(), CommandError> {
-        let all = Attributes { letters: "topax".to_owned(), is_ownership_optional: true };
-        let kept =
-            all.copy(&self.client, (source.path.as_str(), &source.status), target.as_str()).await;
-        kept.map_err(CommandError::cluster("preserve the attributes of", target))
+        let kept = self
+            .client
+            .copy_attributes(source.path.as_str(), &source.status, target.as_str(), Preserve::COPY)
+            .await;
+        kept.map(drop).map_err(CommandError::cluster("preserve the attributes of", target))
     }
 
     async fn copy(&self, job: CopyJob) -> Result<CopiedRecord, CommandError> {

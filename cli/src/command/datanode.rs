@@ -10,14 +10,14 @@ use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
 use crate::server::ready::ReadyRecord;
 use crate::server::security::JoinTokenArgs;
-use crate::server::{self, ServerArgs};
+use crate::server::{self, ServerArgs, settings};
 use crate::session::Session;
 use crate::signals::Signals;
 
 /// Run a datanode in the foreground.
 ///
 /// Prints one line when it is ready. Ctrl-C or SIGTERM stops it cleanly. Further settings are in the `[datanode]`
-/// section of the configuration file.
+/// section of the configuration file. SIGHUP reopens the log, and adds and drains directories to match `dirs`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -31,7 +31,7 @@ pub(crate) struct DatanodeArgs {
     dirs: Vec<PathBuf>,
 
     /// Mark an empty directory as a new or replacement disk, then exit. The datanode formats it at
-    /// its next start. Run this as the datanode's user, with the disk mounted.
+    /// its next start, or on `admin disk add`. Run this as the datanode's user, with the disk mounted.
     #[arg(long, value_name = "DIR")]
     prepare_dir: Option<PathBuf>,
 
@@ -80,8 +80,9 @@ pub(crate) async fn run(session: &mut Session, args: DatanodeArgs) -> CommandRes
     if let Some(dir) = &args.prepare_dir {
         return prepare(session, dir);
     }
-    let mut signals = Signals::listen()?;
+    let mut signals = Signals::for_server()?;
     let config = configured(session, &args)?;
+    let dirs = args.dirs.is_empty().then(|| config.dirs.clone());
     let tasks = BackgroundTasks::default();
     let started = doldam_datanode::run(config, session.seams.clone(), &tasks).await;
     let datanode = match started {
@@ -99,7 +100,14 @@ pub(crate) async fn run(session: &mut Session, args: DatanodeArgs) -> CommandRes
         metrics: datanode.metrics_addr().map(ToOwned::to_owned),
     })?;
     session.output.flush()?;
-    server::serve(session, "datanode", &tasks, &mut signals).await
+    server::serve(
+        session,
+        "datanode",
+        &tasks,
+        &mut signals,
+        server::reload::Servers::Datanode(datanode, dirs),
+    )
+    .await
 }
 
 fn prepare(session: &Session, dir: &Path) -> CommandResult {
@@ -111,7 +119,10 @@ fn prepare(session: &Session, dir: &Path) -> CommandResult {
             source: Some(Box::new(cause)),
         })?;
     session.messages.note(&if is_prepared {
-        format!("{} will be formatted when its datanode starts", dir.display())
+        format!(
+            "{} will be formatted when its datanode starts, or by `doldam admin disk add`",
+            dir.display()
+        )
     } else {
         format!("{} is already a data directory; nothing was changed", dir.display())
     });
@@ -125,9 +136,15 @@ fn configured(session: &Session, args: &DatanodeArgs) -> Result<DatanodeConfig, 
     if typed_or_set || config.namenodes == DatanodeConfig::default().namenodes {
         config.namenodes.clone_from(&session.settings.namenodes);
     }
-    if !args.dirs.is_empty() {
+    if args.dirs.is_empty() {
+        settings::expand("dirs", &mut config.dirs)?;
+    } else {
         config.dirs.clone_from(&args.dirs);
     }
+    for dir in &config.dirs {
+        settings::warn_if_relative(&session.messages, dir, args.dirs.is_empty());
+    }
+    settings::expand("join_token_file", &mut config.join_token_file)?;
     if let Some(listen) = &args.listen {
         config.listen.clone_from(listen);
     }

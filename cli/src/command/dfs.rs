@@ -28,7 +28,7 @@ use crate::session::Session;
 ///
 /// Takes the verbs and flags of Hadoop's file system shell, and prints the same columns. The exit code is 0 on success,
 /// 1 on failure and 255 for invalid arguments. `HADOOP_USER_NAME` sets the user, and relative paths start at
-/// /user/NAME. Global options go before the verb.
+/// /user/NAME. The site files in `HADOOP_CONF_DIR` apply. Global options go before the verb.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -40,6 +40,14 @@ pub(crate) struct DfsArgs {
     /// Generic options (-D, -fs, -conf), then a verb such as -ls with its flags and paths.
     #[arg(value_name = "ARGUMENT", trailing_var_arg = true, allow_hyphen_values = true)]
     words: Vec<String>,
+}
+
+/// Whether `dfs -VERB` accepts `flag`, which includes its dash.
+pub(crate) fn has_flag(verb: &str, flag: &str) -> bool {
+    Verb::named(&format!("-{verb}"))
+        .ok()
+        .zip(flag.strip_prefix('-'))
+        .is_some_and(|(verb, flag)| verb.takes_value(flag).is_some())
 }
 
 /// Runs the verb. `syntax` describes the native commands.
@@ -58,8 +66,10 @@ pub(crate) async fn run(
         Ok(parsed) => parsed,
         Err(failure) => {
             shell::say(session, &failure.to_string());
-            for line in verbs::overview() {
-                shell::say(session, &line);
+            if matches!(failure, Failure::Usage(_)) {
+                for line in verbs::overview() {
+                    shell::say(session, &line);
+                }
             }
             return ExitCode::DfsUsage;
         }
@@ -104,7 +114,9 @@ async fn dispatch(shell: &mut Shell<'_>, mut call: Call) -> Outcome {
         "copyToLocal" | "get" => copy::get(shell, call).await,
         "count" => sizes::count(shell, call).await,
         "cp" | "mv" => copy::cp_or_mv(shell, call).await,
-        "createSnapshot" | "deleteSnapshot" => change::snapshot(shell, call).await,
+        "createSnapshot" | "deleteSnapshot" | "renameSnapshot" => {
+            change::snapshot(shell, call).await
+        }
         "df" => sizes::df(shell, call).await,
         "du" | "dus" => sizes::du(shell, call).await,
         "expunge" => change::expunge(shell, call).await,

@@ -4,6 +4,7 @@
 mod findings;
 mod identities;
 pub(super) mod members;
+mod racks;
 mod security;
 
 use std::fmt;
@@ -31,6 +32,8 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long to wait for a new leader to learn the state of the cluster, and how often to check.
 const SETTLE_WAIT: Duration = Duration::from_secs(2);
 const SETTLE_POLL: Duration = Duration::from_millis(100);
+/// The number of waiting blocks whose files the findings can name.
+pub(super) const BLOCKS_NAMED_MAX: u32 = 20;
 /// The number of servers that are probed concurrently.
 const PARALLEL: usize = 64;
 
@@ -38,8 +41,8 @@ const PARALLEL: usize = 64;
 ///
 /// Resolves, connects to and queries every namenode and every datanode. Compares their clocks and versions, and checks
 /// that all namenodes belong to one cluster. Checks their quorum and health, free and reserved space, failed and slow
-/// disks, refused datanodes, re-replication and certificates. Changes nothing. Problems are listed last, in order of
-/// urgency.
+/// disks, racks, refused datanodes, re-replication and certificates. Changes nothing. Problems are listed last, in
+/// order of urgency.
 ///
 /// The exit code is 0 if nothing needs attention, 1 if something does, and 3 if no namenode responds or the namenodes
 /// have no leader. The warning that an open cluster listens beyond loopback does not affect it.
@@ -155,7 +158,7 @@ async fn ask(
     let client = session.connect_with(hurry).await?;
     let deadline = Instant::now() + SETTLE_WAIT.min(within);
     loop {
-        let asked = tokio::try_join!(client.cluster_status(), client.repair(0, 0));
+        let asked = tokio::try_join!(client.cluster_status(), client.repair(BLOCKS_NAMED_MAX, 0));
         let (status, repair) =
             asked.map_err(CommandError::cluster("query", session.cluster_name()))?;
         let is_unknown = status.incomplete

@@ -3,12 +3,13 @@
 use std::str::FromStr;
 
 use clap::ValueEnum;
-use doldam_client::{FileStatus, Permissions};
+use doldam_client::{Client, FileStatus, Permissions};
 use doldam_proto::path::FsPath;
 use doldam_runtime::config::ByteSize;
+use futures::TryStreamExt;
 
 use crate::args::parse_remote;
-use crate::error::CommandResult;
+use crate::error::{CommandError, CommandResult};
 use crate::output::entry::EntryRecord;
 use crate::session::Session;
 use crate::tree::expansion::expand;
@@ -17,6 +18,7 @@ use crate::tree::glob::name_pattern::NamePattern;
 use crate::tree::remote_tree::{RemoteEntry, RemoteWalk};
 use crate::tree::sources::Outcomes;
 
+const MINUTE_MS: u64 = 60_000;
 const DAY_MS: u64 = 86_400_000;
 
 /// Find files and directories that match all given tests.
@@ -57,7 +59,19 @@ pub(crate) struct FindArgs {
 
     /// Match entries modified exactly DAYS whole days ago, earlier (+DAYS) or later (-DAYS).
     #[arg(long, value_name = "[+-]DAYS", allow_hyphen_values = true)]
-    mtime: Option<Bound<Days>>,
+    mtime: Option<Bound<Age>>,
+
+    /// Match entries modified more than (+MINUTES) or less than (-MINUTES) so long ago, or in that minute.
+    #[arg(long, value_name = "[+-]MINUTES", allow_hyphen_values = true)]
+    mmin: Vec<Bound<Age>>,
+
+    /// Match entries modified later than this entry in the cluster.
+    #[arg(long, value_name = "PATH", value_parser = parse_remote)]
+    pub(crate) newer: Option<String>,
+
+    /// Match empty directories, and empty files that are not being written.
+    #[arg(long)]
+    empty: bool,
 
     /// Match entries owned by this user; `-user` is an alias.
     #[arg(long, value_name = "NAME")]
@@ -78,6 +92,18 @@ pub(crate) struct FindArgs {
     /// Accepted for compatibility: matches are always printed.
     #[arg(long = "print", hide = true)]
     _print: bool,
+
+    /// Match only entries that are at least this many levels below PATH.
+    #[arg(long, value_name = "LEVELS", default_value_t = 0)]
+    mindepth: usize,
+
+    /// End each path with NUL instead of a line break, for `xargs -0`.
+    #[arg(long)]
+    print0: bool,
+
+    /// Accepted for compatibility: all tests must match.
+    #[arg(long = "and", short = 'a', hide = true, action = clap::ArgAction::Count)]
+    _and: u8,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -100,7 +126,7 @@ enum Bound<T> {
 struct Size(u64);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Days(u64);
+struct Age(u64);
 
 impl FromStr for Size {
     type Err = String;
@@ -110,12 +136,13 @@ impl FromStr for Size {
     }
 }
 
-impl FromStr for Days {
+impl FromStr for Age {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let days = text.parse::<u32>().map_err(|_| format!("invalid number of days: {text:?}"))?;
-        Ok(Self(u64::from(days)))
+        text.parse::<u32>()
+            .map(|count| Self(count.into()))
+            .map_err(|_| format!("{text:?} is not a whole number"))
     }
 }
 
@@ -186,7 +213,9 @@ impl<T> Bound<T> {
 /// # Errors
 /// Fails if a pattern is malformed, the cluster is unreachable, or standard output cannot be written.
 pub(crate) async fn run(session: &mut Session, args: FindArgs) -> CommandResult {
-    let tests = Tests {
+    let mut tests = Tests {
+        mmin: args.mmin,
+        after_ms: None,
         name: args.name.as_deref().map(name_matcher).transpose()?,
         iname: args.iname.map(|name| name_matcher(&name.to_lowercase())).transpose()?,
         whole_path: args.whole_path.as_deref().map(name_matcher).transpose()?,
@@ -199,20 +228,43 @@ pub(crate) async fn run(session: &mut Session, args: FindArgs) -> CommandResult 
         now_ms: session.seams.clock.wall_ms(),
     };
     let client = session.connect().await?;
+    if let Some(path) = &args.newer {
+        tests.after_ms =
+            Some(client.stat(path).await.map_err(CommandError::cluster("stat", path))?.modified_ms);
+    }
     let mut outcomes = Outcomes::default();
     let mut found = expand(&client, "search", &args.paths);
     while let Some(entry) = outcomes.next(session, &mut found).await {
         let levels = args.maxdepth.unwrap_or(usize::MAX);
         let mut walk = RemoteWalk::new(&client, entry).levels_max(levels);
         while let Some(found) = walk.next().await {
-            if let Some((RemoteEntry { path, status }, _)) = outcomes.take(session, found)?
+            if let Some((RemoteEntry { path, status }, level)) = outcomes.take(session, found)?
+                && level >= args.mindepth
                 && tests.hold(&path, &status)
+                && (!args.empty
+                    || outcomes.take(session, is_empty(&client, &path, &status).await)?
+                        == Some(true))
             {
-                session.output.record(&EntryRecord::new(&path, &status))?;
+                if args.print0 && !session.output.is_json() {
+                    session.output.bytes(format!("{path}\0").as_bytes())?;
+                } else {
+                    session.output.record(&EntryRecord::new(&path, &status))?;
+                }
             }
         }
     }
     Ok(outcomes.exit_code())
+}
+
+async fn is_empty(
+    client: &Client,
+    path: &FsPath,
+    status: &FileStatus,
+) -> Result<bool, CommandError> {
+    if !status.is_dir() {
+        return Ok(status.length == 0 && !status.being_written);
+    }
+    Ok(client.list(path).try_next().await.map_err(CommandError::cluster("list", path))?.is_none())
 }
 
 /// The tests that an entry must pass to be printed.
@@ -223,17 +275,25 @@ struct Tests {
     whole_path: Option<NamePattern>,
     kind: Option<Kind>,
     size: Option<Bound<Size>>,
-    mtime: Option<Bound<Days>>,
+    mtime: Option<Bound<Age>>,
     owner: Option<String>,
     group: Option<String>,
     perm: Option<Perm>,
+    mmin: Vec<Bound<Age>>,
+    after_ms: Option<u64>,
     now_ms: u64,
 }
 
 impl Tests {
     fn hold(&self, path: &FsPath, status: &FileStatus) -> bool {
         let name = path.name().unwrap_or("/");
-        let age_days = self.now_ms.saturating_sub(status.modified_ms) / DAY_MS;
+        let age_ms = self.now_ms.saturating_sub(status.modified_ms);
+        let age_days = age_ms / DAY_MS;
+        // Unlike -mtime, GNU's -mmin compares exact times.
+        let is_of_age = |bound: &Bound<Age>| match bound {
+            Bound::Exactly(minutes) => age_ms / MINUTE_MS + 1 == minutes.0,
+            Bound::More(_) | Bound::Less(_) => bound.holds(age_ms, |minutes| minutes.0 * MINUTE_MS),
+        };
         self.name.as_ref().is_none_or(|matcher| matcher.matches(name))
             && self.iname.as_ref().is_none_or(|matcher| matcher.matches(&name.to_lowercase()))
             && self.whole_path.as_ref().is_none_or(|matcher| matcher.matches(path.as_str()))
@@ -242,6 +302,8 @@ impl Tests {
                 .size
                 .is_none_or(|bound| !status.is_dir() && bound.holds(status.length, |size| size.0))
             && self.mtime.is_none_or(|bound| bound.holds(age_days, |days| days.0))
+            && self.mmin.iter().all(is_of_age)
+            && self.after_ms.is_none_or(|after| status.modified_ms > after)
             && self.owner.as_ref().is_none_or(|owner| *owner == status.owner)
             && self.group.as_ref().is_none_or(|group| *group == status.group)
             && self.perm.is_none_or(|perm| perm.holds(status.permissions))
@@ -289,6 +351,8 @@ mod tests {
             kind: None,
             size: None,
             mtime: None,
+            mmin: Vec::new(),
+            after_ms: None,
             owner: None,
             group: None,
             perm: None,
@@ -358,7 +422,7 @@ mod tests {
     fn bounds_that_are_none_are_refused() {
         for text in ["x", "+", "-", "+1.5X", ""] {
             assert!(text.parse::<Bound<Size>>().is_err(), "{text:?}");
-            assert!(text.parse::<Bound<Days>>().is_err(), "{text:?}");
+            assert!(text.parse::<Bound<Age>>().is_err(), "{text:?}");
         }
     }
 }

@@ -5,7 +5,7 @@ use std::fmt;
 use std::slice;
 
 use doldam_client::{BlockHealth, CheckedFile, Client, FsPath, FsckBlock, FsckFile};
-use futures::StreamExt;
+use futures::{Stream, StreamExt, TryStreamExt, future, stream};
 use serde::Serialize;
 
 use crate::args::parse_remote;
@@ -42,8 +42,18 @@ pub(crate) struct FsckArgs {
     pub(crate) path: String,
 
     /// Also list healthy files, with all their blocks.
-    #[arg(long, short = 'a')]
+    #[arg(long, short = 'a', aliases = ["files", "blocks", "locations", "racks", "replicaDetails"])]
+    #[arg(overrides_with = "all")]
     all: bool,
+
+    /// Also check the files in the snapshots of PATH and its subdirectories.
+    #[arg(long, alias = "includeSnapshots")]
+    include_snapshots: bool,
+
+    /// Accepted for compatibility: open files are always checked, and damaged files are always listed.
+    #[arg(long = "openforwrite", aliases = ["list-corruptfileblocks", "showprogress", "maintenance"])]
+    #[arg(hide = true, action = clap::ArgAction::Count)]
+    _implied: u8,
 }
 
 /// The result of checking one file. `--json` prints the fields of [`CheckedFile`].
@@ -142,11 +152,16 @@ pub(crate) async fn run(session: &mut Session, args: FsckArgs) -> CommandResult 
     let (mut outcomes, mut findings) = (Outcomes::default(), Findings::default());
     let mut failovers = Failovers::detect(&client).await;
     failovers.wait_for_datanodes(session, &client).await;
-    let mut found = expand(&client, "check", slice::from_ref(&args.path));
-    while let Some(entry) = outcomes.next(session, &mut found).await {
+    let found = expand(&client, "check", slice::from_ref(&args.path)).map_ok(|entry| {
+        let snapshots =
+            args.include_snapshots.then(|| snapshots_below(&client, entry.path.clone()));
+        stream::iter([Ok(entry.path)]).chain(stream::iter(snapshots).flatten())
+    });
+    let mut found = Box::pin(found.try_flatten());
+    while let Some(root) = outcomes.next(session, &mut found).await {
         let mut last = None;
         let checked = loop {
-            match check(session, &client, &entry.path, args.all, &mut findings, &mut last).await {
+            match check(session, &client, &root, args.all, &mut findings, &mut last).await {
                 Err(error) if failovers.should_restart(&error) => {
                     failovers.wait_for_datanodes(session, &client).await;
                 }
@@ -167,6 +182,25 @@ pub(crate) async fn run(session: &mut Session, args: FsckArgs) -> CommandResult 
         session.output.text(&findings.in_words(path.as_str()))?;
     }
     Ok(if findings.any() { ExitCode::AnswerIsNo } else { ExitCode::Done })
+}
+
+/// Returns the path of each snapshot of `root` and of the directories below it.
+fn snapshots_below(
+    client: &Client,
+    root: FsPath,
+) -> impl Stream<Item = Result<FsPath, CommandError>> {
+    let directories = client.managed_directories().try_filter(move |it| {
+        future::ready(
+            it.snapshots > 0 && FsPath::parse(&it.path).is_ok_and(|path| path.starts_with(&root)),
+        )
+    });
+    let snapshots = directories.map_ok(move |directory| {
+        let list = format!("{}/.snapshot", directory.path.trim_end_matches('/'));
+        client.list(&list).map_ok(move |snapshot| format!("{list}/{}", snapshot.path))
+    });
+    snapshots
+        .try_flatten()
+        .map(|path| remote_path(&path.map_err(CommandError::cluster("list", "the snapshots"))?))
 }
 
 /// Checks the files under `path`, skipping those up to `last`, which an interrupted attempt has already reported.

@@ -171,7 +171,9 @@ pub(crate) async fn run(session: &mut Session, args: GetArgs) -> CommandResult {
             files += 1;
             bytes += record.bytes - record.saved_bytes;
             saved += record.saved_bytes;
-            record.verification.warnings(&record.path).iter().for_each(|text| messages.warn(text));
+            for text in record.verification.warnings(&record.path, true) {
+                messages.warn(&text);
+            }
             if output.is_json() || (!quiet && (verbose || !several)) {
                 output.record(&record)?;
             }

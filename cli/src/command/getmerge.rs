@@ -6,7 +6,6 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use clap::builder::{PathBufValueParser, TypedValueParser};
 use doldam_client::{Client, is_partial};
 use futures::StreamExt;
 use serde::Serialize;
@@ -37,7 +36,7 @@ pub(crate) struct GetmergeArgs {
     pub(crate) sources: Vec<String>,
 
     /// Local file, or `-` for standard output.
-    #[arg(value_name = "LOCAL", value_parser = PathBufValueParser::new().try_map(crate::args::local_path))]
+    #[arg(value_name = "LOCAL")]
     target: PathBuf,
 
     /// Add a newline after each file.

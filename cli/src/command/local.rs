@@ -19,7 +19,7 @@ use crate::args::{parse_address, parse_duration};
 use crate::config::NAMENODE_DEFAULT;
 use crate::error::{CommandError, CommandResult};
 use crate::server::security::{has_identity, operator_client};
-use crate::server::{self, HttpArgs, ServerArgs};
+use crate::server::{self, HttpArgs, ServerArgs, settings};
 use crate::session::Session;
 use crate::signals::Signals;
 use cluster::{Cluster, Counts};
@@ -161,7 +161,7 @@ impl fmt::Display for ClusterRecord {
 /// # Errors
 /// Fails if a server cannot start, or stops because of an error.
 pub(crate) async fn run(session: &mut Session, args: LocalArgs) -> CommandResult {
-    let mut signals = Signals::listen()?;
+    let mut signals = Signals::for_server()?;
     let tasks = BackgroundTasks::default();
     let stopping = tasks.stopping();
     let started = tokio::select! {
@@ -194,7 +194,45 @@ pub(crate) async fn run(session: &mut Session, args: LocalArgs) -> CommandResult
         address_only: session.global.quiet,
     })?;
     session.output.flush()?;
-    server::serve(session, "local", &tasks, &mut signals).await
+    let servers = server::reload::Servers::Local(
+        cluster.members.iter().map(|it| it.handle.clone()).collect(),
+    );
+    server::serve(session, "local", &tasks, &mut signals, servers).await
+}
+
+/// Names the settings in the configuration file that a local cluster chooses itself.
+fn warn_of_overrides(session: &Session, datanodes: usize) {
+    let file = &session.file;
+    let mut ignored =
+        settings::differences(&file.namenode, &doldam_namenode::NamenodeConfig::default());
+    let is_capped = file.namenode.default_replication as usize > datanodes;
+    ignored.retain(|name| {
+        ["dir", "listen", "join"].contains(&name.as_str())
+            || (name == "default_replication" && is_capped)
+    });
+    let own = [
+        "dirs",
+        "listen",
+        "namenodes",
+        "advertise",
+        "advertise_external",
+        "http",
+        "metrics_listen",
+        "auto_format",
+    ];
+    let of_datanode =
+        settings::differences(&file.datanode, &doldam_datanode::DatanodeConfig::default());
+    let of_datanode = of_datanode
+        .iter()
+        .filter(|name| own.contains(&name.as_str()))
+        .map(|name| format!("datanode.{name}"));
+    let ignored: Vec<_> =
+        ignored.iter().map(|name| format!("namenode.{name}")).chain(of_datanode).collect();
+    if !ignored.is_empty() {
+        session
+            .messages
+            .warn(&format!("a local cluster overrides these settings: {}", ignored.join(", ")));
+    }
 }
 
 /// Starts all servers, and waits until every datanode is live.
@@ -221,6 +259,9 @@ async fn start(
     }
     let counts = Counts { namenodes: namenode_count(session, args, &folder, &known)?, datanodes };
     let mut namenode = session.file.namenode.clone();
+    settings::warn_if_relative(&session.messages, &args.dir, false);
+    settings::expand_namenode(&mut namenode)?;
+    warn_of_overrides(session, datanodes);
     namenode.listen = listen;
     namenode.http = args.http.clone().or(namenode.http);
     if args.secure {

@@ -19,14 +19,14 @@ use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
 use crate::server::ready::ReadyRecord;
 use crate::server::security::JoinTokenArgs;
-use crate::server::{self, HttpArgs, ServerArgs};
+use crate::server::{self, HttpArgs, ServerArgs, settings};
 use crate::session::Session;
 use crate::signals::Signals;
 
 /// Run a namenode in the foreground.
 ///
 /// Prints one line when it is ready. Ctrl-C or SIGTERM stops it cleanly. Further settings are in the `[namenode]`
-/// section of the configuration file.
+/// section of the configuration file. SIGHUP reopens the log, and reloads `permissions`, `superusers` and `groups`.
 ///
 /// For high availability, start two or four more namenodes with --join. They form a group that replicates the metadata
 /// and elects a new leader when the current one fails.
@@ -161,8 +161,9 @@ pub(crate) async fn run(session: &mut Session, args: NamenodeArgs) -> CommandRes
         }
         None => {}
     }
-    let mut signals = Signals::listen()?;
+    let mut signals = Signals::for_server()?;
     let mut config = configured(session.file.namenode.clone(), &args)?;
+    settings::warn_if_relative(&session.messages, &config.dir, args.dir.is_none());
     let tasks = BackgroundTasks::default();
     if args.format {
         let formatted = format(session, config, &tasks).await;
@@ -200,7 +201,14 @@ pub(crate) async fn run(session: &mut Session, args: NamenodeArgs) -> CommandRes
         metrics: namenode.metrics_addr().map(ToOwned::to_owned),
     })?;
     session.output.flush()?;
-    server::serve(session, "namenode", &tasks, &mut signals).await
+    server::serve(
+        session,
+        "namenode",
+        &tasks,
+        &mut signals,
+        server::reload::Servers::Namenode(namenode),
+    )
+    .await
 }
 
 /// A namenode directory that was formatted.
@@ -278,7 +286,10 @@ fn configured(
             "no directory was given for the namenode's metadata",
             "pass --dir, or set `dir` in the [namenode] section of the configuration file",
         ));
+    } else {
+        settings::expand("dir", [&mut config.dir])?;
     }
+    settings::expand_namenode(&mut config)?;
     if let Some(listen) = &args.listen {
         config.listen.clone_from(listen);
     }

@@ -54,7 +54,7 @@ fn arguments(command: &mut Command) -> Vec<PathArgument<'_>> {
         Command::Du(args) => all(Read, &mut args.paths),
         Command::Count(args) => all(Read, &mut args.paths),
         Command::Df(args) => all(Read, &mut args.paths),
-        Command::Find(args) => all(Read, &mut args.paths),
+        Command::Find(args) => all(Read, args.paths.iter_mut().chain(&mut args.newer)),
         Command::Test(args) => one(Read, &mut args.path),
         Command::Fsck(args) => one(Read, &mut args.path),
         Command::Explain(args) => one(Read, &mut args.path),
@@ -90,6 +90,17 @@ fn arguments(command: &mut Command) -> Vec<PathArgument<'_>> {
         Command::Defaults(DefaultsCommand::Ls(args)) => all(Read, &mut args.paths),
         Command::Snapshot(SnapshotCommand::Create(args)) => one(Write, &mut args.directory.path),
         Command::Snapshot(SnapshotCommand::Delete(args)) => one(Change, &mut args.directory.path),
+        Command::Snapshot(SnapshotCommand::Rename(args)) => {
+            one(Change, &mut args.snapshot.directory.path)
+        }
+        Command::Snapshot(SnapshotCommand::Restore(args)) => {
+            let full =
+                args.paths.iter_mut().filter(|path| path.starts_with('/') || is_marked(path));
+            all(Write, once(&mut args.directory).chain(full))
+        }
+        Command::Admin(super::admin::AdminCommand::RecoverLease(args)) => {
+            one(Write, &mut args.path)
+        }
         Command::Snapshot(SnapshotCommand::Ls(args)) => one(Read, &mut args.directory.path),
         Command::Snapshot(SnapshotCommand::Diff(args)) => one(Read, &mut args.path),
         Command::Bench(BenchCommand::Io(args)) => one(Write, &mut args.path),

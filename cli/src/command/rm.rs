@@ -5,7 +5,7 @@ use std::io::{self, IsTerminal};
 use std::pin::pin;
 use std::slice;
 
-use doldam_client::Client;
+use doldam_client::{Client, FsPath};
 use doldam_proto::trash::is_in_trash;
 use futures::StreamExt;
 use serde::Serialize;
@@ -29,8 +29,10 @@ Examples:
   doldam rm /logs/old.log
   doldam rm -r /scratch
   doldam rm -r --skip-trash /scratch    delete permanently and free the space
+  doldam rm -r --dry-run '/logs/2025*'  show what the pattern matches
   doldam rm -f '/tmp/*.part'            succeed even if nothing matches
   doldam rm -f --literal '/x[1].txt'    exactly this name, never /x1.txt")]
+#[expect(clippy::struct_excessive_bools, reason = "independent flags")]
 pub(crate) struct RmArgs {
     /// Files, directories or patterns in the cluster.
     #[arg(required = true, value_name = "PATH", value_parser = parse_remote)]
@@ -47,6 +49,10 @@ pub(crate) struct RmArgs {
     /// Delete permanently instead of moving to the trash; implied by `trash = false` in the configuration file.
     #[arg(long, alias = "skipTrash")]
     skip_trash: bool,
+
+    /// Show what would be deleted, without changing anything. Permissions are not checked.
+    #[arg(long, short = 'n')]
+    dry_run: bool,
 }
 
 /// A deleted file or directory.
@@ -54,7 +60,7 @@ pub(crate) struct RmArgs {
 struct DeletedRecord {
     /// Original path.
     path: String,
-    /// Path in the trash; absent if it was deleted permanently.
+    /// Path in the trash; absent if it was deleted permanently, and with `--dry-run`.
     #[serde(skip_serializing_if = "Option::is_none")]
     trash_path: Option<String>,
 }
@@ -85,7 +91,16 @@ pub(crate) async fn run(session: &mut Session, args: RmArgs) -> CommandResult {
             if args.force && deleted.as_ref().is_err_and(CommandError::is_not_found) {
                 continue;
             }
-            if let Some(record) = outcomes.take(session, deleted)? {
+            let Some(record) = outcomes.take(session, deleted)? else { continue };
+            if args.dry_run && !session.output.is_json() {
+                let is_kept =
+                    trash && FsPath::parse(&record.path).is_ok_and(|path| !is_in_trash(&path));
+                let (verb, end) =
+                    if is_kept { ("move", "to the trash") } else { ("delete", "permanently") };
+                session.output.text(&format!("would {verb} {} {end}", record.path))?;
+            } else if args.dry_run {
+                session.output.record(&record)?;
+            } else {
                 moved.add(&record);
                 session.changed(&record)?;
             }
@@ -150,6 +165,15 @@ async fn delete(
             format!("cannot delete {path}: it is a directory"),
             "add -r to delete it recursively",
         ));
+    }
+    if args.dry_run && path.has_snapshot() {
+        return Err(CommandError::request(
+            format!("cannot delete {path}: snapshots are read-only"),
+            "use `doldam snapshot delete`",
+        ));
+    }
+    if args.dry_run {
+        return Ok(DeletedRecord { path: path.to_string(), trash_path: None });
     }
     if trash && !is_in_trash(path) {
         let moved = client.trash(path, args.recursive).await;

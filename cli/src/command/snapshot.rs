@@ -1,7 +1,8 @@
-//! `snapshot`: creates, lists, compares and deletes read-only snapshots of directories.
+//! `snapshot`: creates, lists, compares, restores and deletes read-only snapshots of directories.
 
 mod diff;
 mod ls;
+mod restore;
 
 use std::fmt;
 
@@ -31,7 +32,7 @@ Examples:
   doldam snapshot create /projects before-cleanup
   doldam snapshot create /projects              named after the current time
   doldam snapshot create '/projects/*' monday   one snapshot for each match
-  doldam cp -r /projects/.snapshot/before-cleanup/a /projects/a")]
+  doldam snapshot restore /projects before-cleanup /projects/a")]
     Create(CreateArgs),
     /// List the snapshots of a directory.
     #[command(after_help = "\
@@ -48,6 +49,10 @@ Examples:
   doldam snapshot diff /projects monday
   doldam snapshot diff /projects monday tuesday --json")]
     Diff(DiffArgs),
+    Restore(restore::SnapshotRestoreArgs),
+    /// Rename a snapshot.
+    #[command(after_help = "Examples:\n  doldam snapshot rename /projects latest monday")]
+    Rename(RenameArgs),
     /// Delete a snapshot and free the data that only it references.
     #[command(after_help = "\
 Examples:
@@ -85,6 +90,17 @@ pub(crate) struct NameArgs {
     name: String,
 }
 
+/// Arguments of `snapshot rename`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct RenameArgs {
+    #[command(flatten)]
+    pub(crate) snapshot: NameArgs,
+
+    /// New name of the snapshot.
+    #[arg(value_name = "NEW_NAME")]
+    to: String,
+}
+
 /// Arguments of `snapshot diff`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct DiffArgs {
@@ -92,7 +108,7 @@ pub(crate) struct DiffArgs {
     #[arg(value_name = "DIR", value_parser = parse_remote)]
     pub(crate) path: String,
 
-    /// Older snapshot.
+    /// Older snapshot, or `.` for the current state.
     #[arg(value_name = "FROM")]
     from: String,
 
@@ -101,7 +117,7 @@ pub(crate) struct DiffArgs {
     to: Option<String>,
 }
 
-/// A snapshot that was created or deleted.
+/// A snapshot that was created, renamed or deleted.
 #[derive(Debug, Serialize)]
 struct ChangedRecord {
     /// Path of the snapshot.
@@ -129,32 +145,38 @@ pub(crate) async fn run(session: &mut Session, command: SnapshotCommand) -> Comm
         SnapshotCommand::Delete(NameArgs { directory, name }) => {
             change(session, &client, Change::Delete, directory.path, &name).await
         }
+        SnapshotCommand::Rename(RenameArgs { snapshot: NameArgs { directory, name }, to }) => {
+            change(session, &client, Change::Rename { from: &name }, directory.path, &to).await
+        }
+        SnapshotCommand::Restore(args) => Box::pin(restore::run(session, &client, args)).await,
         SnapshotCommand::Ls(args) => ls::show(session, &client, &args).await,
         SnapshotCommand::Diff(DiffArgs { path, from, to }) => {
             let path = remote_path(&path)?;
-            let (from, to) = (place(&path, Some(&from))?, place(&path, to.as_deref())?);
+            let side = |name: Option<&str>| place(&path, name.filter(|name| *name != "."));
+            let (from, to) = (side(Some(&from))?, side(to.as_deref())?);
             diff::show(session, &client, from, to).await
         }
     }
 }
 
-/// Whether a snapshot is to be created or deleted.
 #[derive(Debug, Clone, Copy)]
-enum Change {
+enum Change<'a> {
     Create,
+    Rename { from: &'a str },
     Delete,
 }
 
-/// Creates or deletes the snapshot `name` of each directory that matches the argument `typed`.
+/// Changes the snapshot `name` of each directory that matches the argument `typed`.
 async fn change(
     session: &mut Session,
     client: &Client,
-    change: Change,
+    change: Change<'_>,
     typed: String,
     name: &str,
 ) -> CommandResult {
     let action = match change {
         Change::Create => "create a snapshot of",
+        Change::Rename { .. } => "rename a snapshot of",
         Change::Delete => "delete a snapshot of",
     };
     let mut outcomes = Outcomes::default();
@@ -162,7 +184,10 @@ async fn change(
     while let Some(RemoteEntry { path, .. }) = outcomes.next(session, &mut found).await {
         let changed = match change {
             Change::Create => client.create_snapshot(&path, name).await,
-            Change::Delete => client.delete_snapshot(&path, name).await,
+            Change::Rename { from } => {
+                client.rename_snapshot(&path, bare_name(&path, from), name).await
+            }
+            Change::Delete => client.delete_snapshot(&path, bare_name(&path, name)).await,
         };
         let changed = changed.map_err(CommandError::cluster(action, &path));
         if outcomes.take(session, changed)?.is_none() {
@@ -172,15 +197,27 @@ async fn change(
         match change {
             // Always print the new snapshot's path, because its name may have been generated.
             Change::Create => session.output.record(&record)?,
-            Change::Delete => session.changed(&record)?,
+            Change::Rename { .. } | Change::Delete => session.changed(&record)?,
         }
     }
     Ok(outcomes.exit_code())
 }
 
+/// Reduces `.snapshot/NAME` and `DIRECTORY/.snapshot/NAME` to `NAME`.
+fn bare_name<'a>(directory: &FsPath, typed: &'a str) -> &'a str {
+    let rest = typed.strip_prefix(directory.as_str()).unwrap_or(typed).trim_start_matches('/');
+    rest.strip_prefix(".snapshot/").unwrap_or(typed).trim_end_matches('/')
+}
+
 /// Returns the path of `directory` in the named snapshot, or its current path if `snapshot` is `None`.
 fn place(directory: &FsPath, snapshot: Option<&str>) -> Result<FsPath, CommandError> {
-    match snapshot {
+    match snapshot.map(|name| bare_name(directory, name)) {
+        Some(name) if matches!(name, "" | "." | "..") || name.contains('/') => {
+            Err(CommandError::request(
+                format!("{name:?} is not the name of a snapshot of {directory}"),
+                "list the directory's snapshots with `doldam snapshot ls`",
+            ))
+        }
         Some(name) => joined(&joined(directory, SNAPSHOT_DIR)?, name),
         None => Ok(directory.clone()),
     }

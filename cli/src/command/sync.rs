@@ -6,20 +6,24 @@ mod directories;
 mod endpoints;
 mod filter;
 mod hdfs;
+mod list_file;
 mod local_side;
 mod merge;
 mod plan;
 mod route;
+mod rules;
+mod selection;
 
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use doldam_client::FsPath;
+use doldam_client::{BandwidthLimit, FsPath};
 
-use crate::args::{ParallelArgs, WriteArgs, parse_local};
+use crate::args::{ParallelArgs, WriteArgs, local_path};
 use crate::error::{CommandError, CommandResult};
+use crate::exit_code::{ExitCode, Tally};
 use crate::output::messages::Messages;
 use crate::output::size::{counted, grouped, human_bytes};
 use crate::output::summary::Summary;
@@ -56,6 +60,7 @@ Examples:
   doldam sync --preserve scripts :/scripts             with permissions
   doldam sync --exclude '*.tmp' --exclude target . :/backup
   doldam sync --exclude '*' --include '*.gz' :/logs .  only *.gz files
+  doldam sync --delete --max-delete 100 --bwlimit 20M --exclude-from rules.txt site :/www
   doldam sync hdfs://old-cluster/data :/data           from HDFS")]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag of its own")]
 pub(crate) struct SyncArgs {
@@ -77,6 +82,10 @@ pub(crate) struct SyncArgs {
     /// Entries deleted in the cluster move to the trash, as with `doldam rm`.
     #[arg(long)]
     pub(crate) delete: bool,
+
+    /// With --delete, delete at most this many files and directories. If there are more, keep them and exit with 4.
+    #[arg(long, value_name = "COUNT", allow_negative_numbers = true)]
+    max_delete: Option<i64>,
 
     /// With --delete, delete permanently instead of moving to the trash.
     #[arg(long, alias = "skipTrash", requires = "delete")]
@@ -102,6 +111,26 @@ pub(crate) struct SyncArgs {
     #[arg(long, value_name = "PATTERN")]
     include: Vec<String>,
 
+    /// Skip the entries that the rsync rules in this file exclude; `-` is standard input.
+    #[arg(long, value_name = "FILE")]
+    exclude_from: Vec<PathBuf>,
+
+    /// Copy only the paths in this file, which are relative to SOURCE; `-` is standard input.
+    #[arg(long, value_name = "FILE")]
+    files_from: Option<PathBuf>,
+
+    /// With --files-from, also copy everything in the listed directories.
+    #[arg(long, short = 'r')]
+    recursive: bool,
+
+    /// Accepted for compatibility: NUL always separates the entries of a list.
+    #[arg(long = "from0", short = '0', hide = true)]
+    _from0: bool,
+
+    /// Transfer at most this much per second, such as 1.5M. A plain number means KiB, and 0 means no limit.
+    #[arg(long, value_name = "RATE", value_parser = parse_rate)]
+    bwlimit: Option<u64>,
+
     /// With an HDFS source, do not preserve or report this metadata. Separate several values with commas.
     #[arg(long, value_name = "METADATA", value_delimiter = ',')]
     ignore: Vec<Metadata>,
@@ -113,7 +142,28 @@ pub(crate) struct SyncArgs {
     parallel: ParallelArgs,
 }
 
+/// Parses a rate as rsync does: `K`, `M` and `G` are binary units, and `KB`, `MB` and `GB` are decimal ones.
+fn parse_rate(text: &str) -> Result<u64, String> {
+    let text = text.trim().trim_end_matches("/s");
+    let rate = crate::args::parse_bytes(&if text.ends_with(char::is_alphabetic) {
+        text.to_owned()
+    } else {
+        format!("{text}KiB")
+    })?;
+    if (1..BandwidthLimit::BYTES_PER_SEC_MIN).contains(&rate) {
+        return Err(format!(
+            "the lowest limit is {} per second",
+            human_bytes(BandwidthLimit::BYTES_PER_SEC_MIN)
+        ));
+    }
+    Ok(rate)
+}
+
 impl SyncArgs {
+    fn bandwidth(&self) -> Option<BandwidthLimit> {
+        BandwidthLimit::new(self.bwlimit?)
+    }
+
     /// Whether the source is in HDFS. Call this only after the cluster paths are resolved: until then, an `hdfs://` URI
     /// may also name this Doldam cluster.
     fn has_hdfs_source(&self) -> bool {
@@ -127,10 +177,24 @@ struct Counts {
     up_to_date: AtomicU64,
     /// Entries that `--delete` kept because a part of the source was unreadable.
     deletions_skipped: AtomicU64,
+    /// Entries that were kept because of `--max-delete`.
+    over_limit: AtomicU64,
 }
 
 impl Counts {
-    fn warn(&self, messages: &Messages) {
+    /// Reports the deletions that were not made, and returns those that are failures.
+    fn report(&self, messages: &Messages) -> Tally {
+        let (mut tally, kept) = (Tally::default(), self.over_limit.load(Ordering::Relaxed));
+        if kept > 0 {
+            tally.add_failure(ExitCode::Partial);
+            messages.error(&CommandError::request(
+                format!(
+                    "--max-delete was reached, and kept {} that only the target has",
+                    counted(kept, "entry", "entries")
+                ),
+                "check that the source is complete; then raise the limit",
+            ));
+        }
         let skipped = self.deletions_skipped.load(Ordering::Relaxed);
         if skipped > 0 {
             messages.warn(&format!(
@@ -139,6 +203,7 @@ impl Counts {
             counted(skipped, "entry", "entries")
         ));
         }
+        tally
     }
 }
 
@@ -148,18 +213,19 @@ impl Counts {
 /// Fails if the sync cannot start. Failures of individual files are reported and affect only the exit code.
 pub(crate) async fn run(session: &mut Session, mut args: SyncArgs) -> CommandResult {
     let start = session.now();
-    let filter = Filter::parse(&args.exclude, &args.include)?;
+    let filter = Rc::new(Filter::of(&args, &session.messages)?);
     args.preserve |= args.has_hdfs_source();
     let mut settings =
         session.settings.clone().with_write(&args.write).with_parallel(&args.parallel);
     settings.trash &= !args.skip_trash;
-    let Connected { route, source, target } = route::connect(session, &settings, &args).await?;
+    let Connected { route, source, target } =
+        route::connect(session, &settings, &args, &filter).await?;
     let (route, existing) = (Rc::new(route), target.side().await?);
     // For an HDFS source, the importer creates the target directory itself, with private permissions.
     if existing.is_none() && !args.dry_run && !args.has_hdfs_source() {
         target.make_directory("").await?;
     }
-    let merge = Merge::new(source, existing.unwrap_or(Side::Nothing), filter);
+    let merge = Merge::new(source, existing.unwrap_or(Side::Nothing), Rc::clone(&filter));
     let counts = Arc::new(Counts::default());
     session.progress.start("sync");
     if !args.dry_run {
@@ -174,6 +240,7 @@ pub(crate) async fn run(session: &mut Session, mut args: SyncArgs) -> CommandRes
     let plan = Plan::new(Rc::clone(&route), target, merge, open, &args, &counts);
     let jobs = plan.into_jobs(session.progress.clone());
     let slots = settings.parallel.unwrap_or(SLOTS_DEFAULT);
+    let slots = args.bandwidth().map_or(slots, |limit| slots.min(limit.streams_max()));
     let messages = session.messages.clone();
     let tells = session.output.is_json() || args.dry_run || session.global.verbose > 0;
     let (mut totals, output) = (Totals::default(), &mut session.output);
@@ -203,8 +270,8 @@ pub(crate) async fn run(session: &mut Session, mut args: SyncArgs) -> CommandRes
     }
     session.progress.finish();
     session.shortfalls.warn(&messages);
-    counts.warn(&messages);
-    let omitted = route.finish();
+    let omitted = counts.report(&messages).plus(route.finish());
+    tally = tally.plus(filter.report_missing(&messages));
     if !session.output.is_json() && !session.global.quiet {
         let up_to_date = totals.up_to_date + up_to_date;
         let (failed, seconds) = (tally.failed(), session.seconds_since(start));
@@ -215,14 +282,15 @@ pub(crate) async fn run(session: &mut Session, mut args: SyncArgs) -> CommandRes
 
 /// Returns the local directory, the cluster directory, and which of the two is the target.
 fn find_ends(source: &str, target: &str) -> Result<(PathBuf, FsPath, TargetSide), CommandError> {
-    for typed in [source, target] {
-        parse_local(typed).map_err(|why| {
+    let local = |typed: &str| {
+        local_path::file(typed.into()).map_err(|why| {
             CommandError::request(format!("{typed}: {why}"), "write a cluster path as :/PATH")
-        })?;
-    }
+        })
+    };
+    let (from, to) = (local(source)?, local(target)?);
     match (source.strip_prefix(':'), target.strip_prefix(':')) {
-        (None, Some(remote)) => Ok((source.into(), remote_path(remote)?, TargetSide::Cluster)),
-        (Some(remote), None) => Ok((target.into(), remote_path(remote)?, TargetSide::ThisMachine)),
+        (None, Some(remote)) => Ok((from, remote_path(remote)?, TargetSide::Cluster)),
+        (Some(remote), None) => Ok((to, remote_path(remote)?, TargetSide::ThisMachine)),
         (None, None) => Err(CommandError::request(
             format!("neither {source} nor {target} is in the cluster"),
             "prefix the cluster path with a colon, such as :/archive/photos",

@@ -78,7 +78,10 @@ async fn look(
     session: &Session,
     client: &Client,
 ) -> Result<(ClusterStatus, RepairReport), CommandError> {
-    let looked = tokio::try_join!(client.cluster_status(), client.repair(0, COPIES_MAX));
+    let looked = tokio::try_join!(
+        client.cluster_status(),
+        client.repair(super::doctor::BLOCKS_NAMED_MAX, COPIES_MAX)
+    );
     looked.map_err(CommandError::cluster("query", session.cluster_name()))
 }
 

@@ -78,7 +78,7 @@ pub(crate) struct WebArgs {
 /// # Errors
 /// Fails if an address cannot be bound, or the server cannot get its certificate.
 pub(crate) async fn run(session: &mut Session, args: WebArgs) -> CommandResult {
-    let mut signals = Signals::listen()?;
+    let mut signals = Signals::for_server()?;
     let tasks = BackgroundTasks::default();
     let (listener, address) = bind(session, &args.listen, "--listen").await?;
     let (monitoring, metrics) = match &args.metrics_listen {
@@ -110,7 +110,8 @@ pub(crate) async fn run(session: &mut Session, args: WebArgs) -> CommandResult {
         metrics,
     })?;
     session.output.flush()?;
-    let result = server::serve(session, "web", &tasks, &mut signals).await;
+    let result =
+        server::serve(session, "web", &tasks, &mut signals, server::reload::Servers::Gateway).await;
     web.settle(CLEANUP_TIMEOUT).await;
     result
 }

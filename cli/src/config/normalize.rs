@@ -79,6 +79,10 @@ fn set_namenodes<'i>(
 fn setting(section: &str, key: &str, value: &mut Spanned<DeValue<'_>>) -> Result<(), String> {
     match (section, key) {
         ("client" | "datanode", "namenodes") | ("namenode", "join") => namenodes(value),
+        ("datanode", "dirs") => {
+            split_at_commas(value);
+            Ok(())
+        }
         ("namenode", "listen") => {
             rewrite(value, |text| parse_address_or_host(text, NAMENODE_PORT_DEFAULT))
         }
@@ -105,13 +109,17 @@ fn setting(section: &str, key: &str, value: &mut Spanned<DeValue<'_>>) -> Result
     }
 }
 
-/// Accepts a list of addresses, or one string with commas between them.
-fn namenodes(value: &mut Spanned<DeValue<'_>>) -> Result<(), String> {
+/// Turns one string with commas into a list.
+fn split_at_commas(value: &mut Spanned<DeValue<'_>>) {
     if let Some(text) = value.get_ref().as_str() {
         let item = |item: &str| Spanned::new(value.span(), DeValue::String(item.to_owned().into()));
         let list = text.split(',').map(item).collect();
         *value.get_mut() = DeValue::Array(list);
     }
+}
+
+fn namenodes(value: &mut Spanned<DeValue<'_>>) -> Result<(), String> {
+    split_at_commas(value);
     let DeValue::Array(list) = value.get_mut() else { return Ok(()) };
     list.iter_mut().try_for_each(|address| rewrite(address, parse_namenode))
 }

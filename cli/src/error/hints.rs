@@ -50,6 +50,12 @@ fn for_command(command: &str, action: &str, refusal: &FsError) -> Option<&'stati
         ("rm" | "sync", "move to the trash", FsError::InvalidPath { .. }) => {
             "its path is too long for the trash; delete it permanently with --skip-trash"
         }
+        ("admin", "drain" | "add the data directory", FsError::NotAllowed { .. }) => {
+            "`doldam admin disk ls` shows the data directories"
+        }
+        ("admin", "recover the lease of", FsError::NotAllowed { .. }) => {
+            "wait for the upload, or add --force to discard it"
+        }
         ("mv", _, FsError::AlreadyExists { .. }) => {
             "choose another name, or add --replace to replace the existing entry"
         }
@@ -78,9 +84,10 @@ fn for_action(action: &str, subject: &str, refusal: &FsError) -> Option<&'static
         ("truncate", FsError::InvalidArgument { .. }) => {
             "specify at most the length that `doldam stat` shows; use `doldam append` to extend a file"
         }
-        ("delete a snapshot of", FsError::NotFound { .. }) => {
-            "list the directory's snapshots with `doldam snapshot ls`"
-        }
+        (
+            "delete a snapshot of" | "rename a snapshot of" | "open the snapshot",
+            FsError::NotFound { .. },
+        ) => "list the directory's snapshots with `doldam snapshot ls`",
         (_, FsError::InvalidArgument { field, .. }) if field == "node" => {
             "specify a datanode by its id, HOST:PORT or host; `doldam admin report` lists them"
         }
@@ -102,7 +109,9 @@ fn for_kind(kind: ErrorKind) -> &'static str {
         ErrorKind::Unavailable => "check the cluster with `doldam admin report`, then try again",
         ErrorKind::Stale => "the write is out of date; run the command again",
         ErrorKind::Denied => "ask the owner or a superuser for access",
-        ErrorKind::Mismatch => "use the same release and the same cluster on both sides",
+        ErrorKind::Mismatch => {
+            "run `doldam doctor`, which compares the servers' clusters and versions"
+        }
         ErrorKind::Damaged => "run `doldam fsck` on the path, and check the servers' logs",
     }
 }

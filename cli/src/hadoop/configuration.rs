@@ -1,13 +1,8 @@
-//! Reads and writes Hadoop's configuration files, such as `core-site.xml`, and resolves nameservices.
+//! Writes Hadoop's configuration files, such as `core-site.xml`, and resolves nameservices.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
-use std::{env, fs, io};
-
-use roxmltree::{Document, ParsingOptions};
 
 use crate::args::parse_namenode;
-use crate::error::CommandError;
 
 /// The file that names the default file system.
 pub(crate) const CORE_SITE: &str = "core-site.xml";
@@ -16,46 +11,6 @@ pub(crate) const HDFS_SITE: &str = "hdfs-site.xml";
 
 /// Values by property name.
 pub(crate) type Properties = BTreeMap<String, String>;
-
-/// Returns the property names and values in `document`, in order.
-pub(crate) fn properties_in(document: &Document<'_>) -> Vec<(String, String)> {
-    let properties = document.descendants().filter(|node| node.has_tag_name("property"));
-    let properties = properties.filter_map(|property| {
-        let field = |name: &str| {
-            let child = property.children().find(|child| child.has_tag_name(name));
-            let text = child.and_then(|child| child.text()).or_else(|| property.attribute(name));
-            text.map(|text| text.trim().to_owned())
-        };
-        field("name").zip(field("value"))
-    });
-    properties.collect()
-}
-
-/// Reads the site files in `HADOOP_CONF_DIR`, or else in `HADOOP_HOME/etc/hadoop`. Included files are not read.
-///
-/// # Errors
-/// Fails if a file exists but cannot be read or parsed.
-pub(crate) fn from_environment() -> Result<Properties, CommandError> {
-    let variable = |name| env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
-    let directory =
-        variable("HADOOP_CONF_DIR").or_else(|| Some(variable("HADOOP_HOME")?.join("etc/hadoop")));
-    let mut properties = Properties::new();
-    for file in directory.iter().flat_map(|root| [root.join(CORE_SITE), root.join(HDFS_SITE)]) {
-        let text = match fs::read_to_string(&file) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-            text => text.map_err(CommandError::local("read", &file))?,
-        };
-        let options = ParsingOptions { allow_dtd: true, ..ParsingOptions::default() };
-        let document = Document::parse_with_options(&text, options).map_err(|error| {
-            CommandError::request(
-                format!("cannot parse {}: {error}", file.display()),
-                "fix the file, or set HADOOP_CONF_DIR to another directory",
-            )
-        })?;
-        properties.extend(properties_in(&document));
-    }
-    Ok(properties)
-}
 
 /// Returns the `HOST:PORT` of each namenode of `nameservice`, or `None` if `properties` do not define it.
 ///
@@ -67,10 +22,17 @@ pub(crate) fn namenodes_of(
 ) -> Result<Option<Vec<String>>, String> {
     let prefix = format!("dfs.namenode.rpc-address.{nameservice}");
     let keys: Vec<String> = match properties.get(&format!("dfs.ha.namenodes.{nameservice}")) {
-        Some(ids) => ids.split(',').map(|id| format!("{prefix}.{}", id.trim())).collect(),
+        Some(ids) => ids
+            .split([',', '\n'])
+            .filter(|id| !id.trim().is_empty())
+            .map(|id| format!("{prefix}.{}", id.trim()))
+            .collect(),
         None if properties.contains_key(&prefix) => vec![prefix],
         None => return Ok(None),
     };
+    if keys.is_empty() {
+        return Err(format!("dfs.ha.namenodes.{nameservice} is empty"));
+    }
     let address = |key: &String| {
         let value = properties.get(key).ok_or_else(|| format!("{key} is not set"))?;
         parse_namenode(value).map_err(|why| format!("invalid {key}: {why}"))
@@ -115,8 +77,11 @@ mod tests {
         let namenodes = ["a:1".to_owned(), "[::1]:2".to_owned()];
         let mut written = define_nameservice("lake", &namenodes);
         written.insert("a<b".to_owned(), "</value>&amp;]]>".to_owned());
-        let xml = to_xml(&written);
-        let read = Properties::from_iter(properties_in(&Document::parse(&xml).unwrap()));
+        let (file, mut site) =
+            (tempfile::NamedTempFile::new().unwrap(), crate::hadoop::site::Site::default());
+        std::fs::write(&file, to_xml(&written)).unwrap();
+        site.read(file.path()).unwrap();
+        let read = site.properties();
         assert_eq!(read, written);
         assert_eq!(namenodes_of(&read, "lake"), Ok(Some(namenodes.to_vec())));
         assert_eq!(namenodes_of(&read, "pond"), Ok(None));

@@ -116,11 +116,11 @@ impl VerificationRecord {
     }
 
     /// Returns one warning for each bad replica of the file at `path`.
-    pub(crate) fn warnings(&self, path: &str) -> Vec<String> {
+    pub(crate) fn warnings(&self, path: &str, is_complete: bool) -> Vec<String> {
+        let outcome = if is_complete { ", and the data was read from another replica" } else { "" };
         let warn = |bad: &BadReplicaRecord| {
             format!(
-                "{path}: datanode {} has a bad replica of block {} ({}); it was reported, and the data was read from \
-                 another replica",
+                "{path}: datanode {} has a bad replica of block {} ({}); it was reported{outcome}",
                 bad.node, bad.block, bad.what
             )
         };

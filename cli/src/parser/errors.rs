@@ -1,6 +1,6 @@
 //! Makes errors name the argument or environment variable that caused them.
 
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
@@ -18,8 +18,47 @@ pub(super) fn clarify(mut error: Error, root: &Command, name: Option<&OsStr>) ->
         ErrorKind::MissingRequiredArgument => missing_target(&error, command),
         _ => None,
     };
+    if let Some(word) = error.get(ContextKind::InvalidArg).map(ToString::to_string)
+        && error.kind() == ErrorKind::UnknownArgument
+        && crate::command::dfs::has_flag(command.get_name(), &word)
+    {
+        let tip =
+            format!("`doldam dfs -{} {word}` takes the flags of `hdfs dfs`", command.get_name());
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+    }
     if let Some(culprit) = culprit {
         error.insert(ContextKind::InvalidArg, culprit);
+    }
+    error
+}
+
+/// Makes the error about an unknown option such as `-cmin` name that word, which clap takes for `-c -m -i -n`.
+pub(super) fn name_whole_word(mut error: Error, root: &Command, arguments: &[OsString]) -> Error {
+    let unknown = |error: &Error| {
+        error
+            .get(ContextKind::InvalidArg)
+            .filter(|_| error.kind() == ErrorKind::UnknownArgument)
+            .map(ToString::to_string)
+    };
+    let Some(short) = unknown(&error).filter(|it| it.starts_with('-') && it.chars().count() == 2)
+    else {
+        return error;
+    };
+    let is_culprit = |at: &usize| {
+        arguments[*at]
+            .to_str()
+            .is_some_and(|word| word.starts_with('-') && word.contains(&short[1..]))
+            && root
+                .clone()
+                .try_get_matches_from(&arguments[..=*at])
+                .is_err_and(|error| unknown(&error).is_some())
+    };
+    if let Some(at) = (1..arguments.len()).find(is_culprit).filter(|at| arguments[*at] != *short) {
+        error.insert(
+            ContextKind::InvalidArg,
+            ContextValue::String(arguments[at].to_string_lossy().into_owned()),
+        );
+        error.remove(ContextKind::Suggested);
     }
     error
 }

@@ -10,10 +10,12 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
-use doldam_client::{Client, ClientError, FileStatus, FsPath, Permissions};
+use doldam_client::{Client, ClientError, FileStatus, FsPath, Permissions, RecreatedParents};
 use doldam_proto::permissions::Who;
 
 use crate::error::CommandError;
+use crate::output::messages::Messages;
+use crate::output::size::counted;
 pub(crate) use filling::{DirectoryGuard, DirectoryStack, finish_beside, way};
 
 /// The attributes of a file or directory that `--preserve` copies.
@@ -123,6 +125,32 @@ pub(crate) async fn keep_private(
         Some(kept) if kept != given.mode() => client.set_permissions(target, kept).await,
         Some(_) | None => Ok(()),
     }
+}
+
+/// Gives the recreated `parents` their attributes, and warns of them and of `incomplete` other entries if the user may
+/// not set all.
+///
+/// # Errors
+/// Fails if an attribute cannot be read or set.
+pub(crate) async fn finish_restore(
+    client: &Client,
+    messages: &Messages,
+    parents: RecreatedParents,
+    incomplete: u64,
+) -> Result<(), CommandError> {
+    let finished = parents.finish(client).await;
+    let count = incomplete
+        + finished.map_err(CommandError::cluster(
+            "restore the attributes of",
+            "the parent directories",
+        ))?;
+    if count > 0 {
+        messages.warn(&format!(
+            "only a superuser can restore the owner, group or quotas of {}",
+            counted(count, "entry", "entries")
+        ));
+    }
+    Ok(())
 }
 
 /// Gives the owner full access to the existing directory `target`, so that it can be filled. An earlier copy may have

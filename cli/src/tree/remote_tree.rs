@@ -33,7 +33,8 @@ pub(crate) fn is_trash(folder: &FsPath, entry: &FileStatus) -> bool {
 pub(crate) fn joined(folder: &FsPath, name: &str) -> Result<FsPath, CommandError> {
     folder.join(name).map_err(|error| CommandError::Unmet {
         what: format!("invalid name {name:?} in {folder}: {error}"),
-        next_step: "use the same release for the client and the servers".to_owned(),
+        next_step: "check the name; if the path is too long, rename one of its directories"
+            .to_owned(),
     })
 }
 

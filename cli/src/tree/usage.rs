@@ -61,7 +61,7 @@ pub(crate) async fn below(
         .map_err(CommandError::cluster("summarize", &entry.path))?;
     status.below.ok_or_else(|| CommandError::Unmet {
         what: format!("the namenode did not report the usage of {}", entry.path),
-        next_step: "use the same release for the client and the servers".to_owned(),
+        next_step: "try again, because the entry may have been replaced".to_owned(),
     })
 }
 

@@ -69,9 +69,7 @@ fn invalid_arguments_exit_with_255_before_connecting() {
     ] {
         home.run(&line.split(' ').collect::<Vec<_>>()).expect(255).says(&[message]);
     }
-    for verb in ["-renameSnapshot", "-moveToLocal"] {
-        home.run(&["dfs", verb, "-b", "/a"]).expect(1).says(&["Not supported"]);
-    }
+    home.run(&["dfs", "-moveToLocal", "-b", "/a"]).expect(1).says(&["Not supported"]);
     let usage = home.run(&["dfs", "-usage", "mkdir"]).ok();
     assert_eq!(usage.text(), "Usage: doldam dfs [generic options] -mkdir [-p] PATH...\n");
     let help = home.run(&["dfs", "-help"]).ok();

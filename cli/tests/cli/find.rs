@@ -76,3 +76,16 @@ fn totals_cost_as_many_calls_however_much_is_below() {
     }
     assert!(calls(&["du", "-d", "9", "/many"]) > calls(&["du", "-d", "9", "/few"]));
 }
+
+#[test]
+fn entries_are_found_by_minutes_and_emptiness_and_an_unknown_test_is_named() {
+    let cluster = Cluster::with_datanodes(1);
+    cluster.store("/d/full", "x");
+    cluster.line("mkdir /d/hollow").ok();
+    cluster.run(&["touch", "-t", "2020-01-01 00:00:00", "/d/old"]).ok();
+    assert_eq!(cluster.line("find /d -empty").ok().text(), "/d/hollow/\n/d/old\n");
+    assert_eq!(cluster.line("find /d -mmin +100000").ok().text(), "/d/old\n");
+    assert_eq!(cluster.line("find /d -type f -a -newer /d/old").ok().text(), "/d/full\n");
+    cluster.line("find /d -amin 5").expect(2).says(&["'-amin'"]);
+    cluster.line("ls -C /d").expect(2).says(&["doldam dfs -ls -C"]);
+}

@@ -58,3 +58,13 @@ fn files_get_what_the_nearest_directory_says_unless_asked_otherwise() {
     cluster.run(&["defaults", "clear", "/d", "/d/e"]).ok();
     assert_eq!(cluster.run(&["defaults", "ls", "/d"]).ok().text(), "/d: no defaults\n");
 }
+
+#[test]
+fn a_resumable_upload_replaces_a_file_without_a_spare_name() {
+    let (cluster, content) = (Cluster::with_datanodes(1), crate::support::noise(1, 300_000));
+    cluster.store("/d/f", "old");
+    cluster.home().write("new", &content);
+    cluster.line("quota set /d --names 1").ok();
+    cluster.line("put -f --resume --block-size 64KiB new /d/f").ok();
+    assert!(cluster.content("/d/f") == content);
+}

@@ -31,11 +31,14 @@ fn every_spelling_of_an_exclude_protects_its_directory_or_is_refused() {
 fn a_uri_never_becomes_a_local_directory() {
     let cluster = Cluster::start();
     cluster.store("/remote/a", "a");
-    for uri in ["s3a://bucket/copy", "file:///copy", "file:/copy"] {
-        for [command, source] in [["sync", ":/remote"], ["get", "/remote"], ["getmerge", "/remote"]]
-        {
-            cluster.run(&[command, source, uri]).expect(2).says(&["a URI is not a local path"]);
-        }
+    for command in ["sync", "get", "getmerge"] {
+        let target = cluster.home().path(command);
+        cluster
+            .run(&[command, ":/remote", "s3a://bucket/copy"])
+            .expect(2)
+            .says(&["a URI is not a local path"]);
+        cluster.run(&[command, ":/remote", &format!("file://{}", target.display())]).ok();
+        assert!(target.exists());
     }
     for uri in ["hdfs://127.0.0.1:1/copy", "hdfs:/copy"] {
         cluster.run(&["get", "/remote", uri]).expect(2).says(&["a URI is not a local path"]);

@@ -12,6 +12,7 @@ mod cluster;
 mod compatibility;
 mod crash;
 mod direct_io;
+mod disks;
 mod drain;
 mod examples;
 mod flushed;

@@ -216,7 +216,10 @@ impl Stage {
         if line.starts_with("doldam snapshot diff") {
             self.run("doldam snapshot create /projects monday");
         }
-        if line.contains("/.snapshot/") {
+        if line.starts_with("doldam snapshot rename") {
+            self.run("doldam snapshot create /projects latest");
+        }
+        if line.contains("/.snapshot/") || line.starts_with("doldam snapshot restore") {
             self.run("doldam rm -r --skip-trash /projects/a");
         }
     }

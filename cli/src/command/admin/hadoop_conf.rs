@@ -13,7 +13,7 @@ use futures::future::join_all;
 use serde::Serialize;
 
 use super::hadoop_token::{self, LIFETIME_DEFAULT, parse_lifetime};
-use crate::args::{parse_duration, parse_local};
+use crate::args::parse_duration;
 use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
 use crate::hadoop::configuration::{CORE_SITE, HDFS_SITE, Properties, define_nameservice, to_xml};
@@ -79,7 +79,7 @@ pub(crate) struct HadoopConfArgs {
     call_timeout: Duration,
 
     /// Write `core-site.xml` and `hdfs-site.xml` into this directory, which is created if necessary.
-    #[arg(long, short = 'o', value_name = "DIR", value_parser = parse_local)]
+    #[arg(long, short = 'o', value_name = "DIR")]
     output: Option<PathBuf>,
 
     /// On a secured cluster, also write your token for `hdfs://` to the file `token` in the --output directory. An

@@ -10,7 +10,7 @@ use doldam_hadoop::delegation::{self, Scheme};
 use serde::Serialize;
 
 use super::security::explain;
-use crate::args::{parse_address, parse_duration, parse_local};
+use crate::args::{parse_address, parse_duration};
 use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
 use crate::output::time::utc;
@@ -42,7 +42,7 @@ pub(crate) struct HadoopTokenArgs {
     expires_in: Duration,
 
     /// Write the token to this new file with mode 0600.
-    #[arg(long, short, value_name = "FILE", value_parser = parse_local)]
+    #[arg(long, short, value_name = "FILE")]
     output: PathBuf,
 }
 

@@ -4,9 +4,10 @@
 use std::fmt;
 use std::time::Duration;
 
-use doldam_client::{Client, DatanodeReport, NodeId, NodeMode, NodeState};
+use doldam_client::{Client, ClusterStatus, DatanodeReport, NodeId, NodeMode, NodeState};
 use serde::Serialize;
 
+use super::blockers;
 use crate::args::parse_duration;
 use crate::error::CommandError;
 use crate::exit_code::ExitCode;
@@ -16,9 +17,9 @@ use crate::session::Session;
 use crate::tree::sources::Outcomes;
 
 /// How often `--wait` polls a datanode's state.
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How often `--wait` prints a progress line.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+pub(super) const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The datanodes to operate on.
 #[derive(Debug, clap::Args)]
@@ -131,7 +132,7 @@ async fn wait_for(
         if deadline.is_some_and(|deadline| session.now() >= deadline) {
             let waited = human_seconds((session.now().saturating_sub(started)).as_secs_f64());
             return Err(CommandError::Unmet {
-                what: format!("{name}: {} after {waited}", progress(&report)),
+                what: format!("{name}: {} after {waited}{}", progress(&report), cause(session, client, &report).await?),
                 next_step:
                     "the operation continues in the background; `doldam admin repair` shows what it is waiting for"
                         .to_owned(),
@@ -139,12 +140,43 @@ async fn wait_for(
         }
         if session.now().saturating_sub(told_at) >= PROGRESS_INTERVAL {
             told_at = session.now();
-            session.messages.note(&format!("{name}: {}", progress(&report)));
+            session.messages.note(&format!(
+                "{name}: {}{}",
+                progress(&report),
+                cause(session, client, &report).await?
+            ));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
         report = look(session, client, id).await?;
     }
     Ok(report)
+}
+
+pub(super) async fn status(
+    session: &Session,
+    client: &Client,
+) -> Result<ClusterStatus, CommandError> {
+    client.cluster_status().await.map_err(CommandError::cluster("query", session.cluster_name()))
+}
+
+/// Names the open files on `node`, and the first waiting block if no transfer is running.
+async fn cause(
+    session: &Session,
+    client: &Client,
+    node: &DatanodeReport,
+) -> Result<String, CommandError> {
+    let open = blockers::suffix(&status(session, client).await?, node.node.id, None);
+    let repair = client
+        .repair(1, 0)
+        .await
+        .map_err(CommandError::cluster("query", session.cluster_name()))?;
+    let block = repair
+        .blocks
+        .first()
+        .filter(|it| repair.running == 0 && node.blocks_left > 0 && !it.path.is_empty());
+    Ok(block.iter().fold(open, |open, it| {
+        format!("{open}; cannot replicate {}: {} ({})", it.path, it.why, blockers::hint(&it.path))
+    }))
 }
 
 async fn look(

@@ -3,9 +3,10 @@
 use std::fmt;
 use std::time::Duration;
 
-use doldam_client::{CopyReason, RepairReport, RunningCopy, WaitingBlock};
+use doldam_client::{BlockingFile, CopyReason, RepairReport, RunningCopy, WaitingBlock};
 use serde::Serialize;
 
+use super::blockers;
 use crate::args::parse_duration;
 use crate::command::admin::balance::BalanceRecord;
 use crate::command::admin::leaving::NodeRecord;
@@ -57,6 +58,8 @@ struct RepairRecord {
     report: RepairReport,
     /// Whether the namenode has not checked all datanodes yet, so that more blocks may be at risk.
     incomplete: bool,
+    /// A few of the files for which each leaving datanode and each draining data directory waits.
+    blocking_files: Vec<BlockingFile>,
 }
 
 /// Prints the report, repeatedly if `--watch` is given.
@@ -70,7 +73,11 @@ pub(crate) async fn run(session: &mut Session, args: RepairArgs) -> CommandResul
             tokio::try_join!(client.cluster_status(), client.repair(args.blocks, args.copies));
         let (status, report) =
             asked.map_err(CommandError::cluster("query", session.cluster_name()))?;
-        session.output.record(&RepairRecord { report, incomplete: status.incomplete })?;
+        session.output.record(&RepairRecord {
+            report,
+            incomplete: status.incomplete,
+            blocking_files: status.blocking_files,
+        })?;
         if !args.watch {
             return Ok(ExitCode::Done);
         }
@@ -128,6 +135,14 @@ impl fmt::Display for RepairRecord {
         for node in &report.leaving {
             write!(formatter, "\nleaving      {}", NodeRecord(node.clone()))?;
         }
+        for file in &self.blocking_files {
+            write!(
+                formatter,
+                "\nblocked      datanode {} waits for {}",
+                file.node,
+                blockers::describe(file)
+            )?;
+        }
         if !report.copies.is_empty() {
             write!(formatter, "\n\n{}", copies(&report.copies))?;
         }
@@ -140,10 +155,7 @@ impl fmt::Display for RepairRecord {
             };
             write!(formatter, "\n\nfile {}: {why}", file.path)?;
         }
-        for block in &report.blocks {
-            waiting(formatter, block)?;
-        }
-        Ok(())
+        report.blocks.iter().try_for_each(|block| waiting(formatter, block))
     }
 }
 
@@ -182,7 +194,11 @@ fn waiting(formatter: &mut fmt::Formatter<'_>, block: &WaitingBlock) -> fmt::Res
         "\n\nblock {} of {path}: {} of {} live: ",
         block.block, block.live, block.wanted
     )?;
-    reasons(formatter, block, "  ", REASONS_SHOWN_MAX)
+    reasons(formatter, block, "  ", REASONS_SHOWN_MAX)?;
+    if path.contains("/.snapshot/") || path.starts_with("/.trash/") {
+        write!(formatter, "\n  {}", blockers::hint(path))?;
+    }
+    Ok(())
 }
 
 /// Writes why `block` is waiting, then one line per datanode with the reason why it cannot be used. At most `shown_max`
@@ -249,7 +265,12 @@ mod tests {
     fn the_time_to_finish_is_shown_if_the_namenode_knows_it() {
         let shown = |estimate_ms| {
             let report = wire::RepairResponse { todo_bytes: 1, estimate_ms, ..Default::default() };
-            RepairRecord { report: report.try_into().unwrap(), incomplete: false }.to_string()
+            RepairRecord {
+                report: report.try_into().unwrap(),
+                incomplete: false,
+                blocking_files: Vec::new(),
+            }
+            .to_string()
         };
         assert!(shown(90_000).contains(" to copy, about 90 s remaining\n"), "{}", shown(90_000));
         assert!(shown(0).contains(" to copy\n"), "{}", shown(0));

@@ -117,13 +117,15 @@ fn write_space_and_health(
     if open_files.reserved > 0 {
         writeln!(formatter, "reserved     {} for open files", human_bytes(open_files.reserved))?;
     }
+    // The namenode also counts a last replica that its datanode no longer has.
+    let lost = if report.corrupt > 0 && report.missing > 0 { " or lost" } else { "" };
     let open = match open_files.under_replicated {
         0 => String::new(),
         count => format!(" ({})", counted(count, "open file", "open files")),
     };
     writeln!(
         formatter,
-        "health       {} under-replicated{open}, {} corrupt, {} missing",
+        "health       {} under-replicated{open}, {} corrupt{lost}, {} missing",
         grouped(report.under_replicated),
         grouped(report.corrupt),
         grouped(report.missing)

@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde::Serialize;
 
+use super::leaving::{POLL_INTERVAL, status};
 use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
 use crate::session::Session;
@@ -18,7 +19,7 @@ Examples:
   doldam admin safe-mode enter
   doldam admin safe-mode leave")]
 pub(crate) struct SafeModeArgs {
-    /// Whether to enter safe mode, leave it or only show it.
+    /// Whether to enter safe mode, leave it, show it, or wait until it has ended.
     #[arg(value_name = "ACTION", value_enum, default_value_t = Action::Get)]
     action: Action,
 }
@@ -26,8 +27,10 @@ pub(crate) struct SafeModeArgs {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum Action {
     Enter,
+    #[value(alias = "forceExit")]
     Leave,
     Get,
+    Wait,
 }
 
 /// The state of safe mode.
@@ -50,11 +53,12 @@ impl fmt::Display for SafeModeRecord {
 pub(crate) async fn run(session: &mut Session, args: SafeModeArgs) -> CommandResult {
     let (client, on) = (session.connect().await?, args.action == Action::Enter);
     let safe_mode = if args.action == Action::Get {
-        client
-            .cluster_status()
-            .await
-            .map_err(CommandError::cluster("reach", session.cluster_name()))?
-            .safe_mode
+        status(session, &client).await?.safe_mode
+    } else if args.action == Action::Wait {
+        while status(session, &client).await?.safe_mode {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        false
     } else {
         let set = client.set_safe_mode(on).await.map(|()| on);
         set.map_err(CommandError::cluster("change the safe mode of", session.cluster_name()))?

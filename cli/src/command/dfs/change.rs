@@ -245,6 +245,13 @@ pub(super) async fn snapshot(shell: &mut Shell<'_>, call: &Call) -> Outcome {
     if shell.verb == "createSnapshot" {
         paths.client.create_snapshot(&path, &name).await.map_err(Failure::of(&snapshot))?;
         shell.print(&format!("Created snapshot {snapshot}"))
+    } else if let Some(new) = call.operands.get(2) {
+        paths
+            .client
+            .rename_snapshot(&path, &name, new)
+            .await
+            .map_err(|error| Failure::Message(error.to_string()))?;
+        shell.print(&format!("Renamed snapshot {name} to {new} under {}{path}", shell.uri()))
     } else {
         paths.client.delete_snapshot(&path, &name).await.map_err(Failure::of(&snapshot))?;
         shell.print(&format!("Deleted snapshot {name} under {}{path}", shell.uri()))

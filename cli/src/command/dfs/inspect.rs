@@ -3,7 +3,7 @@
 use futures::StreamExt;
 
 use super::failure::{Failure, Outcome};
-use super::ls::{access_ms, account, moment};
+use super::ls::{account, moment};
 use super::shell::{Item, Purpose, Shell};
 use super::verbs::Call;
 use crate::command::checksum::digest_of;
@@ -43,8 +43,8 @@ fn field(Item { path, status, .. }: &Item, letter: char) -> String {
         'o' => status.block_bytes.to_string(),
         'r' => status.replication.to_string(),
         'u' => account(&status.owner).to_owned(),
-        'x' => utc(access_ms(status)),
-        'X' => access_ms(status).to_string(),
+        'x' => utc(status.effective_accessed_ms()),
+        'X' => status.effective_accessed_ms().to_string(),
         'y' => utc(status.modified_ms),
         'Y' => status.modified_ms.to_string(),
         _ => letter.to_string(),

@@ -12,7 +12,6 @@ use super::shell::{Found, Item, Purpose, Shell, printable};
 use super::sizes::size;
 use super::verbs::Call;
 use crate::error::CommandError;
-pub(super) use crate::transfer::attributes::access_ms;
 use crate::tree::remote_tree::{Order, SortKey, entries_of, is_trash, joined};
 
 /// The maximum number of entries of one directory that are buffered. The entry count and the column widths must be
@@ -143,7 +142,11 @@ impl Listing<'_> {
 
 /// With `-u` the access time replaces the modification time, for printing and for sorting.
 fn with_shown_time(status: FileStatus, uses_access_time: bool) -> FileStatus {
-    if uses_access_time { FileStatus { modified_ms: access_ms(&status), ..status } } else { status }
+    if uses_access_time {
+        FileStatus { modified_ms: status.effective_accessed_ms(), ..status }
+    } else {
+        status
+    }
 }
 
 /// Returns the owner or group name to print: `-` for an empty name, which would shift the columns that scripts parse.

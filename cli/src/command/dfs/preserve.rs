@@ -4,7 +4,7 @@
 use std::fs;
 use std::path::Path;
 
-use doldam_client::{Client, is_partial};
+use doldam_client::{Client, Preserve, is_partial};
 use doldam_proto::path::FsPath;
 use futures::{StreamExt, TryStreamExt};
 
@@ -12,12 +12,11 @@ use super::failure::{Failure, Outcome};
 use super::location::show_below;
 use super::shell::{Item, Shell};
 use crate::error::CommandError;
-use crate::transfer::attributes::Attributes;
 use crate::tree::local_tree::{self, LocalKind};
 use crate::tree::tree_change::CHANGES_MAX;
 
 /// The attributes that `-cp -p` preserves.
-pub(super) struct Preserved(Attributes);
+pub(super) struct Preserved(Preserve);
 
 impl Preserved {
     /// Parses the letters after `-p`.
@@ -25,8 +24,12 @@ impl Preserved {
         if !letters.chars().all(|letter| "topax".contains(letter)) {
             return Err(Failure::Usage(format!("Illegal option -p{letters}")));
         }
-        let letters = if letters.is_empty() { "top" } else { letters }.to_owned();
-        Ok(Self(Attributes { letters, is_ownership_optional: false }))
+        let letters = if letters.is_empty() { "top" } else { letters };
+        let mut set = Preserve::COPY;
+        [set.times, set.ownership, set.permissions, set.acl, set.xattrs] =
+            ['t', 'o', 'p', 'a', 'x'].map(|it| letters.contains(it));
+        set.strict = true;
+        Ok(Self(set))
     }
 
     /// Copies the selected attributes recursively from the source `from` to its copy `to`.
@@ -48,8 +51,8 @@ impl Preserved {
                 && !source.status.is_dir()
                 && source.path.name().is_some_and(is_partial);
             if !is_skipped {
-                self.0
-                    .copy(client, (source.path.as_str(), &source.status), &source.shown)
+                client
+                    .copy_attributes(source.path.as_str(), &source.status, &source.shown, self.0)
                     .await
                     .map_err(Failure::of(&source.shown))?;
             }

@@ -64,7 +64,7 @@ const VERBS: &[Verb] = &[
     verb("moveToLocal", "", "[ARGUMENT...]", "Not supported, as in Hadoop; use -get and then -rm."),
     verb("mv", "", "SOURCE... TARGET", "Rename files and directories, without overwriting."),
     verb("put", PUT_FLAGS, "LOCAL... [TARGET]", "Upload recursively, or from standard input (-); -f overwrites."),
-    verb("renameSnapshot", "", "[ARGUMENT...]", "Not supported: snapshots cannot be renamed."),
+    verb("renameSnapshot", "", "DIRECTORY OLD NEW", "Rename a snapshot."),
     verb("rm", "f r R skipTrash safely", "PATH...", "Move to the trash, or delete permanently with -skipTrash."),
     verb("rmdir", "-ignore-fail-on-non-empty", "DIRECTORY...", "Delete empty directories."),
     verb("rmr", "f skipTrash safely", "PATH...", "Same as -rm -r."),
@@ -185,7 +185,7 @@ impl Verb {
     }
 
     /// Whether `flag` takes a value; `None` if the verb does not have it.
-    fn takes_value(&self, flag: &str) -> Option<bool> {
+    pub(super) fn takes_value(&self, flag: &str) -> Option<bool> {
         let mut flags = self.flags.split_whitespace();
         let known = flags.find(|known| known.split('=').next() == Some(flag))?;
         Some(known.contains('='))

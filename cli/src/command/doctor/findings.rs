@@ -45,7 +45,7 @@ pub(super) fn of_namenodes(probes: &[Probe], our_version: &str) -> Vec<Alarm> {
                     "start it, or check the address in --namenode and any firewall in between"
                 }
                 ProbeStep::Handshake => {
-                    "check that the process at this address is a namenode of the same release"
+                    "check that this is a namenode's --listen address, and not its HTTP port or another server"
                 }
             };
             let what = format!("namenode {}: {}: {cause}", tried(probe), step(*failed));
@@ -101,6 +101,10 @@ pub(super) fn of_cluster(
     shared_addresses(&nodes, &mut found);
     speed(&nodes, &mut found);
     room(report, &mut found);
+    let serving = nodes.iter().filter(|(node, _)| node.mode == NodeMode::InService);
+    found.extend(super::racks::check(
+        serving.map(|(node, _)| (node.node.rack.as_str(), address(node))),
+    ));
     let clocks = nodes.iter().filter(|(node, _)| {
         node.node.state == NodeState::Live && node.clock_ahead_ms.unsigned_abs() > CLOCK_MS_MAX
     });
@@ -196,7 +200,8 @@ fn speed(nodes: &[(&DatanodeReport, &Probe)], found: &mut Vec<Alarm>) {
     });
     if let Some(names) = named(syncs.collect(), SYNC_US_FLOOR) {
         let what = format!("much slower than the others to write a block to disk: {names}");
-        let next_step = "check the disk (`smartctl`); `doldam admin decommission` moves the replicas off the datanode";
+        let next_step =
+            "check the disk (`smartctl`); `doldam admin disk drain` moves the replicas off it";
         found.push(alarm(Severity::Warning, what, next_step));
     }
     let answers =
@@ -266,7 +271,7 @@ fn off(ahead_ms: i64) -> String {
 }
 
 /// Joins the first `NAMES_MAX` names and counts the rest. Returns `None` if there are no names.
-fn listed(names: impl Iterator<Item = String>) -> Option<String> {
+pub(super) fn listed(names: impl Iterator<Item = String>) -> Option<String> {
     let names: Vec<String> = names.collect();
     let shown = names.get(..NAMES_MAX).unwrap_or(&names).join(", ");
     match names.len().saturating_sub(NAMES_MAX) {
@@ -276,7 +281,7 @@ fn listed(names: impl Iterator<Item = String>) -> Option<String> {
     }
 }
 
-fn alarm(severity: Severity, what: String, next_step: &str) -> Alarm {
+pub(super) fn alarm(severity: Severity, what: String, next_step: &str) -> Alarm {
     Alarm { severity, what, next_step: next_step.to_owned() }
 }
 

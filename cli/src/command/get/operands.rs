@@ -62,7 +62,7 @@ fn parse_target(path: &OsString) -> Result<PathBuf, String> {
     if path.is_empty() {
         return Err("the path is empty; check for an unset shell variable".to_owned());
     }
-    local_path(path.into())
+    local_path::file(path.into())
 }
 
 fn invalid(name: &str, value: &OsString, why: &str) -> Error {

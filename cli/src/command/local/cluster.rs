@@ -38,7 +38,7 @@ pub(crate) struct Cluster {
     pub(crate) http: Option<String>,
     /// `HOST:PORT` of each datanode.
     pub(crate) datanodes: Vec<String>,
-    _namenodes: Vec<Namenode>,
+    pub(super) members: Vec<Namenode>,
     _datanodes: Vec<DatanodeHandle>,
     pub(crate) folder: Folder,
     /// The security identity of the first namenode.
@@ -104,7 +104,7 @@ impl Cluster {
             http,
             namenodes: addresses,
             datanodes,
-            _namenodes: namenodes,
+            members: namenodes,
             _datanodes: handles,
             folder,
             identity,

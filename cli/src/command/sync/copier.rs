@@ -82,7 +82,7 @@ impl Copier {
         let create = WriteOptions { overwrite: true, parents: true, ..write_options(settings) };
         let mut put = PutOptions { create, ..PutOptions::default() };
         let mut get = GetOptions { overwrite: true, preserve, ..GetOptions::default() };
-        if let Some(parallel) = settings.parallel {
+        if let Some(parallel) = args.bandwidth().map(|_| 1).or(settings.parallel) {
             (put.parallel, get.parallel) = (parallel, parallel);
         }
         Self {

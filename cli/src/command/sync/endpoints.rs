@@ -111,6 +111,28 @@ impl Target {
         self.root.side(&self.client, Links::Show).await
     }
 
+    /// Counts a directory and its subtree. Returns `None` if there are more than `max` entries, or if one is unreadable
+    /// or not `accepted`.
+    pub(super) async fn count(
+        &self,
+        relative: &str,
+        max: u64,
+        accepted: impl Fn(&str, bool) -> bool,
+    ) -> Option<u64> {
+        let root = match &self.root {
+            Root::Cluster(root) => Root::Cluster(cluster_path(root, relative).ok()?),
+            Root::ThisMachine(root) => Root::ThisMachine(below(root, relative)),
+        };
+        let mut side = root.side(&self.client, Links::Show).await.ok()??;
+        for count in 1..=max {
+            let Some(found) = side.next().await else { return Some(count) };
+            found.ok().filter(|entry| {
+                accepted(&format!("{relative}/{}", entry.relative), entry.is_dir())
+            })?;
+        }
+        None
+    }
+
     /// Creates a directory in the target, including missing parents.
     pub(super) async fn make_directory(&self, relative: &str) -> Result<(), CommandError> {
         match &self.root {

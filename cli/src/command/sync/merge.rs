@@ -2,6 +2,7 @@
 //! one. Only the current position of each walk is held in memory, however large the trees are.
 
 use std::cmp::Ordering;
+use std::rc::Rc;
 
 use doldam_client::{FsPath, is_partial};
 
@@ -56,7 +57,7 @@ pub(super) enum ReadFailure {
 pub(super) struct Merge {
     source: Side,
     target: Side,
-    filter: Filter,
+    filter: Rc<Filter>,
     /// The entry that was read ahead on each side and has not been returned yet.
     next_source: Option<Entry>,
     next_target: Option<Entry>,
@@ -65,7 +66,7 @@ pub(super) struct Merge {
 }
 
 impl Side {
-    async fn next(&mut self) -> Option<Found> {
+    pub(super) async fn next(&mut self) -> Option<Found> {
         match self {
             Self::ThisMachine(side) => side.next().await,
             Self::Hdfs(side) => Box::pin(side.next()).await,
@@ -110,6 +111,7 @@ impl Side {
     async fn next_taken(
         &mut self,
         filter: &Filter,
+        is_source: bool,
     ) -> Result<(Option<Entry>, Option<String>), CommandError> {
         let mut left_out = None;
         while let Some(found) = self.next().await {
@@ -124,6 +126,9 @@ impl Side {
                 }
                 Err(missed) => return Err(missed.why),
             };
+            if let Some(selection) = filter.selection.as_ref().filter(|_| is_source) {
+                selection.note_found(&entry.relative);
+            }
             let name = entry.relative.rsplit('/').next().unwrap_or_default();
             // Always skip the temporary file of a running or resumable transfer.
             let is_unfinished = !entry.is_dir() && is_partial(name);
@@ -139,7 +144,7 @@ impl Side {
 }
 
 impl Merge {
-    pub(super) fn new(source: Side, target: Side, filter: Filter) -> Self {
+    pub(super) fn new(source: Side, target: Side, filter: Rc<Filter>) -> Self {
         Self { source, target, filter, next_source: None, next_target: None, left_out: None }
     }
 
@@ -148,16 +153,26 @@ impl Merge {
         self.filter.is_empty()
     }
 
+    /// Whether `--delete` applies to the entry at `relative`.
+    pub(super) fn may_delete(&self, relative: &str) -> bool {
+        self.filter.selection.as_ref().is_none_or(|selection| selection.has_siblings_of(relative))
+    }
+
+    /// Whether the filter includes the entry at `relative`.
+    pub(super) fn takes(&self, relative: &str, is_dir: bool) -> bool {
+        self.filter.judge(relative, is_dir) == Verdict::Take
+    }
+
     /// Returns the next path from either side. A path that exists on both sides is returned once.
     pub(super) async fn next(&mut self) -> Option<Result<Place, ReadFailure>> {
         if self.next_source.is_none() {
-            match self.source.next_taken(&self.filter).await {
+            match self.source.next_taken(&self.filter, true).await {
                 Ok((next, _)) => self.next_source = next,
                 Err(error) => return Some(Err(ReadFailure::Source(error))),
             }
         }
         if self.next_target.is_none() {
-            match self.target.next_taken(&self.filter).await {
+            match self.target.next_taken(&self.filter, false).await {
                 Ok(found) => (self.next_target, self.left_out) = found,
                 Err(error) => return Some(Err(ReadFailure::Target(error))),
             }
@@ -225,7 +240,7 @@ mod tests {
     async fn merged(source: &[&str], target: &[&str], exclude: &str) -> Vec<String> {
         let ((_one, source), (_other, target)) = (side(source), side(target));
         let filter = Filter::parse(&[exclude.to_owned()], &[]).unwrap();
-        let mut merge = Merge::new(source, target, filter);
+        let mut merge = Merge::new(source, target, Rc::new(filter));
         let mut places = Vec::new();
         while let Some(place) = merge.next().await {
             places.push(match place.unwrap() {

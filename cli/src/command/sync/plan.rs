@@ -26,6 +26,8 @@ pub(super) struct Plan {
     delete: bool,
     /// Whether `delete` was turned off because a part of the source was unreadable.
     delete_stopped: bool,
+    /// The number of entries that `--max-delete` still allows to be deleted.
+    deletions_left: Option<u64>,
     dry_run: bool,
     preserve: bool,
     /// The directories whose attributes are preserved. `None` without `--preserve`, and in a dry run.
@@ -65,6 +67,7 @@ impl Plan {
             checksum: args.checksum,
             delete: args.delete,
             delete_stopped: false,
+            deletions_left: args.max_delete.map(|max| u64::try_from(max).unwrap_or(0)),
             dry_run: args.dry_run,
             preserve: args.preserve,
             directories,
@@ -227,14 +230,14 @@ impl Plan {
     }
 
     async fn remove(&mut self, target: Entry) -> Next {
-        if !self.delete {
+        if !self.delete || !self.merge.may_delete(&target.relative) {
             if target.is_dir() {
                 self.merge.skip_target();
             }
             return None;
         }
         if target.is_dir() {
-            if !self.merge.takes_all() {
+            if !self.may_delete_whole(&target).await {
                 self.doomed.push(PendingDeletion {
                     directory: target,
                     successor: None,
@@ -247,7 +250,30 @@ impl Plan {
         self.delete(target).await
     }
 
+    /// Whether `directory` can be deleted in one step, which keeps it together in the trash. If so, its contents are
+    /// counted against `--max-delete`.
+    async fn may_delete_whole(&mut self, directory: &Entry) -> bool {
+        let Some(left) = self.deletions_left else { return self.merge.takes_all() };
+        let count = self
+            .target
+            .count(&directory.relative, left, |path, is_dir| self.merge.takes(path, is_dir));
+        let count = Box::pin(count).await;
+        self.deletions_left = Some(left - count.map_or(0, |count| count - 1));
+        count.is_some()
+    }
+
+    /// Counts one deletion against `--max-delete`, and returns whether it is allowed.
+    fn allow_deletion(&mut self) -> bool {
+        let is_over = self.deletions_left == Some(0);
+        self.counts.over_limit.fetch_add(u64::from(is_over), Ordering::Relaxed);
+        self.deletions_left = self.deletions_left.map(|left| left.saturating_sub(1));
+        !is_over
+    }
+
     async fn delete(&mut self, target: Entry) -> Next {
+        if !self.allow_deletion() {
+            return None;
+        }
         let deleted = if self.dry_run { Ok(()) } else { self.target.delete(&target).await };
         Some(deleted.map(|()| Change::Deleted(target)))
     }
@@ -258,6 +284,8 @@ impl Plan {
         let PendingDeletion { directory, successor, stays } = doomed;
         let deleted = if stays || !self.delete {
             Ok(false)
+        } else if !self.allow_deletion() {
+            return None;
         } else if self.dry_run {
             Ok(true)
         } else {
@@ -281,7 +309,7 @@ impl Plan {
     /// deleted and reported like any other deletion, before its replacement is copied.
     async fn replace(&mut self, source: Entry, target: Entry) -> Next {
         if target.is_dir() {
-            if self.delete && !self.merge.takes_all() {
+            if self.delete && !self.may_delete_whole(&target).await {
                 let successor = Some(source);
                 self.doomed.push(PendingDeletion { directory: target, successor, stays: false });
                 return None;

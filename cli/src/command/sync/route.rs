@@ -38,11 +38,13 @@ pub(super) async fn connect(
     session: &Session,
     settings: &Settings,
     args: &SyncArgs,
+    rules: &filter::Filter,
 ) -> Result<Connected, CommandError> {
-    let patterns = args.exclude.iter().chain(&args.include);
+    let patterns = args.exclude.iter().chain(&args.include).chain(rules.rules.texts());
     if let Some(target) = args.target.strip_prefix(':').filter(|_| args.has_hdfs_source()) {
         let root = remote_path(target)?;
-        let source = Source::connect(session, &args.source).await?;
+        let mut source = Source::connect(session, &args.source).await?;
+        source.bandwidth = args.bandwidth();
         filter::refuse_rooted(patterns, &[source.root.as_str().into(), root.as_str().into()])?;
         let client = session.connect().await?;
         source.refuse_overlap(&client, &root).await?;
@@ -58,9 +60,22 @@ pub(super) async fn connect(
         ));
     }
     let (local, remote, towards) = find_ends(&args.source, &args.target)?;
+    if args.delete && towards == TargetSide::ThisMachine && local != *args.target {
+        return Err(CommandError::request(
+            format!(
+                "{} was not expanded by a shell, and --delete does not guess its target",
+                args.target
+            ),
+            format!("write {} or ./{}", local.display(), args.target),
+        ));
+    }
     let absolute = std::path::absolute(&local).map_err(CommandError::local("read", &local))?;
     filter::refuse_rooted(patterns, &[absolute, remote.as_str().into()])?;
     let client = session.connect().await?;
+    let client = args
+        .bandwidth()
+        .into_iter()
+        .fold(client, |client, limit| client.with_bandwidth_limit(limit));
     let (here, there) = (Root::ThisMachine(local.clone()), Root::Cluster(remote.clone()));
     let (source, target) =
         if towards == TargetSide::Cluster { (here, there) } else { (there, here) };

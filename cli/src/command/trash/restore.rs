@@ -6,7 +6,7 @@ use std::fmt;
 use std::iter;
 use std::pin::pin;
 
-use doldam_client::{Client, FsPath};
+use doldam_client::{Client, FsPath, RecreatedParents, Restorer};
 use doldam_proto::trash::{hadoop_trash_user, is_in_trash, original_path};
 use futures::stream::{self, StreamExt};
 use serde::Serialize;
@@ -15,6 +15,7 @@ use crate::args::parse_remote;
 use crate::error::{CommandError, CommandResult};
 use crate::session::Session;
 use crate::transfer::destination::remote_path;
+use crate::transfer::preserve::finish_restore;
 use crate::tree::glob::{self, Step};
 use crate::tree::resolution::warn_if_name_is_pattern;
 use crate::tree::sources::Outcomes;
@@ -27,7 +28,7 @@ const MATCHES_MAX: usize = 1_000_000;
 /// Restore files and directories from your trash.
 ///
 /// If a path was deleted more than once, the most recent deletion is restored. Missing parent directories are
-/// recreated.
+/// recreated with the owner and permissions that they have in the trash, or as private ones if they are not there.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -79,11 +80,17 @@ pub(crate) async fn run(session: &mut Session, args: RestoreArgs) -> CommandResu
             warn_if_name_is_pattern(session, typed, first.as_str());
         }
         let restores_max = if are_apart(&found) { CHANGES_MAX } else { 1 };
+        let (restorer, parents) =
+            (Restorer::new(&client), RefCell::new(RecreatedParents::default()));
         let back = RefCell::new(BTreeSet::<FsPath>::new());
         let restores = stream::iter(found).map(async |(from, to): (FsPath, FsPath)| {
             // If a parent directory was just restored, this entry may have come back with it. Do not overwrite it with
             // another deleted version.
             let is_back = above(&to).any(|above| back.borrow().contains(&above));
+            let created = restorer.create_parents(&from, &to).await;
+            parents.borrow_mut().append(
+                created.map_err(CommandError::cluster("create the parent directories of", &to))?,
+            );
             let restored = restore(&client, &from, &to, args.overwrite && !is_back).await;
             if restored.is_ok() {
                 back.borrow_mut().insert(to);
@@ -95,6 +102,9 @@ pub(crate) async fn run(session: &mut Session, args: RestoreArgs) -> CommandResu
             if let Some(record) = outcomes.take(session, restored)? {
                 session.changed(&record)?;
             }
+        }
+        if let Err(error) = finish_restore(&client, &session.messages, parents.take(), 0).await {
+            outcomes.fail(session, &error);
         }
     }
     Ok(outcomes.exit_code())
@@ -133,10 +143,6 @@ async fn restore(
     to: &FsPath,
     overwrite: bool,
 ) -> Result<RestoredRecord, CommandError> {
-    if let Some(parent) = to.parent() {
-        let made = client.mkdir(&parent, true).await;
-        made.map_err(CommandError::cluster("create the directory", &parent))?;
-    }
     let moved = client.rename(from, to, overwrite).await;
     moved.map_err(CommandError::cluster("restore", to))?;
     Ok(RestoredRecord { path: to.to_string(), trash_path: from.to_string() })

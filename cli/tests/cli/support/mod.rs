@@ -192,7 +192,7 @@ pub(crate) struct Cluster {
     /// The `HOST:PORT` of the namenode.
     pub(crate) address: String,
     home: Home,
-    process: Child,
+    pub(crate) process: Child,
 }
 
 impl Cluster {
@@ -240,6 +240,11 @@ impl Cluster {
     /// Runs a command against this cluster with `input` on its standard input.
     pub(crate) fn run_with(&self, arguments: &[&str], input: &[u8]) -> Finished {
         finish(self.command().args(arguments), input)
+    }
+
+    /// Runs a command line whose arguments contain no spaces.
+    pub(crate) fn line(&self, line: &str) -> Finished {
+        finish(self.command().args(line.split(' ')), b"")
     }
 
     /// Runs a command against this cluster, with the reading end of its standard output closed.
@@ -296,7 +301,7 @@ impl Drop for Cluster {
 pub(crate) struct Server {
     /// The `HOST:PORT` at which the server listens.
     pub(crate) address: String,
-    process: Child,
+    pub(crate) process: Child,
 }
 
 impl Server {

@@ -11,7 +11,7 @@ use super::{Finished, signal};
 
 /// A pseudo-terminal of 24 lines and 80 columns. All output is retained, however late the test reads it.
 pub(crate) struct Terminal {
-    process: Child,
+    pub(crate) process: Child,
     /// The master side of the pseudo-terminal, used to send keys and read output.
     front: File,
     shown: Vec<u8>,
@@ -42,6 +42,12 @@ impl Terminal {
             let goes_on = self.read();
             assert!(goes_on, "no {text:?} in:\n{}", String::from_utf8_lossy(&self.shown));
         }
+    }
+
+    /// Closes the terminal, and returns the command's exit code.
+    pub(crate) fn close(&mut self) -> Option<i32> {
+        self.front = File::open("/dev/null").unwrap();
+        super::until(|| self.process.try_wait().unwrap()).code()
     }
 
     /// Sends `keys` to the terminal. Use `\r` for Enter.

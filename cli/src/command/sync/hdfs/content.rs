@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use doldam_client::{
-    Client, ClientError, FileDigest, FileWriter, FsPath, WriteOptions, WriteReport, XattrMode,
+    Client, ClientError, FileDigest, FileWriter, FsError, FsPath, WriteOptions, WriteReport,
+    XattrMode,
 };
 use futures::stream::{BoxStream, StreamExt};
 use hdfs_native::HdfsError;
@@ -69,6 +70,9 @@ impl<'a> Reader<'a> {
                 Ok(Some(Ok(bytes))) => {
                     self.offset += bytes.len() as u64;
                     self.range = Some((range, start));
+                    if let Some(limit) = &self.source.bandwidth {
+                        limit.wait(bytes.len() as u64).await;
+                    }
                     return Ok(Some(bytes));
                 }
                 Ok(Some(Err(error))) => error,
@@ -150,16 +154,21 @@ impl Uploader {
         let mut writer = self.create(target).await.map_err(failed())?;
         let block_bytes = self.options.block_bytes.unwrap_or(self.client.default_block_bytes());
         let checkpoint = block_bytes.clamp(CHECKPOINT_BYTES_MIN, CHECKPOINT_BYTES_MAX);
-        let Some(partial) = partial_path(target).filter(|_| reader.inode.length > checkpoint)
-        else {
+        let partial = match partial_path(target).filter(|_| reader.inode.length > checkpoint) {
+            None => None,
+            Some(path) => match self.open_partial(&path, reader.inode).await {
+                Err(ClientError::Refused(FsError::NamesQuotaExceeded { .. })) => None,
+                opened => Some(opened.map_err(failed())?),
+            },
+        };
+        let Some(partial) = partial else {
             while let Some(bytes) = reader.next().await? {
                 writer.write_chunk(&bytes).await.map_err(failed())?;
                 advance(bytes.len() as u64);
             }
             return Ok((writer.close().await.map_err(failed())?, 0));
         };
-        let reservation = writer;
-        let mut writer = self.open_partial(&partial, reader.inode).await.map_err(failed())?;
+        let reservation = std::mem::replace(&mut writer, partial);
         let saved = writer.length();
         reader.offset = saved;
         advance(saved);

@@ -14,8 +14,9 @@ use super::inode::Inode;
 use crate::args::cluster_path::join;
 use crate::args::parse_namenode;
 use crate::error::{CommandError, HdfsFailure};
-use crate::hadoop::configuration::{define_nameservice, from_environment, namenodes_of};
+use crate::hadoop::configuration::{Properties, define_nameservice, namenodes_of};
 use crate::hadoop::rpc::{Namenodes, RpcError};
+use crate::hadoop::site::Site;
 use crate::session::Session;
 
 /// The nameservice name under which the resolved namenodes are passed to `hdfs-native`.
@@ -46,6 +47,7 @@ pub(in crate::command::sync) struct Source {
     /// Reads the content of files.
     pub(super) client: hdfs_native::Client,
     pub(super) read_timeout: Duration,
+    pub(in crate::command::sync) bandwidth: Option<doldam_client::BandwidthLimit>,
 }
 
 impl Source {
@@ -66,7 +68,16 @@ impl Source {
         if root.name() == Some(SNAPSHOT_DIR) {
             return Err(invalid("append the name of a snapshot".to_owned()));
         }
-        let addresses = match namenodes_of(&from_environment()?, authority).map_err(invalid)? {
+        let site = Site::from_environment(|text| session.messages.warn(text));
+        let site = site
+            .map_err(|why| {
+                CommandError::request(
+                    why,
+                    "fix the file, or set HADOOP_CONF_DIR to another directory",
+                )
+            })?
+            .properties();
+        let addresses = match namenodes_of(&site, authority).map_err(invalid)? {
             Some(addresses) => addresses,
             None => vec![parse_namenode(authority).map_err(invalid)?],
         };
@@ -92,13 +103,20 @@ impl Source {
             }
         }
         let read_timeout = session.settings.timeout.unwrap_or(READ_TIMEOUT_DEFAULT);
-        let client = content_client(&namenodes, user, read_timeout).map_err(|error| {
+        let client = content_client(site, &namenodes, user, read_timeout).map_err(|error| {
             CommandError::request(
                 format!("cannot use the Hadoop configuration for {typed}: {error}"),
                 "fix the files in HADOOP_CONF_DIR",
             )
         })?;
-        Ok(Self { authority: authority.to_owned(), root, namenodes, client, read_timeout })
+        Ok(Self {
+            authority: authority.to_owned(),
+            root,
+            namenodes,
+            client,
+            read_timeout,
+            bandwidth: None,
+        })
     }
 
     /// Rejects a `target` that equals the source, or is inside or above it. That is possible if the source URI names
@@ -229,11 +247,12 @@ async fn file_info(namenodes: &Namenodes, path: &str) -> Result<Option<Inode>, R
 /// Builds the `hdfs-native` client that reads file content, for the same namenodes and user. Other settings, such as
 /// `dfs.client.use.datanode.hostname`, come from the user's configuration.
 fn content_client(
+    mut properties: Properties,
     namenodes: &Namenodes,
     user: String,
     read_timeout: Duration,
 ) -> hdfs_native::Result<hdfs_native::Client> {
-    let mut properties = define_nameservice(NAMESERVICE, &namenodes.addresses());
+    properties.extend(define_nameservice(NAMESERVICE, &namenodes.addresses()));
     for (name, value) in [
         ("hadoop.security.authentication", "simple".to_owned()),
         ("dfs.client.socket-timeout", read_timeout.as_millis().to_string()),
@@ -242,7 +261,8 @@ fn content_client(
         properties.insert(name.to_owned(), value);
     }
     let builder = hdfs_native::ClientBuilder::new().with_url(format!("hdfs://{NAMESERVICE}"));
-    builder.with_config(properties).with_user(user).build()
+    // The crate's own reader of site files understands fewer forms, so it gets a directory without any.
+    builder.with_config_dir("/dev/null").with_config(properties).with_user(user).build()
 }
 
 /// Converts an RPC error into a command error for the entry at `uri`. `action` is the verb for the message.

@@ -1,0 +1,65 @@
+//! Tests the options that make `sync` safe to schedule.
+
+use crate::support::{Cluster, noise, tree};
+
+fn with_files(names: &str) -> Cluster {
+    let cluster = Cluster::with_datanodes(1);
+    names.split(' ').for_each(|name| drop(cluster.home().write(name, name)));
+    cluster
+}
+
+fn found(cluster: &Cluster) -> String {
+    cluster.line("find /t -mindepth 1 -print0").ok().text().replace("/t/", "").replace('\0', " ")
+}
+
+#[test]
+fn patterns_from_other_systems_still_protect_files() {
+    let cluster = with_files("t/a.env t/d/b.key t/d/old.key t/extra");
+    cluster.line("mkdir /s").ok();
+    cluster.home().write("rules", "\u{feff}# keys\r\n+ old.*\r\n- *.key \r\n");
+    cluster.line("sync --delete --exclude-from absent :/s t").expect(2);
+    cluster.line("sync --delete --exclude a\nb :/s t").expect(2).says(&["several lines"]);
+    cluster.line("sync --delete --exclude *.env\r --exclude-from rules :/s t").ok();
+    let left = ["a.env", "d/b.key", "d/old.key", "extra"]
+        .map(|name| cluster.home().path("t").join(name).exists());
+    assert_eq!(left, [true, true, false, false]);
+    cluster.line("sync --include *.gz :/s t").ok().says(&["--include has no effect"]);
+}
+
+#[test]
+fn a_list_limits_both_copying_and_deletion() {
+    let cluster = with_files("s/a/listed s/a/other s/b/deep/f s/c/f s/c/deep/f");
+    for path in ["/t/a/extra", "/t/b/extra", "/t/missing"] {
+        cluster.store(path, "x");
+    }
+    cluster.home().write("list", "./a/listed\n/b\nc/\nmissing\n");
+    cluster
+        .line("sync --delete --files-from list s :/t")
+        .expect(4)
+        .says(&["\"missing\" was not found"]);
+    assert_eq!(found(&cluster), "a a/extra a/listed b b/extra c c/deep c/f missing ");
+    cluster.run_with(&["sync", "-r", "--delete", "--files-from=-", "s", ":/t"], b"./b\0").ok();
+    assert_eq!(found(&cluster), "a a/extra a/listed b b/deep b/deep/f c c/deep c/f missing ");
+}
+
+#[test]
+fn the_limit_on_deletions_counts_every_entry() {
+    let cluster = with_files("s/a/1 s/a/2 s/b/1 s/b/2 other/z");
+    cluster.line("sync s :/t").ok();
+    cluster.line("sync --delete --max-delete 0 other :/t").expect(4).says(&["kept 6 entries"]);
+    cluster.line("sync --delete --max-delete 4 other :/t").expect(4).says(&["kept 2 entries"]);
+    assert_eq!(found(&cluster), "b b/2 z ");
+    cluster.line("sync --delete --max-delete 2 other :/t").ok();
+    cluster.line("trash restore /t/a").ok();
+    assert_eq!(found(&cluster), "a a/1 a/2 z ");
+}
+
+#[test]
+fn files_arrive_whole_under_a_bandwidth_limit() {
+    let cluster = with_files("s/small");
+    cluster.home().write("s/large", noise(1, 700_001));
+    cluster.line("sync --bwlimit 1 s :/t").expect(2).says(&["lowest limit"]);
+    cluster.line("sync --bwlimit 3.5m --block-size 256KiB s :/t").ok();
+    cluster.line("sync --bwlimit 4000 :/t back").ok();
+    assert!(tree(&cluster.home().path("s")) == tree(&cluster.home().path("back")));
+}
