@@ -5,6 +5,8 @@
 #   DOLDAM_DOCKERFILE=Dockerfile.local docker compose up      uses the binary built on this machine
 #   docker compose run --rm client ls /                       runs a doldam command in a container
 #   doldam ls /                                               runs it on the host
+#
+# A second cluster needs its own DOLDAM_SUBNET and DOLDAM_PORT_PREFIX; the prefix 28 turns port 8020 into 28020.
 x-image: &image
   image: doldam:${DOLDAM_TAG:-latest}
   build:
@@ -46,14 +48,14 @@ services:
     hostname: namenode
     command: >
       namenode --dir=/data --listen=0.0.0.0:8020 --http=0.0.0.0:8021 --dead-after=${DOLDAM_DEAD_AFTER:-10s}
-      --advertise=namenode:8020 --advertise-external=127.0.0.1:8020
+      --advertise=namenode:8020 --advertise-external=127.0.0.1:${DOLDAM_PORT_PREFIX:-8}020
     environment:
       <<: *environment
       # Set this on the host only to replace this member. See "Containers" in docs/operations.md.
       DOLDAM_NAMENODE_JOIN:
     volumes: ["namenode:/data"]
-    ports: ["127.0.0.1:8020:8020", "127.0.0.1:8021:8021"]
-    networks: { cluster: { ipv4_address: 172.30.77.10 } }
+    ports: ["127.0.0.1:${DOLDAM_PORT_PREFIX:-8}020:8020", "127.0.0.1:${DOLDAM_PORT_PREFIX:-8}021:8021"]
+    networks: { cluster: { ipv4_address: "${DOLDAM_SUBNET:-172.30.77}.10" } }
 
   namenode2:
     <<: *server
@@ -61,10 +63,11 @@ services:
     depends_on: [namenode]
     command: >
       namenode --dir=/data --listen=0.0.0.0:8020 --http=0.0.0.0:8021 --dead-after=${DOLDAM_DEAD_AFTER:-10s}
-      --advertise=namenode2:8020 --advertise-external=127.0.0.1:8050 --join=namenode:8020,namenode3:8020
+      --advertise=namenode2:8020 --advertise-external=127.0.0.1:${DOLDAM_PORT_PREFIX:-8}050
+      --join=namenode:8020,namenode3:8020
     volumes: ["namenode2:/data"]
-    ports: ["127.0.0.1:8050:8020", "127.0.0.1:8051:8021"]
-    networks: { cluster: { ipv4_address: 172.30.77.22 } }
+    ports: ["127.0.0.1:${DOLDAM_PORT_PREFIX:-8}050:8020", "127.0.0.1:${DOLDAM_PORT_PREFIX:-8}051:8021"]
+    networks: { cluster: { ipv4_address: "${DOLDAM_SUBNET:-172.30.77}.22" } }
 
   namenode3:
     <<: *server
@@ -72,50 +75,51 @@ services:
     depends_on: [namenode]
     command: >
       namenode --dir=/data --listen=0.0.0.0:8020 --http=0.0.0.0:8021 --dead-after=${DOLDAM_DEAD_AFTER:-10s}
-      --advertise=namenode3:8020 --advertise-external=127.0.0.1:8060 --join=namenode:8020,namenode2:8020
+      --advertise=namenode3:8020 --advertise-external=127.0.0.1:${DOLDAM_PORT_PREFIX:-8}060
+      --join=namenode:8020,namenode2:8020
     volumes: ["namenode3:/data"]
-    ports: ["127.0.0.1:8060:8020", "127.0.0.1:8061:8021"]
-    networks: { cluster: { ipv4_address: 172.30.77.23 } }
+    ports: ["127.0.0.1:${DOLDAM_PORT_PREFIX:-8}060:8020", "127.0.0.1:${DOLDAM_PORT_PREFIX:-8}061:8021"]
+    networks: { cluster: { ipv4_address: "${DOLDAM_SUBNET:-172.30.77}.23" } }
 
   datanode1:
     <<: *datanode
     hostname: datanode1
     command: >
       datanode --dir=/data --listen=0.0.0.0:8030 --http=0.0.0.0:8021 --rack=/r1
-      --advertise=datanode1:8030 --advertise-external=127.0.0.1:8041
+      --advertise=datanode1:8030 --advertise-external=127.0.0.1:${DOLDAM_PORT_PREFIX:-8}041
     volumes: ["datanode1:/data"]
-    ports: ["127.0.0.1:8041:8030"]
-    networks: { cluster: { ipv4_address: 172.30.77.11 } }
+    ports: ["127.0.0.1:${DOLDAM_PORT_PREFIX:-8}041:8030"]
+    networks: { cluster: { ipv4_address: "${DOLDAM_SUBNET:-172.30.77}.11" } }
 
   datanode2:
     <<: *datanode
     hostname: datanode2
     command: >
       datanode --dir=/data --listen=0.0.0.0:8030 --http=0.0.0.0:8021 --rack=/r1
-      --advertise=datanode2:8030 --advertise-external=127.0.0.1:8042
+      --advertise=datanode2:8030 --advertise-external=127.0.0.1:${DOLDAM_PORT_PREFIX:-8}042
     volumes: ["datanode2:/data"]
-    ports: ["127.0.0.1:8042:8030"]
-    networks: { cluster: { ipv4_address: 172.30.77.12 } }
+    ports: ["127.0.0.1:${DOLDAM_PORT_PREFIX:-8}042:8030"]
+    networks: { cluster: { ipv4_address: "${DOLDAM_SUBNET:-172.30.77}.12" } }
 
   datanode3:
     <<: *datanode
     hostname: datanode3
     command: >
       datanode --dir=/data --listen=0.0.0.0:8030 --http=0.0.0.0:8021 --rack=/r2
-      --advertise=datanode3:8030 --advertise-external=127.0.0.1:8043
+      --advertise=datanode3:8030 --advertise-external=127.0.0.1:${DOLDAM_PORT_PREFIX:-8}043
     volumes: ["datanode3:/data"]
-    ports: ["127.0.0.1:8043:8030"]
-    networks: { cluster: { ipv4_address: 172.30.77.13 } }
+    ports: ["127.0.0.1:${DOLDAM_PORT_PREFIX:-8}043:8030"]
+    networks: { cluster: { ipv4_address: "${DOLDAM_SUBNET:-172.30.77}.13" } }
 
   datanode4:
     <<: *datanode
     hostname: datanode4
     command: >
       datanode --dir=/data --listen=0.0.0.0:8030 --http=0.0.0.0:8021 --rack=/r2
-      --advertise=datanode4:8030 --advertise-external=127.0.0.1:8044
+      --advertise=datanode4:8030 --advertise-external=127.0.0.1:${DOLDAM_PORT_PREFIX:-8}044
     volumes: ["datanode4:/data"]
-    ports: ["127.0.0.1:8044:8030"]
-    networks: { cluster: { ipv4_address: 172.30.77.14 } }
+    ports: ["127.0.0.1:${DOLDAM_PORT_PREFIX:-8}044:8030"]
+    networks: { cluster: { ipv4_address: "${DOLDAM_SUBNET:-172.30.77}.14" } }
 
   # Not started by `up`. `docker compose run --rm client put notes.txt /` sees this directory, or DOLDAM_FILES, as
   # /files. It runs as that directory's owner, who therefore owns the files that it downloads.
@@ -134,6 +138,6 @@ networks:
   cluster:
     ipam:
       config:
-        - subnet: 172.30.77.0/24
+        - subnet: "${DOLDAM_SUBNET:-172.30.77}.0/24"
 
 volumes: { namenode: {}, namenode2: {}, namenode3: {}, datanode1: {}, datanode2: {}, datanode3: {}, datanode4: {} }

@@ -21,6 +21,8 @@ command -v b3sum >/dev/null || fail "it compares with b3sum: install it (apt-get
 if docker compose version >/dev/null 2>&1; then compose=(docker compose); else compose=(docker-compose); fi
 command -v "${compose[0]}" >/dev/null || fail "it needs Docker with Compose"
 compose+=(--project-name doldam-demo)
+# The demo shares nothing with the cluster that `docker compose up` starts.
+export DOLDAM_TAG=demo DOLDAM_SUBNET=${DEMO_SUBNET:-172.30.78} DOLDAM_PORT_PREFIX=${DEMO_PORT_PREFIX:-28}
 
 files=$(mktemp -d)
 log=$(mktemp)
