@@ -133,12 +133,21 @@ fn accept_common_spellings(command: clap::Command) -> clap::Command {
     command.mut_subcommands(accept_common_spellings)
 }
 
-/// Adds a second dash to long options that other tools spell with one: `-skipTrash` becomes `--skipTrash`.
+/// Rewrites the argument forms of other tools. For example, `-skipTrash` becomes `--skipTrash`.
 pub(crate) fn spell_out(mut arguments: Vec<OsString>) -> Vec<OsString> {
     let Some(at) = subcommand_position(&arguments) else { return arguments };
     let name = arguments[at].clone();
     // Built lazily, because few command lines have a long option with a single dash.
     let commands = LazyCell::new(Cli::command);
+    match (name.to_str(), arguments.get(at + 1).and_then(|word| word.to_str())) {
+        (Some("stat"), Some(format)) if format.starts_with('%') && arguments.len() > at + 2 => {
+            arguments.insert(at + 1, "--format".into());
+        }
+        (Some("admin"), Some(verb @ ("-report" | "-safemode"))) => {
+            arguments[at + 1] = verb[1..].into();
+        }
+        _ => {}
+    }
     let words: Vec<OsString> = arguments[at..].iter().take(3).cloned().collect();
     let is_option = |word: &str| {
         let command = words
@@ -154,6 +163,7 @@ pub(crate) fn spell_out(mut arguments: Vec<OsString>) -> Vec<OsString> {
             // These two options are renamed, because `--user` and `-v` are global options with other meanings.
             (Some("find"), "user") => "owner",
             (Some("setfattr"), "v") => "value",
+            (Some("cp"), "ptopax" | "-preserve=all") => "preserve",
             _ if word.len() > 1 && !word.starts_with('-') && is_option(word) => word,
             _ => continue,
         };
@@ -247,6 +257,12 @@ mod tests {
         assert_eq!(spelled("doldam rm -rf -skipTrash /a"), "doldam rm -rf --skipTrash /a");
         assert_eq!(spelled("doldam find / -frobnicate"), "doldam find / -frobnicate");
         assert_eq!(spelled("doldam -q find -name x"), "doldam -q find --name x");
+        assert_eq!(spelled("doldam stat %n /a"), "doldam stat --format %n /a");
+        assert_eq!(spelled("doldam admin -safemode get"), "doldam admin safemode get");
+        assert_eq!(
+            spelled("doldam admin balancer -threshold 5"),
+            "doldam admin balancer --threshold 5"
+        );
         assert_eq!(spelled("doldam"), "doldam");
     }
 
@@ -302,6 +318,7 @@ mod tests {
             ("doldam namenode recover", "--dir"),
             ("doldam local --dir d --namenodes 10", "10 is not in 1..=9"),
             ("doldam test /a", "required"),
+            ("doldam find / ! --name a", "operator is not supported"),
             ("doldam truncate 1parsec /a", "parsec"),
             ("doldam append /a", "required"),
             ("doldam mkdir s3a://bucket/a", "hdfs://"),

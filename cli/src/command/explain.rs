@@ -177,7 +177,11 @@ impl fmt::Display for BlockRecord<'_> {
             write!(formatter, "\n  replica    {}", holder(node, ""))?;
         }
         for node in &self.block.bad_replicas {
-            let bad = ", BAD: not read, and deleted once there are enough good replicas";
+            let bad = if self.block.replicas.is_empty() {
+                ", BAD or LOST: `doldam doctor` shows failed and removed disks"
+            } else {
+                ", BAD: not read, and deleted once there are enough good replicas"
+            };
             write!(formatter, "\n  replica    {}", holder(node, bad))?;
         }
         for copy in &self.block.copies {

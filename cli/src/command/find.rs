@@ -34,7 +34,7 @@ Examples:
   doldam find /scratch -mtime +30 -type f --json | jq -r .path")]
 pub(crate) struct FindArgs {
     /// Starting points: directories, files or patterns in the cluster.
-    #[arg(default_value = "/", value_name = "PATH", value_parser = parse_remote)]
+    #[arg(default_value = "/", value_name = "PATH", value_parser = parse_start)]
     pub(crate) paths: Vec<String>,
 
     /// Match the name against this pattern, which may use `*`, `?`, `[a-z]` and `{a,b}`.
@@ -106,6 +106,14 @@ pub(crate) struct FindArgs {
     _and: u8,
 }
 
+/// Refuses the operators of other `find` programs. If `!` were a path, the opposite entries would be printed.
+fn parse_start(text: &str) -> Result<String, String> {
+    if matches!(text, "!" | "(" | ")") {
+        return Err(format!("this operator is not supported; for a path, write ./{text}"));
+    }
+    parse_remote(text)
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Kind {
     /// A file.
@@ -132,7 +140,10 @@ impl FromStr for Size {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        text.parse::<ByteSize>().map(|size| Self(size.0)).map_err(|error| error.to_string())
+        text.trim_end_matches('c')
+            .parse::<ByteSize>()
+            .map(|size| Self(size.0))
+            .map_err(|error| error.to_string())
     }
 }
 

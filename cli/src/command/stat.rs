@@ -152,7 +152,8 @@ impl fmt::Display for BlockLine<'_> {
             doldam_client::NodeState::Suspect => format!("{} (suspect)", node.address),
             doldam_client::NodeState::Dead => format!("{} (dead)", node.address),
         });
-        let bad = bad_replicas.iter().map(|node| format!("{} (bad)", node.address));
+        let lost = if replicas.is_empty() { " or lost" } else { "" };
+        let bad = bad_replicas.iter().map(|node| format!("{} (bad{lost})", node.address));
         formatter.write_str(&good.chain(bad).collect::<Vec<_>>().join(", "))
     }
 }

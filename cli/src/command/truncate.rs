@@ -39,6 +39,10 @@ pub(crate) struct TruncateArgs {
     /// Files or patterns in the cluster.
     #[arg(required = true, value_name = "PATH", value_parser = parse_remote)]
     pub(crate) paths: Vec<String>,
+
+    /// Accepted for compatibility: the command always waits.
+    #[arg(short = 'w', hide = true)]
+    _wait: bool,
 }
 
 /// A truncated file.

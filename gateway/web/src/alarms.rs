@@ -67,8 +67,12 @@ fn blocks(
     if report.missing > 0 {
         let missing =
             repair.blocks.iter().filter(|block| block.live == 0 && !block.path.is_empty());
-        let paths: BTreeSet<String> = missing.map(|block| block.path.clone()).collect();
-        let files = listed(paths.into_iter()).map(|paths| paths + ": ").unwrap_or_default();
+        let paths: BTreeSet<&str> = missing.clone().map(|block| block.path.as_str()).collect();
+        let is_all = paths.len() <= NAMES_MAX && missing.count() as u64 >= report.missing;
+        let mut files = paths.into_iter().take(NAMES_MAX).collect::<Vec<_>>().join(", ");
+        if !files.is_empty() {
+            files += if is_all { ": " } else { ", ...: " };
+        }
         let what = format!(
             "{files}{} no good replica on any live datanode",
             have(report.missing, "block")

@@ -83,7 +83,10 @@ impl Context {
                     return Ok(Some(write));
                 }
             }
-            view::stat(tables, &path).map(|_| None)
+            if view::stat(tables, &path)?.is_dir() {
+                return Err(FsError::IsADirectory { path: path.to_string() }.into());
+            }
+            Ok(None)
         });
         let Some(write) = found.await? else { return Ok(wire::RecoverLeaseResponse::default()) };
         if write.visible {

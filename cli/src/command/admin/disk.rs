@@ -7,6 +7,7 @@ use serde::Serialize;
 
 use super::blockers;
 use super::leaving::{POLL_INTERVAL, PROGRESS_INTERVAL, WaitArgs, status};
+use crate::args::local_path;
 use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
 use crate::output::size::{counted, grouped, human_bytes};
@@ -87,6 +88,12 @@ pub(crate) async fn run(session: &mut Session, command: DiskCommand) -> CommandR
         DiskCommand::Ls => {
             let status = status(session, &client).await?;
             return list(session, status);
+        }
+        DiskCommand::Add(DiskArgs { path, .. }) if local_path::is_ambiguous(path.as_ref()) => {
+            return Err(CommandError::request(
+                format!("cannot expand {path} for another machine"),
+                "give the plain, absolute path",
+            ));
         }
         DiskCommand::Add(DiskArgs { node, path }) => client
             .add_disk(&node, &path)

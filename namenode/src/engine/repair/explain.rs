@@ -74,7 +74,8 @@ impl WaitReason {
             Self::InTurn => "next in the queue".to_owned(),
             Self::Paused => "repair is paused: too many datanodes went offline together".to_owned(),
             Self::NoLiveReplica => {
-                "no live datanode has a good replica: restart a datanode that has one".to_owned()
+                "no live datanode has a good replica: return a datanode or a disk that has one"
+                    .to_owned()
             }
             Self::RateLimiter => "throttled by repair_bytes_per_sec".to_owned(),
             Self::Busy => "all suitable datanodes are at their copy limit".to_owned(),
