@@ -15,6 +15,7 @@ mod datanode_service;
 mod disks;
 mod explain;
 mod fairness;
+mod field_limit;
 mod fsck;
 mod gate;
 mod guard;

@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 use tracing::Instrument;
 
-use super::Context;
+use super::{Context, field_limit};
 use crate::audit::{AuditPaths, Origin};
 use crate::metrics::Method;
 
@@ -91,6 +91,7 @@ impl Batch<'_> {
     }
 
     async fn run(&self, call: wire::BatchedCall) -> Result<Bytes, Status> {
+        field_limit::check(&call.request)?;
         macro_rules! dispatch {
             ($($method:ident $handler:ident $request:ident $audited:ident;)*) => {
                 match call.method() {

@@ -30,8 +30,8 @@ use tonic::codegen::http::{Request, Response};
 
 pub(crate) use self::connection::UserConnection;
 use self::lanes::{Lane, Lanes};
-use super::User;
 use super::services::{Answer, method_of};
+use super::{User, field_limit};
 
 /// The memory for the requests and responses of all users' calls.
 const BUDGET_BYTES: usize = 64 << 20;
@@ -83,8 +83,9 @@ impl Fairness {
         let base = if is_streamed { STREAM_BYTES } else { CALL_BYTES };
         let mut share =
             self.memory.try_take(&holder, base).ok_or_else(|| refuse(MeterError::OverBudget))?;
-        let body =
-            metered::receive(body, &mut share, GRPC_MESSAGE_BYTES_MAX).await.map_err(refuse)?;
+        let body = metered::receive(body, &mut share, GRPC_MESSAGE_BYTES_MAX, field_limit::check)
+            .await
+            .map_err(refuse)?;
         let Ok(response) = if method_of(&head.uri).1 == "Batch" {
             // Each call in it takes its own turn.
             head.extensions.insert(holder);

@@ -110,3 +110,23 @@ async fn a_call_that_waits_for_datanodes_does_not_hold_up_the_others() {
     );
     server.stop().await;
 }
+
+#[tokio::test]
+async fn requests_with_countless_entries_are_refused_before_they_are_decoded() {
+    const COUNT: usize = 100_000;
+    let is_undecoded = |error: &FsError| matches!(error, FsError::InvalidArgument { field, .. } if field == "message");
+    let server = Server::start().await;
+    let refused = server.batch("ann", vec![wire::BatchedCall::default(); COUNT]).await.unwrap_err();
+    assert!(is_undecoded(&refused), "{refused:?}");
+
+    let stat = wire::StatBatchRequest { paths: vec![String::new(); COUNT], ..Default::default() };
+    let refused = answer(server.client().stat_batch(stat).await).unwrap_err();
+    assert!(is_undecoded(&refused), "{refused:?}");
+
+    let commits = vec![wire::BlockCommit::default(); COUNT];
+    let complete = wire::CompleteRequest { commits, ..Default::default() };
+    let calls = vec![call(BatchedMethod::Complete, &complete, "")];
+    let response = answer(server.client().batch(wire::BatchRequest { calls }).await).unwrap();
+    assert!(response.results[0].message.contains("message"), "{:?}", response.results);
+    server.stop().await;
+}

@@ -28,15 +28,22 @@ pub enum MeterError {
     Failed(Status),
 }
 
-/// Receives a whole request that has one message of at most `bytes_max`, and adds its size to `share`.
+/// Receives a whole request that has one message of at most `bytes_max`, and adds its size to `share`. `check` gets
+/// the encoded message.
 ///
 /// # Errors
-/// Fails if the share cannot grow, or the request is too long, stalls or is interrupted.
+/// Fails if the share cannot grow, or the request is too long, stalls, is interrupted or fails `check`.
 pub async fn receive(
     mut body: Incoming,
     share: &mut Share,
     bytes_max: usize,
+    check: fn(&[u8]) -> Result<(), Status>,
 ) -> Result<Body, MeterError> {
+    let checked = |data: Bytes| {
+        check(data.get(PREFIX_BYTES..).unwrap_or_default()).map_err(MeterError::Failed)?;
+        let first = Some(Ok(Frame::data(data)));
+        Ok(Body::new(Prefetched { first, rest: Body::empty(), _share: None }))
+    };
     let (base, mut whole) = (share.amount(), BytesMut::new());
     while !body.is_end_stream() {
         let frame =
@@ -51,11 +58,7 @@ pub async fn receive(
         let Ok(data) = frame.into_data() else { continue };
         // The share's initial amount covers a request of one frame.
         if whole.is_empty() && body.is_end_stream() {
-            return Ok(Body::new(Prefetched {
-                first: Some(Ok(Frame::data(data))),
-                rest: Body::empty(),
-                _share: None,
-            }));
+            return checked(data);
         }
         if whole.len() + data.len() > PREFIX_BYTES + bytes_max {
             let why = format!("the request exceeds the limit of {bytes_max} bytes");
@@ -67,11 +70,7 @@ pub async fn receive(
             return Err(MeterError::OverBudget);
         }
     }
-    Ok(Body::new(Prefetched {
-        first: Some(Ok(Frame::data(whole.freeze()))),
-        rest: Body::empty(),
-        _share: None,
-    }))
+    checked(whole.freeze())
 }
 
 /// Encodes a response of one message, and resizes `share` to `base` plus its size. The share is released when the
