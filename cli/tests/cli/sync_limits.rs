@@ -63,3 +63,20 @@ fn files_arrive_whole_under_a_bandwidth_limit() {
     cluster.line("sync --bwlimit 4000 :/t back").ok();
     assert!(tree(&cluster.home().path("s")) == tree(&cluster.home().path("back")));
 }
+
+#[test]
+fn a_broken_link_in_place_of_a_directory_stops_deletion() {
+    let cluster = with_files("s/kept.gz");
+    for link in ["s/a-stray", "s/disk"] {
+        std::os::unix::fs::symlink("unmounted", cluster.home().path(link)).unwrap();
+    }
+    cluster.home().write("rules", "+ */\n+ *.gz\n- *\n");
+    cluster.store("/t/extra.gz", "x");
+    cluster.line("sync --delete --exclude-from rules s :/t").ok();
+    assert_eq!(found(&cluster), "kept.gz ", "the links hide nothing that the target has");
+    cluster.store("/t/disk/deep/old.gz", "x");
+    for filter in ["--exclude-from rules", "--exclude * --include *.gz"] {
+        cluster.line(&format!("sync --delete {filter} s :/t")).expect(4).says(&["s/disk"]);
+        assert_eq!(found(&cluster), "disk disk/deep disk/deep/old.gz kept.gz ");
+    }
+}

@@ -2,6 +2,7 @@
 //! one. Only the current position of each walk is held in memory, however large the trees are.
 
 use std::cmp::Ordering;
+use std::path::Path;
 use std::rc::Rc;
 
 use doldam_client::{FsPath, is_partial};
@@ -63,6 +64,8 @@ pub(super) struct Merge {
     next_target: Option<Entry>,
     /// The first target entry that was skipped while advancing to `next_target`.
     left_out: Option<String>,
+    /// An unreadable source entry that the filter excludes only if it is a file, and the failure to read it.
+    unknown: Option<(String, CommandError)>,
 }
 
 impl Side {
@@ -108,23 +111,27 @@ impl Side {
     }
 
     /// Returns the next entry that the filter includes, and the path of the first entry that was skipped before it.
+    /// A failure has a path only if the entry is unreadable, and excluded unless it is a directory.
     async fn next_taken(
         &mut self,
         filter: &Filter,
         is_source: bool,
-    ) -> Result<(Option<Entry>, Option<String>), CommandError> {
+    ) -> Result<(Option<Entry>, Option<String>), UnreadableEntry> {
         let mut left_out = None;
         while let Some(found) = self.next().await {
             let entry = match found {
                 Ok(entry) => entry,
                 // An excluded entry does not need to be readable.
-                Err(UnreadableEntry { relative: Some(relative), .. })
+                Err(UnreadableEntry { relative: Some(relative), why })
                     if filter.judge(&relative, false) == Verdict::Leave =>
                 {
+                    if is_source && filter.judge(&relative, true) != Verdict::Leave {
+                        return Err(UnreadableEntry { relative: Some(relative), why });
+                    }
                     left_out.get_or_insert(relative);
                     continue;
                 }
-                Err(missed) => return Err(missed.why),
+                Err(missed) => return Err(missed.why.into()),
             };
             if let Some(selection) = filter.selection.as_ref().filter(|_| is_source) {
                 selection.note_found(&entry.relative);
@@ -145,7 +152,15 @@ impl Side {
 
 impl Merge {
     pub(super) fn new(source: Side, target: Side, filter: Rc<Filter>) -> Self {
-        Self { source, target, filter, next_source: None, next_target: None, left_out: None }
+        Self {
+            source,
+            target,
+            filter,
+            next_source: None,
+            next_target: None,
+            left_out: None,
+            unknown: None,
+        }
     }
 
     /// Whether the filter excludes nothing.
@@ -165,16 +180,33 @@ impl Merge {
 
     /// Returns the next path from either side. A path that exists on both sides is returned once.
     pub(super) async fn next(&mut self) -> Option<Result<Place, ReadFailure>> {
-        if self.next_source.is_none() {
-            match self.source.next_taken(&self.filter, true).await {
-                Ok((next, _)) => self.next_source = next,
-                Err(error) => return Some(Err(ReadFailure::Source(error))),
+        loop {
+            if self.next_source.is_none() && self.unknown.is_none() {
+                match self.source.next_taken(&self.filter, true).await {
+                    Ok((next, _)) => self.next_source = next,
+                    Err(UnreadableEntry { relative: Some(relative), why }) => {
+                        self.unknown = Some((relative, why));
+                    }
+                    Err(missed) => return Some(Err(ReadFailure::Source(missed.why))),
+                }
             }
-        }
-        if self.next_target.is_none() {
-            match self.target.next_taken(&self.filter, false).await {
-                Ok(found) => (self.next_target, self.left_out) = found,
-                Err(error) => return Some(Err(ReadFailure::Target(error))),
+            if self.next_target.is_none() {
+                match self.target.next_taken(&self.filter, false).await {
+                    Ok((next, left_out)) => {
+                        (self.next_target, self.left_out) =
+                            (next, self.left_out.take().or(left_out));
+                    }
+                    Err(missed) => return Some(Err(ReadFailure::Target(missed.why))),
+                }
+            }
+            let next_target = self.next_target.as_ref().map(|target| target.relative.as_str());
+            let is_reached = |(relative, _): &mut (String, _)| {
+                next_target.is_none_or(|target| order(relative, target).is_le())
+            };
+            let Some((relative, why)) = self.unknown.take_if(is_reached) else { break };
+            // The target has a directory there. So the entry may be one too, such as a link to an unmounted disk.
+            if next_target.is_some_and(|target| Path::new(target).starts_with(&relative)) {
+                return Some(Err(ReadFailure::Source(why)));
             }
         }
         let place = match (self.next_source.take(), self.next_target.take()) {
