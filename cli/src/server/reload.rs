@@ -116,13 +116,13 @@ async fn change_dirs(
             current.push(dir.clone());
         }
     }
-    while let Some(at) = current.iter().position(|dir| !wanted.contains(dir)) {
-        let dir = &current[at];
-        datanode
-            .drain_directory(dir.clone())
-            .await
-            .map_err(|why| format!("cannot drain {}: {why}", dir.display()))?;
-        current.remove(at);
+    // A directory that cannot be drained, such as a failed one, must not keep the others in service.
+    let mut failures = Vec::new();
+    for dir in current.clone().into_iter().filter(|dir| !wanted.contains(dir)) {
+        match datanode.drain_directory(dir.clone()).await {
+            Ok(()) => current.retain(|it| *it != dir),
+            Err(why) => failures.push(format!("cannot drain {}: {why}", dir.display())),
+        }
     }
-    Ok(())
+    if failures.is_empty() { Ok(()) } else { Err(failures.join("; ")) }
 }

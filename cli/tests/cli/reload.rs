@@ -56,6 +56,30 @@ fn sighup_adds_and_drains_data_directories() {
 }
 
 #[test]
+fn a_failed_directory_does_not_keep_sighup_from_draining_others() {
+    let home = Home::of_servers("");
+    let namenode = Server::start(&home, &["namenode", "--dir=nn", "--listen=127.0.0.1:0"]);
+    let option = format!("--namenode={}", namenode.address);
+    let configure = |dirs: &str| {
+        home.write("dn.toml", format!("[datanode]\ndisk_check_interval = '100ms'\ndirs = [{dirs}]"))
+    };
+    let wait_for = |state: &str| {
+        until(|| {
+            home.run(&["admin", "disk", "ls", &option]).ok().text().contains(state).then_some(())
+        });
+    };
+    configure("'broken', 'old', 'kept'");
+    let datanode =
+        Server::start(&home, &["datanode", "--config=dn.toml", "--listen=127.0.0.1:0", &option]);
+    home.wait_until_live(&namenode.address, 1);
+    fs::rename(home.path("broken"), home.path("unmounted")).unwrap();
+    wait_for("FAILED");
+    configure("'kept'");
+    signal(&datanode.process, "HUP");
+    wait_for("drained");
+}
+
+#[test]
 fn a_server_on_a_terminal_stops_only_when_the_terminal_closes() {
     let (home, mut command) = (Home::of_servers(""), Command::new("env"));
     command.args(["--default-signal=HUP", "setsid", "--ctty", env!("CARGO_BIN_EXE_doldam")]);
