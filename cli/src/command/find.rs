@@ -55,11 +55,11 @@ pub(crate) struct FindArgs {
 
     /// Match files of exactly SIZE, larger (+SIZE) or smaller (-SIZE), such as +10MiB.
     #[arg(long, value_name = "[+-]SIZE", allow_hyphen_values = true)]
-    size: Option<Bound<Size>>,
+    size: Vec<Bound<Size>>,
 
     /// Match entries modified exactly DAYS whole days ago, earlier (+DAYS) or later (-DAYS).
     #[arg(long, value_name = "[+-]DAYS", allow_hyphen_values = true)]
-    mtime: Option<Bound<Age>>,
+    mtime: Vec<Bound<Age>>,
 
     /// Match entries modified more than (+MINUTES) or less than (-MINUTES) so long ago, or in that minute.
     #[arg(long, value_name = "[+-]MINUTES", allow_hyphen_values = true)]
@@ -285,8 +285,8 @@ struct Tests {
     iname: Option<NamePattern>,
     whole_path: Option<NamePattern>,
     kind: Option<Kind>,
-    size: Option<Bound<Size>>,
-    mtime: Option<Bound<Age>>,
+    size: Vec<Bound<Size>>,
+    mtime: Vec<Bound<Age>>,
     owner: Option<String>,
     group: Option<String>,
     perm: Option<Perm>,
@@ -311,8 +311,9 @@ impl Tests {
             && self.kind.is_none_or(|kind| (kind == Kind::D) == status.is_dir())
             && self
                 .size
-                .is_none_or(|bound| !status.is_dir() && bound.holds(status.length, |size| size.0))
-            && self.mtime.is_none_or(|bound| bound.holds(age_days, |days| days.0))
+                .iter()
+                .all(|bound| !status.is_dir() && bound.holds(status.length, |size| size.0))
+            && self.mtime.iter().all(|bound| bound.holds(age_days, |days| days.0))
             && self.mmin.iter().all(is_of_age)
             && self.after_ms.is_none_or(|after| status.modified_ms > after)
             && self.owner.as_ref().is_none_or(|owner| *owner == status.owner)
@@ -360,8 +361,8 @@ mod tests {
             iname: None,
             whole_path: None,
             kind: None,
-            size: None,
-            mtime: None,
+            size: Vec::new(),
+            mtime: Vec::new(),
             mmin: Vec::new(),
             after_ms: None,
             owner: None,
@@ -382,13 +383,13 @@ mod tests {
             ("1KiB", 1024, true),
             ("1KiB", 1023, false),
         ] {
-            let tests = Tests { size: Some(bound.parse().unwrap()), ..no_tests() };
+            let tests = Tests { size: vec![bound.parse().unwrap()], ..no_tests() };
             assert_eq!(holds(&tests, "/a", &file(length, 0)), expected, "{bound} {length}");
         }
         for (bound, age, expected) in
             [("+7", 7, false), ("+7", 8, true), ("-7", 7, false), ("-7", 6, true), ("7", 7, true)]
         {
-            let tests = Tests { mtime: Some(bound.parse().unwrap()), ..no_tests() };
+            let tests = Tests { mtime: vec![bound.parse().unwrap()], ..no_tests() };
             assert_eq!(holds(&tests, "/a", &file(0, age)), expected, "{bound} {age}");
         }
     }
@@ -400,7 +401,7 @@ mod tests {
         assert!(holds(&tests, "/a/b.gz", &status(FileKind::File, 0, 0)));
         assert!(!holds(&tests, "/a/b.gz", &status(FileKind::Directory, 0, 0)));
         assert!(!holds(&tests, "/a.gz/b", &status(FileKind::File, 0, 0)));
-        let sized = Tests { size: Some("0".parse().unwrap()), ..no_tests() };
+        let sized = Tests { size: vec!["0".parse().unwrap()], ..no_tests() };
         assert!(
             !holds(&sized, "/a", &status(FileKind::Directory, 0, 0)),
             "a directory has no size"

@@ -9,6 +9,7 @@ use doldam_client::{Client, FsPath};
 use doldam_proto::trash::is_in_trash;
 use futures::StreamExt;
 use serde::Serialize;
+use tokio::sync::OnceCell;
 
 use crate::args::parse_remote;
 use crate::error::{CommandError, CommandResult};
@@ -17,6 +18,9 @@ use crate::tree::expansion::expand;
 use crate::tree::remote_tree::RemoteEntry;
 use crate::tree::sources::Outcomes;
 use crate::tree::tree_change::change_all;
+
+/// The most directories with snapshots that a dry run considers.
+const SNAPSHOTTED_MAX: usize = 100_000;
 
 /// Delete files and directories.
 ///
@@ -82,7 +86,15 @@ pub(crate) async fn run(session: &mut Session, args: RmArgs) -> CommandResult {
     let client = session.connect().await?;
     let trash = session.settings.trash && !args.skip_trash;
     let (mut outcomes, mut moved) = (Outcomes::default(), Moved::default());
-    let delete = async |entry: &RemoteEntry| delete(&client, entry, &args, trash).await;
+    let snapshotted = OnceCell::new();
+    let delete = async |entry: &RemoteEntry| {
+        let record = delete(&client, entry, &args, trash).await?;
+        if args.dry_run && entry.status.is_dir() {
+            let snapshotted = snapshotted.get_or_init(|| with_snapshots(&client)).await;
+            refuse_snapshots(&entry.path, snapshotted)?;
+        }
+        Ok(record)
+    };
     // Process the arguments in order, because an argument may name the parent directory of an earlier one.
     for typed in &args.paths {
         let found = expand(&client, "delete", slice::from_ref(typed));
@@ -184,6 +196,26 @@ async fn delete(
     let deleted = client.delete(path, args.recursive).await;
     deleted.map_err(CommandError::cluster("delete", path))?;
     Ok(DeletedRecord { path: path.to_string(), trash_path: None })
+}
+
+/// Returns the directories with snapshots that the user can see. A namenode of an earlier release cannot list them.
+async fn with_snapshots(client: &Client) -> Vec<FsPath> {
+    let (mut found, mut managed) = (Vec::new(), client.managed_directories());
+    while found.len() < SNAPSHOTTED_MAX
+        && let Some(Ok(directory)) = managed.next().await
+    {
+        found.extend(FsPath::parse(&directory.path).ok().filter(|_| directory.snapshots > 0));
+    }
+    found
+}
+
+/// Fails as the namenode would if `path` is one of the `snapshotted` directories, or contains one.
+fn refuse_snapshots(path: &FsPath, snapshotted: &[FsPath]) -> Result<(), CommandError> {
+    let Some(directory) = snapshotted.iter().find(|it| it.starts_with(path)) else { return Ok(()) };
+    Err(CommandError::request(
+        format!("cannot delete {path}: {directory} has snapshots; delete them first"),
+        "list them with `doldam snapshot ls -R`, and delete them with `doldam snapshot delete`",
+    ))
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ use crate::output::size::human_seconds;
 use crate::session::Session;
 use crate::tree::expansion::{expand, skip_reported_errors};
 use crate::tree::remote_tree::RemoteEntry;
-use crate::tree::sources::{Outcomes, must_be_file};
+use crate::tree::sources::Outcomes;
 use crate::tree::tree_change::{change_all, walk_all};
 
 /// How often `-w` polls a file that has not reached its replication factor.
@@ -108,7 +108,12 @@ async fn set(
     if entry.status.is_dir() && args.recursive {
         return Ok(None);
     }
-    must_be_file("change the replication of", entry)?;
+    if entry.status.is_dir() {
+        return Err(CommandError::request(
+            format!("cannot change the replication of {}: it is a directory", entry.path),
+            "add -R to change its files recursively",
+        ));
+    }
     let (path, replication) = (&entry.path, args.replication);
     let previous = client.set_replication(path, replication).await;
     let previous = previous.map_err(CommandError::cluster("change the replication of", path))?;

@@ -86,6 +86,9 @@ fn entries_are_found_by_minutes_and_emptiness_and_an_unknown_test_is_named() {
     assert_eq!(cluster.line("find /d -empty").ok().text(), "/d/hollow/\n/d/old\n");
     assert_eq!(cluster.line("find /d -mmin +100000").ok().text(), "/d/old\n");
     assert_eq!(cluster.line("find /d -type f -a -newer /d/old").ok().text(), "/d/full\n");
+    assert_eq!(cluster.line("find /d -mtime +1 -mtime -99999").ok().text(), "/d/old\n");
+    assert_eq!(cluster.line("find /d -size +0 -size -2").ok().text(), "/d/full\n");
+    cluster.line("setrep 1 /d").expect(2).says(&["add -R"]);
     cluster.line("find /d -amin 5").expect(2).says(&["'-amin'"]);
     cluster.line("ls -C /d").expect(2).says(&["doldam dfs -ls -C"]);
 }

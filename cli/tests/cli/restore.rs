@@ -75,3 +75,14 @@ fn the_trash_recreates_parents_as_they_were_or_private() {
     cluster.line("trash restore /p/a/g").ok();
     assert_eq!(cluster.line("stat -c %u:%a /p /p/a").ok().text(), "ann:700\nann:750\n");
 }
+
+#[test]
+fn a_dry_run_refuses_directories_with_snapshots() {
+    let cluster = Cluster::with_datanodes(1);
+    cluster.line("mkdir -p /d/e/f").ok();
+    cluster.line("snapshot create /d/e s").ok();
+    for line in ["rm -rn /d", "rm -rn /d/e", "rm -rn /*", "rm -r /d"] {
+        cluster.line(line).expect(2).says(&["has snapshots"]);
+    }
+    cluster.line("rm -rn /d/e/f").ok();
+}
