@@ -13,6 +13,7 @@ import unittest
 
 from cluster import Cluster
 from selenium import webdriver
+from selenium.common.exceptions import TimeoutException
 from selenium.webdriver.common.by import By
 from selenium.webdriver.common.keys import Keys
 from selenium.webdriver.support.ui import WebDriverWait
@@ -115,7 +116,11 @@ class Page(unittest.TestCase):
 
     def see(self, *texts: str) -> None:
         for text in texts:
-            self.until(f"{text!r} is shown in\n{self.text()}", lambda _: text in self.text())
+            # The page may be reloading, so it is read only within the wait, or after it.
+            try:
+                self.until(f"{text!r} is shown", lambda _: text in self.text())
+            except TimeoutException as timeout:
+                self.fail(f"{timeout.msg} in\n{self.text()}")
 
     def find(self, selector: str, text: str = ""):
         found = self.browser.find_elements(By.CSS_SELECTOR, selector)
