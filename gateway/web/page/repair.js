@@ -65,7 +65,7 @@ function waiting({ blocks, waiting: all }) {
   return h(
     "details",
     { hidden: blocks.length === 0 },
-    h("summary", {}, `Why ${count(all, "block is waiting", "blocks are waiting")}`),
+    h("summary", {}, `Why ${count(Math.max(all, blocks.length), "block is waiting", "blocks are waiting")}`),
     h("ul", { class: "waiting" }, [...alike.values()].slice(0, 2 * ROWS_MAX).map(item)),
   );
 }
