@@ -7,6 +7,21 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let files = services.iter().chain(&["block_stream", "journal", "store"]);
     let files = files.map(|name| format!("doldam/v1/{name}.proto"));
     let descriptors = protox::compile(files, ["wire"])?;
-    tonic_prost_build::configure().bytes(".").compile_fds(descriptors)?;
+    // Boxed, because most inodes and commands do not have these large fields.
+    let boxed = [
+        "FileRecord.tag",
+        "PendingWrite.object",
+        "CreateCommand.object",
+        "CompleteCommand.object",
+        "LocateResponse.object",
+        "Command.change.object",
+    ];
+    let with_box =
+        |builder: tonic_prost_build::Builder, field| builder.boxed(format!(".doldam.v1.{field}"));
+    boxed
+        .into_iter()
+        .fold(tonic_prost_build::configure(), with_box)
+        .bytes(".")
+        .compile_fds(descriptors)?;
     Ok(())
 }

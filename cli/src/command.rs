@@ -45,6 +45,7 @@ pub(crate) mod put;
 pub(crate) mod quota;
 pub(crate) mod rm;
 pub(crate) mod rmdir;
+pub(crate) mod s3;
 pub(crate) mod setfacl;
 pub(crate) mod setfattr;
 pub(crate) mod setrep;
@@ -117,6 +118,7 @@ pub(crate) enum Command {
     Namenode(namenode::NamenodeArgs),
     Datanode(datanode::DatanodeArgs),
     Web(web::WebArgs),
+    S3(s3::S3Args),
     #[command(subcommand)]
     Bench(bench::BenchCommand),
     Completions(completions::CompletionsArgs),
@@ -175,6 +177,7 @@ impl Command {
             Self::Namenode(_) => "namenode",
             Self::Datanode(_) => "datanode",
             Self::Web(_) => "web",
+            Self::S3(_) => "s3",
             Self::Bench(_) => "bench",
             Self::Completions(_) => "completions",
             Self::Man(_) => "man",
@@ -226,6 +229,7 @@ impl Command {
             Self::Namenode(args) if args.is_server() => Some(args.server.log_format),
             Self::Datanode(args) => Some(args.server.log_format),
             Self::Web(args) => Some(args.server.log_format),
+            Self::S3(args) => Some(args.server.log_format),
             _ => None,
         }
     }
@@ -305,6 +309,7 @@ impl Command {
             Self::Namenode(args) => Box::pin(namenode::run(session, args)),
             Self::Datanode(args) => Box::pin(datanode::run(session, args)),
             Self::Web(args) => Box::pin(web::run(session, args)),
+            Self::S3(args) => Box::pin(s3::run(session, args)),
             Self::Bench(command) => Box::pin(bench::run(session, command)),
             Self::Completions(args) => Box::pin(ready(completions::run(session, args))),
             Self::Man(args) => Box::pin(ready(man::run(session, args, syntax()))),

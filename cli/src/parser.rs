@@ -24,6 +24,8 @@ use crate::exit_code::EXIT_CODES_HELP;
 
 /// The default port of `doldam web --listen`.
 const WEB_PORT_DEFAULT: u16 = 8080;
+/// The default port of `doldam s3 --listen`.
+const S3_PORT_DEFAULT: u16 = 8022;
 
 /// Doldam, a distributed file system: upload, download and manage files, and run the servers.
 ///
@@ -122,6 +124,7 @@ fn accept_common_spellings(command: clap::Command) -> clap::Command {
         "local" | "namenode" => Some(NAMENODE_PORT_DEFAULT),
         "datanode" => Some(DATANODE_PORT_DEFAULT),
         "web" => Some(WEB_PORT_DEFAULT),
+        "s3" => Some(S3_PORT_DEFAULT),
         _ => None,
     };
     let command = command.mut_args(|argument| match port {

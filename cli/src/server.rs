@@ -24,6 +24,8 @@ use crate::exit_code::ExitCode;
 use crate::session::Session;
 use crate::signals::Signals;
 
+/// The default address of the S3 gateway.
+pub(crate) const S3_DEFAULT: &str = "127.0.0.1:8022";
 /// How long a stopping server may take to finish its requests and persist its state.
 pub(crate) const STOP_GRACE: Duration = Duration::from_secs(10);
 /// The maximum number of configured host names in a certificate. It leaves space for the names that a server adds

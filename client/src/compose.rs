@@ -20,7 +20,7 @@ use doldam_proto::digest::FileDigest;
 use doldam_proto::digest::block::BlockDigest;
 use doldam_proto::digest::file::FileTree;
 use doldam_proto::file::FileStatus;
-use doldam_proto::id::BlockId;
+use doldam_proto::id::{BlockId, InodeId};
 use doldam_proto::limits::GROUP_BYTES;
 use doldam_proto::path::FsPath;
 use doldam_runtime::planted::{Safeguard, is_off};
@@ -55,10 +55,20 @@ pub(crate) struct Plan {
     parts: Vec<Part>,
 }
 
+/// The next bytes of the new file.
+pub(crate) enum Source {
+    /// All of a file.
+    File(FsPath),
+    /// A part of the multipart upload of `path`, whose data begins at the offset `start`.
+    Part { path: FsPath, inode: InodeId, start: u64 },
+    /// This many bytes whose blocks need not be built. They start at a block boundary, and end at one or with the file.
+    Present(u64),
+}
+
 /// Splits the concatenation of several files into the blocks of a new file.
 pub(crate) struct Planner {
     inner: Arc<Inner>,
-    waiting: VecDeque<FsPath>,
+    waiting: VecDeque<Source>,
     /// The current source file, and how many of its bytes have been assigned to blocks.
     current: Option<(Arc<OpenFile>, u64)>,
     opened: Vec<FileStatus>,
@@ -78,13 +88,19 @@ impl Planner {
         block_bytes: u64,
     ) -> Self {
         let start = u64::from(first) * block_bytes;
+        let behind = behind.into_iter().map(Source::File).collect();
+        Self { current: Some((file, start)), length: start, ..Self::of(inner, behind, block_bytes) }
+    }
+
+    /// Starts planning a file that consists of `sources`.
+    pub(crate) fn of(inner: &Arc<Inner>, sources: VecDeque<Source>, block_bytes: u64) -> Self {
         Self {
             inner: Arc::clone(inner),
-            waiting: behind.into(),
-            current: Some((file, start)),
+            waiting: sources,
+            current: None,
             opened: Vec::new(),
             block_bytes,
-            length: start,
+            length: 0,
         }
     }
 
@@ -99,14 +115,25 @@ impl Planner {
     }
 
     async fn next(&mut self) -> Result<Option<Plan>, ClientError> {
-        let index = (self.length / self.block_bytes) as u32;
         let (mut room, mut parts) = (self.block_bytes, Vec::new());
         while room > 0 {
             let Some((file, done)) = &mut self.current else {
-                let Some(path) = self.waiting.pop_front() else { break };
-                let file = OpenFile::open(&self.inner, path).await?;
-                self.opened.push(file.status.clone());
-                self.current = Some((file, 0));
+                match self.waiting.pop_front() {
+                    Some(Source::File(path)) => {
+                        let file = OpenFile::open(&self.inner, path).await?;
+                        self.opened.push(file.status.clone());
+                        self.current = Some((file, 0));
+                    }
+                    Some(Source::Part { path, inode, start }) => {
+                        self.current =
+                            Some((OpenFile::open_part(&self.inner, path, inode).await?, start));
+                    }
+                    Some(Source::Present(length)) => {
+                        assert!(parts.is_empty(), "present blocks start at a block boundary");
+                        self.length += length;
+                    }
+                    None => break,
+                }
                 continue;
             };
             let (left, size) = (file.status.length - *done, file.status.block_bytes);
@@ -121,6 +148,7 @@ impl Planner {
             *done += length;
             room -= length;
         }
+        let index = (self.length / self.block_bytes) as u32;
         self.length += self.block_bytes - room;
         Ok((!parts.is_empty()).then_some(Plan { index, parts }))
     }

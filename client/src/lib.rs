@@ -82,6 +82,8 @@ mod error;
 mod forwarded;
 mod metadata;
 mod namespace;
+#[doc(hidden)]
+pub mod objects;
 mod read;
 mod resume;
 pub mod security;

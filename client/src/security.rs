@@ -87,7 +87,7 @@ impl Client {
     #[doc(hidden)]
     pub async fn authenticate(&self, from_url: bool) -> Result<WhoAmI, ClientError> {
         let request = wire::WhoAmIRequest { from_url };
-        Ok(self.metadata().query_security("authenticate", &method::WHO_AM_I, request).await?.into())
+        Ok(self.metadata().query("authenticate", &method::WHO_AM_I, request).await?.into())
     }
 
     /// Derives a key from this client's access key. It lasts for `lifetime`, which is at most 366 days, or until the
@@ -98,7 +98,7 @@ impl Client {
             wire::DeriveKeyRequest { lifetime_ms: milliseconds(lifetime) },
         );
         let wire::DeriveKeyResponse { secret, expires_ms, allows_hadoop_tokens } =
-            self.metadata().query_security("derive a key", &method::DERIVE_KEY, request).await?;
+            self.metadata().query("derive a key", &method::DERIVE_KEY, request).await?;
         let secret = Secret::from_slice(&secret).ok_or_else(|| ClientError::BadAnswer {
             peer: "the namenode".to_owned(),
             what: "the derived key is not 32 bytes".to_owned(),
@@ -112,23 +112,21 @@ impl Client {
         if !self.metadata().has_access_key() || self.who_am_i().await?.superuser {
             return self.report().await;
         }
-        let query =
-            self.metadata().query_security("report", &method::TOTALS, wire::ReportRequest {});
+        let query = self.metadata().query("report", &method::TOTALS, wire::ReportRequest {});
         Ok(ClusterStatus::try_from(query.await?)?.report)
     }
 
     /// Returns the security mode, the CAs and the enrolled servers.
     pub async fn security_status(&self) -> Result<SecurityStatus, ClientError> {
         let request = wire::SecurityStatusRequest {};
-        let query =
-            self.metadata().query_security("security status", &method::SECURITY_STATUS, request);
+        let query = self.metadata().query("security status", &method::SECURITY_STATUS, request);
         Ok(query.await?.into())
     }
 
     /// Returns the next page of users, in name order after `start_after`. An empty page marks the end.
     pub async fn list_users(&self, start_after: &str) -> Result<Vec<User>, ClientError> {
         let request = wire::ListUsersRequest { start_after: start_after.to_owned() };
-        let query = self.metadata().query_security("list users", &method::LIST_USERS, request);
+        let query = self.metadata().query("list users", &method::LIST_USERS, request);
         Ok(query.await?.users.into_iter().map(Into::into).collect())
     }
 

@@ -16,3 +16,6 @@ scrape_configs:
   # Only if you run `doldam web`.
   # - job_name: doldam-web
   #   static_configs: [{ targets: ["10.0.0.5:8082"] }]
+  # Only if you run `doldam s3`.
+  # - job_name: doldam-s3
+  #   static_configs: [{ targets: ["10.0.0.11:8023", "10.0.0.12:8023"] }]

@@ -140,7 +140,7 @@ class Cluster:
         """Starts another datanode."""
         command: list[str | Path] = [self.binary, "--config", self._config, "datanode", "--rack", rack]
         directory = self.directory / f"datanode-{len(self.datanodes)}"
-        command += ["--namenode", self.addresses, *self._security_options("datanode")]
+        command += ["--namenode", self.addresses, *self.security_options("datanode")]
         server = Server(command, self.reserve_address(), directory, rack)
         self.datanodes.append(server)
         server.start()
@@ -218,14 +218,15 @@ class Cluster:
         config, http = directory.with_suffix(".toml"), self.reserve_address()
         join = ["--join", self.namenodes[0].address] if self.namenodes else []
         command: list[str | Path] = [self.binary, "--config", config, "namenode", "--http", http, *join]
-        server = Server([*command, *self._security_options("namenode")], self.reserve_address(), directory)
+        server = Server([*command, *self.security_options("namenode")], self.reserve_address(), directory)
         server.http = http
         audit = f"[namenode]\naudit_log = {json.dumps(str(server.audit_log))}\n"
         config.write_text(self._settings.replace("[namenode]\n", audit, 1))
         self.namenodes.append(server)
         server.start()
 
-    def _security_options(self, role: str) -> list[str]:
+    def security_options(self, role: str) -> list[str]:
+        """Returns the options with which a new server of this `role` joins the cluster."""
         if not self.secure:
             return []
         if not self.namenodes:

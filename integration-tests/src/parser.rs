@@ -14,6 +14,7 @@ mod memory_folder;
 mod message;
 mod namespace;
 mod pack;
+mod s3;
 mod security;
 mod settings;
 mod sidecar;
@@ -21,6 +22,7 @@ mod stream;
 mod tables;
 mod text;
 
+pub use doldam_s3::parsers::{chunks as s3_chunks, request as s3_request, xml as s3_xml};
 pub use folder::folder_file;
 pub use hadoop::{hadoop_operation, hadoop_packet, hadoop_request, hadoop_rpc, hadoop_token};
 pub use hadoop_login::{hadoop_login, hadoop_wrapped};
@@ -90,4 +92,7 @@ pub const PARSERS: &[Parser] = &[
     Parser { name: "secret", feed: secret, seeds: security::secret_seeds },
     Parser { name: "credentials", feed: credentials, seeds: security::credentials_seeds },
     Parser { name: "block_token", feed: block_token, seeds: security::block_token_seeds },
+    Parser { name: "s3_request", feed: s3_request, seeds: s3::request_seeds },
+    Parser { name: "s3_chunks", feed: s3_chunks, seeds: s3::chunks_seeds },
+    Parser { name: "s3_xml", feed: s3_xml, seeds: s3::xml_seeds },
 ];

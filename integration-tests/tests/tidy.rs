@@ -37,6 +37,7 @@ const PACKAGES: &[(&str, &str, &[&str])] = &[
         "doldam-webhdfs",
         &["doldam-proto", "doldam-runtime", "doldam-hadoop", "doldam-client", "doldam-web"],
     ),
+    ("gateway/s3", "doldam-s3", &["doldam-proto", "doldam-runtime", "doldam-client", "doldam-web"]),
     (
         "cli",
         "doldam",
@@ -50,6 +51,7 @@ const PACKAGES: &[(&str, &str, &[&str])] = &[
             "doldam-web",
             "doldam-hadoop",
             "doldam-webhdfs",
+            "doldam-s3",
         ],
     ),
     (
@@ -65,6 +67,7 @@ const PACKAGES: &[(&str, &str, &[&str])] = &[
             "doldam-web",
             "doldam-hadoop",
             "doldam-webhdfs",
+            "doldam-s3",
         ],
     ),
     (

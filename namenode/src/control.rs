@@ -16,6 +16,7 @@ pub(crate) mod repair_queries;
 pub(crate) mod shared_state;
 mod start;
 mod trash;
+mod uploads;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;

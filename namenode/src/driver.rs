@@ -56,7 +56,7 @@ pub(crate) use self::term::{Term, TermParts};
 pub use self::verify::{VerifiedDirectory, verify};
 use crate::engine::cluster::capacity::Reservations;
 use crate::engine::features;
-use crate::engine::membership::ACL_FEATURE_LEVEL;
+use crate::engine::membership::{ACL_FEATURE_LEVEL, OBJECT_FEATURE_LEVEL};
 use crate::engine::namespace::NamespaceError;
 use crate::engine::records::meta;
 use crate::engine::tables::Tables;
@@ -164,6 +164,9 @@ impl Driver {
     ) -> Result<Outcome, FsError> {
         if let Some(feature) = features::of_acl_level(&change) {
             self.require_level(ACL_FEATURE_LEVEL, feature)?;
+        }
+        if features::is_of_objects(&change) {
+            self.require_level(OBJECT_FEATURE_LEVEL, "S3")?;
         }
         let time_ms = self.shared.seams.clock.wall_ms();
         let command = Command { time_ms, request, caller, change: Some(change) };

@@ -241,6 +241,7 @@ async fn start(
     let https = Some(security::https(&gate, tasks)?);
     let routes = routes.map(|routes| jmx::add_to(routes, &gate));
     http::serve_on(Listeners { http, metrics: monitoring, https }, pages, routes, None, tasks);
+    let upload_keep = options.upload_keep.0;
     let options = DriverOptions {
         founder: Some(callers.founder().clone()),
         overlay_bytes: config.overlay_bytes.0 as usize,
@@ -265,6 +266,7 @@ async fn start(
         keeper: OnceCell::new(),
         config,
         options,
+        upload_keep,
         seams,
         metrics,
         group_metrics,

@@ -51,6 +51,8 @@ methods! {
     ReportBadReplica, Register, Heartbeat, Report, Fsck, Repair, Explain, SetNodeMode, Balance,
     DiscardUnknown, Backup, ForgetNode, ResumeRepair, Handover, RemoveMember, RenameSnapshot, RecoverLease,
     Enroll, Sync, WhoAmI, DeriveKey, RenewToken, SecurityStatus, ListUsers, Manage, ChangeDisk, ListManaged,
+    S3Key, SignIn, StatObject, ListKeys, ListUploads, ListParts, PutMarker, DeleteObject, DeleteBucket, CreateUpload,
+    CreatePart, AbortUpload,
 }
 
 /// How a call ended.

@@ -17,15 +17,22 @@ pub struct NamenodeOptions {
     /// How long the operating system's groups of a user are cached. An unknown user is looked up again after at most
     /// 30 s.
     pub system_groups_cache: HumanDuration,
+    /// How long after its start an unfinished S3 multipart upload is aborted, counted while a namenode runs. 0 keeps
+    /// uploads forever.
+    pub upload_keep: HumanDuration,
 }
 
 impl NamenodeOptions {
     /// The names of these settings.
-    pub const KEYS: &[&str] = &["system_groups", "system_groups_cache"];
+    pub const KEYS: &[&str] = &["system_groups", "system_groups_cache", "upload_keep"];
 }
 
 impl Default for NamenodeOptions {
     fn default() -> Self {
-        Self { system_groups: false, system_groups_cache: HumanDuration(Duration::from_mins(5)) }
+        Self {
+            system_groups: false,
+            system_groups_cache: HumanDuration(Duration::from_mins(5)),
+            upload_keep: HumanDuration(Duration::from_hours(7 * 24)),
+        }
     }
 }

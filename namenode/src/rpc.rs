@@ -25,6 +25,7 @@ mod locate;
 mod managed;
 mod member_service;
 mod node_mode;
+mod objects;
 mod open_files;
 mod peer_service;
 mod policy;

@@ -37,6 +37,7 @@ type Ready = oneshot::Sender<Result<ClusterId, NamenodeError>>;
 pub(crate) struct Server {
     pub(crate) config: NamenodeConfig,
     pub(crate) options: DriverOptions,
+    pub(crate) upload_keep: Duration,
     pub(crate) seams: Seams,
     pub(crate) local_addr: String,
     pub(crate) metrics: Arc<Metrics>,

@@ -18,6 +18,7 @@ pub mod id;
 pub mod limits;
 pub mod moment;
 pub mod node;
+pub mod object;
 pub mod path;
 pub mod permissions;
 pub mod security;

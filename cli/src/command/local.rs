@@ -3,9 +3,11 @@
 pub(crate) mod cluster;
 pub(crate) mod folder;
 mod namenodes;
+mod s3;
 
 use std::fmt;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use clap::builder::FalseyValueParser;
@@ -75,7 +77,12 @@ pub(crate) struct LocalArgs {
     #[arg(value_parser = parse_address)]
     http: Option<String>,
 
-    /// Reject every change through the web UI and the HTTP file API.
+    /// Serve S3 on this address [default: as in the previous run, or 127.0.0.1:8022, or a free port].
+    #[arg(long, env = "DOLDAM_LOCAL_S3", value_name = "HOST:PORT")]
+    #[arg(value_parser = parse_address)]
+    s3: Option<String>,
+
+    /// Reject every change through the web UI, the HTTP file API and S3.
     #[arg(long, env = "DOLDAM_LOCAL_HTTP_READ_ONLY", value_parser = FalseyValueParser::new())]
     http_read_only: bool,
 
@@ -108,6 +115,8 @@ struct ClusterRecord {
     /// `HOST:PORT` of the web UI.
     #[serde(skip_serializing_if = "Option::is_none")]
     http: Option<String>,
+    /// `HOST:PORT` of the S3 gateway.
+    s3: String,
     /// The directory that stores all data.
     dir: String,
     /// The administrator's credentials file, if the cluster is secured.
@@ -133,10 +142,11 @@ impl fmt::Display for ClusterRecord {
             writeln!(formatter, "  members    {}", self.namenodes.join(" "))?;
         }
         writeln!(formatter, "  datanodes  {}", self.datanodes.join(" "))?;
+        let scheme = if self.credentials.is_some() { "https" } else { "http" };
         if let Some(http) = &self.http {
-            let scheme = if self.credentials.is_some() { "https" } else { "http" };
             writeln!(formatter, "  web UI     {scheme}://{http}/")?;
         }
+        writeln!(formatter, "  S3         {scheme}://{}", self.s3)?;
         writeln!(formatter, "  directory  {}", self.dir)?;
         writeln!(formatter, "Try in another terminal:")?;
         if let Some(credentials) = &self.credentials {
@@ -173,7 +183,7 @@ pub(crate) async fn run(session: &mut Session, args: LocalArgs) -> CommandResult
             return Ok(crate::exit_code::ExitCode::Interrupted);
         }
     };
-    let cluster = match started {
+    let (cluster, s3) = match started {
         Ok(cluster) => cluster,
         Err(error) => {
             server::stop(&tasks, &mut signals).await?;
@@ -190,6 +200,7 @@ pub(crate) async fn run(session: &mut Session, args: LocalArgs) -> CommandResult
         namenodes: cluster.namenodes.clone(),
         datanodes: cluster.datanodes.clone(),
         http: cluster.http.clone(),
+        s3,
         dir: args.dir.display().to_string(),
         address_only: session.global.quiet,
     })?;
@@ -235,14 +246,14 @@ fn warn_of_overrides(session: &Session, datanodes: usize) {
     }
 }
 
-/// Starts all servers, and waits until every datanode is live.
+/// Starts all servers, and waits until every datanode is live. Also returns the address of the S3 gateway.
 async fn start(
     session: &Session,
     args: &LocalArgs,
     tasks: &BackgroundTasks,
-) -> Result<Cluster, CommandError> {
+) -> Result<(Cluster, String), CommandError> {
     let folder = Folder::open(&args.dir, &session.seams)?;
-    let known = folder.addresses()?;
+    let mut known = folder.addresses()?;
     let listen = match (&args.listen, &known.namenode) {
         (Some(typed), _) => typed.clone(),
         (None, Some(last)) => last.clone(),
@@ -281,10 +292,25 @@ async fn start(
         namenode.dead_after = doldam_runtime::config::HumanDuration(dead_after);
     }
     let web = args.names.web_of(&mut namenode, session);
-    let started = Cluster::start(session, folder, known, namenode, counts, &web, tasks);
-    let cluster = started.await?;
+    // An earlier cluster may have the default address for its web UI.
+    let is_free =
+        |address: &&str| namenode.http.as_deref().or(known.http.as_deref()) != Some(*address);
+    let usual = (namenode.listen == NAMENODE_DEFAULT).then_some(server::S3_DEFAULT);
+    let (listener, s3) =
+        s3::listen(session, args.s3.as_deref(), known.s3.as_deref().or(usual).filter(is_free))
+            .await?;
+    known.s3 = Some(s3.clone());
+    let cluster =
+        Cluster::start(session, folder, known, namenode.clone(), counts, &web, tasks).await?;
+    s3::serve(
+        session,
+        listener,
+        (&namenode, Arc::clone(&cluster.identity)),
+        cluster.namenodes.clone(),
+        tasks,
+    )?;
     wait_until_live(session, &cluster).await?;
-    Ok(cluster)
+    Ok((cluster, s3))
 }
 
 /// Returns the number of namenodes to start. The number must cover every namenode that already has a directory, because

@@ -1,26 +1,19 @@
 //! `web`: runs a standalone HTTP gateway that serves the web UI and the cluster's files.
 
-use crate::server::security::JoinTokenArgs;
-use std::io;
 use std::path::PathBuf;
-use std::sync::Arc;
-use std::time::Duration;
 
 use clap::builder::FalseyValueParser;
-use doldam_runtime::http::{Health, Https, Listeners, Mode, OperatorCertificate, Pages, serve_on};
-use doldam_runtime::net::Listener;
+use doldam_runtime::http::serve_on;
 use doldam_runtime::tasks::BackgroundTasks;
 use doldam_web::Web;
 
 use crate::args::parse_address;
-use crate::error::{CommandError, CommandResult};
-use crate::server::ready::ReadyRecord;
+use crate::error::CommandResult;
+use crate::server::gateway::{CLEANUP_TIMEOUT, Gateway};
+use crate::server::security::JoinTokenArgs;
 use crate::server::{self, HttpArgs, ServerArgs};
 use crate::session::Session;
 use crate::signals::Signals;
-
-/// How long the server waits at shutdown for its interrupted uploads to be aborted in the cluster.
-const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Serve the web UI and HTTP file access in the foreground.
 ///
@@ -80,86 +73,27 @@ pub(crate) struct WebArgs {
 pub(crate) async fn run(session: &mut Session, args: WebArgs) -> CommandResult {
     let mut signals = Signals::for_server()?;
     let tasks = BackgroundTasks::default();
-    let (listener, address) = bind(session, &args.listen, "--listen").await?;
-    let (monitoring, metrics) = match &args.metrics_listen {
-        Some(address) => Some(bind(session, address, "--metrics-listen").await?).unzip(),
-        None => (None, None),
+    let gateway = Gateway {
+        name: "web",
+        listen: &args.listen,
+        metrics_listen: args.metrics_listen.as_deref(),
+        dir: args.dir.as_ref(),
+        join_token: &args.join_token,
+        names: &args.names,
     };
-    let https = tokio::select! {
+    let (listeners, ready) = tokio::select! {
         biased;
-        https = https(session, &args, &address, &tasks) => https?,
+        opened = gateway.open(session, &tasks) => opened?,
         _ = signals.next() => return server::stop_after_signal(session, "web", &tasks, &mut signals).await,
     };
-    let is_https = https.identity.is_some() || https.operator.is_some();
     let web = Web::new(args.names.http_names, session.client_config());
     web.serve(session.settings.namenodes.clone());
-    let pages = Pages {
-        title: "Doldam".to_owned(),
-        registry: Arc::default(),
-        health: Box::new(|| Health::new(true)),
-        page: None,
-    };
     let routes = server::http_routes(&web, args.read_only);
-    let listeners = Listeners { http: Some(listener), metrics: monitoring, https: Some(https) };
-    serve_on(listeners, pages, Some(routes), None, &tasks);
-    session.output.record(&ReadyRecord {
-        ready: "web",
-        address,
-        http: None,
-        https: is_https,
-        metrics,
-    })?;
+    serve_on(listeners, server::gateway::pages(), Some(routes), None, &tasks);
+    session.output.record(&ready)?;
     session.output.flush()?;
     let result =
         server::serve(session, "web", &tasks, &mut signals, server::reload::Servers::Gateway).await;
     web.settle(CLEANUP_TIMEOUT).await;
     result
-}
-
-/// Loads or obtains the HTTPS certificates for the server at `address`.
-async fn https(
-    session: &Session,
-    args: &WebArgs,
-    address: &str,
-    tasks: &BackgroundTasks,
-) -> Result<Https, CommandError> {
-    let files = args.names.https_certificate.as_ref().zip(args.names.https_key.as_ref());
-    let operator = files.map(|(chain, key)| OperatorCertificate::watch(chain, key, tasks));
-    let operator = operator.transpose().map_err(|error| {
-        let what = format!("cannot use the HTTPS certificate: {error}");
-        CommandError::request(what, "check --https-certificate and --https-key")
-    })?;
-    let identity = match (&args.dir, args.join_token.read(None, args.dir.as_slice())?) {
-        (Some(dir), token) => {
-            let names = args.names.certificate_names();
-            Some(server::gateway::enroll(session, dir, token, (address, &names), tasks).await?)
-        }
-        (None, Some(_)) => {
-            let what = "a join token was given, but no directory for the certificate";
-            return Err(CommandError::request(what, "pass --dir"));
-        }
-        (None, None) => None,
-    };
-    let mode = if identity.is_some() { Mode::Required } else { Mode::Open };
-    Ok(Https { identity, operator, mode: Box::new(move || mode) })
-}
-
-/// Binds `address`, the value of `flag`. Returns the listener and its actual address.
-async fn bind(
-    session: &Session,
-    address: &str,
-    flag: &str,
-) -> Result<(Box<dyn Listener>, String), CommandError> {
-    let failed = |source: io::Error| CommandError::Server {
-        what: format!("cannot listen on {address}"),
-        next_step: if source.kind() == io::ErrorKind::AddrInUse {
-            format!("stop the process that uses this port, or choose another port with {flag}")
-        } else {
-            format!("pass {flag} an address of this machine and a port that this user may bind")
-        },
-        source: Some(Box::new(source)),
-    };
-    let listener = session.seams.net.bind(address).await.map_err(failed)?;
-    let bound = listener.local_addr().map_err(failed)?;
-    Ok((listener, bound))
 }

@@ -26,7 +26,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
             "chmod", "chown", "chgrp", "setfacl", "setfattr", "quota", "defaults", "dfs",
         ],
     ),
-    ("Run a cluster", &["local", "namenode", "datanode", "web"]),
+    ("Run a cluster", &["local", "namenode", "datanode", "web", "s3"]),
     ("Administer a cluster", &["fsck", "admin", "doctor", "explain", "whoami", "top", "bench"]),
     ("Help and shell integration", &["help", "completions", "man"]),
 ];

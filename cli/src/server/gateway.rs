@@ -1,22 +1,126 @@
-//! Obtains and renews the certificate of `doldam web` on a secured cluster. The certificate lets the server use HTTPS,
-//! but grants no access to files.
+//! What `doldam web` and `doldam s3` share: their listeners, and their certificate on a secured cluster. The
+//! certificate lets the server use HTTPS, but grants no access to files.
 
-use std::path::Path;
+use std::io;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use doldam_client::security::{JoinToken, ServerRole};
 use doldam_runtime::disk::create_dir_durably;
+use doldam_runtime::http::{Health, Https, Listeners, Mode, OperatorCertificate, Pages};
+use doldam_runtime::net::Listener;
 use doldam_runtime::security::{EnrollError, Enrollment, Identity, ServerDescription};
 use doldam_runtime::tasks::{BackgroundTasks, with_causes};
 use tracing::warn;
 
-use super::not_started;
+use super::ready::ReadyRecord;
+use super::security::JoinTokenArgs;
+use super::{HttpArgs, not_started};
 use crate::error::CommandError;
 use crate::session::Session;
 
-const NAME: &str = "the web server";
+const NAME: &str = "the gateway";
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a gateway waits at shutdown for its interrupted uploads to be aborted in the cluster.
+pub(crate) const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The options with which a gateway listens.
+pub(crate) struct Gateway<'a> {
+    /// The subcommand.
+    pub(crate) name: &'static str,
+    pub(crate) listen: &'a str,
+    pub(crate) metrics_listen: Option<&'a str>,
+    pub(crate) dir: Option<&'a PathBuf>,
+    pub(crate) join_token: &'a JoinTokenArgs,
+    pub(crate) names: &'a HttpArgs,
+}
+
+impl Gateway<'_> {
+    /// Binds the addresses, and loads or obtains the certificates. Also returns the line to print once they are served.
+    ///
+    /// # Errors
+    /// Fails if an address cannot be bound, or the server cannot get its certificate.
+    pub(crate) async fn open(
+        &self,
+        session: &Session,
+        tasks: &BackgroundTasks,
+    ) -> Result<(Listeners, ReadyRecord), CommandError> {
+        let (listener, address) = bind(session, self.listen, "--listen").await?;
+        let (monitoring, metrics) = match self.metrics_listen {
+            Some(address) => Some(bind(session, address, "--metrics-listen").await?).unzip(),
+            None => (None, None),
+        };
+        let operator = operator_certificate(
+            self.names.https_certificate.as_ref().zip(self.names.https_key.as_ref()),
+            tasks,
+        )?;
+        let identity = match (self.dir, self.join_token.read(None, self.dir.cloned().as_slice())?) {
+            (Some(dir), token) => Some(
+                enroll(session, dir, token, (&address, &self.names.certificate_names()), tasks)
+                    .await?,
+            ),
+            (None, Some(_)) => {
+                let what = "a join token was given, but no directory for the certificate";
+                return Err(CommandError::request(what, "pass --dir"));
+            }
+            (None, None) => None,
+        };
+        let ready = ReadyRecord {
+            ready: self.name,
+            address,
+            http: None,
+            https: identity.is_some() || operator.is_some(),
+            metrics,
+        };
+        let mode = if identity.is_some() { Mode::Required } else { Mode::Open };
+        let https = Some(Https { identity, operator, mode: Box::new(move || mode) });
+        Ok((Listeners { http: Some(listener), metrics: monitoring, https }, ready))
+    }
+}
+
+/// Returns the built-in pages of a gateway, which is healthy whenever it responds.
+pub(crate) fn pages() -> Pages {
+    Pages {
+        title: "Doldam".to_owned(),
+        registry: Arc::default(),
+        health: Box::new(|| Health::new(true)),
+        page: None,
+    }
+}
+
+/// Loads the `files` of a certificate chain and its key, if there are any.
+pub(crate) fn operator_certificate(
+    files: Option<(&PathBuf, &PathBuf)>,
+    tasks: &BackgroundTasks,
+) -> Result<Option<Arc<OperatorCertificate>>, CommandError> {
+    files.map(|(chain, key)| OperatorCertificate::watch(chain, key, tasks)).transpose().map_err(
+        |error| {
+            let what = format!("cannot use the HTTPS certificate: {error}");
+            CommandError::request(what, "check --https-certificate and --https-key")
+        },
+    )
+}
+
+/// Binds `address`, the value of `flag`. Returns the listener and its actual address.
+pub(crate) async fn bind(
+    session: &Session,
+    address: &str,
+    flag: &str,
+) -> Result<(Box<dyn Listener>, String), CommandError> {
+    let failed = |source: io::Error| CommandError::Server {
+        what: format!("cannot listen on {address}"),
+        next_step: if source.kind() == io::ErrorKind::AddrInUse {
+            format!("stop the process that uses this port, or choose another port with {flag}")
+        } else {
+            format!("pass {flag} an address of this machine and a port that this user may bind")
+        },
+        source: Some(Box::new(source)),
+    };
+    let listener = session.seams.net.bind(address).await.map_err(failed)?;
+    let bound = listener.local_addr().map_err(failed)?;
+    Ok((listener, bound))
+}
 
 /// Loads the gateway's identity from `dir`, and enrolls with the join `token` if necessary. If there is no certificate
 /// yet, waits for the leading namenode to issue one. The certificate is then renewed until `tasks` stop. The gateway
@@ -24,7 +128,7 @@ const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 ///
 /// # Errors
 /// Fails if `dir` cannot be used, or the cluster refuses this server.
-pub(crate) async fn enroll(
+async fn enroll(
     session: &Session,
     dir: &Path,
     token: Option<JoinToken>,

@@ -7,14 +7,14 @@ use serde::Serialize;
 /// A server that is ready.
 #[derive(Debug, Serialize)]
 pub(crate) struct ReadyRecord {
-    /// `namenode`, `datanode` or `web`.
+    /// `namenode`, `datanode`, `web` or `s3`.
     pub(crate) ready: &'static str,
     /// `HOST:PORT` on which it listens.
     pub(crate) address: String,
     /// `HOST:PORT` of its web UI or status page.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) http: Option<String>,
-    /// Whether the web UI is served over HTTPS; absent if not.
+    /// Whether the web UI or S3 is served over HTTPS; absent if not.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) https: bool,
     /// `HOST:PORT` of its metrics-only listener.

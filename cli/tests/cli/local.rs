@@ -12,12 +12,13 @@ fn it_says_how_to_reach_it_and_stops_on_ctrl_c() {
     command.args(["local", "--dir", "data", "--listen", "127.0.0.1:0", "--datanodes", "2"]);
     let mut process = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(process.stdout.take().unwrap()).lines();
-    let said: Vec<String> = lines.by_ref().take(10).map(Result::unwrap).collect();
+    let said: Vec<String> = lines.by_ref().take(11).map(Result::unwrap).collect();
     assert_eq!(said[0], "Doldam is running.");
     let address = said[1].split_whitespace().last().unwrap().to_owned();
     assert_eq!(said[2].split_whitespace().count(), 3, "{said:?}");
     assert!(said[3].contains("web UI     http://127.0.0.1:"), "{said:?}");
-    assert!(said[6].contains(&format!("doldam --namenode {address} put ")), "{said:?}");
+    assert!(said[4].contains("S3         http://127.0.0.1:"), "{said:?}");
+    assert!(said[7].contains(&format!("doldam --namenode {address} put ")), "{said:?}");
     home.run(&["--namenode", &address, "mkdir", "/a"]).ok();
 
     // A second cluster in the same directory fails to start, and the first keeps running.

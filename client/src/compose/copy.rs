@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use doldam_proto::FsError;
-use doldam_proto::file::Durability;
+use doldam_proto::file::{Durability, FileStatus};
 use doldam_proto::path::FsPath;
 use doldam_proto::permissions::Permissions;
 use doldam_runtime::telemetry::request_span;
@@ -91,12 +91,7 @@ pub(crate) fn copy(
             durability: options.durability.or(status.durability).unwrap_or_default(),
             overwrite: options.overwrite,
             parents: options.parents,
-            // Inherit the source's permissions, so that the copy of a private file is private too.
-            permissions: Permissions::new(status.permissions.bits() & 0o777).map(|mode| {
-                mode.with_acl(status.permissions.has_acl())
-                    .for_copy()
-                    .with_umask(inner.config.umask)
-            }),
+            permissions: permissions_of_copy(status, inner.config.umask),
             shared: options.shared,
             ..WriteOptions::default()
         };
@@ -114,7 +109,13 @@ pub(crate) fn copy(
     })
 }
 
-async fn copy_blocks(
+/// Returns the permissions of `source` under `umask`, so that the copy of a private file is private too.
+pub(crate) fn permissions_of_copy(source: &FileStatus, umask: u32) -> Option<Permissions> {
+    let mode = Permissions::new(source.permissions.bits() & 0o777)?;
+    Some(mode.with_acl(source.permissions.has_acl()).for_copy().with_umask(umask))
+}
+
+pub(crate) async fn copy_blocks(
     write: &mut OpenWrite,
     file: Arc<OpenFile>,
     options: &CopyOptions,

@@ -41,6 +41,8 @@ pub(crate) struct Created {
     pub(crate) block_bytes: BlockBytes,
     pub(crate) durability: Durability,
     pub(crate) first: Option<AllocatedBlock>,
+    /// Whether the namenode treats the file as an S3 object.
+    pub(crate) is_object: bool,
 }
 
 /// One page of a directory listing.
@@ -58,6 +60,7 @@ pub(crate) struct Located {
     pub(crate) blocks: Vec<LocatedBlock>,
     /// How many times the file has lost visible bytes, through truncation or the loss of flushed data.
     pub(crate) cuts: u32,
+    pub(crate) object: Option<Box<wire::ObjectInfo>>,
 }
 
 /// The maximum time that reporting a corrupt replica may delay a read.
@@ -112,7 +115,7 @@ impl Metadata {
     pub(crate) async fn create(
         &self,
         path: &FsPath,
-        (options, replaced_name): (&WriteOptions, &str),
+        (options, replaced_name, object): (&WriteOptions, &str, Option<&wire::ObjectStart>),
         first: FirstBlock,
         excluded: &[NodeId],
         trace: &TraceId,
@@ -138,6 +141,7 @@ impl Metadata {
             shared: options.shared,
             replaced_name: replaced_name.to_owned(),
             expected_digest: options.replaces.map(FileDigest::to_bytes).unwrap_or_default(),
+            object: object.cloned(),
         };
         let timeouts = self.timeouts_excluding(excluded);
         let answer = change!(self.CREATE("create", timeouts, trace, request)).await?;
@@ -150,7 +154,13 @@ impl Metadata {
         if first.as_ref().is_some_and(|block| block.index != 0) {
             return Err(bad_answer("the index of the first block is not 0"));
         }
-        Ok(Created { inode: InodeId(answer.inode_id), block_bytes, durability, first })
+        Ok(Created {
+            inode: InodeId(answer.inode_id),
+            block_bytes,
+            durability,
+            first,
+            is_object: answer.is_object,
+        })
     }
 
     pub(crate) async fn allocate(
@@ -214,8 +224,8 @@ impl Metadata {
     pub(crate) async fn complete(
         &self,
         inode: InodeId,
-        length: u64,
-        commits: Vec<BlockCommit>,
+        (length, commits): (u64, Vec<BlockCommit>),
+        object: Option<wire::ObjectEnd>,
         trace: &TraceId,
     ) -> Result<(FileStatus, u32), ClientError> {
         let guard = self.requests.begin();
@@ -224,6 +234,7 @@ impl Metadata {
             inode_id: inode.0,
             length,
             commits: commits.into_iter().map(Into::into).collect(),
+            object,
         };
         let answer = change!(self.COMPLETE("complete", self.timeouts(), trace, request)).await?;
         Ok((status(answer.status)?, answer.under_replicated_blocks))
@@ -245,13 +256,24 @@ impl Metadata {
         expected: Option<InodeId>,
         trace: &TraceId,
     ) -> Result<Located, ClientError> {
+        let expected_inode_id = expected.map_or(0, |inode| inode.0);
+        let request =
+            wire::LocateRequest { offset, max_blocks, expected_inode_id, ..Default::default() };
+        self.locate_with(path, request, trace).await
+    }
+
+    /// Like [`locate`](Self::locate), with all options of the `request`.
+    pub(crate) async fn locate_with(
+        &self,
+        path: &FsPath,
+        request: wire::LocateRequest,
+        trace: &TraceId,
+    ) -> Result<Located, ClientError> {
         let request = wire::LocateRequest {
             path: path.to_string(),
-            offset,
-            max_blocks,
-            expected_inode_id: expected.map_or(0, |inode| inode.0),
             client_host: self.client_host(),
             client_rack: self.config.client_rack.clone().unwrap_or_default(),
+            ..request
         };
         let answer = call!(self.LOCATE("locate", self.timeouts(), trace, request)).await?;
         if *self.rack.lock() != answer.client_rack {
@@ -260,7 +282,12 @@ impl Metadata {
         self.external.learn(answer.blocks.iter().flat_map(|block| &block.replicas));
         self.learn_tokens(answer.blocks.iter().map(|block| &block.token));
         let blocks = answer.blocks.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?;
-        Ok(Located { status: status(answer.status)?, blocks, cuts: answer.cuts })
+        Ok(Located {
+            status: status(answer.status)?,
+            blocks,
+            cuts: answer.cuts,
+            object: answer.object,
+        })
     }
 
     pub(crate) async fn report_bad_replica(
@@ -342,13 +369,23 @@ impl Metadata {
     }
 
     pub(crate) async fn mkdir(&self, path: &FsPath, parents: bool) -> Result<bool, ClientError> {
+        self.mkdir_with(path, parents, Permissions::OLD_DIRECTORY.with_umask(self.config.umask))
+            .await
+    }
+
+    pub(crate) async fn mkdir_with(
+        &self,
+        path: &FsPath,
+        parents: bool,
+        permissions: Permissions,
+    ) -> Result<bool, ClientError> {
         let guard = self.requests.begin();
         let request = wire::MkdirRequest {
             request: guard.id(),
             path: path.to_string(),
             parents,
-            permissions: Some(0o777 & !self.config.umask),
-            masked_bits: self.config.umask,
+            permissions: Some(permissions.bits()),
+            masked_bits: permissions.masked_bits(),
         };
         let trace = self.new_trace();
         Ok(change!(self.MKDIR("mkdir", self.timeouts(), &trace, request)).await?.created)

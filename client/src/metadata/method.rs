@@ -149,6 +149,11 @@ methods! {
         REPORT_BAD_REPLICA = ReportBadReplica(ReportBadReplicaRequest) -> ReportBadReplicaResponse;
         HELLO = Hello(HelloRequest) -> HelloResponse;
         BATCH = Batch(BatchRequest) -> BatchResponse;
+        CHANGE_OBJECT = ChangeObject(ChangeObjectRequest) -> ChangeObjectResponse;
+        STAT_OBJECT = StatObject(StatObjectRequest) -> ObjectInfo;
+        LIST_KEYS = ListKeys(ListKeysRequest) -> ListKeysResponse;
+        LIST_UPLOADS = ListUploads(ListUploadsRequest) -> ListUploadsResponse;
+        LIST_PARTS = ListParts(ListPartsRequest) -> ListPartsResponse;
     }
     AdminService {
         REPORT = Report(ReportRequest) -> ReportResponse;
@@ -175,6 +180,8 @@ methods! {
     SecurityService {
         WHO_AM_I = WhoAmI(WhoAmIRequest) -> WhoAmIResponse;
         DERIVE_KEY = DeriveKey(DeriveKeyRequest) -> DeriveKeyResponse;
+        S3_KEY = S3Key(S3KeyRequest) -> S3KeyResponse;
+        SIGN_IN = SignIn(SignInRequest) -> SignInResponse;
         RENEW_TOKEN = RenewToken(RenewTokenRequest) -> RenewTokenResponse;
         TOTALS = Totals(ReportRequest) -> ReportResponse;
         SECURITY_STATUS = SecurityStatus(SecurityStatusRequest) -> SecurityStatusResponse;

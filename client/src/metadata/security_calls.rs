@@ -45,8 +45,7 @@ impl Metadata {
 
     async fn renew(&self, token: Bytes) -> Result<Bytes, ClientError> {
         let request = wire::RenewTokenRequest { token };
-        let token =
-            self.query_security("renew a block token", &method::RENEW_TOKEN, request).await?.token;
+        let token = self.query("renew a block token", &method::RENEW_TOKEN, request).await?.token;
         self.learn_tokens([&token]);
         Ok(token)
     }
@@ -62,7 +61,7 @@ impl Metadata {
         self.call(&mut retry, &self.new_trace(), &method::MANAGE, request).await
     }
 
-    pub(crate) async fn query_security<Q, A: Send>(
+    pub(crate) async fn query<Q, A: Send>(
         &self,
         operation: &'static str,
         method: &Method<Q, A>,

@@ -135,6 +135,22 @@ impl Metadata {
         Ok((status(answer.status)?, answer.under_replicated_blocks))
     }
 
+    /// Makes a change for the S3 gateway.
+    pub(crate) async fn change_object(
+        &self,
+        name: wire::ObjectName,
+        change: wire::object_command::Change,
+        trace: &TraceId,
+    ) -> Result<wire::UploadOutcome, ClientError> {
+        let guard = self.requests.begin();
+        let command = Some(wire::ObjectCommand { name: Some(name), change: Some(change) });
+        let request = wire::ChangeObjectRequest { request: guard.id(), command };
+        let answer =
+            change!(self.CHANGE_OBJECT("change an object", self.timeouts(), trace, request))
+                .await?;
+        Ok(answer.upload.unwrap_or_default())
+    }
+
     /// Opens a file for append. With `truncate_to`, the write continues from that length instead of the end.
     pub(crate) async fn append(
         &self,

@@ -7,8 +7,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use doldam_proto::FsError;
 use doldam_proto::block::LocatedBlock;
 use doldam_proto::file::FileStatus;
+use doldam_proto::id::InodeId;
 use doldam_proto::node::NodeAddress;
+use doldam_proto::object::ObjectPath;
 use doldam_proto::path::FsPath;
+use doldam_proto::wire::{LocateRequest, ObjectInfo};
 use doldam_runtime::telemetry::TraceId;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -24,6 +27,8 @@ const PAGE_BLOCKS: u32 = 256;
 /// The maximum number of cached block locations. The cache is cleared when it would exceed this.
 const KEPT_BLOCKS_MAX: usize = 4 * PAGE_BLOCKS as usize;
 
+type Opened = (Arc<OpenFile>, Option<Box<ObjectInfo>>);
+
 /// The state shared by all readers of one open file.
 #[derive(Debug)]
 pub(crate) struct OpenFile {
@@ -34,6 +39,7 @@ pub(crate) struct OpenFile {
     cuts: u32,
     pub(crate) trace: TraceId,
     path: FsPath,
+    is_part: bool,
     blocks: Mutex<BTreeMap<u32, LocatedBlock>>,
     /// Whether any block's locations were fetched after an append. That block's length and hash then cover more bytes
     /// than it had when the file was opened.
@@ -49,27 +55,59 @@ impl OpenFile {
         inner: &Arc<Inner>,
         path: FsPath,
     ) -> BoxFuture<'_, Result<Arc<Self>, ClientError>> {
-        Box::pin(async move {
-            let trace = inner.metadata.new_trace();
-            let located = inner.metadata.locate(&path, 0, PAGE_BLOCKS, None, &trace).await?;
-            let Located { status, blocks, cuts } = located;
-            if status.is_dir() {
-                return Err(FsError::IsADirectory { path: path.to_string() }.into());
-            }
-            let file = Self {
-                inner: Arc::clone(inner),
-                status,
-                cuts,
-                trace,
-                path,
-                blocks: Mutex::new(BTreeMap::new()),
-                grown: AtomicBool::new(false),
-                fetching: tokio::sync::Mutex::new(()),
-                seen: Mutex::new(Verification::default()),
-            };
-            file.keep(blocks)?;
-            Ok(Arc::new(file))
-        })
+        Box::pin(async move { Ok(Self::open_with(inner, path, LocateRequest::default()).await?.0) })
+    }
+
+    /// Opens the file of an S3 object, and returns the object's description.
+    pub(crate) async fn open_object(
+        inner: &Arc<Inner>,
+        object: ObjectPath,
+    ) -> Result<Opened, ClientError> {
+        Self::open_with(
+            inner,
+            object.path,
+            LocateRequest { bucket: object.bucket.to_string(), ..Default::default() },
+        )
+        .await
+    }
+
+    /// Opens a part of the multipart upload of `path`. Its blocks start at the offset that was predicted for it.
+    pub(crate) async fn open_part(
+        inner: &Arc<Inner>,
+        path: FsPath,
+        part: InodeId,
+    ) -> Result<Arc<Self>, ClientError> {
+        let request =
+            LocateRequest { expected_inode_id: part.0, of_part: true, ..Default::default() };
+        Ok(Self::open_with(inner, path, request).await?.0)
+    }
+
+    async fn open_with(
+        inner: &Arc<Inner>,
+        path: FsPath,
+        request: LocateRequest,
+    ) -> Result<Opened, ClientError> {
+        let (trace, is_part) = (inner.metadata.new_trace(), request.of_part);
+        let request = LocateRequest { max_blocks: PAGE_BLOCKS, ..request };
+        let Located { status, blocks, cuts, object } =
+            inner.metadata.locate_with(&path, request, &trace).await?;
+        if status.is_dir() {
+            return Err(FsError::IsADirectory { path: path.to_string() }.into());
+        }
+        let file = Self {
+            inner: Arc::clone(inner),
+            status,
+            cuts,
+            trace,
+            path,
+            is_part,
+            blocks: Mutex::new(BTreeMap::new()),
+            grown: AtomicBool::new(false),
+            fetching: tokio::sync::Mutex::new(()),
+            seen: Mutex::new(Verification::default()),
+        };
+        file.keep(blocks)?;
+        Ok((Arc::new(file), object))
     }
 
     /// Returns the path with which the file was opened.
@@ -107,11 +145,11 @@ impl OpenFile {
 
     async fn fetch(&self, index: u32, max_blocks: u32) -> Result<LocatedBlock, ClientError> {
         let offset = u64::from(index) * self.status.block_bytes;
-        let expected = Some(self.status.inode);
-        let metadata = &self.inner.metadata;
-        let located =
-            metadata.locate(&self.path, offset, max_blocks, expected, &self.trace).await?;
-        let Located { status, blocks, cuts } = located;
+        let (expected_inode_id, of_part) = (self.status.inode.0, self.is_part);
+        let request =
+            LocateRequest { offset, max_blocks, expected_inode_id, of_part, ..Default::default() };
+        let Located { status, blocks, cuts, .. } =
+            self.inner.metadata.locate_with(&self.path, request, &self.trace).await?;
         // An append is harmless, because it leaves the bytes that existed when the file was opened unchanged. After a
         // truncation they may differ, even if the file has grown back to its old length.
         let is_another = status.inode != self.status.inode || cuts != self.cuts;

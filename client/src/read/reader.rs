@@ -94,6 +94,10 @@ impl FileReader {
         Self { file, chunk: Bytes::new(), position: 0, state }
     }
 
+    pub(crate) fn file(&self) -> Arc<OpenFile> {
+        Arc::clone(&self.file)
+    }
+
     /// Returns the status that the file had when it was opened.
     pub fn status(&self) -> &FileStatus {
         &self.file.status

@@ -3,10 +3,11 @@
 //! One task per block sends the data. Only the driver talks to the namenode.
 
 mod ending;
+mod opening;
 mod tracked;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use doldam_proto::FsError;
@@ -15,6 +16,7 @@ use doldam_proto::digest::BlockTree;
 use doldam_proto::file::Durability;
 use doldam_proto::id::{InodeId, NodeId};
 use doldam_proto::path::FsPath;
+use doldam_proto::wire::ObjectEnd;
 use doldam_runtime::clock::Uptime;
 use doldam_runtime::net::BoxFuture;
 use doldam_runtime::retry::Backoff;
@@ -34,8 +36,7 @@ use crate::engine::write_pipeline::{
     WriteStart,
 };
 use crate::error::ClientError;
-use crate::metadata::{Appended, Created, FirstBlock, Lease, Recovered, bad_answer};
-use crate::write::create::WriteOptions;
+use crate::metadata::{Lease, Recovered, bad_answer};
 use crate::write::source::BlockSource;
 use crate::write::writer::WriteReport;
 use tracked::{Tracked, Watch};
@@ -72,93 +73,14 @@ pub(crate) struct OpenWrite {
     pub(crate) block_bytes: BlockBytes,
     pub(crate) durability: Durability,
     pub(crate) trace: TraceId,
+    /// For an S3 object or part: the data to store with it. It must be set before the write is completed.
+    pub(crate) object_end: Option<Arc<OnceLock<ObjectEnd>>>,
     settled: bool,
     unfinished: TaskTrackerToken,
     _lease: Lease,
 }
 
 impl OpenWrite {
-    /// Creates the file on the namenode. Also returns block 0 if `first` asks for it.
-    pub(crate) async fn create(
-        inner: &Arc<Inner>,
-        path: FsPath,
-        options: &WriteOptions,
-        first: FirstBlock,
-    ) -> Result<(Self, Option<AllocatedBlock>), ClientError> {
-        let replaced = options.replaced_name(&path).to_owned();
-        Self::create_replacing(inner, path, (options, &replaced), first).await
-    }
-
-    /// Like [`create`](Self::create), but limits the new file's permissions to those of the named file in the same
-    /// directory.
-    pub(crate) fn create_replacing<'a>(
-        inner: &'a Arc<Inner>,
-        path: FsPath,
-        options: (&'a WriteOptions, &'a str),
-        first: FirstBlock,
-    ) -> BoxFuture<'a, Result<(Self, Option<AllocatedBlock>), ClientError>> {
-        Box::pin(async move {
-            let trace = inner.metadata.new_trace();
-            let lease = Lease::hold(&inner.metadata);
-            // Exclude unresponsive datanodes only if one replica is enough. With a higher minimum replication, a
-            // possibly unresponsive datanode is better than a pipeline that is certainly too short.
-            let may_exclude = first.is_allocated() && inner.config.min_replication == 1;
-            let excluded_from_writes =
-                if may_exclude { inner.choice.excluded_from_writes() } else { Vec::new() };
-            let create = |excluded| inner.metadata.create(&path, options, first, excluded, &trace);
-            let created = match create(&excluded_from_writes).await {
-                // Retry without exclusions: a possibly unresponsive datanode is better than none.
-                Err(ClientError::Refused(FsError::NoDatanodes { .. }))
-                    if !excluded_from_writes.is_empty() =>
-                {
-                    create(&[]).await?
-                }
-                created => created?,
-            };
-            let Created { inode, block_bytes, durability, first } = created;
-            let write = Self::new(inner, path, inode, block_bytes, durability, trace, lease);
-            Ok((write, first))
-        })
-    }
-
-    /// Opens a file for writing at its end, or after its first `truncate_to` bytes.
-    pub(crate) async fn append(
-        inner: &Arc<Inner>,
-        path: FsPath,
-        truncate_to: Option<u64>,
-    ) -> Result<(Self, Appended), ClientError> {
-        let trace = inner.metadata.new_trace();
-        let lease = Lease::hold(&inner.metadata);
-        let appended = inner.metadata.append(&path, truncate_to, &trace).await?;
-        let Appended { inode, block_bytes, durability, .. } = appended;
-        let write = Self::new(inner, path, inode, block_bytes, durability, trace, lease);
-        Ok((write, appended))
-    }
-
-    fn new(
-        inner: &Arc<Inner>,
-        path: FsPath,
-        inode: InodeId,
-        block_bytes: BlockBytes,
-        durability: Durability,
-        trace: TraceId,
-        lease: Lease,
-    ) -> Self {
-        let unfinished = inner.unfinished.token();
-        let (inner, settled) = (Arc::clone(inner), false);
-        Self {
-            inner,
-            path,
-            inode,
-            block_bytes,
-            durability,
-            trace,
-            settled,
-            unfinished,
-            _lease: lease,
-        }
-    }
-
     /// Aborts the write on the namenode.
     pub(crate) async fn abandon(mut self) -> Result<(), ClientError> {
         let abandoned = self.inner.metadata.abandon(self.inode, &self.trace).await;

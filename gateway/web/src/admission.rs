@@ -82,7 +82,11 @@ pub(crate) struct Running {
 #[derive(Debug, Clone, Copy)]
 pub struct BeyondShare;
 
-pub(crate) fn holder(request: &Parts) -> Holder {
+/// Returns the account that `request` is charged to. A protocol can choose it by adding a [`Holder`] as an extension.
+pub fn holder(request: &Parts) -> Holder {
+    if let Some(holder) = request.extensions.get::<Holder>() {
+        return holder.clone();
+    }
     match request.extensions.get::<Caller>() {
         Some(caller) if !caller.is_superuser => Holder::User(caller.key.user.as_str().into()),
         None if !request.uri.path().starts_with("/api/") => Holder::User(NOBODY.into()),

@@ -88,7 +88,7 @@ pub(crate) fn transport(request: &Parts) -> Transport {
 }
 
 /// Whether `request` may act without credentials.
-pub(crate) fn is_open(request: &Parts) -> bool {
+pub fn is_open(request: &Parts) -> bool {
     let Transport { mode, is_encrypted, .. } = transport(request);
     mode == Mode::Open || (mode == Mode::Permissive && !is_encrypted)
 }

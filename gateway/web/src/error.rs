@@ -15,6 +15,7 @@ use crate::alarms::Alarm;
 const RETRY_AFTER: HeaderValue = HeaderValue::from_static("2");
 /// The default `next_step`, for errors that have no more specific advice.
 const SEE_MANUAL: &str = "see docs/http.md for the supported requests";
+const WHEN_BUSY: &str = "try again later, or run another `doldam web`";
 
 /// The body of an error response.
 #[derive(Debug, Clone, PartialEq, Serialize)]
@@ -57,8 +58,12 @@ impl HttpError {
     /// Returns the 503 error for exceeding a user's share of the operations that `what` names.
     pub(crate) fn busy(what: &str) -> Self {
         let error = format!("the server is at its limit of concurrent {what} for this user");
-        let next_step = "try again later, or run another `doldam web`";
-        Self::new(StatusCode::SERVICE_UNAVAILABLE, error, next_step)
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, error, WHEN_BUSY)
+    }
+
+    /// Whether the request exceeded its user's share of the server.
+    pub fn is_busy(&self) -> bool {
+        self.next_step == WHEN_BUSY
     }
 
     /// Adapts the error to a request that creates a path: 404 then means that a parent directory is missing, and

@@ -16,14 +16,15 @@ use doldam_runtime::http::{RemoteAddress, hold_until_sent};
 use doldam_runtime::shares::Holder;
 use futures::StreamExt;
 use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
 use tokio::time::timeout;
 
 pub use self::upload::Upload;
 use crate::Web;
-pub use crate::admission::BeyondShare;
-use crate::admission::{Running, holder};
-pub use crate::authentication::Caller;
-use crate::authentication::{is_open, transport, unauthorized};
+use crate::admission::Running;
+pub use crate::admission::{BeyondShare, holder};
+pub use crate::authentication::{Caller, is_open};
+use crate::authentication::{transport, unauthorized};
 pub use crate::error::HttpError;
 use crate::guard::check_site;
 
@@ -67,7 +68,21 @@ impl Web {
         if !transport(request).is_encrypted {
             self.shared.names.check(&request.headers)?;
         }
+        self.check_site(request, changes)
+    }
+
+    /// Like [`check_origin`](Self::check_origin), for a request whose host name is known to be this server's.
+    ///
+    /// # Errors
+    ///
+    /// Returns status 403 for a cross-site change.
+    pub fn check_site(&self, request: &Parts, changes: bool) -> Result<(), HttpError> {
         if changes { check_site(&request.headers) } else { Ok(()) }
+    }
+
+    /// Adds the metrics of this server's uploads and downloads to `registry`.
+    pub fn register_transfers(&self, registry: &mut Registry) {
+        self.shared.metrics.register_transfers(registry);
     }
 
     /// Returns the client of the request's [`Caller`], or the server's own client on an unsecured cluster. The audit

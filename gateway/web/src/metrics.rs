@@ -32,13 +32,17 @@ impl Metrics {
         let mut registry = Registry::with_prefix("doldam_web");
         let help = "Responses to /files and /webhdfs requests, by method and status class";
         registry.register("requests", help, self.requests.clone());
+        self.register_transfers(&mut registry);
+        registry
+    }
+
+    pub(crate) fn register_transfers(&self, registry: &mut Registry) {
         let help = "File bytes received in uploads";
         registry.register_with_unit("received", help, Unit::Bytes, self.received_bytes.clone());
         let help = "File bytes sent in downloads";
         registry.register_with_unit("sent", help, Unit::Bytes, self.sent_bytes.clone());
         let help = "Uploads, downloads and copies in progress";
         registry.register("transfers", help, self.transfers.clone());
-        registry
     }
 
     /// Counts a response to a file or directory request. Its body may still be streaming.

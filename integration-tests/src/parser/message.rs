@@ -264,6 +264,7 @@ fn answers() -> Vec<Vec<u8>> {
         blocks: vec![located().into()],
         client_rack: "/r1".into(),
         cuts: 1,
+        object: None,
     };
     vec![
         report.encode_to_vec(),

@@ -4,12 +4,14 @@
 //!
 //! - Writers that leave unflushed bytes and die, followed by a power failure that damages all datanodes alike.
 //! - An `administrator`, who decommissions, balances, lowers replication factors, and botches copies of disks.
-//!   The administrator also changes `acls`, creates names in `bursts`, and enters safe mode for a moment.
+//!   The administrator also changes `acls`, creates names in `bursts`, writes S3 `objects`, and enters safe mode
+//!   for a moment.
 //! - Final checks of reserved space and of the replicas that a concatenation gets.
 
 mod acls;
 mod administrator;
 mod bursts;
+mod objects;
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -46,6 +48,7 @@ const SLOW_SYNC: Duration = Duration::from_millis(2500);
 pub struct Mixed {
     grants: acls::Grants,
     bursts: bursts::Bursts,
+    objects: objects::Objects,
     writer_died: Notify,
     /// The ids of the replica files that a botched copy has created.
     forged: RefCell<BTreeSet<u64>>,

@@ -4,6 +4,7 @@ mod digests;
 mod keep_alive;
 mod listeners;
 mod namespace;
+mod s3;
 mod waiting;
 
 use std::collections::BTreeSet;

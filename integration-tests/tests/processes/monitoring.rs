@@ -17,10 +17,11 @@ use doldam_integration_tests::cluster::process::{Server, binary, clean_environme
 use doldam_runtime::clock::{Clock, SystemClock};
 
 /// The sections of `docs/metrics.md`, each with the name prefixes of its metrics.
-const SECTIONS: [(&str, &[&str]); 4] = [
+const SECTIONS: [(&str, &[&str]); 5] = [
     ("Namenode", &["doldam_namenode_"]),
     ("Datanodes", &["doldam_datanode_"]),
     ("Files over HTTP", &["doldam_web_"]),
+    ("S3 gateways", &["doldam_s3_"]),
     ("Every server", &["doldam_build_", "process_"]),
 ];
 const WRITE_REFERENCE: &str =
@@ -103,6 +104,20 @@ async fn complete_metric_pages(
     [page(namenode), told]
 }
 
+/// Returns the `/metrics` output of an S3 gateway that has served a request.
+async fn page_of_s3(cluster: &Cluster) -> String {
+    let (s3, metrics) = (ReservedPort::take(), ReservedPort::take());
+    let mut command = Command::new(binary());
+    clean_environment(&mut command).args(["s3", "--namenode", cluster.address()]);
+    command.arg(format!("--listen=127.0.0.1:{}", s3.number()));
+    command.arg(format!("--metrics-listen=127.0.0.1:{}", metrics.number()));
+    let server = Server::start("s3", command, &cluster.folder().join("s3.log"));
+    let is_ready = || async { server.log_since_start().contains("s3 ready at ").then_some(()) };
+    cluster.until("the gateway is ready", is_ready).await;
+    ask(&s3, "GET /", "");
+    page(&metrics)
+}
+
 #[tokio::test]
 async fn dashboard_and_alerts_ask_for_metrics_that_there_are() {
     let (namenode, datanode) = (ReservedPort::take(), ReservedPort::take());
@@ -156,7 +171,8 @@ fn rows(page: &str, starts: &[&str]) -> String {
 async fn the_reference_of_metrics_is_what_the_servers_say() {
     let (namenode, datanode) = (ReservedPort::take(), ReservedPort::take());
     let cluster = start_with_pages(&namenode, &datanode).await;
-    let pages = complete_metric_pages(&cluster, &namenode, &datanode).await;
+    let mut pages = complete_metric_pages(&cluster, &namenode, &datanode).await.to_vec();
+    pages.push(page_of_s3(&cluster).await);
     let mut text =
         format!("# Metrics\n\n<!-- Made from the code: {WRITE_REFERENCE} -->\n\n{INTRODUCTION}");
     for (title, starts) in SECTIONS {

@@ -1,4 +1,5 @@
-//! Periodic tasks: lease expiry, garbage collection, trash expiry, retry cache expiry, the census and metrics.
+//! Periodic tasks: lease expiry, garbage collection, the expiry of trash, uploads and the retry cache, the census and
+//! metrics.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,6 +19,7 @@ use tracing::info;
 use super::census;
 use super::shared_state::ClusterState;
 use super::trash::TrashKeeper;
+use super::uploads::UploadKeeper;
 use crate::config::NamenodeConfig;
 use crate::driver::Driver;
 use crate::engine::cluster::Mode;
@@ -45,6 +47,7 @@ pub(crate) struct PeriodicTasks {
     metrics: Arc<Metrics>,
     retention: Duration,
     trash: TrashKeeper,
+    uploads: UploadKeeper,
     collecting: bool,
     counting: bool,
     forgetting: bool,
@@ -70,6 +73,7 @@ impl PeriodicTasks {
             metrics,
             retention: config.request_retention.0,
             trash: TrashKeeper::new(config.trash_keep.0, started),
+            uploads: UploadKeeper::default(),
             collecting: false,
             counting: false,
             forgetting: false,
@@ -79,6 +83,11 @@ impl PeriodicTasks {
             note_reads_at: started,
             counted: [0; 5],
         }
+    }
+
+    /// Also aborts the multipart uploads that are older than `keep`.
+    pub(crate) fn with_upload_keep(self, keep: Duration) -> Self {
+        Self { uploads: UploadKeeper::new(keep, self.clock.now()), ..self }
     }
 
     /// Runs the tasks that are due, and returns the metadata changes to propose.
@@ -91,6 +100,9 @@ impl PeriodicTasks {
         let mut changes = expired_leases(now, driver, cluster_state);
         changes.extend(self.collect(driver, cluster_state));
         changes.extend(self.trash.tick(now));
+        let has_uploads =
+            || driver.peek(|tables| Ok(view::has_uploads(tables)?)).0.unwrap_or(false);
+        changes.extend(self.uploads.tick(now, has_uploads));
         if now >= self.forget_at && !self.forgetting {
             self.forget_at = now + RETRY_CACHE_EXPIRY_INTERVAL;
             changes.push(self.forget(now));
@@ -140,6 +152,14 @@ impl PeriodicTasks {
                 more.then(census::batch)
             }
             Change::ExpireTrash(_) => self.trash.done(outcome),
+            Change::Object(_) => {
+                if let Ok(Outcome { kind: Some(outcome::Kind::Garbage(batch)), .. }) = outcome
+                    && batch.items > 0
+                {
+                    info!(uploads = batch.items, "aborted abandoned multipart uploads");
+                }
+                more.then(|| self.uploads.batch(Duration::ZERO))
+            }
             Change::ForgetRequests(_) => {
                 self.forgetting = false;
                 more.then(|| self.forget(self.clock.now()))

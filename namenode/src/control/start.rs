@@ -77,7 +77,8 @@ pub(crate) async fn start(
             cluster_state.set_mode(node.id, mode);
         }
     }
-    let periodic = PeriodicTasks::new(clock, Arc::clone(metrics), config);
+    let periodic =
+        PeriodicTasks::new(clock, Arc::clone(metrics), config).with_upload_keep(server.upload_keep);
     let (control_state, seed) = (Arc::clone(&cluster_state), seams.random.next_u64());
     let inbox = (messages, questions);
     let control =

@@ -18,6 +18,11 @@ const DIRECTORIES_PER_COMMAND: u32 = 200;
 const ROUNDS: u32 = 72;
 const EVERY: (Duration, Duration) = (Duration::from_millis(500), Duration::from_mins(10));
 
+/// Returns the interval between the rounds that expire something after `keep`.
+pub(super) fn round_interval(keep: Duration) -> Duration {
+    (keep / ROUNDS).clamp(EVERY.0, EVERY.1)
+}
+
 /// Schedules the rounds of trash expiry.
 pub(super) struct TrashKeeper {
     keep: Duration,
@@ -34,7 +39,7 @@ pub(super) struct TrashKeeper {
 impl TrashKeeper {
     /// Creates a schedule that keeps trash for `keep`, or forever if `keep` is 0.
     pub(super) fn new(keep: Duration, now: Uptime) -> Self {
-        let every = (keep / ROUNDS).clamp(EVERY.0, EVERY.1);
+        let every = round_interval(keep);
         Self { keep, every, told_at: now, passed: Duration::ZERO, of_hadoop: false, running: false }
     }
 

@@ -48,3 +48,10 @@ pub(crate) fn of_acl_level(change: &Change) -> Option<&'static str> {
         _ => None,
     }
 }
+
+/// Whether `change` needs [`OBJECT_FEATURE_LEVEL`](super::membership::OBJECT_FEATURE_LEVEL).
+pub(crate) fn is_of_objects(change: &Change) -> bool {
+    matches!(change, Change::Object(_))
+        || matches!(change, Change::Create(create) if create.object.is_some())
+        || matches!(change, Change::Complete(complete) if complete.object.is_some())
+}

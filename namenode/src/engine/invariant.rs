@@ -24,6 +24,7 @@ mod replicas;
 mod snapshots;
 mod totals;
 mod tree;
+mod uploads;
 mod writes;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -63,6 +64,7 @@ fn check_all(tables: &dyn Tables, found: &mut Findings) -> Result<(), StoreError
     tree::check(&state, found);
     attributes::check(&state, tables, found)?;
     writes::check(&state, tables, found)?;
+    uploads::check(&state, tables, found)?;
     blocks::check(&state, tables, found)?;
     replicas::check(&state, tables, found)?;
     directories::check(&state, tables, found)?;

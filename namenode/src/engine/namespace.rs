@@ -35,6 +35,7 @@ mod block_map;
 mod format;
 mod garbage;
 mod hadoop;
+pub(crate) mod object;
 mod resolve;
 mod retry_cache;
 mod safe_mode;

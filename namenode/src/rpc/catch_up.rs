@@ -45,6 +45,10 @@ impl OpenFiles {
             self.0.push(status.inode);
         }
     }
+
+    pub(super) fn extend(&mut self, written: impl IntoIterator<Item = InodeId>) {
+        self.0.extend(written);
+    }
 }
 
 impl Context {

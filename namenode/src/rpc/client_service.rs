@@ -16,7 +16,7 @@ use tonic::{Request, Response, Status};
 
 use super::catch_up::IfUnknown;
 use super::{Context, check_text, request_of, wrong_outcome};
-use crate::audit::AuditPaths;
+use crate::audit::{AuditLog, AuditPaths};
 use crate::engine::namespace::access::{self, Operation, Protocol};
 use crate::engine::namespace::view;
 use crate::engine::repair::Event;
@@ -246,6 +246,24 @@ macro_rules! calls {
                 self.0.batch(request).await
             }
 
+            async fn change_object(
+                &self,
+                request: Request<wire::ChangeObjectRequest>,
+            ) -> Result<Response<wire::ChangeObjectResponse>, Status> {
+                let (metadata, extensions, message) = request.into_parts();
+                let method = super::objects::method_of(&message);
+                let begin = |audit: &AuditLog| audit.begin(method, &metadata, &extensions, &[&message.command]);
+                let begun = self.0.audit.as_ref().map(|audit| (audit, begin(audit)));
+                let answer = async {
+                    self.0.change_object(self.0.callers.of_call(&metadata, &extensions).await?, message).await
+                };
+                let answered = self.0.answer(method, answer).await;
+                if let Some((audit, begun)) = begun {
+                    audit.end(begun, answered.as_ref().err());
+                }
+                answered
+            }
+
             $(
                 async fn $name(
                     &self,
@@ -307,4 +325,8 @@ calls! {
     CreateSnapshot create_snapshot CreateSnapshotRequest CreateSnapshotResponse [path name];
     DeleteSnapshot delete_snapshot DeleteSnapshotRequest DeleteSnapshotResponse [path name];
     RenameSnapshot rename_snapshot RenameSnapshotRequest RenameSnapshotResponse [path from to];
+    StatObject stat_object StatObjectRequest ObjectInfo [name];
+    ListKeys list_keys ListKeysRequest ListKeysResponse [name];
+    ListUploads list_uploads ListUploadsRequest ListUploadsResponse [name];
+    ListParts list_parts ListPartsRequest ListPartsResponse [name];
 }

@@ -43,6 +43,8 @@ pub(super) enum Rule {
     Superuser(&'static str),
     /// A server with this role.
     Server(ServerRole),
+    /// A gateway, or a namenode, which may include one.
+    Gateway,
     /// A server with an enrolled key, even if its certificate has expired.
     EnrolledKey,
     /// The holder of a join token.
@@ -59,7 +61,10 @@ pub(super) fn rule_of(service: &str, method: &str) -> Option<(Rule, bool)> {
         }
         ("ClientService", "ReportBadReplica") => (Rule::UserOrDatanode, false),
         ("ClientService", "SetUserQuota") => (Rule::KeyOwner("change user quotas"), false),
-        ("SecurityService", "DeriveKey") => (Rule::KeyOwner("create other credentials"), true),
+        ("SecurityService", "DeriveKey" | "S3Key") => {
+            (Rule::KeyOwner("create other credentials"), true)
+        }
+        ("SecurityService", "SignIn") => (Rule::Gateway, false),
         ("ClientService", _)
         | ("HadoopService", "Call")
         | ("AdminService", "Explain" | "ListManaged")
@@ -154,6 +159,10 @@ impl Guard<'_> {
             Rule::KeyOwner(what) => drop(self.key_owner(&session, what)?),
             Rule::Superuser(what) => self.superuser(&session, what)?,
             Rule::Server(role) => self.server(&session, Some(role))?,
+            Rule::Gateway if session.role() == Some(ServerRole::Namenode) => {
+                self.enrolled(&session)?;
+            }
+            Rule::Gateway => self.server(&session, Some(ServerRole::Gateway))?,
             Rule::EnrolledKey => self.enrolled(&session)?,
             Rule::JoinToken => self.invited()?,
         }

@@ -29,11 +29,24 @@ impl Context {
         let wanted_rack = rack_of(&request)?;
         let (offset, max) = (request.offset, request.max_blocks);
         let expected = InodeId(request.expected_inode_id);
+        let bucket =
+            (!request.bucket.is_empty()).then(|| view::parse_path(&request.bucket)).transpose()?;
         let located = self.read_current(IfUnknown::Fail, |tables, open| {
+            if request.of_part {
+                return Ok((view::locate_part(tables, &caller, expected, (offset, max))?, None));
+            }
+            let object = bucket.as_ref().map(|bucket| {
+                access::check(tables, (&caller, Protocol::Native), Operation::Stat, &path)?;
+                view::object(tables, (&path, false), false)
+                    .map_err(|error| view::explain_missing(tables, bucket, error))
+            });
+            let object = object.transpose()?.map(|(info, _)| Box::new(info));
             access::check(tables, (&caller, Protocol::Native), Operation::Read, &path)?;
-            view::locate(tables, &path, offset, max, expected).inspect(|it| open.note(&it.status))
+            let located = view::locate(tables, &path, offset, max, expected)?;
+            open.note(&located.status);
+            Ok((located, object))
         });
-        let located = located.await?;
+        let (located, object) = located.await?;
         self.cluster_state.reads.note(&located.status, self.seams.clock.wall_ms());
         let mut rng = self.rng();
         let cluster = self.cluster_state.cluster();
@@ -52,7 +65,7 @@ impl Context {
         for block in &mut blocks {
             self.allow_reading(user.as_deref(), block);
         }
-        Ok(wire::LocateResponse { status, blocks, client_rack, cuts: located.cuts })
+        Ok(wire::LocateResponse { status, blocks, client_rack, cuts: located.cuts, object })
     }
 }
 

@@ -1,6 +1,7 @@
 //! The calls that enroll servers and manage a secured cluster. The [`guard`](super::guard) has checked each caller.
 
 mod manage;
+mod s3;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -87,6 +88,20 @@ impl SecurityService for SecurityApi {
             self.0.derive_key(checked(&request)?, checked(&request)?, lifetime).await
         };
         self.0.answer(Method::DeriveKey, answer).await
+    }
+
+    async fn s3_key(
+        &self,
+        request: Request<wire::S3KeyRequest>,
+    ) -> Result<Response<wire::S3KeyResponse>, Status> {
+        self.0.answer(Method::S3Key, async { self.0.s3_key(checked(&request)?).await }).await
+    }
+
+    async fn sign_in(
+        &self,
+        request: Request<wire::SignInRequest>,
+    ) -> Result<Response<wire::SignInResponse>, Status> {
+        self.0.sign_in(request).await
     }
 
     async fn renew_token(

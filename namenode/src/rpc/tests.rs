@@ -139,6 +139,7 @@ impl Server {
             inode_id: created.inode_id,
             length: fake_datanode::LENGTH,
             commits: vec![commit(created.first.as_ref().unwrap(), nodes)],
+            object: None,
         };
         answer(self.client().complete(request).await).unwrap();
     }

@@ -75,6 +75,7 @@ impl Context {
             block_bytes: wish.block_bytes,
             durability,
             first,
+            is_object: request.object.is_some(),
         })
     }
 
@@ -120,6 +121,7 @@ impl Context {
             expected_digest: request.expected_digest.clone(),
             replaced_name: request.replaced_name.clone(),
             expected_bytes: request.expected_bytes,
+            object: request.object.clone().map(Box::new),
         })
     }
 
@@ -212,9 +214,14 @@ impl Context {
         request: wire::CompleteRequest,
     ) -> Result<wire::CompleteResponse, FsError> {
         let (asked, client) = request_of(caller, request.request)?;
-        let wire::CompleteRequest { inode_id, length, commits, .. } = request;
+        let wire::CompleteRequest { inode_id, length, commits, object, .. } = request;
         self.check_commits((client, inode_id), &commits).await?;
-        let command = wire::CompleteCommand { inode_id, length, commits: commits.clone() };
+        let command = wire::CompleteCommand {
+            inode_id,
+            length,
+            commits: commits.clone(),
+            object: object.map(Box::new),
+        };
         let outcome = self.driver.propose(Some(asked), Change::Complete(command)).await?;
         let Some(outcome::Kind::Complete(completed)) = outcome.kind else {
             return Err(wrong_outcome());

@@ -10,6 +10,7 @@ mod process;
 mod write_timeout;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::extract::State;
 use axum::http::{StatusCode, header};
@@ -21,8 +22,8 @@ use serde_json::{Map, Value};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use self::connection::listen;
 pub use self::connection::{Hangup, RemoteAddress};
+use self::connection::{IDLE_TIMEOUT, listen};
 pub use self::https::{Https, Mode, OperatorCertificate, Transport};
 pub use self::permit::{hold_until_sent, keep_place};
 pub use self::write_timeout::SendTimeout;
@@ -158,7 +159,7 @@ pub fn serve_on(
             listener,
             monitoring.clone(),
             None,
-            METRICS_CONNECTIONS_MAX,
+            (METRICS_CONNECTIONS_MAX, IDLE_TIMEOUT),
             stopping.clone(),
             tasks,
         );
@@ -171,9 +172,46 @@ pub fn serve_on(
                 (monitoring.route("/", get(front).with_state(pages)), budget.http_connections())
             }
         };
-        listen(listener, router, listeners.https, connections, stopping.clone(), tasks);
+        listen(
+            listener,
+            router,
+            listeners.https,
+            (connections, IDLE_TIMEOUT),
+            stopping.clone(),
+            tasks,
+        );
     }
     stopping
+}
+
+/// Serves only `routes` on the main listener, whose connections may be idle for `idle_timeout`. The `pages` and the
+/// metrics are served only on the metrics listener.
+pub fn serve_gateway(
+    listeners: Listeners,
+    pages: Pages,
+    routes: Router,
+    idle_timeout: Duration,
+    tasks: &BackgroundTasks,
+) {
+    let (Listeners { http, metrics, https }, Router { paths, registry }) = (listeners, routes);
+    let monitored = Router { paths: axum::Router::new(), registry };
+    let stopping = serve_on(
+        Listeners { metrics, ..Listeners::default() },
+        pages,
+        Some(monitored),
+        None,
+        tasks,
+    );
+    if let Some(listener) = http {
+        listen(
+            listener,
+            paths,
+            https,
+            (Budget::of_server().gateway_connections(), idle_timeout),
+            stopping,
+            tasks,
+        );
+    }
 }
 
 fn monitoring_routes(

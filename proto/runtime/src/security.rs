@@ -13,6 +13,8 @@ mod identity;
 mod net;
 #[cfg(feature = "server")]
 pub mod secret_file;
+#[cfg(feature = "server")]
+pub mod signature;
 mod stream;
 mod tls;
 mod verify;

@@ -42,7 +42,7 @@ enum RoleChoice {
     Datanode,
     /// `doldam namenode --join`.
     Namenode,
-    /// `doldam web`.
+    /// `doldam web` or `doldam s3`.
     Gateway,
 }
 

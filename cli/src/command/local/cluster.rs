@@ -19,7 +19,7 @@ use crate::server::{self, io_kind};
 use crate::session::Session;
 
 /// The address that binds any free local port. The chosen port is saved for the next start.
-const ANY_PORT: &str = "127.0.0.1:0";
+pub(super) const ANY_PORT: &str = "127.0.0.1:0";
 /// The web UI's address if the namenode listens on its default address.
 const HTTP_DEFAULT: &str = "127.0.0.1:8021";
 

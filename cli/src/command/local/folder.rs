@@ -30,6 +30,8 @@ pub(crate) struct Addresses {
     pub(crate) other_namenodes: Vec<String>,
     /// `HOST:PORT` of the web UI.
     pub(crate) http: Option<String>,
+    /// `HOST:PORT` of the S3 gateway.
+    pub(crate) s3: Option<String>,
     /// `HOST:PORT` of each datanode, by index.
     #[serde(default)]
     pub(crate) datanodes: Vec<String>,
@@ -155,6 +157,7 @@ mod tests {
             namenode: Some("a:1".into()),
             other_namenodes: vec!["a:5".into()],
             http: Some("a:4".into()),
+            s3: Some("a:6".into()),
             datanodes: vec!["a:2".into(), "a:3".into()],
         };
         folder.keep(&addresses).unwrap();

@@ -84,6 +84,7 @@ const RECORDS: &[(&str, &str, &str)] = &[
     ("admin join-token", ONE, "JoinTokenRecord"),
     ("admin key create, namenode recover-admin", ONE, "CredentialsRecord"),
     ("admin key ls", LINES, "KeyRecord"),
+    ("admin key s3", ONE, "S3KeyRecord"),
     ("admin user ls", LINES, "User"),
     ("admin group ls", LINES, "GroupRecord"),
     (
@@ -102,7 +103,7 @@ const RECORDS: &[(&str, &str, &str)] = &[
     ("admin verify", ONE, "VerifiedRecord"),
     ("admin restore", ONE, "RestoredDirectoryRecord"),
     ("local", ONE, "ClusterRecord"),
-    ("namenode, datanode, web", ONE, "ReadyRecord"),
+    ("namenode, datanode, web, s3", ONE, "ReadyRecord"),
     ("namenode --format", ONE, "FormattedRecord"),
     ("namenode recover", ONE, "RecoveredRecord"),
     ("bench io", ONE, "IoRecord"),

@@ -262,6 +262,7 @@ impl Shared {
             block_bytes: pending.block_bytes,
             durability: request.durability,
             first: None,
+            is_object: false,
         };
         tables.pending.insert(inode, pending);
         let first = if request.allocate_first {

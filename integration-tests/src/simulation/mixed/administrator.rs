@@ -73,6 +73,10 @@ impl<'a> Administrator<'a> {
         }
         client.mkdir(DIRECTORY, true).await?;
         client.delete(DIRECTORY, true).await?;
+        let objects = Box::pin(self.world.mixed.objects.check(&client)).await?;
+        if objects.is_some() {
+            return Ok(objects);
+        }
         match self.world.mixed.bursts.check(&client).await? {
             None => self.world.mixed.grants.check(&client).await,
             violation => Ok(violation),
@@ -99,6 +103,9 @@ impl<'a> Administrator<'a> {
         let node = "dn0:8030";
         Box::pin(self.world.mixed.bursts.add(&client)).await?;
         self.world.mixed.grants.add(&client).await?;
+        if let Err(error) = Box::pin(self.world.mixed.objects.add(&client, &self.chance)).await {
+            self.tell(&with_causes(&error));
+        }
         if self.world.settings.folders > 1 && self.chance.below(2) == 0 {
             self.swap_disks(&client).await?;
         }

@@ -26,7 +26,8 @@ const RULES: &[(&str, &str, &[&str])] = &[
         "ClientService",
         "Mkdir Create AllocateBlock CommitBlocks Complete Concat RecoverBlock Flush Append Abandon RenewLease Locate \
          Stat StatBatch List Rename Delete Trash ListTrash SetReplication SetTimes SetAttributes SetXattr RemoveXattr \
-         GetXattrs GetAcl ChangeAcl SetPolicy CreateSnapshot DeleteSnapshot RenameSnapshot Batch",
+         GetXattrs GetAcl ChangeAcl SetPolicy CreateSnapshot DeleteSnapshot RenameSnapshot Batch \
+         ChangeObject StatObject ListKeys ListUploads ListParts",
         USERS,
     ),
     // An empty `ListUserQuotas` request asks for the quotas of all users.
@@ -48,7 +49,8 @@ const RULES: &[(&str, &str, &[&str])] = &[
     ("HadoopService", "ResumeBlock ReportBlock", &["datanode"]),
     ("PeerService", "Join Exchange Snapshot", &["namenode"]),
     ("SecurityService", "WhoAmI RenewToken Totals", USERS),
-    ("SecurityService", "DeriveKey", &["user", "superuser"]),
+    ("SecurityService", "DeriveKey S3Key", &["user", "superuser"]),
+    ("SecurityService", "SignIn", &["namenode", "gateway"]),
     ("SecurityService", "SecurityStatus ListUsers Manage", &["superuser"]),
     ("SecurityService", "Enroll", &["join token"]),
     ("SecurityService", "Sync", &["namenode", "datanode", "gateway", "expired certificate"]),

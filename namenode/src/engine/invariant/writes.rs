@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use doldam_proto::id::{ClientId, InodeId};
 
 use super::{Findings, Snapshot};
+use crate::engine::namespace::object;
+use crate::engine::namespace::write::lease_recovery::NAMENODE;
 use crate::engine::records::retry_cache::FLOOR;
 use crate::engine::records::{CONTINUE, pending, retry_cache};
 use crate::engine::tables::{StoreError, Table, Tables};
@@ -25,6 +27,7 @@ pub(super) fn check(
             reserved.insert((InodeId(record.parent_id), key), *id);
         }
         match ClientId::from_slice(&write.client_id) {
+            Some(NAMENODE) if object::is_parked(write) => {}
             Some(client) => _ = leases.insert((client, *id)),
             None => found.add(Table::Inodes, format!("the writer of {id} has no id")),
         }

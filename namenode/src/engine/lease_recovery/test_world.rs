@@ -150,7 +150,10 @@ impl World {
     fn close_and_append(&mut self, length: u64, nodes: &[u32]) -> u64 {
         let commits = vec![self.part(1, length, nodes)];
         let inode_id = self.inode.0;
-        self.apply(Change::Complete(wire::CompleteCommand { inode_id, length, commits }), true);
+        self.apply(
+            Change::Complete(wire::CompleteCommand { inode_id, length, commits, object: None }),
+            true,
+        );
         let append = wire::AppendCommand {
             path: "/f".to_owned(),
             tail_block_id: self.block.0,

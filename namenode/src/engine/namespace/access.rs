@@ -18,10 +18,14 @@ pub mod rules;
 pub(in crate::engine) mod visibility;
 
 use doldam_proto::id::{ClientId, InodeId};
+use doldam_proto::object::ObjectPath;
 use doldam_proto::path::FsPath;
 use doldam_proto::permissions::Access;
 use doldam_proto::wire::command::Change;
-use doldam_proto::wire::{Caller, CreateCommand, RenameCommand, SetAttributesCommand};
+use doldam_proto::wire::object_command::Change as ObjectChange;
+use doldam_proto::wire::{
+    Caller, CreateCommand, InodeRecord, ObjectCommand, RenameCommand, SetAttributesCommand,
+};
 
 pub(crate) use self::entry::permissions_of;
 use self::entry::{Entry, ResolvedPath};
@@ -29,10 +33,11 @@ use self::needs::{Target, quotas_need_superuser};
 pub use self::rules::{Need, Operation, Protocol};
 use super::NamespaceError;
 use super::attributes::xattr;
+use super::object;
 use super::resolve::{AncestorPath, ascend, parse};
 use super::write::lease::find_write;
 use crate::engine::records::children;
-use crate::engine::tables::Tables;
+use crate::engine::tables::{StoreError, Tables};
 
 /// Checks that `caller` may perform `operation` on `path`, which may be in a snapshot.
 ///
@@ -69,6 +74,25 @@ pub fn check_access(
     entry.map_or(Ok(()), |entry| entry.check_all(caller, wanted, || path.to_string()))
 }
 
+/// Whether `caller` may list and enter the directory `record`.
+pub(super) fn may_browse(record: &InodeRecord, caller: &Caller) -> bool {
+    caller.superuser || entry::allows(record, caller, &[Access::Read, Access::Enter])
+}
+
+/// Whether `caller` may remove the entry of `record`. Unlike the other checks, it also applies in a replay, so the
+/// effect of a command may depend on it.
+pub(super) fn may_unlink(
+    tables: &dyn Tables,
+    caller: Option<&Caller>,
+    record: &InodeRecord,
+) -> Result<bool, StoreError> {
+    let Some(caller) = caller.filter(|caller| !caller.superuser) else { return Ok(true) };
+    let parent = Entry::read(tables, InodeId(record.parent_id))?;
+    let is_guarded =
+        parent.is_sticky() && !parent.is_owned_by(caller) && record.owner != caller.user;
+    Ok(entry::allows(&parent.record, caller, &[Access::Write]) && !is_guarded)
+}
+
 /// Checks the permissions for the changes of a caller who is not a superuser.
 pub(super) struct ChangeCheck<'a> {
     pub(super) tables: &'a dyn Tables,
@@ -91,6 +115,7 @@ impl ChangeCheck<'_> {
                 }
                 self.overwrite(command)
             }
+            Change::Object(command) => self.object(command),
             Change::Rename(command) => self.rename(command),
             Change::Delete(command) => self.operation(delete(command.recursive), &command.path),
             Change::Trash(command) => self.operation(delete(command.recursive), &command.path),
@@ -168,10 +193,33 @@ impl ChangeCheck<'_> {
         if command.overwrite {
             self.operation(Operation::Overwrite, &command.path)?;
         }
-        if !command.expected_digest.is_empty() {
+        let conditions = command.object.as_ref().and_then(|object| object.conditions.as_ref());
+        if !command.expected_digest.is_empty() || object::compares_etags(conditions) {
             self.operation(Operation::CompareDigest, &command.path)?;
         }
         Ok(())
+    }
+
+    /// The handlers check who owns a multipart upload.
+    fn object(&self, command: &ObjectCommand) -> Result<(), NamespaceError> {
+        let (Some(name), Some(change)) = (&command.name, &command.change) else { return Ok(()) };
+        let name = ObjectPath::of(name)?;
+        let (path, operations): (_, &[Operation]) = match change {
+            ObjectChange::PutMarker(_) => {
+                (&name.path, &[Operation::AddWithParents, Operation::SetXattr])
+            }
+            ObjectChange::Delete(conditions) if object::compares_etags(Some(conditions)) => {
+                (&name.path, &[Operation::Delete, Operation::CompareDigest])
+            }
+            ObjectChange::Delete(_) => (&name.path, &[Operation::Delete]),
+            ObjectChange::DeleteBucket(_) => (&name.bucket, &[Operation::Delete]),
+            ObjectChange::CreateUpload(_) | ObjectChange::CreatePart(_) => {
+                (&name.path, &[Operation::AddWithParents, Operation::Write, Operation::Overwrite])
+            }
+            ObjectChange::AbortUpload(_) | ObjectChange::ExpireUploads(_) => (&name.bucket, &[]),
+        };
+        let target = self.target(path)?;
+        operations.iter().try_for_each(|operation| self.meets(*operation, &target))
     }
 
     fn set_xattr(&self, path: &str, name: &str) -> Result<(), NamespaceError> {
@@ -228,7 +276,9 @@ impl ChangeCheck<'_> {
             ResolvedPath { above: Some(above), depth, entry: Some(entry), parent_exists: true };
         let target = Target { tables: self.tables, caller: self.caller, path: &path, way };
         self.meets(Operation::Overwrite, &target)?;
-        if write.pending.expected_digest.is_empty() {
+        if write.pending.expected_digest.is_empty()
+            && !object::compares_etags(object::conditions_of(&write.pending))
+        {
             Ok(())
         } else {
             self.meets(Operation::CompareDigest, &target)

@@ -15,7 +15,9 @@ use super::tree::{delete, mkdir, rename, trash};
 use super::write::{
     append, block, complete, concat, create, flush, lease, lease_recovery, pipeline_recovery,
 };
-use super::{Applied, NamespaceError, format, garbage, hadoop, retry_cache, safe_mode, security};
+use super::{
+    Applied, NamespaceError, format, garbage, hadoop, object, retry_cache, safe_mode, security,
+};
 use crate::engine::tables::{Changes, StoreError, Tables};
 
 /// Computes the outcome and the changes of `command` in the state `tables`.
@@ -81,7 +83,8 @@ fn outcome_and_changes(
     let kind = dispatch(&mut txn, change)?;
     // Abandoning a write and deleting are exempt from quotas.
     let gives_up =
-        matches!(hadoop::common(change), Change::Abandon(_) | Change::Delete(_) | Change::Trash(_));
+        matches!(hadoop::common(change), Change::Abandon(_) | Change::Delete(_) | Change::Trash(_))
+            || object::only_frees(change);
     let of_hadoop = if let Change::Hadoop(command) = change { Some(command) } else { None };
     let is_limited = (request.is_some() || of_hadoop.is_some()) && !gives_up;
     usage::settle(&mut txn, is_limited)?;
@@ -141,6 +144,7 @@ pub(super) fn dispatch(txn: &mut Transaction<'_>, change: &Change) -> Result<Kin
         Change::SkipBlocks(command) => restore_guard::skip(txn, *command),
         Change::DiscardUnknown(_) => restore_guard::discard(txn),
         Change::Hadoop(command) => hadoop::apply(txn, command),
+        Change::Object(command) => object::apply(txn, command),
         Change::Security(command) => security::apply(txn, command),
         Change::Format(_) => {
             Err(FsError::Internal { what: "format commands are handled earlier".to_owned() }.into())

@@ -15,7 +15,7 @@ use doldam_proto::limits::READS_NOTED_MAX;
 use doldam_proto::permissions::Permissions;
 use doldam_proto::wire::outcome::Kind;
 use doldam_proto::wire::{
-    BlockRecord, Done, NoteReadsCommand, SetAttributesCommand, SetReplicationCommand,
+    BlockRecord, Done, InodeRecord, NoteReadsCommand, SetAttributesCommand, SetReplicationCommand,
     SetReplicationOutcome, SetTimesCommand,
 };
 
@@ -77,7 +77,8 @@ pub(super) fn set_attributes(
     let path = parse(&command.path)?;
     let permissions = check_permissions(command.permissions)?;
     let inode = lookup(&txn.set, &path)?;
-    let mut record = inodes::require(&txn.set, inode)?;
+    // S3 must not remove a directory that has chosen permissions, because the next upload would recreate it without.
+    let mut record = InodeRecord { is_implicit: false, ..inodes::require(&txn.set, inode)? };
     if let Some(permissions) = permissions {
         record.permissions = Some(permissions.bits());
     }

@@ -180,9 +180,7 @@ fn mkdirs(txn: &mut Transaction<'_>, command: &MkdirCommand) -> Result<Kind, Nam
     refuse_reserved(&path)?;
     check(txn, &Change::Mkdir(command.clone()))?;
     if let Some(existing) = lookup_if_exists(&txn.set, &path)? {
-        if inodes::require(&txn.set, existing)?.file.is_some() {
-            return Err(already_exists(&path).into());
-        }
+        mkdir::accept_existing(txn, &path, existing)?;
         return Ok(Kind::Mkdir(MkdirOutcome { created: false }));
     }
     if command.parents {

@@ -185,6 +185,11 @@ impl<'a> Transaction<'a> {
         id.0 >= self.counters_before.next_inode
     }
 
+    /// Returns the inodes that this command has created so far.
+    pub(super) fn new_inodes(&self) -> impl Iterator<Item = InodeId> + use<> {
+        (self.counters_before.next_inode..self.counters.next_inode).map(InodeId)
+    }
+
     /// Whether a datanode with this id ever registered. Ids are sequential, and datanode records are never deleted.
     pub(super) fn knows_node(&self, node: u32) -> bool {
         (1..self.counters.next_node).contains(&node)

@@ -6,7 +6,9 @@ mod block_paths;
 mod blocks;
 mod deferred;
 mod directories;
+mod keys;
 mod nodes;
+mod objects;
 mod open_blocks;
 pub(super) mod place;
 mod progress;
@@ -26,8 +28,12 @@ pub(crate) use deferred::deferred_block;
 pub(crate) use directories::{
     DirectoryDetails, acl, directory_details, entries_after, snapshottable,
 };
+pub(crate) use keys::keys;
 pub use nodes::{
     Decision, Node, blocks_of_node, bucket, bucket_sums, node, node_by_uuid, nodes, replica_sum,
+};
+pub(crate) use objects::{
+    bucket_info, explain_missing, has_uploads, locate_part, object, parts, uploads,
 };
 pub use open_blocks::{
     LeasedFile, OpenBlock, changed_blocks, leased_file, open_blocks_of, released_leases,

@@ -9,6 +9,8 @@
 //! - `membership`: the `Membership` of the group that wrote this state. Absent until a group forms.
 //! - `term`: the Raft term of the last entry, u64. Absent until a group forms.
 //! - `snapshottable/` and an inode id (8 bytes): no value. It indexes directories with `TotalsRecord.snapshottable`.
+//! - `upload_ms`: the clock by which multipart uploads age, u64. Absent until one starts to age.
+//! - `upload/` and an inode id (8 bytes): the value of `upload_ms` when that multipart upload began.
 
 use std::ops::Bound;
 
@@ -27,6 +29,8 @@ const SKIPPED_BLOCKS: &[u8] = b"skipped_blocks";
 const MEMBERSHIP: &[u8] = b"membership";
 const TERM: &[u8] = b"term";
 const SNAPSHOTTABLE: &[u8] = b"snapshottable/";
+const UPLOAD_MS: &[u8] = b"upload_ms";
+const UPLOAD: &[u8] = b"upload/";
 
 /// Returns the cluster id, or `None` if the namespace is not formatted yet.
 pub(crate) fn cluster_id(tables: &dyn Tables) -> Result<Option<ClusterId>, StoreError> {
@@ -66,7 +70,11 @@ pub(crate) fn put_forgotten_to(set: &mut WriteSet<'_>, key: Option<&[u8]>) {
 
 /// Returns the age of the trash, in milliseconds of namenode running time.
 pub(crate) fn trash_ms(tables: &dyn Tables) -> Result<u64, StoreError> {
-    let value = tables.get(Table::Meta, TRASH_MS)?;
+    clock(tables, TRASH_MS)
+}
+
+fn clock(tables: &dyn Tables, key: &[u8]) -> Result<u64, StoreError> {
+    let value = tables.get(Table::Meta, key)?;
     let age =
         value.map(|value| exactly(Table::Meta, &value).map(u64::from_be_bytes)).transpose()?;
     Ok(age.unwrap_or(0))
@@ -128,5 +136,35 @@ pub(crate) fn scan_snapshottable(
 ) -> Result<(), StoreError> {
     super::scan(tables, Table::Meta, SNAPSHOTTABLE, Bound::Excluded(SNAPSHOTTABLE), &mut |id, _| {
         visit(InodeId(u64::from_be_bytes(exactly(Table::Meta, id)?)))
+    })
+}
+
+/// Returns the clock of multipart uploads, in milliseconds of namenode running time.
+pub(crate) fn upload_ms(tables: &dyn Tables) -> Result<u64, StoreError> {
+    clock(tables, UPLOAD_MS)
+}
+
+/// Sets the clock of multipart uploads.
+pub(crate) fn put_upload_ms(set: &mut WriteSet<'_>, age: u64) {
+    set.put(Table::Meta, UPLOAD_MS, age.to_be_bytes().to_vec());
+}
+
+/// Records when a multipart upload began, or forgets it.
+pub(crate) fn put_upload(set: &mut WriteSet<'_>, upload: InodeId, began_at: Option<u64>) {
+    let key = [UPLOAD, &upload.0.to_be_bytes()].concat();
+    match began_at {
+        Some(age) => set.put(Table::Meta, &key, age.to_be_bytes().to_vec()),
+        None => set.delete(Table::Meta, &key),
+    }
+}
+
+/// Visits the multipart uploads with the times at which they began, oldest first.
+pub(crate) fn scan_uploads(
+    tables: &dyn Tables,
+    visit: &mut dyn FnMut(InodeId, u64) -> Flow,
+) -> Result<(), StoreError> {
+    let number = |bytes: &[u8]| exactly(Table::Meta, bytes).map(u64::from_be_bytes);
+    super::scan(tables, Table::Meta, UPLOAD, Bound::Excluded(UPLOAD), &mut |id, age| {
+        visit(InodeId(number(id)?), number(age)?)
     })
 }

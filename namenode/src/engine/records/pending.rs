@@ -2,7 +2,7 @@
 //! there.
 //!
 //! A shared write, which allows other writers of its path, is stored under a special [`key`] that no file name can
-//! equal.
+//! equal. So are multipart uploads and their parts.
 //!
 //! The layout is documented in [`names`](super::names).
 
@@ -10,13 +10,31 @@ use std::borrow::Cow;
 
 use doldam_proto::id::InodeId;
 use doldam_proto::wire::PendingWrite;
+use doldam_proto::wire::pending_object::Kind;
 
 use super::{Flow, names};
 use crate::engine::tables::{StoreError, Table, Tables, WriteSet};
 
+/// The start of the names of multipart uploads.
+pub(crate) const UPLOADS: &str = "\u{1}";
+
 /// Returns the name under which the write `inode` of the file `name` is stored in this table.
 pub(crate) fn key<'n>(name: &'n str, write: &PendingWrite, inode: InodeId) -> Cow<'n, str> {
-    if write.shared { format!("\0{}", inode.0).into() } else { name.into() }
+    match write.object.as_ref().and_then(|object| object.kind.as_ref()) {
+        Some(Kind::Upload(_)) => format!("{UPLOADS}{:016x}", inode.0).into(),
+        Some(Kind::Part(part)) if part.tag.is_some() => {
+            part_key(part.upload_inode, part.number).into()
+        }
+        Some(Kind::Part(_) | Kind::Object(_)) | None if write.shared => {
+            format!("\0{}", inode.0).into()
+        }
+        Some(Kind::Part(_) | Kind::Object(_)) | None => name.into(),
+    }
+}
+
+/// Returns the name of a finished part. The parts of one multipart upload are adjacent, in order.
+pub(crate) fn part_key(upload: u64, number: u32) -> String {
+    format!("\u{2}{upload:016x}{number:05}")
 }
 
 /// Returns the write that has reserved `name` in the directory `parent`.

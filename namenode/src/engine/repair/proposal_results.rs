@@ -67,6 +67,7 @@ impl RepairPlanner {
             | Change::SetPolicy(_)
             | Change::CountTotals(_)
             | Change::Census(_)
+            | Change::Object(_)
             | Change::SetUserQuota(_)
             | Change::ChangeAcl(_)
             | Change::SetSafeMode(_)

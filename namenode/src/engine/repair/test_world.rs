@@ -398,6 +398,7 @@ impl World {
             inode_id: created.inode_id,
             length: LENGTH,
             commits: vec![commit],
+            object: None,
         }));
         BlockId(created.block_id)
     }

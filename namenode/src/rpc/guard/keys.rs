@@ -47,6 +47,12 @@ impl KnownKey {
         Ok(derived.filter(|(genuine, _)| genuine == key).map(|(_, known)| known))
     }
 
+    /// Returns the access key `id` of `user`. The caller must check that its peer has proved that key.
+    pub(in crate::rpc) fn with_id(user: UserRecord, id: &[u8]) -> Option<Self> {
+        let stored = user.keys.iter().find(|it| it.hash.starts_with(id))?.clone();
+        Some(Self { user, stored, derivation: None })
+    }
+
     /// Computes the derived key that `claim` describes. The caller must check that its peer has that key.
     pub(in crate::rpc) fn derive(
         gate: &Gate,
@@ -62,8 +68,7 @@ impl KnownKey {
         user: UserRecord,
         claim: &Claim,
     ) -> Result<Option<(AccessKey, Self)>, Refusal> {
-        let Some(stored) = user.keys.iter().find(|it| it.hash.starts_with(&claim.key_id)).cloned()
-        else {
+        let Some(Self { user, stored, .. }) = Self::with_id(user, &claim.key_id) else {
             return Ok(None);
         };
         let record = gate.peek(security::get).ok_or(Refusal::NoState)?.unwrap_or_default();

@@ -61,7 +61,7 @@ impl Server {
         commits: Vec<wire::BlockCommit>,
     ) -> Result<wire::CompleteResponse, FsError> {
         let request = Some(self.request(client));
-        let request = wire::CompleteRequest { request, inode_id, length, commits };
+        let request = wire::CompleteRequest { request, inode_id, length, commits, object: None };
         answer(self.client().complete(request).await)
     }
 

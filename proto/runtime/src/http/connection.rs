@@ -2,7 +2,7 @@
 //!
 //! A connection serves requests until one of these happens:
 //!
-//! * No complete request head arrives within [`IDLE_TIMEOUT`].
+//! * No complete request head arrives within the idle timeout, which is normally [`IDLE_TIMEOUT`].
 //! * The listener is at its limit and a new connection is waiting. An idle connection is then evicted, and busy ones
 //!   close after their current response, so that neither kind can lock out a monitor.
 //! * A response is sent before the request's body was read to its end. The rest of that body must never be parsed as
@@ -63,6 +63,7 @@ impl Hangup {
 struct Server {
     router: TowerToHyperService<axum::Router>,
     https: Option<Https>,
+    idle_timeout: Duration,
     limit: ConnectionLimit,
     /// Whether an accepted connection is waiting for another to close.
     is_crowded: AtomicBool,
@@ -73,13 +74,14 @@ pub(super) fn listen(
     listener: Box<dyn Listener>,
     router: axum::Router,
     https: Option<Https>,
-    connections_max: usize,
+    (connections_max, idle_timeout): (usize, Duration),
     stopping: CancellationToken,
     tasks: &BackgroundTasks,
 ) {
     let server = Arc::new(Server {
         router: TowerToHyperService::new(router),
         https,
+        idle_timeout,
         limit: ConnectionLimit::new(connections_max),
         is_crowded: AtomicBool::new(false),
     });
@@ -145,7 +147,7 @@ impl Server {
         builder
             .http1()
             .timer(TokioTimer::new())
-            .header_read_timeout(IDLE_TIMEOUT)
+            .header_read_timeout(self.idle_timeout)
             .max_buf_size(REQUEST_BYTES_MAX);
         let activity = Arc::clone(admitted.activity());
         let service = service_fn(move |mut request: Request<IncomingBody>| {

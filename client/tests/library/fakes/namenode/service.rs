@@ -164,7 +164,13 @@ impl ClientService for Shared {
                 .collect();
             let client_rack = request.client_rack.clone();
             let cuts = tables.cuts.get(&request.path).copied().unwrap_or_default();
-            Ok(wire::LocateResponse { status: Some(status.into()), blocks, client_rack, cuts })
+            Ok(wire::LocateResponse {
+                status: Some(status.into()),
+                blocks,
+                client_rack,
+                cuts,
+                object: None,
+            })
         })
         .await
     }
@@ -388,6 +394,38 @@ impl ClientService for Shared {
     ) -> Answered<wire::CreateSnapshotResponse> {
         let call = Call::Other("create snapshot", request.into_inner().request);
         self.answer(call, || Ok(wire::CreateSnapshotResponse {})).await
+    }
+
+    async fn change_object(
+        &self,
+        _: Request<wire::ChangeObjectRequest>,
+    ) -> Answered<wire::ChangeObjectResponse> {
+        Err(Status::unimplemented("tested against a real namenode"))
+    }
+
+    async fn stat_object(&self, _: Request<wire::StatObjectRequest>) -> Answered<wire::ObjectInfo> {
+        Err(Status::unimplemented("tested against a real namenode"))
+    }
+
+    async fn list_keys(
+        &self,
+        _: Request<wire::ListKeysRequest>,
+    ) -> Answered<wire::ListKeysResponse> {
+        Err(Status::unimplemented("tested against a real namenode"))
+    }
+
+    async fn list_uploads(
+        &self,
+        _: Request<wire::ListUploadsRequest>,
+    ) -> Answered<wire::ListUploadsResponse> {
+        Err(Status::unimplemented("tested against a real namenode"))
+    }
+
+    async fn list_parts(
+        &self,
+        _: Request<wire::ListPartsRequest>,
+    ) -> Answered<wire::ListPartsResponse> {
+        Err(Status::unimplemented("tested against a real namenode"))
     }
 
     async fn rename_snapshot(

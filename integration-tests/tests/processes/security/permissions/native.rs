@@ -1,7 +1,12 @@
 //! The rows of Doldam's gRPC calls.
 
-use doldam_client::{AclChange, ConcatOptions, FileDigest, Permissions, PolicyChange, XattrMode};
+use doldam_client::{
+    AclChange, Client, ConcatOptions, FileDigest, Permissions, PolicyChange, XattrMode,
+};
 use doldam_namenode::engine::namespace::access::Operation::*;
+use doldam_proto::object::etag;
+use doldam_proto::wire::object_command::Change;
+use doldam_proto::wire::{Conditions, CreateUpload, ListKeysRequest, ObjectName};
 use futures::TryStreamExt;
 use futures::future::join_all;
 
@@ -47,11 +52,17 @@ const ROWS: &[Row] = &[
     ("CreateSnapshot", Directory, &[CreateSnapshot]),
     ("DeleteSnapshot", Snapshotted, &[DeleteSnapshot]),
     ("RenameSnapshot", Snapshotted, &[RenameSnapshot]),
+    ("StatObject", File, &[Read]),
+    ("ListKeys", Directory, &[List]),
+    ("ChangeObject/delete", File, &[Delete]),
+    ("ChangeObject/delete if unchanged", File, &[Delete, CompareDigest]),
+    ("ChangeObject/upload", Missing, &[Add]),
+    ("ChangeObject/upload over", File, &[Overwrite]),
 ];
 
 /// These need the caller's own lease, concern only the caller, or change and reveal nothing.
 const WITHOUT_PATH: &str = "AllocateBlock CommitBlocks Complete RecoverBlock Flush Abandon RenewLease ListTrash \
-                            ListUserQuotas ReportBadReplica Hello";
+                            ListUserQuotas ListUploads ListParts ReportBadReplica Hello";
 
 async fn call(name: &str, Trial { client, path, other, .. }: &Trial<'_>) -> Outcome {
     let write = async |create: doldam_client::CreateOptions| create.open().await?.close().await;
@@ -103,8 +114,30 @@ async fn call(name: &str, Trial { client, path, other, .. }: &Trial<'_>) -> Outc
         "CreateSnapshot" => outcome(client.create_snapshot(path, "new").await),
         "DeleteSnapshot" => outcome(client.delete_snapshot(path, "s").await),
         "RenameSnapshot" => outcome(client.rename_snapshot(path, "s", "t").await),
-        _ => unreachable!("{name}"),
+        _ => call_on_object(name, client, path).await,
     }
+}
+
+async fn call_on_object(name: &str, client: &Client, path: &str) -> Outcome {
+    let named =
+        |key: &str| ObjectName { bucket: "/t".to_owned(), key: key["/t/".len()..].to_owned() };
+    let change = match name {
+        "StatObject" => return outcome(client.stat_object(named(path), false).await),
+        "ListKeys" => {
+            let name = Some(named(&format!("{path}/")));
+            return outcome(client.list_keys(ListKeysRequest { name, ..Default::default() }).await);
+        }
+        "ChangeObject/delete" => Change::Delete(Conditions::default()),
+        "ChangeObject/delete if unchanged" => {
+            let if_match = vec![etag(blake3::hash(b"").as_bytes(), None)];
+            Change::Delete(Conditions { if_match, ..Conditions::default() })
+        }
+        "ChangeObject/upload" | "ChangeObject/upload over" => {
+            Change::CreateUpload(CreateUpload::default())
+        }
+        _ => unreachable!("{name}"),
+    };
+    outcome(client.change_object(named(path), change).await)
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -122,7 +122,12 @@ fn a_write_releases_its_space_however_it_ends() {
     let endings: [Ending; 6] = [
         |(inode_id, block)| {
             let commits = vec![ten_bytes(block)];
-            vec![Change::Complete(wire::CompleteCommand { inode_id, length: 10, commits })]
+            vec![Change::Complete(wire::CompleteCommand {
+                inode_id,
+                length: 10,
+                commits,
+                object: None,
+            })]
         },
         |(inode_id, _)| vec![Change::Abandon(wire::AbandonCommand { inode_id })],
         |(inode_id, _)| vec![Change::BeginRecovery(wire::BeginRecoveryCommand { inode_id })],

@@ -21,12 +21,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use doldam_proto::FsError;
 use doldam_proto::id::InodeId;
+use doldam_proto::wire::pending_object::Kind as ObjectState;
 use doldam_proto::wire::{CountersRecord, DirectoryTotals, FileRecord, InodeRecord, TotalsRecord};
 
 use super::census;
 use crate::engine::membership::ACL_FEATURE_LEVEL;
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::access::visibility::restriction;
+use crate::engine::namespace::object;
 use crate::engine::namespace::resolve::{AncestorPath, ascend};
 use crate::engine::namespace::transaction::Transaction;
 use crate::engine::records::{damaged, inodes, meta, totals};
@@ -38,12 +40,19 @@ pub(in crate::engine) fn own(record: &InodeRecord) -> DirectoryTotals {
         return DirectoryTotals { directories: 1, ..DirectoryTotals::default() };
     };
     let is_visible = is_visible(file);
+    // A multipart upload counts as one name, and each of its bytes once.
+    let (is_part, uncounted) = match file.pending.as_ref().and_then(object::state) {
+        Some(ObjectState::Part(part)) => (true, u64::from(part.first_block) * file.block_bytes),
+        Some(ObjectState::Object(object)) => (false, object.charged_bytes),
+        Some(ObjectState::Upload(_)) | None => (false, 0),
+    };
+    let stored = file.length.max(record.reach.saturating_sub(uncounted));
     DirectoryTotals {
         files: u64::from(is_visible),
         directories: 0,
-        writes: u64::from(!is_visible),
+        writes: u64::from(!is_visible && !is_part),
         bytes: file.length,
-        space: file.length.max(record.reach).wrapping_mul(u64::from(file.replication)),
+        space: stored.wrapping_mul(u64::from(file.replication)),
         ..DirectoryTotals::default()
     }
 }

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use doldam_proto::FsError;
 use doldam_proto::id::InodeId;
 use doldam_proto::limits::{XATTR_NAME_BYTES_MAX, XATTR_VALUE_BYTES_MAX, XATTRS_MAX};
+use doldam_proto::object::PARTS_XATTR;
 use doldam_proto::path::FsPath;
 use doldam_proto::wire::outcome::Kind;
 use doldam_proto::wire::{
@@ -69,6 +70,28 @@ pub(crate) fn set(
     Ok(Kind::Done(Done {}))
 }
 
+/// Sets or removes the attribute `name` of an inode that has `count` attributes. Returns the new count, which the
+/// caller must store.
+pub(crate) fn replace(
+    txn: &mut Transaction<'_>,
+    (inode, count): (InodeId, u32),
+    name: &str,
+    value: Option<Bytes>,
+) -> Result<u32, NamespaceError> {
+    let exists = count > 0 && xattrs::get(&txn.set, inode, name)?.is_some();
+    let count = count - u32::from(exists) + u32::from(value.is_some());
+    if count > XATTRS_MAX {
+        let why = format!("exceeds the limit of {XATTRS_MAX} attributes");
+        return Err(FsError::InvalidArgument { field: name.to_owned(), why }.into());
+    }
+    match value {
+        Some(value) => xattrs::put(&mut txn.set, inode, name, value),
+        None if exists => xattrs::delete(&mut txn.set, inode, name),
+        None => {}
+    }
+    Ok(count)
+}
+
 /// Removes one attribute.
 pub(crate) fn remove(
     txn: &mut Transaction<'_>,
@@ -131,6 +154,7 @@ pub fn xattrs(
     } else if let Some(value) = xattrs::get(tables, inode, name)? {
         found.push(Xattr { name: name.to_owned(), value });
     }
+    found.retain(|xattr| xattr.name != PARTS_XATTR);
     Ok(found)
 }
 

@@ -203,6 +203,7 @@ pub(super) fn complete(
     }
     let write = require_write(txn, last.inode_id)?;
     let length = length_with(txn, &write, last)?;
-    let command = CompleteCommand { inode_id: last.inode_id, length, commits: Vec::new() };
+    let command =
+        CompleteCommand { inode_id: last.inode_id, length, commits: Vec::new(), object: None };
     complete::complete(txn, &command)
 }

@@ -524,6 +524,7 @@ fn compare(found: Result<Outcome, FsError>, expected: Result<Answer, FsError>) {
                 | Kind::RegisterNode(_)
                 | Kind::Garbage(_)
                 | Kind::Snapshot(_)
+                | Kind::Upload(_)
                 | Kind::ExpireTrash(_) => Answer::Done,
             };
             assert_eq!(answer, expected);

@@ -8,6 +8,7 @@ use doldam_proto::wire::{InodeRecord, MkdirCommand, MkdirOutcome};
 
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::attributes::new_permissions;
+use crate::engine::namespace::object::directory;
 use crate::engine::namespace::resolve::{already_exists, not_a_directory, parse, place};
 use crate::engine::namespace::snapshot::refuse_reserved;
 use crate::engine::namespace::transaction::Transaction;
@@ -25,8 +26,8 @@ pub(crate) fn mkdir(
         new_permissions(command.permissions, command.masked_bits, Permissions::DIRECTORY)?;
     let created = if command.parents {
         let (inode, created) = make_missing(txn, &path, path.components(), permissions)?;
-        if !created && inodes::require(&txn.set, inode)?.file.is_some() {
-            return Err(already_exists(&path).into());
+        if !created {
+            accept_existing(txn, &path, inode)?;
         }
         created
     } else {
@@ -41,6 +42,20 @@ pub(crate) fn mkdir(
         true
     };
     Ok(Kind::Mkdir(MkdirOutcome { created }))
+}
+
+/// Accepts the existing inode at `path` as the result of a `mkdir`, unless it is a file.
+pub(crate) fn accept_existing(
+    txn: &mut Transaction<'_>,
+    path: &FsPath,
+    inode: InodeId,
+) -> Result<(), NamespaceError> {
+    let record = inodes::require(&txn.set, inode)?;
+    if record.file.is_some() {
+        return Err(already_exists(path).into());
+    }
+    directory::keep(txn, inode, record);
+    Ok(())
 }
 
 /// Creates the missing directories among `names`, the leading components of `path`, with `permissions`. Returns the

@@ -170,7 +170,7 @@ pub(crate) fn expire(
 }
 
 /// Returns the first `max` entries of a directory after the name `after`. A file has none.
-pub(super) fn entries_after(
+pub(crate) fn entries_after(
     tables: &dyn Tables,
     directory: InodeId,
     after: &str,

@@ -263,6 +263,20 @@ pub(crate) fn put_new_block(
     (block, FIRST_GENERATION)
 }
 
+/// Moves the block at `index` of the file `from` to the same index of `target`, which must be unused.
+pub(crate) fn move_to(
+    txn: &mut Transaction<'_>,
+    (from, index): (InodeId, u32),
+    before: &BlockRecord,
+    target: &Write,
+) -> Result<(), NamespaceError> {
+    let after = BlockRecord { wanted: target.file.replication, ..before.clone() };
+    blocks::delete(&mut txn.set, from, index);
+    blocks::put(&mut txn.set, target.id, index, &after);
+    block_owners::put(&mut txn.set, BlockId(after.block_id), target.id, index);
+    replica_index::update(txn, Some(before), Some(&after))
+}
+
 /// Removes a block and deletes its replicas.
 ///
 /// # Errors

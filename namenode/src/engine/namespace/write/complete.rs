@@ -3,12 +3,14 @@
 use doldam_proto::FsError;
 use doldam_proto::id::InodeId;
 use doldam_proto::wire::outcome::Kind;
+use doldam_proto::wire::pending_object::Kind as ObjectState;
 use doldam_proto::wire::{CompleteCommand, CompleteOutcome, FileRecord, InodeRecord, PendingWrite};
 
 use super::block::commit_all;
 use super::content::{Content, Purpose, settle};
 use super::lease::{Write, release, require_write};
 use crate::engine::namespace::NamespaceError;
+use crate::engine::namespace::object;
 use crate::engine::namespace::resolve::{AncestorPath, ascend};
 use crate::engine::namespace::transaction::Transaction;
 use crate::engine::namespace::view::status_of;
@@ -25,13 +27,24 @@ pub(crate) fn complete(
     let mut write = require_write(txn, command.inode_id)?;
     commit_all(txn, &mut write, &command.commits)?;
     check_length(&write, command.length)?;
+    let end = command.object.as_deref();
+    object::gather(txn, &write, end)?;
     let content = settle(txn, &write, command.length, Purpose::Close)?;
     let path = path_of_write(txn, &write)?;
-    if !write.pending.visible {
-        link(txn, &write, &path)?;
-    }
     let under_replicated_blocks = content.under_replicated;
-    let record = close(txn, write, command.length, &content)?;
+    let record =
+        if let (Some(ObjectState::Part(part)), Some(end)) = (object::state(&write.pending), end) {
+            let part = part.clone();
+            object::part::finish(txn, write, part, (command.length, &content, end))?
+        } else {
+            if !write.pending.visible {
+                link(txn, &write, &path)?;
+            }
+            if let Some(end) = end {
+                object::describe(txn, &mut write, end, content.digest)?;
+            }
+            close(txn, write, command.length, &content)?
+        };
     let status = status_of(path, InodeId(command.inode_id), &record)?;
     Ok(Kind::Complete(CompleteOutcome { status: Some(status.into()), under_replicated_blocks }))
 }
@@ -109,7 +122,10 @@ pub(crate) fn link(
         None if !write.pending.expected_digest.is_empty() => {
             return Err(FsError::NotFound { path: path.to_owned() }.into());
         }
-        None => txn.overwrite_target_gone = write.pending.replaces,
+        None => {
+            object::check_file(object::conditions_of(&write.pending), path, None)?;
+            txn.overwrite_target_gone = write.pending.replaces;
+        }
     }
     let key = pending::key(&write.inode.name, &write.pending, write.id);
     pending::delete(&mut txn.set, parent, &key);
@@ -145,6 +161,7 @@ fn replace_file(
         return Err(FsError::AlreadyExists { path: path.to_owned() }.into());
     }
     check_expected(path, file, &write.expected_digest)?;
+    object::check_file(object::conditions_of(write), path, Some(file))?;
     txn.count_unlinked(&record)?;
     Ok(txn.discard(existing, record)?)
 }

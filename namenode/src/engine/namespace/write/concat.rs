@@ -7,26 +7,26 @@
 use std::collections::BTreeSet;
 
 use doldam_proto::FsError;
-use doldam_proto::id::{BlockId, InodeId};
+use doldam_proto::id::InodeId;
 use doldam_proto::limits::CONCAT_SOURCES_MAX;
 use doldam_proto::path::FsPath;
 use doldam_proto::wire::outcome::Kind;
 use doldam_proto::wire::{
-    BlockRecord, CompleteOutcome, ConcatCommand, ConcatFile, FileRecord, InodeRecord, PendingWrite,
+    CompleteOutcome, ConcatCommand, ConcatFile, FileRecord, InodeRecord, PendingWrite,
 };
 
-use super::block::{commit_all, remove};
+use super::block::{commit_all, move_to, remove};
 use super::content::{Content, Purpose, settle};
 use super::create::lease_held;
 use super::lease::{Write, abort_write, require_write};
 use crate::engine::namespace::NamespaceError;
-use crate::engine::namespace::block_map::replica_index;
+use crate::engine::namespace::object;
 use crate::engine::namespace::resolve::{not_found, parse, place};
 use crate::engine::namespace::snapshot::copy_on_write;
 use crate::engine::namespace::transaction::Transaction;
 use crate::engine::namespace::tree::delete::unlink;
 use crate::engine::namespace::view::status_of;
-use crate::engine::records::{CONTINUE, block_owners, blocks, children, inodes};
+use crate::engine::records::{CONTINUE, blocks, children, inodes};
 
 /// Moves the blocks of a write to the end of the target, replacing its partial last block, and deletes the source
 /// files.
@@ -35,6 +35,7 @@ pub(crate) fn concat(
     command: &ConcatCommand,
 ) -> Result<Kind, NamespaceError> {
     let mut write = require_write(txn, command.inode_id)?;
+    object::refuse(&write)?;
     commit_all(txn, &mut write, &command.commits)?;
     let none = || FsError::InvalidArgument { field: "target".to_owned(), why: "none".to_owned() };
     let (path, target) = unchanged(txn, command.target.as_ref().ok_or_else(none)?)?;
@@ -137,11 +138,7 @@ fn hand_over(
                 remove(txn, target.id, index, &replaced)?;
             }
         }
-        let after = BlockRecord { wanted: target.file.replication, ..before.clone() };
-        blocks::delete(&mut txn.set, write.id, index);
-        blocks::put(&mut txn.set, target.id, index, &after);
-        block_owners::put(&mut txn.set, BlockId(after.block_id), target.id, index);
-        replica_index::update(txn, Some(&before), Some(&after))?;
+        move_to(txn, (write.id, index), &before, target)?;
     }
     Ok(())
 }

@@ -17,6 +17,7 @@ use super::truncated_blocks::is_aside;
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::block_map::replica_index;
 use crate::engine::namespace::block_map::replica_index::is_under_replicated;
+use crate::engine::namespace::object::part::first_block;
 use crate::engine::namespace::snapshot::copy_on_write;
 use crate::engine::namespace::transaction::Transaction;
 use crate::engine::records::{BREAK, CONTINUE, blocks, damaged};
@@ -120,12 +121,13 @@ fn read(
         .ok()
         .filter(|count| *count <= FILE_BLOCKS_MAX)
         .ok_or_else(too_long)?;
+    let first = first_block(&write.pending);
     let mut reader = Reader {
         purpose,
         length,
         block_bytes,
         block_count,
-        next: 0,
+        next: first,
         tree: FileTree::new(),
         under_replicated: 0,
         steps: Vec::new(),
@@ -143,6 +145,9 @@ fn read(
     }
     if reader.next < block_count {
         return Err(reader.missing().into());
+    }
+    if first > 0 {
+        return Ok((reader, FileDigest::empty())); // A part of an object has no digest of its own.
     }
     let no_root = || damaged(Table::Blocks, format!("block 0 of inode {} has no root", write.id));
     let digest = std::mem::take(&mut reader.tree).finish().ok_or_else(no_root)?;

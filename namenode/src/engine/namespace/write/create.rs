@@ -9,7 +9,7 @@ use doldam_proto::path::FsPath;
 use doldam_proto::permissions::Permissions;
 use doldam_proto::wire::outcome::Kind;
 use doldam_proto::wire::{
-    CreateCommand, CreateOutcome, Durability, FileRecord, InodeRecord, PendingWrite,
+    Conditions, CreateCommand, CreateOutcome, Durability, FileRecord, InodeRecord, PendingWrite,
 };
 
 use super::block::{check_targets, put_new_block};
@@ -17,6 +17,7 @@ use super::complete::check_expected;
 use super::lease::abort_write;
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::attributes::new_permissions;
+use crate::engine::namespace::object;
 use crate::engine::namespace::resolve::{
     Place, already_exists, not_a_directory, not_found, parse, place,
 };
@@ -43,24 +44,14 @@ pub(crate) fn create(
     refuse_reserved(&path)?;
     let durability = check(command)?;
     let permissions = new_permissions(command.permissions, command.masked_bits, Permissions::FILE)?;
+    let object =
+        command.object.as_ref().map(|start| object::start(txn, start, &path)).transpose()?;
+    let conditions = object.as_ref().and_then(|object| object.conditions.as_ref());
     let place = place_of_new_file(txn, &path, command.parents)?;
-    if let Some(existing) = children::get(&txn.set, place.parent, place.name)? {
-        let Some(file) = inodes::require(&txn.set, existing)?.file else {
-            return Err(FsError::IsADirectory { path: path.as_str().to_owned() }.into());
-        };
-        if !command.overwrite {
-            return Err(already_exists(&path).into());
-        }
-        check_expected(path.as_str(), &file, &command.expected_digest)?;
-        if let Some(write) = &file.pending
-            && !command.shared
-        {
-            return Err(lease_held(&path, write).into());
-        }
-        txn.replaces_file = true;
-    } else if !command.expected_digest.is_empty() {
-        return Err(not_found(&path).into());
+    if object.is_some() {
+        object::directory::mark_new(txn)?;
     }
+    txn.replaces_file = check_existing(txn, command, (&path, &place), conditions)?;
     if !command.shared
         && let Some(other) = pending::get(&txn.set, place.parent, place.name)?
     {
@@ -75,6 +66,7 @@ pub(crate) fn create(
         shared: command.shared,
         expected_digest: command.expected_digest.clone(),
         replaces: txn.replaces_file,
+        object: object.map(|object| object::started(txn, object, inode)).transpose()?,
         ..PendingWrite::default()
     };
     let key = pending::key(place.name, &write, inode);
@@ -104,6 +96,35 @@ pub(crate) fn create(
         outcome.targets.clone_from(&command.first_targets);
     }
     Ok(Kind::Create(outcome))
+}
+
+/// Checks that the new file may take `path`. Returns whether it will replace a file.
+fn check_existing(
+    txn: &Transaction<'_>,
+    command: &CreateCommand,
+    (path, place): (&FsPath, &Place<'_>),
+    conditions: Option<&Conditions>,
+) -> Result<bool, NamespaceError> {
+    let Some(existing) = children::get(&txn.set, place.parent, place.name)? else {
+        object::check_file(conditions, path.as_str(), None)?;
+        return if command.expected_digest.is_empty() {
+            Ok(false)
+        } else {
+            Err(not_found(path).into())
+        };
+    };
+    let Some(file) = inodes::require(&txn.set, existing)?.file else {
+        return Err(FsError::IsADirectory { path: path.as_str().to_owned() }.into());
+    };
+    if !command.overwrite {
+        return Err(already_exists(path).into());
+    }
+    check_expected(path.as_str(), &file, &command.expected_digest)?;
+    object::check_file(conditions, path.as_str(), Some(&file))?;
+    match &file.pending {
+        Some(write) if !command.shared => Err(lease_held(path, write).into()),
+        Some(_) | None => Ok(true),
+    }
 }
 
 /// Keeps an overwrite from widening access. If the file `name` exists in the same directory, the new file gets its

@@ -16,6 +16,7 @@ use super::content::{Content, Purpose, settle};
 use super::lease::{Write, find_write, require_write};
 use super::open_block::{deferred, drop_written, in_progress, newest};
 use crate::engine::namespace::NamespaceError;
+use crate::engine::namespace::object;
 use crate::engine::namespace::transaction::Transaction;
 use crate::engine::namespace::view::status_of;
 use crate::engine::records::{blocks, inodes};
@@ -29,6 +30,7 @@ pub(crate) fn flush(
     command: &FlushCommand,
 ) -> Result<Kind, NamespaceError> {
     let mut write = require_write(txn, command.inode_id)?;
+    object::refuse(&write)?;
     commit_all(txn, &mut write, &command.commits)?;
     let mut length = command.length;
     if let Some(open) = &command.open {

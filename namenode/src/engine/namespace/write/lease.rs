@@ -4,6 +4,7 @@
 use doldam_proto::FsError;
 use doldam_proto::id::{ClientId, InodeId};
 use doldam_proto::wire::outcome::Kind;
+use doldam_proto::wire::pending_object::Kind as ObjectState;
 use doldam_proto::wire::{
     AbandonCommand, Done, ExpireLeaseCommand, FileRecord, GarbageOutcome, InodeRecord,
     PendingWrite, RecoveryOutcome,
@@ -11,6 +12,7 @@ use doldam_proto::wire::{
 
 use super::lease_recovery;
 use crate::engine::namespace::NamespaceError;
+use crate::engine::namespace::object;
 use crate::engine::namespace::transaction::Transaction;
 use crate::engine::records::{BREAK, CONTINUE, damaged, inodes, leases, pending};
 use crate::engine::tables::{Table, Tables};
@@ -89,12 +91,19 @@ pub(crate) fn expire(
 }
 
 /// Ends an abandoned write: starts lease recovery if the file is visible, and discards it otherwise.
-fn end(txn: &mut Transaction<'_>, write: Write) -> Result<(), NamespaceError> {
+pub(crate) fn end(txn: &mut Transaction<'_>, write: Write) -> Result<(), NamespaceError> {
     if write.pending.visible {
         let RecoveryOutcome { .. } = lease_recovery::take(txn, write)?;
         return Ok(());
     }
-    abort_write(txn, write.id, write.inode)
+    let parent = InodeId(write.inode.parent_id);
+    abort_write(txn, write.id, write.inode)?;
+    match object::state(&write.pending) {
+        Some(ObjectState::Object(object)) => {
+            object::directory::prune(txn, parent, InodeId(object.bucket_id))
+        }
+        Some(ObjectState::Upload(_) | ObjectState::Part(_)) | None => Ok(()),
+    }
 }
 
 /// Discards a new file that was never flushed: releases its path and lease, and queues it for garbage collection.

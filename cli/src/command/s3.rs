@@ -1,0 +1,126 @@
+//! `s3`: runs a gateway that serves the cluster's files to S3 clients.
+
+use std::path::PathBuf;
+
+use clap::builder::FalseyValueParser;
+use doldam_client::FsPath;
+use doldam_runtime::http::serve_gateway;
+use doldam_runtime::tasks::BackgroundTasks;
+use doldam_s3::{IDLE_TIMEOUT, Options, S3};
+
+use crate::args::parse_address;
+use crate::error::CommandResult;
+use crate::server::gateway::{CLEANUP_TIMEOUT, Gateway};
+use crate::server::security::JoinTokenArgs;
+use crate::server::{self, HttpArgs, ServerArgs};
+use crate::session::Session;
+use crate::signals::Signals;
+
+/// Serve the cluster's files to S3 clients in the foreground.
+///
+/// A bucket is a directory in --root, and an object is an ordinary file in it. The gateway keeps no state, so you can
+/// run one beside each datanode.
+///
+/// On a secured cluster, pass --dir and a join token for the role `gateway`. The gateway then accepts only HTTPS, with
+/// the keys that `doldam admin key s3` prints.
+///
+/// On an open cluster there is no authentication, so expose the address only to a trusted network. The access key ID is
+/// the user's name, and any secret works. With --user, only that name is accepted.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  doldam s3 --listen 10.0.0.5:8022 --namenode 10.0.0.1:8020
+  aws --endpoint-url http://10.0.0.5:8022 s3 cp report.pdf s3://docs/
+  doldam s3 --listen 10.0.0.5:8022 --root /buckets --metrics-listen 10.0.0.5:8023
+  doldam s3 --listen 10.0.0.5:8022 --dir /srv/doldam/s3 --join-token-file gateway.token")]
+pub(crate) struct S3Args {
+    /// Listen for S3 requests on this address; port 0 picks a free port.
+    #[arg(long, env = "DOLDAM_S3_LISTEN", value_name = "HOST:PORT", default_value = server::S3_DEFAULT)]
+    #[arg(value_parser = parse_address)]
+    listen: String,
+
+    /// Serve the directories in this directory of the cluster as buckets.
+    #[arg(long, env = "DOLDAM_S3_ROOT", value_name = "PATH", default_value = "/")]
+    #[arg(value_parser = FsPath::parse)]
+    root: FsPath,
+
+    /// Also accept the host name BUCKET.NAME as the address of a bucket; separate several names with commas.
+    #[arg(long, env = "DOLDAM_S3_DOMAINS", value_name = "NAME", value_delimiter = ',')]
+    #[arg(value_parser = parse_domain)]
+    domain: Vec<String>,
+
+    /// Reject every change.
+    #[arg(long, env = "DOLDAM_S3_READ_ONLY", value_parser = FalseyValueParser::new())]
+    read_only: bool,
+
+    /// Always copy the parts of a multipart upload into blocks of the default size. This writes the data twice, and
+    /// gives large objects fewer blocks.
+    #[arg(long, env = "DOLDAM_S3_COPY_PARTS", value_parser = FalseyValueParser::new())]
+    copy_parts: bool,
+
+    /// Serve /metrics and the health checks on this address [default: disabled].
+    #[arg(long, env = "DOLDAM_S3_METRICS_LISTEN", value_name = "HOST:PORT")]
+    #[arg(value_parser = parse_address)]
+    metrics_listen: Option<String>,
+
+    /// Keep the certificate for a secured cluster in this directory.
+    #[arg(long, env = "DOLDAM_S3_DIR", value_name = "DIR")]
+    dir: Option<PathBuf>,
+
+    #[command(flatten)]
+    join_token: JoinTokenArgs,
+
+    #[command(flatten)]
+    names: HttpArgs,
+
+    #[command(flatten)]
+    pub(crate) server: ServerArgs,
+}
+
+fn parse_domain(text: &str) -> Result<String, &'static str> {
+    let name = text.trim().trim_end_matches('.');
+    let is_name =
+        doldam_proto::security::is_host_name(name) && name.parse::<std::net::IpAddr>().is_err();
+    is_name
+        .then(|| name.to_owned())
+        .ok_or("expected a host name without a port, such as s3.example.com")
+}
+
+/// Serves S3 until a signal arrives.
+///
+/// # Errors
+/// Fails if an address cannot be bound, or the server cannot get its certificate.
+pub(crate) async fn run(session: &mut Session, mut args: S3Args) -> CommandResult {
+    let (mut signals, tasks) = (Signals::for_server()?, BackgroundTasks::default());
+    args.names.http_names.extend_from_slice(&args.domain);
+    let gateway = Gateway {
+        name: "s3",
+        listen: &args.listen,
+        metrics_listen: args.metrics_listen.as_deref(),
+        dir: args.dir.as_ref(),
+        join_token: &args.join_token,
+        names: &args.names,
+    };
+    let (listeners, ready) = tokio::select! {
+        biased;
+        opened = gateway.open(session, &tasks) => opened?,
+        _ = signals.next() => return server::stop_after_signal(session, "s3", &tasks, &mut signals).await,
+    };
+    let mut options = Options::default();
+    (options.root, options.names, options.domains) =
+        (args.root, args.names.http_names, args.domain);
+    (options.read_only, options.copy_parts) = (args.read_only, args.copy_parts);
+    let s3 = S3::new(
+        session.settings.namenodes.clone(),
+        session.client_config(),
+        options,
+        session.seams.clone(),
+    );
+    serve_gateway(listeners, server::gateway::pages(), s3.router(), IDLE_TIMEOUT, &tasks);
+    session.output.record(&ready)?;
+    session.output.flush()?;
+    let result =
+        server::serve(session, "s3", &tasks, &mut signals, server::reload::Servers::Gateway).await;
+    s3.settle(CLEANUP_TIMEOUT).await;
+    result
+}

@@ -1,0 +1,188 @@
+//! Files as S3 objects, for the S3 gateway. This module is not part of the library's stable API: it uses the protocol's
+//! messages, which `proto/wire/doldam/v1/objects.proto` documents.
+//!
+//! Every call fails with `NotFound` for the bucket's path if the bucket does not exist.
+
+mod assemble;
+
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
+use doldam_proto::object::ObjectPath;
+use doldam_proto::permissions::Permissions;
+use doldam_proto::wire::object_command::Change;
+use doldam_proto::wire::{self, Conditions, ObjectEnd, ObjectInfo, ObjectName, ObjectStart};
+use futures::future::BoxFuture;
+
+use crate::client::{Client, parse};
+use crate::compose::copy::permissions_of_copy;
+use crate::error::ClientError;
+use crate::metadata::{FirstBlock, bad_answer, method};
+use crate::read::open_file::OpenFile;
+use crate::read::reader::FileReader;
+use crate::write::create::WriteOptions;
+use crate::write::driver::OpenWrite;
+use crate::write::writer::{FileWriter, WriteReport};
+
+type Call<'a, T> = BoxFuture<'a, Result<T, ClientError>>;
+
+/// The object that a write will create.
+#[derive(Debug, Clone, Default)]
+pub struct NewObject {
+    /// Its bucket and key.
+    pub name: ObjectName,
+    /// The conditions on the object that it replaces. They are checked atomically when the new one appears.
+    pub conditions: Conditions,
+    /// Its mode. `None` has the meaning of [`WriteOptions::permissions`].
+    pub permissions: Option<Permissions>,
+}
+
+/// The write of an object or a part. Dropping it aborts the write.
+#[derive(Debug)]
+pub struct ObjectWriter {
+    /// Takes the contents. It must not be flushed or closed directly.
+    pub file: FileWriter,
+    end: Arc<OnceLock<ObjectEnd>>,
+}
+
+impl ObjectWriter {
+    /// Stores the contents atomically together with `end`.
+    pub fn close(self, end: ObjectEnd) -> Call<'static, WriteReport> {
+        self.end.get_or_init(|| end);
+        Box::pin(self.file.close())
+    }
+}
+
+impl Client {
+    /// Starts writing an object of `length` bytes, if that is known.
+    pub fn create_object<'a>(
+        &'a self,
+        object: &'a NewObject,
+        length: Option<u64>,
+    ) -> Call<'a, ObjectWriter> {
+        Box::pin(async move {
+            let first = length.map_or(FirstBlock::Now, FirstBlock::ForLength);
+            let options =
+                WriteOptions { permissions: object.permissions, ..WriteOptions::default() };
+            let (mut write, first) =
+                self.start_object(object, (options, Bytes::new()), first).await?;
+            let end = Arc::clone(write.object_end.insert(Arc::default()));
+            Ok(ObjectWriter {
+                file: FileWriter::create(write, first, self.config().retained_bytes_max),
+                end,
+            })
+        })
+    }
+
+    /// Starts the write of `object`, which may complete a multipart upload.
+    async fn start_object(
+        &self,
+        object: &NewObject,
+        (options, upload_id): (WriteOptions, Bytes),
+        first: FirstBlock,
+    ) -> Result<(OpenWrite, Option<doldam_proto::block::AllocatedBlock>), ClientError> {
+        let path = ObjectPath::of(&object.name)?.path;
+        let overwrite = object.conditions.if_none_match.iter().all(|etag| etag != "*");
+        let options = WriteOptions { overwrite, parents: true, shared: true, ..options };
+        let conditions = Some(object.conditions.clone()).filter(|it| *it != Conditions::default());
+        let start = ObjectStart { bucket: object.name.bucket.clone(), conditions, upload_id };
+        let replaced =
+            path.name().filter(|_| object.permissions.is_none()).unwrap_or_default().to_owned();
+        OpenWrite::create_with(self.inner(), path, (&options, &replaced, Some(&start)), first).await
+    }
+
+    /// Starts writing a part of a multipart upload. Also returns the kind of checksum that the upload requires.
+    pub fn create_part<'a>(
+        &'a self,
+        name: &'a ObjectName,
+        part: wire::CreatePart,
+    ) -> Call<'a, (ObjectWriter, Option<wire::Checksum>)> {
+        Box::pin(async move {
+            let (mut write, created) = OpenWrite::create_part(self.inner(), name, part).await?;
+            let (end, bound) = (
+                Arc::clone(write.object_end.insert(Arc::default())),
+                self.config().retained_bytes_max,
+            );
+            let file = match u64::from(created.first_block) * write.block_bytes.get() {
+                0 => FileWriter::create(write, None, bound),
+                offset => FileWriter::append(write, offset, None, bound),
+            };
+            Ok((ObjectWriter { file, end }, created.checksum))
+        })
+    }
+
+    /// Opens an object that is a file. Its description has no list of parts.
+    pub fn open_object<'a>(&'a self, name: &'a ObjectName) -> Call<'a, (FileReader, ObjectInfo)> {
+        Box::pin(async move {
+            let (file, info) = OpenFile::open_object(self.inner(), ObjectPath::of(name)?).await?;
+            let info =
+                info.ok_or_else(|| bad_answer("it does not support S3; upgrade the namenodes"))?;
+            Ok((FileReader::new(file), *info))
+        })
+    }
+
+    /// Describes an object, or the bucket if the key is empty.
+    pub fn stat_object(&self, name: ObjectName, with_parts: bool) -> Call<'_, ObjectInfo> {
+        let request = wire::StatObjectRequest { name: Some(name), with_parts };
+        Box::pin(self.metadata().query("stat an object", &method::STAT_OBJECT, request))
+    }
+
+    /// Returns one page of the keys of a bucket.
+    pub fn list_keys(&self, request: wire::ListKeysRequest) -> Call<'_, wire::ListKeysResponse> {
+        Box::pin(self.metadata().query("list keys", &method::LIST_KEYS, request))
+    }
+
+    /// Returns one page of the multipart uploads of a bucket.
+    pub fn list_uploads(
+        &self,
+        request: wire::ListUploadsRequest,
+    ) -> Call<'_, wire::ListUploadsResponse> {
+        Box::pin(self.metadata().query("list uploads", &method::LIST_UPLOADS, request))
+    }
+
+    /// Returns a multipart upload with one page of its parts.
+    pub fn list_parts(&self, request: wire::ListPartsRequest) -> Call<'_, wire::ListPartsResponse> {
+        Box::pin(self.metadata().query("list parts", &method::LIST_PARTS, request))
+    }
+
+    /// Makes a change that needs no data. Returns the id of the multipart upload that it started, if any.
+    pub fn change_object(&self, name: ObjectName, change: Change) -> Call<'_, Bytes> {
+        Box::pin(async move {
+            let changed =
+                self.metadata().change_object(name, change, &self.metadata().new_trace()).await?;
+            Ok(changed.upload_id)
+        })
+    }
+
+    /// Creates the directory of a bucket. Without `permissions`, the client's umask applies.
+    pub fn create_bucket<'a>(
+        &'a self,
+        path: &'a str,
+        permissions: Option<Permissions>,
+    ) -> Call<'a, ()> {
+        let permissions =
+            permissions.unwrap_or(Permissions::OLD_DIRECTORY.with_umask(self.config().umask));
+        Box::pin(async move {
+            self.metadata().mkdir_with(&parse(path)?, false, permissions).await.map(drop)
+        })
+    }
+
+    /// Returns the mode that keeps a copy of `source` as private as it is.
+    pub fn permissions_of_copy(&self, source: &FileReader) -> Option<Permissions> {
+        permissions_of_copy(source.status(), self.config().umask)
+    }
+
+    /// Returns the S3 credentials that belong to this client's access key.
+    pub fn s3_key(&self) -> Call<'_, wire::S3KeyResponse> {
+        Box::pin(self.metadata().query(
+            "get the S3 credentials",
+            &method::S3_KEY,
+            wire::S3KeyRequest {},
+        ))
+    }
+
+    /// Has the leader verify a signature. This client must present the certificate of a gateway or a namenode.
+    pub fn sign_in(&self, request: wire::SignInRequest) -> Call<'_, wire::SignInResponse> {
+        Box::pin(self.metadata().query("verify a signature", &method::SIGN_IN, request))
+    }
+}

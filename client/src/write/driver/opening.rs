@@ -1,0 +1,142 @@
+//! The ways to start a write: creating a file or a part of an object, or opening a file for append.
+
+use std::sync::Arc;
+
+use doldam_proto::FsError;
+use doldam_proto::block::{AllocatedBlock, BlockBytes};
+use doldam_proto::file::Durability;
+use doldam_proto::id::InodeId;
+use doldam_proto::object::ObjectPath;
+use doldam_proto::path::FsPath;
+use doldam_proto::wire::object_command::Change;
+use doldam_proto::wire::{CreatePart, ObjectName, ObjectStart, UploadOutcome};
+use doldam_runtime::net::BoxFuture;
+use doldam_runtime::telemetry::TraceId;
+
+use super::OpenWrite;
+use crate::client::Inner;
+use crate::error::ClientError;
+use crate::metadata::{Appended, Created, FirstBlock, Lease, bad_answer};
+use crate::write::create::WriteOptions;
+
+impl OpenWrite {
+    /// Creates the file on the namenode. Also returns block 0 if `first` asks for it.
+    pub(crate) async fn create(
+        inner: &Arc<Inner>,
+        path: FsPath,
+        options: &WriteOptions,
+        first: FirstBlock,
+    ) -> Result<(Self, Option<AllocatedBlock>), ClientError> {
+        let replaced = options.replaced_name(&path).to_owned();
+        Self::create_replacing(inner, path, (options, &replaced), first).await
+    }
+
+    /// Like [`create`](Self::create), but limits the new file's permissions to those of the named file in the same
+    /// directory.
+    pub(crate) fn create_replacing<'a>(
+        inner: &'a Arc<Inner>,
+        path: FsPath,
+        (options, replaced): (&'a WriteOptions, &'a str),
+        first: FirstBlock,
+    ) -> BoxFuture<'a, Result<(Self, Option<AllocatedBlock>), ClientError>> {
+        Self::create_with(inner, path, (options, replaced, None), first)
+    }
+
+    /// Like [`create_replacing`](Self::create_replacing), but the file may be an S3 object.
+    pub(crate) fn create_with<'a>(
+        inner: &'a Arc<Inner>,
+        path: FsPath,
+        options: (&'a WriteOptions, &'a str, Option<&'a ObjectStart>),
+        first: FirstBlock,
+    ) -> BoxFuture<'a, Result<(Self, Option<AllocatedBlock>), ClientError>> {
+        Box::pin(async move {
+            let trace = inner.metadata.new_trace();
+            let lease = Lease::hold(&inner.metadata);
+            // Exclude unresponsive datanodes only if one replica is enough. With a higher minimum replication, a
+            // possibly unresponsive datanode is better than a pipeline that is certainly too short.
+            let may_exclude = first.is_allocated() && inner.config.min_replication == 1;
+            let excluded_from_writes =
+                if may_exclude { inner.choice.excluded_from_writes() } else { Vec::new() };
+            let create = |excluded| inner.metadata.create(&path, options, first, excluded, &trace);
+            let created = match create(&excluded_from_writes).await {
+                // Retry without exclusions: a possibly unresponsive datanode is better than none.
+                Err(ClientError::Refused(FsError::NoDatanodes { .. }))
+                    if !excluded_from_writes.is_empty() =>
+                {
+                    create(&[]).await?
+                }
+                created => created?,
+            };
+            let Created { inode, block_bytes, durability, first, is_object } = created;
+            let write = Self::new(inner, path, inode, block_bytes, durability, trace, lease);
+            if is_object != options.2.is_some() {
+                return Err(bad_answer("it does not support S3; upgrade the namenodes"));
+            }
+            Ok((write, first))
+        })
+    }
+
+    /// Starts the write of a part of a multipart upload. It must begin at the block that the outcome names.
+    pub(crate) async fn create_part(
+        inner: &Arc<Inner>,
+        name: &ObjectName,
+        part: CreatePart,
+    ) -> Result<(Self, UploadOutcome), ClientError> {
+        let (path, trace) = (ObjectPath::of(name)?.path, inner.metadata.new_trace());
+        let lease = Lease::hold(&inner.metadata);
+        let part =
+            Change::CreatePart(CreatePart { holder: inner.metadata.holder().to_owned(), ..part });
+        let created = inner.metadata.change_object(name.clone(), part, &trace).await?;
+        let block_bytes = BlockBytes::new(created.block_bytes)
+            .ok_or_else(|| bad_answer(format!("block size {}", created.block_bytes)))?;
+        let write = Self::new(
+            inner,
+            path,
+            InodeId(created.inode_id),
+            block_bytes,
+            Durability::All,
+            trace,
+            lease,
+        );
+        Ok((write, created))
+    }
+
+    /// Opens a file for writing at its end, or after its first `truncate_to` bytes.
+    pub(crate) async fn append(
+        inner: &Arc<Inner>,
+        path: FsPath,
+        truncate_to: Option<u64>,
+    ) -> Result<(Self, Appended), ClientError> {
+        let trace = inner.metadata.new_trace();
+        let lease = Lease::hold(&inner.metadata);
+        let appended = inner.metadata.append(&path, truncate_to, &trace).await?;
+        let Appended { inode, block_bytes, durability, .. } = appended;
+        let write = Self::new(inner, path, inode, block_bytes, durability, trace, lease);
+        Ok((write, appended))
+    }
+
+    fn new(
+        inner: &Arc<Inner>,
+        path: FsPath,
+        inode: InodeId,
+        block_bytes: BlockBytes,
+        durability: Durability,
+        trace: TraceId,
+        lease: Lease,
+    ) -> Self {
+        let unfinished = inner.unfinished.token();
+        let (inner, settled) = (Arc::clone(inner), false);
+        Self {
+            inner,
+            path,
+            inode,
+            block_bytes,
+            durability,
+            trace,
+            object_end: None,
+            settled,
+            unfinished,
+            _lease: lease,
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! Deletes objects permanently, one or many at a time.
+
+use axum::body::Body;
+use axum::http::StatusCode;
+use doldam_proto::object::ObjectPath;
+use doldam_proto::wire::object_command::Change;
+use doldam_proto::wire::{Conditions, ObjectName};
+use futures::{StreamExt, stream};
+
+use super::{Call, Reply, empty};
+use crate::conditions;
+use crate::error::{Code, S3Error};
+use crate::operation::check_version;
+use crate::xml::Document;
+use crate::xml::tree::{Element, malformed};
+
+const KEYS_MAX: usize = 1000;
+/// The number of a request's deletions that run concurrently, and so share a sync of the journal.
+const CONCURRENT_KEYS: usize = 32;
+
+impl Call<'_> {
+    pub(super) async fn delete_object(&self) -> Reply {
+        self.delete(&self.name.key, conditions::of_change(self.headers())?).await?;
+        Ok(empty(StatusCode::NO_CONTENT))
+    }
+
+    /// Deletes one key. A missing key is an error only if the request expects a certain object.
+    async fn delete(&self, key: &str, conditions: Conditions) -> Result<(), S3Error> {
+        let (name, must_exist) = (
+            ObjectName { bucket: self.name.bucket.clone(), key: key.to_owned() },
+            !conditions.if_match.is_empty(),
+        );
+        let deleting = async {
+            self.check_readable(&name).await?;
+            // A snapshot is read-only. Without this, its objects would count as missing, and so as deleted.
+            if ObjectPath::of(&name)?.path.has_snapshot() {
+                return Err(Code::AccessDenied.because("snapshots are read-only"));
+            }
+            Ok(self.client().change_object(name.clone(), Change::Delete(conditions)).await?)
+        };
+        match deleting.await.map_err(|error| error.under(&self.gateway.options.root)) {
+            Err(error) if error.code != Code::NoSuchKey || must_exist => Err(error),
+            Ok(_) | Err(_) => Ok(()),
+        }
+    }
+
+    pub(super) async fn delete_objects(&self, body: &mut Body) -> Reply {
+        let (request, _memory) = self.read_document(body, "Delete", false).await?;
+        let request = request.ok_or_else(|| malformed("the body is empty"))?;
+        request.only(&["Object", "Quiet"])?;
+        let is_quiet =
+            request.optional("Quiet")?.is_some_and(|it| it.trim().eq_ignore_ascii_case("true"));
+        let objects: Vec<Named<'_>> =
+            request.all("Object").map(Named::of).collect::<Result<_, _>>()?;
+        if !(1..=KEYS_MAX).contains(&objects.len()) {
+            return Err(malformed(format!("Delete needs 1 to {KEYS_MAX} objects")));
+        }
+        self.stat_bucket(&self.name).await?;
+        let deletions: Vec<_> = objects.iter().map(|object| self.delete_named(object)).collect();
+        let results: Vec<_> = stream::iter(deletions).buffered(CONCURRENT_KEYS).collect().await;
+        let mut document = Document::new("DeleteResult");
+        for (Named { key, version, .. }, result) in objects.iter().zip(results) {
+            match result {
+                Ok(()) if is_quiet => continue,
+                Ok(()) => document.element("Deleted", |it| {
+                    _ = it.field("Key", key).optional("VersionId", *version);
+                }),
+                Err(S3Error { code, message, .. }) => document.element("Error", |it| {
+                    it.field("Key", key)
+                        .optional("VersionId", *version)
+                        .field("Code", format!("{code:?}"))
+                        .field("Message", message);
+                }),
+            };
+        }
+        Ok(document.into_response())
+    }
+
+    async fn delete_named(&self, object: &Named<'_>) -> Result<(), S3Error> {
+        check_version(object.version)?;
+        let if_match = object.etag.map(conditions::etags).unwrap_or_default();
+        self.delete(object.key, Conditions { if_match, ..Conditions::default() }).await
+    }
+}
+
+/// One object of a `DeleteObjects` request.
+struct Named<'e> {
+    key: &'e str,
+    version: Option<&'e str>,
+    etag: Option<&'e str>,
+}
+
+impl<'e> Named<'e> {
+    fn of(element: &'e Element) -> Result<Self, S3Error> {
+        element.only(&["Key", "VersionId", "ETag"])?;
+        let version = element.optional("VersionId")?.filter(|version| !version.is_empty());
+        Ok(Self { key: element.required("Key")?, version, etag: element.optional("ETag")? })
+    }
+}

@@ -1,0 +1,188 @@
+//! Stores the body of a request as an object, or as a part of one.
+
+use axum::body::Body;
+use axum::http::StatusCode;
+use axum::response::Response;
+use doldam_client::Permissions;
+use doldam_client::objects::{NewObject, ObjectWriter};
+use doldam_proto::limits::NAME_BYTES_MAX;
+use doldam_proto::object::{ObjectPath, etag};
+use doldam_proto::path::SNAPSHOT_DIR;
+use doldam_proto::wire::object_command::Change;
+use doldam_proto::wire::{ContentTag, CreatePart, ObjectAttributes, ObjectEnd, PutMarker};
+
+use super::buckets::for_directory;
+use super::{Call, Reply, empty, set};
+use crate::checksum::{self, Algorithm};
+use crate::conditions;
+use crate::error::{Code, S3Error, not_implemented};
+use crate::metadata::{Tags, encode_headers};
+use crate::payload::Expected;
+
+/// S3's limit on the length of a key. Longer paths that other clients have created can still be read.
+const KEY_BYTES_MAX: usize = 1024;
+
+impl Call<'_> {
+    pub(super) async fn put_object(&self, body: &mut Body) -> Reply {
+        let (object, attributes, expected) =
+            (self.new_object().await?, self.attributes()?, self.expected_upload(body)?);
+        if self.name.key.ends_with('/') {
+            let (_, tag) =
+                self.read_body(body, expected, 0).await.map_err(|error| match error.code {
+                    Code::MaxMessageLengthExceeded => not_empty(),
+                    _ => error,
+                })?;
+            self.put_marker(object, attributes).await?;
+            return Ok(stored(&tag));
+        }
+        let writer = self.client().create_object(&object, expected.length).await?;
+        Ok(stored(&self.store(writer, (body, expected), Some(attributes)).await?.0))
+    }
+
+    pub(super) async fn upload_part(&self, body: &mut Body) -> Reply {
+        let mut expected = self.expected_upload(body)?;
+        let writer = self.create_part(&mut expected).await?;
+        Ok(stored(&self.store(writer, (body, expected), None).await?.0))
+    }
+
+    fn expected_upload(&self, body: &Body) -> Result<Expected, S3Error> {
+        if ["content-length", "transfer-encoding"]
+            .iter()
+            .all(|name| !self.headers().contains_key(*name))
+        {
+            return Err(Code::MissingContentLength.because("an upload needs a Content-Length"));
+        }
+        self.expected(body)
+    }
+
+    /// Starts the part that the request names, and adds the checksum of its upload to `expected`.
+    pub(super) async fn create_part(
+        &self,
+        expected: &mut Expected,
+    ) -> Result<ObjectWriter, S3Error> {
+        let number = self
+            .part_number()?
+            .ok_or_else(|| Code::InvalidArgument.because("a part needs a partNumber"))?;
+        let length = expected.length.filter(|_| !self.gateway.options.copy_parts).unwrap_or(0);
+        let part =
+            CreatePart { upload_id: self.upload_id(), number, length, holder: String::new() };
+        let (writer, checksum) = self.client().create_part(&self.name, part).await?;
+        checksum
+            .map(|checksum| expected.checksum.require(Algorithm::parse(&checksum.algorithm)?))
+            .transpose()?;
+        Ok(writer)
+    }
+
+    /// Writes a body, and stores it if it is as `expected`. Returns its hashes and its modification time.
+    pub(super) async fn store(
+        &self,
+        mut writer: ObjectWriter,
+        (body, expected): (&mut Body, Expected),
+        attributes: Option<ObjectAttributes>,
+    ) -> Result<(ContentTag, u64), S3Error> {
+        let verdict = expected.decode(body, &self.gateway.hashing_threads);
+        match verdict.after(self.receive(body).write_to(&mut writer.file, |_| {}).await) {
+            Ok(tag) => {
+                let report = writer
+                    .close(ObjectEnd {
+                        tag: Some(tag.clone()),
+                        attributes,
+                        adopted_parts: Vec::new(),
+                    })
+                    .await?;
+                Ok((tag, report.status.modified_ms))
+            }
+            Err(error) => {
+                // Respond only afterwards, so that the client's next request finds no trace of this one.
+                _ = writer.file.abandon().await; // It repeats the error if the write itself has failed.
+                Err(error)
+            }
+        }
+    }
+
+    /// Creates the directory of a key that ends with a slash.
+    pub(super) async fn put_marker(
+        &self,
+        object: NewObject,
+        attributes: ObjectAttributes,
+    ) -> Result<(), S3Error> {
+        let chosen =
+            object.permissions.and_then(|mode| Permissions::new(for_directory(mode.bits())));
+        let permissions =
+            chosen.unwrap_or(Permissions::OLD_DIRECTORY.with_umask(self.client().config().umask));
+        let put = PutMarker {
+            conditions: Some(object.conditions),
+            attributes: Some(attributes),
+            permissions: permissions.bits(),
+            masked_bits: permissions.masked_bits(),
+        };
+        self.client().change_object(object.name, Change::PutMarker(put)).await?;
+        Ok(())
+    }
+
+    /// Returns the object that the request creates. Refuses a key that the tree cannot hold.
+    pub(super) async fn new_object(&self) -> Result<NewObject, S3Error> {
+        let key = &self.name.key;
+        if key.len() > KEY_BYTES_MAX || key.split('/').any(|name| name.len() > NAME_BYTES_MAX) {
+            return Err(Code::KeyTooLongError.because(format!(
+                "a key may have {KEY_BYTES_MAX} bytes, and {NAME_BYTES_MAX} between slashes"
+            )));
+        }
+        if ObjectPath::of(&self.name)?.path.has_snapshot() {
+            return Err(Code::InvalidArgument.because(format!(
+                "{SNAPSHOT_DIR} is reserved for snapshots, which are read-only"
+            )));
+        }
+        let mode = match self.header("x-amz-acl")? {
+            Some(acl @ ("bucket-owner-full-control" | "bucket-owner-read"))
+                if self.bucket_owner(&self.name).await? != self.user.name =>
+            {
+                return Err(not_implemented(&format!(
+                    "the ACL {acl} in the bucket of another user; use a default ACL"
+                )));
+            }
+            Some(acl) => self.mode_of(acl)?,
+            None => None,
+        };
+        let (conditions, permissions) =
+            (conditions::of_change(self.headers())?, mode.and_then(Permissions::new));
+        Ok(NewObject { name: self.name.clone(), conditions, permissions })
+    }
+
+    /// Returns the file mode that stands for a canned ACL, or `None` for the default.
+    pub(super) fn mode_of(&self, acl: &str) -> Result<Option<u32>, S3Error> {
+        match acl {
+            "" => Ok(None),
+            "private" | "bucket-owner-full-control" | "bucket-owner-read" => Ok(Some(0o600)),
+            "public-read" | "public-read-write" if self.user.is_authenticated => {
+                Err(Code::AccessDenied
+                    .because("a secured cluster allows no public access; use a presigned URL"))
+            }
+            "public-read" | "authenticated-read" => Ok(Some(0o644)),
+            "public-read-write" => Ok(Some(0o666)),
+            other => Err(not_implemented(&format!("the ACL {other:?}"))),
+        }
+    }
+
+    /// Returns the headers, the user metadata and the tags that the request gives its object.
+    pub(super) fn attributes(&self) -> Result<ObjectAttributes, S3Error> {
+        let (headers, tags) =
+            (encode_headers(self.headers())?, Tags::of_header(self.headers())?.encode());
+        Ok(ObjectAttributes { headers, tags, ..ObjectAttributes::default() })
+    }
+}
+
+pub(super) fn not_empty() -> S3Error {
+    Code::InvalidArgument.because("a key that ends with a slash is a directory, and must be empty")
+}
+
+/// Returns the response to an upload with this `tag`.
+fn stored(tag: &ContentTag) -> Response {
+    let mut response = empty(StatusCode::OK);
+    set(&mut response, "etag", format_args!("\"{}\"", etag(&[], Some(tag))));
+    if let Some(checksum) = &tag.checksum {
+        set(&mut response, &checksum::header_name(checksum), checksum::value_text(checksum, 0));
+        set(&mut response, checksum::TYPE_HEADER, checksum::type_name(checksum));
+    }
+    response
+}

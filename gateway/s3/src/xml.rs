@@ -1,0 +1,118 @@
+//! Writes the XML of responses. [`tree`] reads that of requests.
+
+pub(crate) mod tree;
+
+use std::fmt::{self, Display, Write};
+
+use axum::http::{HeaderValue, header};
+use axum::response::Response;
+use doldam_proto::moment::Moment;
+use doldam_proto::wire::Checksum;
+
+use crate::checksum;
+
+pub(crate) const DECLARATION: &str = "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n";
+const NAMESPACE: &str = "http://s3.amazonaws.com/doc/2006-03-01/";
+pub(crate) const CONTENT_TYPE: HeaderValue = HeaderValue::from_static("application/xml");
+/// The last millisecond of the year 9999. A file's time can be set beyond that, but clients cannot read it.
+pub(crate) const TIME_MS_MAX: u64 = 253_402_300_799_999;
+
+/// A document whose root element is still open.
+#[derive(Debug)]
+pub(crate) struct Document {
+    root: &'static str,
+    text: String,
+}
+
+impl Document {
+    pub(crate) fn new(root: &'static str) -> Self {
+        Self { root, text: format!("{DECLARATION}<{root} xmlns=\"{NAMESPACE}\">") }
+    }
+
+    pub(crate) fn without_namespace(root: &'static str) -> Self {
+        Self { root, text: format!("{DECLARATION}<{root}>") }
+    }
+
+    /// Adds an element with the text `value`.
+    pub(crate) fn field(&mut self, name: &str, value: impl Display) -> &mut Self {
+        self.element(name, |this| _ = write!(Escaped(&mut this.text), "{value}")) // Writing to a string cannot fail.
+    }
+
+    pub(crate) fn optional(&mut self, name: &str, value: Option<impl Display>) -> &mut Self {
+        match value {
+            Some(value) => self.field(name, value),
+            None => self,
+        }
+    }
+
+    /// Adds an element whose children `fill` adds.
+    pub(crate) fn element(&mut self, name: &str, fill: impl FnOnce(&mut Self)) -> &mut Self {
+        self.text.extend(["<", name, ">"]);
+        fill(self);
+        self.text.extend(["</", name, ">"]);
+        self
+    }
+
+    pub(crate) fn etag(&mut self, etag: &str) -> &mut Self {
+        self.field("ETag", format_args!("\"{etag}\""))
+    }
+
+    pub(crate) fn time(&mut self, name: &str, milliseconds: u64) -> &mut Self {
+        let milliseconds = milliseconds.min(TIME_MS_MAX);
+        let (Moment { year, month, day, hour, minute, second }, fraction) =
+            (Moment::of(milliseconds), milliseconds % 1000);
+        self.field(
+            name,
+            format_args!(
+                "{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{fraction:03}Z"
+            ),
+        )
+    }
+
+    pub(crate) fn user(&mut self, element: &str, name: &str) -> &mut Self {
+        self.element(element, |user| _ = user.field("ID", name).field("DisplayName", name))
+    }
+
+    /// Adds the value of the checksum, if any, of an object with this many `parts`.
+    pub(crate) fn checksum(&mut self, checksum: Option<&Checksum>, parts: u32) -> &mut Self {
+        match checksum.and_then(checksum::element_name).zip(checksum) {
+            Some((name, checksum)) => self.field(&name, checksum::value_text(checksum, parts)),
+            None => self,
+        }
+    }
+
+    pub(crate) fn finish(mut self) -> String {
+        self.text.extend(["</", self.root, ">"]);
+        self.text
+    }
+
+    pub(crate) fn into_response(self) -> Response {
+        let mut response = Response::new(self.finish().into());
+        response.headers_mut().insert(header::CONTENT_TYPE, CONTENT_TYPE);
+        response
+    }
+}
+
+/// Escapes the text that is written to it.
+struct Escaped<'a>(&'a mut String);
+
+impl Write for Escaped<'_> {
+    fn write_str(&mut self, mut text: &str) -> fmt::Result {
+        while let Some(at) =
+            text.bytes().position(|byte| matches!(byte, b'&' | b'<' | b'>' | b'"' | ..b' '))
+        {
+            self.0.push_str(&text[..at]);
+            match text.as_bytes()[at] {
+                b'&' => self.0.push_str("&amp;"),
+                b'<' => self.0.push_str("&lt;"),
+                b'>' => self.0.push_str("&gt;"),
+                b'"' => self.0.push_str("&quot;"),
+                control @ (b'\t' | b'\n' | b'\r') => write!(self.0, "&#{control};")?,
+                _ => self.0.push(char::REPLACEMENT_CHARACTER), // XML cannot express it, and no key contains it.
+            }
+            text = &text[at + 1..];
+        }
+        self.0.push_str(text);
+        Ok(())
+    }
+}

@@ -1,0 +1,124 @@
+"""Servers are killed or overloaded while S3 clients write."""
+
+import io
+import shutil
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+from botocore.exceptions import BotoCoreError, ClientError
+from clients import content
+from cluster import Cluster, wait_until
+from features_test import Upload
+from quick_test import MIB, keys_of, read
+from s3_gateway import Gateway, User
+
+
+@pytest.fixture(params=[False, True], ids=["open", "secured"])
+def group(binary, tmp_path, request):
+    """Two gateways of a cluster with three namenodes, and the bucket `bucket`."""
+    options = {"namenodes": 3, "racks": ("/r1", "/r1", "/r2", "/r2"), "secure": request.param}
+    with Cluster(binary, tmp_path, **options) as cluster, Gateway(cluster) as one, Gateway(cluster) as other:
+        one.client(User.of(cluster, "ann")).create_bucket(Bucket="bucket")
+        yield cluster, one, other
+
+
+def test_an_upload_outlives_every_server(group):
+    cluster, one, other = group
+    ann, parts = User.of(cluster, "ann"), [content(8 * MIB, "1"), content(8 * MIB, "2"), b"end"]
+    upload = Upload(one.client(ann), "bucket", "key")
+    upload.add(1, parts[0])
+    one.kill()
+    cluster.leader().kill()
+    upload.s3 = other.client(ann)
+    upload.add(3, parts[2])
+    cluster.datanodes[0].kill()
+    upload.add(2, parts[1])
+    for server in (*cluster.namenodes, *cluster.datanodes):
+        server.kill()
+    for server in (*cluster.namenodes, *cluster.datanodes):
+        server.start()
+    cluster.wait_until_healthy()
+    upload.complete()
+    assert read(upload.s3, "bucket", "key") == b"".join(parts)
+
+
+def test_a_killed_gateway_leaves_the_old_object(group):
+    cluster, one, other = group
+    ann = User.of(cluster, "ann")
+    other.client(ann).put_object(Bucket="bucket", Key="key", Body=b"old")
+    s3 = one.client(ann, retries={"total_max_attempts": 1})
+
+    class Fatal(io.BytesIO):
+        is_sending = False
+
+        def read(self, size=-1):
+            if self.is_sending and self.tell() > 24 * MIB:
+                one.kill()
+            return super().read(size)
+
+    body = Fatal(content(32 * MIB))
+    s3.meta.events.register("before-send", lambda **_: setattr(body, "is_sending", True))
+    with pytest.raises(BotoCoreError):
+        s3.put_object(Bucket="bucket", Key="key", Body=body)
+    s3 = other.client(ann)
+    assert read(s3, "bucket", "key") == b"old"
+    s3.put_object(Bucket="bucket", Key="key", Body=b"new")
+    assert (keys_of(s3, "bucket"), read(s3, "bucket", "key")) == (["key"], b"new")
+
+
+def test_a_counter_loses_no_update_during_failovers(group):
+    cluster, *gateways = group
+    ann, done, written = User.of(cluster, "ann"), threading.Event(), []
+    clients = [gateways[index % 2].client(ann) for index in range(4)]
+    clients[0].put_object(Bucket="bucket", Key="counter", Body=b"0")
+
+    def count(s3):
+        while not done.is_set():
+            try:
+                current = s3.get_object(Bucket="bucket", Key="counter")
+                value = int(current["Body"].read()) + 1
+                s3.put_object(Bucket="bucket", Key="counter", Body=b"%d" % value, IfMatch=current["ETag"])
+                written.append(value)
+            except ClientError as error:
+                assert error.response["Error"]["Code"] in ("PreconditionFailed", "ServiceUnavailable")
+
+    with ThreadPoolExecutor() as pool:
+        writers = [pool.submit(count, s3) for s3 in clients]
+        try:
+            for _ in range(3):
+                goal = len(written) + 10
+                wait_until("the counter advances", lambda goal=goal: len(written) > goal)
+                cluster.leader().restart()
+                cluster.wait_until_healthy()
+        finally:
+            done.set()
+        for writer in writers:
+            writer.result()
+    assert len(written) == len(set(written))
+    assert int(read(clients[0], "bucket", "counter")) >= max(written)
+    cluster.run("fsck", "/bucket")
+
+
+def test_memory_is_bounded_with_256_concurrent_uploads(binary, tmp_path):
+    with Cluster(binary, tmp_path, racks=["/r1"]) as cluster, Gateway(cluster) as gateway:
+        data, all_connected = content(8 * MIB), threading.Barrier(256)
+        # Computing checksums would make the client the bottleneck.
+        options = {"max_pool_connections": 256, "request_checksum_calculation": "when_required"}
+        s3 = gateway.client(User.of(cluster, "ann"), s3={"payload_signing_enabled": False}, **options)
+        s3.create_bucket(Bucket="bucket")
+
+        def upload(number):
+            all_connected.wait()
+            s3.put_object(Bucket="bucket", Key=str(number), Body=data)
+
+        with ThreadPoolExecutor(256) as pool:
+            list(pool.map(upload, range(256)))
+        assert len(keys_of(s3, "bucket")) == 256
+        status = Path(f"/proc/{gateway.process.pid}/status").read_text().split()
+        peak_mib = int(status[status.index("VmHWM:") + 1]) // 1024
+        print(f"peak memory: {peak_mib} MiB")
+        # The budget of the large buffers, and half a MiB for each connection.
+        assert peak_mib < 320 + 128
+    shutil.rmtree(tmp_path)

@@ -1,0 +1,193 @@
+//! The parts of a [multipart upload](super::upload).
+//!
+//! A block's hash depends on its offset in the file. So each part is written at the offset that it will have if all
+//! earlier parts are equally long. If that prediction holds, the object *adopts* the part's blocks without any I/O.
+
+use doldam_proto::id::InodeId;
+use doldam_proto::limits::TEXT_BYTES_MAX;
+use doldam_proto::object::{PARTS_MAX, replaced_part};
+use doldam_proto::permissions::Permissions;
+use doldam_proto::wire::outcome::Kind;
+use doldam_proto::wire::pending_object::Kind as State;
+use doldam_proto::wire::{
+    CreatePart, FileRecord, InodeRecord, ObjectEnd, Part, PendingWrite, UploadOutcome,
+};
+
+use super::upload::{self, Found};
+use super::{Target, check_tag, invalid, pending, state};
+use crate::engine::namespace::NamespaceError;
+use crate::engine::namespace::transaction::Transaction;
+use crate::engine::namespace::write::block::move_to;
+use crate::engine::namespace::write::content::Content;
+use crate::engine::namespace::write::lease::{Write, abort_write, find_write, release};
+use crate::engine::namespace::write::lease_recovery::NAMENODE;
+use crate::engine::records::{BREAK, CONTINUE, blocks, inodes, leases, pending as reservations};
+use crate::engine::tables::{StoreError, Tables};
+
+/// The smallest block size that adoption may give an object, unless the default block size is smaller.
+const BLOCK_BYTES_MIN: u64 = 8 << 20;
+/// No part is placed beyond this block index, which bounds the work of a completion.
+const ADOPTED_BLOCKS_MAX: u64 = 1 << 16;
+
+/// Returns the index of the first block of a write, which is 0 unless it is a part.
+pub(crate) fn first_block(write: &PendingWrite) -> u32 {
+    if let Some(State::Part(part)) = state(write) { part.first_block } else { 0 }
+}
+
+/// Returns the block size and the first block of the part `number`, if the parts before it have `part_bytes` each.
+fn place(default_block_bytes: u64, part_bytes: u64, number: u32) -> Option<(u64, u32)> {
+    let block_bytes = default_block_bytes.min(part_bytes & part_bytes.wrapping_neg());
+    if block_bytes < BLOCK_BYTES_MIN.min(default_block_bytes) {
+        return None;
+    }
+    let blocks = part_bytes / block_bytes;
+    let end = blocks.checked_mul(number.into()).filter(|end| *end <= ADOPTED_BLOCKS_MAX)?;
+    Some((block_bytes, (end - blocks) as u32))
+}
+
+/// Starts the write of a part. It replaces an earlier part with the same number only when it is finished.
+pub(super) fn create(
+    txn: &mut Transaction<'_>,
+    target: &Target<'_>,
+    create: &CreatePart,
+) -> Result<Kind, NamespaceError> {
+    let (client, number, length) = (txn.client()?, create.number, create.length);
+    if !(1..=PARTS_MAX).contains(&number) || create.holder.len() > TEXT_BYTES_MAX {
+        return Err(invalid(
+            "part",
+            &format!("needs a number from 1 to {PARTS_MAX}, and a short holder"),
+        )
+        .into());
+    }
+    let mut upload = upload::find(&txn.set, txn.caller(), target, &create.upload_id)?;
+    let (upload_inode, file, checksum) =
+        (upload.write.id, upload.write.file.clone(), upload.state.checksum.clone());
+    // The last part is the only shorter one, and it may arrive first.
+    let is_longest =
+        length > upload.state.part_bytes && place(file.block_bytes, length, 1).is_some();
+    let part_bytes = if is_longest { length } else { upload.state.part_bytes };
+    if is_longest {
+        upload.state.part_bytes = length;
+        upload.store(txn);
+    }
+    let predicted =
+        place(file.block_bytes, part_bytes, number).filter(|_| (1..=part_bytes).contains(&length));
+    let (block_bytes, first_block) = predicted.unwrap_or((file.block_bytes, 0));
+
+    let id = txn.next_inode();
+    let part = Part { upload_inode: upload_inode.0, number, first_block, ..Part::default() };
+    let write = PendingWrite {
+        client_id: client.to_bytes(),
+        holder: create.holder.clone(),
+        shared: true,
+        least_length: u64::from(first_block) * block_bytes,
+        object: Some(pending(State::Part(part))),
+        ..PendingWrite::default()
+    };
+    let name = format!(".s3-upload-{upload_inode}.part-{number}");
+    reservations::put(&mut txn.set, target.bucket, &reservations::key(&name, &write, id), id);
+    let file = FileRecord { block_bytes, pending: Some(write), ..file };
+    let record = txn.new_record((target.bucket, &name), Permissions::PRIVATE, Some(file))?;
+    inodes::put(&mut txn.set, id, &record);
+    leases::put(&mut txn.set, client, id);
+    Ok(Kind::Upload(UploadOutcome {
+        inode_id: id.0,
+        block_bytes,
+        first_block,
+        checksum,
+        ..UploadOutcome::default()
+    }))
+}
+
+/// Parks a part whose blocks end at the offset `length`. Returns the record that describes it as a file.
+pub(crate) fn finish(
+    txn: &mut Transaction<'_>,
+    write: Write,
+    part: Part,
+    (length, content, end): (u64, &Content, &ObjectEnd),
+) -> Result<InodeRecord, NamespaceError> {
+    let tag = end.tag.clone().ok_or_else(|| invalid("tag", "is missing"))?;
+    check_tag(&tag)?;
+    let mut upload = Found::require(&txn.set, InodeId(part.upload_inode))?;
+    let part = Part { length: length - write.pending.least_length, tag: Some(tag), ..part };
+    upload.state.stored_bytes += part.length;
+    release(txn, write.id, &write.inode)?;
+    let parked = PendingWrite {
+        client_id: NAMENODE.to_bytes(),
+        object: Some(pending(State::Part(part))),
+        ..PendingWrite::default()
+    };
+    let key = reservations::key("", &parked, write.id).into_owned();
+    if let Some(earlier) = reservations::get(&txn.set, upload.bucket(), &key)?
+        && let Some((earlier, part)) = find(&txn.set, earlier)?
+    {
+        upload.state.stored_bytes -= part.length;
+        abort_write(txn, earlier.id, earlier.inode)?;
+    }
+    reservations::put(&mut txn.set, upload.bucket(), &key, write.id);
+    upload.store(txn);
+    let file = FileRecord { pending: Some(parked), ..write.file };
+    let record = InodeRecord { modified_ms: txn.time_ms, file: Some(file.clone()), ..write.inode };
+    inodes::put(&mut txn.set, write.id, &record);
+    let file = FileRecord { length, digest: content.digest.to_bytes(), pending: None, ..file };
+    Ok(InodeRecord { file: Some(file), ..record })
+}
+
+/// Returns the finished part with the inode `id`, unless it was replaced or its upload has ended.
+pub(crate) fn find(
+    tables: &dyn Tables,
+    id: InodeId,
+) -> Result<Option<(Write, Part)>, NamespaceError> {
+    let Some(write) = find_write(tables, id)? else { return Ok(None) };
+    let Some(State::Part(part)) = state(&write.pending).cloned() else { return Ok(None) };
+    Ok(part.tag.is_some().then_some((write, part)))
+}
+
+/// Returns the inodes of the first `max` finished parts with a number above `after`, in order.
+pub(crate) fn finished(
+    tables: &dyn Tables,
+    upload: &Found,
+    after: u32,
+    max: usize,
+) -> Result<Vec<InodeId>, StoreError> {
+    let key = |number| reservations::part_key(upload.write.id.0, number);
+    let (last, mut found) = (key(PARTS_MAX), Vec::new());
+    reservations::scan(tables, upload.bucket(), &key(after.min(PARTS_MAX)), &mut |key, id| {
+        if found.len() == max || key > last.as_str() {
+            return BREAK;
+        }
+        found.push(id);
+        CONTINUE
+    })?;
+    Ok(found)
+}
+
+/// Moves the blocks of the part `id` of `upload` to the same indexes in `completion`.
+pub(super) fn adopt(
+    txn: &mut Transaction<'_>,
+    (upload, id): (InodeId, InodeId),
+    completion: &Write,
+) -> Result<(), NamespaceError> {
+    let (write, part) = find(&txn.set, id)?.ok_or_else(replaced_part)?;
+    if part.upload_inode != upload.0 || write.file.block_bytes != completion.file.block_bytes {
+        return Err(invalid(
+            "adopted_parts",
+            "one is of another upload, or has another block size",
+        )
+        .into());
+    }
+    let mut moved = Vec::new();
+    blocks::scan(&txn.set, id, 0, &mut |index, block| {
+        moved.push((index, block));
+        CONTINUE
+    })?;
+    for (index, before) in moved {
+        if blocks::get(&txn.set, completion.id, index)?.is_some() {
+            return Err(
+                invalid("adopted_parts", &format!("the object already has block {index}")).into()
+            );
+        }
+        move_to(txn, (id, index), &before, completion)?;
+    }
+    Ok(())
+}

@@ -1,0 +1,71 @@
+//! The S3 credentials that belong to an access key.
+//!
+//! The namenode stores nothing for them. The ID names the access key, and the secret is a MAC of that key's hash under
+//! the cluster's *credential key*. So they end when the access key is revoked, or the credential key is rotated.
+
+use super::Secret;
+use super::derived_key::KEY_ID_BYTES;
+use crate::account::check_account;
+use crate::digest::{bytes_from_hex, hex};
+
+const PREFIX: &str = "DD";
+/// The secret has 40 digits, the length of Amazon's secrets.
+const SECRET_BYTES: usize = 20;
+
+/// The access key that an S3 access key ID names.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct S3KeyId {
+    /// The user who owns the access key.
+    pub user: String,
+    /// The id of the access key.
+    pub key_id: [u8; KEY_ID_BYTES],
+}
+
+impl S3KeyId {
+    /// Names the access key `key_id` of `user`.
+    pub fn new(user: String, key_id: [u8; KEY_ID_BYTES]) -> Self {
+        Self { user, key_id }
+    }
+
+    /// Reads an access key ID. Returns `None` if it is malformed.
+    pub fn parse(text: &str) -> Option<Self> {
+        let pairs = text.strip_prefix(PREFIX)?.as_bytes().chunks(2);
+        let byte = |pair| bytes_from_hex(str::from_utf8(pair).ok()?).map(|[byte]| byte);
+        let bytes: Vec<u8> = pairs.map(byte).collect::<Option<_>>()?;
+        let (key_id, user) = bytes.split_first_chunk()?;
+        let user = str::from_utf8(user).ok().filter(|user| check_account(user).is_ok())?;
+        Some(Self::new(user.to_owned(), *key_id))
+    }
+
+    /// Returns the access key ID, which has only capital letters and digits.
+    pub fn text(&self) -> String {
+        format!("{PREFIX}{}{}", hex(&self.key_id), hex(self.user.as_bytes())).to_ascii_uppercase()
+    }
+
+    /// Returns the secret access key. `key_hash` is the stored hash of the access key.
+    pub fn secret(&self, credential_key: &Secret, key_hash: &[u8]) -> String {
+        let mut hasher = blake3::Hasher::new_keyed(&credential_key.0);
+        hasher.update(b"s3 secret 1").update(key_hash).update(self.user.as_bytes());
+        hex(&hasher.finalize().as_bytes()[..SECRET_BYTES])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_id_names_its_key_and_the_secret_depends_on_every_input() {
+        let id = S3KeyId::new("ann lee".to_owned(), [1; 6]);
+        assert_eq!(S3KeyId::parse(&id.text()).as_ref(), Some(&id));
+        assert_eq!(S3KeyId::parse("AKIAIOSFODNN7EXAMPLE"), None);
+        let secret = id.secret(&Secret([2; 32]), &[1; 32]);
+        assert_ne!(secret, id.secret(&Secret([3; 32]), &[1; 32]));
+        assert_ne!(secret, id.secret(&Secret([2; 32]), &[3; 32]));
+        assert_ne!(
+            secret,
+            S3KeyId::new("bob".to_owned(), [1; 6]).secret(&Secret([2; 32]), &[1; 32])
+        );
+    }
+}
