@@ -1,5 +1,5 @@
-# Three namenodes, four datanodes on two racks, and a client: a cluster for trying Doldam and its failures.
-# See README.md.
+# Three namenodes, four datanodes on two racks, an S3 gateway and a client: a cluster for trying Doldam and its
+# failures. See README.md.
 #
 #   docker compose up                                         builds the image from source
 #   DOLDAM_DOCKERFILE=Dockerfile.local docker compose up      uses the binary built on this machine
@@ -121,6 +121,16 @@ services:
     ports: ["127.0.0.1:${DOLDAM_PORT_PREFIX:-8}044:8030"]
     networks: { cluster: { ipv4_address: "${DOLDAM_SUBNET:-172.30.77}.14" } }
 
+  s3:
+    <<: *server
+    hostname: s3
+    depends_on: [namenode]
+    command: s3 --listen=0.0.0.0:8022 --metrics-listen=0.0.0.0:8021
+    # Only a secured cluster stores something here.
+    volumes: ["s3:/data"]
+    ports: ["127.0.0.1:${DOLDAM_PORT_PREFIX:-8}022:8022"]
+    networks: { cluster: { ipv4_address: "${DOLDAM_SUBNET:-172.30.77}.30" } }
+
   # Not started by `up`. `docker compose run --rm client put notes.txt /` sees this directory, or DOLDAM_FILES, as
   # /files. It runs as that directory's owner, who therefore owns the files that it downloads.
   client:
@@ -140,4 +150,5 @@ networks:
       config:
         - subnet: "${DOLDAM_SUBNET:-172.30.77}.0/24"
 
-volumes: { namenode: {}, namenode2: {}, namenode3: {}, datanode1: {}, datanode2: {}, datanode3: {}, datanode4: {} }
+volumes:
+  { namenode: {}, namenode2: {}, namenode3: {}, datanode1: {}, datanode2: {}, datanode3: {}, datanode4: {}, s3: {} }

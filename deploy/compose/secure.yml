@@ -16,6 +16,11 @@ services:
   datanode2: *joiner
   datanode3: *joiner
   datanode4: *joiner
+  s3:
+    environment:
+      DOLDAM_JOIN_TOKEN_FILE: /join.token
+      DOLDAM_S3_DIR: /data
+      DOLDAM_HTTP_NAMES: s3
 
   client:
     environment:
