@@ -1,5 +1,6 @@
 """Other S3 clients, with no settings but the endpoint, the keys and the cluster's certificate authority."""
 
+import base64
 import json
 import subprocess
 
@@ -60,6 +61,15 @@ def test_aws_cli(run, bucket, round_trip):
 
     round_trip(upload, lambda: aws("sync", f"s3://{bucket}", "out"), lambda: aws("rm", "--recursive", f"s3://{bucket}"))
     aws("rb", f"s3://{bucket}")
+
+
+@pytest.mark.parametrize("name", ["a b+c.txt", "d/e/large"])
+def test_the_crc64_of_the_aws_cli_is_stored(run, s3, bucket, name):
+    run(PROGRAMS / "aws", "s3", "cp", f"in/{name}", f"s3://{bucket}/key")
+    program = f"from awscrt.checksums import crc64nvme; print(crc64nvme(open('in/{name}', 'rb').read()))"
+    expected = int(run(PROGRAMS / "python", "-c", program)).to_bytes(8, "big")
+    stored = s3.head_object(Bucket=bucket, Key="key", ChecksumMode="ENABLED")
+    assert (base64.b64decode(stored["ChecksumCRC64NVME"]), stored["ChecksumType"]) == (expected, "FULL_OBJECT")
 
 
 def test_rclone(run, gateway, ann, bucket, round_trip):
