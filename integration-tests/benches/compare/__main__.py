@@ -6,6 +6,7 @@
     python3 integration-tests/benches/compare --high-availability --namespace DIR [--peers DIR] [--baseline FILE]
     python3 integration-tests/benches/compare --failover [--docs docs/benchmarks.md]
     python3 integration-tests/benches/compare --hadoop [--peers DIR] [--baseline FILE] [--docs docs/benchmarks.md]
+    python3 integration-tests/benches/compare --s3 [--peers DIR] [--docs docs/benchmarks.md]
     python3 integration-tests/benches/compare --security [--baseline FILE] [--docs docs/benchmarks.md]
 
 The large-file, high-availability, failover and Hadoop modes take about ten minutes each, the security mode five, and
@@ -46,6 +47,7 @@ import large  # noqa: E402
 import large_rows  # noqa: E402
 import machine  # noqa: E402
 import report  # noqa: E402
+import s3  # noqa: E402
 import security  # noqa: E402
 import small  # noqa: E402
 import tables as published  # noqa: E402
@@ -59,6 +61,7 @@ from seaweedfs import Seaweedfs  # noqa: E402
 PARTS = ["large", "prototypes", "long-lived", "pread", "meta", "small", "memory"]
 PARTS_IN_MEMORY = PARTS[:3]
 """Those that a disk can hold up."""
+S3_SYSTEMS = ["doldam", "seaweedfs", "minio"]
 FULL_BYTES = 1 << 30
 COPIES_MAX = 16
 """Copies of the large file that lie about at once, those included that were deleted and are not gone yet."""
@@ -268,6 +271,7 @@ def measure_mode(bench: Bench, started: list) -> None:
         "small-files": lambda: small.SmallFiles(bench, started).measure(),
         "failover": lambda: failover.measure(bench),
         "hadoop": lambda: hadoop.Hadoop(bench, started).measure(),
+        "s3": lambda: s3.S3(bench, started).measure(),
         "security": lambda: security.Security(bench, started).measure(),
     }
     mode = MODES[bench.place.name]
@@ -298,7 +302,7 @@ def built(options):
     is_full_comparison = mode_name(options) == "compare"
     if is_full_comparison or ("limit" in options.systems and "put" in options.only):
         limits = os.path.abspath(options.limits or cargo("bench", "--no-run", *tests, "--bench", "limits"))
-    if is_full_comparison or (options.small_files and "seaweedfs" in options.systems):
+    if is_full_comparison or options.s3 or (options.small_files and "seaweedfs" in options.systems):
         http_load = os.path.abspath(options.http_load or cargo("build", "--release", *tests, "--example", "http_load"))
     version = machine.run([doldam, "--version"]).output.strip()
     return Programs(doldam, limits, http_load, f"{version} (commit {commit})" if commit else version)
@@ -335,7 +339,7 @@ def names(text: str) -> list[str]:
 
 def available_systems(options: argparse.Namespace) -> dict[str, str | None]:
     """Each system of the large-file or Hadoop mode, with the option that it still needs, if any."""
-    needs = dict.fromkeys(hadoop.SYSTEMS if options.hadoop else large.SYSTEMS)
+    needs = dict.fromkeys(hadoop.SYSTEMS if options.hadoop else S3_SYSTEMS if options.s3 else large.SYSTEMS)
     for system, peer in {"hdfs": "hdfs", "hdfs-client": "hdfs", "hdfs-sync": "hdfs", "seaweedfs": "seaweedfs"}.items():
         if system in needs and not (options.peers and os.path.isdir(os.path.join(options.peers, peer))):
             needs[system] = f"--peers with a directory `{peer}`"
@@ -355,7 +359,7 @@ def check_mode(parser: argparse.ArgumentParser, options: argparse.Namespace) -> 
     if mode_name(options) in MODES:
         mode = f"--{mode_name(options)}"
         unused = ("systems", "peers") if options.security or options.failover else ()
-        unused += () if options.small_files else ("http_load",)
+        unused += () if options.small_files or options.s3 else ("http_load",)
         for name in ("also_in_memory", "resume", "systems" if is_group else "namespace", *unused):
             if getattr(options, name):
                 parser.error(f"--{name.replace('_', '-')} conflicts with {mode}")
@@ -378,6 +382,8 @@ def check_mode(parser: argparse.ArgumentParser, options: argparse.Namespace) -> 
         parts = security.PARTS
     if options.small_files:
         parts = small.PARTS
+    if options.s3:
+        parts = s3.PARTS
     if options.failover:
         parts = failover.PARTS
     options.only = options.only or parts
@@ -411,6 +417,7 @@ def arguments():
     modes.add_argument("--high-availability", action="store_true", help="run the high-availability mode")
     modes.add_argument("--failover", action="store_true", help="measure the pauses that faults cause, as root")
     modes.add_argument("--hadoop", action="store_true", help="run Hadoop's Java client against Doldam and HDFS")
+    modes.add_argument("--s3", action="store_true", help="compare the S3 gateway with SeaweedFS and MinIO")
     modes.add_argument("--security", action="store_true", help="compare a secured cluster with an open one")
     parser.add_argument("--peers", metavar="DIR", help="find the scripts of HDFS and SeaweedFS in this directory")
     parser.add_argument("--runs", type=int, metavar="COUNT", help="run this many rounds (default: 5; other modes: 3)")
@@ -432,7 +439,7 @@ def arguments():
         help=f"run only these parts, separated by commas: {', '.join(PARTS)}; large files: {', '.join(large.PARTS)}; "
         f"high availability: {', '.join(availability.PARTS)}; Hadoop: {', '.join(hadoop.PARTS)}; "
         f"failover: {', '.join(failover.PARTS)}; security: {', '.join(security.PARTS)}; "
-        f"small files: {', '.join(small.PARTS)}",
+        f"small files: {', '.join(small.PARTS)}; S3: {', '.join(s3.PARTS)}",
     )
     parser.add_argument(
         "--work", metavar="DIR", default=tempfile.gettempdir(), help="keep all data here (default: %(default)s)"
@@ -447,14 +454,14 @@ def arguments():
     parser.add_argument("--from-json", action="store_true", help="format the saved figures instead of measuring")
     parser.add_argument("--doldam", metavar="FILE", help="use this binary instead of building it")
     parser.add_argument("--limits", metavar="FILE", help="use this build of the benchmark `limits`")
-    group = parser.add_argument_group("options of the large-file and Hadoop modes")
+    group = parser.add_argument_group("options of the large-file, Hadoop and S3 modes")
     group.add_argument(
         "--systems",
         action="extend",
         type=names,
         metavar="NAMES",
         help=f"measure only these systems, separated by commas: {', '.join(large.SYSTEMS)}; "
-        f"Hadoop: {', '.join(hadoop.SYSTEMS)}",
+        f"Hadoop: {', '.join(hadoop.SYSTEMS)}; S3: {', '.join(S3_SYSTEMS)}",
     )
     group = parser.add_argument_group("options of the high-availability mode")
     group.add_argument("--namespace", metavar="DIR", help="let new members catch up on a copy of this namenode")

@@ -48,6 +48,11 @@ def read_from_disk(pids: Iterable[int]) -> int:
     return sum(_field(pid, "io", "read_bytes") for pid in pids)
 
 
+def written_to_disk(pids: Iterable[int]) -> int:
+    """Bytes that these processes have written to storage, or to the page cache for it."""
+    return sum(_field(pid, "io", "write_bytes") for pid in pids)
+
+
 def resident_mib(pids: Iterable[int]) -> float:
     """The current resident memory of the largest of these processes."""
     return max(_field(pid, "status", "VmRSS") for pid in pids) / 1024

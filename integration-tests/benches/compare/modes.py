@@ -6,6 +6,7 @@ from typing import NamedTuple
 import availability_tables as availability
 import failover_tables as failover
 import hadoop_tables as hadoop
+import s3
 import security_tables as security
 import small
 import tables
@@ -35,6 +36,7 @@ MODES = {
     "high-availability": Mode(availability.has_figures, availability.published, availability.details),
     "failover": Mode(failover.has_figures, failover.published, availability.details),
     "hadoop": Mode(hadoop.has_figures, hadoop.published, hadoop.details),
+    "s3": Mode(s3.has_figures, s3.published, s3.details),
     "security": Mode(security.has_figures, security.published, security.details),
 }
 """By the name of the mode's option, tables and JSON file."""
