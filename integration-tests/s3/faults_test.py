@@ -106,6 +106,7 @@ def test_memory_is_bounded_with_256_concurrent_uploads(binary, tmp_path):
         data, all_connected = content(8 * MIB), threading.Barrier(256)
         # Computing checksums would make the client the bottleneck.
         options = {"max_pool_connections": 256, "request_checksum_calculation": "when_required"}
+        options["read_timeout"] = 600  # The uploads share the gateway, so each takes as long as all together.
         s3 = gateway.client(User.of(cluster, "ann"), s3={"payload_signing_enabled": False}, **options)
         s3.create_bucket(Bucket="bucket")
 
