@@ -188,6 +188,10 @@ impl Objects {
     /// Checks every key against its possible states, and deletes the bucket.
     pub(super) async fn check(&self, client: &Client) -> Result<Option<Violation>, ClientError> {
         client.mkdir(BUCKET, true).await?;
+        // A short run may not have competed for an existing key. The first round creates one.
+        for _ in 0..2 {
+            self.compete(client, "last").await?;
+        }
         let listed = client
             .list_keys(ListKeysRequest { name: Some(name("")), ..ListKeysRequest::default() })
             .await?
