@@ -103,16 +103,13 @@ def try_put(s3, bucket, data):
         assert error.response["Error"]["Code"] == "QuotaExceeded"
 
 
-def test_one_user_cannot_take_the_share_of_another(gateway, cluster, ann, s3, bucket):
-    bob = User.of(cluster, "bob")
-    bobs = gateway.client(bob, retries={"total_max_attempts": 1})
-    bobs.create_bucket(Bucket=f"{bucket}-bob")
+def test_one_user_cannot_take_the_share_of_another(gateway, cluster, ann, bucket):
     headers = {"Content-Length": str(4 * MIB), "Expect": "100-continue", "Content-MD5": "A" * 22 + "=="}
-    request = Signer(ann).signed("POST", gateway.address, f"/{bucket}?delete", headers)
 
-    def begin(stack):
+    def begin(stack, user):
         """Announces an XML body of the largest size, and returns the first status."""
-        connection = stack.enter_context(closing(connect(gateway, ann)))
+        request = Signer(user).signed("POST", gateway.address, f"/{bucket}?delete", headers)
+        connection = stack.enter_context(closing(connect(gateway, user)))
         connection.putrequest("POST", f"/{bucket}?delete", skip_host=True)
         for name, value in request.headers.items():
             connection.putheader(name, value)
@@ -121,9 +118,9 @@ def test_one_user_cannot_take_the_share_of_another(gateway, cluster, ann, s3, bu
         return connection.sock.recv(12)[-3:]
 
     with ExitStack() as stack:
-        statuses = [begin(stack) for _ in range(6)]
+        statuses = [begin(stack, ann) for _ in range(4)]
         assert (statuses[0], statuses[-1]) == (b"100", b"503")
-        assert "Errors" not in bobs.delete_objects(Bucket=f"{bucket}-bob", Delete={"Objects": [{"Key": "key"}]})
+        assert begin(stack, User.of(cluster, "bob")) == b"100"
 
 
 @pytest.mark.parametrize("damage", [None, "byte", "order", "end"])
