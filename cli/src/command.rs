@@ -26,6 +26,7 @@ pub(crate) mod df;
 pub(crate) mod dfs;
 pub(crate) mod doctor;
 pub(crate) mod du;
+pub(crate) mod ec;
 pub(crate) mod explain;
 pub(crate) mod find;
 pub(crate) mod fsck;
@@ -91,6 +92,8 @@ pub(crate) enum Command {
     #[command(subcommand)]
     Defaults(defaults::DefaultsCommand),
     #[command(subcommand)]
+    Ec(ec::EcCommand),
+    #[command(subcommand)]
     Snapshot(snapshot::SnapshotCommand),
     Df(df::DfArgs),
     Find(find::FindArgs),
@@ -151,6 +154,7 @@ impl Command {
             Self::Count(_) => "count",
             Self::Quota(_) => "quota",
             Self::Defaults(_) => "defaults",
+            Self::Ec(_) => "ec",
             Self::Snapshot(_) => "snapshot",
             Self::Df(_) => "df",
             Self::Find(_) => "find",
@@ -283,6 +287,7 @@ impl Command {
             Self::Count(args) => Box::pin(count::run(session, args)),
             Self::Quota(command) => Box::pin(quota::run(session, command)),
             Self::Defaults(command) => Box::pin(defaults::run(session, command)),
+            Self::Ec(command) => Box::pin(ec::run(session, command)),
             Self::Snapshot(command) => Box::pin(snapshot::run(session, command)),
             Self::Df(args) => Box::pin(df::run(session, args)),
             Self::Find(args) => Box::pin(find::run(session, args)),

@@ -223,7 +223,8 @@ pub struct FsckStream(BoxStream<'static, Result<FsckFile, ClientError>>);
 impl FsckStream {
     pub(crate) fn new(metadata: Arc<Metadata>, path: FsPath, only_findings: bool) -> Self {
         let start = async move {
-            let files = metadata.fsck(&path, only_findings, false).await?;
+            let options = wire::FsckRequest { only_findings, ..Default::default() };
+            let files = metadata.fsck(&path, options).await?;
             Ok::<_, ClientError>(files.and_then(|file| async { file.try_into() }))
         };
         Self(stream::once(start).try_flatten().boxed())

@@ -1,7 +1,7 @@
 //! Administration of a secured cluster: users, access keys, join tokens, servers and key rotation.
 //!
-//! All calls except [`Client::who_am_i`], [`Client::derive_key`] and [`Client::cluster_totals`] are for superusers.
-//! Access keys and join tokens are generated in the client, and the namenode receives only their hashes.
+//! All calls except [`Client::who_am_i`], [`Client::derive_key`] and the cluster's totals and summary are for
+//! superusers. Access keys and join tokens are generated in the client, and the namenode receives only their hashes.
 //! `docs/security.md` describes the procedures.
 
 mod status;
@@ -109,11 +109,17 @@ impl Client {
     /// Like [`report`](Self::report), but available to any user of a secured cluster. The servers are listed only for a
     /// superuser.
     pub async fn cluster_totals(&self) -> Result<ClusterReport, ClientError> {
+        Ok(self.cluster_summary().await?.report)
+    }
+
+    /// Like [`cluster_status`](Self::cluster_status), but available to any user of a secured cluster. It names servers,
+    /// users and paths only for a superuser.
+    pub async fn cluster_summary(&self) -> Result<ClusterStatus, ClientError> {
         if !self.metadata().has_access_key() || self.who_am_i().await?.superuser {
-            return self.report().await;
+            return self.cluster_status().await;
         }
         let query = self.metadata().query("report", &method::TOTALS, wire::ReportRequest {});
-        Ok(ClusterStatus::try_from(query.await?)?.report)
+        query.await?.try_into()
     }
 
     /// Returns the security mode, the CAs and the enrolled servers.

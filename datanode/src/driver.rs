@@ -18,14 +18,15 @@ use doldam_proto::wire;
 use doldam_runtime::clock::Uptime;
 use doldam_runtime::tasks::{BackgroundTasks, DataRuntimes, run_blocking, with_causes};
 use doldam_runtime::telemetry::{TraceId, request_span};
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
 use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, warn};
 
 use crate::blocks::StoreError;
-use crate::engine::orders::{Action, NO_EPOCH, OrderBook, OrderLimits};
+use crate::engine::orders::{Action, Answer, NO_EPOCH, OrderBook, OrderLimits};
 use crate::engine::receive::ExpectedReplica;
 use crate::engine::replica::ReplicaKey;
+use crate::erasure::derive::derive;
 use crate::incremental_block_report::Report;
 use crate::node::Node;
 use crate::stream::copy::copy_replica;
@@ -56,6 +57,9 @@ pub(crate) enum LinkEvent {
     Retired,
     /// Commands arrived in a message from the given namenode epoch.
     Orders(u64, Vec<Order>),
+    /// A command to derive blocks of a stripe, with its epoch and id, and its timeout. It bypasses the scheduler,
+    /// because [`OrderKind`] cannot gain a variant. The namenode never sends it twice.
+    Derive((u64, u64), Duration, wire::DeriveOrder),
 }
 
 /// The result of a finished datanode command.
@@ -75,6 +79,10 @@ pub(crate) struct Driver {
     book: OrderBook,
     /// The cancellation token of each running copy, by epoch and command id.
     stops: BTreeMap<(u64, u64), CancellationToken>,
+    /// The epoch of the current registration, and a token that stops its commands to derive blocks.
+    deriving: (u64, CancellationToken),
+    /// Limits the commands to derive blocks that run at a time.
+    derivations: Arc<Semaphore>,
     events: mpsc::Receiver<LinkEvent>,
     ended: mpsc::Receiver<Ended>,
     end: mpsc::Sender<Ended>,
@@ -99,7 +107,12 @@ impl Driver {
             mpsc::channel(limits.copies_max + DROPS_MAX + VERIFIES_MAX + RECOVERIES_MAX + 1);
         let book = OrderBook::new(limits);
         let stops = BTreeMap::new();
-        (Self { node, runtimes, tasks, book, stops, events, ended, end }, heard)
+        let deriving = (NO_EPOCH, CancellationToken::new());
+        let derivations = Arc::new(Semaphore::new(limits.copies_max));
+        (
+            Self { node, runtimes, tasks, book, stops, deriving, derivations, events, ended, end },
+            heard,
+        )
     }
 
     /// Executes commands until the server stops. Commands that are still running then are left to finish on their own.
@@ -129,8 +142,9 @@ impl Driver {
                 () = self.node.stopping.cancelled() => return Ok(()),
                 () = deadline => {}
                 event = self.events.recv() => match event {
-                    Some(LinkEvent::Registered(epoch)) => self.book.registered(epoch),
-                    Some(LinkEvent::Retired) => self.book.registered(NO_EPOCH),
+                    Some(LinkEvent::Registered(epoch)) => self.registered(epoch),
+                    Some(LinkEvent::Retired) => self.registered(NO_EPOCH),
+                    Some(LinkEvent::Derive(id, timeout, order)) => self.derive(id, timeout, order),
                     Some(LinkEvent::Orders(epoch, orders)) => {
                         self.book.received(self.node.seams.clock.now(), epoch, orders);
                     }
@@ -146,6 +160,39 @@ impl Driver {
                 }
             }
         }
+    }
+
+    /// Starts a registration. The namenode plans the derivations of the previous one again.
+    fn registered(&mut self, epoch: u64) {
+        self.book.registered(epoch);
+        std::mem::replace(&mut self.deriving, (epoch, CancellationToken::new())).1.cancel();
+    }
+
+    fn derive(&self, (epoch, id): (u64, u64), timeout: Duration, order: wire::DeriveOrder) {
+        if epoch != self.deriving.0 {
+            return;
+        }
+        let (node, permits) = (Arc::clone(&self.node), Arc::clone(&self.derivations));
+        let (trace, stop) = (TraceId::new(&*node.seams.random), self.deriving.1.clone());
+        self.runtimes.spawn_on_next("derive", move || async move {
+            let deriving = async {
+                let _permit = permits.acquire().await;
+                let derived =
+                    derive(&node, order, &trace).instrument(request_span(&trace, "derive"));
+                Box::pin(derived).await.map_err(|failure| failure.to_string())
+            };
+            let result = tokio::select! {
+                biased;
+                () = stop.cancelled() => return,
+                () = node.stopping.cancelled() => return,
+                result = within(timeout, deriving) => result,
+            };
+            if let Err(why) = &result {
+                warn!(order = id, kind = "derive", why, "datanode command failed");
+            }
+            node.metrics.order("derive", result.is_ok());
+            node.store.pending_reports().answer(Answer { epoch, order: id, result });
+        });
     }
 
     fn start(&mut self, epoch: u64, order: Order, until: Uptime, now: Uptime) {

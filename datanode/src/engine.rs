@@ -14,6 +14,7 @@
 //! - [`orders`]: schedules datanode commands, each once, before its deadline and within concurrency limits.
 //! - [`namenode_choice`]: which namenode to register with, and when to leave it.
 //! - [`outbox`]: replica events, kept until the namenode can be assumed to have received them.
+//! - [`reed_solomon`]: the erasure code.
 //! - [`repair_throttle`]: how much re-replication slows down for clients.
 //! - [`scrub_plan`]: which replica to verify next, and how fast.
 //! - [`volume_choice`]: which data directory receives a new block.
@@ -32,6 +33,7 @@ pub(crate) mod pack_plan;
 pub(crate) mod packet_ledger;
 pub(crate) mod read_history;
 pub(crate) mod receive;
+pub(crate) mod reed_solomon;
 pub(crate) mod repair_throttle;
 pub(crate) mod replica;
 pub(crate) mod scrub_plan;

@@ -8,7 +8,6 @@
 mod acknowledge;
 mod frames;
 mod login;
-mod namenode;
 mod packets;
 mod read;
 mod socket;

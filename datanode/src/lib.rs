@@ -21,6 +21,7 @@
 //! - `engine`: the decision logic, without I/O.
 //! - `blocks`: replica storage, including all file names and formats.
 //! - `stream`: the block stream server, and the streams that it opens to other datanodes.
+//! - `erasure`: encodes, checks and rebuilds the blocks of stripes.
 //! - `namenode_link`, `driver`: registration, heartbeats and datanode commands.
 //! - `compactor`, `disk_manager`, `scrubber`, `sync_worker`, `volume_checker`: background tasks.
 
@@ -31,11 +32,13 @@ mod descriptor_limits;
 mod disk_manager;
 mod driver;
 mod engine;
+mod erasure;
 mod hadoop;
 mod identify;
 mod incremental_block_report;
 pub mod inspect;
 mod metrics;
+mod namenode_calls;
 mod namenode_link;
 mod node;
 mod pages;

@@ -28,6 +28,8 @@ pub(crate) enum Operation {
     Copy,
     /// Build a block from data that is already in the cluster.
     Compose,
+    /// Encode or check a stripe, or rebuild one of its blocks.
+    Derive,
     /// An invalid or unsupported request.
     Unknown,
 }
@@ -62,6 +64,7 @@ pub(crate) struct Metrics {
     received_bytes: Counter,
     sent_bytes: Counter,
     resumed_bytes: Counter,
+    degraded_reads: Counter,
     publish_seconds: Histogram,
     orders: Family<OrderLabels, Counter>,
     scrubbed_bytes: Counter,
@@ -119,6 +122,7 @@ impl Metrics {
             received_bytes: Counter::default(),
             sent_bytes: Counter::default(),
             resumed_bytes: Counter::default(),
+            degraded_reads: Counter::default(),
             publish_seconds: histogram(),
             orders: Family::default(),
             scrubbed_bytes: Counter::default(),
@@ -160,6 +164,8 @@ impl Metrics {
         registry.register_with_unit("sent", help, Unit::Bytes, self.sent_bytes.clone());
         let help = "Bytes of repair copies reused from an interrupted attempt";
         registry.register_with_unit("resumed", help, Unit::Bytes, self.resumed_bytes.clone());
+        let help = "Reads that were served by rebuilding a block from its stripe";
+        registry.register("degraded_reads", help, self.degraded_reads.clone());
         let help = "Time to sync and publish a block";
         registry.register_with_unit("publish", help, Unit::Seconds, self.publish_seconds.clone());
         let help = "Blocks being written, read or copied";
@@ -249,6 +255,11 @@ impl Metrics {
     /// Returns the total number of block bytes sent.
     pub(crate) fn sent_bytes(&self) -> u64 {
         self.sent_bytes.get()
+    }
+
+    /// Counts a read that is served by a rebuild.
+    pub(crate) fn degraded_read(&self) {
+        self.degraded_reads.inc();
     }
 
     /// Counts the bytes that a re-replication reused from an interrupted copy.

@@ -19,6 +19,7 @@ use crate::blocks::store::BlockStore;
 use crate::blocks::volume::Volume;
 use crate::config::DatanodeConfig;
 use crate::descriptor_limits::{DescriptorLimits, pool_limits};
+use crate::erasure::degraded_read::DegradedReads;
 use crate::metrics::Metrics;
 use crate::security::Security;
 use crate::stream::buffers::BufferPool;
@@ -46,6 +47,8 @@ pub(crate) struct Node {
     pub(crate) streams: StreamSlots,
     /// The connections on which authenticated users have a request in progress.
     pub(crate) user_connections: Shares,
+    /// The limits and the cache of the reads that are served by rebuilding a block.
+    pub(crate) degraded_reads: DegradedReads,
     /// Counts the block streams that are re-replication copies.
     pub(crate) repairs: Repairs,
     /// The uptime, in milliseconds, until which the most recent client counts as active.

@@ -31,6 +31,7 @@ use crate::disk_manager::{self, Origin};
 use crate::driver::Driver;
 use crate::engine::inventory::Inventory;
 use crate::engine::replica::{Replica, ReplicaKey, ReplicaState};
+use crate::erasure::degraded_read::DegradedReads;
 use crate::incremental_block_report::PendingReports;
 use crate::metrics::Metrics;
 use crate::namenode_link::{LinkError, keep_link};
@@ -239,6 +240,7 @@ async fn start(
         store,
         metrics,
         buffers: BufferPool::default(),
+        degraded_reads: DegradedReads::new(limits.connections),
         repairs: Repairs::default(),
         clients_until_ms: 0.into(),
         membership,

@@ -5,6 +5,7 @@
 //! - [`write`](mod@write): receives, forwards, verifies, stores and acknowledges a block.
 //! - [`read`]: sends a range of a replica with the hashes that verify it.
 //! - [`read_ahead`]: reads the frames of a replica from the page cache or the disk.
+//! - [`remote`]: reads a range of a block from another datanode.
 //! - [`compose`]: builds a block from bytes that are already in the cluster.
 //! - [`copy`]: sends a replica to other datanodes for re-replication.
 //! - [`failure`]: converts errors to the failures that are reported to the peer.
@@ -22,6 +23,7 @@ pub(crate) mod failure;
 pub(crate) mod listener;
 pub(crate) mod read;
 pub(crate) mod read_ahead;
+pub(crate) mod remote;
 pub(crate) mod serve;
 pub(crate) mod slots;
 pub(crate) mod write;

@@ -130,6 +130,20 @@ groups:
         annotations:
           summary: "{{ $value }} blocks have been under-replicated for half an hour."
           action: "`doldam admin repair` shows why they are waiting."
+      - alert: DoldamStripesDegraded
+        expr: doldam_namenode_degraded_stripes > 0
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value }} erasure-coded stripes have been degraded for half an hour."
+          action: "`doldam fsck` lists their files, and `doldam admin repair` shows why they are waiting."
+      - alert: DoldamConversionsFailing
+        expr: increase(doldam_namenode_failed_conversions_total[10m]) > 0
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: Conversions to erasure coding keep failing. The data stays replicated.
+          action: "`doldam doctor` names the latest cause."
       - alert: DoldamDatanodeDead
         expr: doldam_namenode_nodes_dead > 0
         for: 5m

@@ -11,6 +11,8 @@ tests:
       - { series: 'doldam_namenode_recoveries_shortened_total{instance="namenode"}', values: "1+0x60" }
       - { series: 'doldam_namenode_repair_paused{instance="namenode"}', values: "0+0x60" }
       - { series: 'doldam_namenode_under_replicated_blocks{instance="namenode"}', values: "0+0x60" }
+      - { series: 'doldam_namenode_degraded_stripes{instance="namenode"}', values: "0+0x60" }
+      - { series: 'doldam_namenode_failed_conversions_total{instance="namenode"}', values: "1+0x60" }
       - { series: 'doldam_namenode_nodes_dead{instance="namenode"}', values: "0+0x60" }
       - { series: 'doldam_namenode_nodes_foreign{instance="namenode"}', values: "0+0x60" }
       - { series: 'doldam_namenode_nodes_conflicting{instance="namenode"}', values: "0+0x60" }
@@ -38,6 +40,8 @@ tests:
       - { series: 'doldam_namenode_recoveries_shortened_total{instance="namenode"}', values: "0 1+0x60" }
       - { series: 'doldam_namenode_repair_paused{instance="namenode"}', values: "1+0x60" }
       - { series: 'doldam_namenode_under_replicated_blocks{instance="namenode"}', values: "5+0x60" }
+      - { series: 'doldam_namenode_degraded_stripes{instance="namenode"}', values: "2+0x60" }
+      - { series: 'doldam_namenode_failed_conversions_total{instance="namenode"}', values: "0+1x60" }
       - { series: 'doldam_namenode_nodes_dead{instance="namenode"}', values: "1+0x60" }
       - { series: 'doldam_namenode_nodes_foreign{instance="namenode"}', values: "1+0x60" }
       - { series: 'doldam_namenode_nodes_conflicting{instance="namenode"}', values: "1+0x60" }
@@ -71,6 +75,8 @@ tests:
           - { labels: '{alertname="DoldamAuditLinesDropped"}', value: 1 }
           - { labels: '{alertname="DoldamBlocksMissing"}', value: 1 }
           - { labels: '{alertname="DoldamBlocksUnderReplicated"}', value: 1 }
+          - { labels: '{alertname="DoldamConversionsFailing"}', value: 1 }
+          - { labels: '{alertname="DoldamStripesDegraded"}', value: 1 }
           - { labels: '{alertname="DoldamBytesLost"}', value: 1 }
           - { labels: '{alertname="DoldamDataFolderFailed"}', value: 1 }
           - { labels: '{alertname="DoldamDatanodeConflict"}', value: 1 }

@@ -2,8 +2,9 @@
 //!
 //! | Invariant | Module |
 //! |---|---|
-//! | Every block of an acknowledged file has an intact copy on some disk | [`acknowledged_bytes_exist`] |
+//! | Every block of an acknowledged file has an intact copy, or can be decoded | [`acknowledged_bytes_exist`] |
 //! | Removals leave enough intact replicas, and forged ones never count; a probe | [`good_replicas_remain`] |
+//! | Sealed parity equals its definition; a probe | [`stripes_protect_data`] |
 //! | Each namenode's tables agree with each other | [`namenode_state_is_sound`] |
 //! | Members agree on votes, leaders, committed entries and tables; checked at each event | [`members_agree`] |
 //! | A deposed leader registers no datanode; checked by a probe | [`deposed_leaders_are_fenced`] |
@@ -17,6 +18,7 @@ pub mod members_agree;
 pub mod namenode_state_is_sound;
 pub mod replicas_converge;
 mod stored_replicas;
+pub mod stripes_protect_data;
 pub mod work_is_bounded;
 
 pub use self::stored_replicas::{Copy, KnownPack, replica_copies, replica_hashes};

@@ -156,6 +156,8 @@ pub struct Summary {
     pub faults: u64,
     /// The number of files and directories in the clients' home directories after the faults.
     pub files: u64,
+    /// The number of stripes that were sealed.
+    pub stripes: u64,
     /// The run's total simulated time, in seconds.
     pub secs: u64,
     /// Simulated seconds from the end of the faults until the cluster was fully healthy.

@@ -40,7 +40,7 @@ pub enum BackupError {
         path: PathBuf,
     },
     /// A newer release wrote the file.
-    #[error("{} has backup format {found}, but this release reads format {}", path.display(), format::VERSION)]
+    #[error("{} has backup format {found}, but this release reads up to {}", path.display(), format::VERSION)]
     UnknownVersion {
         /// The path of the backup.
         path: PathBuf,

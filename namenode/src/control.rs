@@ -151,6 +151,7 @@ impl Control {
     /// Passes `events` and all pending datanode state changes to the planners, and carries out their actions.
     fn work(&mut self, events: Vec<Event>) {
         let now = self.cluster_state.now();
+        self.planner.set_wall_ms(self.periodic.wall_ms());
         let transitions = self.cluster_state.take_transitions();
         self.wanted.extend(transitions.iter().filter_map(end_of_maintenance));
         let (actions, index) = self.plan(now, transitions, events);
@@ -171,6 +172,7 @@ impl Control {
         self.note_pause(&stats);
         self.note_disputes(&stats);
         self.note_maintenance();
+        self.note_conversion_failure();
         let recovery = self.recovery.stats();
         self.note_stuck(&recovery);
         self.cluster_state.set_repair(stats, recovery);
@@ -321,6 +323,17 @@ impl Control {
             );
         }
         self.was_disputed = stats.disputed;
+    }
+
+    fn note_conversion_failure(&self) {
+        let failure = self.planner.last_conversion_failure();
+        let mut known = self.cluster_state.conversion_failure.lock();
+        if *known != failure {
+            failure.clone_into(&mut known);
+            if !failure.is_empty() {
+                warn!(failure, "a conversion to erasure coding failed; the data stays replicated");
+            }
+        }
     }
 
     fn note_pause(&mut self, stats: &RepairStats) {

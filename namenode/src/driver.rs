@@ -56,7 +56,7 @@ pub(crate) use self::term::{Term, TermParts};
 pub use self::verify::{VerifiedDirectory, verify};
 use crate::engine::cluster::capacity::Reservations;
 use crate::engine::features;
-use crate::engine::membership::{ACL_FEATURE_LEVEL, OBJECT_FEATURE_LEVEL};
+use crate::engine::membership::{ACL_FEATURE_LEVEL, ERASURE_FEATURE_LEVEL, OBJECT_FEATURE_LEVEL};
 use crate::engine::namespace::NamespaceError;
 use crate::engine::records::meta;
 use crate::engine::tables::Tables;
@@ -167,6 +167,9 @@ impl Driver {
         }
         if features::is_of_objects(&change) {
             self.require_level(OBJECT_FEATURE_LEVEL, "S3")?;
+        }
+        if matches!(change, Change::Erasure(_)) {
+            self.require_level(ERASURE_FEATURE_LEVEL, "erasure coding")?;
         }
         let time_ms = self.shared.seams.clock.wall_ms();
         let command = Command { time_ms, request, caller, change: Some(change) };

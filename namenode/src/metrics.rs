@@ -1,5 +1,7 @@
 //! The namenode's Prometheus metrics.
 
+mod erasure;
+
 use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::time::Duration;
@@ -15,6 +17,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::{Registry, Unit};
 
+pub use self::erasure::ErasureGauges;
 use crate::journal::WrittenBatch;
 
 /// Maximum number of unsupported Hadoop methods that get their own label. The limit is needed because clients choose
@@ -52,7 +55,7 @@ methods! {
     DiscardUnknown, Backup, ForgetNode, ResumeRepair, Handover, RemoveMember, RenameSnapshot, RecoverLease,
     Enroll, Sync, WhoAmI, DeriveKey, RenewToken, SecurityStatus, ListUsers, Manage, ChangeDisk, ListManaged,
     S3Key, SignIn, StatObject, ListKeys, ListUploads, ListParts, PutMarker, DeleteObject, DeleteBucket, CreateUpload,
-    CreatePart, AbortUpload,
+    CreatePart, AbortUpload, SetErasurePolicy, GetErasurePolicy, ListErasurePolicies, LocateStripe,
 }
 
 /// How a call ended.
@@ -148,6 +151,7 @@ pub struct Gauges {
     pub missing: Gauge,
     pub corrupt: Gauge,
     pub disputed: Gauge,
+    pub erasure: ErasureGauges,
     pub repairs_running: Gauge,
     pub repairs_waiting: Gauge,
     pub repair_paused: Gauge,
@@ -304,6 +308,7 @@ impl Gauges {
             registry.register(name, help, gauge.clone());
         }
         self.register_counters(registry);
+        self.erasure.register(registry);
     }
 
     fn of_datanodes(&self) -> Vec<(&'static str, &'static str, &Gauge)> {

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-/// A change of a block's good replicas that has become durable.
+/// A change of a block's good replicas that has become durable, or a proposed change of its stripe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step {
     /// The replica was added to the block's locations.
@@ -14,6 +14,16 @@ pub enum Step {
         kept: usize,
         /// How long ago the planner began to check the remaining replicas.
         waited: Duration,
+    },
+    /// A seal was proposed that keeps only this replica of a member. The members of a stripe follow in order.
+    Sealed {
+        /// How long ago the check of the stripe began.
+        waited: Duration,
+    },
+    /// The deletion of the block's parity was proposed.
+    Released {
+        /// The number of good replicas that the block must have.
+        kept: usize,
     },
 }
 

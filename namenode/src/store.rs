@@ -196,6 +196,8 @@ impl Store {
             active_bytes: self.active.bytes(),
             unwritten: self.applied_index() > self.checkpointed_index(),
             flush_running: self.frozen.is_some(),
+            raises_format: !self.snapshot.has(Table::Stripes)
+                && self.active.range(Table::Stripes, Bound::Unbounded).next().is_some(),
         }
     }
 

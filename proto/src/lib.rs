@@ -9,6 +9,7 @@ pub mod acl;
 pub mod block;
 pub mod convert;
 pub mod digest;
+pub mod erasure;
 pub mod error;
 pub mod file;
 pub mod fingerprint;

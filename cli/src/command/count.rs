@@ -61,7 +61,7 @@ struct CountRecord {
     files: u64,
     /// Total size of the files in bytes.
     bytes: u64,
-    /// Total size in bytes, multiplied by each file's replication factor.
+    /// Total size in bytes, with all replicas and parity.
     replicated_bytes: u64,
     /// Name quota; absent if none is set.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -6,14 +6,15 @@ use doldam_client::{ClusterReport, DatanodeReport};
 use serde::Serialize;
 
 use crate::args::parse_remote;
+use crate::command::ec::savings;
 use crate::error::{CommandError, CommandResult};
 use crate::output::size::{human_bytes, percent};
 use crate::session::Session;
 
 /// Show the capacity and free space of the cluster and each datanode.
 ///
-/// Sizes are raw disk space: a file uses its length times its replication factor. On a secured cluster, only
-/// superusers see the datanodes.
+/// Sizes are raw disk space: a file uses its length times its replication factor, or less if it is erasure-coded. On a
+/// secured cluster, only superusers see the datanodes.
 #[derive(Debug, clap::Args)]
 #[command(
     disable_help_flag = true,
@@ -52,6 +53,9 @@ struct RoomRecord {
     used: u64,
     /// Bytes available for new replicas.
     available: u64,
+    /// Bytes that erasure coding saves; absent for a datanode, and if no policy was ever set.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    saved: Option<u64>,
     #[serde(skip)]
     exact: bool,
 }
@@ -78,8 +82,8 @@ impl fmt::Display for RoomRecord {
 /// Fails if the cluster is unreachable or standard output cannot be written.
 pub(crate) async fn run(session: &mut Session, args: DfArgs) -> CommandResult {
     let client = session.connect().await?;
-    let report = client.cluster_totals().await;
-    let report = report.map_err(CommandError::cluster("query", session.cluster_name()))?;
+    let status = client.cluster_summary().await;
+    let status = status.map_err(CommandError::cluster("query", session.cluster_name()))?;
     if !session.output.is_json() {
         let width = if args.bytes { 16 } else { 10 };
         session.output.text(&format!(
@@ -87,19 +91,37 @@ pub(crate) async fn run(session: &mut Session, args: DfArgs) -> CommandResult {
             "name", "capacity", "used", "available", "use"
         ))?;
     }
-    for record in rooms(&report, args.bytes) {
+    let mut records = rooms(&status.report, args.bytes);
+    records[0].saved = status.erasure.as_ref().map(|erasure| erasure.saved_bytes);
+    for record in records {
         session.output.record(&record)?;
+    }
+    if let Some(erasure) = status.erasure.filter(|erasure| erasure.coded_bytes > 0) {
+        session.messages.note(&savings(erasure.coded_bytes, erasure.saved_bytes));
     }
     Ok(crate::exit_code::ExitCode::Done)
 }
 
 fn rooms(report: &ClusterReport, exact: bool) -> Vec<RoomRecord> {
     let &ClusterReport { capacity, used, available, .. } = report;
-    let mut rooms =
-        vec![RoomRecord { name: "cluster".to_owned(), capacity, used, available, exact }];
+    let mut rooms = vec![RoomRecord {
+        name: "cluster".to_owned(),
+        capacity,
+        used,
+        available,
+        saved: None,
+        exact,
+    }];
     rooms.extend(report.datanodes.iter().map(|node| {
         let &DatanodeReport { capacity, used, available, .. } = node;
-        RoomRecord { name: node.node.address.clone(), capacity, used, available, exact }
+        RoomRecord {
+            name: node.node.address.clone(),
+            capacity,
+            used,
+            available,
+            saved: None,
+            exact,
+        }
     }));
     rooms
 }

@@ -12,12 +12,12 @@ use crate::session::Session;
 use crate::tree::expansion::expand;
 use crate::tree::remote_tree::{RemoteEntry, RemoteWalk};
 use crate::tree::sources::Outcomes;
-use crate::tree::usage::{usage_of, without_trash};
+use crate::tree::usage::{saved_bytes, usage_of, without_trash};
 
 /// Show the disk usage of files and directories.
 ///
-/// The columns are the total file size in bytes, the size including all replicas at the target replication, and the
-/// path. The namenode maintains these totals, so the size of the tree does not affect how long they take.
+/// The columns are the total file size in bytes, the size including all replicas and parity, and the path. The
+/// namenode maintains these totals, so the size of the tree does not affect how long they take.
 #[derive(Debug, clap::Args)]
 #[command(
     disable_help_flag = true,
@@ -27,6 +27,7 @@ Examples:
   doldam du -s '/projects/*'      one total for each match
   doldam du -a -d 2 / --json      include files, two levels deep"
 )]
+#[expect(clippy::struct_excessive_bools, reason = "independent flags")]
 pub(crate) struct DuArgs {
     /// Directories, files or patterns in the cluster.
     #[arg(default_value = "/", value_name = "PATH", value_parser = parse_remote)]
@@ -44,6 +45,10 @@ pub(crate) struct DuArgs {
     #[arg(long, short = 'd', value_name = "LEVELS", default_value_t = 1)]
     max_depth: usize,
 
+    /// Add a column with the space that erasure coding saves, including in the trash.
+    #[arg(long)]
+    saved: bool,
+
     /// Print sizes in human-readable units.
     #[arg(long = "human-readable", short = 'h')]
     human: bool,
@@ -60,9 +65,11 @@ pub(crate) struct UsageRecord {
     path: String,
     /// Total size of the files in bytes.
     bytes: u64,
-    /// Total size in bytes, multiplied by each file's replication factor. Files being written count up to their
-    /// committed length.
+    /// Total size in bytes, with all replicas and parity. Files being written count up to their committed length.
     replicated_bytes: u64,
+    /// With `--saved`, how much less that is than it would be without erasure coding.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    saved_bytes: Option<u64>,
     /// Number of files.
     files: u64,
     /// Number of directories, including this one.
@@ -73,13 +80,14 @@ pub(crate) struct UsageRecord {
 
 impl fmt::Display for UsageRecord {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (bytes, replicated) = (self.bytes, self.replicated_bytes);
-        if self.human {
-            let (bytes, replicated) = (human_bytes(bytes), human_bytes(replicated));
-            write!(formatter, "{bytes:>10}  {replicated:>10}  {}", self.path)
-        } else {
-            write!(formatter, "{bytes:>14}  {replicated:>14}  {}", self.path)
+        for bytes in [self.bytes, self.replicated_bytes].into_iter().chain(self.saved_bytes) {
+            if self.human {
+                write!(formatter, "{:>10}  ", human_bytes(bytes))?;
+            } else {
+                write!(formatter, "{bytes:>14}  ")?;
+            }
         }
+        formatter.write_str(&self.path)
     }
 }
 
@@ -122,7 +130,7 @@ async fn show(
             print_last(session, &mut open)?;
         }
         if level == 0 || args.all || entry.status.is_dir() {
-            open.push(record(client, &entry, args.human).await?);
+            open.push(record(client, &entry, args).await?);
         }
     }
     while !open.is_empty() {
@@ -138,15 +146,16 @@ fn print_last(session: &mut Session, open: &mut Vec<UsageRecord>) -> Result<(), 
 async fn record(
     client: &Client,
     entry: &RemoteEntry,
-    human: bool,
+    args: &DuArgs,
 ) -> Result<UsageRecord, CommandError> {
     let usage = without_trash(client, entry, usage_of(client, entry).await?).await?;
     Ok(UsageRecord {
         path: entry.path.to_string(),
         bytes: usage.bytes,
         replicated_bytes: usage.space,
+        saved_bytes: if args.saved { Some(saved_bytes(client, entry).await?) } else { None },
         files: usage.files,
         directories: usage.directories,
-        human,
+        human: args.human,
     })
 }

@@ -4,11 +4,16 @@
 use std::fmt;
 use std::slice;
 
-use doldam_client::{Client, ExplainedBlock, ExplainedFile, InodeId, NodeAddress, NodeState};
+use doldam_client::{
+    BlockHealth, Client, ExplainedBlock, ExplainedFile, FileErasure, InodeId, NodeAddress,
+    NodeState, StripeReport, StripeState,
+};
 use serde::Serialize;
 
 use crate::args::parse_remote;
 use crate::command::admin::repair::{purpose, reasons};
+use crate::command::ec::savings;
+use crate::command::ec::stripes::StripeLines;
 use crate::command::fsck::word;
 use crate::error::{CommandError, CommandResult};
 use crate::output::size::{counted, human_bytes, human_seconds};
@@ -22,7 +27,8 @@ const PAGE_BLOCKS: u32 = 256;
 /// Explain a file's block placement, and why its re-replication is waiting.
 ///
 /// Shows each block with its hash, and the datanode and rack of each replica. For a block that needs repair, it also
-/// shows what the repair is waiting for, and why each datanode cannot take a replica.
+/// shows what the repair is waiting for, and why each datanode cannot take a replica. It shows the stripes of an
+/// erasure-coded file, or why the file is still replicated.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -51,10 +57,19 @@ const SHOWN_BLOCKS: u32 = 10;
 struct BlockRecord<'a> {
     /// Path of the file.
     path: &'a str,
-    /// The file's replication factor.
+    /// The file's replication factor, or 1 for a block of a sealed stripe.
     wanted: u32,
     #[serde(flatten)]
     block: ExplainedBlock,
+    /// The block's stripe; absent if it has none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    stripe: Option<StripeReport>,
+    /// Why the file is not being converted to erasure coding; absent if it is, or if no policy was ever set.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    why_replicated: Option<String>,
+    /// Whether the text shows the stripe, which it does only with the first of its blocks.
+    #[serde(skip)]
+    shows_stripe: bool,
 }
 
 /// Runs `explain`.
@@ -88,7 +103,7 @@ async fn explain(
         (None, true) => PAGE_BLOCKS,
         (None, false) => SHOWN_BLOCKS,
     };
-    let file = ask(client, path, next, first_page).await?;
+    let (file, erasure) = ask(client, path, next, first_page).await?;
     let count = block_count(&file);
     if args.block.is_some_and(|block| block >= count) {
         let blocks = counted(u64::from(count), "block", "blocks");
@@ -96,14 +111,14 @@ async fn explain(
         return Err(CommandError::request(what, "blocks are numbered from 0"));
     }
     if !session.output.is_json() {
-        session.output.text(&headline(path, &file, count))?;
+        session.output.text(&headline(path, (&file, erasure.as_ref()), count))?;
     }
     let inode = file.status.inode;
-    next += print(session, path, file)?;
+    next += print(session, path, (file, erasure))?;
     while args.all && next < count {
-        let file = ask(client, path, next, PAGE_BLOCKS).await?;
+        let (file, erasure) = ask(client, path, next, PAGE_BLOCKS).await?;
         check_same(path, inode, &file)?;
-        next += print(session, path, file)?;
+        next += print(session, path, (file, erasure))?;
     }
     if args.block.is_none() && next < count && !session.output.is_json() {
         let more = counted(u64::from(count - next), "more block", "more blocks");
@@ -119,8 +134,11 @@ async fn ask(
     path: &str,
     first: u32,
     max: u32,
-) -> Result<ExplainedFile, CommandError> {
-    client.explain(path, first, max).await.map_err(CommandError::cluster("explain", path))
+) -> Result<(ExplainedFile, Option<FileErasure>), CommandError> {
+    client
+        .explain_with_stripes(path, first, max)
+        .await
+        .map_err(CommandError::cluster("explain", path))
 }
 
 /// Fails if the file was replaced or truncated while its blocks were being listed.
@@ -133,10 +151,25 @@ fn check_same(path: &str, inode: InodeId, file: &ExplainedFile) -> Result<(), Co
 }
 
 /// Prints the blocks in `file`, and returns their number.
-fn print(session: &mut Session, path: &str, file: ExplainedFile) -> Result<u32, CommandError> {
-    let (wanted, mut printed) = (file.status.replication, 0);
+fn print(
+    session: &mut Session,
+    path: &str,
+    (file, erasure): (ExplainedFile, Option<FileErasure>),
+) -> Result<u32, CommandError> {
+    let (stripes, why) = erasure.map(|it| (it.stripes, it.why_replicated)).unwrap_or_default();
+    let (mut shown, mut printed) = (None, 0);
     for block in file.blocks {
-        session.output.record(&BlockRecord { path, wanted, block })?;
+        let stripe =
+            stripes.iter().find(|it| it.members.iter().any(|member| member.id == block.id));
+        let is_sealed = stripe.is_some_and(|stripe| stripe.state == StripeState::Sealed);
+        session.output.record(&BlockRecord {
+            path,
+            wanted: if is_sealed { 1 } else { file.status.replication },
+            block,
+            stripe: stripe.cloned(),
+            why_replicated: why.clone(),
+            shows_stripe: stripe.is_some_and(|stripe| shown.replace(stripe.id) != Some(stripe.id)),
+        })?;
         printed += 1;
     }
     Ok(printed)
@@ -147,12 +180,22 @@ fn block_count(file: &ExplainedFile) -> u32 {
     u32::try_from(count).unwrap_or(u32::MAX)
 }
 
-fn headline(path: &str, file: &ExplainedFile, count: u32) -> String {
+fn headline(
+    path: &str,
+    (file, erasure): (&ExplainedFile, Option<&FileErasure>),
+    count: u32,
+) -> String {
     let status = &file.status;
     let blocks = counted(u64::from(count), "block", "blocks");
     let replicas = counted(u64::from(status.replication), "replica", "replicas");
+    let coded = erasure.filter(|it| it.coded_bytes > 0);
+    let each = if coded.is_some() { "each that is not in a stripe" } else { "each" };
+    let coded = coded.map(|it| format!("\n{}", savings(it.coded_bytes, it.saved_bytes)));
+    let why = erasure.and_then(|it| it.why_replicated.as_ref());
+    let why = why.map(|why| format!("\nnot being converted: {why}"));
+    let erasure: String = coded.into_iter().chain(why).collect();
     format!(
-        "{path}: {} in {blocks} of up to {}, {replicas} required for each\nplacement: {}",
+        "{path}: {} in {blocks} of up to {}, {replicas} required for {each}\nplacement: {}{erasure}",
         human_bytes(status.length),
         human_bytes(status.block_bytes),
         file.rule
@@ -163,10 +206,12 @@ impl fmt::Display for BlockRecord<'_> {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ExplainedBlock { id, generation, index, length, value, health, live, .. } = &self.block;
         let writing = if self.block.being_written { ", being written" } else { "" };
+        let is_degraded = *health == BlockHealth::UnderReplicated
+            && self.stripe.as_ref().is_some_and(|stripe| stripe.state == StripeState::Sealed);
         write!(
             formatter,
             "\nblock {index}: {}, {live} of {} live, {}{writing}",
-            word(*health),
+            if is_degraded { "degraded" } else { word(*health) },
             self.wanted,
             human_bytes(*length)
         )?;
@@ -197,6 +242,9 @@ impl fmt::Display for BlockRecord<'_> {
         if let Some(waiting) = &self.block.waiting {
             formatter.write_str("\n  repair     ")?;
             reasons(formatter, waiting, "               ", usize::MAX)?;
+        }
+        if let Some(stripe) = self.stripe.as_ref().filter(|_| self.shows_stripe) {
+            write!(formatter, "\n  {}", StripeLines(stripe))?;
         }
         Ok(())
     }

@@ -1,6 +1,6 @@
 //! `fsck`: reports the health of files, based on the replicas that the namenode knows about.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::slice;
 
@@ -9,6 +9,7 @@ use futures::{Stream, StreamExt, TryStreamExt, future, stream};
 use serde::Serialize;
 
 use crate::args::parse_remote;
+use crate::command::ec::stripes::StripeLines;
 use crate::command::stat::BlockLine;
 use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
@@ -20,6 +21,7 @@ use crate::tree::expansion::expand;
 use crate::tree::sources::Outcomes;
 
 const MISREPLICATED: &str = "mis-replicated";
+const DEGRADED: &str = "degraded";
 
 /// Check files for missing, corrupt, under-replicated and mis-replicated blocks.
 ///
@@ -28,7 +30,8 @@ const MISREPLICATED: &str = "mis-replicated";
 ///
 /// A block is missing if no live datanode has a good replica, and corrupt if a replica is bad but good ones remain. It
 /// is under-replicated if it has too few confirmed replicas on live datanodes. It is mis-replicated if all replicas are
-/// on one host or in one rack although another is available.
+/// on one host or in one rack although another is available. An erasure-coded file is degraded if a block of one of its
+/// stripes must be rebuilt; it is still readable.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -66,13 +69,35 @@ impl fmt::Display for FileRecord {
         let FsckFile { path, replication, health, block_count, blocks, .. } = &self.0.file;
         let blocks_word = counted(u64::from(*block_count), "block", "blocks");
         let is_only_misplaced = *health == BlockHealth::Healthy && self.0.misreplicated > 0;
-        let verdict = if is_only_misplaced { MISREPLICATED } else { word(*health) };
-        write!(formatter, "{path}: {verdict} ({blocks_word}, replication {replication})")?;
+        let verdict = match *health {
+            _ if is_only_misplaced => MISREPLICATED,
+            _ if is_degraded(&self.0) => DEGRADED,
+            health => word(health),
+        };
+        let erasure = self.0.erasure.as_ref();
+        let coded = erasure
+            .filter(|it| it.stripe_count > 0)
+            .map(|it| format!(", {}", counted(it.stripe_count.into(), "stripe", "stripes")));
+        let coded = coded.unwrap_or_default();
+        write!(formatter, "{path}: {verdict} ({blocks_word}{coded}, replication {replication})")?;
+        let mut protected = BTreeSet::new();
+        for stripe in erasure.into_iter().flat_map(|it| &it.stripes) {
+            write!(formatter, "\n  {}", StripeLines(stripe))?;
+            let ids = stripe.members.iter().map(|member| member.id);
+            protected.extend(ids.filter(|id| stripe.protects(*id)));
+        }
         let misplaced = self.0.misreplicated_blocks.iter();
         let domains: BTreeMap<_, _> = misplaced.map(|it| (it.id, &it.shared_domain)).collect();
         for block in blocks {
             let finding = match block.health {
+                // The lines of its stripe show it.
+                BlockHealth::Healthy | BlockHealth::UnderReplicated
+                    if protected.contains(&block.id) =>
+                {
+                    continue;
+                }
                 BlockHealth::Healthy => String::new(),
+                health if protected.contains(&block.id) => format!("{}; ", word(health)),
                 health => {
                     let live = format!("{} of {replication} live", block.live);
                     format!("{}, {live}{}; ", word(health), unconfirmed(block))
@@ -85,6 +110,12 @@ impl fmt::Display for FileRecord {
         }
         Ok(())
     }
+}
+
+/// Whether the file's worst problem is a stripe that must be rebuilt.
+fn is_degraded(file: &CheckedFile) -> bool {
+    file.file.health == BlockHealth::UnderReplicated
+        && file.erasure.as_ref().is_some_and(|erasure| erasure.degraded_stripes > 0)
 }
 
 /// Formats the number of live replicas that are not confirmed yet, or returns an empty string if there are none.
@@ -100,6 +131,7 @@ fn unconfirmed(block: &FsckBlock) -> String {
 struct Findings {
     healthy: u64,
     under_replicated: u64,
+    degraded: u64,
     corrupt: u64,
     missing: u64,
     /// Files whose only problem is the placement of their replicas.
@@ -118,7 +150,7 @@ impl Findings {
     }
 
     fn count(&self) -> u64 {
-        self.under_replicated + self.corrupt + self.missing + self.misreplicated
+        self.under_replicated + self.degraded + self.corrupt + self.missing + self.misreplicated
     }
 
     fn any(&self) -> bool {
@@ -132,6 +164,7 @@ impl Findings {
         let kinds = [
             (self.missing, "missing"),
             (self.corrupt, "corrupt"),
+            (self.degraded, DEGRADED),
             (self.under_replicated, "under-replicated"),
             (self.misreplicated, MISREPLICATED),
         ];
@@ -222,7 +255,11 @@ async fn check(
         }
         *last = Some(file.file.path.clone());
         let (health, is_misreplicated) = (file.file.health, file.misreplicated > 0);
-        findings.add(health, is_misreplicated);
+        if is_degraded(&file) {
+            findings.degraded += 1;
+        } else {
+            findings.add(health, is_misreplicated);
+        }
         if all || health != BlockHealth::Healthy || is_misreplicated {
             match session.output.record(&FileRecord(file)) {
                 // Standard output is closed, but the exit code still matters. It is not known until the first problem

@@ -10,6 +10,7 @@ use crate::args::cluster_path::is_marked;
 use crate::command::Command;
 use crate::command::bench::BenchCommand;
 use crate::command::defaults::DefaultsCommand;
+use crate::command::ec::EcCommand;
 use crate::command::put::PutArgs;
 use crate::command::quota::QuotaCommand;
 use crate::command::snapshot::SnapshotCommand;
@@ -88,6 +89,9 @@ fn arguments(command: &mut Command) -> Vec<PathArgument<'_>> {
         Command::Defaults(DefaultsCommand::Set(args)) => all(Change, &mut args.directories.paths),
         Command::Defaults(DefaultsCommand::Clear(args)) => all(Change, &mut args.paths),
         Command::Defaults(DefaultsCommand::Ls(args)) => all(Read, &mut args.paths),
+        Command::Ec(EcCommand::Set(args)) => all(Change, &mut args.change.paths),
+        Command::Ec(EcCommand::Unset(args)) => all(Change, &mut args.paths),
+        Command::Ec(EcCommand::Get(args) | EcCommand::Status(args)) => all(Read, &mut args.paths),
         Command::Snapshot(SnapshotCommand::Create(args)) => one(Write, &mut args.directory.path),
         Command::Snapshot(SnapshotCommand::Delete(args)) => one(Change, &mut args.directory.path),
         Command::Snapshot(SnapshotCommand::Rename(args)) => {
@@ -103,12 +107,19 @@ fn arguments(command: &mut Command) -> Vec<PathArgument<'_>> {
         }
         Command::Snapshot(SnapshotCommand::Ls(args)) => one(Read, &mut args.directory.path),
         Command::Snapshot(SnapshotCommand::Diff(args)) => one(Read, &mut args.path),
-        Command::Bench(BenchCommand::Io(args)) => one(Write, &mut args.path),
-        Command::Bench(BenchCommand::Pread(args)) => one(Write, &mut args.path),
-        Command::Bench(BenchCommand::Meta(args)) => one(Write, &mut args.path),
-        Command::Bench(BenchCommand::Small(args)) => one(Write, &mut args.path),
-        Command::Bench(BenchCommand::Load(args)) => one(Write, &mut args.path),
+        Command::Bench(command) => of_benchmark(command),
         _ => Vec::new(),
+    }
+}
+
+fn of_benchmark(command: &mut BenchCommand) -> Vec<PathArgument<'_>> {
+    match command {
+        BenchCommand::Io(args) => one(Role::Write, &mut args.path),
+        BenchCommand::Pread(args) => one(Role::Write, &mut args.path),
+        BenchCommand::Meta(args) => one(Role::Write, &mut args.path),
+        BenchCommand::Small(args) => one(Role::Write, &mut args.path),
+        BenchCommand::Load(args) => one(Role::Write, &mut args.path),
+        BenchCommand::Faults(_) => Vec::new(),
     }
 }
 

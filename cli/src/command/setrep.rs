@@ -24,7 +24,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Set the replication factor of files.
 ///
-/// The cluster adds or removes replicas in the background. Use -w to wait until it has finished.
+/// The cluster adds or removes replicas in the background. Use -w to wait until it has finished. An erasure-coded file
+/// is converted back, and is exempt from its policy until `doldam ec unset FILE`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:

@@ -9,6 +9,7 @@ use futures::StreamExt;
 use serde::Serialize;
 
 use crate::args::parse_remote;
+use crate::command::ec::stripes::location;
 use crate::error::{CommandError, CommandResult};
 use crate::output::entry::{EntryRecord, or_dash};
 use crate::output::size::{grouped, human_bytes};
@@ -147,11 +148,7 @@ impl fmt::Display for BlockLine<'_> {
         if replicas.is_empty() && bad_replicas.is_empty() {
             return formatter.write_str("no replica");
         }
-        let good = replicas.iter().map(|node| match node.state {
-            doldam_client::NodeState::Live => node.address.clone(),
-            doldam_client::NodeState::Suspect => format!("{} (suspect)", node.address),
-            doldam_client::NodeState::Dead => format!("{} (dead)", node.address),
-        });
+        let good = replicas.iter().map(location);
         let lost = if replicas.is_empty() { " or lost" } else { "" };
         let bad = bad_replicas.iter().map(|node| format!("{} (bad{lost})", node.address));
         formatter.write_str(&good.chain(bad).collect::<Vec<_>>().join(", "))

@@ -23,7 +23,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
         "Manage files",
         &[
             "mkdir", "cp", "mv", "rm", "rmdir", "trash", "touch", "truncate", "concat", "setrep",
-            "chmod", "chown", "chgrp", "setfacl", "setfattr", "quota", "defaults", "dfs",
+            "chmod", "chown", "chgrp", "setfacl", "setfattr", "quota", "defaults", "ec", "dfs",
         ],
     ),
     ("Run a cluster", &["local", "namenode", "datanode", "web", "s3"]),

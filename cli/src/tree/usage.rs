@@ -26,7 +26,8 @@ pub(crate) async fn usage_of(
 ) -> Result<DirectoryTotals, CommandError> {
     let status = &entry.status;
     if !status.is_dir() {
-        let space = status.length.saturating_mul(u64::from(status.replication));
+        let replicas = status.length.saturating_mul(u64::from(status.replication));
+        let space = replicas.saturating_sub(saved_bytes(client, entry).await?);
         return Ok(DirectoryTotals {
             files: 1,
             bytes: status.length,
@@ -36,6 +37,19 @@ pub(crate) async fn usage_of(
     }
     let below = below(client, entry).await?;
     Ok(DirectoryTotals { directories: below.directories.saturating_add(1), ..below })
+}
+
+/// Returns how much space erasure coding saves at and below the entry.
+///
+/// # Errors
+/// Fails if the cluster does not respond.
+pub(crate) async fn saved_bytes(client: &Client, entry: &RemoteEntry) -> Result<u64, CommandError> {
+    let status = &entry.status;
+    if !status.is_dir() && status.length / 2 < status.block_bytes {
+        return Ok(0); // A stripe has at least two full blocks.
+    }
+    let usage = client.erasure_usage(&entry.path).await;
+    Ok(usage.map_err(CommandError::cluster("summarize", &entry.path))?.saved_bytes)
 }
 
 /// Returns the usage of a directory's subtree, excluding the directory itself.

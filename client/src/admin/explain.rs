@@ -9,6 +9,7 @@ use serde::Serialize;
 
 use super::{BlockHealth, RunningCopy, WaitingBlock, health};
 use crate::client::{Client, parse};
+use crate::erasure::report::FileErasure;
 use crate::error::ClientError;
 use crate::metadata::bad_answer;
 
@@ -68,8 +69,25 @@ impl Client {
         first_block: u32,
         blocks_max: u32,
     ) -> Result<ExplainedFile, ClientError> {
+        Ok(self.explain_with_stripes(path, first_block, blocks_max).await?.0)
+    }
+
+    /// Like [`explain`](Self::explain), but also describes the stripes of these blocks, unless no erasure coding policy
+    /// was ever set. Cancel-safe.
+    ///
+    /// # Errors
+    /// Fails in the same cases as [`explain`](Self::explain).
+    pub async fn explain_with_stripes(
+        &self,
+        path: impl AsRef<str>,
+        first_block: u32,
+        blocks_max: u32,
+    ) -> Result<(ExplainedFile, Option<FileErasure>), ClientError> {
         let path = parse(path.as_ref())?.to_string();
-        self.metadata().explain(wire::ExplainRequest { path, first_block, blocks_max }).await
+        let request = wire::ExplainRequest { path, first_block, blocks_max };
+        let mut response = self.metadata().explain(request).await?;
+        let erasure = response.erasure.take().map(TryInto::try_into).transpose()?;
+        Ok((response.try_into()?, erasure))
     }
 }
 

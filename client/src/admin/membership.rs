@@ -7,6 +7,7 @@ use serde::Serialize;
 
 use super::{BlockingFile, ClusterReport, DiskReport, Group, OpenFiles};
 use crate::client::Client;
+use crate::erasure::report::ErasureReport;
 use crate::error::ClientError;
 use crate::metadata::bad_answer;
 
@@ -36,6 +37,8 @@ pub struct ClusterStatus {
     pub blocking_files: Vec<BlockingFile>,
     /// Why the namenode cannot write its audit log; `None` if it can, or has none.
     pub audit_failure: Option<String>,
+    /// The state of erasure coding; `None` if no policy was ever set.
+    pub erasure: Option<ErasureReport>,
 }
 
 /// A datanode process whose registration the namenode refuses.
@@ -162,6 +165,7 @@ impl From<ClusterReport> for ClusterStatus {
             disks: Vec::new(),
             blocking_files: Vec::new(),
             audit_failure: None,
+            erasure: None,
         }
     }
 }
@@ -183,6 +187,7 @@ impl TryFrom<wire::ReportResponse> for ClusterStatus {
             disks: report.datanodes.iter_mut().flat_map(DiskReport::take_all).collect(),
             blocking_files: report.blocking_files.drain(..).map(Into::into).collect(),
             audit_failure: Some(report.audit_failure.clone()).filter(|why| !why.is_empty()),
+            erasure: report.erasure.take().map(TryInto::try_into).transpose()?,
             report: report.try_into()?,
             refused_datanodes: refused.collect::<Result<_, _>>()?,
             replaced_datanodes: replaced.collect(),

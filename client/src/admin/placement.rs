@@ -8,6 +8,7 @@ use serde::Serialize;
 
 use super::FsckFile;
 use crate::client::{Client, parse};
+use crate::erasure::report::FileErasure;
 use crate::error::ClientError;
 
 /// The health of one file, and the placement of its replicas.
@@ -21,6 +22,8 @@ pub struct CheckedFile {
     pub misreplicated: u32,
     /// The mis-replicated blocks among those listed in `file.blocks`.
     pub misreplicated_blocks: Vec<MisreplicatedBlock>,
+    /// The file's stripes; `None` if no erasure coding policy was ever set.
+    pub erasure: Option<FileErasure>,
 }
 
 /// A block that one host or rack failure would take offline.
@@ -40,9 +43,19 @@ impl Client {
         path: impl AsRef<str>,
         only_findings: bool,
     ) -> BoxStream<'static, Result<CheckedFile, ClientError>> {
-        let (client, path) = (self.clone(), parse(path.as_ref()));
+        let options =
+            wire::FsckRequest { only_findings, check_placement: true, ..Default::default() };
+        self.check_files(path.as_ref(), options)
+    }
+
+    pub(crate) fn check_files(
+        &self,
+        path: &str,
+        options: wire::FsckRequest,
+    ) -> BoxStream<'static, Result<CheckedFile, ClientError>> {
+        let (client, path) = (self.clone(), parse(path));
         let start = async move {
-            let files = client.metadata().fsck(&path?, only_findings, true).await?;
+            let files = client.metadata().fsck(&path?, options).await?;
             Ok::<_, ClientError>(files.and_then(|file| async { file.try_into() }))
         };
         stream::once(start).try_flatten().boxed()
@@ -52,13 +65,14 @@ impl Client {
 impl TryFrom<wire::FsckFile> for CheckedFile {
     type Error = ClientError;
 
-    fn try_from(file: wire::FsckFile) -> Result<Self, ClientError> {
+    fn try_from(mut file: wire::FsckFile) -> Result<Self, ClientError> {
+        let erasure = file.erasure.take().map(TryInto::try_into).transpose()?;
         let blocks = file.blocks.iter().filter(|block| !block.shared_domain.is_empty());
         let blocks = blocks.map(|block| MisreplicatedBlock {
             id: BlockId(block.block_id),
             shared_domain: block.shared_domain.clone(),
         });
         let (misreplicated, misreplicated_blocks) = (file.misreplicated, blocks.collect());
-        Ok(Self { file: file.try_into()?, misreplicated, misreplicated_blocks })
+        Ok(Self { file: file.try_into()?, misreplicated, misreplicated_blocks, erasure })
     }
 }

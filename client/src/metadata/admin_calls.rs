@@ -16,9 +16,7 @@ use tonic::{Request, Response, Status};
 use super::method::{self, Method};
 use super::retry::{Retry, cause_of};
 use super::{Endpoint, Metadata, bad_answer, within_deadline};
-use crate::admin::{
-    BalanceReport, ClusterReport, ClusterStatus, DatanodeReport, ExplainedFile, RepairReport,
-};
+use crate::admin::{BalanceReport, ClusterReport, ClusterStatus, DatanodeReport, RepairReport};
 use crate::error::{ClientError, NamenodeFailure};
 
 type Messages<A> = BoxStream<'static, Result<A, ClientError>>;
@@ -62,8 +60,8 @@ impl Metadata {
     pub(crate) async fn explain(
         &self,
         request: wire::ExplainRequest,
-    ) -> Result<ExplainedFile, ClientError> {
-        self.call_admin(self.reading("explain"), &method::EXPLAIN, request).await?.try_into()
+    ) -> Result<wire::ExplainResponse, ClientError> {
+        self.call_admin(self.reading("explain"), &method::EXPLAIN, request).await
     }
 
     pub(crate) async fn set_node_mode(
@@ -158,10 +156,9 @@ impl Metadata {
     pub(crate) async fn fsck(
         &self,
         path: &FsPath,
-        only_findings: bool,
-        check_placement: bool,
+        options: wire::FsckRequest,
     ) -> Result<Messages<wire::FsckFile>, ClientError> {
-        let request = wire::FsckRequest { path: path.to_string(), only_findings, check_placement };
+        let request = wire::FsckRequest { path: path.to_string(), ..options };
         let call = |endpoint: &Endpoint, request| {
             let mut service = service(endpoint);
             async move { service.fsck(request).await }.boxed()

@@ -141,6 +141,9 @@ methods! {
         CHANGE_ACL = ChangeAcl(ChangeAclRequest) -> ChangeAclResponse;
         GET_ACL = GetAcl(GetAclRequest) -> GetAclResponse;
         SET_POLICY = SetPolicy(SetPolicyRequest) -> SetPolicyResponse;
+        SET_ERASURE_POLICY = SetErasurePolicy(SetErasurePolicyRequest) -> SetErasurePolicyResponse;
+        GET_ERASURE_POLICY = GetErasurePolicy(GetErasurePolicyRequest) -> GetErasurePolicyResponse;
+        LIST_ERASURE_POLICIES = ListErasurePolicies(ListErasurePoliciesRequest) -> ListErasurePoliciesResponse;
         SET_USER_QUOTA = SetUserQuota(SetUserQuotaRequest) -> SetUserQuotaResponse;
         LIST_USER_QUOTAS = ListUserQuotas(ListUserQuotasRequest) -> ListUserQuotasResponse;
         CREATE_SNAPSHOT = CreateSnapshot(CreateSnapshotRequest) -> CreateSnapshotResponse;

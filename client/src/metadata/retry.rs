@@ -86,6 +86,12 @@ fn judge(address: &str, status: &Status) -> Verdict {
     }
 }
 
+/// Whether a call failed because the namenode's release does not have its method.
+pub(super) fn is_unimplemented(error: &ClientError) -> bool {
+    let prefix = format!("{:?}: ", Code::Unimplemented);
+    matches!(error, ClientError::BadAnswer { what, .. } if what.starts_with(&prefix))
+}
+
 /// Returns the innermost cause of `status`, which is the most useful: "connection refused" rather than "transport
 /// error".
 pub(crate) fn cause_of(status: &Status) -> String {

@@ -14,9 +14,9 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-use super::namenode;
 use super::socket::Output;
 use crate::engine::packet_ledger::PacketLedger;
+use crate::namenode_calls;
 use crate::node::Node;
 use crate::stream::failure::Failure;
 use crate::stream::write::ack::AckTracker;
@@ -87,7 +87,9 @@ impl SharedWrite {
             let checkpoint = self.until(|ledger| ledger.next_report()).await;
             let request = self.report(checkpoint.length, &checkpoint.digest);
             let (synced, defer) = (checkpoint.synced, self.read(PacketLedger::is_flushing));
-            match namenode::report(node, ReportBlockRequest { synced, defer, ..request }).await {
+            match namenode_calls::report(node, ReportBlockRequest { synced, defer, ..request })
+                .await
+            {
                 Ok(response) => self.update(|ledger| {
                     ledger.note_reported(checkpoint);
                     if response.deferred {
@@ -103,7 +105,7 @@ impl SharedWrite {
     /// replica that is longer than a block.
     pub(super) async fn grow(&self, node: &Node, block_bytes: u64) -> Result<(), Failure> {
         let token = Some(self.token.clone());
-        namenode::report(
+        namenode_calls::report(
             node,
             ReportBlockRequest { token, grow_to: block_bytes, ..Default::default() },
         )
@@ -119,7 +121,7 @@ impl SharedWrite {
         length: u64,
         digest: &BlockDigest,
     ) -> Result<(), Failure> {
-        namenode::report(
+        namenode_calls::report(
             node,
             ReportBlockRequest { finalized: true, ..self.report(length, digest) },
         )

@@ -20,21 +20,23 @@ use doldam_proto::digest::ChainingValue;
 use doldam_proto::digest::group::group_chaining_value;
 use doldam_proto::digest::proof::verify_proof;
 use doldam_proto::id::{BlockId, Generation};
-use doldam_proto::limits::{BLOCK_BYTES_MAX, FRAME_PAYLOAD_BYTES, GROUP_BYTES};
+use doldam_proto::limits::{BLOCK_BYTES_MAX, GROUP_BYTES};
 use doldam_proto::wire::ReportBadReplicaRequest;
-use doldam_runtime::shares::Holder;
+use doldam_proto::wire::read_block::Purpose as ReadPurpose;
 use tracing::{debug, warn};
 
 use super::socket::{Output, Socket, client_gone};
-use super::{OPERATION_TIMEOUT, Peer, namenode, refuse, respond, status_of};
+use super::{OPERATION_TIMEOUT, Peer, refuse, respond, status_of};
 use crate::blocks::format::sidecar::groups_of;
 use crate::engine::replica::ReplicaKey;
+use crate::erasure::degraded_read::Reader;
 use crate::metrics::Operation;
+use crate::namenode_calls;
 use crate::node::Node;
+use crate::security::access::Relay;
 use crate::security::hadoop::{Access, Purpose};
 use crate::stream::failure::{Code, Failure};
-use crate::stream::read::{Prepared, prepare_anywhere};
-use crate::stream::read_ahead::{Caching, ReadAhead};
+use crate::stream::read::{Frames, prepare_for};
 use crate::stream::serve::After;
 use crate::stream::slots::{ActiveStream, Slot};
 
@@ -53,12 +55,12 @@ struct Expected {
 }
 
 impl Expected {
-    /// Checks the block token in `header`. Also returns its user, if the client has logged in.
+    /// Checks the block token in `header`. Also returns its signed form and its user, if the client has logged in.
     async fn of(
         node: &Node,
         peer: Peer<'_>,
         header: &wire::BlockHeader,
-    ) -> Result<(Self, Option<Holder>), Failure> {
+    ) -> Result<(Self, Relay), Failure> {
         let Access { token, relay } =
             node.authorize_hadoop(peer.login, header, Purpose::Read).await?;
         let value = ChainingValue::from_slice(&token.chaining_value);
@@ -67,7 +69,7 @@ impl Expected {
             value.ok_or(ProtocolError::Invalid("the block token does not allow reading"))?;
         let key =
             ReplicaKey { block: BlockId(token.block_id), generation: Generation(token.generation) };
-        Ok((Self { key, length: token.length, value }, relay.user))
+        Ok((Self { key, length: token.length, value }, relay))
     }
 }
 
@@ -101,7 +103,7 @@ impl Verifier {
 
 /// Reads and verifies the checksum groups that cover a range of a block.
 struct Source<'a> {
-    frames: ReadAhead<'a>,
+    frames: Frames<'a>,
     verifier: Verifier,
     _resources: (Option<[Slot<'a>; 2]>, ActiveStream<'a>),
 }
@@ -109,7 +111,7 @@ struct Source<'a> {
 impl<'a> Source<'a> {
     async fn open(
         node: &'a Arc<Node>,
-        (block, user): (Expected, Option<&Holder>),
+        (block, relay): (Expected, &Relay),
         range: Range<u64>,
     ) -> Result<Self, Failure> {
         let request = ReadBlock {
@@ -120,20 +122,20 @@ impl<'a> Source<'a> {
             block_length: Some(block.length),
             values_only: false,
         };
-        let (slot, active) = (node.streams.for_read(user), node.streams.enter());
-        let Prepared { readable, range, proof, .. } =
-            prepare_anywhere(node, block.key, request).await?;
-        let is_same = readable.generation() == block.key.generation;
+        let (slot, active) = (node.streams.for_read(relay.user.as_ref()), node.streams.enter());
+        let prepared = prepare_for(node, request, Reader { relay, knows_reserves: false }).await?;
+        let ((file_offset, generation), range) = (prepared.identity(), &prepared.range);
+        let is_same = generation == block.key.generation;
         let mismatch = if is_same { Code::Checksum } else { Code::StaleGeneration };
         let groups = groups_of(range.start)..groups_of(range.end);
-        let hashes = verify_proof(&block.value, groups_of(block.length), groups, &proof)
+        let hashes = verify_proof(&block.value, groups_of(block.length), groups, &prepared.proof)
             .map_err(|cause| Failure::here(mismatch, cause.to_string()))?;
-        let file_offset = readable.file_offset();
         let verifier =
             Verifier { file_offset, offset: range.start, hashes: hashes.into_iter(), mismatch };
-        let frame_bytes = if slot.is_some() { FRAME_PAYLOAD_BYTES as u64 } else { GROUP_BYTES };
-        let frames = ReadAhead::new(node, readable, range, frame_bytes, Caching::IfRepeated)
-            .with_cached_frames_of(PACKET_BYTES);
+        let frames = match prepared.into_frames(node, slot.is_some(), ReadPurpose::Unspecified) {
+            Frames::Stored(frames) => Frames::Stored(frames.with_cached_frames_of(PACKET_BYTES)),
+            rebuilt @ Frames::Rebuilt(..) => rebuilt,
+        };
         Ok(Self { frames, verifier, _resources: (slot, active) })
     }
 }
@@ -141,7 +143,7 @@ impl<'a> Source<'a> {
 /// A read in progress.
 struct Reading {
     block: Expected,
-    user: Option<Holder>,
+    relay: Relay,
     /// The byte range that is not queued for sending yet. It starts at a boundary of Hadoop's checksum chunks.
     range: Range<u64>,
     with_checksums: bool,
@@ -153,7 +155,7 @@ struct Reading {
 
 impl Reading {
     async fn new(node: &Node, peer: Peer<'_>, request: &wire::ReadBlock) -> Result<Self, Failure> {
-        let (block, user) = Expected::of(node, peer, &request.header.base).await?;
+        let (block, relay) = Expected::of(node, peer, &request.header.base).await?;
         let end = request.offset.checked_add(request.length).filter(|end| *end <= block.length);
         let end = end.ok_or(ProtocolError::Invalid("the range is beyond the end of the block"))?;
         let chunk = CHUNK_BYTES as u64;
@@ -162,7 +164,7 @@ impl Reading {
             if request.length == 0 { start } else { end.next_multiple_of(chunk).min(block.length) };
         Ok(Self {
             block,
-            user,
+            relay,
             range: start..end,
             with_checksums: request.with_checksums(),
             sequence: 0,
@@ -196,8 +198,7 @@ impl Reading {
 
     /// Sends packets until the range ends or the client stalls.
     async fn send_some(&mut self, node: &Arc<Node>, output: &mut Output) -> Result<(), Failure> {
-        let mut source =
-            Source::open(node, (self.block, self.user.as_ref()), self.range.clone()).await?;
+        let mut source = Source::open(node, (self.block, &self.relay), self.range.clone()).await?;
         let mut trailer = Vec::new();
         while !self.range.is_empty() {
             let frame = source.frames.next().await?;
@@ -292,12 +293,12 @@ pub(super) async fn checksum(
     let _request = peer.admitted.activity().begin_request();
     let allowed =
         async { Ok((Expected::of(node, peer, &request.header).await?, peer.share(node)?)) };
-    let ((block, user), _share) = match allowed.await {
+    let ((block, relay), _share) = match allowed.await {
         Ok(allowed) => allowed,
         Err(failure) => return fail(node, Some(socket), None, failure).await,
     };
     let (length, options) = (request.header.block.length(), request.options.unwrap_or_default());
-    let value = match compute(node, (block, user.as_ref()), length, options).await {
+    let value = match compute(node, (block, &relay), length, options).await {
         Ok(value) => value,
         Err(failure) => return fail(node, Some(socket), Some(block), failure).await,
     };
@@ -314,7 +315,7 @@ pub(super) async fn checksum(
 
 async fn compute(
     node: &Arc<Node>,
-    (block, user): (Expected, Option<&Holder>),
+    (block, relay): (Expected, &Relay),
     length: u64,
     options: wire::ChecksumOptions,
 ) -> Result<bytes::Bytes, Failure> {
@@ -326,7 +327,7 @@ async fn compute(
         Combination::CompositeCrc => BlockChecksum::composite(),
     };
     if length > 0 {
-        let mut source = Source::open(node, (block, user), 0..length).await?;
+        let mut source = Source::open(node, (block, relay), 0..length).await?;
         while source.verifier.offset < length {
             let frame = source.frames.next().await?;
             assert!(!frame.is_empty(), "the frames cover the range");
@@ -363,7 +364,7 @@ async fn fail(
             node_id: here.0,
             what: failure.message,
         };
-        namenode::report_bad_replica(node, report).await;
+        namenode_calls::report_bad_replica(node, report).await;
     }
     after
 }

@@ -30,11 +30,12 @@ use super::acknowledge::SharedWrite;
 use super::frames::{CLIENT_SILENCE_MIN, Framer};
 use super::packets::{self, Packets};
 use super::socket::{Input, Socket, client_gone};
-use super::{Peer, namenode, refuse, status_of, success};
+use super::{Peer, refuse, status_of, success};
 use crate::blocks::StoreError;
 use crate::engine::packet_ledger::{PacketLedger, Route};
 use crate::engine::replica::ReplicaKey;
 use crate::metrics::Operation;
+use crate::namenode_calls;
 use crate::node::Node;
 use crate::security::access::Relay;
 use crate::security::hadoop::{Access, Purpose};
@@ -225,7 +226,7 @@ async fn start_of(
         ) => {
             let (token, node_ids) =
                 (Some(token.clone()), nodes.iter().map(|node| node.0).collect());
-            namenode::resume(
+            namenode_calls::resume(
                 node,
                 ResumeBlockRequest {
                     token,

@@ -70,6 +70,7 @@ pub(crate) fn compose(
         received_bytes: node.metrics.received_bytes(),
         sent_bytes: node.metrics.sent_bytes(),
         can_measure: true,
+        can_derive: true,
         ..Default::default()
     };
     match bundle.report {

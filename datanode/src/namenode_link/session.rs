@@ -157,6 +157,9 @@ impl Session<'_> {
         to_change: &mpsc::Sender<(u64, wire::DiskOrder)>,
         message: wire::NamenodeMessage,
     ) -> Result<(), mpsc::error::SendError<LinkEvent>> {
+        if message.erasure_coding {
+            self.node.degraded_reads.enable();
+        }
         let mut orders = Vec::with_capacity(message.orders.len());
         for mut order in message.orders {
             self.node.security.keep_copy_token(&mut order);
@@ -167,6 +170,11 @@ impl Session<'_> {
             }
             if let Some(wire::order::Kind::Disk(order)) = order.kind {
                 _ = to_change.try_send((id, order));
+                continue;
+            }
+            if let Some(wire::order::Kind::Derive(derive)) = order.kind {
+                let timeout = Duration::from_millis(order.deadline_ms.into());
+                driver.send(LinkEvent::Derive((message.epoch, id), timeout, derive)).await?;
                 continue;
             }
             match Order::try_from(order) {

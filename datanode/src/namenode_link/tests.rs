@@ -64,6 +64,13 @@ impl DatanodeService for Service {
         self.answers.lock().pop_front().unwrap_or_else(|| Ok(welcome(1))).map(Response::new)
     }
 
+    async fn locate_stripe(
+        &self,
+        _request: Request<wire::LocateStripeRequest>,
+    ) -> Result<Response<wire::LocateStripeResponse>, Status> {
+        Err(Status::unimplemented(""))
+    }
+
     type HeartbeatStream =
         Pin<Box<dyn Stream<Item = Result<NamenodeMessage, Status>> + Send + 'static>>;
 
@@ -137,7 +144,7 @@ impl Conversation {
             .into_iter()
             .map(|(order_id, kind)| wire::Order { order_id, deadline_ms: 20_000, kind: Some(kind) })
             .collect();
-        self.say.send(Ok(NamenodeMessage { epoch, orders })).await.unwrap();
+        self.say.send(Ok(NamenodeMessage { epoch, orders, erasure_coding: false })).await.unwrap();
     }
 
     async fn result_of(&mut self, order: u64) -> wire::OrderResult {

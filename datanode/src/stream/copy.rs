@@ -27,7 +27,6 @@ use crate::blocks::StoreError;
 use crate::blocks::read::readable::Readable;
 use crate::blocks::store::OpenReplica;
 use crate::engine::replica::ReplicaKey;
-use crate::engine::write_route::LARGE_FRAME_BYTES;
 use crate::metrics::Operation;
 use crate::node::Node;
 use crate::security::access::Relay;
@@ -139,10 +138,7 @@ async fn send_frames(
     let bad = |failure| Failure::from(node.store.note_read_error(key, failure));
     let nodes = replica.sidecar.read_all_nodes().map_err(bad)?;
     let header = *replica.sidecar.header();
-    // Direct I/O needs another thread, which is not worthwhile for a small replica that may be cached.
-    let is_large = replica.length >= LARGE_FRAME_BYTES.min(node.config.direct_io_after.0);
-    let is_direct = node.config.direct_io && is_large && node.store.is_synced(key);
-    let caching = if is_direct { Caching::Direct } else { Caching::Cached };
+    let caching = Caching::for_repair(node, replica);
     let (readable, range) = (Readable::Whole(Arc::clone(replica)), from..replica.length);
     let mut frames = ReadAhead::new(node, readable, range, FRAME_PAYLOAD_BYTES as u64, caching);
     let mut front = Vec::new();

@@ -11,10 +11,11 @@ use std::time::Duration;
 use bytes::BytesMut;
 use doldam_proto::convert::block_stream::ReadBlock;
 use doldam_proto::frame::header::{FrameHeader, FrameKind};
+use doldam_proto::id::Generation;
 use doldam_proto::limits::{FRAME_PAYLOAD_BYTES, GROUP_BYTES};
 use doldam_proto::wire;
+use doldam_proto::wire::read_block::Purpose;
 use doldam_runtime::connection::{BlockConnection, StreamError};
-use doldam_runtime::shares::Holder;
 use prost::Message;
 use tracing::{debug, info};
 
@@ -25,8 +26,10 @@ use crate::blocks::StoreError;
 use crate::blocks::format::sidecar::groups_of;
 use crate::blocks::read::readable::Readable;
 use crate::engine::replica::ReplicaKey;
+use crate::erasure::degraded_read::{Reader, Rebuild};
 use crate::metrics::Operation;
 use crate::node::Node;
+use crate::security::access::Relay;
 use doldam_runtime::tasks::{run_blocking, with_causes};
 
 /// Why a read did not finish.
@@ -34,32 +37,96 @@ enum ReadAbort {
     /// It failed before anything was sent, so the connection stays usable.
     Refused(Failure),
     /// The rest of the replica cannot be read.
-    Failed(StoreError),
+    Failed(Failure),
     /// The reader disconnected, which it may do at any time.
     ReaderGone(StreamError),
 }
 
-/// A range of a replica, aligned to checksum groups, with the hashes that prove it belongs to the block.
+/// A range of a block, aligned to checksum groups, with the hashes that prove it belongs to the block.
 pub(crate) struct Prepared {
-    pub(crate) readable: Readable,
+    origin: Origin,
     /// The block length for which the proof was built.
     block_length: u64,
     pub(crate) range: Range<u64>,
     pub(crate) proof: BytesMut,
 }
 
+/// Where the bytes of a read come from.
+enum Origin {
+    Stored(Readable),
+    Rebuilt(Box<Rebuild>),
+}
+
+/// The frames of a prepared range.
+pub(crate) enum Frames<'a> {
+    Stored(ReadAhead<'a>),
+    /// A rebuild, with the size of its frames.
+    Rebuilt(&'a Node, Box<Rebuild>, u64),
+}
+
+impl Prepared {
+    /// Returns the block's offset in its file, and the generation stamp of the bytes.
+    pub(crate) fn identity(&self) -> (u64, Generation) {
+        match &self.origin {
+            Origin::Stored(readable) => (readable.file_offset(), readable.generation()),
+            Origin::Rebuilt(rebuild) => (rebuild.file_offset(), rebuild.generation()),
+        }
+    }
+
+    /// Starts to read the range. A read without a memory slot gets small frames.
+    pub(crate) fn into_frames(self, node: &Node, has_slot: bool, purpose: Purpose) -> Frames<'_> {
+        let frame_bytes = if has_slot { FRAME_PAYLOAD_BYTES as u64 } else { GROUP_BYTES };
+        match self.origin {
+            Origin::Stored(readable) => {
+                let caching = match &readable {
+                    Readable::Whole(replica) if is_background(purpose) => {
+                        Caching::for_repair(node, replica)
+                    }
+                    Readable::Whole(_) | Readable::Open(..) => Caching::IfRepeated,
+                };
+                Frames::Stored(ReadAhead::new(node, readable, self.range, frame_bytes, caching))
+            }
+            Origin::Rebuilt(rebuild) => Frames::Rebuilt(node, rebuild, frame_bytes),
+        }
+    }
+}
+
+impl Frames<'_> {
+    /// Returns the next frame, or an empty slice after the end of the range. Not cancel-safe.
+    pub(crate) async fn next(&mut self) -> Result<&[u8], Failure> {
+        match self {
+            Self::Stored(frames) => Ok(frames.next().await?),
+            // Boxed, so that it does not enlarge the future of every read.
+            Self::Rebuilt(node, rebuild, bytes) => Box::pin(rebuild.next(node, *bytes)).await,
+        }
+    }
+}
+
+/// Whether a read serves a conversion or a repair, and so yields to clients.
+pub(crate) fn is_background(purpose: Purpose) -> bool {
+    matches!(purpose, Purpose::Background | Purpose::Check)
+}
+
 /// Serves a request to read one range of a block.
 pub(crate) async fn serve_read(
     node: &Arc<Node>,
     connection: &mut BlockConnection,
-    request: ReadBlock,
-    user: Option<&Holder>,
+    (request, purpose): (ReadBlock, Purpose),
+    relay: &Relay,
 ) -> After {
     let key = ReplicaKey { block: request.id, generation: request.generation };
     let started = node.seams.clock.now();
-    let slot = node.streams.for_read(user);
-    let sent = match prepare_anywhere(node, key, request).await {
-        Ok(prepared) => send(node, connection, prepared, request.values_only, slot.is_some()).await,
+    let slot = node.streams.for_read(relay.user.as_ref());
+    let prepared = match purpose {
+        Purpose::Unspecified => {
+            prepare_for(node, request, Reader { relay, knows_reserves: true }).await
+        }
+        _ => Box::pin(prepare_member(node, request, purpose)).await,
+    };
+    let sent = match prepared {
+        Ok(prepared) => {
+            send(node, connection, prepared, (request.values_only, purpose), slot.is_some()).await
+        }
         Err(failure) => Err(ReadAbort::Refused(failure)),
     };
     match sent {
@@ -79,7 +146,6 @@ pub(crate) async fn serve_read(
             After::Close
         }
         Err(ReadAbort::Failed(failure)) => {
-            let failure = Failure::from(failure);
             node.metrics.request(Operation::Read, Some(failure.code));
             info!(%key, peer = connection.peer(), %failure, "read ended early");
             send_error(node, connection, &failure).await
@@ -87,13 +153,45 @@ pub(crate) async fn serve_read(
     }
 }
 
+/// Prepares a client's read: from this datanode's replica, or else by rebuilding the block from its stripe.
+pub(crate) async fn prepare_for(
+    node: &Arc<Node>,
+    request: ReadBlock,
+    reader: Reader<'_>,
+) -> Result<Prepared, Failure> {
+    let failure = match prepare_stored(node, request).await {
+        Err(failure) if !matches!(failure.code, Code::BadRequest | Code::Busy) => failure,
+        prepared => return prepared,
+    };
+    let Some(block_length) = request.block_length else { return Err(failure) };
+    let key = ReplicaKey { block: request.id, generation: request.generation };
+    let range = in_groups(&request, block_length)?;
+    let rebuild =
+        Box::pin(Rebuild::begin(node, (key, block_length), range.clone(), reader)).await?;
+    let (rebuild, proof) = rebuild.ok_or(failure)?;
+    Ok(Prepared { origin: Origin::Rebuilt(Box::new(rebuild)), block_length, range, proof })
+}
+
+/// Prepares another datanode's read of a stripe's member. It is never rebuilt, or rebuilds could wait for each other.
+async fn prepare_member(
+    node: &Arc<Node>,
+    request: ReadBlock,
+    purpose: Purpose,
+) -> Result<Prepared, Failure> {
+    node.degraded_reads.enable();
+    if purpose == Purpose::Check {
+        let key = ReplicaKey { block: request.id, generation: request.generation };
+        let store = Arc::clone(&node.store);
+        let synced = run_blocking(move || store.settle(key)).await;
+        synced.map_err(|_panicked| Failure::here(Code::Disk, "syncing a replica failed"))??;
+    }
+    prepare_stored(node, request).await
+}
+
 /// Opens the block and calls [`prepare`]. This uses a blocking thread for an open block found at startup, whose hashes
 /// must first be computed by reading it.
-pub(crate) async fn prepare_anywhere(
-    node: &Arc<Node>,
-    key: ReplicaKey,
-    request: ReadBlock,
-) -> Result<Prepared, Failure> {
+async fn prepare_stored(node: &Arc<Node>, request: ReadBlock) -> Result<Prepared, Failure> {
+    let key = ReplicaKey { block: request.id, generation: request.generation };
     let readable = open(node, key, &request)?;
     if readable.is_known() {
         return prepare(node, readable, &request);
@@ -110,9 +208,8 @@ fn open(node: &Node, key: ReplicaKey, request: &ReadBlock) -> Result<Readable, S
     }
 }
 
-/// Validates the requested range, and reads the hashes that the reader needs to verify it.
-fn prepare(node: &Node, readable: Readable, request: &ReadBlock) -> Result<Prepared, Failure> {
-    let block_length = request.block_length.unwrap_or_else(|| readable.length());
+/// Validates the requested range, and extends it to checksum group boundaries.
+fn in_groups(request: &ReadBlock, block_length: u64) -> Result<Range<u64>, Failure> {
     let asked = request.offset + request.length;
     if asked > block_length {
         let message =
@@ -121,26 +218,35 @@ fn prepare(node: &Node, readable: Readable, request: &ReadBlock) -> Result<Prepa
     }
     let start = request.offset / GROUP_BYTES * GROUP_BYTES;
     let end = asked.next_multiple_of(GROUP_BYTES).min(block_length);
-    let proof = readable.proof(block_length, (start / GROUP_BYTES) as usize..groups_of(end));
+    Ok(start..end)
+}
+
+/// Reads the hashes that the reader needs to verify the requested range.
+fn prepare(node: &Node, readable: Readable, request: &ReadBlock) -> Result<Prepared, Failure> {
+    let block_length = request.block_length.unwrap_or_else(|| readable.length());
+    let range = in_groups(request, block_length)?;
+    let proof = readable.proof(block_length, groups_of(range.start)..groups_of(range.end));
     let proof = proof.map_err(|failure| node.store.judge(&readable, failure))?;
-    Ok(Prepared { readable, block_length, range: start..end, proof })
+    Ok(Prepared { origin: Origin::Stored(readable), block_length, range, proof })
 }
 
 /// Sends the response header, the proof hashes and the first frame with one system call, and then the other frames.
 async fn send(
     node: &Node,
     connection: &mut BlockConnection,
-    Prepared { readable, block_length, range, proof }: Prepared,
-    values_only: bool,
+    mut prepared: Prepared,
+    (values_only, purpose): (bool, Purpose),
     has_slot: bool,
 ) -> Result<(), ReadAbort> {
+    let (range, proof) = (prepared.range.clone(), std::mem::take(&mut prepared.proof));
+    let (file_offset, generation) = prepared.identity();
     let proof_header = FrameHeader::plain(FrameKind::Proof, proof.len()).encode();
     let kind = Some(wire::block_response::Kind::Read(wire::ReadStart {
         offset: range.start,
         byte_count: range.end - range.start,
-        block_length,
-        file_offset: readable.file_offset(),
-        generation: readable.generation().0,
+        block_length: prepared.block_length,
+        file_offset,
+        generation: generation.0,
     }));
     let (start, (_, writer)) = (wire::BlockResponse { kind }, connection.halves());
     if values_only {
@@ -150,10 +256,8 @@ async fn send(
             .await
             .map_err(ReadAbort::ReaderGone);
     }
-    let frame_bytes = if has_slot { FRAME_PAYLOAD_BYTES as u64 } else { GROUP_BYTES };
-    let mut frames =
-        ReadAhead::new(node, readable, range.clone(), frame_bytes, Caching::IfRepeated);
-    let first = frames.next().await.map_err(|failure| ReadAbort::Refused(failure.into()))?;
+    let mut frames = prepared.into_frames(node, has_slot, purpose);
+    let first = frames.next().await.map_err(ReadAbort::Refused)?;
     let header = FrameHeader::data(range.start, first.len(), false).encode();
     writer.queue_message(&start).map_err(ReadAbort::ReaderGone)?;
     let parts: [&[u8]; 4] = [&proof_header, &proof, &header, first];
@@ -161,7 +265,17 @@ async fn send(
     node.metrics.sent(first.len() as u64);
     let mut offset = range.start + first.len() as u64;
     while offset < range.end {
+        let began = is_background(purpose).then(|| node.seams.clock.now());
         let frame = frames.next().await.map_err(ReadAbort::Failed)?;
+        if let Some(began) = began {
+            // Only the time to read counts. The datanode that derives also pauses, which would be paid for twice.
+            let (bytes, took) = (frame.len() as u64, node.seams.clock.now().saturating_sub(began));
+            let share = node.config.repair_share();
+            let pause = share.pause_after(bytes, took, node.has_clients(), node.repairs.sending());
+            if !pause.is_zero() {
+                tokio::time::sleep(pause).await;
+            }
+        }
         let header = FrameHeader::data(offset, frame.len(), false).encode();
         writer.write_all_vectored(&[&header, frame]).await.map_err(ReadAbort::ReaderGone)?;
         offset += frame.len() as u64;

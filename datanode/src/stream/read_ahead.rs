@@ -17,6 +17,8 @@ use super::buffers::FrameBuffer;
 use super::slots::Slot;
 use crate::blocks::StoreError;
 use crate::blocks::read::readable::Readable;
+use crate::blocks::store::OpenReplica;
+use crate::engine::write_route::LARGE_FRAME_BYTES;
 use crate::node::Node;
 
 /// Maximum number of frames that one background read job reads. A stream holds the frames of two jobs.
@@ -34,6 +36,16 @@ pub(crate) enum Caching {
     /// It reads from the cache. At the first miss, [`ReadHistory`](crate::engine::read_history::ReadHistory) decides
     /// whether the rest of a long read fills the cache or bypasses it.
     IfRepeated,
+}
+
+impl Caching {
+    /// Chooses how a re-replication, or the work on a stripe, reads `replica`.
+    pub(crate) fn for_repair(node: &Node, replica: &OpenReplica) -> Self {
+        // Direct I/O needs another thread, which is not worthwhile for a small replica that may be cached.
+        let is_large = replica.length >= LARGE_FRAME_BYTES.min(node.config.direct_io_after.0);
+        let is_direct = node.config.direct_io && is_large && node.store.is_synced(replica.key);
+        if is_direct { Self::Direct } else { Self::Cached }
+    }
 }
 
 /// A buffer, and where in it the frame is.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use doldam_proto::convert::block_stream::{BlockOperation, BlockRequest};
 use doldam_proto::wire;
+use doldam_proto::wire::read_block::Purpose;
 use doldam_runtime::admission::Admitted;
 use doldam_runtime::connection::BlockConnection;
 use doldam_runtime::security::Session;
@@ -15,7 +16,7 @@ use tracing::{Instrument, debug};
 
 use super::compose::serve_compose;
 use super::failure::{Code, Failure};
-use super::read::serve_read;
+use super::read::{is_background, serve_read};
 use super::write::serve_write;
 use crate::metrics::Operation;
 use crate::node::Node;
@@ -129,6 +130,17 @@ fn what(request: &wire::BlockRequest) -> &'static str {
     }
 }
 
+/// Returns what a validated request does not keep: the tokens of a composition's pieces, and the purpose of a read.
+fn extras(request: &wire::BlockRequest) -> (Vec<Bytes>, Purpose) {
+    match &request.operation {
+        Some(wire::block_request::Operation::Compose(compose)) => {
+            (piece_tokens(compose.pieces.as_ref()), Purpose::Unspecified)
+        }
+        Some(wire::block_request::Operation::Read(read)) => (Vec::new(), read.purpose()),
+        _ => (Vec::new(), Purpose::Unspecified),
+    }
+}
+
 async fn serve_request(
     node: &Arc<Node>,
     connection: &mut BlockConnection,
@@ -143,12 +155,7 @@ async fn serve_request(
     let token = std::mem::take(&mut request.token);
     let token = if peer.session.is_some() { token } else { Bytes::new() };
     let mut relay = Relay { trace, token, user: None };
-    let tokens = match &request.operation {
-        Some(wire::block_request::Operation::Compose(compose)) => {
-            piece_tokens(compose.pieces.as_ref())
-        }
-        _ => Vec::new(),
-    };
+    let (tokens, purpose) = extras(&request);
     if request.identify {
         return crate::identify::identify(node, connection).await;
     }
@@ -192,11 +199,12 @@ async fn serve_request(
     let _stream = node.streams.enter();
     let repair = match &request.operation {
         BlockOperation::Write(write) if write.repair.is_some() => Some(node.repairs.receive()),
+        _ if is_background(purpose) => Some(node.repairs.send()),
         _ => None,
     };
     let after = match request.operation {
         BlockOperation::Write(write) => serve_write(node, connection, write, &relay).await,
-        BlockOperation::Read(read) => serve_read(node, connection, read, relay.user.as_ref()).await,
+        BlockOperation::Read(read) => serve_read(node, connection, (read, purpose), &relay).await,
         BlockOperation::Compose(compose) => {
             serve_compose(node, connection, (compose, tokens), &relay).await
         }

@@ -34,6 +34,7 @@ use crate::blocks::store::BlockStore;
 use crate::config::DatanodeConfig;
 use crate::descriptor_limits::DescriptorLimits;
 use crate::engine::replica::ReplicaKey;
+use crate::erasure::degraded_read::DegradedReads;
 use crate::metrics::Metrics;
 use crate::node::{Membership, Node, Repairs};
 use crate::security::Security;
@@ -102,6 +103,7 @@ impl TestNode {
             membership,
             security,
             stopping: tasks.stopping(),
+            degraded_reads: DegradedReads::new(1024),
         });
         Self { node, store, disk, dir, tasks }
     }

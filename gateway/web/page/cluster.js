@@ -67,6 +67,7 @@ function alarmList(alarms) {
 }
 
 function facts(report) {
+  const { erasure } = report;
   const ms = report.journal_sync_us / 1000;
   const fact = (name, ...value) => h("div", {}, h("dt", {}, name), h("dd", {}, ...value));
   return h(
@@ -80,6 +81,7 @@ function facts(report) {
       fact("Uptime", span(report.uptime_ms)),
       fact("Version", report.version),
       fact("Namespace", `${count(report.files, "file")}, ${count(report.directories, "directory", "directories")}`),
+      erasure && fact("Erasure coding", `${size(erasure.coded_bytes)} in ${count(erasure.stripes, "stripe")}, ${erasure.degraded_stripes} degraded, saving ${size(erasure.saved_bytes)}`),
     ),
   );
 }

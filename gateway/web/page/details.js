@@ -52,23 +52,36 @@ async function load(path, body) {
       { class: "facts" },
       fact("Digest (b3sum)", h("code", { class: "digest" }, file.digest), button),
       fact("Size", `${size(file.bytes)} in ${count(health.block_count, "block")} of up to ${size(file.block_bytes)}`),
-      fact("Replication", `${file.replication}, ${HEALTH[health.health]}`),
+      fact("Replication", `${file.replication}, ${stateOf(health.health, health.erasure?.degraded_stripes > 0)}`),
+      health.erasure && fact("Erasure coding", erasureText(health.erasure)),
       fact("Owner", owner(file)),
       fact("Permissions", h("code", {}, permissions(file)), ` (${file.permissions})`),
       fact("Modified", moment(file.modified_ms), file.being_written && ", being written"),
     ),
     preview(path, file),
-    blockMap(health.blocks, file),
+    blockMap(health.blocks, file, health.erasure?.stripes ?? []),
   );
 }
 
+const stateOf = (health, isStriped) => (isStriped && health === "under_replicated" ? "degraded" : HEALTH[health]);
+
+function erasureText(erasure) {
+  const parts = [
+    erasure.coded_bytes > 0 && `${size(erasure.coded_bytes)} in ${count(erasure.stripe_count, "stripe")}, saving ${size(erasure.saved_bytes)}`,
+    erasure.pending_bytes > 0 && `${size(erasure.pending_bytes)} left to convert`,
+    erasure.why_replicated && `not being converted: ${erasure.why_replicated}`,
+  ];
+  return parts.filter(Boolean).join("; ") || "none";
+}
+
 /** Each block with the datanodes that hold it, some at a time. */
-function blockMap(blocks, file) {
+function blockMap(blocks, file, stripes) {
+  const stripeOf = new Map(stripes.flatMap((stripe) => stripe.members.map((member) => [member.id, stripe])));
   const rows = h("tbody");
   const more = h("p", { class: "more" });
   const show = () => {
     const from = rows.children.length;
-    rows.append(...blocks.slice(from, from + BLOCKS).map((block) => blockRow(block, file)));
+    rows.append(...blocks.slice(from, from + BLOCKS).map((block) => blockRow(block, file, stripeOf.get(block.id))));
     const left = blocks.length - rows.children.length;
     more.replaceChildren(...(left > 0 ? [h("button", { onclick: show }, `Show more (${count(left, "block")} left)`)] : []));
   };
@@ -78,7 +91,7 @@ function blockMap(blocks, file) {
   return h("section", { hidden: blocks.length === 0 }, h("h2", {}, "Block locations"), table, more);
 }
 
-function blockRow(block, file) {
+function blockRow(block, file, stripe) {
   const bytes = Math.min(file.block_bytes, file.bytes - block.index * file.block_bytes);
   const bad = block.health === "missing" ? "lost or corrupt" : "corrupt";
   const replica = (kind) => (node) =>
@@ -86,8 +99,8 @@ function blockRow(block, file) {
   return h(
     "tr",
     {},
-    h("th", { scope: "row" }, `${block.index}`, h("span", { class: "quiet" }, ` · id ${block.id} · ${size(bytes)}`)),
-    h("td", { class: block.health }, HEALTH[block.health]),
+    h("th", { scope: "row" }, `${block.index}`, h("span", { class: "quiet" }, ` · id ${block.id} · ${size(bytes)}`, stripe && ` · stripe ${stripe.id} (${stripe.scheme})`)),
+    h("td", { class: block.health }, stateOf(block.health, stripe?.state === "sealed")),
     h("td", {}, h("ul", { class: "replicas" }, block.replicas.map(replica(null)), block.bad_replicas.map(replica("bad")))),
   );
 }

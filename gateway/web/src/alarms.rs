@@ -1,6 +1,7 @@
 //! Derives alarms, each with a next step, from the state of a cluster. It does no I/O.
 
 mod disks;
+mod erasure;
 pub(crate) mod group;
 mod membership;
 mod open_files;

@@ -84,6 +84,11 @@ fn failed(path: &str, why: &str) -> String {
     format!("{why}\n\n\nFsck on path '{path}' FAILED\n")
 }
 
+/// Whether a block is readable but has too few replicas. A block of a whole stripe needs only one.
+fn lacks_replicas(block: &FsckBlock, replication: u32) -> bool {
+    !matches!(block.health, BlockHealth::Healthy | BlockHealth::Missing) && block.live < replication
+}
+
 /// A check in progress.
 struct Check {
     client: Client,
@@ -130,8 +135,7 @@ impl Check {
                 "{path} {bytes} bytes, replicated: replication={replication}, {blocks} block(s): {state}"
             );
         }
-        for block in file.blocks.iter().filter(|block| (1..file.replication).contains(&block.live))
-        {
+        for block in file.blocks.iter().filter(|block| lacks_replicas(block, file.replication)) {
             let (name, wanted, live) = (self.name(block), file.replication, block.live);
             _ = writeln!(
                 lines,
@@ -142,7 +146,7 @@ impl Check {
             _ = writeln!(lines, "{path}: MISSING {} blocks", missing.count());
         }
         for block in file.blocks.iter().filter(|_| self.has("files") && self.has("blocks")) {
-            let state = if block.live == 0 {
+            let state = if block.health == BlockHealth::Missing {
                 "MISSING!".to_owned()
             } else {
                 format!("Live_repl={}", block.live)

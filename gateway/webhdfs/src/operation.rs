@@ -11,7 +11,7 @@ use crate::{
     Call, change, checksum, download, inspect, listing, redirect, snapshot, upload, xattr,
 };
 
-const NO_ERASURE_CODING: &str = "Doldam has no erasure coding";
+const NO_STRIPED_FILES: &str = "Doldam has no striped files; use `doldam ec`";
 const ONE_STORAGE_TYPE: &str = "Doldam has only one storage type";
 
 /// A request's effect on the cluster, which determines whether a client may repeat it when its outcome is unknown.
@@ -43,7 +43,7 @@ pub(crate) async fn run(call: &Call<'_>, op: &str, body: &mut Body) -> Result<Re
         ("POST", "CONCAT") => change::concat(call).await,
         ("POST", "TRUNCATE") => change::truncate(call).await,
         ("POST", "UNSETSTORAGEPOLICY") => change::on_path(call, "unsetStoragePolicy").await,
-        ("POST", "UNSETECPOLICY") => Err(Error::unsupported(op, NO_ERASURE_CODING)),
+        ("POST", "UNSETECPOLICY") => Err(Error::unsupported(op, NO_STRIPED_FILES)),
         ("DELETE", "DELETE") => change::delete(call).await,
         ("DELETE", "DELETESNAPSHOT") => snapshot::delete(call).await,
         _ => Err(unknown(call, op)),
@@ -110,7 +110,7 @@ async fn put(call: &Call<'_>, op: &str) -> Result<Response, Error> {
         "REMOVEDEFAULTACL" => "removeDefaultAcl",
         "CREATESYMLINK" => return Err(Error::unsupported(op, "Doldam has no symbolic links")),
         "ENABLEECPOLICY" | "DISABLEECPOLICY" | "SETECPOLICY" => {
-            return Err(Error::unsupported(op, NO_ERASURE_CODING));
+            return Err(Error::unsupported(op, NO_STRIPED_FILES));
         }
         "SATISFYSTORAGEPOLICY" | "SETQUOTABYSTORAGETYPE" => {
             return Err(Error::unsupported(op, ONE_STORAGE_TYPE));

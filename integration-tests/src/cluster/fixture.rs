@@ -7,9 +7,9 @@ use std::process::Command;
 use super::layout::Layout;
 
 /// The rack of each datanode in a fixture, by datanode index.
-const RACKS: [&str; 3] = ["/r1", "/r1", "/r2"];
+const RACKS: [&str; 4] = ["/r1", "/r1", "/r2", "/r2"];
 
-/// An archive of a test cluster's data directories: three datanodes, and either one namenode or a group of three.
+/// An archive of a test cluster's data directories: three or four datanodes, and one namenode or a group of three.
 #[derive(Debug, Clone)]
 pub struct Fixture {
     /// The path of the archive, such as `fixtures/c489dad/clean.tar.gz`.
@@ -52,23 +52,27 @@ impl Fixture {
         let mut tar = Command::new("tar");
         tar.args(["--sparse", "--sort=name", "--owner=0", "--group=0", "--numeric-owner", "-czf"]);
         tar.arg(&self.archive).arg("-C").arg(source);
-        tar.args(["namenode", "datanode-0", "datanode-1", "datanode-2"]);
+        tar.arg("namenode").args(datanodes_in(source));
         assert!(tar.status().unwrap().success());
     }
 
-    /// Extracts the directories `namenode` and `datanode-0` to `datanode-2` into the existing directory `target`, and
+    /// Extracts the directories `namenode`, `datanode-0` and so on into the existing directory `target`, and
     /// returns the layout of a cluster that uses them. The fixture of a namenode group also has `namenode-1` and
     /// `namenode-2`.
     pub fn unpack(&self, target: &Path) -> Layout {
         let mut tar = Command::new("tar");
         tar.args(["--no-same-owner", "-xzf"]).arg(&self.archive).arg("-C").arg(target);
         assert!(tar.status().unwrap().success(), "cannot extract {}", self.archive.display());
-        let datanodes =
-            (0..RACKS.len()).map(|index| vec![target.join(format!("datanode-{index}"))]);
-        Layout::in_racks(&RACKS)
+        let datanodes: Vec<_> = datanodes_in(target).map(|name| vec![target.join(name)]).collect();
+        Layout::in_racks(&RACKS[..datanodes.len()])
             .namenode_dir(target.join("namenode"))
-            .datanode_dirs(datanodes.collect())
+            .datanode_dirs(datanodes)
     }
+}
+
+fn datanodes_in(directory: &Path) -> impl Iterator<Item = String> {
+    let names = (0..RACKS.len()).map(|index| format!("datanode-{index}"));
+    names.filter(|name| directory.join(name).exists())
 }
 
 /// Returns the fixtures directory, which has a subdirectory for each release.

@@ -1,4 +1,5 @@
-//! Invariant: every block of an acknowledged file has an intact copy on some disk, whichever servers are down.
+//! Invariant: every block of an acknowledged file has an intact copy on some disk, or enough other members of its
+//! stripe have, whichever servers are down.
 //!
 //! The check fails as soon as the last copy disappears, long before a reader would notice. It skips files whose
 //! requested durability was too weak for a power failure that followed, because their survival was never guaranteed.
@@ -13,7 +14,8 @@ use crate::simulation::world::World;
 
 /// Checks that every block of every acknowledged file has an intact copy.
 pub(super) fn check(world: &World) -> Result<(), Violation> {
-    let there = replica_hashes(world);
+    let mut there = replica_hashes(world);
+    world.mixed.stripes.add_decodable(&mut there);
     let contents = world.contents.borrow();
     for content in certain_contents(world) {
         let facts = contents.get(content);

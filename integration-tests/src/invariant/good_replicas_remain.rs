@@ -1,5 +1,5 @@
-//! Invariant: when the namenode removes a good replica, enough others are intact. A forged replica never counts as
-//! good.
+//! Invariant: when the namenode removes a good replica or a block's parity, enough replicas are intact. A forged
+//! replica never counts as good.
 //!
 //! The namenode reports each such step through [`replica_probe`](doldam_namenode::replica_probe).
 
@@ -8,10 +8,8 @@ use std::rc::Rc;
 use doldam_namenode::engine::namespace::view::Block;
 use doldam_namenode::replica_probe::{Observer, Step};
 use doldam_proto::digest::block::subtree_value;
-use doldam_proto::digest::group::group_chaining_value;
-use doldam_proto::limits::GROUP_BYTES;
 
-use super::stored_replicas::each_replica;
+use super::stored_replicas::{each_replica, group_hashes, replica_name};
 use crate::simulation::Violation;
 use crate::simulation::world::{Server, World};
 
@@ -59,13 +57,39 @@ fn check(world: &World, step: Step, block: &Block, address: &str) -> Result<(), 
                 return Err(Violation::new(REMAIN, what));
             }
         }
+        Step::Sealed { waited } => {
+            let began = world.now().saturating_sub(waited);
+            let counts = |server: &&Server| {
+                server.flipped_at.is_some_and(|at| at >= began)
+                    || has_durable_replica(world, server, block)
+            };
+            if !this.iter().any(counts) {
+                return Err(Violation::new(
+                    REMAIN,
+                    format!("{address} is sealed without {block:?}"),
+                ));
+            }
+            if let Some(stripe) = block.stripe.as_ref().filter(|it| it.members[0].id == block.id) {
+                world.mixed.stripes.add(world, stripe)?;
+            }
+        }
+        Step::Released { kept } => {
+            let counts = |server: &&&Server| {
+                server.flipped_at.is_some() || has_durable_replica(world, server, block)
+            };
+            let left = this.iter().chain(&others).filter(counts).count();
+            if left < kept {
+                let what = format!("{left} of {kept} are intact without parity: {block:?}");
+                return Err(Violation::new(REMAIN, what));
+            }
+        }
     }
     Ok(())
 }
 
 /// Returns the id of each replica file that the server has for `block`, and whether the file has the block's bytes.
 fn files_of(world: &World, server: &Server, block: &Block) -> Vec<(u64, bool)> {
-    let name = format!("{:016x}_{}_{}", block.id.0, block.generation.0, block.length);
+    let name = replica_name(block.id, block.generation, block.length);
     let mut files = Vec::new();
     each_replica(world, server, |found| {
         if found.name == name {
@@ -75,10 +99,14 @@ fn files_of(world: &World, server: &Server, block: &Block) -> Vec<(u64, bool)> {
     files
 }
 
+fn has_durable_replica(world: &World, server: &Server, block: &Block) -> bool {
+    let (name, mut has_it) = (replica_name(block.id, block.generation, block.length), false);
+    each_replica(world, server, |found| {
+        has_it |= found.name == name && found.is_durable() && is_block(&found.bytes(), block);
+    });
+    has_it
+}
+
 fn is_block(bytes: &[u8], block: &Block) -> bool {
-    let offsets = (block.offset..).step_by(GROUP_BYTES as usize);
-    let groups = offsets.zip(bytes.chunks(GROUP_BYTES as usize));
-    let hashes: Vec<_> =
-        groups.map(|(offset, group)| group_chaining_value(offset, group)).collect();
-    subtree_value(&hashes) == Some(block.chaining_value)
+    subtree_value(&group_hashes(block.offset, bytes)) == Some(block.chaining_value)
 }

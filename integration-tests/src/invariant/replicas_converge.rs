@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use doldam_client::{BlockHealth, FsckFile};
+use doldam_client::{BlockHealth, CheckedFile};
 
 use super::{Copy, replica_copies};
 use crate::simulation::oracle::tree::snapshot_path;
@@ -14,19 +14,22 @@ use crate::simulation::world::World;
 ///
 /// # Errors
 /// Describes the first difference. The cluster may still be recovering.
-pub fn check(world: &World, files: &[FsckFile]) -> Result<(), String> {
+pub fn check(world: &World, files: &[CheckedFile]) -> Result<(), String> {
     let copies = replica_copies(world);
     let mut listed: BTreeSet<(usize, String)> = BTreeSet::new();
     // The replicas of snapshotted files that clients flush and append to. The oracle may not know their content,
     // because a writer may have extended the block beyond the snapshot's length without recording the bytes.
     let mut unknown: BTreeSet<String> = BTreeSet::new();
-    for file in files {
+    for CheckedFile { file, erasure, .. } in files {
         if file.health != BlockHealth::Healthy {
             return Err(format!("{} is {:?}: {:?}", file.path, file.health, file.blocks));
         }
-        for block in &file.blocks {
-            for node in &block.replicas {
-                let found = find(world, &copies, &node.address, block.id.0, block.generation.0)?;
+        let members = erasure.iter().flat_map(|it| &it.stripes).flat_map(|it| &it.members);
+        let members = members.map(|it| (it.id, it.generation, &it.replicas));
+        let blocks = file.blocks.iter().map(|it| (it.id, it.generation, &it.replicas));
+        for (block, generation, replicas) in blocks.chain(members) {
+            for node in replicas {
+                let found = find(world, &copies, &node.address, block.0, generation.0)?;
                 if file.path.starts_with(&snapshot_path(stream_snapshots::DIRECTORY, "")) {
                     unknown.insert(found.1.clone());
                 }

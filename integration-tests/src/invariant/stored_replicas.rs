@@ -5,6 +5,10 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use doldam_datanode::inspect::{self, PackedReplica};
+use doldam_proto::digest::ChainingValue;
+use doldam_proto::digest::group::group_chaining_value;
+use doldam_proto::id::{BlockId, Generation};
+use doldam_proto::limits::GROUP_BYTES;
 
 use crate::simulation::disk::Seen;
 use crate::simulation::world::{Server, World};
@@ -47,10 +51,25 @@ pub(super) struct Found<'a> {
 }
 
 impl Found<'_> {
+    pub(super) fn is_durable(&self) -> bool {
+        self.file.is_durable(self.end)
+    }
+
     pub(super) fn bytes(&self) -> Vec<u8> {
         let start = self.packed.map_or(0, |packed| packed.data.start);
         self.file.bytes(self.end).get(start..).unwrap_or_default().to_vec()
     }
+}
+
+/// Returns the name that [`Found`] has for a replica.
+pub(super) fn replica_name(block: BlockId, generation: Generation, length: u64) -> String {
+    format!("{:016x}_{}_{length}", block.0, generation.0)
+}
+
+/// Returns the hash of each checksum group of a block at `offset` of its file.
+pub(super) fn group_hashes(offset: u64, bytes: &[u8]) -> Vec<ChainingValue> {
+    let groups = (offset..).step_by(GROUP_BYTES as usize).zip(bytes.chunks(GROUP_BYTES as usize));
+    groups.map(|(offset, group)| group_chaining_value(offset, group)).collect()
 }
 
 /// Returns the hashes of all replicas on all disks.
@@ -124,7 +143,7 @@ fn read_packs(world: &World, server: &Server) {
         });
         let [records, index, marks] = &files;
         let replicas = inspect::pack(&names[0], records, index, marks).into_iter().map(|it| {
-            let name = format!("{:016x}_{}_{}", it.block.0, it.generation.0, it.data.len());
+            let name = replica_name(it.block, it.generation, it.data.len() as u64);
             let hash = blake3::hash(records.get(it.data.clone()).unwrap_or_default());
             (name, it, hash)
         });

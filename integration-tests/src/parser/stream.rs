@@ -129,6 +129,7 @@ pub(super) fn stream_message_seeds() -> Vec<Vec<u8>> {
         length: 4096,
         block_length: 70_000,
         values_only: true,
+        purpose: 0,
     };
     let read = BlockRequest {
         token: bytes::Bytes::new(),

@@ -10,6 +10,7 @@ use doldam_runtime::tasks::with_causes;
 use futures::TryStreamExt;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::mixed::erasure;
 use super::workload::Actor;
 use super::world::{World, home};
 use super::{Violation, hadoop, mixed};
@@ -72,6 +73,9 @@ pub async fn check(world: &Rc<World>) -> Result<(), Violation> {
         Box::pin(hadoop::deferred::check(world, fault)).await?;
         until_healthy(world, &actors[0].1, Instant::now() + HEALING_MAX).await?;
     }
+    for step in erasure::STEPS.into_iter().filter(|_| world.settings.is_mixed) {
+        Box::pin(erasure::check_step(world, &actors[0].1, step)).await?;
+    }
     invariant::check(world)
 }
 
@@ -123,7 +127,11 @@ pub(super) fn unhealthy(why: &str) -> Violation {
     Violation::new("the cluster heals", format!("not after {HEALING_MAX:?}: {why}"))
 }
 
-async fn until_healthy(world: &World, client: &Client, deadline: Instant) -> Result<(), Violation> {
+pub(super) async fn until_healthy(
+    world: &World,
+    client: &Client,
+    deadline: Instant,
+) -> Result<(), Violation> {
     loop {
         invariant::check(world)?;
         world.until_group_converges(deadline).await.map_err(|why| unhealthy(&why))?;
@@ -153,11 +161,13 @@ async fn is_healthy(world: &World, client: &Client) -> Result<(), String> {
         return Err(format!("{live} datanodes are live, found is {found:?}: {report:?}"));
     }
     let mut files = Vec::new();
-    let snapshots = snapshots(world);
+    let mut snapshots = snapshots(world);
+    snapshots.extend(world.mixed.has_cold_snapshot.get().then(|| erasure::SNAPSHOT.to_owned()));
     for path in std::iter::once("/").chain(snapshots.iter().map(String::as_str)) {
-        let found: Result<Vec<FsckFile>, _> = client.fsck(path, false).try_collect().await;
+        let found: Result<Vec<_>, _> = client.fsck_with_placement(path, false).try_collect().await;
         files.extend(found.map_err(|error| with_causes(&error))?);
     }
+    files.iter().try_for_each(erasure::check_settled)?;
     replicas_converge::check(world, &files)
 }
 

@@ -6,14 +6,16 @@
 //! - An `administrator`, who decommissions, balances, lowers replication factors, and botches copies of disks.
 //!   The administrator also changes `acls`, creates names in `bursts`, writes S3 `objects`, and enters safe mode
 //!   for a moment.
+//! - [`erasure`] coding of the files of all clients.
 //! - Final checks of reserved space and of the replicas that a concatenation gets.
 
 mod acls;
 mod administrator;
 mod bursts;
+pub mod erasure;
 mod objects;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -31,6 +33,7 @@ use super::disk::{Faults, Journal};
 use super::oracle::content::{ContentId, bytes_of};
 use super::settings::pick;
 use super::world::World;
+use crate::invariant::stripes_protect_data::SealedStripes;
 
 /// The machine from which the administrator works.
 pub const MACHINE: &str = "adm";
@@ -46,6 +49,12 @@ const SLOW_SYNC: Duration = Duration::from_millis(2500);
 /// The state of the mixed workload.
 #[derive(Debug, Default)]
 pub struct Mixed {
+    /// The stripes that were sealed.
+    pub stripes: SealedStripes,
+    /// Whether the snapshot [`erasure::SNAPSHOT`] exists.
+    pub has_cold_snapshot: Cell<bool>,
+    /// The files that are converted before the faults.
+    pub archive: erasure::Archive,
     grants: acls::Grants,
     bursts: bursts::Bursts,
     objects: objects::Objects,
@@ -120,6 +129,7 @@ pub(super) async fn write_last(world: &World, client: &Client) -> Result<(), Vio
         return Ok(());
     }
     let checks = async {
+        world.mixed.archive.read(world, client).await?;
         client.mkdir("/last", true).await?;
         let violation = delete_open_file(world, client).await?.or(concat(world, client).await?);
         client.delete("/last", true).await?;

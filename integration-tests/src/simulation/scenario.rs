@@ -34,6 +34,9 @@ pub async fn run(world: &Rc<World>, skips_recovery: bool) -> Result<Summary, Vio
 
 async fn run_phases(world: &Rc<World>, skips_recovery: bool) -> Result<Summary, Violation> {
     start(world).await.map_err(|why| Violation::new("the cluster starts", why))?;
+    if world.settings.is_mixed {
+        Box::pin(world.mixed.archive.create(world)).await?;
+    }
     let mut actors: Vec<Actor> =
         (0..world.settings.clients).map(|number| Actor::new(world, number)).collect();
     let working = try_join_all(actors.iter_mut().map(Actor::work));
@@ -49,6 +52,7 @@ async fn run_phases(world: &Rc<World>, skips_recovery: bool) -> Result<Summary, 
         convergence::check(world).await?;
     }
     Ok(Summary {
+        stripes: world.mixed.stripes.count(),
         secs: world.now().as_secs(),
         namenodes: world.enabled_namenodes().len() as u64,
         leaders: world.group.observed.borrow().terms_served() as u64,

@@ -223,14 +223,15 @@ fn trouble_disk(world: &World, trouble: FaultKind, chance: &SeededRandom, server
 }
 
 /// Flips a bit in a random replica whose name starts with `prefix`. Only blocks with at least three intact, durable
-/// replicas qualify, because the cluster guarantees nothing with fewer. If several blocks share a replica file through
-/// hard links, all of them must qualify.
+/// replicas or with a whole stripe qualify, because the cluster guarantees nothing with less. If several blocks share a
+/// replica file through hard links, all of them must qualify.
 pub(super) fn flip(world: &World, chance: &SeededRandom, prefix: &str) {
     let copies = replica_copies(world);
     let mut flipped = world.flipped.borrow_mut();
     let is_safe = |name: &String, all: &[Copy]| {
         let durable = all.iter().filter(|copy| copy.is_good && copy.is_durable).count();
-        durable >= 3 && !flipped.contains(name)
+        (durable >= 3 && !flipped.contains(name))
+            || world.mixed.stripes.is_whole(name, &copies, &flipped)
     };
     let (safe, unsafe_ones): (Vec<_>, Vec<_>) =
         copies.iter().partition(|(name, all)| is_safe(name, all));

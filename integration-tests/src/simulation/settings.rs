@@ -78,8 +78,8 @@ impl Settings {
             group: GroupSettings::new(options),
         };
         if settings.is_mixed {
-            // Decommissioning needs a datanode to spare.
-            settings.datanodes = settings.datanodes.max(4);
+            // A stripe needs four datanodes, and decommissioning needs one to spare.
+            settings.datanodes = 5;
             settings.direct_io_after = ByteSize(pick(&chance, &[0, 64 << 10]));
             settings.has_hadoop = options.hadoop.unwrap_or(true);
         }

@@ -51,7 +51,7 @@ fn project() -> PathBuf {
 }
 
 /// Creates a user with a key and the private directory `/NAME`.
-async fn add_user(cluster: &Cluster, name: &str) -> (Credentials, Client) {
+pub(crate) async fn add_user(cluster: &Cluster, name: &str) -> (Credentials, Client) {
     let (admin, home) = (cluster.client().await, format!("/{name}"));
     let credentials = admin.create_access_key(name, None).await.unwrap();
     admin.mkdir(&home, true).await.unwrap();

@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use doldam_integration_tests::invariant::good_replicas_remain::{REMAIN, VERIFIED};
+use doldam_integration_tests::invariant::stripes_protect_data::RIGHT_PARITY;
 use doldam_integration_tests::simulation::hadoop::deferred::SURVIVE;
 use doldam_integration_tests::simulation::mixed::{REPLICATION, RESERVATIONS};
 use doldam_integration_tests::simulation::{Options, run};
@@ -21,7 +22,9 @@ fn mixed(seed: u64, namenodes: usize) -> Options {
 #[test]
 fn the_mixed_workload_keeps_every_promise() {
     for (seed, namenodes) in test_size(vec![(1, 1)], vec![(1, 1), (2, 3), (3, 1), (4, 5)]) {
-        assert_keeps_promises(&run(mixed(seed, namenodes)));
+        let run = run(mixed(seed, namenodes));
+        assert_keeps_promises(&run);
+        assert_ne!(run.result.unwrap().stripes, 0);
     }
 }
 
@@ -88,4 +91,19 @@ fn a_flush_on_the_word_of_one_datanode_is_found() {
 fn a_lost_deferred_flush_is_found() {
     assert_missed(Safeguard::CatchUp, &["what is flushed is seen"]);
     assert_missed(Safeguard::HashesOfShortBlocks, &[SURVIVE]);
+}
+
+#[test]
+fn wrong_parity_is_discarded_before_any_replica_is_deleted() {
+    let run =
+        run(Options { without: Some(Safeguard::RightParity), whole_trace: true, ..mixed(1, 1) });
+    assert_eq!(run.result.unwrap_err().what, "the archive is not converted");
+    assert!(run.trace.contains("the parity of a stripe is wrong"));
+    assert_missed(Safeguard::CheckParity, &[RIGHT_PARITY]);
+}
+
+#[test]
+#[ignore = "runs many seeds; `.ci/full long` runs it"]
+fn parity_that_is_deleted_too_early_is_found() {
+    assert_missed(Safeguard::ParityUntilReplicated, &["intact without parity"]);
 }

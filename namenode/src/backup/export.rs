@@ -9,6 +9,7 @@ use doldam_runtime::tasks::run_blocking;
 
 use super::format::{BackupInfo, CHUNK_BYTES, Encoder, put_record};
 use crate::driver::Driver;
+use crate::engine::records::stripes;
 use crate::engine::tables::{StoreError, Table, Tables};
 use crate::store::PinnedState;
 
@@ -39,7 +40,7 @@ impl Exporter {
         let part = match std::mem::replace(&mut self.next, Next::Nothing) {
             Next::Header(info) => {
                 self.next = Next::Records(0, None);
-                self.encoder.header(info)
+                self.encoder.header(info, !stripes::is_empty(tables)?)
             }
             Next::Records(position, after) => {
                 let payload = self.fill(tables, position, after)?;

@@ -20,8 +20,10 @@ use doldam_runtime::disk::{Disk, DiskFile, OpenMode};
 use super::BackupError;
 use crate::engine::tables::Table;
 
-/// The format that this release writes and reads.
-pub const VERSION: u32 = 1;
+/// The newest format that this release reads. It adds the table of stripes.
+pub const VERSION: u32 = 2;
+/// The format of a backup without that table, which older releases can restore.
+const PLAIN_VERSION: u32 = 1;
 const MAGIC: &[u8; 4] = b"DLDB";
 const HEADER_BYTES: usize = 40;
 const CHECKSUM_BYTES: usize = 16;
@@ -53,9 +55,9 @@ pub(super) struct Encoder {
 }
 
 impl Encoder {
-    pub(super) fn header(&mut self, info: BackupInfo) -> Bytes {
+    pub(super) fn header(&mut self, info: BackupInfo, has_stripes: bool) -> Bytes {
         let mut part = MAGIC.to_vec();
-        part.put_u32_le(VERSION);
+        part.put_u32_le(if has_stripes { VERSION } else { PLAIN_VERSION });
         part.put_slice(&info.cluster.0);
         part.put_u64_le(info.index.0);
         part.put_u64_le(info.created_ms);
@@ -124,7 +126,7 @@ impl BackupReader {
             return Err(BackupError::NotABackup { path: source.path });
         }
         let found = source.peek(8)?.slice(4..).get_u32_le();
-        if found != VERSION {
+        if !(PLAIN_VERSION..=VERSION).contains(&found) {
             return Err(BackupError::UnknownVersion { path: source.path, found });
         }
         let mut header = source.take(HEADER_BYTES)?.slice(8..);

@@ -81,7 +81,7 @@ impl LinkEnd {
         let mut orders = Vec::new();
         match self.orders.recv_many(&mut orders, ORDERS_PER_MESSAGE).await {
             0 => None,
-            _ => Some(NamenodeMessage { epoch: self.epoch.0, orders }),
+            _ => Some(NamenodeMessage { epoch: self.epoch.0, orders, erasure_coding: false }),
         }
     }
 }

@@ -58,7 +58,7 @@ pub(crate) struct PeriodicTasks {
     note_reads_at: Uptime,
     /// The planners' counters at the last metrics update. The metrics grow by the difference, because the planners
     /// restart from zero in each Raft term and the metrics do not.
-    counted: [u64; 5],
+    counted: [u64; 6],
 }
 
 impl PeriodicTasks {
@@ -81,13 +81,17 @@ impl PeriodicTasks {
             aged_to: started,
             measure_at: started,
             note_reads_at: started,
-            counted: [0; 5],
+            counted: [0; 6],
         }
     }
 
     /// Also aborts the multipart uploads that are older than `keep`.
     pub(crate) fn with_upload_keep(self, keep: Duration) -> Self {
         Self { uploads: UploadKeeper::new(keep, self.clock.now()), ..self }
+    }
+
+    pub(super) fn wall_ms(&self) -> u64 {
+        self.clock.wall_ms()
     }
 
     /// Runs the tasks that are due, and returns the metadata changes to propose.
@@ -242,11 +246,14 @@ impl PeriodicTasks {
             (&gauges.repair_failures, repair.failures),
             (&gauges.recoveries_shortened, recovery.shortened),
             (&gauges.recoveries_lost_bytes, recovery.lost_bytes),
+            (&gauges.erasure.failed_conversions, repair.failed_conversions),
         ];
         for ((counter, total), counted) in totals.into_iter().zip(&mut self.counted) {
             counter.inc_by(total.saturating_sub(*counted));
             *counted = total.max(*counted);
         }
+        // The error can be ignored, because a store failure already stops the process.
+        _ = driver.peek(|tables| Ok(gauges.erasure.measure(tables, &repair)?));
         set(&gauges.proposals_waiting, driver.waiting() as u64);
         let (unsure, _) =
             driver.peek(|tables| Ok(unsure_blocks(&cluster_state.cluster(), tables)?));

@@ -64,6 +64,7 @@ pub(crate) struct ClusterState {
     inherited: Mutex<Option<ClusterCondition>>,
     maintenance_left: Mutex<BTreeMap<NodeId, u64>>,
     has_abandoned: AtomicBool,
+    erasure_coding: AtomicBool,
     unknown_replicas: AtomicU64,
     messages: mpsc::Sender<NodeMessage>,
     questions: RepairQueries,
@@ -71,6 +72,8 @@ pub(crate) struct ClusterState {
     pub(crate) links: Links,
     /// The files with a pending access time update.
     pub(crate) reads: AccessTimes,
+    /// Why the latest conversion to erasure coding failed; empty if it succeeded.
+    pub(crate) conversion_failure: Mutex<String>,
 }
 
 impl ClusterState {
@@ -99,6 +102,8 @@ impl ClusterState {
             questions,
             links: Links::new(epoch),
             reads,
+            erasure_coding: AtomicBool::new(false),
+            conversion_failure: Mutex::default(),
         }
     }
 
@@ -269,6 +274,15 @@ impl ClusterState {
     /// Returns whether a file may have lost its writer since the last call.
     pub(crate) fn take_abandoned(&self) -> bool {
         self.has_abandoned.swap(false, Ordering::Relaxed)
+    }
+
+    /// Records that an erasure coding policy has been set at some time.
+    pub(crate) fn note_erasure_coding(&self) {
+        self.erasure_coding.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn uses_erasure_coding(&self) -> bool {
+        self.erasure_coding.load(Ordering::Relaxed)
     }
 
     pub(crate) fn set_repair(&self, stats: RepairStats, recovery: RecoveryStats) {

@@ -20,6 +20,7 @@ use crate::config::NamenodeConfig;
 use crate::driver::Driver;
 use crate::engine::cluster::{Cluster, Mode, NodeIdentity};
 use crate::engine::namespace::view;
+use crate::engine::records::meta;
 use crate::server::Server;
 
 /// The number of lease holders read from the store per batch.
@@ -68,6 +69,9 @@ pub(crate) async fn start(
     let cluster_state =
         ClusterState::new(Arc::clone(&clock), cluster, leases, driver.epoch(), ways_in, reads);
     let cluster_state = Arc::new(cluster_state);
+    if driver.read(|tables| Ok(meta::counters(tables)?.erasure_coding)).await? {
+        cluster_state.note_erasure_coding();
+    }
     cluster_state.inherit(findings.map(|it| it.condition).unwrap_or_default());
     for node in &known {
         let mode = Mode::of(node.decision, now, clock.wall_ms());

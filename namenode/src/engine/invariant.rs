@@ -5,6 +5,7 @@
 //! | Every inode is in exactly one place: a directory entry, a path reservation or the garbage queue | [`tree`] |
 //! | Path reservations and leases correspond exactly to the unfinished writes | [`writes`] |
 //! | Every block has one owner, and the blocks of a complete file cover all of it | [`blocks`] |
+//! | Stripes and their members refer to each other, and parity is charged to the files | [`stripes`] |
 //! | The replica, fingerprint and mis-replication tables match the block records | [`replicas`] |
 //! | A directory's totals match its subtree, and changes are marked on all ancestors | [`directories`] |
 //! | Values saved for snapshots are indexed by snapshot, and their references are counted | [`snapshots`] |
@@ -22,6 +23,7 @@ mod directories;
 mod owners;
 mod replicas;
 mod snapshots;
+mod stripes;
 mod totals;
 mod tree;
 mod uploads;
@@ -30,7 +32,9 @@ mod writes;
 use std::collections::{BTreeMap, BTreeSet};
 
 use doldam_proto::id::{ClientId, InodeId};
-use doldam_proto::wire::{BlockRecord, CountersRecord, GarbageRecord, InodeRecord, KeptRecord};
+use doldam_proto::wire::{
+    BlockRecord, CountersRecord, GarbageRecord, InodeRecord, KeptRecord, StripeRecord,
+};
 
 use super::records::{self, CONTINUE};
 use super::tables::{StoreError, Table, Tables};
@@ -66,6 +70,7 @@ fn check_all(tables: &dyn Tables, found: &mut Findings) -> Result<(), StoreError
     writes::check(&state, tables, found)?;
     uploads::check(&state, tables, found)?;
     blocks::check(&state, tables, found)?;
+    stripes::check(&state, tables, found)?;
     replicas::check(&state, tables, found)?;
     directories::check(&state, tables, found)?;
     snapshots::check(&state, tables, found)?;
@@ -126,6 +131,7 @@ struct Snapshot {
     blocks: BTreeMap<(InodeId, u32), BlockRecord>,
     garbage: BTreeMap<u64, GarbageRecord>,
     kept: BTreeMap<InodeId, KeptRecord>,
+    stripes: BTreeMap<InodeId, StripeRecord>,
 }
 
 impl Snapshot {
@@ -139,6 +145,7 @@ impl Snapshot {
             blocks: BTreeMap::new(),
             garbage: BTreeMap::new(),
             kept: BTreeMap::new(),
+            stripes: BTreeMap::new(),
         };
         records::inodes::scan_all(tables, &mut |id, record| {
             state.inodes.insert(id, record);
@@ -166,6 +173,10 @@ impl Snapshot {
         })?;
         records::snapshot_refs::scan_all(tables, &mut |id, record| {
             state.kept.insert(id, record);
+            CONTINUE
+        })?;
+        records::stripes::scan_all(tables, &mut |id, record| {
+            state.stripes.insert(id, record);
             CONTINUE
         })?;
         Ok(state)

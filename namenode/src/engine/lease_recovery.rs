@@ -186,6 +186,7 @@ impl LeaseRecoveryPlanner {
             | Event::BalanceStarted { .. }
             | Event::BalanceStopped
             | Event::RepairResumed
+            | Event::ErasurePolicyChanged
             | Event::Proposed(..) => {}
         }
         Ok(())

@@ -13,7 +13,7 @@ use doldam_proto::wire::{JoinRequest, MemberRecord, Membership};
 /// All members of a namenode group must apply every log entry identically. So a release that adds a command, or changes
 /// a command's effect, raises this number. It uses the new behavior only once the stored [`Membership::feature_level`]
 /// has reached that number.
-pub(crate) const FEATURE_LEVEL: u32 = OBJECT_FEATURE_LEVEL;
+pub(crate) const FEATURE_LEVEL: u32 = ERASURE_FEATURE_LEVEL;
 /// The feature level from which namenodes apply the changes of Hadoop clients.
 pub(crate) const HADOOP_FEATURE_LEVEL: u32 = 2;
 /// The feature level from which namenodes store security records, and apply the rules for authenticated callers.
@@ -28,6 +28,8 @@ pub(crate) const TOKEN_FEATURE_LEVEL: u32 = 6;
 pub(crate) const DEFERRAL_FEATURE_LEVEL: u32 = 7;
 /// The feature level from which namenodes store S3 objects and multipart uploads.
 pub(crate) const OBJECT_FEATURE_LEVEL: u32 = 8;
+/// The feature level from which namenodes store erasure coding policies and stripes.
+pub(crate) const ERASURE_FEATURE_LEVEL: u32 = 9;
 
 /// Returns the initial membership of a new namenode group. `former` is the group that last wrote the founding
 /// namenode's state, if any.

@@ -26,12 +26,14 @@
 //! - Renaming a directory may push its descendants past the limits on path length and depth. Renaming it back makes
 //!   them reachable again. Deletion and garbage collection use inode ids and are not affected.
 //! - Moving to the trash is a rename, and expiry from the trash is an ordinary delete.
+//! - A block that is a member of a stripe never changes, and outlives its place in the file ([`erasure`]).
 //! - The last replica of a block is never removed, whether it is good or corrupt.
 
 pub mod access;
 pub mod apply;
 pub(crate) mod attributes;
 mod block_map;
+pub(crate) mod erasure;
 mod format;
 mod garbage;
 mod hadoop;

@@ -10,6 +10,7 @@ pub mod policy;
 pub mod rack_aware;
 pub mod rejoin;
 pub mod rng;
+pub mod stripe;
 
 use doldam_proto::error::PlacementRejection;
 use doldam_proto::id::NodeId;

@@ -21,6 +21,7 @@
 //! | `Snapshots` | [`snapshots`] | inode u64 of a directory, name (UTF-8) | `SnapshotRecord` |
 //! | `History`, `HistoryOf` | [`history`] | see there | `HistoryRecord`, nothing |
 //! | `SnapshotRefs` | [`snapshot_refs`] | inode u64 | `KeptRecord` |
+//! | `Stripes` | [`stripes`] | kind u8, inode u64 | see there |
 //!
 //! A scan's visitor must not read from the tables being scanned, because the store may hold a lock during the scan.
 //!
@@ -48,6 +49,7 @@ pub(crate) mod retry_cache;
 pub(crate) mod security;
 pub(crate) mod snapshot_refs;
 pub(crate) mod snapshots;
+pub(crate) mod stripes;
 pub(crate) mod totals;
 pub(crate) mod xattrs;
 

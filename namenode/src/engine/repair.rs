@@ -9,7 +9,7 @@
 //! in the metadata, and a *deletion* makes the datanode delete it.
 //!
 //! [`policy`] and [`balance`] decide which copies a block needs besides reaching its replication factor. [`explain`]
-//! reports why a block is waiting.
+//! reports why a block is waiting. [`erasure`] converts files to stripes and back, and repairs stripes.
 //!
 //! Guarantees:
 //!
@@ -24,6 +24,7 @@ pub mod assess;
 pub mod balance;
 pub mod copy;
 mod disputes;
+pub mod erasure;
 mod events;
 pub mod explain;
 mod plan;
@@ -49,6 +50,8 @@ use self::copy::budget::{Budget, BudgetLimits, Resource};
 use self::copy::progress::{Copied, Progress};
 use self::copy::task::{CopyTask, Tasks};
 use self::copy::throttle::RateLimiter;
+use self::erasure::convert::Conversions;
+use self::erasure::scan::FileScan;
 use self::policy::maintenance;
 use self::policy::pause;
 use self::policy::pause::PauseLimits;
@@ -65,6 +68,7 @@ use super::cluster::capacity::Reserved;
 use super::cluster::{Cluster, Node, Uptime};
 use super::namespace::view::{self, Block};
 use super::placement::SeededRng;
+use super::records::meta;
 use super::tables::{StoreError, Tables};
 
 /// The settings of re-replication.
@@ -106,6 +110,8 @@ pub enum Event {
     BalanceStopped,
     /// An administrator ended the repair pause.
     RepairResumed,
+    /// An erasure coding policy was set or removed.
+    ErasurePolicyChanged,
     /// The datanode registered. Earlier commands to it are void, except that it may still run earlier deletions.
     NodeRegistered(NodeId),
     /// The datanode's first block report since it registered was reconciled with the metadata.
@@ -210,6 +216,8 @@ pub struct RepairStats {
     pub moves_running: usize,
     /// The number of blocks whose replicas all agree with each other and disagree with the metadata.
     pub disputed: usize,
+    /// The number of stripes whose parity was discarded after a failure, since the planner started.
+    pub failed_conversions: u64,
 }
 
 /// Decides which replicas are copied, verified and deleted.
@@ -246,6 +254,10 @@ pub struct RepairPlanner {
     balancing: Option<Balancing>,
     /// The balancer moves that are in progress, or that the nodes' reported usage may not reflect yet.
     moves: BTreeMap<BlockId, Move>,
+    /// The datanodes that each running rebuild reads from, by its block and target.
+    rebuild_sources: BTreeMap<(BlockId, NodeId), Vec<NodeId>>,
+    conversions: Conversions,
+    file_scan: FileScan,
 }
 
 /// The removal of a replica from its block's locations, while it has no result.
@@ -303,6 +315,9 @@ impl RepairPlanner {
             topology_changed: true,
             balancing: None,
             moves: BTreeMap::new(),
+            rebuild_sources: BTreeMap::new(),
+            conversions: Conversions::default(),
+            file_scan: FileScan::default(),
         }
     }
 
@@ -326,8 +341,12 @@ impl RepairPlanner {
         self.queue.unpark_due(now);
         self.update_pause(now, around.cluster);
         self.unblock(now);
-        if std::mem::take(&mut self.topology_changed) && self.topology.update(around.cluster) {
-            self.scans.start_placement();
+        if std::mem::take(&mut self.topology_changed) {
+            let has_grown = self.topology.has_grown(around.cluster);
+            let has_stripes = has_grown && meta::counters(around.tables)?.sealed_stripes > 0;
+            if self.topology.update(around.cluster) || has_stripes {
+                self.scans.start_placement();
+            }
         }
         if self.queue.take_overflowed() {
             self.scans.start_debts();
@@ -358,6 +377,7 @@ impl RepairPlanner {
                 self.plan(now, block, around, rng)?;
             }
         }
+        self.convert(now, around, rng)?;
         self.issue_verifications(now, around)?;
         self.issue_deletions(now, around)?;
         self.balance(now, around)?;
@@ -366,7 +386,8 @@ impl RepairPlanner {
 
     /// Returns whether another call of [`poll_actions`](Self::poll_actions) has work to do immediately.
     pub fn has_backlog(&self) -> bool {
-        let has_plans = self.queue.has_ready() || self.pending_removals.has_news();
+        let has_plans =
+            self.queue.has_ready() || self.pending_removals.has_news() || self.file_scan.has_more;
         self.scans.has_work() || (!self.paused && has_plans)
     }
 
@@ -426,6 +447,7 @@ impl RepairPlanner {
             failures: self.failures,
             moves_running: self.moves_running(),
             disputed: self.disputed_blocks().len(),
+            failed_conversions: self.conversions.failures,
         }
     }
 
@@ -481,7 +503,10 @@ impl RepairPlanner {
             // An administrator may stop the node once no block needs a copy. So count only replicas that a block report
             // has confirmed.
             assessment.live.retain(is_confirmed);
-            assessment.live.is_empty() || maintenance::copies_needed(&assessment) > 0
+            match assessment.under_parity() {
+                Some(stripe) if stripe.survives_maintenance => false,
+                _ => assessment.live.is_empty() || maintenance::copies_needed(&assessment) > 0,
+            }
         };
         let mut needy = 0;
         for id in &pass.blocks {
@@ -495,6 +520,8 @@ impl RepairPlanner {
 
 #[cfg(test)]
 mod convergence_test;
+#[cfg(test)]
+mod erasure_test;
 #[cfg(test)]
 mod hosts_test;
 #[cfg(test)]

@@ -60,11 +60,13 @@ pub enum Table {
     HistoryOf = 19,
     /// Inode id -> `KeptRecord`. Tracks the snapshots' references to an inode that was moved or deleted.
     SnapshotRefs = 20,
+    /// (kind, inode id) -> `StripeRecord` or `ErasurePolicy`. Holds the state of erasure coding.
+    Stripes = 21,
 }
 
 impl Table {
     /// The number of tables.
-    pub const COUNT: usize = 20;
+    pub const COUNT: usize = 21;
 
     /// All tables, in order of their numbers.
     pub const ALL: [Self; Self::COUNT] = [
@@ -88,6 +90,7 @@ impl Table {
         Self::History,
         Self::HistoryOf,
         Self::SnapshotRefs,
+        Self::Stripes,
     ];
 
     /// Returns the table's index in [`ALL`](Self::ALL).
@@ -120,11 +123,11 @@ pub enum StoreError {
         what: String,
     },
     /// The store has a format version that this release cannot read.
-    #[error("the metadata store has format version {found}, but this release reads {known}")]
+    #[error("the metadata store has format version {found}, but this release reads up to {known}")]
     UnknownVersion {
         /// The store's format version.
         found: u64,
-        /// The format version that this release reads and writes.
+        /// The newest format version that this release reads.
         known: u64,
     },
     /// A file of the store is damaged.
@@ -163,6 +166,11 @@ pub trait Tables {
         from: Bound<&[u8]>,
         visit: &mut Visit<'_>,
     ) -> Result<(), StoreError>;
+
+    /// Returns the current state, if these tables show a snapshot.
+    fn current(&self) -> Option<&dyn Tables> {
+        None
+    }
 }
 
 #[cfg(test)]

@@ -39,9 +39,9 @@ impl AdminService for AdminApi {
             Some(caller) => Some(self.0.callers.complete(caller).await?),
             None => None,
         };
-        let wire::FsckRequest { path, only_findings, check_placement } = request.into_inner();
+        let request = request.into_inner();
         let started = self.0.seams.clock.now();
-        let path = view::parse_path(&path)?;
+        let path = view::parse_path(&request.path)?;
         self.0.confirmed(Method::Fsck, self.0.driver.ticket(), Ok(())).await?;
         if let Some(caller) = &caller {
             let check = |tables: &dyn Tables| {
@@ -53,7 +53,7 @@ impl AdminService for AdminApi {
         }
         let metrics = Arc::clone(&self.0.metrics);
         let clock = Arc::clone(&self.0.seams.clock);
-        let files = fsck::files(Arc::clone(&self.0), caller, path, only_findings, check_placement);
+        let files = fsck::files(Arc::clone(&self.0), caller, path, request);
         let files = files.map(|file| file.map_err(Status::from));
         let counted = files.chain(futures::stream::poll_fn(move |_| {
             let took = clock.now().saturating_sub(started);
@@ -253,6 +253,7 @@ impl Context {
             namenode_available: disk.available,
             refused: self.refused_datanodes(),
             replaced,
+            erasure: self.driver.read(|tables| self.erasure_report(tables)).await?,
             group: Some(self.gate.view()),
             open_files: Some(open_files),
             incomplete,

@@ -320,6 +320,9 @@ calls! {
     GetAcl get_acl GetAclRequest GetAclResponse [path];
     ReportBadReplica report_bad_replica ReportBadReplicaRequest ReportBadReplicaResponse [];
     SetPolicy set_policy SetPolicyRequest SetPolicyResponse [path];
+    SetErasurePolicy set_erasure_policy SetErasurePolicyRequest SetErasurePolicyResponse [path];
+    GetErasurePolicy get_erasure_policy GetErasurePolicyRequest GetErasurePolicyResponse [path];
+    ListErasurePolicies list_erasure_policies ListErasurePoliciesRequest ListErasurePoliciesResponse [];
     SetUserQuota set_user_quota SetUserQuotaRequest SetUserQuotaResponse [user];
     ListUserQuotas list_user_quotas ListUserQuotasRequest ListUserQuotasResponse [];
     CreateSnapshot create_snapshot CreateSnapshotRequest CreateSnapshotResponse [path name];

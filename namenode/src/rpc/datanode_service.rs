@@ -57,6 +57,16 @@ impl DatanodeService for DatanodeApi {
         Ok(response)
     }
 
+    async fn locate_stripe(
+        &self,
+        request: Request<wire::LocateStripeRequest>,
+    ) -> Result<Response<wire::LocateStripeResponse>, Status> {
+        let enrolled = enrolled_node(&request);
+        self.0
+            .answer(Method::LocateStripe, self.0.locate_stripe(enrolled, request.into_inner()))
+            .await
+    }
+
     type HeartbeatStream = Pin<Box<dyn Stream<Item = Result<NamenodeMessage, Status>> + Send>>;
 
     async fn heartbeat(
@@ -69,6 +79,7 @@ impl DatanodeService for DatanodeApi {
             enrolled,
             inbound: request.into_inner(),
             open: None,
+            knows_of_stripes: false,
         };
         let orders = stream::unfold(Some(link), |link| async {
             let mut link = link?;
@@ -219,6 +230,8 @@ struct Link {
     inbound: Streaming<DatanodeMessage>,
     /// Set when the first heartbeat arrives.
     open: Option<OpenLink>,
+    /// Whether the datanode was told that the cluster uses erasure coding.
+    knows_of_stripes: bool,
 }
 
 struct OpenLink {
@@ -264,6 +277,15 @@ impl Link {
                     tracing::debug!(%cause, "a heartbeat stream failed");
                     return Ok(None);
                 }
+            }
+            if !self.knows_of_stripes && self.context.cluster_state.uses_erasure_coding() {
+                self.knows_of_stripes = true;
+                let epoch = self.context.driver.epoch().0;
+                return Ok(Some(NamenodeMessage {
+                    epoch,
+                    orders: Vec::new(),
+                    erasure_coding: true,
+                }));
             }
         }
     }

@@ -8,12 +8,13 @@ use doldam_proto::node::NodeAddress;
 use doldam_proto::wire::{self, Caller};
 
 use super::Context;
+use super::erasure::FileSurvey;
 use super::fsck::health_of;
 use super::locate::located;
 use crate::control::repair_queries::RepairView;
 use crate::engine::cluster::Cluster;
 use crate::engine::namespace::access::{self, Operation, Protocol};
-use crate::engine::namespace::view::{self, Block};
+use crate::engine::namespace::view::{self, Block, Stripe};
 use crate::engine::placement::rack_aware::RULE;
 use crate::engine::repair::assess::Assessment;
 use crate::engine::repair::policy::rack_repair;
@@ -37,14 +38,19 @@ impl Context {
             let status = view::stat(tables, &path)?;
             let (inode, first) = (status.inode, request.first_block);
             let blocks = view::file_blocks_below(tables, &path, inode, first, max)?;
-            Ok((status, blocks))
+            Ok((status, blocks, FileSurvey::begin(self, tables, (&path, inode))?))
         });
-        let (status, blocks) = found.await?;
+        let (status, blocks, mut survey) = found.await?;
         if status.is_dir() {
             return Err(FsError::IsADirectory { path: path.to_string() });
         }
         let mut explained = {
             let cluster = self.cluster_state.cluster();
+            if let Some(survey) = &mut survey {
+                for block in &blocks {
+                    survey.add(block, &cluster, |_| true);
+                }
+            }
             blocks.iter().map(|block| explain(block, &cluster)).collect::<Vec<_>>()
         };
         // Skip the query if there are no blocks, because an empty list would select all blocks that wait for repair.
@@ -56,7 +62,12 @@ impl Context {
             }
         }
         let (status, rule) = (Some(status.into()), RULE.to_owned());
-        Ok(wire::ExplainResponse { status, blocks: explained, rule })
+        Ok(wire::ExplainResponse {
+            status,
+            blocks: explained,
+            rule,
+            erasure: survey.map(FileSurvey::finish),
+        })
     }
 
     fn add_repair(&self, explained: &mut wire::ExplainedBlock, id: BlockId, repair: &RepairView) {
@@ -78,8 +89,22 @@ fn explain(block: &Block, cluster: &Cluster) -> wire::ExplainedBlock {
         bad_replicas: addresses(&block.bad).into_iter().map(Into::into).collect(),
         health: health_of(&assessment, cluster) as i32,
         live: assessment.live.len() as u32,
-        placement: rack_repair::in_words(&block.good, cluster),
+        placement: match block.stripe.as_ref().zip(assessment.stripe.as_ref()) {
+            Some((stripe, assessed)) if assessed.is_protected => in_stripe(stripe, assessed.margin),
+            Some(_) | None => rack_repair::in_words(&block.good, cluster),
+        },
         being_written: block.being_written,
         ..wire::ExplainedBlock::default()
     }
+}
+
+/// Describes how well parity protects a member of `stripe`.
+fn in_stripe(stripe: &Stripe, margin: Option<usize>) -> String {
+    let state = match margin {
+        None => "has too few live blocks to rebuild the others".to_owned(),
+        Some(0) => "survives no further failure".to_owned(),
+        Some(1) => "survives the failure of any one datanode".to_owned(),
+        Some(margin) => format!("survives the failure of any {margin} datanodes"),
+    };
+    format!("in stripe {} ({}), which {state}", stripe.id, stripe.scheme)
 }

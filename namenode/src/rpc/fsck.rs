@@ -12,6 +12,7 @@ use doldam_proto::wire::BlockHealth;
 use futures::{Stream, stream};
 
 use super::Context;
+use super::erasure::FileSurvey;
 use crate::engine::cluster::Cluster;
 use crate::engine::cluster::topology::SharedDomain;
 use crate::engine::namespace::access::{self, Operation, Protocol};
@@ -33,8 +34,7 @@ struct Walk {
     /// The parent directory of the last file that passed the permission check.
     listed: String,
     path: FsPath,
-    only_findings: bool,
-    check_placement: bool,
+    request: wire::FsckRequest,
     ahead: VecDeque<FileStatus>,
     next: Next,
 }
@@ -50,20 +50,10 @@ pub(super) fn files(
     context: Arc<Context>,
     caller: Option<wire::Caller>,
     path: FsPath,
-    only_findings: bool,
-    check_placement: bool,
+    request: wire::FsckRequest,
 ) -> impl Stream<Item = Result<wire::FsckFile, FsError>> + Send {
     let (ahead, next) = (VecDeque::new(), Next::Start);
-    let walk = Walk {
-        context,
-        caller,
-        listed: "-".to_owned(),
-        path,
-        only_findings,
-        check_placement,
-        ahead,
-        next,
-    };
+    let walk = Walk { context, caller, listed: "-".to_owned(), path, request, ahead, next };
     stream::try_unfold(walk, |mut walk| async {
         let file = walk.next_file().await?;
         Ok(file.map(|file| (file, walk)))
@@ -77,7 +67,7 @@ impl Walk {
                 self.check_listing(&status.path).await?;
                 let file = self.check(status).await?;
                 let has_finding = file.health() != BlockHealth::Healthy || file.misreplicated > 0;
-                if !self.only_findings || has_finding {
+                if !self.request.only_findings || has_finding {
                     return Ok(Some(file));
                 }
             }
@@ -138,7 +128,13 @@ impl Walk {
             blocks: Vec::new(),
             block_count: 0,
             misreplicated: 0,
+            erasure: None,
         };
+        let at = (&self.path, status.inode);
+        let survey =
+            self.context.driver.read(|tables| FileSurvey::begin(&self.context, tables, at));
+        let mut survey = survey.await?;
+        let wire::FsckRequest { only_findings, only_erasure, .. } = self.request;
         let mut first = Some(0);
         while let Some(from) = first {
             let (path, inode) = (&self.path, status.inode);
@@ -151,9 +147,14 @@ impl Walk {
             let cluster = self.context.cluster_state.cluster();
             for block in blocks {
                 self.add_block(&mut file, &block, &cluster);
+                if let Some(survey) = &mut survey {
+                    survey.add(&block, &cluster, |is_degraded| {
+                        !only_erasure && (is_degraded || !only_findings)
+                    });
+                }
             }
         }
-        Ok(file)
+        Ok(wire::FsckFile { erasure: survey.map(FileSurvey::finish), ..file })
     }
 
     fn add_block(&self, file: &mut wire::FsckFile, block: &Block, cluster: &Cluster) {
@@ -161,10 +162,11 @@ impl Walk {
         let health = health_of(&assessment, cluster);
         file.block_count += 1;
         file.health = file.health.max(health as i32);
-        let shared = assessment.crowded_domain(cluster).filter(|_| self.check_placement);
+        let shared = assessment.crowded_domain(cluster).filter(|_| self.request.check_placement);
         file.misreplicated += u32::from(shared.is_some());
-        let is_listed = !self.only_findings || health != BlockHealth::Healthy || shared.is_some();
-        if !is_listed || file.blocks.len() >= BLOCKS_LISTED_MAX {
+        let is_listed =
+            !self.request.only_findings || health != BlockHealth::Healthy || shared.is_some();
+        if !is_listed || self.request.only_erasure || file.blocks.len() >= BLOCKS_LISTED_MAX {
             return;
         }
         let addresses = |nodes: &[NodeId]| -> Vec<wire::NodeAddress> {
@@ -189,14 +191,18 @@ impl Walk {
 }
 
 /// Returns the most severe health state that applies to a block. More severe states have higher numbers. Unconfirmed
-/// replicas, which may be lost, do not count towards the replication factor.
+/// replicas, which may be lost, do not count towards the replication factor. Every block of a degraded stripe is
+/// under-replicated.
 pub(super) fn health_of(assessment: &Assessment, cluster: &Cluster) -> BlockHealth {
     let health = assessment.health();
+    let is_degraded = assessment.stripe.as_ref().is_some_and(|it| it.is_protected && !it.is_whole);
     if health.is_missing() {
         BlockHealth::Missing
     } else if health.is_corrupt() {
         BlockHealth::Corrupt
-    } else if health.live - assessment.unconfirmed(cluster) < health.wanted {
+    } else if is_degraded
+        || assessment.live.len() - assessment.unconfirmed(cluster) < assessment.wanted
+    {
         BlockHealth::UnderReplicated
     } else {
         BlockHealth::Healthy

@@ -44,6 +44,7 @@ pub(super) fn check(
         received_bytes: message.received_bytes,
         sent_bytes: message.sent_bytes,
         can_measure: message.can_measure,
+        can_derive: message.can_derive,
         ..load(message.volumes, message.active_streams, message.replica_count)?
     };
     let root = fingerprint("fingerprint", &message.fingerprint)?;

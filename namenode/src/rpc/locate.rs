@@ -7,6 +7,7 @@ use doldam_proto::node::NodeAddress;
 use doldam_proto::wire;
 
 use super::catch_up::IfUnknown;
+use super::rebuilders::add_rebuilders;
 use super::tokens::token_user;
 use super::{Context, check_text};
 use crate::engine::cluster::Cluster;
@@ -55,7 +56,8 @@ impl Context {
             None => (&*request.client_host, cluster.rack_of_host(&request.client_host)),
         };
         let blocks = located.blocks.into_iter().map(|block| {
-            let replicas = best_first(&cluster, &block, (hosts, rack), &mut rng);
+            let mut replicas = best_first(&cluster, &block, (hosts, rack), &mut rng);
+            add_rebuilders(&cluster, &block, &mut replicas, true);
             self::located(&cluster, &block, replicas)
         });
         let mut blocks: Vec<_> = blocks.collect();

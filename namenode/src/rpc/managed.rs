@@ -53,7 +53,11 @@ impl Context {
 }
 
 /// Whether a recursive listing of the root would show `caller` the contents of the directory `path`.
-fn may_find(tables: &dyn Tables, caller: &Caller, path: &str) -> Result<bool, NamespaceError> {
+pub(super) fn may_find(
+    tables: &dyn Tables,
+    caller: &Caller,
+    path: &str,
+) -> Result<bool, NamespaceError> {
     for directory in std::iter::successors(Some(view::parse_path(path)?), FsPath::parent) {
         match access::check(tables, (caller, Protocol::Native), Operation::List, &directory) {
             Err(NamespaceError::Refused(_)) => return Ok(false),

@@ -1,5 +1,6 @@
 //! Changes and reports a datanode's admin state (`NodeMode`): in service, decommissioning (draining) or maintenance.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +12,10 @@ use tracing::info;
 use super::{Context, check_text};
 use crate::engine::cluster::topology::host_of;
 use crate::engine::cluster::{Cluster, Mode, Node, Uptime};
-use crate::engine::namespace::view::{self, Decision};
+use crate::engine::namespace::NamespaceError;
+use crate::engine::namespace::view::{self, Decision, Stripe};
+use crate::engine::placement::stripe::{Rule, Spread, in_service};
+use crate::engine::tables::Tables;
 
 /// The maximum duration of maintenance.
 const MAINTENANCE_MAX: Duration = Duration::from_hours(24 * 365);
@@ -88,9 +92,14 @@ impl Context {
                 .driver
                 .read(|tables| {
                     let blocks = view::blocks_of_node(tables, node, after, SLICE_BLOCKS)?;
-                    let (mut wanted, mut most) = (0, BlockId(0));
+                    let (mut wanted, mut most, mut shapes) = (0, BlockId(0), BTreeSet::new());
                     for id in &blocks {
                         let block = view::block(tables, *id)?.filter(|block| !block.unlinked);
+                        if let Some(stripe) = block.as_ref().and_then(|it| it.stripe.as_ref())
+                            && shapes.insert((stripe.scheme, stripe.members.len()))
+                        {
+                            self.check_stripe_can_move(tables, (node, *id), stripe)?;
+                        }
                         (wanted, most) = (wanted, most)
                             .max((block.map_or(0, |block| block.wanted as usize), *id));
                     }
@@ -125,6 +134,34 @@ impl Context {
             }
         }
         Ok(())
+    }
+
+    /// Refuses to decommission a datanode with a member of `stripe` if the members would have to move closer together.
+    fn check_stripe_can_move(
+        &self,
+        tables: &dyn Tables,
+        (node, block): (NodeId, BlockId),
+        stripe: &Stripe,
+    ) -> Result<(), NamespaceError> {
+        let (cluster, width) = (self.cluster_state.cluster(), stripe.members.len());
+        let rule = Rule::best(&cluster, stripe.scheme, width);
+        if rule.capacity(in_service(&cluster).filter(|other| other.identity.id != node)) >= width {
+            return Ok(());
+        }
+        let needed = match rule.spread() {
+            Spread::Nodes => "datanodes".to_owned(),
+            Spread::Hosts => "hosts".to_owned(),
+            Spread::Racks => format!("hosts, at most {} per rack", stripe.scheme.parity_blocks()),
+        };
+        let file = view::paths_of_blocks(tables, [block])?.remove(&block);
+        let example = file.map(|path| format!(" (such as {path})")).unwrap_or_default();
+        let why = format!(
+            "it stores blocks of {} stripes that require {width} {needed}, and too few would remain: add datanodes, \
+             give these files{example} a narrower scheme, or force it to accept fewer tolerated failures",
+            stripe.scheme
+        );
+        let address = cluster.address(node).map(|node| node.address).unwrap_or_default();
+        Err(FsError::NotAllowed { path: format!("datanode {node} ({address})"), why }.into())
     }
 
     /// Returns the report of one datanode.

@@ -125,6 +125,10 @@ impl SecurityService for SecurityApi {
             // Every user may call this, so it names no datanodes, users or paths.
             let mut report = self.0.report().await?;
             (report.datanodes, report.refused, report.replaced) = Default::default();
+            (report.blocking_files, report.audit_failure) = Default::default();
+            if let Some(erasure) = &mut report.erasure {
+                (erasure.blocked, erasure.last_failure) = Default::default();
+            }
             if let Some(files) = &mut report.open_files {
                 (files.holders, files.under_replicated_paths) = Default::default();
             }

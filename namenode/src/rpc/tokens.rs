@@ -56,8 +56,15 @@ impl Context {
         }
     }
 
-    /// Adds block tokens to the copy commands in `message`. In permissive mode it adds none, because a target datanode
-    /// may have no certificate.
+    /// Lets a datanode read the members of a stripe. These tokens name no user.
+    pub(super) fn allow_deriving(&self, stripe: &mut wire::LocatedStripe) {
+        for member in stripe.members.iter_mut().filter(|member| !member.replicas.is_empty()) {
+            self.allow_reading(Some(""), member);
+        }
+    }
+
+    /// Adds block tokens to the commands in `message` that copy or derive blocks. In permissive mode it adds none,
+    /// because the other datanodes may have no certificate.
     pub(super) fn allow_copies(&self, message: &mut wire::NamenodeMessage) {
         if !self.gate.security.is_required() {
             return;
@@ -70,6 +77,8 @@ impl Context {
                     block_bytes: copy.block_bytes,
                     ..claims
                 });
+            } else if let Some(order::Kind::Derive(derive)) = &mut order.kind {
+                derive.stripe.iter_mut().for_each(|stripe| self.allow_deriving(stripe));
             }
         }
     }

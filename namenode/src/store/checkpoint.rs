@@ -26,6 +26,9 @@ pub struct StoreLoad {
     pub unwritten: bool,
     /// Whether a checkpoint is being written, or is written but not yet used for reads.
     pub flush_running: bool,
+    /// Whether the next checkpoint raises the format version. Until it is written, an older release does not refuse the
+    /// directory for its version, but stops at a journal record that it does not know and reports damage.
+    pub raises_format: bool,
 }
 
 /// The checkpoint action that the policy calls for.
@@ -59,7 +62,8 @@ impl CheckpointPolicy {
     /// Decides the next step for a store with `load`, whose last checkpoint started `since_freeze` ago.
     pub const fn decide(&self, load: StoreLoad, since_freeze: Duration) -> CheckpointStep {
         let full = load.active_bytes >= self.overlay_bytes_max;
-        let due = load.unwritten && since_freeze.as_nanos() >= self.interval.as_nanos();
+        let is_old = since_freeze.as_nanos() >= self.interval.as_nanos();
+        let due = load.unwritten && (is_old || load.raises_format);
         match (load.flush_running, full, due) {
             (true, true, _) => CheckpointStep::HoldCommits,
             (true, false, _) | (false, false, false) => CheckpointStep::CarryOn,
@@ -141,7 +145,7 @@ mod tests {
         CheckpointPolicy { overlay_bytes_max: 100, interval: Duration::from_mins(1) };
 
     fn step(active_bytes: usize, flush_running: bool, age_secs: u64) -> CheckpointStep {
-        let load = StoreLoad { active_bytes, unwritten: true, flush_running };
+        let load = StoreLoad { active_bytes, unwritten: true, flush_running, raises_format: false };
         POLICY.decide(load, Duration::from_secs(age_secs))
     }
 
@@ -158,8 +162,24 @@ mod tests {
     }
 
     #[test]
+    fn a_new_format_version_is_written_at_once() {
+        let load = StoreLoad {
+            active_bytes: 1,
+            unwritten: true,
+            flush_running: false,
+            raises_format: true,
+        };
+        assert_eq!(POLICY.decide(load, Duration::ZERO), CheckpointStep::Freeze);
+    }
+
+    #[test]
     fn nothing_is_written_where_nothing_changed() {
-        let load = StoreLoad { active_bytes: 0, unwritten: false, flush_running: false };
+        let load = StoreLoad {
+            active_bytes: 0,
+            unwritten: false,
+            flush_running: false,
+            raises_format: false,
+        };
         assert_eq!(POLICY.decide(load, Duration::from_hours(1)), CheckpointStep::CarryOn);
     }
 

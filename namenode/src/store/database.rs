@@ -16,7 +16,7 @@ use doldam_runtime::disk::{Disk, OpenMode};
 use parking_lot::{Mutex, MutexGuard};
 use redb::{
     ReadOnlyTable, ReadableDatabase, ReadableTableMetadata, StorageBackend, TableDefinition,
-    TableError,
+    TableError, TableHandle,
 };
 use tracing::{error, warn};
 
@@ -35,6 +35,9 @@ const UNFINISHED_NAME: &str = "tables.redb.new";
 const CHECKSUM_CACHE_DIVISOR: usize = 16;
 /// Version of the layout; see `docs/formats.md`.
 const FORMAT_VERSION: u64 = 1;
+/// The version from the first write of [`Table::Stripes`] on. An older release would ignore that table, and take parity
+/// for garbage.
+const STRIPES_FORMAT_VERSION: u64 = 2;
 
 const OPENING: &str = "opening the database";
 
@@ -204,8 +207,8 @@ impl Database {
             value.ok_or_else(|| monitor.damaged(&format!("the bookkeeping table has no {key}")))
         };
         let found = number(KEY_FORMAT_VERSION)?;
-        if found != FORMAT_VERSION {
-            return Err(StoreError::UnknownVersion { found, known: FORMAT_VERSION });
+        if !(FORMAT_VERSION..=STRIPES_FORMAT_VERSION).contains(&found) {
+            return Err(StoreError::UnknownVersion { found, known: STRIPES_FORMAT_VERSION });
         }
         let mut tables = Vec::with_capacity(Table::COUNT);
         for table in Table::ALL {
@@ -317,9 +320,11 @@ fn set_numbers(
     applied: JournalIndex,
     previous: JournalIndex,
 ) -> Result<(), redb::Error> {
+    let stripes = definition(Table::Stripes);
+    let has_stripes = transaction.list_tables()?.any(|table| table.name() == stripes.name());
     let mut numbers = transaction.open_table(BOOKKEEPING)?;
     for (key, value) in [
-        (KEY_FORMAT_VERSION, FORMAT_VERSION),
+        (KEY_FORMAT_VERSION, if has_stripes { STRIPES_FORMAT_VERSION } else { FORMAT_VERSION }),
         (KEY_APPLIED_INDEX, applied.0),
         (KEY_PREVIOUS_INDEX, previous.0),
     ] {
@@ -351,6 +356,7 @@ const fn definition(table: Table) -> TableDefinition<'static, &'static [u8], &'s
         Table::History => "history",
         Table::HistoryOf => "history_of",
         Table::SnapshotRefs => "kept",
+        Table::Stripes => "stripes",
     })
 }
 
@@ -380,6 +386,11 @@ impl Snapshot {
         let count =
             |table: &ReadOnlyTable<_, _>| self.monitor.run("counting records", || table.len());
         self.tables.iter().flatten().map(count).sum()
+    }
+
+    /// Whether `table` was ever written.
+    pub(super) fn has(&self, table: Table) -> bool {
+        self.tables[table.index()].is_some()
     }
 
     pub(super) fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StoreError> {

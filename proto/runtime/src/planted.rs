@@ -94,6 +94,12 @@ pub enum Safeguard {
     CatchUp,
     /// A datanode also records the hashes of an open block of one group, so that deferred flushes survive its restart.
     HashesOfShortBlocks,
+    /// A datanode computes the right parity.
+    RightParity,
+    /// A second datanode checks the stored parity before replicas are deleted. Without it, the parity is also wrong.
+    CheckParity,
+    /// A stripe keeps its parity until its data blocks are replicated again.
+    ParityUntilReplicated,
 }
 
 impl Safeguard {
@@ -117,6 +123,9 @@ impl Safeguard {
         Self::FanOutWaitsForAll,
         Self::CatchUp,
         Self::HashesOfShortBlocks,
+        Self::RightParity,
+        Self::CheckParity,
+        Self::ParityUntilReplicated,
     ];
 }
 

@@ -244,6 +244,7 @@ impl From<ReadBlock> for wire::ReadBlock {
             length: read.length,
             block_length: read.block_length.unwrap_or(0),
             values_only: read.values_only,
+            purpose: wire::read_block::Purpose::Unspecified.into(),
         }
     }
 }

@@ -6,6 +6,7 @@ use doldam_client::{ClusterStatus, Group, MemberHealth, NodeMode, NodeState};
 use serde::Serialize;
 
 use crate::command::admin::leaving::progress;
+use crate::command::ec::savings;
 use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
 use crate::output::size::{counted, grouped, human_bytes, human_seconds, percent};
@@ -116,6 +117,16 @@ fn write_space_and_health(
     )?;
     if open_files.reserved > 0 {
         writeln!(formatter, "reserved     {} for open files", human_bytes(open_files.reserved))?;
+    }
+    if let Some(erasure) = &status.erasure {
+        writeln!(
+            formatter,
+            "stripes      {} sealed, {} degraded, {} changing; {}",
+            grouped(erasure.stripes),
+            grouped(erasure.degraded_stripes),
+            grouped(erasure.encoding_stripes + erasure.dissolving_stripes),
+            savings(erasure.coded_bytes, erasure.saved_bytes)
+        )?;
     }
     // The namenode also counts a last replica that its datanode no longer has.
     let lost = if report.corrupt > 0 && report.missing > 0 { " or lost" } else { "" };

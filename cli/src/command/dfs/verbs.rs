@@ -83,7 +83,7 @@ const VERBS: &[Verb] = &[
 
 /// The Hadoop flags that are not supported. Each entry lists the verbs that have the flag, the flag, and the reason.
 const UNSUPPORTED: &[(&[&str], &str, &str)] = &[
-    (&["count", "ls", "lsr"], "e", "there is no erasure coding"),
+    (&["count", "ls", "lsr"], "e", "no file is striped; use `doldam ec get`"),
     (&["count"], "t", "there are no storage types"),
     (&["count"], "s", "snapshots are not counted"),
     (&["get", "copyToLocal"], "crc", "no .crc files are written; use -checksum"),

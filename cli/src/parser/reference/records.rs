@@ -46,6 +46,9 @@ const RECORDS: &[(&str, &str, &str)] = &[
     ("quota set, quota clear, quota ls", LINES, "QuotaRecord"),
     ("quota set --owner, quota clear --owner, quota ls --owner", LINES, "UserQuotaRecord"),
     ("defaults set, defaults clear, defaults ls", LINES, "DefaultsRecord"),
+    ("ec set, ec unset, ec get", LINES, "ErasureRecord"),
+    ("ec list", LINES, "ErasurePolicy"),
+    ("ec status", LINES, "ConversionRecord"),
     ("snapshot create, snapshot rename, snapshot delete", ONE, "ChangedRecord"),
     ("snapshot ls", LINES, "SnapshotRecord"),
     ("snapshot diff", LINES, "DiffRecord"),
@@ -115,6 +118,7 @@ const RECORDS: &[(&str, &str, &str)] = &[
     ("Datanode", OTHER, "DatanodeReport"),
     ("Address of a datanode", OTHER, "NodeAddress"),
     ("Block", OTHER, "FsckBlock"),
+    ("Stripe", OTHER, "StripeReport"),
     ("Waiting block", OTHER, "WaitingBlock"),
     ("Copy", OTHER, "RunningCopy"),
     ("Connection attempt", OTHER, "Probe"),
@@ -354,7 +358,7 @@ fn scalar(kind: &str) -> Option<&'static str> {
     match kind {
         "bool" => Some("boolean"),
         "f64" => Some("number"),
-        "String" | "&'static str" | "&'a str" => Some("string"),
+        "String" | "&'static str" | "&'a str" | "Scheme" => Some("string"),
         "BTreeMap<String, String>" | "Value" => Some("object"),
         "u8" | "u16" | "u32" | "u64" | "i64" | "i128" | "usize" => Some("integer"),
         // Newtypes of integers.

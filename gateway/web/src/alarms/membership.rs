@@ -39,6 +39,7 @@ impl Alarm {
         found.extend(open_files::reserved_space(status));
         found.extend(open_files::blocking(status));
         found.extend(super::disks::all(status));
+        found.extend(status.erasure.iter().flat_map(super::erasure::all));
         found.extend(status.audit_failure.as_ref().map(|why| Self {
             severity: Severity::Warning,
             what: format!("the namenode cannot write its audit log, and drops the lines: {why}"),

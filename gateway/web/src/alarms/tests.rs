@@ -236,3 +236,33 @@ fn open_files_have_their_own_alarms_which_name_users_and_paths() {
     let reserved = "open files reserve 50% of the free space: bob (2 files, such as /big)";
     assert_eq!(alarms_at(135), [short, reserved]);
 }
+
+#[test]
+fn degraded_stripes_and_stalled_conversions_raise_alarms() {
+    let raised = |report: wire::ErasureReport| {
+        let alarms = erasure::all(&report.try_into().unwrap()).into_iter();
+        alarms.map(|alarm| (alarm.severity, alarm.what)).collect::<Vec<_>>()
+    };
+    assert_eq!(
+        raised(wire::ErasureReport { stripes: 5, failed_conversions: 1, ..Default::default() }),
+        []
+    );
+    let policy =
+        wire::ErasurePolicy { scheme: wire::ErasureScheme::Rs63.into(), ..Default::default() };
+    let (path, obstacle) = ("/cold".to_owned(), "too few".to_owned());
+    let blocked = vec![wire::DirectoryErasurePolicy { path, policy: Some(policy), obstacle }];
+    let last_failure = "no space".to_owned();
+    assert_eq!(
+        raised(wire::ErasureReport {
+            degraded_stripes: 2,
+            blocked,
+            last_failure,
+            ..Default::default()
+        }),
+        [
+            (Severity::Notice, "2 erasure-coded stripes are degraded".to_owned()),
+            (Severity::Warning, "files under /cold stay replicated: too few".to_owned()),
+            (Severity::Warning, "a conversion to erasure coding failed: no space".to_owned()),
+        ]
+    );
+}

@@ -93,7 +93,7 @@ async fn respond(target: &Target<'_>, options: ReadOptions) -> Result<Found, Htt
                     ClientError::from(FsError::IsADirectory { path: target.path.clone() }).into()
                 );
             }
-            let file = client.fsck(&target.path, false).try_next().await?;
+            let file = client.fsck_with_placement(&target.path, false).try_next().await?;
             let gone = || ClientError::from(FsError::NotFound { path: target.path.clone() });
             return Ok(Found::Json(Json(file.ok_or_else(gone)?).into_response()));
         }

@@ -33,14 +33,14 @@ impl Summary {
             self.listed += 1;
             self.replicas += u64::from(block.live);
             // HDFS calls a block corrupt only if it has no good replica.
-            match block.live {
-                0 if block.bad_replicas.is_empty() => self.missing += 1,
-                0 => self.corrupt += 1,
-                live if live < file.replication => {
+            match (block.health, block.live) {
+                (BlockHealth::Missing, _) if block.bad_replicas.is_empty() => self.missing += 1,
+                (BlockHealth::Missing, _) => self.corrupt += 1,
+                (_, live) if super::lacks_replicas(block, file.replication) => {
                     self.under_replicated += 1;
                     self.missing_replicas += u64::from(file.replication - live);
                 }
-                live => self.over_replicated += u64::from(live > file.replication),
+                (_, live) => self.over_replicated += u64::from(live > file.replication),
             }
         }
     }

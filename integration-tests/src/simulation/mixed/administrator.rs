@@ -12,7 +12,7 @@ use futures::TryStreamExt;
 use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, sleep};
 
-use super::MACHINE;
+use super::{MACHINE, erasure};
 use crate::invariant::replica_copies;
 use crate::simulation::convergence::unhealthy;
 use crate::simulation::disk::Machine;
@@ -99,8 +99,13 @@ impl<'a> Administrator<'a> {
 
     async fn run_command(&mut self) -> Result<(), ClientError> {
         let client = self.connect().await?;
-        // Only one datanode is ever decommissioned, so that three remain in service.
+        // Only one datanode is ever decommissioned, so that four remain in service.
         let node = "dn0:8030";
+        match self.chance.below(6) {
+            0 | 1 => erasure::change_policy(&client, &self.chance).await?,
+            2 => Box::pin(self.world.mixed.archive.read(self.world, &client)).await?,
+            _ => {}
+        }
         Box::pin(self.world.mixed.bursts.add(&client)).await?;
         self.world.mixed.grants.add(&client).await?;
         if let Err(error) = Box::pin(self.world.mixed.objects.add(&client, &self.chance)).await {

@@ -27,7 +27,7 @@ const RULES: &[(&str, &str, &[&str])] = &[
         "Mkdir Create AllocateBlock CommitBlocks Complete Concat RecoverBlock Flush Append Abandon RenewLease Locate \
          Stat StatBatch List Rename Delete Trash ListTrash SetReplication SetTimes SetAttributes SetXattr RemoveXattr \
          GetXattrs GetAcl ChangeAcl SetPolicy CreateSnapshot DeleteSnapshot RenameSnapshot Batch \
-         ChangeObject StatObject ListKeys ListUploads ListParts",
+         ChangeObject StatObject ListKeys ListUploads ListParts SetErasurePolicy GetErasurePolicy ListErasurePolicies",
         USERS,
     ),
     // An empty `ListUserQuotas` request asks for the quotas of all users.
@@ -44,7 +44,7 @@ const RULES: &[(&str, &str, &[&str])] = &[
         &["superuser"],
     ),
     ("BackupService", "Backup", &["superuser"]),
-    ("DatanodeService", "Register Heartbeat", &["datanode"]),
+    ("DatanodeService", "Register Heartbeat LocateStripe", &["datanode"]),
     ("HadoopService", "Call", USERS),
     ("HadoopService", "ResumeBlock ReportBlock", &["datanode"]),
     ("PeerService", "Join Exchange Snapshot", &["namenode"]),

@@ -107,6 +107,8 @@ pub struct Load {
     pub sent_bytes: u64,
     /// Whether the node can measure its open blocks, which deferred flushes require.
     pub can_measure: bool,
+    /// Whether the node can encode, check and rebuild the members of stripes.
+    pub can_derive: bool,
 }
 
 /// The namenode's in-memory state for one datanode.

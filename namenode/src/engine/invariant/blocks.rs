@@ -8,6 +8,7 @@ use doldam_proto::id::{BlockId, InodeId};
 use doldam_proto::wire::{BlockRecord, FileRecord};
 
 use super::{Findings, Snapshot};
+use crate::engine::namespace::erasure::stripe::PARITY_INDEX;
 use crate::engine::namespace::write::open_block::{newest, seen};
 use crate::engine::namespace::write::truncated_blocks::{index_for_readers, is_aside};
 use crate::engine::records::{CONTINUE, block_owners};
@@ -56,10 +57,11 @@ fn check_block(
     let Some(file) = state.inodes.get(&inode).and_then(|record| record.file.as_ref()) else {
         return wrong("its file does not exist");
     };
-    if block.wanted != file.replication {
-        wrong("has a different replication factor than its file");
+    if block.wanted != if block.parity_share == 0 { file.replication } else { 1 } {
+        wrong("has a different replication factor than its file or its stripe requires");
     }
-    if block.committed && (block.length == 0 || block.length > file.block_bytes) {
+    let is_parity = index >= PARITY_INDEX && block.stripe_id == inode.0;
+    if block.committed && !is_parity && (block.length == 0 || block.length > file.block_bytes) {
         wrong("has an impossible length");
     }
     if block.replicas.is_empty() && block.bad_replicas.is_empty() {

@@ -38,7 +38,9 @@ pub(super) fn check(
     check_leftovers(state, tables, &kept_blocks, found)?;
     for (file, block) in kept_blocks {
         let owner = block_owners::get(tables, BlockId(block.block_id))?;
-        if let Some((owner, _)) = owner.filter(|(owner, _)| *owner != file) {
+        if let Some((owner, _)) =
+            owner.filter(|(it, _)| *it != file && !state.stripes.contains_key(it))
+        {
             *references.entry(owner).or_default() += 1;
         }
     }

@@ -19,7 +19,7 @@ pub(super) fn check(state: &Snapshot, found: &mut Findings) {
         let write = record.file.as_ref().and_then(|file| file.pending.as_ref());
         let is_invisible = write.is_some_and(|write| !write.visible);
         if Snapshot::is_unlinked(*id, record) {
-            garbage.insert(*id);
+            garbage.extend(Some(*id).filter(|id| !state.stripes.contains_key(id)));
             if write.is_some() {
                 found.add(Table::Inodes, format!("{id} is unlinked and still being written"));
             }

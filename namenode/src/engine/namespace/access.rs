@@ -22,6 +22,7 @@ use doldam_proto::object::ObjectPath;
 use doldam_proto::path::FsPath;
 use doldam_proto::permissions::Access;
 use doldam_proto::wire::command::Change;
+use doldam_proto::wire::erasure_command::Change as ErasureChange;
 use doldam_proto::wire::object_command::Change as ObjectChange;
 use doldam_proto::wire::{
     Caller, CreateCommand, InodeRecord, ObjectCommand, RenameCommand, SetAttributesCommand,
@@ -137,6 +138,10 @@ impl ChangeCheck<'_> {
                 self.operation(Operation::SetQuota, &command.path)
             }
             Change::SetPolicy(command) => self.operation(Operation::SetDefaults, &command.path),
+            Change::Erasure(command) => match &command.change {
+                Some(ErasureChange::SetPolicy(it)) => self.operation(Operation::SetDefaults, &it.path),
+                _ => Ok(()), // Only the namenode itself proposes the others.
+            },
             Change::SetUserQuota(_) => Err(quotas_need_superuser(self.caller).into()),
             Change::CreateSnapshot(command) => self.operation(Operation::CreateSnapshot, &command.path),
             Change::DeleteSnapshot(command) => self.operation(Operation::DeleteSnapshot, &command.path),

@@ -16,7 +16,8 @@ use super::write::{
     append, block, complete, concat, create, flush, lease, lease_recovery, pipeline_recovery,
 };
 use super::{
-    Applied, NamespaceError, format, garbage, hadoop, object, retry_cache, safe_mode, security,
+    Applied, NamespaceError, erasure, format, garbage, hadoop, object, retry_cache, safe_mode,
+    security,
 };
 use crate::engine::tables::{Changes, StoreError, Tables};
 
@@ -87,6 +88,7 @@ fn outcome_and_changes(
             || object::only_frees(change);
     let of_hadoop = if let Change::Hadoop(command) = change { Some(command) } else { None };
     let is_limited = (request.is_some() || of_hadoop.is_some()) && !gives_up;
+    erasure::settle(&mut txn)?;
     usage::settle(&mut txn, is_limited)?;
     copy_on_write::keep(&mut txn)?;
     owners::settle(&mut txn, is_limited && owners::is_limited(hadoop::common(change)))?;
@@ -145,6 +147,7 @@ pub(super) fn dispatch(txn: &mut Transaction<'_>, change: &Change) -> Result<Kin
         Change::DiscardUnknown(_) => restore_guard::discard(txn),
         Change::Hadoop(command) => hadoop::apply(txn, command),
         Change::Object(command) => object::apply(txn, command),
+        Change::Erasure(command) => erasure::apply(txn, command),
         Change::Security(command) => security::apply(txn, command),
         Change::Format(_) => {
             Err(FsError::Internal { what: "format commands are handled earlier".to_owned() }.into())

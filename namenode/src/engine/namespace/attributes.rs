@@ -21,6 +21,7 @@ use doldam_proto::wire::{
 
 use super::NamespaceError;
 use super::block_map::replica_index;
+use super::erasure::policy::exempt_for_replication;
 use super::resolve::{lookup, parse};
 use super::transaction::Transaction;
 use super::write::create::check_replication;
@@ -47,10 +48,11 @@ pub(super) fn set_replication(
         inodes::put(&mut txn.set, inode, &record);
         want(txn, inode, command.replication)?;
     }
+    exempt_for_replication(txn, inode, previous != command.replication)?;
     Ok(Kind::SetReplication(SetReplicationOutcome { previous }))
 }
 
-/// Sets the wanted replica count on every block of a file.
+/// Sets the wanted replica count on every block of a file. A block of a sealed stripe gets it when that is dissolved.
 fn want(txn: &mut Transaction<'_>, inode: InodeId, wanted: u32) -> Result<(), NamespaceError> {
     let mut from = 0;
     loop {
@@ -61,7 +63,7 @@ fn want(txn: &mut Transaction<'_>, inode: InodeId, wanted: u32) -> Result<(), Na
         })?;
         let Some((last, _)) = slice.last() else { return Ok(()) };
         from = last + 1;
-        for (index, before) in slice {
+        for (index, before) in slice.into_iter().filter(|(_, block)| block.parity_share == 0) {
             let after = BlockRecord { wanted, ..before.clone() };
             blocks::put(&mut txn.set, inode, index, &after);
             replica_index::update(txn, Some(&before), Some(&after))?;

@@ -17,7 +17,6 @@ use doldam_proto::wire::{
     BlockRecord, CollectGarbageCommand, GarbageOutcome, GarbageRecord, InodeRecord, KeptRecord,
 };
 
-use super::NamespaceError;
 use super::attributes::xattr;
 use super::snapshot::reclaim::release;
 use super::snapshot::versions::Versions;
@@ -25,6 +24,7 @@ use super::snapshot::visibility::{SnapshotRange, VisibilityResolver};
 use super::transaction::Transaction;
 use super::write::block::remove;
 use super::write::lease::abort_write;
+use super::{NamespaceError, erasure};
 use crate::engine::records::{
     BREAK, CONTINUE, blocks, children, damaged, garbage, history, inodes, pending, snapshot_refs,
 };
@@ -111,6 +111,9 @@ fn collect_inode(
         return Ok(false);
     }
     xattr::collect(txn, id, &record)?;
+    if record.file.is_none() {
+        erasure::policy::collect(txn, id)?;
+    }
     inodes::delete(&mut txn.set, id);
     if txn.counters.last_snapshot != 0 {
         snapshot_refs::put(&mut txn.set, id, &KeptRecord::default());

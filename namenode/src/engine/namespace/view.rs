@@ -13,6 +13,7 @@ mod open_blocks;
 pub(super) mod place;
 mod progress;
 mod snapshots;
+mod stripes;
 mod totals;
 mod trash;
 mod walk;
@@ -39,6 +40,8 @@ pub use open_blocks::{
     LeasedFile, OpenBlock, changed_blocks, leased_file, open_blocks_of, released_leases,
 };
 pub(crate) use progress::block_progress;
+pub use stripes::{Member, Stripe, stripe};
+pub(crate) use stripes::{coded_bytes, coded_bytes_of};
 pub(crate) use totals::is_in_safe_mode;
 pub use totals::{Totals, cluster_id, garbage_waits, totals, totals_are_kept};
 pub use trash::{Deleted, TrashPage, trash_page};

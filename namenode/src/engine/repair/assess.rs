@@ -7,6 +7,7 @@
 use doldam_proto::id::NodeId;
 
 use super::copy::task::CopyReason;
+use super::erasure::assess::StripeAssessment;
 use super::policy::{decommission, maintenance, rack_repair};
 use crate::engine::cluster::topology::SharedDomain;
 use crate::engine::cluster::{Cluster, Liveness, Mode, Node};
@@ -42,19 +43,23 @@ pub struct Assessment {
     pub needs_spreading: bool,
     /// The number of live replicas required elsewhere while one of the block's nodes is in maintenance.
     pub maintenance_live_min: usize,
+    /// The state of the block's stripe, if it has one.
+    pub stripe: Option<StripeAssessment>,
 }
 
 /// A summary of a block's replication, for the repair queue and for reports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Health {
-    /// The number of good replicas on live nodes.
+    /// The number of good replicas on live nodes. For a member of a stripe: as many replicas as would be as safe.
     pub live: usize,
-    /// The file's replication factor.
+    /// The value of `live` for a healthy block: its file's replication factor.
     pub wanted: usize,
     /// The number of replicas known to be corrupt.
     pub bad: usize,
     /// The total bytes of the copies that the block needs.
     pub todo_bytes: u64,
+    /// Whether the block stands for a degraded stripe.
+    pub counts_stripe: bool,
 }
 
 impl Health {
@@ -83,7 +88,18 @@ impl Assessment {
     /// Classifies the block's replica locations by the state of their datanodes.
     pub fn of(block: &Block, cluster: &Cluster) -> Self {
         let bytes = block.length;
-        Self { bytes, ..Self::of_holders(block.wanted, &block.good, &block.bad, cluster) }
+        let stripe = block.stripe.as_ref().map(|it| StripeAssessment::of(block.id, it, cluster));
+        Self { bytes, stripe, ..Self::of_holders(block.wanted, &block.good, &block.bad, cluster) }
+    }
+
+    /// Returns the state of the block's stripe, if its parity protects the block.
+    pub fn under_parity(&self) -> Option<&StripeAssessment> {
+        self.stripe.as_ref().filter(|stripe| stripe.is_protected)
+    }
+
+    /// Returns whether the block has no live replica, but can be rebuilt from its stripe.
+    pub fn is_rebuildable(&self) -> bool {
+        self.live.is_empty() && self.under_parity().is_some_and(|stripe| stripe.margin.is_some())
     }
 
     fn of_holders(wanted: u32, good: &[NodeId], bad: &[NodeId], cluster: &Cluster) -> Self {
@@ -131,7 +147,19 @@ impl Assessment {
     /// Summarizes the assessment as counts.
     pub fn health(&self) -> Health {
         let todo_bytes = self.bytes.saturating_mul(self.copies_needed() as u64);
-        Health { live: self.live.len(), wanted: self.wanted, bad: self.bad.len(), todo_bytes }
+        let (live, wanted) = match (&self.stripe, self.live.len()) {
+            (Some(stripe), own) if stripe.is_protected => {
+                // Parity that cannot be rebuilt is no missing data.
+                let least = own.max(stripe.is_hidden.into());
+                let live = stripe.margin.map_or(least, |margin| own.max(margin + 1));
+                let is_short = own < self.wanted;
+                (live, if is_short { stripe.parity_blocks.max(live) + 1 } else { live })
+            }
+            (Some(stripe), _) if stripe.is_hidden => (1, 1), // Nothing relies on unchecked parity.
+            (_, own) => (own, self.wanted),
+        };
+        let counts_stripe = self.under_parity().is_some_and(|stripe| stripe.is_first_lost);
+        Health { live, wanted, bad: self.bad.len(), todo_bytes, counts_stripe }
     }
 
     /// Returns whether the block needs no attention: it has exactly the required replicas, all live and well placed.
@@ -149,13 +177,18 @@ impl Assessment {
         self.live.iter().filter(may_lack).count()
     }
 
-    /// Returns how many copies to make now. Returns 0 if no live replica can serve as the source.
+    /// Returns how many copies to make now. Without a live replica as the source, only a rebuild is possible. It waits
+    /// for the datanodes that may return, unless the stripe survives no further failure.
     pub fn copies_needed(&self) -> usize {
         if self.live.is_empty() {
-            return 0;
+            let is_lost =
+                [&self.awaited, &self.suspect, &self.excused].into_iter().all(Vec::is_empty);
+            let is_urgent = self.under_parity().is_some_and(|stripe| stripe.is_urgent);
+            return usize::from(self.is_rebuildable() && (is_lost || is_urgent));
         }
+        let needs_home = self.stripe.as_ref().is_some_and(|stripe| stripe.needs_home);
         let shortage = self.shortage().max(maintenance::copies_needed(self));
-        shortage.max(usize::from(self.needs_spreading))
+        shortage.max(usize::from(self.needs_spreading || needs_home))
     }
 
     /// Returns how many copies are needed to reach the replication factor, ignoring placement and maintenance.
@@ -181,7 +214,9 @@ impl Assessment {
     /// Returns the reason for the block's next copy.
     pub fn reason(&self) -> CopyReason {
         let here = self.live.len() + self.awaited.len() + self.suspect.len() + self.excused.len();
-        if self.shortage() > 0 && (here < self.goal || self.draining.is_empty()) {
+        if self.live.is_empty()
+            || (self.shortage() > 0 && (here < self.goal || self.draining.is_empty()))
+        {
             CopyReason::Repair
         } else if self.shortage() > 0 {
             CopyReason::Drain

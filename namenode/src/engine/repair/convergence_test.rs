@@ -15,7 +15,7 @@ use doldam_proto::wire::command::Change;
 use doldam_proto::wire::order;
 use proptest::prelude::*;
 
-use super::test_world::{LIMITS, LIVENESS, World, copies, replica, sum};
+use super::test_world::{LENGTH, LIMITS, LIVENESS, World, copies, replica, sum};
 use super::{Action, Event, OrderEnd};
 use crate::engine::cluster::block_report::{BlockReports, Step};
 use crate::engine::cluster::{Mode, Session, Uptime};
@@ -91,7 +91,7 @@ struct Simulation {
 impl Simulation {
     fn new(seed: u64) -> Self {
         let mut world = World::new(&["/a", "/a", "/b", "/b", "/c", "/c"]);
-        world.measure_disks();
+        world.measure_disks(LENGTH);
         (world.auto_confirms, world.auto_verifies) = (false, false);
         let nodes: Vec<NodeId> = world.live();
         Self {

@@ -57,6 +57,7 @@ impl RepairPlanner {
             }
             Event::NodeRegistered(node) => {
                 self.verifications.forget_node(node);
+                self.abandon_jobs_of(node);
                 self.drops.registered(now, node, now + SHORT_ORDER_TIMEOUT);
                 self.end_tasks_of(node, around)?;
                 for block in self.pending_removals.forget_keeper(node) {
@@ -70,6 +71,7 @@ impl RepairPlanner {
                     self.consider(block, around)?;
                 }
             }
+            Event::ErasurePolicyChanged => self.file_scan.hurry(),
             Event::Overflowed => self.scans.start_debts(),
             Event::OrphanReplicas(replicas) => {
                 for (node, block, generation) in replicas {
@@ -127,9 +129,14 @@ impl RepairPlanner {
             self.forget(id);
             return Ok(());
         };
-        let assessment = Assessment::of(&block, around.cluster);
+        self.consider_block(&block, around);
+        self.consider_fellows(&block, around)
+    }
+
+    pub(super) fn consider_block(&mut self, block: &Block, around: &PlannerContext<'_>) {
+        let (id, assessment) = (block.id, Assessment::of(block, around.cluster));
         let health = assessment.health();
-        self.cancel_unneeded(&block, &assessment, around);
+        self.cancel_unneeded(block, &assessment, around);
         if self.removing.contains_key(&id) {
             self.queue.watch(id, health);
         } else if assessment.copies_needed() > self.tasks.of_block(id).count()
@@ -146,7 +153,6 @@ impl RepairPlanner {
             self.pending_removals.forget(id);
             self.queue.watch(id, health);
         }
-        Ok(())
     }
 
     pub(super) fn forget(&mut self, id: BlockId) {
@@ -179,8 +185,9 @@ impl RepairPlanner {
     ) -> Result<(), StoreError> {
         self.pending_additions.told(&(node, replica.block, replica.generation));
         if let Some(task) = self.tasks.mark_stored(replica.block, node) {
-            self.budget.give_back(task.source, task.target, task.bytes);
+            self.release_budget(&task);
         }
+        self.parity_stored(node, replica.block, value);
         match view::standing(around.tables, node, replica)? {
             ReplicaVerdict::Unlisted | ReplicaVerdict::Bad => {
                 self.propose_add(node, replica, value, around)
@@ -467,6 +474,7 @@ impl RepairPlanner {
             self.queue.unpark(block);
             return Ok(());
         }
+        self.job_answered(now, (node, order), end, around)?;
         let verification = self.verifications.answered(node, order);
         if let Some(verification) = verification.filter(|_| end == OrderEnd::Done) {
             return self.verified(now, node, verification, around);

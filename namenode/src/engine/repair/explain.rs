@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use doldam_proto::id::{BlockId, NodeId};
 
-use super::assess::Assessment;
+use super::assess::{Assessment, Health};
 use super::copy::budget::Resource;
 use super::replica_set::over_replicated;
 use super::under_replicated::Place;
@@ -50,9 +50,9 @@ pub enum WaitReason {
 pub struct Explanation {
     /// The block being explained.
     pub block: Block,
-    /// The number of good replicas on live nodes.
+    /// As [`Health::live`].
     pub live: usize,
-    /// The file's replication factor.
+    /// As [`Health::wanted`].
     pub wanted: usize,
     /// The reason why the block is waiting.
     pub why: WaitReason,
@@ -135,7 +135,7 @@ impl RepairPlanner {
             Some((Place::Parked(until), _)) => Some(until.saturating_sub(now)),
             Some((Place::Ready | Place::Blocked(_) | Place::Watched, _)) | None => None,
         };
-        let (live, wanted) = (assessment.live.len(), assessment.wanted);
+        let Health { live, wanted, .. } = assessment.health();
         Ok(Some(Explanation { block, live, wanted, why, nodes, more_nodes, retry_in }))
     }
 
@@ -146,7 +146,7 @@ impl RepairPlanner {
         place: Option<(Place, u32)>,
         around: &PlannerContext<'_>,
     ) -> WaitReason {
-        if assessment.live.is_empty() {
+        if assessment.live.is_empty() && !assessment.is_rebuildable() {
             return WaitReason::NoLiveReplica;
         }
         let under_way = self.tasks.of_block(block.id).count();
@@ -154,7 +154,10 @@ impl RepairPlanner {
             let removal = over_replicated::removal(assessment, around.cluster, None);
             return if under_way > 0 {
                 WaitReason::UnderWay
-            } else if !assessment.awaited.is_empty() || !assessment.suspect.is_empty() {
+            } else if !assessment.awaited.is_empty()
+                || !assessment.suspect.is_empty()
+                || assessment.live.is_empty()
+            {
                 WaitReason::HoldersAway
             } else if removal.is_none() || self.pending_removals.leaves(block.id).is_some() {
                 WaitReason::Unconfirmed
@@ -226,6 +229,7 @@ impl RepairPlanner {
             PlacementRequest { bytes: block.length, holders: &block.good, ..Default::default() };
         let avoided =
             assessment.crowded_domain(around.cluster).filter(|_| assessment.only_spreads());
+        let unfit = self.exclusions(block, assessment, around.cluster).pop().unwrap_or_default();
         let reason = |node: &Node| -> Option<Cow<'static, str>> {
             let id = node.identity.id;
             if assessment.live.contains(&id) {
@@ -247,6 +251,9 @@ impl RepairPlanner {
                         }
                         _ => "is in the rack that has all replicas".into(),
                     })
+                }
+                Ok(_) if unfit.contains(&id) => {
+                    Some("it, its host or its rack has other blocks of the stripe".into())
                 }
                 Ok(_) if self.drops.is_ordered(id, block.id) => {
                     Some("is about to delete an older replica of it".into())

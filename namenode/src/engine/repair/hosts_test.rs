@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use doldam_proto::id::{BlockId, NodeId};
 
 use super::Event;
-use super::test_world::World;
+use super::test_world::{LENGTH, World};
 
 /// Returns a cluster of datanodes 1, 2, ... on these hosts, all in one rack.
 fn world(hosts: &[&str]) -> World {
@@ -63,7 +63,7 @@ fn balancing_does_not_move_two_replicas_onto_one_host() {
     let mut world = world(&["a", "b", "b"]);
     let blocks: Vec<BlockId> =
         (0..30).map(|file| world.file(&format!("/f{file}"), 2, &[1, 2])).collect();
-    world.measure_disks();
+    world.measure_disks(LENGTH);
     world.event(Event::BalanceStarted { threshold_ppm: 10_000, bytes_per_sec: 0 });
     world.settle();
     assert!(world.replicas_on(3) > 0, "replicas move within host b");

@@ -33,6 +33,8 @@ const RETRY_MAX: Duration = Duration::from_mins(1);
 /// The result of choosing a source and a target for a copy.
 enum Pair {
     Found(NodeId, NodeId),
+    /// The target rebuilds the block from these members of its stripe, each a position and a datanode.
+    Rebuild(Vec<(usize, NodeId)>, NodeId),
     /// A suitable pair exists, but this resource is exhausted.
     Busy(Resource),
     /// No suitable pair exists.
@@ -59,6 +61,7 @@ impl RepairPlanner {
             self.forget(id);
             return Ok(());
         };
+        let block = self.without_departures(block);
         let assessment = Assessment::of(&block, around.cluster);
         let health = assessment.health();
         let under_way = self.tasks.of_block(id).count();
@@ -149,6 +152,12 @@ impl RepairPlanner {
                     let reason = assessment.reason();
                     self.start_copy(now, block, (source, target), reason, around.cluster);
                 }
+                Pair::Rebuild(sources, target) => {
+                    let Some(stripe) = &block.stripe else {
+                        unreachable!("only members are rebuilt")
+                    };
+                    self.start_rebuild(now, (block, stripe), (&sources, target), around.cluster);
+                }
                 Pair::Busy(hand) => return self.queue.block_on(block.id, health, hand),
                 Pair::None => return self.queue.park(block.id, health, now + PARKED_FOR),
             }
@@ -205,7 +214,10 @@ impl RepairPlanner {
         let (failed_source, failed_target) = self.failed.get(&block.id).copied().unzip();
         let avoided =
             assessment.crowded_domain(around.cluster).filter(|_| assessment.only_spreads());
-        let target = self.choose_target(block, avoided, failed_target, around, rng);
+        let choose =
+            |unfit| self.choose_target(block, (avoided, unfit), failed_target, around, rng);
+        let target =
+            self.exclusions(block, assessment, around.cluster).into_iter().find_map(choose);
         let Some(target) = target else {
             return Pair::None;
         };
@@ -213,6 +225,10 @@ impl RepairPlanner {
             Target::Free(target) => target,
             Target::Busy(target) => return Pair::Busy(Resource::Receives(target)),
         };
+        if let Some(stripe) = block.stripe.as_ref().filter(|_| assessment.is_rebuildable()) {
+            let sources = self.rebuild_sources(block, stripe, around.cluster);
+            return sources.map_or_else(Pair::Busy, |sources| Pair::Rebuild(sources, target));
+        }
         let costs = |node: &&NodeId| {
             let is_full = !self.budget.may_send(**node, block.length);
             (is_full, Some(**node) == failed_source, self.budget.sending(**node), **node)
@@ -230,7 +246,7 @@ impl RepairPlanner {
     fn choose_target(
         &self,
         block: &Block,
-        avoided: Option<SharedDomain<'_>>,
+        (avoided, mut unfit): (Option<SharedDomain<'_>>, Vec<NodeId>),
         failed: Option<NodeId>,
         around: &PlannerContext<'_>,
         rng: &mut SeededRng,
@@ -242,8 +258,7 @@ impl RepairPlanner {
             self.drops.is_ordered(id, block.id)
                 || avoided.is_some_and(|domain| domain.contains(node.identity.location()))
         };
-        let mut unfit: Vec<NodeId> =
-            around.cluster.nodes().filter(dropping).map(|node| node.identity.id).collect();
+        unfit.extend(around.cluster.nodes().filter(dropping).map(|node| node.identity.id));
         let fit_without = unfit.len();
         unfit.extend(&block.bad);
         if let Some(target) = self.target_that_resumes(block, &holders, &unfit, around, rng) {
@@ -377,9 +392,16 @@ impl RepairPlanner {
     pub(super) fn release_task(&mut self, order: u64) -> Option<CopyTask> {
         let task = self.tasks.end(order)?;
         if !task.is_stored {
-            self.budget.give_back(task.source, task.target, task.bytes);
+            self.release_budget(&task);
         }
         Some(task)
+    }
+
+    pub(super) fn release_budget(&mut self, task: &CopyTask) {
+        match self.rebuild_sources.remove(&(task.block, task.target)) {
+            Some(sources) => self.budget.give_back_all(&sources, task.target, task.bytes),
+            None => self.budget.give_back(task.source, task.target, task.bytes),
+        }
     }
 
     /// Issues the queued deletions. Each is checked again first, because much may have changed since it was queued, and

@@ -32,6 +32,10 @@ impl RepairPlanner {
                 self.suspected_faults.remove(&(block, node, SuspectedFault::Bad));
                 self.after_proposal(now, block, end, around)
             }
+            Change::Erasure(command) => {
+                self.step_proposed(command, end);
+                Ok(())
+            }
             Change::Mkdir(_)
             | Change::Create(_)
             | Change::Trash(_)

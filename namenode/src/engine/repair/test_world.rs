@@ -48,8 +48,8 @@ pub(super) struct World {
     pub(super) sessions: BTreeMap<NodeId, Session>,
     /// The free space of the nodes for which a test has overridden it.
     room: BTreeMap<NodeId, u64>,
-    /// Whether nodes report their usage according to the metadata, on disks with space for 100 blocks.
-    measures_disks: bool,
+    /// If set, nodes report their usage according to the metadata, on disks with space for 100 blocks of this length.
+    measured_length: Option<u64>,
     /// Whether the block reports that the planner waits for are confirmed automatically. Otherwise the test must send
     /// them.
     pub(super) auto_confirms: bool,
@@ -74,7 +74,7 @@ impl World {
             cluster: Cluster::new(LIVENESS, [], Duration::ZERO),
             planner: RepairPlanner::new(limits, Duration::ZERO),
             room: BTreeMap::new(),
-            measures_disks: false,
+            measured_length: None,
             auto_confirms: true,
             auto_verifies: true,
             sessions: BTreeMap::new(),
@@ -171,16 +171,16 @@ impl World {
     }
 
     fn load(&self, id: NodeId) -> Load {
-        let capacity = if self.measures_disks { 100 * LENGTH } else { 1 << 40 };
-        let used = if self.measures_disks { self.replicas_on(id.0) * LENGTH } else { 0 };
-        let room = if self.measures_disks { capacity - used } else { capacity / 2 };
+        let capacity = self.measured_length.map_or(1 << 40, |length| 100 * length);
+        let used = self.measured_length.map_or(0, |length| self.replicas_on(id.0) * length);
+        let room = if self.measured_length.is_some() { capacity - used } else { capacity / 2 };
         let available = self.room.get(&id).copied().unwrap_or(room);
-        Load { capacity, used, available, ..Load::default() }
+        Load { capacity, used, available, can_derive: true, ..Load::default() }
     }
 
-    /// Makes all nodes report their real usage, on disks with space for 100 blocks.
-    pub(super) fn measure_disks(&mut self) {
-        self.measures_disks = true;
+    /// Makes all nodes report their real usage, on disks with space for 100 blocks of `length` bytes.
+    pub(super) fn measure_disks(&mut self, length: u64) {
+        self.measured_length = Some(length);
         self.beat_all();
     }
 

@@ -293,7 +293,7 @@ fn a_surplus_replica_stays_while_its_node_has_enough_to_drop() {
 #[test]
 fn of_the_blocks_that_wait_to_lose_a_replica_no_more_are_ready_than_may_part() {
     let mut world = World::new(&["/a", "/a"]);
-    let health = Health { live: 3, wanted: 2, bad: 0, todo_bytes: 0 };
+    let health = Health { live: 3, wanted: 2, bad: 0, todo_bytes: 0, counts_stripe: false };
     for block in 0..LIMITS.tracked_max as u64 {
         let hand = Resource::Deletions(NodeId(1 + block as u32 % 40));
         world.planner.queue.block_on(BlockId((1 << 40) + block), health, hand);

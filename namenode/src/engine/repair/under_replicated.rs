@@ -37,6 +37,8 @@ pub struct Counts {
     pub missing: u64,
     /// Blocks with a corrupt replica.
     pub corrupt: u64,
+    /// Stripes with a member that has no live replica.
+    pub degraded_stripes: u64,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -326,12 +328,14 @@ impl Counts {
         self.under_replicated += u64::from(health.is_under_replicated());
         self.missing += u64::from(health.is_missing());
         self.corrupt += u64::from(health.is_corrupt());
+        self.degraded_stripes += u64::from(health.counts_stripe);
     }
 
     fn remove(&mut self, health: Health) {
         self.under_replicated -= u64::from(health.is_under_replicated());
         self.missing -= u64::from(health.is_missing());
         self.corrupt -= u64::from(health.is_corrupt());
+        self.degraded_stripes -= u64::from(health.counts_stripe);
     }
 }
 
@@ -342,7 +346,7 @@ mod tests {
     use super::*;
 
     fn live(live: usize) -> Health {
-        Health { live, wanted: 3, bad: 0, todo_bytes: 10 }
+        Health { live, wanted: 3, bad: 0, todo_bytes: 10, counts_stripe: false }
     }
 
     fn drain(queue: &mut RepairQueue) -> Vec<u64> {
@@ -390,8 +394,11 @@ mod tests {
     fn counts_follow_every_change_of_health() {
         let mut queue = RepairQueue::new(10);
         queue.watch(BlockId(1), live(0));
-        queue.make_ready(BlockId(2), Health { live: 3, wanted: 3, bad: 1, todo_bytes: 0 });
-        let counts = Counts { under_replicated: 1, missing: 1, corrupt: 1 };
+        queue.make_ready(
+            BlockId(2),
+            Health { live: 3, wanted: 3, bad: 1, todo_bytes: 0, counts_stripe: false },
+        );
+        let counts = Counts { under_replicated: 1, missing: 1, corrupt: 1, degraded_stripes: 0 };
         assert_eq!(queue.counts(), counts);
         assert_eq!((queue.at_risk(), queue.todo_bytes()), (&BTreeMap::from([(0, 1)]), 10));
         queue.make_ready(BlockId(1), live(1));

@@ -59,6 +59,7 @@ impl RepairPlanner {
         match view::standing(around.tables, node, &replica)? {
             ReplicaVerdict::Good => {
                 self.pending_removals.verified(now, key, since);
+                self.sole_replica_verified(replica.block);
                 // If the command was older than the removal, it must be repeated.
                 if self.pending_removals.unverified(replica.block).contains(&node) {
                     self.verifications.request(now, node, replica.block, Priority::Normal);

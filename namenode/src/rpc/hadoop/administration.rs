@@ -12,7 +12,7 @@ use doldam_proto::FsError;
 use doldam_proto::account::check_account;
 use doldam_proto::id::{InodeId, NodeId};
 use doldam_proto::path::FsPath;
-use doldam_proto::wire::BlockHealth;
+use doldam_proto::wire::{BlockHealth, FsckRequest};
 use doldam_runtime::tasks::with_causes;
 use futures::TryStreamExt;
 use tracing::info;
@@ -115,8 +115,8 @@ impl Invocation<'_> {
         let (mut paths, mut found) = (Vec::new(), 0_usize);
         if !state.is_complete() || state.repair().counts.missing > 0 {
             let serving = self.context.gate.leader().await?;
-            let mut files =
-                pin!(fsck::files(Arc::clone(&serving.context), None, path, true, false));
+            let asked = FsckRequest { only_findings: true, ..FsckRequest::default() };
+            let mut files = pin!(fsck::files(Arc::clone(&serving.context), None, path, asked));
             while paths.len() < PAGE_ENTRIES
                 && let Some(file) = files.try_next().await?
             {

@@ -16,6 +16,7 @@ use super::{Invocation, Reply, invalid};
 use crate::engine::cluster::{Cluster, Mode};
 use crate::engine::namespace::view::Block;
 use crate::rpc::locate::best_first;
+use crate::rpc::rebuilders::add_rebuilders;
 
 /// The IP addresses from which datanodes registered. A Hadoop client does not send its host name, so its IP address is
 /// compared with these to find nearby datanodes.
@@ -166,8 +167,10 @@ impl Invocation<'_> {
                 chaining_value: block.chaining_value.to_bytes(),
                 ..BlockToken::default()
             };
-            let nodes = best_first(&cluster, block, reader, &mut rng);
-            let corrupt = block.good.is_empty();
+            let mut nodes = best_first(&cluster, block, reader, &mut rng);
+            // Schedulers take locations for data locality, so rebuilders are listed only when they are needed.
+            let can_rebuild = add_rebuilders(&cluster, block, &mut nodes, false);
+            let corrupt = block.good.is_empty() && !can_rebuild;
             let wrapped = if may_read {
                 self.block_token(Purpose::Read, &token, nodes.iter().map(|node| node.id))
             } else {

@@ -289,9 +289,12 @@ impl Invocation<'_> {
         let path = parse_path(&request.path)?;
         let read = self.context.read_current(IfUnknown::UseRecorded, |tables, open| {
             self.check(tables, Operation::Summarize, &path)?;
-            view::stat_for(tables, &self.caller, &path).inspect(|status| open.note(status))
+            let status = view::stat_for(tables, &self.caller, &path)?;
+            open.note(&status);
+            let saved = if status.is_dir() { 0 } else { view::coded_bytes(tables, &path)?.1 };
+            Ok((status, saved))
         });
-        let status = read.await.map_err(or_not_found)?;
+        let (status, saved) = read.await.map_err(or_not_found)?;
         let below = match status.below {
             Some(below) => below,
             None => self.context.summarize(&self.caller, &path).await.map_err(or_not_found)?,
@@ -302,7 +305,8 @@ impl Invocation<'_> {
             // HDFS counts the directory itself, also towards its name quota.
             directories: u64::from(status.is_dir()) + below.directories,
             name_quota: status.policy.names_quota.map_or(NO_QUOTA, |quota| quota.saturating_add(1)),
-            space: status.length * u64::from(status.replication) + below.space,
+            space: (status.length * u64::from(status.replication)).saturating_sub(saved)
+                + below.space,
             space_quota: status.policy.space_quota.unwrap_or(NO_QUOTA),
             // The figures above never include what only snapshots keep.
             snapshot_length: Some(0),

@@ -188,7 +188,8 @@ async fn fsck_finds_replicas_on_one_host_only_if_there_is_another() {
     server.file("/f", &mut [&mut first, &mut second]).await;
     let findings = async || -> Vec<wire::FsckFile> {
         let (path, only_findings, check_placement) = ("/".to_owned(), true, true);
-        let request = wire::FsckRequest { path, only_findings, check_placement };
+        let request =
+            wire::FsckRequest { path, only_findings, check_placement, only_erasure: false };
         server.admin().fsck(request).await.unwrap().into_inner().try_collect().await.unwrap()
     };
     assert_eq!(findings().await, []);

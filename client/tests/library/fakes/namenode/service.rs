@@ -380,6 +380,27 @@ impl ClientService for Shared {
         Err(Status::unimplemented("this fake has no users"))
     }
 
+    async fn set_erasure_policy(
+        &self,
+        _request: Request<wire::SetErasurePolicyRequest>,
+    ) -> Answered<wire::SetErasurePolicyResponse> {
+        Err(Status::unimplemented("this fake has no erasure coding"))
+    }
+
+    async fn get_erasure_policy(
+        &self,
+        _request: Request<wire::GetErasurePolicyRequest>,
+    ) -> Answered<wire::GetErasurePolicyResponse> {
+        Err(Status::unimplemented("this fake has no erasure coding"))
+    }
+
+    async fn list_erasure_policies(
+        &self,
+        _request: Request<wire::ListErasurePoliciesRequest>,
+    ) -> Answered<wire::ListErasurePoliciesResponse> {
+        Err(Status::unimplemented("this fake has no erasure coding"))
+    }
+
     async fn set_policy(
         &self,
         request: Request<wire::SetPolicyRequest>,

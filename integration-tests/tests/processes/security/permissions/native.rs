@@ -48,6 +48,8 @@ const ROWS: &[Row] = &[
     ("RemoveXattr", File, &[SetXattr]),
     ("SetPolicy", Directory, &[SetDefaults]),
     ("SetPolicy/quota", Directory, &[SetQuota]),
+    ("SetErasurePolicy", Directory, &[SetDefaults]),
+    ("GetErasurePolicy", File, &[Stat]),
     ("SetUserQuota", Missing, &[SetQuota]),
     ("CreateSnapshot", Directory, &[CreateSnapshot]),
     ("DeleteSnapshot", Snapshotted, &[DeleteSnapshot]),
@@ -62,7 +64,7 @@ const ROWS: &[Row] = &[
 
 /// These need the caller's own lease, concern only the caller, or change and reveal nothing.
 const WITHOUT_PATH: &str = "AllocateBlock CommitBlocks Complete RecoverBlock Flush Abandon RenewLease ListTrash \
-                            ListUserQuotas ListUploads ListParts ReportBadReplica Hello";
+                            ListUserQuotas ListErasurePolicies ListUploads ListParts ReportBadReplica Hello";
 
 async fn call(name: &str, Trial { client, path, other, .. }: &Trial<'_>) -> Outcome {
     let write = async |create: doldam_client::CreateOptions| create.open().await?.close().await;
@@ -110,6 +112,8 @@ async fn call(name: &str, Trial { client, path, other, .. }: &Trial<'_>) -> Outc
                 .set_policy(path, PolicyChange { names_quota: Some(9), ..Default::default() })
                 .await,
         ),
+        "SetErasurePolicy" => outcome(client.unset_erasure_policy(path).await),
+        "GetErasurePolicy" => outcome(client.erasure_usage(path).await),
         "SetUserQuota" => outcome(client.set_user_quota("eve", Some(0), None).await),
         "CreateSnapshot" => outcome(client.create_snapshot(path, "new").await),
         "DeleteSnapshot" => outcome(client.delete_snapshot(path, "s").await),

@@ -6,7 +6,7 @@
 //! | Record | Counts as | For |
 //! |---|---|---|
 //! | Inode | One name | Its owner |
-//! | Block | Its committed or flushed length, times its replication factor | The owner of its file |
+//! | Block | Its committed or flushed length, times its replicas, plus its share of parity | The owner of its file |
 //! | Extended attribute | The length of its name and value | The owner of its inode |
 //! | Snapshot | One name | The owner of its directory when it was created |
 //! | Old value saved for a snapshot | The length of its key and value | The owner of the snapshot's directory then |
@@ -123,7 +123,8 @@ fn space_of_block(block: &BlockRecord) -> u64 {
         block.flushed.as_ref().map(|it| it.length),
         finished,
     ];
-    lengths.into_iter().flatten().max().unwrap_or(0).wrapping_mul(block.wanted.into())
+    let length = lengths.into_iter().flatten().max().unwrap_or(0);
+    length.wrapping_mul(block.wanted.into()).wrapping_add(block.parity_share)
 }
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]

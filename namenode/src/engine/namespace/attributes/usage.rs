@@ -28,9 +28,9 @@ use super::census;
 use crate::engine::membership::ACL_FEATURE_LEVEL;
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::access::visibility::restriction;
-use crate::engine::namespace::object;
 use crate::engine::namespace::resolve::{AncestorPath, ascend};
 use crate::engine::namespace::transaction::Transaction;
+use crate::engine::namespace::{erasure, object};
 use crate::engine::records::{damaged, inodes, meta, totals};
 use crate::engine::tables::{StoreError, Table, Tables};
 
@@ -47,12 +47,15 @@ pub(in crate::engine) fn own(record: &InodeRecord) -> DirectoryTotals {
         Some(ObjectState::Upload(_)) | None => (false, 0),
     };
     let stored = file.length.max(record.reach.saturating_sub(uncounted));
+    let saved_bytes = erasure::saved_bytes(file);
     DirectoryTotals {
         files: u64::from(is_visible),
         directories: 0,
         writes: u64::from(!is_visible && !is_part),
         bytes: file.length,
-        space: stored.wrapping_mul(u64::from(file.replication)),
+        space: stored.wrapping_mul(u64::from(file.replication)).wrapping_sub(saved_bytes),
+        coded_bytes: file.coded_bytes,
+        saved_bytes,
         ..DirectoryTotals::default()
     }
 }
@@ -102,7 +105,7 @@ impl<'r> DiffKey<'r> {
     }
 }
 
-fn fields(totals: &mut DirectoryTotals) -> [&mut u64; 9] {
+fn fields(totals: &mut DirectoryTotals) -> [&mut u64; 11] {
     let DirectoryTotals {
         files,
         directories,
@@ -113,6 +116,8 @@ fn fields(totals: &mut DirectoryTotals) -> [&mut u64; 9] {
         restricted,
         restricted_owners,
         restricted_groups,
+        coded_bytes,
+        saved_bytes,
     } = totals;
     [
         files,
@@ -124,6 +129,8 @@ fn fields(totals: &mut DirectoryTotals) -> [&mut u64; 9] {
         restricted,
         restricted_owners,
         restricted_groups,
+        coded_bytes,
+        saved_bytes,
     ]
 }
 

@@ -22,6 +22,7 @@ use super::versions::shows;
 use super::visibility::{SnapshotRange, VisibilityResolver};
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::attributes::{census, owners};
+use crate::engine::namespace::erasure::stripe;
 use crate::engine::namespace::transaction::Transaction;
 use crate::engine::namespace::write::block::remove;
 use crate::engine::namespace::write::lease::Write;
@@ -237,7 +238,7 @@ fn count_moved_blocks(txn: &mut Transaction<'_>) -> Result<(), NamespaceError> {
         let Some(before) = txn.set.base().get(Table::BlockOwners, &key)? else { continue };
         let Some(after) = after else { continue };
         let (was, is) = (block_owners::parse(&before)?, block_owners::parse(&after)?);
-        if was.0 == is.0 {
+        if was.0 == is.0 || stripe::is_hidden(txn, is.0)? {
             continue;
         }
         let block = block_owners::id_of(&key)?;
@@ -301,6 +302,7 @@ pub(crate) fn with_current_locations(
         replicas: seen.good.to_vec(),
         bad_replicas: seen.bad.to_vec(),
         wanted: now.wanted,
+        stripe_id: now.stripe_id,
         ..then
     })
 }

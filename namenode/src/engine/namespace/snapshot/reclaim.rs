@@ -9,6 +9,7 @@ use doldam_proto::wire::{GarbageRecord, HistoryRecord, KeptRecord};
 use super::copy_on_write::{block_of, references, remove_moved};
 use super::versions::shows;
 use crate::engine::namespace::NamespaceError;
+use crate::engine::namespace::erasure::stripe;
 use crate::engine::namespace::transaction::Transaction;
 use crate::engine::records::{
     block_owners, blocks, damaged, garbage, history, inodes, snapshot_refs, snapshots,
@@ -66,7 +67,7 @@ fn forget(
         && let Some(is) = block_owners::get(&txn.set, block)?
     {
         let was = blocks::parse_key(key)?;
-        if is.0 != was.0 {
+        if is.0 != was.0 && !stripe::is_hidden(txn, is.0)? {
             release_reference(txn, is.0)?;
             if references(&txn.set, was, block)? == 0 {
                 remove_moved(txn, is)?;

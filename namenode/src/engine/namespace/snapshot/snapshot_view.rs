@@ -95,6 +95,10 @@ struct HistoryBatch {
 type Entries = VecDeque<(Bytes, Option<Bytes>)>;
 
 impl Tables for SnapshotView<'_> {
+    fn current(&self) -> Option<&dyn Tables> {
+        Some(self.tables)
+    }
+
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         if is_kept(table)
             && let Some((_, record)) =

@@ -33,12 +33,19 @@ pub(crate) fn paths_of_blocks(
 ) -> Result<BTreeMap<BlockId, String>, NamespaceError> {
     let (mut paths, mut unnamed, mut budget) = (BTreeMap::new(), BTreeSet::new(), SNAPSHOTS_MAX);
     for block in blocks {
-        let Some((inode, index)) = block_owners::get(tables, block)? else { continue };
+        let Some((mut inode, mut index)) = block_owners::get(tables, block)? else { continue };
+        // A block of a stripe's hidden inode is named after the file that it protects.
+        let members =
+            super::stripe(tables, inode)?.map(|it| it.members.clone()).unwrap_or_default();
+        let shown = members.iter().find(|member| !member.is_hidden).map_or(block, |it| it.id);
+        if shown != block {
+            (inode, index) = block_owners::get(tables, shown)?.unwrap_or((inode, index));
+        }
         let mut path = path_of(tables, inode)?;
         if path.is_none() {
             path = in_snapshot(
                 tables,
-                (block, (inode, index)),
+                (shown, (inode, index)),
                 &roots_that_saved(tables, inode)?,
                 &mut budget,
             )?;

@@ -1,13 +1,16 @@
 //! Looks up blocks by id and by file, and classifies the replicas that datanodes report.
 
+use std::sync::Arc;
+
 use doldam_proto::digest::{ChainingValue, FileDigest};
 use doldam_proto::fingerprint::ReplicaId;
 use doldam_proto::id::{BlockId, Generation, InodeId, NodeId};
 use doldam_proto::path::FsPath;
 use doldam_proto::wire::{BlockRecord, FileRecord, InodeRecord};
 
-use super::{is_linked, place};
+use super::{Stripe, is_linked, place, stripe};
 use crate::engine::namespace::block_map::restore_guard::may_be_newer;
+use crate::engine::namespace::erasure::stripe::PARITY_INDEX;
 use crate::engine::namespace::write::open_block::{
     VisibleContent, committed, is_in_use, newest, seen,
 };
@@ -49,6 +52,8 @@ pub struct Block {
     pub unlinked: bool,
     /// Whether a newer generation of the block is being written or recovered.
     pub being_written: bool,
+    /// The stripe that the block is a member of. A parity block has offset 0 and twice its stripe's block size.
+    pub stripe: Option<Arc<Stripe>>,
 }
 
 impl Block {
@@ -138,10 +143,13 @@ pub(super) fn seen_blocks(
             return Err(damaged(Table::Blocks, what));
         }
     }
+    let mut previous = None;
     let block = |(index, record): (u32, BlockRecord)| {
         let shown =
             seen(&record).ok_or_else(|| damaged(Table::Blocks, "a block has no visible data"))?;
-        of_content(tables, inode, owner, index, &record, &shown)
+        let block = of_content(tables, (inode, owner), (index, &record), &shown, previous.take())?;
+        previous.clone_from(&block.stripe);
+        Ok(block)
     };
     found.into_iter().map(block).collect()
 }
@@ -153,7 +161,9 @@ pub(super) fn seen_blocks(
 pub fn seen_block(tables: &dyn Tables, id: BlockId) -> Result<Option<Block>, StoreError> {
     let Some((inode, index, record)) = find(tables, id)? else { return Ok(None) };
     let owner = inodes::require(tables, inode)?;
-    seen(&record).map(|seen| of_content(tables, inode, &owner, index, &record, &seen)).transpose()
+    seen(&record)
+        .map(|seen| of_content(tables, (inode, &owner), (index, &record), &seen, None))
+        .transpose()
 }
 
 /// Returns up to `max` mis-replicated blocks with ids above `after`, in id order. These are committed blocks with too
@@ -272,24 +282,25 @@ fn from_record(
     index: u32,
     record: &BlockRecord,
 ) -> Result<Block, StoreError> {
-    of_content(tables, inode, owner, index, record, &committed(record))
+    of_content(tables, (inode, owner), (index, record), &committed(record), None)
 }
 
-/// Builds a `Block` with the generation stamp, length, hash and locations of `content`.
+/// Builds a `Block` with the generation stamp, length, hash and locations of `content`. `known` is a stripe that was
+/// just read, which the block may belong to.
 fn of_content(
     tables: &dyn Tables,
-    inode: InodeId,
-    owner: &InodeRecord,
-    index: u32,
-    record: &BlockRecord,
+    (inode, owner): (InodeId, &InodeRecord),
+    (index, record): (u32, &BlockRecord),
     content: &VisibleContent<'_>,
+    known: Option<Arc<Stripe>>,
 ) -> Result<Block, StoreError> {
     let no_file = || damaged(Table::Inodes, format!("inode {inode} has blocks but is not a file"));
     let file = owner.file.as_ref().ok_or_else(no_file)?;
     let wrong = || damaged(Table::Blocks, format!("block {} has no 32-byte hash", record.block_id));
     let chaining_value = ChainingValue::from_slice(content.chaining_value).ok_or_else(wrong)?;
-    let index = position(index);
-    if index == 0 && FileDigest::from_slice(content.root_value).is_none() {
+    let is_parity = index >= PARITY_INDEX;
+    let index = if is_parity { 0 } else { position(index) };
+    if index == 0 && !is_parity && FileDigest::from_slice(content.root_value).is_none() {
         return Err(wrong());
     }
     let beyond = || {
@@ -297,6 +308,12 @@ fn of_content(
     };
     let offset = u64::from(index).checked_mul(file.block_bytes).ok_or_else(beyond)?;
     let nodes = |ids: &[u32]| ids.iter().map(|node| NodeId(*node)).collect();
+    let stripe = match known {
+        _ if record.stripe_id == 0 => None,
+        Some(known) if known.id.0 == record.stripe_id => Some(known),
+        Some(_) | None => stripe(tables, InodeId(record.stripe_id))?,
+    };
+    let is_needed = is_linked(inode, owner) || record.stripe_id == inode.0;
     Ok(Block {
         id: BlockId(record.block_id),
         generation: Generation(content.generation),
@@ -305,11 +322,12 @@ fn of_content(
         inode,
         index,
         offset,
-        block_bytes: file.block_bytes,
+        block_bytes: file.block_bytes << u32::from(is_parity),
         wanted: record.wanted,
         good: nodes(content.good),
         bad: nodes(content.bad),
-        unlinked: !is_linked(inode, owner) && snapshot_refs::get(tables, inode)?.references == 0,
+        unlinked: !is_needed && snapshot_refs::get(tables, inode)?.references == 0,
         being_written: record.open.is_some(),
+        stripe,
     })
 }

@@ -193,7 +193,8 @@ pub fn tail(tables: &dyn Tables, path: &FsPath, cut: Option<u64>) -> Result<Tail
         Some(_) => None,
         None => tail_of(tables, inode, file, length)?,
     };
-    let found = match found {
+    // A member of a stripe is never continued, so it needs no pipeline and no live replica.
+    let found = match found.filter(|(_, record)| record.stripe_id == 0) {
         Some((_, record)) => block(tables, BlockId(record.block_id))?,
         None => None,
     };

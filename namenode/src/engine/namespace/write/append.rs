@@ -39,10 +39,13 @@ pub(crate) fn append(
     let (id, inode) = closed_file(txn, &path, command)?;
     let file = inode.file.clone().unwrap_or_default();
     let length = end_of(&file, command)?;
-    // A block that a snapshot contains is not truncated in place: its prefix is rewritten to a new block.
+    // A block that a snapshot or a stripe contains is not truncated in place: its prefix is rewritten to a new block.
     let inside = length % file.block_bytes.max(1);
     let is_cut = command.truncate && inside != 0 && length < file.length;
-    let again = if is_cut && is_seen(txn, id)? { inside } else { 0 };
+    let is_member = |tail: (u32, BlockRecord)| tail.1.stripe_id != 0;
+    let is_kept = is_cut
+        && (is_seen(txn, id)? || tail_of(&txn.set, id, &file, length)?.is_some_and(is_member));
+    let again = if is_kept { inside } else { 0 };
     let goes_on = length - again;
     let tail = tail_of(&txn.set, id, &file, goes_on)?;
     if !command.truncate {

@@ -17,6 +17,7 @@ use super::open_block::{
 use super::truncated_blocks::is_aside;
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::block_map::replica_index;
+use crate::engine::namespace::erasure::stripe;
 use crate::engine::namespace::resolve::ascend;
 use crate::engine::namespace::transaction::Transaction;
 use crate::engine::records::{block_owners, blocks, damaged, inodes};
@@ -277,7 +278,7 @@ pub(crate) fn move_to(
     replica_index::update(txn, Some(before), Some(&after))
 }
 
-/// Removes a block and deletes its replicas.
+/// Removes a block and deletes its replicas. A member of a stripe is kept as long as the stripe.
 ///
 /// # Errors
 /// Damaged metadata if `BlockOwners` names another owner: the replicas would be those of another file.
@@ -298,6 +299,9 @@ pub(crate) fn remove(
             block.block_id
         );
         return Err(damaged(Table::Blocks, what).into());
+    }
+    if block.stripe_id != 0 {
+        return stripe::retire(txn, (inode, index), block);
     }
     blocks::delete(&mut txn.set, inode, index);
     block_owners::delete(&mut txn.set, BlockId(block.block_id));

@@ -299,12 +299,14 @@ impl RepairPlanner {
             return Try::Unfit;
         }
         let cluster = around.cluster;
+        let unfit = self.unfit_homes(block, cluster);
         let fits = |taker: &balance::Side| {
             let to = taker.node;
             let available = cluster.node(to).map_or(0, |node| node.load.available);
             taker.bytes >= bytes
                 && available.saturating_sub(around.reserved.on(to, available)) >= bytes
                 && !block.good.contains(&to)
+                && !unfit.contains(&to)
                 && rack_repair::keeps_spread(&block.good, from, to, cluster)
         };
         let fitting: Vec<usize> =
@@ -352,7 +354,10 @@ impl RepairPlanner {
 /// Returns the block if the balancer may move it: it is not empty, not deleted and needs no repair.
 fn movable(id: BlockId, around: &PlannerContext<'_>) -> Result<Option<Block>, StoreError> {
     let block = view::block(around.tables, id)?.filter(|block| !block.unlinked);
-    let is_settled = |block: &Block| Assessment::of(block, around.cluster).is_settled();
+    let is_settled = |block: &Block| {
+        let assessment = Assessment::of(block, around.cluster);
+        assessment.is_settled() && assessment.stripe.is_none_or(|it| it.is_protected && it.is_whole)
+    };
     Ok(block.filter(|block| block.length > 0 && is_settled(block)))
 }
 

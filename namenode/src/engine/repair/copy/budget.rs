@@ -78,23 +78,40 @@ impl Budget {
 
     /// Charges a new copy to the budgets of its source and target.
     pub fn take(&mut self, source: NodeId, target: NodeId, bytes: u64) {
-        for (uses, node) in [(&mut self.outgoing, source), (&mut self.incoming, target)] {
-            let used = uses.entry(node).or_default();
+        self.take_all(&[source], target, bytes);
+    }
+
+    /// Charges work for which `target` reads `bytes` from each of `sources`.
+    pub fn take_all(&mut self, sources: &[NodeId], target: NodeId, bytes: u64) {
+        let take = |used: &mut Use| {
             used.copies += 1;
             used.bytes = used.bytes.saturating_add(bytes);
+        };
+        for node in sources {
+            take(self.outgoing.entry(*node).or_default());
         }
+        take(self.incoming.entry(target).or_default());
     }
 
     /// Releases the budget of a copy that has ended, successfully or not.
     pub fn give_back(&mut self, source: NodeId, target: NodeId, bytes: u64) {
-        for (uses, node) in [(&mut self.outgoing, source), (&mut self.incoming, target)] {
-            let Some(used) = uses.get_mut(&node) else { continue };
+        self.give_back_all(&[source], target, bytes);
+    }
+
+    /// Releases the budget that [`take_all`](Self::take_all) has charged.
+    pub fn give_back_all(&mut self, sources: &[NodeId], target: NodeId, bytes: u64) {
+        let give_back = |uses: &mut BTreeMap<NodeId, Use>, node| {
+            let Some(used) = uses.get_mut(&node) else { return };
             used.copies = used.copies.saturating_sub(1);
             used.bytes = used.bytes.saturating_sub(bytes);
             if used.copies == 0 {
                 uses.remove(&node);
             }
+        };
+        for node in sources {
+            give_back(&mut self.outgoing, *node);
         }
+        give_back(&mut self.incoming, target);
     }
 
     fn has_room(&self, uses: &BTreeMap<NodeId, Use>, node: NodeId, bytes: u64) -> bool {

@@ -30,7 +30,7 @@ pub enum CopyReason {
 pub struct CopyTask {
     /// The block being copied.
     pub block: BlockId,
-    /// The datanode that was commanded to send the block.
+    /// The datanode that was commanded to send the block. For a rebuild from a stripe, that is the target itself.
     pub source: NodeId,
     /// The datanode that receives the block.
     pub target: NodeId,

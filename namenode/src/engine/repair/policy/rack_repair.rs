@@ -7,8 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use doldam_proto::id::NodeId;
 
-use crate::engine::cluster::Cluster;
 use crate::engine::cluster::topology::{Location, SharedDomain};
+use crate::engine::cluster::{Cluster, Node};
+use crate::engine::placement::stripe::in_service;
 
 /// Returns whether a block's two or more replicas are all on one host or in one rack, although a live datanode in
 /// service is outside it.
@@ -65,9 +66,20 @@ pub struct TopologyWatch {
     had_several_hosts: bool,
     /// The last rack and host of each datanode.
     locations: BTreeMap<NodeId, (String, String)>,
+    /// The rack and address of each datanode that could hold a member of a stripe at the last check.
+    homes: BTreeMap<NodeId, (String, String)>,
 }
 
 impl TopologyWatch {
+    /// Returns whether a datanode has come into service or moved since the last call, so that the members of stripes
+    /// may have better homes.
+    pub fn has_grown(&mut self, cluster: &Cluster) -> bool {
+        let place =
+            |it: &Node| (it.identity.id, (it.identity.rack.clone(), it.identity.address.clone()));
+        let before = std::mem::replace(&mut self.homes, in_service(cluster).map(place).collect());
+        self.homes.iter().any(|(node, place)| before.get(node) != Some(place))
+    }
+
     /// Records the current topology, and returns whether the placement of all blocks must be checked.
     pub fn update(&mut self, cluster: &Cluster) -> bool {
         let mut nodes_on = BTreeMap::<Location<'_>, usize>::new();

@@ -37,7 +37,8 @@ impl Removal {
 /// Returns the next replica to remove, if any. Among excess replicas, chooses the one on `preferred` if there is one.
 ///
 /// No excess replica is removed while one of the block's nodes is in maintenance: the copies made for it must stay
-/// until it is back in service.
+/// until it is back in service. A member of a stripe gives up a replica only under the guarantees of
+/// [`erasure`](crate::engine::repair::erasure). Until its stripe is sealed, it keeps them all.
 pub fn removal(
     assessment: &Assessment,
     cluster: &Cluster,
@@ -46,15 +47,24 @@ pub fn removal(
     let sure: Vec<NodeId> = sure(assessment, cluster).collect();
     let goal = assessment.goal.max(1);
     let in_maintenance = !assessment.leaving.is_empty() || !assessment.excused.is_empty();
+    let is_dispensable = |node: &NodeId| match &assessment.stripe {
+        Some(stripe) if !stripe.is_protected => false,
+        Some(stripe) if assessment.wanted == 1 => {
+            stripe.is_whole && stripe.dispensable.contains(node)
+        }
+        Some(_) | None => true,
+    };
+    let needs_home = assessment.under_parity().is_some_and(|stripe| stripe.needs_home);
     if sure.len() < goal {
         None
     } else if let Some(bad) = assessment.bad.first() {
         Some(Removal::Bad(*bad))
     } else if let Some(drained) = decommission::replica_to_leave(assessment, sure.len(), cluster) {
-        Some(Removal::Drained(drained))
+        (!needs_home).then_some(Removal::Drained(drained))
     } else if sure.len() > assessment.wanted.max(1) {
-        let preferred = preferred.filter(|node| sure.contains(node));
-        let surplus = preferred.or_else(|| best_to_remove(&sure, cluster));
+        let candidates: Vec<NodeId> = sure.iter().copied().filter(is_dispensable).collect();
+        let preferred = preferred.filter(|node| candidates.contains(node));
+        let surplus = preferred.or_else(|| best_to_remove(&candidates, cluster));
         surplus.filter(|_| !in_maintenance).map(Removal::Surplus)
     } else {
         assessment.dead.first().copied().map(Removal::Gone)

@@ -13,7 +13,7 @@ const TWO_PERCENT: u64 = 20_000;
 /// Returns three nodes that hold the same blocks, and an empty fourth. Each disk has space for 100 blocks.
 fn with_an_empty_node(blocks: usize) -> (World, Vec<BlockId>) {
     let mut world = World::new(&["/a", "/a", "/a"]);
-    world.measure_disks();
+    world.measure_disks(LENGTH);
     let blocks = (0..blocks).map(|file| world.file(&format!("/f{file}"), 3, &[1, 2, 3])).collect();
     world.beat_all();
     world.poll();

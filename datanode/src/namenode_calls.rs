@@ -1,15 +1,16 @@
-//! Calls to the leading namenode on behalf of a Hadoop client. They use the datanode's own connection, and follow a
-//! failover.
+//! Calls to the leading namenode on behalf of a Hadoop client or a reader. They use the datanode's own connection,
+//! and follow a failover.
 
 use std::time::Duration;
 
 use doldam_proto::FsError;
 use doldam_proto::error::ErrorKind;
 use doldam_proto::wire::client_service_client::ClientServiceClient;
+use doldam_proto::wire::datanode_service_client::DatanodeServiceClient;
 use doldam_proto::wire::hadoop_service_client::HadoopServiceClient;
 use doldam_proto::wire::{
-    ReportBadReplicaRequest, ReportBlockRequest, ReportBlockResponse, ResumeBlockRequest,
-    ResumeBlockResponse,
+    LocateStripeRequest, LocateStripeResponse, ReportBadReplicaRequest, ReportBlockRequest,
+    ReportBlockResponse, ResumeBlockRequest, ResumeBlockResponse,
 };
 use doldam_runtime::grpc::Channel;
 use doldam_runtime::retry::Backoff;
@@ -26,10 +27,12 @@ const REPORT_TIMEOUT: Duration = Duration::from_mins(5);
 const RESUME_TIMEOUT: Duration = Duration::from_secs(55);
 /// How long the report of a corrupt replica is retried. If it fails, the scrubber finds the corruption later.
 const BAD_REPLICA_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a reader waits for the locations of a stripe. It outlasts a failover.
+const LOCATE_TIMEOUT: Duration = Duration::from_secs(3);
 const PAUSE_FIRST: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-pub(super) async fn resume(
+pub(crate) async fn resume(
     node: &Node,
     request: ResumeBlockRequest,
 ) -> Result<ResumeBlockResponse, Failure> {
@@ -40,7 +43,7 @@ pub(super) async fn resume(
     call(node, RESUME_TIMEOUT, attempt).await
 }
 
-pub(super) async fn report(
+pub(crate) async fn report(
     node: &Node,
     request: ReportBlockRequest,
 ) -> Result<ReportBlockResponse, Failure> {
@@ -52,7 +55,7 @@ pub(super) async fn report(
 }
 
 /// Reports a suspect replica. The namenode then has this datanode verify it against the block's recorded hash.
-pub(super) async fn report_bad_replica(node: &Node, request: ReportBadReplicaRequest) {
+pub(crate) async fn report_bad_replica(node: &Node, request: ReportBadReplicaRequest) {
     let request = &request;
     let attempt = |channel| async move {
         ClientServiceClient::new(channel).report_bad_replica(request.clone()).await
@@ -60,6 +63,19 @@ pub(super) async fn report_bad_replica(node: &Node, request: ReportBadReplicaReq
     if let Err(failure) = call(node, BAD_REPLICA_TIMEOUT, attempt).await {
         debug!(%failure, "cannot report a bad replica");
     }
+}
+
+/// Asks for the stripe of a block. Returns `None` if no namenode responds, or it refuses.
+pub(crate) async fn locate_stripe(
+    node: &Node,
+    request: LocateStripeRequest,
+) -> Option<LocateStripeResponse> {
+    let request = &request;
+    let attempt = |channel| async move {
+        DatanodeServiceClient::new(channel).locate_stripe(request.clone()).await
+    };
+    let located = call(node, LOCATE_TIMEOUT, attempt).await;
+    located.inspect_err(|failure| debug!(%failure, "cannot locate a stripe")).ok()
 }
 
 /// Repeats an idempotent call until the leader responds.

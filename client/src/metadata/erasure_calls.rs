@@ -1,0 +1,46 @@
+//! The namenode calls for erasure coding policies.
+
+use doldam_proto::path::FsPath;
+use doldam_proto::wire;
+
+use super::Metadata;
+use super::calls::{call, change};
+use super::retry::is_unimplemented;
+use crate::error::ClientError;
+
+/// A namenode without erasure coding has no policies.
+fn or_none<A: Default>(response: Result<A, ClientError>) -> Result<A, ClientError> {
+    response.or_else(|error| if is_unimplemented(&error) { Ok(A::default()) } else { Err(error) })
+}
+
+impl Metadata {
+    pub(crate) async fn set_erasure_policy(
+        &self,
+        path: &FsPath,
+        policy: Option<wire::ErasurePolicy>,
+    ) -> Result<(), ClientError> {
+        let (guard, trace, timeouts) = (self.requests.begin(), self.new_trace(), self.timeouts());
+        let request =
+            wire::SetErasurePolicyRequest { request: guard.id(), path: path.to_string(), policy };
+        change!(self.SET_ERASURE_POLICY("set a policy", timeouts, &trace, request)).await.map(drop)
+    }
+
+    pub(crate) async fn get_erasure_policy(
+        &self,
+        path: &FsPath,
+    ) -> Result<wire::GetErasurePolicyResponse, ClientError> {
+        let request = wire::GetErasurePolicyRequest { path: path.to_string() };
+        let trace = self.new_trace();
+        or_none(
+            call!(self.GET_ERASURE_POLICY("get a policy", self.timeouts(), &trace, request)).await,
+        )
+    }
+
+    pub(crate) async fn list_erasure_policies(
+        &self,
+        after: u64,
+    ) -> Result<wire::ListErasurePoliciesResponse, ClientError> {
+        let (request, trace) = (wire::ListErasurePoliciesRequest { after }, self.new_trace());
+        or_none(call!(self.LIST_ERASURE_POLICIES("list", self.timeouts(), &trace, request)).await)
+    }
+}

@@ -1,0 +1,198 @@
+//! Reads the same range of several members of a stripe in step. A replica that fails is replaced by another replica or
+//! member, from the current offset on.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::sync::Arc;
+
+use doldam_proto::digest::ChainingValue;
+use doldam_proto::wire::ReportBadReplicaRequest;
+use doldam_proto::wire::read_block::Purpose;
+use futures::future::join_all;
+use tracing::{debug, warn};
+
+use super::stripe::{Source, Stripe};
+use crate::blocks::format::sidecar::groups_of;
+use crate::namenode_calls;
+use crate::node::Node;
+use crate::stream::buffers::PooledBuffer;
+use crate::stream::failure::{Code, Failure};
+use crate::stream::remote::{RemoteRange, match_hashes};
+
+/// A member that is being read.
+struct Input {
+    source: Source,
+    range: RemoteRange,
+    /// The bytes of the current step, once they have arrived.
+    bytes: Option<PooledBuffer>,
+}
+
+/// A read of `needed` members.
+pub(super) struct StripeReader {
+    stripe: Arc<Stripe>,
+    purpose: Purpose,
+    needed: usize,
+    /// The range that remains, including the current step.
+    range: Range<u64>,
+    inputs: Vec<Input>,
+    /// The replicas that are not being read and have not failed.
+    spare: VecDeque<Source>,
+    last_failure: Option<Failure>,
+}
+
+impl StripeReader {
+    /// Prepares to read `range`, which consists of whole groups, from `needed` members other than `lost`.
+    pub(super) fn new(
+        stripe: &Arc<Stripe>,
+        (needed, lost): (usize, Option<usize>),
+        range: Range<u64>,
+        purpose: Purpose,
+    ) -> Self {
+        let spare = stripe.sources.iter().copied().filter(|(at, _)| Some(*at) != lost).collect();
+        let (stripe, inputs) = (Arc::clone(stripe), Vec::new());
+        Self { stripe, purpose, needed, range, inputs, spare, last_failure: None }
+    }
+
+    /// Returns the range that remains.
+    pub(super) fn unread(&self) -> Range<u64> {
+        self.range.clone()
+    }
+
+    /// Returns the bytes of the current step for each member that is being read.
+    pub(super) fn known(&self) -> Vec<Option<&[u8]>> {
+        let mut known = vec![None; self.stripe.members.len()];
+        for input in &self.inputs {
+            known[input.source.0] = input.bytes.as_ref().map(|bytes| &bytes[..]);
+        }
+        known
+    }
+
+    /// Ends the current step of `count` bytes, and frees its buffers.
+    pub(super) fn advance(&mut self, count: usize) {
+        self.range.start += count as u64;
+        self.inputs.iter_mut().for_each(|input| input.bytes = None);
+    }
+
+    /// Receives the next `count` bytes of each member, and verifies them.
+    pub(super) async fn load_verified(&mut self, node: &Node, count: usize) -> Result<(), Failure> {
+        loop {
+            self.load(node, count).await?;
+            if !self.drop_corrupt(node).await {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Fills `output` with the next bytes of the data block at `position`, whose group hashes are `hashes`.
+    ///
+    /// Verifying the result proves the inputs too, so they are hashed only to find the cause of a mismatch.
+    pub(super) async fn decode(
+        &mut self,
+        node: &Node,
+        (position, hashes): (usize, &[ChainingValue]),
+        output: &mut [u8],
+    ) -> Result<(), Failure> {
+        let start = self.range.start;
+        loop {
+            self.load(node, output.len()).await?;
+            self.stripe.code.derive(&self.known(), &[position], &mut [&mut *output]);
+            let file_offset = self.stripe.members[position].offset + start;
+            if match_hashes(file_offset, output, &hashes[groups_of(start)..]) {
+                self.advance(output.len());
+                return Ok(());
+            }
+            if !self.drop_corrupt(node).await {
+                let what = format!("the parity does not yield the data at offset {start}");
+                return Err(Failure::here(Code::Disk, what));
+            }
+        }
+    }
+
+    /// Receives the next `count` bytes of as many members as are needed.
+    async fn load(&mut self, node: &Node, count: usize) -> Result<(), Failure> {
+        loop {
+            self.open_inputs(node).await?;
+            let read = async |mut input: Input| {
+                if input.bytes.is_some() {
+                    return (input, Ok(()));
+                }
+                let mut bytes = node.buffers.take();
+                let read = input.range.read(&mut bytes, count as u64).await;
+                (Input { bytes: Some(bytes), ..input }, read)
+            };
+            for (input, read) in join_all(self.inputs.drain(..).map(read)).await {
+                let Err(failure) = read else {
+                    self.inputs.push(input);
+                    continue;
+                };
+                // A datanode closes a read that has waited long for a slow reader, so it gets another chance.
+                if input.range.has_progressed() {
+                    self.spare.push_back(input.source);
+                }
+                self.note(failure);
+            }
+            if self.inputs.len() == self.needed {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Requests the remaining range from further members until enough are being read.
+    async fn open_inputs(&mut self, node: &Node) -> Result<(), Failure> {
+        while self.inputs.len() < self.needed {
+            let mut chosen: Vec<Source> = Vec::new();
+            while self.inputs.len() + chosen.len() < self.needed {
+                let in_use = self.inputs.iter().map(|it| &it.source).chain(&chosen);
+                let is_free = |(at, _): &Source| !in_use.clone().any(|(other, _)| other == at);
+                let next = self.spare.iter().position(is_free).and_then(|at| self.spare.remove(at));
+                let Some(next) = next else { return Err(self.too_few()) };
+                chosen.push(next);
+            }
+            let (stripe, purpose, range) = (&self.stripe, self.purpose, &self.range);
+            let open = |source: &Source| {
+                let read = stripe.read(*source, purpose);
+                async move { read.open(node, range.clone()).await }
+            };
+            let opened = join_all(chosen.iter().map(open)).await;
+            for (source, opened) in chosen.into_iter().zip(opened) {
+                match opened {
+                    Ok(range) => self.inputs.push(Input { source, range, bytes: None }),
+                    Err(failure) => self.note(failure),
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Stops reading the members whose current bytes are wrong, and reports them. Returns whether there were any.
+    async fn drop_corrupt(&mut self, node: &Node) -> bool {
+        for input in std::mem::take(&mut self.inputs) {
+            let Some(Err(failure)) = input.bytes.as_ref().map(|it| input.range.verify(it)) else {
+                self.inputs.push(input);
+                continue;
+            };
+            let member = &self.stripe.members[input.source.0];
+            warn!(block = %member.id, %failure, "a member of a stripe is corrupt");
+            let report = ReportBadReplicaRequest {
+                block_id: member.id.0,
+                generation: member.generation.0,
+                node_id: input.range.replica().id.0,
+                what: failure.message.clone(),
+            };
+            namenode_calls::report_bad_replica(node, report).await;
+            self.note(failure);
+        }
+        self.inputs.len() < self.needed
+    }
+
+    fn note(&mut self, failure: Failure) {
+        debug!(%failure, "cannot read a member of a stripe");
+        self.last_failure = Some(failure);
+    }
+
+    fn too_few(&self) -> Failure {
+        let cause = self.last_failure.as_ref().map(|it| format!("; the last failure was {it}"));
+        let what = format!("fewer than {} blocks of the stripe can be read", self.needed);
+        Failure::here(Code::Disk, what + &cause.unwrap_or_default())
+    }
+}

@@ -1,0 +1,92 @@
+//! Erasure coding in the namespace: [`policy`] says which files are converted, and [`stripe`] converts their blocks.
+//!
+//! A *stripe* is a run of full blocks of one file, and their parity blocks. These are its *members*. Each stripe has a
+//! hidden inode with the same id. It holds the parity blocks, and the data blocks that have left their file: those
+//! still protect the others.
+//!
+//! A data block of a sealed stripe is charged for one replica and its share of the parity. So the hidden inode needs no
+//! owner, and the charge follows the file through renames and changes of its owner.
+
+pub(crate) mod policy;
+pub(crate) mod stripe;
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+use bytes::Bytes;
+use doldam_proto::FsError;
+use doldam_proto::id::InodeId;
+use doldam_proto::wire::erasure_command::Change;
+use doldam_proto::wire::outcome::Kind;
+use doldam_proto::wire::{BlockRecord, Done, ErasureCommand, FileRecord};
+
+use super::NamespaceError;
+use super::transaction::Transaction;
+use crate::engine::records::{blocks, inodes};
+use crate::engine::tables::{StoreError, Table};
+
+pub(super) fn apply(
+    txn: &mut Transaction<'_>,
+    command: &ErasureCommand,
+) -> Result<Kind, NamespaceError> {
+    match &command.change {
+        Some(Change::SetPolicy(command)) => policy::set(txn, command),
+        Some(Change::EndUnset(command)) => policy::end_unset(txn, *command),
+        Some(Change::Begin(command)) => stripe::begin(txn, command),
+        Some(Change::Commit(command)) => stripe::commit(txn, command),
+        Some(Change::Seal(command)) => stripe::seal(txn, command),
+        Some(Change::Dissolve(id)) => stripe::dissolve(txn, InodeId(*id)),
+        Some(Change::Release(command)) => stripe::release(txn, *command),
+        None => Err(FsError::Internal { what: "a command without a change".to_owned() }.into()),
+    }?;
+    Ok(Kind::Done(Done {}))
+}
+
+/// Returns what a block adds to its file's `coded_bytes` and `parity_bytes`.
+pub(in crate::engine) fn coded(block: &BlockRecord) -> (u64, u64) {
+    (if block.parity_share == 0 { 0 } else { block.length }, block.parity_share)
+}
+
+/// Returns how much less space a file takes than its replicas would, modulo 2⁶⁴.
+pub(crate) fn saved_bytes(file: &FileRecord) -> u64 {
+    let spared = u64::from(file.replication).wrapping_sub(1);
+    file.coded_bytes.wrapping_mul(spared).wrapping_sub(file.parity_bytes)
+}
+
+/// Updates the coded bytes of the files whose blocks the command changed.
+pub(super) fn settle(txn: &mut Transaction<'_>) -> Result<(), StoreError> {
+    if !txn.counters.erasure_coding {
+        return Ok(());
+    }
+    let of_value = |value: Option<Bytes>| {
+        let block = value.map(blocks::decode_value).transpose()?;
+        Ok::<_, StoreError>(block.as_ref().map_or((0, 0), coded))
+    };
+    let mut added: BTreeMap<InodeId, (u64, u64)> = BTreeMap::new();
+    for (key, change) in txn.set.changes().range(Table::Blocks, Bound::Unbounded) {
+        let (inode, _) = blocks::parse_key(key)?;
+        if txn.is_new(inode) {
+            continue;
+        }
+        let was = of_value(txn.set.base().get(Table::Blocks, key)?)?;
+        let is = of_value(change.value().cloned())?;
+        if was != is {
+            let (data, parity) = added.entry(inode).or_default();
+            *data = data.wrapping_add(is.0).wrapping_sub(was.0);
+            *parity = parity.wrapping_add(is.1).wrapping_sub(was.1);
+        }
+    }
+    for (id, (data, parity)) in added {
+        if let Some(mut record) = inodes::get(&txn.set, id)?.filter(|it| it.parent_id != 0)
+            && let Some(file) = &mut record.file
+        {
+            file.coded_bytes = file.coded_bytes.wrapping_add(data);
+            file.parity_bytes = file.parity_bytes.wrapping_add(parity);
+            inodes::put(&mut txn.set, id, &record);
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+pub(crate) mod tests;
