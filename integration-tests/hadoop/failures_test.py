@@ -265,6 +265,34 @@ def test_a_reader_gets_an_error_if_every_replica_is_corrupt(start):
         java("cat", "/file")
 
 
+@pytest.mark.parametrize("fault", ["corrupt", "frozen", "killed"])
+def test_a_reader_of_an_erasure_coded_file_survives_the_only_holder_of_a_block(start, hadoop, fault):
+    settings = {"namenode_settings": 'dead_after = "1h"', "datanode_settings": 'scrub_bytes_per_sec = "1B"'}
+    cluster, java = start(hadoop, racks=FOUR_NODES, **settings)
+    data = CONTENT[: 4 * MIB]
+    cluster.run("put", "-p", "--block-size", "2MiB", "-", "/cold/file", stdin=data)
+    java("open", "before the conversion", "/cold/file")
+    cluster.run("ec", "set", "rs-2-2", "/cold", "--after", "0", "--ignore-topology", "--wait")
+    wait_until("each datanode has one block", lambda: all(len(replica_files(it)) == 1 for it in cluster.datanodes))
+    assert java("rest", "before the conversion") == fingerprint(data)
+
+    java("open", "before the fault", "/cold/file")
+    victim = cluster.datanode(blocks(cluster, "/cold/file")[1]["replicas"][0]["address"])
+    if fault == "corrupt":
+        with replica_files(victim)[0].open("r+b") as file:
+            file.seek(MIB)
+            file.write(bytes([data[3 * MIB] ^ 1]))
+    elif fault == "frozen":
+        victim.freeze()
+        # A read that has begun would wait for the client's timeout of a minute, as it does with replicas.
+        wait_until("the holder is suspect", lambda: blocks(cluster, "/cold/file")[1]["live"] == 0)
+        java("open", "before the fault", "/cold/file")
+    else:
+        victim.kill()
+    assert java("rest", "before the fault") == fingerprint(data)
+    java.check(cluster, "/cold/file", len(data))
+
+
 def connect_to_the_group(cluster, java, directory):
     cluster.run("admin", "hadoop-conf", "--output", directory)
     sites = [directory / "core-site.xml", directory / "hdfs-site.xml"]

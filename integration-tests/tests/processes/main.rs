@@ -14,6 +14,7 @@ mod crash;
 mod direct_io;
 mod disks;
 mod drain;
+mod erasure;
 mod examples;
 mod flushed;
 mod full_disk;

@@ -17,6 +17,7 @@ use futures::future::join_all;
 use tokio::io::AsyncWriteExt;
 
 use super::{Answer, MIB, Server};
+use crate::erasure::{convert, holder, whole_stripes};
 
 /// Starts a gateway whose requests need no credentials.
 async fn gateway(cluster: &Cluster) -> Server {
@@ -150,6 +151,27 @@ async fn a_damaged_object_is_never_sent_whole() {
     let answer = gateway.get("/bucket/key").await;
     assert!(
         answer.status == 500 || (answer.body.len() < data.len() && data.starts_with(&answer.body))
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_erasure_coded_object_keeps_its_etag_and_is_served_without_a_holder() {
+    let mut cluster =
+        Cluster::start_as(Layout::new(4).settings("default_block_bytes = \"1MiB\"")).await;
+    let (gateway, data) = (gateway(&cluster).await, bytes(1, 2 * MIB + 5));
+    gateway.ok("PUT /bucket", "", b"").await;
+    let stored = gateway.ok("PUT /bucket/cold/key", "", &data).await;
+    convert(&cluster, "rs-2-2", "/bucket/cold");
+    let down = holder(&cluster, &whole_stripes(&cluster, "/bucket/cold/key").await[0], 1);
+    cluster.datanodes[down].server.kill();
+    let fetched = gateway.get("/bucket/cold/key").await;
+    assert!(fetched.body == data && fetched.header("etag") == stored.header("etag"));
+    gateway.ok("PUT /bucket/copy", "x-amz-copy-source: /bucket/cold/key\r\n", b"").await;
+    assert!(gateway.get("/bucket/copy").await.body == data);
+    gateway.ok("DELETE /bucket/cold/key", "", b"").await;
+    assert!(
+        cluster.doldam_ok(&["ec", "list"]).contains("/bucket/cold"),
+        "the directory keeps its policy"
     );
 }
 
