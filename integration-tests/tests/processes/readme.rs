@@ -69,6 +69,7 @@ fn ci_runs_the_test_command_of_the_readme() {
         "<!-- quick start: first terminal -->",
         "<!-- quick start: second terminal -->",
         "<!-- break it -->",
+        "<!-- erasure coding -->",
     ] {
         assert_eq!(readme.lines().filter(|line| *line == mark).count(), 1, "{mark}");
     }
@@ -83,6 +84,7 @@ fn every_command_shown_is_one_that_the_binary_knows() {
         "docs/access-control.md",
         "docs/architecture.md",
         "docs/backup.md",
+        "docs/erasure-coding.md",
         "docs/high-availability.md",
         "docs/monitoring.md",
         "docs/operations.md",
@@ -96,7 +98,7 @@ fn every_command_shown_is_one_that_the_binary_knows() {
             let line = line.split('#').next().unwrap();
             let words: Vec<&str> = line.split_whitespace().collect();
             let subcommand: Vec<&str> = match words[0] {
-                "admin" | "bench" | "defaults" | "quota" | "snapshot" | "trash" => {
+                "admin" | "bench" | "defaults" | "ec" | "quota" | "snapshot" | "trash" => {
                     words[..2].to_vec()
                 }
                 _ => words[..1].to_vec(),
@@ -330,6 +332,12 @@ quota clear /home
 defaults set /home --replication 2 --block-size 1MiB
 defaults ls /home
 defaults clear /home
+ec set rs-2-2 /home
+ec get /home
+ec list
+ec status /home
+du --saved /home
+ec unset /home
 snapshot create /projects friday
 snapshot ls /projects
 rm /projects/plan
