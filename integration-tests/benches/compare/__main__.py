@@ -7,6 +7,7 @@
     python3 integration-tests/benches/compare --failover [--docs docs/benchmarks.md]
     python3 integration-tests/benches/compare --hadoop [--peers DIR] [--baseline FILE] [--docs docs/benchmarks.md]
     python3 integration-tests/benches/compare --s3 [--peers DIR] [--docs docs/benchmarks.md]
+    python3 integration-tests/benches/compare --erasure [--peers DIR] [--docs docs/benchmarks.md]
     python3 integration-tests/benches/compare --security [--baseline FILE] [--docs docs/benchmarks.md]
 
 The large-file, high-availability, failover and Hadoop modes take about ten minutes each, the security mode five, and
@@ -41,6 +42,7 @@ sys.path.append(os.path.dirname(HERE))
 import availability  # noqa: E402
 import document  # noqa: E402
 import elsewhere  # noqa: E402
+import erasure  # noqa: E402
 import failover  # noqa: E402
 import hadoop  # noqa: E402
 import large  # noqa: E402
@@ -151,6 +153,8 @@ def room_to_stream(folder, options):
 def check_room(place, options):
     """Fails if large files do not fit, and tells if fewer bytes do than memory is to be measured with."""
     copies = COPIES_MAX // 2 if options.high_availability or options.failover or options.security else COPIES_MAX
+    if options.erasure:
+        copies = 5
     free, needed = machine.free_bytes(place.folder), copies * options.bytes
     if free < needed:
         raise machine.Failed(f"{place.folder} has room for {free >> 20:,} MiB, and {needed >> 20:,} are needed")
@@ -272,6 +276,7 @@ def measure_mode(bench: Bench, started: list) -> None:
         "failover": lambda: failover.measure(bench),
         "hadoop": lambda: hadoop.Hadoop(bench, started).measure(),
         "s3": lambda: s3.S3(bench, started).measure(),
+        "erasure": lambda: erasure.Erasure(bench, started).measure(),
         "security": lambda: security.Security(bench, started).measure(),
     }
     mode = MODES[bench.place.name]
@@ -340,6 +345,8 @@ def names(text: str) -> list[str]:
 def available_systems(options: argparse.Namespace) -> dict[str, str | None]:
     """Each system of the large-file or Hadoop mode, with the option that it still needs, if any."""
     needs = dict.fromkeys(hadoop.SYSTEMS if options.hadoop else S3_SYSTEMS if options.s3 else large.SYSTEMS)
+    if options.erasure:
+        needs = dict.fromkeys(("doldam", "hdfs"))
     for system, peer in {"hdfs": "hdfs", "hdfs-client": "hdfs", "hdfs-sync": "hdfs", "seaweedfs": "seaweedfs"}.items():
         if system in needs and not (options.peers and os.path.isdir(os.path.join(options.peers, peer))):
             needs[system] = f"--peers with a directory `{peer}`"
@@ -384,6 +391,8 @@ def check_mode(parser: argparse.ArgumentParser, options: argparse.Namespace) -> 
         parts = small.PARTS
     if options.s3:
         parts = s3.PARTS
+    if options.erasure:
+        parts = erasure.PARTS
     if options.failover:
         parts = failover.PARTS
     options.only = options.only or parts
@@ -418,6 +427,7 @@ def arguments():
     modes.add_argument("--failover", action="store_true", help="measure the pauses that faults cause, as root")
     modes.add_argument("--hadoop", action="store_true", help="run Hadoop's Java client against Doldam and HDFS")
     modes.add_argument("--s3", action="store_true", help="compare the S3 gateway with SeaweedFS and MinIO")
+    modes.add_argument("--erasure", action="store_true", help="compare erasure coding with that of HDFS")
     modes.add_argument("--security", action="store_true", help="compare a secured cluster with an open one")
     parser.add_argument("--peers", metavar="DIR", help="find the scripts of HDFS and SeaweedFS in this directory")
     parser.add_argument("--runs", type=int, metavar="COUNT", help="run this many rounds (default: 5; other modes: 3)")
@@ -439,7 +449,7 @@ def arguments():
         help=f"run only these parts, separated by commas: {', '.join(PARTS)}; large files: {', '.join(large.PARTS)}; "
         f"high availability: {', '.join(availability.PARTS)}; Hadoop: {', '.join(hadoop.PARTS)}; "
         f"failover: {', '.join(failover.PARTS)}; security: {', '.join(security.PARTS)}; "
-        f"small files: {', '.join(small.PARTS)}; S3: {', '.join(s3.PARTS)}",
+        f"small files: {', '.join(small.PARTS)}; S3: {', '.join(s3.PARTS)}; erasure: {', '.join(erasure.PARTS)}",
     )
     parser.add_argument(
         "--work", metavar="DIR", default=tempfile.gettempdir(), help="keep all data here (default: %(default)s)"

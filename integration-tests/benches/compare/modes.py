@@ -4,6 +4,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 import availability_tables as availability
+import erasure
 import failover_tables as failover
 import hadoop_tables as hadoop
 import s3
@@ -37,6 +38,7 @@ MODES = {
     "failover": Mode(failover.has_figures, failover.published, availability.details),
     "hadoop": Mode(hadoop.has_figures, hadoop.published, hadoop.details),
     "s3": Mode(s3.has_figures, s3.published, s3.details),
+    "erasure": Mode(erasure.has_figures, erasure.published, erasure.details),
     "security": Mode(security.has_figures, security.published, security.details),
 }
 """By the name of the mode's option, tables and JSON file."""

@@ -33,7 +33,7 @@ const IN_FLIGHT: usize = 1024;
 /// checkpoints.
 const OVERLAY_BYTES: usize = 256 << 20;
 /// The time allowed for the final checkpoint at shutdown.
-const STOP_GRACE: Duration = Duration::from_mins(5);
+pub(crate) const STOP_GRACE: Duration = Duration::from_mins(5);
 /// How often to poll whether the child process has exited.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 
@@ -172,7 +172,7 @@ impl Filling {
     }
 }
 
-async fn register(driver: &Driver, number: u32) -> Outcome<()> {
+pub(crate) async fn register(driver: &Driver, number: u32) -> Outcome<()> {
     let change = Change::RegisterNode(registration(number));
     let outcome = driver.propose(None, change).await?;
     match outcome.kind {
@@ -204,7 +204,7 @@ fn asked(sequence: u64) -> RequestContext {
     RequestContext { request: RequestId { client_id, sequence, answered_below }, caller }
 }
 
-fn commit(block: u64, nodes: Vec<u32>) -> BlockCommit {
+pub(crate) fn commit(block: u64, nodes: Vec<u32>) -> BlockCommit {
     let mut value = [3; 32];
     value[..8].copy_from_slice(&block.to_be_bytes());
     let value = Bytes::copy_from_slice(&value);

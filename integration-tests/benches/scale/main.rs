@@ -11,6 +11,7 @@
 //! - [`listing`]: listing one directory with up to a million entries.
 //! - [`heartbeats`]: 1 to 1,000 datanodes that together hold ten million blocks.
 //! - [`streams`]: transfers with 1 to 64 concurrent streams.
+//! - [`stripes`]: the metadata and the scan of one and ten million erasure-coded blocks.
 
 #![expect(clippy::print_stdout, reason = "its output")]
 
@@ -24,6 +25,7 @@ mod load;
 mod machine;
 mod namenode;
 mod streams;
+mod stripes;
 mod tree;
 
 use std::fs;
@@ -72,6 +74,8 @@ enum Part {
     Heartbeats,
     /// Measure increasing numbers of concurrent transfers.
     Streams,
+    /// Measure the cost of erasure-coded blocks for the namenode.
+    Stripes,
     /// Populate a namenode directory. Used internally by the other parts.
     #[command(hide = true)]
     Fill(fill::Filling),
@@ -171,7 +175,7 @@ async fn run(arguments: &Arguments) -> Outcome<()> {
         Some(Part::Fill(filling)) => return filling.run().await,
         Some(Part::List(listing)) => return listing.run().await,
         Some(part) => vec![part.clone()],
-        None => vec![Part::Streams, Part::Listing, Part::Files, Part::Heartbeats],
+        None => vec![Part::Streams, Part::Listing, Part::Files, Part::Heartbeats, Part::Stripes],
     };
     let plan = Plan::of(arguments)?;
     for part in parts {
@@ -183,6 +187,7 @@ async fn run(arguments: &Arguments) -> Outcome<()> {
                 plan.write("heartbeats", &before, &heartbeats::measure(&plan).await?)?;
             }
             Part::Streams => plan.write("streams", &before, &streams::measure(&plan).await?)?,
+            Part::Stripes => plan.write("stripes", &before, &stripes::measure(&plan).await?)?,
             Part::Fill(_) | Part::List(_) => {}
         }
     }

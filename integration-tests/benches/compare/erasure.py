@@ -1,0 +1,215 @@
+"""The erasure coding mode: `rs-6-3` against HDFS's `RS-6-3-1024k`, with blocks of 16 MiB in both."""
+
+# The modules shared with the full comparison have no annotations.
+# mypy: allow-untyped-calls
+
+import json
+import os
+import shutil
+import signal
+import time
+import urllib.request
+from typing import Any
+
+import machine
+from doldam import Doldam
+from figures import Figures
+from hadoop_tables import Row, all_runs
+from hdfs import Hdfs
+from large_rows import DOLDAM, HDFS
+from rounds import Rounds
+from system import MB
+from tables import Table, comparison
+
+PARTS = ["failure", "load"]
+SYSTEMS = [DOLDAM, HDFS]
+DATANODES = 10
+"""A stripe takes nine. HDFS rebuilds a lost node only if there is a tenth."""
+BLOCK_BYTES = 16 << 20
+PATH = "/cold/file"
+WAIT_SECONDS = 900
+
+SPACE = Row("Disk used", "bytes per byte")
+CONVERSION = Row("Conversion", "MB/s")
+REPLICATED, HEALTHY, DEGRADED = (Row(f"Read, {it}", "MB/s") for it in ("replicated", "healthy", "one node down"))
+REBUILD = Row("Rebuild of a lost node, from the verdict", "MB/s")
+IDLE, BUSY = (Row(f"Foreground 99th percentile, {it}", "ms") for it in ("idle", "during conversion"))
+MEMORY = Row("Datanode memory, peak", "MiB")
+ROWS = [SPACE, CONVERSION, REPLICATED, HEALTHY, DEGRADED, REBUILD, IDLE, BUSY, MEMORY]
+
+
+class CodedDoldam(Doldam):
+    """A cluster with default settings."""
+
+    def start(self) -> None:
+        """Starts the servers."""
+        super().start()
+        machine.wait_until("all datanodes are live", lambda: self.states().count("live") == DATANODES)
+
+    def data_folders(self) -> list[str]:
+        """One for each datanode."""
+        return [f"{self.home}/datanode{index}" for index in range(DATANODES)]
+
+    def run(self, *arguments: object) -> machine.Ran:
+        """Runs a command."""
+        return machine.run(self.command(*arguments), self.env)  # type: ignore[no-any-return]
+
+    def report(self) -> Any:
+        """The cluster report."""
+        return json.loads(self.run("--json", "admin", "report").output)
+
+    def states(self) -> list[str]:
+        """The state of each datanode."""
+        return [node["state"] for node in self.report()["datanodes"]]
+
+    def convert(self, *options: str) -> float:
+        """Sets the policy, and returns how long the command took."""
+        return float(self.run("ec", "set", "rs-6-3", "/cold", "--after", 0, "--ignore-topology", *options).seconds)
+
+    def pid_of(self, index: int) -> int:
+        """The process of a datanode."""
+        return self.datanode_pids()[index]
+
+    def has_verdict(self) -> bool:
+        """Whether a datanode was declared dead."""
+        return "dead" in self.states()
+
+    def is_whole(self) -> bool:
+        """Whether no block is lost."""
+        return bool(self.report()["erasure"]["degraded_stripes"] == 0)
+
+
+class CodedHdfs(Hdfs):
+    """A cluster that declares a datanode dead after a minute instead of ten."""
+
+    def __init__(self, bench: Any) -> None:
+        super().__init__(bench)
+        self.env["HDFS_PROPS"] = f"dfs.blocksize={BLOCK_BYTES} dfs.namenode.heartbeat.recheck-interval=15000"
+        self.env["NN_HTTP"] = str(machine.free_port())
+
+    def start(self) -> None:
+        """Starts the servers, and sets the policy."""
+        self.started = True
+        machine.run([os.path.join(self.folder, "up"), str(DATANODES)], self.env)
+        machine.run(self.cli("-mkdir", "/cold"), self.env)
+        policy = ["-setPolicy", "-path", "/cold", "-policy", "RS-6-3-1024k"]
+        machine.run(self.cli("org.apache.hadoop.hdfs.tools.ECAdmin", *policy), self.env)
+
+    def data_folders(self) -> list[str]:
+        """One for each datanode."""
+        return [os.path.join(self.home, f"hdfs/dn{index + 1}") for index in range(DATANODES)]
+
+    def pid_of(self, index: int) -> int:
+        """The process of a datanode."""
+        return int(self._pid(os.path.join(self.home, "hdfs/pids"), f"dn{index + 1}"))
+
+    def _state(self) -> Any:
+        url = f"http://127.0.0.1:{self.env['NN_HTTP']}/jmx?qry=Hadoop:service=NameNode,name=FSNamesystemState"
+        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url, timeout=60) as response:
+            return json.load(response)["beans"][0]
+
+    def has_verdict(self) -> bool:
+        """Whether the namenode has removed a datanode's replicas. It lists the node as dead somewhat earlier."""
+        return not self.is_whole()
+
+    def is_whole(self) -> bool:
+        """Whether no block is lost."""
+        state = self._state()
+        return bool(state["LowRedundancyBlocks"] + state["PendingReconstructionBlocks"] == 0)
+
+
+Coded = CodedDoldam | CodedHdfs
+
+
+class Erasure(Rounds):
+    """One run. Each round has new clusters, because it ends with a lost datanode."""
+
+    def measure(self) -> None:
+        """Runs the rounds."""
+        self.bench.write_source()
+        kinds = [CodedDoldam, *([CodedHdfs] if "hdfs" in self.options.systems else [])]
+        for number in self.numbered_rounds("erasure coding", warm_ups=0):
+            for kind in kinds if number % 2 else reversed(kinds):
+                cluster: Coded = self.start(kind(self.bench))
+                empty = [machine.disk_bytes([it]) for it in cluster.data_folders()]
+                if isinstance(cluster, CodedDoldam):
+                    self.write_and_convert(cluster, sum(empty))
+                else:
+                    machine.run(cluster.cli("-put", self.bench.source, f"{PATH}.0"), cluster.env)
+                self.add(cluster.name, HEALTHY, self.read(cluster))
+                used = [machine.disk_bytes([it]) - was for it, was in zip(cluster.data_folders(), empty, strict=True)]
+                self.add(cluster.name, SPACE, sum(used) / self.options.bytes)
+                if "failure" in self.options.only:
+                    self.lose(cluster, used.index(max(used)), max(used))
+                if isinstance(cluster, CodedDoldam) and "load" in self.options.only:
+                    self.load(cluster)
+                cluster.stop()
+                shutil.rmtree(cluster.home)
+
+    def write_and_convert(self, cluster: CodedDoldam, empty_bytes: int) -> None:
+        """Writes the file with replicas, reads it, and converts it."""
+        cluster.run("put", "--parents", "--block-size", BLOCK_BYTES, self.bench.source, PATH)
+        self.add(cluster.name, REPLICATED, self.read(cluster))
+        self.conversion_seconds = cluster.convert("--wait")
+        self.add(cluster.name, CONVERSION, self.options.bytes / MB / self.conversion_seconds)
+        charged = json.loads(cluster.run("--json", "du", "-s", "/cold").output)["replicated_bytes"]
+        limit = empty_bytes + charged + BLOCK_BYTES
+        machine.wait_until("the replicas are deleted", lambda: machine.disk_bytes(cluster.data_folders()) < limit)
+
+    def read(self, cluster: Coded) -> float:
+        """Returns the rate of a read from the disks. HDFS's client has read the file once before."""
+        self.evict([cluster])
+        if isinstance(cluster, CodedDoldam):
+            self.rest()
+            seconds = machine.run(cluster.command("cat", PATH), cluster.env, discard=True).seconds
+            return float(self.options.bytes / MB / seconds)
+        rates: list[float] = []
+
+        def on_result(_: int, rate: float) -> None:
+            rates.append(rate)
+            self.evict([cluster])
+
+        cluster.follow_client(["get", PATH, "-", 1, 0, 2], on_result, pause=True)
+        return rates[-1]
+
+    def lose(self, cluster: Coded, victim: int, lost_bytes: int) -> None:
+        """Kills a datanode, reads the file before the verdict, and times the rebuild after it."""
+        os.kill(cluster.pid_of(victim), signal.SIGKILL)
+        rate = self.read(cluster)
+        if cluster.has_verdict():
+            self.bench.warnings.append(f"A run of {cluster.name} was discarded: it began to rebuild during the read.")
+            return
+        self.add(cluster.name, DEGRADED, rate)
+        self.evict([cluster])
+        machine.wait_until("the datanode is dead", cluster.has_verdict, seconds=WAIT_SECONDS, pause=0.1)
+        began = time.monotonic()
+        machine.wait_until("its blocks are rebuilt", cluster.is_whole, seconds=WAIT_SECONDS, pause=0.1)
+        self.add(cluster.name, REBUILD, lost_bytes / MB / (time.monotonic() - began))
+        survivors = [cluster.pid_of(index) for index in range(DATANODES) if index != victim]
+        self.add(cluster.name, MEMORY, machine.peak_mib(survivors))
+
+    def load(self, cluster: CodedDoldam) -> None:
+        """Runs the mixed workload alone, and for as long beside a conversion. Records its slowest operation."""
+        cluster.run("ec", "unset", "/cold", "--wait")
+        self.rest()
+        for row in (IDLE, BUSY):
+            if row == BUSY:
+                cluster.convert()
+            load = ["--seconds", max(1, int(self.conversion_seconds)), "--rate", 200, "--files", 20]
+            operations = json.loads(cluster.run("--json", "bench", "load", *load).output)["operations"]
+            self.add(cluster.name, row, max(it["p99_ms"] for it in operations))
+
+
+def has_figures(figures: Figures) -> bool:
+    """Whether these figures are from this mode."""
+    return any(row.key(DOLDAM) in figures.rows for row in ROWS)
+
+
+def published(figures: Figures) -> list[Table]:
+    """The medians."""
+    return [comparison(SYSTEMS, [(row, [figures.median(*row.key(it)) for it in SYSTEMS]) for row in ROWS])]
+
+
+def details(figures: Figures) -> list[Table]:
+    """Every run."""
+    return [all_runs(figures, ((row, row.unit) for row in ROWS), SYSTEMS)]
