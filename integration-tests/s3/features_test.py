@@ -106,8 +106,10 @@ def test_snapshots_keep_objects(s3, bucket, cluster):
     assert code_of(s3.delete_bucket, Bucket=bucket) == "AccessDenied"
 
 
-@pytest.mark.parametrize("part_bytes", [8 * MIB, 7 * MIB])
+@pytest.mark.parametrize("part_bytes", [8 * MIB, 7 * MIB + 1], ids=["moved", "copied"])
 def test_a_quota_counts_an_upload_once(s3, bucket, cluster, part_bytes):
+    # A copy of the parts is charged whenever it commits a batch of blocks, so it needs many.
+    cluster.run("defaults", "set", "--block-size", "256KiB", f"/{bucket}")
     cluster.run("quota", "set", "--space", f"{3 * 20}MiB", f"/{bucket}")
     upload = Upload(s3, bucket, "key")
     for number in (1, 2):
