@@ -82,6 +82,7 @@ impl Prepared {
                     Readable::Whole(replica) if is_background(purpose) => {
                         Caching::for_repair(node, replica)
                     }
+                    _ if purpose == Purpose::Reader => Caching::IfShort,
                     Readable::Whole(_) | Readable::Open(..) => Caching::IfRepeated,
                 };
                 Frames::Stored(ReadAhead::new(node, readable, self.range, frame_bytes, caching))

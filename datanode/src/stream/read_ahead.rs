@@ -36,6 +36,9 @@ pub(crate) enum Caching {
     /// It reads from the cache. At the first miss, [`ReadHistory`](crate::engine::read_history::ReadHistory) decides
     /// whether the rest of a long read fills the cache or bypasses it.
     IfRepeated,
+    /// Like `IfRepeated`, but a long read never fills the cache, and is not remembered. A rebuild reads blocks that its
+    /// client also reads, which would make one scan look like two.
+    IfShort,
 }
 
 impl Caching {
@@ -135,7 +138,7 @@ impl<'a> ReadAhead<'a> {
             // The frame was not in the page cache, but that attempt has started loading it. So read this frame through
             // the cache, even if later ones bypass it.
             self.start_job(1);
-            if self.caching == Caching::IfRepeated {
+            if matches!(self.caching, Caching::IfRepeated | Caching::IfShort) {
                 self.caching = self.choose_caching();
             }
         }
@@ -155,7 +158,8 @@ impl<'a> ReadAhead<'a> {
         let Readable::Whole(replica) = &self.readable else { return Caching::Cached };
         let is_long = self.unread.end - self.unread.start > config.direct_io_after.0;
         let may_bypass = config.direct_io && is_long && store.is_synced(replica.key);
-        if may_bypass && !store.state().read_history.admits(replica.key.block, self.unread.end) {
+        let is_repeated = || store.state().read_history.admits(replica.key.block, self.unread.end);
+        if may_bypass && (self.caching == Caching::IfShort || !is_repeated()) {
             Caching::Direct
         } else {
             Caching::Cached

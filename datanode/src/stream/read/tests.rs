@@ -251,3 +251,17 @@ async fn a_long_uncached_read_fills_the_cache_only_when_it_is_repeated() {
         assert_eq!(node.disk.direct_read_bytes() - before, direct, "{id}, {count}");
     }
 }
+
+#[tokio::test]
+async fn a_rebuild_for_a_reader_is_no_repetition_of_its_scan() {
+    let (node, block) = (TestNode::start(1).await, bytes(7 << 20));
+    store_block(&node.store, key(1), &block, true);
+    node.disk.drop_cache();
+    for purpose in [Purpose::Reader, Purpose::Unspecified, Purpose::Reader] {
+        let before = node.disk.direct_read_bytes();
+        let prepared = prepare_stored(&node.node, read_request(key(1), 0, 7 << 20)).await.unwrap();
+        let mut frames = prepared.into_frames(&node.node, true, purpose);
+        while !frames.next().await.unwrap().is_empty() {}
+        assert!(node.disk.direct_read_bytes() - before >= 4 << 20, "{purpose:?}");
+    }
+}
