@@ -71,6 +71,7 @@ pub(crate) fn compose(
         sent_bytes: node.metrics.sent_bytes(),
         can_measure: true,
         can_derive: true,
+        yields_to_clients: node.has_clients() && node.config.repair_share_percent < 100,
         ..Default::default()
     };
     match bundle.report {

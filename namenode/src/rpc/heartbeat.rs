@@ -45,6 +45,7 @@ pub(super) fn check(
         sent_bytes: message.sent_bytes,
         can_measure: message.can_measure,
         can_derive: message.can_derive,
+        yields_to_clients: message.yields_to_clients,
         ..load(message.volumes, message.active_streams, message.replica_count)?
     };
     let root = fingerprint("fingerprint", &message.fingerprint)?;

@@ -109,6 +109,8 @@ pub struct Load {
     pub can_measure: bool,
     /// Whether the node can encode, check and rebuild the members of stripes.
     pub can_derive: bool,
+    /// Whether the node slows its background work, because clients are active.
+    pub yields_to_clients: bool,
 }
 
 /// The namenode's in-memory state for one datanode.

@@ -139,6 +139,25 @@ fn replicas_are_deleted_only_after_another_datanode_has_checked_the_parity() {
 }
 
 #[test]
+fn datanodes_with_clients_take_part_in_one_job_at_a_time() {
+    for (has_clients, at_a_time) in [(false, 2), (true, 1)] {
+        let mut world = World::new(&["/a"; 5]);
+        world.has_clients = has_clients;
+        world.beat_all();
+        let blocks = ["/f", "/g"].map(|path| world.cold_file(path));
+        let mut most = 0;
+        for _ in 0..100 {
+            world.advance_to(world.now + Duration::from_millis(30));
+            let actions = world.poll();
+            most = most.max(derivations(&actions).len());
+            world.obey(&actions, OrderEnd::Done);
+        }
+        assert_eq!(most, at_a_time);
+        assert!(blocks.iter().all(|block| world.homes(*block).len() == 4));
+    }
+}
+
+#[test]
 fn a_rack_holds_no_more_members_than_there_is_parity() {
     let (world, block) = converted(&["/a", "/a", "/a", "/a", "/b", "/b"]);
     assert_eq!(world.homes(block).iter().filter(|node| **node > 4).count(), 2);

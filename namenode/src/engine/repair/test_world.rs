@@ -56,6 +56,8 @@ pub(super) struct World {
     /// Whether the verifications for removals and of unlisted replicas succeed automatically. Otherwise
     /// [`poll`](Self::poll) returns their commands.
     pub(super) auto_verifies: bool,
+    /// Whether all nodes report that they yield to clients.
+    pub(super) has_clients: bool,
     rng: SeededRng,
     sequence: u64,
 }
@@ -77,6 +79,7 @@ impl World {
             measured_length: None,
             auto_confirms: true,
             auto_verifies: true,
+            has_clients: false,
             sessions: BTreeMap::new(),
             rng: SeededRng::new(1),
             sequence: 0,
@@ -175,7 +178,8 @@ impl World {
         let used = self.measured_length.map_or(0, |length| self.replicas_on(id.0) * length);
         let room = if self.measured_length.is_some() { capacity - used } else { capacity / 2 };
         let available = self.room.get(&id).copied().unwrap_or(room);
-        Load { capacity, used, available, can_derive: true, ..Load::default() }
+        let yields_to_clients = self.has_clients;
+        Load { capacity, used, available, can_derive: true, yields_to_clients, ..Load::default() }
     }
 
     /// Makes all nodes report their real usage, on disks with space for 100 blocks of `length` bytes.

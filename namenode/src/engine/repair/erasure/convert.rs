@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use doldam_proto::digest::ChainingValue;
+use doldam_proto::erasure::Scheme;
 use doldam_proto::id::{BlockId, InodeId, NodeId};
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::derive_order::Kind;
@@ -34,6 +35,8 @@ use crate::replica_probe::{self, Step as Probed};
 pub(super) const ROUND_EVERY: Duration = Duration::from_millis(20);
 /// The number of changing stripes that one round examines.
 const ROUND_STRIPES: usize = 64;
+/// The most stripes that are encoded at a time, and the most that the scan dissolves at a time.
+pub(super) const CHANGING_MAX: usize = 16;
 /// The longest pause of new conversions after failed ones.
 const BACKOFF_MAX: Duration = Duration::from_mins(1);
 
@@ -58,6 +61,13 @@ pub(in crate::engine::repair) struct Conversions {
     failures_in_a_row: u32,
     pub(in crate::engine::repair) failures: u64,
     pub(in crate::engine::repair) last_failure: String,
+}
+
+impl Conversions {
+    /// Returns the number of jobs in progress.
+    pub(super) fn running(&self) -> usize {
+        self.jobs.len()
+    }
 }
 
 /// A datanode command that encodes or checks a stripe.
@@ -217,6 +227,10 @@ impl RepairPlanner {
         cluster: &Cluster,
     ) {
         let (bytes, is_check) = (stripe.block_bytes(), kind == Kind::Check);
+        if self.conversions.jobs.len() >= jobs_max(cluster, stripe.scheme) {
+            self.conversions.seen_at.remove(&stripe.id); // Waiting for its turn is no failure to place it.
+            return;
+        }
         let nodes: Vec<NodeId> = sources.iter().map(|(_, node)| *node).collect();
         if !self.budget.may_receive(worker, bytes)
             || !nodes.iter().all(|node| self.budget.may_send(*node, bytes))
@@ -401,6 +415,14 @@ impl RepairPlanner {
         };
         conversions.proposed.remove(&InodeId(stripe));
     }
+}
+
+/// Returns how many jobs may run at a time. A job reads from a whole stripe of datanodes, so throttling each datanode
+/// is not enough: one that yields to its clients takes part in one job on average.
+pub(super) fn jobs_max(cluster: &Cluster, scheme: Scheme) -> usize {
+    let jobs =
+        cluster.takers().map(|node| if node.load.yields_to_clients { 1 } else { CHANGING_MAX });
+    (jobs.sum::<usize>() / scheme.width()).clamp(1, CHANGING_MAX)
 }
 
 /// Whether `node` is live and in service, and a block report has confirmed its replicas.

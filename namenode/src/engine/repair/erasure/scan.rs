@@ -14,7 +14,7 @@ use doldam_proto::wire::{
     BeginStripe, BlockRecord, CountersRecord, EndUnset, ErasurePolicy, StripeState,
 };
 
-use super::convert::is_sure;
+use super::convert::{CHANGING_MAX, is_sure, jobs_max};
 use crate::engine::cluster::Uptime;
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::erasure::policy::Goal;
@@ -29,9 +29,7 @@ use crate::engine::tables::{StoreError, Tables};
 const ROUND_ITEMS: usize = 2048;
 /// The number of directory entries, or of a file's blocks, that are read at a time.
 const BATCH: usize = 256;
-/// The most stripes that are encoded at a time, and the most that the walk dissolves at a time.
-const CHANGING_MAX: usize = 16;
-/// The walk leaves a directory for the next pass if it has waited this long for other stripes.
+/// The walk leaves a directory for the next pass if it has waited this long for other stripes, while no job ran.
 const WAIT_MAX: Duration = Duration::from_mins(1);
 /// The shortest and the longest pause between two passes. In between, it is ten times as long as a pass.
 const PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_mins(10));
@@ -167,8 +165,9 @@ impl RepairPlanner {
                     (walk.index, walk.moved_at) = (0, now);
                 }
                 Examined::Waits(index) => {
-                    (walk.index, walk.moved_at) =
-                        (index, if index == from { walk.moved_at } else { now });
+                    if index != from || self.conversions.running() > 0 {
+                        (walk.index, walk.moved_at) = (index, now);
+                    }
                     self.file_scan.walk = (now < walk.moved_at + WAIT_MAX).then_some(walk);
                     break;
                 }
@@ -222,8 +221,9 @@ impl RepairPlanner {
             let run: Vec<_> = rest.take_while(|it| is_free(it)).take(2 * DATA_BLOCKS_MAX).collect();
             let size = due.map_or(0, |(scheme, _)| scheme.next_stripe(run.len()));
             if let Some((scheme, _)) = due.filter(|_| size > 0) {
-                let encoding = counters.encoding_stripes as usize + self.conversions.beginning;
-                if encoding >= CHANGING_MAX
+                let beginning = self.conversions.beginning;
+                if counters.encoding_stripes as usize + beginning >= CHANGING_MAX
+                    || self.conversions.running() + beginning >= jobs_max(around.cluster, scheme)
                     || now < self.conversions.resume_at
                     || self.is_repairing()
                 {
