@@ -154,7 +154,7 @@ def check_room(place, options):
     """Fails if large files do not fit, and tells if fewer bytes do than memory is to be measured with."""
     copies = COPIES_MAX // 2 if options.high_availability or options.failover or options.security else COPIES_MAX
     if options.erasure:
-        copies = 5
+        copies = 8
     free, needed = machine.free_bytes(place.folder), copies * options.bytes
     if free < needed:
         raise machine.Failed(f"{place.folder} has room for {free >> 20:,} MiB, and {needed >> 20:,} are needed")

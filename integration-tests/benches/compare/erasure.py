@@ -26,16 +26,20 @@ SYSTEMS = [DOLDAM, HDFS]
 DATANODES = 10
 """A stripe takes nine. HDFS rebuilds a lost node only if there is a tenth."""
 BLOCK_BYTES = 16 << 20
-PATH = "/cold/file"
+WARM, COLD = "/warm/file", ["/cold/healthy", "/cold/degraded"]
+"""Each read has its own file, because a datanode caches only what it reads again. HDFS's client appends `.0`."""
+LOAD_SECONDS = 12
 WAIT_SECONDS = 900
 
 SPACE = Row("Disk used", "bytes per byte")
 CONVERSION = Row("Conversion", "MB/s")
 REPLICATED, HEALTHY, DEGRADED = (Row(f"Read, {it}", "MB/s") for it in ("replicated", "healthy", "one node down"))
 REBUILD = Row("Rebuild of a lost node, from the verdict", "MB/s")
-IDLE, BUSY = (Row(f"Foreground 99th percentile, {it}", "ms") for it in ("idle", "during conversion"))
+YIELDING = Row("Conversion beside clients", "MB/s")
+STATES = ("idle", "during conversion")
+LATENCY = {(call, state): Row(f"`{call}`, {state}", "p99 ms") for call in ("stat", "read", "write") for state in STATES}
 MEMORY = Row("Datanode memory, peak", "MiB")
-ROWS = [SPACE, CONVERSION, REPLICATED, HEALTHY, DEGRADED, REBUILD, IDLE, BUSY, MEMORY]
+ROWS = [SPACE, REPLICATED, HEALTHY, DEGRADED, REBUILD, MEMORY, CONVERSION, YIELDING, *LATENCY.values()]
 
 
 class CodedDoldam(Doldam):
@@ -62,9 +66,13 @@ class CodedDoldam(Doldam):
         """The state of each datanode."""
         return [node["state"] for node in self.report()["datanodes"]]
 
-    def convert(self, *options: str) -> float:
+    def put(self, path: str) -> None:
+        """Uploads the large file with replicas."""
+        self.run("put", "--parents", "--block-size", BLOCK_BYTES, self.bench.source, path)
+
+    def convert(self, directory: str, *options: str) -> float:
         """Sets the policy, and returns how long the command took."""
-        return float(self.run("ec", "set", "rs-6-3", "/cold", "--after", 0, "--ignore-topology", *options).seconds)
+        return float(self.run("ec", "set", "rs-6-3", directory, "--after", 0, "--ignore-topology", *options).seconds)
 
     def pid_of(self, index: int) -> int:
         """The process of a datanode."""
@@ -129,39 +137,49 @@ class Erasure(Rounds):
         self.bench.write_source()
         kinds = [CodedDoldam, *([CodedHdfs] if "hdfs" in self.options.systems else [])]
         for number in self.numbered_rounds("erasure coding", warm_ups=0):
+            self.replicated()
             for kind in kinds if number % 2 else reversed(kinds):
                 cluster: Coded = self.start(kind(self.bench))
                 empty = [machine.disk_bytes([it]) for it in cluster.data_folders()]
                 if isinstance(cluster, CodedDoldam):
                     self.write_and_convert(cluster, sum(empty))
                 else:
-                    machine.run(cluster.cli("-put", self.bench.source, f"{PATH}.0"), cluster.env)
-                self.add(cluster.name, HEALTHY, self.read(cluster))
+                    for path in COLD:
+                        machine.run(cluster.cli("-put", self.bench.source, f"{path}.0"), cluster.env)
+                self.add(cluster.name, HEALTHY, self.read(cluster, COLD[0]))
                 used = [machine.disk_bytes([it]) - was for it, was in zip(cluster.data_folders(), empty, strict=True)]
-                self.add(cluster.name, SPACE, sum(used) / self.options.bytes)
+                self.add(cluster.name, SPACE, sum(used) / len(COLD) / self.options.bytes)
                 if "failure" in self.options.only:
                     self.lose(cluster, used.index(max(used)), max(used))
-                if isinstance(cluster, CodedDoldam) and "load" in self.options.only:
-                    self.load(cluster)
                 cluster.stop()
                 shutil.rmtree(cluster.home)
 
+    def replicated(self) -> None:
+        """Reads a replicated file, and converts it beside clients."""
+        cluster: CodedDoldam = self.start(CodedDoldam(self.bench))
+        cluster.put(WARM)
+        self.add(cluster.name, REPLICATED, self.read(cluster, WARM))
+        if "load" in self.options.only:
+            self.load(cluster)
+        cluster.stop()
+        shutil.rmtree(cluster.home)
+
     def write_and_convert(self, cluster: CodedDoldam, empty_bytes: int) -> None:
-        """Writes the file with replicas, reads it, and converts it."""
-        cluster.run("put", "--parents", "--block-size", BLOCK_BYTES, self.bench.source, PATH)
-        self.add(cluster.name, REPLICATED, self.read(cluster))
-        self.conversion_seconds = cluster.convert("--wait")
-        self.add(cluster.name, CONVERSION, self.options.bytes / MB / self.conversion_seconds)
+        """Writes the files with replicas, and converts them on an idle cluster."""
+        for path in COLD:
+            cluster.put(path)
+        self.rest()
+        self.add(cluster.name, CONVERSION, len(COLD) * self.options.bytes / MB / cluster.convert("/cold", "--wait"))
         charged = json.loads(cluster.run("--json", "du", "-s", "/cold").output)["replicated_bytes"]
         limit = empty_bytes + charged + BLOCK_BYTES
         machine.wait_until("the replicas are deleted", lambda: machine.disk_bytes(cluster.data_folders()) < limit)
 
-    def read(self, cluster: Coded) -> float:
+    def read(self, cluster: Coded, path: str) -> float:
         """Returns the rate of a read from the disks. HDFS's client has read the file once before."""
         self.evict([cluster])
         if isinstance(cluster, CodedDoldam):
             self.rest()
-            seconds = machine.run(cluster.command("cat", PATH), cluster.env, discard=True).seconds
+            seconds = machine.run(cluster.command("cat", path), cluster.env, discard=True).seconds
             return float(self.options.bytes / MB / seconds)
         rates: list[float] = []
 
@@ -169,13 +187,13 @@ class Erasure(Rounds):
             rates.append(rate)
             self.evict([cluster])
 
-        cluster.follow_client(["get", PATH, "-", 1, 0, 2], on_result, pause=True)
+        cluster.follow_client(["get", path, "-", 1, 0, 2], on_result, pause=True)
         return rates[-1]
 
     def lose(self, cluster: Coded, victim: int, lost_bytes: int) -> None:
         """Kills a datanode, reads the file before the verdict, and times the rebuild after it."""
         os.kill(cluster.pid_of(victim), signal.SIGKILL)
-        rate = self.read(cluster)
+        rate = self.read(cluster, COLD[1])
         if cluster.has_verdict():
             self.bench.warnings.append(f"A run of {cluster.name} was discarded: it began to rebuild during the read.")
             return
@@ -189,15 +207,22 @@ class Erasure(Rounds):
         self.add(cluster.name, MEMORY, machine.peak_mib(survivors))
 
     def load(self, cluster: CodedDoldam) -> None:
-        """Runs the mixed workload alone, and for as long beside a conversion. Records its slowest operation."""
-        cluster.run("ec", "unset", "/cold", "--wait")
+        """Runs the mixed workload alone, and then beside a conversion."""
+        load = ["--json", "bench", "load", "--seconds", LOAD_SECONDS, "--files", 20]
+        os.sync()
         self.rest()
-        for row in (IDLE, BUSY):
-            if row == BUSY:
-                cluster.convert()
-            load = ["--seconds", max(1, int(self.conversion_seconds)), "--rate", 200, "--files", 20]
-            operations = json.loads(cluster.run("--json", "bench", "load", *load).output)["operations"]
-            self.add(cluster.name, row, max(it["p99_ms"] for it in operations))
+        idle = cluster.run(*load)
+        cluster.convert("/warm")
+        busy = cluster.run(*load)
+        usage = json.loads(cluster.run("--json", "ec", "status", "/warm").output)
+        if not usage["pending_bytes"]:
+            self.bench.warnings.append("A run of the mixed workload was discarded: it outlasted the conversion.")
+            return
+        self.add(cluster.name, YIELDING, usage["coded_bytes"] / MB / busy.seconds)
+        for state, ran in zip(STATES, (idle, busy), strict=True):
+            for it in json.loads(ran.output)["operations"]:
+                if row := LATENCY.get((it["operation"], state)):
+                    self.add(cluster.name, row, it["p99_ms"])
 
 
 def has_figures(figures: Figures) -> bool:

@@ -3,8 +3,8 @@
 
     integration-tests/benches/scale/plot.py [DIR]
 
-Reads DIR/scale-{files,listing,heartbeats,streams}.json (default: docs/benchmarks of this repository), as the benchmark
-`scale` writes them, writes DIR/scale-*.svg, prints the tables, and puts them into DIR.md if there is such a document.
+Reads DIR/scale-{files,listing,heartbeats,streams,stripes}.json (default: docs/benchmarks of this repository), as the
+benchmark `scale` writes them, writes DIR/scale-*.svg, prints the tables, and puts them into DIR.md if it exists.
 Nothing but Python's standard library is needed. A figure that was not measured is left out.
 
 Both axes are logarithmic, so a cost that grows as the work does rises by one decade for each. The dashed line is that
@@ -256,6 +256,11 @@ TABLES = {
         ("Peak client memory (MiB)", ["client_peak_mib"]), ("Peak datanode memory (MiB)", ["datanode_peak_mib"]),
         ("Peak namenode memory (MiB)", ["namenode_peak_mib"]),
     ]),
+    "stripes": ("blocks", [
+        ("Metadata per replicated block (bytes)", ["replicated_bytes_per_block"]),
+        ("Metadata per converted block (bytes)", ["converted_bytes_per_block"]),
+        ("Scan of all files (s)", ["scan_secs"]), ("Longest step of the scan (ms)", ["slice_ms_max"]),
+    ]),
 }
 
 
@@ -266,7 +271,7 @@ def table(x, rows, points):
     yield "|---|" + "---:|" * len(points)
     for name, path in rows:
         found = dict(curve(points, x, *path))
-        unit = (1e3 if "kB" in name else 1e6) if "bytes" in path[-1] else 1
+        unit = (1e3 if "kB" in name else 1e6) if "bytes" in path[-1] and "(bytes)" not in name else 1
         if not found:
             continue
         values = [found[point[x]] / unit if point[x] in found else None for point in points]
@@ -285,7 +290,7 @@ def circumstances(figures):
 
 def main():
     folder = os.path.normpath(sys.argv[1]) if len(sys.argv) > 1 else DOCS
-    for part, (title, panels) in PARTS.items():
+    for part in TABLES:
         try:
             with open(os.path.join(folder, f"scale-{part}.json")) as file:
                 figures = json.load(file)
@@ -293,7 +298,9 @@ def main():
             print(f"no figures of {part}", file=sys.stderr)
             continue
         points = figures["points"]
-        write(os.path.join(folder, f"scale-{part}.svg"), title, panels(points))
+        if part in PARTS:
+            title, panels = PARTS[part]
+            write(os.path.join(folder, f"scale-{part}.svg"), title, panels(points))
         text = "\n".join([*circumstances(figures), "", *table(*TABLES[part], points)])
         print(text, end="\n\n")
         if os.path.exists(f"{folder}.md"):
