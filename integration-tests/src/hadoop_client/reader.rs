@@ -68,7 +68,9 @@ impl Reader<'_> {
     /// # Errors
     /// Fails if some block in the range has no readable replica.
     pub async fn read(&self, range: Range<u64>) -> Result<Vec<u8>, Error> {
-        let mut bytes = Vec::new();
+        let length = range.end.min(self.located.file_length).saturating_sub(range.start);
+        // Whether a growing buffer is copied depends on the heap, which would make instruction counts vary.
+        let mut bytes = Vec::with_capacity(length as usize);
         for block in &self.located.blocks {
             let within =
                 |offset: u64| offset.saturating_sub(block.offset).min(block.block.length());
@@ -85,7 +87,8 @@ impl Reader<'_> {
         block: &wire::LocatedBlock,
         range: Range<u64>,
     ) -> Result<Vec<u8>, Error> {
-        let (mut bytes, mut failures) = (Vec::new(), Vec::new());
+        let mut bytes = Vec::with_capacity((range.end - range.start) as usize);
+        let mut failures = Vec::new();
         for node in &block.locations {
             // As in the Java client, bytes already read from a failed replica are kept, and the next replica supplies
             // the rest.
