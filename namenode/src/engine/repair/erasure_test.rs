@@ -10,8 +10,9 @@ use doldam_proto::wire::command::Change;
 use doldam_proto::wire::derive_order::Kind;
 use doldam_proto::wire::{self, DeriveOrder, ErasurePolicy, StripeState, order, outcome};
 
-use super::test_world::{BLOCK_BYTES, LIVENESS, VALUE, World, copies, drops};
-use super::{Action, Event, OrderEnd};
+use super::copy::budget::BudgetLimits;
+use super::test_world::{BLOCK_BYTES, LIMITS, LIVENESS, VALUE, World, copies, drops};
+use super::{Action, Event, OrderEnd, RepairLimits};
 use crate::engine::cluster::Mode;
 use crate::engine::namespace::erasure::tests::set_policy;
 use crate::engine::namespace::testing::world::{
@@ -141,7 +142,8 @@ fn replicas_are_deleted_only_after_another_datanode_has_checked_the_parity() {
 #[test]
 fn datanodes_with_clients_take_part_in_one_job_at_a_time() {
     for (has_clients, at_a_time) in [(false, 2), (true, 1)] {
-        let mut world = World::new(&["/a"; 5]);
+        let budget = BudgetLimits { copies_max: 8, ..LIMITS.budget };
+        let mut world = World::with_limits(&["/a"; 5], RepairLimits { budget, ..LIMITS });
         world.has_clients = has_clients;
         world.beat_all();
         let blocks = ["/f", "/g"].map(|path| world.cold_file(path));
@@ -249,8 +251,12 @@ fn balancing_keeps_the_members_apart() {
     world.join("/a");
     world.measure_disks(BLOCK_BYTES);
     world.event(Event::BalanceStarted { threshold_ppm: 10_000, bytes_per_sec: 0 });
+    let mut moved = BTreeSet::new();
     for _ in 0..5 {
-        world.run(OrderEnd::Done);
+        let copied = copies(&world.run(OrderEnd::Done));
+        for (block, ..) in copied.iter().filter(|(.., target)| *target == 5) {
+            assert!(moved.insert(world.stripe_of(BlockId(*block)).id), "{block} in {copied:?}");
+        }
         world.advance_to(world.now + Duration::from_mins(1));
     }
     assert!(blocks.iter().filter(|block| world.homes(**block).contains(&5)).count() > 3);
@@ -261,8 +267,16 @@ fn parity_is_deleted_only_after_the_data_is_replicated_again() {
     let (mut world, block) = converted(&["/a"; 5]);
     world.apply(set_policy("/", None, ErasurePolicy::default()));
     world.event(Event::ErasurePolicyChanged);
-    let actions = world.run(OrderEnd::Done);
-    let last_copy = actions.iter().rposition(|it| !copies(std::slice::from_ref(it)).is_empty());
-    assert_eq!(drops(&actions[last_copy.unwrap()..]).len(), 2);
+    let mut held = Vec::new();
+    for _ in 0..100 {
+        world.advance_to(world.now + Duration::from_millis(30));
+        let (proposals, orders): (Vec<_>, _) =
+            world.poll().into_iter().partition(|it| matches!(it, Action::Propose(_)));
+        world.obey(&proposals, OrderEnd::Done);
+        held.extend(orders);
+    }
+    assert_eq!((world.stripe_of(block).state, drops(&held)), (StripeState::Dissolving, vec![]));
+    world.obey(&held, OrderEnd::Done);
+    assert_eq!(drops(&world.run(OrderEnd::Done)).len(), 2);
     assert_eq!((world.good(block).len(), world.block(block).stripe), (3, None));
 }
