@@ -116,6 +116,8 @@ enum Try {
     Moved,
     /// The block is too large, or no target node can take it.
     Unfit,
+    /// Another member of its stripe is being copied or removed.
+    Busy,
     /// The block is movable, but must wait for the copy or rate limits.
     Later,
 }
@@ -255,6 +257,7 @@ impl RepairPlanner {
             } else if let Some(block) = movable(*id, around)? {
                 match self.try_move(now, &block, giver, balance, around) {
                     Try::Moved => cursor.has_moved = true,
+                    Try::Busy => met_busy = true,
                     Try::Unfit => {}
                     Try::Later => {
                         // The node still has a movable block. The next scan resumes with it.
@@ -297,6 +300,11 @@ impl RepairPlanner {
         let (from, bytes) = (balance.givers[giver].node, block.length);
         if bytes > balance.givers[giver].bytes {
             return Try::Unfit;
+        }
+        // The members of a stripe move one at a time, or two could choose the same target.
+        let mut members = block.stripe.iter().flat_map(|stripe| &stripe.members);
+        if members.any(|member| self.is_busy(member.id, balance)) {
+            return Try::Busy;
         }
         let cluster = around.cluster;
         let unfit = self.unfit_homes(block, cluster);
