@@ -22,6 +22,7 @@ mod single_faults;
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::process::Command;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use doldam_integration_tests::simulation::oracle::linearizability::LINEARIZABLE;
 use doldam_integration_tests::simulation::trace::Fault;
@@ -91,11 +92,20 @@ fn the_fixed_seeds_keep_every_promise() {
 #[test]
 fn fresh_seeds_keep_every_promise() {
     let count: u64 = std::env::var("DOLDAM_SIM_SEEDS").map_or(0, |text| text.parse().unwrap());
-    for number in 0..count {
-        let (seed, mixed) = (SystemRandom.next_u64() >> 16, number % 2 == 1);
-        println!("seed {seed}{}", if mixed { " --mixed" } else { "" });
-        assert_keeps_promises(&run(Options { mixed, ..Options::new(seed) }));
-    }
+    let next = AtomicU64::new(0);
+    let run_seeds = || {
+        let numbers = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
+        for number in numbers.take_while(|number| *number < count) {
+            let (seed, mixed) = (SystemRandom.next_u64() >> 16, number % 2 == 1);
+            println!("seed {seed}{}", if mixed { " --mixed" } else { "" });
+            assert_keeps_promises(&run(Options { mixed, ..Options::new(seed) }));
+        }
+    };
+    std::thread::scope(|scope| {
+        for _ in 0..std::thread::available_parallelism().unwrap().get() {
+            scope.spawn(run_seeds);
+        }
+    });
 }
 
 /// Also checks that these seeds cover every kind of fault, because a run proves nothing about a fault that never
