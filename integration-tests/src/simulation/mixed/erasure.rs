@@ -244,7 +244,12 @@ impl Trial<'_> {
             self.world.mixed.has_cold_snapshot.set(true);
         }
         let length = match self.chance.below(4) {
-            0 => retry(async || client.decommission(LEAVING, false).await).await.map(|_| length)?,
+            0 => {
+                // The remaining datanodes are too few for a stripe of `rs-3-2`.
+                retry(async || client.set_erasure_policy("/", Scheme::Rs22, at_once()).await)
+                    .await?;
+                retry(async || client.decommission(LEAVING, false).await).await.map(|_| length)?
+            }
             1 => retry(async || self.write(all, length).await).await.map(|()| all.len())?,
             _ => {
                 let cut = pick(&self.chance, &[100, BLOCK_BYTES, 3 * BLOCK_BYTES + 7]);
