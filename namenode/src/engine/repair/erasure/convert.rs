@@ -186,8 +186,8 @@ impl RepairPlanner {
             return self.release_if_replicated(now, stripe, around);
         }
         let seen_at = *self.conversions.seen_at.entry(stripe.id).or_insert(now);
-        let patience = 4 * self.timeout_for(stripe.block_bytes() * stripe.members.len() as u64);
-        if now > seen_at + patience {
+        let timeout = 4 * self.timeout_for(stripe.block_bytes() * stripe.members.len() as u64);
+        if now > seen_at + timeout {
             return self.discard(now, stripe.id, "its blocks could not be placed in time");
         }
         let is_lost = |node: &NodeId| cluster.standing(*node).is_lost();
