@@ -147,7 +147,9 @@ fn kills_freezes_partitions_and_replacements_lose_nothing_that_was_acknowledged(
         let seed = number("DOLDAM_CHAOS_SEED").unwrap_or_else(|| SystemRandom.next_u64() >> 32);
         eprintln!("DOLDAM_CHAOS_ROUNDS={rounds} DOLDAM_CHAOS_SEED={seed}");
         let network = Network::with_namenodes(ALL.len(), DATANODES);
-        let cluster = Cluster::start_as(layout(DATANODES).network(network)).await;
+        // Checkpoints then coincide with the faults, and a restart takes no longer in late rounds than in early ones.
+        let layout = layout(DATANODES).settings("checkpoint_interval = \"10s\"");
+        let cluster = Cluster::start_as(layout.network(network)).await;
         let load = Load { writers: WRITERS, readers: 1, bytes_max: 150_000, ..Load::default() };
         let client = async || patient_client(&cluster).await;
         let mut workload = Workload::start(seed, load, client).await;

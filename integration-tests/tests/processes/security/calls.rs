@@ -75,10 +75,14 @@ pub(super) fn declared() -> BTreeSet<String> {
 }
 
 /// Sends every RPC with an empty message, and returns the paths of those that passed authorization.
-async fn admitted(cluster: &Cluster, net: &Arc<dyn Net>, secret: Option<&str>) -> BTreeSet<String> {
+async fn admitted(
+    cluster: &Cluster,
+    net: impl Fn() -> Arc<dyn Net>,
+    secret: Option<&str>,
+) -> BTreeSet<String> {
     let mut paths = BTreeSet::new();
     for path in declared() {
-        let channel = grpc::channel(Arc::clone(net), cluster.address(), DEADLINE).unwrap();
+        let channel = grpc::channel(net(), cluster.address(), DEADLINE).unwrap();
         let mut request = secret.map_or_else(|| Request::new(()), |secret| with_bearer((), secret));
         // Claim to be `admin` in the request headers. Neither header may grant any access.
         request.metadata_mut().insert("doldam-user", "admin".parse().unwrap());
@@ -122,11 +126,14 @@ async fn every_call_admits_exactly_the_callers_of_its_rule() {
     let (foreign, expired) = (start(1, "").await, identity_in(&cluster.datanodes[0].dir));
     let (admin, own) = (cluster.client().await, cluster.own_credentials().unwrap());
     let (plain, tls) = (Arc::new(RealNet) as Arc<dyn Net>, client_net(&own));
+    let allowed = |caller: &str| -> BTreeSet<String> {
+        let allowed = rules.iter().filter(|(_, callers)| callers.contains(&caller));
+        allowed.map(|(path, _)| path.clone()).collect()
+    };
     let check =
         async |cluster: &Cluster, caller: &str, net: &Arc<dyn Net>, secret: Option<&str>| {
-            let allowed = rules.iter().filter(|(_, callers)| callers.contains(&caller));
-            let allowed: BTreeSet<String> = allowed.map(|(path, _)| path.clone()).collect();
-            assert_eq!(admitted(cluster, net, secret).await, allowed, "as {caller}");
+            let admitted = admitted(cluster, || Arc::clone(net), secret).await;
+            assert_eq!(admitted, allowed(caller), "as {caller}");
         };
 
     check(&cluster, "plain", &plain, None).await;
@@ -158,7 +165,9 @@ async fn every_call_admits_exactly_the_callers_of_its_rule() {
         ("foreign datanode", foreign.datanodes[0].dir.clone()),
     ];
     for (caller, dir) in &servers {
-        check(&cluster, caller, &net_with(&cluster, &identity_in(dir)), None).await;
+        // On a busy machine, all calls together take longer than a certificate is valid.
+        let current = || net_with(&cluster, &identity_in(dir));
+        assert_eq!(admitted(&cluster, current, None).await, allowed(caller), "as {caller}");
     }
     check(&cluster, "expired join token", &tls, Some(&short.unwrap().expose())).await;
 
