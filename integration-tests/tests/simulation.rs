@@ -193,6 +193,7 @@ fn a_datanode_that_acknowledges_before_it_syncs_is_found() {
 }
 
 #[test]
+#[ignore = "runs many seeds; `.ci/full long` runs it"]
 fn a_datanode_that_deletes_on_a_hint_is_found() {
     assert_found(Bug::DeleteOnHint, &["acknowledged bytes exist"]);
 }
