@@ -3,8 +3,8 @@
 
     integration-tests/benches/guard/count.py [--update] [--binary FILE]
 
-Unlike times, counts hardly depend on the machine's load. But the servers' timers make about 30 allocations a second, so
-do not overload it. Counts are compared with `expected.json`, within tolerances of several times the spread of ten runs.
+Unlike times, counts hardly depend on the machine's load. The servers' periodic timers would, so the workload pauses
+them. Counts are compared with `expected.json`, within tolerances of several times the spread of ten runs.
 Lower counts are reported; use `--update` to record them.
 
 Each figure is the difference between two runs of different sizes, which excludes the startup cost. Needs valgrind

@@ -10,6 +10,7 @@
 
 mod hadoop;
 
+use std::sync::mpsc;
 use std::time::Duration;
 
 use clap::{Parser, ValueEnum};
@@ -64,12 +65,35 @@ struct Cluster {
     _datanodes: Vec<DatanodeHandle>,
 }
 
+/// Pauses the main runtime's timers until it is dropped. Their cost grows with the run time, not with the work, so a
+/// slower machine would count more.
+struct PausedTimers {
+    _ends_blocking_task: mpsc::Sender<()>,
+}
+
+impl PausedTimers {
+    fn new() -> Self {
+        // An idle runtime advances its paused clock to the next timer, unless a blocking task is running.
+        let (sender, receiver) = mpsc::channel();
+        tokio::task::spawn_blocking(move || receiver.recv());
+        tokio::time::pause();
+        Self { _ends_blocking_task: sender }
+    }
+}
+
+impl Drop for PausedTimers {
+    fn drop(&mut self) {
+        tokio::time::resume();
+    }
+}
+
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Outcome<()> {
     let arguments = Arguments::parse();
     let (tasks, dir) = (BackgroundTasks::default(), tempfile::tempdir()?);
     let cluster = start(&tasks, dir.path()).await?;
     let (client, java) = (&cluster.client, hadoop::connect(cluster.namenode.local_addr()));
+    let paused = PausedTimers::new();
     match arguments.work {
         Work::Write => write(client, arguments.amount, 3).await?,
         Work::Read => {
@@ -85,7 +109,7 @@ async fn main() -> Outcome<()> {
         }
         Work::HadoopNames => hadoop::names(&java, arguments.amount).await?,
     }
-    drop((java, cluster));
+    drop((paused, java, cluster));
     tasks.shutdown(LONG).await?;
     Ok(())
 }
