@@ -42,6 +42,9 @@ SHOWN = {
 STRACES = 7
 # How much more than expected is taken for a change: in parts of one. Threads meet differently in each run.
 TOLERANCES = {"instructions": 0.10, "allocations": 0.15, "system calls": 0.35}
+# Valgrind counts `rep movsb` once per byte, so the few copies for which glibc chooses it would outweigh all others, and
+# their number varies from run to run. These settings make glibc copy and fill with vector instructions instead.
+VECTOR_COPIES = "glibc.cpu.x86_rep_movsb_threshold=0x7fffffff:glibc.cpu.x86_rep_stosb_threshold=0x7fffffff"
 
 
 def built():
@@ -54,7 +57,8 @@ def built():
 def instructions(command, scratch):
     out = os.path.join(scratch, "callgrind")
     run = ["valgrind", "--tool=callgrind", f"--callgrind-out-file={out}", *command]
-    done = subprocess.run(run, check=True, stderr=subprocess.PIPE, text=True)
+    env = {**os.environ, "GLIBC_TUNABLES": VECTOR_COPIES}
+    done = subprocess.run(run, check=True, env=env, stderr=subprocess.PIPE, text=True)
     return int(re.search(r"Collected : (\d+)", done.stderr)[1])
 
 
