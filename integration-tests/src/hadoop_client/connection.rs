@@ -113,7 +113,9 @@ impl Connection {
     /// Fails if the connection breaks or the packet is malformed.
     pub async fn packet(&mut self) -> Result<(PacketHead, Bytes, Bytes), Error> {
         let head = self.receive(PacketHead::decode).await?;
-        Ok((head, self.take(head.checksum_bytes).await?, self.take(head.data_bytes).await?))
+        // A buffer that is shared while it fills must be reallocated, which would make allocation counts vary.
+        let mut body = self.take(head.checksum_bytes + head.data_bytes).await?;
+        Ok((head, body.split_to(head.checksum_bytes), body))
     }
 
     /// Receives an RPC response, and returns its header and, if the call succeeded, its body.
