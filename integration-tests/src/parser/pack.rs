@@ -1,17 +1,20 @@
 //! Fuzzes the parsers of the packs in which a datanode stores small replicas.
 
-use doldam_datanode::inspect;
+use doldam_datanode::inspect::{self, PackedReplica};
 
 const NAME: &str = "00000001_0000000000000007.pack";
+const SALT: u8 = 7;
+const OTHER_NAME: &str = "00000001_0000000000000008.pack";
+const OTHER_SALT: u8 = 8;
 const HEADER_BYTES: usize = 80;
 const CHECKED_BYTES: usize = 68;
 /// The value of the first input byte that makes the harness fix the checksums. Otherwise random mutations would never
 /// pass them.
 const FIX_CHECKSUMS: u8 = 1;
 
-fn checksum(kind: u8, offset: u32, bytes: &[u8]) -> [u8; 32] {
+fn checksum(salt: u8, kind: u8, offset: u32, bytes: &[u8]) -> [u8; 32] {
     let mut key = [0; 32];
-    (key[0], key[8], key[16]) = (7, 1, kind);
+    (key[0], key[8], key[16]) = (salt, 1, kind);
     key[12..16].copy_from_slice(&offset.to_le_bytes());
     *blake3::keyed_hash(&key, bytes).as_bytes()
 }
@@ -20,8 +23,21 @@ fn fix_record_checksums(records: &mut [u8]) {
     for offset in (0..records.len().saturating_sub(HEADER_BYTES - 1)).step_by(16) {
         let (checked, check) = records[offset..][..HEADER_BYTES].split_at_mut(CHECKED_BYTES);
         if checked.starts_with(b"DLDP") {
-            check.copy_from_slice(&checksum(0, offset as u32, checked)[..check.len()]);
+            check.copy_from_slice(&checksum(SALT, 0, offset as u32, checked)[..check.len()]);
         }
+    }
+}
+
+/// Checks that a pack with another salt accepts only its own checksums. An input can have them, because the fuzzer
+/// copies the values that the parser compares it with.
+fn check_other_pack(records: &[u8], index: &[u8]) {
+    for PackedReplica { header, .. } in inspect::pack(OTHER_NAME, records, &[], &[]) {
+        let (checked, check) = records[header..][..HEADER_BYTES].split_at(CHECKED_BYTES);
+        assert!(checksum(OTHER_SALT, 0, header as u32, checked).starts_with(check));
+    }
+    if !inspect::pack(OTHER_NAME, &[], index, &[]).is_empty() {
+        let (entries, check) = index.split_at(index.len() - blake3::OUT_LEN);
+        assert_eq!(checksum(OTHER_SALT, 1, 0, entries), check);
     }
 }
 
@@ -31,11 +47,11 @@ pub fn pack(bytes: &[u8]) {
     let (mut records, mut index) = (bytes.to_vec(), bytes.to_vec());
     if *fixes == FIX_CHECKSUMS {
         fix_record_checksums(&mut records);
-        index.extend(checksum(1, 0, bytes));
+        index.extend(checksum(SALT, 1, 0, bytes));
     }
     let scanned = inspect::pack(NAME, &records, &[], bytes);
     assert!(scanned.is_sorted_by(|one, next| one.data.end <= next.header));
-    assert_eq!(inspect::pack("00000001_0000000000000008.pack", &records, &index, &[]), []);
+    check_other_pack(&records, &index);
     for replica in scanned.into_iter().chain(inspect::pack(NAME, &[], &index, &[])) {
         assert!((1..=65_536).contains(&replica.data.len()));
     }
