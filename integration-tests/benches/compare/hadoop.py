@@ -150,10 +150,11 @@ class Hadoop(Rounds):
         """Reads the large files from the disk, and then from the page cache."""
         self.evict(clusters)
         for is_cached, cluster in itertools.product((False, True), clusters):
-            if is_cached:
-                memory.cache(cluster.data_folders())
             self.rest()
             for streams, size in sizes.items():
+                if is_cached:
+                    # The kernel may evict pages that are unused for a few seconds, also during the first pass.
+                    memory.cache(cluster.data_folders() * 2)
                 row = (rows.CACHED_READ if is_cached else rows.COLD_READ)[streams]
                 before = memory.read_from_disk(cluster.datanode_pids())
                 self.run(row, cluster, "read", f"large{streams}", streams, size)
