@@ -44,6 +44,8 @@ pub mod grpc;
 #[cfg(feature = "server")]
 pub mod http;
 pub mod leader;
+#[doc(hidden)]
+pub mod limit;
 pub mod net;
 #[cfg(feature = "server")]
 pub mod pacing;
