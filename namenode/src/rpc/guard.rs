@@ -92,7 +92,7 @@ pub(super) fn rule_of(service: &str, method: &str) -> Option<(Rule, bool)> {
         | ("HadoopService", "ResumeBlock" | "ReportBlock") => {
             (Rule::Server(ServerRole::Datanode), false)
         }
-        ("PeerService", "Join" | "Exchange" | "Snapshot") => {
+        ("PeerService", "Join" | "Exchange" | "Snapshot" | "ReadLog") => {
             (Rule::Server(ServerRole::Namenode), false)
         }
         _ => return None,

@@ -8,8 +8,8 @@ use doldam_proto::id::ClusterId;
 use doldam_proto::wire::peer_ack::Verdict;
 use doldam_proto::wire::peer_service_server::PeerService;
 use doldam_proto::wire::{
-    GroupHistory, JoinRequest, JoinResponse, PeerAck, PeerBatch, PeerStatus, SnapshotPart,
-    SnapshotRequest,
+    GroupHistory, JoinRequest, JoinResponse, PeerAck, PeerBatch, PeerStatus, ReadLogRequest,
+    ReadLogResponse, SnapshotPart, SnapshotRequest,
 };
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
@@ -153,7 +153,8 @@ impl PeerApi {
                 return Err(Status::unavailable("the member has stopped"));
             }
             let part = snapshot.next_part().await?;
-            Ok(part.map(|(data, _)| (SnapshotPart { data }, (snapshot, stopping, permit))))
+            Ok(part
+                .map(|(data, _)| (SnapshotPart { data, index: 0 }, (snapshot, stopping, permit))))
         });
         Ok(parts.boxed())
     }
@@ -252,5 +253,12 @@ impl PeerService for PeerApi {
         request: Request<SnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
         Ok(Response::new(self.start_snapshot(request.into_inner()).await?))
+    }
+
+    async fn read_log(
+        &self,
+        _request: Request<ReadLogRequest>,
+    ) -> Result<Response<ReadLogResponse>, Status> {
+        Err(Status::unimplemented("this namenode does not serve its log"))
     }
 }

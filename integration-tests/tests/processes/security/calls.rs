@@ -47,7 +47,7 @@ const RULES: &[(&str, &str, &[&str])] = &[
     ("DatanodeService", "Register Heartbeat LocateStripe", &["datanode"]),
     ("HadoopService", "Call", USERS),
     ("HadoopService", "ResumeBlock ReportBlock", &["datanode"]),
-    ("PeerService", "Join Exchange Snapshot", &["namenode"]),
+    ("PeerService", "Join Exchange Snapshot ReadLog", &["namenode"]),
     ("SecurityService", "WhoAmI RenewToken Totals", USERS),
     ("SecurityService", "DeriveKey S3Key", &["user", "superuser"]),
     ("SecurityService", "SignIn", &["namenode", "gateway"]),
