@@ -49,12 +49,20 @@ pub struct Faults {
     pub evicts_after_failed_sync: bool,
     /// How many more bytes can be written before the disk is full.
     pub room: Option<u64>,
-    /// Whether removing a file adds its size to `room`. Otherwise other programs take that space.
+    /// Whether the bytes that a process frees are added to `room`. Otherwise other programs take that space.
     pub regains_room: bool,
     /// The extra time that each sync takes.
     pub slow: Duration,
     /// How many more modifying disk operations succeed before the process crashes.
     pub crash_after: Option<u64>,
+}
+
+impl Faults {
+    fn regain(&mut self, freed: u64) {
+        if self.regains_room {
+            self.room = self.room.map(|room| room + freed);
+        }
+    }
 }
 
 /// A simulated machine, whose disk contents persist across process restarts.
@@ -329,8 +337,8 @@ impl Disk for SimDisk {
         }
         match state.names.get(path) {
             Some(Entry::File(inode)) => {
-                let freed = if state.faults.regains_room { inode.lock().stored_bytes() } else { 0 };
-                state.faults.room = state.faults.room.map(|room| room + freed);
+                let freed = inode.lock().stored_bytes();
+                state.faults.regain(freed);
                 state.names.remove(path)
             }
             Some(Entry::Folder) => Err(ErrorKind::IsADirectory.into()),

@@ -119,6 +119,7 @@ pub(super) fn status_of(node: &Node, volume: &Volume) -> wire::VolumeStatus {
         scrub_passes: scrub.passes,
         scrub_oldest_secs: scrub.oldest_ms(node.seams.clock.wall_ms()) / 1000,
         sync_us: volume.recent_publish().micros(),
+        ..Default::default()
     }
 }
 

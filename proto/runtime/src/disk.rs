@@ -6,6 +6,7 @@
 
 #[cfg(any(test, feature = "conformance"))]
 pub mod conformance;
+mod denial;
 pub mod direct;
 pub mod huge_buffer;
 mod publish;
@@ -123,6 +124,17 @@ pub trait Disk: Send + Sync + 'static {
     /// Returns a directory's entries, sorted by name.
     fn list(&self, path: &Path) -> io::Result<Vec<DirEntry>>;
 
+    /// Like [`list`](Self::list), and also returns the names of the files that this process may not read.
+    fn list_with_denied(&self, path: &Path) -> io::Result<(Vec<DirEntry>, Vec<String>)> {
+        Ok((self.list(path)?, Vec::new()))
+    }
+
+    /// Explains a `PermissionDenied` error for `path`, which is in the server's directory `root`. The text names the
+    /// file or directory that denies access, its owner and the cure.
+    fn explain_denial(&self, path: &Path, root: &Path) -> String {
+        denial::explain(path, root, None)
+    }
+
     /// Returns the capacity and free space of the file system that holds `path`. The free space is 0 if there are no
     /// free inodes.
     fn space(&self, path: &Path) -> io::Result<Space>;
@@ -220,6 +232,18 @@ pub trait DiskFile: Send + Sync {
     /// The new length may survive a power failure that loses earlier cached writes, which then read as zeros. Sync the
     /// file first if that matters.
     fn set_len(&self, bytes: u64) -> io::Result<()>;
+
+    /// Frees the space of `bytes` bytes from `offset`, which then read as zeros. The file keeps its length. The change
+    /// needs no free space, and is not durable until synced.
+    fn punch_hole(&self, _offset: u64, _bytes: u64) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    /// Returns whether `path` names this file, which it does not once the file was removed or replaced. An
+    /// implementation that cannot tell returns true.
+    fn is_at(&self, _path: &Path) -> io::Result<bool> {
+        Ok(true)
+    }
 
     /// Returns the file's length in bytes.
     fn len(&self) -> io::Result<u64>;

@@ -24,6 +24,13 @@ pub fn system_user() -> String {
         .unwrap_or_else(|| if id.is_root() { "root".to_owned() } else { id.as_raw().to_string() })
 }
 
+/// Returns the name of the user `id` in `/etc/passwd`, or else the number.
+pub(crate) fn name_of(id: u32) -> String {
+    let accounts = std::fs::read_to_string(ACCOUNTS_FILE).unwrap_or_default();
+    let id = id.to_string();
+    name_in(&accounts, &id).unwrap_or(&id).to_owned()
+}
+
 /// Returns the home directory of the user `name` in `/etc/passwd`.
 pub fn home_of(name: &str) -> Option<String> {
     let accounts = std::fs::read_to_string(ACCOUNTS_FILE).ok()?;

@@ -1,7 +1,8 @@
 //! An open file on a simulated disk.
 
 use std::io::{self, ErrorKind};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use doldam_runtime::disk::DiskFile;
@@ -10,7 +11,7 @@ use doldam_runtime::random::Random;
 use parking_lot::MutexGuard;
 
 use super::content::PAGE_BYTES;
-use super::names::Inode;
+use super::names::{Entry, Inode};
 use super::{Event, SimDisk, State};
 
 /// How long a direct write takes on a healthy disk.
@@ -146,8 +147,28 @@ impl DiskFile for SimFile {
         if let Some(room) = &mut state.faults.room {
             *room += content.preallocated_to.saturating_sub(content.len().max(bytes));
         }
+        let before = content.stored_bytes();
         content.set_len(bytes);
+        state.faults.regain(before.saturating_sub(content.stored_bytes()));
         Ok(())
+    }
+
+    fn punch_hole(&self, offset: u64, bytes: u64) -> io::Result<()> {
+        let path = self.path.display();
+        let mut state = self.change(format_args!("punch a hole in {path} {offset}+{bytes}"))?;
+        let mut content = self.inode.lock();
+        let before = content.stored_bytes();
+        let count = bytes.min(content.len().saturating_sub(offset));
+        if count > 0 {
+            content.write(&vec![0; count as usize], offset);
+        }
+        state.faults.regain(before.saturating_sub(content.stored_bytes()));
+        Ok(())
+    }
+
+    fn is_at(&self, path: &Path) -> io::Result<bool> {
+        let state = self.disk.read()?;
+        Ok(matches!(state.names.get(path), Some(Entry::File(it)) if Arc::ptr_eq(it, &self.inode)))
     }
 
     fn len(&self) -> io::Result<u64> {

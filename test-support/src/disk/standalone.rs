@@ -9,7 +9,7 @@ use doldam_runtime::random::SeededRandom;
 
 use super::content::{Content, Tearing};
 use super::names::{Inode, Names};
-use super::{Machine, Observer, Process, SimDisk};
+use super::{Faults, Machine, Observer, Process, SimDisk};
 
 /// Why a sync fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -122,6 +122,11 @@ impl SimDisk {
     /// Lets `count` more syncs of files succeed. The next one fails, and so do all writes and file syncs after it.
     pub fn fail_after_syncs(&self, count: u64, failure: SyncFailure) {
         self.machine.state.lock().plan.syncs_left = Some((count, failure));
+    }
+
+    /// Replaces the injected faults, as [`Machine::set_faults`] does.
+    pub fn set_faults(&self, faults: Faults) {
+        self.machine.set_faults(faults);
     }
 
     /// Cancels the planned failures. Data that a failed sync discarded stays lost.

@@ -19,6 +19,7 @@ pub fn check(disk: &dyn Disk, folder: &Path) {
     renames_over_and_removes(disk, folder);
     links_one_file_under_two_names(disk, folder);
     removes_large_files_that_others_use(disk, folder);
+    knows_whether_it_still_has_its_name(disk, folder);
     lists_in_order(disk, folder);
     locks_a_folder_once(disk, folder);
     tells_its_space(disk, folder);
@@ -26,6 +27,16 @@ pub fn check(disk: &dyn Disk, folder: &Path) {
 
 fn kind<T>(result: std::io::Result<T>) -> Option<ErrorKind> {
     result.err().map(|cause| cause.kind())
+}
+
+fn knows_whether_it_still_has_its_name(disk: &dyn Disk, folder: &Path) {
+    let path = folder.join("named");
+    let file = disk.open(&path, OpenMode::CreateNew).expect("creates");
+    assert!(file.is_at(&path).expect("looks"));
+    disk.remove_file(&path).expect("removes");
+    assert!(!file.is_at(&path).expect("looks"));
+    disk.open(&path, OpenMode::CreateNew).expect("creates another");
+    assert!(!file.is_at(&path).expect("looks"));
 }
 
 fn opens_only_what_its_mode_allows(disk: &dyn Disk, folder: &Path) {

@@ -8,7 +8,7 @@ use std::path::Path;
 use rustix::fs::statvfs;
 
 use super::direct::{self, ALIGNMENT, DirectIo};
-use super::{DirEntry, DirLock, Disk, DiskFile, Inodes, OpenMode, Space, Usage};
+use super::{DirEntry, DirLock, Disk, DiskFile, Inodes, OpenMode, Space, Usage, denial};
 
 /// The name of the lock file that [`Disk::lock_dir`] creates in a directory.
 const LOCK_NAME: &str = "LOCK";
@@ -85,21 +85,39 @@ impl Disk for RealDisk {
     }
 
     fn list(&self, path: &Path) -> io::Result<Vec<DirEntry>> {
+        self.list_with_denied(path).map(|(entries, _)| entries)
+    }
+
+    fn list_with_denied(&self, path: &Path) -> io::Result<(Vec<DirEntry>, Vec<String>)> {
+        let user = rustix::process::geteuid().as_raw();
         let mut entries = Vec::new();
+        let mut denied = Vec::new();
         for entry in fs::read_dir(path)? {
             let entry = entry?;
             let metadata = match entry.metadata() {
                 Err(cause) if cause.kind() == io::ErrorKind::NotFound => continue, // Just removed.
                 metadata => metadata?,
             };
+            let name = entry.file_name().to_string_lossy().into_owned();
+            if denial::is_unreadable(&entry, &metadata, user) {
+                denied.push(name.clone());
+            }
             entries.push(DirEntry {
-                name: entry.file_name().to_string_lossy().into_owned(),
+                name,
                 is_dir: metadata.is_dir(),
                 bytes: if metadata.is_file() { metadata.len() } else { 0 },
             });
         }
         entries.sort_unstable();
-        Ok(entries)
+        denied.sort_unstable();
+        Ok((entries, denied))
+    }
+
+    fn explain_denial(&self, path: &Path, root: &Path) -> String {
+        match denial::obstacle(path) {
+            Some((obstacle, metadata)) => denial::explain(obstacle, root, Some(&metadata)),
+            None => denial::explain(path, root, None),
+        }
     }
 
     fn space(&self, path: &Path) -> io::Result<Space> {
@@ -244,6 +262,22 @@ impl DiskFile for RealFile {
 
     fn set_len(&self, bytes: u64) -> io::Result<()> {
         self.file.set_len(bytes)
+    }
+
+    #[cfg(target_os = "linux")]
+    fn punch_hole(&self, offset: u64, bytes: u64) -> io::Result<()> {
+        use rustix::fs::FallocateFlags;
+        let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+        Ok(rustix::fs::fallocate(&self.file, flags, offset, bytes)?)
+    }
+
+    fn is_at(&self, path: &Path) -> io::Result<bool> {
+        let open = self.file.metadata()?;
+        match fs::metadata(path) {
+            Ok(named) => Ok((named.dev(), named.ino()) == (open.dev(), open.ino())),
+            Err(cause) if cause.kind() == io::ErrorKind::NotFound => Ok(false),
+            Err(cause) => Err(cause),
+        }
     }
 
     fn len(&self) -> io::Result<u64> {

@@ -32,6 +32,8 @@ use super::{DirEntry, DirLock, Disk, DiskFile, OpenMode, RealDisk, Space, Usage}
 
 /// The error number `EIO`: an I/O error.
 pub const EIO: i32 = 5;
+/// The error number `EACCES`: permission denied.
+pub const EACCES: i32 = 13;
 /// The error number `ENOSPC`: the disk is full.
 pub const ENOSPC: i32 = 28;
 
@@ -323,6 +325,18 @@ impl Disk for UnreliableDisk {
         RealDisk.list(path)
     }
 
+    fn list_with_denied(&self, path: &Path) -> io::Result<(Vec<DirEntry>, Vec<String>)> {
+        let entries = self.list(path)?;
+        let names = entries.iter().map(|entry| entry.name.clone());
+        let denied = names.filter(|name| self.shared.targeted(|it| it.denies(&path.join(name))));
+        let denied = denied.collect();
+        Ok((entries, denied))
+    }
+
+    fn explain_denial(&self, path: &Path, root: &Path) -> String {
+        RealDisk.explain_denial(path, root)
+    }
+
     fn space(&self, path: &Path) -> io::Result<Space> {
         self.shared.enter(path, Operation::Stat)?;
         RealDisk.space(path)?; // Fails if the real call would.
@@ -445,6 +459,16 @@ impl DiskFile for UnreliableFile {
     fn set_len(&self, bytes: u64) -> io::Result<()> {
         self.shared.enter(&self.path, Operation::SetLength)?;
         self.file.set_len(bytes)
+    }
+
+    fn punch_hole(&self, offset: u64, bytes: u64) -> io::Result<()> {
+        self.shared.enter(&self.path, Operation::Release)?;
+        self.file.punch_hole(offset, bytes)
+    }
+
+    fn is_at(&self, path: &Path) -> io::Result<bool> {
+        self.shared.enter(path, Operation::Stat)?;
+        self.file.is_at(path)
     }
 
     fn len(&self) -> io::Result<u64> {

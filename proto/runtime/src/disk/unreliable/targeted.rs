@@ -4,7 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::{ENOSPC, Effect, Shared, UnreliableDisk};
+use super::{EACCES, ENOSPC, Effect, Shared, UnreliableDisk};
 use crate::disk::{Disk, Inodes};
 
 /// A kind of disk operation.
@@ -23,7 +23,7 @@ pub enum Operation {
     SetLength,
     /// Preallocating space.
     Preallocate,
-    /// Releasing preallocated space.
+    /// Releasing preallocated space, or punching a hole.
     Release,
     /// Syncing a file.
     Sync,
@@ -96,6 +96,14 @@ impl Targeted {
             }
         }
         Ok(())
+    }
+
+    /// Returns whether a rule denies the permission to open `path`.
+    pub(super) fn denies(&self, path: &Path) -> bool {
+        self.rules.iter().any(|rule| {
+            (rule.operation, rule.errno, rule.successes_left) == (Operation::Open, EACCES, 0)
+                && path.to_string_lossy().contains(&rule.path_part)
+        })
     }
 
     pub(super) fn take_space(&mut self, bytes: u64) -> io::Result<()> {
