@@ -129,6 +129,7 @@ impl Walk {
             block_count: 0,
             misreplicated: 0,
             erasure: None,
+            denials: Vec::new(),
         };
         let at = (&self.path, status.inode);
         let survey =
