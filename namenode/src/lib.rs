@@ -68,6 +68,8 @@ pub struct NamenodeHandle {
     cluster: ClusterId,
     gate: Arc<Gate>,
     callers: Arc<Callers>,
+    #[cfg(feature = "simulation")]
+    registry: Arc<Registry>,
 }
 
 impl NamenodeHandle {
@@ -131,6 +133,13 @@ impl NamenodeHandle {
             self.gate.serving().and_then(|serving| serving.context.driver.peek(check).0.ok())
         };
         found.into_iter().flatten().map(|found| format!("{found:?}")).collect()
+    }
+
+    /// Returns the sources of `/metrics` and `/health`. The simulator cannot use HTTP for them, because the metrics of
+    /// the real process would make its runs differ.
+    #[cfg(feature = "simulation")]
+    pub fn pages(&self) -> http::Pages {
+        health::pages(Arc::clone(&self.registry), Arc::clone(&self.gate))
     }
 }
 
@@ -237,7 +246,8 @@ async fn start(
     let seams = Seams { net: Arc::new(PeerNet::new(Arc::clone(&gate))), ..seams };
     let (http, http_addr) = listen_if(&seams, config.http.as_deref()).await?;
     let (monitoring, metrics_addr) = listen_if(&seams, config.metrics_listen.as_deref()).await?;
-    let pages = health::pages(Arc::new(registry), Arc::clone(&gate));
+    let registry = Arc::new(registry);
+    let pages = health::pages(Arc::clone(&registry), Arc::clone(&gate));
     let https = Some(security::https(&gate, tasks)?);
     let routes = routes.map(|routes| jmx::add_to(routes, &gate));
     http::serve_on(Listeners { http, metrics: monitoring, https }, pages, routes, None, tasks);
@@ -277,7 +287,16 @@ async fn start(
     let cluster = started.await.unwrap_or(Err(StartError::Panicked.into()))?;
     tasks.spawn("room", async move { _ = stopping.run_until_cancelled(watching).await });
     info!(address = local_addr, %cluster, "the namenode is ready");
-    Ok(NamenodeHandle { local_addr, http_addr, metrics_addr, cluster, gate, callers })
+    Ok(NamenodeHandle {
+        local_addr,
+        http_addr,
+        metrics_addr,
+        cluster,
+        gate,
+        callers,
+        #[cfg(feature = "simulation")]
+        registry,
+    })
 }
 
 async fn callers(
