@@ -209,7 +209,7 @@ impl TryFrom<wire::RepairResponse> for RepairReport {
             stuck_files: report
                 .stuck_files
                 .into_iter()
-                .map(|wire::StuckFile { path, missing }| StuckFile { path, missing })
+                .map(|wire::StuckFile { path, missing, .. }| StuckFile { path, missing })
                 .collect(),
         })
     }

@@ -109,6 +109,7 @@ pub(crate) fn choose(
         generation,
         longer,
         ends_deferral: false,
+        unheard: Vec::new(),
     })
 }
 

@@ -442,6 +442,7 @@ impl LeaseRecoveryPlanner {
             lost: lost > 0 || block.is_none(),
             generation: generation.0,
             block,
+            unheard: Vec::new(),
         };
         self.actions.push(Action::Propose(Change::FinishRecovery(command)));
         self.put(inode, Phase::Closing { lost });

@@ -93,6 +93,7 @@ impl Context {
             let is_open = write.is_in_recovery() || self.begin_recovery(&write).await?;
             return Ok(wire::RecoverLeaseResponse {
                 recovering: if is_open { write.inode.0 } else { 0 },
+                ..Default::default()
             });
         }
         if !request.abort {
@@ -110,7 +111,7 @@ impl Context {
         let abandon = common(Change::Abandon(wire::AbandonCommand { inode_id: write.inode.0 }));
         self.propose_hadoop((None, None), Some(write.client), abandon).await?;
         self.cluster_state.note_abandoned();
-        Ok(wire::RecoverLeaseResponse { recovering: write.inode.0 }) // The writer may just have flushed.
+        Ok(wire::RecoverLeaseResponse { recovering: write.inode.0, ..Default::default() }) // The writer may just have flushed.
     }
 
     pub(super) async fn open_files(&self) -> Result<wire::OpenFiles, FsError> {

@@ -63,6 +63,7 @@ impl Context {
                 .map(|(file, path)| wire::StuckFile {
                     path: path.clone().unwrap_or_default(),
                     missing: file.missing.iter().map(|node| self.name(*node)).collect(),
+                    ..Default::default()
                 })
                 .collect(),
         })

@@ -94,6 +94,10 @@ pub enum Safeguard {
     CatchUp,
     /// A datanode also records the hashes of an open block of one group, so that deferred flushes survive its restart.
     HashesOfShortBlocks,
+    /// A deleted open file that a snapshot contains gets lease recovery.
+    RecoverDeletedFiles,
+    /// A file that loses flushed bytes is also shortened in its snapshots.
+    ShortenSnapshots,
     /// A datanode computes the right parity.
     RightParity,
     /// A second datanode checks the stored parity before replicas are deleted. Without it, the parity is also wrong.
@@ -123,6 +127,8 @@ impl Safeguard {
         Self::FanOutWaitsForAll,
         Self::CatchUp,
         Self::HashesOfShortBlocks,
+        Self::RecoverDeletedFiles,
+        Self::ShortenSnapshots,
         Self::RightParity,
         Self::CheckParity,
         Self::ParityUntilReplicated,

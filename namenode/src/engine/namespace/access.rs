@@ -172,6 +172,7 @@ impl ChangeCheck<'_> {
             | Change::ForgetRequests(_)
             | Change::CountTotals(_)
             | Change::Census(_)
+| Change::AdoptOpenBlocks(_)
             | Change::SetNodeMode(_)
             | Change::SkipBlocks(_)
             | Change::DiscardUnknown(_)

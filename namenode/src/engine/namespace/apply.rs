@@ -149,6 +149,9 @@ pub(super) fn dispatch(txn: &mut Transaction<'_>, change: &Change) -> Result<Kin
         Change::Object(command) => object::apply(txn, command),
         Change::Erasure(command) => erasure::apply(txn, command),
         Change::Security(command) => security::apply(txn, command),
+        Change::AdoptOpenBlocks(_) => {
+            Err(FsError::Internal { what: "this needs feature level 10".to_owned() }.into())
+        }
         Change::Format(_) => {
             Err(FsError::Internal { what: "format commands are handled earlier".to_owned() }.into())
         }

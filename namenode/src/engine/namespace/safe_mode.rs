@@ -56,6 +56,7 @@ pub(super) fn check(txn: &Transaction<'_>, change: &Change) -> Result<(), Namesp
         | Change::NoteReads(_)
         | Change::CountTotals(_)
         | Change::Census(_)
+        | Change::AdoptOpenBlocks(_)
         | Change::SkipBlocks(_)
         | Change::DiscardUnknown(_)
         | Change::Security(_)

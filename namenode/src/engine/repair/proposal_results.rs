@@ -71,6 +71,7 @@ impl RepairPlanner {
             | Change::SetPolicy(_)
             | Change::CountTotals(_)
             | Change::Census(_)
+            | Change::AdoptOpenBlocks(_)
             | Change::Object(_)
             | Change::SetUserQuota(_)
             | Change::ChangeAcl(_)

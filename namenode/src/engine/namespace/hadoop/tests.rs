@@ -210,6 +210,7 @@ fn catching_up_only_lengthens_a_file_and_only_until_the_deferral_ends() {
             generation: 1,
             longer,
             ends_deferral,
+            unheard: Vec::new(),
         };
         world.own(Change::CatchUp(command)).unwrap();
         world.stat("/log").length

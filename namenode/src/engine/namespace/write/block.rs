@@ -188,6 +188,7 @@ fn as_flushed(block: &BlockRecord) -> Option<wire::FlushedBlock> {
     let seen = block.committed.then(|| committed(block))?;
     Some(wire::FlushedBlock {
         deferred: false,
+        unheard: Vec::new(),
         generation: seen.generation,
         length: seen.length,
         chaining_value: block.chaining_value.clone(),

@@ -153,6 +153,7 @@ fn note_open(
         root_value: wire.root_value,
         nodes: wire.node_ids,
         deferred: false,
+        unheard: Vec::new(),
     };
     let earlier = deferred(&before).filter(|it| it.generation == flushed.generation);
     let is_outdated =

@@ -364,7 +364,13 @@ impl History {
         let part = |length| commit_of(generation, what.block.0, index, length, &[what.nodes[0].0]);
         let finish = |block, lost| {
             let inode_id = what.inode.0;
-            Change::FinishRecovery(FinishRecoveryCommand { inode_id, block, lost, generation })
+            Change::FinishRecovery(FinishRecoveryCommand {
+                inode_id,
+                block,
+                lost,
+                generation,
+                unheard: Vec::new(),
+            })
         };
         let mut refused = vec![finish(None, false)];
         if floor > 1 {

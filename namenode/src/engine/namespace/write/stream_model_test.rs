@@ -323,7 +323,8 @@ impl Pair {
         let vanishes = lost && may_vanish && length == self.durable;
         let block = (!vanishes).then(|| self.commit(index, &record, length - start));
         let (inode_id, generation) = (self.inode, what.generation.0);
-        let command = FinishRecoveryCommand { inode_id, block, lost, generation };
+        let command =
+            FinishRecoveryCommand { inode_id, block, lost, generation, unheard: Vec::new() };
         self.world.own(Change::FinishRecovery(command)).unwrap();
         self.closed(self.bytes[..length].to_vec());
     }

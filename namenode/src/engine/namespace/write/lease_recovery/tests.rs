@@ -182,7 +182,13 @@ fn flushed_as(world: &mut World, path: &str) -> u64 {
 
 fn lose(inode_id: u64, generation: u64, block: Option<BlockCommit>) -> Change {
     let lost = true;
-    Change::FinishRecovery(FinishRecoveryCommand { inode_id, block, lost, generation })
+    Change::FinishRecovery(FinishRecoveryCommand {
+        inode_id,
+        block,
+        lost,
+        generation,
+        unheard: Vec::new(),
+    })
 }
 
 fn refused(world: &mut World, change: Change) -> FsError {
