@@ -14,6 +14,7 @@ use doldam_proto::limits::{
 use doldam_proto::security::{JoinToken, check_host_names};
 use doldam_runtime::address::namenode_address;
 use doldam_runtime::config::{ByteSize, HumanDuration};
+use doldam_runtime::limit::Limit;
 use serde::{Deserialize, Serialize};
 
 use crate::driver::ScrubOptions;
@@ -251,7 +252,7 @@ impl Default for NamenodeConfig {
 }
 
 /// Maximum number of blocks that the repair planner tracks. Each takes about 100 bytes of memory.
-const REPAIR_TRACKED_MAX: usize = 200_000;
+const REPAIR_TRACKED_MAX: Limit = Limit::new("namenode.repair_queue", 200_000);
 
 /// The error for an invalid setting.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -441,7 +442,7 @@ impl NamenodeConfig {
             copy_timeout: self.repair_copy_timeout.0,
             copy_rate_min: self.repair_rate_min.0,
             bytes_per_sec: self.repair_bytes_per_sec.0,
-            tracked_max: REPAIR_TRACKED_MAX,
+            tracked_max: REPAIR_TRACKED_MAX.get(),
         }
     }
 }

@@ -37,6 +37,7 @@ impl Findings {
                 missing_blocks: counts.missing,
                 under_replicated_blocks: counts.under_replicated,
                 stuck_files: stuck as u64,
+                degraded_stripes: counts.degraded_stripes,
             },
         }
     }

@@ -312,11 +312,12 @@ impl ClusterState {
 
     /// Returns the latest repair statistics.
     pub(crate) fn repair(&self) -> RepairStats {
-        let counts = |it: &ClusterCondition| (it.missing_blocks, it.under_replicated_blocks);
-        let (missing, under) = self.inherited.lock().as_ref().map_or((0, 0), counts);
+        let inherited = self.inherited.lock().clone().unwrap_or_default();
         let mut stats = self.repair.lock().0;
-        stats.counts.missing = stats.counts.missing.max(missing);
-        stats.counts.under_replicated = stats.counts.under_replicated.max(under);
+        let counts = &mut stats.counts;
+        counts.missing = counts.missing.max(inherited.missing_blocks);
+        counts.under_replicated = counts.under_replicated.max(inherited.under_replicated_blocks);
+        counts.degraded_stripes = counts.degraded_stripes.max(inherited.degraded_stripes);
         stats
     }
 

@@ -104,6 +104,10 @@ pub enum Safeguard {
     CheckParity,
     /// A stripe keeps its parity until its data blocks are replicated again.
     ParityUntilReplicated,
+    /// The blocks of an offline datanode that a full repair queue has refused are found again.
+    RescanAfterOverflow,
+    /// Reports also count the blocks that a full repair queue has refused.
+    CountOutsideQueue,
 }
 
 impl Safeguard {
@@ -132,6 +136,8 @@ impl Safeguard {
         Self::RightParity,
         Self::CheckParity,
         Self::ParityUntilReplicated,
+        Self::RescanAfterOverflow,
+        Self::CountOutsideQueue,
     ];
 }
 
