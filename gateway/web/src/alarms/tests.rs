@@ -223,6 +223,7 @@ fn open_files_have_their_own_alarms_which_name_users_and_paths() {
             holders: vec![wire::SpaceHolder { user, reserved, files: 2, largest_path }],
             under_replicated: 1,
             under_replicated_paths: vec!["/log".to_owned()],
+            stuck: Vec::new(),
         });
         let cluster_id = vec![1; 16].into();
         let response = wire::ReportResponse { cluster_id, open_files, ..Default::default() };
