@@ -245,6 +245,11 @@ pub trait DiskFile: Send + Sync {
         Ok(true)
     }
 
+    /// Returns whether the file may have more than one name. An implementation that cannot tell returns true.
+    fn is_shared(&self) -> io::Result<bool> {
+        Ok(true)
+    }
+
     /// Returns the file's length in bytes.
     fn len(&self) -> io::Result<u64>;
 

@@ -195,6 +195,18 @@ impl Content {
         }
     }
 
+    /// Removes the pages of an aligned range. This is durable immediately, which is the worst case for the old bytes.
+    pub(super) fn punch_hole(&mut self, offset: u64, bytes: u64) {
+        let page_bytes = PAGE_BYTES as u64;
+        assert!(offset.is_multiple_of(page_bytes) && bytes.is_multiple_of(page_bytes));
+        let hole = offset / page_bytes..(offset + bytes) / page_bytes;
+        self.version += 1;
+        self.pages.retain(|page, _| !hole.contains(page));
+        self.durable_pages.retain(|page, _| !hole.contains(page));
+        self.superseded.retain(|(page, _)| !hole.contains(page));
+        self.rot.retain(|at, _| !hole.contains(&(at / page_bytes)));
+    }
+
     /// Records that the write of `count` bytes at `offset` bypassed the page cache.
     pub(super) fn written_directly(&mut self, offset: u64, count: usize) {
         self.direct.extend(spans(offset, count).map(|(page, ..)| page));

@@ -158,10 +158,7 @@ impl DiskFile for SimFile {
         let mut state = self.change(format_args!("punch a hole in {path} {offset}+{bytes}"))?;
         let mut content = self.inode.lock();
         let before = content.stored_bytes();
-        let count = bytes.min(content.len().saturating_sub(offset));
-        if count > 0 {
-            content.write(&vec![0; count as usize], offset);
-        }
+        content.punch_hole(offset, bytes);
         state.faults.regain(before.saturating_sub(content.stored_bytes()));
         Ok(())
     }
@@ -169,6 +166,13 @@ impl DiskFile for SimFile {
     fn is_at(&self, path: &Path) -> io::Result<bool> {
         let state = self.disk.read()?;
         Ok(matches!(state.names.get(path), Some(Entry::File(it)) if Arc::ptr_eq(it, &self.inode)))
+    }
+
+    fn is_shared(&self) -> io::Result<bool> {
+        let state = self.disk.read()?;
+        let entries = state.names.folders().flat_map(|(_, names)| names.values());
+        let is_link = |it: &&Entry| matches!(it, Entry::File(it) if Arc::ptr_eq(it, &self.inode));
+        Ok(entries.filter(is_link).count() > 1)
     }
 
     fn len(&self) -> io::Result<u64> {

@@ -32,7 +32,9 @@ fn kind<T>(result: std::io::Result<T>) -> Option<ErrorKind> {
 fn knows_whether_it_still_has_its_name(disk: &dyn Disk, folder: &Path) {
     let path = folder.join("named");
     let file = disk.open(&path, OpenMode::CreateNew).expect("creates");
-    assert!(file.is_at(&path).expect("looks"));
+    assert!(file.is_at(&path).expect("looks") && !file.is_shared().expect("counts"));
+    disk.hard_link(&path, &folder.join("named again")).expect("links");
+    assert!(file.is_shared().expect("counts"));
     disk.remove_file(&path).expect("removes");
     assert!(!file.is_at(&path).expect("looks"));
     disk.open(&path, OpenMode::CreateNew).expect("creates another");

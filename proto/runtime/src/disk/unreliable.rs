@@ -471,6 +471,11 @@ impl DiskFile for UnreliableFile {
         self.file.is_at(path)
     }
 
+    fn is_shared(&self) -> io::Result<bool> {
+        self.shared.enter(&self.path, Operation::Stat)?;
+        self.file.is_shared()
+    }
+
     fn len(&self) -> io::Result<u64> {
         self.shared.enter(&self.path, Operation::Stat)?;
         self.file.len()
