@@ -25,8 +25,6 @@ const BLOCKS_CHECKED_MAX: usize = 100_000;
 const SLICE_BLOCKS: usize = 1000;
 /// The maximum number of datanodes listed in an error message.
 const NODES_NAMED_MAX: usize = 20;
-/// The maximum number of open files searched for blocks that are being written to a datanode.
-pub(super) const WRITES_MAX: usize = 10_000;
 
 impl Context {
     /// Sets a datanode's admin state, and returns the datanode's updated report.
@@ -197,13 +195,9 @@ impl Context {
         report: &mut wire::DatanodeReport,
     ) -> Result<(), FsError> {
         let id = node.identity.id;
-        let (replicas, open) = self
-            .driver
-            .read(|tables| {
-                let open = view::open_blocks_on(tables, id, WRITES_MAX)?.len() as u64;
-                Ok((view::replica_sum(tables, id)?.count, open))
-            })
-            .await?;
+        // In this order, a block that is committed meanwhile is counted at least once.
+        let open = self.open_blocks_on(id).await?.count;
+        let replicas = self.driver.read(|tables| Ok(view::replica_sum(tables, id)?.count)).await?;
         report.open_blocks_left = open;
         match node.mode {
             Mode::InService => {}

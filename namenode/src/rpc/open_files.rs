@@ -4,41 +4,66 @@
 use doldam_proto::FsError;
 use doldam_proto::id::{BlockId, InodeId, NodeId};
 use doldam_proto::wire::{self, command::Change};
+use doldam_runtime::limit::Limit;
 
 use super::Context;
 use super::hadoop::common;
-use super::node_mode::WRITES_MAX;
-use crate::engine::namespace::view;
+use crate::engine::namespace::view::{self, LeaseCursor};
 use crate::engine::records::block_owners;
 
 /// The maximum number of users, and of paths, that a report names.
 const LISTED_MAX: usize = 5;
 /// The maximum number of files that a report names for all leaving datanodes and disks together.
 const BLOCKING_MAX: usize = 100;
+/// The maximum number of open files that are searched for a path.
+const WRITES_MAX: usize = 10_000;
+/// The number of open files examined per acquisition of the namespace lock.
+const FILES_PER_LOCK: Limit = Limit::new("namenode.open_files_page", 1000);
+
+/// The blocks that are being written to a datanode.
+#[derive(Debug, Default)]
+pub(super) struct OpenBlocks {
+    pub(super) count: u64,
+    /// The first few of them.
+    examples: Vec<BlockId>,
+}
 
 impl Context {
+    /// Searches all open files for blocks that are being written to `node`.
+    pub(super) async fn open_blocks_on(&self, node: NodeId) -> Result<OpenBlocks, FsError> {
+        let mut open = OpenBlocks::default();
+        let mut next = Some(LeaseCursor::START);
+        while let Some(cursor) = next {
+            let read = self.driver.read(|tables| {
+                Ok(view::open_blocks_on(tables, node, cursor, FILES_PER_LOCK.get())?)
+            });
+            let (blocks, after) = read.await?;
+            open.count += blocks.len() as u64;
+            open.examples.extend(blocks.into_iter().take(LISTED_MAX - open.examples.len()));
+            next = after;
+        }
+        Ok(open)
+    }
+
     /// Returns a few of the files for which each leaving datanode and each draining disk waits.
     pub(super) async fn blocking_files(
         &self,
         datanodes: &[wire::DatanodeReport],
     ) -> Result<Vec<wire::BlockingFile>, FsError> {
-        let read = self.driver.read(|tables| {
-            let mut held: Vec<(u32, &str, BlockId)> = Vec::new();
-            for report in datanodes {
-                let node = report.node.as_ref().map_or(0, |node| node.node_id);
-                if report.open_blocks_left > 0 && held.len() < BLOCKING_MAX {
-                    let open = view::open_blocks_on(tables, NodeId(node), WRITES_MAX)?;
-                    held.extend(open.into_iter().take(LISTED_MAX).map(|block| (node, "", block)));
-                }
-                for disk in &report.disks {
-                    held.extend(
-                        disk.held_blocks
-                            .iter()
-                            .map(|block| (node, disk.path.as_str(), BlockId(*block))),
-                    );
-                }
+        let mut held: Vec<(u32, &str, BlockId)> = Vec::new();
+        for report in datanodes {
+            let node = report.node.as_ref().map_or(0, |node| node.node_id);
+            if report.open_blocks_left > 0 && held.len() < BLOCKING_MAX {
+                let open = self.open_blocks_on(NodeId(node)).await?;
+                held.extend(open.examples.into_iter().map(|block| (node, "", block)));
             }
-            held.truncate(BLOCKING_MAX);
+            for disk in &report.disks {
+                let blocks = disk.held_blocks.iter();
+                held.extend(blocks.map(|block| (node, disk.path.as_str(), BlockId(*block))));
+            }
+        }
+        held.truncate(BLOCKING_MAX);
+        let read = self.driver.read(|tables| {
             let (paths, mut files) =
                 (view::paths_of_blocks(tables, held.iter().map(|(.., block)| *block))?, Vec::new());
             for (node_id, directory, block) in held {

@@ -6,7 +6,7 @@ use doldam_proto::id::NodeId;
 use doldam_proto::wire::{self, SetNodeModeCommand, command::Change};
 use tracing::info;
 
-use super::node_mode::{WRITES_MAX, find};
+use super::node_mode::find;
 use super::{Context, check_text};
 use crate::engine::cluster::{Cluster, Node};
 use crate::engine::namespace::view;
@@ -26,11 +26,9 @@ impl Context {
         let _claim = self.claims.lock(node.identity.uuid, &node.identity.address)?;
         let refuse = |why| FsError::NotAllowed { path: address.to_string(), why };
         check_offline(&self.cluster_state.cluster(), id).map_err(refuse)?;
-        let read = self.driver.read(|tables| {
-            let open = view::open_blocks_on(tables, id, WRITES_MAX)?.len() as u64;
-            Ok(view::replica_sum(tables, id)?.count + open)
-        });
-        let replicas = read.await?;
+        let open = self.open_blocks_on(id).await?.count;
+        let read = self.driver.read(|tables| Ok(view::replica_sum(tables, id)?.count));
+        let replicas = open + read.await?;
         if replicas > 0 && !request.force && !is_forgotten {
             return Err(refuse(format!(
                 "replicas on it are not yet re-replicated ({replicas} left); wait for repair (see `doldam admin \

@@ -37,7 +37,8 @@ pub(crate) use objects::{
     bucket_info, explain_missing, has_uploads, locate_part, object, parts, uploads,
 };
 pub use open_blocks::{
-    LeasedFile, OpenBlock, changed_blocks, leased_file, open_blocks_of, released_leases,
+    LeaseCursor, LeasedFile, OpenBlock, changed_blocks, leased_file, open_blocks_of,
+    open_blocks_on, released_leases,
 };
 pub(crate) use progress::block_progress;
 pub use stripes::{Member, Stripe, stripe};
@@ -49,8 +50,8 @@ pub(crate) use trash::{original_paths, trash_page_of};
 pub use walk::{WalkCursor, WalkSlice, walk};
 pub use writes::{
     BlockState, Floor, Recovering, Tail, WriteView, WritingBlock, block_state, in_recovery,
-    lease_holders, open_block, open_blocks_on, recovering, tail, unfinished_write, writer_of_path,
-    writes_anything, writing_block,
+    lease_holders, open_block, recovering, tail, unfinished_write, writer_of_path, writes_anything,
+    writing_block,
 };
 pub(crate) use writes::{is_writing_to, leased_after};
 

@@ -83,6 +83,19 @@ pub(crate) fn next_client(
     Ok(found)
 }
 
+/// Visits the leases that follow the one of `client` on `inode`.
+pub(crate) fn scan_after(
+    tables: &dyn Tables,
+    client: ClientId,
+    inode: InodeId,
+    visit: &mut dyn FnMut(ClientId, InodeId) -> Flow,
+) -> Result<(), StoreError> {
+    super::scan(tables, Table::Leases, &[], Bound::Excluded(&key(client, inode)), &mut |key, _| {
+        let (client, inode) = parse_key(key)?;
+        visit(client, inode)
+    })
+}
+
 /// Visits every lease.
 pub(crate) fn scan_all(
     tables: &dyn Tables,

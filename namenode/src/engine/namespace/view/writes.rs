@@ -426,27 +426,6 @@ pub fn writes_anything(tables: &dyn Tables, client: ClientId) -> Result<bool, St
     Ok(any)
 }
 
-/// Returns the blocks being written to `node`. Examines at most `writes_max` unfinished writes.
-///
-/// # Errors
-/// If the store fails.
-pub fn open_blocks_on(
-    tables: &dyn Tables,
-    node: NodeId,
-    writes_max: usize,
-) -> Result<Vec<BlockId>, StoreError> {
-    let (mut writes, mut found) = (0, Vec::new());
-    leases::scan_all(tables, &mut |_, inode| {
-        writes += 1;
-        blocks::scan(tables, inode, 0, &mut |_, block| {
-            found.extend(is_open_on(&block, node.0).then_some(BlockId(block.block_id)));
-            CONTINUE
-        })?;
-        if writes == writes_max { BREAK } else { CONTINUE }
-    })?;
-    Ok(found)
-}
-
 /// Returns the lowest `max` inode ids above `after` among the files that are being written.
 pub(crate) fn leased_after(
     tables: &dyn Tables,
@@ -479,7 +458,7 @@ pub(crate) fn is_writing_to(
 }
 
 /// Whether `node` has or is receiving uncommitted data of this block.
-fn is_open_on(block: &BlockRecord, node: u32) -> bool {
+pub(super) fn is_open_on(block: &BlockRecord, node: u32) -> bool {
     let finished = block.open.as_ref().and_then(|open| open.commit.as_ref());
     in_progress(block).is_some_and(|writing| writing.targets.contains(&node))
         || finished.is_some_and(|commit| commit.node_ids.contains(&node))
