@@ -6,6 +6,7 @@
 //! a single task, so none of its own state is shared.
 
 pub(crate) mod access_times;
+mod block_counts;
 mod block_reports;
 pub(crate) mod census;
 pub(crate) mod findings;
@@ -27,10 +28,11 @@ use doldam_proto::FsError;
 use doldam_proto::id::{InodeId, JournalIndex, NodeId};
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::{FinishRecoveryCommand, Order, Outcome, SetNodeModeCommand, outcome};
+use doldam_runtime::limit::Limit;
 use doldam_runtime::tasks::BackgroundTasks;
-use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
 use tracing::{error, info, warn};
@@ -50,15 +52,15 @@ use crate::engine::repair::{
 };
 
 /// The capacity of the queue of datanode messages. When it is full, further messages wait in their streams.
-pub(crate) const MESSAGES_WAITING_MAX: usize = 1024;
+pub(crate) const MESSAGES_WAITING_MAX: Limit = Limit::new("namenode.messages_waiting", 1024);
 /// The interval at which the control loop checks its timers and queues.
 const TICK: Duration = Duration::from_millis(100);
 /// Replaces `TICK` while the repair planner has a backlog. The planner defers work to keep each loop iteration short.
-const BUSY_TICK: Duration = Duration::from_millis(5);
+const BUSY_TICK: Duration = Duration::from_millis(1);
 /// The maximum number of datanode messages handled in one iteration of the loop.
-const MESSAGES_PER_ITERATION: usize = 256;
+const MESSAGES_PER_ITERATION: Limit = Limit::new("namenode.messages_per_iteration", 256);
 /// The maximum number of metadata changes that the loop has in flight.
-const PROPOSALS_MAX: usize = 128;
+const PROPOSALS_MAX: Limit = Limit::new("namenode.proposals", 128);
 
 type Proposed = (Change, Result<Outcome, FsError>);
 type Orders = BTreeMap<NodeId, Vec<Order>>;
@@ -130,20 +132,36 @@ impl Control {
         while !stopping.is_cancelled() {
             let mut events = std::mem::take(&mut self.unsent);
             let is_busy = self.planner.has_backlog();
+            let mut message = None;
+            let mut question = None;
             tokio::select! {
-                biased; // Keeps runs deterministic. No arm is always ready, so none is starved.
+                biased; // Keeps runs deterministic.
                 () = stopping.cancelled() => break,
                 _ = tick.tick() => self.tick(),
+                Some(first) = self.questions.recv() => question = Some(first),
                 Some(done) = self.proposals.next() => self.take_proposed(done, &mut events),
-                Some(message) = self.messages.recv() => self.take_messages(message, &mut events),
-                Some(question) = self.questions.recv() => self.answer(question),
+                Some(first) = self.messages.recv() => message = Some(first),
                 () = self.cluster_state.has_transitions() => {}
                 () = next_durable(&self.driver, self.outgoing.front()) => {}
                 () = self.driver.has_news() => {}
                 () = tokio::time::sleep(BUSY_TICK), if is_busy => {}
             }
+            // Whatever has woken the loop, take all that is waiting. An iteration may include a batch of a scan, so
+            // handling one input at a time would slow repair to the pace of the scan.
+            while let Some(Some(done)) = self.proposals.next().now_or_never() {
+                self.take_proposed(done, &mut events);
+            }
+            if let Some(first) = message.or_else(|| self.messages.try_recv().ok()) {
+                self.take_messages(first, &mut events);
+            }
             self.take_block_changes(&mut events);
             self.work(events);
+            if let Some(question) = question {
+                self.answer(question);
+            }
+            if is_busy {
+                tokio::task::yield_now().await;
+            }
         }
         Ok(())
     }
@@ -160,7 +178,7 @@ impl Control {
             self.outgoing.push_back((self.driver.fence(index), orders));
         }
         self.send_durable();
-        while self.proposals.len() < PROPOSALS_MAX {
+        while self.proposals.len() < PROPOSALS_MAX.get() {
             let Some(change) = self.wanted.pop_front() else { break };
             let driver = self.driver.clone();
             self.proposals.push(Box::pin(async move {
@@ -175,10 +193,13 @@ impl Control {
         self.note_conversion_failure();
         let recovery = self.recovery.stats();
         self.note_stuck(&recovery);
-        self.cluster_state.set_repair(stats, recovery);
         let state = &self.cluster_state;
-        if !state.is_complete() && !self.planner.is_counting() && state.cluster().is_surveyed(now) {
-            state.complete();
+        state.set_repair(stats, self.planner.counted().clone(), recovery);
+        if !state.has_completed() {
+            let cluster = state.cluster();
+            if !self.planner.is_counting(&cluster) && cluster.is_surveyed(now) {
+                state.complete();
+            }
         }
     }
 
@@ -237,7 +258,7 @@ impl Control {
     }
 
     fn take_messages(&mut self, first: NodeMessage, events: &mut Vec<Event>) {
-        for message in drain_batch(first, &mut self.messages, MESSAGES_PER_ITERATION) {
+        for message in drain_batch(first, &mut self.messages, MESSAGES_PER_ITERATION.get()) {
             self.take_message(message, events);
         }
     }
@@ -251,10 +272,10 @@ impl Control {
             events.push(Event::BlocksChanged(touched));
         }
         let reported = self.cluster_state.take_repair_checks();
-        if !reported.is_empty() {
-            events.push(Event::BlocksChanged(reported));
+        if !reported.blocks.is_empty() {
+            events.push(Event::BlocksChanged(reported.blocks));
         }
-        if overflowed {
+        if overflowed || reported.overflowed {
             events.push(Event::Overflowed);
         }
         if self.cluster_state.take_abandoned() {

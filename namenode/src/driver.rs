@@ -38,6 +38,7 @@ use doldam_proto::id::{BlockId, ClusterId, Epoch, Generation, JournalIndex, Node
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::{Caller, Command, Outcome, RequestId};
 use doldam_runtime::Seams;
+use doldam_runtime::limit::Limit;
 use doldam_runtime::tasks::{BackgroundTasks, with_causes};
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use prost::Message;
@@ -119,7 +120,7 @@ pub struct BlockChanges {
 }
 
 /// Maximum number of block changes buffered for the repair planner.
-const BLOCK_CHANGES_MAX: usize = 100_000;
+const BLOCK_CHANGES_MAX: Limit = Limit::new("namenode.block_changes", 100_000);
 /// Maximum size of an encoded command. The limits on requests keep commands far smaller.
 const COMMAND_BYTES_MAX: usize = 2 << 20;
 
@@ -361,7 +362,7 @@ impl Shared {
             return;
         }
         let mut all = self.block_changes.lock();
-        if all.touched.len() + all.unowned.len() < BLOCK_CHANGES_MAX {
+        if all.touched.len() + all.unowned.len() < BLOCK_CHANGES_MAX.get() {
             all.touched.append(&mut block_changes.touched);
             all.unowned.append(&mut block_changes.unowned);
         } else {

@@ -22,7 +22,8 @@ const PAUSED: &str =
 struct Status<G>(G);
 
 impl<G: Deref<Target = Gate>> Status<G> {
-    fn health(&self) -> Health {
+    /// Returns the namenode's health. `of_leader` judges a leader that serves.
+    fn health(&self, of_leader: fn(&Context) -> Health) -> Health {
         let view = self.0.view();
         let Some(cluster) = ClusterId::from_slice(&view.cluster_id) else {
             return Health::new(false).with("state", "starting");
@@ -39,7 +40,7 @@ impl<G: Deref<Target = Gate>> Status<G> {
             _ if own_health == Some(MemberHealth::DiskStalled) => {
                 Health::new(false).with("state", "disk stalled")
             }
-            (Some(serving), _) => Self::health_of_leader(&serving.context),
+            (Some(serving), _) => of_leader(&serving.context),
             (None, Some(_)) if role == "leader" => Health::new(false).with("state", "starting"),
             (None, Some(_)) => Health::new(true).with("state", "following"),
             (None, None) => Health::new(false).with("state", "no leader"),
@@ -50,24 +51,6 @@ impl<G: Deref<Target = Gate>> Status<G> {
             .with("role", role)
             .with("leader", leader)
             .with("failures_tolerated", view.failures_tolerated())
-    }
-
-    fn health_of_leader(Context { driver, cluster_state, .. }: &Context) -> Health {
-        if driver.has_failed() {
-            return Health::new(false).with("state", "failed");
-        }
-        let repair = cluster_state.repair();
-        let cluster = cluster_state.cluster();
-        Health::new(true)
-            .with("state", if repair.paused { "degraded" } else { "serving" })
-            .with("counts_complete", cluster_state.is_complete())
-            .with("nodes_live", cluster.count(NodeState::Live))
-            .with("nodes_suspect", cluster.count(NodeState::Suspect))
-            .with("nodes_dead", cluster.count(NodeState::Dead))
-            .with("under_replicated_blocks", repair.counts.under_replicated)
-            .with("missing_blocks", repair.counts.missing)
-            .with("repair_paused", repair.paused)
-            .with("alarm", if repair.paused { PAUSED } else { "" })
     }
 
     fn page(&self) -> String {
@@ -108,8 +91,32 @@ impl<G: Deref<Target = Gate>> Status<G> {
     }
 }
 
+fn health_of_leader(Context { driver, cluster_state, .. }: &Context) -> Health {
+    let is_complete = cluster_state.is_complete();
+    let (counts, _) = driver.peek(|tables| Ok(cluster_state.block_counts(driver, tables)?));
+    if driver.has_failed() {
+        return Health::new(false).with("state", "failed");
+    }
+    let repair = cluster_state.repair();
+    // The read fails while this namenode hands over to another leader.
+    let is_complete = is_complete && counts.is_ok();
+    let counts = counts.unwrap_or(repair.counts);
+    let cluster = cluster_state.cluster();
+    Health::new(true)
+        .with("state", if repair.paused { "degraded" } else { "serving" })
+        .with("counts_complete", is_complete)
+        .with("nodes_live", cluster.count(NodeState::Live))
+        .with("nodes_suspect", cluster.count(NodeState::Suspect))
+        .with("nodes_dead", cluster.count(NodeState::Dead))
+        .with("under_replicated_blocks", counts.under_replicated)
+        .with("missing_blocks", counts.missing)
+        .with("repair_paused", repair.paused)
+        .with("alarm", if repair.paused { PAUSED } else { "" })
+}
+
+/// Returns whether the namenode is healthy, without reading the metadata.
 pub(crate) fn is_healthy(gate: &Gate) -> bool {
-    Status(gate).health().healthy
+    Status(gate).health(|leader| Health::new(!leader.driver.has_failed())).healthy
 }
 
 /// Returns the namenode's metrics, health and status pages.
@@ -118,7 +125,7 @@ pub(crate) fn pages(registry: Arc<Registry>, gate: Arc<Gate>) -> Pages {
     Pages {
         title: "Doldam namenode".to_owned(),
         registry,
-        health: Box::new(move || status.health()),
+        health: Box::new(move || status.health(health_of_leader)),
         page: Some(Box::new(move || shown.page())),
     }
 }

@@ -26,8 +26,8 @@ pub struct ClusterStatus {
     pub group: Group,
     /// The files that are being written.
     pub open_files: OpenFiles,
-    /// Whether the namenode has not checked all datanodes since it started or became the leader. Until it has, the
-    /// counts of dead datanodes and of missing and under-replicated blocks may be too low.
+    /// Whether the namenode has not checked all datanodes since it started, became the leader or lost a datanode. Until
+    /// it has, the counts of dead datanodes and of missing and under-replicated blocks may be too low.
     pub incomplete: bool,
     /// Whether the cluster is in safe mode, in which it accepts no changes.
     pub safe_mode: bool,

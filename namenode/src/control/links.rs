@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use doldam_proto::id::{Epoch, NodeId};
 use doldam_proto::wire::{NamenodeMessage, Order};
+use doldam_runtime::limit::Limit;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tracing::warn;
@@ -12,9 +13,9 @@ use crate::engine::cluster::Session;
 
 /// The maximum number of commands queued for one datanode. It is higher than the repair planner's limit on commands in
 /// flight per node.
-const ORDERS_WAITING_MAX: usize = 8192;
+const ORDERS_WAITING_MAX: Limit = Limit::new("namenode.commands_waiting", 8192);
 /// The maximum number of datanode commands in one message.
-const ORDERS_PER_MESSAGE: usize = 1000;
+const ORDERS_PER_MESSAGE: Limit = Limit::new("namenode.commands_per_message", 1000);
 
 /// The open command streams, at most one per datanode.
 #[derive(Debug)]
@@ -44,7 +45,7 @@ impl Links {
 
     /// Opens a command queue for the node and returns its receiving end. Closes the node's previous queue, if any.
     pub(crate) fn open(&self, node: NodeId, session: Session) -> LinkEnd {
-        let (orders, receiver) = mpsc::channel(ORDERS_WAITING_MAX);
+        let (orders, receiver) = mpsc::channel(ORDERS_WAITING_MAX.get());
         self.open.lock().insert(node, Link { session, orders });
         LinkEnd { epoch: self.epoch, orders: receiver }
     }
@@ -79,7 +80,7 @@ impl LinkEnd {
     /// Waits for commands and returns them as one message, or `None` once the link is closed. Cancel-safe.
     pub(crate) async fn next(&mut self) -> Option<NamenodeMessage> {
         let mut orders = Vec::new();
-        match self.orders.recv_many(&mut orders, ORDERS_PER_MESSAGE).await {
+        match self.orders.recv_many(&mut orders, ORDERS_PER_MESSAGE.get()).await {
             0 => None,
             _ => Some(NamenodeMessage { epoch: self.epoch.0, orders, erasure_coding: false }),
         }
@@ -125,7 +126,7 @@ mod tests {
     fn a_stream_that_takes_nothing_fills_up_and_the_rest_comes_back() {
         let links = Links::new(Epoch(1));
         let _end = links.open(NODE, Session(1));
-        assert!(links.send(NODE, orders(ORDERS_WAITING_MAX as u64)).is_empty());
+        assert!(links.send(NODE, orders(ORDERS_WAITING_MAX.get() as u64)).is_empty());
         assert_eq!(links.send(NODE, orders(1)), [1]);
     }
 }

@@ -25,7 +25,6 @@ use crate::driver::Driver;
 use crate::engine::cluster::Mode;
 use crate::engine::cluster::admission::Conflict;
 use crate::engine::namespace::view;
-use crate::engine::repair::assess::unsure_blocks;
 use crate::metrics::{Gauges, Metrics};
 
 /// The maximum number of blocks, directory entries and inodes that one garbage collection command removes.
@@ -209,13 +208,8 @@ impl PeriodicTasks {
 
     fn measure(&mut self, driver: &Driver, cluster_state: &ClusterState) {
         let gauges = &self.metrics.gauges;
-        let open_under_replicated;
         {
             let cluster = cluster_state.cluster();
-            let reservations = driver.reservations();
-            open_under_replicated = reservations.under_replicated(&cluster).count() as u64;
-            set(&gauges.reserved_bytes, reservations.total());
-            drop(reservations);
             set(&gauges.nodes_live, cluster.count(NodeState::Live) as u64);
             set(&gauges.nodes_suspect, cluster.count(NodeState::Suspect) as u64);
             let refusals = cluster.refused().map(|(_, refusal)| refusal.conflict);
@@ -231,7 +225,6 @@ impl PeriodicTasks {
         set(&gauges.disputed, repair.disputed as u64);
         set(&gauges.repair_todo_bytes, repair.todo_bytes);
         set(&gauges.balance_moves_running, repair.moves_running as u64);
-        set(&gauges.missing, repair.counts.missing);
         set(&gauges.repairs_running, repair.running as u64);
         set(&gauges.repairs_waiting, repair.waiting as u64);
         set(&gauges.repair_paused, u64::from(repair.paused));
@@ -255,13 +248,13 @@ impl PeriodicTasks {
         // The error can be ignored, because a store failure already stops the process.
         _ = driver.peek(|tables| Ok(gauges.erasure.measure(tables, &repair)?));
         set(&gauges.proposals_waiting, driver.waiting() as u64);
-        let (unsure, _) =
-            driver.peek(|tables| Ok(unsure_blocks(&cluster_state.cluster(), tables)?));
-        let (totals, _) = driver.peek(|tables| Ok(view::totals(tables)?));
-        if let (Ok(totals), Ok(unsure)) = (totals, unsure) {
-            let under = totals.under_replicated.max(repair.counts.under_replicated);
-            set(&gauges.under_replicated, under.max(unsure) + open_under_replicated);
-            set(&gauges.corrupt, totals.corrupt.max(repair.counts.corrupt));
+        let (counts, _) = driver.peek(|tables| {
+            Ok((cluster_state.block_counts(driver, tables)?, view::totals(tables)?))
+        });
+        if let Ok((counts, totals)) = counts {
+            set(&gauges.under_replicated, counts.under_replicated);
+            set(&gauges.missing, counts.missing);
+            set(&gauges.corrupt, counts.corrupt);
             set(&gauges.files, totals.files);
             set(&gauges.directories, totals.directories);
             set(&gauges.blocks, totals.blocks);

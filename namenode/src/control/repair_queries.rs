@@ -13,7 +13,7 @@ use crate::engine::repair::copy::progress::Copied;
 use crate::engine::repair::copy::task::CopyTask;
 use crate::engine::repair::explain::Explanation;
 use crate::engine::repair::policy::pause;
-use crate::engine::repair::{PlannerContext, RepairStats};
+use crate::engine::repair::{PlannerContext, RepairStats, uncounted};
 use crate::engine::tables::StoreError;
 
 /// The maximum number of queued queries. Further queries fail immediately.
@@ -100,7 +100,7 @@ impl Control {
         let vanished = pause::vanished(&cluster, &limits.pause, now);
         let vanished = vanished.filter(|_| stats.paused).map(|node| node.identity.id);
         let view = RepairView {
-            at_risk: self.planner.at_risk().iter().map(|(live, blocks)| (*live, *blocks)).collect(),
+            at_risk: self.planner.at_risk().into_iter().collect(),
             copies: copies.map(age).collect(),
             waiting,
             stuck,
@@ -119,7 +119,11 @@ impl Control {
     pub(super) fn note_maintenance(&self) {
         let cluster = self.cluster_state.cluster();
         let nodes = cluster.nodes().filter(|node| node.mode.is_maintenance());
-        let left = |id: NodeId| Some((id, self.planner.left_on(id)?));
+        // Until the blocks of another offline datanode are assessed, any of them may need this one.
+        let left = |id: NodeId| {
+            let is_known = uncounted(&cluster, self.planner.counted()).all(|other| other == id);
+            Some((id, self.planner.left_on(id)?.max((!is_known).into())))
+        };
         let left = nodes.filter_map(|node| left(node.identity.id)).collect();
         drop(cluster);
         self.cluster_state.set_maintenance_left(left);

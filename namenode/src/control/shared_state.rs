@@ -3,7 +3,7 @@
 //!
 //! Every lock is held only briefly. The lock order is: the metadata store, the cluster view, then all others.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -11,6 +11,7 @@ use doldam_proto::fingerprint::{Fingerprint, ReplicaId};
 use doldam_proto::id::{BlockId, ClusterId, Epoch, NodeId};
 use doldam_proto::wire::ClusterCondition;
 use doldam_runtime::clock::{Clock, Uptime};
+use doldam_runtime::limit::Limit;
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
 use tokio::sync::futures::Notified;
 use tokio::sync::{Notify, mpsc, oneshot};
@@ -25,7 +26,8 @@ use crate::engine::cluster::{
 };
 use crate::engine::lease_recovery::{RecoveredReplica, RecoveryStats};
 use crate::engine::repair::policy::pause::{self, PauseLimits};
-use crate::engine::repair::{Event, RepairStats};
+use crate::engine::repair::tally::Counts;
+use crate::engine::repair::{Event, RepairStats, uncounted};
 
 /// A validated datanode message, queued for the control loop.
 #[derive(Debug)]
@@ -47,7 +49,24 @@ pub(crate) struct NodeMessage {
 }
 
 /// The maximum number of newly committed blocks that are queued for a repair check.
-const REPAIR_CHECKS_MAX: usize = 100_000;
+const REPAIR_CHECKS_MAX: Limit = Limit::new("namenode.repair_checks", 100_000);
+
+/// The newly committed blocks that the repair planner has yet to check.
+#[derive(Debug, Default)]
+pub(crate) struct RepairChecks {
+    pub(crate) blocks: Vec<BlockId>,
+    /// Whether further blocks were left out, so that the planner must search for them.
+    pub(crate) overflowed: bool,
+}
+
+/// The latest statistics of the planners.
+#[derive(Debug, Default)]
+struct PlannerStats {
+    repair: RepairStats,
+    /// The offline datanodes whose blocks `repair` includes.
+    counted: BTreeSet<NodeId>,
+    recovery: RecoveryStats,
+}
 
 /// The in-memory state that the RPC services share with the control loop.
 pub(crate) struct ClusterState {
@@ -58,8 +77,8 @@ pub(crate) struct ClusterState {
     /// Wakes the writes that wait for datanodes.
     changed: Notify,
     leases: Mutex<Leases>,
-    doubtful: Mutex<Vec<BlockId>>,
-    repair: Mutex<(RepairStats, RecoveryStats)>,
+    doubtful: Mutex<RepairChecks>,
+    repair: Mutex<PlannerStats>,
     /// The previous leader's counts, until this namenode's own are complete.
     inherited: Mutex<Option<ClusterCondition>>,
     maintenance_left: Mutex<BTreeMap<NodeId, u64>>,
@@ -257,12 +276,14 @@ impl ClusterState {
     /// in service. The repair planner's scans may have missed the block, because it was not committed yet.
     pub(crate) fn queue_repair_check(&self, block: BlockId) {
         let mut doubtful = self.doubtful.lock();
-        if doubtful.len() < REPAIR_CHECKS_MAX {
-            doubtful.push(block);
+        if doubtful.blocks.len() < REPAIR_CHECKS_MAX.get() {
+            doubtful.blocks.push(block);
+        } else {
+            doubtful.overflowed = true;
         }
     }
 
-    pub(crate) fn take_repair_checks(&self) -> Vec<BlockId> {
+    pub(crate) fn take_repair_checks(&self) -> RepairChecks {
         std::mem::take(&mut *self.doubtful.lock())
     }
 
@@ -285,8 +306,20 @@ impl ClusterState {
         self.erasure_coding.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn set_repair(&self, stats: RepairStats, recovery: RecoveryStats) {
-        *self.repair.lock() = (stats, recovery);
+    /// Publishes the planners' statistics. `repair` includes the blocks of the offline datanodes `counted`.
+    pub(crate) fn set_repair(
+        &self,
+        repair: RepairStats,
+        counted: BTreeSet<NodeId>,
+        recovery: RecoveryStats,
+    ) {
+        *self.repair.lock() = PlannerStats { repair, counted, recovery };
+    }
+
+    /// Returns the counts of this namenode's own repair planner, and the offline datanodes that they cover.
+    pub(super) fn own_counts(&self) -> (Counts, BTreeSet<NodeId>) {
+        let stats = self.repair.lock();
+        (stats.repair.counts, stats.counted.clone())
     }
 
     /// Reports at least the previous leader's counts of faults until [`complete`](Self::complete) is called.
@@ -299,21 +332,29 @@ impl ClusterState {
         *self.inherited.lock() = None;
     }
 
-    pub(crate) fn is_complete(&self) -> bool {
+    /// Returns whether [`complete`](Self::complete) has been called.
+    pub(super) fn has_completed(&self) -> bool {
         self.inherited.lock().is_none()
+    }
+
+    /// Returns whether the counts cover all datanodes, including those that went offline recently. Locks the cluster
+    /// view.
+    pub(crate) fn is_complete(&self) -> bool {
+        let (_, counted) = self.own_counts();
+        self.has_completed() && uncounted(&self.cluster(), &counted).next().is_none()
     }
 
     /// Returns the latest lease recovery statistics.
     pub(crate) fn recovery(&self) -> RecoveryStats {
         let inherited = self.inherited.lock().as_ref().map_or(0, |it| it.stuck_files as usize);
-        let stats = self.repair.lock().1;
+        let stats = self.repair.lock().recovery;
         RecoveryStats { stuck: stats.stuck.max(inherited), ..stats }
     }
 
     /// Returns the latest repair statistics.
     pub(crate) fn repair(&self) -> RepairStats {
         let inherited = self.inherited.lock().clone().unwrap_or_default();
-        let mut stats = self.repair.lock().0;
+        let mut stats = self.repair.lock().repair;
         let counts = &mut stats.counts;
         counts.missing = counts.missing.max(inherited.missing_blocks);
         counts.under_replicated = counts.under_replicated.max(inherited.under_replicated_blocks);

@@ -61,7 +61,7 @@ pub(crate) async fn start(
         }
     }
     let leases = inherit_leases(config, driver, now).await?;
-    let (sender, messages) = mpsc::channel(MESSAGES_WAITING_MAX);
+    let (sender, messages) = mpsc::channel(MESSAGES_WAITING_MAX.get());
     let (asking, questions) = mpsc::channel(QUERIES_WAITING_MAX);
     let clock = Arc::clone(&seams.clock);
     let ways_in = (sender, asking);

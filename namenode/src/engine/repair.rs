@@ -3,7 +3,7 @@
 //! [`RepairPlanner`] takes events ([`handle_event`](RepairPlanner::handle_event)) and returns actions
 //! ([`poll_actions`](RepairPlanner::poll_actions)), in any order, with a monotonic time. It reads the metadata but
 //! never changes it: it proposes changes, and receives their results ([`Event::Proposed`]). It persists nothing. Work
-//! that is lost to a restart or a full queue is found again from the metadata and the block reports.
+//! that is lost to a restart or a full queue is found again by a [`survey`] of the metadata, or by the block reports.
 //!
 //! A *copy* is the transfer of a replica to another datanode. A *removal* takes a replica out of its block's locations
 //! in the metadata, and a *deletion* makes the datanode delete it.
@@ -22,16 +22,20 @@
 
 pub mod assess;
 pub mod balance;
+mod consider;
 pub mod copy;
 mod disputes;
 pub mod erasure;
 mod events;
 pub mod explain;
+pub mod overflow;
 mod plan;
 pub mod policy;
 mod proposal_results;
 pub mod replica_set;
 pub mod scan;
+pub mod survey;
+pub mod tally;
 pub mod under_replicated;
 mod verify;
 
@@ -43,8 +47,9 @@ use doldam_proto::fingerprint::ReplicaId;
 use doldam_proto::id::{BlockId, Generation, NodeId};
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::{Order, order};
+use doldam_runtime::limit::Limit;
+use doldam_runtime::planted::{Safeguard, is_off};
 
-use self::assess::Assessment;
 use self::balance::moves::{Balancing, Move};
 use self::copy::budget::{Budget, BudgetLimits, Resource};
 use self::copy::progress::{Copied, Progress};
@@ -52,7 +57,6 @@ use self::copy::task::{CopyTask, Tasks};
 use self::copy::throttle::RateLimiter;
 use self::erasure::convert::Conversions;
 use self::erasure::scan::FileScan;
-use self::policy::maintenance;
 use self::policy::pause;
 use self::policy::pause::PauseLimits;
 use self::policy::rack_repair::TopologyWatch;
@@ -61,12 +65,13 @@ use self::replica_set::over_replicated::Removal;
 use self::replica_set::pending_additions::PendingAdditions;
 use self::replica_set::pending_removals::PendingRemovals;
 use self::replica_set::verifications::Verifications;
-use self::scan::{PassSlice, Scans};
+use self::scan::Scans;
+use self::survey::Surveys;
+use self::tally::{Counts, Tally};
 use self::under_replicated::RepairQueue;
 use super::cluster::block_report::Finding;
 use super::cluster::capacity::Reserved;
 use super::cluster::{Cluster, Node, Uptime};
-use super::namespace::view::{self, Block};
 use super::placement::SeededRng;
 use super::records::meta;
 use super::tables::{StoreError, Tables};
@@ -84,7 +89,7 @@ pub struct RepairLimits {
     pub copy_rate_min: u64,
     /// The cluster-wide rate limit of copies, in bytes per second; 0 means unlimited.
     pub bytes_per_sec: u64,
-    /// The maximum number of blocks in the repair queue.
+    /// The capacity of the repair queue; see [`under_replicated`].
     pub tracked_max: usize,
 }
 
@@ -196,8 +201,8 @@ pub struct PlannerContext<'a> {
 /// Re-replication statistics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct RepairStats {
-    /// The numbers of under-replicated, missing and corrupt blocks in the repair queue.
-    pub counts: under_replicated::Counts,
+    /// The numbers of under-replicated, missing and corrupt blocks.
+    pub counts: Counts,
     /// The number of copies in progress.
     pub running: usize,
     /// The number of blocks waiting for a copy or a removal.
@@ -206,7 +211,7 @@ pub struct RepairStats {
     pub drops_waiting: usize,
     /// Whether repair is paused because too many datanodes went offline together.
     pub paused: bool,
-    /// The total bytes that the blocks in the repair queue still need copied.
+    /// The total bytes that still need to be copied.
     pub todo_bytes: u64,
     /// The copies completed since the planner started.
     pub copied: Copied,
@@ -231,6 +236,9 @@ pub struct RepairPlanner {
     pending_additions: PendingAdditions,
     verifications: Verifications,
     scans: Scans,
+    surveys: Surveys,
+    /// The offline datanodes whose blocks are all included in the statistics.
+    counted: BTreeSet<NodeId>,
     pending_removals: PendingRemovals,
     disputes: disputes::Disputes,
     /// The replica removals that were proposed and have no result yet, at most one per block.
@@ -278,17 +286,15 @@ enum SuspectedFault {
     Bad,
 }
 
-/// The number of blocks that each scan examines per poll.
-const SLICE_BLOCKS: usize = 128;
 /// The maximum number of ready blocks planned per poll.
-const PLANNED_MAX: usize = 256;
+const PLANNED_MAX: Limit = Limit::new("namenode.repair_plans", 256);
 /// The maximum number of deletion commands issued per poll.
 const DELETIONS_PER_POLL: usize = 1024;
 /// The timeout for deleting or verifying a replica.
 const SHORT_ORDER_TIMEOUT: Duration = Duration::from_mins(1);
 
 impl RepairPlanner {
-    /// Creates a planner with an empty queue. It starts by scanning all blocks recorded as mis-replicated.
+    /// Creates a planner with an empty queue. It starts with a survey.
     pub fn new(limits: RepairLimits, now: Uptime) -> Self {
         Self {
             limits,
@@ -299,6 +305,8 @@ impl RepairPlanner {
             pending_additions: PendingAdditions::default(),
             verifications: Verifications::default(),
             scans: Scans::new(now),
+            surveys: Surveys::new(now),
+            counted: BTreeSet::new(),
             pending_removals: PendingRemovals::default(),
             disputes: disputes::Disputes::default(),
             removing: BTreeMap::new(),
@@ -338,7 +346,6 @@ impl RepairPlanner {
             self.queue.unpark(block); // The node can be a copy target for this block again.
         }
         self.pending_additions.expire(now);
-        self.queue.unpark_due(now);
         self.update_pause(now, around.cluster);
         self.unblock(now);
         if std::mem::take(&mut self.topology_changed) {
@@ -348,31 +355,17 @@ impl RepairPlanner {
                 self.scans.start_placement();
             }
         }
-        if self.queue.take_overflowed() {
-            self.scans.start_debts();
-        }
-        let slice = self.scans.next_slice(now, SLICE_BLOCKS, &self.queue, around.tables)?;
-        for block in slice.tracked {
-            self.queue.unpark(block);
-            self.consider(block, around)?;
-        }
-        for block in slice.found {
-            self.consider(block, around)?;
-        }
-        if let Some(pass) = slice.leaving {
-            let needy = self.consider_pass(&pass, around)?;
-            self.scans.passed(now, &pass, needy);
-        }
+        self.scan(now, around)?;
         if self.paused {
             if self.pending_removals.clear() {
                 self.scans.start_tracked();
             }
         } else {
-            for _ in 0..PLANNED_MAX {
+            for _ in 0..PLANNED_MAX.get() {
                 let Some(block) = self.pending_removals.due(now) else { break };
                 self.plan(now, block, around, rng)?;
             }
-            for _ in 0..PLANNED_MAX {
+            for _ in 0..PLANNED_MAX.get() {
                 let Some(block) = self.queue.pop_ready() else { break };
                 self.plan(now, block, around, rng)?;
             }
@@ -388,12 +381,17 @@ impl RepairPlanner {
     pub fn has_backlog(&self) -> bool {
         let has_plans =
             self.queue.has_ready() || self.pending_removals.has_news() || self.file_scan.has_more;
-        self.scans.has_work() || (!self.paused && has_plans)
+        self.scans.has_work() || self.surveys.has_work() || (!self.paused && has_plans)
     }
 
-    /// Returns whether the [statistics](Self::stats) may still lack under-replicated blocks that a scan will find.
-    pub fn is_counting(&self) -> bool {
-        self.scans.is_finding_faults()
+    /// Returns whether the [statistics](Self::stats) may still lack unhealthy blocks that a scan will find.
+    pub fn is_counting(&self, cluster: &Cluster) -> bool {
+        !self.surveys.has_completed() || uncounted(cluster, &self.counted).next().is_some()
+    }
+
+    /// Returns the offline datanodes whose blocks are all included in the [statistics](Self::stats).
+    pub fn counted(&self) -> &BTreeSet<NodeId> {
+        &self.counted
     }
 
     /// Returns whether a pending removal needs a fresh block report ([`Event::BlockReportConfirmed`]) from this node.
@@ -425,8 +423,8 @@ impl RepairPlanner {
             // Remove only as many replicas as the node can delete promptly. Otherwise the block reports that confirmed
             // the other replicas would be outdated by the time of the deletion.
             Resource::Deletions(node) => {
-                let drops = DELETIONS_PENDING_MAX.saturating_sub(self.drops.pending(node));
-                drops.min(self.pending_removals.room()).min(PLANNED_MAX)
+                let drops = DELETIONS_PENDING_MAX.get().saturating_sub(self.drops.pending(node));
+                drops.min(self.pending_removals.room()).min(PLANNED_MAX.get())
             }
             Resource::Sends(_) | Resource::Receives(_) | Resource::RateLimiter => {
                 self.budget.room(hand)
@@ -436,19 +434,29 @@ impl RepairPlanner {
 
     /// Returns the current statistics.
     pub fn stats(&self) -> RepairStats {
+        let inside = self.queue.tally();
+        let outside = self.outside();
         RepairStats {
-            counts: self.queue.counts(),
+            counts: inside.counts.plus(outside.counts),
             running: self.tasks.len(),
-            waiting: self.queue.waiting(),
+            waiting: self.queue.waiting() + outside.todo_blocks as usize,
             drops_waiting: self.drops.waiting(),
             paused: self.paused,
-            todo_bytes: self.queue.todo_bytes(),
+            todo_bytes: inside.todo_bytes.saturating_add(outside.todo_bytes),
             copied: self.progress.total(),
             failures: self.failures,
             moves_running: self.moves_running(),
             disputed: self.disputed_blocks().len(),
             failed_conversions: self.conversions.failures,
         }
+    }
+
+    /// Returns the sums of the blocks that do not fit in the queue.
+    fn outside(&self) -> Tally {
+        if is_off(Safeguard::CountOutsideQueue) {
+            return Tally::default();
+        }
+        self.queue.overflow().tally().clone()
     }
 
     /// Returns how many blocks of a node in maintenance had too few live replicas elsewhere in the last complete scan.
@@ -462,10 +470,13 @@ impl RepairPlanner {
         self.tasks.iter()
     }
 
-    /// Returns a histogram of the queued under-replicated blocks: the number of blocks for each count of live good
-    /// replicas.
-    pub fn at_risk(&self) -> &BTreeMap<usize, u64> {
-        self.queue.at_risk()
+    /// Returns a histogram of the under-replicated blocks: the number of blocks for each count of live good replicas.
+    pub fn at_risk(&self) -> BTreeMap<usize, u64> {
+        let mut at_risk = self.outside().at_risk;
+        for (live, blocks) in &self.queue.tally().at_risk {
+            *at_risk.entry(*live).or_default() += blocks;
+        }
+        at_risk
     }
 
     /// Returns the totals and the recent rate of completed copies.
@@ -488,34 +499,15 @@ impl RepairPlanner {
     fn update_pause(&mut self, now: Uptime, cluster: &Cluster) {
         self.paused = pause::is_paused(cluster, &self.limits.pause, now);
     }
+}
 
-    /// Assesses a batch of blocks of a node that is draining or in maintenance, and returns how many still need a copy
-    /// before the node may go offline.
-    fn consider_pass(
-        &mut self,
-        pass: &PassSlice,
-        around: &PlannerContext<'_>,
-    ) -> Result<u64, StoreError> {
-        let cluster = around.cluster;
-        let is_confirmed = |id: &NodeId| cluster.node(*id).is_some_and(|node| node.confirmed);
-        let needs = |block: &Block| {
-            let mut assessment = Assessment::of(block, cluster);
-            // An administrator may stop the node once no block needs a copy. So count only replicas that a block report
-            // has confirmed.
-            assessment.live.retain(is_confirmed);
-            match assessment.under_parity() {
-                Some(stripe) if stripe.survives_maintenance => false,
-                _ => assessment.live.is_empty() || maintenance::copies_needed(&assessment) > 0,
-            }
-        };
-        let mut needy = 0;
-        for id in &pass.blocks {
-            self.consider(*id, around)?;
-            let block = view::block(around.tables, *id)?.filter(|block| !block.unlinked);
-            needy += u64::from(block.as_ref().is_some_and(needs));
-        }
-        Ok(needy)
-    }
+/// Returns the offline datanodes that are not among the `counted` ones.
+pub fn uncounted<'a>(
+    cluster: &'a Cluster,
+    counted: &'a BTreeSet<NodeId>,
+) -> impl Iterator<Item = NodeId> {
+    let offline = cluster.with_forgotten().filter(|node| node.standing().is_lost());
+    offline.map(|node| node.identity.id).filter(|node| !counted.contains(node))
 }
 
 #[cfg(test)]
@@ -528,6 +520,8 @@ mod hosts_test;
 mod open_part_test;
 #[cfg(test)]
 mod operations_test;
+#[cfg(test)]
+mod overflow_test;
 #[cfg(test)]
 mod replica_races_test;
 #[cfg(test)]

@@ -13,7 +13,6 @@ use tonic::{Request, Response, Status};
 use super::{Context, User, fsck};
 use crate::engine::namespace::access::{self, Operation, Protocol};
 use crate::engine::namespace::view;
-use crate::engine::repair::assess::unsure_blocks;
 use crate::engine::tables::Tables;
 use crate::metrics::{CallOutcome, Method};
 
@@ -209,15 +208,12 @@ impl Context {
     }
 
     pub(super) async fn report(&self) -> Result<wire::ReportResponse, FsError> {
-        // Read the repair planner's counts before calling `unsure_blocks`. The counts may omit an under-replicated
-        // block because its datanode has just reconnected. In this order, `unsure_blocks` still counts that block.
-        let (incomplete, repair) = (!self.cluster_state.is_complete(), self.cluster_state.repair());
+        let was_complete = self.cluster_state.is_complete();
         let read = self.driver.read(|tables| {
-            let unsure = unsure_blocks(&self.cluster_state.cluster(), tables)?;
-            Ok((view::totals(tables)?, unsure))
+            Ok((view::totals(tables)?, self.cluster_state.block_counts(&self.driver, tables)?))
         });
-        let (totals, unsure) = read.await?;
-        let under_replicated = totals.under_replicated.max(repair.counts.under_replicated);
+        let (totals, counts) = read.await?;
+        let repair = self.cluster_state.repair();
         let now = self.cluster_state.now();
         let datanodes = self.reports_of(|_| true).await?;
         let unknown_replicas = self.unknown_replicas().await?;
@@ -237,9 +233,9 @@ impl Context {
             files: totals.files,
             directories: totals.directories,
             blocks: totals.blocks,
-            under_replicated: under_replicated.max(unsure) + open_files.under_replicated,
-            corrupt: totals.corrupt.max(repair.counts.corrupt),
-            missing: repair.counts.missing,
+            under_replicated: counts.under_replicated,
+            corrupt: counts.corrupt,
+            missing: counts.missing,
             repairs_running: repair.running as u64,
             repairs_waiting: repair.waiting as u64,
             capacity: sum(|node| node.capacity),
@@ -256,7 +252,7 @@ impl Context {
             erasure: self.driver.read(|tables| self.erasure_report(tables)).await?,
             group: Some(self.gate.view()),
             open_files: Some(open_files),
-            incomplete,
+            incomplete: !was_complete || !self.cluster_state.is_complete(),
             safe_mode: self.is_in_safe_mode().await?,
             blocking_files: self.blocking_files(&datanodes).await?,
             audit_failure: self

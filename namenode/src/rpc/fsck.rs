@@ -9,6 +9,7 @@ use doldam_proto::id::NodeId;
 use doldam_proto::path::FsPath;
 use doldam_proto::wire;
 use doldam_proto::wire::BlockHealth;
+use doldam_runtime::limit::Limit;
 use futures::{Stream, stream};
 
 use super::Context;
@@ -20,9 +21,9 @@ use crate::engine::namespace::view::{self, Block, WalkCursor};
 use crate::engine::repair::assess::Assessment;
 
 /// The number of directory entries visited per acquisition of the namespace lock.
-const ENTRIES_PER_LOCK: usize = 128;
+const ENTRIES_PER_LOCK: Limit = Limit::new("namenode.fsck_entries", 128);
 /// The number of blocks checked per acquisition of the namespace lock.
-const BLOCKS_PER_LOCK: usize = 256;
+const BLOCKS_PER_LOCK: Limit = Limit::new("namenode.fsck_blocks", 256);
 /// The maximum number of blocks listed for one file. Further blocks are only counted.
 const BLOCKS_LISTED_MAX: usize = 10_000;
 
@@ -80,7 +81,7 @@ impl Walk {
             let walk = self
                 .context
                 .driver
-                .read(|tables| view::walk(tables, path, cursor, ENTRIES_PER_LOCK));
+                .read(|tables| view::walk(tables, path, cursor, ENTRIES_PER_LOCK.get()));
             let slice = walk.await?;
             self.ahead.extend(slice.files);
             if let Some(cursor) = slice.next {
@@ -140,10 +141,10 @@ impl Walk {
         while let Some(from) = first {
             let (path, inode) = (&self.path, status.inode);
             let read = self.context.driver.read(|tables| {
-                Ok(view::file_blocks_below(tables, path, inode, from, BLOCKS_PER_LOCK)?)
+                Ok(view::file_blocks_below(tables, path, inode, from, BLOCKS_PER_LOCK.get())?)
             });
             let blocks = read.await?;
-            let is_full = blocks.len() == BLOCKS_PER_LOCK;
+            let is_full = blocks.len() == BLOCKS_PER_LOCK.get();
             first = blocks.last().filter(|_| is_full).map(|block| block.index + 1);
             let cluster = self.context.cluster_state.cluster();
             for block in blocks {

@@ -14,7 +14,7 @@ use crate::output::table::table;
 use crate::output::time::human_age;
 use crate::session::Session;
 
-/// The warning for reports of a namenode that has only just started or become the leader.
+/// The warning for reports of a namenode that has only just started, become the leader or lost a datanode.
 pub(crate) const INCOMPLETE: &str =
     "the namenode has not checked all datanodes yet; more may be wrong";
 

@@ -11,10 +11,10 @@ impl Alarm {
         let mut found = Self::for_group(&status.group);
         found.extend(status.incomplete.then(|| Self {
             severity: Severity::Warning,
-            what: "the namenode has not checked all datanodes since it started or became the leader, so more may be \
-                   wrong than it reports"
+            what: "the namenode has not checked all datanodes since it started, became the leader or lost a datanode, \
+                   so more may be wrong than it reports"
                 .to_owned(),
-            next_step: "check again once every datanode is live or dead".to_owned(),
+            next_step: "check again once every datanode is live or dead, and its blocks are counted".to_owned(),
         }));
         found.extend(
             status.safe_mode.then(|| Self {

@@ -25,6 +25,7 @@ use std::time::Duration;
 
 use doldam_proto::fingerprint::{Fingerprint, ReplicaId};
 use doldam_proto::id::{BlockId, Generation, NodeId};
+use doldam_runtime::limit::Limit;
 
 use super::Uptime;
 use crate::engine::namespace::view::{self, ReplicaSum};
@@ -49,7 +50,7 @@ const AWAITED_PAUSE_PER_NODE: Duration = Duration::from_millis(10);
 const AWAITED_PAUSE_FACTOR: u32 = 10;
 /// The approximate maximum number of replicas that one request covers. It bounds both the response and the namenode's
 /// memory.
-const LISTED_REPLICAS_MAX: u64 = 50_000;
+const LISTED_REPLICAS_MAX: Limit = Limit::new("namenode.block_report_page", 50_000);
 
 /// The state of the block report comparison with each datanode.
 #[derive(Debug)]
@@ -332,7 +333,7 @@ impl Progress {
             return Ok(is_whole.then_some(Step::Shown(asked_at)));
         }
         let per_bucket = self.replicas / u64::from(doldam_proto::limits::REPORT_BUCKETS) + 1;
-        let mut room = LISTED_REPLICAS_MAX;
+        let mut room = LISTED_REPLICAS_MAX.get() as u64;
         let mut buckets = Vec::new();
         while let Some(bucket) = lists.waiting.pop_front() {
             let expected = current_replicas(tables, node, bucket)?;

@@ -33,6 +33,11 @@ impl Cluster {
         transitions
     }
 
+    /// Returns all datanodes that blocks may list, including the forgotten ones.
+    pub fn with_forgotten(&self) -> impl Iterator<Item = &Node> {
+        self.nodes.values()
+    }
+
     /// Returns the datanodes that an administrator removed (forgot), in order of id.
     pub fn forgotten(&self) -> impl Iterator<Item = &Node> {
         self.nodes.values().filter(|node| node.forgotten)

@@ -10,9 +10,8 @@ use super::copy::task::CopyReason;
 use super::erasure::assess::StripeAssessment;
 use super::policy::{decommission, maintenance, rack_repair};
 use crate::engine::cluster::topology::SharedDomain;
-use crate::engine::cluster::{Cluster, Liveness, Mode, Node};
-use crate::engine::namespace::view::{self, Block};
-use crate::engine::tables::{StoreError, Tables};
+use crate::engine::cluster::{Cluster, Liveness, Mode};
+use crate::engine::namespace::view::Block;
 
 /// A block's replica locations, classified by the state of their datanodes.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -60,6 +59,8 @@ pub struct Health {
     pub todo_bytes: u64,
     /// Whether the block stands for a degraded stripe.
     pub counts_stripe: bool,
+    /// Whether the block needs a copy to improve its placement.
+    pub is_misplaced: bool,
 }
 
 impl Health {
@@ -159,7 +160,12 @@ impl Assessment {
             (_, own) => (own, self.wanted),
         };
         let counts_stripe = self.under_parity().is_some_and(|stripe| stripe.is_first_lost);
-        Health { live, wanted, bad: self.bad.len(), todo_bytes, counts_stripe }
+        let is_misplaced = self.is_misplaced();
+        Health { live, wanted, bad: self.bad.len(), todo_bytes, counts_stripe, is_misplaced }
+    }
+
+    fn is_misplaced(&self) -> bool {
+        self.needs_spreading || self.stripe.as_ref().is_some_and(|stripe| stripe.needs_home)
     }
 
     /// Returns whether the block needs no attention: it has exactly the required replicas, all live and well placed.
@@ -186,9 +192,8 @@ impl Assessment {
             let is_urgent = self.under_parity().is_some_and(|stripe| stripe.is_urgent);
             return usize::from(self.is_rebuildable() && (is_lost || is_urgent));
         }
-        let needs_home = self.stripe.as_ref().is_some_and(|stripe| stripe.needs_home);
         let shortage = self.shortage().max(maintenance::copies_needed(self));
-        shortage.max(usize::from(self.needs_spreading || needs_home))
+        shortage.max(usize::from(self.is_misplaced()))
     }
 
     /// Returns how many copies are needed to reach the replication factor, ignoring placement and maintenance.
@@ -238,25 +243,6 @@ impl Assessment {
         let gone = self.dead.first().or_else(|| self.suspect.first()).copied();
         gone.filter(|_| is_full)
     }
-}
-
-/// Returns a lower bound on the number of blocks with a replica that may be lost. That applies to the replicas of a
-/// node that is suspect, has not registered since the restart, or has no confirmed block report yet. Nodes may share
-/// blocks, so the bound is the replica count of the largest such node. Dead nodes are left out, because the repair
-/// queue already counts their blocks.
-///
-/// # Errors
-/// Fails if the store cannot be read.
-pub fn unsure_blocks(cluster: &Cluster, tables: &dyn Tables) -> Result<u64, StoreError> {
-    let is_unsure = |node: &&Node| {
-        let standing = node.standing();
-        standing.is_present() && !(standing.is_live() && node.confirmed)
-    };
-    let mut most = 0;
-    for node in cluster.nodes().filter(is_unsure) {
-        most = most.max(view::replica_sum(tables, node.identity.id)?.count);
-    }
-    Ok(most)
 }
 
 /// Fixtures for the tests of the repair policies.

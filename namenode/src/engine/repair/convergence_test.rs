@@ -16,7 +16,7 @@ use doldam_proto::wire::order;
 use proptest::prelude::*;
 
 use super::test_world::{LENGTH, LIMITS, LIVENESS, World, copies, replica, sum};
-use super::{Action, Event, OrderEnd};
+use super::{Action, Event, OrderEnd, RepairLimits};
 use crate::engine::cluster::block_report::{BlockReports, Step};
 use crate::engine::cluster::{Mode, Session, Uptime};
 use crate::engine::invariant;
@@ -90,7 +90,12 @@ struct Simulation {
 
 impl Simulation {
     fn new(seed: u64) -> Self {
-        let mut world = World::new(&["/a", "/a", "/b", "/b", "/c", "/c"]);
+        Self::with_capacity(seed, LIMITS.tracked_max)
+    }
+
+    fn with_capacity(seed: u64, tracked_max: usize) -> Self {
+        let limits = RepairLimits { tracked_max, ..LIMITS };
+        let mut world = World::with_limits(&["/a", "/a", "/b", "/b", "/c", "/c"], limits);
         world.measure_disks(LENGTH);
         (world.auto_confirms, world.auto_verifies) = (false, false);
         let nodes: Vec<NodeId> = world.live();
@@ -456,20 +461,21 @@ impl Simulation {
         }
         let stats = self.world.planner.stats();
         assert_eq!((stats.running, stats.waiting), (0, 0));
-        assert_eq!(stats.counts, super::under_replicated::Counts::default());
+        assert_eq!(stats.counts, super::tally::Counts::default());
     }
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 128, ..ProptestConfig::default() })]
 
     #[test]
     fn whatever_happens_all_blocks_are_whole_again_in_the_end(
         troubles in prop::collection::vec(trouble(), 1..60),
         seed in any::<u64>(),
         drained in 1..=6_u32,
+        capacity in prop_oneof![Just(LIMITS.tracked_max), 1..4_usize],
     ) {
-        let mut simulation = Simulation::new(seed);
+        let mut simulation = Simulation::with_capacity(seed, capacity);
         for trouble in &troubles {
             simulation.cause(trouble);
             simulation.second();

@@ -11,9 +11,7 @@ use doldam_runtime::planted::{Safeguard, is_off};
 
 use super::assess::Assessment;
 use super::replica_set::deletions::{Deletion, DeletionReason, Key};
-use super::replica_set::over_replicated;
 use super::replica_set::verifications::Priority;
-use super::under_replicated::Place;
 use super::{
     Action, Event, OrderEnd, PlannerContext, RepairPlanner, SHORT_ORDER_TIMEOUT, SuspectedFault,
 };
@@ -37,7 +35,8 @@ impl RepairPlanner {
             Event::NodeLive(node) => {
                 self.topology_changed = true;
                 self.scans.stop_node(node);
-                self.scans.start_tracked();
+                self.node_returned(node);
+                self.reconsider_all();
             }
             Event::ModeChanged(node) => self.mode_changed(now, node, around),
             Event::BalanceStarted { threshold_ppm, bytes_per_sec } => {
@@ -55,16 +54,8 @@ impl RepairPlanner {
                 self.end_tasks_of(node, around)?;
                 self.scans.start_node(node);
             }
-            Event::NodeRegistered(node) => {
-                self.verifications.forget_node(node);
-                self.abandon_jobs_of(node);
-                self.drops.registered(now, node, now + SHORT_ORDER_TIMEOUT);
-                self.end_tasks_of(node, around)?;
-                for block in self.pending_removals.forget_keeper(node) {
-                    self.consider(block, around)?;
-                }
-            }
-            Event::NodeConfirmed(_) | Event::RepairResumed => self.scans.start_tracked(),
+            Event::NodeRegistered(node) => self.node_registered(now, node, around)?,
+            Event::NodeConfirmed(_) | Event::RepairResumed => self.reconsider_all(),
             Event::BlockReportConfirmed { node, at } => self.pending_removals.shown(node, at),
             Event::BlocksChanged(blocks) => {
                 for block in blocks {
@@ -72,7 +63,11 @@ impl RepairPlanner {
                 }
             }
             Event::ErasurePolicyChanged => self.file_scan.hurry(),
-            Event::Overflowed => self.scans.start_debts(),
+            Event::Overflowed => {
+                self.scans.start_tracked();
+                self.scans.repeat_placement();
+                self.surveys.hurry();
+            }
             Event::OrphanReplicas(replicas) => {
                 for (node, block, generation) in replicas {
                     let why = DeletionReason::Unowned;
@@ -102,6 +97,28 @@ impl RepairPlanner {
         Ok(())
     }
 
+    fn node_registered(
+        &mut self,
+        now: Uptime,
+        node: NodeId,
+        around: &PlannerContext<'_>,
+    ) -> Result<(), StoreError> {
+        self.node_returned(node);
+        self.verifications.forget_node(node);
+        self.abandon_jobs_of(node);
+        self.drops.registered(now, node, now + SHORT_ORDER_TIMEOUT);
+        self.end_tasks_of(node, around)?;
+        for block in self.pending_removals.forget_keeper(node) {
+            self.consider(block, around)?;
+        }
+        Ok(())
+    }
+
+    fn node_returned(&mut self, node: NodeId) {
+        self.counted.remove(&node);
+        self.surveys.node_returned(node);
+    }
+
     /// Handles a change of a node's admin state by rescanning its blocks and the repair queue.
     fn mode_changed(&mut self, now: Uptime, node: NodeId, around: &PlannerContext<'_>) {
         self.topology_changed = true;
@@ -109,58 +126,13 @@ impl RepairPlanner {
             Mode::InService => {
                 self.scans.stop_passes(node);
                 self.scans.start_node(node);
-                self.scans.start_tracked();
+                self.reconsider_all();
             }
             Mode::Draining { .. } | Mode::Maintenance { .. } => {
                 self.scans.start_passes(now, node);
-                self.scans.start_tracked();
+                self.reconsider_all();
             }
         }
-    }
-
-    /// Assesses a block and updates the repair queue: the block becomes ready for planning, waits for an event, or
-    /// leaves the queue.
-    pub(super) fn consider(
-        &mut self,
-        id: BlockId,
-        around: &PlannerContext<'_>,
-    ) -> Result<(), StoreError> {
-        let Some(block) = view::block(around.tables, id)?.filter(|block| !block.unlinked) else {
-            self.forget(id);
-            return Ok(());
-        };
-        self.consider_block(&block, around);
-        self.consider_fellows(&block, around)
-    }
-
-    pub(super) fn consider_block(&mut self, block: &Block, around: &PlannerContext<'_>) {
-        let (id, assessment) = (block.id, Assessment::of(block, around.cluster));
-        let health = assessment.health();
-        self.cancel_unneeded(block, &assessment, around);
-        if self.removing.contains_key(&id) {
-            self.queue.watch(id, health);
-        } else if assessment.copies_needed() > self.tasks.of_block(id).count()
-            || over_replicated::removal(&assessment, around.cluster, None).is_some()
-        {
-            if let Some((Place::Parked(until), _)) = self.queue.place(id) {
-                self.queue.park(id, health, until); // Keep its retry time, but update its health.
-            } else {
-                self.queue.make_ready(id, health);
-            }
-        } else if assessment.is_settled() && self.tasks.of_block(id).next().is_none() {
-            self.forget(id);
-        } else {
-            self.pending_removals.forget(id);
-            self.queue.watch(id, health);
-        }
-    }
-
-    pub(super) fn forget(&mut self, id: BlockId) {
-        self.queue.forget(id);
-        self.pending_removals.forget(id);
-        self.disputes.forget(id);
-        self.failed.remove(&id);
-        self.resumable.remove(&id);
     }
 
     pub(super) fn drop_if_reachable(

@@ -133,7 +133,9 @@ impl RepairPlanner {
         let (nodes, more_nodes) = self.node_obstacles(&block, &assessment, &why, around);
         let retry_in = match place {
             Some((Place::Parked(until), _)) => Some(until.saturating_sub(now)),
-            Some((Place::Ready | Place::Blocked(_) | Place::Watched, _)) | None => None,
+            Some((Place::Ready | Place::Blocked(_) | Place::Running | Place::Idle, _)) | None => {
+                None
+            }
         };
         let Health { live, wanted, .. } = assessment.health();
         Ok(Some(Explanation { block, live, wanted, why, nodes, more_nodes, retry_in }))
@@ -177,7 +179,13 @@ impl RepairPlanner {
                 WaitReason::Failed { failures }
             }
             Some((Place::Parked(_), _)) => WaitReason::NoTarget,
-            Some((Place::Blocked(Resource::Deletions(_)) | Place::Ready | Place::Watched, _))
+            Some((
+                Place::Blocked(Resource::Deletions(_))
+                | Place::Ready
+                | Place::Running
+                | Place::Idle,
+                _,
+            ))
             | None => WaitReason::InTurn,
         }
     }

@@ -75,7 +75,7 @@ fn a_drain_begins_though_many_blocks_wait_to_lose_a_replica() {
     let mut world = World::new(&["/a", "/a", "/b", "/b"]);
     let block = world.file("/drained", 2, &[1, 4]);
     let gone = |block| (NodeId(2), BlockId((1 << 40) + block), Generation(1));
-    world.event(Event::OrphanReplicas((0..DELETIONS_PENDING_MAX as u64).map(gone).collect()));
+    world.event(Event::OrphanReplicas((0..DELETIONS_PENDING_MAX.get() as u64).map(gone).collect()));
     world.poll();
     for file in 0..1100 {
         world.file(&format!("/f{file}"), 2, &[1, 2, 3]);

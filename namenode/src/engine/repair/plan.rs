@@ -1,5 +1,6 @@
 //! Plans the copies, removals and deletions for one block, and handles failed copies.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use doldam_proto::id::{BlockId, NodeId};
@@ -30,6 +31,9 @@ pub(super) const RETRY_AFTER: Duration = Duration::from_secs(5);
 pub(super) const PARKED_FOR: Duration = Duration::from_mins(1);
 /// The longest backoff after failed copies.
 const RETRY_MAX: Duration = Duration::from_mins(1);
+/// The maximum number of blocks whose last failed or interrupted copy is remembered.
+const ATTEMPTS_MAX: usize = 100_000;
+
 /// The result of choosing a source and a target for a copy.
 enum Pair {
     Found(NodeId, NodeId),
@@ -57,10 +61,7 @@ impl RepairPlanner {
         around: &PlannerContext<'_>,
         rng: &mut SeededRng,
     ) -> Result<(), StoreError> {
-        let Some(block) = view::block(around.tables, id)?.filter(|block| !block.unlinked) else {
-            self.forget(id);
-            return Ok(());
-        };
+        let Some(block) = self.needed_block(id, around)? else { return Ok(()) };
         let block = self.without_departures(block);
         let assessment = Assessment::of(&block, around.cluster);
         let health = assessment.health();
@@ -75,15 +76,17 @@ impl RepairPlanner {
         let may_remove = under_way == 0 && !is_leaving && !self.has_suspected_fault(id);
         let mut removal = removal.filter(|_| may_remove);
         if is_leaving {
-            self.queue.watch(id, health);
+            self.queue.run(id, health);
         } else if needed > 0 {
-            self.start_copies(now, &block, &assessment, needed, around, rng);
+            let has_target = self.start_copies(now, &block, &assessment, needed, around, rng);
             // A block whose placement cannot be improved for now may still have a replica removed.
-            removal = removal.filter(|_| assessment.only_spreads() && self.queue.is_parked(id));
-        } else if assessment.is_settled() && under_way == 0 {
+            removal = removal.filter(|_| assessment.only_spreads() && !has_target);
+        } else if under_way > 0 || removal.is_some() {
+            self.queue.run(id, health);
+        } else if assessment.is_settled() {
             self.forget(id);
         } else {
-            self.queue.watch(id, health);
+            self.queue.rest(id, health);
         }
         match removal {
             Some(removal) => self.remove(now, &block, &assessment, removal, around.cluster),
@@ -132,6 +135,7 @@ impl RepairPlanner {
         })));
     }
 
+    /// Starts the `needed` copies, or makes the block wait. Returns false if no datanode can accept one of them.
     fn start_copies(
         &mut self,
         now: Uptime,
@@ -140,11 +144,12 @@ impl RepairPlanner {
         needed: usize,
         around: &PlannerContext<'_>,
         rng: &mut SeededRng,
-    ) {
+    ) -> bool {
         let health = assessment.health();
         for _ in 0..needed {
             if !self.pace.may_start(now) {
-                return self.queue.block_on(block.id, health, Resource::RateLimiter);
+                self.queue.block_on(block.id, health, Resource::RateLimiter);
+                return true;
             }
             match self.choose_pair(block, assessment, around, rng) {
                 Pair::Found(source, target) => {
@@ -158,11 +163,18 @@ impl RepairPlanner {
                     };
                     self.start_rebuild(now, (block, stripe), (&sources, target), around.cluster);
                 }
-                Pair::Busy(hand) => return self.queue.block_on(block.id, health, hand),
-                Pair::None => return self.queue.park(block.id, health, now + PARKED_FOR),
+                Pair::Busy(hand) => {
+                    self.queue.block_on(block.id, health, hand);
+                    return true;
+                }
+                Pair::None => {
+                    self.queue.park(block.id, health, now + PARKED_FOR);
+                    return false;
+                }
             }
         }
-        self.queue.watch(block.id, health);
+        self.queue.run(block.id, health);
+        true
     }
 
     pub(super) fn start_copy(
@@ -317,7 +329,7 @@ impl RepairPlanner {
     /// in a row, because the target may be the cause of the failure.
     pub(super) fn note_resumable(&mut self, task: CopyTask) {
         if !task.resumes && task.reason != CopyReason::Balance {
-            self.resumable.insert(task.block, task.target);
+            remember(&mut self.resumable, task.block, task.target);
         }
     }
 
@@ -336,7 +348,7 @@ impl RepairPlanner {
         let Some(task) = self.release_task(order) else { return Ok(()) };
         self.failures += 1;
         self.move_failed(task.block);
-        self.failed.insert(task.block, (task.source, task.target));
+        remember(&mut self.failed, task.block, (task.source, task.target));
         self.consider(task.block, around)?;
         let failures = self.queue.count_failure(task.block).min(6);
         let wait = Duration::from_secs(1 << failures.saturating_sub(1)).min(RETRY_MAX);
@@ -494,6 +506,14 @@ impl RepairPlanner {
             }
         })
     }
+}
+
+/// Records something about a block's last copy. It outlasts the block's place in the queue, so it needs its own limit.
+fn remember<T>(attempts: &mut BTreeMap<BlockId, T>, block: BlockId, attempt: T) {
+    if attempts.len() >= ATTEMPTS_MAX {
+        attempts.pop_first();
+    }
+    attempts.insert(block, attempt);
 }
 
 /// Returns how many good replicas must remain when the one on `node` is removed. That is the replication factor, unless

@@ -1,43 +1,74 @@
 //! Incremental scans of the metadata for blocks that need repair. Each scan advances one batch at a time.
 //!
-//! - The blocks recorded as mis-replicated (*debts*) are scanned at the start, periodically, and after the repair queue
-//!   overflowed.
 //! - A node's blocks are scanned when it becomes suspect, and again when it is declared dead.
 //! - The blocks in the repair queue are scanned when a node returns.
 //! - The blocks of a node that is draining or in maintenance are scanned repeatedly, in *passes*.
-//! - All blocks are scanned once for their placement when a rack or host appears.
+//! - All blocks are scanned for their placement when a rack or host appears, and again if the queue has refused one of
+//!   the findings.
 //!
-//! The last two run only while little else is waiting.
+//! The last two run only while little else is waiting. [Surveys](super::survey) find the other blocks that the queue
+//! has refused.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use doldam_proto::id::{BlockId, NodeId};
 
+use super::survey::RECOUNT_EVERY;
 use super::under_replicated::RepairQueue;
 use crate::engine::cluster::Uptime;
 use crate::engine::namespace::view;
 use crate::engine::tables::{StoreError, Tables};
-
-/// The interval at which the mis-replicated blocks are rescanned, in case an event was missed.
-pub const RESCAN_EVERY: Duration = Duration::from_mins(1);
 
 /// The positions of all scans in progress.
 #[derive(Debug)]
 pub struct Scans {
     /// The last block scanned for each node; `None` if its scan has not begun.
     nodes: BTreeMap<NodeId, Option<BlockId>>,
-    debts: Option<BlockId>,
     tracked: Option<BlockId>,
     tracked_again: bool,
-    debts_at: Uptime,
     /// The repeated scans of the nodes that are draining or in maintenance.
     passes: BTreeMap<NodeId, Pass>,
-    /// The last block checked by the placement scan over all blocks; `None` if that scan is not running.
-    placement: Option<BlockId>,
-    placement_again: bool,
+    placement: PlacementScan,
     /// Whether the last batch left a node's pass or the placement scan unfinished.
     has_more: bool,
+}
+
+/// The scan that checks the placement of all blocks.
+#[derive(Debug)]
+struct PlacementScan {
+    /// The last block checked; `None` if the scan is not running.
+    after: Option<BlockId>,
+    /// Whether another scan follows immediately.
+    is_wanted: bool,
+    /// Whether another scan follows after the pause.
+    has_missed: bool,
+    rest: Rest,
+}
+
+impl PlacementScan {
+    fn next_batch(
+        &mut self,
+        now: Uptime,
+        count: usize,
+        tables: &dyn Tables,
+    ) -> Result<Vec<BlockId>, StoreError> {
+        let is_due = self.is_wanted || (self.has_missed && self.rest.is_over(now, RECOUNT_EVERY));
+        if self.after.is_none() && is_due {
+            self.after = Some(BlockId(0));
+            self.is_wanted = false;
+            self.has_missed = false;
+            self.rest.begin();
+        }
+        let Some(after) = self.after else { return Ok(Vec::new()) };
+        let blocks = view::blocks_after(tables, after, count)?;
+        self.after = blocks.last().copied().filter(|_| blocks.len() == count);
+        self.rest.add(blocks.len());
+        if self.after.is_none() {
+            self.rest.end(now);
+        }
+        Ok(blocks)
+    }
 }
 
 /// The progress of the repeated scan over one node's blocks.
@@ -49,8 +80,47 @@ struct Pass {
     next_at: Uptime,
     /// The number of blocks seen in this pass that still need a copy.
     needy: u64,
+    /// Whether another assessment has found such a block during this pass, which may have passed it before.
+    is_needed: bool,
     /// The final value of `needy` in the last complete pass.
     left: Option<u64>,
+}
+
+/// The pause between two runs of a scan. It grows with the scan's size, so that a large scan does not run all the time.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Rest {
+    blocks: usize,
+    since: Uptime,
+}
+
+impl Rest {
+    /// About ten times as long as the assessment of a block takes.
+    const PER_BLOCK: Duration = Duration::from_micros(100);
+
+    pub(super) fn new(now: Uptime) -> Self {
+        Self { blocks: 0, since: now }
+    }
+
+    /// Records that a run has begun.
+    pub(super) fn begin(&mut self) {
+        self.blocks = 0;
+    }
+
+    /// Records that the run has read further blocks.
+    pub(super) fn add(&mut self, blocks: usize) {
+        self.blocks += blocks;
+    }
+
+    /// Records that the run has ended.
+    pub(super) fn end(&mut self, now: Uptime) {
+        self.since = now;
+    }
+
+    /// Returns whether the pause, which lasts at least `shortest`, is over.
+    pub(super) fn is_over(self, now: Uptime, shortest: Duration) -> bool {
+        let blocks = u32::try_from(self.blocks).unwrap_or(u32::MAX);
+        now >= self.since + shortest.max(Self::PER_BLOCK * blocks)
+    }
 }
 
 /// The scans of draining nodes and of block placement pause while this many blocks are ready or waiting for a copy.
@@ -67,8 +137,10 @@ pub struct Slice {
     /// Blocks from the repair queue. They are rescanned when a node returns or its block report is confirmed, because
     /// their repair may have become possible.
     pub tracked: Vec<BlockId>,
-    /// Blocks that are mis-replicated, or that are on a node that went offline.
+    /// Blocks of a node that went offline, and blocks whose placement is to be checked.
     pub found: Vec<BlockId>,
+    /// The node whose scan ends with this batch.
+    pub scanned: Option<NodeId>,
     /// The next batch of blocks of a node that is draining or in maintenance.
     pub leaving: Option<PassSlice>,
 }
@@ -85,19 +157,19 @@ pub struct PassSlice {
 }
 
 impl Scans {
-    /// Creates the scan state, with a scan of the mis-replicated blocks already started.
+    /// Creates the scan state, with no scan running.
     pub fn new(now: Uptime) -> Self {
-        let start = Some(BlockId(0));
-        let nodes = BTreeMap::new();
         Self {
-            nodes,
-            debts: start,
+            nodes: BTreeMap::new(),
             tracked: None,
             tracked_again: false,
-            debts_at: now,
             passes: BTreeMap::new(),
-            placement: None,
-            placement_again: false,
+            placement: PlacementScan {
+                after: None,
+                is_wanted: false,
+                has_missed: false,
+                rest: Rest::new(now),
+            },
             has_more: false,
         }
     }
@@ -120,11 +192,6 @@ impl Scans {
         }
     }
 
-    /// Starts a scan of the mis-replicated blocks, unless one is running.
-    pub fn start_debts(&mut self) {
-        self.debts.get_or_insert(BlockId(0));
-    }
-
     /// Starts repeated scans of the blocks on `node`, beginning now.
     pub fn start_passes(&mut self, now: Uptime, node: NodeId) {
         self.passes.insert(node, Pass { next_at: now, ..Pass::default() });
@@ -141,13 +208,23 @@ impl Scans {
         pass.needy += needy;
         if slice.is_last {
             let took = now.saturating_sub(pass.started);
-            let wait = match pass.needy {
+            let needy = pass.needy.max(pass.is_needed.into());
+            let wait = match needy {
                 0 => PASS_EVERY,
                 // Spend at most a tenth of the time on scanning.
                 _ => (took * 10).clamp(PASS_EVERY_MIN, PASS_EVERY),
             };
-            let left = Some(pass.needy);
-            *pass = Pass { next_at: now + wait, left, ..Pass::default() };
+            *pass = Pass { next_at: now + wait, left: Some(needy), ..Pass::default() };
+        }
+    }
+
+    /// Records that a block needs a copy before `node` may go offline, whatever its last scan has found.
+    pub fn still_needed(&mut self, node: NodeId) {
+        let Some(pass) = self.passes.get_mut(&node) else { return };
+        pass.is_needed = true;
+        if pass.left == Some(0) {
+            pass.left = Some(1);
+            pass.next_at = Uptime::ZERO;
         }
     }
 
@@ -159,20 +236,17 @@ impl Scans {
 
     /// Schedules a scan that checks the placement of all blocks.
     pub fn start_placement(&mut self) {
-        match self.placement {
-            Some(_) => self.placement_again = true,
-            None => self.placement = Some(BlockId(0)),
-        }
+        self.placement.is_wanted = true;
     }
 
-    /// Returns whether a scan is running that can find under-replicated blocks.
-    pub fn is_finding_faults(&self) -> bool {
-        !self.nodes.is_empty() || self.debts.is_some()
+    /// Schedules another such scan, after a pause, because a mis-replicated block may have been missed.
+    pub fn repeat_placement(&mut self) {
+        self.placement.has_missed = true;
     }
 
     /// Returns whether any scan has a batch ready.
     pub fn has_work(&self) -> bool {
-        self.is_finding_faults() || self.tracked.is_some() || self.has_more
+        !self.nodes.is_empty() || self.tracked.is_some() || self.has_more
     }
 
     /// Returns the next blocks to assess: up to `count` from each running scan.
@@ -186,10 +260,6 @@ impl Scans {
         queue: &RepairQueue,
         tables: &dyn Tables,
     ) -> Result<Slice, StoreError> {
-        if now >= self.debts_at + RESCAN_EVERY {
-            self.debts_at = now;
-            self.start_debts();
-        }
         let mut slice = Slice::default();
         if let Some(after) = self.tracked {
             let blocks = queue.tracked_after(after, count);
@@ -203,27 +273,18 @@ impl Scans {
             let blocks = view::blocks_of_node(tables, node, after, count)?;
             if blocks.len() == count {
                 self.nodes.insert(node, blocks.last().copied());
+            } else {
+                slice.scanned = Some(node);
             }
-            slice.found.extend(blocks);
-        }
-        if let Some(after) = self.debts {
-            let blocks = view::debts(tables, after, count)?;
-            self.debts = blocks.last().copied().filter(|_| blocks.len() == count);
             slice.found.extend(blocks);
         }
         self.has_more = false;
         if queue.has_fewer_to_copy(WAITING_MAX) {
             slice.leaving = self.next_of_passes(now, count, tables)?;
-            if let Some(after) = self.placement {
-                let blocks = view::blocks_after(tables, after, count)?;
-                self.placement = blocks.last().copied().filter(|_| blocks.len() == count);
-                if self.placement.is_none() && std::mem::take(&mut self.placement_again) {
-                    self.placement = Some(BlockId(0));
-                }
-                slice.found.extend(blocks);
-            }
+            slice.found.extend(self.placement.next_batch(now, count, tables)?);
             let is_running = self.passes.values().any(|pass| pass.is_running);
-            self.has_more = is_running || self.placement.is_some();
+            self.has_more =
+                is_running || self.placement.after.is_some() || self.placement.is_wanted;
         }
         Ok(slice)
     }

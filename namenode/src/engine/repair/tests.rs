@@ -280,9 +280,9 @@ fn a_surplus_replica_stays_until_those_that_keep_the_others_have_shown_them() {
 fn a_surplus_replica_stays_while_its_node_has_enough_to_drop() {
     let mut world = World::new(&["/a", "/a", "/b"]);
     let gone = |block| (NodeId(2), BlockId((1 << 40) + block), Generation(1));
-    world.event(Event::OrphanReplicas((0..DELETIONS_PENDING_MAX as u64).map(gone).collect()));
+    world.event(Event::OrphanReplicas((0..DELETIONS_PENDING_MAX.get() as u64).map(gone).collect()));
     let ordered = world.poll();
-    assert_eq!(ordered.len(), DELETIONS_PENDING_MAX);
+    assert_eq!(ordered.len(), DELETIONS_PENDING_MAX.get());
     let block = world.file("/f", 2, &[1, 2, 3]);
     assert_eq!((world.poll(), world.planner.stats().waiting), (vec![], 1));
     let Action::Order(node, order) = &ordered[0] else { panic!("{:?}", ordered[0]) };
@@ -293,7 +293,7 @@ fn a_surplus_replica_stays_while_its_node_has_enough_to_drop() {
 #[test]
 fn of_the_blocks_that_wait_to_lose_a_replica_no_more_are_ready_than_may_part() {
     let mut world = World::new(&["/a", "/a"]);
-    let health = Health { live: 3, wanted: 2, bad: 0, todo_bytes: 0, counts_stripe: false };
+    let health = Health { live: 3, wanted: 2, ..Health::default() };
     for block in 0..LIMITS.tracked_max as u64 {
         let hand = Resource::Deletions(NodeId(1 + block as u32 % 40));
         world.planner.queue.block_on(BlockId((1 << 40) + block), health, hand);
@@ -303,7 +303,7 @@ fn of_the_blocks_that_wait_to_lose_a_replica_no_more_are_ready_than_may_part() {
     let around = PlannerContext { cluster, reserved: &reserved, tables };
     world.planner.poll_actions(world.now, &around, &mut SeededRng::new(1)).unwrap();
     let ready = world.planner.queue.ready();
-    assert!((1..=PARTINGS_MAX).contains(&ready), "{ready}");
+    assert!((1..=PARTINGS_MAX.get()).contains(&ready), "{ready}");
 }
 
 #[test]

@@ -1,44 +1,46 @@
 //! The repair queue: under-replicated and otherwise mis-replicated blocks, the closest to loss first.
 //!
-//! Each block is in one state: *ready* to be assessed, *blocked* until a certain node has budget, *parked* until a time
-//! because nothing could be done, or *watched* while work is in progress or a timer runs. So a block that cannot be
-//! repaired never delays one that can. The queue is bounded. When it is full the least urgent blocks are evicted, and
-//! [`overflowed`](RepairQueue::take_overflowed) requests a later scan of the durable state.
+//! Each block has one [`Place`]. Each kind of place has its own limit, so blocks that can only wait never displace
+//! those that can be repaired:
+//!
+//! | Place | Limit | Evicted first |
+//! |---|---|---|
+//! | ready or blocked | the capacity, and half of it for one resource | the block with the most live replicas |
+//! | parked | half the capacity | the block with the latest retry time |
+//! | idle | half the capacity | the block with the most live replicas |
+//! | running | those of the copies and removals in progress | none |
+//!
+//! The [`Overflow`] counts the blocks that are refused or evicted, and a [survey](super::survey) finds them again.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
+use std::ops::{Bound, RangeInclusive};
 
 use doldam_proto::id::{BlockId, NodeId};
 
 use super::assess::Health;
 use super::copy::budget::Resource;
+use super::overflow::{LeftOut, Origin, Overflow};
+use super::tally::Tally;
 use crate::engine::cluster::Uptime;
 
 /// The blocks that need repair, each with its health and its state in the queue.
 #[derive(Debug)]
 pub struct RepairQueue {
-    tracked_max: usize,
+    capacity: usize,
     blocks: BTreeMap<BlockId, Tracked>,
     ready: BTreeSet<(usize, BlockId)>,
     blocked: BTreeSet<(Resource, usize, BlockId)>,
+    /// The number of blocks that wait for each resource.
+    blocked_on: BTreeMap<Resource, usize>,
+    /// The ready and the blocked blocks, by their number of live replicas.
+    work: BTreeMap<usize, BTreeSet<BlockId>>,
     parked: BTreeSet<(Uptime, BlockId)>,
-    counts: Counts,
-    at_risk: BTreeMap<usize, u64>,
-    todo_bytes: u64,
-    overflowed: bool,
-}
-
-/// The number of queued blocks in each unhealthy condition.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Counts {
-    /// Blocks with fewer live good replicas than their replication factor.
-    pub under_replicated: u64,
-    /// Blocks without any live good replica.
-    pub missing: u64,
-    /// Blocks with a corrupt replica.
-    pub corrupt: u64,
-    /// Stripes with a member that has no live replica.
-    pub degraded_stripes: u64,
+    /// Whether the last call of `unpark_due` left blocks whose retry time has come.
+    has_due: bool,
+    idle: BTreeSet<(usize, BlockId)>,
+    tally: Tally,
+    overflow: Overflow,
+    repairs_started: u64,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -46,6 +48,8 @@ struct Tracked {
     health: Health,
     place: Place,
     failures: u32,
+    /// The last survey that may have passed the block; 0 if there is none.
+    surveyed_in: u64,
 }
 
 /// A block's state in the repair queue.
@@ -57,29 +61,54 @@ pub enum Place {
     Blocked(Resource),
     /// The block will be retried at this time.
     Parked(Uptime),
-    /// The block is waiting for an event, such as the end of a copy or a node's timeout.
-    Watched,
+    /// A copy or a removal is in progress.
+    Running,
+    /// Nothing can be done for the block until an event occurs, such as a datanode's return or its timeout.
+    Idle,
+}
+
+impl Place {
+    fn is_work(self) -> bool {
+        matches!(self, Self::Ready | Self::Blocked(_))
+    }
 }
 
 impl RepairQueue {
-    /// Creates a queue that holds at most `tracked_max` blocks.
-    pub fn new(tracked_max: usize) -> Self {
+    /// Creates a queue that holds at most `capacity` blocks that are ready or blocked.
+    pub fn new(capacity: usize) -> Self {
         Self {
-            tracked_max,
+            capacity,
             blocks: BTreeMap::new(),
             ready: BTreeSet::new(),
             blocked: BTreeSet::new(),
+            blocked_on: BTreeMap::new(),
+            work: BTreeMap::new(),
             parked: BTreeSet::new(),
-            counts: Counts::default(),
-            at_risk: BTreeMap::new(),
-            todo_bytes: 0,
-            overflowed: false,
+            has_due: false,
+            idle: BTreeSet::new(),
+            tally: Tally::default(),
+            overflow: Overflow::default(),
+            repairs_started: 0,
         }
     }
 
-    /// Marks the block as ready to be planned.
-    pub fn make_ready(&mut self, block: BlockId, health: Health) {
-        self.set(block, health, Place::Ready);
+    /// Records the result of a block's assessment.
+    pub fn record(&mut self, block: BlockId, health: Health, place: Place, origin: Origin) {
+        let before = self.take(block);
+        let surveyed_in = match origin {
+            Origin::Change | Origin::Survey => self.overflow.survey(),
+            Origin::Revisit => before.map_or(0, |it| it.surveyed_in),
+        };
+        if !self.make_room(health, place) {
+            let is_uncounted = before.is_some() || origin == Origin::Change;
+            let is_work = place.is_work();
+            return self.overflow.left_out(LeftOut { health, is_work, is_uncounted, surveyed_in });
+        }
+        if before.is_none() {
+            self.overflow.admitted(health, origin);
+        }
+        let failures = before.map_or(0, |it| it.failures);
+        self.insert(block, Tracked { health, place, failures, surveyed_in });
     }
 
     /// Marks the block as waiting for the resource `hand`.
@@ -92,61 +121,58 @@ impl RepairQueue {
         self.set(block, health, Place::Parked(until));
     }
 
+    /// Records that a copy or a removal of the block is in progress.
+    pub fn run(&mut self, block: BlockId, health: Health) {
+        self.repairs_started += 1;
+        self.set(block, health, Place::Running);
+    }
+
     /// Keeps the block in the statistics without scheduling it. A later event will reassess it.
-    pub fn watch(&mut self, block: BlockId, health: Health) {
-        self.set(block, health, Place::Watched);
+    pub fn rest(&mut self, block: BlockId, health: Health) {
+        self.set(block, health, Place::Idle);
     }
 
     /// Removes a block that is healthy again or was deleted.
     pub fn forget(&mut self, block: BlockId) {
-        if let Some(tracked) = self.blocks.remove(&block) {
-            self.leave(block, tracked);
-        }
+        self.take(block);
     }
 
-    /// Takes the most urgent ready block. It stays in the queue as `Watched` until its state is set again.
+    /// Takes the most urgent ready block. It stays in the queue as `Running` until its state is set again.
     pub fn pop_ready(&mut self) -> Option<BlockId> {
-        let (_, block) = self.ready.pop_first()?;
-        if let Some(tracked) = self.blocks.get_mut(&block) {
-            tracked.place = Place::Watched;
-        }
+        let (_, block) = self.ready.first().copied()?;
+        self.move_to(block, Place::Running);
         Some(block)
     }
 
     /// Marks as ready the `count` most urgent blocks that are waiting for the resource `hand`.
     pub fn unblock(&mut self, hand: Resource, count: usize) {
-        let waiting = self.blocked.range((hand, 0, BlockId(0))..);
-        let waiting = waiting.take_while(|(other, _, _)| *other == hand).take(count);
+        let waiting = self.blocked.range(keys_of(hand)).take(count);
         let blocks: Vec<BlockId> = waiting.map(|(_, _, block)| *block).collect();
         for block in blocks {
-            self.wake(block);
+            self.move_to(block, Place::Ready);
         }
     }
 
     /// Returns the distinct resources that blocks are waiting for.
     pub fn hands(&self) -> Vec<Resource> {
-        let mut hands = Vec::new();
-        let mut next = self.blocked.first();
-        while let Some((hand, _, _)) = next {
-            hands.push(*hand);
-            let after = (*hand, usize::MAX, BlockId(u64::MAX));
-            next = self.blocked.range((Bound::Excluded(after), Bound::Unbounded)).next();
-        }
-        hands
+        self.blocked_on.keys().copied().collect()
     }
 
-    /// Marks as ready the deferred blocks whose retry time has come.
-    pub fn unpark_due(&mut self, now: Uptime) {
-        while let Some((_, block)) = self.parked.first().copied().filter(|(until, _)| *until <= now)
-        {
-            self.wake(block);
+    /// Marks as ready up to `count` deferred blocks whose retry time has come. All of them together could displace the
+    /// work in the queue, only to be deferred again.
+    pub fn unpark_due(&mut self, now: Uptime, count: usize) {
+        let due = self.parked.iter().take_while(|(until, _)| *until <= now);
+        let due: Vec<BlockId> = due.map(|(_, block)| *block).take(count + 1).collect();
+        self.has_due = due.len() > count;
+        for block in due.into_iter().take(count) {
+            self.move_to(block, Place::Ready);
         }
     }
 
     /// Marks the block as ready if it is waiting for its retry time.
     pub fn unpark(&mut self, block: BlockId) {
         if self.is_parked(block) {
-            self.wake(block);
+            self.move_to(block, Place::Ready);
         }
     }
 
@@ -164,9 +190,8 @@ impl RepairQueue {
 
     /// Defers the block until `until` if it is ready.
     pub fn park_ready(&mut self, block: BlockId, until: Uptime) {
-        let tracked = self.blocks.get(&block).copied();
-        if let Some(tracked) = tracked.filter(|tracked| tracked.place == Place::Ready) {
-            self.set(block, tracked.health, Place::Parked(until));
+        if self.blocks.get(&block).is_some_and(|tracked| tracked.place == Place::Ready) {
+            self.move_to(block, Place::Parked(until));
         }
     }
 
@@ -181,12 +206,12 @@ impl RepairQueue {
         self.ready.len()
     }
 
-    /// Returns whether any block is ready.
+    /// Returns whether any block is ready, or is due to be.
     pub fn has_ready(&self) -> bool {
-        !self.ready.is_empty()
+        !self.ready.is_empty() || self.has_due
     }
 
-    /// Returns the number of blocks that are waiting for a copy or a removal.
+    /// Returns the number of queued blocks that are waiting for a copy or a removal.
     pub fn waiting(&self) -> usize {
         self.ready.len() + self.blocked.len() + self.parked.len()
     }
@@ -196,13 +221,25 @@ impl RepairQueue {
         self.ready.len() + self.blocked.len()
     }
 
-    /// Returns whether fewer than `count` blocks are ready or waiting for a copy. Blocks that only wait for a removal
-    /// do not count, because a node with many deletions can delay those for a long time.
+    /// Returns whether fewer than `count` blocks, and than half the capacity, are ready or waiting for a copy. Blocks
+    /// that only wait for a removal do not count, because a node with many deletions can delay those for a long time.
     pub fn has_fewer_to_copy(&self, count: usize) -> bool {
-        let (first, last) = removal_key_range();
-        let others = self.blocked.range(..first);
-        let others = others.chain(self.blocked.range((Bound::Excluded(last), Bound::Unbounded)));
-        self.ready.len() + others.take(count).count() < count
+        let deletions = Resource::Deletions(NodeId(0))..=Resource::Deletions(NodeId(u32::MAX));
+        let removals: usize = self.blocked_on.range(deletions).map(|(_, blocks)| blocks).sum();
+        self.waiting_at_once() - removals < count.min(self.half())
+    }
+
+    /// Returns whether work was left out, and less than a quarter of the capacity holds work that is as urgent.
+    pub fn is_running_low(&self) -> bool {
+        self.overflow.most_urgent().is_some_and(|live| {
+            let as_urgent: usize = self.work.range(..=live).map(|(_, blocks)| blocks.len()).sum();
+            as_urgent * 4 < self.capacity
+        })
+    }
+
+    /// Returns a number that grows whenever a copy or a removal starts.
+    pub fn repairs_started(&self) -> u64 {
+        self.repairs_started
     }
 
     /// Returns the block's state and its number of failed attempts, or `None` if it is not in the queue.
@@ -214,7 +251,7 @@ impl RepairQueue {
     pub fn nearest_to_loss(&self, count: usize) -> Vec<BlockId> {
         let waits = |tracked: &Tracked| match tracked.place {
             Place::Ready | Place::Blocked(_) | Place::Parked(_) => true,
-            Place::Watched => tracked.health.is_missing(),
+            Place::Running | Place::Idle => tracked.health.is_missing(),
         };
         let waiting = self.blocks.iter().filter(|(_, tracked)| waits(tracked));
         let mut nearest: Vec<(usize, BlockId)> = Vec::new();
@@ -229,232 +266,119 @@ impl RepairQueue {
         nearest.into_iter().take(count).map(|(_, block)| block).collect()
     }
 
-    /// Returns a histogram of the queued under-replicated blocks: the number of blocks for each count of live good
-    /// replicas.
-    pub fn at_risk(&self) -> &BTreeMap<usize, u64> {
-        &self.at_risk
+    /// Returns the sums of the queued blocks.
+    pub fn tally(&self) -> &Tally {
+        &self.tally
     }
 
-    /// Returns the total bytes that the queued blocks still need copied.
-    pub fn todo_bytes(&self) -> u64 {
-        self.todo_bytes
+    /// Returns what is known about the blocks outside the queue.
+    pub fn overflow(&self) -> &Overflow {
+        &self.overflow
     }
 
-    /// Returns the numbers of under-replicated, missing and corrupt blocks in the queue.
-    pub fn counts(&self) -> Counts {
-        self.counts
+    /// Like [`overflow`](Self::overflow), for the scans that find those blocks again.
+    pub fn overflow_mut(&mut self) -> &mut Overflow {
+        &mut self.overflow
     }
 
-    /// Returns whether the full queue has evicted or rejected a block since the last call.
-    pub fn take_overflowed(&mut self) -> bool {
-        std::mem::take(&mut self.overflowed)
+    fn half(&self) -> usize {
+        self.capacity.div_ceil(2)
     }
 
-    fn wake(&mut self, block: BlockId) {
-        if let Some(tracked) = self.blocks.get(&block).copied() {
-            self.set(block, tracked.health, Place::Ready);
+    fn move_to(&mut self, block: BlockId, place: Place) {
+        if let Some(tracked) = self.blocks.get(&block) {
+            self.set(block, tracked.health, place);
         }
     }
 
     fn set(&mut self, block: BlockId, health: Health, place: Place) {
-        let mut failures = 0;
-        if let Some(before) = self.blocks.remove(&block) {
-            failures = before.failures;
-            self.leave(block, before);
-        } else if self.blocks.len() >= self.tracked_max && !self.make_room(health) {
-            return;
-        }
-        match place {
-            Place::Ready => _ = self.ready.insert((health.live, block)),
-            Place::Blocked(hand) => _ = self.blocked.insert((hand, health.live, block)),
-            Place::Parked(until) => _ = self.parked.insert((until, block)),
-            Place::Watched => {}
-        }
-        self.counts.add(health);
-        self.todo_bytes = self.todo_bytes.saturating_add(health.todo_bytes);
-        if health.is_under_replicated() {
-            *self.at_risk.entry(health.live).or_default() += 1;
-        }
-        self.blocks.insert(block, Tracked { health, place, failures });
+        self.record(block, health, place, Origin::Revisit);
     }
 
-    /// Makes space for a block with this `health` by evicting a less urgent one. The victim is the least urgent block
-    /// that is ready or only waits for a replica removal. Returns whether a block was evicted.
-    fn make_room(&mut self, health: Health) -> bool {
-        self.overflowed = true;
-        let (first, last) = removal_key_range();
-        let surplus = self.blocked.range(first..=last).next_back();
-        let surplus = surplus.map(|(_, live, block)| (*live, *block));
-        match self.ready.last().copied().max(surplus) {
-            Some((live, block)) if live > health.live => {
-                self.forget(block);
-                true
+    /// Returns whether there is space for a block with this `health` at `place`, if necessary after evicting another.
+    fn make_room(&mut self, health: Health, place: Place) -> bool {
+        let if_less_urgent = |live: usize, block: BlockId| (live > health.live).then_some(block);
+        let victim = match place {
+            Place::Blocked(hand) if self.blocked_on.get(&hand) >= Some(&self.half()) => {
+                let last = self.blocked.range(keys_of(hand)).next_back();
+                last.and_then(|(_, live, block)| if_less_urgent(*live, *block))
             }
-            Some(_) | None => false,
-        }
+            Place::Ready | Place::Blocked(_) if self.waiting_at_once() >= self.capacity => {
+                let last = self.work.last_key_value();
+                last.and_then(|(live, blocks)| if_less_urgent(*live, *blocks.last()?))
+            }
+            Place::Parked(until) if self.parked.len() >= self.half() => {
+                self.parked.last().filter(|(other, _)| *other > until).map(|(_, block)| *block)
+            }
+            Place::Idle if self.idle.len() >= self.half() => {
+                self.idle.last().and_then(|(live, block)| if_less_urgent(*live, *block))
+            }
+            Place::Ready | Place::Blocked(_) | Place::Parked(_) | Place::Running | Place::Idle => {
+                return true;
+            }
+        };
+        let Some(Tracked { health, place, surveyed_in, .. }) = victim.and_then(|it| self.take(it))
+        else {
+            return false;
+        };
+        let is_work = place.is_work();
+        self.overflow.left_out(LeftOut { health, is_work, is_uncounted: true, surveyed_in });
+        true
     }
 
-    fn leave(&mut self, block: BlockId, tracked: Tracked) {
+    fn insert(&mut self, block: BlockId, tracked: Tracked) {
+        let live = tracked.health.live;
         match tracked.place {
-            Place::Ready => _ = self.ready.remove(&(tracked.health.live, block)),
+            Place::Ready => _ = self.ready.insert((live, block)),
             Place::Blocked(hand) => {
-                self.blocked.remove(&(hand, tracked.health.live, block));
+                self.blocked.insert((hand, live, block));
+                *self.blocked_on.entry(hand).or_default() += 1;
             }
-            Place::Parked(until) => _ = self.parked.remove(&(until, block)),
-            Place::Watched => {}
+            Place::Parked(until) => _ = self.parked.insert((until, block)),
+            Place::Idle => _ = self.idle.insert((live, block)),
+            Place::Running => {}
         }
-        let health = tracked.health;
-        self.counts.remove(health);
-        self.todo_bytes = self.todo_bytes.saturating_sub(health.todo_bytes);
-        if health.is_under_replicated()
-            && let Some(blocks) = self.at_risk.get_mut(&health.live)
+        if tracked.place.is_work() {
+            self.work.entry(live).or_default().insert(block);
+        }
+        self.tally.add(tracked.health);
+        self.blocks.insert(block, tracked);
+        assert!(self.waiting_at_once() <= self.capacity, "the repair queue exceeds its capacity");
+    }
+
+    fn take(&mut self, block: BlockId) -> Option<Tracked> {
+        let tracked = self.blocks.remove(&block)?;
+        let live = tracked.health.live;
+        let was_indexed = match tracked.place {
+            Place::Ready => self.ready.remove(&(live, block)),
+            Place::Blocked(hand) => {
+                let waiting = self.blocked_on.entry(hand).or_default();
+                *waiting -= 1;
+                if *waiting == 0 {
+                    self.blocked_on.remove(&hand);
+                }
+                self.blocked.remove(&(hand, live, block))
+            }
+            Place::Parked(until) => self.parked.remove(&(until, block)),
+            Place::Idle => self.idle.remove(&(live, block)),
+            Place::Running => true,
+        };
+        assert!(was_indexed, "block {block} is not at its place in the repair queue: {tracked:?}");
+        if let Some(blocks) = self.work.get_mut(&live)
+            && blocks.remove(&block)
+            && blocks.is_empty()
         {
-            *blocks -= 1;
-            if *blocks == 0 {
-                self.at_risk.remove(&health.live);
-            }
+            self.work.remove(&live);
         }
+        self.tally.remove(tracked.health);
+        Some(tracked)
     }
 }
 
-/// Returns the first and last possible keys in `blocked` of the blocks that are waiting for a replica removal.
-fn removal_key_range() -> ((Resource, usize, BlockId), (Resource, usize, BlockId)) {
-    let first = (Resource::Deletions(NodeId(0)), 0, BlockId(0));
-    (first, (Resource::Deletions(NodeId(u32::MAX)), usize::MAX, BlockId(u64::MAX)))
-}
-
-impl Counts {
-    fn add(&mut self, health: Health) {
-        self.under_replicated += u64::from(health.is_under_replicated());
-        self.missing += u64::from(health.is_missing());
-        self.corrupt += u64::from(health.is_corrupt());
-        self.degraded_stripes += u64::from(health.counts_stripe);
-    }
-
-    fn remove(&mut self, health: Health) {
-        self.under_replicated -= u64::from(health.is_under_replicated());
-        self.missing -= u64::from(health.is_missing());
-        self.corrupt -= u64::from(health.is_corrupt());
-        self.degraded_stripes -= u64::from(health.counts_stripe);
-    }
+/// Returns the possible keys in `blocked` of the blocks that are waiting for the resource `hand`.
+fn keys_of(hand: Resource) -> RangeInclusive<(Resource, usize, BlockId)> {
+    (hand, 0, BlockId(0))..=(hand, usize::MAX, BlockId(u64::MAX))
 }
 
 #[cfg(test)]
-mod tests {
-    use std::time::Duration;
-
-    use super::*;
-
-    fn live(live: usize) -> Health {
-        Health { live, wanted: 3, bad: 0, todo_bytes: 10, counts_stripe: false }
-    }
-
-    fn drain(queue: &mut RepairQueue) -> Vec<u64> {
-        std::iter::from_fn(|| queue.pop_ready()).map(|block| block.0).collect()
-    }
-
-    #[test]
-    fn the_block_nearest_to_loss_comes_first_then_the_order_of_ids() {
-        let mut queue = RepairQueue::new(10);
-        for (block, replicas) in [(1, 2), (2, 1), (3, 2), (4, 1)] {
-            queue.make_ready(BlockId(block), live(replicas));
-        }
-        queue.make_ready(BlockId(3), live(1));
-        assert_eq!(drain(&mut queue), [2, 3, 4, 1]);
-    }
-
-    #[test]
-    fn a_parked_block_is_ready_at_its_time_and_not_before() {
-        let mut queue = RepairQueue::new(10);
-        let until = Duration::from_secs(5);
-        queue.park(BlockId(1), live(1), until);
-        queue.unpark_due(until.saturating_sub(Duration::from_nanos(1)));
-        assert!(!queue.has_ready() && queue.is_parked(BlockId(1)));
-        assert_eq!(queue.waiting(), 1);
-        queue.unpark_due(until);
-        assert_eq!(drain(&mut queue), [1]);
-    }
-
-    #[test]
-    fn budget_wakes_the_most_urgent_of_the_blocks_that_wait_for_it() {
-        let mut queue = RepairQueue::new(10);
-        let (one, other) = (Resource::Sends(NodeId(1)), Resource::Receives(NodeId(1)));
-        for (block, replicas, hand) in [(1, 2, one), (2, 1, one), (3, 1, one), (4, 1, other)] {
-            queue.block_on(BlockId(block), live(replicas), hand);
-        }
-        assert_eq!(queue.hands(), [one, other]);
-        queue.unblock(one, 2);
-        assert_eq!(drain(&mut queue), [2, 3]);
-        queue.unblock(other, 2);
-        assert_eq!(drain(&mut queue), [4]);
-        assert_eq!(queue.hands(), [one]);
-    }
-
-    #[test]
-    fn counts_follow_every_change_of_health() {
-        let mut queue = RepairQueue::new(10);
-        queue.watch(BlockId(1), live(0));
-        queue.make_ready(
-            BlockId(2),
-            Health { live: 3, wanted: 3, bad: 1, todo_bytes: 0, counts_stripe: false },
-        );
-        let counts = Counts { under_replicated: 1, missing: 1, corrupt: 1, degraded_stripes: 0 };
-        assert_eq!(queue.counts(), counts);
-        assert_eq!((queue.at_risk(), queue.todo_bytes()), (&BTreeMap::from([(0, 1)]), 10));
-        queue.make_ready(BlockId(1), live(1));
-        assert_eq!(queue.counts(), Counts { missing: 0, ..counts });
-        queue.forget(BlockId(1));
-        queue.forget(BlockId(2));
-        assert_eq!(queue.counts(), Counts::default());
-        assert_eq!((queue.at_risk(), queue.todo_bytes()), (&BTreeMap::new(), 0));
-    }
-
-    #[test]
-    fn those_that_wait_are_told_the_nearest_to_loss_first() {
-        let mut queue = RepairQueue::new(10);
-        for (block, replicas) in [(1, 2), (2, 1), (3, 2), (4, 0), (5, 1)] {
-            queue.make_ready(BlockId(block), live(replicas));
-        }
-        queue.park(BlockId(2), live(1), Duration::from_secs(1));
-        queue.watch(BlockId(4), live(0));
-        queue.watch(BlockId(5), live(1));
-        let nearest = |count| queue.nearest_to_loss(count).into_iter().map(|id| id.0).collect();
-        let (all, two, none): (Vec<u64>, Vec<u64>, Vec<u64>) = (nearest(9), nearest(2), nearest(0));
-        assert_eq!((all, two, none), (vec![4, 2, 1, 3], vec![4, 2], Vec::new()));
-    }
-
-    #[test]
-    fn at_the_bound_the_least_urgent_give_way_and_it_is_said() {
-        let mut queue = RepairQueue::new(2);
-        queue.make_ready(BlockId(1), live(2));
-        queue.make_ready(BlockId(2), live(2));
-        assert!(!queue.take_overflowed());
-        queue.make_ready(BlockId(3), live(2));
-        assert!(queue.take_overflowed());
-        queue.make_ready(BlockId(4), live(1));
-        assert_eq!(drain(&mut queue), [4, 1]);
-    }
-
-    #[test]
-    fn at_the_bound_what_waits_to_lose_a_replica_gives_way_though_it_is_not_ready() {
-        let mut queue = RepairQueue::new(2);
-        queue.block_on(BlockId(1), live(4), Resource::Deletions(NodeId(9)));
-        queue.block_on(BlockId(2), live(2), Resource::Sends(NodeId(9)));
-        queue.make_ready(BlockId(3), live(1));
-        queue.make_ready(BlockId(4), live(1));
-        assert_eq!(drain(&mut queue), [3]);
-        assert_eq!((queue.waiting(), queue.take_overflowed()), (1, true));
-    }
-
-    #[test]
-    fn failures_are_counted_until_the_block_is_forgotten() {
-        let mut queue = RepairQueue::new(2);
-        queue.make_ready(BlockId(1), live(2));
-        assert_eq!(queue.count_failure(BlockId(1)), 1);
-        queue.park(BlockId(1), live(2), Duration::ZERO);
-        assert_eq!(queue.count_failure(BlockId(1)), 2);
-        queue.forget(BlockId(1));
-        queue.make_ready(BlockId(1), live(2));
-        assert_eq!(queue.count_failure(BlockId(1)), 1);
-    }
-}
+mod tests;

@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use doldam_proto::id::{BlockId, NodeId};
+use doldam_runtime::limit::Limit;
 
 use super::{Balance, Fill};
 use crate::engine::cluster::{Cluster, Node, Uptime};
@@ -26,7 +27,7 @@ use crate::engine::repair::{PlannerContext, RepairPlanner};
 use crate::engine::tables::StoreError;
 
 /// The maximum number of blocks examined per source node in one poll.
-const SLICE_BLOCKS: usize = 128;
+const SLICE_BLOCKS: Limit = Limit::new("namenode.balancer_scan", 128);
 /// The maximum number of source nodes examined in one poll.
 const SOURCES_PER_POLL: usize = 8;
 /// The delay before the balancer looks for movable blocks again, after a search that started no move.
@@ -249,7 +250,7 @@ impl RepairPlanner {
             return Ok(());
         }
         let mut cursor = balancing.cursors.get(&from).copied().unwrap_or_default();
-        let blocks = view::blocks_of_node(around.tables, from, cursor.after, SLICE_BLOCKS)?;
+        let blocks = view::blocks_of_node(around.tables, from, cursor.after, SLICE_BLOCKS.get())?;
         let (mut is_stopped, mut met_busy) = (false, false);
         for id in &blocks {
             if self.is_busy(*id, balance) {
@@ -268,7 +269,7 @@ impl RepairPlanner {
             }
             cursor.after = Some(*id);
         }
-        let is_at_end = blocks.len() < SLICE_BLOCKS && !is_stopped;
+        let is_at_end = blocks.len() < SLICE_BLOCKS.get() && !is_stopped;
         if let Some(balancing) = self.balancing.as_mut() {
             balancing.is_inconclusive |= met_busy;
             if is_at_end && !cursor.has_moved {

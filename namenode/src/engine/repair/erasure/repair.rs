@@ -13,6 +13,7 @@ use crate::engine::placement::stripe::{in_service, stays};
 use crate::engine::repair::assess::Assessment;
 use crate::engine::repair::copy::budget::Resource;
 use crate::engine::repair::copy::task::{CopyReason, CopyTask};
+use crate::engine::repair::overflow::Origin;
 use crate::engine::repair::{Action, PlannerContext, RepairPlanner};
 use crate::engine::tables::StoreError;
 
@@ -161,7 +162,7 @@ impl RepairPlanner {
                 && let Some(fellow) = view::block(around.tables, member.id)?
                 && !fellow.unlinked
             {
-                self.consider_block(&fellow, around);
+                self.consider_block(&fellow, Origin::Revisit, around);
             }
         }
         Ok(())

@@ -18,13 +18,14 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque, btree_map};
 use std::time::Duration;
 
 use doldam_proto::id::{BlockId, Generation, NodeId};
+use doldam_runtime::limit::Limit;
 
 use crate::engine::cluster::Uptime;
 
 /// The maximum number of deletions in flight to one node.
-pub const DELETIONS_PENDING_MAX: usize = 4096;
+pub const DELETIONS_PENDING_MAX: Limit = Limit::new("namenode.deletions_pending", 4096);
 /// The maximum number of deletions queued for one node.
-pub const DROPS_WAITING_MAX: usize = 100_000;
+pub const DROPS_WAITING_MAX: Limit = Limit::new("namenode.deletions_waiting", 100_000);
 /// The delay before a command that could not be sent is issued again.
 const UNSENT_FOR: Duration = Duration::from_secs(1);
 
@@ -107,7 +108,7 @@ impl Deletions {
         let replica = (drop.block, drop.generation);
         if let Some(why) = waiting.why.get_mut(&replica) {
             *why = drop.why;
-        } else if waiting.order.len() < DROPS_WAITING_MAX {
+        } else if waiting.order.len() < DROPS_WAITING_MAX.get() {
             waiting.order.push_back(replica);
             waiting.why.insert(replica, drop.why);
         }
@@ -115,7 +116,7 @@ impl Deletions {
 
     /// Takes the next queued deletion for `node`, unless the node has too many in flight.
     pub fn next_for(&mut self, node: NodeId) -> Option<Deletion> {
-        if self.working.get(&node).is_some_and(|working| *working >= DELETIONS_PENDING_MAX) {
+        if self.working.get(&node).is_some_and(|working| *working >= DELETIONS_PENDING_MAX.get()) {
             return None;
         }
         let waiting = self.waiting.get_mut(&node)?;
@@ -321,17 +322,20 @@ mod tests {
     #[test]
     fn a_node_works_on_a_bounded_number_of_drops() {
         let mut drops = Deletions::default();
-        for block in 0..=DELETIONS_PENDING_MAX as u64 {
+        for block in 0..=DELETIONS_PENDING_MAX.get() as u64 {
             drops.push(NODE, drop_of(BlockId(block), 1));
         }
-        for order in 0..DELETIONS_PENDING_MAX as u64 {
+        for order in 0..DELETIONS_PENDING_MAX.get() as u64 {
             let next = drops.next_for(NODE).unwrap();
             drops.ordered(order, NODE, &next, UNTIL);
         }
         assert_eq!(drops.next_for(NODE), None);
         let answered = (drops.answered(NODE, 0), drops.answered(NODE, 0));
         assert_eq!(answered, (Some(BlockId(0)), None));
-        assert_eq!(drops.next_for(NODE).unwrap().block, BlockId(DELETIONS_PENDING_MAX as u64));
+        assert_eq!(
+            drops.next_for(NODE).unwrap().block,
+            BlockId(DELETIONS_PENDING_MAX.get() as u64)
+        );
         assert_eq!(drops.waiting(), 0);
     }
 

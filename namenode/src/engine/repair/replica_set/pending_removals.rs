@@ -19,13 +19,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use doldam_proto::id::{BlockId, NodeId};
+use doldam_runtime::limit::Limit;
 use doldam_runtime::planted::{Safeguard, is_off};
 
 use super::deletions::Key;
 use crate::engine::cluster::Uptime;
 
 /// The maximum number of pending removals.
-pub const PARTINGS_MAX: usize = 65_536;
+pub const PARTINGS_MAX: Limit = Limit::new("namenode.removals_pending", 65_536);
 /// A block whose removal has been pending this long is assessed again: it may have been deleted, or its other locations
 /// may have changed.
 const REASSESS_AFTER: Duration = Duration::from_mins(1);
@@ -197,7 +198,7 @@ impl PendingRemovals {
 
     /// Returns how many more removals may be pending.
     pub fn room(&self) -> usize {
-        PARTINGS_MAX.saturating_sub(self.under_way.len())
+        PARTINGS_MAX.get().saturating_sub(self.under_way.len())
     }
 
     fn end(&mut self, block: BlockId) -> Option<PendingEntry> {
@@ -292,7 +293,7 @@ mod tests {
         for block in &blocks {
             assert!(waits(&mut pending_removals, SINCE, parting(*block, &[2, 3])));
         }
-        assert_eq!(pending_removals.room(), PARTINGS_MAX - 1000);
+        assert_eq!(pending_removals.room(), PARTINGS_MAX.get() - 1000);
         pending_removals.shown(NodeId(3), SINCE);
         pending_removals.shown(NodeId(2), SINCE);
         assert_eq!(all_due(&mut pending_removals, SINCE), blocks);

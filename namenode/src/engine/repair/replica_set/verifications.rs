@@ -8,15 +8,16 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use doldam_proto::fingerprint::ReplicaId;
 use doldam_proto::id::{BlockId, NodeId};
+use doldam_runtime::limit::Limit;
 
 use crate::engine::cluster::Uptime;
 
 /// The maximum number of verifications in flight to one node.
-pub const RUNNING_MAX: usize = 128;
+pub const RUNNING_MAX: Limit = Limit::new("namenode.verifications_running", 128);
 /// A node gets no further verification while those in flight cover this many bytes.
 const RUNNING_BYTES_MAX: u64 = 256 << 20;
 /// The maximum number of verifications queued for one node.
-const WAITING_MAX: usize = 100_000;
+const WAITING_MAX: Limit = Limit::new("namenode.verifications_waiting", 100_000);
 
 /// The position of a new request in its node's queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -76,7 +77,7 @@ impl Verifications {
     pub fn request(&mut self, now: Uptime, node: NodeId, block: BlockId, priority: Priority) {
         let queue = self.nodes.entry(node).or_default();
         queue.expire(now);
-        let has_room = queue.waiting.len() < WAITING_MAX;
+        let has_room = queue.waiting.len() < WAITING_MAX.get();
         if !(has_room || priority == Priority::Urgent) || !queue.known.insert(block) {
             return;
         }
@@ -103,7 +104,7 @@ impl Verifications {
     /// none, or the node has enough in flight.
     pub fn next_for(&mut self, node: NodeId) -> Option<(BlockId, u64)> {
         let has_room = |queue: &&mut NodeQueue| {
-            queue.running.len() < RUNNING_MAX && queue.running_bytes < RUNNING_BYTES_MAX
+            queue.running.len() < RUNNING_MAX.get() && queue.running_bytes < RUNNING_BYTES_MAX
         };
         let queue = self.nodes.get_mut(&node).filter(has_room)?;
         let block = queue.waiting.pop_front()?;
@@ -179,13 +180,13 @@ mod tests {
 
     #[test]
     fn a_node_gets_a_bounded_amount_of_work_and_the_urgent_part_first() {
-        for (length, count) in [(1, RUNNING_MAX), (RUNNING_BYTES_MAX / 2, 2), (1 << 30, 1)] {
+        for (length, count) in [(1, RUNNING_MAX.get()), (RUNNING_BYTES_MAX / 2, 2), (1 << 30, 1)] {
             let mut checks = Verifications::default();
-            for block in 1..=WAITING_MAX as u64 + 1 {
+            for block in 1..=WAITING_MAX.get() as u64 + 1 {
                 checks.request(Duration::ZERO, NODE, BlockId(block), Priority::Normal);
             }
             checks.request(Duration::ZERO, NODE, BlockId(0), Priority::Urgent);
-            assert_eq!(checks.nodes[&NODE].known.len(), WAITING_MAX);
+            assert_eq!(checks.nodes[&NODE].known.len(), WAITING_MAX.get());
             assert_eq!(issue(&mut checks, length), (0..count as u64).collect::<Vec<_>>());
             checks.answered(NODE, 0);
             assert_eq!(issue(&mut checks, length), [count as u64]);

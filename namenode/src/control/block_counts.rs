@@ -1,0 +1,46 @@
+//! The numbers of unhealthy blocks that the cluster report, the metrics and `/health` show.
+
+use super::shared_state::ClusterState;
+use crate::driver::Driver;
+use crate::engine::cluster::Node;
+use crate::engine::namespace::view;
+use crate::engine::repair::tally::Counts;
+use crate::engine::tables::{StoreError, Tables};
+
+impl ClusterState {
+    /// Returns the numbers of unhealthy blocks, including those of open files.
+    ///
+    /// Each replica that may be lost, and that the repair planner has not counted, counts as an under-replicated block.
+    /// That applies to a datanode without a confirmed block report, and to one that has only just gone offline. So the
+    /// number may be too high for a while, but not too low.
+    pub(crate) fn block_counts(
+        &self,
+        driver: &Driver,
+        tables: &dyn Tables,
+    ) -> Result<Counts, StoreError> {
+        // Read the planner's counts before the datanodes' states. The counts may omit a block because its datanode has
+        // just reconnected. In this order, that datanode is still seen as unconfirmed.
+        let (own, counted) = self.own_counts();
+        let reported = self.repair().counts;
+        let cluster = self.cluster();
+        let is_unsure = |node: &&Node| {
+            if node.standing().is_lost() {
+                !counted.contains(&node.identity.id)
+            } else {
+                !(node.standing().is_live() && node.confirmed)
+            }
+        };
+        let totals = view::totals(tables)?;
+        let mut at_most = own.under_replicated.max(totals.under_replicated);
+        for node in cluster.with_forgotten().filter(is_unsure) {
+            at_most += view::replica_sum(tables, node.identity.id)?.count;
+        }
+        let committed = at_most.max(reported.under_replicated).min(totals.blocks);
+        let open = driver.reservations().under_replicated(&cluster).count() as u64;
+        Ok(Counts {
+            under_replicated: committed + open,
+            corrupt: totals.corrupt.max(reported.corrupt),
+            ..reported
+        })
+    }
+}

@@ -1,0 +1,196 @@
+//! Assesses the blocks that events name and that scans find, and gives each its place in the repair queue.
+
+use doldam_proto::id::{BlockId, NodeId};
+use doldam_runtime::limit::Limit;
+
+use super::assess::Assessment;
+use super::overflow::Origin;
+use super::policy::maintenance;
+use super::replica_set::over_replicated;
+use super::scan::PassSlice;
+use super::under_replicated::Place;
+use super::{PlannerContext, RepairPlanner};
+use crate::engine::cluster::{Cluster, Uptime};
+use crate::engine::namespace::view::{self, Block};
+use crate::engine::tables::StoreError;
+
+/// The maximum number of blocks that each scan examines per poll.
+const SLICE_BLOCKS: Limit = Limit::new("namenode.repair_scan", 128);
+
+impl RepairPlanner {
+    /// Assesses the next batch of each running scan, and of the blocks whose retry time has come.
+    pub(super) fn scan(
+        &mut self,
+        now: Uptime,
+        around: &PlannerContext<'_>,
+    ) -> Result<(), StoreError> {
+        // The queue must be able to take a batch, or it would refuse work before any of it was tried.
+        let count = SLICE_BLOCKS.get().min(self.limits.tracked_max.div_ceil(4));
+        self.queue.unpark_due(now, count);
+        self.survey(now, count, around)?;
+        if self.queue.overflow_mut().take_misplaced() {
+            self.scans.repeat_placement();
+        }
+        let slice = self.scans.next_slice(now, count, &self.queue, around.tables)?;
+        for block in slice.tracked {
+            self.queue.unpark(block);
+            self.consider_from(block, Origin::Revisit, around)?;
+        }
+        for block in slice.found {
+            self.consider_from(block, Origin::Revisit, around)?;
+        }
+        if let Some(node) = slice.scanned {
+            self.node_scanned(node, around.cluster);
+        }
+        if let Some(pass) = slice.leaving {
+            let needy = self.consider_pass(&pass, around)?;
+            self.scans.passed(now, &pass, needy);
+        }
+        Ok(())
+    }
+
+    fn survey(
+        &mut self,
+        now: Uptime,
+        count: usize,
+        around: &PlannerContext<'_>,
+    ) -> Result<(), StoreError> {
+        if let Some(nodes) = self.surveys.begin_if_due(now, &mut self.queue, around.cluster) {
+            for node in nodes {
+                self.scans.stop_node(*node);
+            }
+        }
+        let Some((source, blocks)) = self.surveys.next_batch(count, around.tables)? else {
+            return Ok(());
+        };
+        for id in blocks {
+            let Some(block) = self.needed_block(id, around)? else { continue };
+            if self.surveys.belongs_to(&block, source) {
+                self.consider_block(&block, Origin::Survey, around);
+                self.consider_fellows(&block, around)?;
+            }
+        }
+        self.counted.extend(self.surveys.batch_done(now, &mut self.queue).unwrap_or_default());
+        Ok(())
+    }
+
+    /// Handles the end of a scan of a datanode's blocks. They are all counted if they all fit in the queue.
+    fn node_scanned(&mut self, node: NodeId, cluster: &Cluster) {
+        if self.queue.overflow().has_blocks() {
+            self.surveys.hurry();
+        } else if cluster.standing(node).is_lost() {
+            self.counted.insert(node);
+        }
+    }
+
+    /// Schedules the assessment of all blocks that need attention, because their repair may have become possible.
+    pub(super) fn reconsider_all(&mut self) {
+        self.scans.start_tracked();
+        if self.queue.overflow().has_blocks() {
+            self.surveys.hurry();
+        }
+    }
+
+    /// Assesses a batch of blocks of a node that is draining or in maintenance, and returns how many still need a copy
+    /// before the node may go offline.
+    fn consider_pass(
+        &mut self,
+        pass: &PassSlice,
+        around: &PlannerContext<'_>,
+    ) -> Result<u64, StoreError> {
+        let cluster = around.cluster;
+        let is_confirmed = |id: &NodeId| cluster.node(*id).is_some_and(|node| node.confirmed);
+        let needs = |block: &Block| {
+            let mut assessment = Assessment::of(block, cluster);
+            // An administrator may stop the node once no block needs a copy. So count only replicas that a block report
+            // has confirmed.
+            assessment.live.retain(is_confirmed);
+            match assessment.under_parity() {
+                Some(stripe) if stripe.survives_maintenance => false,
+                _ => assessment.live.is_empty() || maintenance::copies_needed(&assessment) > 0,
+            }
+        };
+        let mut needy = 0;
+        for id in &pass.blocks {
+            let Some(block) = self.needed_block(*id, around)? else { continue };
+            self.consider_block(&block, Origin::Revisit, around);
+            self.consider_fellows(&block, around)?;
+            needy += u64::from(needs(&block));
+        }
+        Ok(needy)
+    }
+
+    /// Assesses a block that may have changed. It becomes ready for planning, waits for an event, or leaves the queue.
+    pub(super) fn consider(
+        &mut self,
+        id: BlockId,
+        around: &PlannerContext<'_>,
+    ) -> Result<(), StoreError> {
+        self.consider_from(id, Origin::Change, around)
+    }
+
+    fn consider_from(
+        &mut self,
+        id: BlockId,
+        origin: Origin,
+        around: &PlannerContext<'_>,
+    ) -> Result<(), StoreError> {
+        let Some(block) = self.needed_block(id, around)? else { return Ok(()) };
+        self.consider_block(&block, origin, around);
+        self.consider_fellows(&block, around)
+    }
+
+    /// Returns the block, or forgets it if it was deleted.
+    pub(super) fn needed_block(
+        &mut self,
+        id: BlockId,
+        around: &PlannerContext<'_>,
+    ) -> Result<Option<Block>, StoreError> {
+        let block = view::block(around.tables, id)?.filter(|block| !block.unlinked);
+        if block.is_none() {
+            self.forget(id);
+        }
+        Ok(block)
+    }
+
+    pub(super) fn consider_block(
+        &mut self,
+        block: &Block,
+        origin: Origin,
+        around: &PlannerContext<'_>,
+    ) {
+        let id = block.id;
+        let assessment = Assessment::of(block, around.cluster);
+        self.cancel_unneeded(block, &assessment, around);
+        if maintenance::copies_needed(&assessment) > 0 {
+            for node in &assessment.leaving {
+                self.scans.still_needed(*node);
+            }
+        }
+        let under_way = self.tasks.of_block(id).count();
+        let place = if self.removing.contains_key(&id) {
+            Place::Running
+        } else if assessment.copies_needed() > under_way
+            || over_replicated::removal(&assessment, around.cluster, None).is_some()
+        {
+            match self.queue.place(id) {
+                Some((parked @ Place::Parked(_), _)) => parked, // It keeps its retry time.
+                Some(_) | None => Place::Ready,
+            }
+        } else if assessment.is_settled() && under_way == 0 {
+            return self.forget(id);
+        } else {
+            self.pending_removals.forget(id);
+            if under_way > 0 { Place::Running } else { Place::Idle }
+        };
+        self.queue.record(id, assessment.health(), place, origin);
+    }
+
+    pub(super) fn forget(&mut self, id: BlockId) {
+        self.queue.forget(id);
+        self.pending_removals.forget(id);
+        self.disputes.forget(id);
+        self.failed.remove(&id);
+        self.resumable.remove(&id);
+    }
+}

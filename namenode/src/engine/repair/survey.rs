@@ -1,0 +1,223 @@
+//! Surveys: scans that visit each block that may be unhealthy exactly once, to count it and to refill the repair queue.
+//!
+//! A block is unhealthy only if the metadata records it as mis-replicated, or if one of its datanodes is offline. So a
+//! survey reads the blocks of each offline datanode and then the mis-replicated ones, and its cost does not depend on
+//! the healthy part of the cluster. A block that several of these sources list belongs to the first.
+//!
+//! A survey never pauses for a full queue: it must finish the count, and find the blocks that are closest to loss. The
+//! next one starts where the queue first lacked space, so that blocks whose repair keeps failing cannot starve others.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
+
+use doldam_proto::fingerprint::bucket_of;
+use doldam_proto::id::{BlockId, NodeId};
+use doldam_runtime::planted::{Safeguard, is_off};
+
+use super::scan::Rest;
+use super::under_replicated::RepairQueue;
+use crate::engine::cluster::{Cluster, Node, Uptime};
+use crate::engine::namespace::view::{self, Block};
+use crate::engine::tables::{StoreError, Tables};
+
+/// The shortest interval between two surveys while all blocks fit in the queue. They only guard against missed events.
+pub const SURVEY_EVERY: Duration = Duration::from_mins(1);
+/// The shortest interval between two surveys while blocks are outside the queue, unless the queue runs out of work.
+pub const RECOUNT_EVERY: Duration = Duration::from_secs(5);
+
+/// A list of blocks in the metadata.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Source {
+    /// The blocks with a good replica on this datanode.
+    Node(NodeId),
+    /// The blocks recorded as mis-replicated.
+    Misreplicated,
+}
+
+/// The part of a source that follows `after` and ends with `last`.
+#[derive(Debug, Clone, Copy)]
+struct Segment {
+    source: Source,
+    after: Option<BlockId>,
+    last: Option<BlockId>,
+}
+
+/// The schedule of the surveys, and the position of the running one.
+#[derive(Debug)]
+pub struct Surveys {
+    /// What the running survey has yet to read; empty if none is running.
+    segments: VecDeque<Segment>,
+    /// The datanodes whose blocks the latest survey reads.
+    nodes: BTreeSet<NodeId>,
+    /// The datanodes that have been offline since the latest survey began.
+    offline: BTreeSet<NodeId>,
+    /// Where the latest batch began.
+    batch: Option<Segment>,
+    /// Where the next survey starts.
+    resume: Option<Segment>,
+    is_wanted: bool,
+    has_completed: bool,
+    rest: Rest,
+    /// The queue's count of started repairs when the latest survey began.
+    repairs_before: u64,
+}
+
+impl Source {
+    fn read(
+        self,
+        tables: &dyn Tables,
+        after: Option<BlockId>,
+        count: usize,
+    ) -> Result<Vec<BlockId>, StoreError> {
+        match self {
+            Self::Node(node) => view::blocks_of_node(tables, node, after, count),
+            Self::Misreplicated => view::debts(tables, after.unwrap_or(BlockId(0)), count),
+        }
+    }
+
+    /// Returns the key by which the source sorts a block.
+    fn key(self, block: BlockId) -> (u32, BlockId) {
+        match self {
+            Self::Node(_) => (bucket_of(block), block),
+            Self::Misreplicated => (0, block),
+        }
+    }
+}
+
+impl Surveys {
+    /// Creates a schedule whose first survey is due immediately.
+    pub fn new(now: Uptime) -> Self {
+        Self {
+            segments: VecDeque::new(),
+            nodes: BTreeSet::new(),
+            offline: BTreeSet::new(),
+            batch: None,
+            resume: None,
+            is_wanted: true,
+            has_completed: false,
+            rest: Rest::new(now),
+            repairs_before: 0,
+        }
+    }
+
+    /// Requests a complete survey that begins after this call.
+    pub fn hurry(&mut self) {
+        self.is_wanted = true;
+    }
+
+    /// Records that a datanode is no longer offline.
+    pub fn node_returned(&mut self, node: NodeId) {
+        self.offline.remove(&node);
+    }
+
+    /// Returns whether a survey is running or was requested.
+    pub fn has_work(&self) -> bool {
+        self.is_wanted || !self.segments.is_empty()
+    }
+
+    /// Returns whether the first survey has ended.
+    pub fn has_completed(&self) -> bool {
+        self.has_completed
+    }
+
+    /// Starts a survey if one is due. Returns the datanodes whose blocks it will read.
+    pub fn begin_if_due(
+        &mut self,
+        now: Uptime,
+        queue: &mut RepairQueue,
+        cluster: &Cluster,
+    ) -> Option<&BTreeSet<NodeId>> {
+        if !self.segments.is_empty() || !self.is_due(now, queue) {
+            return None;
+        }
+        let ids = |is_wanted: &dyn Fn(&Node) -> bool| {
+            let nodes = cluster.with_forgotten();
+            nodes.filter(|node| is_wanted(node)).map(|node| node.identity.id).collect()
+        };
+        // A datanode that is leaving has scans of its own, but the queue may have refused their blocks too.
+        let has_overflowed = queue.overflow().has_blocks();
+        self.offline = ids(&|node| node.standing().is_lost());
+        self.nodes = ids(&|node| {
+            node.standing().is_lost() || (has_overflowed && !node.mode.is_in_service())
+        });
+        if is_off(Safeguard::RescanAfterOverflow) {
+            self.nodes.clear();
+        }
+        let sources = self.nodes.iter().copied().map(Source::Node).chain([Source::Misreplicated]);
+        self.segments = segments(sources, self.resume.take());
+        self.batch = None;
+        self.is_wanted = false;
+        self.repairs_before = queue.repairs_started();
+        self.rest.begin();
+        queue.overflow_mut().begin_survey();
+        Some(&self.nodes)
+    }
+
+    fn is_due(&self, now: Uptime, queue: &RepairQueue) -> bool {
+        let interval = if queue.overflow().has_blocks() { RECOUNT_EVERY } else { SURVEY_EVERY };
+        // Without progress, the next survey would only find the same blocks.
+        let needs_refill = queue.is_running_low() && queue.repairs_started() > self.repairs_before;
+        self.is_wanted || needs_refill || self.rest.is_over(now, interval)
+    }
+
+    /// Returns up to `count` further blocks of the running survey with their source, or `None` if no survey is running.
+    /// Call [`batch_done`](Self::batch_done) once they are assessed.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read.
+    pub fn next_batch(
+        &mut self,
+        count: usize,
+        tables: &dyn Tables,
+    ) -> Result<Option<(Source, Vec<BlockId>)>, StoreError> {
+        while let Some(segment) = self.segments.pop_front() {
+            let source = segment.source;
+            let mut blocks = source.read(tables, segment.after, count)?;
+            if let Some(last) = segment.last {
+                blocks.retain(|block| source.key(*block) <= source.key(last));
+            }
+            if blocks.len() == count {
+                self.segments.push_front(Segment { after: blocks.last().copied(), ..segment });
+            }
+            if !blocks.is_empty() || self.segments.is_empty() {
+                self.batch = Some(segment);
+                self.rest.add(blocks.len());
+                return Ok(Some((source, blocks)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns whether the survey counts `block` when it finds it in `source`.
+    pub fn belongs_to(&self, block: &Block, source: Source) -> bool {
+        let first = block.good.iter().copied().filter(|node| self.nodes.contains(node)).min();
+        first.map_or(Source::Misreplicated, Source::Node) == source
+    }
+
+    /// Ends a batch. If it was the last one, returns the offline datanodes whose blocks are now counted.
+    pub fn batch_done(&mut self, now: Uptime, queue: &mut RepairQueue) -> Option<BTreeSet<NodeId>> {
+        if self.resume.is_none() && queue.overflow().most_urgent().is_some() {
+            self.resume = self.batch;
+        }
+        if !self.segments.is_empty() {
+            return None;
+        }
+        self.has_completed = true;
+        self.rest.end(now);
+        queue.overflow_mut().end_survey();
+        Some(std::mem::take(&mut self.offline))
+    }
+}
+
+/// Returns the segments that cover the sorted `sources` once, starting at `resume` and wrapping around.
+fn segments(sources: impl Iterator<Item = Source>, resume: Option<Segment>) -> VecDeque<Segment> {
+    let mut segments: VecDeque<Segment> =
+        sources.map(|source| Segment { source, after: None, last: None }).collect();
+    let Some(Segment { source, after, .. }) = resume else { return segments };
+    segments.rotate_left(segments.partition_point(|segment| segment.source < source));
+    if segments[0].source == source && after.is_some() {
+        segments[0].after = after;
+        segments.push_back(Segment { source, after: None, last: after });
+    }
+    segments
+}
