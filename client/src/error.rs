@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use doldam_proto::FsError;
 use doldam_proto::digest::FileDigest;
-use doldam_proto::error::ErrorKind;
+use doldam_proto::error::{ErrorKind, PlacementRejection};
 use doldam_proto::id::BlockId;
 use doldam_proto::node::NodeAddress;
 use doldam_proto::path::PathError;
@@ -248,8 +248,8 @@ impl ClientError {
                 "run `doldam fsck {path}`, and start the datanodes that store its replicas"
             )),
             Self::BlockUnwritable { .. } => Some(
-                "run `doldam doctor` on this machine: it shows datanodes that are dead, full, or unreachable at their \
-                 advertised address"
+                "run `doldam doctor` on this machine: it shows failed disks, and datanodes that are dead, full, or \
+                 unreachable at their advertised address"
                     .to_owned(),
             ),
             Self::DigestMismatch { path, .. } => {
@@ -365,9 +365,7 @@ fn refusal_next_step(refusal: &FsError) -> Option<String> {
                 "delete files under {path}, or ask a superuser to raise its quota (`doldam quota set`)"
             )
         }
-        FsError::NoDatanodes { .. } => {
-            "check `doldam admin report`, then start datanodes or free space on them".to_owned()
-        }
+        FsError::NoDatanodes { refusals, .. } => placement_next_step(refusals).to_owned(),
         FsError::NotLeader { leader } if leader.is_empty() => RESTORE_QUORUM.to_owned(),
         FsError::NotLeader { .. } | FsError::Unavailable { .. } => {
             "try again shortly".to_owned()
@@ -391,6 +389,18 @@ fn refusal_next_step(refusal: &FsError) -> Option<String> {
         | FsError::NotRegistered { .. } => return None,
     };
     Some(step)
+}
+
+/// Returns the next step after no datanode accepted a block. It mentions free space only if a datanode is full.
+fn placement_next_step(refusals: &[PlacementRejection]) -> &'static str {
+    let is_named = |cause: &str| refusals.iter().any(|refusal| refusal.reason.contains(cause));
+    if is_named("disk failure") {
+        "run `doldam admin disk ls`, mount or replace the failed disks, and restart their datanodes"
+    } else if is_named("dead") || is_named("suspect") || !is_named("full") {
+        "check `doldam admin report`, then start datanodes or return them to service"
+    } else {
+        "check `doldam admin report`, then add datanodes or disks, or free space on them"
+    }
 }
 
 /// Returns whether any of the namenodes that were tried reported that it cannot reach a quorum.

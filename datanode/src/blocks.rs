@@ -128,6 +128,12 @@ pub(crate) enum StoreError {
         /// One of the data directories that lack free inodes.
         path: PathBuf,
     },
+    /// The data directory of the block has failed.
+    #[error("the data directory {} has failed", path.display())]
+    FolderFailed {
+        /// The data directory.
+        path: PathBuf,
+    },
     /// Every data directory has failed.
     #[error("every data directory has failed")]
     NoFolder,

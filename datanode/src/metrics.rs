@@ -86,6 +86,7 @@ pub(crate) struct Metrics {
     sync_seconds: Family<FolderLabels, Gauge<f64, AtomicU64>>,
     failed_folders: Gauge,
     folder_failed: Family<FolderLabels, Gauge>,
+    folder_draining: Family<FolderLabels, Gauge>,
     heartbeats: Counter,
 }
 
@@ -110,6 +111,7 @@ pub(crate) struct FolderGauges {
     pub(crate) free_inodes: Option<u64>,
     pub(crate) sync_us: u64,
     pub(crate) failed: bool,
+    pub(crate) draining: bool,
 }
 
 impl Metrics {
@@ -144,6 +146,7 @@ impl Metrics {
             sync_seconds: Family::default(),
             failed_folders: Gauge::default(),
             folder_failed: Family::default(),
+            folder_draining: Family::default(),
             heartbeats: Counter::default(),
         };
         let mut registry = Registry::with_prefix("doldam_datanode");
@@ -201,6 +204,8 @@ impl Metrics {
         registry.register("failed_folders", help, self.failed_folders.clone());
         let help = "1 if the data directory has failed";
         registry.register("folder_failed", help, self.folder_failed.clone());
+        let help = "1 if the data directory is being drained, or has been";
+        registry.register("folder_draining", help, self.folder_draining.clone());
     }
 
     fn register_scrubber(&self, registry: &mut Registry) {
@@ -332,6 +337,7 @@ impl Metrics {
         for folder in &gauges.folders {
             let labels = FolderLabels { folder: folder.path.clone() };
             self.folder_failed.get_or_create(&labels).set(i64::from(folder.failed));
+            self.folder_draining.get_or_create(&labels).set(i64::from(folder.draining));
             self.available_bytes.get_or_create(&labels).set(number(folder.available));
             self.stored_bytes.get_or_create(&labels).set(number(folder.stored));
             self.disk_used_bytes.get_or_create(&labels).set(number(folder.disk_used));

@@ -166,8 +166,11 @@ groups:
           summary: "{{ $labels.instance }} stopped using the failed data directory {{ $labels.folder }}."
           action: "Mount or replace its disk, then restart the datanode."
       - alert: DoldamDatanodeFull
-        # A failed directory also has no space, but has its own alert.
-        expr: doldam_datanode_available_bytes < 10e9 unless on (instance, folder) doldam_datanode_folder_failed == 1
+        # A failed or draining directory also reports no space, but is not full.
+        expr: >
+          doldam_datanode_available_bytes < 10e9
+          unless on (instance, folder) doldam_datanode_folder_failed == 1
+          unless on (instance, folder) doldam_datanode_folder_draining == 1
         for: 10m
         labels: { severity: warning }
         annotations:

@@ -56,6 +56,8 @@ tests:
       - { series: 'doldam_datanode_folder_failed{instance="datanode", folder="/disk1"}', values: "1+0x60" }
       - { series: 'doldam_datanode_available_bytes{instance="datanode", folder="/disk1"}', values: "0+0x60" }
       - { series: 'doldam_datanode_available_bytes{instance="datanode", folder="/disk2"}', values: "1073741824+0x60" }
+      - { series: 'doldam_datanode_available_bytes{instance="datanode", folder="/disk3"}', values: "0+0x60" }
+      - { series: 'doldam_datanode_folder_draining{instance="datanode", folder="/disk3"}', values: "1+0x60" }
       - { series: 'doldam_datanode_scrub_oldest_seconds{instance="datanode", folder="/disk2"}', values: "1300000+0x60" }
     promql_expr_test:
       - expr: group by (alertname) (ALERTS{alertstate="firing"})
@@ -90,7 +92,7 @@ tests:
           - { labels: '{alertname="DoldamNotVerified"}', value: 1 }
           - { labels: '{alertname="DoldamRepairHoldsStill"}', value: 1 }
     alert_rule_test:
-      # Not for the folder that failed.
+      # Not for the directories that failed or are draining.
       - alertname: DoldamDatanodeFull
         eval_time: 40m
         exp_alerts:

@@ -325,6 +325,14 @@ impl Volume {
         Space { total: space.total, available }
     }
 
+    /// Fails if the data directory has failed. It then has no free space either, but that is not the cause.
+    pub(crate) fn check_working(&self) -> Result<(), StoreError> {
+        if self.has_failed() {
+            return Err(StoreError::FolderFailed { path: self.layout.root().into() });
+        }
+        Ok(())
+    }
+
     /// Returns this data directory's state as a candidate for storing a new block.
     pub(crate) fn candidate(&self) -> Candidate {
         Candidate {

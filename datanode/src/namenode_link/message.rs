@@ -133,6 +133,7 @@ fn gauges((volume, directory): (&wire::VolumeStatus, &Arc<Volume>)) -> FolderGau
         stored: volume.used,
         sync_us: volume.sync_us,
         failed: volume.failed,
+        draining: matches!(volume.mode(), VolumeMode::Draining | VolumeMode::Drained),
     }
 }
 

@@ -108,9 +108,10 @@ impl From<StoreError> for Failure {
             StoreError::NoSpace { .. } | StoreError::Disk { .. } if error.is_full() => {
                 Code::NoSpace
             }
-            StoreError::NoFolder | StoreError::NoSpace { .. } | StoreError::Disk { .. } => {
-                Code::Disk
-            }
+            StoreError::NoFolder
+            | StoreError::FolderFailed { .. }
+            | StoreError::NoSpace { .. }
+            | StoreError::Disk { .. } => Code::Disk,
         };
         Self::here(code, with_causes(&error))
     }

@@ -175,14 +175,31 @@ fn datanodes(report: &ClusterReport, say: &mut impl FnMut(Severity, String, &str
     }
 }
 
+/// The next step for a lack of free space while [`has_offline_storage`].
+const RESTORE_STORAGE: &str = "first start the offline datanodes and repair the failed disks";
+
+/// Returns whether a datanode or a disk that belongs in service cannot take blocks, although it may have free space.
+fn has_offline_storage(report: &ClusterReport) -> bool {
+    let mut nodes = report.datanodes.iter().filter(|node| node.mode != NodeMode::Draining);
+    nodes.any(|node| node.node.state != NodeState::Live || !node.failed_volumes.is_empty())
+}
+
 fn room(report: &ClusterReport, say: &mut impl FnMut(Severity, String, &str)) {
     let all = report.used.saturating_add(report.available);
-    if report.datanodes.is_empty() || report.available > all / LOW_SPACE_DIVISOR {
+    // Without a working disk on a datanode that is online, the free space is unknown. Other alarms name the cause.
+    if report.capacity == 0 || report.available > all / LOW_SPACE_DIVISOR {
         return;
     }
     let percent = u128::from(report.available) * 100 / u128::from(all).max(1);
-    let next_step = "add datanodes or disks, or delete files; full datanodes reject new blocks but remain readable";
-    say(Severity::Warning, format!("only {percent}% of the cluster's space is free"), next_step);
+    let (space, next_step) = if has_offline_storage(report) {
+        ("space that is online", RESTORE_STORAGE)
+    } else {
+        (
+            "cluster's space",
+            "add datanodes or disks, or delete files; full datanodes reject new blocks but remain readable",
+        )
+    };
+    say(Severity::Warning, format!("only {percent}% of the {space} is free"), next_step);
 }
 
 fn is_namenode_disk_low(available: u64, capacity: u64) -> bool {

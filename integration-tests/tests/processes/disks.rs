@@ -1,6 +1,6 @@
-//! Tests replacing a disk while its datanode serves the only replicas.
+//! Tests replacing a disk while its datanode serves the only replicas, and the messages about a failed one.
 
-use doldam_client::DiskState;
+use doldam_client::{DiskState, NodeState};
 use doldam_integration_tests::cluster::Cluster;
 use doldam_integration_tests::cluster::content::bytes;
 use doldam_integration_tests::cluster::layout::Layout;
@@ -75,4 +75,33 @@ async fn the_only_disk_of_a_secured_datanode_is_replaced_across_a_failover_and_a
     assert_eq!(client.read("/d/packed").await.unwrap(), "small");
     assert_eq!(client.read("/open log").await.unwrap(), "flushed");
     assert!(client.read("/d/.snapshot/s/large").await.unwrap() == bytes(1, 300_000));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failed_disk_and_a_dead_datanode_are_not_called_full() {
+    let layout = Layout::new(1).settings("default_replication = 1");
+    let mut cluster =
+        Cluster::start_as(layout.datanode_settings("disk_check_interval = \"1s\"")).await;
+    let source = cluster.folder().join("source");
+    std::fs::write(&source, "text").unwrap();
+    let assert_blames = |cluster: &Cluster, cause: &str| {
+        let error = refusal(cluster, &["--timeout", "3s", "put", source.to_str().unwrap(), "/f"]);
+        assert!(error.contains(cause) && !error.contains("full"), "{error}");
+        let printed = error + &String::from_utf8(cluster.doldam(&["doctor"]).stdout).unwrap();
+        for advice in ["delete files", "free space on", "is free"] {
+            assert!(!printed.contains(advice), "{printed}");
+        }
+    };
+
+    std::fs::rename(&cluster.datanodes[0].dir, cluster.folder().join("unmounted")).unwrap();
+    let has_failed = || async { cluster.report().await?.datanodes[0].failed_volumes.pop() };
+    cluster.until("the directory has failed", has_failed).await;
+    assert_blames(&cluster, "disk failure");
+
+    cluster.datanodes[0].server.kill();
+    let is_dead = || async {
+        (cluster.report().await?.datanodes[0].node.state == NodeState::Dead).then_some(())
+    };
+    cluster.until("the datanode is dead", is_dead).await;
+    assert_blames(&cluster, "dead");
 }

@@ -13,6 +13,7 @@ use doldam_proto::wire::replica_event::Kind;
 use tracing::warn;
 
 use crate::engine::cluster::Load;
+use crate::engine::cluster::node::is_in_service;
 use crate::engine::deferred_flush::Measurement;
 use crate::engine::lease_recovery::{RecoveredReplica, Starts};
 use crate::engine::repair::{Event, OrderEnd};
@@ -76,11 +77,6 @@ pub(super) fn check(
 fn clock_ahead(theirs: u64, ours: u64) -> i64 {
     let limited = |ms: u64| i64::try_from(ms).unwrap_or(i64::MAX);
     if theirs == 0 { 0 } else { limited(theirs).saturating_sub(limited(ours)) }
-}
-
-pub(super) fn is_in_service(volume: &wire::VolumeStatus) -> bool {
-    !volume.failed
-        && matches!(volume.mode(), wire::VolumeMode::Unspecified | wire::VolumeMode::InService)
 }
 
 fn load(

@@ -10,6 +10,7 @@ use doldam_proto::wire::{self, NodeMode, SetNodeModeCommand, command::Change};
 use tracing::info;
 
 use super::{Context, check_text};
+use crate::engine::cluster::node::is_in_service;
 use crate::engine::cluster::topology::host_of;
 use crate::engine::cluster::{Cluster, Mode, Node, Uptime};
 use crate::engine::namespace::NamespaceError;
@@ -265,13 +266,11 @@ pub(super) fn find<'a>(cluster: &'a Cluster, text: &str) -> Result<&'a Node, FsE
 /// Builds a datanode's report, without its decommissioning or maintenance progress.
 fn datanode(node: &Node, now: Uptime) -> wire::DatanodeReport {
     let volumes =
-        node.load.volumes.iter().filter(|it| super::heartbeat::is_in_service(it)).map(|volume| {
-            wire::WorkingVolume {
-                path: volume.path.clone(),
-                sync_us: volume.sync_us,
-                capacity: volume.capacity,
-                available: volume.available,
-            }
+        node.load.volumes.iter().filter(|it| is_in_service(it)).map(|volume| wire::WorkingVolume {
+            path: volume.path.clone(),
+            sync_us: volume.sync_us,
+            capacity: volume.capacity,
+            available: volume.available,
         });
     let external_address = node.external_address.clone();
     wire::DatanodeReport {

@@ -219,7 +219,8 @@ fn room(report: &ClusterReport, found: &mut Vec<Alarm>) {
     let serving = report
         .datanodes
         .iter()
-        .filter(|node| node.node.state == NodeState::Live && node.mode == NodeMode::InService);
+        .filter(|node| node.node.state == NodeState::Live && node.mode == NodeMode::InService)
+        .filter(|node| node.capacity > 0); // Otherwise all of its disks have failed.
     let (full, others): (Vec<&DatanodeReport>, Vec<_>) =
         serving.partition(|node| is_short(node.available, node.capacity));
     let full = full.iter().map(|node| left(address(node), node.available));

@@ -343,6 +343,7 @@ impl PartialReplica {
         let needed = new.saturating_sub(self.reservation.outstanding());
         let left = self.length_max.saturating_sub(range.end);
         if needed > 0 && !self.reservation.extend(needed + left.min(RESERVATION_STEP_BYTES)) {
+            self.volume.check_working()?;
             return Err(StoreError::NoSpace { needed, available: self.volume.space().available });
         }
         Ok(new)

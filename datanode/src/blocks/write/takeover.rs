@@ -208,7 +208,7 @@ impl BlockStore {
             return Err(StoreError::OtherBytes { key, length: start.length });
         }
         let tree = file.tree(from, start.length, &groups)?;
-        check_usable(&file.volume, start.length_max)?;
+        file.volume.check_working()?;
         if !may_share_file(&self.state().held_with_corrupt(key), source, start.length) {
             let (data, path) = (file.data(), file.path());
             let bytes = Bytes { key: from, data, path: &path, groups: &groups };
@@ -253,7 +253,7 @@ impl BlockStore {
         let (data, path) = (&*replica.data, &replica.data_path);
         let tree = tree_of(from, data, path, file_offset, start.length, &groups)?;
         let volume = Arc::clone(self.volume(replica.volume));
-        check_usable(&volume, start.length_max)?;
+        volume.check_working()?;
         let is_packed = path.starts_with(volume.layout().packs());
         if is_packed || !may_share_file(&self.state().held_with_corrupt(key), source, start.length)
         {
@@ -408,14 +408,6 @@ impl Bytes<'_> {
         }
         Ok(())
     }
-}
-
-/// Rejects writes to a failed data directory, as if it were full.
-fn check_usable(volume: &Volume, needed: u64) -> Result<(), StoreError> {
-    if volume.has_failed() {
-        return Err(StoreError::NoSpace { needed, available: 0 });
-    }
-    Ok(())
 }
 
 #[cfg(test)]

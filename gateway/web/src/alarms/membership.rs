@@ -36,7 +36,7 @@ impl Alarm {
         let open = status.open_files.under_replicated;
         report.under_replicated = report.under_replicated.saturating_sub(open);
         found.extend(open_files::under_replicated(&status.open_files));
-        found.extend(open_files::reserved_space(status));
+        found.extend(open_files::reserved_space(&status.open_files, &report));
         found.extend(open_files::blocking(status));
         found.extend(super::disks::all(status));
         found.extend(status.erasure.iter().flat_map(super::erasure::all));

@@ -1,8 +1,8 @@
 //! Alarms about the files that are being written.
 
-use doldam_client::{ClusterStatus, OpenFiles};
+use doldam_client::{ClusterReport, ClusterStatus, OpenFiles};
 
-use super::{Alarm, Severity, be, counted, listed};
+use super::{Alarm, RESTORE_STORAGE, Severity, be, counted, has_offline_storage, listed};
 
 /// Reserved space raises an alarm when it exceeds `1 / RESERVED_DIVISOR` of the free space.
 const RESERVED_DIVISOR: u64 = 4;
@@ -32,9 +32,9 @@ pub(super) fn blocking(status: &ClusterStatus) -> Option<Alarm> {
     })
 }
 
-pub(super) fn reserved_space(status: &ClusterStatus) -> Option<Alarm> {
-    let (files, available) = (&status.open_files, status.report.available);
-    if files.reserved <= available / RESERVED_DIVISOR {
+pub(super) fn reserved_space(files: &OpenFiles, report: &ClusterReport) -> Option<Alarm> {
+    let available = report.available;
+    if report.capacity == 0 || files.reserved <= available / RESERVED_DIVISOR {
         return None;
     }
     let percent = (u128::from(files.reserved) * 100 / u128::from(available).max(1)).min(100);
@@ -48,7 +48,10 @@ pub(super) fn reserved_space(status: &ClusterStatus) -> Option<Alarm> {
     }));
     let holders = holders.map_or_else(String::new, |holders| format!(": {holders}"));
     let what = format!("open files reserve {percent}% of the free space{holders}");
-    let next_step =
-        "if their writers are stuck, stop them or delete the files; smaller blocks reserve less";
+    let next_step = if has_offline_storage(report) {
+        RESTORE_STORAGE
+    } else {
+        "if their writers are stuck, stop them or delete the files; smaller blocks reserve less"
+    };
     Some(Alarm { severity: Severity::Warning, what, next_step: next_step.to_owned() })
 }

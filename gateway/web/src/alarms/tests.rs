@@ -106,7 +106,7 @@ fn the_worst_comes_first() {
         [
             (Severity::Danger, "1 block has no good replica on any live datanode".to_owned()),
             (Severity::Warning, "dead datanodes: dn2:8030".to_owned()),
-            (Severity::Warning, "only 6% of the cluster's space is free".to_owned()),
+            (Severity::Warning, "only 6% of the space that is online is free".to_owned()),
             (Severity::Notice, "4 blocks are under-replicated".to_owned()),
         ]
     );
@@ -128,6 +128,28 @@ fn replicas_that_no_datanode_is_left_for_need_somebody() {
     assert_eq!(said(&report, &repair), expected);
     report.datanodes.push(node(5, NodeState::Live));
     assert_eq!(said(&report, &repair), [notice("5 blocks are under-replicated")]);
+}
+
+#[test]
+fn deleting_files_is_not_advised_while_datanodes_or_disks_are_offline() {
+    let about_space = |other: &DatanodeReport, capacity| {
+        let open_files = Some(wire::OpenFiles { reserved: 5, ..Default::default() });
+        let cluster_id = vec![1; 16].into();
+        let response = wire::ReportResponse { cluster_id, open_files, ..Default::default() };
+        let mut status = ClusterStatus::try_from(response).unwrap();
+        status.report =
+            ClusterReport { capacity, used: capacity, available: 0, ..well(vec![other.clone()]) };
+        let alarms = Alarm::for_cluster(&status, &idle()).into_iter();
+        let about_space = alarms.filter(|alarm| alarm.what.contains("free"));
+        about_space.map(|alarm| alarm.next_step.contains("delete")).collect::<Vec<_>>()
+    };
+    let live = node(1, NodeState::Live);
+    assert_eq!(about_space(&live, 100), [true; 2]);
+    let failed = DatanodeReport { failed_volumes: vec!["/d".to_owned()], ..live };
+    for offline in [failed, node(1, NodeState::Suspect), node(1, NodeState::Dead)] {
+        assert_eq!(about_space(&offline, 0), [false; 0]);
+        assert_eq!(about_space(&offline, 100), [false; 2]);
+    }
 }
 
 #[test]

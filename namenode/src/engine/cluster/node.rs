@@ -10,6 +10,7 @@
 
 use doldam_proto::id::{NodeId, NodeUuid};
 use doldam_proto::node::{NodeAddress, NodeState};
+use doldam_proto::wire::{VolumeMode, VolumeStatus};
 
 use super::{Mode, Uptime};
 
@@ -100,7 +101,7 @@ pub struct Load {
     /// The recent time to sync a block on the slowest volume, in microseconds; 0 if no block was written.
     pub sync_us: u64,
     /// The state of each volume.
-    pub volumes: Vec<doldam_proto::wire::VolumeStatus>,
+    pub volumes: Vec<VolumeStatus>,
     /// The block bytes received since the datanode started.
     pub received_bytes: u64,
     /// The block bytes sent since the datanode started.
@@ -111,6 +112,11 @@ pub struct Load {
     pub can_derive: bool,
     /// Whether the node slows its background work, because clients are active.
     pub yields_to_clients: bool,
+}
+
+/// Returns whether a data directory accepts new blocks while it has free space.
+pub(crate) fn is_in_service(volume: &VolumeStatus) -> bool {
+    !volume.failed && matches!(volume.mode(), VolumeMode::Unspecified | VolumeMode::InService)
 }
 
 /// The namenode's in-memory state for one datanode.

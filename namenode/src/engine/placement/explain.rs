@@ -7,6 +7,7 @@ use doldam_proto::error::PlacementRejection;
 
 use super::{Candidate, PlacementRequest};
 use crate::engine::cluster::capacity::Reserved;
+use crate::engine::cluster::node::is_in_service;
 use crate::engine::cluster::{Cluster, Liveness, Mode, Node};
 
 /// The reason why a datanode cannot take a block.
@@ -28,6 +29,13 @@ pub enum RefusalReason {
     Excluded,
     /// The node already has the block.
     Holder,
+    /// A data directory of the node has failed, and the others, if any, cannot take the block.
+    DiskFailed {
+        /// Whether it has other data directories in service, which are full.
+        has_others: bool,
+    },
+    /// All data directories of the node are being drained, or have been.
+    NoDisk,
     /// The node has too little free space.
     Full {
         /// The node's free space, less its reservations.
@@ -50,6 +58,13 @@ impl std::fmt::Display for RefusalReason {
             Self::Maintenance => formatter.write_str("in maintenance"),
             Self::Excluded => formatter.write_str("excluded by the writer"),
             Self::Holder => formatter.write_str("already has the block"),
+            Self::DiskFailed { has_others: false } => {
+                formatter.write_str("disk failure: no data directory works")
+            }
+            Self::DiskFailed { has_others: true } => {
+                formatter.write_str("disk failure: the remaining data directories lack the space")
+            }
+            Self::NoDisk => formatter.write_str("no data directory is in service"),
             Self::Full { free_bytes, needed_bytes, reserved_bytes } => {
                 write!(formatter, "full: {free_bytes} bytes free, {needed_bytes} needed")?;
                 if *reserved_bytes > 0 {
@@ -97,10 +112,14 @@ pub(crate) fn judge(
     let reserved_bytes = reserved.on(id, node.load.available);
     let free_bytes = node.load.available.saturating_sub(reserved_bytes);
     if free_bytes < request.bytes {
-        return Err(RefusalReason::Full {
-            free_bytes,
-            needed_bytes: request.bytes,
-            reserved_bytes,
+        let volumes = &node.load.volumes;
+        let has_others = volumes.iter().any(is_in_service);
+        return Err(if !node.load.failed_volumes.is_empty() {
+            RefusalReason::DiskFailed { has_others }
+        } else if !has_others && !volumes.is_empty() {
+            RefusalReason::NoDisk
+        } else {
+            RefusalReason::Full { free_bytes, needed_bytes: request.bytes, reserved_bytes }
         });
     }
     Ok(free_bytes)

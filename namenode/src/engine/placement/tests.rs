@@ -215,3 +215,30 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_node_whose_disks_have_failed_or_are_drained_is_not_called_full() {
+    use doldam_proto::wire::{VolumeMode, VolumeStatus};
+    let reason = |volumes: &[&VolumeStatus]| {
+        let mut cluster = cluster(&["/a"]);
+        let session = cluster.node(NodeId(1)).unwrap().session();
+        let load = Load {
+            failed_volumes: volumes.iter().filter(|it| it.failed).map(|_| "/d".into()).collect(),
+            volumes: volumes.iter().copied().cloned().collect(),
+            ..Load::default()
+        };
+        cluster.heartbeat(Duration::ZERO, NodeId(1), session, load).unwrap();
+        let request = PlacementRequest { replicas: 1, bytes: 1, ..Default::default() };
+        let mut rng = SeededRng::new(0);
+        let placed = place(&RackAware, &cluster, &Reserved::default(), &request, &mut rng);
+        placed.unwrap_err().remove(0).reason
+    };
+    let full = VolumeStatus::default();
+    let failed = VolumeStatus { failed: true, ..VolumeStatus::default() };
+    let draining = VolumeStatus { mode: VolumeMode::Draining.into(), ..VolumeStatus::default() };
+    assert_eq!(reason(&[&failed]), "disk failure: no data directory works");
+    let expected = "disk failure: the remaining data directories lack the space";
+    assert_eq!(reason(&[&failed, &full]), expected);
+    assert_eq!(reason(&[&draining]), "no data directory is in service");
+    assert_eq!(reason(&[&draining, &full]), "full: 0 bytes free, 1 needed");
+}

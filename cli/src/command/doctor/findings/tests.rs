@@ -141,6 +141,7 @@ fn a_full_datanode_or_folder_is_named_while_others_have_room() {
     let what = "nearly full, while their datanodes have other data directories: dn2:8030 /disk2 (0 B left)";
     assert_eq!(free_space_findings(&[&[50], &[50, 0]]), [(Severity::Notice, what.to_owned())]);
     assert_eq!(free_space_findings(&[&[9, 0], &[1]]), [], "nobody has room");
+    assert_eq!(free_space_findings(&[&[9], &[]]), [], "a datanode without a disk has no room");
 }
 
 #[test]

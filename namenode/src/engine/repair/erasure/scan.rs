@@ -288,7 +288,7 @@ impl RepairPlanner {
             PlacementRequest { replicas: 1, bytes, excluded: &excluded, ..Default::default() };
         let chosen = place(&RackAware, cluster, around.reserved, &request, rng).unwrap_or_default();
         let Some(encoder) = chosen.first() else {
-            "no suitable datanode has free space for parity"
+            "no datanode can take the parity: each is offline, unsuitable, or has failed or full disks"
                 .clone_into(&mut self.conversions.last_failure);
             return;
         };
