@@ -58,7 +58,7 @@ pub struct NamenodeConfig {
     /// as long, at random. Use the same value on all members.
     pub election_timeout: HumanDuration,
     /// Most disk space that a member uses for old log entries that another member still lacks. A member that is further
-    /// behind catches up from a snapshot.
+    /// behind catches up from a snapshot. Until it has, the log may also use half of the remaining free space.
     pub raft_log_bytes: ByteSize,
     /// `HOST:PORT` of the web UI, HTTP file access, metrics and health checks; disabled by default. On an open
     /// cluster every caller acts as the namenode's user, who is a superuser: allow only administrators to reach it,

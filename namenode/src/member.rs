@@ -13,6 +13,7 @@ pub(crate) mod address;
 mod consensus;
 mod directory;
 mod disk_check;
+mod downloads;
 mod error;
 mod identity;
 mod join;
@@ -36,14 +37,16 @@ use std::sync::atomic::Ordering;
 use doldam_proto::FsError;
 use doldam_proto::wire::peer_ack::Verdict;
 use doldam_proto::wire::{
-    HandoverResponse, JoinRequest, LogPosition, Membership, PeerBatch, PeerStatus,
+    HandoverResponse, JoinRequest, LogPosition, Membership, PeerBatch, PeerStatus, ReadLogResponse,
 };
+use doldam_runtime::limit::Limit;
 use doldam_runtime::tasks::with_causes;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::directory::{convert, remove_leftovers};
+use self::downloads::Downloads;
 pub use self::error::GroupError;
 pub(crate) use self::identity::{
     MemberIdentity, complete, correct_flipped_bit, read as read_identity,
@@ -59,7 +62,7 @@ use crate::engine::records::meta;
 use crate::engine::tables::StoreError;
 
 /// Maximum number of inputs queued for the Raft runner thread. Further inputs wait in their network streams.
-const INPUTS_MAX: usize = 64;
+const INPUTS_MAX: Limit = Limit::new("namenode.member.inputs", 64);
 
 type Reply<T> = oneshot::Sender<Result<T, FsError>>;
 
@@ -74,6 +77,12 @@ enum Input {
     Rejected(Verdict),
     Change(MembershipChange, Reply<Membership>),
     Handover(Option<u64>, Reply<HandoverResponse>),
+    /// The member `id` requests the committed entries after the index `after`.
+    ReadLog {
+        id: u64,
+        after: u64,
+        reply: Reply<ReadLogResponse>,
+    },
     /// A snapshot was downloaded. The runner replies on the channel if the snapshot is no longer needed. If it will
     /// install the snapshot, it drops the channel instead.
     Downloaded(LogPosition, oneshot::Sender<()>),
@@ -92,6 +101,7 @@ pub(crate) struct Member {
     pub(crate) stopping: CancellationToken,
     /// The last membership that this member applied.
     membership: Mutex<Membership>,
+    downloads: Mutex<Downloads>,
     inputs: mpsc::Sender<Input>,
     pub(crate) parts: TermParts,
 }
@@ -144,6 +154,22 @@ impl Member {
         }
         let now_ms = self.parts.seams.clock.wall_ms();
         BackupStream::of(state, self.identity.cluster, now_ms, Box::new(failed)).map(Some)
+    }
+
+    /// Keeps the entries after `index` for member `id`, which is downloading the metadata up to there.
+    pub(crate) fn keep_log_for(&self, id: u64, index: u64) {
+        self.downloads.lock().note_request(id, index, self.parts.seams.clock.now());
+    }
+
+    /// Records that member `id` is still receiving its snapshot.
+    pub(crate) fn note_download(&self, id: u64) {
+        self.downloads.lock().renew(id, self.parts.seams.clock.now());
+    }
+
+    /// Returns the next committed entries after the index `after` for member `id`, and keeps the later ones for it.
+    pub(crate) async fn read_log(&self, id: u64, after: u64) -> Result<ReadLogResponse, FsError> {
+        self.keep_log_for(id, after);
+        self.request(|reply| Input::ReadLog { id, after, reply }).await
     }
 
     fn is_sole_voter(&self) -> bool {

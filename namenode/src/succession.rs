@@ -3,9 +3,11 @@
 //! The first member of a group was started without `--join`. On an empty disk or an old image, it therefore starts
 //! alone again, at an address that the group's clients use. Members and datanodes contact that address continually,
 //! and name their group. So a lone namenode listens for a moment before it serves anybody, and stops whenever it
-//! learns of such a group. [`engine::succession`](crate::engine::succession) decides which groups count.
+//! learns of such a group. [`engine::succession`](crate::engine::succession) decides which groups count. The members
+//! of a secured group cannot complete a call to it, and send a [`notice`] instead.
 
 pub(crate) mod history_file;
+pub(crate) mod notice;
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -16,6 +18,7 @@ use doldam_proto::group::{MEMBERS_MAX, merge_retired};
 use doldam_proto::wire::lone_history::Superseded;
 use doldam_proto::wire::{GroupHistory, GroupView, LoneHistory};
 use doldam_runtime::clock::Uptime;
+use doldam_runtime::limit::Limit;
 use doldam_runtime::planted::{Safeguard, is_off};
 use doldam_runtime::tasks::{run_blocking, with_causes};
 use tokio::sync::{Mutex, mpsc, oneshot};
@@ -24,6 +27,7 @@ use tracing::{error, warn};
 use crate::NamenodeError;
 use crate::driver::{Driver, StartError};
 use crate::engine::namespace::view;
+use crate::engine::records::{self, meta};
 use crate::engine::succession::{Judgement, Lone, Witness};
 use crate::member::{self, GroupError, address};
 use crate::server::Server;
@@ -32,7 +36,7 @@ use crate::server::Server;
 /// was down lasts for a second.
 const PROBATION: Duration = Duration::from_millis(1500);
 const PROBATION_ON_LOOPBACK: Duration = Duration::from_millis(400);
-const SIGHTINGS_MAX: usize = 64;
+const SIGHTINGS_MAX: Limit = Limit::new("namenode.sightings", 64);
 const WARN_INTERVAL: Duration = Duration::from_mins(1);
 
 /// Returns how long `server` must listen before it serves without the vote of another namenode.
@@ -54,16 +58,19 @@ struct Sighting {
     _judged: Option<oneshot::Sender<()>>,
 }
 
-/// The queue from the RPC services to a lone namenode's [`Succession`].
+/// The queues from the RPC port to a lone namenode's [`Succession`].
 pub(crate) struct Sightings {
     sender: mpsc::Sender<Sighting>,
-    receiver: Mutex<mpsc::Receiver<Sighting>>,
+    /// Notices have their own queue, so that forged ones cannot displace the sightings of authenticated servers.
+    notices: mpsc::Sender<Sighting>,
+    receivers: Mutex<[mpsc::Receiver<Sighting>; 2]>,
 }
 
 impl Default for Sightings {
     fn default() -> Self {
-        let (sender, receiver) = mpsc::channel(SIGHTINGS_MAX);
-        Self { sender, receiver: Mutex::new(receiver) }
+        let (sender, sighted) = mpsc::channel(SIGHTINGS_MAX.get());
+        let (notices, noticed) = mpsc::channel(1);
+        Self { sender, notices, receivers: Mutex::new([sighted, noticed]) }
     }
 }
 
@@ -86,7 +93,8 @@ impl Sightings {
     /// Queues `history` if it names a group. It is dropped if the queue is full, because witnesses return.
     pub(crate) fn note(&self, history: &GroupHistory, witness: Witness) {
         if history.groups().next().is_some() {
-            _ = self.sender.try_send(Sighting::new(history, witness, None));
+            let queue = if witness == Witness::Unverified { &self.notices } else { &self.sender };
+            _ = queue.try_send(Sighting::new(history, witness, None));
         }
     }
 
@@ -97,6 +105,16 @@ impl Sightings {
         _ = self.sender.send(Sighting::new(history, Witness::Registering, Some(judged))).await;
         _ = wait.await; // The sender is only ever dropped.
     }
+}
+
+/// What a lone namenode's metadata holds. [`Lone`] describes the fields that it shares.
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
+struct Contents {
+    has_datanodes: bool,
+    /// Whether it has no files, directories or datanodes.
+    is_empty: bool,
+    is_unused: bool,
+    is_secured: bool,
 }
 
 /// A lone namenode's knowledge of its place among the groups of its cluster.
@@ -135,14 +153,16 @@ impl<'a> Succession<'a> {
         &mut self,
         end: impl Future<Output = T>,
     ) -> Result<T, NamenodeError> {
-        let (mut sightings, mut end) =
-            (self.server.gate.sightings.receiver.lock().await, pin!(end));
-        let mut waiting = sightings.len();
+        let mut receivers = self.server.gate.sightings.receivers.lock().await;
+        let [sightings, notices] = &mut *receivers;
+        let mut end = pin!(end);
+        let mut waiting = sightings.len() + notices.len();
         loop {
             let sighting = tokio::select! {
                 biased;
                 ended = &mut end, if waiting == 0 => return Ok(ended),
                 Some(sighting) = sightings.recv() => sighting,
+                Some(sighting) = notices.recv() => sighting,
             };
             waiting = waiting.saturating_sub(1);
             Box::pin(self.judge(&sighting)).await.inspect_err(|_| self.server.gate.hold())?;
@@ -150,32 +170,32 @@ impl<'a> Succession<'a> {
     }
 
     async fn judge(&mut self, sighting: &Sighting) -> Result<(), NamenodeError> {
-        let Sighting { history: seen, witness, .. } = sighting;
+        let seen = &sighting.history;
         let (own, dir) = (GroupHistory::from(&self.view), self.server.config.dir.clone());
         let is_foreign = seen.cluster_id != own.cluster_id;
         if !is_foreign && own.descends_from(seen) {
-            return self.note_registration(*witness).await;
+            return self.note_registration(sighting.witness).await;
         }
+        let contents = self.contents()?;
+        let witness = match sighting.witness {
+            // An open namenode cannot verify a member's call either.
+            Witness::Unverified if !contents.is_secured => Witness::Member,
+            witness => witness,
+        };
         let mut others = Vec::new();
         for address in &seen.addresses {
-            if !address::is_own(self.server, address).await {
+            // Resolve no names for a stranger.
+            if witness == Witness::Unverified || !address::is_own(self.server, address).await {
                 others.push(address.clone());
             }
         }
         let peer = others.first().map_or("HOST:PORT", String::as_str).to_owned();
-        let (found, _) =
-            self.driver.peek(|tables| Ok((view::nodes(tables)?, view::totals(tables)?)));
-        let (datanodes, totals) = found.map_err(NamenodeError::State)?;
-        let lone = Lone {
-            history: &own,
-            is_restored: self.is_restored,
-            has_datanodes: !datanodes.is_empty(),
-        };
-        let is_empty = totals.files == 0 && totals.directories <= 1 && datanodes.is_empty();
-        match lone.judge(seen, *witness, others.len() < seen.addresses.len()) {
+        let Contents { has_datanodes, is_empty, is_unused, .. } = contents;
+        let lone = Lone { history: &own, is_restored: self.is_restored, has_datanodes, is_unused };
+        match lone.judge(seen, witness, others.len() < seen.addresses.len()) {
             _ if is_off(Safeguard::StopWhenSuperseded) => Ok(()),
             Judgement::Continue => {
-                self.warn_of_member(*witness, &peer);
+                self.warn_of_member(witness, is_foreign, &peer);
                 Ok(())
             }
             Judgement::Retire => self.retire(seen, &others).await,
@@ -186,14 +206,41 @@ impl<'a> Succession<'a> {
         }
     }
 
-    fn warn_of_member(&mut self, witness: Witness, peer: &str) {
+    fn contents(&self) -> Result<Contents, NamenodeError> {
+        let security = &self.server.gate.security;
+        let (contents, _) = self.driver.peek(|tables| {
+            let counters = meta::counters(tables)?;
+            let has_datanodes = !view::nodes(tables)?.is_empty();
+            let is_empty = counters.files == 0 && counters.directories <= 1 && !has_datanodes;
+            Ok(Contents {
+                has_datanodes,
+                is_empty,
+                is_unused: is_empty && counters.snapshots == 0 && security.is_as_set_up(tables)?,
+                is_secured: security.is_secured() || records::security::get(tables)?.is_some(),
+            })
+        });
+        contents.map_err(NamenodeError::State)
+    }
+
+    fn warn_of_member(&mut self, witness: Witness, is_foreign: bool, peer: &str) {
         let now = self.server.seams.clock.now();
-        if witness == Witness::Member && now >= self.warn_at {
-            self.warn_at = now + WARN_INTERVAL;
-            error!(
-                peer,
+        let what = match witness {
+            Witness::Member => {
                 "a group of another cluster expects a member here; check DNS and --listen"
-            );
+            }
+            Witness::Unverified if is_foreign => {
+                "an unauthenticated peer says that a group of another cluster expects a member here; check DNS, \
+                 --listen, and that the disk is mounted"
+            }
+            Witness::Unverified => {
+                "an unauthenticated peer says that this cluster's group expects a member here; check that this \
+                 directory is not an old copy"
+            }
+            Witness::Watching | Witness::Registering => return,
+        };
+        if now >= self.warn_at {
+            self.warn_at = now + WARN_INTERVAL;
+            error!(peer, "{what}");
         }
     }
 

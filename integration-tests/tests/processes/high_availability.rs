@@ -2,6 +2,7 @@
 
 mod catch_up;
 mod chaos;
+mod downloads;
 mod failover;
 mod fixtures;
 mod health;

@@ -16,6 +16,7 @@ mod servers;
 mod shares;
 mod users;
 mod web;
+mod wiped;
 
 use std::fs;
 use std::path::{Path, PathBuf};

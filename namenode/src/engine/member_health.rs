@@ -21,6 +21,26 @@ pub(crate) enum Contact {
     Steady,
 }
 
+/// A member's download of the metadata from the observer, including the building of its store.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Download {
+    First,
+    /// The observer has removed log entries that the member needed after a download.
+    Overtaken,
+}
+
+impl Download {
+    const fn problem(self) -> &'static str {
+        match self {
+            Self::First => "it is downloading the metadata and building its store",
+            Self::Overtaken => {
+                "it must download the metadata again, because the leader's disk has too little free space for the \
+                 log that is written meanwhile"
+            }
+        }
+    }
+}
+
 /// What the observer knows about one member.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Evidence<'a> {
@@ -28,6 +48,7 @@ pub(crate) struct Evidence<'a> {
     pub(crate) contact: Contact,
     /// `None` if the member's release does not report its condition.
     pub(crate) condition: Option<&'a MemberCondition>,
+    pub(crate) download: Option<Download>,
     /// Whether the member still lacks an entry that was committed some time ago.
     pub(crate) is_behind: bool,
 }
@@ -46,6 +67,10 @@ impl Evidence<'_> {
             Contact::OtherNamenode => {
                 (MemberHealth::WrongAddress, "another namenode responds at its address")
             }
+            // A new member sends no Raft messages until it has built its store.
+            Contact::Silent | Contact::Unconfirmed if self.download.is_some() => {
+                (MemberHealth::Lagging, self.download?.problem())
+            }
             Contact::Silent => (MemberHealth::Unreachable, "it does not respond"),
             Contact::Unconfirmed => {
                 (MemberHealth::Unknown, "it has not responded since the leader changed")
@@ -56,7 +81,7 @@ impl Evidence<'_> {
             Contact::Recent | Contact::Steady if reports(|it| it.is_disk_full) => {
                 (MemberHealth::DiskFull, "its disk has no space for another log segment")
             }
-            Contact::Recent | Contact::Steady => return None,
+            Contact::Recent | Contact::Steady => (MemberHealth::Lagging, self.download?.problem()),
         })
     }
 
@@ -121,6 +146,7 @@ mod tests {
             record,
             contact: *contact,
             condition: Some(condition),
+            download: None,
             is_behind: *is_behind,
         });
         let all: Vec<_> = all.collect();

@@ -11,6 +11,9 @@ pub(crate) enum Witness {
     Watching,
     /// A datanode that asks to register.
     Registering,
+    /// The sender of a notice to a secured namenode. It claims to be a member, but could be anybody. So it can stop
+    /// only a namenode that is unused, and never changes the history of one.
+    Unverified,
 }
 
 /// What a lone namenode must do about a group.
@@ -34,6 +37,8 @@ pub(crate) struct Lone<'a> {
     /// Whether an administrator chose this metadata, with a restore or a recovery, just before this start.
     pub(crate) is_restored: bool,
     pub(crate) has_datanodes: bool,
+    /// Whether it has only what a first start creates: no files, directories, snapshots, other servers, users or keys.
+    pub(crate) is_unused: bool,
 }
 
 impl Lone<'_> {
@@ -47,14 +52,15 @@ impl Lone<'_> {
                     let is_new = !self.has_datanodes && !self.is_restored;
                     is_listed && is_new && !seen.group_id.is_empty()
                 }
+                Witness::Unverified => self.is_unused && !self.is_restored,
             };
             return if is_in_the_way { Judgement::Foreign } else { Judgement::Continue };
         }
         match (self.is_restored, witness) {
             _ if self.history.descends_from(seen) => Judgement::Continue,
+            (_, Witness::Unverified) | (true, Witness::Watching) => Judgement::Continue,
             (false, _) => Judgement::Outdated,
             (true, Witness::Member) => Judgement::AwaitMembers,
-            (true, Witness::Watching) => Judgement::Continue,
             (true, Witness::Registering) => Judgement::Retire,
         }
     }
@@ -75,6 +81,10 @@ mod tests {
         }
     }
 
+    fn used(history: &GroupHistory) -> Lone<'_> {
+        Lone { history, is_restored: false, has_datanodes: true, is_unused: false }
+    }
+
     fn judge(lone: Lone<'_>, seen: &GroupHistory, is_listed: bool) -> [Judgement; 3] {
         let witnesses = [Witness::Member, Witness::Watching, Witness::Registering];
         witnesses.map(|witness| lone.judge(seen, witness, is_listed))
@@ -82,8 +92,8 @@ mod tests {
 
     #[test]
     fn only_restored_metadata_may_replace_a_group_that_it_does_not_know() {
-        let lone =
-            Lone { history: &history(1, &[], &[7]), is_restored: false, has_datanodes: true };
+        let ours = history(1, &[], &[7]);
+        let lone = used(&ours);
         for known in [history(1, &[], &[]), history(1, &[7], &[]), history(1, &[], &[7])] {
             assert_eq!(judge(lone, &known, true), [Continue; 3]);
         }
@@ -97,12 +107,26 @@ mod tests {
     #[test]
     fn another_cluster_stops_one_in_use_only_through_a_member_that_names_its_address() {
         let (ours, theirs) = (history(1, &[], &[]), history(2, &[7], &[]));
-        let new = Lone { history: &ours, is_restored: false, has_datanodes: false };
-        let used = Lone { has_datanodes: true, ..new };
+        let used = used(&ours);
+        let new = Lone { has_datanodes: false, ..used };
         assert_eq!(judge(new, &theirs, true), [Foreign; 3]);
         assert_eq!(judge(new, &theirs, false), [Foreign, Continue, Continue]);
         assert_eq!(judge(used, &theirs, true), [Foreign, Continue, Continue]);
         assert_eq!(judge(used, &theirs, false), [Continue; 3]);
         assert_eq!(new.judge(&history(2, &[], &[]), Witness::Registering, true), Continue);
+    }
+
+    #[test]
+    fn an_unverified_witness_stops_only_an_unused_namenode_of_another_cluster() {
+        let ours = history(1, &[], &[]);
+        let judge = |lone: Lone<'_>, cluster| {
+            lone.judge(&history(cluster, &[7], &[]), Witness::Unverified, true)
+        };
+        let with_data = Lone { has_datanodes: false, ..used(&ours) };
+        let unused = Lone { is_unused: true, ..with_data };
+        assert_eq!([judge(unused, 1), judge(unused, 2)], [Continue, Foreign]);
+        for lone in [used(&ours), with_data, Lone { is_restored: true, ..unused }] {
+            assert_eq!([judge(lone, 1), judge(lone, 2)], [Continue; 2]);
+        }
     }
 }

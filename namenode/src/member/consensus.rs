@@ -7,6 +7,7 @@ use bytes::Bytes;
 use doldam_proto::id::JournalIndex;
 use doldam_proto::wire::raft_message::Kind;
 use doldam_proto::wire::{LogPosition, Membership, RaftMessage};
+use doldam_runtime::limit::Limit;
 use doldam_runtime::planted::{Bug, is_planted};
 use doldam_runtime::random::Random;
 use prost::Message as _;
@@ -26,11 +27,11 @@ pub(super) const ELECTION_TICKS: u32 = 24;
 /// Ticks between two heartbeats.
 pub(super) const HEARTBEAT_TICKS: u32 = 4;
 /// The size limit of an append message, and the maximum number of unacknowledged appends per follower.
-const APPEND_BYTES: u64 = 256 << 10;
-const APPENDS_IN_FLIGHT: usize = 64;
+const APPEND_BYTES: Limit = Limit::new("namenode.member.append_bytes", 256 << 10);
+const APPENDS_IN_FLIGHT: Limit = Limit::new("namenode.member.appends_in_flight", 64);
 /// The limit on bytes of log entries that are not yet durable or not yet committed. At this limit no more entries are
 /// accepted, so that appending to the journal never blocks.
-const BACKLOG_BYTES_MAX: usize = 4 << 20;
+const BACKLOG_BYTES_MAX: Limit = Limit::new("namenode.member.unsynced_bytes", 4 << 20);
 
 /// A problem with this member's log that a received message reveals.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -91,8 +92,8 @@ impl Consensus {
             election_tick: ELECTION_TICKS as usize,
             heartbeat_tick: HEARTBEAT_TICKS as usize,
             applied: log.state().commit,
-            max_size_per_msg: APPEND_BYTES,
-            max_inflight_msgs: APPENDS_IN_FLIGHT,
+            max_size_per_msg: APPEND_BYTES.get() as u64,
+            max_inflight_msgs: APPENDS_IN_FLIGHT.get(),
             check_quorum: true,
             pre_vote: true,
             // Send no extra message when the commit index advances. Followers learn it with the next append or
@@ -174,7 +175,9 @@ impl Consensus {
     /// Whether the leader may append more entries now.
     pub(super) fn has_room(&self) -> bool {
         let backlog = self.unwritten_bytes.max(self.node.raft.uncommitted_size());
-        self.is_leader() && self.node.raft.lead_transferee.is_none() && backlog < BACKLOG_BYTES_MAX
+        self.is_leader()
+            && self.node.raft.lead_transferee.is_none()
+            && backlog < BACKLOG_BYTES_MAX.get()
     }
 
     /// Whether the last membership change is committed and this member has durably recorded that fact.
@@ -207,7 +210,7 @@ impl Consensus {
         if kind == Kind::Heartbeat && is_current && message.commit > self.last_index() {
             return Some(Finding::LostEntries);
         }
-        if !message.entries.is_empty() && self.unwritten_bytes >= BACKLOG_BYTES_MAX {
+        if !message.entries.is_empty() && self.unwritten_bytes >= BACKLOG_BYTES_MAX.get() {
             return None; // Drop the message. The leader will resend the entries.
         }
         self.accept(message.entries.iter().map(entry_bytes).sum());
@@ -337,7 +340,8 @@ impl Consensus {
         match self.pending.back_mut().filter(|last| last.record == record) {
             Some(last) => {
                 (last.ready, last.bytes) = (ready, last.bytes + bytes);
-                messages.truncate((4 * APPENDS_IN_FLIGHT).saturating_sub(last.messages.len()));
+                messages
+                    .truncate((4 * APPENDS_IN_FLIGHT.get()).saturating_sub(last.messages.len()));
                 last.messages.append(&mut messages);
             }
             None => self.pending.push_back(Pending { ready, record, bytes, messages }),

@@ -158,7 +158,7 @@ pub(super) fn open(
     while let next = commit + 1 + tail.len() as u64
         && next < end
     {
-        tail.extend(log.entries(next..end, READ_BYTES)?);
+        tail.extend(log.entries(next..end, READ_BYTES.get())?);
     }
     for leftover in [JOURNAL_DIR, SNAPSHOT_DIR] {
         remove_tree(disk.as_ref(), dir, leftover)?;

@@ -161,7 +161,8 @@ async fn join(server: &Server, identity: &mut MemberIdentity) -> Result<(), Name
     .await?;
     let (seams, dir, stopping) =
         (server.seams.clone(), server.config.dir.clone(), server.tasks.stopping());
-    let fetch = Fetch { seams, dir, identity: identity.clone(), stopping };
+    let overlay_bytes = server.options.overlay_bytes;
+    let fetch = Fetch { seams, dir, identity: identity.clone(), overlay_bytes, stopping };
     match Box::pin(fetch.run(&leader)).await {
         Ok(_) => install(server, identity).await,
         Err(FetchError::Local(cause)) => Err(cause.into()),

@@ -8,6 +8,7 @@ use doldam_proto::wire::peer_ack::Verdict;
 use doldam_proto::wire::peer_service_client::PeerServiceClient;
 use doldam_proto::wire::{PeerBatch, PeerStatus, RaftMessage};
 use doldam_runtime::grpc::{self, Channel};
+use doldam_runtime::limit::Limit;
 use doldam_runtime::net::Net;
 use doldam_runtime::tasks::BackgroundTasks;
 use parking_lot::Mutex;
@@ -19,7 +20,8 @@ use tracing::debug;
 
 use super::{Input, Member};
 
-const BATCHES_WAITING_MAX: usize = 256;
+/// It must hold the batches of one turn of the runner, or the later ones would be dropped every time.
+const BATCHES_WAITING_MAX: Limit = Limit::new("namenode.member.link_batches", 256).at_least(8);
 const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
 
 pub(super) fn client(
@@ -91,7 +93,7 @@ impl Linker {
 
     async fn exchange(&self, address: &str, outgoing: &Mutex<Outgoing>) -> Result<Verdict, Status> {
         let silent = |_elapsed| Status::deadline_exceeded("the peer does not respond");
-        let (sender, mut batches) = mpsc::channel(BATCHES_WAITING_MAX);
+        let (sender, mut batches) = mpsc::channel(BATCHES_WAITING_MAX.get());
         let status = Some(outgoing.lock().status.clone());
         _ = sender.try_send(PeerBatch { status, ..PeerBatch::default() }); // Cannot fail: the channel is empty.
         let batches = futures::stream::poll_fn(move |context| batches.poll_recv(context));

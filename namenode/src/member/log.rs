@@ -190,6 +190,13 @@ fn read(
     if entries.is_empty() { Err(missing()) } else { Ok(entries) }
 }
 
+/// A request to keep the entries from `index` on, as long as the log fits in `segments_max` segments.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Need {
+    pub(super) index: u64,
+    pub(super) segments_max: usize,
+}
+
 /// The log of a running member, with its newest entries in memory.
 pub(super) struct Log {
     index: LogIndex,
@@ -322,19 +329,23 @@ impl Log {
     /// Discards old entries. Returns the journal record before which segments can now be removed, or `None` if no more
     /// can.
     ///
-    /// The entry at index `checkpoint` and all later ones are always kept. Older entries from index `needed` on are
-    /// kept for lagging members, as long as the log fits in `segments_max` segments.
+    /// The entry at index `checkpoint` and all later ones are always kept. Older entries are kept as far as one of the
+    /// `needs` of other members says.
     pub(super) fn compact(
         &mut self,
         checkpoint: u64,
-        needed: u64,
-        segments_max: usize,
+        needs: impl IntoIterator<Item = Need>,
     ) -> Option<JournalIndex> {
         let segments = self.journal.segments();
         let (required, _) = self.index.locate(checkpoint)?;
-        let wanted = self.index.locate(needed).map_or(JournalIndex(0), |(record, _)| record);
-        let (_, allowed) = segments[segments.len().saturating_sub(segments_max.max(1))];
-        let keep = if needed > checkpoint { required } else { required.min(wanted.max(allowed)) };
+        let first_kept = |need: Need| {
+            let wanted =
+                self.index.locate(need.index).map_or(JournalIndex(0), |(record, _)| record);
+            let (_, allowed) = segments[segments.len().saturating_sub(need.segments_max.max(1))];
+            wanted.max(allowed)
+        };
+        let needs = needs.into_iter().filter(|need| need.index <= checkpoint);
+        let keep = needs.map(first_kept).fold(required, JournalIndex::min);
         let (_, first) = *segments[1..].iter().rfind(|(_, first)| *first <= keep)?;
         if first > self.first_record {
             self.index.forget_before(first);

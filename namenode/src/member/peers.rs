@@ -7,13 +7,14 @@ use doldam_proto::group::MEMBERS_MAX;
 use doldam_proto::wire::raft_message::Kind;
 use doldam_proto::wire::{Membership, PeerBatch, PeerStatus, RaftMessage};
 use doldam_runtime::clock::Uptime;
+use doldam_runtime::limit::Limit;
 
 use super::link::{Link, Linker};
 use super::log::entry_bytes;
 use crate::engine::membership::member;
 
 /// A batch of messages ends when its entries reach this total size.
-const BATCH_BYTES: usize = 1 << 20;
+const BATCH_BYTES: Limit = Limit::new("namenode.member.batch_bytes", 1 << 20);
 
 pub(super) struct Peer {
     pub(super) address: String,
@@ -156,7 +157,7 @@ impl Peers {
         while let Some(to) = messages.first().map(|(to, _)| *to) {
             let mut bytes = 0;
             let batch = messages.extract_if(.., |(receiver, message)| {
-                let is_taken = *receiver == to && bytes < BATCH_BYTES;
+                let is_taken = *receiver == to && bytes < BATCH_BYTES.get();
                 bytes += if is_taken { message.entries.iter().map(entry_bytes).sum() } else { 0 };
                 is_taken
             });

@@ -4,6 +4,7 @@ use bytes::{Buf, BufMut, Bytes};
 use doldam_proto::id::JournalIndex;
 use doldam_proto::wire::log_entry::Kind;
 use doldam_proto::wire::{Command, LogEntry, LogPosition, Membership};
+use doldam_runtime::limit::Limit;
 use prost::Message;
 
 use super::log::{StoredLog, damaged};
@@ -15,7 +16,7 @@ use crate::engine::tables::{Changes, WriteSet};
 use crate::store::Store;
 
 /// The total size of the entries read in one batch.
-pub(super) const READ_BYTES: usize = 256 << 10;
+pub(super) const READ_BYTES: Limit = Limit::new("namenode.member.replay_bytes", 256 << 10);
 
 /// Builds a log entry's data: a checksum of the table `changes`, followed by the encoded `command` that produced them.
 /// Other members use the checksum to verify that they get the same changes.
@@ -95,7 +96,7 @@ pub(super) fn replay(
         )));
     }
     while store.applied_index().0 < last {
-        for entry in log.entries(store.applied_index().0 + 1..last + 1, READ_BYTES)? {
+        for entry in log.entries(store.applied_index().0 + 1..last + 1, READ_BYTES.get())? {
             let changes = changes_of(store, &entry)?;
             store.commit(changes, JournalIndex(entry.index));
         }

@@ -5,6 +5,7 @@
 
 mod admin;
 mod checkpoints;
+mod downloads;
 mod health;
 mod start;
 mod state;
@@ -21,7 +22,7 @@ use doldam_proto::wire::{PeerBatch, PeerStatus, RaftMessage};
 use doldam_runtime::clock::Uptime;
 use doldam_runtime::tasks::{inline, with_causes};
 use tokio::sync::{mpsc, watch};
-use tracing::{info, warn};
+use tracing::info;
 
 use self::admin::Requests;
 use self::checkpoints::Checkpoints;
@@ -29,13 +30,10 @@ use self::health::Health;
 pub(super) use self::start::{Running, start};
 use self::yielding::Yielding;
 use super::consensus::{Consensus, ELECTION_TICKS, Finding, HEARTBEAT_TICKS};
-use super::directory::{SNAPSHOT_DIR, remove_tree};
-use super::lifecycle::RETRY_PAUSE;
 use super::link::Linker;
 use super::metrics::GroupMetrics;
 use super::peers::Peers;
 use super::probe::{self, Event};
-use super::snapshot::{Fetch, blocking};
 use super::{INPUTS_MAX, Input, Member};
 use crate::config::NamenodeConfig;
 use crate::driver::{Driver, DriverOptions, StartError, Term, TermParts};
@@ -120,12 +118,12 @@ impl Runner {
         while !self.member.stopping.is_cancelled() {
             self.now = self.parts.seams.clock.now();
             let mut has_more = true;
-            for _ in 0..INPUTS_MAX {
+            for _ in 0..INPUTS_MAX.get() {
                 let Ok(input) = self.inputs.try_recv() else {
                     has_more = false;
                     break;
                 };
-                if let Some(ending) = self.take(input) {
+                if let Some(ending) = self.take(input)? {
                     return Ok(ending);
                 }
             }
@@ -171,22 +169,23 @@ impl Runner {
         true
     }
 
-    fn take(&mut self, input: Input) -> Option<Ending> {
+    fn take(&mut self, input: Input) -> Result<Option<Ending>, StartError> {
         match input {
             Input::Batch { from, incarnation, batch } => {
-                return self.receive(from, incarnation, *batch);
+                return Ok(self.receive(from, incarnation, *batch));
             }
-            Input::Rejected(Verdict::Retired) => return Some(Ending::Retired),
-            Input::Rejected(Verdict::Replaced) => return Some(Ending::Replaced),
-            Input::Rejected(_) => return Some(Ending::Removed),
+            Input::Rejected(Verdict::Retired) => return Ok(Some(Ending::Retired)),
+            Input::Rejected(Verdict::Replaced) => return Ok(Some(Ending::Replaced)),
+            Input::Rejected(_) => return Ok(Some(Ending::Removed)),
             Input::Change(change, reply) => self.request_change(change, reply),
             Input::Handover(to, reply) => self.request_handover(to, Some(reply)),
+            Input::ReadLog { id, after, reply } => _ = reply.send(Ok(self.read_log(id, after)?)),
             Input::Downloaded(position, discard) if self.consensus.has(position) => {
                 _ = discard.send(());
             }
-            Input::Downloaded(..) => return Some(Ending::Install),
+            Input::Downloaded(..) => return Ok(Some(Ending::Install)),
         }
-        None
+        Ok(None)
     }
 
     fn receive(&mut self, from: u64, incarnation: u64, batch: PeerBatch) -> Option<Ending> {
@@ -284,39 +283,6 @@ impl Runner {
             return None;
         }
         Some(Ending::Damaged("the scrub cannot verify the metadata store".to_owned()))
-    }
-
-    fn fetch_snapshot(&self, leader: u64) {
-        let Some(leader) = self.peers.get(leader).map(|peer| peer.address.clone()) else { return };
-        if self.is_fetching.swap(true, Ordering::AcqRel) {
-            return;
-        }
-        let (member, is_fetching) = (Arc::clone(&self.member), Arc::clone(&self.is_fetching));
-        let fetch = Fetch {
-            seams: self.parts.seams.clone(),
-            dir: self.config.dir.clone(),
-            identity: member.identity.clone(),
-            stopping: member.stopping.clone(),
-        };
-        let _entered = self.linker.runtime.enter();
-        self.parts.tasks.spawn("snapshot", async move {
-            match Box::pin(fetch.run(&leader)).await {
-                Ok(position) => {
-                    let (discard, discarded) = tokio::sync::oneshot::channel();
-                    member.send(Input::Downloaded(position, discard)).await;
-                    if discarded.await.is_err() {
-                        return;
-                    }
-                }
-                Err(_) if member.stopping.is_cancelled() => return,
-                Err(cause) => warn!(cause = with_causes(&cause), "cannot get a snapshot; retrying"),
-            }
-            // Remove the unused download. Ignore errors, because the next download or the next start reports them.
-            _ = blocking(move || remove_tree(fetch.seams.disk.as_ref(), &fetch.dir, SNAPSHOT_DIR))
-                .await;
-            member.stopping.run_until_cancelled(tokio::time::sleep(RETRY_PAUSE)).await;
-            is_fetching.store(false, Ordering::Release);
-        });
     }
 }
 

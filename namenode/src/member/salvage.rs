@@ -69,7 +69,7 @@ fn membership_in_log(
     let mut log = StoredLog::scan(disk, dir, false)?;
     let (mut next, end, mut last) = (checkpoint + 1, log.state.commit + 1, None);
     while next < end {
-        let entries = log.entries(next..end, READ_BYTES)?;
+        let entries = log.entries(next..end, READ_BYTES.get())?;
         next += entries.len() as u64;
         last = entries.into_iter().rfind(|entry| entry.kind() == Kind::Membership).or(last);
     }

@@ -1,21 +1,25 @@
 //! Downloads the leader's metadata and builds a store from it, in bounded memory.
 //!
 //! The download is saved to a file before the store is built, so that the leader holds its read transaction only during
-//! the transfer.
+//! the transfer. The entries that are committed meanwhile collect in a [`backlog`].
+
+mod backlog;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use doldam_proto::wire::{LogPosition, SnapshotRequest};
+use doldam_proto::wire::{LogPosition, SnapshotPart, SnapshotRequest};
 use doldam_runtime::Seams;
 use doldam_runtime::disk::{Disk, DiskFile, OpenMode};
 use doldam_runtime::tasks::run_blocking;
+use futures::future::join;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
-use tonic::Status;
+use tonic::{Status, Streaming};
 use tracing::info;
 
+use self::backlog::{Backlog, Copier};
 use super::directory::{SNAPSHOT_DIR, recreate};
 use super::identity::MemberIdentity;
 use super::link;
@@ -24,9 +28,10 @@ use crate::backup::{BackupError, BackupReader};
 use crate::driver::StartError;
 use crate::engine::membership::member;
 use crate::engine::records::meta;
-use crate::store::StoreBuilder;
+use crate::store::{Store, StoreBuilder};
 
 const DOWNLOAD_FILE: &str = "download";
+const BACKLOG_FILE: &str = "log";
 /// The timeout for receiving the next part of the snapshot.
 const PART_TIMEOUT: Duration = Duration::from_secs(15);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -72,6 +77,8 @@ pub(super) struct Fetch {
     pub(super) seams: Seams,
     pub(super) dir: PathBuf,
     pub(super) identity: MemberIdentity,
+    /// The memory for changes that are not written to the new store yet.
+    pub(super) overlay_bytes: usize,
     pub(super) stopping: CancellationToken,
 }
 
@@ -81,12 +88,55 @@ impl Fetch {
     pub(super) async fn run(&self, leader: &str) -> Result<LogPosition, FetchError> {
         let started = self.seams.clock.now();
         info!(leader, "downloading a snapshot");
-        let path = self.dir.join(SNAPSHOT_DIR).join(DOWNLOAD_FILE);
-        let bytes = self.download(leader, &path).await?;
-        let position = self.build(path).await?;
+        let (file, backlog) = self.create_files().await?;
+        let request = SnapshotRequest {
+            group_id: self.identity.group.to_bytes(),
+            member_id: self.identity.id,
+        };
+        let mut client = link::client(&self.seams.net, leader, CONNECT_TIMEOUT)?;
+        let mut parts = self.receive(client.snapshot(request)).await?.into_inner();
+        let first = self.receive(parts.message()).await?.unwrap_or_default();
+        let index = first.index;
+        let done = self.stopping.child_token();
+        let copy = async {
+            // A leader that names no index cannot send its log either.
+            if index > 0 {
+                Copier::new(self, Arc::clone(&backlog), leader, index).run(&done).await;
+            }
+        };
+        let build = async {
+            let _stop_copying = done.clone().drop_guard();
+            let bytes = self.download(file, first, parts).await?;
+            info!(bytes, "building a store from the snapshot");
+            let store = self.build().await?;
+            let replay = Replay { store, backlog: Arc::clone(&backlog), offset: Some(0) };
+            self.approach(Box::new(replay)).await
+        };
+        let (replay, ()) = join(Box::pin(build), Box::pin(copy)).await;
+        // The group keeps only the entries after the backlog, so all of it must be applied.
+        let replay = self.apply(replay?, backlog.end()).await?;
+        let position = blocking(move || replay.finish()).await?;
         let took = self.seams.clock.now().saturating_sub(started);
-        info!(index = position.index, bytes, ?took, "built a store from the snapshot");
+        let log_bytes = backlog.end();
+        info!(index = position.index, log_bytes, ?took, "built a store from the snapshot");
         Ok(position)
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.dir.join(SNAPSHOT_DIR).join(name)
+    }
+
+    async fn create_files(&self) -> Result<(Arc<dyn DiskFile>, Arc<Backlog>), StartError> {
+        let disk = Arc::clone(&self.seams.disk);
+        let dir = self.dir.clone();
+        let [download, backlog] = [DOWNLOAD_FILE, BACKLOG_FILE].map(|name| self.path(name));
+        blocking(move || {
+            recreate(disk.as_ref(), &dir, SNAPSHOT_DIR)?;
+            let file = disk.open(&download, OpenMode::CreateNew);
+            let file = file.map_err(StartError::io("creating", &download))?;
+            Ok((file.into(), Arc::new(Backlog::create(disk.as_ref(), backlog)?)))
+        })
+        .await
     }
 
     async fn receive<T>(
@@ -98,32 +148,29 @@ impl Fetch {
         Ok(received.ok_or(FetchError::Stopped)?.map_err(silent)??)
     }
 
-    async fn download(&self, leader: &str, path: &Path) -> Result<u64, FetchError> {
-        let (disk, dir, target) = (Arc::clone(&self.seams.disk), self.dir.clone(), path.to_owned());
-        let create = move || {
-            recreate(disk.as_ref(), &dir, SNAPSHOT_DIR)?;
-            disk.open(&target, OpenMode::CreateNew).map_err(StartError::io("creating", &target))
-        };
-        let file: Arc<dyn DiskFile> = blocking(create).await?.into();
-        let request = SnapshotRequest {
-            group_id: self.identity.group.to_bytes(),
-            member_id: self.identity.id,
-        };
-        let mut client = link::client(&self.seams.net, leader, CONNECT_TIMEOUT)?;
-        let mut parts = self.receive(client.snapshot(request)).await?.into_inner();
+    async fn download(
+        &self,
+        file: Arc<dyn DiskFile>,
+        first: SnapshotPart,
+        mut parts: Streaming<SnapshotPart>,
+    ) -> Result<u64, FetchError> {
+        let mut next = Some(first);
         let mut offset = 0;
-        while let Some(part) = self.receive(parts.message()).await? {
-            let (file, length, failed) = (Arc::clone(&file), part.data.len(), path.to_owned());
-            blocking(move || {
-                file.write_all_at(&part.data, offset).map_err(StartError::io("writing", &failed))
+        while let Some(part) = next {
+            let file = Arc::clone(&file);
+            let path = self.path(DOWNLOAD_FILE);
+            offset += blocking(move || {
+                let written = file.write_all_at(&part.data, offset);
+                written.map(|()| part.data.len() as u64).map_err(StartError::io("writing", &path))
             })
             .await?;
-            offset += length as u64;
+            next = self.receive(parts.message()).await?;
         }
         Ok(offset)
     }
 
-    async fn build(&self, path: PathBuf) -> Result<LogPosition, FetchError> {
+    async fn build(&self) -> Result<Store, FetchError> {
+        let path = self.path(DOWNLOAD_FILE);
         let (disk, source, dir) =
             (Arc::clone(&self.seams.disk), path.clone(), self.dir.join(SNAPSHOT_DIR));
         let mut work = blocking(move || Build::start(&disk, &source, &dir)).await?;
@@ -144,9 +191,62 @@ impl Fetch {
             {
                 return Err(FetchError::Transfer("it does not list this member".to_owned()));
             }
-            Ok(position_of(&store)?)
+            Ok(store)
         })
         .await
+    }
+
+    /// Applies the growing backlog in rounds, for as long as each round is shorter than the one before.
+    async fn approach(&self, mut replay: Box<Replay>) -> Result<Box<Replay>, FetchError> {
+        let mut last_round = u64::MAX;
+        while let Some(offset) = replay.offset
+            && let end = replay.backlog.end()
+            && (1..last_round).contains(&(end - offset))
+        {
+            last_round = end - offset;
+            replay = self.apply(replay, end).await?;
+        }
+        Ok(replay)
+    }
+
+    /// Applies the backlog up to the offset `end`.
+    async fn apply(&self, mut replay: Box<Replay>, end: u64) -> Result<Box<Replay>, FetchError> {
+        let id = self.identity.id;
+        let overlay_bytes = self.overlay_bytes;
+        while let Some(offset) = replay.offset.filter(|offset| *offset < end) {
+            if self.stopping.is_cancelled() {
+                return Err(FetchError::Stopped);
+            }
+            replay = blocking(move || {
+                replay.offset = replay.backlog.apply(offset, &mut replay.store, id)?;
+                if replay.store.load().active_bytes >= overlay_bytes {
+                    replay.checkpoint()?;
+                }
+                Ok::<_, FetchError>(replay)
+            })
+            .await?;
+        }
+        Ok(replay)
+    }
+}
+
+/// A store that was built from a snapshot, and the entries that follow it.
+struct Replay {
+    store: Store,
+    backlog: Arc<Backlog>,
+    /// The next batch of the backlog, or `None` if no more may be applied.
+    offset: Option<u64>,
+}
+
+impl Replay {
+    fn checkpoint(&mut self) -> Result<(), StartError> {
+        Ok(self.store.checkpoint(self.store.applied_index())?)
+    }
+
+    /// Writes and closes the store, and returns the position of its last entry.
+    fn finish(mut self: Box<Self>) -> Result<LogPosition, StartError> {
+        self.checkpoint()?;
+        position_of(&self.store)
     }
 }
 

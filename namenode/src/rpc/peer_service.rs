@@ -11,10 +11,11 @@ use doldam_proto::wire::{
     GroupHistory, JoinRequest, JoinResponse, PeerAck, PeerBatch, PeerStatus, ReadLogRequest,
     ReadLogResponse, SnapshotPart, SnapshotRequest,
 };
+use doldam_runtime::limit::Limit;
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
 use prost::Message as _;
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 use tonic::{Request, Response, Status, Streaming};
 use tracing::info;
@@ -29,7 +30,7 @@ use crate::member::{Member, MembershipChange};
 
 /// The maximum number of Raft snapshots sent concurrently. Each snapshot for a new member copies the metadata changes
 /// that are not yet checkpointed.
-const SNAPSHOTS_MAX: usize = 2;
+const SNAPSHOTS_MAX: Limit = Limit::new("namenode.member.snapshots", 2);
 /// A status with all of its lists at their limits is smaller than this.
 const STATUS_BYTES_MAX: usize = 32 << 10;
 const FIRST_BATCH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -58,7 +59,7 @@ fn check_status(status: &PeerStatus) -> Result<(), FsError> {
 
 impl PeerApi {
     pub(super) fn new(gate: Arc<Gate>) -> Self {
-        Self { gate, snapshots: Arc::new(Semaphore::new(SNAPSHOTS_MAX)) }
+        Self { gate, snapshots: Arc::new(Semaphore::new(SNAPSHOTS_MAX.get())) }
     }
 
     async fn admit(&self, request: JoinRequest) -> Result<JoinResponse, FsError> {
@@ -128,36 +129,48 @@ impl PeerApi {
         PeerAck { verdict: Verdict::Stranger.into(), is_other_namenode: is_lone }
     }
 
+    /// Returns this namenode's member, if it is in the same `group` as the member `id`.
+    fn fellow_of(&self, group: &[u8], id: u64) -> Result<Arc<Member>, FsError> {
+        let member = self.gate.member();
+        let member = member.filter(|it| *group == it.identity.group.0[..] && it.has_member(id));
+        member.ok_or_else(|| invalid("member_id", "it is not known as a member here"))
+    }
+
     async fn start_snapshot(
         &self,
         request: SnapshotRequest,
     ) -> Result<BoxStream<'static, Result<SnapshotPart, Status>>, FsError> {
-        let is_known = |member: &Arc<Member>| {
-            request.group_id == member.identity.group.0[..] && member.has_member(request.member_id)
-        };
-        let member = self.gate.member().filter(is_known);
-        let member =
-            member.ok_or_else(|| invalid("member_id", "it is not known as a member here"))?;
+        let id = request.member_id;
+        let member = self.fellow_of(&request.group_id, id)?;
         let busy = |_| FsError::Unavailable { why: "other snapshots are being sent".to_owned() };
         let permit = Arc::clone(&self.snapshots).try_acquire_owned().map_err(busy)?;
-        let snapshot = if let Some(checkpoint) = member.checkpoint_for(request.member_id)? {
+        let snapshot = if let Some(checkpoint) = member.checkpoint_for(id)? {
             checkpoint
         } else {
             let context = Arc::clone(&self.gate.leader().await?.context);
             BackupStream::start(&context.driver, context.seams.clock.wall_ms()).await?
         };
-        info!(index = %snapshot.info().index, "sending a snapshot");
-        let state = (snapshot, member.stopping.clone(), permit);
-        let parts = stream::try_unfold(state, |(mut snapshot, stopping, permit)| async move {
-            if stopping.is_cancelled() {
+        let index = snapshot.info().index.0;
+        info!(index, "sending a snapshot");
+        member.keep_log_for(id, index);
+        let sending = Sending { snapshot, member, _permit: permit };
+        let parts = stream::try_unfold(sending, move |mut sending| async move {
+            if sending.member.stopping.is_cancelled() {
                 return Err(Status::unavailable("the member has stopped"));
             }
-            let part = snapshot.next_part().await?;
-            Ok(part
-                .map(|(data, _)| (SnapshotPart { data, index: 0 }, (snapshot, stopping, permit))))
+            sending.member.note_download(id);
+            let part = sending.snapshot.next_part().await?;
+            Ok(part.map(|(data, _)| (SnapshotPart { data, index }, sending)))
         });
         Ok(parts.boxed())
     }
+}
+
+/// A snapshot that is being sent to another member.
+struct Sending {
+    snapshot: BackupStream,
+    member: Arc<Member>,
+    _permit: OwnedSemaphorePermit,
 }
 
 /// An incoming stream of Raft message batches from another member.
@@ -257,8 +270,9 @@ impl PeerService for PeerApi {
 
     async fn read_log(
         &self,
-        _request: Request<ReadLogRequest>,
+        request: Request<ReadLogRequest>,
     ) -> Result<Response<ReadLogResponse>, Status> {
-        Err(Status::unimplemented("this namenode does not serve its log"))
+        let ReadLogRequest { group_id, member_id, after } = request.into_inner();
+        Ok(Response::new(self.fellow_of(&group_id, member_id)?.read_log(member_id, after).await?))
     }
 }

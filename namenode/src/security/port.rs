@@ -17,7 +17,9 @@ use tokio::time::{sleep, timeout};
 use tracing::debug;
 
 use crate::engine::records::security;
+use crate::engine::succession::Witness;
 use crate::rpc::{Gate, UserConnection};
+use crate::succession::notice;
 
 /// Maximum number of unauthenticated connections. At the limit, a new one evicts the oldest.
 const STRANGERS_MAX: usize = 512;
@@ -64,14 +66,26 @@ impl Port {
         };
         Some(Guarded { stream, session: None, expelled })
     }
+
+    /// Passes on a [`notice`], and closes its connection. Always returns `None`.
+    async fn read_notice(&self, stream: BoxStream) -> Option<Guarded> {
+        let stranger = timeout(STRANGER_TIMEOUT, self.strangers.admit()).await.ok()?;
+        let history = tokio::select! {
+            biased;
+            history = notice::read(stream) => history?,
+            _ = timeout(STRANGER_TIMEOUT, stranger.evicted()) => return None,
+        };
+        self.gate.sightings.note(&history, Witness::Unverified);
+        None
+    }
 }
 
 impl PortGuard for Port {
     fn open(&self, stream: BoxStream, first_byte: Option<u8>) -> BoxFuture<'_, Option<Guarded>> {
-        if first_byte == Some(TLS_FIRST_BYTE) {
-            Box::pin(self.open_tls(stream))
-        } else {
-            Box::pin(self.open_plain(stream))
+        match first_byte {
+            Some(TLS_FIRST_BYTE) => Box::pin(self.open_tls(stream)),
+            Some(byte) if byte == notice::MAGIC[0] => Box::pin(self.read_notice(stream)),
+            Some(_) | None => Box::pin(self.open_plain(stream)),
         }
     }
 }
@@ -128,7 +142,7 @@ pub(crate) async fn until(gate: &Gate, mut is_due: impl FnMut() -> bool) {
 /// The network to the other members.
 ///
 /// In permissive mode, a link is plain until the other member has said that it has a certificate. A failed handshake
-/// never leads to a plain connection.
+/// never leads to a plain call, only to a [`notice`].
 pub(crate) struct PeerNet {
     gate: Arc<Gate>,
     secure: Arc<dyn Net>,

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use doldam_proto::security::{AccessKey, Secret};
 use doldam_proto::wire::security_command::Change;
-use doldam_proto::wire::{AddKey, EnableSecurity, Secrets, SecurityRecord, SetUser};
+use doldam_proto::wire::{AddKey, EnableSecurity, Secrets, SecurityRecord, SetUser, UserRecord};
 use doldam_runtime::disk::write_private_file;
 use doldam_runtime::security::Credentials;
 use doldam_runtime::security::secret_file::FileError;
@@ -18,6 +18,8 @@ use tracing::{info, warn};
 use super::{Security, SecurityError, authority};
 use crate::config::NamenodeConfig;
 use crate::driver::Driver;
+use crate::engine::records::security;
+use crate::engine::tables::{StoreError, Tables};
 
 /// The file in a namenode's directory that gets the first administrator's credentials.
 pub const ADMIN_CREDENTIALS: &str = "admin.credentials";
@@ -63,6 +65,18 @@ impl Security {
             );
         }
         Ok(record)
+    }
+
+    /// Returns whether `tables` have no user, access key, server or join token beyond those that a new cluster gets.
+    pub(crate) fn is_as_set_up(&self, tables: &dyn Tables) -> Result<bool, StoreError> {
+        let configured = configured_users(&self.config);
+        let is_initial = |user: &UserRecord| match user.name.as_str() {
+            ADMIN => user.keys.len() <= 1,
+            name => user.keys.is_empty() && configured.iter().any(|it| it.name == name),
+        };
+        Ok(security::users(tables, "", configured.len() + 2)?.iter().all(is_initial)
+            && security::servers(tables)?.len() <= 1
+            && security::get(tables)?.is_none_or(|record| record.join_tokens.is_empty()))
     }
 }
 

@@ -87,10 +87,11 @@ async fn removing_segments_keeps_the_vote_the_checkpoint_and_what_a_member_needs
     running(dir.path(), async |log| {
         log.append(state, entries(101..600, 2)).unwrap();
         sync(log).await;
-        assert_eq!(log.compact(500, 0, 100), None, "a member needs everything");
-        log.compact(500, 300, 100).unwrap();
+        let need = |index, segments_max| Need { index, segments_max };
+        assert_eq!(log.compact(500, [need(0, 100)]), None, "a member needs everything");
+        log.compact(500, [need(0, 1), need(300, 100)]).unwrap();
         assert!((200..=300).contains(&log.index().base().index));
-        let record = log.compact(500, 300, 1).unwrap();
+        let record = log.compact(500, [need(300, 1)]).unwrap();
         assert!((400..=500).contains(&log.index().base().index), "the limit wins");
         assert!(log.journal.remove_before(record).unwrap() > 0);
     })

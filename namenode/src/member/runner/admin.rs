@@ -6,6 +6,7 @@ use std::time::Duration;
 use doldam_proto::FsError;
 use doldam_proto::wire::{HandoverResponse, MemberHealth, Membership};
 use doldam_runtime::clock::Uptime;
+use doldam_runtime::limit::Limit;
 use tracing::{info, warn};
 
 use super::Runner;
@@ -15,12 +16,14 @@ use crate::member::{MembershipChange, Reply};
 
 /// A member that lacks at most this many entries is caught up.
 pub(super) const CAUGHT_UP_ENTRIES: u64 = 4096;
-const CHANGES_WAITING_MAX: usize = 16;
+const CHANGES_WAITING_MAX: Limit = Limit::new("namenode.member.membership_changes", 16);
 
 #[derive(Default)]
 pub(super) struct Requests {
     changes: VecDeque<PendingRequest>,
     handover: Option<Handover>,
+    /// Set by a tick, and kept until the log has room. Otherwise constant writes could starve promotions.
+    is_improvement_due: bool,
 }
 
 struct PendingRequest {
@@ -58,7 +61,7 @@ impl Runner {
     pub(super) fn request_change(&mut self, change: MembershipChange, reply: Reply<Membership>) {
         if self.term.is_none() {
             _ = reply.send(Err(not_leader()));
-        } else if self.requests.changes.len() == CHANGES_WAITING_MAX {
+        } else if self.requests.changes.len() >= CHANGES_WAITING_MAX.get() {
             let why = "too many membership changes are waiting".to_owned();
             _ = reply.send(Err(FsError::Unavailable { why }));
         } else {
@@ -151,6 +154,7 @@ impl Runner {
 
     pub(super) fn serve_requests(&mut self, has_ticked: bool) {
         self.continue_handover(has_ticked);
+        self.requests.is_improvement_due |= has_ticked;
         if self.term.is_none() || self.requests.is_handing_over() {
             return;
         }
@@ -162,7 +166,7 @@ impl Runner {
             && !self.requests.is_handing_over()
         {
             let Some(request) = self.requests.changes.pop_front() else {
-                return self.improve_membership(has_ticked);
+                return self.improve_membership();
             };
             if let Some(waiting) = self.continue_change(request) {
                 return self.requests.changes.push_front(waiting);
@@ -253,8 +257,8 @@ impl Runner {
         None
     }
 
-    fn improve_membership(&mut self, has_ticked: bool) {
-        if !has_ticked {
+    fn improve_membership(&mut self) {
+        if !std::mem::take(&mut self.requests.is_improvement_due) {
             return;
         }
         let level_of =

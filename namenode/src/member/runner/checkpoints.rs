@@ -18,6 +18,8 @@ use super::Runner;
 use crate::driver::{DriverOptions, StartError, TermParts};
 use crate::member::consensus::ELECTION_TICKS;
 use crate::member::disk_check::spare_segments;
+use crate::member::downloads;
+use crate::member::log::Need;
 use crate::member::probe::{self, Event};
 use crate::store::{CheckpointPolicy, CheckpointStep, FlushJob};
 
@@ -132,15 +134,23 @@ impl Runner {
 
     /// Removes old log segments. Those that only other members need are kept up to `raft_log_bytes`, and only while the
     /// disk has space: a member that lacks them can download a snapshot, but a full disk stops this member.
+    ///
+    /// A member that is already downloading a snapshot gets more, or it might never finish.
     fn shorten_log(&mut self) {
         let checkpoint = self.parts.store.read().checkpointed_index().0;
         let configured = self.config.raft_log_bytes.0.div_ceil(self.config.journal_segment_bytes.0);
         let space = self.health.disk.space();
         let spare = space.map_or(isize::MAX, |space| spare_segments(space, &self.options));
         let fitting = self.parts.journal.segments().len().saturating_add_signed(spare);
-        let (needed, segments) = (self.needed_index(), fitting.min(configured as usize));
-        if let Some(record) = self.consensus.log_mut().compact(checkpoint, needed, segments) {
+        let configured = configured as usize;
+        let lagging = Need { index: self.needed_index(), segments_max: fitting.min(configured) };
+        let segments_max = downloads::segments_max(configured, fitting);
+        let downloading = self.needed_by_downloads(checkpoint);
+        let needs = downloading.map(|index| Need { index, segments_max }).into_iter();
+        let base = self.consensus.log().index().base().index;
+        if let Some(record) = self.consensus.log_mut().compact(checkpoint, needs.chain([lagging])) {
             _ = self.checkpoints.jobs.try_send(Job::RemoveBefore(record)); // The worker reports failures.
+            self.note_overtaken_downloads(base);
         }
         self.checkpoints.is_urgent = spare < 0 && self.consensus.log().spans_segments(checkpoint);
     }

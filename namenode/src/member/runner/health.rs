@@ -85,6 +85,7 @@ impl Runner {
                 record,
                 contact: self.contact(record.id),
                 condition: condition.filter(|_| is_checked),
+                download: self.download_of(record.id),
                 is_behind: is_checked && self.stored_index(record.id) < due,
             }
         };

@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use doldam_proto::id::Epoch;
-use doldam_proto::wire::PeerStatus;
+use doldam_proto::wire::{GroupHistory, PeerStatus};
+use doldam_runtime::limit::Limit;
 use doldam_runtime::tasks::{BackgroundTasks, inline, with_causes};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -26,9 +27,10 @@ use crate::member::probe::{self, Event};
 use crate::member::snapshot::blocking;
 use crate::member::{INPUTS_MAX, Member, MemberIdentity};
 use crate::server::Server;
+use crate::succession::notice::Notifying;
 
 /// Maximum memory for caching log entries that are committed and durable.
-const CACHE_BYTES_MAX: u64 = 8 << 20;
+const CACHE_BYTES_MAX: Limit = Limit::new("namenode.member.log_cache_bytes", 8 << 20);
 const LINK_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 
 /// A member that runs until its tasks are stopped, or it ends by itself.
@@ -60,7 +62,8 @@ pub(in crate::member) async fn start(
         wakeup: Arc::default(),
         store_damaged: Arc::default(),
     };
-    let cache_bytes = CACHE_BYTES_MAX.min(server.options.journal.segment_bytes / 4) as usize;
+    let cache_bytes =
+        CACHE_BYTES_MAX.get().min((server.options.journal.segment_bytes / 4) as usize);
     let (journal, wakeup) = (Arc::clone(&parts.journal), Arc::clone(&parts.wakeup));
     let log = Log::new((index, state, reader), tail, journal, cache_bytes, wakeup);
     let consensus = Consensus::new(identity.id, log, membership)?;
@@ -115,17 +118,28 @@ impl Runner {
         consensus: Consensus,
     ) -> Result<Self, StartError> {
         let (config, now) = (server.config.clone(), server.seams.clock.now());
-        let (sender, inputs) = mpsc::channel(INPUTS_MAX);
+        let (sender, inputs) = mpsc::channel(INPUTS_MAX.get());
         let member = Arc::new(Member {
             identity: identity.clone(),
             stopping: parts.tasks.stopping(),
             membership: Mutex::default(),
+            downloads: Mutex::default(),
             inputs: sender,
             parts: parts.clone(),
         });
+        let net = Notifying {
+            net: Arc::clone(&server.seams.net),
+            plain: Arc::clone(&server.gate.security.seams.net),
+            history: GroupHistory {
+                cluster_id: identity.cluster.to_bytes(),
+                group_id: identity.group.to_bytes(),
+                addresses: vec![identity.address.clone()],
+                ..GroupHistory::default()
+            },
+        };
         let linker = Linker {
             member: Arc::clone(&member),
-            net: Arc::clone(&server.seams.net),
+            net: Arc::new(net),
             tasks: parts.tasks.clone(),
             runtime: tokio::runtime::Handle::current(),
             timeout: LINK_TIMEOUT_MIN.max(3 * config.election_timeout.0),

@@ -3,6 +3,7 @@
 
 use doldam_proto::id::JournalIndex;
 use doldam_proto::wire::Membership;
+use doldam_runtime::limit::Limit;
 use doldam_runtime::planted::{Bug, is_planted};
 use tracing::{info, warn};
 
@@ -14,7 +15,7 @@ use crate::member::probe::{self, Event};
 use crate::member::replay::{changes_of, command_data};
 
 /// The total size of the entries applied between two checks for incoming messages.
-const APPLY_BYTES: usize = 64 << 10;
+const APPLY_BYTES: Limit = Limit::new("namenode.member.apply_bytes", 64 << 10);
 
 impl Runner {
     pub(super) fn applied(&self) -> u64 {
@@ -69,7 +70,7 @@ impl Runner {
         if applied >= committed || self.is_store_full() {
             return Ok(false);
         }
-        for entry in self.consensus.log().entries(applied + 1..committed + 1, APPLY_BYTES)? {
+        for entry in self.consensus.log().entries(applied + 1..committed + 1, APPLY_BYTES.get())? {
             let mut store = self.parts.store.write();
             let changes = changes_of(&store, &entry)?;
             store.commit(changes, JournalIndex(entry.index));

@@ -127,7 +127,7 @@ impl Runner {
         let reference = if self.consensus.is_leader() { committed } else { self.leaders_index() };
         wire::Member {
             external_address: peer.status.external_address.clone(),
-            reachable: self.hears(id),
+            reachable: self.hears(id) || member.download.is_some(),
             silent_ms: self.now.saturating_sub(peer.heard_at).as_millis() as u64,
             applied_index: peer.status.applied_index,
             lag: reference.saturating_sub(self.stored_index(id)),

@@ -96,8 +96,10 @@ impl Entry {
     /// A refusal that depends on stored metadata stands only if a quorum confirms that this namenode is the leader, or
     /// if any group member may handle the call. Otherwise the caller is redirected to the leader.
     async fn refused(&self, head: &Parts, refusal: Refusal) -> Status {
-        let is_for_any_member =
-            matches!(method_of(&head.uri).1, "Members" | "Watch" | "Exchange" | "Snapshot");
+        let is_for_any_member = matches!(
+            method_of(&head.uri).1,
+            "Members" | "Watch" | "Exchange" | "Snapshot" | "ReadLog"
+        );
         let status = match (refusal, self.gate.serving()) {
             (Refusal::Certain(status), _) => status,
             (Refusal::ByState(status), _) if is_for_any_member => status,
