@@ -8,7 +8,7 @@ use std::fs;
 use doldam_integration_tests::cluster::fixture;
 
 /// The releases, oldest first. A release's lists have only the names that the earlier lists lack.
-const RELEASES: [&str; 2] = ["c489dad", "a0d672ed"];
+const RELEASES: [&str; 3] = ["c489dad", "a0d672ed", "bce9827e"];
 
 /// The names that the current build provides in one scope, such as the flags of one command.
 pub(super) type Names = BTreeSet<String>;

@@ -23,3 +23,8 @@ mod public_names;
 mod documentation_a0d672ed;
 #[path = "../../../fixtures/a0d672ed/interface/public_names.rs"]
 mod public_names_a0d672ed;
+
+#[path = "../../../fixtures/bce9827e/examples/documentation.rs"]
+mod documentation_bce9827e;
+#[path = "../../../fixtures/bce9827e/interface/public_names.rs"]
+mod public_names_bce9827e;

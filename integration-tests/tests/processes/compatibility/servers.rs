@@ -141,6 +141,7 @@ async fn released_tables_are_written_under_their_names() {
         client.write(path, "under-replicated").await.unwrap();
     }
     cluster.doldam_ok(&["setfattr", "-n", "user.name", "/d/file"]);
+    cluster.doldam_ok(&["ec", "set", "--ignore-topology", "rs-2-2", "/d"]);
     cluster.doldam_ok(&["snapshot", "create", "/d", "snapshot"]);
     cluster.doldam_ok(&["rm", "--skip-trash", "/d/file", "/garbage"]);
     let _open = client.create("/pending").open().await.unwrap();

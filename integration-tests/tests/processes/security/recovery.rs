@@ -97,10 +97,11 @@ async fn secured_clusters_of_all_releases_open() {
         assert!(ann.read("/ann/before").await.unwrap() == bytes(1, 3000));
         assert!(ann.read("/ann/after").await.unwrap() == bytes(2, 3000));
         let is = |name| fixture.archive.parent().unwrap().ends_with(name);
-        if is("acls") || is("tokens") {
+        let has_tokens = is("tokens") || is("bce9827e");
+        if is("acls") || has_tokens {
             assert_acls_and_safe_mode(&cluster, &ann).await;
         }
-        if is("tokens") {
+        if has_tokens {
             // The stored token may have expired by now. Only a genuine one gets that error.
             let stored = cluster.client_with(read("token.credentials")).await;
             stored.map_or_else(
