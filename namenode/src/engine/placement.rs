@@ -22,6 +22,9 @@ pub use rng::SeededRng;
 use super::cluster::Cluster;
 use super::cluster::capacity::Reserved;
 
+/// The free space with which a datanode is offered the first block of a file of unknown length.
+pub const SMALL_BYTES: u64 = 64 << 10;
+
 /// A request for datanodes to store one block.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct PlacementRequest<'a> {
@@ -54,6 +57,34 @@ pub fn place(
         return Err(explain::refusals(cluster, reserved, request));
     }
     Ok(policy.choose(cluster, candidates, request, rng))
+}
+
+/// Adds nodes with [`SMALL_BYTES`] of free space to those that [`place`] has `chosen`, for a block that may be small.
+/// If it outgrows a node, that node refuses it, and the writer continues on the others.
+///
+/// # Errors
+/// If there is no node at all, returns the reason for each.
+pub fn add_small(
+    policy: &dyn PlacementPolicy,
+    cluster: &Cluster,
+    reserved: &Reserved,
+    request: &PlacementRequest<'_>,
+    mut chosen: Vec<NodeId>,
+    rng: &mut SeededRng,
+) -> Result<Vec<NodeId>, Vec<PlacementRejection>> {
+    let holders = [request.holders, &chosen].concat();
+    let rest = PlacementRequest {
+        replicas: request.replicas - chosen.len(),
+        bytes: request.bytes.min(SMALL_BYTES),
+        holders: &holders,
+        ..*request
+    };
+    match place(policy, cluster, reserved, &rest, rng) {
+        Ok(more) => chosen.extend(more),
+        Err(refusals) if chosen.is_empty() => return Err(refusals),
+        Err(_) => {}
+    }
+    Ok(chosen)
 }
 
 #[cfg(test)]

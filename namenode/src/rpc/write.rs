@@ -24,6 +24,7 @@ use crate::callers::own_client_id;
 use crate::driver::RequestContext;
 use crate::engine::cluster::capacity::Writer;
 use crate::engine::namespace::view;
+use crate::engine::placement::SMALL_BYTES;
 
 /// The maximum number of uncommitted blocks of one file. Clients of version 0.1.0 commit 256 at a time.
 const OPEN_BLOCKS_MAX: usize = 1024;
@@ -41,7 +42,11 @@ impl Context {
         let wish = BlockToPlace {
             writer: Writer { owner: &owner, ..Writer::default() },
             replicas: command.replication as usize,
-            block_bytes: command.block_bytes,
+            block_bytes: match command.expected_bytes {
+                0 => command.block_bytes,
+                length => length.min(command.block_bytes),
+            },
+            may_be_small: command.expected_bytes <= SMALL_BYTES,
             client_host: &request.client_host,
             excluded: &request.excluded_nodes,
             holders: &[],
@@ -67,12 +72,12 @@ impl Context {
         };
         let first = (created.block_id != 0).then(|| {
             let block = (BlockId(created.block_id), created.generation);
-            self.allocated(user.as_deref(), block, 0, &created.targets, wish.block_bytes)
+            self.allocated(user.as_deref(), block, 0, &created.targets, command.block_bytes)
         });
         Ok(wire::CreateResponse {
             inode_id: created.inode_id,
             replication,
-            block_bytes: wish.block_bytes,
+            block_bytes: command.block_bytes,
             durability,
             first,
             is_object: request.object.is_some(),
@@ -159,6 +164,7 @@ impl Context {
             writer: write.writer(),
             replicas: write.replication as usize,
             block_bytes: write.block_bytes,
+            may_be_small: request.index == 0,
             client_host: &request.client_host,
             excluded: &request.excluded_nodes,
             holders: &[],

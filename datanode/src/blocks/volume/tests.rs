@@ -93,3 +93,13 @@ fn directories_on_one_file_system_share_its_space() {
     first.mark_unresponsive(Duration::from_secs(30));
     assert_eq!(store.reported_space(second), Space { total: 1 << 40, available: 100 * MIB });
 }
+
+#[test]
+fn a_block_of_unknown_length_is_accepted_as_far_as_it_fits() {
+    let fixture = crate::testing::open::fixture();
+    fixture.disk.limit_space(MIB);
+    let content = bytes(300_000);
+    let mut partial = fixture.store.begin_write(key(1), 0, 128 * MIB).unwrap();
+    partial.write(0, &content).unwrap();
+    assert!(partial.write(300_000, &bytes(MIB as usize)).unwrap_err().is_full());
+}

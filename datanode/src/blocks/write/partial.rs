@@ -39,6 +39,8 @@ use crate::engine::volume_choice;
 /// MiB appear full, because most writes request the full block size although many blocks stay small. The free space
 /// that each data directory holds back keeps concurrent writers from filling the disk.
 pub(crate) const RESERVATION_STEP_BYTES: u64 = 16 << 20;
+/// The space with which a write starts if no data directory has a whole step. The block may well be small.
+const RESERVATION_MIN_BYTES: u64 = 4 << 10;
 
 /// The reason why a block is being received. It determines how an interrupted block is handled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -100,8 +102,12 @@ impl BlockStore {
     ) -> Result<PartialReplica, StoreError> {
         let fenced = CancellationToken::new();
         let claim = self.claim_for_new_write(key, &fenced)?;
-        let needed = length_max.min(RESERVATION_STEP_BYTES);
-        let (file, reservation) = self.choose_file(key, Purpose::Write, file_offset, needed)?;
+        let choose =
+            |bytes| self.choose_file(key, Purpose::Write, file_offset, length_max.min(bytes));
+        let (file, reservation) = match choose(RESERVATION_STEP_BYTES) {
+            Err(StoreError::NoSpace { .. }) => choose(RESERVATION_MIN_BYTES)?,
+            chosen => chosen?,
+        };
         let partial =
             self.partial(key, file, Purpose::Write, reservation, length_max, fenced, claim);
         self.state().open.insert(key, Arc::clone(&partial.file));
@@ -268,7 +274,11 @@ impl PartialReplica {
     /// Keeps `bytes`, which must end the block, in memory if they are the whole block and can be packed. Returns
     /// whether it did. They are then not readable, and must not be acknowledged, until the block is published.
     pub(crate) fn hold(&mut self, bytes: &[u8]) -> bool {
-        let can_hold = self.content == Content::Absent && bytes.len() as u64 <= PACKED_BYTES_MAX;
+        let length = bytes.len() as u64;
+        let lacking = length.saturating_sub(self.reservation.outstanding());
+        let can_hold = self.content == Content::Absent
+            && length <= PACKED_BYTES_MAX
+            && (lacking == 0 || self.reservation.extend(lacking));
         if can_hold {
             self.content = Content::Held(bytes.to_vec());
         }
@@ -342,7 +352,10 @@ impl PartialReplica {
         let new = range.end.saturating_sub(range.start.max(self.preallocated_to.unwrap_or(0)));
         let needed = new.saturating_sub(self.reservation.outstanding());
         let left = self.length_max.saturating_sub(range.end);
-        if needed > 0 && !self.reservation.extend(needed + left.min(RESERVATION_STEP_BYTES)) {
+        if needed > 0
+            && !self.reservation.extend(needed + left.min(RESERVATION_STEP_BYTES))
+            && !self.reservation.extend(needed)
+        {
             self.volume.check_working()?;
             return Err(StoreError::NoSpace { needed, available: self.volume.space().available });
         }

@@ -305,7 +305,7 @@ async fn a_datanode_without_free_descriptors_is_busy_and_not_failed() {
 #[tokio::test]
 async fn a_full_disk_refuses_early_and_survives_filling_up_in_mid_block() {
     let node = TestNode::start(1).await;
-    node.disk.limit_space(1 << 20);
+    node.disk.limit_space(99);
     let code = |result: Result<_, wire::BlockFailure>| result.unwrap_err().code();
     let refused = put(key(1), &bytes(100), &[&node], Durability::All).await;
     assert_eq!(code(refused), Code::NoSpace);

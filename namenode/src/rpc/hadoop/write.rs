@@ -184,6 +184,7 @@ impl Invocation<'_> {
             writer: Writer { owner: &status.owner, inode: status.inode },
             replicas: with_spare,
             block_bytes: status.block_bytes,
+            may_be_small: false,
             client_host: "",
             excluded: &[],
             holders: &[],

@@ -84,6 +84,7 @@ impl Context {
                 writer: Writer { owner: &tail.owner, ..Writer::default() },
                 replicas: tail.replication as usize,
                 block_bytes: tail.block_bytes,
+                may_be_small: false,
                 client_host: &request.client_host,
                 excluded: &request.excluded_nodes,
                 holders: &block.good,

@@ -66,6 +66,7 @@ impl Context {
             writer: write.writer(),
             replicas: write.replication as usize,
             block_bytes: write.block_bytes,
+            may_be_small: false,
             client_host: &request.client_host,
             excluded,
             holders: known,

@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use crate::engine::cluster::capacity::Writer;
 use crate::engine::namespace::view;
 use crate::engine::placement::rejoin::time_to_wait;
-use crate::engine::placement::{PlacementPolicy, PlacementRequest, RackAware, place};
+use crate::engine::placement::{PlacementPolicy, PlacementRequest, RackAware, add_small, place};
 use crate::rpc::{Context, check_text};
 
 /// The maximum number of datanodes that a writer may exclude.
@@ -22,7 +22,10 @@ pub(in crate::rpc) struct BlockToPlace<'a> {
     pub(in crate::rpc) writer: Writer<'a>,
     /// The number of datanodes to choose.
     pub(in crate::rpc) replicas: usize,
+    /// The most bytes that the block will have.
     pub(in crate::rpc) block_bytes: u64,
+    /// Whether this is the first block of a file that is not known to be large.
+    pub(in crate::rpc) may_be_small: bool,
     pub(in crate::rpc) client_host: &'a str,
     pub(in crate::rpc) excluded: &'a [u32],
     /// The datanodes that already have part of the block. They are not chosen again.
@@ -87,7 +90,21 @@ impl Context {
         let request = wish.request(&excluded);
         let mut rng = self.rng();
         let reserved = self.driver.reservations().for_writer(wish.writer);
-        let placed = place(policy, &self.cluster_state.cluster(), &reserved, &request, &mut rng);
+        let mut placed =
+            place(policy, &self.cluster_state.cluster(), &reserved, &request, &mut rng);
+        if wish.may_be_small && placed.as_ref().map_or(0, Vec::len) < wish.replicas {
+            // The writer's other files may be small too, although each reserves a whole block.
+            let capped = self.driver.reservations().for_repair();
+            let chosen = placed.unwrap_or_default();
+            placed = add_small(
+                policy,
+                &self.cluster_state.cluster(),
+                &capped,
+                &request,
+                chosen,
+                &mut rng,
+            );
+        }
         match placed {
             Ok(nodes) => {
                 // If the block already has replicas, `min_replication` is checked when the block is committed.
@@ -157,6 +174,7 @@ impl Context {
             writer: Writer { owner: &file.owner, inode: InodeId(file.inode_id) },
             replicas: 1,
             block_bytes: file.block_bytes,
+            may_be_small: false,
             client_host: "",
             excluded: &[],
             holders: &holders,
