@@ -15,6 +15,7 @@
 //! * [`old_log`]: upgrades the small replicas of layout version 1.
 //! * [`sync`]: deferred syncs.
 //! * [`removal`]: quarantine and deletion.
+//! * [`sweep`]: reminds the namenode of the replicas that it may want to delete.
 //!
 //! Everything here blocks. Block streams call operations that touch only the page cache inline. Bulk writes, uncached
 //! reads, syncs and verification run on blocking threads.
@@ -30,6 +31,7 @@ pub(crate) mod relocate;
 pub(crate) mod removal;
 pub(crate) mod startup;
 pub(crate) mod store;
+pub(crate) mod sweep;
 pub(crate) mod sync;
 pub(crate) mod volume;
 pub(crate) mod write;
@@ -43,6 +45,7 @@ use std::io;
 use std::path::PathBuf;
 
 use doldam_proto::id::Generation;
+use rustix::io::Errno;
 
 use crate::engine::open_blocks::Refusal;
 use crate::engine::replica::ReplicaKey;
@@ -112,6 +115,14 @@ pub(crate) enum StoreError {
         /// A description of the corruption.
         what: String,
     },
+    /// The replica's files cannot be used, for a reason that says nothing about their content.
+    #[error("{key} is inaccessible: {why}")]
+    Inaccessible {
+        /// The requested replica.
+        key: ReplicaKey,
+        /// The file, the cause and the cure.
+        why: String,
+    },
     /// No data directory has enough free space.
     #[error(
         "no data directory has {needed} bytes of free space beyond its reserve (the largest has {available})"
@@ -169,6 +180,11 @@ impl StoreError {
         }
     }
 
+    /// Returns whether the same operation may succeed shortly.
+    pub(crate) fn is_transient(&self) -> bool {
+        matches!(self, Self::Disk { source, .. } if is_transient(source))
+    }
+
     /// Returns whether the error means that the disk is full, as opposed to broken.
     pub(crate) fn is_full(&self) -> bool {
         match self {
@@ -187,19 +203,28 @@ pub(crate) fn is_full(cause: &io::Error) -> bool {
 /// Returns whether a write error means that the data directory has failed and must get no new blocks. That is true of
 /// every error except transient ones, such as a lack of space, memory or file descriptors.
 pub(crate) fn is_folder_failure(cause: &io::Error) -> bool {
-    use rustix::io::Errno;
-    let passing = [Errno::NFILE, Errno::MFILE, Errno::NOMEM, Errno::INTR, Errno::AGAIN];
-    let is_passing = cause
-        .raw_os_error()
-        .is_some_and(|code| passing.iter().any(|errno| errno.raw_os_error() == code));
-    !is_full(cause) && !is_passing
+    !is_full(cause) && !is_transient(cause)
 }
 
-/// Returns whether a read error means that the replica is corrupt: a file is missing or too short, or the disk cannot
-/// read it. A lack of memory or file descriptors is not corruption.
+fn is_transient(cause: &io::Error) -> bool {
+    let transient =
+        [Errno::NFILE, Errno::MFILE, Errno::NOMEM, Errno::NOBUFS, Errno::INTR, Errno::AGAIN];
+    Errno::from_io_error(cause).is_some_and(|errno| transient.contains(&errno))
+}
+
+/// Returns whether a read error means that the replica is corrupt: a file is missing or too short, or the disk or its
+/// file system cannot return the bytes.
 pub(crate) fn is_damage(cause: &io::Error) -> bool {
-    matches!(
-        cause.kind(),
-        io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof | io::ErrorKind::InvalidData
-    ) || (cause.raw_os_error().is_some() && is_folder_failure(cause))
+    use io::ErrorKind::{InvalidData, IsADirectory, NotADirectory, NotFound, UnexpectedEof};
+    /// `EUCLEAN`, with which Linux's file systems report their own corruption.
+    const UNCLEAN: Errno = Errno::from_raw_os_error(117);
+    let of_medium = [Errno::IO, Errno::BADMSG, Errno::ILSEQ, Errno::NODATA, UNCLEAN];
+    matches!(cause.kind(), NotFound | UnexpectedEof | InvalidData | IsADirectory | NotADirectory)
+        || Errno::from_io_error(cause).is_some_and(|errno| of_medium.contains(&errno))
+}
+
+/// Returns whether a read error will last, but says nothing about the data. Examples are a lack of permissions, a
+/// missing encryption key and a disconnected file system.
+pub(crate) fn is_inaccessible(cause: &io::Error) -> bool {
+    cause.raw_os_error().is_some() && is_folder_failure(cause) && !is_damage(cause)
 }

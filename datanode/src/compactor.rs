@@ -22,15 +22,19 @@ pub(crate) async fn compact_packs(node: Arc<Node>) -> Result<(), Infallible> {
 async fn compact_volume(node: Arc<Node>, volume: Arc<Volume>) {
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        while let Some(due) = volume.pack_to_reclaim().filter(|_| volume.takes_blocks()) {
+        volume.plan_reclaiming();
+        while let Some((pack, step)) = volume.pack_to_reclaim().filter(|_| volume.takes_blocks()) {
             let (store, volume) = (Arc::clone(&node.store), Arc::clone(&volume));
             // A panic is logged where it happens.
-            let Ok(reclaimed) = run_blocking(move || store.reclaim(&volume, due)).await else {
+            let Ok(reclaimed) = run_blocking(move || store.reclaim(&volume, &pack, step)).await
+            else {
                 break;
             };
             if let Err(failure) = reclaimed {
-                warn!(failure = with_causes(&failure), "cannot compact a pack");
-                break;
+                warn!(?step, failure = with_causes(&failure), "cannot maintain a pack");
+                if failure.is_full() {
+                    break; // The remaining steps need space too.
+                }
             }
         }
     }

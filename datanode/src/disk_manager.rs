@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use doldam_runtime::limit::Limit;
 use doldam_runtime::tasks::{run_blocking, with_causes};
 use tokio::time::sleep;
 use tracing::info;
@@ -18,7 +19,7 @@ use crate::node::Node;
 /// The pause between two passes over a draining directory.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of inventory entries per step. It limits the packed replicas in memory to 16 MiB.
-const SLICE: usize = 256;
+const SLICE: Limit = Limit::new("datanode.drain_slice", 256);
 /// The maximum number of blocks that an obstacle names.
 const BLOCKS_NAMED_MAX: usize = 5;
 
@@ -89,7 +90,7 @@ async fn pass(node: &Arc<Node>, volume: &Arc<Volume>) -> Result<Obstacle, String
     let (mut after, mut corrupt) = (None, Vec::new());
     let is_empty = || node.store.state().inventory.count_in(volume.index()) == 0;
     while volume.is_draining() && !is_empty() {
-        let mut slice = node.store.state().inventory.slice_after(after, SLICE);
+        let mut slice = node.store.state().inventory.slice_after(after, SLICE.get());
         let Some((last, _)) = slice.last() else { break };
         after = Some(*last);
         slice.retain(|(_, replica)| replica.volume == volume.index());
@@ -131,6 +132,9 @@ async fn pass(node: &Arc<Node>, volume: &Arc<Volume>) -> Result<Obstacle, String
             why: "corrupt replicas are kept until good ones replace them".to_owned(),
             blocks: corrupt,
         });
+    }
+    if let (1.., why) = volume.denial() {
+        return Ok(Obstacle { why, blocks: Vec::new() });
     }
     let open: Vec<_> = node.store.state().open_in(volume).take(BLOCKS_NAMED_MAX).collect();
     if !open.is_empty() {

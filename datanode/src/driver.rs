@@ -16,6 +16,7 @@ use doldam_proto::convert::datanode::{Order, OrderKind, VerifyOrder};
 use doldam_proto::fingerprint::ReplicaId;
 use doldam_proto::wire;
 use doldam_runtime::clock::Uptime;
+use doldam_runtime::limit::Limit;
 use doldam_runtime::tasks::{BackgroundTasks, DataRuntimes, run_blocking, with_causes};
 use doldam_runtime::telemetry::{TraceId, request_span};
 use tokio::sync::{Semaphore, mpsc};
@@ -41,10 +42,10 @@ const RECOVERIES_MAX: usize = 4;
 /// counting against the concurrency limit, although its thread stays blocked.
 const THREAD_TIME_MAX: Duration = Duration::from_mins(10);
 /// Capacity of the channel from the namenode link to the driver. When it is full, the heartbeat stream waits.
-const MESSAGES_MAX: usize = 64;
+const MESSAGES_MAX: Limit = Limit::new("datanode.order_messages", 64);
 /// Maximum number of replicas in one block report message. At about 30 bytes each, this is well below the message size
 /// limit.
-const LISTED_MAX: usize = 100_000;
+const LISTED_MAX: Limit = Limit::new("datanode.listed_replicas", 100_000);
 
 /// An event that the namenode link sends to the driver.
 #[derive(Debug)]
@@ -101,7 +102,7 @@ impl Driver {
             verifies_max: VERIFIES_MAX,
             recoveries_max: RECOVERIES_MAX,
         };
-        let (heard, events) = mpsc::channel(MESSAGES_MAX);
+        let (heard, events) = mpsc::channel(MESSAGES_MAX.get());
         // The channel fits the results of all commands that can run concurrently, so no result is delayed or lost.
         let (end, ended) =
             mpsc::channel(limits.copies_max + DROPS_MAX + VERIFIES_MAX + RECOVERIES_MAX + 1);
@@ -348,7 +349,7 @@ fn list_buckets(node: &Node, buckets: &[u32]) -> Result<(), String> {
     let mut parts = Vec::new();
     let (mut part, mut entries) = (Vec::new(), 0);
     for (bucket, replicas) in listed {
-        if entries + replicas.len() > LISTED_MAX && !part.is_empty() {
+        if entries + replicas.len() > LISTED_MAX.get() && !part.is_empty() {
             parts.push(Report::Listings(std::mem::take(&mut part)));
             entries = 0;
         }

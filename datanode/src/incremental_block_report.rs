@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use doldam_proto::wire;
 use doldam_runtime::clock::Uptime;
+use doldam_runtime::limit::Limit;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -11,12 +12,13 @@ use crate::engine::orders::Answer;
 use crate::engine::outbox::{Outbox, ReplicaEvent};
 use crate::engine::replica::ReplicaKey;
 
-/// Maximum number of queued command results. The oldest are discarded first, because the namenode has already given up
-/// on those commands.
-const ANSWERS_MAX: usize = 10_000;
+/// The number of queued command results at which no further commands are received. No result is discarded: the commands
+/// that are already queued bound the rest.
+const ANSWERS_MAX: Limit = Limit::new("datanode.answers", 10_000);
 
-/// Maximum number of queued report parts. A namenode requests the next report only after receiving the previous one.
-const REPORTS_MAX: usize = 4096;
+/// The number of queued report parts at which further reports are refused. A namenode requests the next report only
+/// after receiving the previous one.
+const REPORTS_MAX: Limit = Limit::new("datanode.reports", 4096);
 
 /// A part of a report that fits one message.
 #[derive(Debug, Clone, PartialEq)]
@@ -38,7 +40,7 @@ pub(crate) struct Bundle {
     pub(crate) events: Vec<(ReplicaKey, ReplicaEvent)>,
     /// One part of a report that the namenode requested.
     pub(crate) report: Option<Report>,
-    /// Command results. They are held back until all report parts are sent.
+    /// Command results. They are held back until the report parts that were queued before them are sent.
     pub(crate) answers: Vec<Answer>,
 }
 
@@ -53,7 +55,10 @@ pub(crate) struct PendingReports {
 #[derive(Debug, Default)]
 struct Replies {
     reports: VecDeque<Report>,
-    answers: VecDeque<Answer>,
+    /// The number of report parts that have left the queue.
+    reports_sent: usize,
+    /// Each result with the value of `reports_sent` from which it may be sent.
+    answers: VecDeque<(usize, Answer)>,
 }
 
 impl PendingReports {
@@ -70,12 +75,19 @@ impl PendingReports {
 
     /// Queues the result of a datanode command.
     pub(crate) fn answer(&self, answer: Answer) {
-        let answers = &mut self.replies.lock().answers;
-        if answers.len() >= ANSWERS_MAX {
-            answers.pop_front();
-        }
-        answers.push_back(answer);
+        let replies = &mut *self.replies.lock();
+        replies.answers.push_back((replies.reports_sent + replies.reports.len(), answer));
         self.changed.notify_one();
+    }
+
+    /// Returns whether further commands may be received.
+    pub(crate) fn has_room_for_answers(&self) -> bool {
+        self.replies.lock().answers.len() < ANSWERS_MAX.get()
+    }
+
+    /// Returns how many events can be queued without losing another.
+    pub(crate) fn room_for_events(&self) -> usize {
+        self.outbox.lock().room()
     }
 
     /// Queues all parts of a report, or none: the namenode would mistake a partial report for a complete one.
@@ -84,7 +96,7 @@ impl PendingReports {
     /// Fails if too many parts are already queued.
     pub(crate) fn report(&self, parts: Vec<Report>) -> Result<(), String> {
         let reports = &mut self.replies.lock().reports;
-        if reports.len() + parts.len() > REPORTS_MAX {
+        if reports.len() >= REPORTS_MAX.get() {
             return Err(format!("{} report parts are already queued", reports.len()));
         }
         reports.extend(parts);
@@ -106,12 +118,9 @@ impl PendingReports {
         };
         let mut replies = self.replies.lock();
         let report = replies.reports.pop_front();
-        let answers = if replies.reports.is_empty() {
-            let count = replies.answers.len().min(events_max);
-            replies.answers.drain(..count).collect()
-        } else {
-            Vec::new()
-        };
+        replies.reports_sent += usize::from(report.is_some());
+        let count = replies.answers.partition_point(|(from, _)| *from <= replies.reports_sent);
+        let answers = replies.answers.drain(..count.min(events_max)).map(|(_, it)| it).collect();
         if more_events || !replies.reports.is_empty() || !replies.answers.is_empty() {
             self.changed.notify_one();
         }
@@ -157,9 +166,20 @@ mod tests {
     }
 
     #[test]
+    fn no_answer_is_lost_or_waits_for_a_later_report() {
+        let pending_reports = PendingReports::default();
+        let count = ANSWERS_MAX.get() + 1;
+        (0..count as u64).for_each(|order| pending_reports.answer(answer(order)));
+        assert!(!pending_reports.has_room_for_answers());
+        pending_reports.report(vec![Report::Buckets(Vec::new()); REPORTS_MAX.get() + 1]).unwrap();
+        assert_eq!(pending_reports.take(Duration::ZERO, usize::MAX).answers.len(), count);
+        assert!(pending_reports.has_room_for_answers());
+    }
+
+    #[test]
     fn a_report_too_many_is_refused_whole() {
         let pending_reports = PendingReports::default();
-        let parts = vec![Report::Buckets(Vec::new()); REPORTS_MAX];
+        let parts = vec![Report::Buckets(Vec::new()); REPORTS_MAX.get()];
         pending_reports.report(parts).unwrap();
         assert!(pending_reports.report(vec![Report::Buckets(Vec::new())]).is_err());
     }

@@ -309,7 +309,6 @@ impl Link<'_> {
         if driver.send(LinkEvent::Registered(registration.epoch)).await.is_err() {
             return Err(End::Stopping); // The command driver is gone, so the server is stopping.
         }
-        report_deletable_replicas(node);
         self.backoff.reset();
         let session = async { Err(session::run(node, driver, &mut client, registration).await) };
         unless_left(namenodes, session).await
@@ -464,17 +463,6 @@ async fn join(node: &Arc<Node>, namenode: &str, cluster: ClusterId) -> Result<()
     info!(%cluster, "joined a cluster");
     node.membership.join(cluster, &node.seams, &node.security, node.config.forwarding_deadlines());
     Ok(())
-}
-
-/// Reports corrupt replicas and abandoned open blocks, so that the namenode can command their deletion once it no
-/// longer needs them. They may have been reported before, but they are few and repeating is harmless. A pending, more
-/// detailed report of a corrupt replica is not replaced.
-fn report_deletable_replicas(node: &Node) {
-    node.store.report_abandoned();
-    let bad: Vec<_> = node.store.state().inventory.quarantined().map(|(key, _)| key).collect();
-    for key in bad.into_iter().filter(|key| !node.store.pending_reports().has_pending_event(*key)) {
-        node.store.report_bad(key, "already known to be corrupt");
-    }
 }
 
 #[cfg(test)]

@@ -1,10 +1,11 @@
 //! Runs the [recheck](crate::blocks::reinstate) of quarantined replicas: soon after they are quarantined, and then
-//! hourly.
+//! hourly. It also tries inaccessible replicas again.
 
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use doldam_runtime::limit::Limit;
 use doldam_runtime::tasks::run_blocking;
 
 use crate::node::Node;
@@ -14,7 +15,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The time after which all quarantined replicas are checked again.
 const REPEAT_INTERVAL: Duration = Duration::from_hours(1);
 /// Maximum number of replicas checked after one poll.
-const BATCH: usize = 256;
+const BATCH: Limit = Limit::new("datanode.recheck_batch", 256);
 
 /// Checks quarantined replicas, one at a time, until the server stops.
 pub(crate) async fn check_quarantine(node: Arc<Node>) -> Result<(), Infallible> {
@@ -23,14 +24,23 @@ pub(crate) async fn check_quarantine(node: Arc<Node>) -> Result<(), Infallible> 
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
             let now = node.seams.clock.now();
-            if now >= repeat_at {
+            let due = node.store.to_recheck(BATCH.get());
+            // A new round starts only after the last one has reached every replica.
+            if now >= repeat_at && due.is_empty() {
                 node.store.forget_rechecks();
                 repeat_at = now + REPEAT_INTERVAL;
             }
-            for key in node.store.to_recheck(BATCH) {
+            for key in due {
                 let store = Arc::clone(&node.store);
                 // A panic is logged where it happens, and the replica stays in quarantine.
                 _ = run_blocking(move || store.recheck(key)).await;
+            }
+            for volume in node.store.volumes().into_iter().filter(|it| !it.has_failed()) {
+                for key in volume.denied_to_retry(BATCH.get()) {
+                    let store = Arc::clone(&node.store);
+                    let volume = Arc::clone(volume);
+                    _ = run_blocking(move || store.retry_denied(&volume, key)).await;
+                }
             }
         }
     };

@@ -16,6 +16,7 @@ use tracing::{info, warn};
 
 use crate::blocks::StoreError;
 use crate::blocks::format::scrub_file::{load_position, save_position};
+use crate::blocks::pack::read::Access;
 use crate::blocks::read::verify::Verification;
 use crate::blocks::store::BlockStore;
 use crate::blocks::volume::Volume;
@@ -57,6 +58,8 @@ pub(crate) struct Scrubber {
 enum Verified {
     /// The verification finished, successfully or not, after reading `bytes`. The pass continues.
     Ended { bytes: u64 },
+    /// The datanode lacks memory or file descriptors. The next pass may be weeks away, so the replica is tried again.
+    Postponed,
     /// The server is stopping.
     Stopped,
 }
@@ -83,9 +86,13 @@ impl Scrubber {
             let next = |after| next_good(store, index, after);
             match self.position.next_step(now_ms, &self.limits, next) {
                 Step::Verify(key) => {
-                    if let Verified::Ended { bytes } = self.verify_slowly(key).await {
-                        self.position.verified(key, bytes);
-                        self.node.metrics.scrubbed_block();
+                    match self.verify_slowly(key).await {
+                        Verified::Ended { bytes } => {
+                            self.position.verified(key, bytes);
+                            self.node.metrics.scrubbed_block();
+                        }
+                        Verified::Postponed => self.pause(POLL_INTERVAL).await,
+                        Verified::Stopped => {}
                     }
                     let now = self.node.seams.clock.now();
                     if now.saturating_sub(self.saved_at) >= SAVE_INTERVAL {
@@ -109,9 +116,9 @@ impl Scrubber {
     async fn verify_slowly(&self, key: ReplicaKey) -> Verified {
         let store = Arc::clone(&self.node.store);
         let is_direct = self.node.config.direct_io && store.is_synced(key);
-        let begin = move || {
-            Ok(Verification::begin(store.open_with(key, is_direct)?, None)?.direct(is_direct))
-        };
+        let access = if is_direct { Access::Direct } else { Access::Fresh };
+        let begin =
+            move || Ok(Verification::begin(store.open_with(key, access)?, None)?.direct(is_direct));
         // An unresponsive disk must not prevent the server from stopping.
         let stopping = || self.node.stopping.cancelled();
         let begun = tokio::select! {
@@ -154,7 +161,7 @@ impl Scrubber {
         }
     }
 
-    /// Handles a failed verification: counts a corrupt replica, and logs unexpected errors. The pass always continues.
+    /// Handles a failed verification: counts a corrupt replica, and logs unexpected errors.
     fn judge(&self, key: ReplicaKey, failure: StoreError, bytes: u64) -> Verified {
         match self.node.store.note_read_error(key, failure) {
             StoreError::Damaged { .. } => self.node.metrics.scrub_found_bad(),
@@ -162,7 +169,12 @@ impl Scrubber {
             StoreError::NotFound { .. }
             | StoreError::OtherGeneration { .. }
             | StoreError::Quarantined { .. } => {}
-            failure => warn!(%key, failure = with_causes(&failure), "cannot verify a replica"),
+            failure => {
+                warn!(%key, failure = with_causes(&failure), "cannot verify a replica");
+                if failure.is_transient() {
+                    return Verified::Postponed;
+                }
+            }
         }
         Verified::Ended { bytes }
     }

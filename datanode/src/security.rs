@@ -15,6 +15,7 @@ use doldam_proto::security::ServerRole;
 use doldam_proto::wire::{self, BlockKey, LoginRevocation, order};
 use doldam_runtime::Seams;
 use doldam_runtime::clock::Uptime;
+use doldam_runtime::limit::Limit;
 use doldam_runtime::net::Net;
 use doldam_runtime::security::secret_file::FileError;
 use doldam_runtime::security::{EnrollError, Enrollment, Identity, ServerDescription};
@@ -33,7 +34,7 @@ const SYNC_PAUSE: Duration = Duration::from_millis(100);
 const LOG_INTERVAL: Duration = Duration::from_mins(1);
 /// Maximum number of block tokens from copy commands that are kept. It exceeds the number of copies that the namenode
 /// commands at a time.
-const COPY_TOKENS_MAX: usize = 1024;
+const COPY_TOKENS_MAX: Limit = Limit::new("datanode.copy_tokens", 1024);
 
 /// Identifies a re-replication: the block, and the first datanode that it is copied to.
 type CopyKey = (BlockId, Option<NodeId>);
@@ -97,7 +98,7 @@ impl Security {
         if !copy.token.is_empty() {
             let target = copy.targets.first().map(|target| NodeId(target.node_id));
             let mut tokens = self.copy_tokens.lock();
-            tokens.truncate(COPY_TOKENS_MAX);
+            tokens.truncate(COPY_TOKENS_MAX.get());
             tokens.push_front((
                 (BlockId(copy.block_id), target),
                 Bytes::copy_from_slice(&copy.token),

@@ -371,6 +371,7 @@ pub(crate) fn build_store(volumes: Vec<Arc<Volume>>, found: Vec<Scan>) -> Arc<Bl
     let mut inventory = Inventory::new();
     let (mut duplicates, mut damage, mut open) = (Vec::new(), Vec::new(), Vec::new());
     let mut unsynced = BTreeSet::new();
+    let mut oversized = Vec::new();
     for (scan, volume) in found.into_iter().zip(&volumes) {
         open.extend(scan.open.into_iter().map(|found| (Arc::clone(volume), found)));
         for (key, replica) in scan.replicas {
@@ -388,6 +389,7 @@ pub(crate) fn build_store(volumes: Vec<Arc<Volume>>, found: Vec<Scan>) -> Arc<Bl
             inventory.insert(key, replica);
         }
         damage.extend(scan.damage);
+        oversized.extend(scan.oversized);
         if scan.removed > 0 {
             info!(blocks = scan.removed, "removed unfinished blocks left by a crash");
         }
@@ -403,6 +405,9 @@ pub(crate) fn build_store(volumes: Vec<Arc<Volume>>, found: Vec<Scan>) -> Arc<Bl
     }
     for key in left {
         store.remove_superseded_open(key);
+    }
+    for key in oversized {
+        store.trim(key.block);
     }
     store.queue_found_unsynced(unsynced);
     for (key, what) in damage {

@@ -64,10 +64,11 @@ pub(crate) fn open_packing_store(
     store_over(disk, [Layout::new(dir.to_owned())], pack_bytes)
 }
 
-/// Compacts and deletes packs until none is due or a step fails.
+/// Compacts and deletes packs until none is due or the disk is full.
 pub(crate) fn reclaim_all(store: &BlockStore) {
     for volume in store.volumes() {
-        while volume.pack_to_reclaim().is_some_and(|due| store.reclaim(volume, due).is_ok()) {}
+        volume.space();
+        store.reclaim_all(volume);
     }
 }
 
@@ -111,7 +112,7 @@ pub(crate) fn try_store_block(
     partial.publish(&tree, &digest, sync).map(|_durable| ())
 }
 
-/// Returns the relative paths of all files in a data directory, except `VERSION`, `LOCK` and `DIRECTORIES`.
+/// Returns the relative paths of all files in a data directory, except `VERSION`, `LOCK`, `DIRECTORIES` and `SPARE`.
 pub(crate) fn files(root: &Path) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     let mut folders = vec![root.to_path_buf()];
@@ -127,7 +128,7 @@ pub(crate) fn files(root: &Path) -> BTreeSet<String> {
     }
     found
         .into_iter()
-        .filter(|name| !["VERSION", "LOCK", "DIRECTORIES"].contains(&name.as_str()))
+        .filter(|name| !["VERSION", "LOCK", "DIRECTORIES", "SPARE"].contains(&name.as_str()))
         .collect()
 }
 

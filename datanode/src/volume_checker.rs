@@ -23,7 +23,8 @@ use doldam_runtime::tasks::{run_blocking, with_causes};
 
 /// The interval between two polls of a data directory.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Re-verification of a failed data directory stops after this many consecutive unreadable replicas.
+/// Re-verification of a failed data directory stops after this many consecutive unreadable files. The damaged
+/// records of one pack count once, because one bad page may have dozens.
 const UNREADABLE_MAX: u32 = 16;
 /// The timeout for verifying a replica, as a multiple of `disk_timeout`. It is longer because a whole block may be
 /// read.
@@ -82,6 +83,7 @@ impl Watch {
             volume.space();
             if is_due {
                 volume.check(uuid);
+                volume.keep_spare();
             }
         };
         if is_due {
@@ -138,6 +140,7 @@ impl Watch {
         }
         let (mut after, mut vouched, mut unreadable) = (None, 0_u64, 0);
         let timeout = self.node.config.disk_timeout.0 * VERIFY_TIMEOUT_FACTOR;
+        let mut damaged_pack = None;
         while unreadable < UNREADABLE_MAX {
             let (store, index) = (Arc::clone(&self.node.store), self.volume.index());
             let question = move || {
@@ -145,11 +148,19 @@ impl Watch {
                 Some((key, store.restore_withdrawn(key)))
             };
             match self.ask(timeout, question).await {
+                Ok(Some((_, Err(cause)))) if cause.is_transient() => {
+                    tokio::time::sleep(POLL_INTERVAL).await;
+                }
                 Ok(Some((key, outcome))) => {
                     after = Some(key);
                     match outcome {
                         Ok(()) => (vouched, unreadable) = (vouched + 1, 0),
-                        Err(StoreError::Damaged { .. }) => unreadable += 1,
+                        Err(StoreError::Damaged { .. }) => {
+                            let replica = self.node.store.state().inventory.get(key);
+                            let pack = replica.and_then(|it| it.packed).map(|slot| slot.pack);
+                            unreadable += u32::from(pack.is_none() || pack != damaged_pack);
+                            damaged_pack = pack;
+                        }
                         Err(cause) => {
                             warn!(%key, cause = with_causes(&cause), "cannot return a replica to service");
                         }

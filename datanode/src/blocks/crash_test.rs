@@ -16,6 +16,7 @@ use doldam_runtime::disk::unreliable::{EIO, ENOSPC, Fault, UnreliableDisk};
 use tempfile::TempDir;
 
 use self::direct_test::DIRECT_WRITE;
+use self::space_test::{DISCARDED_APPEND, FREEING_WHEN_FULL, FREEING_WHEN_TIGHT};
 use super::StoreError;
 use super::format::layout::{FileKind, Layout, ReplicaName};
 use super::format::scrub_file::{load_position, save_position};
@@ -54,7 +55,7 @@ const HELD_TWIN: u64 = 2003;
 const PACK_BYTES: u64 = 8 << 10;
 
 /// The guarantees that must still hold after the fault.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 struct Guarantees {
     /// Blocks that must be intact after any crash, including a power failure.
     durable: BTreeSet<u64>,
@@ -62,6 +63,8 @@ struct Guarantees {
     volatile: BTreeSet<u64>,
     /// Blocks that must still be in the inventory, either healthy or quarantined.
     kept: BTreeSet<u64>,
+    /// The disk, so that a scenario can change its free space.
+    disk: UnreliableDisk,
     /// The minimum number of completed passes in the block scanner's saved position.
     scrub_passes: u64,
 }
@@ -197,17 +200,23 @@ const PACKED_QUARANTINE: Scenario = Scenario {
 /// An append to a packed block. The writer then abandons the block.
 const PACKED_APPEND: Scenario = Scenario {
     run: |store, promises| {
-        append_to_packed(store);
-        // A replica that cannot be read is quarantined, whatever the cause of the error.
-        if matches!(store.find(key(PACKED)), Err(StoreError::Quarantined { .. })) {
-            promises.take_back(PACKED);
-            promises.kept.insert(PACKED);
-        }
+        append_to(store, PACKED);
+        allow_quarantine(store, promises, &[PACKED]);
     },
 };
 
-fn append_to_packed(store: &Arc<BlockStore>) {
-    let (there, newer) = (content(PACKED), ReplicaKey::new(PACKED, 2));
+/// A replica whose disk returns a read error is quarantined, even if the error does not recur.
+fn allow_quarantine(store: &BlockStore, promises: &mut Guarantees, blocks: &[u64]) {
+    for block in blocks {
+        if matches!(store.find(key(*block)), Err(StoreError::Quarantined { .. })) {
+            promises.take_back(*block);
+            promises.kept.insert(*block);
+        }
+    }
+}
+
+fn append_to(store: &Arc<BlockStore>, block: u64) {
+    let (there, newer) = (content(block), ReplicaKey::new(block, 2));
     let (value, length) = (tree_of(0, &there).1.chaining_value, there.len() as u64);
     let start = Start { file_offset: 0, length, value, length_max: 1 << 20 };
     let Ok(take) = store.begin_take_over(newer) else { return };
@@ -226,13 +235,7 @@ const PACKED_AGAIN: Scenario = Scenario {
         promises.take_back(NEW_SMALL);
         _ = store.drop_replica(key(NEW_SMALL));
         reclaim_all(store);
-        // A replica that cannot be read is quarantined, whatever the cause of the error.
-        for block in [PACKED, NEW_SMALL + 1, NEW_SMALL + 2] {
-            if matches!(store.find(key(block)), Err(StoreError::Quarantined { .. })) {
-                promises.take_back(block);
-                promises.kept.insert(block);
-            }
-        }
+        allow_quarantine(store, promises, &[PACKED, NEW_SMALL + 1, NEW_SMALL + 2]);
     },
 };
 
@@ -253,13 +256,7 @@ const TWINS: Scenario = Scenario {
         {
             promises.durable.insert(FULL);
         }
-        // A replica that cannot be read is quarantined, whatever the cause of the error.
-        for block in [FULL, HELD] {
-            if matches!(store.find(key(block)), Err(StoreError::Quarantined { .. })) {
-                promises.take_back(block);
-                promises.kept.insert(block);
-            }
-        }
+        allow_quarantine(store, promises, &[FULL, HELD]);
     },
 };
 
@@ -372,6 +369,7 @@ fn world(folders: usize) -> World {
         durable: [HELD, PACKED].into(),
         volatile: [UNSYNCED].into(),
         kept: [BAD].into(),
+        disk: disk.clone(),
         scrub_passes: 0,
     };
     World { root, disk, store, promises }
@@ -570,10 +568,14 @@ everywhere! {
     anywhere_in_the_quarantine_of_a_packed_replica_keeps_every_promise: PACKED_QUARANTINE;
     anywhere_in_an_append_to_a_packed_replica_keeps_every_promise: PACKED_APPEND;
     anywhere_in_the_life_of_a_pack_keeps_every_promise: PACKED_AGAIN;
+    anywhere_in_freeing_space_at_the_reserve_keeps_every_promise: FREEING_WHEN_TIGHT;
+    anywhere_in_freeing_space_on_a_full_disk_keeps_every_promise: FREEING_WHEN_FULL;
+    anywhere_in_discarding_an_append_keeps_every_promise: DISCARDED_APPEND;
     anywhere_in_the_making_of_twins_keeps_every_promise: TWINS;
     anywhere_in_saving_the_place_of_the_scrubber_keeps_every_promise: SCRUB_SAVE;
 }
 
 mod direct_test;
 mod drain_test;
+mod space_test;
 mod start_test;

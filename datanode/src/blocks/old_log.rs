@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use doldam_runtime::disk::read_file_bounded;
+use doldam_runtime::limit::Limit;
 use tracing::{info, warn};
 
 use self::format::read_segment;
@@ -24,7 +25,7 @@ use crate::engine::startup_plan::Place;
 const SEGMENTS: usize = 2;
 const SEGMENT_BYTES_MAX: u64 = 1 << 30;
 /// The number of blocks that are packed with one sync.
-const BATCH: usize = 128;
+const BATCH: Limit = Limit::new("datanode.old_log_batch", 128);
 
 /// Packs the blocks of the log, if there is one. On a full disk, the log is kept for the next start. Performs blocking
 /// I/O.
@@ -60,7 +61,7 @@ pub(crate) fn replay(volume: &Volume, loader: &mut Loader<'_>) -> io::Result<()>
     directories.iter().try_for_each(|directory| volume.disk().sync_dir(directory))?;
     let blocks = records.len();
     while !records.is_empty() {
-        if !loader.pack(records.drain(..BATCH.min(records.len())).collect()) {
+        if !loader.pack(records.drain(..BATCH.get().min(records.len())).collect()) {
             return Ok(());
         }
     }

@@ -2,13 +2,15 @@
 //!
 //! A packed replica needs no inode, and shares its write and its sync with the others of its batch ([`append`]). It is
 //! deleted or quarantined by an entry in its pack's marks file. A pack is deleted once it has no records left, which
-//! [`compact`] brings about by moving them. Start-up reads the packs' indexes ([`load`]).
+//! [`compact`] brings about by moving them. A disk that lacks the space for that gets it from [`space`]. Start-up reads
+//! the packs' indexes ([`load`]).
 
 pub(crate) mod append;
 pub(crate) mod compact;
 pub(crate) mod format;
 pub(crate) mod load;
 pub(crate) mod read;
+pub(crate) mod space;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -17,7 +19,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use doldam_runtime::disk::{DiskFile, OpenMode};
-use parking_lot::Mutex;
+use doldam_runtime::tasks::with_causes;
+use parking_lot::{Mutex, MutexGuard};
 use tracing::warn;
 
 use self::append::Appender;
@@ -25,7 +28,7 @@ use self::format::{MARK_BYTES, Mark, PackFile, PackName, record_bytes};
 use super::StoreError;
 use super::volume::Volume;
 use super::write::publish_queue::PublishQueue;
-use crate::engine::pack_plan::PackUsage;
+use crate::engine::pack_plan::{PackUsage, Pressure};
 use crate::engine::replica::PackSlot;
 
 /// The packs of one data directory.
@@ -34,9 +37,12 @@ pub(crate) struct Packs {
     table: Mutex<Table>,
     appender: Appender,
     pub(super) publish_queue: PublishQueue,
-    /// Held while a marks file is written.
+    /// Held while a marks file is written, and while records are deleted.
     marking: Mutex<()>,
 }
+
+/// Proof that [`Packs::marking`] is locked.
+type Marking<'a> = MutexGuard<'a, ()>;
 
 /// The packs that exist. Its lock is never held during I/O.
 #[derive(Default)]
@@ -48,6 +54,7 @@ struct Table {
     salt: u64,
     /// The size at which a pack is sealed, if new replicas are packed.
     size: Option<NonZeroU32>,
+    pressure: Pressure,
     /// The files of the packs that were opened last.
     handles: VecDeque<(NonZeroU32, Arc<dyn DiskFile>)>,
 }
@@ -55,6 +62,14 @@ struct Table {
 struct Pack {
     name: PackName,
     usage: PackUsage,
+    /// The offsets of the deleted records whose marks are not written.
+    unmarked: Vec<u32>,
+}
+
+impl Pack {
+    fn new(name: PackName, usage: PackUsage) -> Self {
+        Self { name, usage, unmarked: Vec::new() }
+    }
 }
 
 impl Packs {
@@ -70,6 +85,16 @@ impl Packs {
         self.table.lock().size.is_some()
     }
 
+    /// Returns whether there is any pack.
+    pub(super) fn exist(&self) -> bool {
+        !self.table.lock().packs.is_empty()
+    }
+
+    /// Has all records of a pack verified soon, because what has happened to one probably concerns the others too.
+    pub(super) fn suspect(&self, number: NonZeroU32) {
+        self.update(number, |usage| usage.is_suspect = true);
+    }
+
     /// Closes all files, so that the disk can be unmounted.
     pub(super) fn close(&self) {
         drop(self.appender.open.lock().take());
@@ -79,6 +104,21 @@ impl Packs {
 
     fn name(&self, number: NonZeroU32) -> Option<PackName> {
         self.table.lock().packs.get(&number).map(|pack| pack.name)
+    }
+
+    fn pressure(&self) -> Pressure {
+        self.table.lock().pressure
+    }
+
+    /// Counts records, given by their offsets and the lengths of their blocks, as deleted but not marked. Returns
+    /// whether they are the only such records of their pack.
+    fn forget_records(&self, number: NonZeroU32, records: &[(u32, u32)]) -> bool {
+        let mut table = self.table.lock();
+        let Some(pack) = table.packs.get_mut(&number) else { return false };
+        pack.usage.remove(records.iter().map(|(_, length)| record_bytes(*length)).sum());
+        pack.unmarked.extend(records.iter().map(|(offset, _)| *offset));
+        pack.usage.has_unmarked = !pack.unmarked.is_empty();
+        pack.unmarked.len() == records.len()
     }
 
     fn update(&self, number: NonZeroU32, change: impl FnOnce(&mut PackUsage)) {
@@ -99,7 +139,7 @@ impl Volume {
     ///
     /// Fails if the disk is full or returns an error.
     pub(crate) fn mark_packed(&self, slot: PackSlot, mark: Mark) -> Result<(), StoreError> {
-        self.write_marks(slot.pack, &[slot.offset], mark)
+        self.write_marks(&self.packs().marking.lock(), slot.pack, &[slot.offset], mark)
     }
 
     /// Deletes a packed replica of `length` bytes, which must not be in the inventory. Call it only once per record.
@@ -108,22 +148,37 @@ impl Volume {
     }
 
     /// Deletes records, given by their offsets and the lengths of their blocks. This needs no free space and no sync: a
-    /// record whose mark is lost reappears at the next start, and the namenode deletes it again.
+    /// mark that does not fit is written later. A record whose mark is lost reappears at the next start, and the
+    /// namenode deletes it again.
     fn delete_records(&self, pack: NonZeroU32, records: &[(u32, u32)]) {
-        let offsets: Vec<u32> = records.iter().map(|(offset, _)| *offset).collect();
-        let marked = self.write_marks(pack, &offsets, Mark::Deleted);
-        if let Some(failure) = marked.as_ref().err().filter(|failure| !failure.is_full()) {
-            warn!(%failure, "cannot mark a deleted replica");
+        let marking = self.packs().marking.lock();
+        if self.packs().forget_records(pack, records)
+            && let Err(failure) = self.mark_deleted(&marking, pack)
+            && !failure.is_full()
+        {
+            warn!(failure = with_causes(&failure), "cannot mark a deleted replica");
         }
-        let bytes = records.iter().map(|(_, length)| record_bytes(*length)).sum();
-        self.packs().update(pack, |usage| {
-            usage.remove(bytes);
-            usage.has_unmarked |= marked.is_err();
-        });
     }
 
-    fn write_marks(&self, pack: NonZeroU32, offsets: &[u32], mark: Mark) -> Result<(), StoreError> {
-        let _alone = self.packs().marking.lock();
+    /// Writes the marks that a pack's deleted records lack.
+    fn mark_deleted(&self, marking: &Marking<'_>, number: NonZeroU32) -> Result<(), StoreError> {
+        let table = &self.packs().table;
+        let offsets = table.lock().packs.get(&number).map(|pack| pack.unmarked.clone());
+        self.write_marks(marking, number, &offsets.unwrap_or_default(), Mark::Deleted)?;
+        if let Some(pack) = table.lock().packs.get_mut(&number) {
+            pack.unmarked = Vec::new();
+            pack.usage.has_unmarked = false;
+        }
+        Ok(())
+    }
+
+    fn write_marks(
+        &self,
+        _marking: &Marking<'_>,
+        pack: NonZeroU32,
+        offsets: &[u32],
+        mark: Mark,
+    ) -> Result<(), StoreError> {
         let name = self.packs().name(pack).filter(|_| !offsets.is_empty());
         let Some(name) = name else { return Ok(()) };
         let path = self.pack_path(&name, PackFile::Marks);
@@ -143,10 +198,22 @@ impl Volume {
             file.sync_data()?;
             self.disk().sync_dir(&self.layout().packs())
         };
-        let written = write().map_err(StoreError::disk(&path, "marking a packed replica"));
-        written.inspect_err(|failure| self.note_error(failure))
+        write().map_err(|cause| {
+            // One file with the wrong owner does not make the disk a failed one.
+            let is_denied = cause.kind() == io::ErrorKind::PermissionDenied;
+            let cause = self.explained(&path, cause);
+            let failure = StoreError::disk(&path, "marking a packed replica")(cause);
+            if failure.is_full() {
+                self.packs().table.lock().pressure.note_full();
+            } else if !is_denied {
+                self.note_error(&failure);
+            }
+            failure
+        })
     }
 }
 
+#[cfg(test)]
+mod space_test;
 #[cfg(test)]
 mod tests;

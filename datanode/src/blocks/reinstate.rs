@@ -34,7 +34,7 @@ impl BlockStore {
         if inventory.quarantined_count() == state.rechecked.len() as u64 {
             return Vec::new();
         }
-        let keys = inventory.quarantined().map(|(key, _)| key);
+        let keys = inventory.quarantined_after(None);
         keys.filter(|key| !state.rechecked.contains_key(key)).take(max).collect()
     }
 
@@ -47,7 +47,10 @@ impl BlockStore {
     /// blocking I/O.
     pub(crate) fn recheck(&self, key: ReplicaKey) {
         let Some(replica) = self.in_quarantine(key) else { return };
-        let hash = self.verify_quarantined(key, replica, None).ok();
+        let hash = match self.verify_quarantined(key, replica, None) {
+            Err(failure) if failure.is_transient() => return,
+            verified => verified.ok(),
+        };
         self.state().rechecked.insert(key, hash);
         if hash.is_some() {
             self.report_bad(key, "quarantined earlier");
@@ -71,7 +74,11 @@ impl BlockStore {
         taken.map_err(|refusal| StoreError::refused(key, refusal))?;
         let _claim = Claim::held(Arc::clone(self), key);
         let Some(replica) = self.in_quarantine(key) else { return Ok(()) };
-        let Ok(value) = self.verify_quarantined(key, replica, Some(expected)) else {
+        let verified = match self.verify_quarantined(key, replica, Some(expected)) {
+            Err(failure) if failure.is_transient() => return Err(failure),
+            verified => verified,
+        };
+        let Ok(value) = verified else {
             // Forget the hash from the earlier recheck, so that the report omits it. Otherwise the namenode would send
             // the same verify command again.
             if let Some(hash) = self.state().rechecked.get_mut(&key) {

@@ -10,7 +10,6 @@ use std::sync::Arc;
 
 use super::StoreError;
 use super::format::layout::{FileKind, ReplicaName};
-use super::pack::format::Entry;
 use super::removal::{KINDS, move_files};
 use super::store::{BlockStore, Claim, State};
 use super::volume::Volume;
@@ -49,22 +48,14 @@ impl BlockStore {
             replicas.iter().filter(|(key, replica)| self.state().may_move(*key, *replica))
         {
             bytes += replica.length;
-            let Some(slot) = replica.packed else {
+            if replica.packed.is_none() {
                 match self.relocate_files(key, replica) {
                     Err(_) if !self.state().serves(key, replica) => {}
                     moved => moved?,
                 }
-                continue;
-            };
-            let entry = Entry { key, offset: slot.offset, length: replica.length as u32 };
-            match self.volume(replica.volume).intact_record(slot.pack, entry) {
-                _ if !self.state().serves(key, replica) => {}
-                Ok(Some(record)) => {
-                    packed.push((key, replica));
-                    records.push(record);
-                }
-                Ok(None) => self.quarantine(key, "its record fails verification"),
-                Err(failure) => return Err(failure),
+            } else if let Some(record) = self.checked_record(key, replica)? {
+                packed.push((key, replica));
+                records.push(record);
             }
         }
         if !records.is_empty() {

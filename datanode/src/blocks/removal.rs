@@ -17,11 +17,11 @@ use std::sync::Arc;
 use doldam_runtime::planted::{Bug, is_planted};
 use tracing::warn;
 
-use super::StoreError;
 use super::format::layout::{FileKind, ReplicaName};
 use super::pack::format::Mark;
 use super::store::{BlockStore, Claim, unresponsive_error};
 use super::volume::Volume;
+use super::{StoreError, is_full};
 use crate::engine::open_blocks::Claimed;
 use crate::engine::outbox::ReplicaEvent;
 use crate::engine::replica::{Replica, ReplicaKey, ReplicaState};
@@ -96,7 +96,9 @@ impl BlockStore {
     /// Fails if the replica cannot be deleted. It then remains in the store.
     pub(crate) fn drop_replica(self: &Arc<Self>, key: ReplicaKey) -> Result<bool, StoreError> {
         let key = if is_planted(Bug::ForgottenGeneration) { self.newest(key) } else { key };
-        Ok(self.drop_if(key, |_| true)? || self.drop_open(key)?)
+        let existed = self.drop_if(key, |_| true)? || self.drop_open(key)?;
+        self.trim(key.block);
+        Ok(existed)
     }
 
     fn newest(&self, key: ReplicaKey) -> ReplicaKey {
@@ -108,12 +110,17 @@ impl BlockStore {
     /// directory. Returns whether there was such a replica.
     ///
     /// A replica on a failed data directory is only removed from the inventory. The command implies that other replicas
-    /// exist, and the files may still be usable after a restart.
+    /// exist, and the files may still be usable after a restart. An inaccessible replica is kept, because the others
+    /// may be inaccessible too.
     ///
     /// # Errors
     ///
     /// Fails if the replica cannot be deleted. It then remains in the store.
     pub(crate) fn drop_bad_replica(self: &Arc<Self>, key: ReplicaKey) -> Result<bool, StoreError> {
+        let volume = self.find(key).map(|replica| self.volume(replica.volume));
+        if volume.is_ok_and(|volume| !volume.has_failed() && volume.is_denied(key)) {
+            return Ok(false);
+        }
         let forgotten = {
             let inventory = &mut self.state().inventory;
             inventory.is_withdrawn(key) && inventory.remove(key).is_some()
@@ -123,7 +130,9 @@ impl BlockStore {
             self.pending_reports().event(key, ReplicaEvent::Dropped);
             return Ok(true);
         }
-        self.drop_if(key, |replica| !replica.is_good())
+        let existed = self.drop_if(key, |replica| !replica.is_good())?;
+        self.trim(key.block);
+        Ok(existed)
     }
 
     fn drop_if(
@@ -239,7 +248,11 @@ impl BlockStore {
         let (volume, path) = (&file.volume, file.path());
         let name = ReplicaName::open(key, file.file_offset);
         let trash = volume.layout().file(Place::Trash, &name, FileKind::Data);
-        match volume.disk().rename(&path, &trash) {
+        let moved = match volume.disk().rename(&path, &trash) {
+            Err(cause) if is_full(&cause) => volume.disk().remove_file(&path),
+            moved => moved,
+        };
+        match moved {
             Err(cause) if cause.kind() != io::ErrorKind::NotFound => {
                 let failure = StoreError::disk(&path, "moving an open block")(cause);
                 volume.note_error(&failure);

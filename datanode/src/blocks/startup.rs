@@ -36,6 +36,8 @@ pub(crate) struct Scan {
     pub(crate) damage: Vec<(ReplicaKey, String)>,
     /// Open blocks that their writers did not finish.
     pub(crate) open: Vec<FoundOpen>,
+    /// The replicas whose data files have bytes of an append after their end.
+    pub(crate) oversized: Vec<ReplicaKey>,
     /// The number of incomplete or already deleted blocks whose leftover files were removed.
     pub(crate) removed: u64,
     /// Unrecognized files, which are left in place.
@@ -174,7 +176,8 @@ pub(crate) fn require_one(volumes: &[Arc<Volume>]) -> Result<(), Refused> {
 ///
 /// # Errors
 ///
-/// Fails if the directory cannot be listed, or its packs cannot be opened.
+/// Fails if the directory cannot be listed, its packs cannot be opened, or the datanode may not read a
+/// replica.
 pub(crate) fn scan(volume: &Volume) -> io::Result<Scan> {
     let mut scan = Scan::default();
     let mut packed = Loader::load(volume, &mut scan)?;
@@ -229,7 +232,8 @@ fn list(
     files: &mut BTreeMap<ReplicaKey, Files>,
     scan: &mut Scan,
 ) -> io::Result<()> {
-    for entry in volume.disk().list(folder)? {
+    let is_needed = |name: &str| place != Place::Trash && ReplicaName::parse(name).is_some();
+    for entry in volume.list_readable(folder, is_needed)? {
         let path = folder.join(&entry.name);
         let parsed = ReplicaName::parse(&entry.name).filter(|(name, kind)| {
             // Treat a file in the wrong shard as unknown, because it could not be found again by its name.
@@ -371,6 +375,9 @@ fn settle_published(volume: &Volume, key: ReplicaKey, files: &Files, scan: &mut 
     };
     if damage.is_some() {
         return settle_bad(volume, key, files, [Place::Blocks, Place::Quarantine], damage, scan);
+    }
+    if data.bytes > length {
+        scan.oversized.push(key);
     }
     let state = match side.kind {
         FileKind::UnsyncedSide => ReplicaState::Unsynced,

@@ -19,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 use super::disks::Disks;
 use super::format::layout::{FileKind, ReplicaName};
 use super::format::sidecar::Sidecar;
+use super::pack::read::Access;
 use super::read::handle_cache::ReplicaHandleCache;
 use super::sync::deferred::DeferredSyncs;
 use super::volume::Volume;
@@ -26,7 +27,7 @@ use super::write::hashes_file::HandleBudget;
 use super::write::open::OpenFile;
 use super::write::partial::Purpose;
 use super::write::partial_copies::PartialCopies;
-use super::{StoreError, is_damage};
+use super::{StoreError, is_damage, is_inaccessible};
 use crate::engine::inventory::Inventory;
 use crate::engine::open_blocks::{Claimed, OpenBlocks};
 use crate::engine::read_history::ReadHistory;
@@ -164,14 +165,14 @@ impl BlockStore {
     ///
     /// Fails like [`find`](Self::find), or if the replica is corrupt or cannot be opened.
     pub(crate) fn open(&self, key: ReplicaKey) -> Result<OpenReplica, StoreError> {
-        self.open_with(key, false)
+        self.open_with(key, Access::Fresh)
     }
 
-    /// Like [`open`](Self::open). With `is_direct`, a packed replica is read from the disk instead of the page cache.
+    /// Like [`open`](Self::open). `access` determines how a packed replica is read.
     pub(crate) fn open_with(
         &self,
         key: ReplicaKey,
-        is_direct: bool,
+        access: Access,
     ) -> Result<OpenReplica, StoreError> {
         loop {
             let replica = self.find(key)?;
@@ -180,24 +181,33 @@ impl BlockStore {
                 return Err(unresponsive_error(volume));
             }
             let opened = match replica.packed {
-                Some(slot) => volume.open_packed(key, (slot, replica.length), is_direct),
+                Some(slot) => volume.open_packed(key, slot, replica.length, access),
                 None => self.open_files(key, replica),
             };
-            match opened {
-                // A replica that was deleted or moved after the lookup above is not corrupt.
-                Err(_) if self.find(key)?.location() != replica.location() => {}
-                opened => return opened.map_err(|failure| self.note_read_error(key, failure)),
+            // A replica that was deleted or moved after the lookup above is not corrupt. The space of a record may have
+            // been freed while it was read.
+            let may_be_stale = opened.is_err() || replica.packed.is_some();
+            if may_be_stale && self.find(key)?.location() != replica.location() {
+                continue;
             }
+            let opened = opened.map_err(|failure| self.note_read_error(key, failure));
+            if let (Err(StoreError::Damaged { .. }), Some(slot)) = (&opened, replica.packed) {
+                volume.packs().suspect(slot.pack);
+            }
+            return opened;
         }
     }
 
-    /// Handles an error from reading a replica, and quarantines the replica if the error indicates corruption. Returns
-    /// the error to report.
+    /// Handles an error from reading a replica: quarantines the replica if it is corrupt, and withdraws it if it is
+    /// inaccessible. Returns the error to report.
     pub(crate) fn note_read_error(&self, key: ReplicaKey, failure: StoreError) -> StoreError {
         let what = match &failure {
             StoreError::Damaged { what, .. } => what.clone(),
             StoreError::Disk { during, source, .. } if is_damage(source) => {
                 format!("{during}: {source}")
+            }
+            StoreError::Disk { path, source, .. } if is_inaccessible(source) => {
+                return self.withdraw_inaccessible(key, path, source);
             }
             _ => return failure,
         };
@@ -223,7 +233,7 @@ impl BlockStore {
     ) -> Result<OpenReplica, StoreError> {
         let (volume, name) = (self.volume(replica.volume), ReplicaName::whole(key, replica.length));
         if let Some(slot) = replica.packed {
-            return volume.open_packed(key, (slot, replica.length), false);
+            return volume.open_packed(key, slot, replica.length, Access::Fresh);
         }
         let path = |kind| volume.layout().file(place, &name, kind);
         let data_path = path(FileKind::Data);

@@ -1,11 +1,12 @@
 //! One data directory (a volume): its identity, free space and health.
 
+mod denial;
 pub(crate) mod failure;
 mod file_system;
 pub(crate) mod service;
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -19,6 +20,7 @@ use doldam_runtime::recent::RecentTime;
 use parking_lot::Mutex;
 use tracing::error;
 
+use self::denial::{Denied, explained};
 use self::file_system::fits_replica;
 use self::service::Service;
 use super::format::layout::Layout;
@@ -129,6 +131,8 @@ pub(crate) struct Volume {
     /// Held while a large file is deleted, so that such deletions run one at a time.
     removing: Mutex<()>,
     failure: Mutex<Option<Failure>>,
+    /// Locked before the store's state and before `failure`.
+    denied: Mutex<Denied>,
     /// Held while files move into or out of the quarantine, so that no file is orphaned there.
     pub(super) quarantining: Mutex<()>,
     pub(crate) service: Service,
@@ -150,10 +154,13 @@ impl Volume {
         reserve_bytes: u64,
     ) -> Result<(Self, Option<FolderIdentity>), FolderError> {
         let root = layout.root();
+        let failed = |during, path: &Path, cause| {
+            FolderError::io(during)(explained(&*disk, root, path, cause))
+        };
         create_dir_durably(&*disk, root).map_err(FolderError::io("creating the directory"))?;
         let lock = disk.lock_dir(root).map_err(|source| match source.kind() {
             io::ErrorKind::WouldBlock => FolderError::InUse,
-            _ => FolderError::Io { during: "locking the directory", source },
+            _ => failed("locking the directory", &root.join("LOCK"), source),
         })?;
         let identity = read_identity(&*disk, &layout)?;
         make_private(&*disk, root);
@@ -213,6 +220,7 @@ impl Volume {
             packs: Packs::default(),
             removing: Mutex::default(),
             failure: Mutex::new(None),
+            denied: Mutex::default(),
             quarantining: Mutex::default(),
             service: Service::default(),
             lock: Mutex::default(),
@@ -222,7 +230,7 @@ impl Volume {
     /// Marks the data directory as failed because of an I/O error at start-up.
     pub(crate) fn give_up(&self, cause: &FolderError) {
         if let FolderError::Io { during, source } = cause {
-            self.fail(during, source);
+            self.fail(during, self.layout.root(), source);
         }
     }
 
@@ -289,7 +297,7 @@ impl Volume {
         if !self.has_failed() {
             match self.disk.usage(self.layout.root()) {
                 Ok(usage) => *self.seen_usage.lock() = usage,
-                Err(cause) => self.fail("querying its free space", &cause),
+                Err(cause) => self.fail("querying its free space", self.layout.root(), &cause),
             }
         }
         self.seen_space()
@@ -391,23 +399,26 @@ impl Volume {
     /// Runs the health check, which detects failures even on an idle data directory. Marks the directory as failed
     /// unless it still belongs to `node` and can be written, synced and read. Performs blocking I/O.
     pub(crate) fn check(&self, node: NodeUuid) {
-        if let Err((during, cause)) = self.try_check(node)
+        if let Err((during, path, cause)) = self.try_check(node)
             && is_folder_failure(&cause)
         {
-            self.fail(during, &cause);
+            self.fail(during, &path, &cause);
         }
     }
 
-    fn try_check(&self, node: NodeUuid) -> Result<(), (&'static str, io::Error)> {
-        let during = |during| move |cause| (during, cause);
-        self.is_ours(node).map_err(during("checking its datanode identity"))?;
-        for place in [Place::Blocks, Place::Writing, Place::Quarantine, Place::Trash] {
-            let found = self.disk.file_bytes(&self.layout.place(place));
-            if found.map_err(during("checking its contents"))?.is_none() {
-                return Err(("checking its contents", io::ErrorKind::NotFound.into()));
-            }
+    fn try_check(&self, node: NodeUuid) -> Result<(), (&'static str, PathBuf, io::Error)> {
+        let layout = &self.layout;
+        let during = |during, path: PathBuf| move |cause| (during, path, cause);
+        let is_ours = self.is_ours(node);
+        is_ours.map_err(during("checking its datanode identity", layout.version_file()))?;
+        let places = [Place::Blocks, Place::Writing, Place::Quarantine, Place::Trash];
+        let places = places.into_iter().map(|place| layout.place(place));
+        for directory in places.chain(self.packs.exist().then(|| layout.packs())) {
+            let found = self.disk.file_bytes(&directory);
+            let found = found.and_then(|it| it.ok_or(io::ErrorKind::NotFound.into()));
+            found.map_err(during("checking its contents", directory))?;
         }
-        self.write_check_file().map_err(during("writing to it"))
+        self.write_check_file().map_err(during("writing to it", layout.check_file()))
     }
 
     /// Checks that the data directory is readable and belongs to `node`.
@@ -449,14 +460,22 @@ impl Volume {
 
     /// Handles an error from modifying the data directory. Marks the directory as failed unless the error is transient.
     pub(crate) fn note_error(&self, error: &StoreError) {
-        if let StoreError::Disk { during, source, .. } = error
+        if let StoreError::Disk { during, path, source } = error
             && is_folder_failure(source)
         {
-            self.fail(during, source);
+            self.fail(during, path, source);
         }
     }
 
-    fn fail(&self, during: &str, cause: &io::Error) {
+    fn fail(&self, during: &str, path: &Path, cause: &io::Error) {
+        let denial = (cause.kind() == io::ErrorKind::PermissionDenied).then(|| {
+            self.disk.explain_denial(path, self.layout.root()) + ", and restart the datanode"
+        });
+        let cause = denial.clone().unwrap_or_else(|| cause.to_string());
+        let mut denied = self.denied.lock();
+        if let Some(denial) = denial {
+            denied.why = denial;
+        }
         let mut failure = self.failure.lock();
         if failure.is_none() {
             let folder = self.layout.root().display();
@@ -549,7 +568,10 @@ pub(super) fn read_identity(
                 Ok(None)
             }
         }
-        Err(source) => Err(FolderError::Io { during: "reading the VERSION file", source }),
+        Err(cause) => {
+            let source = explained(disk, layout.root(), &layout.version_file(), cause);
+            Err(FolderError::Io { during: "reading the VERSION file", source })
+        }
     }
 }
 

@@ -211,9 +211,15 @@ impl Inventory {
         listed
     }
 
-    /// Returns the replicas that are known to be corrupt, in key order.
-    pub(crate) fn quarantined(&self) -> impl Iterator<Item = (ReplicaKey, Replica)> + '_ {
-        self.replicas.iter().filter(|(_, held)| !held.is_good()).map(|(key, held)| (*key, *held))
+    /// Returns the replicas that are known to be corrupt and follow `after`, in key order.
+    pub(crate) fn quarantined_after(
+        &self,
+        after: Option<ReplicaKey>,
+    ) -> impl Iterator<Item = ReplicaKey> + '_ {
+        let start = after.map_or(Bound::Unbounded, Bound::Excluded);
+        let following = self.replicas.range((start, Bound::Unbounded));
+        let quarantined = following.filter(|(_, held)| !held.is_good()).map(|(key, _)| *key);
+        quarantined.take(self.quarantined as usize)
     }
 
     /// Returns the number of replicas that are known to be corrupt.

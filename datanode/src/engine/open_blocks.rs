@@ -13,11 +13,12 @@ use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};
 
 use doldam_proto::id::{BlockId, Generation};
+use doldam_runtime::limit::Limit;
 
 use super::replica::ReplicaKey;
 
 /// Maximum number of blocks whose newest generation stamp is remembered independently of any local replica.
-const FENCES_MAX: usize = 100_000;
+const FENCES_MAX: Limit = Limit::new("datanode.fences", 100_000);
 
 /// The purpose for which a block is exclusively claimed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -162,7 +163,7 @@ impl<F, S> OpenBlocks<F, S> {
     pub(crate) fn fence(&mut self, key: ReplicaKey) {
         let known = self.fences.get(&key.block).copied();
         if known.is_none() {
-            if self.fenced.len() >= FENCES_MAX
+            if self.fenced.len() >= FENCES_MAX.get()
                 && let Some(oldest) = self.fenced.pop_front()
             {
                 self.fences.remove(&oldest);

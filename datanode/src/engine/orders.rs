@@ -15,15 +15,17 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use doldam_proto::convert::datanode::{Order, OrderKind};
 use doldam_proto::limits::RECOVERY_ORDERS_FROM;
 use doldam_runtime::clock::Uptime;
+use doldam_runtime::limit::Limit;
 
 /// The epoch of a datanode that is not registered.
 pub(crate) const NO_EPOCH: u64 = 0;
-/// Maximum number of queued commands. Further commands are rejected, and the namenode plans them again.
-const WAITING_MAX: usize = 10_000;
+/// Maximum number of queued commands in each lane, so that a large deletion keeps out no other work. Further commands
+/// are rejected, and the namenode plans them again.
+const WAITING_MAX: Limit = Limit::new("datanode.waiting_orders", 10_000);
 /// Additional queue capacity, beyond `WAITING_MAX`, for lease recovery commands.
-const RECOVERIES_WAITING_MAX: usize = 1000;
+const RECOVERIES_WAITING_MAX: Limit = Limit::new("datanode.waiting_recoveries", 1000);
 /// Maximum number of results that are remembered in case a command is sent again.
-const ANSWERS_MAX: usize = 10_000;
+const ANSWERS_MAX: Limit = Limit::new("datanode.remembered_answers", 10_000);
 
 /// Concurrency limits for each kind of command, so that no kind starves clients of disk or network bandwidth.
 #[expect(clippy::struct_field_names, reason = "a limit ends in `max` here")]
@@ -95,18 +97,22 @@ impl Lane {
 struct Waiting {
     orders: BTreeMap<(Lane, u64), (Order, Uptime)>,
     deadlines: BTreeSet<(Uptime, Lane, u64)>,
+    counts: BTreeMap<Lane, usize>,
 }
 
 impl Waiting {
     fn push(&mut self, order: Order, until: Uptime) {
         let (lane, id) = (lane(&order.kind), order.id);
         self.deadlines.insert((until, lane, id));
-        self.orders.insert((lane, id), (order, until));
+        let earlier = self.orders.insert((lane, id), (order, until));
+        assert!(earlier.is_none(), "command {id} is queued twice");
+        *self.counts.entry(lane).or_default() += 1;
     }
 
     fn remove(&mut self, lane: Lane, id: u64) -> Option<(Order, Uptime)> {
         let (order, until) = self.orders.remove(&(lane, id))?;
         self.deadlines.remove(&(until, lane, id));
+        *self.counts.entry(lane).or_default() -= 1;
         Some((order, until))
     }
 
@@ -182,7 +188,8 @@ impl OrderBook {
                 self.cancel(copy);
                 self.answer(order.id, Ok(()));
             } else if !self.has_room_for(&order) {
-                self.answer(order.id, Err(format!("{WAITING_MAX} commands are already queued")));
+                let why = format!("{} commands are already queued", WAITING_MAX.get());
+                self.answer(order.id, Err(why));
             } else {
                 let until = now.saturating_add(order.deadline);
                 self.waiting.push(order, until);
@@ -236,8 +243,8 @@ impl OrderBook {
     }
 
     fn has_room_for(&self, order: &Order) -> bool {
-        let more = if order.id >= RECOVERY_ORDERS_FROM { RECOVERIES_WAITING_MAX } else { 0 };
-        self.waiting.orders.len() < WAITING_MAX + more
+        let more = if order.id >= RECOVERY_ORDERS_FROM { RECOVERIES_WAITING_MAX.get() } else { 0 };
+        self.waiting.counts.get(&lane(&order.kind)).copied().unwrap_or(0) < WAITING_MAX.get() + more
     }
 
     fn is_known(&self, order: &Order) -> bool {
@@ -246,7 +253,7 @@ impl OrderBook {
     }
 
     fn answer(&mut self, order: u64, result: Result<(), String>) {
-        if self.answered_order.len() >= ANSWERS_MAX
+        if self.answered_order.len() >= ANSWERS_MAX.get()
             && let Some(oldest) = self.answered_order.pop_front()
         {
             self.answered.remove(&oldest);

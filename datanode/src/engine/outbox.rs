@@ -11,14 +11,15 @@ use std::time::Duration;
 
 use doldam_proto::digest::ChainingValue;
 use doldam_runtime::clock::Uptime;
+use doldam_runtime::limit::Limit;
 
 use super::replica::ReplicaKey;
 
 /// An event counts as received once the heartbeat stream has stayed up for this long after sending it.
 const KEPT_AFTER_SENDING: Duration = Duration::from_secs(10);
 /// Maximum number of replicas with a pending event. Beyond it the oldest events are discarded, and the namenode detects
-/// those changes by comparing block report fingerprints.
-const EVENTS_MAX: usize = 100_000;
+/// those changes by comparing block report fingerprints, or from the next [sweep](crate::blocks::sweep).
+const EVENTS_MAX: Limit = Limit::new("datanode.outbox", 100_000);
 
 /// A change to a replica, reported in an incremental block report.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -75,7 +76,7 @@ impl Outbox {
     /// Queues an event, replacing any earlier event of the same replica.
     pub(crate) fn push(&mut self, key: ReplicaKey, event: ReplicaEvent) {
         self.remove(key);
-        if self.entries.len() >= EVENTS_MAX {
+        if self.entries.len() >= EVENTS_MAX.get() {
             let oldest = self.sent.values().next().or_else(|| self.unsent.values().next());
             if let Some(oldest) = oldest.copied() {
                 self.remove(oldest);
@@ -85,6 +86,11 @@ impl Outbox {
         self.next_number += 1;
         self.unsent.insert(number, key);
         self.entries.insert(key, Entry { number, event, sent_at: None });
+    }
+
+    /// Returns how many events can be queued without discarding one that was never sent.
+    pub(crate) fn room(&self) -> usize {
+        EVENTS_MAX.get().saturating_sub(self.unsent.len())
     }
 
     /// Returns whether the replica has an event that the namenode may not have received.
@@ -213,10 +219,10 @@ mod tests {
     #[test]
     fn the_outbox_is_bounded_and_keeps_the_newest() {
         let mut outbox = Outbox::default();
-        for block in 0..=EVENTS_MAX as u64 {
+        for block in 0..=EVENTS_MAX.get() as u64 {
             outbox.push(key(block), ReplicaEvent::Dropped);
         }
         let taken = blocks(outbox.take_unsent(at(0), usize::MAX));
-        assert_eq!((taken.len(), taken[0]), (EVENTS_MAX, 1));
+        assert_eq!((taken.len(), taken[0]), (EVENTS_MAX.get(), 1));
     }
 }

@@ -6,9 +6,10 @@
 use std::collections::VecDeque;
 
 use doldam_proto::id::BlockId;
+use doldam_runtime::limit::Limit;
 
 /// Most reads that are remembered. With blocks of the default size, they cover 512 GiB.
-const READS_MAX: usize = 4096;
+const READS_MAX: Limit = Limit::new("datanode.read_history", 4096);
 
 /// Long reads that bypassed the cache, oldest first. A read is identified by its block and its end.
 #[derive(Debug, Default)]
@@ -24,7 +25,7 @@ impl ReadHistory {
             self.0.remove(index);
             return true;
         }
-        if self.0.len() == READS_MAX {
+        if self.0.len() >= READS_MAX.get() {
             self.0.pop_front();
         }
         self.0.push_back((block, end));
@@ -42,7 +43,7 @@ mod tests {
         let reads = [(1, 100), (1, 200), (2, 100), (1, 100), (1, 100)];
         let admitted = reads.map(|(block, end)| history.admits(BlockId(block), end));
         assert_eq!(admitted, [false, false, false, true, false]);
-        for block in 10..10 + READS_MAX as u64 {
+        for block in 10..10 + READS_MAX.get() as u64 {
             history.admits(BlockId(block), 100);
         }
         assert!(!history.admits(BlockId(1), 100));

@@ -19,6 +19,7 @@ use doldam_proto::limits::GROUP_BYTES;
 use doldam_proto::wire::LocateStripeRequest;
 use doldam_proto::wire::read_block::Purpose;
 use doldam_runtime::clock::Uptime;
+use doldam_runtime::limit::Limit;
 use doldam_runtime::shares::{Share, Shares};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -40,7 +41,7 @@ const STEPS_MAX: usize = 16;
 /// The most rebuilds for readers. Each has a connection to every member that it reads.
 const READS_MAX: usize = 64;
 /// How many responses of the namenode are kept, and for how long.
-const KNOWN_MAX: usize = 32;
+const KNOWN_MAX: Limit = Limit::new("datanode.known_stripes", 32);
 const KNOWN_FOR: Duration = Duration::from_secs(1);
 
 /// A block that can be rebuilt.
@@ -130,7 +131,7 @@ async fn locate(
         found = Some(Arc::new(Rebuildable { stripe, position, hashes, is_lost: response.is_lost }));
     }
     let mut known = reads.known.lock();
-    known.truncate(KNOWN_MAX - 1);
+    known.truncate(KNOWN_MAX.get() - 1);
     known.push_front((key, now + KNOWN_FOR, found.clone()));
     Ok(found)
 }

@@ -104,6 +104,7 @@ pub(super) fn status_of(node: &Node, volume: &Volume) -> wire::VolumeStatus {
     let replicas = node.store.state().inventory.count_in(volume.index());
     let (space, scrub) = (node.store.reported_space(volume), volume.scrub());
     let failure = shortened(volume.failure().unwrap_or_default());
+    let (denied_replicas, denial) = volume.denial();
     wire::VolumeStatus {
         path,
         mode: mode.into(),
@@ -119,7 +120,8 @@ pub(super) fn status_of(node: &Node, volume: &Volume) -> wire::VolumeStatus {
         scrub_passes: scrub.passes,
         scrub_oldest_secs: scrub.oldest_ms(node.seams.clock.wall_ms()) / 1000,
         sync_us: volume.recent_publish().micros(),
-        ..Default::default()
+        denied_replicas,
+        denial: shortened(denial),
     }
 }
 

@@ -10,6 +10,7 @@ use doldam_proto::wire;
 use doldam_proto::wire::datanode_service_client::DatanodeServiceClient;
 use doldam_runtime::clock::Uptime;
 use doldam_runtime::grpc::Channel;
+use doldam_runtime::limit::Limit;
 use doldam_runtime::tasks::run_blocking;
 use futures::StreamExt;
 use tokio::sync::mpsc;
@@ -19,7 +20,8 @@ use tonic::{Status, Streaming};
 use tracing::warn;
 
 use super::message::{compose, shortened, status_of};
-use super::{End, Registration, report_deletable_replicas};
+use super::{End, Registration};
+use crate::blocks::sweep::Sweep;
 use crate::disk_manager::{self, Origin};
 use crate::driver::LinkEvent;
 use crate::engine::orders::Answer;
@@ -27,18 +29,18 @@ use crate::engine::replica::ReplicaKey;
 use crate::node::Node;
 
 /// Maximum number of heartbeats queued for the stream.
-const OUTGOING_MAX: usize = 4;
+const OUTGOING_MAX: Limit = Limit::new("datanode.outgoing_heartbeats", 4);
 /// Maximum number of replica events, and of command results, in one heartbeat.
-const EVENTS_PER_MESSAGE: usize = 1000;
+const EVENTS_PER_MESSAGE: Limit = Limit::new("datanode.events_per_message", 1000);
 /// How often corrupt replicas and abandoned open blocks are reported again, so that the namenode can command their
 /// deletion. It may have missed the earlier report, or may still have needed the data at that time.
 const REREPORT_INTERVAL: Duration = Duration::from_mins(1);
 /// Maximum number of queued measurements. The namenode treats further ones as it treats an unresponsive datanode.
-const MEASUREMENTS_QUEUED_MAX: usize = 4096;
+const MEASUREMENTS_QUEUED_MAX: Limit = Limit::new("datanode.queued_measurements", 4096);
 /// Maximum number of concurrent measurements.
 const MEASUREMENTS_MAX: usize = 8;
 /// Maximum number of queued changes of data directories. Further ones time out.
-const DISK_ORDERS_MAX: usize = 64;
+const DISK_ORDERS_MAX: Limit = Limit::new("datanode.disk_orders", 64);
 /// Timeout for opening the heartbeat stream, and for queueing a message on it.
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -51,9 +53,10 @@ pub(super) async fn run(
     client: &mut DatanodeServiceClient<Channel>,
     registration: Registration,
 ) -> End {
-    let (outgoing, messages) = mpsc::channel(OUTGOING_MAX);
+    let (outgoing, messages) = mpsc::channel(OUTGOING_MAX.get());
     let told_at = node.seams.clock.now();
-    let mut session = Session { node, registration, outgoing, sequence: 0, told_at };
+    let sweep = Some(Sweep::START);
+    let mut session = Session { node, registration, outgoing, sequence: 0, told_at, sweep };
     // Queue the first heartbeat before opening the stream, because the server may wait for it before responding.
     if let Err(end) = session.send(Vec::new(), None).await {
         return end;
@@ -102,7 +105,9 @@ struct Session<'a> {
     registration: Registration,
     outgoing: mpsc::Sender<wire::DatanodeMessage>,
     sequence: u64,
+    /// When the last sweep started.
     told_at: Uptime,
+    sweep: Option<Sweep>,
 }
 
 impl Session<'_> {
@@ -115,16 +120,17 @@ impl Session<'_> {
         beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
         beat.reset(); // The first heartbeat has just been sent.
         // A reader waits for each measurement, so these bypass the driver's queues.
-        let (to_measure, queued) = mpsc::channel(MEASUREMENTS_QUEUED_MAX);
+        let (to_measure, queued) = mpsc::channel(MEASUREMENTS_QUEUED_MAX.get());
         let node = self.node;
         let measuring = ReceiverStream::new(queued).map(|(id, order)| measure(node, id, order));
         let mut measuring =
             measuring.buffer_unordered(MEASUREMENTS_MAX).ready_chunks(MEASUREMENTS_MAX);
-        let (to_change, queued) = mpsc::channel(DISK_ORDERS_MAX);
+        let (to_change, queued) = mpsc::channel(DISK_ORDERS_MAX.get());
         let mut changing =
             ReceiverStream::new(queued).then(|(id, order)| Box::pin(change_disk(node, id, order)));
         loop {
             let (mut measured, mut disk) = (Vec::new(), None);
+            let takes_orders = node.store.pending_reports().has_room_for_answers();
             tokio::select! {
                 biased; // Heartbeats come first, so that a flood of commands cannot delay them.
                 () = self.node.stopping.cancelled() => return End::Stopping,
@@ -132,7 +138,7 @@ impl Session<'_> {
                 Some(finished) = measuring.next() => measured = finished,
                 Some(finished) = changing.next() => disk = Some(finished),
                 () = self.node.store.pending_reports().changed() => {}
-                message = orders.message() => match message {
+                message = orders.message(), if takes_orders => match message {
                     Ok(Some(message)) => {
                         if self.hear(driver, &to_measure, &to_change, message).await.is_err() {
                             return End::Stopping; // The command driver is gone, so the server is stopping.
@@ -201,11 +207,12 @@ impl Session<'_> {
         let now = self.node.seams.clock.now();
         let pending_reports = self.node.store.pending_reports();
         pending_reports.stream_alive(now);
-        if now.saturating_sub(self.told_at) >= REREPORT_INTERVAL {
+        if self.sweep.is_none() && now.saturating_sub(self.told_at) >= REREPORT_INTERVAL {
             self.told_at = now;
-            report_deletable_replicas(self.node);
+            self.sweep = Some(Sweep::START);
         }
-        let mut bundle = pending_reports.take(now, EVENTS_PER_MESSAGE);
+        self.sweep = self.sweep.and_then(|at| self.node.store.sweep(at, EVENTS_PER_MESSAGE.get()));
+        let mut bundle = pending_reports.take(now, EVENTS_PER_MESSAGE.get());
         for answer in &mut bundle.answers {
             if let Err(why) = &mut answer.result {
                 why.truncate(why.floor_char_boundary(TEXT_BYTES_MAX));

@@ -8,12 +8,13 @@ use bytes::BytesMut;
 use doldam_proto::limits::FRAME_PAYLOAD_BYTES;
 use doldam_runtime::disk::direct::{ALIGNMENT, padding};
 use doldam_runtime::disk::huge_buffer::HugeBuffer;
+use doldam_runtime::limit::Limit;
 use parking_lot::Mutex;
 
 use crate::engine::write_route::LARGE_FRAME_BYTES;
 
 /// Maximum number of idle buffers in the pool. More buffers exist only while more streams are running.
-const IDLE_MAX: usize = 16;
+const IDLE_MAX: Limit = Limit::new("datanode.idle_buffers", 16);
 /// Maximum size of a pooled buffer: a standard frame with its header and hashes. Buffers for larger frames are freed
 /// after use.
 const KEPT_BYTES_MAX: usize = FRAME_PAYLOAD_BYTES + (64 << 10);
@@ -79,7 +80,7 @@ impl Drop for PooledBuffer {
             return;
         }
         let mut idle = pool.idle.lock();
-        if idle.len() < IDLE_MAX {
+        if idle.len() < IDLE_MAX.get() {
             // Keep the pool sorted by capacity, so that the largest buffer, which is least likely to grow, is taken
             // first.
             let place = idle.partition_point(|kept| kept.capacity() < buffer.capacity());
@@ -167,9 +168,9 @@ mod tests {
     #[test]
     fn neither_many_nor_huge_buffers_are_kept() {
         let pool = BufferPool::default();
-        let all: Vec<_> = (0..2 * IDLE_MAX).map(|_| pool.take()).collect();
+        let all: Vec<_> = (0..2 * IDLE_MAX.get()).map(|_| pool.take()).collect();
         drop(all);
-        assert_eq!(pool.idle.lock().len(), IDLE_MAX);
+        assert_eq!(pool.idle.lock().len(), IDLE_MAX.get());
         pool.idle.lock().clear();
         let mut huge = pool.take();
         huge.reserve(KEPT_BYTES_MAX + 1);

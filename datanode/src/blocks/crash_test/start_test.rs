@@ -1,5 +1,7 @@
 //! Tests of crashes while a datanode starts or formats its data directories.
 
+use doldam_runtime::disk::unreliable::flip_bit;
+
 use super::*;
 
 /// Crashes at every step of a start-up that has to clean up every kind of leftover file.
@@ -151,6 +153,37 @@ fn a_crash_anywhere_in_the_adoption_of_folders_leaves_folders_that_start() {
             });
             assert!(adopted.is_none_or(|before| before == identity), "another node: {at}");
             assert!(volumes.iter().all(|volume| scan(volume).is_ok()));
+        }
+    }
+}
+
+#[test]
+fn a_crash_anywhere_in_a_start_keeps_the_bytes_of_a_record_with_a_damaged_header() {
+    let run = |fault: Option<Fault>| {
+        let World { root, store, .. } = world(1);
+        let layout = store.volumes()[0].layout().clone();
+        drop(store);
+        let pack = std::fs::read_dir(layout.packs()).unwrap().next().unwrap().unwrap().path();
+        flip_bit(&pack, 79, 0).unwrap();
+        let disk = UnreliableDisk::over(root.path()).unwrap();
+        if let Some(fault) = fault {
+            disk.plan(fault);
+        }
+        if let Ok(store) = start(Arc::new(disk.clone()), root.path()) {
+            reclaim_all(&store);
+        }
+        (root, disk, layout)
+    };
+    for at in 0..=run(None).1.changes() {
+        for (names, bytes) in LOSSES {
+            let (root, disk, layout) = run(Some(Fault::Crash { at }));
+            disk.lose_power(names, bytes).unwrap();
+            reclaim_all(&restart(root.path()));
+            let mut saved = std::fs::read_dir(layout.damaged()).unwrap();
+            let is_saved = saved.any(|file| {
+                std::fs::read(file.unwrap().path()).unwrap().ends_with(&content(PACKED))
+            });
+            assert!(is_saved, "crash at {at}, names {names:?}, bytes {bytes:?}");
         }
     }
 }

@@ -12,6 +12,8 @@
 //! DIR/CHECK                                written periodically to check that the disk still works
 //! DIR/LOG.0, LOG.1                         the small-block log of layout version 1, until start-up has packed it
 //! DIR/packs/<number>_<salt>.pack           small replicas; .index lists them, and .marks has their states
+//! DIR/SPARE                                space that compaction can use when the disk is full
+//! DIR/damaged/<number>_<salt>_<hash>       the bytes of a pack that belong to no identifiable record
 //! DIR/blocks/<shard>/<name>.data           the bytes of a replica
 //! DIR/blocks/<shard>/<name>.side           its sidecar (checksum file); .unsynced until both are synced
 //! DIR/writing/<block>_<generation>@<offset>.data   an open block: being written, or abandoned by its writer
@@ -202,6 +204,16 @@ impl Layout {
     /// meaning.
     pub(crate) fn check_file(&self) -> PathBuf {
         self.root.join("CHECK")
+    }
+
+    /// Returns the path of the file whose space compaction uses when the disk is full. Its content has no meaning.
+    pub(crate) fn spare_file(&self) -> PathBuf {
+        self.root.join("SPARE")
+    }
+
+    /// Returns the directory of the bytes that were saved from damaged packs, which is created for the first ones.
+    pub(crate) fn damaged(&self) -> PathBuf {
+        self.root.join("damaged")
     }
 
     /// Returns the directory of the packs, which is created for the first one.

@@ -2,6 +2,9 @@
 //!
 //! A batch starts on a new page, so that a torn write cannot damage earlier records. It is written only after the
 //! previous batch was synced. A failure seals the pack, because a sync that succeeds after a failed one proves nothing.
+//!
+//! An open file accepts writes even after it was removed, shortened or replaced. So the pack is checked before and
+//! after each batch, and a batch whose pack fails the check goes to a new one.
 
 use std::io;
 use std::num::NonZeroU32;
@@ -11,10 +14,10 @@ use doldam_runtime::disk::direct::ALIGNMENT;
 use doldam_runtime::disk::{DiskFile, OpenMode};
 use doldam_runtime::planted::{Bug, is_planted};
 use parking_lot::{Condvar, Mutex, MutexGuard};
-use tracing::debug;
+use tracing::{debug, error};
 
 use super::Pack;
-use super::format::{Entry, Header, PackFile, PackName, record_bytes};
+use super::format::{Entry, HEADER_BYTES, Header, PackFile, PackName, record_bytes};
 use crate::blocks::StoreError;
 use crate::blocks::volume::Volume;
 use crate::blocks::write::partial::create_replacing;
@@ -79,6 +82,15 @@ impl OpenPack {
     fn end(&self) -> u32 {
         self.entries.last().map_or(0, Entry::end)
     }
+
+    /// Returns whether the file still has its last record.
+    fn has_last_record(&self) -> bool {
+        let Some(last) = self.entries.last() else { return true };
+        let mut header = [0; HEADER_BYTES];
+        self.file.len().is_ok_and(|length| length >= last.end().into())
+            && self.file.read_exact_at(&mut header, last.offset.into()).is_ok()
+            && self.name.header(last.offset, &header).is_some()
+    }
 }
 
 /// Passes the turn to write on when dropped, also after a panic.
@@ -135,13 +147,28 @@ impl Volume {
     }
 
     fn write_batch(&self, records: &[Record]) -> Outcome {
+        let mut open = self.packs().appender.open.lock();
+        if let Some(pack) = open.take() {
+            if !pack.has_last_record() {
+                self.abandon(&pack);
+            } else if let Some(slots) = self.write_to(pack, records, &mut open)? {
+                return Ok(slots);
+            }
+        }
+        let slots = self.write_to(self.create_pack()?, records, &mut open)?;
+        slots.ok_or_else(|| io::Error::other("another program has changed a new pack"))
+    }
+
+    /// Appends a batch to `pack`, and leaves the pack in `open` if it takes more. Returns `None` if a restart would not
+    /// find the batch.
+    fn write_to(
+        &self,
+        mut pack: OpenPack,
+        records: &[Record],
+        open: &mut Option<OpenPack>,
+    ) -> io::Result<Option<Vec<PackSlot>>> {
         let packs = self.packs();
-        let mut open = packs.appender.open.lock();
         let size = packs.table.lock().size.map_or(PACK_BYTES_MAX, NonZeroU32::get);
-        let mut pack = match open.take() {
-            Some(pack) => pack,
-            None => self.create_pack()?,
-        };
         let start = pack.end().next_multiple_of(ALIGNMENT as u32);
         let live: u32 = records.iter().map(|record| record_bytes(record.header.length)).sum();
         let mut bytes = Vec::with_capacity(live as usize);
@@ -150,7 +177,7 @@ impl Volume {
         };
         let (entries, end): (Vec<Entry>, _) = (records.iter().map(put).collect(), start + live);
         let written = pack.file.write_all_at(&bytes, start.into()).and_then(|()| {
-            if end > pack.zeroed_to && end < size {
+            if end > pack.zeroed_to && end < size && !packs.pressure().is_full() {
                 pack.zeroed_to = end.next_multiple_of(ZEROED_STEP_BYTES).min(size);
                 match pack.file.preallocate_zeroed(pack.zeroed_to.into()) {
                     Err(cause) if !crate::blocks::is_full(&cause) => return Err(cause),
@@ -159,9 +186,12 @@ impl Volume {
             }
             if is_planted(Bug::AckBeforeSync) { Ok(()) } else { pack.file.sync_data() }
         });
-        if let Err(cause) = written {
-            self.seal(&pack);
-            return Err(cause);
+        let path = self.pack_path(&pack.name, PackFile::Records);
+        let is_stored =
+            written.and_then(|()| Ok(pack.file.is_at(&path)? && pack.file.len()? >= end.into()));
+        if !is_stored.inspect_err(|_| self.seal(&pack))? {
+            self.abandon(&pack);
+            return Ok(None);
         }
         let number = pack.name.number;
         packs.update(number, |usage| (usage.end, usage.live) = (end, usage.live + live));
@@ -172,7 +202,7 @@ impl Volume {
         } else {
             self.seal(&pack);
         }
-        Ok(slots)
+        Ok(Some(slots))
     }
 
     fn create_pack(&self) -> io::Result<OpenPack> {
@@ -189,7 +219,8 @@ impl Volume {
         let named = self.disk().sync_dir(&self.layout().packs());
         // After a failure, the empty pack is registered as sealed, so that it gets deleted.
         let usage = PackUsage { is_open: named.is_ok(), ..PackUsage::default() };
-        self.packs().table.lock().packs.insert(name.number, Pack { name, usage });
+        self.packs().table.lock().packs.insert(name.number, Pack::new(name, usage));
+        self.keep_spare();
         named.map(|()| OpenPack { name, file, entries: Vec::new(), zeroed_to: 0 })
     }
 
@@ -208,6 +239,15 @@ impl Volume {
         }
         self.write_index(&pack.name, &pack.entries);
         self.packs().update(pack.name.number, |usage| usage.is_open = false);
+    }
+
+    /// Stops using a pack that has changed behind the datanode's back. Its index tells a restart what it should have.
+    fn abandon(&self, pack: &OpenPack) {
+        let path = self.pack_path(&pack.name, PackFile::Records);
+        error!(path = %path.display(), "the open pack was removed, shortened, replaced or damaged");
+        self.write_index(&pack.name, &pack.entries);
+        self.packs().update(pack.name.number, |usage| usage.is_open = false);
+        self.packs().suspect(pack.name.number);
     }
 
     /// Writes the index of a pack, whose `entries` must be synced. The index needs no sync, because a pack without a

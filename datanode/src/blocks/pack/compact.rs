@@ -1,32 +1,48 @@
-//! Frees the space of deleted records, by moving the others to the open pack and deleting theirs.
+//! Maintains packs. Above all, it frees the space of deleted records by moving the others to the open pack.
 //!
 //! A record counts as deleted only after its copy is synced and in the inventory. A quarantined record stays where it
-//! is, and so does its pack. Compaction may use the reserve of free space, because it frees more than it takes.
+//! is, and so does its pack. Compaction may use the reserve of free space, because it frees more than it takes. It
+//! starts at the end of the pack, so that each step can give its [space](super::space) back.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::num::NonZeroU32;
 
+use doldam_runtime::limit::Limit;
+
 use super::append::Record;
 use super::format::{Entry, PackFile, PackName};
-use crate::blocks::StoreError;
+use super::space::SPARE_BYTES;
 use crate::blocks::store::BlockStore;
 use crate::blocks::volume::Volume;
+use crate::blocks::write::partial::remove_unfinished;
+use crate::blocks::{StoreError, is_full};
 use crate::engine::pack_plan::Reclaim;
 use crate::engine::replica::{PackSlot, Replica};
 
 /// The most bytes that are moved with one sync, which the writers of the same batch wait for.
 const STEP_BYTES: u32 = 1 << 20;
+/// The number of inventory entries that are searched each time the lock is taken.
+const SLICE: Limit = Limit::new("datanode.pack_check_slice", 1000);
 
 impl Volume {
-    /// Returns the pack with the fewest live bytes among those whose space can be freed, and the step that is due.
+    /// Returns the most urgent step that is due, for the pack with the fewest live bytes.
     pub(crate) fn pack_to_reclaim(&self) -> Option<(PackName, Reclaim)> {
         let table = self.packs().table.lock();
-        let due = table.packs.values().filter_map(|pack| Some((pack, pack.usage.next_step()?)));
-        let (pack, step) = due.min_by_key(|(pack, _)| pack.usage.live)?;
+        let packs = table.packs.values();
+        let due = packs.filter_map(|pack| Some((pack, pack.usage.next_step(table.pressure)?)));
+        let (pack, step) = due.min_by_key(|(pack, step)| (*step, pack.usage.live))?;
         Some((pack.name, step))
     }
 
     fn delete_pack(&self, name: &PackName) -> io::Result<()> {
+        // The order of `PackFile::ALL` must also hold after a power failure.
+        for kind in [PackFile::Index, PackFile::Records] {
+            match self.remove_durably(name, kind) {
+                Err(cause) if !is_full(&cause) => return Err(cause),
+                Ok(()) | Err(_) => {}
+            }
+        }
         let handles = {
             let _no_marks = self.packs().marking.lock();
             let mut table = self.packs().table.lock();
@@ -34,16 +50,7 @@ impl Volume {
             std::mem::take(&mut table.handles)
         };
         drop(handles);
-        for kind in PackFile::ALL {
-            match self.disk().remove_file(&self.pack_path(name, kind)) {
-                Err(cause) if cause.kind() != io::ErrorKind::NotFound => return Err(cause),
-                // Otherwise a power failure could bring the records back without their marks.
-                Ok(()) if kind == PackFile::Records => {
-                    self.disk().sync_dir(&self.layout().packs())?;
-                }
-                Ok(()) | Err(_) => {}
-            }
-        }
+        remove_unfinished(self, &self.pack_path(name, PackFile::Marks));
         Ok(())
     }
 }
@@ -53,59 +60,129 @@ impl BlockStore {
     ///
     /// # Errors
     ///
-    /// Fails if the disk is full or returns an error. No replica is affected.
+    /// Fails if the disk is full or returns an error. No replica is affected, and the pack waits for the next round.
     pub(crate) fn reclaim(
         &self,
         volume: &Volume,
-        (name, step): (PackName, Reclaim),
+        name: &PackName,
+        step: Reclaim,
     ) -> Result<(), StoreError> {
-        let failed = |during| StoreError::disk(volume.pack_path(&name, PackFile::Records), during);
-        match step {
-            Reclaim::Seal => volume.seal_open_pack(name.number),
+        let packs = volume.packs();
+        let needs_space = matches!(step, Reclaim::Seal | Reclaim::Punch | Reclaim::Compact);
+        if needs_space && volume.seen_usage().space.available < SPARE_BYTES {
+            volume.release_spare();
+        }
+        let done = match step {
+            Reclaim::Check => self.check_suspects(volume),
             Reclaim::Delete => {
-                let deleted = volume.delete_pack(&name).map_err(failed("deleting a pack"));
-                deleted.inspect_err(|failure| volume.note_error(failure))?;
+                let path = volume.pack_path(name, PackFile::Records);
+                let deleted = volume.delete_pack(name);
+                let deleted = deleted.map_err(StoreError::disk(path, "deleting a pack"));
+                deleted.inspect_err(|failure| volume.note_error(failure))
             }
-            Reclaim::Compact => {
-                let entries = entries_of(volume, &name).map_err(failed("reading a pack"))?;
-                let step_of = |entry: &Entry| entry.offset / STEP_BYTES;
-                for entries in entries.chunk_by(|one, next| step_of(one) == step_of(next)) {
-                    self.move_records(volume, name.number, entries)?;
+            Reclaim::Seal => {
+                volume.seal_open_pack(name.number);
+                Ok(())
+            }
+            Reclaim::Punch => volume.punch(name),
+            Reclaim::Compact => self.compact(volume, name),
+            Reclaim::Mark => volume.mark_deleted(&packs.marking.lock(), name.number),
+        };
+        done.inspect_err(|failure| {
+            packs.update(name.number, |usage| usage.is_postponed = true);
+            if failure.is_full() && needs_space {
+                packs.table.lock().pressure.note_full();
+                volume.release_spare();
+            }
+        })
+    }
+
+    /// Performs a whole round of steps, without pausing. Performs blocking I/O.
+    pub(crate) fn reclaim_all(&self, volume: &Volume) {
+        volume.plan_reclaiming();
+        while let Some((name, step)) = volume.pack_to_reclaim() {
+            if self.reclaim(volume, &name, step).is_err_and(|failure| failure.is_full()) {
+                break;
+            }
+        }
+    }
+
+    /// Verifies the replicas in all suspect packs. It finds them in the inventory, because an index may be lost too.
+    fn check_suspects(&self, volume: &Volume) -> Result<(), StoreError> {
+        let suspects: BTreeSet<NonZeroU32> = {
+            let table = volume.packs().table.lock();
+            table.packs.iter().filter(|(_, it)| it.usage.is_suspect).map(|(it, _)| *it).collect()
+        };
+        let mut after = None;
+        loop {
+            let slice = self.state().inventory.slice_after(after, SLICE.get());
+            let Some((last, _)) = slice.last() else { break };
+            after = Some(*last);
+            for (key, replica) in slice {
+                let is_suspect = replica.packed.is_some_and(|slot| suspects.contains(&slot.pack));
+                if is_suspect && replica.volume == volume.index() && replica.is_good() {
+                    self.checked_record(key, replica)?;
                 }
-                volume.packs().update(name.number, |usage| usage.stuck_at = Some(usage.live));
             }
+        }
+        for pack in suspects {
+            volume.packs().update(pack, |usage| usage.is_suspect = false);
         }
         Ok(())
     }
 
+    fn compact(&self, volume: &Volume, name: &PackName) -> Result<(), StoreError> {
+        let failed = |during| StoreError::disk(volume.pack_path(name, PackFile::Records), during);
+        let mut live = volume.live_records(name).map_err(failed("reading a pack"))?;
+        let entries = live.entries.clone();
+        let step_of = |entry: &Entry| entry.offset / STEP_BYTES;
+        for step in entries.chunk_by(|one, next| step_of(one) == step_of(next)).rev() {
+            let moved = self.move_records(volume, name.number, step)?;
+            let pressure = volume.packs().pressure();
+            if pressure.is_full() {
+                // The marks could take more space than the step frees. Start-up prefers the copies without them.
+                let _marking = volume.packs().marking.lock();
+                volume.packs().forget_records(name.number, &moved);
+            } else {
+                volume.delete_records(name.number, &moved);
+            }
+            if pressure.is_tight() {
+                live.entries.retain(|it| moved.binary_search(&(it.offset, it.length)).is_err());
+                volume.truncate_pack(name, &live).map_err(failed("truncating a pack"))?;
+            }
+        }
+        volume.packs().update(name.number, |usage| usage.stuck_at = Some(usage.live));
+        Ok(())
+    }
+
+    /// Copies the records that are in service to the open pack. Returns the offsets and block lengths of the old
+    /// records that the inventory no longer has, in order.
     fn move_records(
         &self,
         volume: &Volume,
         pack: NonZeroU32,
         entries: &[Entry],
-    ) -> Result<(), StoreError> {
-        let is_served = |entry: &Entry, replica: Option<Replica>| {
+    ) -> Result<Vec<(u32, u32)>, StoreError> {
+        let is_served = |entry: &Entry, replica: &Replica| {
             let here = (volume.index(), Some(PackSlot { pack, offset: entry.offset }));
-            replica.is_some_and(|it| it.is_good() && (it.volume, it.packed) == here)
+            replica.is_good() && replica.location() == here
         };
-        let (mut moved, mut records): (Vec<&Entry>, Vec<Record>) = (Vec::new(), Vec::new());
+        let mut moved: Vec<&Entry> = Vec::new();
+        let mut records: Vec<Record> = Vec::new();
         for entry in entries {
             let replica = self.state().inventory.get(entry.key);
-            if !is_served(entry, replica) {
-                continue;
-            }
-            if let Some(record) = volume.intact_record(pack, *entry)? {
+            if let Some(replica) = replica.filter(|it| is_served(entry, it))
+                && let Some(record) = self.checked_record(entry.key, replica)?
+            {
                 moved.push(entry);
                 records.push(record);
-            } else {
-                self.quarantine(entry.key, "its record fails verification");
             }
         }
         let mut old = Vec::new();
         for (entry, slot) in moved.into_iter().zip(volume.pack(records)?) {
             let mut state = self.state();
             // The replica may have been deleted, quarantined or replaced meanwhile.
-            if is_served(entry, state.inventory.get(entry.key)) {
+            if state.inventory.get(entry.key).is_some_and(|it| is_served(entry, &it)) {
                 state.inventory.set_slot(entry.key, slot);
                 old.push((entry.offset, entry.length));
             } else {
@@ -113,14 +190,6 @@ impl BlockStore {
                 volume.delete_packed(slot, entry.length.into());
             }
         }
-        volume.delete_records(pack, &old);
-        Ok(())
-    }
-}
-
-fn entries_of(volume: &Volume, name: &PackName) -> io::Result<Vec<Entry>> {
-    match name.decode_index(&volume.read_beside(name, PackFile::Index)?) {
-        Some(entries) => Ok(entries),
-        None => Ok(name.scan(&volume.read_pack(name)?.0).entries),
+        Ok(old)
     }
 }

@@ -38,8 +38,9 @@ pub(crate) enum PackFile {
 }
 
 impl PackFile {
-    /// All kinds, in the order in which they are deleted. Records must never outlive their marks.
-    pub(crate) const ALL: [Self; 3] = [Self::Records, Self::Index, Self::Marks];
+    /// All kinds, in the order in which they are deleted. Records must never outlive their marks, and an index without
+    /// its records means that they are lost.
+    pub(crate) const ALL: [Self; 3] = [Self::Index, Self::Records, Self::Marks];
 
     fn extension(self) -> &'static str {
         match self {
@@ -95,13 +96,28 @@ pub(crate) struct Scanned {
     pub(crate) entries: Vec<Entry>,
     /// The offset of the last batch. All records before it were synced.
     pub(crate) last_batch: u32,
-    /// Whether there are bytes that belong to no record.
-    pub(crate) is_damaged: bool,
 }
 
 /// Returns the space that a block of `length` bytes takes in a pack.
 pub(crate) fn record_bytes(length: u32) -> u32 {
     (HEADER_BYTES as u32 + length).next_multiple_of(RECORD_ALIGNMENT as u32)
+}
+
+impl Scanned {
+    /// Returns the parts of the scanned `pack` that belong to no record, each without the zeros around it.
+    pub(crate) fn unclaimed(&self, pack: &[u8]) -> Vec<u8> {
+        let starts = [0].into_iter().chain(self.entries.iter().map(|it| it.end() as usize));
+        let ends = self.entries.iter().map(|it| it.offset as usize).chain([pack.len()]);
+        let mut unclaimed = Vec::new();
+        for gap in starts.zip(ends).filter_map(|(start, end)| pack.get(start..end)) {
+            let first = gap.iter().position(|byte| *byte != 0);
+            let last = first.and_then(|_| gap.iter().rposition(|byte| *byte != 0));
+            if let Some((first, last)) = first.zip(last) {
+                unclaimed.extend_from_slice(&gap[first..=last]);
+            }
+        }
+        unclaimed
+    }
 }
 
 impl Header {
@@ -200,7 +216,6 @@ impl PackName {
             } else if rest.starts_with(&[0; 512]) {
                 offset += 512;
             } else {
-                scanned.is_damaged |= rest.iter().take(RECORD_ALIGNMENT).any(|byte| *byte != 0);
                 offset += RECORD_ALIGNMENT as u32;
             }
         }

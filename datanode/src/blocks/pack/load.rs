@@ -1,17 +1,20 @@
 //! Adds the packed replicas of a data directory to the result of its start-up scan.
 //!
-//! A pack without a valid index is scanned and sealed. Its last batch may be torn, or may exist only in the page cache
-//! because its sync failed. So the intact records of that batch are copied to a new pack.
+//! A pack without a valid index is scanned, verified and sealed. Its last batch may be torn, or may exist only in the
+//! page cache because its sync failed. So the intact records of that batch are copied to a new pack. A scan cannot
+//! identify a record with a damaged header. It may be a last replica, so its bytes are saved in `damaged/`.
+//!
+//! A pack with an index is compared with it: by its length, and by its last record.
 
 use std::collections::{BTreeMap, BTreeSet, btree_map};
 use std::io;
 
-use doldam_runtime::disk::OpenMode;
+use doldam_runtime::disk::{OpenMode, create_dir_durably, write_file_durably};
 use tracing::warn;
 
 use super::Pack;
 use super::append::Record;
-use super::format::{Entry, HEADER_BYTES, Mark, PackFile, PackName, Scanned, record_bytes};
+use super::format::{Entry, HEADER_BYTES, Mark, PackFile, PackName, record_bytes};
 use crate::blocks::StoreError;
 use crate::blocks::format::layout::{FileKind, ReplicaName};
 use crate::blocks::format::sidecar::Sidecar;
@@ -31,6 +34,8 @@ pub(crate) struct Loader<'a> {
     doubtful: BTreeSet<PackSlot>,
     /// The records that this start has found to be torn or corrupt.
     damaged: BTreeSet<PackSlot>,
+    /// The records whose pack is missing or too short.
+    gone: BTreeSet<PackSlot>,
 }
 
 impl<'a> Loader<'a> {
@@ -40,10 +45,15 @@ impl<'a> Loader<'a> {
     ///
     /// Fails if the packs cannot be listed or opened.
     pub(crate) fn load(volume: &'a Volume, scan: &mut Scan) -> io::Result<Self> {
-        let (doubtful, damaged) = Default::default();
-        let mut loader = Self { volume, found: Vec::new(), doubtful, damaged };
-        for name in register_packs(volume, scan)? {
-            loader.load_pack(&name)?;
+        let mut loader = Self {
+            volume,
+            found: Vec::new(),
+            doubtful: BTreeSet::new(),
+            damaged: BTreeSet::new(),
+            gone: BTreeSet::new(),
+        };
+        for (name, bytes) in register_packs(volume, scan)? {
+            loader.load_pack(&name, bytes)?;
         }
         Ok(loader)
     }
@@ -70,11 +80,16 @@ impl<'a> Loader<'a> {
         self.found.push((key, Replica { length, volume, state, packed }));
     }
 
-    fn load_pack(&mut self, name: &PackName) -> io::Result<()> {
+    /// Loads a pack whose `.pack` file has the length `bytes`, or is missing.
+    fn load_pack(&mut self, name: &PackName, bytes: Option<u64>) -> io::Result<()> {
         let (volume, pack) = (self.volume, name.number);
         let mut marks = name.decode_marks(&volume.read_beside(name, PackFile::Marks)?);
         let entries = match name.decode_index(&volume.read_beside(name, PackFile::Index)?) {
-            Some(entries) => entries,
+            Some(entries) => {
+                self.compare(name, bytes.unwrap_or(0), &entries, &mut marks)?;
+                entries
+            }
+            None if bytes.is_none() => Vec::new(),
             None => self.recover(name, &mut marks)?,
         };
         let mut live = 0;
@@ -88,7 +103,40 @@ impl<'a> Loader<'a> {
             self.add(*key, *length, PackSlot { pack, offset: *offset }, state);
         }
         let end = entries.last().map_or(0, Entry::end);
-        volume.packs().update(pack, |usage| (usage.end, usage.live) = (end, live));
+        let deleted = entries.iter().map(|it| record_bytes(it.length)).sum::<u32>() - live;
+        volume.packs().update(pack, |usage| *usage = PackUsage { end, live, deleted, ..*usage });
+        Ok(())
+    }
+
+    /// Quarantines the records of an index that its pack of `bytes` lacks. This is not marked on disk, so they are back
+    /// in service if the next start finds the right file.
+    fn compare(
+        &mut self,
+        name: &PackName,
+        bytes: u64,
+        entries: &[Entry],
+        marks: &mut BTreeMap<u32, Mark>,
+    ) -> io::Result<()> {
+        let mut is_in_doubt = false;
+        for entry in entries.iter().rev() {
+            let mark = marks.get(&entry.offset).copied().unwrap_or(Mark::Live);
+            let slot = PackSlot { pack: name.number, offset: entry.offset };
+            let end = u64::from(entry.offset) + HEADER_BYTES as u64 + u64::from(entry.length);
+            if mark != Mark::Deleted && end > bytes {
+                self.gone.insert(slot);
+            } else if mark != Mark::Live {
+                continue;
+            } else if self.volume.intact_record(name.number, *entry).map_err(cause_of)?.is_none() {
+                is_in_doubt = true;
+            } else if !is_in_doubt {
+                break;
+            } else {
+                continue;
+            }
+            if marks.insert(entry.offset, Mark::Quarantined) != Some(Mark::Quarantined) {
+                self.damaged.insert(slot);
+            }
+        }
         Ok(())
     }
 
@@ -101,18 +149,23 @@ impl<'a> Loader<'a> {
         let (volume, pack) = (self.volume, name.number);
         let path = volume.pack_path(name, PackFile::Records);
         let (bytes, is_whole) = volume.read_pack(name)?;
-        let Scanned { mut entries, last_batch, is_damaged } = name.scan(&bytes);
-        if is_damaged || !is_whole {
-            warn!(path = %path.display(), records = entries.len(), "a part of a pack is torn or damaged");
+        let scanned = name.scan(&bytes);
+        let unclaimed = scanned.unclaimed(&bytes);
+        let last_batch = scanned.last_batch;
+        let mut entries = scanned.entries;
+        if !is_whole {
+            warn!(path = %path.display(), records = entries.len(), "a part of a pack cannot be read");
         }
+        let is_accounted = is_whole && (unclaimed.is_empty() || self.save(name, &unclaimed));
         let (mut intact, mut records) = (Vec::new(), Vec::new());
-        for Entry { offset, length, .. } in entries.iter().filter(|it| it.offset >= last_batch) {
+        for Entry { offset, length, .. } in &entries {
             if marks.get(offset).is_some_and(|mark| *mark != Mark::Live) {
                 continue;
             }
             let record = &bytes[*offset as usize..];
             let data = record[HEADER_BYTES..].get(..*length as usize).unwrap_or_default();
             match name.header(*offset, record).filter(|(header, _)| header.matches(data)) {
+                Some(_) if *offset < last_batch => {}
                 Some((header, _)) => {
                     intact.push(*offset);
                     records.push(Record { header, data: data.to_vec() });
@@ -130,33 +183,46 @@ impl<'a> Loader<'a> {
         if is_copied {
             entries.retain(|entry| intact.binary_search(&entry.offset).is_err());
             // The marks matter only if the index is lost.
-            _ = volume.write_marks(pack, &intact, Mark::Deleted);
+            _ = volume.write_marks(&volume.packs().marking.lock(), pack, &intact, Mark::Deleted);
         } else {
             self.doubtful.extend(intact.into_iter().map(|offset| PackSlot { pack, offset }));
             // This is enough unless a sync has failed.
             _ = volume.disk().open(&path, OpenMode::Read).and_then(|file| file.sync_data());
         }
-        if is_copied && is_whole {
-            self.seal(name, &entries, is_damaged);
+        if is_copied && is_accounted {
+            self.seal(name, &entries);
         }
-        volume.packs().update(pack, |usage| usage.is_kept = !is_whole);
+        volume.packs().update(pack, |usage| usage.is_kept = !is_accounted);
         Ok(entries)
     }
 
-    fn seal(&self, name: &PackName, entries: &[Entry], is_damaged: bool) {
+    /// Durably saves the bytes of a pack that belong to no record. Returns whether it did.
+    fn save(&self, name: &PackName, bytes: &[u8]) -> bool {
+        let directory = self.volume.layout().damaged();
+        // Another scan of the same pack may find other bytes, which must not replace these.
+        let path = directory.join(format!("{name}_{}", &blake3::hash(bytes).to_hex()[..16]));
+        let saved = create_dir_durably(self.volume.disk(), &directory)
+            .and_then(|()| write_file_durably(self.volume.disk(), &path, bytes));
+        match &saved {
+            Ok(()) => warn!(path = %path.display(), "saved a torn or damaged part of a pack"),
+            Err(cause) => warn!(pack = %name, %cause, "cannot save a damaged part of a pack"),
+        }
+        saved.is_ok()
+    }
+
+    fn seal(&self, name: &PackName, entries: &[Entry]) {
         let volume = self.volume;
         let torn = self.damaged.iter().filter(|slot| slot.pack == name.number);
         let torn: Vec<u32> = torn.map(|slot| slot.offset).collect();
-        if volume.write_marks(name.number, &torn, Mark::Quarantined).is_err() {
+        let marking = volume.packs().marking.lock();
+        if volume.write_marks(&marking, name.number, &torn, Mark::Quarantined).is_err() {
             return;
         }
         volume.write_index(name, entries);
-        if !is_damaged {
-            let end = entries.last().map_or(0, Entry::end);
-            let path = volume.pack_path(name, PackFile::Records);
-            // A failure wastes only the zeros after the records.
-            _ = volume.disk().open(&path, OpenMode::Write).and_then(|it| it.set_len(end.into()));
-        }
+        let end = entries.last().map_or(0, Entry::end);
+        let path = volume.pack_path(name, PackFile::Records);
+        // A failure wastes only the space after the records.
+        _ = volume.disk().open(&path, OpenMode::Write).and_then(|it| it.set_len(end.into()));
     }
 
     /// Adds the replicas to `scan`, which has those that are stored as files. Of several copies, only one remains.
@@ -172,18 +238,20 @@ impl<'a> Loader<'a> {
             let (key, files) = (copies[0].0, scan.replicas.get(&copies[0].0).copied());
             let chosen = match (copies, files) {
                 ([(_, only)], None) => Some(*only),
-                _ => self.choose(copies, files).map_err(|failure| match failure {
-                    StoreError::Disk { source, .. } => source,
-                    failure => io::Error::other(failure),
-                })?,
+                _ => self.choose(copies, files).map_err(cause_of)?,
             };
             let Some(replica) = chosen else { continue };
             if files.is_some() {
                 scan.damage.retain(|(damaged, _)| *damaged != key);
             }
-            if replica.packed.is_some_and(|slot| self.damaged.contains(&slot)) {
-                warn!(%key, "quarantined a torn or corrupt record");
-                scan.damage.push((key, "its record is torn or corrupt".to_owned()));
+            if let Some(slot) = replica.packed.filter(|slot| self.damaged.contains(slot)) {
+                let what = if self.gone.contains(&slot) {
+                    "its pack is missing or too short"
+                } else {
+                    "its record is torn or corrupt"
+                };
+                warn!(%key, pack = slot.pack.get(), what, "quarantined a corrupt replica");
+                scan.damage.push((key, what.to_owned()));
             }
             served.push((key, replica));
         }
@@ -204,6 +272,7 @@ impl<'a> Loader<'a> {
             let entry = Entry { key, offset: slot.offset, length: replica.length as u32 };
             let record = volume.intact_record(slot.pack, entry)?.filter(|_| replica.is_good());
             states.push(match record {
+                None if self.gone.contains(slot) => RecordState::Gone,
                 None => RecordState::Bad,
                 Some(_) if self.doubtful.contains(slot) => RecordState::Doubtful,
                 Some(_) => RecordState::Good,
@@ -240,36 +309,46 @@ impl<'a> Loader<'a> {
     }
 }
 
-/// Enters the packs in the table, from the oldest to the newest, and deletes the files of packs that no longer exist.
-fn register_packs(volume: &Volume, scan: &mut Scan) -> io::Result<Vec<PackName>> {
+fn cause_of(failure: StoreError) -> io::Error {
+    match failure {
+        StoreError::Disk { source, .. } => source,
+        failure => io::Error::other(failure),
+    }
+}
+
+/// Enters the packs in the table, and deletes the marks that a deleted pack has left. Returns the packs from the oldest
+/// to the newest, each with the length of its `.pack` file unless that is missing.
+fn register_packs(volume: &Volume, scan: &mut Scan) -> io::Result<Vec<(PackName, Option<u64>)>> {
     let directory = volume.layout().packs();
-    let listed = match volume.disk().list(&directory) {
+    let listed = match volume.list_readable(&directory, |name| PackName::parse(name).is_some()) {
         Err(cause) if cause.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         listed => listed?,
     };
-    let mut files = Vec::new();
+    let mut packs: BTreeMap<PackName, Option<u64>> = BTreeMap::new();
+    let mut marked = Vec::new();
     for entry in listed {
         match PackName::parse(&entry.name).filter(|_| !entry.is_dir) {
-            Some(file) => files.push(file),
+            Some((name, PackFile::Records)) => _ = packs.insert(name, Some(entry.bytes)),
+            Some((name, PackFile::Index)) => _ = packs.entry(name).or_default(),
+            Some((name, PackFile::Marks)) => marked.push(name),
             None => scan.unknown.push(directory.join(entry.name)),
         }
     }
-    let packs = files.iter().filter(|(_, kind)| *kind == PackFile::Records);
-    let names: BTreeSet<PackName> = packs.map(|(name, _)| *name).collect();
-    for (name, kind) in files.iter().filter(|(name, _)| !names.contains(name)) {
-        remove_unfinished(volume, &volume.pack_path(name, *kind));
+    for name in marked.iter().filter(|name| !packs.contains_key(name)) {
+        remove_unfinished(volume, &volume.pack_path(name, PackFile::Marks));
     }
     let mut table = volume.packs().table.lock();
-    table.last_number = files.iter().map(|(name, _)| name.number.get()).max().unwrap_or(0);
-    let mut registered = Vec::new();
-    for name in names {
-        if let btree_map::Entry::Vacant(free) = table.packs.entry(name.number) {
-            free.insert(Pack { name, usage: PackUsage::default() });
-            registered.push(name);
-        } else {
+    table.last_number = packs.keys().chain(&marked).map(|it| it.number.get()).max().unwrap_or(0);
+    let mut packs = Vec::from_iter(packs);
+    packs.sort_by_key(|(name, bytes)| (name.number, bytes.is_none()));
+    packs.retain(|(name, _)| {
+        let btree_map::Entry::Vacant(free) = table.packs.entry(name.number) else {
             // Only a copy from another data directory can have the same number.
-            scan.unknown.push(volume.pack_path(&name, PackFile::Records));
-        }
-    }
-    Ok(registered)
+            scan.unknown.push(volume.pack_path(name, PackFile::Records));
+            return false;
+        };
+        free.insert(Pack::new(*name, PackUsage::default()));
+        true
+    });
+    Ok(packs)
 }

@@ -7,23 +7,36 @@ use std::sync::Arc;
 
 use doldam_runtime::disk::direct::{ALIGNMENT, padding};
 use doldam_runtime::disk::{DiskFile, OpenMode, read_file_bounded};
+use doldam_runtime::limit::Limit;
 
 use super::append::{PACK_BYTES_MAX, Record};
 use super::format::{Entry, HEADER_BYTES, PackFile, PackName};
 use crate::blocks::format::sidecar::Sidecar;
 use crate::blocks::read::memory_file::MemoryFile;
-use crate::blocks::store::OpenReplica;
+use crate::blocks::store::{BlockStore, OpenReplica};
 use crate::blocks::volume::Volume;
 use crate::blocks::{StoreError, is_damage};
-use crate::engine::replica::{PackSlot, ReplicaKey};
+use crate::engine::replica::{PackSlot, Replica, ReplicaKey};
 
 /// The number of packs that a data directory keeps open for reading.
 pub(crate) const HANDLES_MAX: usize = 4;
+const HANDLES: Limit = Limit::new("datanode.pack_handles", HANDLES_MAX);
 /// The most bytes that are read from one of a pack's files. The last batch may end after the size of a pack.
 const FILE_BYTES_MAX: u64 = 4 * PACK_BYTES_MAX as u64;
 
+/// How a record is read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Access {
+    /// Through a file that may already be open. That file stays readable after the pack is removed or replaced.
+    Cached,
+    /// Through the file that has the pack's name now.
+    Fresh,
+    /// Like `Fresh`, and bypassing the page cache.
+    Direct,
+}
+
 impl Volume {
-    /// Reads a packed replica into memory. With `is_direct`, it bypasses the page cache.
+    /// Reads a packed replica into memory.
     ///
     /// # Errors
     ///
@@ -31,11 +44,12 @@ impl Volume {
     pub(crate) fn open_packed(
         &self,
         key: ReplicaKey,
-        (slot, length): (PackSlot, u64),
-        is_direct: bool,
+        slot: PackSlot,
+        length: u64,
+        access: Access,
     ) -> Result<OpenReplica, StoreError> {
         let entry = Entry { key, offset: slot.offset, length: length as u32 };
-        let (Record { header, data }, data_path) = self.read_record(slot.pack, entry, is_direct)?;
+        let (Record { header, data }, data_path) = self.read_record(slot.pack, entry, access)?;
         let sidecar = Sidecar::of_one_group(key, length, header.file_offset, header.hash);
         let data = Box::new(MemoryFile(data));
         Ok(OpenReplica { key, length, data, data_path, volume: self.index(), sidecar })
@@ -45,13 +59,13 @@ impl Volume {
     ///
     /// # Errors
     ///
-    /// Fails for a transient cause, such as a lack of file descriptors.
+    /// Fails for a cause that says nothing about the data, such as a lack of permissions or file descriptors.
     pub(in crate::blocks) fn intact_record(
         &self,
         pack: NonZeroU32,
         entry: Entry,
     ) -> Result<Option<Record>, StoreError> {
-        match self.read_record(pack, entry, false) {
+        match self.read_record(pack, entry, Access::Fresh) {
             Ok((record, _)) => Ok(Some(record).filter(|it| it.header.matches(&it.data))),
             Err(StoreError::Damaged { .. }) => Ok(None),
             Err(StoreError::Disk { source, .. }) if is_damage(&source) => Ok(None),
@@ -63,12 +77,13 @@ impl Volume {
         &self,
         pack: NonZeroU32,
         Entry { key, offset, length }: Entry,
-        is_direct: bool,
+        access: Access,
     ) -> Result<(Record, PathBuf), StoreError> {
         let name = self.packs().name(pack).ok_or(StoreError::NotFound { key })?;
         let path = self.pack_path(&name, PackFile::Records);
         let count = HEADER_BYTES + length as usize;
-        let read = self.handle(&name).and_then(|file| read_range(&*file, offset, count, is_direct));
+        let file = self.handle(&name, access);
+        let read = file.and_then(|it| read_range(&*it, offset, count, access == Access::Direct));
         let mut data = read.map_err(|cause| StoreError::disk(&path, "reading a pack")(cause))?;
         let header = name.header(offset, &data).map(|(header, _)| header);
         let Some(header) = header.filter(|it| (it.key, it.length) == (key, length)) else {
@@ -79,23 +94,31 @@ impl Volume {
         Ok((Record { header, data }, path))
     }
 
-    fn handle(&self, name: &PackName) -> io::Result<Arc<dyn DiskFile>> {
+    fn handle(&self, name: &PackName, access: Access) -> io::Result<Arc<dyn DiskFile>> {
         let table = &self.packs().table;
-        if let Some((_, file)) = table.lock().handles.iter().find(|(it, _)| *it == name.number) {
-            return Ok(Arc::clone(file));
-        }
+        let stale = {
+            let handles = &mut table.lock().handles;
+            match handles.iter().position(|(number, _)| *number == name.number) {
+                Some(place) if access == Access::Cached => {
+                    return Ok(Arc::clone(&handles[place].1));
+                }
+                Some(place) => handles.remove(place),
+                None => None,
+            }
+        };
+        drop(stale);
         let opened = self.disk().open(&self.pack_path(name, PackFile::Records), OpenMode::Read)?;
         let (file, mut table) = (Arc::from(opened), table.lock());
         if table.packs.contains_key(&name.number) {
             table.handles.push_front((name.number, Arc::clone(&file)));
         }
-        let oldest = (table.handles.len() > HANDLES_MAX).then(|| table.handles.pop_back());
+        let oldest = (table.handles.len() > HANDLES.get()).then(|| table.handles.pop_back());
         drop(table);
         drop(oldest);
         Ok(file)
     }
 
-    /// Reads a pack's index or marks. A file that is missing or unreadable is returned as empty.
+    /// Reads a pack's index or marks. A file that is missing or damaged is returned as empty.
     pub(super) fn read_beside(&self, name: &PackName, kind: PackFile) -> io::Result<Vec<u8>> {
         match read_file_bounded(self.disk(), &self.pack_path(name, kind), FILE_BYTES_MAX) {
             Err(cause) if is_damage(&cause) => Ok(Vec::new()),
@@ -105,7 +128,7 @@ impl Volume {
 
     /// Reads a whole pack, with zeros in place of unreadable pages. Also returns whether all of it was read.
     pub(super) fn read_pack(&self, name: &PackName) -> io::Result<(Vec<u8>, bool)> {
-        let file = self.handle(name)?;
+        let file = self.handle(name, Access::Fresh)?;
         let length = file.len()?;
         let mut bytes = vec![0; length.min(FILE_BYTES_MAX) as usize];
         let mut is_whole = length <= FILE_BYTES_MAX;
@@ -122,6 +145,35 @@ impl Volume {
             }
         }
         Ok((bytes, is_whole))
+    }
+}
+
+impl BlockStore {
+    /// Reads and verifies the record of a packed replica. Returns `None` if the replica has moved or was deleted, or if
+    /// this call takes it out of service. Performs blocking I/O.
+    ///
+    /// # Errors
+    ///
+    /// Fails for a transient cause, such as a lack of file descriptors.
+    pub(in crate::blocks) fn checked_record(
+        &self,
+        key: ReplicaKey,
+        replica: Replica,
+    ) -> Result<Option<Record>, StoreError> {
+        let Some(slot) = replica.packed else { return Ok(None) };
+        let entry = Entry { key, offset: slot.offset, length: replica.length as u32 };
+        match self.volume(replica.volume).intact_record(slot.pack, entry) {
+            _ if !self.find(key).is_ok_and(|it| it.location() == replica.location()) => Ok(None),
+            Ok(Some(record)) => Ok(Some(record)),
+            Ok(None) => {
+                self.quarantine(key, "its record is missing or fails verification");
+                Ok(None)
+            }
+            Err(failure) => match self.note_read_error(key, failure) {
+                StoreError::Inaccessible { .. } => Ok(None),
+                failure => Err(failure),
+            },
+        }
     }
 }
 

@@ -277,3 +277,136 @@ async fn a_slow_sync_is_reported_as_progress_without_acknowledging_the_bytes() {
     node.until(|node| node.store.is_synced(key(1))).await;
     assert_eq!(node.files().len(), 0);
 }
+
+/// Removes, shortens or replaces the pack at a path, whose last record is at an offset.
+const TAMPERINGS: [fn(&Path, usize); 5] = [
+    |path, _| fs::remove_file(path).unwrap(),
+    |path, _| fs::write(path, []).unwrap(),
+    |path, last| fs::write(path, &fs::read(path).unwrap()[..last + 100]).unwrap(),
+    |path, last| {
+        let mut older = fs::read(path).unwrap();
+        older[last..].fill(0);
+        fs::write(path, older).unwrap();
+    },
+    |path, _| {
+        let other = path.with_extension("other");
+        fs::write(&other, bytes(fs::read(path).unwrap().len())).unwrap();
+        fs::rename(other, path).unwrap();
+    },
+];
+
+impl Fixture {
+    fn tamper(&self, last: u64, tampering: fn(&Path, usize)) {
+        tampering(&self.file(last, PackFile::Records), self.slot(last).offset as usize);
+    }
+
+    /// Returns the blocks that a block report lists.
+    fn counted(&self) -> Vec<u64> {
+        let all = self.store.state().inventory.slice_after(None, usize::MAX);
+        all.into_iter().filter(|(_, it)| it.is_good()).map(|(key, _)| key.block.0).collect()
+    }
+
+    /// Checks that exactly the intact blocks count, that `lost` is not among them, and that none is forgotten.
+    fn assert_noticed(&self, lost: u64, count: u64) {
+        let counted = self.counted();
+        assert!(!counted.contains(&lost), "{counted:?}");
+        assert_eq!(counted, self.intact());
+        assert_eq!(self.store.state().inventory.len(), count);
+    }
+}
+
+#[test]
+fn start_up_notices_a_pack_that_was_removed_shortened_or_replaced_until_it_is_back() {
+    for tampering in TAMPERINGS {
+        let fixture = Fixture::with(9);
+        let path = fixture.file(8, PackFile::Records);
+        let original = fs::read(&path).unwrap();
+        fixture.tamper(8, tampering);
+        let fixture = fixture.restart();
+        fixture.assert_noticed(8, 9);
+        reclaim_all(&fixture.store);
+        fs::write(path, original).unwrap();
+        assert_eq!(fixture.restart().intact().len(), 9);
+    }
+}
+
+#[test]
+fn verification_notices_it_although_a_reader_keeps_the_pack_open() {
+    for tampering in TAMPERINGS {
+        let fixture = Fixture::with(9);
+        fixture.store.open_for_reader(key(8)).unwrap();
+        fixture.tamper(8, tampering);
+        assert!(fixture.store.verify(key(8), None).is_err());
+        reclaim_all(&fixture.store);
+        fixture.assert_noticed(8, 9);
+    }
+}
+
+#[test]
+fn a_write_notices_it_and_goes_to_a_new_pack() {
+    for tampering in TAMPERINGS {
+        let fixture = Fixture::with(3);
+        fixture.tamper(3, tampering);
+        fixture.write(4);
+        reclaim_all(&fixture.store);
+        fixture.assert_noticed(3, 4);
+        assert!(fixture.restart().intact().contains(&4));
+    }
+}
+
+#[test]
+fn a_record_with_a_damaged_header_outlives_its_pack() {
+    for block in [2, 3] {
+        let fixture = Fixture::with(3);
+        let pack = fixture.file(block, PackFile::Records);
+        fixture.flip(block, 79);
+        let fixture = fixture.restart();
+        for other in fixture.intact() {
+            assert!(fixture.store.drop_replica(key(other)).unwrap());
+        }
+        reclaim_all(&fixture.store);
+        assert!(!pack.exists());
+        let saved = fs::read_dir(fixture.dir.path().join("damaged")).unwrap().next().unwrap();
+        assert!(fs::read(saved.unwrap().path()).unwrap().ends_with(&content(block)));
+    }
+}
+
+#[test]
+fn a_pack_whose_damage_cannot_be_saved_is_kept() {
+    let fixture = Fixture::with(1);
+    let pack = fixture.file(1, PackFile::Records);
+    fixture.flip(1, 79);
+    fixture.disk.fail(Operation::Write, "damaged", 28);
+    let fixture = fixture.restart();
+    reclaim_all(&fixture.store);
+    assert!(fs::read(pack).unwrap()[80..].starts_with(&content(1)));
+}
+
+#[test]
+fn a_pack_that_cannot_be_compacted_holds_up_no_other() {
+    let fixture = Fixture::with(16);
+    let [stuck, other] = [1, 9].map(|block| fixture.file(block, PackFile::Records));
+    assert!(fixture.store.drop_replica(key(2)).unwrap());
+    fixture.disk.fail(Operation::Open, &stuck.to_string_lossy(), 24);
+    reclaim_all(&fixture.store);
+    assert!(stuck.exists() && !other.exists());
+}
+
+#[test]
+fn a_record_with_a_hole_does_not_return_as_a_replica_although_its_mark_did_not_fit() {
+    for is_index_written in [false, true] {
+        let fixture = Fixture::with(8);
+        fixture.disk.fail(Operation::Create, ".marks", 28);
+        fixture.disk.fail(Operation::Create, ".pack", 28);
+        if !is_index_written {
+            fixture.disk.fail(Operation::Create, ".index", 28);
+        }
+        let pack = fixture.file(2, PackFile::Records);
+        let page = fixture.slot(2).offset as usize..fixture.slot(3).offset as usize;
+        assert!(fixture.store.drop_replica(key(2)).unwrap());
+        reclaim_all(&fixture.store);
+        assert!(fs::read(pack).unwrap()[page].iter().all(|byte| *byte == 0));
+        fixture.disk.heal();
+        assert_eq!(fixture.restart().counted(), [1, 3, 4, 5, 6, 7, 8]);
+    }
+}

@@ -10,13 +10,17 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use doldam_runtime::limit::Limit;
+
 use crate::blocks::StoreError;
+use crate::blocks::pack::read::Access;
 use crate::blocks::store::{BlockStore, OpenReplica};
 use crate::engine::replica::{Replica, ReplicaKey};
 
 /// The default number of replicas that are kept open, with two files each. Beyond it, the least recently read replica
 /// is closed.
 pub(crate) const KEPT_MAX: usize = 64;
+const KEPT: Limit = Limit::new("datanode.replica_handles", KEPT_MAX);
 
 /// An LRU cache of open replicas.
 pub(crate) struct ReplicaHandleCache {
@@ -52,7 +56,7 @@ impl ReplicaHandleCache {
         if let Some(before) = self.replicas.insert(kept.replica.key, kept) {
             return Some(before.replica);
         }
-        let is_full = self.replicas.len() > self.capacity;
+        let is_full = self.replicas.len() > self.capacity.min(KEPT.get());
         let oldest = self.replicas.iter().min_by_key(|(_, kept)| kept.last_read);
         let oldest = oldest.map(|(key, _)| *key).filter(|_| is_full)?;
         self.forget(oldest)
@@ -85,7 +89,7 @@ impl BlockStore {
     pub(crate) fn open_for_reader(&self, key: ReplicaKey) -> Result<Arc<OpenReplica>, StoreError> {
         let replica = self.find(key)?;
         if replica.packed.is_some() {
-            return self.open(key).map(Arc::new);
+            return self.open_with(key, Access::Cached).map(Arc::new);
         }
         let kept = self.state().handle_cache.get(key, replica);
         if let Some(open) = kept.filter(|_| !self.volume(replica.volume).is_unresponsive()) {

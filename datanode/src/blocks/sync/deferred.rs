@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use doldam_runtime::disk::OpenMode;
+use doldam_runtime::limit::Limit;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tracing::warn;
@@ -23,7 +24,7 @@ use crate::engine::replica::{Replica, ReplicaKey, ReplicaState, VolumeIndex};
 use crate::engine::startup_plan::Place;
 
 /// The most unsynced replicas that may be queued. Beyond this, writers sync immediately.
-const WAITING_MAX: usize = 1024;
+const WAITING_MAX: Limit = Limit::new("datanode.deferred_syncs", 1024);
 
 /// The queue of replicas that wait for a deferred sync.
 #[derive(Debug, Default)]
@@ -58,7 +59,7 @@ impl DeferredSync {
 impl DeferredSyncs {
     /// Returns whether another replica may be queued instead of being synced immediately.
     pub(crate) fn has_room(&self) -> bool {
-        self.bare.load(Ordering::Relaxed) < WAITING_MAX
+        self.bare.load(Ordering::Relaxed) < WAITING_MAX.get()
     }
 
     /// Returns whether a sync of the replica failed or may have failed, in which case it must be rewritten to new
@@ -185,8 +186,10 @@ impl BlockStore {
             } else {
                 Some(Ok(()))
             };
-            if let Some(Err(StoreError::BeingWritten { .. })) = &verified {
-                self.deferred_syncs().add(late); // Another operation has claimed the replica, so retry later.
+            if let Some(Err(failure)) = &verified
+                && (matches!(failure, StoreError::BeingWritten { .. }) || failure.is_transient())
+            {
+                self.deferred_syncs().add(late);
                 continue;
             }
             // The replica no longer counts as unverified, because the namenode will learn of any failure: a corrupt
@@ -328,6 +331,7 @@ impl BlockStore {
         for (key, replica) in synced {
             let volume = self.volume(replica.volume);
             if failed.contains(&folder_of(key, replica)) {
+                self.sync_again(key, volume);
                 continue;
             }
             let name = ReplicaName::whole(key, replica.length);
@@ -353,6 +357,14 @@ impl BlockStore {
             let volume = self.volume(replica.volume);
             self.deferred_syncs().doubtful.lock().insert(key);
             volume.note_error(failure);
+            self.sync_again(key, volume);
+        }
+    }
+
+    /// Queues a replica whose sync has failed, unless the error has made its data directory a failed one.
+    fn sync_again(&self, key: ReplicaKey, volume: &Volume) {
+        if !volume.has_failed() {
+            self.deferred_syncs().push(key, false);
         }
     }
 }
@@ -383,7 +395,7 @@ mod tests {
     fn when_too_many_wait_writers_sync_at_once() {
         let (dir, disk) = (tempfile::tempdir().unwrap(), UnreliableDisk::untracked());
         let store = open_store(disk.handle(), &[dir.path()]);
-        for block in 0..WAITING_MAX as u64 {
+        for block in 0..WAITING_MAX.get() as u64 {
             store.deferred_syncs().push(key(1000 + block), false);
         }
         let before = disk.syncs();
@@ -424,6 +436,22 @@ mod tests {
         store.sync_all_deferred();
         assert_eq!(disk.syncs() - before, 3 * 2 + 1);
         assert_eq!(state_of(&store, 129), Some(ReplicaState::Final));
+    }
+
+    #[test]
+    fn a_sync_that_lacks_file_descriptors_is_repeated() {
+        const EMFILE: i32 = 24;
+        for (operation, path) in [(Operation::Open, ".data"), (Operation::SyncDir, "blocks/")] {
+            let fixture = crate::testing::open::fixture();
+            store_block(&fixture.store, key(1), &bytes(10), false);
+            fixture.disk.fail(operation, path, EMFILE);
+            fixture.store.sync_all_deferred();
+            fixture.store.sync_all_deferred();
+            assert_eq!(state_of(&fixture.store, 1), Some(ReplicaState::Unsynced));
+            fixture.disk.heal();
+            fixture.store.sync_all_deferred();
+            assert_eq!(state_of(&fixture.store, 1), Some(ReplicaState::Final), "{operation:?}");
+        }
     }
 
     #[test]

@@ -9,12 +9,14 @@
 
 use std::sync::Arc;
 
+use doldam_runtime::limit::Limit;
+
 use crate::blocks::StoreError;
 use crate::blocks::store::BlockStore;
 use crate::engine::replica::{Replica, ReplicaKey, VolumeIndex};
 
 /// The number of inventory entries that are processed each time the lock is taken.
-const SLICE: usize = 1000;
+const SLICE: Limit = Limit::new("datanode.withdrawal_slice", 1000);
 
 impl BlockStore {
     /// Withdraws every replica of a failed data directory from block reports. Returns how many were withdrawn.
@@ -22,7 +24,7 @@ impl BlockStore {
         let (mut after, mut count) = (None, 0);
         loop {
             let mut state = self.state();
-            let slice = state.inventory.slice_after(after, SLICE);
+            let slice = state.inventory.slice_after(after, SLICE.get());
             let Some((last, _)) = slice.last() else { return count };
             after = Some(*last);
             for (key, replica) in slice {
@@ -42,7 +44,7 @@ impl BlockStore {
     ) -> Option<ReplicaKey> {
         loop {
             let state = self.state();
-            let slice = state.inventory.slice_after(after, SLICE);
+            let slice = state.inventory.slice_after(after, SLICE.get());
             let is_one = |(key, replica): &&(ReplicaKey, Replica)| {
                 replica.volume == volume && state.inventory.is_withdrawn(*key)
             };

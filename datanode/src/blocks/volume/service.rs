@@ -91,7 +91,8 @@ impl BlockStore {
     /// Stops using a draining directory if it is empty, and closes its files. Returns whether it did.
     pub(crate) fn release(&self, volume: &Volume) -> bool {
         self.delete_partial_copies(volume.index);
-        while volume.pack_to_reclaim().is_some_and(|due| self.reclaim(volume, due).is_ok()) {}
+        self.reclaim_all(volume);
+        volume.release_spare();
         {
             // A writer is counted before it reserves space under the second lock, and until its replica is in the
             // inventory. So it is either seen here, or refused.

@@ -1,4 +1,4 @@
-//! Unfinished replicas without a writer: found at start-up, counted, and reported to the namenode.
+//! Unfinished replicas without a writer: found at start-up, and counted.
 
 use std::sync::Arc;
 
@@ -14,7 +14,6 @@ use crate::blocks::startup::FoundOpen;
 use crate::blocks::store::{BlockStore, Claim, State};
 use crate::blocks::volume::Volume;
 use crate::engine::open_blocks::{Claimed, Held};
-use crate::engine::outbox::ReplicaEvent;
 use crate::engine::replica::{Replica, ReplicaKey, ReplicaState, VolumeIndex};
 use crate::engine::startup_plan::Place;
 
@@ -114,17 +113,6 @@ impl BlockStore {
         info!(path = %file.path().display(), "removed an abandoned block that also has a finalized replica");
         remove_unfinished(&file.volume, &file.path());
         file.remove_hashes();
-    }
-
-    /// Reports all abandoned open blocks to the namenode, which deletes those that it does not need.
-    pub(crate) fn report_abandoned(&self) {
-        let left: Vec<(ReplicaKey, u64)> = {
-            let state = self.state();
-            state.open.without_writer().map(|(key, file)| (key, file.length())).collect()
-        };
-        for (key, length) in left {
-            self.pending_reports().event(key, ReplicaEvent::Open { length });
-        }
     }
 
     /// Returns the highest block id that this datanode has or recently had. A namenode that never allocated this id was

@@ -11,6 +11,7 @@ use std::time::Duration;
 use doldam_proto::digest::ChainingValue;
 use doldam_proto::limits::GROUP_BYTES;
 use doldam_runtime::clock::Uptime;
+use doldam_runtime::limit::Limit;
 use parking_lot::Mutex;
 
 use super::open::OpenFile;
@@ -23,7 +24,7 @@ use crate::engine::replica::{ReplicaKey, VolumeIndex};
 const KEPT_FOR: Duration = Duration::from_secs(30);
 /// The maximum number of interrupted re-replications whose received prefix is kept. Beyond this, the oldest prefix is
 /// deleted.
-const KEPT_MAX: usize = 4;
+const KEPT_MAX: Limit = Limit::new("datanode.partial_copies", 4);
 
 /// The prefixes kept from interrupted re-replications, oldest first.
 #[derive(Default)]
@@ -49,7 +50,7 @@ impl PartialCopies {
     fn push(&self, key: ReplicaKey, file: Arc<OpenFile>) -> Option<KeptPrefix> {
         let mut parts = self.parts.lock();
         parts.push_back(KeptPrefix { key, file, seen: None });
-        if parts.len() > KEPT_MAX { parts.pop_front() } else { None }
+        if parts.len() > KEPT_MAX.get() { parts.pop_front() } else { None }
     }
 
     fn take_old(&self, folder: VolumeIndex, now: Uptime) -> Vec<KeptPrefix> {

@@ -89,12 +89,12 @@ fn writers_of_older_generations_are_told_to_leave_and_waited_for() {
 #[test]
 fn fences_are_bounded_and_the_oldest_goes_first() {
     let mut blocks = Blocks::default();
-    for block in 0..=FENCES_MAX as u64 {
+    for block in 0..=FENCES_MAX.get() as u64 {
         blocks.fence(ReplicaKey::new(block, 2));
     }
     assert_eq!(blocks.newer_than(ReplicaKey::new(0, 1), None), None);
     assert_eq!(blocks.newer_than(ReplicaKey::new(1, 1), None), Some(Generation(2)));
-    assert_eq!(blocks.fences.len(), FENCES_MAX);
+    assert_eq!(blocks.fences.len(), FENCES_MAX.get());
 }
 
 #[test]

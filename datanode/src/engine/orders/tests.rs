@@ -144,12 +144,21 @@ fn a_numerically_lower_epoch_fences_the_previous_one() {
 #[test]
 fn too_many_orders_are_refused_and_not_hoarded() {
     let mut book = book();
-    let orders = (0..=WAITING_MAX as u64).map(drop_order).collect();
+    let orders = (0..=WAITING_MAX.get() as u64).map(drop_order).collect();
     book.received(at(0), 7, orders);
-    assert_eq!(book.len(), WAITING_MAX);
-    let last = WAITING_MAX as u64;
+    assert_eq!(book.len(), WAITING_MAX.get());
+    let last = WAITING_MAX.get() as u64;
     let actions = book.poll_actions(at(0));
     assert_eq!(actions[0], refused(last, "10000 commands are already queued"));
+}
+
+#[test]
+fn a_queue_full_of_deletions_keeps_out_no_block_report() {
+    let mut book = book();
+    book.received(at(0), 7, (1..=WAITING_MAX.get() as u64).map(drop_order).collect());
+    let order = Order { id: 0, deadline: Duration::from_secs(10), kind: OrderKind::ReportBuckets };
+    book.received(at(0), 7, vec![order.clone()]);
+    assert!(book.poll_actions(at(0)).contains(&Action::Start { epoch: 7, order, until: at(10) }));
 }
 
 #[test]
@@ -166,9 +175,9 @@ fn orders_that_close_an_abandoned_file_go_before_all_replicas_that_are_to_be_loo
     };
     let started = |id| Action::Start { epoch: 7, order: finish(id), until: at(10) };
     let mut book = book();
-    book.received(at(0), 7, (0..=WAITING_MAX as u64).map(finish).collect());
+    book.received(at(0), 7, (0..=WAITING_MAX.get() as u64).map(finish).collect());
     book.received(at(0), 7, vec![finish(RECOVERY_ORDERS_FROM), finish(RECOVERY_ORDERS_FROM + 1)]);
-    let refused = refused(WAITING_MAX as u64, "10000 commands are already queued");
+    let refused = refused(WAITING_MAX.get() as u64, "10000 commands are already queued");
     assert_eq!(book.poll_actions(at(0)), [refused, started(RECOVERY_ORDERS_FROM)]);
     book.finished(7, RECOVERY_ORDERS_FROM, Ok(()));
     let next = started(RECOVERY_ORDERS_FROM + 1);

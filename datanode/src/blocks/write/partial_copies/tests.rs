@@ -103,11 +103,11 @@ fn a_copy_that_may_not_go_on_begins_anew_and_leaves_nothing_behind() {
 #[test]
 fn the_oldest_goes_for_one_too_many_and_all_go_in_time() {
     let fixture = Fixture::new();
-    let count = KEPT_MAX as u64 + 1;
+    let count = KEPT_MAX.get() as u64 + 1;
     for block in 1..=count {
         drop(fixture.begun(block, &bytes(GROUP), 2 * GROUP));
     }
-    assert_eq!(fixture.writing(), KEPT_MAX);
+    assert_eq!(fixture.writing(), KEPT_MAX.get());
     assert_eq!(fixture.groups_here(1, 2 * GROUP, true), 0, "the oldest");
     let first_look = Duration::from_secs(100);
     fixture.store.expire_partial_copies(FOLDER, first_look);

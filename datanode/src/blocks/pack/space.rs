@@ -1,0 +1,197 @@
+//! Frees the space of deleted records on a disk that has none left.
+//!
+//! Holes return the pages that have only deleted records, and need no free space. Records that share their pages with
+//! live ones need [compaction](super::compact), which must write before it can free. The `SPARE` file holds the space
+//! for its first step, and each step frees the space for the next.
+
+use std::collections::BTreeSet;
+use std::io;
+
+use doldam_runtime::disk::{DiskFile, OpenMode};
+use tracing::debug;
+
+use super::format::{Entry, Mark, PackFile, PackName, record_bytes};
+use crate::blocks::volume::Volume;
+use crate::blocks::write::partial::{create_replacing, remove_unfinished};
+use crate::blocks::{StoreError, is_damage};
+use crate::engine::pack_plan::{DiskSpace, FULL_BYTES, PAGE_BYTES, unused_pages};
+
+/// The size of the `SPARE` file: twice a step of compaction.
+pub(super) const SPARE_BYTES: u64 = 2 << 20;
+
+/// The records of a sealed pack that are not deleted.
+pub(super) struct LiveRecords {
+    pub(super) entries: Vec<Entry>,
+    /// Whether `entries` certainly has all of them. Otherwise the space between them must not be freed.
+    is_complete: bool,
+    has_index: bool,
+}
+
+impl LiveRecords {
+    /// Returns the end of the last page that is in use.
+    fn pages_end(&self) -> u32 {
+        self.entries.last().map_or(0, Entry::end).next_multiple_of(PAGE_BYTES)
+    }
+}
+
+impl Volume {
+    /// Starts a round of [reclaiming](Self::pack_to_reclaim) with the free space that was last seen.
+    pub(crate) fn plan_reclaiming(&self) {
+        let disk = self.seen_usage().space;
+        let available = self.seen_space().available;
+        let mut table = self.packs().table.lock();
+        let mut waste = 0;
+        for pack in table.packs.values_mut() {
+            pack.usage.is_postponed = false;
+            waste += u64::from(pack.usage.waste());
+        }
+        let space = DiskSpace { capacity: disk.total, free: disk.available, available, waste };
+        table.pressure.observe(space);
+    }
+
+    /// Creates the `SPARE` file if there are packs and the disk has space for it. Performs blocking I/O.
+    pub(crate) fn keep_spare(&self) {
+        let packs = self.packs();
+        let is_full = packs.pressure().is_full() || self.seen_usage().space.available < FULL_BYTES;
+        if is_full || !packs.exist() || !self.takes_blocks() {
+            return;
+        }
+        let size = packs.table.lock().size;
+        let bytes = size.map_or(SPARE_BYTES, |size| SPARE_BYTES.min(4 * u64::from(size.get())));
+        let path = self.layout().spare_file();
+        if !self.disk().file_bytes(&path).is_ok_and(|found| found != Some(bytes)) {
+            return;
+        }
+        // Zeros would take no space on a file system that compresses.
+        let mut noise = vec![0; bytes as usize];
+        blake3::Hasher::new().finalize_xof().fill(&mut noise);
+        if let Err(cause) = create_replacing(self, &path).and_then(|it| it.write_all_at(&noise, 0))
+        {
+            debug!(path = %path.display(), %cause, "cannot set space aside for compaction");
+            self.release_spare();
+        }
+    }
+
+    /// Deletes the `SPARE` file. Performs blocking I/O.
+    pub(in crate::blocks) fn release_spare(&self) {
+        remove_unfinished(self, &self.layout().spare_file());
+    }
+
+    /// Lists the live records of a sealed pack. The inventory cannot tell them: it lacks records that were just
+    /// written, and further copies of a replica.
+    pub(super) fn live_records(&self, name: &PackName) -> io::Result<LiveRecords> {
+        let index = name.decode_index(&self.read_beside(name, PackFile::Index)?);
+        let has_index = index.is_some();
+        let mut entries = match index {
+            Some(entries) => entries,
+            None => match self.read_pack(name) {
+                Err(cause) if is_damage(&cause) => Vec::new(),
+                read => name.scan(&read?.0).entries,
+            },
+        };
+        let _no_deletions = self.packs().marking.lock();
+        let marks = name.decode_marks(&self.read_beside(name, PackFile::Marks)?);
+        let (unmarked, live) = match self.packs().table.lock().packs.get(&name.number) {
+            Some(pack) => (pack.unmarked.clone(), pack.usage.live),
+            None => (Vec::new(), 0),
+        };
+        let unmarked = BTreeSet::from_iter(unmarked);
+        entries.retain(|entry| {
+            marks.get(&entry.offset) != Some(&Mark::Deleted) && !unmarked.contains(&entry.offset)
+        });
+        let is_complete = entries.iter().map(|it| record_bytes(it.length)).sum::<u32>() == live;
+        Ok(LiveRecords { entries, is_complete, has_index })
+    }
+
+    /// Frees the pages of a sealed pack that have only deleted records.
+    ///
+    /// A restart must not take a record with a hole for a replica. So the marks are synced first. If they do not fit,
+    /// the index is deleted instead, because start-up verifies all records of a pack without one.
+    pub(super) fn punch(&self, name: &PackName) -> Result<(), StoreError> {
+        let failed = |during| StoreError::disk(self.pack_path(name, PackFile::Records), during);
+        let live = self.live_records(name).map_err(failed("reading a pack"))?;
+        let freed = if self.mark_durably(name)? || !live.is_complete {
+            self.free_pages(name, &live)
+        } else {
+            let freed = self.remove_durably(name, PackFile::Index);
+            let freed = freed.and_then(|()| self.free_pages(name, &live));
+            if live.has_index {
+                self.write_index(name, &live.entries);
+            }
+            freed
+        };
+        let freed = freed.map_err(failed("freeing space in a pack"))?;
+        // A record that was deleted meanwhile makes another pass due.
+        let bytes = live.entries.iter().map(|it| record_bytes(it.length)).sum();
+        self.packs().update(name.number, |usage| {
+            usage.freed = freed;
+            usage.punched_at = Some(if live.is_complete { bytes } else { usage.live });
+        });
+        Ok(())
+    }
+
+    /// Deletes one of a pack's files, if it exists, and syncs the directory.
+    pub(super) fn remove_durably(&self, name: &PackName, kind: PackFile) -> io::Result<()> {
+        match self.disk().remove_file(&self.pack_path(name, kind)) {
+            Err(cause) if cause.kind() != io::ErrorKind::NotFound => Err(cause),
+            Ok(()) | Err(_) => self.disk().sync_dir(&self.layout().packs()),
+        }
+    }
+
+    /// Makes the marks and the index of a pack durable. Returns false if the disk is too full for that.
+    fn mark_durably(&self, name: &PackName) -> Result<bool, StoreError> {
+        let directory = self.layout().packs();
+        let sync = || {
+            for kind in [PackFile::Marks, PackFile::Index] {
+                match self.disk().open(&self.pack_path(name, kind), OpenMode::Read) {
+                    Err(cause) if cause.kind() == io::ErrorKind::NotFound => {}
+                    opened => opened?.sync_data()?,
+                }
+            }
+            self.disk().sync_dir(&directory)
+        };
+        let marked = self.mark_deleted(&self.packs().marking.lock(), name.number);
+        match marked.and_then(|()| sync().map_err(StoreError::disk(&directory, "syncing marks"))) {
+            Err(failure) if failure.is_full() => Ok(false),
+            synced => synced.map(|()| true),
+        }
+    }
+
+    /// Truncates a pack after its last live record. This needs no marks, because start-up notices what a pack's length
+    /// excludes. Returns the file, unless it is missing or must not be changed.
+    pub(super) fn truncate_pack(
+        &self,
+        name: &PackName,
+        live: &LiveRecords,
+    ) -> io::Result<Option<Box<dyn DiskFile>>> {
+        if !live.is_complete {
+            return Ok(None);
+        }
+        let path = self.pack_path(name, PackFile::Records);
+        let file = match self.disk().open(&path, OpenMode::Write) {
+            Err(cause) if cause.kind() == io::ErrorKind::NotFound => return Ok(None),
+            opened => opened.map_err(|cause| self.explained(&path, cause))?,
+        };
+        if file.len()? > live.pages_end().into() {
+            file.set_len(live.pages_end().into())?;
+        }
+        Ok(Some(file))
+    }
+
+    /// Frees the pages that no live record touches. Returns their size.
+    fn free_pages(&self, name: &PackName, live: &LiveRecords) -> io::Result<u32> {
+        let Some(file) = self.truncate_pack(name, live)? else { return Ok(0) };
+        let end = self.packs().table.lock().packs.get(&name.number).map(|pack| pack.usage.end);
+        let mut freed = end.unwrap_or(0).saturating_sub(live.pages_end());
+        for pages in unused_pages(live.entries.iter().map(|entry| entry.offset..entry.end())) {
+            let bytes = pages.end - pages.start;
+            // Without holes, compaction frees the space.
+            if let Err(cause) = file.punch_hole(pages.start.into(), bytes.into()) {
+                debug!(pack = %name, %cause, "cannot punch a hole in a pack");
+                break;
+            }
+            freed += bytes;
+        }
+        Ok(freed)
+    }
+}

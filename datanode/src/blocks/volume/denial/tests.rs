@@ -1,0 +1,95 @@
+//! Tests of replicas that cannot be opened for reasons that say nothing about their content.
+
+use doldam_runtime::Seams;
+use doldam_runtime::disk::unreliable::EACCES;
+use tempfile::TempDir;
+
+use super::*;
+use crate::blocks::startup::{open_folders, scan};
+use crate::testing::cluster::key;
+use crate::testing::{
+    Operation, UnreliableDisk, bytes, folder, open_packing_store, reclaim_all, store_block,
+};
+
+const EMFILE: i32 = 24;
+const ESTALE: i32 = 116;
+
+/// Block 1 is stored as files, and blocks 2 and 3 in a pack.
+fn fixture() -> (TempDir, UnreliableDisk, Arc<BlockStore>) {
+    let dir = folder();
+    let disk = UnreliableDisk::untracked();
+    let store = open_packing_store(disk.handle(), dir.path(), 1 << 20);
+    for (block, length) in [(1, 70_000), (2, 100), (3, 100)] {
+        store_block(&store, key(block), &bytes(length), true);
+    }
+    (dir, disk, store)
+}
+
+#[test]
+fn an_inaccessible_replica_does_not_count_is_kept_and_returns_by_itself() {
+    for (block, file, count) in [(1, ".data", 1), (1, ".side", 1), (2, ".pack", 2)] {
+        for (errno, cure) in [(EACCES, "(owner "), (ESTALE, "check the file system")] {
+            let (_dir, disk, store) = fixture();
+            let volume = store.volumes()[0];
+            let counted = store.state().inventory.root();
+            disk.fail(Operation::Open, file, errno);
+            let failure = store.verify(key(block), None).unwrap_err();
+            assert!(matches!(failure, StoreError::Inaccessible { .. }), "{failure}");
+            reclaim_all(&store);
+            let retry = || {
+                volume
+                    .denied_to_retry(10)
+                    .into_iter()
+                    .for_each(|it| store.retry_denied(volume, it));
+            };
+            retry();
+            assert!(!store.drop_bad_replica(key(block)).unwrap());
+            let (denied, why) = volume.denial();
+            assert!(denied == count && why.contains(file) && why.contains(cure), "{denied}: {why}");
+            assert_eq!(store.state().inventory.withdrawn_count(), count);
+            assert_eq!(store.state().inventory.quarantined_count(), 0);
+
+            disk.heal();
+            retry();
+            assert_eq!(store.state().inventory.root(), counted);
+            assert_eq!(volume.denial(), (0, String::new()));
+        }
+    }
+}
+
+#[test]
+fn a_lack_of_file_descriptors_changes_nothing() {
+    let (_dir, disk, store) = fixture();
+    store.quarantine(key(3), "a test");
+    let counted = store.state().inventory.root();
+    disk.fail(Operation::Open, "", EMFILE);
+    for block in [1, 2] {
+        assert!(store.verify(key(block), None).unwrap_err().is_transient());
+    }
+    store.recheck(key(3));
+    assert_eq!(store.state().inventory.root(), counted);
+    assert_eq!(store.to_recheck(10), [key(3)]);
+}
+
+#[test]
+fn start_up_names_a_file_that_it_may_not_read_with_its_owner_and_the_cure() {
+    for file in [".data", ".side", ".pack", ".marks"] {
+        let (dir, disk, store) = fixture();
+        store.drop_replica(key(3)).unwrap();
+        drop(store);
+        disk.fail(Operation::Open, file, EACCES);
+        let seams = Seams { disk: disk.handle(), ..Seams::system() };
+        let (volumes, _) = open_folders(&seams, &[dir.path().to_owned()], 0).unwrap();
+        let why = scan(&volumes[0]).unwrap_err().to_string();
+        assert!(why.contains(file) && why.contains("(owner ") && why.contains("run `ch"), "{why}");
+    }
+}
+
+#[test]
+fn retries_reach_every_inaccessible_replica() {
+    let (_dir, disk, store) = fixture();
+    disk.fail(Operation::Open, "", EACCES);
+    (1..=3).for_each(|block| assert!(store.verify(key(block), None).is_err()));
+    let turns = [(); 3].map(|()| store.volumes()[0].denied_to_retry(2));
+    assert_eq!(turns.concat(), [1, 2, 3, 1, 2].map(key));
+}

@@ -1,0 +1,70 @@
+//! Tests that a discarded append gives its space back, and takes nothing that another block needs.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use doldam_runtime::Seams;
+
+use super::*;
+use crate::blocks::startup::{open_folders, scan};
+use crate::start::build_store;
+use crate::testing::open::{Fixture, append, fixture, key, take_over};
+use crate::testing::{Operation, bytes, store_block, tree_of};
+
+const LENGTH: usize = 100_000;
+const LONGER: usize = 1 << 20;
+
+fn data_file(fixture: &Fixture) -> PathBuf {
+    let name = ReplicaName::whole(key(1), LENGTH as u64);
+    fixture.store.volumes()[0].layout().file(Place::Blocks, &name, FileKind::Data)
+}
+
+fn file_bytes(path: &Path) -> usize {
+    fs::metadata(path).unwrap().len() as usize
+}
+
+/// Returns a replica of generation 1, whose file has the bytes of an append with generation 2.
+fn appended(is_finalized: bool) -> Fixture {
+    let fixture = fixture();
+    let content = bytes(LONGER);
+    store_block(&fixture.store, key(1), &content[..LENGTH], true);
+    if is_finalized {
+        append(&fixture.store, key(2), &content, LENGTH);
+    } else {
+        let (mut partial, _) = take_over(&fixture.store, key(2), &content[..LENGTH]).unwrap();
+        partial.write(LENGTH as u64, &content[LENGTH..]).unwrap();
+        partial.advance(&tree_of(0, &content).0, LENGTH as u64).unwrap();
+    }
+    fixture.store.trim(key(1).block);
+    assert_eq!(file_bytes(&data_file(&fixture)), LONGER);
+    fixture
+}
+
+#[test]
+fn deleting_an_append_frees_its_bytes_even_on_a_full_disk() {
+    for is_finalized in [false, true] {
+        let fixture = appended(is_finalized);
+        fixture.disk.fail(Operation::Rename, "trash", 28);
+        assert!(fixture.store.drop_replica(key(2)).unwrap());
+        assert_eq!(file_bytes(&data_file(&fixture)), LENGTH);
+        fixture.store.verify(key(1), None).unwrap();
+    }
+}
+
+#[test]
+fn a_file_that_a_clone_shares_is_trimmed_only_by_a_start_after_the_clone_is_gone() {
+    let fixture = appended(true);
+    let path = data_file(&fixture);
+    let clone = fixture.dir.path().join("clone");
+    fs::hard_link(&path, &clone).unwrap();
+    assert!(fixture.store.drop_replica(key(2)).unwrap());
+    assert_eq!(file_bytes(&clone), LONGER);
+
+    fs::remove_file(clone).unwrap();
+    drop(fixture.store);
+    let seams = Seams { disk: fixture.disk.handle(), ..Seams::system() };
+    let (volumes, _) = open_folders(&seams, &[fixture.dir.path().to_owned()], 0).unwrap();
+    let found = scan(&volumes[0]).unwrap();
+    build_store(volumes, vec![found]).verify(key(1), None).unwrap();
+    assert_eq!(file_bytes(&path), LENGTH);
+}
