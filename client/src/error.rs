@@ -42,6 +42,11 @@ impl NodeFailure {
     fn is_lost(&self) -> bool {
         self.bad_data && self.cause.trim_end_matches(')').ends_with("not_found")
     }
+
+    /// Whether the datanode responded that it cannot open its replica, for example for lack of permissions.
+    fn is_inaccessible(&self) -> bool {
+        !self.bad_data && self.cause.contains(" is inaccessible: ")
+    }
 }
 
 /// The error of a client operation.
@@ -233,6 +238,9 @@ impl ClientError {
             Self::BadAnswer { .. } => {
                 Some("run `doldam doctor`, which checks the servers' addresses and compares their versions".to_owned())
             }
+            Self::BlockUnreadable { tried, .. } if tried.iter().any(NodeFailure::is_inaccessible) => Some(
+                "the replica may be intact: ask an administrator to restore the datanode's access to it".to_owned(),
+            ),
             Self::BlockUnreadable { path, tried, .. } if tried.iter().any(NodeFailure::is_lost) => Some(format!(
                 "a datanode has lost its replica: run `doldam doctor`, which shows failed and removed disks, and \
                  `doldam fsck {path}`"

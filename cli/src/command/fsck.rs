@@ -108,6 +108,9 @@ impl fmt::Display for FileRecord {
                 placement.map_or_else(String::new, |at| format!("all replicas on {at}; "));
             write!(formatter, "\n  {finding}{placement}{}", BlockLine(block))?;
         }
+        for denial in &self.0.denials {
+            write!(formatter, "\n  replicas may be intact but inaccessible on {denial}")?;
+        }
         Ok(())
     }
 }

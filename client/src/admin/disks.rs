@@ -28,7 +28,7 @@ pub struct DiskReport {
     pub available: u64,
     /// Number of replicas; 0 if the datanode's release does not report it.
     pub replicas: u64,
-    /// Why the directory has failed, or why draining waits.
+    /// Why the directory has failed, why draining waits, or why replicas in it are inaccessible.
     pub problem: Option<String>,
     /// Whether the directory was added by a command, and the datanode's settings do not name it.
     pub unlisted: bool,
@@ -66,7 +66,8 @@ impl DiskReport {
             VolumeMode::Removed => DiskState::Removed,
         };
         let wire::VolumeStatus { path, capacity, used, available, replicas, unlisted, .. } = disk;
-        let problem = [disk.failure, disk.obstacle].into_iter().find(|why| !why.is_empty());
+        let problem =
+            [disk.failure, disk.obstacle, disk.denial].into_iter().find(|why| !why.is_empty());
         let (node, address) = (NodeId(node.node_id), node.address.clone());
         Self { node, address, path, state, capacity, used, available, replicas, problem, unlisted }
     }

@@ -22,6 +22,8 @@ pub struct CheckedFile {
     pub misreplicated: u32,
     /// The mis-replicated blocks among those listed in `file.blocks`.
     pub misreplicated_blocks: Vec<MisreplicatedBlock>,
+    /// Why datanodes with its bad replicas cannot open some of their files, and the cure. Such replicas may be intact.
+    pub denials: Vec<String>,
     /// The file's stripes; `None` if no erasure coding policy was ever set.
     pub erasure: Option<FileErasure>,
 }
@@ -73,6 +75,7 @@ impl TryFrom<wire::FsckFile> for CheckedFile {
             shared_domain: block.shared_domain.clone(),
         });
         let (misreplicated, misreplicated_blocks) = (file.misreplicated, blocks.collect());
-        Ok(Self { file: file.try_into()?, misreplicated, misreplicated_blocks, erasure })
+        let denials = std::mem::take(&mut file.denials);
+        Ok(Self { file: file.try_into()?, misreplicated, misreplicated_blocks, denials, erasure })
     }
 }

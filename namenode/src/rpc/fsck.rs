@@ -26,6 +26,8 @@ const ENTRIES_PER_LOCK: Limit = Limit::new("namenode.fsck_entries", 128);
 const BLOCKS_PER_LOCK: Limit = Limit::new("namenode.fsck_blocks", 256);
 /// The maximum number of blocks listed for one file. Further blocks are only counted.
 const BLOCKS_LISTED_MAX: usize = 10_000;
+/// The maximum number of inaccessible data directories that are named for one file.
+const DENIALS_MAX: usize = 8;
 
 /// The state of a running fsck traversal.
 struct Walk {
@@ -171,6 +173,11 @@ impl Walk {
         if !is_listed || self.request.only_erasure || file.blocks.len() >= BLOCKS_LISTED_MAX {
             return;
         }
+        for denial in denials(&block.bad, cluster) {
+            if file.denials.len() < DENIALS_MAX && !file.denials.contains(&denial) {
+                file.denials.push(denial);
+            }
+        }
         let addresses = |nodes: &[NodeId]| -> Vec<wire::NodeAddress> {
             nodes.iter().filter_map(|node| cluster.address(*node)).map(Into::into).collect()
         };
@@ -190,6 +197,14 @@ impl Walk {
             },
         });
     }
+}
+
+/// Returns what the datanodes `nodes` may not open. Their replicas count as bad, although they may be intact.
+fn denials(nodes: &[NodeId], cluster: &Cluster) -> impl Iterator<Item = String> {
+    nodes.iter().filter_map(|node| cluster.node(*node)).flat_map(|node| {
+        let volumes = node.load.volumes.iter().filter(|volume| !volume.denial.is_empty());
+        volumes.map(|volume| format!("{}: {}", node.identity.address, volume.denial))
+    })
 }
 
 /// Returns the most severe health state that applies to a block. More severe states have higher numbers. Unconfirmed

@@ -95,6 +95,7 @@ fn load(
         let path = short_text("volumes.path", volume.path.clone())?;
         let failure = short_text("volumes.failure", volume.failure.clone())?;
         volume.obstacle = short_text("volumes.obstacle", volume.obstacle)?;
+        volume.denial = short_text("volumes.denial", volume.denial)?;
         volume.held_blocks.truncate(HELD_BLOCKS_MAX);
         if volume.failed {
             let why = if failure.is_empty() { path } else { format!("{path}: {failure}") };

@@ -11,6 +11,7 @@ mod limits_test;
 mod operations_test;
 mod repair_test;
 mod restore_guard_test;
+mod volume_test;
 mod write_test;
 
 use std::future::Future;

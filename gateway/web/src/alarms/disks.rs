@@ -1,4 +1,4 @@
-//! Alarms about data directories that were added, drained or removed.
+//! Alarms about data directories that were added, drained or removed, or have inaccessible replicas.
 
 use doldam_client::{ClusterStatus, DiskReport, DiskState};
 
@@ -18,6 +18,12 @@ pub(super) fn all(status: &ClusterStatus) -> impl Iterator<Item = Alarm> {
             "datanodes were started without data directories, which may have the missing blocks",
             "restart the datanodes with these directories; then empty each with `doldam admin disk drain`",
             &|disk| disk.state == DiskState::Removed && status.report.missing > 0,
+        ),
+        alarm(
+            if status.report.missing > 0 { Severity::Danger } else { Severity::Warning },
+            "datanodes cannot open replicas, which may be intact",
+            "restore the access on the datanode's machine; the replicas then count again",
+            &|disk| disk.state == DiskState::InService && disk.problem.is_some(),
         ),
         alarm(
             Severity::Notice,
