@@ -32,7 +32,7 @@ pub use self::group::{
 pub use self::membership::{
     ClusterStatus, ForgottenDatanode, RefusalCause, RefusedDatanode, ReplacedDatanode,
 };
-pub use self::open_files::{BlockingFile, OpenFiles, SpaceHolder};
+pub use self::open_files::{BlockingFile, OpenFiles, SpaceHolder, StuckRecovery};
 pub use self::placement::{CheckedFile, MisreplicatedBlock};
 pub use self::probe::{Probe, ProbeFailure, ProbeStep};
 pub use self::repair::{

@@ -97,8 +97,8 @@ pub use admin::{
     ExplainedFile, ForgottenDatanode, FsckBlock, FsckFile, FsckStream, Group, Handover, Member,
     MemberHealth, MemberRole, MisreplicatedBlock, NamenodeIdentity, NodeMode, NodeReason,
     OpenFiles, Probe, ProbeFailure, ProbeStep, RefusalCause, RefusedDatanode, RemovedMember,
-    RepairReport, ReplacedDatanode, RunningCopy, SpaceHolder, StuckFile, VolumeReport,
-    WaitingBlock,
+    RepairReport, ReplacedDatanode, RunningCopy, SpaceHolder, StuckFile, StuckRecovery,
+    VolumeReport, WaitingBlock,
 };
 pub use bandwidth::BandwidthLimit;
 pub use builder::ClientBuilder;

@@ -203,7 +203,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $value }} files whose writers are gone cannot be closed."
-          action: "`doldam admin repair` lists them, and the datanodes that each waits for."
+          action: "`doldam admin repair` lists them with their causes."
       - alert: DoldamNotVerified
         expr: doldam_datanode_scrub_oldest_seconds > 14 * 24 * 3600
         labels: { severity: warning }

@@ -13,6 +13,7 @@ pub(crate) mod findings;
 pub(crate) mod leases;
 pub(crate) mod links;
 pub(crate) mod periodic;
+pub(crate) mod recovery;
 pub(crate) mod repair_queries;
 pub(crate) mod shared_state;
 mod start;
@@ -25,9 +26,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use doldam_proto::FsError;
-use doldam_proto::id::{InodeId, JournalIndex, NodeId};
+use doldam_proto::id::{JournalIndex, NodeId};
 use doldam_proto::wire::command::Change;
-use doldam_proto::wire::{FinishRecoveryCommand, Order, Outcome, SetNodeModeCommand, outcome};
+use doldam_proto::wire::{Order, Outcome, SetNodeModeCommand, outcome};
 use doldam_runtime::limit::Limit;
 use doldam_runtime::tasks::BackgroundTasks;
 use futures::future::BoxFuture;
@@ -35,7 +36,7 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
-use tracing::{error, info, warn};
+use tracing::{info, warn};
 
 use self::periodic::PeriodicTasks;
 use self::repair_queries::RepairQuery;
@@ -44,8 +45,7 @@ pub(crate) use self::start::start;
 use crate::driver::{BlockChanges, Driver, Fence};
 use crate::engine::cluster::block_report::BlockReports;
 use crate::engine::cluster::{Transition, Uptime};
-use crate::engine::lease_recovery::{LeaseRecoveryPlanner, RecoveryStats};
-use crate::engine::namespace::view;
+use crate::engine::lease_recovery::LeaseRecoveryPlanner;
 use crate::engine::placement::SeededRng;
 use crate::engine::repair::{
     Action, Event, OrderEnd, PlannerContext, ProposalEnd, RepairLimits, RepairPlanner, RepairStats,
@@ -85,7 +85,7 @@ pub(crate) struct Control {
     /// Events for datanode commands that could not be sent. The planners receive them in the next iteration.
     unsent: Vec<Event>,
     was_paused: bool,
-    was_stuck: usize,
+    last_stuck_cause: String,
     was_disputed: usize,
 }
 
@@ -114,7 +114,7 @@ impl Control {
             outgoing: VecDeque::new(),
             unsent: Vec::new(),
             was_paused: false,
-            was_stuck: 0,
+            last_stuck_cause: String::new(),
             was_disputed: 0,
         }
     }
@@ -191,8 +191,8 @@ impl Control {
         self.note_disputes(&stats);
         self.note_maintenance();
         self.note_conversion_failure();
+        self.note_recoveries();
         let recovery = self.recovery.stats();
-        self.note_stuck(&recovery);
         let state = &self.cluster_state;
         state.set_repair(stats, self.planner.counted().clone(), recovery);
         if !state.has_completed() {
@@ -292,44 +292,12 @@ impl Control {
 
     fn take_proposed(&mut self, (change, outcome): Proposed, events: &mut Vec<Event>) {
         if let (Change::FinishRecovery(closed), Ok(_)) = (&change, &outcome) {
-            self.note_closed(closed);
+            let length = closed.block.as_ref().map_or(0, |block| block.length);
+            info!(inode = closed.inode_id, length, "closed an abandoned file");
         }
         let next = self.periodic.proposed(&change, &outcome, &self.driver, &self.cluster_state);
         self.wanted.extend(next);
         events.push(proposed(change, outcome));
-    }
-
-    fn note_closed(&self, closed: &FinishRecoveryCommand) {
-        let inode = closed.inode_id;
-        let length = closed.block.as_ref().map_or(0, |block| block.length);
-        if !closed.lost {
-            info!(inode, length, "closed an abandoned file");
-            return;
-        }
-        let path = self.driver.peek(|tables| Ok(view::path_of(tables, InodeId(inode))?)).0;
-        let path = path.ok().flatten().unwrap_or_default();
-        error!(
-            inode,
-            path,
-            lost_bytes = self.recovery.closing(InodeId(inode)),
-            "flushed but unsynced data was lost: no datanode that might have had it still has it, so the file was \
-             closed without it"
-        );
-    }
-
-    fn note_stuck(&mut self, stats: &RecoveryStats) {
-        let stuck = stats.stuck;
-        if stuck != self.was_stuck {
-            self.was_stuck = stuck;
-            if stuck > 0 {
-                warn!(
-                    stuck,
-                    "abandoned files stay open until a datanode with their flushed data returns"
-                );
-            } else {
-                info!("no abandoned file is waiting for a datanode any longer");
-            }
-        }
     }
 
     fn note_disputes(&mut self, stats: &RepairStats) {

@@ -57,7 +57,9 @@ pub(crate) use self::term::{Term, TermParts};
 pub use self::verify::{VerifiedDirectory, verify};
 use crate::engine::cluster::capacity::Reservations;
 use crate::engine::features;
-use crate::engine::membership::{ACL_FEATURE_LEVEL, ERASURE_FEATURE_LEVEL, OBJECT_FEATURE_LEVEL};
+use crate::engine::membership::{
+    ACL_FEATURE_LEVEL, ERASURE_FEATURE_LEVEL, OBJECT_FEATURE_LEVEL, SNAPSHOT_RECOVERY_FEATURE_LEVEL,
+};
 use crate::engine::namespace::NamespaceError;
 use crate::engine::records::meta;
 use crate::engine::tables::Tables;
@@ -161,7 +163,7 @@ impl Driver {
         &self,
         request: Option<RequestId>,
         caller: Option<Caller>,
-        change: Change,
+        mut change: Change,
     ) -> Result<Outcome, FsError> {
         if let Some(feature) = features::of_acl_level(&change) {
             self.require_level(ACL_FEATURE_LEVEL, feature)?;
@@ -171,6 +173,15 @@ impl Driver {
         }
         if matches!(change, Change::Erasure(_)) {
             self.require_level(ERASURE_FEATURE_LEVEL, "erasure coding")?;
+        }
+        if matches!(change, Change::AdoptOpenBlocks(_)) {
+            self.require_level(SNAPSHOT_RECOVERY_FEATURE_LEVEL, "lease recovery in snapshots")?;
+        }
+        if let Change::CatchUp(command) = &mut change
+            && !command.unheard.is_empty()
+            && !self.supports(SNAPSHOT_RECOVERY_FEATURE_LEVEL)?
+        {
+            command.unheard.clear(); // An older member would ignore them.
         }
         let time_ms = self.shared.seams.clock.wall_ms();
         let command = Command { time_ms, request, caller, change: Some(change) };

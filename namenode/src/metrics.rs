@@ -379,7 +379,7 @@ impl Gauges {
             ),
             (
                 "recoveries_stuck",
-                "Abandoned files whose flushed data is on no live datanode",
+                "Abandoned files that cannot be closed, because datanodes are offline, full or failing",
                 &self.recoveries_stuck,
             ),
             ("files", "Files", &self.files),

@@ -59,14 +59,18 @@ impl Client {
         };
         let began = Instant::now();
         loop {
-            request.inode_id = self.metadata().recover_lease(request.clone()).await?.recovering;
+            let response = self.metadata().recover_lease(request.clone()).await?;
+            request.inode_id = response.recovering;
             if request.inode_id == 0 {
                 return Ok(());
             }
             if began.elapsed() > self.inner.config.operation_timeout {
-                let why =
+                let why = if response.why.is_empty() {
                     "lease recovery is waiting for datanodes, which `doldam admin repair` lists"
-                        .to_owned();
+                        .to_owned()
+                } else {
+                    format!("lease recovery is stuck: {}", response.why)
+                };
                 return Err(FsError::Unavailable { why }.into());
             }
             sleep(POLL_INTERVAL).await;
@@ -86,6 +90,18 @@ pub struct OpenFiles {
     pub under_replicated: u64,
     /// Paths of the first few under-replicated files.
     pub under_replicated_paths: Vec<String>,
+    /// The first few abandoned files that lease recovery cannot close.
+    pub stuck_recoveries: Vec<StuckRecovery>,
+}
+
+/// An abandoned file that lease recovery cannot close.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct StuckRecovery {
+    /// Path of the file, or of a snapshot's version if the file was deleted.
+    pub path: String,
+    /// The cause and the next step.
+    pub why: String,
 }
 
 /// A user whose open files reserve space.
@@ -110,11 +126,13 @@ impl From<wire::OpenFiles> for OpenFiles {
             files,
             largest_path,
         };
+        let stuck = |wire::StuckFile { path, why, .. }| StuckRecovery { path, why };
         Self {
             reserved: files.reserved,
             holders: files.holders.into_iter().map(holder).collect(),
             under_replicated: files.under_replicated,
             under_replicated_paths: files.under_replicated_paths,
+            stuck_recoveries: files.stuck.into_iter().map(stuck).collect(),
         }
     }
 }

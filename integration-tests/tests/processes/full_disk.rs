@@ -185,3 +185,37 @@ fn a_namenode_whose_disk_is_full_loses_no_acknowledged_change() {
         drop(cluster);
     });
 }
+
+#[test]
+fn full_disks_that_block_lease_recovery_are_named() {
+    sandbox::run(sandbox::DISKS, || async {
+        let folder = temporary();
+        let disks = small_disks(&folder, 1);
+        let cluster = cluster_on(&disks, 1).await;
+        let client = cluster.client().await;
+        let mut writer = client.create("/log").block_bytes(BLOCK_BYTES).open().await.unwrap();
+        writer.write_all(&bytes(1, 300_000)).await.unwrap();
+        writer.flush().await.unwrap();
+        let filler = disks[0].fill();
+
+        let cause = "are full, so the last block cannot be finalized";
+        let is_named = || async {
+            let output = cluster.doldam(&["--timeout", "2s", "admin", "recover-lease", "/log"]);
+            assert!(!output.status.success(), "{output:?}");
+            String::from_utf8_lossy(&output.stderr).contains(cause).then_some(())
+        };
+        cluster.until("recover-lease names the cause", is_named).await;
+        for command in [&["admin", "repair"][..], &["doctor"]] {
+            let text = String::from_utf8(cluster.doldam(command).stdout).unwrap();
+            assert!(
+                text.split_whitespace().collect::<Vec<_>>().join(" ").contains(cause),
+                "{text}"
+            );
+        }
+        assert!(cluster.namenode.log().contains(cause));
+
+        drop(filler);
+        cluster.doldam_ok(&["admin", "recover-lease", "/log"]);
+        assert!(client.read("/log").await.unwrap() == bytes(1, 300_000));
+    });
+}

@@ -35,6 +35,7 @@ mod readme;
 mod resources;
 mod security;
 mod small_windows;
+mod snapshots;
 mod stalled_node;
 mod stopped;
 mod tree;

@@ -144,7 +144,7 @@ fn a_power_cut_of_a_lazy_file_system_loses_nothing_that_was_acknowledged() {
     });
 }
 
-/// Cuts the power while three files are open for writing, and checks how much of each survives.
+/// Cuts the power while three files are open for writing, and checks how much of each survives, also in a snapshot.
 async fn cut_flushed_files(options: &'static str) {
     let folder = tempfile::Builder::new().prefix("doldam-test-disks-").tempdir().unwrap();
     let mut machines = Machines::start(&folder, options).await;
@@ -168,6 +168,7 @@ async fn cut_flushed_files(options: &'static str) {
         writer.flush().await.unwrap();
         writers.push(writer);
     }
+    machines.cluster.doldam_ok(&["snapshot", "create", "/", "s"]);
     let all: Vec<usize> = (0..=DATANODES).collect();
     machines.cut_power(&all);
     drop(writers);
@@ -185,6 +186,8 @@ async fn cut_flushed_files(options: &'static str) {
         assert!((least..=flushed).contains(&length), "{path} has {length} bytes");
         let reader = client.open(path).await.unwrap();
         assert!(reader.read_at(0, length).await.unwrap() == content[..length], "{path}");
+        let saved = client.read(format!("/.snapshot/s{path}")).await.unwrap();
+        assert!(saved == content[..length], "{path} has {} bytes in the snapshot", saved.len());
         assert_eq!(
             status.digest.unwrap().to_bytes(),
             blake3::hash(&content[..length]).as_bytes()[..]

@@ -20,9 +20,7 @@ impl Control {
         let NodeMessage { node, session, sum, events: reported, buckets, listings, recovered } =
             message;
         let now = self.cluster_state.now();
-        for replica in recovered {
-            self.recovery.recovered(now, node, replica);
-        }
+        self.take_recovery_reports(node, recovered);
         events.extend(reported);
         let is_current = {
             let cluster = self.cluster_state.cluster();

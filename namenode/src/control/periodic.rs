@@ -13,10 +13,12 @@ use doldam_proto::wire::{
     outcome,
 };
 use doldam_runtime::clock::{Clock, Uptime};
+use doldam_runtime::limit::Limit;
 use prometheus_client::metrics::gauge::Gauge;
 use tracing::info;
 
 use super::census;
+use super::recovery::Adoption;
 use super::shared_state::ClusterState;
 use super::trash::TrashKeeper;
 use super::uploads::UploadKeeper;
@@ -28,7 +30,7 @@ use crate::engine::namespace::view;
 use crate::metrics::{Gauges, Metrics};
 
 /// The maximum number of blocks, directory entries and inodes that one garbage collection command removes.
-const GARBAGE_ITEMS: u32 = 500;
+const GARBAGE_ITEMS: Limit = Limit::new("namenode.garbage_batch", 500);
 /// Garbage collection pauses while more replica deletions than this are queued for the datanodes.
 const DROPS_WAITING_MAX: usize = 20_000;
 /// The maximum number of retry cache entries that one expiry command examines.
@@ -49,6 +51,7 @@ pub(crate) struct PeriodicTasks {
     uploads: UploadKeeper,
     collecting: bool,
     counting: bool,
+    adoption: Adoption,
     forgetting: bool,
     forget_at: Uptime,
     /// The uptime at which the retry cache entries were last aged.
@@ -75,6 +78,7 @@ impl PeriodicTasks {
             uploads: UploadKeeper::default(),
             collecting: false,
             counting: false,
+            adoption: Adoption::default(),
             forgetting: false,
             forget_at: started + RETRY_CACHE_EXPIRY_INTERVAL,
             aged_to: started,
@@ -125,6 +129,7 @@ impl PeriodicTasks {
                 self.counting = true;
                 changes.push(census::batch());
             }
+            changes.extend(self.adoption.tick(driver));
         }
         changes
     }
@@ -154,6 +159,7 @@ impl PeriodicTasks {
                 self.counting = more;
                 more.then(census::batch)
             }
+            Change::AdoptOpenBlocks(_) => self.adoption.next(more),
             Change::ExpireTrash(_) => self.trash.done(outcome),
             Change::Object(_) => {
                 if let Ok(Outcome { kind: Some(outcome::Kind::Garbage(batch)), .. }) = outcome
@@ -185,7 +191,7 @@ impl PeriodicTasks {
         }
         let (waits, _) = driver.peek(|tables| Ok(view::garbage_waits(tables)?));
         self.collecting = waits.unwrap_or(false);
-        let command = CollectGarbageCommand { max_items: GARBAGE_ITEMS };
+        let command = CollectGarbageCommand { max_items: GARBAGE_ITEMS.get() as u32 };
         self.collecting.then_some(Change::CollectGarbage(command))
     }
 

@@ -14,7 +14,6 @@ use crate::engine::repair::copy::task::CopyTask;
 use crate::engine::repair::explain::Explanation;
 use crate::engine::repair::policy::pause;
 use crate::engine::repair::{PlannerContext, RepairStats, uncounted};
-use crate::engine::tables::StoreError;
 
 /// The maximum number of queued queries. Further queries fail immediately.
 pub(crate) const QUERIES_WAITING_MAX: usize = 16;
@@ -82,12 +81,13 @@ impl Control {
                 (explanation, path)
             };
             let waiting = explanations.into_iter().map(with_path).collect();
+            let stuck = self.recovery.stuck(blocks_max);
+            let mut paths = view::paths_of_blocks(tables, stuck.iter().map(|it| it.block))?;
             let with_path = |file: StuckFile| {
-                let path = view::path_of(tables, file.inode)?;
-                Ok((file, path))
+                let path = paths.remove(&file.block);
+                (file, path)
             };
-            let stuck = self.recovery.stuck(blocks_max).into_iter().map(with_path);
-            Ok((waiting, stuck.collect::<Result<Vec<_>, StoreError>>()?))
+            Ok((waiting, stuck.into_iter().map(with_path).collect()))
         });
         // The error can be ignored, because a store failure already stops the process.
         let Ok((waiting, stuck)) = explained else { return };

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use doldam_proto::fingerprint::{Fingerprint, ReplicaId};
-use doldam_proto::id::{BlockId, ClusterId, Epoch, NodeId};
+use doldam_proto::id::{BlockId, ClusterId, Epoch, InodeId, NodeId};
 use doldam_proto::wire::ClusterCondition;
 use doldam_runtime::clock::{Clock, Uptime};
 use doldam_runtime::limit::Limit;
@@ -24,7 +24,7 @@ use crate::engine::cluster::admission::{Claim, Conflict, Refusal};
 use crate::engine::cluster::{
     Cluster, Load, Mode, NodeIdentity, NotRegistered, Session, Transition,
 };
-use crate::engine::lease_recovery::{RecoveredReplica, RecoveryStats};
+use crate::engine::lease_recovery::{RecoveryReport, RecoveryStats, StuckFile};
 use crate::engine::repair::policy::pause::{self, PauseLimits};
 use crate::engine::repair::tally::Counts;
 use crate::engine::repair::{Event, RepairStats, uncounted};
@@ -44,8 +44,8 @@ pub(crate) struct NodeMessage {
     pub(crate) buckets: Option<BTreeMap<u32, Fingerprint>>,
     /// The replicas in each bucket that the namenode requested for a block report.
     pub(crate) listings: Vec<(u32, Vec<ReplicaId>)>,
-    /// The replicas that the node reports for lease recovery.
-    pub(crate) recovered: Vec<RecoveredReplica>,
+    /// The parts of the message that concern lease recovery.
+    pub(crate) recovered: Vec<RecoveryReport>,
 }
 
 /// The maximum number of newly committed blocks that are queued for a repair check.
@@ -89,6 +89,8 @@ pub(crate) struct ClusterState {
     questions: RepairQueries,
     /// The command streams to the datanodes.
     pub(crate) links: Links,
+    /// The files whose lease recovery is stuck.
+    pub(crate) stuck_files: Mutex<BTreeMap<InodeId, StuckFile>>,
     /// The files with a pending access time update.
     pub(crate) reads: AccessTimes,
     /// Why the latest conversion to erasure coding failed; empty if it succeeded.
@@ -120,6 +122,7 @@ impl ClusterState {
             messages,
             questions,
             links: Links::new(epoch),
+            stuck_files: Mutex::default(),
             reads,
             erasure_coding: AtomicBool::new(false),
             conversion_failure: Mutex::default(),

@@ -68,10 +68,15 @@ impl Absent {
         }
         absent
     }
+
+    pub(crate) fn is_forgotten(&self, node: NodeId) -> bool {
+        self.forgotten.contains(&node)
+    }
 }
 
 /// Returns a command that records a length that covers every acknowledged flush. `responses` has `None` for a datanode
-/// without the block.
+/// without the block. If no replica is complete, the command names the absent datanodes as *unheard*: they may have
+/// more.
 ///
 /// # Errors
 /// Returns the datanodes that have not responded, if the length depends on them.
@@ -84,7 +89,10 @@ pub(crate) fn choose(
     let usable = usable.filter(|it| it.length <= block.block_bytes);
     // The shortest is the most likely to be on the other datanodes too.
     let mut chosen = usable.clone().filter(|it| it.is_complete).min_by_key(|it| it.length);
+    let mut unheard = Vec::new();
     if chosen.is_none() {
+        let silent = block.nodes.iter().filter(|node| !responses.contains_key(node));
+        unheard.extend(silent.map(|node| node.0));
         chosen = usable.filter(|it| it.length >= block.length).max_by_key(|it| it.length);
         let is_missing =
             |node: &NodeId| !responses.contains_key(node) && !absent.forgotten.contains(node);
@@ -109,7 +117,7 @@ pub(crate) fn choose(
         generation,
         longer,
         ends_deferral: false,
-        unheard: Vec::new(),
+        unheard,
     })
 }
 

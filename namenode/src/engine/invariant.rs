@@ -9,6 +9,7 @@
 //! | The replica, fingerprint and mis-replication tables match the block records | [`replicas`] |
 //! | A directory's totals match its subtree, and changes are marked on all ancestors | [`directories`] |
 //! | Values saved for snapshots are indexed by snapshot, and their references are counted | [`snapshots`] |
+//! | An open block in a snapshot has a lease, even if its file was deleted | [`snapshots`] |
 //! | Each user's usage matches the records that the user is charged for | [`owners`] |
 //! | The next ids are above all ids in use, and the global counters match the records | [`totals`] |
 //! | Every extended attribute is counted by its inode, and permission bits are valid | [`attributes`] |

@@ -14,31 +14,41 @@
 //! datanode recorded on arrival. Agreement between replicas is no evidence, because a power failure damages them alike.
 //!
 //! If the block has [deferred flushes](super::deferred_flush), the first successful attempt only records them. So no
-//! reader can be shown more bytes while the next attempt truncates the replicas.
+//! reader can be shown more bytes while the next attempt truncates the replicas. If all responding replicas
+//! may have lost some, it first waits [`DEFERRED_WAIT`] for the dead datanodes. A loss is counted even if it shows only
+//! later (`losses.rs`).
 //!
 //! Like [`RepairPlanner`](super::repair::RepairPlanner), [`LeaseRecoveryPlanner`] takes events and returns actions.
 
 mod common_prefix;
+mod losses;
 mod phase;
+mod queue;
 mod report;
 mod salvage;
+mod stuck;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use doldam_proto::digest::{ChainingValue, FileDigest};
 use doldam_proto::fingerprint::ReplicaId;
-use doldam_proto::id::{Generation, InodeId, NodeId};
+use doldam_proto::id::{InodeId, NodeId};
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::{
-    BeginRecoveryCommand, BlockCommit, BlockStart, FinishOrder, FinishRecoveryCommand, Order,
-    RecoverOrder, order,
+    BeginRecoveryCommand, BlockCommit, BlockStart, CatchUpCommand, FinishOrder,
+    FinishRecoveryCommand, Order, RecoverOrder, order,
 };
 
 use self::common_prefix::{RecoveredPrefix, agree};
-use self::phase::{Asking, Finishing, Phase, Stuck};
-pub use self::report::{RecoveredReplica, Starts};
+pub use self::losses::Loss;
+use self::losses::Losses;
+use self::phase::{Asking, Attempt, Finishing, Flushed, Phase};
+use self::queue::Queue;
+pub use self::report::{RecoveredReplica, RecoveryReport, Starts};
 use self::salvage::{SalvagedLength, remains};
+pub use self::stuck::StuckFile;
+use super::cluster::block_report::Finding;
 use super::cluster::{Cluster, Node, Uptime};
 use super::deferred_flush::Absent;
 use super::namespace::view::{self, Recovering};
@@ -47,17 +57,14 @@ use super::tables::{StoreError, Tables};
 
 /// The first id of lease recovery's datanode commands. The repair planner's commands use lower ids.
 pub const FIRST_ORDER: u64 = doldam_proto::limits::RECOVERY_ORDERS_FROM;
-/// The maximum number of files tracked at a time. Further files are picked up as these are closed.
-pub const FILES_MAX: usize = 10_000;
-/// The maximum number of concurrent recovery attempts. Each keeps the checksums of several replicas in memory.
-pub const ATTEMPTS_MAX: usize = 16;
-/// The interval at which the metadata is scanned for files that need lease recovery.
-pub const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// The delay before a failed attempt is retried.
 pub const RETRY_AFTER: Duration = Duration::from_secs(5);
 /// The retry delay when no datanode had the flushed bytes. The attempt is retried immediately if one of the block's
 /// nodes returns.
 pub const PARKED_FOR: Duration = Duration::from_mins(1);
+/// How long recovery waits for dead datanodes that may have deferred flushes, if the others have all recorded bytes.
+/// The limit keeps a permanently lost datanode from blocking the file, which usually lacks nothing.
+pub const DEFERRED_WAIT: Duration = Duration::from_mins(1);
 /// The timeout for a datanode's response, in addition to the time allowed for reading the block.
 pub const ANSWER_MAX: Duration = Duration::from_secs(20);
 /// The slowest disk read rate that the timeouts allow for, in bytes per second.
@@ -72,7 +79,7 @@ pub struct RecoveryStats {
     pub running: usize,
     /// The number of files waiting for their first attempt or for a retry.
     pub waiting: usize,
-    /// The number of waiting files for which no datanode had the flushed bytes.
+    /// The number of files whose last attempt has failed for lack of a datanode.
     pub stuck: usize,
     /// The number of files closed shorter than their flushed length since the planner started.
     pub shortened: u64,
@@ -80,27 +87,13 @@ pub struct RecoveryStats {
     pub lost_bytes: u64,
 }
 
-/// A file whose lease recovery is waiting for datanodes.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct StuckFile {
-    /// The file's inode id.
-    pub inode: InodeId,
-    /// The datanodes that may have the flushed bytes and did not respond. If empty, all responded and even the synced
-    /// bytes are lost.
-    pub missing: Vec<NodeId>,
-}
-
 /// Plans the lease recovery of all files whose writer is gone.
 #[derive(Debug, Default)]
 pub struct LeaseRecoveryPlanner {
-    files: BTreeMap<InodeId, Phase>,
-    /// The deadline of each file's current phase.
-    timers: BTreeSet<(Uptime, InodeId)>,
-    look_at: Uptime,
-    looked_to: InodeId,
+    queue: Queue,
+    attempts: BTreeMap<InodeId, Attempt>,
+    losses: Losses,
     last_order: u64,
-    shortened: u64,
-    lost_bytes: u64,
     actions: Vec<Action>,
 }
 
@@ -109,24 +102,23 @@ impl LeaseRecoveryPlanner {
     ///
     /// # Errors
     /// Fails if the store cannot be read.
+    ///
+    /// # Panics
+    /// If the queue starts a second attempt for a file.
     pub fn poll_actions(
         &mut self,
         now: Uptime,
         tables: &dyn Tables,
     ) -> Result<Vec<Action>, StoreError> {
-        if now >= self.look_at {
-            self.look(now, tables)?;
+        self.queue.look(now, tables)?;
+        for inode in self.attempts_where(|phase| phase.until().is_some_and(|until| until <= now)) {
+            self.end_phase(now, inode);
         }
-        while let Some((until, inode)) = self.timers.first().copied()
-            && until <= now
-        {
-            let is_start = matches!(self.files.get(&inode), Some(Phase::Waiting { .. }));
-            if is_start && self.running() >= ATTEMPTS_MAX {
-                self.wait(now + LOOK_EVERY, inode, None);
-                continue;
-            }
-            self.timers.remove(&(until, inode));
-            self.handle_deadline(now, inode);
+        while let Some(inode) = self.queue.start_next(now) {
+            let command = BeginRecoveryCommand { inode_id: inode.0 };
+            self.actions.push(Action::Propose(Change::BeginRecovery(command)));
+            let attempt = Attempt { phase: Phase::Beginning, errors: BTreeMap::new() };
+            assert!(self.attempts.insert(inode, attempt).is_none(), "a file has one attempt");
         }
         Ok(std::mem::take(&mut self.actions))
     }
@@ -143,15 +135,22 @@ impl LeaseRecoveryPlanner {
         tables: &dyn Tables,
     ) -> Result<(), StoreError> {
         match event {
-            Event::NodeLive(node) => self.retry_for_node(now, *node),
+            Event::NodeLive(node) | Event::ModeChanged(node) => self.queue.retry_for(now, *node),
             Event::NodeSuspect(node) | Event::NodeRegistered(node) => self.node_left(now, *node),
             Event::NodeDead(node) => {
                 self.node_left(now, *node);
-                self.retry_for_node(now, *node); // Deferred flushes may no longer depend on it.
+                self.queue.retry_for(now, *node); // Deferred flushes may no longer depend on it.
             }
             Event::Proposed(Change::CatchUp(command), end) => {
-                let pause = if *end == ProposalEnd::Refused { RETRY_AFTER } else { Duration::ZERO };
-                self.wait(now + pause, InodeId(command.inode_id), None);
+                let inode = InodeId(command.inode_id);
+                if *end == ProposalEnd::Refused {
+                    self.retry_later(now, inode);
+                } else if self.attempts.remove(&inode).is_some() {
+                    self.queue.continue_at(now, inode);
+                }
+            }
+            Event::Found(node, Finding::Unexpected(replica)) => {
+                self.losses.check(*node, replica, tables)?;
             }
             Event::Stored(node, replica, value) => self.stored(now, *node, replica, *value),
             Event::Answered(node, order, OrderEnd::Failed | OrderEnd::Unsent) => {
@@ -164,7 +163,7 @@ impl LeaseRecoveryPlanner {
                 let inode = InodeId(closed.inode_id);
                 match end {
                     ProposalEnd::Changed | ProposalEnd::Unchanged => self.closed(inode),
-                    ProposalEnd::Refused => self.wait(now + RETRY_AFTER, inode, None),
+                    ProposalEnd::Refused => self.retry_later(now, inode),
                 }
             }
             Event::Proposed(Change::ExpireLease(_), _) => self.look_now(),
@@ -182,7 +181,6 @@ impl LeaseRecoveryPlanner {
             | Event::Intact(..)
             | Event::Suspected(..)
             | Event::Found(..)
-            | Event::ModeChanged(_)
             | Event::BalanceStarted { .. }
             | Event::BalanceStopped
             | Event::RepairResumed
@@ -194,89 +192,75 @@ impl LeaseRecoveryPlanner {
 
     /// Makes the next poll scan the metadata for new files that need lease recovery.
     pub fn look_now(&mut self) {
-        self.look_at = Uptime::ZERO;
+        self.queue.look_now();
+    }
+
+    /// Handles a report from `node`. Call this before the events of the same message.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read.
+    pub fn handle_report(
+        &mut self,
+        now: Uptime,
+        node: NodeId,
+        report: RecoveryReport,
+        tables: &dyn Tables,
+    ) -> Result<(), StoreError> {
+        match report {
+            RecoveryReport::Replica(replica) => self.recovered(now, node, replica),
+            RecoveryReport::Failure(order, error) => {
+                if let Some((_, attempt)) = self.attempt_of(node, order) {
+                    attempt.errors.insert(node, error);
+                }
+            }
+            RecoveryReport::Unfinished(replica) => self.losses.check(node, &replica, tables)?,
+        }
+        Ok(())
     }
 
     /// Handles a datanode's report of its replica, which may be empty.
-    pub fn recovered(&mut self, now: Uptime, node: NodeId, replica: RecoveredReplica) {
-        let order = replica.order;
-        let Some((inode, asking)) = self.asking_of(node, order) else { return };
-        if asking.what.block != replica.block {
-            return;
-        }
-        asking.asked.remove(&node);
-        asking.found.insert(node, replica);
-        if asking.asked.is_empty() {
-            self.decide(now, inode);
+    fn recovered(&mut self, now: Uptime, node: NodeId, replica: RecoveredReplica) {
+        let Some((inode, attempt)) = self.attempt_of(node, replica.order) else { return };
+        if let Phase::Asking(asking) = &mut attempt.phase
+            && asking.what.block == replica.block
+        {
+            asking.found.insert(node, replica);
+            self.stop_waiting_for(now, node, inode);
         }
     }
 
     /// Returns the current statistics.
     pub fn stats(&self) -> RecoveryStats {
-        let running = self.running();
         RecoveryStats {
-            running,
-            waiting: self.files.len() - running,
-            stuck: self.files.values().filter(|phase| phase.stuck().is_some()).count(),
-            shortened: self.shortened,
-            lost_bytes: self.lost_bytes,
+            running: self.attempts.len(),
+            waiting: self.queue.waiting(),
+            stuck: self.queue.stuck_count(),
+            shortened: self.losses.files,
+            lost_bytes: self.losses.bytes,
         }
     }
 
     /// Returns up to `max` files whose recovery is waiting for datanodes.
     pub fn stuck(&self, max: usize) -> Vec<StuckFile> {
-        let stuck = self.files.iter().filter_map(|(inode, phase)| {
-            let missing = phase.stuck()?.missing.clone();
-            Some(StuckFile { inode: *inode, missing })
-        });
-        stuck.take(max).collect()
+        self.queue.stuck().take(max).cloned().collect()
     }
 
-    /// If the file is about to be closed, returns how many of its flushed bytes could not be recovered. Otherwise
-    /// returns 0.
-    pub fn closing(&self, inode: InodeId) -> u64 {
-        match self.files.get(&inode) {
-            Some(Phase::Closing { lost }) => *lost,
-            Some(
-                Phase::Waiting { .. } | Phase::Beginning | Phase::Asking(_) | Phase::Finishing(_),
-            )
-            | None => 0,
-        }
+    /// Returns the files that have become stuck, have another cause, or are no longer stuck since the last call.
+    pub fn take_stuck_changes(&mut self) -> Vec<(InodeId, Option<StuckFile>)> {
+        self.queue.take_changes()
     }
 
-    fn running(&self) -> usize {
-        self.files.values().filter(|phase| !matches!(phase, Phase::Waiting { .. })).count()
+    /// Returns the losses that were counted since the last call.
+    pub fn take_losses(&mut self) -> Vec<Loss> {
+        std::mem::take(&mut self.losses.unlogged)
     }
 
-    /// Scans the metadata for a bounded batch of files that need lease recovery.
-    fn look(&mut self, now: Uptime, tables: &dyn Tables) -> Result<(), StoreError> {
-        let found = view::in_recovery(tables, self.looked_to, FILES_MAX)?;
-        self.looked_to = match found.last() {
-            Some(last) if found.len() == FILES_MAX => *last,
-            Some(_) | None => InodeId(0),
-        };
-        self.look_at = now + LOOK_EVERY;
-        for inode in found {
-            if self.files.len() >= FILES_MAX {
-                break;
-            }
-            if !self.files.contains_key(&inode) {
-                self.put(inode, Phase::Waiting { until: now, stuck: None });
-            }
-        }
-        Ok(())
-    }
-
-    fn handle_deadline(&mut self, now: Uptime, inode: InodeId) {
-        match self.files.get(&inode) {
-            Some(Phase::Waiting { .. }) => {
-                let command = BeginRecoveryCommand { inode_id: inode.0 };
-                self.actions.push(Action::Propose(Change::BeginRecovery(command)));
-                self.put(inode, Phase::Beginning);
-            }
+    /// Continues an attempt whose datanodes have all responded or timed out.
+    fn end_phase(&mut self, now: Uptime, inode: InodeId) {
+        match self.phase(inode) {
             Some(Phase::Asking(_)) => self.decide(now, inode),
             Some(Phase::Finishing(_)) => self.close(now, inode),
-            Some(Phase::Beginning | Phase::Closing { .. }) | None => {}
+            Some(Phase::Beginning | Phase::Closing(_)) | None => {}
         }
     }
 
@@ -290,11 +274,11 @@ impl LeaseRecoveryPlanner {
         cluster: &Cluster,
         tables: &dyn Tables,
     ) -> Result<(), StoreError> {
-        if !matches!(self.files.get(&inode), Some(Phase::Beginning)) {
+        if !matches!(self.phase(inode), Some(Phase::Beginning)) {
             return Ok(());
         }
         if end == ProposalEnd::Refused {
-            self.wait(now + RETRY_AFTER, inode, None);
+            self.retry_later(now, inode);
             return Ok(());
         }
         let Some(what) = view::recovering(tables, inode)? else {
@@ -304,8 +288,7 @@ impl LeaseRecoveryPlanner {
         let is_reachable = |node: &&NodeId| cluster.node(**node).is_some_and(Node::has_stream);
         let nodes: Vec<NodeId> = what.nodes.iter().filter(is_reachable).copied().collect();
         if nodes.is_empty() {
-            let Recovering { nodes, must_answer: missing, .. } = what;
-            self.wait(now + PARKED_FOR, inode, Some(Stuck { nodes, missing }));
+            self.park(now + PARKED_FOR, StuckFile::new(&what, what.must_answer.clone()));
             return Ok(());
         }
         let timeout = ANSWER_MAX + Duration::from_secs(what.block_bytes / READ_RATE_MIN);
@@ -328,43 +311,46 @@ impl LeaseRecoveryPlanner {
 
     /// Chooses the block's final length, once all queried datanodes have responded or timed out.
     fn decide(&mut self, now: Uptime, inode: InodeId) {
-        let Some(Phase::Asking(asking)) = self.files.get(&inode) else { return };
+        let Some(Phase::Asking(asking)) = self.phase(inode) else { return };
         let what = asking.what.clone();
         match asking.catch_up() {
             Some(Ok(command)) => {
-                self.actions.push(Action::Propose(Change::CatchUp(command)));
-                return self.put(inode, Phase::Beginning);
+                let dead = StuckFile::new(&what, asking.worth_waiting_for(&command));
+                return self.catch_up(now, command, dead);
             }
             Some(Err(missing)) => {
-                return self.wait(
-                    now + PARKED_FOR,
-                    inode,
-                    Some(Stuck { nodes: what.nodes, missing }),
-                );
+                return self.park(now + PARKED_FOR, StuckFile::new(&what, missing));
             }
             None => {}
         }
+        let flushed = asking.flushed();
         if let Some(agreed) = agree(&what, &asking.found) {
-            self.finish(now, inode, what, agreed);
-            return;
+            return self.finish(now, what, agreed, flushed);
         }
         let missing = asking.missing();
         let remains = if missing.is_empty() { remains(&what, &asking.found) } else { None };
         match remains {
-            Some(SalvagedLength::Block(agreed)) => self.finish(now, inode, what, agreed),
-            Some(SalvagedLength::Nothing) => {
-                let lost = what.length.saturating_sub(what.floor.length());
-                self.propose_end(inode, None, what.generation, lost);
-            }
-            None => {
-                let stuck = Stuck { nodes: what.nodes, missing };
-                self.wait(now + PARKED_FOR, inode, Some(stuck));
-            }
+            Some(SalvagedLength::Block(agreed)) => self.finish(now, what, agreed, flushed),
+            Some(SalvagedLength::Nothing) => self.propose_end(&what, None, flushed),
+            None => self.park(now + PARKED_FOR, StuckFile::new(&what, missing)),
         }
     }
 
+    /// Records the deferred flushes, unless the datanodes that are missing from `dead` still have time to return.
+    fn catch_up(&mut self, now: Uptime, command: CatchUpCommand, dead: StuckFile) {
+        if !dead.missing.is_empty() {
+            let until = self.queue.gives_up_at(dead.inode, now + DEFERRED_WAIT);
+            if now < until {
+                return self.park(until, StuckFile { gives_up: true, ..dead });
+            }
+        }
+        self.actions.push(Action::Propose(Change::CatchUp(command)));
+        self.put(dead.inode, Phase::Beginning);
+    }
+
     /// Commands the chosen datanodes to finalize their replicas at the agreed length.
-    fn finish(&mut self, now: Uptime, inode: InodeId, what: Recovering, agreed: RecoveredPrefix) {
+    fn finish(&mut self, now: Uptime, what: Recovering, agreed: RecoveredPrefix, flushed: Flushed) {
+        let inode = what.inode;
         let timeout = ANSWER_MAX + Duration::from_secs(what.block_bytes / READ_RATE_MIN);
         let kind = order::Kind::Finish(FinishOrder {
             block_id: what.block.0,
@@ -377,7 +363,7 @@ impl LeaseRecoveryPlanner {
         let ordered = nodes.into_iter().map(|node| (node, self.order(node, kind.clone(), timeout)));
         let ordered = ordered.collect();
         let stored = BTreeSet::new();
-        let finishing = Finishing { what, agreed, ordered, stored, until: now + timeout };
+        let finishing = Finishing { what, flushed, agreed, ordered, stored, until: now + timeout };
         self.put(inode, Phase::Finishing(finishing));
     }
 
@@ -389,32 +375,24 @@ impl LeaseRecoveryPlanner {
                 && finishing.agreed.chaining_value == value
                 && finishing.agreed.nodes.contains(&node)
         };
-        let found = self.files.iter_mut().find_map(|(inode, phase)| {
-            let finishing = phase.finishing().filter(|finishing| is_it(finishing))?;
+        let found = self.attempts.iter_mut().find_map(|(inode, attempt)| {
+            let finishing = attempt.phase.finishing().filter(|finishing| is_it(finishing))?;
             Some((*inode, finishing))
         });
         let Some((inode, finishing)) = found else { return };
-        finishing.ordered.remove(&node);
         finishing.stored.insert(node);
-        if finishing.ordered.is_empty() {
-            self.close(now, inode);
-            return;
-        }
-        let (before, until) = (finishing.until, finishing.until.min(now + STRAGGLERS_MAX));
-        finishing.until = until;
-        self.timers.remove(&(before, inode));
-        self.timers.insert((until, inode));
+        finishing.until = finishing.until.min(now + STRAGGLERS_MAX);
+        self.stop_waiting_for(now, node, inode);
     }
 
     /// Proposes to close the file, once all datanodes have finalized their replicas, failed or timed out. Retries later
     /// if none succeeded.
     fn close(&mut self, now: Uptime, inode: InodeId) {
-        let Some(Phase::Finishing(finishing)) = self.files.get(&inode) else { return };
-        let Finishing { what, agreed, stored, .. } = finishing;
+        let Some(Phase::Finishing(finishing)) = self.phase(inode) else { return };
+        let Finishing { what, flushed, agreed, stored, .. } = finishing;
         if stored.is_empty() {
-            let (nodes, missing) = (what.nodes.clone(), agreed.nodes.clone());
-            self.wait(now + RETRY_AFTER, inode, Some(Stuck { nodes, missing }));
-            return;
+            let file = StuckFile::new(what, agreed.nodes.clone());
+            return self.park(now + RETRY_AFTER, file);
         }
         let root_value = agreed.root_value.filter(|_| what.file_offset == 0);
         let block = BlockCommit {
@@ -425,117 +403,99 @@ impl LeaseRecoveryPlanner {
             root_value: root_value.map(FileDigest::to_bytes).unwrap_or_default(),
             node_ids: stored.iter().map(|node| node.0).collect(),
         };
-        let (generation, lost) = (what.generation, finishing.lost());
-        self.propose_end(inode, Some(block), generation, lost);
+        let what = what.clone();
+        let flushed = flushed.clone();
+        self.propose_end(&what, Some(block), flushed);
     }
 
-    /// Proposes to close the file. `lost` is the number of flushed bytes that could not be recovered.
-    fn propose_end(
-        &mut self,
-        inode: InodeId,
-        block: Option<BlockCommit>,
-        generation: Generation,
-        lost: u64,
-    ) {
+    /// Proposes to close the file with `block`, or else without the bytes that the write added to its last block.
+    fn propose_end(&mut self, what: &Recovering, block: Option<BlockCommit>, flushed: Flushed) {
+        let kept = block.as_ref().map_or(what.floor.length(), |block| block.length);
         let command = FinishRecoveryCommand {
-            inode_id: inode.0,
-            lost: lost > 0 || block.is_none(),
-            generation: generation.0,
+            inode_id: what.inode.0,
+            lost: kept < what.length || block.is_none(),
+            generation: what.generation.0,
             block,
-            unheard: Vec::new(),
+            unheard: flushed.unheard,
         };
         self.actions.push(Action::Propose(Change::FinishRecovery(command)));
-        self.put(inode, Phase::Closing { lost });
+        let bytes = flushed.length.saturating_sub(kept);
+        let loss = Loss { inode: what.inode, block: what.block, bytes, found_on: None };
+        self.put(what.inode, Phase::Closing((bytes > 0).then_some(loss)));
     }
 
     fn closed(&mut self, inode: InodeId) {
-        if let Some(Phase::Closing { lost }) = self.files.get(&inode)
-            && *lost > 0
-        {
-            self.shortened += 1;
-            self.lost_bytes += lost;
+        if let Some(&Phase::Closing(Some(loss))) = self.phase(inode) {
+            self.losses.add(loss);
         }
         self.forget(inode);
     }
 
     /// Handles the failure of a datanode command.
     fn failed(&mut self, now: Uptime, node: NodeId, order: u64) {
-        let found = self.files.iter().find(|(_, phase)| phase.order_of(node) == Some(order));
-        let found = found.map(|(inode, _)| *inode);
-        if let Some(inode) = found {
+        if let Some((inode, _)) = self.attempt_of(node, order) {
             self.stop_waiting_for(now, node, inode);
         }
     }
 
     /// Stops waiting for all commands to a node that disconnected or registered again.
     fn node_left(&mut self, now: Uptime, node: NodeId) {
-        let files = self.files.iter().filter(|(_, phase)| phase.order_of(node).is_some());
-        let files: Vec<InodeId> = files.map(|(inode, _)| *inode).collect();
-        for inode in files {
+        for inode in self.attempts_where(|phase| phase.order_of(node).is_some()) {
             self.stop_waiting_for(now, node, inode);
         }
     }
 
     /// Stops waiting for the node's response about this file.
     fn stop_waiting_for(&mut self, now: Uptime, node: NodeId, inode: InodeId) {
-        match self.files.get_mut(&inode) {
-            Some(Phase::Asking(asking)) => {
-                asking.asked.remove(&node);
-                if asking.asked.is_empty() {
-                    self.decide(now, inode);
-                }
-            }
-            Some(Phase::Finishing(finishing)) => {
-                finishing.ordered.remove(&node);
-                if finishing.ordered.is_empty() {
-                    self.close(now, inode);
-                }
-            }
-            Some(Phase::Waiting { .. } | Phase::Beginning | Phase::Closing { .. }) | None => {}
+        let awaited = match self.attempts.get_mut(&inode).map(|attempt| &mut attempt.phase) {
+            Some(Phase::Asking(asking)) => &mut asking.asked,
+            Some(Phase::Finishing(finishing)) => &mut finishing.ordered,
+            Some(Phase::Beginning | Phase::Closing(_)) | None => return,
+        };
+        awaited.remove(&node);
+        if awaited.is_empty() {
+            self.end_phase(now, inode);
         }
     }
 
-    /// Schedules an immediate retry for the files that were waiting for this node.
-    fn retry_for_node(&mut self, now: Uptime, node: NodeId) {
-        let waits = |phase: &Phase| phase.stuck().is_some_and(|stuck| stuck.nodes.contains(&node));
-        let files = self.files.iter().filter(|(_, phase)| waits(phase));
-        let files: Vec<InodeId> = files.map(|(inode, _)| *inode).collect();
-        for inode in files {
-            self.wait(now, inode, None);
+    fn phase(&self, inode: InodeId) -> Option<&Phase> {
+        self.attempts.get(&inode).map(|attempt| &attempt.phase)
+    }
+
+    fn attempts_where(&self, is_wanted: impl Fn(&Phase) -> bool) -> Vec<InodeId> {
+        let wanted = self.attempts.iter().filter(|(_, attempt)| is_wanted(&attempt.phase));
+        wanted.map(|(inode, _)| *inode).collect()
+    }
+
+    /// Returns the attempt that waits for the command `order` of `node`.
+    fn attempt_of(&mut self, node: NodeId, order: u64) -> Option<(InodeId, &mut Attempt)> {
+        let mut attempts = self.attempts.iter_mut().map(|(inode, attempt)| (*inode, attempt));
+        attempts.find(|(_, attempt)| attempt.phase.order_of(node) == Some(order))
+    }
+
+    /// Ends an attempt whose metadata change was rejected.
+    fn retry_later(&mut self, now: Uptime, inode: InodeId) {
+        if self.attempts.remove(&inode).is_some() {
+            self.queue.retry_at(now + RETRY_AFTER, inode);
         }
     }
 
-    fn asking_of(&mut self, node: NodeId, order: u64) -> Option<(InodeId, &mut Asking)> {
-        self.files.iter_mut().find_map(|(inode, phase)| match phase {
-            Phase::Asking(asking) => {
-                let is_it = asking.asked.get(&node) == Some(&order);
-                is_it.then_some((*inode, asking))
-            }
-            Phase::Waiting { .. }
-            | Phase::Beginning
-            | Phase::Finishing(_)
-            | Phase::Closing { .. } => None,
-        })
-    }
-
-    fn wait(&mut self, until: Uptime, inode: InodeId, stuck: Option<Stuck>) {
-        if self.files.contains_key(&inode) {
-            self.put(inode, Phase::Waiting { until, stuck });
+    /// Ends an attempt that lacks a datanode. The next starts at `until`, or when one of the block's datanodes returns.
+    fn park(&mut self, until: Uptime, file: StuckFile) {
+        if let Some(Attempt { errors, .. }) = self.attempts.remove(&file.inode) {
+            self.queue.park(until, StuckFile { errors, ..file });
         }
     }
 
     fn put(&mut self, inode: InodeId, phase: Phase) {
-        self.forget(inode);
-        if let Some(until) = phase.until() {
-            self.timers.insert((until, inode));
+        if let Some(attempt) = self.attempts.get_mut(&inode) {
+            attempt.phase = phase;
         }
-        self.files.insert(inode, phase);
     }
 
     fn forget(&mut self, inode: InodeId) {
-        if let Some(until) = self.files.remove(&inode).and_then(|phase| phase.until()) {
-            self.timers.remove(&(until, inode));
-        }
+        self.attempts.remove(&inode);
+        self.queue.remove(inode);
     }
 
     fn order(&mut self, node: NodeId, kind: order::Kind, timeout: Duration) -> u64 {
@@ -552,7 +512,11 @@ fn start(length: u64, value: ChainingValue) -> BlockStart {
 }
 
 #[cfg(test)]
+mod deferred_test;
+#[cfg(test)]
 mod history_test;
+#[cfg(test)]
+mod queue_test;
 #[cfg(test)]
 mod test_world;
 #[cfg(test)]

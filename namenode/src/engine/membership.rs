@@ -13,7 +13,7 @@ use doldam_proto::wire::{JoinRequest, MemberRecord, Membership};
 /// All members of a namenode group must apply every log entry identically. So a release that adds a command, or changes
 /// a command's effect, raises this number. It uses the new behavior only once the stored [`Membership::feature_level`]
 /// has reached that number.
-pub(crate) const FEATURE_LEVEL: u32 = ERASURE_FEATURE_LEVEL;
+pub(crate) const FEATURE_LEVEL: u32 = SNAPSHOT_RECOVERY_FEATURE_LEVEL;
 /// The feature level from which namenodes apply the changes of Hadoop clients.
 pub(crate) const HADOOP_FEATURE_LEVEL: u32 = 2;
 /// The feature level from which namenodes store security records, and apply the rules for authenticated callers.
@@ -30,6 +30,8 @@ pub(crate) const DEFERRAL_FEATURE_LEVEL: u32 = 7;
 pub(crate) const OBJECT_FEATURE_LEVEL: u32 = 8;
 /// The feature level from which namenodes store erasure coding policies and stripes.
 pub(crate) const ERASURE_FEATURE_LEVEL: u32 = 9;
+/// The feature level from which lease recovery covers the open files in snapshots, and records unheard datanodes.
+pub(crate) const SNAPSHOT_RECOVERY_FEATURE_LEVEL: u32 = 10;
 
 /// Returns the initial membership of a new namenode group. `former` is the group that last wrote the founding
 /// namenode's state, if any.

@@ -15,7 +15,7 @@
 //!   collected.
 //! - A file that has been flushed or is being appended to has a directory entry, and readers see it as of the last
 //!   flush. It can be renamed, replaced and deleted like any other file; its writer then continues or loses its lease.
-//!   If the writer disappears, the file is closed, not discarded.
+//!   If the writer disappears, the file is closed, not discarded. So is a deleted one that a snapshot contains.
 //! - A directory in which files are being written is not empty: it can only be deleted recursively, and never replaced.
 //! - A delete unlinks immediately. Blocks and children are garbage collected later, in batches, in the order of
 //!   deletion. Files below a deleted directory stay in the file count until their batch is collected.

@@ -11,20 +11,23 @@ use doldam_proto::id::{InodeId, NodeId};
 use doldam_proto::path::FsPath;
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::{BlockToken, Caller, CatchUpCommand};
+use doldam_runtime::limit::Limit;
 use futures::{StreamExt, TryStreamExt, stream};
 
 pub(super) use self::rounds::Rounds;
 use super::Context;
-use crate::engine::membership::DEFERRAL_FEATURE_LEVEL;
+use crate::control::recovery::adoption_batch;
+use crate::engine::membership::{DEFERRAL_FEATURE_LEVEL, SNAPSHOT_RECOVERY_FEATURE_LEVEL};
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::access::{self, Operation, Protocol};
-use crate::engine::namespace::view::{self, DeferredBlock};
+use crate::engine::namespace::view::{self, DeferredBlock, LeaseCursor};
+use crate::engine::records::meta;
 use crate::engine::tables::Tables;
 
 /// The number of files that one call catches up with concurrently.
-const CONCURRENT_FILES: usize = 64;
+const CONCURRENT_FILES: Limit = Limit::new("namenode.catch_up_files", 64);
 /// The number of open files that a snapshot examines per acquisition of the namespace lock.
-const FILES_PER_LOCK: usize = 4096;
+const FILES_PER_LOCK: Limit = Limit::new("namenode.catch_up_page", 4096);
 
 /// What a call does if the datanodes that know a file's length do not respond.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -106,7 +109,7 @@ impl Context {
         if_unknown: IfUnknown,
     ) -> Result<(), FsError> {
         let each = |block| self.catch_up(block, if_unknown);
-        stream::iter(blocks).map(each).buffer_unordered(CONCURRENT_FILES).try_collect().await
+        stream::iter(blocks).map(each).buffer_unordered(CONCURRENT_FILES.get()).try_collect().await
     }
 
     /// Records the flushes of `block` that were acknowledged before this call.
@@ -141,7 +144,8 @@ impl Context {
         self.driver.propose(None, Change::CatchUp(command)).await.map(drop)
     }
 
-    /// Catches up with the open files below `directory`, if `caller` may create a snapshot of it.
+    /// Prepares the open files below `directory` for a snapshot, if `caller` may create one: catches up with them, and
+    /// makes sure that they get lease recovery if they are deleted.
     pub(super) async fn catch_up_for_snapshot(
         &self,
         caller: (&Caller, Protocol),
@@ -159,25 +163,29 @@ impl Context {
         }
         let is_below =
             |path: String| FsPath::parse(&path).is_ok_and(|path| path.starts_with(&directory));
-        let mut after = InodeId(0);
-        loop {
+        let (counters, _) = self.driver.peek(|tables| Ok(meta::counters(tables)?));
+        if !counters?.recovers_snapshots && self.driver.supports(SNAPSHOT_RECOVERY_FEATURE_LEVEL)? {
+            self.driver.propose(None, adoption_batch()).await?;
+        }
+        let mut next = Some(LeaseCursor::START);
+        while let Some(after) = next {
             let reading = self.driver.read(|tables| {
-                let (open, mut behind) =
-                    (view::leased_after(tables, after, FILES_PER_LOCK)?, Vec::new());
-                for inode in &open {
-                    if let Some(block) = view::deferred_block(tables, *inode)?
-                        && view::path_of(tables, *inode)?.is_some_and(is_below)
+                let (open, next) = view::leased_page(tables, after, FILES_PER_LOCK.get())?;
+                let mut behind = Vec::new();
+                for inode in open {
+                    if let Some(block) = view::deferred_block(tables, inode)?
+                        && view::path_of(tables, inode)?.is_some_and(is_below)
                     {
                         behind.push(block);
                     }
                 }
-                Ok((behind, open.get(FILES_PER_LOCK - 1).copied()))
+                Ok((behind, next))
             });
-            let (behind, next) = reading.await?;
+            let behind;
+            (behind, next) = reading.await?;
             self.catch_up_with_all(behind, IfUnknown::UseRecorded).await?;
-            let Some(next) = next else { return Ok(()) };
-            after = next;
         }
+        Ok(())
     }
 
     fn unknown_length(&self, block: &DeferredBlock, missing: &[NodeId]) -> FsError {

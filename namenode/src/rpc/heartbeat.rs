@@ -7,7 +7,9 @@ use doldam_proto::convert::types::short_text;
 use doldam_proto::digest::{ChainingValue, FileDigest, VALUE_BYTES};
 use doldam_proto::fingerprint::{Fingerprint, ReplicaId, bucket_of};
 use doldam_proto::id::{BlockId, Generation, NodeId};
-use doldam_proto::limits::{BLOCK_BYTES_MAX, DATA_DIRECTORIES_MAX, GROUP_BYTES, REPORT_BUCKETS};
+use doldam_proto::limits::{
+    BLOCK_BYTES_MAX, DATA_DIRECTORIES_MAX, GROUP_BYTES, RECOVERY_ORDERS_FROM, REPORT_BUCKETS,
+};
 use doldam_proto::wire;
 use doldam_proto::wire::replica_event::Kind;
 use tracing::warn;
@@ -15,7 +17,7 @@ use tracing::warn;
 use crate::engine::cluster::Load;
 use crate::engine::cluster::node::is_in_service;
 use crate::engine::deferred_flush::Measurement;
-use crate::engine::lease_recovery::{RecoveredReplica, Starts};
+use crate::engine::lease_recovery::{RecoveredReplica, RecoveryReport, Starts};
 use crate::engine::repair::{Event, OrderEnd};
 
 /// The maximum number of blocks that are looked up for one draining volume.
@@ -29,7 +31,7 @@ pub(super) struct Report {
     pub(super) events: Vec<Event>,
     pub(super) buckets: Option<BTreeMap<u32, Fingerprint>>,
     pub(super) listings: Vec<(u32, Vec<ReplicaId>)>,
-    pub(super) recovered: Vec<RecoveredReplica>,
+    pub(super) recovered: Vec<RecoveryReport>,
 }
 
 /// Validates a heartbeat from `node`. `wall_ms` is the namenode's wall-clock time when the heartbeat arrived.
@@ -51,11 +53,25 @@ pub(super) fn check(
     };
     let root = fingerprint("fingerprint", &message.fingerprint)?;
     let mut events = Vec::with_capacity(message.events.len() + message.results.len());
+    let mut recovery = Vec::new();
     for event in message.events {
+        if event.kind() == Kind::Open {
+            recovery.push(RecoveryReport::Unfinished(ReplicaId {
+                block: BlockId(event.block_id),
+                generation: Generation(event.generation),
+                length: event.length.min(BLOCK_BYTES_MAX),
+            }));
+        }
         events.extend(replica_event(node, event)?);
     }
     for result in message.results {
+        if !result.done && result.order_id >= RECOVERY_ORDERS_FROM {
+            recovery.push(RecoveryReport::Failure(result.order_id, result.error.clone()));
+        }
         events.push(order_result(node, result)?);
+    }
+    for replica in message.recovered {
+        recovery.push(RecoveryReport::Replica(recovered(replica)?));
     }
     let mut buckets = BTreeMap::new();
     for each in message.buckets {
@@ -68,7 +84,7 @@ pub(super) fn check(
         events,
         buckets: message.buckets_answered.then_some(buckets),
         listings,
-        recovered: message.recovered.into_iter().map(recovered).collect::<Result<_, _>>()?,
+        recovered: recovery,
     })
 }
 

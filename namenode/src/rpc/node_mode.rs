@@ -10,6 +10,7 @@ use doldam_proto::wire::{self, NodeMode, SetNodeModeCommand, command::Change};
 use tracing::info;
 
 use super::{Context, check_text};
+use crate::control::recovery::is_adoption_due;
 use crate::engine::cluster::node::is_in_service;
 use crate::engine::cluster::topology::host_of;
 use crate::engine::cluster::{Cluster, Mode, Node, Uptime};
@@ -196,6 +197,7 @@ impl Context {
         report: &mut wire::DatanodeReport,
     ) -> Result<(), FsError> {
         let id = node.identity.id;
+        let may_have_more = is_adoption_due(&self.driver);
         // In this order, a block that is committed meanwhile is counted at least once.
         let open = self.open_blocks_on(id).await?.count;
         let replicas = self.driver.read(|tables| Ok(view::replica_sum(tables, id)?.count)).await?;
@@ -218,6 +220,7 @@ impl Context {
                 report.safe_to_stop = open == 0 && (left == Some(0) || replicas == 0);
             }
         }
+        report.safe_to_stop &= !may_have_more;
         Ok(())
     }
 }

@@ -3,46 +3,63 @@
 
 use doldam_proto::FsError;
 use doldam_proto::id::{BlockId, InodeId, NodeId};
+use doldam_proto::path::FsPath;
 use doldam_proto::wire::{self, command::Change};
 use doldam_runtime::limit::Limit;
 
 use super::Context;
 use super::hadoop::common;
-use crate::engine::namespace::view::{self, LeaseCursor};
+use crate::engine::lease_recovery::StuckFile;
+use crate::engine::namespace::NamespaceError;
+use crate::engine::namespace::view::{self, LeaseCursor, WriteView};
 use crate::engine::records::block_owners;
+use crate::engine::tables::Tables;
 
 /// The maximum number of users, and of paths, that a report names.
 const LISTED_MAX: usize = 5;
 /// The maximum number of files that a report names for all leaving datanodes and disks together.
 const BLOCKING_MAX: usize = 100;
-/// The maximum number of open files that are searched for a path.
-const WRITES_MAX: usize = 10_000;
-/// The number of open files examined per acquisition of the namespace lock.
-const FILES_PER_LOCK: Limit = Limit::new("namenode.open_files_page", 1000);
+/// The maximum number of stuck files that a report explains.
+const STUCK_MAX: usize = 20;
+/// The number of open files that a search examines per acquisition of the namespace lock.
+const FILES_PER_LOCK: Limit = Limit::new("namenode.open_files_page", 4096);
 
 /// The blocks that are being written to a datanode.
 #[derive(Debug, Default)]
 pub(super) struct OpenBlocks {
     pub(super) count: u64,
-    /// The first few of them.
     examples: Vec<BlockId>,
 }
 
 impl Context {
-    /// Searches all open files for blocks that are being written to `node`.
-    pub(super) async fn open_blocks_on(&self, node: NodeId) -> Result<OpenBlocks, FsError> {
-        let mut open = OpenBlocks::default();
+    /// Visits every file that is open during the whole call, at least once.
+    async fn visit_open_files(
+        &self,
+        mut visit: impl FnMut(&dyn Tables, InodeId) -> Result<(), NamespaceError>,
+    ) -> Result<(), FsError> {
         let mut next = Some(LeaseCursor::START);
-        while let Some(cursor) = next {
-            let read = self.driver.read(|tables| {
-                Ok(view::open_blocks_on(tables, node, cursor, FILES_PER_LOCK.get())?)
+        while let Some(after) = next {
+            let reading = self.driver.read(|tables| {
+                let (page, next) = view::leased_page(tables, after, FILES_PER_LOCK.get())?;
+                page.into_iter().try_for_each(|inode| visit(tables, inode))?;
+                Ok(next)
             });
-            let (blocks, after) = read.await?;
-            open.count += blocks.len() as u64;
-            open.examples.extend(blocks.into_iter().take(LISTED_MAX - open.examples.len()));
-            next = after;
+            next = reading.await?;
         }
-        Ok(open)
+        Ok(())
+    }
+
+    pub(super) async fn open_blocks_on(&self, node: NodeId) -> Result<OpenBlocks, FsError> {
+        let mut found = OpenBlocks::default();
+        self.visit_open_files(|tables, inode| {
+            let blocks = view::open_blocks_on(tables, inode, node)?;
+            found.count += blocks.len() as u64;
+            found.examples.extend(blocks);
+            found.examples.truncate(LISTED_MAX);
+            Ok(())
+        })
+        .await?;
+        Ok(found)
     }
 
     /// Returns a few of the files for which each leaving datanode and each draining disk waits.
@@ -92,33 +109,20 @@ impl Context {
         request: wire::RecoverLeaseRequest,
     ) -> Result<wire::RecoverLeaseResponse, FsError> {
         let path = view::parse_path(&request.path)?;
-        let found = self.driver.read(|tables| {
-            if request.inode_id != 0 {
-                return Ok(view::unfinished_write(tables, InodeId(request.inode_id))?
-                    .filter(view::WriteView::is_in_recovery));
-            }
-            if let Some(write) = view::writer_of_path(tables, &path)? {
-                return Ok(Some(write));
-            }
-            // A shared write reserves no path.
-            for inode in view::leased_after(tables, InodeId(0), WRITES_MAX)? {
-                if let Some(write) =
-                    view::unfinished_write(tables, inode)?.filter(|it| it.path == path.as_str())
-                {
-                    return Ok(Some(write));
-                }
-            }
-            if view::stat(tables, &path)?.is_dir() {
-                return Err(FsError::IsADirectory { path: path.to_string() }.into());
-            }
-            Ok(None)
-        });
-        let Some(write) = found.await? else { return Ok(wire::RecoverLeaseResponse::default()) };
+        let found = if request.inode_id == 0 {
+            self.writer_of(&path).await?
+        } else {
+            let inode = InodeId(request.inode_id);
+            let write = self.driver.read(|tables| view::unfinished_write(tables, inode)).await?;
+            write.filter(WriteView::is_in_recovery)
+        };
+        let Some(write) = found else { return Ok(wire::RecoverLeaseResponse::default()) };
         if write.visible {
             let is_open = write.is_in_recovery() || self.begin_recovery(&write).await?;
+            let stuck = self.cluster_state.stuck_files.lock().get(&write.inode).cloned();
             return Ok(wire::RecoverLeaseResponse {
                 recovering: if is_open { write.inode.0 } else { 0 },
-                ..Default::default()
+                why: stuck.map(|file| file.why(&self.cluster_state.cluster())).unwrap_or_default(),
             });
         }
         if !request.abort {
@@ -136,10 +140,49 @@ impl Context {
         let abandon = common(Change::Abandon(wire::AbandonCommand { inode_id: write.inode.0 }));
         self.propose_hadoop((None, None), Some(write.client), abandon).await?;
         self.cluster_state.note_abandoned();
-        Ok(wire::RecoverLeaseResponse { recovering: write.inode.0, ..Default::default() }) // The writer may just have flushed.
+        // The writer may just have flushed.
+        Ok(wire::RecoverLeaseResponse { recovering: write.inode.0, ..Default::default() })
+    }
+
+    /// Returns a write of `path`, or `None` if that is a closed file.
+    async fn writer_of(&self, path: &FsPath) -> Result<Option<WriteView>, FsError> {
+        if path.has_snapshot() {
+            // Reports name a deleted file by such a path. It never takes the lease of a file that is still written.
+            let read = self.driver.read(|tables| {
+                let write = view::unfinished_write(tables, view::stat(tables, path)?.inode)?;
+                Ok(write.filter(WriteView::is_in_recovery))
+            });
+            if let Some(write) = read.await? {
+                return Ok(Some(write));
+            }
+        }
+        let mut found = self.driver.read(|tables| view::writer_of_path(tables, path)).await?;
+        if found.is_none() {
+            // A shared write reserves no path.
+            self.visit_open_files(|tables, inode| {
+                if found.is_none() {
+                    found = view::unfinished_write(tables, inode)?
+                        .filter(|it| it.path == path.as_str());
+                }
+                Ok(())
+            })
+            .await?;
+        }
+        if found.is_none() && self.driver.read(|tables| view::stat(tables, path)).await?.is_dir() {
+            return Err(FsError::IsADirectory { path: path.to_string() });
+        }
+        Ok(found)
+    }
+
+    pub(super) fn stuck_file(&self, file: &StuckFile, path: Option<String>) -> wire::StuckFile {
+        let missing = file.missing.iter().map(|node| self.name(*node)).collect();
+        let why = file.why(&self.cluster_state.cluster());
+        wire::StuckFile { path: path.unwrap_or_default(), missing, why }
     }
 
     pub(super) async fn open_files(&self) -> Result<wire::OpenFiles, FsError> {
+        let stuck: Vec<StuckFile> =
+            self.cluster_state.stuck_files.lock().values().take(STUCK_MAX).cloned().collect();
         let (reserved, holders, short) = {
             let cluster = self.cluster_state.cluster();
             let reservations = self.driver.reservations();
@@ -162,6 +205,10 @@ impl Context {
             for inode in short.iter().take(LISTED_MAX) {
                 files.under_replicated_paths.extend(path(*inode)?);
             }
+            // A file without a path has been deleted since its last attempt.
+            let mut paths = view::paths_of_blocks(tables, stuck.iter().map(|it| it.block))?;
+            let named = |it: &StuckFile| Some(self.stuck_file(it, Some(paths.remove(&it.block)?)));
+            files.stuck = stuck.iter().filter_map(named).collect();
             Ok(files)
         });
         read.await

@@ -60,11 +60,7 @@ impl Context {
             stuck_files: view
                 .stuck
                 .iter()
-                .map(|(file, path)| wire::StuckFile {
-                    path: path.clone().unwrap_or_default(),
-                    missing: file.missing.iter().map(|node| self.name(*node)).collect(),
-                    ..Default::default()
-                })
+                .map(|(file, path)| self.stuck_file(file, path.clone()))
                 .collect(),
         })
     }
@@ -134,7 +130,7 @@ impl Context {
         )
     }
 
-    fn name(&self, id: NodeId) -> String {
+    pub(super) fn name(&self, id: NodeId) -> String {
         match self.cluster_state.cluster().address(id) {
             Some(node) => node.to_string(),
             None => format!("datanode {id}"),

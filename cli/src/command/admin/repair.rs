@@ -3,7 +3,9 @@
 use std::fmt;
 use std::time::Duration;
 
-use doldam_client::{BlockingFile, CopyReason, RepairReport, RunningCopy, WaitingBlock};
+use doldam_client::{
+    BlockingFile, CopyReason, RepairReport, RunningCopy, StuckRecovery, WaitingBlock,
+};
 use serde::Serialize;
 
 use super::blockers;
@@ -60,6 +62,8 @@ struct RepairRecord {
     incomplete: bool,
     /// A few of the files for which each leaving datanode and each draining data directory waits.
     blocking_files: Vec<BlockingFile>,
+    /// The first few of the stuck files, each with its cause.
+    stuck_recoveries: Vec<StuckRecovery>,
 }
 
 /// Prints the report, repeatedly if `--watch` is given.
@@ -77,6 +81,7 @@ pub(crate) async fn run(session: &mut Session, args: RepairArgs) -> CommandResul
             report,
             incomplete: status.incomplete,
             blocking_files: status.blocking_files,
+            stuck_recoveries: status.open_files.stuck_recoveries,
         })?;
         if !args.watch {
             return Ok(ExitCode::Done);
@@ -147,7 +152,10 @@ impl fmt::Display for RepairRecord {
             write!(formatter, "\n\n{}", copies(&report.copies))?;
         }
         for file in &report.stuck_files {
-            let why = if file.missing.is_empty() {
+            let known = self.stuck_recoveries.iter().find(|it| it.path == file.path);
+            let why = if let Some(known) = known {
+                known.why.clone()
+            } else if file.missing.is_empty() {
                 "even its synced data is missing; restore a disk that has it, or delete the file"
                     .to_owned()
             } else {
@@ -269,6 +277,7 @@ mod tests {
                 report: report.try_into().unwrap(),
                 incomplete: false,
                 blocking_files: Vec::new(),
+                stuck_recoveries: Vec::new(),
             }
             .to_string()
         };

@@ -47,7 +47,13 @@ impl Alarm {
                 "check that the log's directory exists, is writable and has free space".to_owned(),
         }));
         let are_refused = !status.refused_datanodes.is_empty();
-        let general = alarms(&report, repair).into_iter();
+        // The general alarm about stuck files does not know the cause.
+        let mut repair = repair.clone();
+        if let Some(alarm) = open_files::stuck(&status.open_files, repair.stuck) {
+            found.push(alarm);
+            repair.stuck = 0;
+        }
+        let general = alarms(&report, &repair).into_iter();
         found.extend(general.filter(|alarm| !(are_refused && alarm.what == NO_DATANODES)));
         found.extend(replacements(status));
         let retired = report.datanodes.iter().filter(|node| {

@@ -21,6 +21,18 @@ pub(super) fn under_replicated(files: &OpenFiles) -> Option<Alarm> {
     Some(Alarm { severity: Severity::Warning, what, next_step: next_step.to_owned() })
 }
 
+/// Explains the first of the `count` files that lease recovery cannot close, if the namenode gives a cause.
+pub(super) fn stuck(files: &OpenFiles, count: u64) -> Option<Alarm> {
+    let first = files.stuck_recoveries.first()?;
+    let count = counted(count.max(files.stuck_recoveries.len() as u64), "abandoned file");
+    Some(Alarm {
+        severity: Severity::Warning,
+        what: format!("lease recovery cannot close {count}; {}: {}", first.path, first.why),
+        next_step: "fix that cause; `doldam admin repair` lists the files and the cause for each"
+            .to_owned(),
+    })
+}
+
 pub(super) fn blocking(status: &ClusterStatus) -> Option<Alarm> {
     let open = status.blocking_files.iter().filter(|file| file.writer.is_some());
     let paths = listed(open.map(|file| format!("{} (datanode {})", file.path, file.node)))?;

@@ -2,6 +2,7 @@
 
 use doldam_integration_tests::cluster::Cluster;
 use doldam_integration_tests::cluster::content::bytes;
+use doldam_integration_tests::cluster::disk_fault::files_below;
 use doldam_integration_tests::cluster::fixture::Fixture;
 use doldam_integration_tests::cluster::layout::Layout;
 use doldam_integration_tests::hadoop_client::{Client, CreateOptions, Writer};
@@ -132,6 +133,41 @@ async fn flushes_need_no_namenode_and_survive_the_death_of_all_processes() {
     cluster.datanodes[1].server.restart();
     cluster.wait_until_live(1).await;
     assert_whole(&cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn flushes_that_only_a_forgotten_datanode_has_are_logged_as_lost_when_it_returns() {
+    let mut cluster = Cluster::start(3).await;
+    let nodes = cluster.report().await.unwrap().datanodes;
+    flush_and_crash(&mut cluster).await;
+    // The first datanode loses power, and with it all but the recorded bytes.
+    for path in files_below(&cluster.folder().join("datanode-0/writing")) {
+        let file = std::fs::File::options().write(true).open(&path).unwrap();
+        if file.metadata().unwrap().len() == content(10).len() as u64 {
+            file.set_len(content(2).len() as u64).unwrap();
+        }
+    }
+    cluster.namenode.restart();
+    cluster.datanodes[0].server.restart();
+    cluster.wait_until_live(1).await;
+    let is_waiting = || async {
+        let output = cluster.doldam(&["--timeout", "1s", "admin", "recover-lease", "/recovered"]);
+        assert!(!output.status.success(), "{output:?}");
+        String::from_utf8_lossy(&output.stderr).contains("may have more flushed data").then_some(())
+    };
+    cluster.until("recovery waits for the dead datanodes", is_waiting).await;
+    for node in nodes.iter().filter(|node| cluster.index_of(&node.node.address) != 0) {
+        cluster.doldam_ok(&["admin", "forget", "--force", &node.node.id.to_string()]);
+    }
+    cluster.doldam_ok(&["admin", "recover-lease", "/recovered"]);
+    assert_stored(&cluster, "/recovered", &content(2)).await;
+
+    cluster.namenode.kill();
+    cluster.namenode.restart();
+    cluster.datanodes[1].server.restart();
+    let lost = format!("lost_bytes={}", 8 * RECORD_BYTES);
+    let is_logged = || async { cluster.namenode.log().contains(&lost).then_some(()) };
+    cluster.until("the loss is logged", is_logged).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -134,7 +134,8 @@ async fn garbage_that_comes_at_the_end_of_a_round_is_collected_by_the_next() {
     let mut world = World::start().await;
     assert_eq!(world.tick(), []);
     world.delete_something().await;
-    let collect = Change::CollectGarbage(CollectGarbageCommand { max_items: GARBAGE_ITEMS });
+    let collect =
+        Change::CollectGarbage(CollectGarbageCommand { max_items: GARBAGE_ITEMS.get() as u32 });
     assert_eq!(world.tick(), std::slice::from_ref(&collect));
     assert_eq!(world.tick(), [], "one round at a time");
     let outcome = world.driver.propose(None, collect.clone()).await;

@@ -36,7 +36,7 @@ pub(super) fn check(
     for (id, record) in &state.inodes {
         if let Some(file) = &record.file
             && file.pending.as_ref().is_none_or(|write| write.visible)
-            && !Snapshot::is_unlinked(*id, record)
+            && (file.pending.is_some() || !Snapshot::is_unlinked(*id, record))
         {
             check_file(state, *id, file, found);
         }
@@ -98,8 +98,8 @@ fn check_block(
     }
 }
 
-/// Checks a file that has a directory entry: its visible blocks must add up to its length and digest. A closed file
-/// must have no other blocks.
+/// Checks a file that has a directory entry or is in lease recovery: its visible blocks must add up to its length and
+/// digest. A closed file must have no other blocks.
 fn check_file(state: &Snapshot, id: InodeId, file: &FileRecord, found: &mut Findings) {
     let mut tree = FileTree::new();
     let mut length = 0_u64;

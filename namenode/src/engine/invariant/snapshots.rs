@@ -7,7 +7,9 @@ use doldam_proto::id::{BlockId, InodeId};
 use doldam_proto::wire::BlockRecord;
 
 use super::{Findings, Snapshot};
+use crate::engine::namespace::snapshot::deleted_open_files::{is_complete, is_unfinished};
 use crate::engine::namespace::snapshot::versions::Versions;
+use crate::engine::namespace::snapshot::visibility::is_seen;
 use crate::engine::records::{CONTINUE, block_owners, blocks, history, inodes, snapshots, totals};
 use crate::engine::tables::{StoreError, Table, Tables};
 
@@ -36,6 +38,7 @@ pub(super) fn check(
         })?;
     }
     check_leftovers(state, tables, &kept_blocks, found)?;
+    check_open_blocks(state, tables, found)?;
     for (file, block) in kept_blocks {
         let owner = block_owners::get(tables, BlockId(block.block_id))?;
         if let Some((owner, _)) =
@@ -86,6 +89,29 @@ fn check_leftovers(
                 );
                 found.add(Table::Blocks, what);
             }
+        }
+    }
+    Ok(())
+}
+
+/// Checks that each open block in a snapshot belongs to a file with a lease. Otherwise it would never be finalized.
+fn check_open_blocks(
+    state: &Snapshot,
+    tables: &dyn Tables,
+    found: &mut Findings,
+) -> Result<(), StoreError> {
+    if !is_complete(&state.counters) {
+        return Ok(());
+    }
+    for ((id, index), block) in state.blocks.iter().filter(|(_, block)| is_unfinished(block)) {
+        let file = state.inodes.get(id).and_then(|record| record.file.as_ref());
+        if file.is_some_and(|file| file.pending.is_none())
+            && is_seen(tables, *id)?
+            && Versions::of(tables, *id)?.have(tables, *index, BlockId(block.block_id))?
+        {
+            let what =
+                format!("block {} of {id} is open in a snapshot, and has no lease", block.block_id);
+            found.add(Table::Blocks, what);
         }
     }
     Ok(())

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use doldam_proto::id::{InodeId, ROOT_INODE};
 
 use super::{Findings, Snapshot};
+use crate::engine::namespace::write::lease_recovery::NAMENODE;
 use crate::engine::tables::Table;
 
 pub(super) fn check(state: &Snapshot, found: &mut Findings) {
@@ -20,7 +21,7 @@ pub(super) fn check(state: &Snapshot, found: &mut Findings) {
         let is_invisible = write.is_some_and(|write| !write.visible);
         if Snapshot::is_unlinked(*id, record) {
             garbage.extend(Some(*id).filter(|id| !state.stripes.contains_key(id)));
-            if write.is_some() {
+            if write.is_some_and(|it| !it.visible || it.client_id != NAMENODE.0.as_slice()) {
                 found.add(Table::Inodes, format!("{id} is unlinked and still being written"));
             }
         } else if *id != ROOT_INODE && !is_invisible {

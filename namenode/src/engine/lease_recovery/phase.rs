@@ -1,39 +1,35 @@
-//! The phases of one file's lease recovery.
+//! The phases of one lease recovery attempt.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use doldam_proto::id::NodeId;
 use doldam_proto::wire::CatchUpCommand;
 
-use super::RecoveredReplica;
 use super::common_prefix::RecoveredPrefix;
+use super::{Loss, RecoveredReplica};
 use crate::engine::cluster::Uptime;
 use crate::engine::deferred_flush::{Absent, Measurement, choose};
 use crate::engine::namespace::view::{DeferredBlock, Recovering};
 
-/// The current phase of one file's lease recovery.
+/// A running attempt.
+#[derive(Debug)]
+pub(super) struct Attempt {
+    pub(super) phase: Phase,
+    /// The errors of the datanodes whose command failed.
+    pub(super) errors: BTreeMap<NodeId, String>,
+}
+
+/// The current phase of an attempt.
 #[derive(Debug)]
 pub(super) enum Phase {
-    /// The next attempt starts at `until`, or earlier if a datanode that the last attempt needed returns.
-    Waiting { until: Uptime, stuck: Option<Stuck> },
     /// A new generation stamp has been requested, or deferred flushes are being recorded.
     Beginning,
     /// The datanodes have been asked to report their replicas.
     Asking(Asking),
     /// The datanodes are finalizing their replicas.
     Finishing(Finishing),
-    /// The file is about to be closed. `lost` is the number of flushed bytes that could not be recovered.
-    Closing { lost: u64 },
-}
-
-/// The datanodes that a failed recovery attempt is waiting for.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Stuck {
-    /// All datanodes that may have part of the block. The return of any of them triggers a retry.
-    pub(super) nodes: Vec<NodeId>,
-    /// The datanodes that may have the flushed bytes and did not respond. If empty, all responded and even the synced
-    /// bytes are lost.
-    pub(super) missing: Vec<NodeId>,
+    /// The file is about to be closed, with the flushed bytes that could not be recovered, if any.
+    Closing(Option<Loss>),
 }
 
 #[derive(Debug)]
@@ -69,6 +65,26 @@ impl Asking {
         )
     }
 
+    /// Returns the datanodes that `command` would leave unheard, and that may still return.
+    pub(super) fn worth_waiting_for(&self, command: &CatchUpCommand) -> Vec<NodeId> {
+        let is_forgotten = |node| self.deferred.as_ref().is_some_and(|it| it.0.is_forgotten(node));
+        command.unheard.iter().map(|node| NodeId(*node)).filter(|it| !is_forgotten(*it)).collect()
+    }
+
+    /// Returns what is known about the flushed bytes, which datanodes that were unheard may have more of.
+    pub(super) fn flushed(&self) -> Flushed {
+        let mut flushed = Flushed { length: self.what.length, unheard: Vec::new() };
+        for node in &self.what.unheard {
+            match self.found.get(node) {
+                Some(replica) => {
+                    flushed.length = flushed.length.max(replica.proven_length(&self.what));
+                }
+                None => flushed.unheard.push(node.0),
+            }
+        }
+        flushed
+    }
+
     /// Returns the datanodes that may have the flushed bytes and have not conclusively reported whether they do.
     pub(super) fn missing(&self) -> Vec<NodeId> {
         let told = |node: &NodeId| self.found.get(node).is_some_and(|told| told.starts.is_some());
@@ -76,9 +92,18 @@ impl Asking {
     }
 }
 
+/// The flushed bytes of a block, as far as an attempt has found them.
+#[derive(Debug, Clone)]
+pub(super) struct Flushed {
+    pub(super) length: u64,
+    /// The datanodes that may have more.
+    pub(super) unheard: Vec<u32>,
+}
+
 #[derive(Debug)]
 pub(super) struct Finishing {
     pub(super) what: Recovering,
+    pub(super) flushed: Flushed,
     pub(super) agreed: RecoveredPrefix,
     /// The id of the outstanding command for each datanode that has neither finished nor failed.
     pub(super) ordered: BTreeMap<NodeId, u64>,
@@ -86,25 +111,11 @@ pub(super) struct Finishing {
     pub(super) until: Uptime,
 }
 
-impl Finishing {
-    /// Returns the number of flushed bytes that could not be recovered.
-    pub(super) fn lost(&self) -> u64 {
-        self.what.length.saturating_sub(self.agreed.length)
-    }
-}
-
 impl Phase {
     pub(super) fn finishing(&mut self) -> Option<&mut Finishing> {
         match self {
             Self::Finishing(finishing) => Some(finishing),
-            Self::Waiting { .. } | Self::Beginning | Self::Asking(_) | Self::Closing { .. } => None,
-        }
-    }
-
-    pub(super) fn stuck(&self) -> Option<&Stuck> {
-        match self {
-            Self::Waiting { stuck, .. } => stuck.as_ref(),
-            Self::Beginning | Self::Asking(_) | Self::Finishing(_) | Self::Closing { .. } => None,
+            Self::Beginning | Self::Asking(_) | Self::Closing(_) => None,
         }
     }
 
@@ -113,17 +124,16 @@ impl Phase {
         match self {
             Self::Asking(asking) => asking.asked.get(&node).copied(),
             Self::Finishing(finishing) => finishing.ordered.get(&node).copied(),
-            Self::Waiting { .. } | Self::Beginning | Self::Closing { .. } => None,
+            Self::Beginning | Self::Closing(_) => None,
         }
     }
 
     /// Returns the phase's deadline, if it has one.
     pub(super) fn until(&self) -> Option<Uptime> {
         match self {
-            Self::Waiting { until, .. } => Some(*until),
             Self::Asking(asking) => Some(asking.until),
             Self::Finishing(finishing) => Some(finishing.until),
-            Self::Beginning | Self::Closing { .. } => None,
+            Self::Beginning | Self::Closing(_) => None,
         }
     }
 }

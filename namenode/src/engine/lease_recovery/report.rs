@@ -1,11 +1,23 @@
 //! What a datanode reports about its replica during lease recovery.
 
 use doldam_proto::digest::{ChainingValue, FileDigest};
+use doldam_proto::fingerprint::ReplicaId;
 use doldam_proto::id::{BlockId, Generation};
 use doldam_runtime::planted::{Safeguard, is_off};
 
 use crate::engine::deferred_flush::Measurement;
 use crate::engine::namespace::view::Recovering;
+
+/// A part of a datanode's message that concerns lease recovery.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum RecoveryReport {
+    /// The response to a block recovery command.
+    Replica(RecoveredReplica),
+    /// The id and the error of a command that failed.
+    Failure(u64, String),
+    /// An unfinished replica that has no writer.
+    Unfinished(ReplicaId),
+}
 
 /// A datanode's report of its replica of a block under lease recovery.
 #[derive(Debug, Clone, PartialEq, Eq)]

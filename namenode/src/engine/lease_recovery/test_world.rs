@@ -14,10 +14,11 @@ use doldam_proto::wire::command::Change;
 use doldam_proto::wire::order::Kind;
 use doldam_proto::wire::{Command, FinishOrder, Order, Outcome, outcome};
 
-use super::{LeaseRecoveryPlanner, RecoveredReplica, Starts};
+use super::{LeaseRecoveryPlanner, RecoveredReplica, RecoveryReport, Starts};
 use crate::engine::cluster::{
-    Cluster, LivenessLimits, Load, NodeIdentity, Session, Transition, Uptime,
+    Cluster, Liveness, LivenessLimits, Load, NodeIdentity, Session, Transition, Uptime,
 };
+use crate::engine::deferred_flush::Measurement;
 use crate::engine::invariant;
 use crate::engine::namespace::{apply, view};
 use crate::engine::repair::{Action, Event, OrderEnd, ProposalEnd};
@@ -49,6 +50,8 @@ pub(super) struct World {
     pub(super) written_under: u64,
     /// The datanode commands that were sent but not yet delivered.
     pub(super) orders: VecDeque<(NodeId, Order)>,
+    /// The replicas that commands have released.
+    pub(super) dropped: Vec<wire::DroppedReplica>,
     cluster: Cluster,
     sessions: BTreeMap<NodeId, Session>,
     sequence: u64,
@@ -89,7 +92,32 @@ impl World {
         Self::written(written, closed, synced, flushed)
     }
 
+    /// Like `new`, but the datanodes may have acknowledged more than the `recorded` bytes.
+    pub(super) fn deferred(written: &[u64], recorded: u64) -> Self {
+        let mut world = Self::open(written, 0, 0, recorded);
+        let nodes: Vec<u32> = (1..=written.len() as u32).collect();
+        let flush = wire::FlushCommand {
+            inode_id: world.inode.0,
+            length: recorded,
+            open: Some(world.part(1, recorded, &nodes)),
+            defer: true,
+            ..wire::FlushCommand::default()
+        };
+        world.apply(Change::Flush(flush), true);
+        world.abandoned()
+    }
+
     fn written(written: &[u64], closed: u64, synced: u64, flushed: u64) -> Self {
+        Self::open(written, closed, synced, flushed).abandoned()
+    }
+
+    fn abandoned(mut self) -> Self {
+        let expire = wire::ExpireLeaseCommand { client_id: CLIENT.to_vec().into() };
+        self.apply(Change::ExpireLease(expire), false);
+        self
+    }
+
+    fn open(written: &[u64], closed: u64, synced: u64, flushed: u64) -> Self {
         let mut world = Self {
             now: Duration::ZERO,
             tables: MemoryTables::new(),
@@ -103,6 +131,7 @@ impl World {
             has_lost_hashes: false,
             written_under: if closed > 0 { 2 } else { 1 },
             orders: VecDeque::new(),
+            dropped: Vec::new(),
             cluster: Cluster::new(LIVENESS, [], Duration::ZERO),
             sessions: BTreeMap::new(),
             sequence: 0,
@@ -130,8 +159,6 @@ impl World {
             world.flush(generation, synced, &nodes, true);
         }
         world.flush(generation, flushed, &nodes, false);
-        let expire = wire::ExpireLeaseCommand { client_id: CLIENT.to_vec().into() };
-        world.apply(Change::ExpireLease(expire), false);
         world
     }
 
@@ -214,6 +241,27 @@ impl World {
         self.tell(transition);
     }
 
+    /// Closes the nodes' streams, and advances the clock until they are dead.
+    pub(super) fn die(&mut self, nodes: &[NodeId]) {
+        for node in nodes {
+            self.leave(*node);
+        }
+        while nodes.iter().any(|node| self.cluster.standing(*node) != Liveness::Dead) {
+            self.advance(Duration::from_secs(1));
+            let transitions = self.cluster.tick(self.now);
+            self.tell(transitions);
+        }
+    }
+
+    pub(super) fn report(&mut self, node: NodeId, report: RecoveryReport) {
+        self.planner.handle_report(self.now, node, report, &self.tables).unwrap();
+    }
+
+    /// Returns why the file is stuck.
+    pub(super) fn why(&self) -> String {
+        self.planner.stuck(1)[0].why(&self.cluster)
+    }
+
     pub(super) fn is_there(&self, id: NodeId) -> bool {
         self.cluster.node(id).unwrap().has_stream()
     }
@@ -258,6 +306,7 @@ impl World {
         let applied = apply(&self.tables, &command).unwrap();
         self.tables.apply_changes(applied.changes);
         assert_eq!(invariant::check(&self.tables), []);
+        self.dropped.extend(applied.outcome.iter().flat_map(|it| it.dropped.clone()));
         applied.outcome
     }
 
@@ -294,13 +343,17 @@ impl World {
 
     /// Advances the clock, sends a heartbeat from each connected node, and polls the planner.
     pub(super) fn pass(&mut self, time: Duration) {
+        self.advance(time);
+        self.poll();
+    }
+
+    fn advance(&mut self, time: Duration) {
         self.now += time;
         let here: Vec<NodeId> =
             self.sessions.keys().copied().filter(|node| self.is_there(*node)).collect();
         for node in here {
             self.beat(node);
         }
-        self.poll();
     }
 
     /// Simulates a namenode restart. Commands sent earlier may still be delivered.
@@ -330,8 +383,13 @@ impl World {
                 };
                 let wrong = bytes.iter().zip(&self.stream).position(|(it, sent)| it != sent);
                 let received = wrong.map_or(bytes.len() as u64, |at| at as u64 / GROUP * GROUP);
+                let is_deferred = view::deferred_block(&self.tables, self.inode).unwrap().is_some();
                 let replica = RecoveredReplica {
-                    measurement: None,
+                    measurement: is_deferred.then(|| Measurement {
+                        length: bytes.len() as u64,
+                        digest: digest(&bytes),
+                        is_complete: false,
+                    }),
                     received: if self.has_lost_hashes || self.is_old { 0 } else { received },
                     starts: Some(starts).filter(|_| !self.is_old),
                     order: order.order_id,

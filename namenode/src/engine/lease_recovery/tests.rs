@@ -102,8 +102,8 @@ fn a_file_waits_for_a_node_that_has_what_readers_saw() {
     assert_eq!(world.closed(), None, "never shorter than readers saw it");
     let stats = RecoveryStats { waiting: 1, stuck: 1, ..RecoveryStats::default() };
     assert_eq!(world.planner.stats(), stats);
-    let (inode, missing) = (world.inode, nodes(&[1]));
-    assert_eq!(world.planner.stuck(9), [StuckFile { inode, missing }]);
+    let [StuckFile { inode, missing, .. }] = &world.planner.stuck(9)[..] else { panic!() };
+    assert_eq!((*inode, missing), (world.inode, &nodes(&[1])));
     world.pass(PARKED_FOR);
     world.settle();
     assert_eq!(world.closed(), None);
@@ -325,6 +325,7 @@ fn what(length: u64) -> Recovering {
         root_value: seen.root_value,
         nodes: nodes(&[1, 2]),
         must_answer: nodes(&[1, 2]),
+        unheard: Vec::new(),
         floor: Floor::Nothing,
     }
 }

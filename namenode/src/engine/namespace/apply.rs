@@ -9,7 +9,7 @@ use super::access::Protocol;
 use super::attributes::{self, acl, census, owners, policy, recount_usage, usage, xattr};
 use super::block_map::{node, replica, restore_guard};
 use super::retry_cache::{Lookup, StaleRequests};
-use super::snapshot::{self, copy_on_write};
+use super::snapshot::{self, copy_on_write, deleted_open_files, lost_bytes};
 use super::transaction::{Finished, Transaction};
 use super::tree::{delete, mkdir, rename, trash};
 use super::write::{
@@ -91,6 +91,7 @@ fn outcome_and_changes(
     erasure::settle(&mut txn)?;
     usage::settle(&mut txn, is_limited)?;
     copy_on_write::keep(&mut txn)?;
+    lost_bytes::settle(&mut txn)?;
     owners::settle(&mut txn, is_limited && owners::is_limited(hadoop::common(change)))?;
     let outcome = Outcome { kind: Some(kind), ..Outcome::default() };
     if let Some(request) = request
@@ -149,9 +150,7 @@ pub(super) fn dispatch(txn: &mut Transaction<'_>, change: &Change) -> Result<Kin
         Change::Object(command) => object::apply(txn, command),
         Change::Erasure(command) => erasure::apply(txn, command),
         Change::Security(command) => security::apply(txn, command),
-        Change::AdoptOpenBlocks(_) => {
-            Err(FsError::Internal { what: "this needs feature level 10".to_owned() }.into())
-        }
+        Change::AdoptOpenBlocks(command) => deleted_open_files::adopt(txn, *command),
         Change::Format(_) => {
             Err(FsError::Internal { what: "format commands are handled earlier".to_owned() }.into())
         }

@@ -9,7 +9,7 @@
 //!
 //! An inode is kept as long as a snapshot contains it. If it is a directory, it keeps the files that are unchanged
 //! since a snapshot, and its other entries are unlinked. If it is a file, it loses the blocks that no snapshot
-//! contains.
+//! contains. It may be in [lease recovery](super::snapshot::deleted_open_files), which never delays the queue.
 
 use doldam_proto::id::{BlockId, InodeId};
 use doldam_proto::wire::outcome::Kind;
@@ -18,6 +18,7 @@ use doldam_proto::wire::{
 };
 
 use super::attributes::xattr;
+use super::snapshot::deleted_open_files;
 use super::snapshot::reclaim::release;
 use super::snapshot::versions::Versions;
 use super::snapshot::visibility::{SnapshotRange, VisibilityResolver};
@@ -102,7 +103,10 @@ fn collect_inode(
     left: &mut usize,
 ) -> Result<bool, NamespaceError> {
     let record = inodes::require(&txn.set, id)?;
-    if record.file.is_some() {
+    if let Some(file) = &record.file {
+        if file.pending.is_some() {
+            deleted_open_files::give_up(txn, id)?;
+        }
         collect_blocks(txn, id, entry, left)?;
     } else {
         collect_directory(txn, id, entry, left)?;
@@ -148,6 +152,8 @@ fn collect_unseen_blocks(
     }
     for (index, block) in next_blocks(txn, id, entry, left)? {
         if !versions.have(&txn.set, index, BlockId(block.block_id))? {
+            // A snapshot that contains the open block also contains all blocks before it.
+            deleted_open_files::give_up(txn, id)?;
             remove(txn, id, index, &block)?;
         }
     }
@@ -173,8 +179,8 @@ fn next_blocks(
     Ok(slice)
 }
 
-/// Aborts the writes in a directory and unlinks its children, up to `left` in total. Keeps files that are unchanged
-/// since a snapshot.
+/// Aborts the writes in a directory and unlinks its children, up to `left` in total. Keeps closed files that are
+/// unchanged since a snapshot.
 fn collect_directory(
     txn: &mut Transaction<'_>,
     id: InodeId,
@@ -221,7 +227,7 @@ fn collectable_entries(
     for (name, id) in names {
         let record = inodes::require(&txn.set, id)?;
         let mut stays = false;
-        if waits && record.file.is_some() {
+        if waits && record.file.is_some() && !deleted_open_files::applies_to(txn, &record) {
             for seen_by in resolver.of_inode(id, &record)? {
                 stays |= is_unchanged_since_snapshot(txn, id, &seen_by)?;
             }

@@ -1,6 +1,8 @@
 //! Creates and deletes directory snapshots. Both take constant time, however large the directory is.
 
 pub(crate) mod copy_on_write;
+pub(crate) mod deleted_open_files;
+pub(crate) mod lost_bytes;
 pub(crate) mod reclaim;
 pub(crate) mod snapshot_view;
 pub(crate) mod versions;

@@ -13,6 +13,7 @@ use doldam_proto::wire::{
 use super::NamespaceError;
 use super::access::{ChangeCheck, Protocol};
 use super::attributes::acl;
+use super::snapshot::deleted_open_files;
 use crate::engine::records::{damaged, garbage, inodes, leases, meta};
 use crate::engine::tables::{Changes, StoreError, Table, Tables, WriteSet};
 
@@ -35,6 +36,8 @@ pub(crate) struct Transaction<'a> {
     pub(super) overwrite_target_gone: bool,
     /// The inode that holds the blocks that this command truncated, in case snapshots contain them.
     pub(super) detached_blocks_inode: Option<InodeId>,
+    /// The file that this command closed without some of its visible bytes.
+    pub(super) shortened_file: Option<InodeId>,
     /// Changes to the totals of directories and their ancestors that do not follow from changed inodes.
     pub(super) added_below: Vec<(InodeId, DirectoryTotals)>,
     /// Whether the command comes from the journal. It then passed the permission checks of the release that wrote it.
@@ -77,6 +80,7 @@ impl<'a> Transaction<'a> {
             replaces_file: false,
             overwrite_target_gone: false,
             detached_blocks_inode: None,
+            shortened_file: None,
             added_below: Vec::new(),
             is_replay,
             client,
@@ -205,22 +209,24 @@ impl<'a> Transaction<'a> {
         Ok(())
     }
 
-    /// Queues an unreachable inode for garbage collection, and releases its lease. The caller must remove its directory
-    /// entry or path reservation.
+    /// Queues an unreachable inode for garbage collection, and takes the lease from its writer. The caller must remove
+    /// its directory entry or path reservation.
     pub(super) fn discard(
         &mut self,
         id: InodeId,
         mut record: InodeRecord,
-    ) -> Result<(), StoreError> {
-        record.parent_id = 0;
-        record.reach = 0;
-        if let Some(file) = &mut record.file
+    ) -> Result<(), NamespaceError> {
+        if deleted_open_files::recover(self, id, &record)? {
+            record = inodes::require(&self.set, id)?;
+        } else if let Some(file) = &mut record.file
             && let Some(write) = file.pending.take()
         {
             let wrong = || damaged(Table::Inodes, format!("the writer of {id} has no id"));
             let client = ClientId::from_slice(&write.client_id).ok_or_else(wrong)?;
             leases::delete(&mut self.set, client, id);
         }
+        record.parent_id = 0;
+        record.reach = 0;
         inodes::put(&mut self.set, id, &record);
         let entry = GarbageRecord { inode_id: id.0, ..GarbageRecord::default() };
         garbage::put(&mut self.set, self.counters.garbage_tail, &entry);
@@ -232,6 +238,11 @@ impl<'a> Transaction<'a> {
     pub(super) fn drop_replica(&mut self, node: u32, block: BlockId, generation: Generation) {
         let (block_id, generation) = (block.0, generation.0);
         self.dropped.push(DroppedReplica { node_id: node, block_id, generation });
+    }
+
+    /// Withdraws this command's deletions of a block's replicas on `nodes`. Those are deleted once they are reported.
+    pub(super) fn spare_replicas(&mut self, block: BlockId, nodes: &[u32]) {
+        self.dropped.retain(|it| it.block_id != block.0 || !nodes.contains(&it.node_id));
     }
 
     /// Records that a block's replicas or replication factor changed.

@@ -37,8 +37,7 @@ pub(crate) use objects::{
     bucket_info, explain_missing, has_uploads, locate_part, object, parts, uploads,
 };
 pub use open_blocks::{
-    LeaseCursor, LeasedFile, OpenBlock, changed_blocks, leased_file, open_blocks_of,
-    open_blocks_on, released_leases,
+    LeasedFile, OpenBlock, changed_blocks, leased_file, open_blocks_of, released_leases,
 };
 pub(crate) use progress::block_progress;
 pub use stripes::{Member, Stripe, stripe};
@@ -53,7 +52,9 @@ pub use writes::{
     lease_holders, open_block, recovering, tail, unfinished_write, writer_of_path, writes_anything,
     writing_block,
 };
-pub(crate) use writes::{is_writing_to, leased_after};
+pub(crate) use writes::{
+    LeaseCursor, is_writing_to, leased_after, leased_page, open_blocks_on, unheard_replica,
+};
 
 use doldam_proto::FsError;
 use doldam_proto::digest::FileDigest;

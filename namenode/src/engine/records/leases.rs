@@ -83,7 +83,7 @@ pub(crate) fn next_client(
     Ok(found)
 }
 
-/// Visits the leases that follow the one of `client` on `inode`.
+/// Visits the leases after that of `client` on `inode`.
 pub(crate) fn scan_after(
     tables: &dyn Tables,
     client: ClientId,

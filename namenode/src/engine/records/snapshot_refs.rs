@@ -30,7 +30,17 @@ pub(crate) fn scan_all(
     tables: &dyn Tables,
     visit: &mut dyn FnMut(InodeId, KeptRecord) -> Flow,
 ) -> Result<(), StoreError> {
-    super::scan(tables, Table::SnapshotRefs, &[], Bound::Unbounded, &mut |key, value| {
+    scan_from(tables, InodeId(0), visit)
+}
+
+/// Like [`scan_all`], but starts at the inode id `first`.
+pub(crate) fn scan_from(
+    tables: &dyn Tables,
+    first: InodeId,
+    visit: &mut dyn FnMut(InodeId, KeptRecord) -> Flow,
+) -> Result<(), StoreError> {
+    let first = first.0.to_be_bytes();
+    super::scan(tables, Table::SnapshotRefs, &[], Bound::Included(&first), &mut |key, value| {
         let id = InodeId(u64::from_be_bytes(exactly(Table::SnapshotRefs, key)?));
         visit(id, decode(Table::SnapshotRefs, bytes::Bytes::copy_from_slice(value))?)
     })

@@ -142,7 +142,7 @@ pub(in crate::engine) fn add(to: &mut DirectoryTotals, more: &DirectoryTotals) {
 }
 
 /// Negates `totals` modulo 2⁶⁴, so that adding the result subtracts them.
-fn complement(mut totals: DirectoryTotals) -> DirectoryTotals {
+pub(in crate::engine) fn complement(mut totals: DirectoryTotals) -> DirectoryTotals {
     for field in fields(&mut totals) {
         *field = field.wrapping_neg();
     }

@@ -39,7 +39,7 @@ pub(crate) fn marker(key: &str) -> Change {
     command(key, ObjectChange::PutMarker(PutMarker { permissions: 0o755, ..PutMarker::default() }))
 }
 
-fn remove(key: &str) -> Change {
+pub(crate) fn remove(key: &str) -> Change {
     command(key, ObjectChange::Delete(Conditions::default()))
 }
 

@@ -189,7 +189,7 @@ fn keep_block(
 }
 
 /// Returns the id, length and hashes of a block's visible content, or `None` if readers see none of it.
-fn content(block: &BlockRecord) -> Option<BlockRecord> {
+pub(super) fn content(block: &BlockRecord) -> Option<BlockRecord> {
     let seen = seen(block)?;
     Some(BlockRecord {
         block_id: block.block_id,
@@ -292,7 +292,7 @@ pub(crate) fn with_current_locations(
     then: BlockRecord,
 ) -> Result<BlockRecord, StoreError> {
     let Some((inode, index)) = block_owners::get(tables, BlockId(then.block_id))? else {
-        return Ok(then); // The block was lost in a power failure of all its datanodes.
+        return Ok(then); // An older release recorded that a power failure lost the block.
     };
     let missing = || damaged(Table::Blocks, format!("block {} belongs to no file", then.block_id));
     let now = blocks::get(tables, inode, index)?.ok_or_else(missing)?;

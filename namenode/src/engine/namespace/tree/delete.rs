@@ -56,7 +56,7 @@ pub(crate) fn unlink(
     place: &Place<'_>,
     id: InodeId,
     record: InodeRecord,
-) -> Result<(), StoreError> {
+) -> Result<(), NamespaceError> {
     children::delete(&mut txn.set, place.parent, place.name);
     txn.count_unlinked(&record)?;
     txn.discard(id, record)

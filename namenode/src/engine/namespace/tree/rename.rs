@@ -91,7 +91,7 @@ fn unlink_target(
         }
         (false, false) | (true, true) => {}
     }
-    Ok(unlink(txn, to, existing, record)?)
+    unlink(txn, to, existing, record)
 }
 
 #[cfg(test)]

@@ -5,10 +5,9 @@ use std::ops::Bound;
 use doldam_proto::id::{BlockId, ClientId, Generation, InodeId, NodeId};
 use doldam_proto::wire::BlockRecord;
 
-use super::writes::is_open_on;
 use crate::engine::namespace::write::lease_recovery::NAMENODE;
 use crate::engine::namespace::write::open_block::in_progress;
-use crate::engine::records::{BREAK, CONTINUE, blocks, inodes, leases};
+use crate::engine::records::{CONTINUE, blocks, inodes, leases};
 use crate::engine::tables::{Changes, StoreError, Table, Tables};
 
 /// A block that is being written.
@@ -33,25 +32,6 @@ pub struct LeasedFile {
     pub owner: String,
     /// The file's block size in bytes.
     pub block_bytes: u64,
-}
-
-/// A position in a scan of all open files.
-///
-/// The files in lease recovery come last. A file whose recovery begins during the scan is then not missed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct LeaseCursor {
-    client: ClientId,
-    inode: InodeId,
-}
-
-impl LeaseCursor {
-    /// The start of the scan. The namenode's id is the lowest, so this precedes the leases of all clients.
-    pub const START: Self = Self { client: NAMENODE, inode: InodeId(u64::MAX) };
-    const RECOVERIES: Self = Self { client: NAMENODE, inode: InodeId(0) };
-
-    fn is_at_recoveries(self) -> bool {
-        self.client == NAMENODE && self != Self::START
-    }
 }
 
 /// Receives a block with its file and its index in that file.
@@ -113,38 +93,6 @@ pub fn open_blocks_of(
         })?;
         CONTINUE
     })
-}
-
-/// Examines up to `files_max` open files after `cursor`. Returns the blocks that they are writing to `node`, and the
-/// cursor for the next call unless the scan is complete.
-///
-/// # Errors
-/// If the store fails.
-pub fn open_blocks_on(
-    tables: &dyn Tables,
-    node: NodeId,
-    cursor: LeaseCursor,
-    files_max: usize,
-) -> Result<(Vec<BlockId>, Option<LeaseCursor>), StoreError> {
-    let mut found = Vec::new();
-    let mut files = 0;
-    let mut next = (!cursor.is_at_recoveries()).then_some(LeaseCursor::RECOVERIES);
-    leases::scan_after(tables, cursor.client, cursor.inode, &mut |client, inode| {
-        if cursor.is_at_recoveries() && client != NAMENODE {
-            return BREAK;
-        }
-        blocks::scan(tables, inode, 0, &mut |_, block| {
-            found.extend(is_open_on(&block, node.0).then_some(BlockId(block.block_id)));
-            CONTINUE
-        })?;
-        files += 1;
-        if files < files_max {
-            return CONTINUE;
-        }
-        next = Some(LeaseCursor { client, inode });
-        BREAK
-    })?;
-    Ok((found, next))
 }
 
 /// Returns a file as `changes` leave it in `tables`, if a client then holds its lease.

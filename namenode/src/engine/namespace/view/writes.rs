@@ -2,9 +2,10 @@
 
 use doldam_proto::digest::{ChainingValue, FileDigest};
 use doldam_proto::file::Durability;
+use doldam_proto::fingerprint::ReplicaId;
 use doldam_proto::id::{BlockId, ClientId, Generation, InodeId, NodeId};
 use doldam_proto::path::FsPath;
-use doldam_proto::wire::BlockRecord;
+use doldam_proto::wire::{BlockRecord, UnheardNode};
 
 use super::blocks::{Block, block, find};
 use crate::engine::cluster::capacity::Writer;
@@ -301,6 +302,8 @@ pub struct Recovering {
     pub nodes: Vec<NodeId>,
     /// The datanodes that may have the visible bytes. All must respond before those bytes count as lost.
     pub must_answer: Vec<NodeId>,
+    /// The datanodes that may have more flushed bytes than are visible.
+    pub unheard: Vec<NodeId>,
     /// The prefix of the block that is on stable storage.
     pub floor: Floor,
 }
@@ -355,8 +358,20 @@ pub fn recovering(tables: &dyn Tables, inode: InodeId) -> Result<Option<Recoveri
         root_value: FileDigest::from_slice(&flushed.root_value),
         nodes,
         must_answer,
+        unheard: node_ids(&flushed.unheard),
         floor: Floor::of(&record).ok_or_else(wrong)?,
     }))
+}
+
+/// If `replica` predates a lease recovery that did not hear from `node`, returns the block's file and that recovery.
+pub(crate) fn unheard_replica(
+    tables: &dyn Tables,
+    node: NodeId,
+    replica: &ReplicaId,
+) -> Result<Option<(InodeId, UnheardNode)>, StoreError> {
+    let Some((inode, _, record)) = find(tables, replica.block)? else { return Ok(None) };
+    let is_it = |it: &UnheardNode| it.node_id == node.0 && replica.generation.0 <= it.generation;
+    Ok(record.unheard.into_iter().find(is_it).map(|unheard| (inode, unheard)))
 }
 
 /// Returns up to `max` files in lease recovery with inode ids above `after`, in id order.
@@ -426,6 +441,54 @@ pub fn writes_anything(tables: &dyn Tables, client: ClientId) -> Result<bool, St
     Ok(any)
 }
 
+/// The position of a search through all leases.
+///
+/// The namenode's own leases come last. So a search also finds the files that enter lease recovery meanwhile.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct LeaseCursor(ClientId, InodeId);
+
+impl LeaseCursor {
+    pub(crate) const START: Self = Self(NAMENODE, InodeId(u64::MAX));
+}
+
+/// Returns up to `max` files that are being written, and the position after them unless the search is complete.
+pub(crate) fn leased_page(
+    tables: &dyn Tables,
+    after: LeaseCursor,
+    max: usize,
+) -> Result<(Vec<InodeId>, Option<LeaseCursor>), StoreError> {
+    if after.0 == NAMENODE && after != LeaseCursor::START {
+        let found = in_recovery(tables, after.1, max)?;
+        let next = found.get(max - 1).map(|last| LeaseCursor(NAMENODE, *last));
+        return Ok((found, next));
+    }
+    let mut found = Vec::new();
+    let mut next = LeaseCursor(NAMENODE, InodeId(0));
+    leases::scan_after(tables, after.0, after.1, &mut |client, inode| {
+        found.push(inode);
+        if found.len() < max {
+            return CONTINUE;
+        }
+        next = LeaseCursor(client, inode);
+        BREAK
+    })?;
+    Ok((found, Some(next)))
+}
+
+/// Returns the blocks of the file `inode` that are being written to `node`.
+pub(crate) fn open_blocks_on(
+    tables: &dyn Tables,
+    inode: InodeId,
+    node: NodeId,
+) -> Result<Vec<BlockId>, StoreError> {
+    let mut found = Vec::new();
+    blocks::scan(tables, inode, 0, &mut |_, block| {
+        found.extend(is_open_on(&block, node.0).then_some(BlockId(block.block_id)));
+        CONTINUE
+    })?;
+    Ok(found)
+}
+
 /// Returns the lowest `max` inode ids above `after` among the files that are being written.
 pub(crate) fn leased_after(
     tables: &dyn Tables,
@@ -458,7 +521,7 @@ pub(crate) fn is_writing_to(
 }
 
 /// Whether `node` has or is receiving uncommitted data of this block.
-pub(super) fn is_open_on(block: &BlockRecord, node: u32) -> bool {
+fn is_open_on(block: &BlockRecord, node: u32) -> bool {
     let finished = block.open.as_ref().and_then(|open| open.commit.as_ref());
     in_progress(block).is_some_and(|writing| writing.targets.contains(&node))
         || finished.is_some_and(|commit| commit.node_ids.contains(&node))

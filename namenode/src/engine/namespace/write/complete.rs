@@ -163,7 +163,7 @@ fn replace_file(
     check_expected(path, file, &write.expected_digest)?;
     object::check_file(object::conditions_of(write), path, Some(file))?;
     txn.count_unlinked(&record)?;
-    Ok(txn.discard(existing, record)?)
+    txn.discard(existing, record)
 }
 
 #[cfg(test)]

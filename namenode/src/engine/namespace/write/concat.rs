@@ -150,7 +150,7 @@ fn delete(txn: &mut Transaction<'_>, path: &FsPath) -> Result<(), NamespaceError
     let inode = found.ok_or_else(|| not_found(path))?;
     let record = inodes::require(&txn.set, inode)?;
     txn.touch_directory(place.parent)?;
-    Ok(unlink(txn, &place, inode, record)?)
+    unlink(txn, &place, inode, record)
 }
 
 #[cfg(test)]

@@ -63,6 +63,9 @@ pub(crate) fn catch_up(
     let Some(mut flushed) = deferred(&block).filter(is_meant).cloned() else { return done };
     // A pipeline that has not been superseded can still acknowledge flushes.
     flushed.deferred = !command.ends_deferral || newest(&block) == flushed.generation;
+    if !flushed.deferred {
+        flushed.unheard.clone_from(&command.unheard);
+    }
     if let Some(longer) = command.longer.clone().filter(|it| it.length > flushed.length) {
         check_content(txn, &write, index, &longer.clone().try_into().map_err(FsError::from)?)?;
         let wire::BlockCommit { length, chaining_value, root_value, .. } = longer;

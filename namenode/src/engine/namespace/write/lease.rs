@@ -113,7 +113,7 @@ pub(crate) fn abort_write(
     record: InodeRecord,
 ) -> Result<(), NamespaceError> {
     release(txn, inode, &record)?;
-    Ok(txn.discard(inode, record)?)
+    txn.discard(inode, record)
 }
 
 /// Releases the lease and the path reservation of a write that is completed or aborted.

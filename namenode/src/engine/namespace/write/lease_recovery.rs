@@ -5,15 +5,17 @@
 //! client [`NAMENODE`], so the durable state lists the files that await recovery.
 //!
 //! The file keeps all bytes that readers saw, unless they are *lost*: every node that may have them has responded
-//! without them. Then the file ends at or after its synced length.
+//! without them. Then the file ends at or after its synced length, also in its
+//! [snapshots](crate::engine::namespace::snapshot::lost_bytes).
 
 use doldam_proto::FsError;
 use doldam_proto::block::BlockCommit;
 use doldam_proto::id::{ClientId, InodeId};
+use doldam_proto::limits::REPLICATION_MAX;
 use doldam_proto::wire::outcome::Kind;
 use doldam_proto::wire::{
     BeginRecoveryCommand, BlockRecord, FileRecord, FinishRecoveryCommand, InodeRecord,
-    PendingWrite, RecoveryOutcome,
+    PendingWrite, RecoveryOutcome, UnheardNode,
 };
 
 use super::block::{commit_all, mismatch, mismatch_of, own_block, remove};
@@ -59,6 +61,7 @@ pub(crate) fn finish(
     let mut write = find_write(&txn.set, InodeId(command.inode_id))?
         .filter(|write| write.pending.client_id == NAMENODE.0.as_slice())
         .ok_or_else(lost)?;
+    txn.shortened_file = command.lost.then_some(write.id);
     let Some(wire) = &command.block else { return finish_without_block(txn, write, command) };
     let commit = BlockCommit::try_from(wire.clone()).map_err(FsError::from)?;
     let (index, before) = own_block(txn, &write, commit.id, commit.generation)?;
@@ -74,10 +77,32 @@ pub(crate) fn finish(
     }
     commit_all(txn, &mut write, std::slice::from_ref(wire))?;
     txn.committed_late(commit.id);
+    note_unheard(txn, &write, &commit, &command.unheard)?;
     let length = u64::from(index) * write.file.block_bytes + commit.length;
     let content = settle(txn, &write, length, Purpose::Close)?;
     close(txn, write, length, &content)?;
     Ok(Kind::Recovery(RecoveryOutcome::default()))
+}
+
+/// Records the datanodes that may have more flushed bytes than `commit`. Their replicas are deleted only after they
+/// have been reported, so that a loss is counted.
+fn note_unheard(
+    txn: &mut Transaction<'_>,
+    write: &Write,
+    commit: &BlockCommit,
+    nodes: &[u32],
+) -> Result<(), NamespaceError> {
+    if nodes.is_empty() {
+        return Ok(());
+    }
+    let (index, mut block) = own_block(txn, write, commit.id, commit.generation)?;
+    let generation = commit.generation.0;
+    let unheard = |node: &u32| UnheardNode { node_id: *node, generation, kept: commit.length };
+    block.unheard.extend(nodes.iter().map(unheard));
+    block.unheard.drain(..block.unheard.len().saturating_sub(REPLICATION_MAX as usize));
+    blocks::put(&mut txn.set, write.id, index, &block);
+    txn.spare_replicas(commit.id, nodes);
+    Ok(())
 }
 
 /// Handles the loss of a block's flushed bytes: lowers its visible length to the synced length.

@@ -1,6 +1,6 @@
-//! Flushes, syncs, appends to, truncates, abandons and recovers one file with real bytes, and compares it with a model.
-//! The model tracks the visible bytes, how many of them are durable, and the bytes in each snapshot. After each step,
-//! the file's length, digest and blocks must match the model.
+//! Flushes, syncs, appends to, truncates, abandons, recovers and deletes one file with real bytes, and compares it with
+//! a model. The model tracks the visible bytes, how many of them are durable, and the bytes in each snapshot. After
+//! each step, the file's length, digest and blocks must match the model.
 
 use std::collections::BTreeMap;
 
@@ -16,6 +16,7 @@ use proptest::prelude::*;
 use proptest::sample::Index;
 
 use super::open_block::{InProgress, in_progress};
+use crate::engine::namespace::snapshot::deleted_open_files::tests::adopt;
 use crate::engine::namespace::snapshot::tests::{delete_snapshot, snapshot};
 use crate::engine::namespace::testing::world::{
     BLOCK, World, append_command, appended, complete, create, created, delete, path, recover,
@@ -102,6 +103,10 @@ struct Pair {
     /// The file's bytes in each snapshot.
     snapshots: BTreeMap<String, Vec<u8>>,
     snapshots_made: u32,
+    /// The snapshots that were taken since the file was last opened. Only they can contain unsynced bytes.
+    recent_snapshots: Vec<String>,
+    /// Whether commands have the effects that they had before feature level 10.
+    is_old_release: bool,
 }
 
 fn tree(start: usize, bytes: &[u8]) -> BlockTree {
@@ -143,6 +148,45 @@ impl Pair {
             contents: BTreeMap::new(),
             snapshots: BTreeMap::new(),
             snapshots_made: 0,
+            recent_snapshots: Vec::new(),
+            is_old_release: true,
+        }
+    }
+
+    fn upgrade(&mut self) {
+        adopt(&mut self.world);
+        self.is_old_release = false;
+    }
+
+    /// Deletes the file in any state, collects `collected` items of garbage, and finishes lease recovery with `last`.
+    fn delete(&mut self, collected: u32, last: &Op) {
+        if self.shown.is_none() {
+            return self.step(&Op::Abandon);
+        }
+        self.world.request(1, delete("/f", false)).unwrap();
+        if self.state == State::Writing {
+            self.left();
+        }
+        for _ in 0..collected {
+            self.world.collect(1);
+        }
+        self.upgrade();
+        self.compare_snapshots();
+        for op in [last, &Op::Finish { more: 0 }] {
+            if view::recovering(&self.world.tables, InodeId(self.inode)).unwrap().is_some() {
+                match op {
+                    Op::Lose { more } => self.lose(*more as usize),
+                    _ => self.finish(1),
+                }
+            }
+        }
+        self.world.collect_all(3);
+        for id in view::blocks_after(&self.world.tables, BlockId(0), 99).unwrap() {
+            let block = view::block(&self.world.tables, id).unwrap();
+            assert!(
+                block.is_some_and(|it| !it.being_written && !it.unlinked),
+                "{id} is not repaired"
+            );
         }
     }
 
@@ -223,6 +267,7 @@ impl Pair {
 
     fn open(&mut self, cut: Option<u32>) {
         self.state = State::Writing;
+        self.recent_snapshots.clear();
         let Some(shown) = &self.shown else {
             self.inode = created(self.world.request(1, create("/f")).unwrap()).inode_id;
             self.bytes.clear();
@@ -339,6 +384,7 @@ impl Pair {
         self.snapshots_made += 1;
         let name = format!("s{}", self.snapshots_made);
         self.world.request(1, snapshot("/", &name)).unwrap();
+        self.recent_snapshots.push(name.clone());
         self.snapshots.insert(name, self.shown.clone().unwrap());
     }
 
@@ -346,8 +392,14 @@ impl Pair {
         let shown = self.shown.as_ref().unwrap().len();
         if self.durable < shown {
             let length = (self.durable + more).min(shown - 1);
-            // Stop checking snapshots that contain the lost bytes.
-            self.snapshots.retain(|_, seen| seen.len() <= length);
+            let is_old_release = self.is_old_release;
+            self.snapshots.retain(|name, seen| {
+                let has_lost = self.recent_snapshots.contains(name) && seen.len() > length;
+                if has_lost {
+                    seen.truncate(length);
+                }
+                !(has_lost && is_old_release)
+            });
             self.end(length, true);
         }
     }
@@ -359,6 +411,7 @@ impl Pair {
         for (name, seen) in &self.snapshots {
             let then = self.world.stat(&format!("/.snapshot/{name}"));
             assert!(!then.is_same_below(&now) || self.shown.as_ref() == Some(seen), "{name}");
+            assert_eq!(then.below.unwrap().bytes, seen.len() as u64, "{name}");
             let text = path(&format!("/.snapshot/{name}/f"));
             let located = view::locate(&self.world.tables, &text, 0, 0, InodeId(0)).unwrap();
             assert_eq!(located.status.length, seen.len() as u64, "{name}");
@@ -397,20 +450,22 @@ impl Pair {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(128))]
+    #![proptest_config(ProptestConfig::with_cases(256))]
     #[test]
-    fn a_file_is_what_the_model_says_byte_for_byte(ops in prop::collection::vec(op(), 1..60)) {
+    fn a_file_is_what_the_model_says_byte_for_byte(
+        ops in prop::collection::vec(op(), 1..60),
+        upgrade_at in prop_oneof![2 => Just(0), 1 => 0..120_usize],
+        collected in 0..8_u32,
+        last in prop_oneof![Just(Op::Finish { more: 1 }), (0..3_u32).prop_map(|more| Op::Lose { more })],
+    ) {
         let mut pair = Pair::new();
-        for op in &ops {
+        for (number, op) in ops.iter().enumerate() {
+            if number == upgrade_at {
+                pair.upgrade();
+            }
             pair.step(op);
         }
-        for op in [Op::Abandon, Op::Lose { more: 0 }, Op::Finish { more: 0 }] {
-            pair.step(&op);
-        }
-        if pair.shown.is_some() {
-            pair.world.request(1, delete("/f", false)).unwrap();
-        }
-        pair.world.collect_all(3);
+        pair.delete(collected, &last);
         pair.compare_snapshots();
         for made in 1..=pair.snapshots_made {
             let name = format!("s{made}");

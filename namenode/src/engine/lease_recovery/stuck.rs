@@ -1,0 +1,94 @@
+//! Describes why a file's lease recovery cannot finish, and what an administrator can do about it.
+
+use std::collections::BTreeMap;
+
+use doldam_proto::id::{BlockId, InodeId, NodeId};
+
+use crate::engine::cluster::Cluster;
+use crate::engine::namespace::view::Recovering;
+
+/// Parts of the errors with which datanodes of all releases, and their operating systems, report a full disk.
+const FULL_DISK_ERRORS: [&str; 4] =
+    ["free space", "no free inodes", "no space left", "quota exceeded"];
+
+/// A file whose last lease recovery attempt has failed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StuckFile {
+    /// The file's inode id.
+    pub inode: InodeId,
+    /// The file's last block.
+    pub block: BlockId,
+    /// The datanodes that may have the flushed bytes, and did not respond or failed. If empty, all responded and even
+    /// the synced bytes are lost.
+    pub missing: Vec<NodeId>,
+    /// All datanodes that may have part of the block. The return of any of them triggers a retry.
+    pub(super) nodes: Vec<NodeId>,
+    /// The errors of the datanodes whose command failed.
+    pub(super) errors: BTreeMap<NodeId, String>,
+    /// Whether recovery continues without the missing datanodes after a while.
+    pub(super) gives_up: bool,
+}
+
+impl StuckFile {
+    pub(super) fn new(what: &Recovering, missing: Vec<NodeId>) -> Self {
+        Self {
+            inode: what.inode,
+            block: what.block,
+            missing,
+            nodes: what.nodes.clone(),
+            errors: BTreeMap::new(),
+            gives_up: false,
+        }
+    }
+
+    /// Whether the two differ at most in the wording of errors, which name the generation stamp of each attempt.
+    pub(super) fn has_same_cause(&self, other: &Self) -> bool {
+        let kinds = |file: &Self| -> Vec<(NodeId, bool)> {
+            file.errors.iter().map(|(node, error)| (*node, is_full_disk(error))).collect()
+        };
+        self.missing == other.missing
+            && self.gives_up == other.gives_up
+            && kinds(self) == kinds(other)
+    }
+
+    /// Returns the cause and the next step.
+    pub fn why(&self, cluster: &Cluster) -> String {
+        if self.missing.is_empty() {
+            return "even its synced data is missing; restore a disk that has it, or delete the file and its \
+                    snapshots"
+                .to_owned();
+        }
+        let mut full = Vec::new();
+        let mut offline = Vec::new();
+        let mut causes = Vec::new();
+        for node in &self.missing {
+            let name = cluster.address(*node);
+            let name = name.map_or_else(|| format!("datanode {node}"), |it| it.to_string());
+            match self.errors.get(node) {
+                Some(error) if is_full_disk(error) => full.push(name),
+                Some(error) => causes.push(format!("{name} failed: {error}")),
+                None => offline.push(name),
+            }
+        }
+        if !full.is_empty() {
+            causes.push(format!(
+                "the disks of {} are full, so the last block cannot be finalized; free space on one of them",
+                full.join(", ")
+            ));
+        }
+        if !offline.is_empty() {
+            let offline = offline.join(", ");
+            causes.push(if self.gives_up {
+                format!("waiting up to a minute for {offline}, which may have more flushed data")
+            } else {
+                format!("waiting for {offline}, which may have the flushed data")
+            });
+        }
+        causes.join("; ")
+    }
+}
+
+fn is_full_disk(error: &str) -> bool {
+    let error = error.to_lowercase();
+    FULL_DISK_ERRORS.iter().any(|part| error.contains(part))
+}
