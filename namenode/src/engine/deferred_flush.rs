@@ -55,7 +55,8 @@ impl Absent {
     pub(crate) fn among(nodes: &[NodeId], cluster: &Cluster) -> Self {
         let mut absent = Self::default();
         for id in nodes {
-            match cluster.node(*id) {
+            let is_forgotten = cluster.forgotten().any(|node| node.identity.id == *id);
+            match cluster.node(*id).filter(|_| !is_forgotten) {
                 None => absent.forgotten.insert(*id),
                 Some(node)
                     if node.standing() == Liveness::Dead
