@@ -10,8 +10,8 @@ use doldam_proto::limits::{GRPC_MESSAGE_BYTES_MAX, PROTOCOL_VERSION, REPORT_BUCK
 use doldam_proto::wire::datanode_service_client::DatanodeServiceClient;
 use doldam_proto::wire::order::Kind;
 use doldam_proto::wire::{
-    BucketHash, BucketListing, DatanodeMessage, NamenodeMessage, RegisterRequest, ReplicaEntry,
-    VolumeStatus,
+    BucketHash, BucketListing, DatanodeMessage, NamenodeMessage, RegisterNodeCommand,
+    RegisterRequest, ReplicaEntry, VolumeStatus,
 };
 use doldam_runtime::grpc::channel;
 use doldam_runtime::net::Net;
@@ -53,10 +53,7 @@ pub(crate) struct Place {
 /// A simulated datanode with its heartbeat stream.
 pub(crate) struct Datanode {
     id: u32,
-    epoch: u64,
-    heartbeat: Duration,
-    outbound: mpsc::Sender<DatanodeMessage>,
-    inbound: Streaming<NamenodeMessage>,
+    link: Link,
     sums: Vec<Fingerprint>,
     place: Place,
     replicas: u64,
@@ -67,15 +64,25 @@ pub(crate) struct Datanode {
     unlisted: usize,
 }
 
-impl Datanode {
-    /// Registers with the namenode, and opens the heartbeat stream.
-    pub(crate) async fn join(place: Place) -> Outcome<Self> {
-        let number = first_node(place.group) + place.member;
-        let channel = channel(Arc::clone(&place.net), &place.address, TIMEOUT)?;
-        let mut client = DatanodeServiceClient::new(channel)
+/// A datanode's heartbeat stream.
+pub(crate) struct Link {
+    pub(crate) epoch: u64,
+    pub(crate) heartbeat: Duration,
+    pub(crate) outbound: mpsc::Sender<DatanodeMessage>,
+    pub(crate) inbound: Streaming<NamenodeMessage>,
+}
+
+impl Link {
+    /// Registers the datanode `number`, which the namenode already knows, and opens its heartbeat stream.
+    pub(crate) async fn open(
+        net: Arc<dyn Net>,
+        namenode: &str,
+        number: u32,
+        known: RegisterNodeCommand,
+    ) -> Outcome<Self> {
+        let mut client = DatanodeServiceClient::new(channel(net, namenode, TIMEOUT)?)
             .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
             .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX);
-        let known = registration(number);
         let request = RegisterRequest {
             protocol_version: PROTOCOL_VERSION,
             node_uuid: known.node_uuid,
@@ -89,12 +96,34 @@ impl Datanode {
             return Err(format!("datanode {number} is now {}", registered.node_id).into());
         }
         let (outbound, messages) = mpsc::channel(MESSAGES_WAITING);
-        let mut node = Self {
-            id: number,
+        Ok(Self {
             epoch: registered.epoch,
             heartbeat: Duration::from_millis(registered.heartbeat_ms.into()),
             outbound,
             inbound: client.heartbeat(messages).await?.into_inner(),
+        })
+    }
+}
+
+/// Returns the state of a data directory that has this many replicas, and plenty of free space.
+pub(crate) fn status(replicas: u64) -> VolumeStatus {
+    let used = replicas * BLOCK_LENGTH;
+    VolumeStatus {
+        path: "/data".to_owned(),
+        capacity: used + (1 << 40),
+        used,
+        available: 1 << 40,
+        ..VolumeStatus::default()
+    }
+}
+
+impl Datanode {
+    /// Registers with the namenode, and opens the heartbeat stream.
+    pub(crate) async fn join(place: Place) -> Outcome<Self> {
+        let id = first_node(place.group) + place.member;
+        let mut node = Self {
+            id,
+            link: Link::open(Arc::clone(&place.net), &place.address, id, registration(id)).await?,
             sums: Vec::new(),
             place,
             replicas: 0,
@@ -115,13 +144,13 @@ impl Datanode {
     ) -> Outcome<()> {
         // Stagger the datanodes' heartbeats across the interval.
         let members = f64::from(GROUPS[self.place.group]);
-        let apart = self.heartbeat.mul_f64(f64::from(self.place.member) / members);
+        let apart = self.link.heartbeat.mul_f64(f64::from(self.place.member) / members);
         let start = tokio::time::Instant::now() + apart;
-        let mut beat = tokio::time::interval_at(start, self.heartbeat);
+        let mut beat = tokio::time::interval_at(start, self.link.heartbeat);
         loop {
             tokio::select! {
                 _ = beat.tick() => self.beat().await?,
-                message = self.inbound.message() => {
+                message = self.link.inbound.message() => {
                     let message = message?.ok_or("the namenode ended a heartbeat stream")?;
                     if self.obey(message).await? {
                         answered.send(()).await?;
@@ -166,18 +195,11 @@ impl Datanode {
         if self.question != Question::Nothing {
             sum = other_than(sum);
         }
-        let used = self.replicas * BLOCK_LENGTH;
         DatanodeMessage {
             node_id: self.id,
-            epoch: self.epoch,
+            epoch: self.link.epoch,
             sequence: self.sequence,
-            volumes: vec![VolumeStatus {
-                path: "/data".to_owned(),
-                capacity: used + (1 << 40),
-                used,
-                available: 1 << 40,
-                ..VolumeStatus::default()
-            }],
+            volumes: vec![status(self.replicas)],
             fingerprint: sum.to_bytes().to_vec().into(),
             replica_count: self.replicas,
             ..DatanodeMessage::default()
@@ -186,7 +208,7 @@ impl Datanode {
 
     async fn beat(&mut self) -> Outcome<()> {
         let message = self.message();
-        Ok(self.outbound.send(message).await?)
+        Ok(self.link.outbound.send(message).await?)
     }
 
     /// Executes the namenode's commands. Returns `true` if they finish the investigation of the faked block report
@@ -228,7 +250,7 @@ impl Datanode {
         // If the datanode has no replicas, no mismatch could be faked, so the investigation is already finished.
         let is_answered = self.is_answered();
         let message = DatanodeMessage { buckets_answered: true, buckets, ..self.message() };
-        self.outbound.send(message).await?;
+        self.link.outbound.send(message).await?;
         Ok(is_answered)
     }
 
@@ -242,7 +264,7 @@ impl Datanode {
         self.unlisted = self.unlisted.saturating_sub(buckets.len());
         let is_answered = self.is_answered();
         let message = DatanodeMessage { listings, ..self.message() };
-        self.outbound.send(message).await?;
+        self.link.outbound.send(message).await?;
         Ok(is_answered)
     }
 

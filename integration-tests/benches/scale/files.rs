@@ -132,7 +132,7 @@ async fn make(dir: &Path, files: u64) -> Outcome<Result<f64, String>> {
         let needed = needed.div_ceil(1 << 30);
         return Ok(Err(format!("needs {needed} GiB of free disk, and there are {}", free >> 30)));
     }
-    fill(&Filling { dir: dir.to_owned(), files, flat: false }).await
+    fill(&Filling { dir: dir.to_owned(), files, flat: false, racks: false }).await
 }
 
 /// Populates a namenode directory. Returns the seconds taken, or a message if it timed out.

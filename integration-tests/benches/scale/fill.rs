@@ -21,11 +21,11 @@ use doldam_runtime::tasks::BackgroundTasks;
 use futures::StreamExt;
 use prometheus_client::registry::Registry;
 
-use crate::Outcome;
 use crate::tree::{
-    BLOCK_LENGTH, FILES_PER_DIRECTORY, GENERATION, GROUPS, ROOT, directory_of, node_count,
-    nodes_of, path_of,
+    BLOCK_LENGTH, FILES_PER_DIRECTORY, GENERATION, ROOT, directory_of, node_count, nodes_of,
+    path_of,
 };
+use crate::{Outcome, rack_loss};
 
 /// The number of files that are created concurrently.
 const IN_FLIGHT: usize = 1024;
@@ -49,6 +49,9 @@ pub(crate) struct Filling {
     /// Create empty files, all in one directory.
     #[arg(long)]
     pub(crate) flat: bool,
+    /// Place three replicas of each block in two of several racks.
+    #[arg(long)]
+    pub(crate) racks: bool,
 }
 
 /// Returns the directory that holds the files created with [`Filling::flat`].
@@ -65,6 +68,9 @@ impl Filling {
         command.args(["--files", &self.files.to_string()]);
         if self.flat {
             command.arg("--flat");
+        }
+        if self.racks {
+            command.arg("--racks");
         }
         let mut process = command.spawn()?;
         let deadline = tokio::time::Instant::now() + time;
@@ -98,7 +104,14 @@ impl Filling {
     }
 
     async fn fill(&self, driver: &Driver) -> Outcome<()> {
-        let nodes = (1..=node_count()).map(|number| register(driver, number));
+        let count = if self.racks { rack_loss::DATANODES } else { node_count() };
+        let nodes = (1..=count).map(|number| {
+            let mut known = registration(number);
+            if self.racks {
+                known.rack = rack_loss::rack_of(number);
+            }
+            register(driver, number, known)
+        });
         let mut registered = futures::stream::iter(nodes).buffered(IN_FLIGHT);
         while let Some(node) = registered.next().await {
             node?;
@@ -144,10 +157,12 @@ impl Filling {
         } else {
             path_of(number)
         };
-        let targets = if self.flat { Vec::new() } else { nodes_of(block) };
+        let placed = if self.racks { rack_loss::nodes_of(block) } else { nodes_of(block) };
+        let replication = placed.len() as u32;
+        let targets = if self.flat { Vec::new() } else { placed };
         let create = CreateCommand {
             path,
-            replication: GROUPS.len() as u32,
+            replication,
             block_bytes: doldam_proto::limits::BLOCK_BYTES_DEFAULT,
             holder: "scale".to_owned(),
             allocate_first: !self.flat,
@@ -172,9 +187,12 @@ impl Filling {
     }
 }
 
-pub(crate) async fn register(driver: &Driver, number: u32) -> Outcome<()> {
-    let change = Change::RegisterNode(registration(number));
-    let outcome = driver.propose(None, change).await?;
+pub(crate) async fn register(
+    driver: &Driver,
+    number: u32,
+    known: RegisterNodeCommand,
+) -> Outcome<()> {
+    let outcome = driver.propose(None, Change::RegisterNode(known)).await?;
     match outcome.kind {
         Some(Kind::RegisterNode(registered)) if registered.node_id == number => Ok(()),
         other => Err(format!("datanode {number} was registered as {other:?}").into()),

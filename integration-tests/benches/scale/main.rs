@@ -12,6 +12,7 @@
 //! - [`heartbeats`]: 1 to 1,000 datanodes that together hold ten million blocks.
 //! - [`streams`]: transfers with 1 to 64 concurrent streams.
 //! - [`stripes`]: the metadata and the scan of one and ten million erasure-coded blocks.
+//! - [`rack_loss`]: re-replication after the loss of a rack, with a million blocks.
 
 #![expect(clippy::print_stdout, reason = "its output")]
 
@@ -24,6 +25,7 @@ mod listing;
 mod load;
 mod machine;
 mod namenode;
+mod rack_loss;
 mod streams;
 mod stripes;
 mod tree;
@@ -76,6 +78,8 @@ enum Part {
     Streams,
     /// Measure the cost of erasure-coded blocks for the namenode.
     Stripes,
+    /// Measure re-replication after the loss of a rack.
+    RackLoss,
     /// Populate a namenode directory. Used internally by the other parts.
     #[command(hide = true)]
     Fill(fill::Filling),
@@ -175,7 +179,14 @@ async fn run(arguments: &Arguments) -> Outcome<()> {
         Some(Part::Fill(filling)) => return filling.run().await,
         Some(Part::List(listing)) => return listing.run().await,
         Some(part) => vec![part.clone()],
-        None => vec![Part::Streams, Part::Listing, Part::Files, Part::Heartbeats, Part::Stripes],
+        None => vec![
+            Part::Streams,
+            Part::Listing,
+            Part::Files,
+            Part::Heartbeats,
+            Part::Stripes,
+            Part::RackLoss,
+        ],
     };
     let plan = Plan::of(arguments)?;
     for part in parts {
@@ -188,6 +199,9 @@ async fn run(arguments: &Arguments) -> Outcome<()> {
             }
             Part::Streams => plan.write("streams", &before, &streams::measure(&plan).await?)?,
             Part::Stripes => plan.write("stripes", &before, &stripes::measure(&plan).await?)?,
+            Part::RackLoss => {
+                plan.write("rack-loss", &before, &rack_loss::measure(&plan).await?)?
+            }
             Part::Fill(_) | Part::List(_) => {}
         }
     }

@@ -39,11 +39,16 @@ impl Namenode {
     /// Starts a namenode on `dir`. Its heartbeat timeouts are very long, so registered datanodes that send no
     /// heartbeats do not become stale or dead during the measurement.
     pub(crate) fn start(dir: &Path, log: &Path) -> Self {
+        Self::start_with(dir, log, &["--suspect-after", "1h", "--dead-after", "2h"])
+    }
+
+    /// Starts a namenode on `dir` with these options.
+    pub(crate) fn start_with(dir: &Path, log: &Path, options: &[&str]) -> Self {
         let port = ReservedPort::take();
         let mut command = Command::new(process::binary());
         command.arg("namenode").arg("--dir").arg(dir);
         command.args(["--listen", &format!("127.0.0.1:{}", port.number())]);
-        command.args(["--suspect-after", "1h", "--dead-after", "2h"]);
+        command.args(options);
         process::clean_environment(&mut command);
         let server = Server::start("namenode", command, log);
         Self { server, port, seams: Seams::system() }

@@ -31,7 +31,7 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use crate::files::TOO_MANY;
-use crate::fill::{STOP_GRACE, commit, register};
+use crate::fill::{STOP_GRACE, commit, register, registration};
 use crate::machine::round;
 use crate::tree::BLOCK_LENGTH;
 use crate::{Curve, Outcome, Plan, say};
@@ -76,7 +76,7 @@ pub(crate) async fn measure(plan: &Plan) -> Outcome<Curve<Point>> {
 
 async fn point(driver: &Driver, files: u64) -> Outcome<Point> {
     for number in 1..=DATANODES {
-        register(driver, number as u32).await?;
+        register(driver, number as u32, registration(number as u32)).await?;
     }
     let written = stream::iter(0..files).map(|file| write(driver, file)).buffered(IN_FLIGHT);
     let written: Vec<Vec<u64>> = written.try_collect().await?;

@@ -1,0 +1,160 @@
+//! Measures re-replication after the loss of a rack, with more blocks than the repair queue holds.
+//!
+//! The datanodes are simulated, and copy a block instantly. They are also the oracle: the benchmark fails if a report
+//! shows fewer under-replicated blocks than their replicas imply, or if `fsck` has a finding at the end.
+
+mod datanodes;
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use doldam_client::Client;
+use doldam_proto::node::NodeState;
+use futures::TryStreamExt;
+use serde::Serialize;
+use tokio::time::{Instant, sleep};
+
+use self::datanodes::Datanodes;
+pub(crate) use self::datanodes::{DATANODES, nodes_of, rack_of};
+use crate::fill::Filling;
+use crate::machine::{self, round};
+use crate::namenode::Namenode;
+use crate::tree::{ROOT, path_of, scattered};
+use crate::{Curve, Outcome, Plan, say};
+
+/// The longest time for each of the phases.
+const TIMEOUT: Duration = Duration::from_hours(1);
+const REPORT_EVERY: Duration = Duration::from_millis(250);
+const STAT_EVERY: Duration = Duration::from_millis(10);
+
+/// The results for one number of blocks. Times count from the verdict that the rack's datanodes are dead.
+#[derive(Debug, Default, Serialize)]
+pub(crate) struct Point {
+    blocks: u64,
+    /// The blocks that the loss left with one replica, and with two.
+    one_replica: u64,
+    two_replicas: u64,
+    copies: u64,
+    /// The time from the loss until all blocks were counted. This one includes `dead_after`.
+    counted_secs: f64,
+    /// The time until no block had a single replica.
+    one_replica_secs: f64,
+    repaired_secs: f64,
+    reports: u64,
+    /// The largest excess of a complete report over the true number of under-replicated blocks.
+    overcount_max: u64,
+    stats: u64,
+    stat_ms_max: f64,
+    namenode_peak_mib: f64,
+}
+
+/// Runs the measurement.
+pub(crate) async fn measure(plan: &Plan) -> Outcome<Curve<Point>> {
+    let blocks = if plan.quick { 5_000 } else { plan.files_max.min(1_000_000) };
+    let dir = tempfile::tempdir_in(plan.folder())?;
+    let point = point(&dir.path().join("namenode"), &plan.log(), blocks).await?;
+    say(&point);
+    Ok(Curve { points: vec![point], left_out: Vec::new() })
+}
+
+async fn point(dir: &Path, log: &Path, blocks: u64) -> Outcome<Point> {
+    let filling = Filling { dir: dir.to_owned(), files: blocks, flat: false, racks: true };
+    if !filling.in_a_process(TIMEOUT).await? {
+        return Err("filling takes too long".into());
+    }
+    let namenode = Namenode::start_with(dir, log, &[]);
+    let client = namenode.client(ROOT).await?;
+    let datanodes = Datanodes::start(&namenode.address(), blocks).await?;
+    let deadline = Instant::now() + TIMEOUT;
+    loop {
+        let status = client.cluster_status().await?;
+        if !status.incomplete && status.report.under_replicated == 0 {
+            break;
+        }
+        check(&datanodes, deadline)?;
+        sleep(REPORT_EVERY).await;
+    }
+    machine::forget_peak(namenode.id())?;
+    datanodes.lose_rack();
+    let [one_replica, two_replicas] = datanodes.short();
+    let mut point = Point { blocks, one_replica, two_replicas, ..Point::default() };
+    let mut stats = 0;
+    let mut slowest = Duration::ZERO;
+    let stat = async {
+        loop {
+            let began = Instant::now();
+            client.stat(path_of(scattered(stats, blocks))).await?;
+            slowest = slowest.max(began.elapsed());
+            stats += 1;
+            sleep(STAT_EVERY).await;
+        }
+    };
+    let watched: Outcome<()> = tokio::select! {
+        failed = stat => failed,
+        watched = watch(&client, &datanodes, &mut point) => watched,
+    };
+    watched?;
+    let namenode_peak_mib = round(namenode.memory()?.peak_mib);
+    if let Some(finding) = client.fsck_with_placement("/", true).try_next().await? {
+        return Err(format!("fsck has a finding: {finding:?}").into());
+    }
+    let stat_ms_max = round(slowest.as_secs_f64() * 1000.0);
+    Ok(Point { copies: datanodes.copies(), stats, stat_ms_max, namenode_peak_mib, ..point })
+}
+
+/// Compares the reports with the datanodes' replicas until both show no under-replicated block.
+async fn watch(client: &Client, datanodes: &Arc<Datanodes>, point: &mut Point) -> Outcome<()> {
+    let lost = Instant::now();
+    let mut verdict = None;
+    loop {
+        sleep(REPORT_EVERY).await;
+        check(datanodes, lost + TIMEOUT)?;
+        let before: u64 = datanodes.short().iter().sum();
+        let status = client.cluster_status().await?;
+        let [one_replica, two_replicas] = datanodes.short();
+        let truth = one_replica + two_replicas;
+        let reported = status.report.under_replicated;
+        let states = || status.report.datanodes.iter().map(|it| it.node.state);
+        if states().all(|state| state == NodeState::Live) {
+            continue; // The namenode has not noticed the loss yet.
+        }
+        point.reports += 1;
+        if reported < truth {
+            return Err(format!(
+                "{truth} blocks are under-replicated, but the report has {reported}"
+            )
+            .into());
+        }
+        if !status.incomplete {
+            point.overcount_max = point.overcount_max.max(reported.saturating_sub(before));
+            if point.counted_secs == 0.0 {
+                point.counted_secs = round(lost.elapsed().as_secs_f64());
+            }
+        }
+        if states().any(|state| state == NodeState::Dead) {
+            let secs = round(verdict.get_or_insert_with(Instant::now).elapsed().as_secs_f64());
+            if one_replica > 0 {
+                point.one_replica_secs = secs;
+            }
+            point.repaired_secs = secs;
+        }
+        if reported == 0 {
+            return Ok(());
+        }
+    }
+}
+
+fn check(datanodes: &Datanodes, deadline: Instant) -> Outcome<()> {
+    if let Some(failure) = datanodes.failure() {
+        return Err(failure.into());
+    }
+    if Instant::now() > deadline {
+        return Err(format!(
+            "timed out with {:?} blocks at one and two replicas",
+            datanodes.short()
+        )
+        .into());
+    }
+    Ok(())
+}
