@@ -10,15 +10,20 @@
 //! | A deposed leader registers no datanode; checked by a probe | [`deposed_leaders_are_fenced`] |
 //! | No server accumulates tasks without bound | [`work_is_bounded`] |
 //! | After recovery, the disks hold exactly the replicas that the namenode lists | [`replicas_converge`] |
+//! | In a settled cluster, no report claims more than the [`survival`] oracle finds | [`reports_are_true`] |
+//! | A settled cluster has made every repair that is possible | [`blocks_are_repaired`] |
 
 pub mod acknowledged_bytes_exist;
+pub mod blocks_are_repaired;
 pub mod deposed_leaders_are_fenced;
 pub mod good_replicas_remain;
 pub mod members_agree;
 pub mod namenode_state_is_sound;
 pub mod replicas_converge;
+pub mod reports_are_true;
 mod stored_replicas;
 pub mod stripes_protect_data;
+pub mod survival;
 pub mod work_is_bounded;
 
 pub use self::stored_replicas::{Copy, KnownPack, replica_copies, replica_hashes};

@@ -14,9 +14,13 @@
 //! - [`mixed`]: runs that combine all features with an administrator's work and with faults that hit machines alike.
 //! - [`scenario`]: drives one run from startup to its result.
 //! - [`convergence`]: the final checks after the faults have ended.
+//! - [`outage`], [`audit`]: failures that last, and the comparison of all reports with what the data survives.
+//! - [`held_files`]: open files that snapshots hold.
+//! - [`limits`], [`topology`]: the tiny limits, and the hosts and racks of a run.
 //! - [`oracle`], [`invariant`](crate::invariant): check the guarantees to clients, and the servers' internal state.
 //! - [`trace`], [`log`]: record the events of a run.
 
+pub mod audit;
 mod change;
 pub mod clock;
 pub mod convergence;
@@ -24,11 +28,14 @@ pub mod disk;
 pub mod features;
 pub mod group;
 pub mod hadoop;
+pub mod held_files;
+pub mod limits;
 pub mod log;
 pub mod metadata_rot;
 pub mod mixed;
 pub mod net;
 pub mod oracle;
+pub mod outage;
 mod pace;
 pub mod probes;
 pub mod process;
@@ -40,6 +47,7 @@ pub mod settings;
 pub mod shared_paths;
 pub mod stream_snapshots;
 mod streaming;
+pub mod topology;
 pub mod trace;
 pub mod trash;
 pub mod workload;
@@ -57,7 +65,9 @@ use futures::FutureExt;
 use tokio::runtime::Builder;
 
 use self::group::patterns::Pattern;
+use self::limits::{Limits, Shrinking};
 use self::log::Panics;
+use self::outage::Outages;
 use self::trace::{Fault, Trace};
 use self::world::World;
 use crate::hadoop_client::Event;
@@ -87,6 +97,12 @@ pub struct Options {
     /// Ends the run when the clients have finished, without the recovery and the final verification. That is several
     /// times faster, and enough to find a bug that shows during the faults.
     pub skips_recovery: bool,
+    /// Which limits are shrunk.
+    pub limits: Limits,
+    /// Whether some datanodes share a host. By default the seed decides.
+    pub shares_hosts: Option<bool>,
+    /// The lasting outages that follow the recovery.
+    pub outages: Outages,
 }
 
 impl Options {
@@ -102,7 +118,17 @@ impl Options {
             hadoop: None,
             pattern: None,
             skips_recovery: false,
+            limits: Limits::BySeed,
+            shares_hosts: None,
+            outages: Outages::BySeed,
         }
+    }
+
+    /// Returns these options with normal limits, one datanode on each host and no outages. Such a run is faster, and
+    /// does not change when a limit is added.
+    #[must_use]
+    pub fn plain(self) -> Self {
+        Self { limits: Limits::Normal, shares_hosts: Some(false), outages: Outages::None, ..self }
     }
 }
 
@@ -137,6 +163,10 @@ pub struct Run {
     pub faults: BTreeSet<Fault>,
     /// How often Hadoop clients retried, recovered or failed over.
     pub hadoop: BTreeMap<Event, u64>,
+    /// The shrunk limits that the run has used. A limit ignores a size below its minimum.
+    pub limits: BTreeMap<&'static str, usize>,
+    /// The faults of the placement of stripes, which do not fail a run.
+    pub exempted: BTreeSet<&'static str>,
 }
 
 /// Statistics of a run without a violation.
@@ -174,9 +204,15 @@ pub fn run(options: Options) -> Run {
     let _logging = log::to_trace(&trace);
     plant(options.bug);
     turn_off(options.without);
+    let limits = match options.limits {
+        // The limit on pauses holds for the default settings.
+        Limits::BySeed if options.pattern.is_some_and(Pattern::is_single_fault) => Limits::Normal,
+        limits => limits,
+    };
+    let shrinking = Shrinking::start(options.seed, limits);
     let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
     let entered = inline::enter(Rc::new(pace::DiskPace));
-    let (result, shared_history, hadoop) = runtime.block_on(async {
+    let (result, shared_history, hadoop, exempted) = runtime.block_on(async {
         trace.start();
         let world = World::new(&options, &trace);
         pace::reset(world.settings.group.is_some());
@@ -192,7 +228,7 @@ pub fn run(options: Options) -> Run {
             None => result,
         };
         trace.line("end", format_args!("{result:?}"));
-        (result, world.shared_history.take(), world.hadoop.events())
+        (result, world.shared_history.take(), world.hadoop.events(), world.exempted.take())
     });
     let (hash, text, faults) = (trace.hash(), trace.text(), trace.faults());
     drop(runtime);
@@ -204,5 +240,10 @@ pub fn run(options: Options) -> Run {
         shared_history.check()?;
         Ok(Summary { shared_operations: shared_history.operations() as u64, ..summary })
     });
-    Run { seed: options.seed, result, hash, trace: text, faults, hadoop }
+    let limits = shrinking.shrunk();
+    let result = result.and_then(|summary| match options.limits {
+        Limits::Only(name) if limits.is_empty() => Err(Violation::new("the limit is used", name)),
+        _ => Ok(summary),
+    });
+    Run { seed: options.seed, result, hash, trace: text, faults, hadoop, limits, exempted }
 }

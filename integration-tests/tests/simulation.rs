@@ -16,6 +16,8 @@ mod groups;
 mod hadoop;
 #[path = "simulation/mixed.rs"]
 mod mixed;
+#[path = "simulation/outages.rs"]
+mod outages;
 #[path = "simulation/single_faults.rs"]
 mod single_faults;
 
@@ -71,13 +73,13 @@ const REGRESSIONS: &[(u64, &str)] = &[
 const BUG_SEEDS: Range<u64> = 100..220;
 
 fn lone(seed: u64) -> Options {
-    Options { namenodes: Some(1), hadoop: Some(false), ..Options::new(seed) }
+    Options { namenodes: Some(1), hadoop: Some(false), ..Options::new(seed).plain() }
 }
 
 fn assert_keeps_promises(run: &Run) {
     if let Err(broken) = &run.result {
         let (seed, promise, what) = (run.seed, broken.promise, &broken.what);
-        panic!("{}\nseed {seed}: {promise}: {what}", run.trace);
+        panic!("{}\nseed {seed}: {promise}: {what}\nlimits: {:?}", run.trace, run.limits);
     }
 }
 
@@ -148,7 +150,7 @@ fn assert_replays(options: Options) -> Run {
 #[test]
 fn the_command_replays_a_seed_with_all_that_happened() {
     let command = env!("CARGO_BIN_EXE_doldam-sim");
-    let words = ["--seed", "1", "--namenodes", "1", "--hadoop", "false", "--trace"];
+    let words = ["--seed", "1", "--namenodes", "1", "--hadoop", "false", "--plain", "--trace"];
     let replayed = Command::new(command).args(words).output().unwrap();
     let printed = String::from_utf8(replayed.stdout).unwrap();
     let run = run(Options { whole_trace: true, ..lone(1) });
@@ -167,6 +169,9 @@ fn the_command_passes_nothing_that_it_did_not_run_as_asked() {
         "--typo --seed 1",
         "--seed 1 --namenodes 2",
         "--seed 1 --hadoop maybe",
+        "--seed 1 --limits typo",
+        "--seed 1 --outage Typo",
+        "--seed 1 --shared-hosts maybe",
         "--seed 1 --pattern Typo",
         "--seed 1 --pattern Freeze --namenodes 1",
     ] {

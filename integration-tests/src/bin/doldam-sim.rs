@@ -6,6 +6,8 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 use doldam_integration_tests::simulation::group::patterns::Pattern;
+use doldam_integration_tests::simulation::limits::Limits;
+use doldam_integration_tests::simulation::outage::{Outage, Outages};
 use doldam_integration_tests::simulation::settings::NAMENODE_COUNTS;
 use doldam_integration_tests::simulation::{Options, Run, run};
 use doldam_runtime::planted::{Bug, Safeguard};
@@ -20,6 +22,11 @@ doldam-sim: a whole cluster under one seed
   --hadoop BOOL  run with (true) or without (false) Hadoop clients; by default the seed decides
   --mixed        run the mixed workload: all features, an administrator, and power failures after a writer dies
   --pattern NAME inject only this pattern of faults into a group of namenodes
+  --limits WHICH shrink no limit (normal), all (tiny), or the one with this name; by default the seed decides
+  --shared-hosts BOOL
+                 put several datanodes on a host (true) or one (false); by default the seed decides
+  --outage NAME  run only this lasting outage, or none; by default the seed selects two
+  --plain        the same as --limits normal --shared-hosts false --outage none
   --no-recovery  end each run with the faults, without the recovery and the final verification
   --bug NAME     plant a bug
   --without NAME turn off a safeguard
@@ -51,6 +58,10 @@ fn parse(mut words: impl Iterator<Item = String>) -> Option<Arguments> {
             "--no-recovery" => asked.options.skips_recovery = true,
             "--mixed" => asked.options.mixed = true,
             "--hadoop" => asked.options.hadoop = Some(words.next()?.parse().ok()?),
+            "--plain" => asked.options = asked.options.plain(),
+            "--shared-hosts" => asked.options.shares_hosts = Some(words.next()?.parse().ok()?),
+            "--limits" => asked.options.limits = parse_limits(words.next()?)?,
+            "--outage" => asked.options.outages = parse_outages(&words.next()?)?,
             "--bug" => {
                 let name = words.next()?;
                 asked.options.bug = Some(*Bug::ALL.iter().find(|it| format!("{it:?}") == name)?);
@@ -76,10 +87,25 @@ fn parse(mut words: impl Iterator<Item = String>) -> Option<Arguments> {
     (!asked.seeds.is_empty() && !lacks_group).then_some(asked)
 }
 
+/// A name that no limit has is noticed only by the run, which then fails.
+fn parse_limits(word: String) -> Option<Limits> {
+    match word.as_str() {
+        "normal" => Some(Limits::Normal),
+        "tiny" => Some(Limits::Tiny),
+        _ => word.contains('.').then(|| Limits::Only(word.leak())),
+    }
+}
+
+fn parse_outages(word: &str) -> Option<Outages> {
+    let outage = Outage::ALL.into_iter().find(|it| format!("{it:?}") == word);
+    outage.map(Outages::Only).or((word == "none").then_some(Outages::None))
+}
+
 fn main() -> ExitCode {
     let Some(Arguments { seeds, trace, options }) = parse(std::env::args().skip(1)) else {
         let (patterns, bugs, safeguards) = (Pattern::ALL, Bug::ALL, Safeguard::ALL);
         eprintln!("{USAGE}\nPatterns: {patterns:?}\nBugs: {bugs:?}\nSafeguards: {safeguards:?}");
+        eprintln!("Outages: {:?}", Outage::ALL);
         return ExitCode::from(2);
     };
     let is_one = seeds.end - seeds.start == 1;
@@ -110,7 +136,12 @@ fn report(run: &Run, secs: f64) {
         Ok(done) => {
             let (faults, hadoop) = (&run.faults, &run.hadoop);
             println!("seed {seed} {hash} {secs:.2} s: {done:?}, met {faults:?}, Hadoop {hadoop:?}");
+            if !run.exempted.is_empty() {
+                println!("seed {seed} exempted {:?}", run.exempted);
+            }
         }
-        Err(broken) => println!("seed {seed} {hash} {secs:.2} s: BROKEN {broken:?}"),
+        Err(broken) => {
+            println!("seed {seed} {hash} {secs:.2} s: BROKEN {broken:?}, limits {:?}", run.limits)
+        }
     }
 }

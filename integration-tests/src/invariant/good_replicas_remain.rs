@@ -11,7 +11,7 @@ use doldam_proto::digest::block::subtree_value;
 
 use super::stored_replicas::{each_replica, group_hashes, replica_name};
 use crate::simulation::Violation;
-use crate::simulation::world::{Server, World};
+use crate::simulation::world::{Role, Server, World};
 
 /// The invariant that a removal leaves as many intact replicas as the block needs.
 pub const REMAIN: &str = "good replicas remain";
@@ -30,10 +30,11 @@ pub fn observer(world: &Rc<World>) -> Observer {
 
 fn check(world: &World, step: Step, block: &Block, address: &str) -> Result<(), Violation> {
     let servers = world.servers.borrow();
+    let role = world.settings.topology.datanode_at(address).map(Role::Datanode);
     let (this, others): (Vec<&Server>, Vec<&Server>) = servers
         .iter()
         .filter(|server| server.is_datanode())
-        .partition(|server| address.split(':').next() == Some(&server.name));
+        .partition(|server| Some(server.role) == role);
     match step {
         Step::Added => {
             let files: Vec<_> =

@@ -7,8 +7,8 @@ use doldam_client::{BlockHealth, CheckedFile};
 
 use super::{Copy, replica_copies};
 use crate::simulation::oracle::tree::snapshot_path;
-use crate::simulation::stream_snapshots;
 use crate::simulation::world::World;
+use crate::simulation::{held_files, stream_snapshots};
 
 /// Compares the replicas on the disks with those that `fsck` listed in `files`.
 ///
@@ -30,7 +30,9 @@ pub fn check(world: &World, files: &[CheckedFile]) -> Result<(), String> {
         for (block, generation, replicas) in blocks.chain(members) {
             for node in replicas {
                 let found = find(world, &copies, &node.address, block.0, generation.0)?;
-                if file.path.starts_with(&snapshot_path(stream_snapshots::DIRECTORY, "")) {
+                if file.path.starts_with(&snapshot_path(stream_snapshots::DIRECTORY, ""))
+                    || file.path.starts_with(held_files::DIRECTORY)
+                {
                     unknown.insert(found.1.clone());
                 }
                 listed.insert(found);
@@ -61,12 +63,11 @@ fn find(
     generation: u64,
 ) -> Result<(usize, String), String> {
     let prefix = format!("{block:016x}_{generation}_");
-    let servers = world.servers.borrow();
-    let name = address.split(':').next().unwrap_or_default();
+    let server = world.settings.topology.datanode_at(address).map(|number| 1 + number);
     for (stem, copies) in
         copies.range(prefix.clone()..).take_while(|(stem, _)| stem.starts_with(&prefix))
     {
-        if let Some(copy) = copies.iter().find(|copy| servers[copy.server].name == name) {
+        if let Some(copy) = copies.iter().find(|copy| Some(copy.server) == server) {
             return Ok((copy.server, stem.clone()));
         }
     }

@@ -42,15 +42,19 @@ pub struct KnownPack {
 
 /// A replica, while its file is being visited.
 pub(super) struct Found<'a> {
-    /// `BLOCK_GENERATION_LENGTH`.
+    /// `BLOCK_GENERATION_LENGTH`, or `BLOCK_GENERATION@OFFSET` for an open block.
     pub(super) name: &'a str,
     pub(super) file: &'a Seen<'a>,
-    packed: Option<&'a PackedReplica>,
+    pub(super) packed: Option<&'a PackedReplica>,
     end: u64,
-    hash: blake3::Hash,
+    pub(super) hash: blake3::Hash,
 }
 
 impl Found<'_> {
+    pub(super) fn block(&self) -> Option<BlockId> {
+        u64::from_str_radix(self.name.get(..16)?, 16).ok().map(BlockId)
+    }
+
     pub(super) fn is_durable(&self) -> bool {
         self.file.is_durable(self.end)
     }
@@ -122,6 +126,16 @@ pub(super) fn each_replica(world: &World, server: &Server, mut see: impl FnMut(&
     });
 }
 
+/// Calls `see` for each open block of a datanode.
+pub(super) fn each_open_block(server: &Server, mut see: impl FnMut(&Found<'_>)) {
+    server.machine.each_file(is_in(&["writing"]), |file| {
+        if let Some(name) = file.name.strip_suffix(".data") {
+            let hash = blake3::hash(&file.bytes(u64::MAX));
+            see(&Found { name, file, packed: None, end: u64::MAX, hash });
+        }
+    });
+}
+
 /// Parses the packs that have changed. Their random names are unique among all directories.
 fn read_packs(world: &World, server: &Server) {
     let mut versions: BTreeMap<String, Vec<(u64, u64)>> = BTreeMap::new();
@@ -152,7 +166,7 @@ fn read_packs(world: &World, server: &Server) {
 }
 
 /// Returns a test for the subdirectories `places` of any data directory.
-fn is_in(places: &[&str]) -> impl Fn(&Path) -> bool {
+pub(super) fn is_in(places: &[&str]) -> impl Fn(&Path) -> bool {
     move |directory| {
         directory.iter().nth(2).is_some_and(|it| places.iter().any(|place| it == *place))
     }

@@ -20,11 +20,11 @@ pub const RIGHT_PARITY: &str = "sealed parity is right";
 #[derive(Debug, Default)]
 pub struct SealedStripes(RefCell<BTreeMap<u64, Sealed>>);
 
-#[derive(Debug)]
-struct Sealed {
-    data_blocks: usize,
+#[derive(Debug, Clone)]
+pub(super) struct Sealed {
+    pub(super) data_blocks: usize,
     /// The name of each member's replicas, and the hash of its bytes.
-    members: Vec<(String, blake3::Hash)>,
+    pub(super) members: Vec<(String, blake3::Hash)>,
 }
 
 fn name_of(member: &Member) -> String {
@@ -35,6 +35,10 @@ impl SealedStripes {
     /// Returns how many stripes there are.
     pub fn count(&self) -> u64 {
         self.0.borrow().len() as u64
+    }
+
+    pub(super) fn get(&self, id: u64) -> Option<Sealed> {
+        self.0.borrow().get(&id).cloned()
     }
 
     /// Checks the parity of a stripe that is about to be sealed, and records its members.

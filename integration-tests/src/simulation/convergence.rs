@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
-use doldam_client::{Client, Durability, FsckFile, NodeState};
+use doldam_client::{Client, ClientError, Durability, FsckFile, NodeState};
 use doldam_runtime::tasks::with_causes;
 use futures::TryStreamExt;
 use tokio::time::{Instant, sleep, timeout};
@@ -13,7 +13,8 @@ use tokio::time::{Instant, sleep, timeout};
 use super::mixed::erasure;
 use super::workload::Actor;
 use super::world::{World, home};
-use super::{Violation, hadoop, mixed};
+use super::{Violation, audit, hadoop, held_files, mixed, outage};
+use crate::invariant::reports_are_true::Conditions;
 use crate::invariant::{self, replicas_converge};
 use crate::simulation::oracle::content::ContentId;
 use crate::simulation::oracle::history::Answer;
@@ -52,8 +53,10 @@ pub async fn check(world: &Rc<World>) -> Result<(), Violation> {
     actors[0].0.settle_stream_snapshots(&actors[0].1, deadline).await?;
     hadoop::settle(world, deadline).await?;
     mixed::settle(world, deadline).await?;
+    Box::pin(held_files::settle(world, &actors[0].1)).await?;
     until_healthy(world, &actors[0].1, deadline).await?;
     world.summary.borrow_mut().healing_secs = began.elapsed().as_secs();
+    check_reports(world, &actors[0].1).await?;
     for (actor, client) in &actors {
         last_puts(world, actor, client).await?;
         actor.read_all(client).await?;
@@ -62,6 +65,7 @@ pub async fn check(world: &Rc<World>) -> Result<(), Violation> {
     hadoop::write_last(world).await?;
     actors[0].0.fill_space(&actors[0].1).await?;
     until_healthy(world, &actors[0].1, Instant::now() + HEALING_MAX).await?;
+    Box::pin(outage::run(world, &actors[0].1)).await?;
     // Empty the trash and delete all snapshots. The blocks that only they referenced must then be deleted too.
     expire_trash(world, &actors).await?;
     for (actor, client) in &actors {
@@ -76,7 +80,31 @@ pub async fn check(world: &Rc<World>) -> Result<(), Violation> {
     for step in erasure::STEPS.into_iter().filter(|_| world.settings.is_mixed) {
         Box::pin(erasure::check_step(world, &actors[0].1, step)).await?;
     }
+    check_reports(world, &actors[0].1).await?;
     invariant::check(world)
+}
+
+/// Compares the reports of a healthy cluster with the survival oracle.
+async fn check_reports(world: &World, client: &Client) -> Result<(), Violation> {
+    if world.settings.has_outages() {
+        let conditions = Conditions::healthy(&world.settings.topology);
+        Box::pin(audit::settle(world, client, &conditions)).await?;
+    }
+    Ok(())
+}
+
+/// Repeats an idempotent `operation` until it succeeds.
+pub(super) async fn retry<T>(
+    operation: impl AsyncFn() -> Result<T, ClientError>,
+) -> Result<T, Violation> {
+    let deadline = Instant::now() + HEALING_MAX;
+    loop {
+        match operation().await {
+            Ok(result) => return Ok(result),
+            Err(_) if Instant::now() < deadline => sleep(Duration::from_millis(200)).await,
+            Err(error) => return Err(unhealthy(&with_causes(&error))),
+        }
+    }
 }
 
 /// Restarts the namenodes with a short trash retention, and checks that the trash expires and nothing else disappears.
@@ -162,6 +190,7 @@ async fn is_healthy(world: &World, client: &Client) -> Result<(), String> {
     }
     let mut files = Vec::new();
     let mut snapshots = snapshots(world);
+    snapshots.extend(world.held.snapshot_paths());
     snapshots.extend(world.mixed.has_cold_snapshot.get().then(|| erasure::SNAPSHOT.to_owned()));
     for path in std::iter::once("/").chain(snapshots.iter().map(String::as_str)) {
         let found: Result<Vec<_>, _> = client.fsck_with_placement(path, false).try_collect().await;

@@ -107,6 +107,11 @@ pub(super) async fn write_last(world: &World) -> Result<(), Violation> {
     actor.bounded(actor.write_last()).await
 }
 
+/// Returns a client with Java's defaults, which does not renew its leases.
+pub(super) fn client(world: &World) -> Client {
+    Actor::new(world, MACHINES[1]).client(false)
+}
+
 /// A machine that runs one Hadoop client after another.
 struct Actor<'a> {
     world: &'a World,

@@ -66,6 +66,8 @@ struct State {
     machines: BTreeSet<String>,
     /// For a machine and an address: the address to which that machine's DNS wrongly resolves it.
     wrong_names: BTreeMap<(String, String), String>,
+    /// The machine of each address that has another machine's host name.
+    guests: BTreeMap<String, String>,
     faults: LinkFaults,
     connections: Vec<Connection>,
     opened: u64,
@@ -104,6 +106,11 @@ impl Network {
     /// Returns the names of all machines that have used the network.
     pub fn machines(&self) -> Vec<String> {
         self.state.lock().machines.iter().cloned().collect()
+    }
+
+    /// Routes `address` to `machine`, whatever its host name. So the datanodes of one host can fail separately.
+    pub fn route(&self, address: &str, machine: &str) {
+        self.state.lock().guests.insert(address.to_owned(), machine.to_owned());
     }
 
     /// Makes `machines` resolve each of two addresses to the other, until [`correct_names`](Self::correct_names).
@@ -365,7 +372,8 @@ impl Net for SimNet {
             let name = (self.process.name().to_owned(), address.to_owned());
             let wrong = self.network.state.lock().wrong_names.get(&name).cloned();
             let address = wrong.as_deref().unwrap_or(address);
-            let machine = address.split(':').next().unwrap_or_default();
+            let guest = self.network.state.lock().guests.get(address).cloned();
+            let machine = guest.as_deref().or(address.split(':').next()).unwrap_or_default();
             self.network.round_trip(self.process.name(), machine).await;
             self.process.check()?;
             let port = self.network.state.lock().listeners.get(address).cloned();

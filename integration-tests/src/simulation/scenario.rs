@@ -4,13 +4,13 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use futures::future::{LocalBoxFuture, select_all, try_join, try_join_all, try_join3, try_join5};
+use futures::future::{LocalBoxFuture, select_all, try_join, try_join_all, try_join4, try_join5};
 use tokio::time::{Instant, sleep};
 
 use super::group::{operator, patterns};
 use super::workload::Actor;
 use super::world::World;
-use super::{Summary, Violation, convergence, hadoop, mixed, schedule, shared_paths};
+use super::{Summary, Violation, convergence, hadoop, held_files, mixed, schedule, shared_paths};
 use crate::invariant::deposed_leaders_are_fenced;
 
 /// The timeout for starting the whole cluster.
@@ -46,7 +46,8 @@ async fn run_phases(world: &Rc<World>, skips_recovery: bool) -> Result<Summary, 
         Ok(())
     };
     let probe = deposed_leaders_are_fenced::probe(world);
-    let operators = try_join3(operator::run(world), probe, mixed::run(world).map(Ok));
+    let held = held_files::run(world).map(Ok);
+    let operators = try_join4(operator::run(world), probe, mixed::run(world).map(Ok), held);
     try_join5(faults, working, shared_paths::run(world), hadoop::run(world), operators).await?;
     if !skips_recovery {
         convergence::check(world).await?;

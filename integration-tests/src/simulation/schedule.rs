@@ -11,7 +11,7 @@ use super::disk::Faults;
 use super::net::LinkFaults;
 use super::settings::pick;
 use super::world::World;
-use super::{Violation, group, hadoop, metadata_rot, mixed, shared_paths};
+use super::{Violation, group, hadoop, held_files, metadata_rot, mixed, shared_paths};
 use crate::invariant::{Copy, replica_copies};
 
 /// The maximum jump of a wall clock, in milliseconds.
@@ -171,6 +171,7 @@ fn trouble_network(world: &World, trouble: FaultKind, chance: &SeededRandom) {
     machines.extend(hadoop::MACHINES.into_iter().filter(|_| world.settings.has_hadoop));
     machines.extend(world.settings.is_mixed.then_some(mixed::MACHINE));
     machines.extend(world.settings.group.map(|_| group::operator::MACHINE));
+    machines.extend(world.settings.has_outages().then_some(held_files::MACHINE));
     let any = || machines[chance.below(machines.len() as u64) as usize];
     match trouble {
         FaultKind::Partition => {

@@ -6,11 +6,14 @@ use doldam_client::ClientConfig;
 use doldam_datanode::DatanodeConfig;
 use doldam_namenode::NamenodeConfig;
 use doldam_runtime::config::{ByteSize, HumanDuration};
+use doldam_runtime::limit::Limit;
 use doldam_runtime::random::{Random, SeededRandom};
 
 use super::Options;
 use super::group::patterns::Pattern;
 use super::oracle::tree::{BLOCK_BYTES, REPLICATION};
+use super::outage::Outages;
+use super::topology::{Domain, Topology};
 use super::world::derive;
 
 /// The data directory of every namenode.
@@ -23,12 +26,18 @@ pub const NAMENODES_MAX: usize = 5;
 const CLIENTS_MAX: usize = 3;
 /// How long faults are injected in a run that is restricted to one fault pattern.
 const PATTERN_TROUBLE: Duration = Duration::from_secs(12);
+/// How long faults are injected in a run that is restricted to one outage.
+const OUTAGE_TROUBLE: Duration = Duration::from_secs(6);
+/// How often a datanode verifies all its replicas.
+pub(super) const SCRUB_INTERVAL: Duration = Duration::from_secs(20);
 
 /// The cluster settings that are derived from the seed.
 #[derive(Debug, Clone, Copy)]
 pub struct Settings {
     /// The number of datanodes.
     pub datanodes: usize,
+    /// The hosts and racks of the datanodes.
+    pub topology: Topology,
     /// The number of data directories on each datanode.
     pub folders: usize,
     /// The number of clients. Each has a home directory that no other client changes.
@@ -42,6 +51,8 @@ pub struct Settings {
     pub has_hadoop: bool,
     /// Whether the [`mixed`](super::mixed) workload runs.
     pub is_mixed: bool,
+    /// The lasting outages that follow the recovery.
+    pub outages: Outages,
     /// The settings of the namenode group, or `None` for a single namenode.
     pub group: Option<GroupSettings>,
 }
@@ -67,26 +78,37 @@ impl Settings {
     /// Derives the settings from the seed, unless `options` force them.
     pub fn new(options: &Options) -> Self {
         let chance = SeededRandom::new(derive(options.seed, "settings", 0));
+        let drawn = 3 + chance.below(3) as usize;
+        // A stripe needs four datanodes, and decommissioning needs one to spare.
+        let datanodes = if options.mixed { 5 } else { drawn };
         let mut settings = Self {
-            datanodes: 3 + chance.below(3) as usize,
+            datanodes,
+            topology: Topology::new(options, datanodes),
             folders: 1 + chance.below(2) as usize,
             clients: 2 + chance.below(CLIENTS_MAX as u64 - 1) as usize,
             trouble: Duration::from_secs(20 + chance.below(30)),
             direct_io_after: ByteSize(pick(&chance, &[0, 64 << 10, 4 << 20])),
             has_hadoop: options.hadoop.unwrap_or(chance.below(2) == 0),
             is_mixed: options.mixed,
+            outages: options.outages,
             group: GroupSettings::new(options),
         };
         if settings.is_mixed {
-            // A stripe needs four datanodes, and decommissioning needs one to spare.
-            settings.datanodes = 5;
             settings.direct_io_after = ByteSize(pick(&chance, &[0, 64 << 10]));
             settings.has_hadoop = options.hadoop.unwrap_or(true);
+        }
+        if matches!(settings.outages, Outages::Only(_)) {
+            settings.trouble = OUTAGE_TROUBLE;
         }
         if settings.group.is_some_and(|group| group.pattern.is_some()) {
             settings.trouble = PATTERN_TROUBLE;
         }
         settings
+    }
+
+    /// Returns whether the run has outages, and with them audits and held files.
+    pub fn has_outages(&self) -> bool {
+        self.outages != Outages::None
     }
 
     /// Returns the block size of the streamed files. In a mixed run, an open block can have several 64 KiB groups.
@@ -165,8 +187,19 @@ fn secs(secs: u64) -> HumanDuration {
     HumanDuration(Duration::from_secs(secs))
 }
 
+/// Returns a setting that is shrunk like any [`Limit`].
+fn count(name: &'static str, normal: usize) -> usize {
+    Limit::new(name, normal).get()
+}
+
+/// Returns a size setting that is shrunk to a few `unit`s.
+fn size(name: &'static str, normal: ByteSize, unit: u64) -> ByteSize {
+    ByteSize(count(name, (normal.0 / unit) as usize) as u64 * unit)
+}
+
 /// Returns the configuration of namenode `number`.
 pub(super) fn namenode_config(number: usize, settings: &Settings) -> NamenodeConfig {
+    let normal = NamenodeConfig::default();
     let lone = NamenodeConfig {
         dir: NAMENODE_DIR.into(),
         listen: namenode_address(number),
@@ -176,20 +209,31 @@ pub(super) fn namenode_config(number: usize, settings: &Settings) -> NamenodeCon
         default_replication: REPLICATION,
         default_block_bytes: ByteSize(BLOCK_BYTES),
         checkpoint_interval: secs(10),
-        cache_bytes: ByteSize(1 << 20),
+        cache_bytes: size("namenode.cache_bytes", ByteSize(1 << 20), 4 << 10),
+        overlay_bytes: size("namenode.overlay_bytes", normal.overlay_bytes, 4 << 10),
+        audit_log_bytes: size("namenode.audit_log_bytes", normal.audit_log_bytes, 1 << 10),
+        repair_copies_per_node: count(
+            "namenode.repair_copies_per_node",
+            normal.repair_copies_per_node,
+        ),
+        repair_bytes_per_node: size(
+            "namenode.repair_bytes_per_node",
+            normal.repair_bytes_per_node,
+            1,
+        ),
         // Small segments, so that faults also hit segment rollover and the removal of old segments.
         journal_segment_bytes: ByteSize(32 << 10),
         repair_copy_timeout: secs(10),
         repair_pause_window: secs(20),
         access_time_precision: secs(2),
         audit_log: Some("/audit.log".into()),
-        ..NamenodeConfig::default()
+        ..normal
     };
     let Some(group) = settings.group else { return lone };
     NamenodeConfig {
         election_timeout: HumanDuration(group.election_timeout),
         checkpoint_interval: HumanDuration(group.checkpoint_interval),
-        raft_log_bytes: group.raft_log_bytes,
+        raft_log_bytes: size("namenode.raft_log_bytes", group.raft_log_bytes, 1 << 10),
         journal_segment_bytes: ByteSize(16 << 10),
         scrub_interval: secs(15),
         ..lone
@@ -198,23 +242,25 @@ pub(super) fn namenode_config(number: usize, settings: &Settings) -> NamenodeCon
 
 /// Returns the configuration of datanode `index`, counted from 0.
 pub(super) fn datanode_config(index: usize, settings: &Settings) -> DatanodeConfig {
+    let normal = DatanodeConfig::default();
     DatanodeConfig {
         dirs: (0..settings.folders).map(|folder| format!("/d{folder}").into()).collect(),
-        listen: format!("dn{index}:8030"),
+        listen: settings.topology.address(index),
         namenodes: settings.addresses_for(index),
-        rack: format!("/r{}", index % 2),
+        rack: format!("/r{}", settings.topology.place(Domain::Rack, index)),
         reserve_bytes: ByteSize(1 << 20),
         // Small enough that packs fill up and are compacted.
         small_log_bytes: ByteSize(256 << 10),
         direct_io_after: settings.direct_io_after,
-        scrub_interval: secs(20),
+        scrub_interval: HumanDuration(SCRUB_INTERVAL),
+        copies_max: count("datanode.copies_max", normal.copies_max),
         data_threads: 1,
         connect_timeout: secs(2),
         client_timeout: secs(15),
         downstream_timeout: secs(4),
         sync_timeout: secs(10),
         idle_timeout: secs(30),
-        ..DatanodeConfig::default()
+        ..normal
     }
 }
 

@@ -23,6 +23,7 @@ use super::disk::{Journal, Machine};
 use super::features::{Feature, Note};
 use super::group::Group;
 use super::hadoop::Hadoop;
+use super::held_files::HeldFiles;
 use super::metadata_rot::MetadataRot;
 use super::mixed::Mixed;
 use super::net::Network;
@@ -34,6 +35,7 @@ use super::stream_snapshots::StreamSnapshot;
 use super::trace::{Fault, Trace};
 use super::trash::Trash;
 use super::{Options, Summary, Violation, pace};
+use crate::invariant::survival::BlockHashes;
 use crate::oracle::stream::StreamFile;
 use crate::simulation::oracle::content::Contents;
 use crate::simulation::oracle::history::History;
@@ -172,6 +174,12 @@ pub struct World {
     pub hashes: RefCell<BTreeMap<(u64, u64, u64), blake3::Hash>>,
     /// A cache of the replicas in each pack, by its name.
     pub packs: RefCell<BTreeMap<String, crate::invariant::KnownPack>>,
+    /// The survival oracle's cache.
+    pub block_hashes: BlockHashes,
+    /// The faults that the survival checks have found and exempted.
+    pub exempted: RefCell<BTreeSet<&'static str>>,
+    /// The open files that snapshots hold.
+    pub held: HeldFiles,
     /// The names of the replicas in which a bit was flipped.
     pub flipped: RefCell<BTreeSet<String>>,
     /// The bit rot that was injected into the namenode's metadata files.
@@ -218,11 +226,15 @@ impl World {
         let features =
             Feature::mix(&SeededRandom::new(derive(seed, "features", 0)), settings.is_mixed);
         trace.line("world", format_args!("seed {seed}: {settings:?}, {features:?}"));
+        let network = Network::new(derive(seed, "network", 0), Arc::clone(trace));
+        for number in settings.topology.hosts..settings.datanodes {
+            network.route(&settings.topology.address(number), &format!("dn{number}"));
+        }
         Rc::new(Self {
             seed,
             settings,
             trace: Arc::clone(trace),
-            network: Network::new(derive(seed, "network", 0), Arc::clone(trace)),
+            network,
             servers: RefCell::new(servers),
             clients: RefCell::new(clients.collect()),
             contents: RefCell::default(),
@@ -243,6 +255,9 @@ impl World {
             summary: RefCell::default(),
             hashes: RefCell::default(),
             packs: RefCell::default(),
+            block_hashes: BlockHashes::default(),
+            exempted: RefCell::default(),
+            held: HeldFiles::default(),
             flipped: RefCell::default(),
             metadata_rot: MetadataRot::default(),
             group: Group::default(),
@@ -321,7 +336,7 @@ impl World {
         self.allowed.notify_waiters();
     }
 
-    /// Lets a spare server start.
+    /// Lets a spare or stopped server start.
     pub fn enable(&self, index: usize) {
         let server = &mut self.servers.borrow_mut()[index];
         self.trace.line(&server.name, format_args!("is enabled"));
@@ -533,8 +548,21 @@ impl World {
         attempt: u64,
         addresses: Vec<String>,
     ) -> Result<Client, ClientError> {
-        let machine = Machine::new(name, derive(self.seed, name, attempt), Arc::clone(&self.trace));
-        let seams = self.seams(&Incarnation::new(name, attempt), &machine, Arc::default());
+        self.connect_process(&Incarnation::new(name, attempt), addresses).await
+    }
+
+    /// Like [`connect_from`](Self::connect_from), for a `process` that the caller can kill.
+    ///
+    /// # Errors
+    /// Fails if no namenode responds.
+    pub async fn connect_process(
+        &self,
+        process: &Arc<Incarnation>,
+        addresses: Vec<String>,
+    ) -> Result<Client, ClientError> {
+        let seed = derive(self.seed, process.name(), process.number());
+        let machine = Machine::new(process.name(), seed, Arc::clone(&self.trace));
+        let seams = self.seams(process, &machine, Arc::default());
         let config = ClientConfig { operation_timeout: SHORT_OPERATION, ..client_config(0) };
         Client::builder().namenodes(addresses).seams(seams).config(config).connect().await
     }

@@ -24,7 +24,7 @@ const REGRESSIONS: &[(u64, usize, &str)] = &[(
 )];
 
 fn group(seed: u64, namenodes: usize) -> Options {
-    Options { namenodes: Some(namenodes), hadoop: Some(false), ..Options::new(seed) }
+    Options { namenodes: Some(namenodes), hadoop: Some(false), ..Options::new(seed).plain() }
 }
 
 fn directed(seed: u64, pattern: Pattern) -> Options {

@@ -25,7 +25,7 @@ const PATHS: [Event; 11] = [
 ];
 
 fn with_hadoop(seed: u64, namenodes: usize) -> Options {
-    Options { namenodes: Some(namenodes), hadoop: Some(true), ..Options::new(seed) }
+    Options { namenodes: Some(namenodes), hadoop: Some(true), ..Options::new(seed).plain() }
 }
 
 #[test]

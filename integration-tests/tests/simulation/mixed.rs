@@ -16,7 +16,7 @@ use super::assert_keeps_promises;
 const SEEDS: Range<u64> = 1..40;
 
 fn mixed(seed: u64, namenodes: usize) -> Options {
-    Options { mixed: true, namenodes: Some(namenodes), ..Options::new(seed) }
+    Options { mixed: true, namenodes: Some(namenodes), ..Options::new(seed).plain() }
 }
 
 #[test]

@@ -10,7 +10,7 @@ use doldam_runtime::planted::Safeguard;
 use super::assert_keeps_promises;
 
 fn directed(seed: u64, namenodes: usize, pattern: Pattern) -> Options {
-    Options { pattern: Some(pattern), namenodes: Some(namenodes), ..Options::new(seed) }
+    Options { pattern: Some(pattern), namenodes: Some(namenodes), ..Options::new(seed).plain() }
 }
 
 #[test]

@@ -138,7 +138,8 @@ impl<'a> Administrator<'a> {
 
     /// Returns one data directory of a datanode to service, and drains the other.
     async fn swap_disks(&self, client: &Client) -> Result<(), ClientError> {
-        let node = format!("dn{}:8030", self.chance.below(self.world.settings.datanodes as u64));
+        let topology = self.world.settings.topology;
+        let node = topology.address(self.chance.below(topology.datanodes as u64) as usize);
         let (from, to) = if self.chance.below(2) == 0 { ("/d0", "/d1") } else { ("/d1", "/d0") };
         client.add_disk(&node, to).await?;
         client.drain_disk(&node, from).await?;

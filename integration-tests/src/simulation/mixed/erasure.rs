@@ -15,7 +15,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, sleep};
 
 use super::MACHINE;
-use crate::simulation::convergence::{HEALING_MAX, until_healthy};
+use crate::simulation::convergence::{HEALING_MAX, retry, until_healthy};
 use crate::simulation::disk::Journal;
 use crate::simulation::oracle::content::{ContentId, bytes_of};
 use crate::simulation::settings::pick;
@@ -68,18 +68,6 @@ pub(in crate::simulation) fn check_settled(file: &CheckedFile) -> Result<(), Str
             })
     });
     if is_settled { Ok(()) } else { Err(format!("{} has {:?}", file.file.path, file.erasure)) }
-}
-
-/// Repeats an idempotent `operation` until it succeeds.
-async fn retry<T>(operation: impl AsyncFn() -> Result<T, ClientError>) -> Result<T, Violation> {
-    let deadline = Instant::now() + HEALING_MAX;
-    loop {
-        match operation().await {
-            Ok(result) => return Ok(result),
-            Err(_) if Instant::now() < deadline => sleep(Duration::from_millis(200)).await,
-            Err(error) => return Err(Violation::new(CONVERTED, with_causes(&error))),
-        }
-    }
 }
 
 /// Files that are converted before the faults begin, and must be readable after them.
@@ -164,7 +152,8 @@ pub(in crate::simulation) async fn check_step(
     retry(async || client.recommission(LEAVING).await).await?;
 
     let first = retry(async || client.explain(PATH, 0, 1).await).await?.blocks.remove(0);
-    let is_holder = |server: &usize| first.replicas[0].address == format!("dn{}:8030", server - 1);
+    let is_holder =
+        |server: &usize| first.replicas[0].address == world.settings.topology.address(server - 1);
     world.kill(
         (1..=world.settings.datanodes).find(is_holder).unwrap(),
         true,

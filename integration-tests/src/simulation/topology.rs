@@ -1,0 +1,80 @@
+//! The hosts and racks of the simulated datanodes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use doldam_runtime::random::{Random, SeededRandom};
+
+use super::Options;
+use super::settings::pick;
+use super::world::derive;
+
+/// A set of datanodes, by their numbers.
+pub type Datanodes = BTreeSet<usize>;
+
+/// A part of the cluster that can fail as a whole.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Domain {
+    /// One datanode.
+    Datanode,
+    /// The datanodes that share a host name.
+    Host,
+    /// The datanodes of a rack.
+    Rack,
+}
+
+/// Deals the datanodes out to the hosts, and the hosts to the racks.
+#[derive(Debug, Clone, Copy)]
+pub struct Topology {
+    /// The number of datanodes.
+    pub datanodes: usize,
+    /// The number of hosts.
+    pub hosts: usize,
+    /// The number of racks.
+    pub racks: usize,
+}
+
+impl Topology {
+    pub(super) fn new(options: &Options, datanodes: usize) -> Self {
+        let chance = SeededRandom::new(derive(options.seed, "topology", 0));
+        if !options.shares_hosts.unwrap_or(chance.below(3) == 0) {
+            return Self { datanodes, hosts: datanodes, racks: 2 };
+        }
+        // A stripe needs four hosts.
+        let hosts = if options.mixed { 4 } else { 2 + chance.below(datanodes as u64 - 2) as usize };
+        // With two racks, the rule for racks hides most mistakes in the rule for hosts.
+        Self { datanodes, hosts, racks: pick(&chance, &[1, 2]) }
+    }
+
+    /// Returns the address of datanode `number`. A host has the name of its first datanode.
+    pub fn address(&self, number: usize) -> String {
+        format!("dn{}:{}", number % self.hosts, 8030 + number / self.hosts)
+    }
+
+    /// Returns the number of the datanode at `address`.
+    pub fn datanode_at(&self, address: &str) -> Option<usize> {
+        (0..self.datanodes).find(|number| self.address(*number) == address)
+    }
+
+    /// Returns the number of the `domain` that contains datanode `number`.
+    pub fn place(&self, domain: Domain, number: usize) -> usize {
+        match domain {
+            Domain::Datanode => number,
+            Domain::Host => number % self.hosts,
+            Domain::Rack => number % self.hosts % self.racks,
+        }
+    }
+
+    /// Returns all datanodes.
+    pub fn all(&self) -> Datanodes {
+        (0..self.datanodes).collect()
+    }
+
+    /// Groups `datanodes` by `domain`.
+    pub fn split(&self, domain: Domain, datanodes: &Datanodes) -> Vec<Datanodes> {
+        let mut groups: BTreeMap<usize, Datanodes> = BTreeMap::new();
+        for number in datanodes {
+            groups.entry(self.place(domain, *number)).or_default().insert(*number);
+        }
+        groups.into_values().collect()
+    }
+}
