@@ -1,5 +1,5 @@
 //! Takes snapshots of the directory in which all clients flush, append to and truncate files, and checks that a
-//! snapshot's contents never change.
+//! snapshot's contents never change, except that a file gets shorter when its unsynced bytes are lost.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -35,7 +35,7 @@ pub struct StreamSnapshot {
     is_there: bool,
     /// Whether a client has requested the snapshot's deletion.
     is_being_deleted: bool,
-    /// The snapshot's contents when it was first listed.
+    /// The snapshot's contents when it was last listed.
     shown: Option<Listing>,
 }
 
@@ -55,6 +55,13 @@ async fn list(client: &Client, name: &str) -> Result<Option<Listing>, ClientErro
 fn shown(file: FileStatus) -> (String, (u64, String, u32)) {
     let digest = file.digest.map(|digest| digest.to_string()).unwrap_or_default();
     (file.path, (file.length, digest, file.replication))
+}
+
+/// Returns whether `later` differs from `earlier` only by files that are shorter.
+fn is_shortened(earlier: &Listing, later: &Listing) -> bool {
+    let mut files = earlier.values().zip(later.values());
+    earlier.keys().eq(later.keys())
+        && files.all(|(was, is)| was == is || (is.0 < was.0 && is.2 == was.2))
 }
 
 impl Actor {
@@ -120,7 +127,7 @@ impl Actor {
         is_gone
     }
 
-    /// Lists the snapshot `name` and compares the result with its first listing. Returns `None` if the request failed.
+    /// Lists the snapshot `name` and compares the result with its last listing. Returns `None` if the request failed.
     async fn check_snapshot(
         &self,
         client: &Client,
@@ -128,6 +135,8 @@ impl Actor {
     ) -> Result<Option<Listing>, Violation> {
         let is_there = |snapshot: &StreamSnapshot| snapshot.is_there;
         let was_there = self.world().stream_snapshots.borrow().get(name).is_some_and(is_there);
+        let earlier =
+            self.world().stream_snapshots.borrow().get(name).and_then(|it| it.shown.clone());
         let listing = match list(client, name).await {
             Ok(listing) => listing,
             Err(error) => {
@@ -148,7 +157,13 @@ impl Actor {
         };
         known.is_there = true;
         let before = known.shown.get_or_insert_with(|| listing.clone());
-        if *before != listing {
+        let may_be_lost = self.world().memory_lost.get() || self.world().may_have_failed_sync.get();
+        // A later request of another client may have overtaken this one.
+        let is_overtaken = is_shortened(&listing, before)
+            && earlier.is_none_or(|earlier| is_shortened(&earlier, &listing));
+        if may_be_lost && is_shortened(before, &listing) {
+            before.clone_from(&listing);
+        } else if *before != listing && !(may_be_lost && is_overtaken) {
             let what = format!("{} showed {before:?}, and now {listing:?}", path_of(name));
             return Err(Violation::new(PROMISE, what));
         }
