@@ -23,6 +23,7 @@ use doldam_runtime::limit::Limit;
 use doldam_runtime::planted::{Safeguard, is_off};
 
 use super::deletions::Key;
+use super::verifications;
 use crate::engine::cluster::Uptime;
 
 /// The maximum number of pending removals.
@@ -196,9 +197,13 @@ impl PendingRemovals {
         had_any
     }
 
-    /// Returns how many more removals may be pending.
+    /// Returns how many more removals may be pending. Their verifications must fit in a keeper's queue, because a
+    /// refused one is requested again only after `REASSESS_AFTER`.
     pub fn room(&self) -> usize {
-        PARTINGS_MAX.get().saturating_sub(self.under_way.len())
+        PARTINGS_MAX
+            .get()
+            .min(verifications::WAITING_MAX.get())
+            .saturating_sub(self.under_way.len())
     }
 
     fn end(&mut self, block: BlockId) -> Option<PendingEntry> {

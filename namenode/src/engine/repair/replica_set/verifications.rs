@@ -17,7 +17,7 @@ pub const RUNNING_MAX: Limit = Limit::new("namenode.verifications_running", 128)
 /// A node gets no further verification while those in flight cover this many bytes.
 const RUNNING_BYTES_MAX: u64 = 256 << 20;
 /// The maximum number of verifications queued for one node.
-const WAITING_MAX: Limit = Limit::new("namenode.verifications_waiting", 100_000);
+pub(super) const WAITING_MAX: Limit = Limit::new("namenode.verifications_waiting", 100_000);
 
 /// The position of a new request in its node's queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
