@@ -148,6 +148,7 @@ impl Control {
             }
             // Whatever has woken the loop, take all that is waiting. An iteration may include a batch of a scan, so
             // handling one input at a time would slow repair to the pace of the scan.
+            let question = question.or_else(|| self.questions.try_recv().ok());
             while let Some(Some(done)) = self.proposals.next().now_or_never() {
                 self.take_proposed(done, &mut events);
             }

@@ -27,7 +27,8 @@ pub struct ClusterStatus {
     /// The files that are being written.
     pub open_files: OpenFiles,
     /// Whether the namenode has not checked all datanodes since it started, became the leader or lost a datanode. Until
-    /// it has, the counts of dead datanodes and of missing and under-replicated blocks may be too low.
+    /// it has, the counts of dead datanodes and missing blocks may be too low, and that of under-replicated blocks too
+    /// high.
     pub incomplete: bool,
     /// Whether the cluster is in safe mode, in which it accepts no changes.
     pub safe_mode: bool,

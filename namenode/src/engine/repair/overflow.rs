@@ -88,7 +88,7 @@ impl Overflow {
         let health = block.health;
         self.has_blocks = true;
         self.has_new_blocks = true;
-        self.has_misplaced |= health.is_misplaced && !health.is_under_replicated();
+        self.has_misplaced |= health.is_misplaced;
         if block.is_work {
             self.most_urgent = Some(self.most_urgent.unwrap_or(usize::MAX).min(health.live));
         }
