@@ -402,12 +402,26 @@ fn refusal_next_step(refusal: &FsError) -> Option<String> {
 /// Returns the next step after no datanode accepted a block. It mentions free space only if a datanode is full.
 fn placement_next_step(refusals: &[PlacementRejection]) -> &'static str {
     let is_named = |cause: &str| refusals.iter().any(|refusal| refusal.reason.contains(cause));
-    if is_named("disk failure") {
-        "run `doldam admin disk ls`, mount or replace the failed disks, and restart their datanodes"
-    } else if is_named("dead") || is_named("suspect") || !is_named("full") {
-        "check `doldam admin report`, then start datanodes or return them to service"
-    } else {
-        "check `doldam admin report`, then add datanodes or disks, or free space on them"
+    let is_offline = is_named("dead") || is_named("suspect");
+    match (is_named("full"), is_named("disk failure")) {
+        (true, true) => {
+            "run `doldam admin disk ls`, then mount or replace the failed disks, or free space on the full ones"
+        }
+        (true, false) if is_offline => {
+            "check `doldam admin report`, then start the offline datanodes, or free space on the full ones"
+        }
+        (true, false) => {
+            "check `doldam admin report`, then add datanodes or disks, or free space on them"
+        }
+        (false, true) => {
+            "run `doldam admin disk ls`, mount or replace the failed disks, and restart their datanodes"
+        }
+        (false, false) if is_named("excluded") && !is_offline => {
+            "check the logs of the excluded datanodes, and their state in `doldam admin report`"
+        }
+        (false, false) => {
+            "check `doldam admin report`, then start datanodes or return them to service"
+        }
     }
 }
 

@@ -54,8 +54,8 @@ impl StuckFile {
     /// Returns the cause and the next step.
     pub fn why(&self, cluster: &Cluster) -> String {
         if self.missing.is_empty() {
-            return "even its synced data is missing; restore a disk that has it, or delete the file and its \
-                    snapshots"
+            return "even its synced data is missing; restore a disk that has it; otherwise only deleting the file, \
+                    and every snapshot that contains it, ends the recovery; copy what you need from those first"
                 .to_owned();
         }
         let mut full = Vec::new();
@@ -81,7 +81,10 @@ impl StuckFile {
             causes.push(if self.gives_up {
                 format!("waiting up to a minute for {offline}, which may have more flushed data")
             } else {
-                format!("waiting for {offline}, which may have the flushed data")
+                format!(
+                    "waiting for {offline}, which may have the flushed data; start it with its disks, even if it was \
+                     decommissioned or forgotten"
+                )
             });
         }
         causes.join("; ")
