@@ -288,7 +288,8 @@ impl<'a> Loader<'a> {
         for (index, (slot, replica)) in slots.iter().enumerate() {
             // A record that cannot be read now may still be the only good copy, so it goes only for a better one.
             let is_replaced = chosen.map_or(files_state == Some(FilesState::Synced), |chosen| {
-                states[chosen] == RecordState::Good || !replica.is_good()
+                states[chosen] == RecordState::Good
+                    || (!replica.is_good() && states[index] != RecordState::Gone)
             });
             if Some(index) != chosen && is_replaced {
                 volume.delete_packed(*slot, replica.length);
