@@ -29,6 +29,8 @@ struct Entry {
     /// When the next attempt may start; `None` during an attempt.
     due: Option<Uptime>,
     is_retry: bool,
+    /// The datanodes whose state changed during the running attempt, which may not have asked them, and when.
+    changed_nodes: BTreeMap<NodeId, Uptime>,
     /// When recovery stops waiting for dead datanodes that may have deferred flushes.
     gives_up_at: Option<Uptime>,
 }
@@ -163,6 +165,7 @@ impl Queue {
         self.leave_state(inode);
         let entry = self.files.get_mut(&inode)?;
         entry.due = None;
+        entry.changed_nodes.clear();
         self.running_retries += usize::from(entry.is_retry);
         Some(inode)
     }
@@ -186,11 +189,14 @@ impl Queue {
         }
     }
 
-    /// Records why an attempt has failed, and schedules the next at `due`.
+    /// Records why an attempt has failed, and schedules the next at `due`. It is due immediately if one of the file's
+    /// datanodes has changed its state meanwhile.
     pub(super) fn park(&mut self, due: Uptime, file: StuckFile) {
         let inode = file.inode;
         assert!(self.files.contains_key(&inode), "only a tracked file has attempts");
-        self.retry_at(due, inode);
+        let changed = &self.files[&inode].changed_nodes;
+        let times = file.nodes.iter().filter_map(|node| changed.get(node));
+        self.retry_at(times.fold(due, |due, at| due.min(*at)), inode);
         if self.stuck.get(&inode).is_none_or(|known| !known.has_same_cause(&file)) {
             self.changed.insert(inode);
         }
@@ -199,6 +205,9 @@ impl Queue {
 
     /// Schedules an immediate retry for the files that wait for `node`.
     pub(super) fn retry_for(&mut self, now: Uptime, node: NodeId) {
+        for entry in self.files.values_mut().filter(|entry| entry.due.is_none()) {
+            entry.changed_nodes.insert(node, now);
+        }
         let is_later = |inode: &InodeId| self.files[inode].due.is_some_and(|due| due > now);
         let stuck = self.stuck.values().filter(|file| file.nodes.contains(&node));
         for inode in stuck.map(|file| file.inode).filter(is_later).collect::<Vec<_>>() {

@@ -113,6 +113,20 @@ fn a_file_waits_for_a_node_that_has_what_readers_saw() {
 }
 
 #[test]
+fn a_node_that_returns_during_an_attempt_is_asked_immediately_afterwards() {
+    let mut world = World::new(&[GROUP + 7, 5, 5], GROUP + 7);
+    world.leave(NodeId(1));
+    world.poll();
+    if let Some(position) = world.orders.iter().position(|(node, _)| *node == NodeId(1)) {
+        world.arrive(position); // It fails, because the node is offline.
+    }
+    assert_eq!(world.orders.len(), 2, "the attempt is still running");
+    world.come(NodeId(1));
+    world.settle();
+    assert_eq!(world.closed(), Some((GROUP + 7, nodes(&[1]))));
+}
+
+#[test]
 fn silent_nodes_hold_nothing_up_for_ever() {
     let mut world = World::new(&[GROUP, GROUP, GROUP], GROUP);
     world.poll();
