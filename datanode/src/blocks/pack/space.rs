@@ -111,10 +111,10 @@ impl Volume {
         let failed = |during| StoreError::disk(self.pack_path(name, PackFile::Records), during);
         let live = self.live_records(name).map_err(failed("reading a pack"))?;
         let freed = if self.mark_durably(name)? || !live.is_complete {
-            self.free_pages(name, &live)
+            self.free_pages(name, &live, !live.has_index)
         } else {
             let freed = self.remove_durably(name, PackFile::Index);
-            let freed = freed.and_then(|()| self.free_pages(name, &live));
+            let freed = freed.and_then(|()| self.free_pages(name, &live, true));
             if live.has_index {
                 self.write_index(name, &live.entries);
             }
@@ -178,8 +178,9 @@ impl Volume {
         Ok(Some(file))
     }
 
-    /// Frees the pages that no live record touches. Returns their size.
-    fn free_pages(&self, name: &PackName, live: &LiveRecords) -> io::Result<u32> {
+    /// Frees the pages that no live record touches. Returns their size. `is_scanned` means that the next start may find
+    /// no index.
+    fn free_pages(&self, name: &PackName, live: &LiveRecords, is_scanned: bool) -> io::Result<u32> {
         let Some(file) = self.truncate_pack(name, live)? else { return Ok(0) };
         let end = self.packs().table.lock().packs.get(&name.number).map(|pack| pack.usage.end);
         let mut freed = end.unwrap_or(0).saturating_sub(live.pages_end());
@@ -192,6 +193,26 @@ impl Volume {
             }
             freed += bytes;
         }
+        if is_scanned && let Err(cause) = erase_remains(&*file, &live.entries) {
+            debug!(pack = %name, %cause, "cannot erase the remains of deleted records");
+        }
         Ok(freed)
     }
+}
+
+/// Zeroes the bytes between the live records in the pages that those use. A scan would take the part of a deleted
+/// record that a hole has left for damage, and would need space to save it.
+fn erase_remains(file: &dyn DiskFile, entries: &[Entry]) -> io::Result<()> {
+    let length = u32::try_from(file.len()?).unwrap_or(u32::MAX);
+    let zeros = [0; PAGE_BYTES as usize];
+    let starts = [0].into_iter().chain(entries.iter().map(Entry::end));
+    let ends = entries.iter().map(|entry| entry.offset).chain([length]);
+    for (start, end) in starts.zip(ends).filter(|(start, end)| start < end && *end <= length) {
+        let head = start..end.min(start.next_multiple_of(PAGE_BYTES));
+        let tail = head.end.max(end - end % PAGE_BYTES)..end;
+        for part in [head, tail].into_iter().filter(|part| !part.is_empty()) {
+            file.write_all_at(&zeros[..part.len()], part.start.into())?;
+        }
+    }
+    file.sync_data()
 }
