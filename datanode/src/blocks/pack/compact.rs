@@ -113,6 +113,10 @@ impl BlockStore {
             let table = volume.packs().table.lock();
             table.packs.iter().filter(|(_, it)| it.usage.is_suspect).map(|(it, _)| *it).collect()
         };
+        // No further write may be acknowledged in such a pack.
+        for pack in &suspects {
+            volume.seal_open_pack(*pack);
+        }
         let mut after = None;
         loop {
             let slice = self.state().inventory.slice_after(after, SLICE.get());
