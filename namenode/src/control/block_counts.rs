@@ -8,7 +8,7 @@ use crate::engine::repair::tally::Counts;
 use crate::engine::tables::{StoreError, Tables};
 
 impl ClusterState {
-    /// Returns the numbers of unhealthy blocks, including those of open files.
+    /// Returns the numbers of unhealthy blocks, including those of open files and of files in lease recovery.
     ///
     /// Each replica that may be lost, and that the repair planner has not counted, counts as an under-replicated block.
     /// That applies to a datanode without a confirmed block report, and to one that has only just gone offline. So the
@@ -37,8 +37,11 @@ impl ClusterState {
         }
         let committed = at_most.max(reported.under_replicated).min(totals.blocks);
         let open = driver.reservations().under_replicated(&cluster).count() as u64;
+        let stuck =
+            self.stuck_files.lock().values().filter(|file| file.is_missing()).count() as u64;
         Ok(Counts {
-            under_replicated: committed + open,
+            under_replicated: committed + open + stuck,
+            missing: reported.missing + stuck,
             corrupt: totals.corrupt.max(reported.corrupt),
             ..reported
         })

@@ -107,7 +107,8 @@ impl fmt::Display for RepairRecord {
             format!("{} with {} live", counted(risk.blocks, "block", "blocks"), risk.live)
         };
         let risks: Vec<String> = report.at_risk.iter().map(risk).collect();
-        let risks = if risks.is_empty() { "nothing".to_owned() } else { risks.join(", ") };
+        let none = if self.incomplete { "not counted yet" } else { "nothing" };
+        let risks = if risks.is_empty() { none.to_owned() } else { risks.join(", ") };
         writeln!(formatter, "at risk      {risks}")?;
         let estimate = match report.estimate_ms {
             Some(time) if report.todo_bytes > 0 => {

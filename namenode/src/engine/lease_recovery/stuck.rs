@@ -51,6 +51,11 @@ impl StuckFile {
             && kinds(self) == kinds(other)
     }
 
+    /// Whether no live datanode has the flushed bytes of the block.
+    pub fn is_missing(&self) -> bool {
+        self.errors.is_empty() && !self.gives_up
+    }
+
     /// Returns the cause and the next step.
     pub fn why(&self, cluster: &Cluster) -> String {
         if self.missing.is_empty() {

@@ -117,8 +117,9 @@ fn a_node_that_returns_during_an_attempt_is_asked_immediately_afterwards() {
     let mut world = World::new(&[GROUP + 7, 5, 5], GROUP + 7);
     world.leave(NodeId(1));
     world.poll();
-    if let Some(position) = world.orders.iter().position(|(node, _)| *node == NodeId(1)) {
-        world.arrive(position); // It fails, because the node is offline.
+    let position = world.orders.iter().position(|(node, _)| *node == NodeId(1));
+    if let Some((node, order)) = position.and_then(|position| world.orders.remove(position)) {
+        world.event(&Event::Answered(node, order.order_id, OrderEnd::Unsent));
     }
     assert_eq!(world.orders.len(), 2, "the attempt is still running");
     world.come(NodeId(1));
