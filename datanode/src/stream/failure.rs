@@ -104,12 +104,12 @@ impl From<StoreError> for Failure {
             StoreError::BeingWritten { .. } => Code::Busy,
             StoreError::Disk { source, .. } if is_exhausted(source) => Code::Busy,
             StoreError::Quarantined { .. } | StoreError::Damaged { .. } => Code::Corrupt,
-            StoreError::Inaccessible { .. } => Code::Disk,
             StoreError::NoInodes { .. } => Code::NoSpace,
             StoreError::NoSpace { .. } | StoreError::Disk { .. } if error.is_full() => {
                 Code::NoSpace
             }
-            StoreError::NoFolder
+            StoreError::Inaccessible { .. }
+            | StoreError::NoFolder
             | StoreError::FolderFailed { .. }
             | StoreError::NoSpace { .. }
             | StoreError::Disk { .. } => Code::Disk,

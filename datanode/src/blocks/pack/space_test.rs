@@ -109,3 +109,22 @@ fn a_file_system_without_holes_frees_space_at_its_reserve() {
         store.verify(key(block), None).unwrap();
     }
 }
+
+#[test]
+fn a_pack_without_an_index_does_not_look_damaged_after_its_space_was_freed() {
+    let disk = SimDisk::with_directory(ROOT);
+    let open_full = || {
+        disk.set_faults(Faults { room: Some(0), ..Faults::default() });
+        open_packing_store(disk.clone(), Path::new(ROOT), PACK_BYTES)
+    };
+    let count = fill(&open_packing_store(disk.clone(), Path::new(ROOT), PACK_BYTES), 40_000);
+    let store = open_full();
+    let kept = delete(&store, count, 10);
+    reclaim_all(&store);
+    drop(store);
+    let store = open_full();
+    assert!(store.volumes()[0].packs().table.lock().packs.values().all(|it| !it.usage.is_kept));
+    for block in kept {
+        store.verify(key(block), None).unwrap();
+    }
+}

@@ -93,3 +93,16 @@ fn retries_reach_every_inaccessible_replica() {
     let turns = [(); 3].map(|()| store.volumes()[0].denied_to_retry(2));
     assert_eq!(turns.concat(), [1, 2, 3, 1, 2].map(key));
 }
+
+#[test]
+fn no_write_goes_to_an_open_pack_that_is_known_to_be_inaccessible() {
+    let (_dir, disk, store) = fixture();
+    let pack_of = |block| store.state().inventory.get(key(block)).unwrap().packed.unwrap().pack;
+    let denied = pack_of(2);
+    disk.fail(Operation::Open, ".pack", EACCES);
+    assert!(store.verify(key(2), None).is_err());
+    reclaim_all(&store);
+    disk.heal();
+    store_block(&store, key(4), &bytes(100), true);
+    assert_ne!(pack_of(4), denied);
+}
