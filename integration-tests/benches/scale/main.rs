@@ -200,7 +200,7 @@ async fn run(arguments: &Arguments) -> Outcome<()> {
             Part::Streams => plan.write("streams", &before, &streams::measure(&plan).await?)?,
             Part::Stripes => plan.write("stripes", &before, &stripes::measure(&plan).await?)?,
             Part::RackLoss => {
-                plan.write("rack-loss", &before, &rack_loss::measure(&plan).await?)?
+                plan.write("rack-loss", &before, &rack_loss::measure(&plan).await?)?;
             }
             Part::Fill(_) | Part::List(_) => {}
         }

@@ -141,7 +141,7 @@ fn report(run: &Run, secs: f64) {
             }
         }
         Err(broken) => {
-            println!("seed {seed} {hash} {secs:.2} s: BROKEN {broken:?}, limits {:?}", run.limits)
+            println!("seed {seed} {hash} {secs:.2} s: BROKEN {broken:?}, limits {:?}", run.limits);
         }
     }
 }

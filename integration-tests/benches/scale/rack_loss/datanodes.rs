@@ -134,7 +134,9 @@ impl Datanodes {
             failure: None,
         };
         for block in 1..=blocks {
-            nodes_of(block).into_iter().for_each(|node| state.set(node, block, true));
+            for node in nodes_of(block) {
+                state.set(node, block, true);
+            }
         }
         let wakers = (0..DATANODES).map(|_| Notify::new()).collect();
         let all = Arc::new(Self { state: Mutex::new(state), wakers });

@@ -15,9 +15,12 @@ use crate::invariant::stored_replicas::{
 use crate::simulation::topology::Datanodes;
 use crate::simulation::world::{Server, World};
 
-/// A cache of block hashes, by the plain hash of a replica, the block's offset and its length.
+/// The plain hash of a replica, the block's offset and its length.
+type HashKey = ([u8; 32], u64, u64);
+
+/// A cache of block hashes.
 #[derive(Debug, Default)]
-pub struct BlockHashes(RefCell<BTreeMap<([u8; 32], u64, u64), String>>);
+pub struct BlockHashes(RefCell<BTreeMap<HashKey, String>>);
 
 impl BlockHashes {
     /// Whether `replica` starts with the bytes of `block`. It is longer if the file has grown since a snapshot.
