@@ -98,6 +98,13 @@ async fn the_leader_keeps_the_log_after_a_snapshot_until_the_new_member_has_copi
 async fn a_member_that_is_paused_while_it_builds_its_store_downloads_once() {
     let (mut cluster, client) = start().await;
     write(&client, "before").await;
+    let logs = ["namenode", "namenode-1", "namenode-2"];
+    let logs = logs.map(|name| cluster.folder().join(format!("{name}.log")));
+    let elections = || -> usize {
+        let texts = logs.iter().map(|log| std::fs::read_to_string(log).unwrap());
+        texts.map(|text| text.matches("is now the leader").count()).sum()
+    };
+    let elections_before = elections();
     let member = cluster.add_namenode();
     let log = cluster.folder().join(format!("namenode-{member}.log"));
     let count = |line: &str| std::fs::read_to_string(&log).unwrap().matches(line).count();
@@ -111,7 +118,8 @@ async fn a_member_that_is_paused_while_it_builds_its_store_downloads_once() {
     cluster.server(member).thaw();
 
     cluster.wait_for_group(&[&ALL[..], &[member]].concat()).await;
-    assert!(count("downloading a snapshot") <= downloads_max);
+    // A busy machine can also depose the leader. Its successor has not kept the log for a member that was paused.
+    assert!(count("downloading a snapshot") <= downloads_max + elections() - elections_before);
     hand_over(&cluster, member).await;
     for prefix in ["before", "meanwhile", "later"] {
         let last = VALUES - 1;
