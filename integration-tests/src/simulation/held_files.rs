@@ -102,8 +102,8 @@ pub(super) async fn settle(world: &World, client: &Client) -> Result<(), Violati
             continue;
         }
         let may_be_lost = world.memory_lost.get() || world.may_have_failed_sync.get();
-        let patience = if may_be_lost { RECOVERY_MAX } else { HEALING_MAX };
-        match held.read(client, held.flushed, patience).await {
+        let wait_max = if may_be_lost { RECOVERY_MAX } else { HEALING_MAX };
+        match held.read(client, held.flushed, wait_max).await {
             Ok(()) => world.held.snapshots.borrow_mut().push(Held { exists: true, ..held }),
             Err(_) if may_be_lost => {
                 held.read(client, held.synced, RECOVERY_MAX).await?;
