@@ -23,10 +23,14 @@ pub(crate) fn adoption_batch() -> Change {
 }
 
 /// Whether snapshots may have open blocks without a lease.
-pub(crate) fn is_adoption_due(driver: &Driver) -> bool {
+pub(crate) fn may_have_abandoned_blocks(driver: &Driver) -> bool {
     let (counters, _) = driver.peek(|tables| Ok(meta::counters(tables)?));
     // The errors can be ignored, because a store failure already stops the process.
     counters.is_ok_and(|it| it.snapshots > 0 && !is_complete(&it))
+}
+
+fn is_adoption_due(driver: &Driver) -> bool {
+    may_have_abandoned_blocks(driver)
         && driver.supports(SNAPSHOT_RECOVERY_FEATURE_LEVEL).unwrap_or(false)
 }
 
@@ -99,7 +103,7 @@ impl Control {
             Some(path) => Ok(Some(path)),
             None => Ok(view::paths_of_blocks(tables, [block])?.remove(&block)),
         });
-        let path = path.ok().flatten().unwrap_or_default();
+        let path = path.ok().flatten().unwrap_or_else(|| "(deleted)".to_owned());
         if let Some(node) = found_on {
             error!(
                 %inode,

@@ -9,8 +9,8 @@ use doldam_proto::id::{BlockId, NodeId};
 use doldam_proto::wire::{self, NodeMode, SetNodeModeCommand, command::Change};
 use tracing::info;
 
+use super::open_files::OpenBlocks;
 use super::{Context, check_text};
-use crate::control::recovery::is_adoption_due;
 use crate::engine::cluster::node::is_in_service;
 use crate::engine::cluster::topology::host_of;
 use crate::engine::cluster::{Cluster, Mode, Node, Uptime};
@@ -197,9 +197,8 @@ impl Context {
         report: &mut wire::DatanodeReport,
     ) -> Result<(), FsError> {
         let id = node.identity.id;
-        let may_have_more = is_adoption_due(&self.driver);
         // In this order, a block that is committed meanwhile is counted at least once.
-        let open = self.open_blocks_on(id).await?.count;
+        let OpenBlocks { count: open, may_have_more, .. } = self.open_blocks_on(id).await?;
         let replicas = self.driver.read(|tables| Ok(view::replica_sum(tables, id)?.count)).await?;
         report.open_blocks_left = open;
         match node.mode {

@@ -9,8 +9,11 @@ use doldam_runtime::limit::Limit;
 
 use super::Context;
 use super::hadoop::common;
+use crate::control::recovery::may_have_abandoned_blocks;
 use crate::engine::lease_recovery::StuckFile;
+use crate::engine::membership::SNAPSHOT_RECOVERY_FEATURE_LEVEL;
 use crate::engine::namespace::NamespaceError;
+use crate::engine::namespace::snapshot::deleted_open_files::abandoned_block;
 use crate::engine::namespace::view::{self, LeaseCursor, WriteView};
 use crate::engine::records::block_owners;
 use crate::engine::tables::Tables;
@@ -23,12 +26,26 @@ const BLOCKING_MAX: usize = 100;
 const STUCK_MAX: usize = 20;
 /// The number of open files that a search examines per acquisition of the namespace lock.
 const FILES_PER_LOCK: Limit = Limit::new("namenode.open_files_page", 4096);
+/// The maximum number of inodes in snapshots that a report searches for open blocks without a lease.
+const KEPT_INODES_MAX: usize = 50_000;
+/// The writer that reports name for such a block.
+const FORMER_WRITER: &str = "a former client";
 
 /// The blocks that are being written to a datanode.
 #[derive(Debug, Default)]
 pub(super) struct OpenBlocks {
     pub(super) count: u64,
+    /// Whether the search gave up.
+    pub(super) may_have_more: bool,
     examples: Vec<BlockId>,
+}
+
+impl OpenBlocks {
+    fn add(&mut self, blocks: Vec<BlockId>) {
+        self.count += blocks.len() as u64;
+        self.examples.extend(blocks);
+        self.examples.truncate(LISTED_MAX);
+    }
 }
 
 impl Context {
@@ -50,16 +67,31 @@ impl Context {
     }
 
     pub(super) async fn open_blocks_on(&self, node: NodeId) -> Result<OpenBlocks, FsError> {
-        let mut found = OpenBlocks::default();
+        // In this order, a file that gets a lease meanwhile is found at least once.
+        let mut found = self.abandoned_blocks_on(node).await?;
         self.visit_open_files(|tables, inode| {
-            let blocks = view::open_blocks_on(tables, inode, node)?;
-            found.count += blocks.len() as u64;
-            found.examples.extend(blocks);
-            found.examples.truncate(LISTED_MAX);
+            found.add(view::open_blocks_on(tables, inode, node)?);
             Ok(())
         })
         .await?;
         Ok(found)
+    }
+
+    /// Finds the open blocks of deleted files in snapshots, which have no lease until all namenodes are upgraded.
+    async fn abandoned_blocks_on(&self, node: NodeId) -> Result<OpenBlocks, FsError> {
+        let mut found = OpenBlocks::default();
+        let mut next = may_have_abandoned_blocks(&self.driver).then_some(InodeId(0));
+        let page = FILES_PER_LOCK.get();
+        for _ in 0..KEPT_INODES_MAX.div_ceil(page) {
+            let Some(first) = next else { break };
+            let reading = self
+                .driver
+                .read(|tables| Ok(view::abandoned_blocks_on(tables, node, first, page)?));
+            let blocks;
+            (blocks, next) = reading.await?;
+            found.add(blocks);
+        }
+        Ok(OpenBlocks { may_have_more: next.is_some(), ..found })
     }
 
     /// Returns a few of the files for which each leaving datanode and each draining disk waits.
@@ -87,9 +119,13 @@ impl Context {
                 if let Some((path, (inode, _))) =
                     paths.get(&block).cloned().zip(block_owners::get(tables, block)?)
                 {
-                    let writer = view::unfinished_write(tables, inode)?
-                        .map(|write| write.holder)
-                        .unwrap_or_default();
+                    let writer = match view::unfinished_write(tables, inode)? {
+                        Some(write) => write.holder,
+                        None if abandoned_block(tables, inode)?.is_some() => {
+                            FORMER_WRITER.to_owned()
+                        }
+                        None => String::new(),
+                    };
                     files.push(wire::BlockingFile {
                         node_id,
                         directory: directory.to_owned(),
@@ -149,11 +185,20 @@ impl Context {
         if path.has_snapshot() {
             // Reports name a deleted file by such a path. It never takes the lease of a file that is still written.
             let read = self.driver.read(|tables| {
-                let write = view::unfinished_write(tables, view::stat(tables, path)?.inode)?;
-                Ok(write.filter(WriteView::is_in_recovery))
+                let inode = view::stat(tables, path)?.inode;
+                let write =
+                    view::unfinished_write(tables, inode)?.filter(WriteView::is_in_recovery);
+                Ok((write, abandoned_block(tables, inode)?.is_some()))
             });
-            if let Some(write) = read.await? {
-                return Ok(Some(write));
+            let (write, is_abandoned) = read.await?;
+            if is_abandoned && may_have_abandoned_blocks(&self.driver) {
+                let what = "lease recovery of a deleted file";
+                self.driver.require_level(SNAPSHOT_RECOVERY_FEATURE_LEVEL, what)?;
+                let why = "it is still searching the snapshots for open files".to_owned();
+                return Err(FsError::Unavailable { why });
+            }
+            if write.is_some() {
+                return Ok(write);
             }
         }
         let mut found = self.driver.read(|tables| view::writer_of_path(tables, path)).await?;
@@ -174,10 +219,10 @@ impl Context {
         Ok(found)
     }
 
-    pub(super) fn stuck_file(&self, file: &StuckFile, path: Option<String>) -> wire::StuckFile {
+    pub(super) fn stuck_file(&self, file: &StuckFile, path: String) -> wire::StuckFile {
         let missing = file.missing.iter().map(|node| self.name(*node)).collect();
         let why = file.why(&self.cluster_state.cluster());
-        wire::StuckFile { path: path.unwrap_or_default(), missing, why }
+        wire::StuckFile { path, missing, why }
     }
 
     pub(super) async fn open_files(&self) -> Result<wire::OpenFiles, FsError> {
@@ -207,7 +252,7 @@ impl Context {
             }
             // A file without a path has been deleted since its last attempt.
             let mut paths = view::paths_of_blocks(tables, stuck.iter().map(|it| it.block))?;
-            let named = |it: &StuckFile| Some(self.stuck_file(it, Some(paths.remove(&it.block)?)));
+            let named = |it: &StuckFile| Some(self.stuck_file(it, paths.remove(&it.block)?));
             files.stuck = stuck.iter().filter_map(named).collect();
             Ok(files)
         });

@@ -57,10 +57,11 @@ impl Context {
             bytes_per_sec: view.bytes_per_sec,
             drops_waiting: view.stats.drops_waiting as u64,
             stuck: self.cluster_state.recovery().stuck as u64,
+            // A file without a path has been deleted since its last attempt.
             stuck_files: view
                 .stuck
                 .iter()
-                .map(|(file, path)| self.stuck_file(file, path.clone()))
+                .filter_map(|(file, path)| Some(self.stuck_file(file, path.clone()?)))
                 .collect(),
         })
     }

@@ -155,6 +155,8 @@ fn collect_unseen_blocks(
             // A snapshot that contains the open block also contains all blocks before it.
             deleted_open_files::give_up(txn, id)?;
             remove(txn, id, index, &block)?;
+        } else if block.open.is_some() {
+            deleted_open_files::discard_unseen_append(txn, id)?;
         }
     }
     Ok(())

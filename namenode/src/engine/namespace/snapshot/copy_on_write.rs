@@ -297,12 +297,23 @@ pub(crate) fn with_current_locations(
     let missing = || damaged(Table::Blocks, format!("block {} belongs to no file", then.block_id));
     let now = blocks::get(tables, inode, index)?.ok_or_else(missing)?;
     let Some(seen) = seen(&now).filter(|seen| seen.length >= then.length) else { return Ok(then) };
-    Ok(BlockRecord {
+    let mut block = BlockRecord {
         generation: seen.generation,
         replicas: seen.good.to_vec(),
         bad_replicas: seen.bad.to_vec(),
         wanted: now.wanted,
         stripe_id: now.stripe_id,
         ..then
-    })
+    };
+    // An append may have been flushed to fewer datanodes than have the older bytes. A datanode serves those from
+    // whichever generation it has.
+    if now.open.as_ref().is_some_and(|open| block.length <= open.start.min(now.length)) {
+        block
+            .replicas
+            .retain(|node| !now.replicas.contains(node) && !now.bad_replicas.contains(node));
+        block.replicas.splice(..0, now.replicas);
+        block.bad_replicas = now.bad_replicas;
+        block.generation = now.generation;
+    }
+    Ok(block)
 }

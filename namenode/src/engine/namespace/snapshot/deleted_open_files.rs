@@ -2,26 +2,32 @@
 //!
 //! Only a committed block is counted, re-replicated and moved off a leaving datanode. So such a file gets lease
 //! recovery like any other: it stays unlinked, and the namenode holds its lease. Garbage collection ends that recovery
-//! if no snapshot needs the last block.
+//! if no snapshot needs the last block, and frees it from waiting for appended bytes that no snapshot has.
 //!
 //! Releases before feature level 10 dropped the lease instead, and their journals must replay as they were applied. So
 //! these rules hold from the first [`adopt`] command on. Its batches find the files that those releases left behind.
 
-use doldam_proto::id::{InodeId, ROOT_INODE};
+use doldam_proto::id::{BlockId, InodeId, ROOT_INODE};
 use doldam_proto::wire::outcome::Kind;
 use doldam_proto::wire::{
-    AdoptOpenBlocksCommand, BlockRecord, CountersRecord, GarbageOutcome, InodeRecord, PendingWrite,
+    AdoptOpenBlocksCommand, BlockRecord, CountersRecord, FlushedBlock, GarbageOutcome, InodeRecord,
+    PendingWrite,
 };
 use doldam_runtime::planted::{Safeguard, is_off};
 
+use super::versions::Versions;
 use super::visibility::is_seen;
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::transaction::Transaction;
+use crate::engine::namespace::write::content::{Purpose, settle};
+use crate::engine::namespace::write::flush::show;
 use crate::engine::namespace::write::lease::{find_write, release};
 use crate::engine::namespace::write::lease_recovery::{NAMENODE, take};
-use crate::engine::namespace::write::open_block::{close_open, in_progress, may_have_flushed};
+use crate::engine::namespace::write::open_block::{
+    close_open, in_progress, may_have_flushed, writing_nodes,
+};
 use crate::engine::records::{BREAK, CONTINUE, blocks, inodes, snapshot_refs};
-use crate::engine::tables::StoreError;
+use crate::engine::tables::{StoreError, Tables};
 
 /// Maximum number of inodes and blocks that one command examines. A file's blocks are always examined together.
 const ITEMS_MAX: u32 = 10_000;
@@ -68,6 +74,62 @@ pub(crate) fn give_up(txn: &mut Transaction<'_>, id: InodeId) -> Result<(), Name
     write.file.pending = None;
     inodes::put(&mut txn.set, id, &InodeRecord { file: Some(write.file), ..write.inode });
     Ok(())
+}
+
+/// Discards the flushes of an append to an unlinked file, if no snapshot has any of the appended bytes. Its recovery
+/// can then finish with any datanode that has the older bytes, in a committed replica or in that of the append.
+pub(crate) fn discard_unseen_append(
+    txn: &mut Transaction<'_>,
+    id: InodeId,
+) -> Result<(), NamespaceError> {
+    let Some(write) = find_write(&txn.set, id)? else { return Ok(()) };
+    let last = write.file.block_count.saturating_sub(1);
+    let is_appended_to = |block: &BlockRecord| {
+        is_flushed_and_open(block) && block.open.as_ref().is_some_and(|it| it.start == block.length)
+    };
+    let Some(block) = blocks::get(&txn.set, id, last)?.filter(is_appended_to) else {
+        return Ok(());
+    };
+    let length = u64::from(last) * write.file.block_bytes + block.length;
+    if write.file.length <= length
+        || Versions::of(&txn.set, id)?.have_more_than(
+            length,
+            &txn.set,
+            last,
+            BlockId(block.block_id),
+        )?
+    {
+        return Ok(());
+    }
+    let flushed = FlushedBlock {
+        generation: block.generation,
+        length: block.length,
+        chaining_value: block.chaining_value.clone(),
+        root_value: block.root_value.clone(),
+        nodes: writing_nodes(&block),
+        ..FlushedBlock::default()
+    };
+    blocks::put(
+        &mut txn.set,
+        id,
+        last,
+        &BlockRecord { flushed: Some(flushed), synced: None, ..block },
+    );
+    let content = settle(txn, &write, length, Purpose::Flush)?;
+    show(txn, write, length, &content);
+    Ok(())
+}
+
+/// Returns the open last block of an unlinked file that an older release left without a lease, if `id` is such a file.
+pub(crate) fn abandoned_block(
+    tables: &dyn Tables,
+    id: InodeId,
+) -> Result<Option<BlockRecord>, StoreError> {
+    let unlinked = inodes::get(tables, id)?.filter(|it| it.parent_id == 0);
+    let Some(file) = unlinked.and_then(|it| it.file).filter(|it| it.pending.is_none()) else {
+        return Ok(None);
+    };
+    Ok(blocks::get(tables, id, file.block_count.saturating_sub(1))?.filter(is_flushed_and_open))
 }
 
 /// Examines the next batch of the inodes that snapshots keep, and reports whether more remain.
@@ -120,6 +182,7 @@ fn adopt_file(txn: &mut Transaction<'_>, id: InodeId) -> Result<u32, NamespaceEr
         inodes::put(&mut txn.set, id, &record);
         if let Some(write) = find_write(&txn.set, id)? {
             take(txn, write)?;
+            discard_unseen_append(txn, id)?;
         }
     }
     Ok(count)

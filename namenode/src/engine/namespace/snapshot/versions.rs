@@ -53,9 +53,20 @@ impl Versions {
         index: u32,
         block: BlockId,
     ) -> Result<bool, StoreError> {
+        self.have_more_than(0, tables, index, block)
+    }
+
+    /// Like [`have`](Self::have), but only for versions with more than `length` bytes.
+    pub(super) fn have_more_than(
+        &self,
+        length: u64,
+        tables: &dyn Tables,
+        index: u32,
+        block: BlockId,
+    ) -> Result<bool, StoreError> {
         let position = position(index);
         for (root, snapshot, file) in &self.kept {
-            if position >= file.block_count {
+            if position >= file.block_count || file.length <= length {
                 continue;
             }
             let at = index_for_readers(file, position);

@@ -11,13 +11,16 @@ use super::blocks::{Block, block, find};
 use crate::engine::cluster::capacity::Writer;
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::resolve::{ascend, lookup, place};
+use crate::engine::namespace::snapshot::deleted_open_files::abandoned_block;
 use crate::engine::namespace::write::append::tail_of;
 use crate::engine::namespace::write::lease::{Write, find_write};
 use crate::engine::namespace::write::lease_recovery::NAMENODE;
 use crate::engine::namespace::write::open_block::{
     floor, floor_holders, has_flushed, in_progress, writing_nodes,
 };
-use crate::engine::records::{BREAK, CONTINUE, blocks, children, damaged, inodes, leases, pending};
+use crate::engine::records::{
+    BREAK, CONTINUE, blocks, children, damaged, inodes, leases, pending, snapshot_refs,
+};
 use crate::engine::tables::{StoreError, Table, Tables};
 
 /// The details of an unfinished write that are needed to place its blocks.
@@ -487,6 +490,30 @@ pub(crate) fn open_blocks_on(
         CONTINUE
     })?;
     Ok(found)
+}
+
+/// Returns the open blocks on `node` of the deleted files that have no lease, among up to `max` inodes that snapshots
+/// keep from `first` on. Also returns the next inode, unless these were the last.
+pub(crate) fn abandoned_blocks_on(
+    tables: &dyn Tables,
+    node: NodeId,
+    first: InodeId,
+    max: usize,
+) -> Result<(Vec<BlockId>, Option<InodeId>), StoreError> {
+    let mut found = Vec::new();
+    let mut next = None;
+    let mut left = max;
+    snapshot_refs::scan_from(tables, first, &mut |inode, _| {
+        if left == 0 {
+            next = Some(inode);
+            return BREAK;
+        }
+        left -= 1;
+        let block = abandoned_block(tables, inode)?.filter(|block| is_open_on(block, node.0));
+        found.extend(block.map(|block| BlockId(block.block_id)));
+        CONTINUE
+    })?;
+    Ok((found, next))
 }
 
 /// Returns the lowest `max` inode ids above `after` among the files that are being written.

@@ -88,7 +88,12 @@ pub(crate) fn catch_up(
 }
 
 /// Stores and returns the inode of an open file with `length` visible bytes.
-fn show(txn: &mut Transaction<'_>, write: Write, length: u64, content: &Content) -> InodeRecord {
+pub(crate) fn show(
+    txn: &mut Transaction<'_>,
+    write: Write,
+    length: u64,
+    content: &Content,
+) -> InodeRecord {
     let cuts = cuts_with(&write, length);
     let pending = PendingWrite {
         visible: true,

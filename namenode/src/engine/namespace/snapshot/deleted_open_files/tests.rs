@@ -209,6 +209,77 @@ fn an_unflushed_append_or_truncate_is_undone() {
     }
 }
 
+/// Closes [`FILE`] with 9 bytes on datanodes 1 and 2, takes a snapshot, and syncs 3 more bytes to datanode 3 alone.
+fn appended_after_snapshot(world: &mut World) -> InodeId {
+    world.mkdir("/b/d");
+    let inode_id = world.write_file(FILE, &[9]).inode_id;
+    world.request(1, snapshot("/b", "s")).unwrap();
+    world.request(2, Change::Append(append_command(FILE, 1, 1))).unwrap();
+    world.request(2, sync(inode_id, 12, commit_of(2, 1, 0, 12, &[3]))).unwrap();
+    InodeId(inode_id)
+}
+
+#[test]
+fn a_snapshot_from_before_an_append_is_read_from_the_replicas_of_both_generations() {
+    let mut world = World::new();
+    appended_after_snapshot(&mut world);
+    world.request(1, snapshot("/b", "later")).unwrap();
+    assert_eq!(world.shown(SAVED), [(1, 9, vec![1, 2, 3])]);
+    assert_eq!(world.shown("/b/.snapshot/later/d/log"), [(2, 12, vec![3])]);
+}
+
+#[test]
+fn recovery_waits_for_appended_bytes_only_while_a_snapshot_has_them() {
+    for (is_old_release, has_later) in [(false, false), (true, false), (false, true)] {
+        let mut world = World::new();
+        if !is_old_release {
+            adopt(&mut world);
+        }
+        let inode = appended_after_snapshot(&mut world);
+        if has_later {
+            world.request(1, snapshot("/b", "later")).unwrap();
+        }
+        world.request(1, delete(FILE, false)).unwrap();
+        world.collect_all(1);
+        adopt(&mut world);
+        let required = |world: &World| {
+            let what = view::recovering(&world.tables, inode).unwrap().unwrap();
+            (what.length, what.floor.length(), what.must_answer.len())
+        };
+        if has_later {
+            assert_eq!(required(&world), (12, 12, 2));
+            world.request(1, delete_snapshot("/b", "later")).unwrap();
+            world.collect_all(1);
+        }
+        assert_eq!(required(&world), (9, 9, 3));
+
+        finish(&mut world, inode.0, 9);
+        assert_eq!(in_recovery(&world), []);
+        assert_eq!(world.shown(SAVED), [(3, 9, vec![1])]);
+        assert_nothing_remains(world);
+    }
+}
+
+#[test]
+fn a_block_that_an_older_release_abandoned_is_found_until_it_has_a_lease() {
+    let mut world = World::new();
+    world.write_file("/closed", &[1]);
+    let block = BlockId(open_in_snapshot(&mut world).block_id);
+    world.request(1, snapshot("/", "all")).unwrap();
+    for path in ["/closed", FILE] {
+        world.request(1, delete(path, false)).unwrap();
+    }
+    let page = |world: &World, node, first| {
+        view::abandoned_blocks_on(&world.tables, NodeId(node), first, 1).unwrap()
+    };
+    let (found, next) = page(&world, 1, InodeId(0));
+    assert_eq!(found, []);
+    assert_eq!(page(&world, 1, next.unwrap()), (vec![block], None));
+    assert_eq!(page(&world, 3, next.unwrap()), (vec![], None));
+    adopt(&mut world);
+    assert_eq!(page(&world, 1, next.unwrap()), (vec![], None));
+}
+
 #[test]
 fn a_loss_shortens_exactly_the_snapshots_that_have_the_lost_bytes() {
     for is_deleted in [false, true] {
