@@ -45,6 +45,7 @@ use std::time::Duration;
 use doldam_proto::digest::ChainingValue;
 use doldam_proto::fingerprint::ReplicaId;
 use doldam_proto::id::{BlockId, Generation, NodeId};
+use doldam_proto::node::NodeState;
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::{Order, order};
 use doldam_runtime::limit::Limit;
@@ -209,6 +210,8 @@ pub struct RepairStats {
     pub waiting: usize,
     /// The number of queued replica deletions.
     pub drops_waiting: usize,
+    /// The same without the slowest third of the live datanodes, which must not delay the deletions of the others.
+    pub drops_backlog: usize,
     /// Whether repair is paused because too many datanodes went offline together.
     pub paused: bool,
     /// The total bytes that still need to be copied.
@@ -233,6 +236,8 @@ pub struct RepairPlanner {
     tasks: Tasks,
     budget: Budget,
     drops: Deletions,
+    /// [`RepairStats::drops_backlog`] as of the last poll.
+    drops_backlog: usize,
     pending_additions: PendingAdditions,
     verifications: Verifications,
     scans: Scans,
@@ -302,6 +307,7 @@ impl RepairPlanner {
             tasks: Tasks::default(),
             budget: Budget::new(limits.budget),
             drops: Deletions::default(),
+            drops_backlog: 0,
             pending_additions: PendingAdditions::default(),
             verifications: Verifications::default(),
             scans: Scans::new(now),
@@ -373,6 +379,7 @@ impl RepairPlanner {
         self.convert(now, around, rng)?;
         self.issue_verifications(now, around)?;
         self.issue_deletions(now, around)?;
+        self.drops_backlog = self.drops.waiting_without(around.cluster.count(NodeState::Live) / 3);
         self.balance(now, around)?;
         Ok(std::mem::take(&mut self.actions))
     }
@@ -424,7 +431,7 @@ impl RepairPlanner {
             // the other replicas would be outdated by the time of the deletion.
             Resource::Deletions(node) => {
                 let drops = DELETIONS_PENDING_MAX.get().saturating_sub(self.drops.pending(node));
-                drops.min(self.pending_removals.room()).min(PLANNED_MAX.get())
+                drops.min(self.pending_removals.room_for(node)).min(PLANNED_MAX.get())
             }
             Resource::Sends(_) | Resource::Receives(_) | Resource::RateLimiter => {
                 self.budget.room(hand)
@@ -441,6 +448,7 @@ impl RepairPlanner {
             running: self.tasks.len(),
             waiting: self.queue.waiting() + outside.todo_blocks as usize,
             drops_waiting: self.drops.waiting(),
+            drops_backlog: self.drops_backlog,
             paused: self.paused,
             todo_bytes: inside.todo_bytes.saturating_add(outside.todo_bytes),
             copied: self.progress.total(),

@@ -108,9 +108,16 @@ impl RepairPlanner {
         let Some(keepers) = over_replicated::keepers(assessment, removal, cluster) else {
             return self.propose_removal(block, ProposedRemoval { removal, verified: None });
         };
-        let hand = Resource::Deletions(removal.node());
-        if self.pending_removals.leaves(block.id).is_none() && self.room(now, hand) == 0 {
-            return self.queue.block_on(block.id, assessment.health(), hand);
+        if self.pending_removals.leaves(block.id).is_none() {
+            let is_busy = self.room(now, Resource::Deletions(removal.node())) == 0;
+            let busy_keeper = keepers.iter().find(|it| self.pending_removals.room_for(**it) == 0);
+            if let Some(node) = is_busy.then_some(removal.node()).or(busy_keeper.copied()) {
+                return self.queue.block_on(
+                    block.id,
+                    assessment.health(),
+                    Resource::Deletions(node),
+                );
+            }
         }
         let leaves = (removal.node(), block.id, block.generation);
         let pending = PendingRemoval { leaves, keepers: keepers.clone() };

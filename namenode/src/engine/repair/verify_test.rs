@@ -7,6 +7,8 @@ use doldam_proto::id::{BlockId, Generation, NodeId};
 use doldam_proto::wire::SetReplicationCommand;
 use doldam_proto::wire::command::Change;
 
+use super::replica_set::deletions::DELETIONS_PENDING_MAX;
+use super::replica_set::pending_removals::PendingRemoval;
 use super::test_world::{World, copies, drops, proposals, replica, verifications};
 use super::{Event, OrderEnd};
 use crate::engine::cluster::Mode;
@@ -97,4 +99,38 @@ fn a_verification_from_before_a_restart_of_its_datanode_is_repeated() {
     world.come_back(keeper.0);
     world.confirm(keeper);
     assert_eq!(only_verification(&mut world).0, keeper);
+}
+
+#[test]
+fn a_keeper_that_never_responds_does_not_delay_the_removals_of_others() {
+    let mut world = World::new(&["/a", "/a", "/a", "/a"]);
+    world.auto_verifies = false;
+    let stalled = |block| PendingRemoval {
+        leaves: (NodeId(2), BlockId((1 << 40) + block), Generation(1)),
+        keepers: vec![NodeId(1)],
+    };
+    for block in 0..world.planner.pending_removals.room_for(NodeId(1)) as u64 {
+        world.planner.pending_removals.may_leave(world.now, stalled(block));
+    }
+    let delayed = world.file("/delayed", 1, &[1, 2]);
+    let free = world.file("/free", 1, &[3, 4]);
+    let verified = |world: &mut World| -> Vec<BlockId> {
+        verifications(&world.poll()).into_iter().map(|(block, ..)| BlockId(block)).collect()
+    };
+    assert_eq!(verified(&mut world), [free]);
+    world.planner.pending_removals.forget(stalled(0).leaves.1);
+    assert_eq!(verified(&mut world), [delayed]);
+}
+
+#[test]
+fn only_the_deletions_of_most_datanodes_pause_garbage_collection() {
+    let mut world = World::new(&["/a", "/a", "/a"]);
+    for (node, backlog) in [(1, 0), (2, 7)] {
+        let orphan = |block| (NodeId(node), BlockId((1 << 40) + block), Generation(1));
+        let count = DELETIONS_PENDING_MAX.get() as u64 + 7;
+        world.event(Event::OrphanReplicas((0..count).map(orphan).collect()));
+        world.poll();
+        let stats = world.planner.stats();
+        assert_eq!((stats.drops_waiting, stats.drops_backlog), (backlog + 7, backlog));
+    }
 }

@@ -20,7 +20,7 @@ pub enum Resource {
     Sends(NodeId),
     /// The node's budget for incoming copies.
     Receives(NodeId),
-    /// The node's capacity for pending replica deletions.
+    /// The node's capacity for pending replica deletions, and for pending removals that rely on its replicas.
     Deletions(NodeId),
     /// The cluster-wide rate limit of copies.
     RateLimiter,

@@ -287,6 +287,13 @@ impl Deletions {
     pub fn waiting(&self) -> usize {
         self.waiting.values().map(|waiting| waiting.order.len()).sum()
     }
+
+    /// Like [`waiting`](Self::waiting), but without the `slowest` nodes, which have the longest queues.
+    pub fn waiting_without(&self, slowest: usize) -> usize {
+        let mut lengths: Vec<usize> = self.waiting.values().map(|it| it.order.len()).collect();
+        lengths.sort_unstable();
+        lengths.into_iter().rev().skip(slowest).sum()
+    }
 }
 
 /// Schedules a deletion to be sent again at `at`.

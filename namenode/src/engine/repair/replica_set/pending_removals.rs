@@ -12,10 +12,10 @@
 //! A keeper whose replica is corrupt or missing is removed instead, and the block is assessed again.
 //!
 //! A report covers a whole node ([`block_report`](crate::engine::cluster::block_report)) and serves all removals that
-//! wait for it, so a million removals cost a few requests per node. The number of pending removals is bounded, and the
-//! others wait in the repair queue.
+//! wait for it, so a million removals cost a few requests per node. The number of pending removals is bounded, also
+//! for each keeper, and the others wait in the repair queue.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, btree_map};
 use std::time::Duration;
 
 use doldam_proto::id::{BlockId, NodeId};
@@ -28,6 +28,8 @@ use crate::engine::cluster::Uptime;
 
 /// The maximum number of pending removals.
 pub const PARTINGS_MAX: Limit = Limit::new("namenode.removals_pending", 65_536);
+/// At most one in this many pending removals may rely on the same keeper, so that a slow one leaves room for others.
+const KEEPER_SHARES: usize = 4;
 /// A block whose removal has been pending this long is assessed again: it may have been deleted, or its other locations
 /// may have changed.
 const REASSESS_AFTER: Duration = Duration::from_mins(1);
@@ -48,6 +50,8 @@ pub struct PendingRemovals {
     /// The pending removals, each indexed by the first node that has yet to confirm one of the remaining replicas.
     awaited: BTreeSet<(NodeId, Uptime, BlockId)>,
     look_at: BTreeSet<(Uptime, BlockId)>,
+    /// The number of pending removals that rely on each keeper.
+    relying: BTreeMap<NodeId, usize>,
     /// For each node, when its latest block report without missing replicas was requested.
     asked_at: BTreeMap<NodeId, Uptime>,
     /// The nodes from which a block report is needed, each with the start time of the newest removal that waits for
@@ -94,6 +98,9 @@ impl PendingRemovals {
         }
         let look_at = now + REASSESS_AFTER;
         self.look_at.insert((look_at, block));
+        for keeper in &parting.keepers {
+            *self.relying.entry(*keeper).or_default() += 1;
+        }
         let entry = PendingEntry { parting, began, unverified, since, awaits, look_at };
         self.under_way.insert(block, entry);
         None
@@ -197,13 +204,18 @@ impl PendingRemovals {
         had_any
     }
 
-    /// Returns how many more removals may be pending. Their verifications must fit in a keeper's queue, because a
-    /// refused one is requested again only after `REASSESS_AFTER`.
+    /// Returns how many more removals may be pending.
     pub fn room(&self) -> usize {
-        PARTINGS_MAX
-            .get()
-            .min(verifications::WAITING_MAX.get())
-            .saturating_sub(self.under_way.len())
+        PARTINGS_MAX.get().saturating_sub(self.under_way.len())
+    }
+
+    /// Returns how many more removals may rely on `keeper`. Their verifications must fit in its queue, because a
+    /// refused one is requested again only after `REASSESS_AFTER`.
+    pub fn room_for(&self, keeper: NodeId) -> usize {
+        let share =
+            PARTINGS_MAX.get().div_ceil(KEEPER_SHARES).min(verifications::WAITING_MAX.get());
+        let relying = self.relying.get(&keeper).copied().unwrap_or_default();
+        share.saturating_sub(relying).min(self.room())
     }
 
     fn end(&mut self, block: BlockId) -> Option<PendingEntry> {
@@ -212,6 +224,14 @@ impl PendingRemovals {
             self.awaited.remove(&(keeper, ended.since, block));
         }
         self.look_at.remove(&(ended.look_at, block));
+        for keeper in &ended.parting.keepers {
+            if let btree_map::Entry::Occupied(mut relying) = self.relying.entry(*keeper) {
+                *relying.get_mut() -= 1;
+                if *relying.get() == 0 {
+                    relying.remove();
+                }
+            }
+        }
         Some(ended)
     }
 }
@@ -327,10 +347,11 @@ mod tests {
         pending_removals.shown(NodeId(2), SINCE);
         assert_eq!(all_due(&mut pending_removals, SINCE), [left]);
         assert!(!waits(&mut pending_removals, SINCE, parting(left, &[2])));
-        let PendingRemovals { under_way, awaited, look_at, wanted, newly_confirmed, .. } =
-            pending_removals;
+        let PendingRemovals {
+            under_way, awaited, look_at, relying, wanted, newly_confirmed, ..
+        } = pending_removals;
         assert!(under_way.is_empty() && awaited.is_empty() && look_at.is_empty());
-        assert!(wanted.is_empty() && newly_confirmed.is_empty());
+        assert!(relying.is_empty() && wanted.is_empty() && newly_confirmed.is_empty());
     }
 
     #[test]
