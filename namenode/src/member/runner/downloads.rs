@@ -70,7 +70,8 @@ impl Runner {
         let others = self.consensus.membership().members.iter();
         let others = others.filter(|member| ![id, self.id].contains(&member.id));
         let members = others.map(|member| member.address.clone()).collect();
-        Ok(ReadLogResponse { entries, is_removed, committed, members })
+        let lacks_leader = self.consensus.leader().is_none();
+        Ok(ReadLogResponse { entries, is_removed, committed, members, lacks_leader })
     }
 
     /// Returns the oldest entry that a member needs after its download from this one.

@@ -110,7 +110,7 @@ impl Backlog {
     }
 }
 
-/// Fills a [`Backlog`] from one member, and turns to the others if that fails.
+/// Fills a [`Backlog`] from one member, and turns to the others if that one fails or is cut off from the leader.
 pub(super) struct Copier<'a> {
     fetch: &'a Fetch,
     backlog: Arc<Backlog>,
@@ -174,7 +174,7 @@ impl<'a> Copier<'a> {
 
     /// Appends the entries of `response`. Returns the last entry that its sender could have returned.
     async fn store(&mut self, response: ReadLogResponse) -> Result<u64, FetchError> {
-        let ReadLogResponse { entries, is_removed, committed, members } = response;
+        let ReadLogResponse { entries, is_removed, committed, members, lacks_leader } = response;
         for address in members {
             if !self.sources.contains(&address) {
                 self.sources.push_back(address);
@@ -184,6 +184,9 @@ impl<'a> Copier<'a> {
         if is_removed {
             let why = format!("{} has removed entry {}", self.sources[0], self.last + 1);
             return Err(FetchError::Transfer(why));
+        }
+        if entries.is_empty() && lacks_leader {
+            return Err(FetchError::Transfer(format!("{} has no leader", self.sources[0])));
         }
         let Some(last) = entries.last().map(|entry| entry.index) else { return Ok(self.last) };
         let backlog = Arc::clone(&self.backlog);
