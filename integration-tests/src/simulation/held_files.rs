@@ -24,9 +24,8 @@ pub const KEPT: &str = "a snapshot keeps the synced bytes of an open file";
 pub const DIRECTORY: &str = "/held";
 /// The machine of the writers.
 pub const MACHINE: &str = "held";
-/// The time in which a lease expires and its file is recovered. An attempt that lacks a datanode is repeated after a
-/// minute.
-pub(super) const RECOVERY_MAX: Duration = Duration::from_secs(90);
+/// The time in which a lease expires and its file is recovered.
+pub(super) const RECOVERY_MAX: Duration = Duration::from_secs(40);
 const SNAPSHOT: &str = "s";
 /// The maximum number of files that are written during the faults.
 const FILES_MAX: usize = 4;

@@ -4,8 +4,9 @@ use std::ops::Range;
 
 use doldam_client::BlockId;
 use doldam_integration_tests::invariant::blocks_are_repaired::REPAIRED;
-use doldam_integration_tests::invariant::reports_are_true::COUNTS;
+use doldam_integration_tests::invariant::reports_are_true::{COUNTS, SAFE_TO_STOP};
 use doldam_integration_tests::invariant::survival::{Stored, StoredBlock, StoredStripe};
+use doldam_integration_tests::simulation::held_files::KEPT;
 use doldam_integration_tests::simulation::limits::Limits;
 use doldam_integration_tests::simulation::outage::{Outage, Outages};
 use doldam_integration_tests::simulation::topology::{Datanodes, Domain, Topology};
@@ -60,11 +61,10 @@ fn an_outage_with_tiny_limits_replays_byte_for_byte() {
     assert_keeps_promises(&assert_replays(directed(1, Outage::Rack)));
 }
 
-fn assert_missed(safeguard: Safeguard, promises: &[&str]) {
+fn assert_missed(safeguard: Safeguard, outage: Outage, promises: &[&str]) {
     for seed in SEEDS {
         let limits = Limits::Only("namenode.repair_queue");
-        let options =
-            Options { without: Some(safeguard), limits, ..directed(seed, Outage::Datanode) };
+        let options = Options { without: Some(safeguard), limits, ..directed(seed, outage) };
         if let Some(broken) = run(options).result.err().filter(|it| promises.contains(&it.promise))
         {
             println!("{safeguard:?} is missed by seed {seed}: {broken:?}");
@@ -77,12 +77,23 @@ fn assert_missed(safeguard: Safeguard, promises: &[&str]) {
 #[test]
 fn blocks_that_a_full_queue_forgets_are_found() {
     // The same scan counts these blocks, and the counts are checked first.
-    assert_missed(Safeguard::RescanAfterOverflow, &[REPAIRED, COUNTS]);
+    assert_missed(Safeguard::RescanAfterOverflow, Outage::Datanode, &[REPAIRED, COUNTS]);
 }
 
 #[test]
 fn a_report_that_counts_only_queued_blocks_is_found() {
-    assert_missed(Safeguard::CountOutsideQueue, &[COUNTS]);
+    assert_missed(Safeguard::CountOutsideQueue, Outage::Datanode, &[COUNTS]);
+}
+
+#[test]
+fn a_deleted_open_file_that_is_never_recovered_is_found() {
+    let promises = [REPAIRED, COUNTS, SAFE_TO_STOP, KEPT];
+    assert_missed(Safeguard::RecoverDeletedFiles, Outage::Decommission, &promises);
+}
+
+#[test]
+fn a_snapshot_that_loses_its_synced_bytes_with_the_flushed_ones_is_found() {
+    assert_missed(Safeguard::ShortenSnapshots, Outage::PowerCut, &[KEPT]);
 }
 
 /// Returns how many datanode, host and rack failures a block survives.
