@@ -132,8 +132,14 @@ impl From<wire::BlockFailure> for StreamFailure {
             | Code::Exists => false,
         };
         let node = (failure.node_id != 0).then_some(NodeId(failure.node_id));
-        let name = code.as_str_name().trim_start_matches("CODE_").to_lowercase();
-        let mut cause = failure.message;
+        // The message of a downstream failure starts with the code that the failed datanode gave.
+        let forwarded = failure
+            .message
+            .split_once(": ")
+            .filter(|(name, _)| code == Code::Downstream && Code::from_str_name(name).is_some());
+        let (name, cause) = forwarded.unwrap_or((code.as_str_name(), &failure.message));
+        let name = name.trim_start_matches("CODE_").to_lowercase();
+        let mut cause = cause.to_owned();
         truncate(&mut cause);
         if cause.is_empty() {
             cause = name;

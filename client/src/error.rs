@@ -43,6 +43,11 @@ impl NodeFailure {
         self.bad_data && self.cause.trim_end_matches(')').ends_with("not_found")
     }
 
+    /// Whether the datanode responded that it has no space.
+    fn is_full(&self) -> bool {
+        self.cause.contains("(no_space)")
+    }
+
     /// Whether the datanode responded that it cannot open its replica, for example for lack of permissions.
     fn is_inaccessible(&self) -> bool {
         !self.bad_data && self.cause.contains(" is inaccessible: ")
@@ -255,6 +260,11 @@ impl ClientError {
             Self::BlockUnreadable { path, .. } => Some(format!(
                 "run `doldam fsck {path}`, and start the datanodes that store its replicas"
             )),
+            Self::BlockUnwritable { tried, .. } if tried.iter().any(NodeFailure::is_full) => Some(
+                "a datanode ran out of space during the write: check `doldam admin report`, then start any offline \
+                 datanodes, and add or free space"
+                    .to_owned(),
+            ),
             Self::BlockUnwritable { .. } => Some(
                 "run `doldam doctor` on this machine: it shows failed disks, and datanodes that are dead, full, or \
                  unreachable at their advertised address"
@@ -375,6 +385,9 @@ fn refusal_next_step(refusal: &FsError) -> Option<String> {
         }
         FsError::NoDatanodes { refusals, .. } => placement_next_step(refusals).to_owned(),
         FsError::NotLeader { leader } if leader.is_empty() => RESTORE_QUORUM.to_owned(),
+        FsError::Unavailable { .. } if refusal.awaits_recovery() => {
+            "the recovery continues in the background; `doldam admin repair` shows what it waits for".to_owned()
+        }
         FsError::NotLeader { .. } | FsError::Unavailable { .. } => {
             "try again shortly".to_owned()
         }
@@ -415,6 +428,9 @@ fn placement_next_step(refusals: &[PlacementRejection]) -> &'static str {
         }
         (false, true) => {
             "run `doldam admin disk ls`, mount or replace the failed disks, and restart their datanodes"
+        }
+        (false, false) if is_named("inaccessible") && !is_offline => {
+            "run `doldam fsck` on the file: it shows why its last block has no usable replica"
         }
         (false, false) if is_named("excluded") && !is_offline => {
             "check the logs of the excluded datanodes, and their state in `doldam admin report`"
@@ -470,6 +486,9 @@ impl fmt::Display for ListNodes<'_> {
             return formatter.write_str("no datanode is known to have a good replica");
         }
         for (index, failure) in self.0.iter().enumerate() {
+            if self.0[..index].contains(failure) {
+                continue;
+            }
             let separator = if index == 0 { "" } else { "; " };
             match &failure.node {
                 Some(node) => write!(formatter, "{separator}{node}: {}", failure.cause)?,

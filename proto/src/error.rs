@@ -178,8 +178,8 @@ pub enum FsError {
         /// The leader's `HOST:PORT`, or empty if it is unknown.
         leader: String,
     },
-    /// The request was not accepted, because the namenode is overloaded or stopping.
-    #[error("the namenode is busy or stopping: {why}")]
+    /// The request was not accepted, because the namenode is overloaded or stopping, or it waits for lease recovery.
+    #[error("{}{why}", if self.awaits_recovery() { "" } else { "the namenode is busy or stopping: " })]
     Unavailable {
         /// The reason, such as the limit that was reached.
         why: String,
@@ -267,6 +267,11 @@ impl FsError {
     /// Returns whether a change was refused because the cluster is in safe mode.
     pub fn is_safe_mode(&self) -> bool {
         matches!(self, Self::NotAllowed { why, .. } if why == SAFE_MODE)
+    }
+
+    /// Returns whether the request has timed out while it waited for a file's lease recovery.
+    pub fn awaits_recovery(&self) -> bool {
+        matches!(self, Self::Unavailable { why } if why.starts_with("lease recovery is "))
     }
 
     /// Returns the error's category, which tells the caller how to respond.

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::pin::pin;
 use std::slice;
 
 use doldam_client::{BlockHealth, CheckedFile, Client, FsPath, FsckBlock, FsckFile};
@@ -216,6 +217,12 @@ pub(crate) async fn run(session: &mut Session, args: FsckArgs) -> CommandResult 
     if !session.output.is_json() && !session.global.quiet {
         session.output.ignore_closed_pipe();
         session.output.text(&findings.in_words(path.as_str()))?;
+        // The note is optional, so errors are ignored.
+        if !args.include_snapshots
+            && matches!(pin!(snapshots_below(&client, path)).next().await, Some(Ok(_)))
+        {
+            session.messages.note("snapshots were not checked; add --include-snapshots");
+        }
     }
     Ok(if findings.any() { ExitCode::AnswerIsNo } else { ExitCode::Done })
 }

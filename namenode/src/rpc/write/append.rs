@@ -96,6 +96,7 @@ impl Context {
                 return Err(self.no_usable_holder_error(
                     path.as_str(),
                     &block.good,
+                    &block.bad,
                     &request.excluded_nodes,
                 ));
             }

@@ -81,7 +81,7 @@ impl Context {
             let mut usable = self.usable(&all, excluded);
             usable.truncate(write.replication as usize);
             if floor > 0 && usable.is_empty() {
-                return Err(self.no_usable_holder_error(&write.path, known, excluded));
+                return Err(self.no_usable_holder_error(&write.path, known, &[], excluded));
             }
             (floor, usable)
         };

@@ -127,11 +127,11 @@ impl Context {
         wish: &BlockToPlace<'_>,
     ) -> Result<Vec<u32>, FsError> {
         let block = self.driver.read(|tables| Ok(view::seen_block(tables, near)?)).await?;
-        let holders = block.map(|block| block.good).unwrap_or_default();
+        let (holders, bad) = block.map(|block| (block.good, block.bad)).unwrap_or_default();
         self.await_returning(&BlockToPlace { holders: &holders, ..*wish }).await;
         let mut usable = self.usable(&holders, wish.excluded);
         if usable.is_empty() {
-            return Err(self.no_usable_holder_error(path, &holders, wish.excluded));
+            return Err(self.no_usable_holder_error(path, &holders, &bad, wish.excluded));
         }
         self.rng().shuffle(&mut usable);
         let cluster = self.cluster_state.cluster();
@@ -190,25 +190,29 @@ impl Context {
         nodes.iter().copied().filter(is_usable).collect()
     }
 
-    /// Returns the error for a write that cannot resume because every datanode with its data is excluded or not live.
+    /// Returns the error for a write that cannot resume because every datanode with its data is excluded or not live,
+    /// or is among those with a `bad` replica.
     pub(super) fn no_usable_holder_error(
         &self,
         path: &str,
         holders: &[NodeId],
+        bad: &[NodeId],
         excluded: &[u32],
     ) -> FsError {
         let cluster = self.cluster_state.cluster();
         let refusal = |node: &NodeId| {
             let known = cluster.address(*node);
             let node_text = known.map_or_else(|| format!("datanode {node}"), |known| known.address);
-            let reason = if excluded.contains(&node.0) {
+            let reason = if bad.contains(node) {
+                "its replica is corrupt, lost or inaccessible"
+            } else if excluded.contains(&node.0) {
                 "has the data, but the writer excluded it"
             } else {
                 "has the data, but is not live"
             };
             doldam_proto::error::PlacementRejection { node: node_text, reason: reason.to_owned() }
         };
-        let refusals = holders.iter().map(refusal).collect();
+        let refusals = holders.iter().chain(bad).map(refusal).collect();
         FsError::NoDatanodes { path: path.to_owned(), refusals }
     }
 }
