@@ -1,7 +1,8 @@
 //! Measures re-replication after the loss of a rack, with more blocks than the repair queue holds.
 //!
 //! The datanodes are simulated, and copy a block instantly. They are also the oracle: the benchmark fails if a report
-//! shows fewer under-replicated blocks than their replicas imply, or if `fsck` has a finding at the end.
+//! shows fewer under-replicated blocks than their replicas imply, if `fsck` has a finding at the end, or if a
+//! `stat` takes too long.
 
 mod datanodes;
 
@@ -26,6 +27,8 @@ use crate::{Curve, Outcome, Plan, say};
 /// The longest time for each of the phases.
 const TIMEOUT: Duration = Duration::from_hours(1);
 const REPORT_EVERY: Duration = Duration::from_millis(250);
+/// The goal for the slowest `stat`.
+const STAT_MAX: Duration = Duration::from_secs(3);
 const STAT_EVERY: Duration = Duration::from_millis(10);
 
 /// The results for one number of blocks. Times count from the verdict that the rack's datanodes are dead.
@@ -55,6 +58,9 @@ pub(crate) async fn measure(plan: &Plan) -> Outcome<Curve<Point>> {
     let dir = tempfile::tempdir_in(plan.folder())?;
     let point = point(&dir.path().join("namenode"), &plan.log(), blocks).await?;
     say(&point);
+    if point.stat_ms_max >= STAT_MAX.as_secs_f64() * 1000.0 {
+        return Err(format!("a stat took {} ms", point.stat_ms_max).into());
+    }
     Ok(Curve { points: vec![point], left_out: Vec::new() })
 }
 

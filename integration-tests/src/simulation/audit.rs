@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use doldam_client::{Client, ClientError, NodeState};
+use doldam_client::{Client, ClientError, DatanodeReport, NodeState};
 use doldam_runtime::tasks::with_causes;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Violation;
-use super::convergence::HEALING_MAX;
+use super::convergence::{HEALING_MAX, retry};
 use super::topology::Datanodes;
 use super::world::World;
 use crate::invariant::blocks_are_repaired::{self, REPAIRED};
-use crate::invariant::reports_are_true::{self, Claims, Conditions};
+use crate::invariant::reports_are_true::{self, COUNTS, Claims, Conditions};
 use crate::invariant::survival::{Stored, Survey, listing};
 use crate::invariant::{self, replica_copies};
 
@@ -35,25 +35,66 @@ pub(super) async fn settle(
     let mut pause = QUIET;
     loop {
         invariant::check(world)?;
-        let pending = match Box::pin(observe(world, client, conditions)).await {
+        let (pending, is_quiet) = match Box::pin(observe(world, client, conditions)).await {
             Ok((files, claims)) => {
                 let survey = Survey::new(world, &files)?;
                 reports_are_true::check(world, &claims, &survey, conditions)?;
                 let repaired =
                     blocks_are_repaired::check(&world.settings.topology, &survey, conditions);
                 let Err(pending) = repaired else { return Ok(survey) };
-                // An audit is expensive, and a quiet cluster rarely changes.
-                sleep(pause).await;
-                pause *= 2;
-                pending
+                (pending, true)
             }
-            Err(pending) => pending,
+            Err(pending) => (pending, false),
         };
         world.trace.line("world", format_args!("has not settled: {pending}"));
         if Instant::now() >= deadline {
             return Err(Violation::new(REPAIRED, format!("not after {HEALING_MAX:?}: {pending}")));
         }
+        if is_quiet {
+            // An audit is expensive, and a quiet cluster rarely changes.
+            sleep_until(deadline.min(Instant::now() + pause)).await;
+            pause *= 2;
+        }
     }
+}
+
+/// Checks the first report in which no stopped datanode is live, even if it is incomplete or comes from a new leader.
+///
+/// # Errors
+/// Fails if it has fewer under-replicated blocks than the disks show afterwards. Repair can only have lowered that.
+pub(super) async fn check_first_count(
+    world: &World,
+    client: &Client,
+    conditions: &Conditions,
+) -> Result<(), Violation> {
+    let deadline = Instant::now() + HEALING_MAX;
+    let is_noticed = |report: &DatanodeReport| {
+        let number = world.settings.topology.datanode_at(&report.node.address);
+        report.node.state != NodeState::Live
+            || number.is_some_and(|it| conditions.online.contains(&it))
+    };
+    let claimed = loop {
+        let report = retry(async || client.report().await).await?;
+        if report.datanodes.iter().all(is_noticed) {
+            break report.under_replicated;
+        }
+        if Instant::now() >= deadline {
+            return Err(Violation::new(COUNTS, "a stopped datanode stays live"));
+        }
+        sleep(Duration::from_millis(200)).await;
+    };
+    let files = retry(async || listing::all_files(client).await).await?;
+    let survey = Survey::new(world, &files)?;
+    // Open blocks and stripes may have changed since the report, also for the worse.
+    let found = survey.count_blocks(|block| {
+        !block.is_open && block.stripe.is_none() && block.is_degraded(&conditions.online)
+    });
+    if claimed < found {
+        let what =
+            format!("under-replicated in the first report: {claimed}, but the disks show {found}");
+        return Err(Violation::new(COUNTS, what));
+    }
+    Ok(())
 }
 
 /// Lists the files and collects the reports. Fails unless the cluster was quiet before and during that.

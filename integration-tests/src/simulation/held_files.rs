@@ -105,7 +105,12 @@ pub(super) async fn settle(world: &World, client: &Client) -> Result<(), Violati
         match held.read(client, held.flushed, wait_max).await {
             Ok(()) => world.held.snapshots.borrow_mut().push(Held { exists: true, ..held }),
             Err(_) if may_be_lost => {
-                held.read(client, held.synced, RECOVERY_MAX).await?;
+                let bytes = retry(async || client.read(&path).await).await;
+                let bytes =
+                    bytes.map_err(|it| Violation::new(KEPT, format!("{held:?}: {}", it.what)))?;
+                if bytes.len() < held.synced || !held.bytes().starts_with(&bytes) {
+                    return Err(Violation::new(KEPT, format!("{} bytes of {held:?}", bytes.len())));
+                }
                 retry(async || held.delete_snapshot(client).await).await?;
             }
             Err(violation) => return Err(violation),

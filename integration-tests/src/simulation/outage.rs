@@ -7,6 +7,7 @@
 mod leaving;
 mod packs;
 
+use std::cell::RefCell;
 use std::time::Duration;
 
 use doldam_client::{Client, FileWriter, WriteReport};
@@ -87,6 +88,8 @@ struct Trial<'a> {
     conditions: Conditions,
     /// The writer of a file that stays open.
     writer: Option<FileWriter>,
+    /// The path and the acknowledged bytes of each file.
+    written: RefCell<Vec<(String, Vec<u8>)>>,
 }
 
 /// Runs the outages one after the other. The cluster is healthy before and after each.
@@ -105,6 +108,7 @@ pub(super) async fn run(world: &World, client: &Client) -> Result<(), Violation>
             chance: SeededRandom::new(chance.next_u64()),
             conditions: Conditions::healthy(&world.settings.topology),
             writer: None,
+            written: RefCell::default(),
         };
         let ended = Box::pin(trial.run(outage)).await;
         ended.map_err(|it| Violation { what: format!("{outage:?}: {}", it.what), ..it })?;
@@ -154,18 +158,22 @@ impl Trial<'_> {
             writer.sync().await.map(|()| writer)
         };
         self.writer = Some(retry(open).await?);
+        self.written.borrow_mut().push((format!("{DIRECTORY}/open"), bytes));
         Ok(())
     }
 
     async fn write_file(&self, name: &str, replication: u32) -> Result<WriteReport, Violation> {
         let bytes = self.new_bytes();
-        retry(async || {
-            let create = self.client.create(format!("{DIRECTORY}/{name}")).parents(true);
+        let path = format!("{DIRECTORY}/{name}");
+        let write = async || {
+            let create = self.client.create(&path).parents(true);
             let mut writer = create.overwrite(true).replication(replication).open().await?;
             writer.write_chunk(&bytes).await?;
             writer.close().await
-        })
-        .await
+        };
+        let report = retry(write).await?;
+        self.written.borrow_mut().push((path, bytes));
+        Ok(report)
     }
 
     fn new_bytes(&self) -> Vec<u8> {
@@ -188,7 +196,11 @@ impl Trial<'_> {
     /// Settles, and in half of the cases again after a failover.
     async fn settle_across_failover(&self) -> Result<Survey, Violation> {
         let survey = self.settle().await?;
-        if self.may_fail_over(2).await { self.settle().await } else { Ok(survey) }
+        if !self.may_fail_over(2).await {
+            return Ok(survey);
+        }
+        Box::pin(audit::check_first_count(self.world, self.client, &self.conditions)).await?;
+        self.settle().await
     }
 
     /// Kills the leader in one of `count` cases, and returns whether it did. A lone namenode restarts.
@@ -222,6 +234,7 @@ impl Trial<'_> {
         self.may_fill_disks(&lost).await;
         self.stop(&lost, self.one_in(2));
         self.may_fail_over(4).await;
+        Box::pin(audit::check_first_count(self.world, self.client, &self.conditions)).await?;
         audit::read_survivors(self.client, survey, &self.conditions.online).await?;
         let mut survey = self.settle_across_failover().await?;
         if self.free_disks().await {
@@ -277,7 +290,7 @@ impl Trial<'_> {
         }
     }
 
-    /// Returns all datanodes to service, deletes the files of the outage, and waits until the cluster is healthy.
+    /// Returns all datanodes to service, reads and deletes the outage's files, and waits until the cluster is healthy.
     async fn end(&mut self) -> Result<(), Violation> {
         let topology = self.world.settings.topology;
         self.free_disks().await;
@@ -289,6 +302,11 @@ impl Trial<'_> {
         }
         self.writer = None;
         self.conditions = Conditions::healthy(&topology);
+        for (path, bytes) in self.written.take() {
+            if retry(async || self.client.read(&path).await).await? != bytes {
+                return Err(Violation::new("acknowledged files are read", path));
+            }
+        }
         Box::pin(held_files::clear(self.world, self.client)).await?;
         retry(async || self.client.delete(DIRECTORY, true).await).await?;
         until_healthy(self.world, self.client, Instant::now() + HEALING_MAX).await?;

@@ -108,8 +108,8 @@ impl Actor {
         self.world().trace.line(&who, format_args!("{}: {what} {error}", path_of(name)));
     }
 
-    /// Deletes the snapshot `name`, and returns whether it is certainly gone.
-    async fn delete_stream_snapshot(&self, client: &Client, name: &str) -> bool {
+    /// Deletes the snapshot `name`, and forgets it if it is certainly gone.
+    async fn delete_stream_snapshot(&self, client: &Client, name: &str) {
         let snapshots = &self.world().stream_snapshots;
         if let Some(snapshot) = snapshots.borrow_mut().get_mut(name) {
             snapshot.is_being_deleted = true;
@@ -124,7 +124,6 @@ impl Actor {
         if is_gone {
             snapshots.remove(name);
         }
-        is_gone
     }
 
     /// Lists the snapshot `name` and compares the result with its last listing. Returns `None` if the request failed.
@@ -170,8 +169,7 @@ impl Actor {
         Ok(Some(listing))
     }
 
-    /// Checks after the faults that all files in all snapshots can be read. If unsynced data may have been lost, an
-    /// unreadable snapshot is deleted instead of counting as a violation. Also checks that snapshots have equal
+    /// Checks after the faults that all files in all snapshots can be read. Also checks that snapshots have equal
     /// contents if the namenode reports no change between them.
     ///
     /// # Errors
@@ -187,8 +185,7 @@ impl Actor {
                     Some(listing) => self.read_snapshot(client, &name, &listing).await,
                     None => false,
                 };
-                let may_be_lost = self.world().memory_lost.get();
-                if is_read || may_be_lost && self.delete_stream_snapshot(client, &name).await {
+                if is_read {
                     break;
                 }
                 if Instant::now() >= deadline {

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use doldam_runtime::random::{Random, SeededRandom};
 
 use super::Options;
+use super::outage::Outages;
 use super::settings::pick;
 use super::world::derive;
 
@@ -37,7 +38,10 @@ impl Topology {
     pub(super) fn new(options: &Options, datanodes: usize) -> Self {
         let chance = SeededRandom::new(derive(options.seed, "topology", 0));
         if !options.shares_hosts.unwrap_or(chance.below(3) == 0) {
-            return Self { datanodes, hosts: datanodes, racks: 2 };
+            // With three racks, repair after the loss of one must still spread the replicas.
+            let is_plain = options.mixed || options.outages == Outages::None;
+            let racks = if is_plain { 2 } else { pick(&chance, &[2, 3]) };
+            return Self { datanodes, hosts: datanodes, racks };
         }
         // A stripe needs four hosts.
         let hosts = if options.mixed { 4 } else { 2 + chance.below(datanodes as u64 - 2) as usize };

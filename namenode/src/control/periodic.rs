@@ -33,7 +33,7 @@ use crate::metrics::{Gauges, Metrics};
 const GARBAGE_ITEMS: Limit = Limit::new("namenode.garbage_batch", 500);
 /// Garbage collection pauses while more replica deletions than this are queued, not counting the slowest datanodes.
 /// If their queues overflow, their block reports find the replicas again.
-const DROPS_WAITING_MAX: usize = 20_000;
+const DROPS_WAITING_MAX: Limit = Limit::new("namenode.garbage_pause", 20_000);
 /// The maximum number of retry cache entries that one expiry command examines.
 const RETRY_CACHE_EXPIRY_ITEMS: u32 = 1000;
 /// The interval between two rounds of retry cache expiry.
@@ -187,7 +187,7 @@ impl PeriodicTasks {
     }
 
     fn collect(&mut self, driver: &Driver, cluster_state: &ClusterState) -> Option<Change> {
-        if self.collecting || cluster_state.repair().drops_backlog > DROPS_WAITING_MAX {
+        if self.collecting || cluster_state.repair().drops_backlog > DROPS_WAITING_MAX.get() {
             return None;
         }
         let (waits, _) = driver.peek(|tables| Ok(view::garbage_waits(tables)?));

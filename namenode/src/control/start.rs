@@ -6,6 +6,7 @@ use std::time::Duration;
 use doldam_proto::FsError;
 use doldam_proto::id::NodeId;
 use doldam_runtime::clock::Uptime;
+use doldam_runtime::limit::Limit;
 use doldam_runtime::tasks::BackgroundTasks;
 use tokio::sync::mpsc;
 
@@ -24,7 +25,7 @@ use crate::engine::records::meta;
 use crate::server::Server;
 
 /// The number of lease holders read from the store per batch.
-const LEASES_PER_BATCH: usize = 1000;
+const LEASES_PER_BATCH: Limit = Limit::new("namenode.lease_holders_page", 1000);
 /// How long writes wait for a datanode that the previous leader already considered offline.
 const LOST_DATANODE_WAIT: Duration = Duration::from_millis(100);
 
@@ -102,14 +103,15 @@ async fn inherit_leases(
     let mut leases = Leases::new(config.lease_soft.0, config.lease_hard.0);
     let mut after = None;
     loop {
-        let read = driver.read(|tables| Ok(view::lease_holders(tables, after, LEASES_PER_BATCH)?));
+        let read =
+            driver.read(|tables| Ok(view::lease_holders(tables, after, LEASES_PER_BATCH.get())?));
         let writers = read.await?;
         for client in &writers {
             leases.inherit(*client, now);
             driver.peek(|tables| Ok(driver.reservations().inherit(now, *client, tables)?)).0?;
         }
         match writers.last() {
-            Some(last) if writers.len() == LEASES_PER_BATCH => after = Some(*last),
+            Some(last) if writers.len() == LEASES_PER_BATCH.get() => after = Some(*last),
             Some(_) | None => break,
         }
     }

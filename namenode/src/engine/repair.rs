@@ -294,7 +294,7 @@ enum SuspectedFault {
 /// The maximum number of ready blocks planned per poll.
 const PLANNED_MAX: Limit = Limit::new("namenode.repair_plans", 256);
 /// The maximum number of deletion commands issued per poll.
-const DELETIONS_PER_POLL: usize = 1024;
+const DELETIONS_PER_POLL: Limit = Limit::new("namenode.deletions_per_poll", 1024);
 /// The timeout for deleting or verifying a replica.
 const SHORT_ORDER_TIMEOUT: Duration = Duration::from_mins(1);
 

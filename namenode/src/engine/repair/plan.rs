@@ -431,7 +431,7 @@ impl RepairPlanner {
         now: Uptime,
         around: &PlannerContext<'_>,
     ) -> Result<(), StoreError> {
-        let mut left = DELETIONS_PER_POLL;
+        let mut left = DELETIONS_PER_POLL.get();
         for node in self.drops.nodes_waiting() {
             if !around.cluster.node(node).is_some_and(Node::has_stream) {
                 self.drops.forget_waiting(node);
