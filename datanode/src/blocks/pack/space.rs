@@ -184,13 +184,18 @@ impl Volume {
         let Some(file) = self.truncate_pack(name, live)? else { return Ok(0) };
         let end = self.packs().table.lock().packs.get(&name.number).map(|pack| pack.usage.end);
         let mut freed = end.unwrap_or(0).saturating_sub(live.pages_end());
+        let mut has_holes = false;
         for pages in unused_pages(live.entries.iter().map(|entry| entry.offset..entry.end())) {
             let bytes = pages.end - pages.start;
             // Without holes, compaction frees the space.
             if let Err(cause) = file.punch_hole(pages.start.into(), bytes.into()) {
                 debug!(pack = %name, %cause, "cannot punch a hole in a pack");
-                break;
+                if has_holes {
+                    break;
+                }
+                return Ok(freed); // The deleted records are whole, so a scan can read them.
             }
+            has_holes = true;
             freed += bytes;
         }
         if is_scanned && let Err(cause) = erase_remains(&*file, &live.entries) {
