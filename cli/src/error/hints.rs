@@ -53,6 +53,11 @@ fn for_command(command: &str, action: &str, refusal: &FsError) -> Option<&'stati
         ("admin", "drain" | "add the data directory", FsError::NotAllowed { .. }) => {
             "`doldam admin disk ls` shows the data directories"
         }
+        ("admin", "recover the lease of", FsError::NotAllowed { why, .. })
+            if why.contains("are upgraded") =>
+        {
+            "upgrade the remaining namenodes, which `doldam admin members` lists; the file is then closed"
+        }
         ("admin", "recover the lease of", FsError::NotAllowed { .. }) => {
             "wait for the upload, or add --force to discard it"
         }

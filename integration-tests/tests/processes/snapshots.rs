@@ -68,9 +68,10 @@ async fn a_deleted_open_file_is_reported_while_it_is_stuck_and_leaves_a_decommis
     };
     cluster.until("the file is listed as stuck", is_listed).await;
     let saved = "/logs/.snapshot/monday/new";
-    assert!(
-        !cluster.doldam(&["--timeout", "1s", "admin", "recover-lease", saved]).status.success()
-    );
+    let refused = cluster.doldam(&["--timeout", "1s", "admin", "recover-lease", saved]);
+    let error = String::from_utf8_lossy(&refused.stderr);
+    assert!(!refused.status.success() && error.contains("continues in the background"), "{error}");
+    assert!(!error.contains("busy"), "{error}");
     cluster.datanodes[0].server.restart();
     assert_survives_decommissioning(&mut cluster).await;
 }

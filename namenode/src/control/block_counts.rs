@@ -2,8 +2,8 @@
 
 use super::shared_state::ClusterState;
 use crate::driver::Driver;
-use crate::engine::cluster::Node;
-use crate::engine::namespace::view;
+use crate::engine::cluster::{Cluster, Node};
+use crate::engine::namespace::view::{self, Block};
 use crate::engine::repair::tally::Counts;
 use crate::engine::tables::{StoreError, Tables};
 
@@ -37,13 +37,32 @@ impl ClusterState {
         }
         let committed = at_most.max(reported.under_replicated).min(totals.blocks);
         let open = driver.reservations().under_replicated(&cluster).count() as u64;
-        let stuck =
-            self.stuck_files.lock().values().filter(|file| file.is_missing()).count() as u64;
+        let stuck = self.stuck_counts(&cluster, tables)?;
         Ok(Counts {
-            under_replicated: committed + open + stuck,
-            missing: reported.missing + stuck,
+            under_replicated: committed + open + stuck.under_replicated,
+            missing: reported.missing + stuck.missing,
             corrupt: totals.corrupt.max(reported.corrupt),
             ..reported
         })
+    }
+
+    /// Counts the blocks whose lease recovery lacks a datanode with their flushed bytes. The repair planner knows only
+    /// the committed replicas of those that were appended to, and has counted them accordingly.
+    pub(crate) fn stuck_counts(
+        &self,
+        cluster: &Cluster,
+        tables: &dyn Tables,
+    ) -> Result<Counts, StoreError> {
+        let mut counts = Counts::default();
+        for file in self.stuck_files.lock().values().filter(|file| file.is_missing()) {
+            let committed = view::block(tables, file.block)?;
+            let left = |block: &Block| {
+                block.good.iter().filter(|node| !cluster.standing(**node).is_lost()).count()
+            };
+            counts.under_replicated +=
+                u64::from(committed.as_ref().is_none_or(|it| left(it) >= it.wanted as usize));
+            counts.missing += u64::from(committed.as_ref().is_none_or(|it| left(it) > 0));
+        }
+        Ok(counts)
     }
 }

@@ -81,17 +81,26 @@ impl Context {
     async fn abandoned_blocks_on(&self, node: NodeId) -> Result<OpenBlocks, FsError> {
         let mut found = OpenBlocks::default();
         let mut next = may_have_abandoned_blocks(&self.driver).then_some(InodeId(0));
+        // A datanode in maintenance returns, so another live one can stand in for it. An upgrade depends on that.
+        let (returns, stand_ins) = {
+            let cluster = self.cluster_state.cluster();
+            let returns = cluster.mode(node).is_maintenance();
+            let live = cluster
+                .nodes()
+                .filter(|it| returns && it.standing().is_live() && it.mode.is_in_service());
+            (returns, live.map(|it| it.identity.id).collect::<Vec<_>>())
+        };
         let page = FILES_PER_LOCK.get();
         for _ in 0..KEPT_INODES_MAX.div_ceil(page) {
             let Some(first) = next else { break };
-            let reading = self
-                .driver
-                .read(|tables| Ok(view::abandoned_blocks_on(tables, node, first, page)?));
+            let reading = self.driver.read(|tables| {
+                Ok(view::abandoned_blocks_on(tables, node, &stand_ins, first, page)?)
+            });
             let blocks;
             (blocks, next) = reading.await?;
             found.add(blocks);
         }
-        Ok(OpenBlocks { may_have_more: next.is_some(), ..found })
+        Ok(OpenBlocks { may_have_more: next.is_some() && !returns, ..found })
     }
 
     /// Returns a few of the files for which each leaving datanode and each draining disk waits.

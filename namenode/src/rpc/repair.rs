@@ -1,5 +1,6 @@
 //! Administrators' calls that monitor re-replication and control the balancer.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,7 +31,14 @@ impl Context {
             (request.blocks_max.min(LISTED_MAX), request.copies_max.min(LISTED_MAX));
         let view = self.repair_view(blocks as usize, copies as usize, Vec::new()).await?;
         let leaving = self.reports_of(|node| !node.mode.is_in_service()).await?;
-        let at_risk = view.at_risk.iter().map(|(live, blocks)| {
+        let state = &self.cluster_state;
+        let stuck =
+            self.driver.read(|tables| Ok(state.stuck_counts(&state.cluster(), tables)?)).await?;
+        let mut at_risk: BTreeMap<usize, u64> = view.at_risk.iter().copied().collect();
+        if stuck.missing > 0 {
+            *at_risk.entry(0).or_default() += stuck.missing;
+        }
+        let at_risk = at_risk.iter().map(|(live, blocks)| {
             let live = u32::try_from(*live).unwrap_or(u32::MAX);
             wire::AtRisk { live, blocks: *blocks }
         });

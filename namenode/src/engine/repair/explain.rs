@@ -74,7 +74,8 @@ impl WaitReason {
             Self::InTurn => "next in the queue".to_owned(),
             Self::Paused => "repair is paused: too many datanodes went offline together".to_owned(),
             Self::NoLiveReplica => {
-                "no live datanode has a good replica: return a datanode or a disk that has one"
+                "no live datanode has a good replica: start a datanode or mount a disk that has one, or restore its \
+                 access to the replica"
                     .to_owned()
             }
             Self::RateLimiter => "throttled by repair_bytes_per_sec".to_owned(),

@@ -280,12 +280,14 @@ async fn what_was_flushed_is_given_up_only_once_every_node_that_may_have_it_has_
             let request = wire::RepairRequest { blocks_max: 9, copies_max: 9 };
             let report = answer(server.admin().repair(request).await).unwrap();
             if let [file] = &report.stuck_files[..] {
-                break (report.stuck, file.clone());
+                break (report.stuck, file.clone(), report.at_risk);
             }
             tokio::task::yield_now().await;
         }
     };
-    let (count, file) = in_time("it is shown", asking).await;
+    let (count, file, at_risk) = in_time("it is shown", asking).await;
+    assert_eq!(at_risk, [wire::AtRisk { live: 0, blocks: 1 }]);
+    assert_eq!(server.report().await.missing, 1);
     assert_eq!((count, file.path.as_str(), file.missing.len()), (1, "/f", 1));
     assert_eq!(server.stat("/f").await.length, LENGTH, "the second may have it");
 

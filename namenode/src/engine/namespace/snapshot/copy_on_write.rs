@@ -308,11 +308,10 @@ pub(crate) fn with_current_locations(
     // An append may have been flushed to fewer datanodes than have the older bytes. A datanode serves those from
     // whichever generation it has.
     if now.open.as_ref().is_some_and(|open| block.length <= open.start.min(now.length)) {
-        block
-            .replicas
-            .retain(|node| !now.replicas.contains(node) && !now.bad_replicas.contains(node));
+        block.replicas.retain(|node| !now.replicas.contains(node));
         block.replicas.splice(..0, now.replicas);
         block.bad_replicas = now.bad_replicas;
+        block.bad_replicas.retain(|node| !block.replicas.contains(node));
         block.generation = now.generation;
     }
     Ok(block)

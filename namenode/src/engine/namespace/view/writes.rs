@@ -493,10 +493,12 @@ pub(crate) fn open_blocks_on(
 }
 
 /// Returns the open blocks on `node` of the deleted files that have no lease, among up to `max` inodes that snapshots
-/// keep from `first` on. Also returns the next inode, unless these were the last.
+/// keep from `first` on. Omits the blocks that were also flushed to one of `stand_ins`. Also returns the next inode,
+/// unless these were the last.
 pub(crate) fn abandoned_blocks_on(
     tables: &dyn Tables,
     node: NodeId,
+    stand_ins: &[NodeId],
     first: InodeId,
     max: usize,
 ) -> Result<(Vec<BlockId>, Option<InodeId>), StoreError> {
@@ -510,6 +512,8 @@ pub(crate) fn abandoned_blocks_on(
         }
         left -= 1;
         let block = abandoned_block(tables, inode)?.filter(|block| is_open_on(block, node.0));
+        let block =
+            block.filter(|it| !stand_ins.iter().any(|other| floor_holders(it).contains(&other.0)));
         found.extend(block.map(|block| BlockId(block.block_id)));
         CONTINUE
     })?;

@@ -270,12 +270,14 @@ fn a_block_that_an_older_release_abandoned_is_found_until_it_has_a_lease() {
         world.request(1, delete(path, false)).unwrap();
     }
     let page = |world: &World, node, first| {
-        view::abandoned_blocks_on(&world.tables, NodeId(node), first, 1).unwrap()
+        view::abandoned_blocks_on(&world.tables, NodeId(node), &[NodeId(4)], first, 1).unwrap()
     };
     let (found, next) = page(&world, 1, InodeId(0));
     assert_eq!(found, []);
     assert_eq!(page(&world, 1, next.unwrap()), (vec![block], None));
     assert_eq!(page(&world, 3, next.unwrap()), (vec![], None));
+    let covered = view::abandoned_blocks_on(&world.tables, NodeId(1), &[NodeId(2)], InodeId(0), 9);
+    assert_eq!(covered.unwrap(), (vec![], None));
     adopt(&mut world);
     assert_eq!(page(&world, 1, next.unwrap()), (vec![], None));
 }
