@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use doldam_client::BlockId;
 use doldam_integration_tests::invariant::blocks_are_repaired::REPAIRED;
-use doldam_integration_tests::invariant::reports_are_true::{COUNTS, SAFE_TO_STOP};
+use doldam_integration_tests::invariant::reports_are_true::COUNTS;
 use doldam_integration_tests::invariant::survival::{Stored, StoredBlock, StoredStripe};
 use doldam_integration_tests::simulation::held_files::KEPT;
 use doldam_integration_tests::simulation::limits::Limits;
@@ -61,6 +61,16 @@ fn an_outage_with_tiny_limits_replays_byte_for_byte() {
     assert_keeps_promises(&assert_replays(directed(1, Outage::Rack)));
 }
 
+#[test]
+fn membership_changes_do_not_use_up_the_room_for_uncommitted_entries() {
+    assert_keeps_promises(&run(Options {
+        namenodes: Some(3),
+        limits: Limits::Only("namenode.member.unsynced_bytes"),
+        skips_recovery: true,
+        ..directed(200, Outage::Datanode)
+    }));
+}
+
 fn assert_missed(safeguard: Safeguard, outage: Outage, promises: &[&str]) {
     for seed in SEEDS {
         let limits = Limits::Only("namenode.repair_queue");
@@ -87,7 +97,7 @@ fn a_report_that_counts_only_queued_blocks_is_found() {
 
 #[test]
 fn a_deleted_open_file_that_is_never_recovered_is_found() {
-    let promises = [REPAIRED, COUNTS, SAFE_TO_STOP, KEPT];
+    let promises = ["the namenode's state is sound"];
     assert_missed(Safeguard::RecoverDeletedFiles, Outage::Decommission, &promises);
 }
 

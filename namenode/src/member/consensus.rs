@@ -174,7 +174,10 @@ impl Consensus {
 
     /// Whether the leader may append more entries now.
     pub(super) fn has_room(&self) -> bool {
-        let backlog = self.unwritten_bytes.max(self.node.raft.uncommitted_size());
+        // The library's count keeps a few bytes of each membership change, which the log stores in another form.
+        let is_committed = self.committed() == self.last_index();
+        let uncommitted = if is_committed { 0 } else { self.node.raft.uncommitted_size() };
+        let backlog = self.unwritten_bytes.max(uncommitted);
         self.is_leader()
             && self.node.raft.lead_transferee.is_none()
             && backlog < BACKLOG_BYTES_MAX.get()
