@@ -293,6 +293,9 @@ enum SuspectedFault {
 
 /// The maximum number of ready blocks planned per poll.
 const PLANNED_MAX: Limit = Limit::new("namenode.repair_plans", 256);
+/// No block is planned while this many changes of locations await their results. Copies of small blocks can be faster
+/// than the journal. They would then time out before they are recorded, and be repeated.
+const UNRECORDED_MAX: Limit = Limit::new("namenode.repair_unrecorded", 512);
 /// The maximum number of deletion commands issued per poll.
 const DELETIONS_PER_POLL: Limit = Limit::new("namenode.deletions_per_poll", 1024);
 /// The timeout for deleting or verifying a replica.
@@ -353,7 +356,9 @@ impl RepairPlanner {
         }
         self.pending_additions.expire(now);
         self.update_pause(now, around.cluster);
-        self.unblock(now);
+        if !self.is_ahead_of_journal() {
+            self.unblock(now);
+        }
         if std::mem::take(&mut self.topology_changed) {
             let has_grown = self.topology.has_grown(around.cluster);
             let has_stripes = has_grown && meta::counters(around.tables)?.sealed_stripes > 0;
@@ -366,7 +371,7 @@ impl RepairPlanner {
             if self.pending_removals.clear() {
                 self.scans.start_tracked();
             }
-        } else {
+        } else if !self.is_ahead_of_journal() {
             for _ in 0..PLANNED_MAX.get() {
                 let Some(block) = self.pending_removals.due(now) else { break };
                 self.plan(now, block, around, rng)?;
@@ -386,9 +391,14 @@ impl RepairPlanner {
 
     /// Returns whether another call of [`poll_actions`](Self::poll_actions) has work to do immediately.
     pub fn has_backlog(&self) -> bool {
-        let has_plans =
-            self.queue.has_ready() || self.pending_removals.has_news() || self.file_scan.has_more;
+        let has_blocks = self.queue.has_ready() || self.pending_removals.has_news();
+        let has_plans = (has_blocks && !self.is_ahead_of_journal()) || self.file_scan.has_more;
         self.scans.has_work() || self.surveys.has_work() || (!self.paused && has_plans)
+    }
+
+    fn is_ahead_of_journal(&self) -> bool {
+        self.pending_additions.under_way() + self.removing.len() + self.suspected_faults.len()
+            >= UNRECORDED_MAX.get()
     }
 
     /// Returns whether the [statistics](Self::stats) may still lack unhealthy blocks that a scan will find.

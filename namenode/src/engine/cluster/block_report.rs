@@ -45,9 +45,9 @@ pub const RECONCILE_PAUSE: Duration = Duration::from_secs(1);
 /// The minimum time between two block reports that the repair planner requests from a node is this value times the
 /// number of datanodes. This bounds the traffic in large clusters, because each response has at least 40 kB.
 const AWAITED_PAUSE_PER_NODE: Duration = Duration::from_millis(10);
-/// While a node's replica hash differs from the namenode's, the repair planner waits this many times the duration of
-/// the last block report before it requests another. The node may have to list all its replicas for each report.
-const AWAITED_PAUSE_FACTOR: u32 = 10;
+/// While a node's replica hash differs from the namenode's, the next block report waits this many times the duration
+/// of the last one. The node may have to list all its replicas for each report.
+const PAUSE_FACTOR: u32 = 10;
 /// The approximate maximum number of replicas that one request covers. It bounds both the response and the namenode's
 /// memory.
 const LISTED_REPLICAS_MAX: Limit = Limit::new("namenode.block_report_page", 50_000);
@@ -204,7 +204,11 @@ impl BlockReports {
         let is_repeated = progress.asked_about == Some((root, ours));
         let pause = if is_repeated { progress.pause } else { RECONCILE_PAUSE };
         let is_old = progress.compared_at.is_none_or(|at| now >= at + self.reconcile_every);
-        let is_soon = progress.asked_at.is_some_and(|at| now < at + pause);
+        // Large reports delay the namenode's other work, which makes the hashes differ and stand still again.
+        let rest = progress.compared_at.map_or(Duration::ZERO, |_| progress.took * PAUSE_FACTOR);
+        let is_soon = progress
+            .asked_at
+            .is_some_and(|at| now < at + pause.max(rest.min(self.reconcile_every)));
         let is_due = !is_same && !is_soon && (stood_still || is_old);
         if !is_wanted && !is_due {
             return Ok(is_same.then_some(Step::Confirmed));
@@ -310,7 +314,7 @@ impl Progress {
     /// Returns whether enough time has passed to request another block report for the planner. `nodes` is the number of
     /// datanodes in the cluster.
     fn may_request_again(&self, now: Uptime, is_same: bool, nodes: u32) -> bool {
-        let listing = if is_same { Duration::ZERO } else { self.took * AWAITED_PAUSE_FACTOR };
+        let listing = if is_same { Duration::ZERO } else { self.took * PAUSE_FACTOR };
         let pause = listing.max(AWAITED_PAUSE_PER_NODE * nodes);
         let pause = pause.clamp(RECONCILE_PAUSE, RECONCILE_EVERY);
         self.asked_at.is_none_or(|at| now >= at + pause)

@@ -10,7 +10,7 @@ use doldam_proto::wire::command::Change;
 use super::replica_set::deletions::DELETIONS_PENDING_MAX;
 use super::replica_set::pending_removals::PendingRemoval;
 use super::test_world::{World, copies, drops, proposals, replica, verifications};
-use super::{Event, OrderEnd};
+use super::{Event, OrderEnd, UNRECORDED_MAX};
 use crate::engine::cluster::Mode;
 use crate::engine::cluster::block_report::Finding;
 
@@ -133,4 +133,16 @@ fn only_the_deletions_of_most_datanodes_pause_garbage_collection() {
         let stats = world.planner.stats();
         assert_eq!((stats.drops_waiting, stats.drops_backlog), (backlog + 7, backlog));
     }
+}
+
+#[test]
+fn no_copy_starts_while_the_journal_lags_behind() {
+    let (mut world, block) = world_with_file(2, &[1]);
+    let unrecorded = |block| (NodeId(3), BlockId((1 << 40) + block), Generation(1));
+    for block in 0..UNRECORDED_MAX.get() as u64 {
+        world.planner.pending_additions.start(unrecorded(block));
+    }
+    assert_eq!(world.poll(), []);
+    world.planner.pending_additions.ended(&unrecorded(0));
+    assert!(matches!(copies(&world.poll())[..], [(copied, 1, _)] if copied == block.0));
 }

@@ -210,7 +210,7 @@ impl RepairPlanner {
         self.moves.retain(|_, moved| moved.until > now);
         let is_due = |each: &&Balancing| each.ended.is_none() && each.look_at <= now;
         let Some(balancing) = self.balancing.as_ref().filter(is_due) else { return Ok(()) };
-        if self.paused || self.queue.waiting_at_once() > 0 {
+        if self.paused || self.queue.waiting_at_once() > 0 || self.is_ahead_of_journal() {
             return Ok(());
         }
         let mut balance = balance::weigh(&self.fills(around.cluster), balancing.threshold_ppm);

@@ -59,6 +59,11 @@ impl PendingAdditions {
         self.proposed.contains_key(key)
     }
 
+    /// Returns the number of additions in flight.
+    pub fn under_way(&self) -> usize {
+        self.proposed.len()
+    }
+
     /// Ends an addition that was applied or rejected. Returns whether the node reported the replica deleted or corrupt
     /// meanwhile.
     pub fn ended(&mut self, key: &Key) -> bool {
