@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use doldam_proto::id::{BlockId, NodeId};
 
 use super::Event;
-use super::test_world::{LENGTH, World};
+use super::test_world::{LENGTH, World, copies};
 
 /// Returns a cluster of datanodes 1, 2, ... on these hosts, all in one rack.
 fn world(hosts: &[&str]) -> World {
@@ -21,6 +21,21 @@ fn world(hosts: &[&str]) -> World {
 fn spread(world: &World, block: BlockId) -> (usize, usize) {
     let good: Vec<NodeId> = world.good(block).into_iter().map(NodeId).collect();
     (good.len(), world.cluster.hosts(&good).len())
+}
+
+#[test]
+fn the_last_copy_waits_for_a_busy_datanode_in_another_rack() {
+    let mut world = World::new(&["/a", "/a", "/a", "/a", "/b"]);
+    let files = (0..4).map(|number| world.file(&format!("/{number}"), 3, &[1, 2]));
+    let blocks: Vec<BlockId> = files.collect();
+    let started = copies(&world.poll());
+    let targets: Vec<u32> = started.iter().map(|(.., target)| *target).collect();
+    assert_eq!(targets, [5, 5]);
+    for (block, _, target) in started {
+        world.store(BlockId(block), target);
+    }
+    world.settle();
+    assert!(blocks.into_iter().all(|block| world.good(block) == BTreeSet::from([1, 2, 5])));
 }
 
 #[test]

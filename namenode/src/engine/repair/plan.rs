@@ -10,7 +10,7 @@ use doldam_proto::wire::{CopyOrder, DropOrder, RemoveReplicaCommand, order};
 use super::assess::Assessment;
 use super::copy::budget::Resource;
 use super::copy::task::{CopyReason, CopyTask};
-use super::policy::decommission;
+use super::policy::{decommission, rack_repair};
 use super::replica_set::deletions::{Deletion, DeletionReason};
 use super::replica_set::over_replicated;
 use super::replica_set::over_replicated::Removal;
@@ -326,10 +326,16 @@ impl RepairPlanner {
         let mut choose =
             |also: &[NodeId]| place_one(block, holders, &[excluded, also].concat(), around, rng);
         let other_than_failed: Vec<NodeId> = busy.iter().copied().chain(failed).collect();
-        choose(&other_than_failed)
-            .or_else(|| choose(&busy))
-            .map(Target::Free)
-            .or_else(|| choose(&[]).map(Target::Busy))
+        let Some(free) = choose(&other_than_failed).or_else(|| choose(&busy)) else {
+            return choose(&[]).map(Target::Busy);
+        };
+        // Waiting for a busy node is better than moving the replica afterwards.
+        let crowds = |target: NodeId| {
+            rack_repair::ends_crowded(holders, target, block.wanted, around.cluster)
+        };
+        let better = crowds(free).then(|| choose(failed.as_slice())).flatten();
+        let better = better.filter(|node| busy.contains(node) && !crowds(*node));
+        Some(better.map_or(Target::Free(free), Target::Busy))
     }
 
     /// Makes the next attempt use the same target, which keeps the partial data for a while. This never happens twice

@@ -20,6 +20,16 @@ pub fn needs_spreading(holders: &[NodeId], cluster: &Cluster) -> bool {
         })
 }
 
+/// Returns whether a copy to `target` would give a block its `wanted` replicas, and leave it mis-replicated.
+pub fn ends_crowded(holders: &[NodeId], target: NodeId, wanted: u32, cluster: &Cluster) -> bool {
+    let stays = |id: &NodeId| {
+        let mode = cluster.mode(*id);
+        mode.is_maintenance() || (mode.is_in_service() && !cluster.standing(*id).is_lost())
+    };
+    let after: Vec<NodeId> = holders.iter().copied().filter(stays).chain([target]).collect();
+    wanted > 1 && after.len() >= wanted as usize && needs_spreading(&after, cluster)
+}
+
 /// Describes how the replicas are spread, and whether that satisfies the placement policy.
 pub fn in_words(holders: &[NodeId], cluster: &Cluster) -> String {
     let is_misplaced = needs_spreading(holders, cluster);
