@@ -171,6 +171,7 @@ impl Pair {
             self.world.collect(1);
         }
         self.upgrade();
+        self.allow_discarded_append();
         self.compare_snapshots();
         for op in [last, &Op::Finish { more: 0 }] {
             if view::recovering(&self.world.tables, InodeId(self.inode)).unwrap().is_some() {
@@ -187,6 +188,21 @@ impl Pair {
                 block.is_some_and(|it| !it.being_written && !it.unlinked),
                 "{id} is not repaired"
             );
+        }
+    }
+
+    /// A deleted file may have given up its whole append, but only if no snapshot has any of it.
+    fn allow_discarded_append(&mut self) {
+        let what = view::recovering(&self.world.tables, InodeId(self.inode)).unwrap();
+        let (Some(what), Some(shown)) = (what, &mut self.shown) else { return };
+        let length = (what.file_offset + what.length) as usize;
+        if length != shown.len() {
+            assert_eq!(length, self.kept);
+            let mut recent =
+                self.recent_snapshots.iter().filter_map(|name| self.snapshots.get(name));
+            assert!(recent.all(|seen| seen.len() <= length));
+            shown.truncate(length);
+            self.durable = length;
         }
     }
 
