@@ -41,6 +41,11 @@ pub async fn check(world: &Rc<World>) -> Result<(), Violation> {
     for number in 0..world.settings.clients {
         actors.push((Actor::new(world, number), connect(world, number, deadline).await?));
     }
+    // A forged replica of a new block, on a datanode that has not met the leader, looks like a restore from a backup.
+    // The leader then keeps the leases of dead writers until an administrator follows its warning.
+    if world.mixed.has_forged() {
+        retry(async || actors[0].1.discard_unknown().await).await?;
+    }
     for (actor, client) in &actors {
         actor.settle(client, deadline).await?;
         actor.delete_lost_files(client, deadline).await?;

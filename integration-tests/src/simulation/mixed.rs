@@ -73,6 +73,10 @@ impl Mixed {
     pub fn is_forged(&self, file: u64) -> bool {
         self.forged.borrow().contains(&file)
     }
+
+    pub(super) fn has_forged(&self) -> bool {
+        !self.forged.borrow().is_empty()
+    }
 }
 
 /// Returns new content for a streamed file. In a mixed run it sometimes ends with zeros, like data that was lost.
