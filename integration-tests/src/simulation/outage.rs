@@ -1,7 +1,7 @@
 //! Outages that last, in a cluster that has recovered from its random faults.
 //!
 //! Each outage leaves the cluster degraded until it has settled: with or without free space for repair, and with or
-//! without a failover. The [`audit`](super::audit) then compares all reports with the disks. Whenever datanodes stop,
+//! without a failover. The [`audit`] then compares all reports with the disks. Whenever datanodes stop,
 //! every file that survives is read.
 
 mod leaving;
