@@ -98,10 +98,15 @@ fn check_counts(claims: &Claims, survey: &Survey, online: &Datanodes) -> Result<
     let is_short = |block: &StoredBlock| block.stripe.is_none() && block.is_degraded(online);
     let degraded = survey.stripes().filter(|it| it.lost_members(online) > 0).count() as u64;
     let short = survey.count_blocks(is_short) + degraded;
-    // The reports list open files separately, and not by their number of replicas.
-    let open = survey.count_blocks(|block| block.is_open && is_short(block));
-    let missing = survey.count_blocks(|block| !block.is_open && !block.is_readable(online));
     let status = &claims.status;
+    // The reports list open files separately: as stuck in lease recovery, or else as under-replicated.
+    let stuck = &status.open_files.stuck_recoveries;
+    let stuck_blocks =
+        survey.blocks().filter(|(file, _)| stuck.iter().any(|it| it.path == file.path));
+    let stuck_blocks: Vec<_> = stuck_blocks.map(|(_, block)| block.id).collect();
+    let open =
+        survey.count_blocks(|it| it.is_open && is_short(it) && !stuck_blocks.contains(&it.id));
+    let missing = survey.count_blocks(|block| !block.is_open && !block.is_readable(online));
     let stripes = status.erasure.as_ref().map_or(0, |it| it.degraded_stripes);
     for (name, claimed, found) in [
         ("under-replicated in the report", status.report.under_replicated, short),
