@@ -12,9 +12,7 @@ use doldam_runtime::config::{ByteSize, HumanDuration};
 use doldam_runtime::connection::Deadlines;
 use serde::{Deserialize, Serialize};
 
-use crate::blocks::pack::append::PACK_BYTES_MAX;
 use crate::engine::repair_throttle::RepairThrottle;
-use crate::scrubber::INTERVAL_MIN;
 
 /// Default address on which a datanode listens for block transfers.
 pub const LISTEN_DEFAULT: &str = "127.0.0.1:8030";
@@ -23,6 +21,10 @@ pub(crate) const RESERVE_BYTES_DEFAULT: u64 = 1 << 30;
 /// Upper limit on the default reserve, as a percentage of the disk's capacity.
 pub(crate) const RESERVE_PERCENT_MAX: u64 = 5;
 
+/// The largest size at which a pack is sealed. Start-up reads a pack without an index into memory.
+pub(crate) const PACK_BYTES_MAX: u32 = 64 << 20;
+/// Minimum time between the starts of two scrubber passes. Without it, a scrubber with no replicas would spin.
+pub(crate) const SCRUB_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// The smallest value of `small_log_bytes`, other than 0.
 const SMALL_LOG_BYTES_MIN: u64 = 256 << 10;
 /// The largest value of `small_log_bytes`. Earlier releases accept it, although packs are smaller.
@@ -242,7 +244,11 @@ impl DatanodeConfig {
                 self.late_sync_after.0 < LATE_SYNC_PAUSE_MIN,
                 format!("{LATE_SYNC_PAUSE_MIN:?}"),
             ),
-            ("scrub_interval", self.scrub_interval.0 < INTERVAL_MIN, format!("{INTERVAL_MIN:?}")),
+            (
+                "scrub_interval",
+                self.scrub_interval.0 < SCRUB_INTERVAL_MIN,
+                format!("{SCRUB_INTERVAL_MIN:?}"),
+            ),
         ];
         for (setting, _, limit) in adjusted.into_iter().filter(|(_, is_beyond, _)| *is_beyond) {
             tracing::warn!(setting, limit, "a setting is beyond its limit; using the limit");

@@ -10,5 +10,5 @@
 
 pub(crate) mod degraded_read;
 pub(crate) mod derive;
+mod hashes;
 mod reader;
-mod stripe;

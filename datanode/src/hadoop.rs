@@ -27,10 +27,10 @@ use futures::future::OptionFuture;
 use tracing::debug;
 
 use self::socket::Socket;
+use crate::failure::{Code, Failure};
 use crate::metrics;
 use crate::node::Node;
-use crate::stream::failure::{Code, Failure};
-use crate::stream::serve::After;
+use crate::stream::After;
 
 /// How long the rest of an operation's message may take after its first byte.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(10);

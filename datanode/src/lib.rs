@@ -20,35 +20,37 @@
 //!
 //! - `engine`: the decision logic, without I/O.
 //! - `blocks`: replica storage, including all file names and formats.
-//! - `stream`: the block stream server, and the streams that it opens to other datanodes.
+//! - `node`: the state that all later modules share.
 //! - `erasure`: encodes, checks and rebuilds the blocks of stripes.
-//! - `namenode_link`, `driver`: registration, heartbeats and datanode commands.
-//! - `compactor`, `disk_manager`, `scrubber`, `sync_worker`, `volume_checker`: background tasks.
+//! - `stream`, `hadoop`: Doldam's and Hadoop's protocols for transferring blocks.
+//! - `workers`: background tasks.
+//! - `driver`, `namenode_link`: datanode commands, registration and heartbeats.
+//! - `server`: starts all of them, and dispatches connections.
 
 mod blocks;
-mod compactor;
+mod buffers;
 mod config;
+mod degraded_reads;
 mod descriptor_limits;
-mod disk_manager;
 mod driver;
 mod engine;
 mod erasure;
+mod failure;
 mod hadoop;
-mod identify;
 mod incremental_block_report;
 pub mod inspect;
+mod membership;
 mod metrics;
 mod namenode_calls;
 mod namenode_link;
 mod node;
-mod pages;
-mod quarantine_checker;
-mod scrubber;
-mod security;
-mod start;
+mod relay;
+mod remote;
+mod server;
+mod slots;
 mod stream;
-mod sync_worker;
-mod volume_checker;
+mod stripe;
+mod workers;
 
 #[cfg(test)]
 mod testing;
@@ -58,4 +60,4 @@ pub use blocks::format::version_file::VersionFileError;
 pub use blocks::volume::FolderError;
 pub use config::{BadSetting, DatanodeConfig, LISTEN_DEFAULT};
 pub use namenode_link::LinkError;
-pub use start::{DatanodeError, DatanodeHandle, run};
+pub use server::{DatanodeError, DatanodeHandle, run};

@@ -18,8 +18,8 @@ use tokio::time::{sleep, timeout};
 use tonic::{Response, Status};
 use tracing::debug;
 
+use crate::failure::{Code, Failure};
 use crate::node::Node;
-use crate::stream::failure::{Code, Failure};
 
 /// How long a report to the namenode is retried. The Java client waits eight minutes for an acknowledgement.
 const REPORT_TIMEOUT: Duration = Duration::from_mins(5);

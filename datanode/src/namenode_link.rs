@@ -42,7 +42,7 @@ use crate::blocks::volume::FolderError;
 use crate::driver::LinkEvent;
 use crate::engine::namenode_choice::{Leave, NamenodeChoice};
 use crate::node::Node;
-use crate::security::keep_current;
+use crate::node::security::keep_current;
 
 /// How long a registration may take.
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -461,7 +461,12 @@ async fn join(node: &Arc<Node>, namenode: &str, cluster: ClusterId) -> Result<()
         Err(_panicked) => return Err(Status::internal("joining the cluster panicked").into()),
     }
     info!(%cluster, "joined a cluster");
-    node.membership.join(cluster, &node.seams, &node.security, node.config.forwarding_deadlines());
+    node.membership.join(
+        cluster,
+        &node.seams.net,
+        &node.security.secure_net,
+        node.config.forwarding_deadlines(),
+    );
     Ok(())
 }
 

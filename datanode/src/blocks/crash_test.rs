@@ -28,7 +28,7 @@ use crate::engine::receive::ExpectedReplica;
 use crate::engine::replica::{Replica, ReplicaKey, ReplicaState};
 use crate::engine::scrub_plan::ScrubPosition;
 use crate::engine::startup_plan::Place;
-use crate::start::build_store;
+use crate::server::build_store;
 use crate::testing::cluster::key;
 use crate::testing::open::LOSSES;
 use crate::testing::{bytes, folder, healthy_disk, reclaim_all, tree_of, try_store_block};

@@ -28,6 +28,7 @@ use self::format::{MARK_BYTES, Mark, PackFile, PackName, record_bytes};
 use super::StoreError;
 use super::volume::Volume;
 use super::write::publish_queue::PublishQueue;
+use crate::config::PACK_BYTES_MAX;
 use crate::engine::pack_plan::{PackUsage, Pressure};
 use crate::engine::replica::PackSlot;
 
@@ -76,7 +77,7 @@ impl Packs {
     /// Sets the size of new packs, where 0 stores new replicas as files, and the random part of their names.
     pub(crate) fn configure(&self, bytes: u64, salt: u64) {
         let mut table = self.table.lock();
-        table.size = NonZeroU32::new(bytes.min(append::PACK_BYTES_MAX.into()) as u32);
+        table.size = NonZeroU32::new(bytes.min(PACK_BYTES_MAX.into()) as u32);
         table.salt = salt;
     }
 

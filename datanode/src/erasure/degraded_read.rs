@@ -3,14 +3,12 @@
 //! The reader gets the usual proof and frames, and verifies them as always. A failed rebuild is reported as `Disk` or
 //! `Busy`, which no client takes for a corrupt replica.
 
-use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use doldam_proto::digest::ChainingValue;
 use doldam_proto::digest::block::stored_nodes;
 use doldam_proto::digest::group::group_chaining_value;
 use doldam_proto::digest::proof::proof_places;
@@ -18,76 +16,26 @@ use doldam_proto::id::Generation;
 use doldam_proto::limits::GROUP_BYTES;
 use doldam_proto::wire::LocateStripeRequest;
 use doldam_proto::wire::read_block::Purpose;
-use doldam_runtime::clock::Uptime;
 use doldam_runtime::limit::Limit;
-use doldam_runtime::shares::{Share, Shares};
-use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use doldam_runtime::shares::Share;
+use tokio::sync::OwnedSemaphorePermit;
 
 use super::reader::StripeReader;
-use super::stripe::Stripe;
 use crate::blocks::format::sidecar::groups_of;
+use crate::buffers::PooledBuffer;
+use crate::degraded_reads::{Known, Rebuildable};
 use crate::engine::replica::ReplicaKey;
+use crate::failure::{Code, Failure};
 use crate::namenode_calls;
 use crate::node::Node;
-use crate::security::access::Relay;
-use crate::stream::buffers::PooledBuffer;
-use crate::stream::failure::{Code, Failure};
+use crate::relay::Relay;
+use crate::stripe::Stripe;
 
 /// The most bytes that one step decodes.
 const STEP_BYTES: u64 = 256 << 10;
-/// The most steps in progress. Each holds `STEP_BYTES` of every member that it reads. A reader that pauses holds none.
-const STEPS_MAX: usize = 16;
-/// The most rebuilds for readers. Each has a connection to every member that it reads.
-const READS_MAX: usize = 64;
 /// How many responses of the namenode are kept, and for how long.
 const KNOWN_MAX: Limit = Limit::new("datanode.known_stripes", 32);
 const KNOWN_FOR: Duration = Duration::from_secs(1);
-
-/// A block that can be rebuilt.
-struct Rebuildable {
-    stripe: Arc<Stripe>,
-    position: usize,
-    hashes: Vec<ChainingValue>,
-    /// Whether no other datanode has a live replica.
-    is_lost: bool,
-}
-
-/// The namenode's response about a block; `None` if no parity protects it.
-type Known = (ReplicaKey, Uptime, Option<Arc<Rebuildable>>);
-
-/// A datanode's shared state for degraded reads.
-pub(crate) struct DegradedReads {
-    /// Whether the cluster uses erasure coding. Otherwise a missing replica costs no call to the namenode.
-    is_enabled: AtomicBool,
-    known: Mutex<VecDeque<Known>>,
-    reads: Arc<Semaphore>,
-    user_reads: Shares,
-    steps: Semaphore,
-}
-
-impl DegradedReads {
-    /// Creates the state for a datanode that accepts this many `connections`.
-    pub(crate) fn new(connections: usize) -> Self {
-        let reads = (connections / 16).clamp(2, READS_MAX);
-        Self {
-            is_enabled: AtomicBool::new(false),
-            known: Mutex::default(),
-            reads: Arc::new(Semaphore::new(reads)),
-            user_reads: Shares::new(reads),
-            steps: Semaphore::new(STEPS_MAX),
-        }
-    }
-
-    /// Records that the cluster uses erasure coding.
-    pub(crate) fn enable(&self) {
-        self.is_enabled.store(true, Ordering::Relaxed);
-    }
-
-    fn forget(&self, key: ReplicaKey) {
-        self.known.lock().retain(|(other, ..)| *other != key);
-    }
-}
 
 /// The reader for whom a block may be rebuilt.
 #[derive(Clone, Copy)]

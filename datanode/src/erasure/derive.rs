@@ -18,15 +18,15 @@ use doldam_runtime::telemetry::TraceId;
 use tracing::{debug, error, info};
 
 use super::reader::StripeReader;
-use super::stripe::Stripe;
 use crate::blocks::write::partial::PartialReplica;
+use crate::buffers::FrameBuffer;
 use crate::engine::outbox::ReplicaEvent;
 use crate::engine::replica::ReplicaKey;
 use crate::engine::write_route::LARGE_FRAME_BYTES;
+use crate::failure::{Code, Failure};
 use crate::metrics::Operation;
 use crate::node::Node;
-use crate::stream::buffers::FrameBuffer;
-use crate::stream::failure::{Code, Failure};
+use crate::stripe::Stripe;
 
 /// Executes a command. Cancel-safe.
 pub(crate) async fn derive(

@@ -11,13 +11,13 @@ use doldam_proto::wire::read_block::Purpose;
 use futures::future::join_all;
 use tracing::{debug, warn};
 
-use super::stripe::{Source, Stripe};
 use crate::blocks::format::sidecar::groups_of;
+use crate::buffers::PooledBuffer;
+use crate::failure::{Code, Failure};
 use crate::namenode_calls;
 use crate::node::Node;
-use crate::stream::buffers::PooledBuffer;
-use crate::stream::failure::{Code, Failure};
-use crate::stream::remote::{RemoteRange, match_hashes};
+use crate::remote::{RemoteRange, match_hashes};
+use crate::stripe::{Source, Stripe};
 
 /// A member that is being read.
 struct Input {

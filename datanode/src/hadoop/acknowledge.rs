@@ -16,9 +16,9 @@ use tokio::time::timeout;
 
 use super::socket::Output;
 use crate::engine::packet_ledger::PacketLedger;
+use crate::failure::Failure;
 use crate::namenode_calls;
 use crate::node::Node;
-use crate::stream::failure::Failure;
 use crate::stream::write::ack::AckTracker;
 
 /// The interval between heartbeat acknowledgements to a waiting client, for example while no namenode responds.

@@ -23,12 +23,12 @@ use super::packets::{Next, Packets, Part};
 use super::socket::{Input, client_gone};
 use crate::blocks::StoreError;
 use crate::blocks::write::partial::PartialReplica;
+use crate::buffers::FrameBuffer;
 use crate::engine::packet_ledger::PacketLedger;
 use crate::engine::receive::{BlockReceiver, ReceiveError};
+use crate::failure::Failure;
 use crate::node::Node;
-use crate::stream::buffers::FrameBuffer;
-use crate::stream::failure::Failure;
-use crate::stream::slots::Slot;
+use crate::slots::Slot;
 use crate::stream::write::disk_queue::{DiskQueue, Payload};
 use crate::stream::write::{Incoming, Stored, sync_open};
 

@@ -10,9 +10,9 @@ use tokio::time::timeout;
 use tracing::debug;
 
 use super::socket::Socket;
+use crate::failure::{Code, Failure};
 use crate::metrics::Operation;
 use crate::node::Node;
-use crate::stream::failure::{Code, Failure};
 
 /// The limit for the whole handshake.
 const TIMEOUT: Duration = Duration::from_secs(10);

@@ -8,7 +8,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use doldam_hadoop::checksum::PacketChecksum;
 use doldam_hadoop::transfer::PacketHead;
 
-use crate::stream::failure::{Code, Failure};
+use crate::failure::{Code, Failure};
 
 /// The most data bytes in one part, unless a single checksum chunk is larger.
 const PART_BYTES: usize = 128 << 10;

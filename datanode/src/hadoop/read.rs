@@ -30,15 +30,15 @@ use super::{OPERATION_TIMEOUT, Peer, refuse, respond, status_of};
 use crate::blocks::format::sidecar::groups_of;
 use crate::engine::replica::ReplicaKey;
 use crate::erasure::degraded_read::Reader;
+use crate::failure::{Code, Failure};
 use crate::metrics::Operation;
 use crate::namenode_calls;
 use crate::node::Node;
-use crate::security::access::Relay;
-use crate::security::hadoop::{Access, Purpose};
-use crate::stream::failure::{Code, Failure};
+use crate::node::security::hadoop::{Access, Purpose};
+use crate::relay::Relay;
+use crate::slots::{ActiveStream, Slot};
+use crate::stream::After;
 use crate::stream::read::{Frames, prepare_for};
-use crate::stream::serve::After;
-use crate::stream::slots::{ActiveStream, Slot};
 
 const PACKET_BYTES: usize = 2 * GROUP_BYTES as usize;
 /// A read releases its buffers and files if the client accepts no data for this long.

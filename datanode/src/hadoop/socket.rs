@@ -12,8 +12,8 @@ use prost::Message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
+use crate::failure::{Code, Failure};
 use crate::node::Node;
-use crate::stream::failure::{Code, Failure};
 
 /// The minimum free buffer space for one socket read.
 const READ_BYTES: usize = 1 << 10;

@@ -22,11 +22,11 @@ use tracing::warn;
 use super::message::{compose, shortened, status_of};
 use super::{End, Registration};
 use crate::blocks::sweep::Sweep;
-use crate::disk_manager::{self, Origin};
 use crate::driver::LinkEvent;
 use crate::engine::orders::Answer;
 use crate::engine::replica::ReplicaKey;
 use crate::node::Node;
+use crate::workers::disk_manager::{self, Origin};
 
 /// Maximum number of heartbeats queued for the stream.
 const OUTGOING_MAX: Limit = Limit::new("datanode.outgoing_heartbeats", 4);

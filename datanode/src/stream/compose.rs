@@ -21,15 +21,16 @@ use tokio::time::{Instant, MissedTickBehavior};
 use tracing::{debug, info};
 
 use self::piece::read_piece;
-use super::failure::{Code, Failure};
-use super::serve::{After, refuse};
+use super::{After, refuse};
 use crate::blocks::StoreError;
 use crate::blocks::write::assembly::{Assembled, Assembly};
 use crate::blocks::write::clone::CloneRequest;
 use crate::engine::replica::ReplicaKey;
+use crate::failure::{Code, Failure};
 use crate::metrics::Operation;
 use crate::node::Node;
-use crate::security::access::{PieceAccess, Relay, piece_tokens};
+use crate::node::security::access::{PieceAccess, piece_tokens};
+use crate::relay::Relay;
 
 /// The interval between progress messages to the requester. None is sent if there was no progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);

@@ -19,7 +19,6 @@ use doldam_runtime::connection::ConnectionWriter;
 use doldam_runtime::telemetry::TraceId;
 use tracing::info;
 
-use super::failure::{Code, Failure};
 use super::read_ahead::{Caching, ReadAhead};
 use super::write::ack::AckTracker;
 use super::write::forward::{self, Timeouts};
@@ -27,9 +26,10 @@ use crate::blocks::StoreError;
 use crate::blocks::read::readable::Readable;
 use crate::blocks::store::OpenReplica;
 use crate::engine::replica::ReplicaKey;
+use crate::failure::{Code, Failure};
 use crate::metrics::Operation;
 use crate::node::Node;
-use crate::security::access::Relay;
+use crate::relay::Relay;
 
 /// Executes a command to copy a replica. Cancel-safe: if the source disconnects, the target keeps the received bytes
 /// for a while, so that the next attempt can resume.

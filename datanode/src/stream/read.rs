@@ -19,17 +19,17 @@ use doldam_runtime::connection::{BlockConnection, StreamError};
 use prost::Message;
 use tracing::{debug, info};
 
-use super::failure::{Code, Failure};
 use super::read_ahead::{Caching, ReadAhead};
-use super::serve::{After, refuse_read};
+use super::{After, refuse_read};
 use crate::blocks::StoreError;
 use crate::blocks::format::sidecar::groups_of;
 use crate::blocks::read::readable::Readable;
 use crate::engine::replica::ReplicaKey;
 use crate::erasure::degraded_read::{Reader, Rebuild};
+use crate::failure::{Code, Failure};
 use crate::metrics::Operation;
 use crate::node::Node;
-use crate::security::access::Relay;
+use crate::relay::Relay;
 use doldam_runtime::tasks::{run_blocking, with_causes};
 
 /// Why a read did not finish.

@@ -13,13 +13,13 @@ use doldam_runtime::net::BoxFuture;
 use doldam_runtime::tasks::run_blocking;
 use tokio::task::JoinError;
 
-use super::buffers::FrameBuffer;
-use super::slots::Slot;
 use crate::blocks::StoreError;
 use crate::blocks::read::readable::Readable;
 use crate::blocks::store::OpenReplica;
+use crate::buffers::FrameBuffer;
 use crate::engine::write_route::LARGE_FRAME_BYTES;
 use crate::node::Node;
+use crate::slots::Slot;
 
 /// Maximum number of frames that one background read job reads. A stream holds the frames of two jobs.
 const JOB_FRAMES_MAX: usize = 2;

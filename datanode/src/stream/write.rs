@@ -41,18 +41,18 @@ use self::catch_up::{Source, feed};
 use self::disk_queue::{DiskQueue, Payload};
 use self::forward::Timeouts;
 use self::pipeline_recovery::{BegunWrite, begin, open_next};
-use super::failure::{Code, Failure};
-use super::serve::{After, refuse};
-use super::slots::Slot;
+use super::{After, refuse};
 use crate::blocks::StoreError;
 use crate::blocks::write::open::OpenFile;
 use crate::blocks::write::partial::PartialReplica;
 use crate::engine::outbox::ReplicaEvent;
 use crate::engine::receive::{BlockReceiver, ExpectedReplica};
 use crate::engine::replica::ReplicaKey;
+use crate::failure::{Code, Failure};
 use crate::metrics::Operation;
 use crate::node::Node;
-use crate::security::access::Relay;
+use crate::relay::Relay;
+use crate::slots::Slot;
 
 /// The reason why a write failed.
 enum Stop {

@@ -31,16 +31,17 @@ use tempfile::TempDir;
 use super::{UnreliableDisk, open_store, tree_of};
 use crate::blocks::format::version_file::FolderIdentity;
 use crate::blocks::store::BlockStore;
+use crate::buffers::BufferPool;
 use crate::config::DatanodeConfig;
+use crate::degraded_reads::DegradedReads;
 use crate::descriptor_limits::DescriptorLimits;
 use crate::engine::replica::ReplicaKey;
-use crate::erasure::degraded_read::DegradedReads;
+use crate::membership::Membership;
 use crate::metrics::Metrics;
-use crate::node::{Membership, Node, Repairs};
-use crate::security::Security;
-use crate::stream::buffers::BufferPool;
-use crate::stream::listener::listen;
-use crate::stream::slots::StreamSlots;
+use crate::node::security::Security;
+use crate::node::{Node, Repairs};
+use crate::server::listener::listen;
+use crate::slots::StreamSlots;
 
 /// The cluster of all test nodes.
 pub(crate) const CLUSTER: ClusterId = ClusterId([0xcc; 16]);
@@ -87,7 +88,7 @@ impl TestNode {
         let uuid = FolderIdentity::decode(&version).unwrap().node;
         let membership = Membership::new(uuid, address);
         let security = Security::open(&config, &seams, &config.dirs).unwrap();
-        membership.join(CLUSTER, &seams, &security, config.forwarding_deadlines());
+        membership.join(CLUSTER, &seams.net, &security.secure_net, config.forwarding_deadlines());
         membership.register(NodeId(id));
         let node = Arc::new(Node {
             limits: DescriptorLimits::new(&config, Budget::of_server()),

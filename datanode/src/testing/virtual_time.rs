@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 use super::cluster::{CLUSTER, TestNode};
 use crate::config::DatanodeConfig;
-use crate::stream::serve::{Peer, serve};
+use crate::server::serve::{Peer, serve};
 
 /// An in-memory network of test datanodes.
 #[derive(Default)]

@@ -21,11 +21,10 @@ use super::format::{Entry, HEADER_BYTES, Header, PackFile, PackName, record_byte
 use crate::blocks::StoreError;
 use crate::blocks::volume::Volume;
 use crate::blocks::write::partial::create_replacing;
+use crate::config::PACK_BYTES_MAX;
 use crate::engine::pack_plan::PackUsage;
 use crate::engine::replica::PackSlot;
 
-/// The largest size at which a pack is sealed. Start-up reads a pack without an index into memory.
-pub(crate) const PACK_BYTES_MAX: u32 = 64 << 20;
 /// Zeros are written ahead of the records in steps of this size, so that most syncs change no metadata.
 const ZEROED_STEP_BYTES: u32 = 1 << 20;
 

@@ -9,13 +9,14 @@ use doldam_runtime::disk::direct::{ALIGNMENT, padding};
 use doldam_runtime::disk::{DiskFile, OpenMode, read_file_bounded};
 use doldam_runtime::limit::Limit;
 
-use super::append::{PACK_BYTES_MAX, Record};
+use super::append::Record;
 use super::format::{Entry, HEADER_BYTES, PackFile, PackName};
 use crate::blocks::format::sidecar::Sidecar;
 use crate::blocks::read::memory_file::MemoryFile;
 use crate::blocks::store::{BlockStore, OpenReplica};
 use crate::blocks::volume::Volume;
 use crate::blocks::{StoreError, is_damage};
+use crate::config::PACK_BYTES_MAX;
 use crate::engine::replica::{PackSlot, Replica, ReplicaKey};
 
 /// The number of packs that a data directory keeps open for reading.

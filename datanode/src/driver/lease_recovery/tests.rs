@@ -10,7 +10,7 @@ use doldam_proto::id::{BlockId, Generation};
 use doldam_proto::wire::block_response::Kind;
 
 use super::*;
-use crate::stream::failure::Code;
+use crate::failure::Code;
 use crate::testing::cluster::{
     TestNode, frames, key, of_generation, request, send_write, write_request,
 };

@@ -16,10 +16,11 @@ use crate::blocks::StoreError;
 use crate::blocks::format::sidecar::groups_of;
 use crate::blocks::write::open::groups_match_hash;
 use crate::engine::replica::ReplicaKey;
+use crate::failure::Failure;
 use crate::node::Node;
-use crate::security::access::{PieceAccess, Relay};
-use crate::stream::failure::Failure;
-use crate::stream::remote::{RemoteRead, match_hashes};
+use crate::node::security::access::PieceAccess;
+use crate::relay::Relay;
+use crate::remote::{RemoteRead, match_hashes};
 
 /// The reason why reading a source range ended early.
 enum PieceError {

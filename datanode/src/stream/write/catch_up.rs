@@ -17,8 +17,8 @@ use super::forward;
 use crate::blocks::StoreError;
 use crate::blocks::write::open::OpenFile;
 use crate::engine::replica::ReplicaKey;
+use crate::failure::Failure;
 use crate::node::Node;
-use crate::stream::failure::Failure;
 
 /// The prefix of a block to send to a replacement datanode, with its checksum group hashes.
 pub(crate) struct Source<'a> {

@@ -24,11 +24,11 @@ use super::ack::AckTracker;
 use super::forward::Timeouts;
 use crate::blocks::StoreError;
 use crate::blocks::write::partial::{PartialReplica, Purpose};
+use crate::buffers::FrameBuffer;
 use crate::engine::write_route::{Route, WriteRouter};
+use crate::failure::{Code, Failure};
 use crate::node::Node;
-use crate::stream::buffers::FrameBuffer;
-use crate::stream::failure::{Code, Failure};
-use crate::stream::slots::Slot;
+use crate::slots::Slot;
 
 /// Maximum number of frames that one stream buffers. It is below the client's window, so that a slow disk causes
 /// backpressure.

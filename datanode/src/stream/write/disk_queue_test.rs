@@ -7,7 +7,7 @@ use doldam_proto::wire::{self, block_response::Kind};
 use doldam_runtime::config::ByteSize;
 use doldam_runtime::connection::BlockConnection;
 
-use crate::stream::failure::Code;
+use crate::failure::Code;
 use crate::testing::cluster::{
     TestNode, frames, frames_after, key, of_generation, put, read_verified, request, send_write,
     write_request,

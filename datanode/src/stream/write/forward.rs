@@ -17,9 +17,9 @@ use tokio::time::Instant;
 
 use super::ack::AckTracker;
 use crate::config::DatanodeConfig;
+use crate::failure::Failure;
 use crate::node::Node;
-use crate::security::access::Relay;
-use crate::stream::failure::Failure;
+use crate::relay::Relay;
 
 /// How long to wait for the next datanode's own error message after forwarding a frame failed.
 const REASON_WAIT: Duration = Duration::from_secs(1);

@@ -15,9 +15,9 @@ use crate::blocks::write::partial::PartialReplica;
 use crate::blocks::write::takeover::Start;
 use crate::engine::receive::{BlockReceiver, ExpectedReplica};
 use crate::engine::replica::ReplicaKey;
+use crate::failure::{Code, Failure};
 use crate::node::Node;
-use crate::security::access::Relay;
-use crate::stream::failure::{Code, Failure};
+use crate::relay::Relay;
 use doldam_runtime::tasks::run_blocking;
 
 /// A block write that is set up and ready to receive frames.

@@ -14,7 +14,7 @@ use tokio::net::TcpSocket;
 
 use super::*;
 use crate::engine::replica::ReplicaState;
-use crate::stream::failure::Code;
+use crate::failure::Code;
 use crate::testing::cluster::{
     TestNode, connect, frames, key, of_generation, put, read_verified, request, send_write,
     write_request,

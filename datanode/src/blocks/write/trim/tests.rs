@@ -7,7 +7,7 @@ use doldam_runtime::Seams;
 
 use super::*;
 use crate::blocks::startup::{open_folders, scan};
-use crate::start::build_store;
+use crate::server::build_store;
 use crate::testing::open::{Fixture, append, fixture, key, take_over};
 use crate::testing::{Operation, bytes, store_block, tree_of};
 

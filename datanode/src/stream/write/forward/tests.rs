@@ -10,7 +10,7 @@ use std::io;
 use tokio::io::DuplexStream;
 
 use super::*;
-use crate::stream::failure::Code;
+use crate::failure::Code;
 use crate::testing::cluster::CLUSTER;
 
 const TIMEOUT: Timeouts =

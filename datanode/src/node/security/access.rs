@@ -16,27 +16,17 @@ use doldam_proto::wire;
 use doldam_runtime::pool::ConnectionPool;
 use doldam_runtime::security::Session;
 use doldam_runtime::shares::Holder;
-use doldam_runtime::telemetry::TraceId;
 use tokio::time::timeout;
 
 use super::Keys;
+use crate::failure::{Code, Failure};
 use crate::node::Node;
-use crate::stream::failure::{Code, Failure};
+use crate::relay::Relay;
 
 /// How long a request waits for a block token key that this datanode has not fetched yet.
 const KEY_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) const TLS_REQUIRED: &str =
     "this cluster is secured, and accepts only TLS connections with credentials";
-
-/// The trace id and block token that a datanode passes on when it forwards a request.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Relay {
-    pub(crate) trace: TraceId,
-    /// The block token. It is empty for a request without TLS.
-    pub(crate) token: Bytes,
-    /// The user that the token was issued to, once it is verified. A re-replication has none.
-    pub(crate) user: Option<Holder>,
-}
 
 impl From<TokenError> for Failure {
     fn from(error: TokenError) -> Self {

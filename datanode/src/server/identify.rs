@@ -4,7 +4,7 @@ use doldam_proto::wire;
 use doldam_runtime::connection::BlockConnection;
 
 use crate::node::Node;
-use crate::stream::serve::After;
+use crate::stream::After;
 
 /// Responds to a request with `identify` set.
 pub(crate) async fn identify(node: &Node, connection: &mut BlockConnection) -> After {

@@ -6,16 +6,17 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
 use doldam_proto::id::{ClusterId, NodeId, NodeUuid};
-use doldam_runtime::Seams;
 use doldam_runtime::descriptors::{self, Budget};
-use doldam_runtime::http;
 use doldam_runtime::net::{BoxFuture, Listener};
 use doldam_runtime::planted::{Bug, is_planted};
 use doldam_runtime::security::secret_file::FileError;
 use doldam_runtime::shares::Shares;
 use doldam_runtime::tasks::{BackgroundTasks, DataRuntimes, run_blocking, with_causes};
+use doldam_runtime::{Seams, http};
 use tracing::{info, warn};
 
+use self::listener::listen;
+use self::pages::{Started, pages};
 use crate::blocks::directories::Unlisted;
 use crate::blocks::format::layout::Layout;
 use crate::blocks::format::version_file::FolderIdentity;
@@ -24,27 +25,26 @@ use crate::blocks::startup::{
 };
 use crate::blocks::store::BlockStore;
 use crate::blocks::volume::{FolderError, Volume};
-use crate::compactor::compact_packs;
+use crate::buffers::BufferPool;
 use crate::config::{BadSetting, DatanodeConfig};
+use crate::degraded_reads::DegradedReads;
 use crate::descriptor_limits::DescriptorLimits;
-use crate::disk_manager::{self, Origin};
 use crate::driver::Driver;
 use crate::engine::inventory::Inventory;
 use crate::engine::replica::{Replica, ReplicaKey, ReplicaState};
-use crate::erasure::degraded_read::DegradedReads;
 use crate::incremental_block_report::PendingReports;
+use crate::membership::Membership;
 use crate::metrics::Metrics;
 use crate::namenode_link::{LinkError, keep_link};
-use crate::node::{Membership, Node, Repairs};
-use crate::pages::{Started, pages};
-use crate::quarantine_checker::check_quarantine;
-use crate::scrubber::scrub_volumes;
-use crate::security::Security;
-use crate::stream::buffers::BufferPool;
-use crate::stream::listener::listen;
-use crate::stream::slots::StreamSlots;
-use crate::sync_worker::sync_all_deferred;
-use crate::volume_checker::watch_volumes;
+use crate::node::security::Security;
+use crate::node::{Node, Repairs};
+use crate::slots::StreamSlots;
+use crate::workers::compactor::compact_packs;
+use crate::workers::disk_manager::{self, Origin};
+use crate::workers::quarantine_checker::check_quarantine;
+use crate::workers::scrubber::scrub_volumes;
+use crate::workers::sync_worker::sync_all_deferred;
+use crate::workers::volume_checker::watch_volumes;
 
 /// Blocking threads of each data runtime: syncs, bulk writes and uncached reads that may run concurrently.
 const BLOCKING_THREADS: usize = 32;
@@ -218,7 +218,7 @@ async fn start(
     let security = Security::open(&config, &seams, &dirs).map_err(DatanodeError::Identity)?;
     let membership = Membership::new(identity.node, address);
     if let Some(cluster) = identity.cluster {
-        membership.join(cluster, &seams, &security, config.forwarding_deadlines());
+        membership.join(cluster, &seams.net, &security.secure_net, config.forwarding_deadlines());
     }
     let limits = DescriptorLimits::new(&config, Budget::of_server());
     store.limit_handle_cache(limits.cached_replicas);
@@ -448,5 +448,9 @@ fn settle_duplicate(store: &Arc<BlockStore>, key: ReplicaKey, mut second: Replic
     }
 }
 
+pub(crate) mod identify;
+pub(crate) mod listener;
+pub(crate) mod pages;
+pub(crate) mod serve;
 #[cfg(test)]
 mod tests;

@@ -24,8 +24,8 @@ use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, timeout};
 use tracing::{debug, warn};
 
-use super::failure::Code;
 use super::serve::{Peer, evict, serve, too_many_connections};
+use crate::failure::Code;
 use crate::hadoop;
 use crate::metrics::Operation;
 use crate::node::Node;

@@ -20,7 +20,7 @@ use doldam_runtime::tasks::with_causes;
 use super::failure::Failure;
 use crate::blocks::format::sidecar::groups_of;
 use crate::node::Node;
-use crate::security::access::Relay;
+use crate::relay::Relay;
 
 /// A read from one replica of a block.
 pub(crate) struct RemoteRead<'a> {

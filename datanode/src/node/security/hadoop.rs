@@ -10,9 +10,9 @@ use doldam_runtime::shares::Holder;
 use prost::Message;
 
 use super::Keys;
-use super::access::Relay;
+use crate::failure::{Code, Failure};
 use crate::node::Node;
-use crate::stream::failure::{Code, Failure};
+use crate::relay::Relay;
 
 /// How long a logged-in client may read with an expired block token. hdfs-native never fetches a new one, and HDFS's
 /// tokens last this long. Unlike the token, the login can be revoked.

@@ -13,7 +13,7 @@ use doldam_runtime::tasks::with_causes;
 
 use crate::blocks::StoreError;
 use crate::engine::receive::ReceiveError;
-use crate::node::Membership;
+use crate::membership::Membership;
 
 pub(crate) use wire::block_failure::Code;
 

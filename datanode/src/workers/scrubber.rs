@@ -20,14 +20,13 @@ use crate::blocks::pack::read::Access;
 use crate::blocks::read::verify::Verification;
 use crate::blocks::store::BlockStore;
 use crate::blocks::volume::Volume;
+use crate::config::SCRUB_INTERVAL_MIN;
 use crate::engine::replica::{ReplicaKey, VolumeIndex};
 use crate::engine::scrub_plan::{ScrubLimits, ScrubPosition, Step};
 use crate::node::Node;
 
 /// The longest time that an idle scrubber sleeps before it checks for work again.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// Minimum time between the starts of two passes. Without it, a scrubber with no replicas would spin.
-pub(crate) const INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// How often the position is saved during a pass. After a crash, the replicas since the last save are read again.
 const SAVE_INTERVAL: Duration = Duration::from_mins(1);
 
@@ -68,7 +67,7 @@ impl Scrubber {
     /// Creates a scrubber that resumes at `position`.
     fn new(node: Arc<Node>, volume: Arc<Volume>, position: ScrubPosition) -> Self {
         let limits = ScrubLimits {
-            interval: node.config.scrub_interval.0.max(INTERVAL_MIN),
+            interval: node.config.scrub_interval.0.max(SCRUB_INTERVAL_MIN),
             bytes_per_sec: node.config.scrub_bytes_per_sec.0,
         };
         let saved_at = node.seams.clock.now();

@@ -14,25 +14,15 @@ use doldam_runtime::telemetry::{TraceId, request_span};
 use tokio::time::{Instant, sleep_until};
 use tracing::{Instrument, debug};
 
-use super::compose::serve_compose;
-use super::failure::{Code, Failure};
-use super::read::{is_background, serve_read};
-use super::write::serve_write;
+use crate::failure::{Code, Failure};
 use crate::metrics::Operation;
 use crate::node::Node;
-use crate::security::access::{Relay, piece_tokens};
-
-/// What to do with a connection after a request.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum After {
-    /// The request ended cleanly, so another may follow.
-    Next,
-    /// A failure was sent to a peer that may still be sending. Drain its input before closing, so that it can read the
-    /// failure.
-    Linger,
-    /// Close the connection immediately.
-    Close,
-}
+use crate::node::security::access::piece_tokens;
+use crate::relay::Relay;
+use crate::stream::compose::serve_compose;
+use crate::stream::read::{is_background, serve_read};
+use crate::stream::write::serve_write;
+use crate::stream::{After, refuse, refuse_read};
 
 /// The other side of a block stream.
 pub(crate) struct Peer<'a> {
@@ -157,7 +147,7 @@ async fn serve_request(
     let mut relay = Relay { trace, token, user: None };
     let (tokens, purpose) = extras(&request);
     if request.identify {
-        return crate::identify::identify(node, connection).await;
+        return super::identify::identify(node, connection).await;
     }
     let request = match BlockRequest::try_from(request) {
         Ok(request) => request,
@@ -213,31 +203,4 @@ async fn serve_request(
         node.served_client();
     }
     after
-}
-
-/// Reports the failure of a read that has sent no data yet. A reader sends nothing while it waits, so the connection
-/// stays usable.
-pub(crate) async fn refuse_read(
-    node: &Node,
-    connection: &mut BlockConnection,
-    failure: &Failure,
-) -> After {
-    match refuse(node, connection, failure).await {
-        After::Next | After::Linger => After::Next,
-        After::Close => After::Close,
-    }
-}
-
-/// Reports a failure to the peer. The peer may be in the middle of sending, so the connection must then be closed.
-pub(crate) async fn refuse(
-    node: &Node,
-    connection: &mut BlockConnection,
-    failure: &Failure,
-) -> After {
-    debug!(peer = connection.peer(), %failure, "request refused");
-    let kind = wire::block_response::Kind::Failure(failure.to_wire(&node.membership));
-    match connection.send_message(&wire::BlockResponse { kind: Some(kind) }).await {
-        Ok(()) => After::Linger,
-        Err(_the_peer_is_gone) => After::Close,
-    }
 }
