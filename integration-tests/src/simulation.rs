@@ -57,8 +57,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::panic::AssertUnwindSafe;
 use std::rc::Rc;
 
+use doldam_namenode::engine::repair::replica_probe;
 use doldam_namenode::member::probe;
-use doldam_namenode::replica_probe;
 use doldam_runtime::planted::{Bug, Safeguard, plant, turn_off};
 use doldam_runtime::tasks::inline;
 use futures::FutureExt;

@@ -30,9 +30,9 @@ use tokio::sync::{mpsc, watch};
 use tonic::{Extensions, Status, metadata::MetadataMap};
 use tracing::warn;
 
+use crate::callers::{PresentedKey, User};
 use crate::config::NamenodeConfig;
 use crate::metrics::Method;
-use crate::rpc::{PresentedKey, User};
 
 /// Maximum number of lines queued for writing.
 const LINES_WAITING_MAX: usize = 4096;

@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 pub(crate) use self::export::BackupStream;
 pub use self::format::{BackupInfo, BackupReader};
 pub use self::restore::{restore, verify_file};
-use crate::driver::StartError;
+use crate::directory::StartError;
 
 /// Why a backup cannot be written, read or restored.
 #[derive(Debug, thiserror::Error)]

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use doldam_proto::FsError;
 use doldam_proto::account::{NOBODY, USER_KEY, decode_account};
+use doldam_proto::security::derived_key::KEY_ID_BYTES;
 use doldam_proto::wire::Caller;
 use parking_lot::RwLock;
 use tonic::metadata::MetadataMap;
@@ -17,7 +18,35 @@ use tonic::{Extensions, Request};
 
 use self::system_groups::SystemGroups;
 use crate::config::NamenodeConfig;
-use crate::rpc::User;
+
+/// An authenticated user.
+#[derive(Debug, Clone)]
+pub(crate) struct User {
+    pub(crate) caller: Caller,
+    /// When the user's access key expires, in milliseconds since the Unix epoch, or 0 if it never expires.
+    pub(crate) key_expires_ms: u64,
+    /// Whether the user presented a derived key, which cannot administer the cluster.
+    pub(crate) has_token: bool,
+}
+
+/// The access key that a call presented, whether or not it is valid.
+#[derive(Debug, Clone)]
+pub(crate) struct PresentedKey {
+    pub(crate) user: String,
+    /// For a genuine derived key, the hash of its access key.
+    pub(crate) hash: blake3::Hash,
+    pub(crate) derivation: Option<Derivation>,
+}
+
+/// The facts about a genuine derived key, at the time when it was checked.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Derivation {
+    pub(crate) key_id: [u8; KEY_ID_BYTES],
+    pub(crate) expires_ms: u64,
+    pub(crate) allows_hadoop_tokens: bool,
+    /// The serial number of the latest revocation of datanode logins.
+    pub(crate) serial: u64,
+}
 
 /// The users and groups that the configuration names.
 #[derive(Debug)]

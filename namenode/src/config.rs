@@ -1,5 +1,7 @@
 //! The namenode's settings. They are read from a file, the environment and flags, and validated once.
 
+pub(crate) mod address;
+
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
@@ -17,6 +19,7 @@ use doldam_runtime::config::{ByteSize, HumanDuration};
 use doldam_runtime::limit::Limit;
 use serde::{Deserialize, Serialize};
 
+use self::address::is_connectable;
 use crate::driver::ScrubOptions;
 use crate::engine::cluster::LivenessLimits;
 use crate::engine::cluster::block_report::{RECONCILE_EVERY, RECONCILE_PAUSE};
@@ -24,7 +27,6 @@ use crate::engine::repair::RepairLimits;
 use crate::engine::repair::copy::budget::BudgetLimits;
 use crate::engine::repair::policy::pause::PauseLimits;
 use crate::journal::JournalOptions;
-use crate::member::address::is_connectable;
 
 /// The allowed sizes of a journal segment. The minimum must hold the largest record. Simulations use a lower minimum,
 /// because they have only small records and must fill segments within seconds.

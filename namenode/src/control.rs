@@ -41,7 +41,7 @@ use tracing::{info, warn};
 use self::periodic::PeriodicTasks;
 use self::repair_queries::RepairQuery;
 use self::shared_state::{ClusterState, NodeMessage};
-pub(crate) use self::start::start;
+pub(crate) use self::start::{Inputs, start};
 use crate::driver::{BlockChanges, Driver, Fence};
 use crate::engine::cluster::block_report::BlockReports;
 use crate::engine::cluster::{Transition, Uptime};

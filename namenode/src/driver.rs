@@ -19,7 +19,6 @@
 
 mod checkpoint;
 mod durable_index;
-pub mod identity;
 mod open;
 mod queue;
 mod quorum;
@@ -27,7 +26,6 @@ mod scrub;
 mod term;
 #[cfg(test)]
 mod tests;
-mod verify;
 mod writer;
 
 use std::sync::Arc;
@@ -45,8 +43,8 @@ use prost::Message;
 use tokio::sync::{Notify, oneshot};
 
 use self::durable_index::DurableIndex;
-pub use self::open::{DriverOptions, StartError};
-pub(crate) use self::open::{JOURNAL_DIR, LOCK_FILE, STORE_DIR, lock_dir};
+pub use self::open::DriverOptions;
+pub(crate) use self::open::apply_record;
 pub(crate) use self::queue::Wakeup;
 use self::queue::{Proposal, ProposalQueue, Refused};
 use self::quorum::Quorum;
@@ -54,7 +52,7 @@ pub(crate) use self::quorum::{Fence, Ticket};
 pub(crate) use self::scrub::start as start_scrub;
 pub use self::scrub::{ScrubMetrics, ScrubOptions};
 pub(crate) use self::term::{Term, TermParts};
-pub use self::verify::{VerifiedDirectory, verify};
+use crate::directory::StartError;
 use crate::engine::cluster::capacity::Reservations;
 use crate::engine::features;
 use crate::engine::membership::{

@@ -12,7 +12,7 @@ use doldam_runtime::http::{Health, Pages, escape_html};
 use prometheus_client::registry::Registry;
 
 use crate::engine::cluster::Mode;
-use crate::rpc::{Context, Gate};
+use crate::role::{Leading, Role};
 
 /// The message shown while re-replication is paused.
 const PAUSED: &str =
@@ -21,9 +21,9 @@ const PAUSED: &str =
 /// The source of the data on the health and status pages.
 struct Status<G>(G);
 
-impl<G: Deref<Target = Gate>> Status<G> {
+impl<G: Deref<Target = Role>> Status<G> {
     /// Returns the namenode's health. `of_leader` judges a leader that serves.
-    fn health(&self, of_leader: fn(&Context) -> Health) -> Health {
+    fn health(&self, of_leader: fn(&Leading) -> Health) -> Health {
         let view = self.0.view();
         let Some(cluster) = ClusterId::from_slice(&view.cluster_id) else {
             return Health::new(false).with("state", "starting");
@@ -36,11 +36,11 @@ impl<G: Deref<Target = Gate>> Status<G> {
         };
         let leader = view.members.iter().find(|member| member.role() == MemberRole::Leader);
         let own_health = own.map(Member::health);
-        let health = match (self.0.serving(), leader) {
+        let health = match (self.0.leading(), leader) {
             _ if own_health == Some(MemberHealth::DiskStalled) => {
                 Health::new(false).with("state", "disk stalled")
             }
-            (Some(serving), _) => of_leader(&serving.context),
+            (Some(leading), _) => of_leader(&leading),
             (None, Some(_)) if role == "leader" => Health::new(false).with("state", "starting"),
             (None, Some(_)) => Health::new(true).with("state", "following"),
             (None, None) => Health::new(false).with("state", "no leader"),
@@ -54,10 +54,10 @@ impl<G: Deref<Target = Gate>> Status<G> {
     }
 
     fn page(&self) -> String {
-        let Some(serving) = self.0.serving() else {
+        let Some(leading) = self.0.leading() else {
             return "<p>starting, or not the leader</p>".to_owned();
         };
-        let cluster_state = &serving.context.cluster_state;
+        let cluster_state = &leading.cluster_state;
         let mut page = "<table><tr><th>datanode<th>address<th>rack<th>state<th>replicas<th>used\
                         <th>available</tr>\n"
             .to_owned();
@@ -91,7 +91,7 @@ impl<G: Deref<Target = Gate>> Status<G> {
     }
 }
 
-fn health_of_leader(Context { driver, cluster_state, .. }: &Context) -> Health {
+fn health_of_leader(Leading { driver, cluster_state, .. }: &Leading) -> Health {
     let is_complete = cluster_state.is_complete();
     let (counts, _) = driver.peek(|tables| Ok(cluster_state.block_counts(driver, tables)?));
     if driver.has_failed() {
@@ -115,13 +115,13 @@ fn health_of_leader(Context { driver, cluster_state, .. }: &Context) -> Health {
 }
 
 /// Returns whether the namenode is healthy, without reading the metadata.
-pub(crate) fn is_healthy(gate: &Gate) -> bool {
-    Status(gate).health(|leader| Health::new(!leader.driver.has_failed())).healthy
+pub(crate) fn is_healthy(role: &Role) -> bool {
+    Status(role).health(|leader| Health::new(!leader.driver.has_failed())).healthy
 }
 
 /// Returns the namenode's metrics, health and status pages.
-pub(crate) fn pages(registry: Arc<Registry>, gate: Arc<Gate>) -> Pages {
-    let (status, shown) = (Status(Arc::clone(&gate)), Status(gate));
+pub(crate) fn pages(registry: Arc<Registry>, role: Arc<Role>) -> Pages {
+    let (status, shown) = (Status(Arc::clone(&role)), Status(role));
     Pages {
         title: "Doldam namenode".to_owned(),
         registry,

@@ -9,26 +9,27 @@ pub mod backup;
 mod callers;
 pub mod config;
 mod control;
+pub mod directory;
 mod disk_monitor;
 pub mod driver;
 pub mod engine;
+mod error;
 mod health;
-mod jmx;
 pub mod journal;
 pub mod member;
 pub mod metrics;
 mod options;
-pub mod replica_probe;
+mod role;
 pub mod rpc;
 mod security;
 mod server;
+mod setup;
 pub mod store;
 mod succession;
+pub mod verify;
 
-use std::io;
 use std::sync::Arc;
 
-use doldam_proto::FsError;
 use doldam_proto::id::ClusterId;
 use doldam_proto::wire::GroupView;
 use doldam_runtime::Seams;
@@ -47,17 +48,20 @@ use self::backup::schedule::BackupMetrics;
 use self::callers::Callers;
 use self::callers::system_groups::SystemGroups;
 pub use self::config::{BadSetting, NamenodeConfig, SecureMode};
-pub use self::driver::StartError;
+pub use self::directory::StartError;
 use self::driver::{DriverOptions, ScrubMetrics};
-pub use self::member::GroupError;
-use self::member::metrics::GroupMetrics;
+pub use self::error::{GroupError, NamenodeError};
 use self::metrics::Metrics;
+use self::metrics::group::GroupMetrics;
 pub use self::options::NamenodeOptions;
+use self::role::Role;
 use self::rpc::{CallerContext, Gate};
 pub use self::rpc::{DataMover, Forwarded};
+use self::security::Security;
 pub use self::security::{ADMIN_CREDENTIALS, SecurityError};
-use self::security::{PeerNet, Security};
-use self::server::Server;
+use self::server::port::{self, PeerNet};
+use self::server::{Server, jmx};
+use self::setup::Setup;
 
 /// A handle to a running namenode, which runs until the background tasks that it was started with are stopped.
 #[derive(Debug, Clone)]
@@ -96,13 +100,13 @@ impl NamenodeHandle {
     /// Returns the members and the leader of the namenode group, as this namenode currently knows them. A lone namenode
     /// lists itself as the leader.
     pub fn group(&self) -> GroupView {
-        self.gate.view()
+        self.gate.role.view()
     }
 
     /// Returns the namenode's certificate and security mode, for gateways in the same process. A cluster without
     /// security has no certificate.
     pub fn identity(&self) -> &Arc<Identity> {
-        &self.gate.security.identity
+        &self.gate.role.security.identity
     }
 
     /// Applies the settings `permissions`, `superusers` and `groups` of `config`, and looks the operating system's
@@ -139,36 +143,8 @@ impl NamenodeHandle {
     /// the real process would make its runs differ.
     #[cfg(feature = "simulation")]
     pub fn pages(&self) -> http::Pages {
-        health::pages(Arc::clone(&self.registry), Arc::clone(&self.gate))
+        health::pages(Arc::clone(&self.registry), Arc::clone(&self.gate.role))
     }
-}
-
-/// Why a namenode failed to start.
-#[derive(Debug, thiserror::Error)]
-pub enum NamenodeError {
-    /// A setting is invalid.
-    #[error("invalid setting")]
-    Config(#[from] BadSetting),
-    /// A listener cannot be bound to its address.
-    #[error("cannot listen at {address}")]
-    Listen {
-        /// The configured address.
-        address: String,
-        /// The operating system's error.
-        source: io::Error,
-    },
-    /// The namenode directory cannot be used.
-    #[error("the namenode's directory cannot be used")]
-    Start(#[from] StartError),
-    /// The state cannot be read.
-    #[error("the namenode's state cannot be read")]
-    State(#[source] FsError),
-    /// The namenode cannot join its group, or cannot stay in it.
-    #[error(transparent)]
-    Group(#[from] GroupError),
-    /// The namenode's security cannot be set up.
-    #[error(transparent)]
-    Security(#[from] SecurityError),
 }
 
 /// Starts a namenode. Returns once it serves requests or, as a member, takes part in its group.
@@ -242,44 +218,39 @@ async fn start(
     let group_metrics = GroupMetrics::register(&mut registry);
     let rpc = tasks.child();
     let security = Security::open(&config, &seams, &mut registry)?;
-    let gate = Arc::new(Gate::new(group_metrics.clone(), security, rpc.stopping()));
-    let seams = Seams { net: Arc::new(PeerNet::new(Arc::clone(&gate))), ..seams };
+    let role = Arc::new(Role::new(group_metrics.clone(), security, rpc.stopping()));
+    let gate = Arc::new(Gate::new(Arc::clone(&role)));
+    let seams = Seams { net: Arc::new(PeerNet::new(Arc::clone(&role))), ..seams };
     let (http, http_addr) = listen_if(&seams, config.http.as_deref()).await?;
     let (monitoring, metrics_addr) = listen_if(&seams, config.metrics_listen.as_deref()).await?;
     let registry = Arc::new(registry);
-    let pages = health::pages(Arc::clone(&registry), Arc::clone(&gate));
-    let https = Some(security::https(&gate, tasks)?);
+    let pages = health::pages(Arc::clone(&registry), Arc::clone(&role));
+    let https = Some(port::https(&role, tasks)?);
     let routes = routes.map(|routes| jmx::add_to(routes, &gate));
     http::serve_on(Listeners { http, metrics: monitoring, https }, pages, routes, None, tasks);
     let upload_keep = options.upload_keep.0;
-    let options = DriverOptions {
-        founder: Some(callers.founder().clone()),
-        overlay_bytes: config.overlay_bytes.0 as usize,
-        cache_bytes: config.cache_bytes.0 as usize,
-        checkpoint_interval: config.checkpoint_interval.0,
-        journal: config.journal(),
-        allow_format: config.auto_format,
-        scrub: config.scrub(),
-        scrub_metrics,
-        ..DriverOptions::new(&config.dir)
-    };
+    let options = driver_options(&config, &callers, scrub_metrics);
     let (disk, stopping) = (Arc::clone(&seams.disk), tasks.stopping());
     let watching = disk_monitor::watch(disk, config.dir.clone(), Arc::clone(&metrics));
     let audit = AuditLog::start(&config, &seams, &metrics.gauges.audit_lines_dropped, tasks);
     let (ready, started) = oneshot::channel();
-    let server = Server {
-        who: CallerContext { callers: Arc::clone(&callers), audit: audit.map(Arc::new) },
-        local_addr: local_addr.clone(),
-        gate: Arc::clone(&gate),
-        tasks: tasks.clone(),
-        ready: Mutex::new(Some(ready)),
-        keeper: OnceCell::new(),
+    let setup = Setup {
         config,
         options,
-        upload_keep,
         seams,
+        local_addr: local_addr.clone(),
         metrics,
         group_metrics,
+        role,
+        tasks: tasks.clone(),
+    };
+    let server = Server {
+        who: CallerContext { callers: Arc::clone(&callers), audit: audit.map(Arc::new) },
+        gate: Arc::clone(&gate),
+        ready: Mutex::new(Some(ready)),
+        keeper: OnceCell::new(),
+        setup,
+        upload_keep,
         backup_metrics,
         rpc,
     };
@@ -297,6 +268,24 @@ async fn start(
         #[cfg(feature = "simulation")]
         registry,
     })
+}
+
+fn driver_options(
+    config: &NamenodeConfig,
+    callers: &Callers,
+    scrub_metrics: ScrubMetrics,
+) -> DriverOptions {
+    DriverOptions {
+        founder: Some(callers.founder().clone()),
+        overlay_bytes: config.overlay_bytes.0 as usize,
+        cache_bytes: config.cache_bytes.0 as usize,
+        checkpoint_interval: config.checkpoint_interval.0,
+        journal: config.journal(),
+        allow_format: config.auto_format,
+        scrub: config.scrub(),
+        scrub_metrics,
+        ..DriverOptions::new(&config.dir)
+    }
 }
 
 async fn callers(
@@ -324,7 +313,7 @@ fn listen_address(config: &NamenodeConfig, seams: &Seams) -> String {
         config.listen.strip_suffix(":0").filter(|_| config.advertise.is_none()).and_then(|host| {
             // Ignore an unreadable directory here; it is reported later during startup.
             let identity = member::read_identity(seams.disk.as_ref(), &config.dir).ok()??;
-            Some(format!("{host}:{}", member::address::port_of(&identity.address)?))
+            Some(format!("{host}:{}", config::address::port_of(&identity.address)?))
         });
     reused.unwrap_or_else(|| config.listen.clone())
 }

@@ -9,12 +9,10 @@
 //! installation or a rebuild. Every step that replaces files is first recorded in the `VERSION` file (`identity`), so
 //! that the step resumes after a crash.
 
-pub(crate) mod address;
 mod consensus;
 mod directory;
 mod disk_check;
 mod downloads;
-mod error;
 mod identity;
 mod join;
 pub(crate) mod lifecycle;
@@ -22,10 +20,8 @@ mod link;
 mod log;
 mod log_index;
 mod messages;
-pub(crate) mod metrics;
 mod peers;
 pub mod probe;
-pub(crate) mod reach;
 mod recovery;
 mod replay;
 mod runner;
@@ -47,13 +43,12 @@ use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::directory::{convert, remove_leftovers};
 use self::downloads::Downloads;
-pub use self::error::GroupError;
 pub(crate) use self::identity::{
     MemberIdentity, complete, correct_flipped_bit, read as read_identity,
 };
 pub(crate) use self::join::running_leader;
 pub use self::recovery::{MemberPosition, Recovered, recover};
-pub(crate) use self::recovery::{RECOVERED_FILE, confirm_recovery, inspect, mark_recovered};
+pub(crate) use self::recovery::{confirm_recovery, inspect};
 pub(crate) use self::salvage::has_lost_identity;
 use crate::backup::BackupStream;
 use crate::driver::TermParts;

@@ -1,6 +1,7 @@
 //! The namenode's Prometheus metrics.
 
 mod erasure;
+pub(crate) mod group;
 
 use std::collections::BTreeSet;
 use std::fmt::Write;

@@ -4,46 +4,14 @@
 //! Every protocol limit is enforced here or in the engine before a request has any effect. No input from a peer causes
 //! a panic. The server ([`doldam_runtime::grpc::serve`]) creates each request's tracing span, with its trace id.
 
-mod admin_service;
-mod admission;
-mod attributes;
-mod backup_service;
-mod batch;
-mod catch_up;
-mod client_service;
-mod datanode_service;
-mod disks;
-mod erasure;
-mod explain;
-mod fairness;
-mod field_limit;
-mod fsck;
-mod gate;
-mod guard;
+mod admin;
+mod client;
+mod datanode;
+mod entry;
 mod hadoop;
-mod heartbeat;
-mod locate;
-mod managed;
-mod member_service;
-mod node_mode;
-mod objects;
-mod open_files;
 mod peer_service;
-mod policy;
-mod rebuilders;
-mod repair;
-mod restore_guard;
-mod retirement;
-mod security_service;
-mod services;
-mod snapshot;
-mod subtree;
 #[cfg(test)]
 mod tests;
-mod tokens;
-mod trash;
-mod user_quotas;
-mod write;
 
 use std::future::Future;
 use std::sync::Arc;
@@ -58,6 +26,13 @@ use doldam_runtime::tasks::BackgroundTasks;
 use tokio_util::sync::CancellationToken;
 use tonic::{Response, Status};
 
+use self::admin::disks;
+use self::client::{catch_up, locate};
+use self::datanode::admission;
+pub(crate) use self::entry::fairness::UserConnection;
+pub(crate) use self::entry::gate::{Gate, Serving};
+pub(crate) use self::entry::guard::Entry;
+pub(crate) use self::entry::services::Services;
 use crate::audit::AuditLog;
 use crate::callers::{Callers, own_client_id};
 use crate::config::NamenodeConfig;
@@ -67,13 +42,9 @@ use crate::engine::namespace::view;
 use crate::engine::placement::SeededRng;
 use crate::engine::repair::policy::rack_repair;
 use crate::metrics::{CallOutcome, Method, Metrics};
-use crate::server::Server;
-pub(crate) use fairness::UserConnection;
-pub(crate) use gate::{Gate, Serving};
-pub(crate) use guard::{Entry, PresentedKey, User};
+use crate::setup::Setup;
 pub(crate) use hadoop::HadoopRpc;
 pub use hadoop::{DataMover, Forwarded};
-pub(crate) use services::Services;
 
 /// The state that all RPC handlers share.
 pub(crate) struct Context {
@@ -107,23 +78,25 @@ pub(crate) struct CallerContext {
 
 impl Context {
     pub(crate) fn new(
-        server: &Server,
+        setup: &Setup,
+        gate: Arc<Gate>,
+        who: CallerContext,
         driver: Driver,
         cluster_state: Arc<ClusterState>,
         tasks: &BackgroundTasks,
     ) -> Self {
         let (stopping, deciding) = (tasks.stopping(), tokio::sync::Mutex::default());
-        let CallerContext { callers, audit } = server.who.clone();
+        let CallerContext { callers, audit } = who;
         // The error can be ignored, because a store failure already stops the process.
         let first_block = driver.peek(|tables| Ok(view::next_block(tables)?)).0.unwrap_or_default();
         Self {
             driver,
             cluster_state,
-            metrics: Arc::clone(&server.metrics),
-            seams: server.seams.clone(),
-            config: server.config.clone(),
-            local_addr: server.local_addr.clone(),
-            gate: Arc::clone(&server.gate),
+            metrics: Arc::clone(&setup.metrics),
+            seams: setup.seams.clone(),
+            config: setup.config.clone(),
+            local_addr: setup.local_addr.clone(),
+            gate,
             callers,
             audit,
             stopping,
@@ -162,7 +135,7 @@ impl Context {
             }
             _ => !is_planted(bug) && self.driver.confirm(ticket).await.is_err(),
         };
-        if is_deposed { Err(Box::pin(self.gate.redirect()).await) } else { result }
+        if is_deposed { Err(Box::pin(self.gate.role.redirect()).await) } else { result }
     }
 
     /// Runs a call, records its metrics and builds the response. Every response passes through the leadership check

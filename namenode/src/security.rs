@@ -2,15 +2,14 @@
 //!
 //! The users, the servers and the sealed (encrypted) secrets are in the replicated state. The [`keyring`] unseals the
 //! secrets, the [`authority`] issues certificates, and [`grants`] answers servers' requests for certificates and keys.
-//! The [`keeper`] keeps this namenode's own identity current, and [`port`] secures its connections. Each call is
-//! checked in `rpc::guard`.
+//! `server::keeper` keeps this namenode's own identity current, and `server::port` secures its connections. Each call
+//! is checked in `rpc::entry::guard`.
 
 pub(crate) mod authority;
 pub(crate) mod grants;
-pub(crate) mod keeper;
 pub(crate) mod keyring;
-mod ownership;
-mod port;
+pub(crate) mod notice;
+pub(crate) mod ownership;
 mod setup;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,7 +32,6 @@ use prometheus_client::registry::Registry;
 use tokio::sync::Notify;
 
 use self::keyring::Keyring;
-pub(crate) use self::port::{PeerNet, Port, https, until};
 pub use self::setup::ADMIN_CREDENTIALS;
 use crate::config::{NamenodeConfig, SecureMode};
 
@@ -181,6 +179,18 @@ impl Security {
         self.is_required.load(Ordering::Acquire)
     }
 
+    /// Waits until `is_due` returns true. Checks now, and after each change of the mode, the trusted CAs, the revoked
+    /// servers or a user.
+    pub(crate) async fn until(&self, mut is_due: impl FnMut() -> bool) {
+        loop {
+            let changed = self.changed.notified();
+            if is_due() {
+                return;
+            }
+            changed.await;
+        }
+    }
+
     /// Updates the in-memory state from a committed security record. A record older than the last one has no effect.
     pub(crate) fn observe(&self, record: &SecurityRecord) {
         self.is_secured.store(true, Ordering::Release);
@@ -209,7 +219,7 @@ impl Security {
     }
 
     /// Updates the security mode and the metrics after this namenode has stored a new certificate or new keys.
-    fn observe_identity(&self) {
+    pub(crate) fn observe_identity(&self) {
         if self.identity.is_required() && !self.is_required.swap(true, Ordering::AcqRel) {
             self.changed.notify_waiters();
         }

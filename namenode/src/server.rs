@@ -1,32 +1,38 @@
 //! Runs a namenode on its directory: alone at first, and as a member once a group has formed.
 
+pub(crate) mod jmx;
+mod keeper;
+pub(crate) mod port;
+
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
 use doldam_proto::id::ClusterId;
 use doldam_proto::wire::{self, GroupView, MemberHealth, MemberRole, Membership};
+use doldam_runtime::grpc;
 use doldam_runtime::net::Listener;
 use doldam_runtime::tasks::{BackgroundTasks, run_blocking, with_causes};
-use doldam_runtime::{Seams, grpc};
 use parking_lot::Mutex;
 use tokio::sync::{OnceCell, oneshot};
 use tokio::time::{Instant, sleep_until};
 use tracing::error;
 
+use self::keeper::Keeper;
+use self::port::Port;
 use crate::backup::schedule::{BackupMetrics, Schedule};
-use crate::config::NamenodeConfig;
-use crate::driver::{Driver, DriverOptions, StartError, identity};
+use crate::config::address;
+use crate::directory::{StartError, identity};
+use crate::driver::Driver;
 use crate::engine::membership::retired_after;
 use crate::engine::records::meta;
-use crate::member::metrics::GroupMetrics;
-use crate::member::{self, GroupError, address};
-use crate::metrics::Metrics;
+use crate::error::{GroupError, NamenodeError};
+use crate::member::Member;
+use crate::member::lifecycle::{self, Services as _};
 use crate::rpc::{CallerContext, Context, Entry, Gate, HadoopRpc, Services, Serving};
-use crate::security::Port;
-use crate::security::keeper::Keeper;
-use crate::succession::{self, Succession};
-use crate::{NamenodeError, control};
+use crate::setup::Setup;
+use crate::succession::Succession;
+use crate::{control, member};
 
 /// How long requests in progress may take to finish when the server stops.
 const STOP_GRACE: Duration = Duration::from_secs(3);
@@ -35,17 +41,11 @@ type Ready = oneshot::Sender<Result<ClusterId, NamenodeError>>;
 
 /// The parts of a namenode that persist across leadership changes.
 pub(crate) struct Server {
-    pub(crate) config: NamenodeConfig,
-    pub(crate) options: DriverOptions,
+    pub(crate) setup: Setup,
     pub(crate) upload_keep: Duration,
-    pub(crate) seams: Seams,
-    pub(crate) local_addr: String,
-    pub(crate) metrics: Arc<Metrics>,
-    pub(crate) group_metrics: GroupMetrics,
     pub(crate) backup_metrics: BackupMetrics,
     pub(crate) who: CallerContext,
     pub(crate) gate: Arc<Gate>,
-    pub(crate) tasks: BackgroundTasks,
     /// The tasks of the RPC listener and its connections. They keep running while a leader hands over its leadership.
     pub(crate) rpc: BackgroundTasks,
     pub(crate) ready: Mutex<Option<Ready>>,
@@ -67,14 +67,14 @@ impl Server {
         let entry = Arc::new(Entry::new(Arc::clone(&self.gate), self.who.audit.clone()));
         let (services, connections) = (Services::new(Arc::clone(&entry)), self.rpc.clone());
         let (hadoop, port) =
-            (Arc::new(HadoopRpc(entry)), Arc::new(Port::new(Arc::clone(&self.gate))));
+            (Arc::new(HadoopRpc(entry)), Arc::new(Port::new(Arc::clone(&self.setup.role))));
         self.rpc.spawn_critical("rpc", async move {
             grpc::serve_shared(services, hadoop, port, listener, STOP_GRACE, &connections).await;
             Ok::<_, Infallible>(())
         });
         let ended = Box::pin(self.run_directory()).await;
         self.rpc.finish().await;
-        let (ready, stopping) = (self.ready.lock().take(), self.tasks.stopping());
+        let (ready, stopping) = (self.ready.lock().take(), self.setup.tasks.stopping());
         drop(self);
         match (ready, ended) {
             (Some(ready), ended) => {
@@ -87,29 +87,25 @@ impl Server {
         }
     }
 
-    /// Reports that the namenode has started. Returns false if that was already reported.
-    pub(crate) fn ready(&self, cluster: ClusterId) -> bool {
-        self.ready.lock().take().is_some_and(|ready| ready.send(Ok(cluster)).is_ok())
-    }
-
     async fn run_directory(&self) -> Result<(), NamenodeError> {
-        let dir = &self.config.dir;
-        if self.gate.security.is_secured() {
+        let dir = &self.setup.config.dir;
+        if self.setup.role.security.is_secured() {
             let prepared = async { self.keeper().await.prepare().await };
-            let prepared = self.tasks.stopping().run_until_cancelled(Box::pin(prepared)).await;
+            let prepared =
+                self.setup.tasks.stopping().run_until_cancelled(Box::pin(prepared)).await;
             prepared.ok_or(GroupError::Stopped)??;
         }
-        while !self.tasks.stopping().is_cancelled() {
-            if member::has_lost_identity(self.seams.disk.as_ref(), dir) {
-                return member::lifecycle::run(self).await;
+        while !self.setup.tasks.stopping().is_cancelled() {
+            if member::has_lost_identity(self.setup.seams.disk.as_ref(), dir) {
+                return lifecycle::run(&self.setup, self).await;
             }
-            let found = identity::read(self.seams.disk.as_ref(), dir)
+            let found = identity::read(self.setup.seams.disk.as_ref(), dir)
                 .map_err(|source| StartError::Identity { dir: dir.clone(), source })?;
-            match (found, self.config.join.is_empty()) {
+            match (found, self.setup.config.join.is_empty()) {
                 (Some(found), _) if found.format == identity::MEMBER_FORMAT => {
-                    return member::lifecycle::run(self).await;
+                    return lifecycle::run(&self.setup, self).await;
                 }
-                (None, false) => return member::lifecycle::run(self).await,
+                (None, false) => return lifecycle::run(&self.setup, self).await,
                 (Some(found), false) => {
                     return Err(GroupError::HoldsNamespace {
                         dir: dir.clone(),
@@ -128,10 +124,11 @@ impl Server {
     async fn keeper(&self) -> &Keeper {
         let start = async {
             let account = self.who.callers.founder().user.clone();
-            let keeper =
-                Arc::new(Keeper::new(Arc::clone(&self.gate), &self.local_addr, account).await);
-            let (running, stopping) = (Arc::clone(&keeper), self.tasks.stopping());
-            self.tasks.spawn("security", async move {
+            let keeper = Arc::new(
+                Keeper::new(Arc::clone(&self.gate), &self.setup.local_addr, account).await,
+            );
+            let (running, stopping) = (Arc::clone(&keeper), self.setup.tasks.stopping());
+            self.setup.tasks.spawn("security", async move {
                 _ = stopping.run_until_cancelled(Box::pin(running.run())).await;
             });
             keeper
@@ -142,7 +139,7 @@ impl Server {
     /// Serves as a lone namenode until the server stops or another namenode joins.
     async fn run_alone(&self) -> Result<(), NamenodeError> {
         self.gate.hold();
-        let tasks = self.tasks.child();
+        let tasks = self.setup.tasks.child();
         let ended = self.serve_alone(&tasks).await;
         if matches!(ended, Ok(Some(_))) {
             self.gate.hold();
@@ -153,9 +150,9 @@ impl Server {
         let Some((driver, address)) = ended? else { return Ok(()) };
         driver.end();
         let (seams, options, cluster) =
-            (self.seams.clone(), self.options.clone(), driver.cluster_id());
+            (self.setup.seams.clone(), self.setup.options.clone(), driver.cluster_id());
         drop(driver);
-        if !self.tasks.stopping().is_cancelled() {
+        if !self.setup.tasks.stopping().is_cancelled() {
             let converted =
                 run_blocking(move || member::convert(&seams, &options, cluster, address)).await;
             if let Err(cause) = converted.unwrap_or(Err(StartError::Panicked)) {
@@ -171,11 +168,15 @@ impl Server {
         &self,
         tasks: &BackgroundTasks,
     ) -> Result<Option<(Driver, String)>, NamenodeError> {
-        let (seams, dir) = (&self.seams, &self.config.dir);
-        let serves_from = Instant::now() + succession::probation(self);
-        let driver =
-            Driver::start(self.options.clone(), seams.clone(), tasks, Arc::clone(&self.metrics))
-                .await?;
+        let (seams, dir) = (&self.setup.seams, &self.setup.config.dir);
+        let serves_from = Instant::now() + self.setup.probation();
+        let driver = Driver::start(
+            self.setup.options.clone(),
+            seams.clone(),
+            tasks,
+            Arc::clone(&self.setup.metrics),
+        )
+        .await?;
         member::remove_leftovers(seams.disk.as_ref(), dir)?;
         let former = driver
             .read(|tables| Ok(meta::membership(tables)?))
@@ -184,16 +185,16 @@ impl Server {
         if let Some(former) = &former {
             Box::pin(member::confirm_recovery(seams, dir, former)).await?;
         }
-        self.gate.conversion.send_replace(None);
-        let mut conversion = self.gate.conversion.subscribe();
+        self.setup.role.conversion.send_replace(None);
+        let mut conversion = self.setup.role.conversion.subscribe();
         let view = self.lone_view(driver.cluster_id(), former.as_ref()).await;
         let (mut succession, stopping) =
-            (Succession::open(self, driver.clone(), view)?, self.tasks.stopping());
+            (Succession::open(&self.setup, driver.clone(), view)?, self.setup.tasks.stopping());
         let listened = stopping.run_until_cancelled(sleep_until(serves_from));
         succession.watch_until(listened).await?.ok_or(GroupError::Stopped)?;
         succession.publish();
-        self.gate.security.load(&driver).await.map_err(NamenodeError::State)?;
-        if self.gate.security.is_secured() {
+        self.setup.role.security.load(&driver).await.map_err(NamenodeError::State)?;
+        if self.setup.role.security.is_secured() {
             Box::pin(self.keeper().await.start_alone(&driver)).await?;
         }
         self.serve(driver.clone(), tasks).await?;
@@ -205,18 +206,18 @@ impl Server {
     }
 
     async fn lone_view(&self, cluster: ClusterId, former: Option<&Membership>) -> GroupView {
-        let local = &self.local_addr;
-        let address = if let Some(configured) = address::configured(&self.config, local) {
+        let local = &self.setup.local_addr;
+        let address = if let Some(configured) = address::configured(&self.setup.config, local) {
             configured
         } else {
-            let host = self.seams.net.local_names(local).await.into_iter().next();
+            let host = self.setup.seams.net.local_names(local).await.into_iter().next();
             host.zip(address::port_of(local))
                 .map_or_else(|| local.clone(), |(host, port)| format!("{host}:{port}"))
         };
         let own = wire::Member {
             address,
             role: MemberRole::Leader.into(),
-            external_address: self.config.advertise_external.clone().unwrap_or_default(),
+            external_address: self.setup.config.advertise_external.clone().unwrap_or_default(),
             reachable: true,
             health: MemberHealth::Healthy.into(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -225,35 +226,56 @@ impl Server {
         let (cluster_id, retired_groups) = (cluster.to_bytes(), retired_after(former));
         GroupView { cluster_id, members: vec![own], retired_groups, ..GroupView::default() }
     }
+}
 
-    /// Starts the leader's services in `tasks`. They carry over no state from an earlier leadership.
-    pub(crate) async fn serve(
-        &self,
-        driver: Driver,
-        tasks: &BackgroundTasks,
-    ) -> Result<(), NamenodeError> {
+impl lifecycle::Services for Server {
+    fn enter(&self, member: Arc<Member>) {
+        self.gate.enter(member);
+    }
+
+    fn leave(&self) {
+        self.gate.leave();
+    }
+
+    fn ready(&self, cluster: ClusterId) -> bool {
+        self.ready.lock().take().is_some_and(|ready| ready.send(Ok(cluster)).is_ok())
+    }
+
+    async fn serve(&self, driver: Driver, tasks: &BackgroundTasks) -> Result<(), NamenodeError> {
         // A member may have become the leader of a cluster that was secured while it ran.
-        self.gate.security.load(&driver).await.map_err(NamenodeError::State)?;
-        if let Some(schedule) =
-            Schedule::new(&self.config, &driver, &self.seams, self.backup_metrics.clone())
-        {
+        self.setup.role.security.load(&driver).await.map_err(NamenodeError::State)?;
+        if let Some(schedule) = Schedule::new(
+            &self.setup.config,
+            &driver,
+            &self.setup.seams,
+            self.backup_metrics.clone(),
+        ) {
             let stopping = tasks.stopping();
             tasks.spawn("backups", async move {
                 _ = stopping.run_until_cancelled(Box::pin(schedule.run())).await;
             });
         }
+        let Setup { config, seams, metrics, role, .. } = &self.setup;
+        let inputs = control::Inputs {
+            config,
+            seams,
+            metrics,
+            upload_keep: self.upload_keep,
+            findings: &role.findings,
+        };
         let cluster_state =
-            control::start(self, &driver, tasks).await.map_err(NamenodeError::State)?;
-        let context = Arc::new(Context::new(self, driver, cluster_state, tasks));
-        self.gate.set_serving(Some(Arc::new(Serving::new(context, tasks))));
+            control::start(inputs, &driver, tasks).await.map_err(NamenodeError::State)?;
+        let gate = Arc::clone(&self.gate);
+        let context =
+            Context::new(&self.setup, gate, self.who.clone(), driver, cluster_state, tasks);
+        self.gate.start_serving(Serving::new(Arc::new(context), tasks));
         Ok(())
     }
 
-    /// Stops the services that [`serve`](Self::serve) started, which closes the datanodes' streams.
-    pub(crate) async fn stop_serving(&self, tasks: &BackgroundTasks) {
-        self.gate.set_serving(None);
+    async fn stop_serving(&self, tasks: &BackgroundTasks) {
+        self.gate.stop_serving();
         tasks.finish().await;
-        self.metrics.gauges.reset();
+        self.setup.metrics.gauges.reset();
         self.backup_metrics.pause();
     }
 }

@@ -4,108 +4,31 @@
 //! alone again, at an address that the group's clients use. Members and datanodes contact that address continually,
 //! and name their group. So a lone namenode listens for a moment before it serves anybody, and stops whenever it
 //! learns of such a group. [`engine::succession`](crate::engine::succession) decides which groups count. The members
-//! of a secured group cannot complete a call to it, and send a [`notice`] instead.
-
-pub(crate) mod history_file;
-pub(crate) mod notice;
+//! of a secured group cannot complete a call to it, and send a [`notice`](crate::security::notice) instead.
 
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use doldam_proto::group::{MEMBERS_MAX, merge_retired};
+use doldam_proto::group::merge_retired;
 use doldam_proto::wire::lone_history::Superseded;
 use doldam_proto::wire::{GroupHistory, GroupView, LoneHistory};
 use doldam_runtime::clock::Uptime;
-use doldam_runtime::limit::Limit;
 use doldam_runtime::planted::{Safeguard, is_off};
 use doldam_runtime::tasks::{run_blocking, with_causes};
-use tokio::sync::{Mutex, mpsc, oneshot};
 use tracing::{error, warn};
 
-use crate::NamenodeError;
-use crate::driver::{Driver, StartError};
+use crate::directory::{StartError, history_file};
+use crate::driver::Driver;
 use crate::engine::namespace::view;
 use crate::engine::records::{self, meta};
 use crate::engine::succession::{Judgement, Lone, Witness};
-use crate::member::{self, GroupError, address};
-use crate::server::Server;
+use crate::error::{GroupError, NamenodeError};
+use crate::member;
+use crate::role::sightings::Sighting;
+use crate::setup::Setup;
 
-/// How long a starting namenode listens. A member reconnects every 100 ms, but an attempt that began while this machine
-/// was down lasts for a second.
-const PROBATION: Duration = Duration::from_millis(1500);
-const PROBATION_ON_LOOPBACK: Duration = Duration::from_millis(400);
-const SIGHTINGS_MAX: Limit = Limit::new("namenode.sightings", 64);
 const WARN_INTERVAL: Duration = Duration::from_mins(1);
-
-/// Returns how long `server` must listen before it serves without the vote of another namenode.
-pub(crate) fn probation(server: &Server) -> Duration {
-    if server.config.listen.ends_with(":0") && server.config.advertise.is_none() {
-        Duration::ZERO // No client can have been configured with a random port.
-    } else if address::is_loopback(&server.local_addr) {
-        PROBATION_ON_LOOPBACK
-    } else {
-        PROBATION
-    }
-}
-
-/// The history that a member or a datanode has presented.
-struct Sighting {
-    history: GroupHistory,
-    witness: Witness,
-    /// Dropped once the sighting has been judged.
-    _judged: Option<oneshot::Sender<()>>,
-}
-
-/// The queues from the RPC port to a lone namenode's [`Succession`].
-pub(crate) struct Sightings {
-    sender: mpsc::Sender<Sighting>,
-    /// Notices have their own queue, so that forged ones cannot displace the sightings of authenticated servers.
-    notices: mpsc::Sender<Sighting>,
-    receivers: Mutex<[mpsc::Receiver<Sighting>; 2]>,
-}
-
-impl Default for Sightings {
-    fn default() -> Self {
-        let (sender, sighted) = mpsc::channel(SIGHTINGS_MAX.get());
-        let (notices, noticed) = mpsc::channel(1);
-        Self { sender, notices, receivers: Mutex::new([sighted, noticed]) }
-    }
-}
-
-impl Sighting {
-    fn new(history: &GroupHistory, witness: Witness, judged: Option<oneshot::Sender<()>>) -> Self {
-        let id = |id: &Bytes| if id.len() == 16 { id.clone() } else { Bytes::new() };
-        let addresses = history.addresses.iter().filter(|it| address::is_connectable(it));
-        let history = GroupHistory {
-            cluster_id: id(&history.cluster_id),
-            group_id: id(&history.group_id),
-            version: history.version,
-            retired_groups: merge_retired(&history.retired_groups),
-            addresses: addresses.take(MEMBERS_MAX).cloned().collect(),
-        };
-        Self { history, witness, _judged: judged }
-    }
-}
-
-impl Sightings {
-    /// Queues `history` if it names a group. It is dropped if the queue is full, because witnesses return.
-    pub(crate) fn note(&self, history: &GroupHistory, witness: Witness) {
-        if history.groups().next().is_some() {
-            let queue = if witness == Witness::Unverified { &self.notices } else { &self.sender };
-            _ = queue.try_send(Sighting::new(history, witness, None));
-        }
-    }
-
-    /// Waits until the history of a registering datanode has been judged. The caller must stop waiting when this
-    /// namenode stops serving alone.
-    pub(crate) async fn judge_registration(&self, history: &GroupHistory) {
-        let (judged, wait) = oneshot::channel();
-        _ = self.sender.send(Sighting::new(history, Witness::Registering, Some(judged))).await;
-        _ = wait.await; // The sender is only ever dropped.
-    }
-}
 
 /// What a lone namenode's metadata holds. [`Lone`] describes the fields that it shares.
 #[expect(clippy::struct_excessive_bools, reason = "independent facts")]
@@ -119,7 +42,7 @@ struct Contents {
 
 /// A lone namenode's knowledge of its place among the groups of its cluster.
 pub(crate) struct Succession<'a> {
-    server: &'a Server,
+    setup: &'a Setup,
     driver: Driver,
     stored: LoneHistory,
     /// Whether the stored history was marked as restored at this start.
@@ -131,21 +54,21 @@ pub(crate) struct Succession<'a> {
 impl<'a> Succession<'a> {
     /// Reads the stored history of the lone namenode with this `view`. Fails if it was superseded in an earlier run.
     pub(crate) fn open(
-        server: &'a Server,
+        setup: &'a Setup,
         driver: Driver,
         mut view: GroupView,
     ) -> Result<Self, NamenodeError> {
-        let stored = history_file::read(server.seams.disk.as_ref(), &server.config.dir)?;
+        let stored = history_file::read(setup.seams.disk.as_ref(), &setup.config.dir)?;
         view.retired_groups =
             merge_retired(stored.retired_groups.iter().chain(&view.retired_groups));
         let is_restored = stored.is_restored;
-        let succession = Self { server, driver, stored, is_restored, view, warn_at: Uptime::ZERO };
+        let succession = Self { setup, driver, stored, is_restored, view, warn_at: Uptime::ZERO };
         succession.check()?;
         Ok(succession)
     }
 
     pub(crate) fn publish(&self) {
-        self.server.gate.publish(self.view.clone(), None);
+        self.setup.role.publish(self.view.clone(), None);
     }
 
     /// Judges the sightings that are waiting, and further ones until `end` completes. Fails if this namenode must stop.
@@ -153,7 +76,7 @@ impl<'a> Succession<'a> {
         &mut self,
         end: impl Future<Output = T>,
     ) -> Result<T, NamenodeError> {
-        let mut receivers = self.server.gate.sightings.receivers.lock().await;
+        let mut receivers = self.setup.role.sightings.receivers.lock().await;
         let [sightings, notices] = &mut *receivers;
         let mut end = pin!(end);
         let mut waiting = sightings.len() + notices.len();
@@ -165,13 +88,13 @@ impl<'a> Succession<'a> {
                 Some(sighting) = notices.recv() => sighting,
             };
             waiting = waiting.saturating_sub(1);
-            Box::pin(self.judge(&sighting)).await.inspect_err(|_| self.server.gate.hold())?;
+            Box::pin(self.judge(&sighting)).await.inspect_err(|_| self.setup.role.hold())?;
         }
     }
 
     async fn judge(&mut self, sighting: &Sighting) -> Result<(), NamenodeError> {
         let seen = &sighting.history;
-        let (own, dir) = (GroupHistory::from(&self.view), self.server.config.dir.clone());
+        let (own, dir) = (GroupHistory::from(&self.view), self.setup.config.dir.clone());
         let is_foreign = seen.cluster_id != own.cluster_id;
         if !is_foreign && own.descends_from(seen) {
             return self.note_registration(sighting.witness).await;
@@ -185,7 +108,7 @@ impl<'a> Succession<'a> {
         let mut others = Vec::new();
         for address in &seen.addresses {
             // Resolve no names for a stranger.
-            if witness == Witness::Unverified || !address::is_own(self.server, address).await {
+            if witness == Witness::Unverified || !self.setup.is_own(address).await {
                 others.push(address.clone());
             }
         }
@@ -207,7 +130,7 @@ impl<'a> Succession<'a> {
     }
 
     fn contents(&self) -> Result<Contents, NamenodeError> {
-        let security = &self.server.gate.security;
+        let security = &self.setup.role.security;
         let (contents, _) = self.driver.peek(|tables| {
             let counters = meta::counters(tables)?;
             let has_datanodes = !view::nodes(tables)?.is_empty();
@@ -223,7 +146,7 @@ impl<'a> Succession<'a> {
     }
 
     fn warn_of_member(&mut self, witness: Witness, is_foreign: bool, peer: &str) {
-        let now = self.server.seams.clock.now();
+        let now = self.setup.seams.clock.now();
         let what = match witness {
             Witness::Member => {
                 "a group of another cluster expects a member here; check DNS and --listen"
@@ -260,9 +183,9 @@ impl<'a> Succession<'a> {
     ) -> Result<(), NamenodeError> {
         if !seen.group_id.is_empty()
             && let Some(peer) =
-                member::running_leader(&self.server.seams, &seen.group_id, others).await
+                member::running_leader(&self.setup.seams, &seen.group_id, others).await
         {
-            let dir = self.server.config.dir.clone();
+            let dir = self.setup.config.dir.clone();
             return Err(GroupError::MembersRunning { dir, peer }.into());
         }
         warn!("the restored metadata replaces a newer group, which the datanodes have followed");
@@ -276,7 +199,7 @@ impl<'a> Succession<'a> {
 
     /// Stops serving, and records why, so that the namenode does not serve after a restart either. Always fails.
     async fn supersede(&mut self, how: Superseded, peer: String) -> Result<(), NamenodeError> {
-        self.server.gate.hold();
+        self.setup.role.hold();
         (self.stored.superseded, self.stored.peer) = (how.into(), peer);
         if let Err(cause) = self.save().await {
             error!(cause = with_causes(&cause), "cannot record that this namenode is superseded");
@@ -285,7 +208,7 @@ impl<'a> Succession<'a> {
     }
 
     fn check(&self) -> Result<(), GroupError> {
-        let (dir, peer) = (self.server.config.dir.clone(), self.stored.peer.clone());
+        let (dir, peer) = (self.setup.config.dir.clone(), self.stored.peer.clone());
         match self.stored.superseded() {
             Superseded::Unspecified => Ok(()),
             Superseded::Outdated => Err(GroupError::Outdated { dir, peer }),
@@ -295,7 +218,7 @@ impl<'a> Succession<'a> {
     }
 
     async fn save(&self) -> Result<(), StartError> {
-        let (disk, dir) = (Arc::clone(&self.server.seams.disk), self.server.config.dir.clone());
+        let (disk, dir) = (Arc::clone(&self.setup.seams.disk), self.setup.config.dir.clone());
         let history = self.stored.clone();
         let written = run_blocking(move || history_file::write(disk.as_ref(), &dir, &history));
         written.await.unwrap_or(Err(StartError::Panicked))

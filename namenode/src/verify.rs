@@ -7,8 +7,9 @@ use std::sync::Arc;
 use doldam_proto::id::{ClusterId, JournalIndex};
 use doldam_runtime::disk::{DirLock, Disk};
 
-use super::identity::{self, IdentityError};
-use super::open::{JOURNAL_DIR, LOCK_FILE, STORE_DIR, StartError, apply_record};
+use crate::directory::identity::{self, IdentityError};
+use crate::directory::{JOURNAL_DIR, LOCK_FILE, STORE_DIR, StartError};
+use crate::driver::apply_record;
 use crate::engine::namespace::view;
 use crate::journal::Replay;
 use crate::member::{self, MemberPosition};

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::builder::FalseyValueParser;
-use doldam_namenode::driver::identity;
+use doldam_namenode::directory::identity;
 use doldam_namenode::{NamenodeConfig, SecureMode};
 use doldam_runtime::config::HumanDuration;
 use doldam_runtime::tasks::BackgroundTasks;

@@ -1,12 +1,12 @@
 //! Invariant: when the namenode removes a good replica or a block's parity, enough replicas are intact. A forged
 //! replica never counts as good.
 //!
-//! The namenode reports each such step through [`replica_probe`](doldam_namenode::replica_probe).
+//! The namenode reports each such step through [`replica_probe`](doldam_namenode::engine::repair::replica_probe).
 
 use std::rc::Rc;
 
 use doldam_namenode::engine::namespace::view::Block;
-use doldam_namenode::replica_probe::{Observer, Step};
+use doldam_namenode::engine::repair::replica_probe::{Observer, Step};
 use doldam_proto::digest::block::subtree_value;
 
 use super::stored_replicas::{each_replica, group_hashes, replica_name};

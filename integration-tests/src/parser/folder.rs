@@ -3,7 +3,7 @@
 use std::fs;
 
 use doldam_datanode::inspect;
-use doldam_namenode::driver::identity;
+use doldam_namenode::directory::identity;
 use doldam_proto::id::{ClusterId, NodeUuid};
 use doldam_runtime::disk::RealDisk;
 

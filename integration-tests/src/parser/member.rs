@@ -6,8 +6,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use doldam_namenode::StartError;
-use doldam_namenode::driver::{identity, verify};
+use doldam_namenode::directory::identity;
 use doldam_namenode::store::{Store, StoreOptions};
+use doldam_namenode::verify::verify;
 use doldam_proto::wire::log_entry::Kind;
 use doldam_proto::wire::raft_record::Content;
 use doldam_proto::wire::{LogEntry, LogPosition, MemberRecord, Membership, RaftRecord};

@@ -13,12 +13,13 @@ use tracing::warn;
 
 use super::format::BackupRecord;
 use super::{BackupError, BackupInfo, BackupReader};
-use crate::driver::{JOURNAL_DIR, LOCK_FILE, STORE_DIR, StartError, identity};
+use crate::directory::{
+    JOURNAL_DIR, LOCK_FILE, RECOVERED_FILE, STORE_DIR, StartError, history_file, identity,
+    mark_recovered,
+};
 use crate::engine::records::meta;
 use crate::journal::{self, JournalOptions};
-use crate::member::{RECOVERED_FILE, mark_recovered};
 use crate::store::StoreBuilder;
-use crate::succession::history_file;
 
 /// Verifies every checksum of the backup at `path`, in bounded memory. `progress` receives the size of each part read.
 ///

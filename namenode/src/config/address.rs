@@ -1,17 +1,12 @@
 //! Determines the address at which the other members reach this namenode.
 
 use std::net::{IpAddr, SocketAddr};
-use std::time::Duration;
 
 use doldam_runtime::net::Net;
-use tokio::time::timeout;
 
 use crate::config::NamenodeConfig;
 use crate::engine::cluster::topology::host_of;
-use crate::server::Server;
 
-/// The timeout for looking up the names of this machine.
-const NAMES_TIMEOUT: Duration = Duration::from_millis(500);
 /// The longest DNS name, with a port.
 const ADDRESS_BYTES_MAX: usize = 260;
 
@@ -64,21 +59,6 @@ pub(crate) fn fits(config: &NamenodeConfig, local: &str, recorded: &str) -> bool
         Some(address) => address == recorded || (config.advertise.is_none() && local == recorded),
         None => port_of(local) == port_of(recorded),
     }
-}
-
-/// Whether `address` certainly names this namenode. A name that merely resolves to this machine does not, because DNS
-/// may be wrong.
-pub(crate) async fn is_own(server: &Server, address: &str) -> bool {
-    let Server { config, local_addr, seams, .. } = server;
-    if !fits(config, local_addr, address) {
-        return false;
-    }
-    if configured(config, local_addr).is_some() {
-        return true;
-    }
-    let names = timeout(NAMES_TIMEOUT, seams.net.local_names(address)).await.unwrap_or_default();
-    let host = host_of(address).map(|host| host.trim_matches(['[', ']']));
-    names.iter().any(|name| Some(name.as_str()) == host)
 }
 
 #[cfg(test)]

@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use doldam_proto::FsError;
 use doldam_proto::id::NodeId;
+use doldam_runtime::Seams;
 use doldam_runtime::clock::Uptime;
 use doldam_runtime::limit::Limit;
 use doldam_runtime::tasks::BackgroundTasks;
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use super::access_times::AccessTimes;
@@ -22,20 +24,30 @@ use crate::driver::Driver;
 use crate::engine::cluster::{Cluster, Mode, NodeIdentity};
 use crate::engine::namespace::view;
 use crate::engine::records::meta;
-use crate::server::Server;
+use crate::metrics::Metrics;
 
 /// The number of lease holders read from the store per batch.
 const LEASES_PER_BATCH: Limit = Limit::new("namenode.lease_holders_page", 1000);
 /// How long writes wait for a datanode that the previous leader already considered offline.
 const LOST_DATANODE_WAIT: Duration = Duration::from_millis(100);
 
+/// What the control loop needs besides the metadata.
+pub(crate) struct Inputs<'a> {
+    pub(crate) config: &'a NamenodeConfig,
+    pub(crate) seams: &'a Seams,
+    pub(crate) metrics: &'a Arc<Metrics>,
+    pub(crate) upload_keep: Duration,
+    /// What the previous leader found. It is read once the metadata has been loaded.
+    pub(crate) findings: &'a Mutex<Option<Findings>>,
+}
+
 /// Starts the control loop with the datanodes and lease holders from the stored metadata.
 pub(crate) async fn start(
-    server: &Server,
+    inputs: Inputs<'_>,
     driver: &Driver,
     tasks: &BackgroundTasks,
 ) -> Result<Arc<ClusterState>, FsError> {
-    let Server { config, seams, metrics, gate, .. } = server;
+    let Inputs { config, seams, metrics, upload_keep, findings } = inputs;
     let now = seams.clock.now();
     let known = driver.read(|tables| Ok(view::nodes(tables)?)).await?;
     let identities = known.iter().map(|node| NodeIdentity {
@@ -54,7 +66,7 @@ pub(crate) async fn start(
             cluster.write_off(node.id);
         }
     }
-    let findings = gate.findings.lock().clone();
+    let findings = findings.lock().clone();
     if let Some(Findings { lost, condition }) = &findings {
         cluster.take_over(condition.dead_datanodes.iter().copied().map(NodeId));
         for id in lost {
@@ -83,7 +95,7 @@ pub(crate) async fn start(
         }
     }
     let periodic =
-        PeriodicTasks::new(clock, Arc::clone(metrics), config).with_upload_keep(server.upload_keep);
+        PeriodicTasks::new(clock, Arc::clone(metrics), config).with_upload_keep(upload_keep);
     let (control_state, seed) = (Arc::clone(&cluster_state), seams.random.next_u64());
     let inbox = (messages, questions);
     let control =

@@ -9,7 +9,7 @@ use doldam_proto::wire::lone_history::Superseded;
 use doldam_runtime::disk::{Disk, read_file_bounded, write_file_durably};
 use tracing::warn;
 
-use crate::driver::StartError;
+use super::StartError;
 
 pub(crate) const NAME: &str = "HISTORY";
 /// The temporary file that a failed write may leave behind.
@@ -33,7 +33,7 @@ pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> Result<LoneHistory, StartErro
     Ok(history.unwrap_or_default())
 }
 
-pub(super) fn write(disk: &dyn Disk, dir: &Path, history: &LoneHistory) -> Result<(), StartError> {
+pub(crate) fn write(disk: &dyn Disk, dir: &Path, history: &LoneHistory) -> Result<(), StartError> {
     let path = dir.join(NAME);
     write_file_durably(disk, &path, &encode_file(HEADER, history))
         .map_err(StartError::io("writing", &path))

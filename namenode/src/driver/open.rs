@@ -9,7 +9,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use doldam_proto::FsError;
-use doldam_proto::id::{ClusterId, Epoch, JournalIndex};
+use doldam_proto::id::{ClusterId, Epoch};
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::{Caller, Command, CountTotalsCommand, FormatCommand, outcome};
 use doldam_runtime::Seams;
@@ -22,22 +22,16 @@ use tracing::{info, warn};
 
 use super::checkpoint::{checkpoints, policy};
 use super::durable_index::DurableIndex;
-use super::identity::{self, Identity, IdentityError};
 use super::queue::ProposalQueue;
 use super::scrub::{self, ScrubMetrics, ScrubOptions};
 use super::{BlockChanges, Driver, Shared, writer};
+use crate::directory::identity::{self, Identity, IdentityError};
+use crate::directory::{JOURNAL_DIR, LOCK_FILE, STORE_DIR, StartError, lock_dir};
 use crate::engine::namespace::{apply_again, view};
-use crate::engine::tables::{RECOVERY, StoreError};
-use crate::journal::{self, JournalEnd, JournalError, JournalOptions, RecordRef, Replay};
+use crate::journal::{self, JournalEnd, JournalOptions, RecordRef, Replay};
 use crate::metrics::Metrics;
 use crate::store::{Store, StoreOptions};
 
-/// The subdirectory for journal segments.
-pub(crate) const JOURNAL_DIR: &str = "journal";
-/// The subdirectory for the metadata store.
-pub(crate) const STORE_DIR: &str = "store";
-/// The lock file of a namenode directory.
-pub(crate) const LOCK_FILE: &str = "LOCK";
 /// The number of inodes that one `CountTotals` command processes.
 const COUNT_BATCH_INODES: u32 = 10_000;
 /// A new epoch exceeds the previous one by a random amount, up to this limit. A namenode restored from an old copy must
@@ -85,138 +79,6 @@ impl DriverOptions {
             scrub: ScrubOptions::default(),
             scrub_metrics: ScrubMetrics::default(),
         }
-    }
-}
-
-/// Why the driver failed to start.
-#[derive(Debug, thiserror::Error)]
-pub enum StartError {
-    /// Another process has locked the directory.
-    #[error("{dir} is in use by another namenode", dir = dir.display())]
-    InUse {
-        /// The locked directory.
-        dir: PathBuf,
-    },
-    /// A disk operation failed.
-    #[error("{what} {path} failed", path = path.display())]
-    Io {
-        /// The operation that failed.
-        what: &'static str,
-        /// The file or directory that it failed on.
-        path: PathBuf,
-        /// The operating system's error.
-        source: io::Error,
-    },
-    /// The directory's identity is missing, invalid or unreadable.
-    #[error("{dir} cannot be used as a namenode directory", dir = dir.display())]
-    Identity {
-        /// The namenode directory.
-        dir: PathBuf,
-        /// The underlying error.
-        source: IdentityError,
-    },
-    /// The directory holds no namespace, and [`DriverOptions::allow_format`] is off.
-    #[error(
-        "{dir} holds no namespace, and formatting is disabled. Check the path, and that its disk is \
-         mounted. If the metadata is lost, restore a backup with `doldam admin restore FILE --dir DIR`. \
-         Enable formatting only to create a new cluster",
-        dir = dir.display()
-    )]
-    FormatDisabled {
-        /// The namenode directory.
-        dir: PathBuf,
-    },
-    /// The `VERSION` file and the stored metadata belong to different clusters.
-    #[error(
-        "the file VERSION names cluster {folder}, but the store and journal belong to cluster {state}: \
-         VERSION is damaged, or the files come from different namenodes. {RECOVERY}"
-    )]
-    MixedUp {
-        /// The cluster id in `VERSION`.
-        folder: ClusterId,
-        /// The cluster id in the store and journal.
-        state: ClusterId,
-    },
-    /// The store failed or is damaged.
-    #[error("the metadata store cannot be used")]
-    Store(#[from] StoreError),
-    /// The journal failed or is damaged.
-    #[error("the journal cannot be used")]
-    Journal(#[from] JournalError),
-    /// An acknowledged journal record cannot be applied to the state.
-    #[error("journal record {index} cannot be applied: {what}. {RECOVERY}")]
-    Replay {
-        /// The record's journal index.
-        index: JournalIndex,
-        /// Why the record cannot be applied.
-        what: String,
-    },
-    /// Formatting the new namespace failed.
-    #[error("the new namenode could not be formatted")]
-    Format(#[source] FsError),
-    /// Computing the content summaries of the directories failed.
-    #[error("the directory totals could not be computed")]
-    Count(#[source] FsError),
-    /// A thread of the driver panicked.
-    #[error("a thread of the namenode panicked")]
-    Panicked,
-    /// A member's log is incomplete, or does not belong to its store.
-    #[error("the Raft log is damaged: {what}")]
-    DamagedLog {
-        /// A description of the damage.
-        what: String,
-    },
-    /// This member would apply an entry differently than the leader did.
-    #[error(
-        "log entry {index} cannot be applied as the leader applied it: {what}. Run the same release on all \
-         namenodes. If you do, remove this member with `doldam admin remove-member`, empty its directory and join again"
-    )]
-    Diverged {
-        /// The entry's log index.
-        index: JournalIndex,
-        /// How this member's result differs from the leader's.
-        what: String,
-    },
-    /// The group has enabled features of a newer release.
-    #[error(
-        "the group has feature level {found}, but this release supports {known}; upgrade this namenode"
-    )]
-    FeatureLevel {
-        /// The group's feature level.
-        found: u32,
-        /// The highest feature level that this release supports.
-        known: u32,
-    },
-    /// Only a member's directory can be recovered.
-    #[error("{dir} is not the directory of a group member; a lone namenode needs no recovery", dir = dir.display())]
-    NotAMember {
-        /// The namenode directory.
-        dir: PathBuf,
-    },
-    /// An operation on a member's directory was interrupted and left it incomplete.
-    #[error("{dir} is incomplete: {what}", dir = dir.display())]
-    Unfinished {
-        /// The namenode directory.
-        dir: PathBuf,
-        /// The interrupted operation, and the next step for the operator.
-        what: &'static str,
-    },
-}
-
-impl StartError {
-    /// Whether the error means that stored metadata is wrong or missing. A group member can recover from that with a
-    /// Raft snapshot.
-    pub(crate) const fn is_damage(&self) -> bool {
-        match self {
-            Self::Store(cause) => cause.is_damage(),
-            Self::Journal(cause) => cause.is_damage(),
-            other => matches!(other, Self::DamagedLog { .. }),
-        }
-    }
-
-    pub(crate) fn io(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
-        let path = path.to_owned();
-        move |source| Self::Io { what, path, source }
     }
 }
 
@@ -324,14 +186,6 @@ fn open(options: &DriverOptions, seams: &Seams) -> Result<Opened, StartError> {
     Ok(Opened { lock, cluster, store, end })
 }
 
-/// Locks the directory for this process.
-pub(crate) fn lock_dir(disk: &dyn Disk, dir: &Path) -> Result<DirLock, StartError> {
-    disk.lock_dir(dir).map_err(|cause| match cause.kind() {
-        io::ErrorKind::WouldBlock => StartError::InUse { dir: dir.to_owned() },
-        _ => StartError::io("locking", dir)(cause),
-    })
-}
-
 /// Migrates a directory of format 1 to the current format. Replacing `VERSION` commits the migration: until then the
 /// previous release can use the directory, and from then on it refuses to.
 fn migrate(disk: &Arc<dyn Disk>, dir: &Path, found: Identity) -> Result<ClusterId, StartError> {
@@ -344,7 +198,7 @@ fn migrate(disk: &Arc<dyn Disk>, dir: &Path, found: Identity) -> Result<ClusterI
 }
 
 /// Applies a journal record that follows the last command in `store`.
-pub(super) fn apply_record(store: &mut Store, record: RecordRef<'_>) -> Result<(), StartError> {
+pub(crate) fn apply_record(store: &mut Store, record: RecordRef<'_>) -> Result<(), StartError> {
     let index = record.index;
     let refuse = |what: String| StartError::Replay { index, what };
     let command = Command::decode(record.payload)

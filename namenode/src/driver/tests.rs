@@ -22,7 +22,8 @@ use doldam_runtime::random::SeededRandom;
 use doldam_runtime::tasks::BackgroundTasks;
 use prometheus_client::registry::Registry;
 
-use super::{Driver, DriverOptions, RequestContext, StartError};
+use super::{Driver, DriverOptions, RequestContext};
+use crate::directory::StartError;
 use crate::engine::namespace::view;
 use crate::journal::JournalOptions;
 use crate::metrics::Metrics;

@@ -32,6 +32,7 @@ pub mod overflow;
 mod plan;
 pub mod policy;
 mod proposal_results;
+pub mod replica_probe;
 pub mod replica_set;
 pub mod scan;
 pub mod survey;

@@ -20,7 +20,7 @@ use super::messages::{
     conf_changes, conf_state, log_entry, raft_entry, raft_message, wire_message,
 };
 use super::replay::membership_of;
-use crate::driver::StartError;
+use crate::directory::StartError;
 
 /// Ticks in one election timeout.
 pub(super) const ELECTION_TICKS: u32 = 24;

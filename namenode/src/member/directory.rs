@@ -20,13 +20,13 @@ use super::disk_check::spare_segments;
 use super::identity::{MemberIdentity, State};
 use super::log::{LOG_DIR, StoredLog, damaged};
 use super::replay::{self, READ_BYTES, position_of};
-use crate::driver::{DriverOptions, JOURNAL_DIR, STORE_DIR, StartError, lock_dir};
+use crate::directory::{JOURNAL_DIR, STORE_DIR, StartError, history_file, lock_dir};
+use crate::driver::DriverOptions;
 use crate::engine::membership;
 use crate::engine::records::meta;
 use crate::engine::tables::StoreError;
 use crate::journal::Replay;
 use crate::store::{self, Store, StoreOptions};
-use crate::succession::history_file;
 
 /// The directory in which a snapshot is downloaded and built.
 pub(super) const SNAPSHOT_DIR: &str = "snapshot";

@@ -8,10 +8,10 @@ use doldam_runtime::disk::{Disk, read_file_bounded, write_file_durably};
 use doldam_runtime::planted::{Safeguard, is_off};
 use tracing::warn;
 
-use crate::driver::identity::{
+use crate::directory::identity::{
     self, FILE_BYTES_MAX, FILE_NAME, IdentityError, MAGIC, MEMBER_FORMAT,
 };
-use crate::driver::{StartError, lock_dir};
+use crate::directory::{StartError, lock_dir};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum State {

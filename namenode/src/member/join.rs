@@ -16,9 +16,10 @@ use tonic::{Code, Status};
 use tracing::warn;
 
 use super::identity::MemberIdentity;
-use super::{GroupError, link};
+use super::link;
 use crate::engine::membership::FEATURE_LEVEL;
-use crate::server::Server;
+use crate::error::GroupError;
+use crate::setup::Setup;
 
 /// How long an unreachable or leaderless cluster is retried.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -51,7 +52,7 @@ fn leader_in(view: &GroupView) -> Option<&wire::Member> {
 
 /// A search for the leader, which retries until its deadline.
 pub(super) struct Search<'a> {
-    server: &'a Server,
+    setup: &'a Setup,
     deadline: Uptime,
     /// Why the last attempt failed.
     why: String,
@@ -59,14 +60,14 @@ pub(super) struct Search<'a> {
 }
 
 impl<'a> Search<'a> {
-    pub(super) fn new(server: &'a Server) -> Self {
+    pub(super) fn new(setup: &'a Setup) -> Self {
         let why = "no other namenode is known".to_owned();
-        Self { server, deadline: server.seams.clock.now() + JOIN_TIMEOUT, why, has_warned: false }
+        Self { setup, deadline: setup.seams.clock.now() + JOIN_TIMEOUT, why, has_warned: false }
     }
 
     /// Pauses before the next attempt, or fails if the time is up.
     async fn retry(&mut self) -> Result<(), GroupError> {
-        let left = self.deadline.saturating_sub(self.server.seams.clock.now());
+        let left = self.deadline.saturating_sub(self.setup.seams.clock.now());
         if left.is_zero() {
             return Err(GroupError::Unreachable { why: std::mem::take(&mut self.why) });
         }
@@ -87,9 +88,9 @@ impl<'a> Search<'a> {
     ) -> Result<(ClusterId, String), GroupError> {
         loop {
             let mut addresses =
-                known.map(|known| self.server.gate.callers(known)).unwrap_or_default();
+                known.map(|known| self.setup.role.callers(known.group)).unwrap_or_default();
             addresses
-                .extend(self.server.config.join.iter().map(|address| namenode_address(address)));
+                .extend(self.setup.config.join.iter().map(|address| namenode_address(address)));
             let is_only = addresses.len() == 1;
             for address in addresses {
                 match self.ask(&address, known).await {
@@ -115,7 +116,7 @@ impl<'a> Search<'a> {
         known: Option<&MemberIdentity>,
     ) -> Result<Option<(ClusterId, String)>, GroupError> {
         let address = address.to_owned();
-        let view = match view_of(&self.server.seams, &address).await {
+        let view = match view_of(&self.setup.seams, &address).await {
             Ok(view) => view,
             Err(status) if status.code() == Code::Unimplemented => {
                 return Err(GroupError::OldRelease { address });
@@ -140,7 +141,7 @@ impl<'a> Search<'a> {
         };
         if let Some(ours) = known.map(|known| known.cluster).filter(|ours| *ours != theirs) {
             return Err(GroupError::WrongCluster {
-                dir: self.server.config.dir.clone(),
+                dir: self.setup.config.dir.clone(),
                 address,
                 ours,
                 theirs,
@@ -174,7 +175,7 @@ impl<'a> Search<'a> {
                 feature_level: FEATURE_LEVEL,
             };
             let call = async {
-                link::client(&self.server.seams.net, &leader, VIEW_TIMEOUT)?.join(request).await
+                link::client(&self.setup.seams.net, &leader, VIEW_TIMEOUT)?.join(request).await
             };
             let late = |_elapsed| Err(Status::deadline_exceeded("no response"));
             let status = match timeout(CALL_TIMEOUT, call).await.unwrap_or_else(late) {

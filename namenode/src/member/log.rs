@@ -19,7 +19,8 @@ use doldam_runtime::disk::Disk;
 use prost::Message;
 
 use super::log_index::LogIndex;
-use crate::driver::{StartError, Wakeup};
+use crate::directory::StartError;
+use crate::driver::Wakeup;
 use crate::journal::{
     self, JournalEnd, JournalError, JournalOptions, JournalReader, JournalWriter, Record, Replay,
     SegmentStart,

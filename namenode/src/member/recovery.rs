@@ -6,25 +6,23 @@ use std::sync::Arc;
 use doldam_proto::id::{ClusterId, JournalIndex};
 use doldam_proto::wire::Membership;
 use doldam_runtime::Seams;
-use doldam_runtime::disk::{Disk, write_file_durably};
+use doldam_runtime::disk::Disk;
 use doldam_runtime::tasks::run_blocking;
 
 use super::directory::{self, recreate, remove_leftovers};
 use super::identity::{self, MemberIdentity, State};
+use super::join;
 use super::log::StoredLog;
 use super::replay::replay;
-use super::{GroupError, join};
-use crate::NamenodeError;
-use crate::driver::identity::IdentityError;
-use crate::driver::{self, DriverOptions, JOURNAL_DIR, StartError, lock_dir};
+use crate::directory::identity::IdentityError;
+use crate::directory::{
+    JOURNAL_DIR, RECOVERED_FILE, StartError, history_file, lock_dir, mark_recovered,
+};
+use crate::driver::DriverOptions;
 use crate::engine::records::meta;
+use crate::error::{GroupError, NamenodeError};
 use crate::journal;
 use crate::store::Store;
-use crate::succession::history_file;
-
-/// The name of a marker file. It exists from the time a group's metadata is recovered or restored until a namenode
-/// first serves that metadata.
-pub(crate) const RECOVERED_FILE: &str = "RECOVERED";
 
 /// The position of the end of a member's log. The most up-to-date member is the one with the highest `last_term` and,
 /// among those, the highest `last_index`.
@@ -119,7 +117,7 @@ pub(super) fn recover_with(
     journal::create_after(disk.as_ref(), &dir.join(JOURNAL_DIR), index, options.journal)?;
     mark_recovered(disk.as_ref(), dir)?;
     history_file::mark_restored(disk.as_ref(), dir)?;
-    driver::identity::write(disk.as_ref(), dir, identity.cluster)
+    crate::directory::identity::write(disk.as_ref(), dir, identity.cluster)
         .map_err(|source| StartError::Identity { dir: dir.to_owned(), source })?;
     remove_leftovers(disk.as_ref(), dir)?;
     Ok(Recovered { cluster: identity.cluster, index, uncommitted: last - commit, former_members })
@@ -129,18 +127,13 @@ pub(super) fn recover_with(
 fn reinstate(disk: &Arc<dyn Disk>, options: &DriverOptions) -> Result<Recovered, StartError> {
     let dir = &options.dir;
     let _lock = lock_dir(disk.as_ref(), dir)?;
-    let found = driver::identity::read(disk.as_ref(), dir);
+    let found = crate::directory::identity::read(disk.as_ref(), dir);
     let found = found.and_then(|found| found.ok_or(IdentityError::Missing));
     let cluster =
         found.map_err(|source| StartError::Identity { dir: dir.clone(), source })?.cluster;
     let index = directory::open_store(disk, dir, options.cache_bytes)?.applied_index();
     history_file::mark_restored(disk.as_ref(), dir)?;
     Ok(Recovered { cluster, index, uncommitted: 0, former_members: Vec::new() })
-}
-
-pub(crate) fn mark_recovered(disk: &dyn Disk, dir: &Path) -> Result<(), StartError> {
-    let path = dir.join(RECOVERED_FILE);
-    write_file_durably(disk, &path, &[]).map_err(StartError::io("writing", &path))
 }
 
 /// Fails if the group from which this namenode was recovered still has a leader. This is checked once, before the

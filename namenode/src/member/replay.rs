@@ -8,7 +8,7 @@ use doldam_runtime::limit::Limit;
 use prost::Message;
 
 use super::log::{StoredLog, damaged};
-use crate::driver::StartError;
+use crate::directory::StartError;
 use crate::engine::membership::FEATURE_LEVEL;
 use crate::engine::namespace::apply_again;
 use crate::engine::records::meta;

@@ -31,14 +31,15 @@ pub(super) use self::start::{Running, start};
 use self::yielding::Yielding;
 use super::consensus::{Consensus, ELECTION_TICKS, Finding, HEARTBEAT_TICKS};
 use super::link::Linker;
-use super::metrics::GroupMetrics;
 use super::peers::Peers;
 use super::probe::{self, Event};
 use super::{INPUTS_MAX, Input, Member};
 use crate::config::NamenodeConfig;
-use crate::driver::{Driver, DriverOptions, StartError, Term, TermParts};
+use crate::directory::StartError;
+use crate::driver::{Driver, DriverOptions, Term, TermParts};
 use crate::engine::membership::{self, successor};
-use crate::rpc::Gate;
+use crate::metrics::group::GroupMetrics;
+use crate::role::Role;
 
 /// Why the runner ended, other than by a failure.
 #[derive(Debug)]
@@ -63,7 +64,7 @@ struct Runner {
     config: NamenodeConfig,
     options: DriverOptions,
     parts: TermParts,
-    gate: Arc<Gate>,
+    role: Arc<Role>,
     metrics: GroupMetrics,
     inputs: mpsc::Receiver<Input>,
     consensus: Consensus,

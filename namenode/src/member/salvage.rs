@@ -10,16 +10,16 @@ use doldam_proto::wire::log_entry::Kind;
 use doldam_runtime::disk::Disk;
 use doldam_runtime::planted::{Safeguard, is_off};
 
+use super::directory;
 use super::identity::{self, MemberIdentity, State};
 use super::log::{LOG_DIR, StoredLog};
 use super::replay::{READ_BYTES, membership_of};
 use super::snapshot::blocking;
-use super::{address, directory};
-use crate::driver::identity::IdentityError;
-use crate::driver::{JOURNAL_DIR, StartError};
+use crate::directory::identity::IdentityError;
+use crate::directory::{JOURNAL_DIR, StartError};
 use crate::engine::namespace::view;
 use crate::engine::records::meta;
-use crate::server::Server;
+use crate::setup::Setup;
 
 /// Whether `dir` has the files of a member, but no usable `VERSION` file.
 pub(crate) fn has_lost_identity(disk: &dyn Disk, dir: &Path) -> bool {
@@ -41,8 +41,8 @@ pub(crate) fn has_lost_identity(disk: &dyn Disk, dir: &Path) -> bool {
 /// Returns the identity that the stored membership has for this namenode's address. The directory must be locked.
 ///
 /// Only `VERSION` says whether the other files are complete, so the identity is good for a rebuild and nothing else.
-pub(super) async fn identity_in_store(server: &Server) -> Option<MemberIdentity> {
-    let (disk, options) = (Arc::clone(&server.seams.disk), server.options.clone());
+pub(super) async fn identity_in_store(setup: &Setup) -> Option<MemberIdentity> {
+    let (disk, options) = (Arc::clone(&setup.seams.disk), setup.options.clone());
     let read = move || {
         let store = directory::open_store(&disk, &options.dir, options.cache_bytes)?;
         // A damaged log is no obstacle if the last checkpoint has a membership.
@@ -52,7 +52,7 @@ pub(super) async fn identity_in_store(server: &Server) -> Option<MemberIdentity>
     let (cluster, membership) = blocking(read).await.ok()??;
     let group = GroupId::from_slice(&membership.group_id)?;
     for member in membership.members {
-        if address::is_own(server, &member.address).await {
+        if setup.is_own(&member.address).await {
             let (id, address) = (member.id, member.address);
             return Some(MemberIdentity { cluster, group, id, address, state: State::Member });
         }

@@ -25,7 +25,7 @@ use super::identity::MemberIdentity;
 use super::link;
 use super::replay::position_of;
 use crate::backup::{BackupError, BackupReader};
-use crate::driver::StartError;
+use crate::directory::StartError;
 use crate::engine::membership::member;
 use crate::engine::records::meta;
 use crate::store::{Store, StoreBuilder};

@@ -18,9 +18,9 @@ pub(crate) struct GroupMetrics {
     failures_tolerated: Gauge,
     lag: Gauge,
     applied_index: Gauge,
-    pub(super) leader_changes: Counter,
-    pub(super) snapshots_installed: Counter,
-    pub(super) rebuilds: Counter,
+    pub(crate) leader_changes: Counter,
+    pub(crate) snapshots_installed: Counter,
+    pub(crate) rebuilds: Counter,
 }
 
 impl GroupMetrics {

@@ -32,7 +32,7 @@ impl Reach {
         Self { clock, reports: Mutex::default(), served_ms, redirected: Mutex::default() }
     }
 
-    pub(super) fn reports(&self) -> MutexGuard<'_, Reports> {
+    pub(crate) fn reports(&self) -> MutexGuard<'_, Reports> {
         self.reports.lock()
     }
 
@@ -74,7 +74,7 @@ impl Reach {
     }
 
     /// Returns the hosts that have made a call after `since`.
-    pub(super) fn served_since(&self, since: Uptime) -> BTreeSet<u32> {
+    pub(crate) fn served_since(&self, since: Uptime) -> BTreeSet<u32> {
         let is_recent = |at: &AtomicU64| u128::from(at.load(Ordering::Relaxed)) > since.as_millis();
         (0..).zip(&self.served_ms).filter(|(_, at)| is_recent(at)).map(|(host, _)| host).collect()
     }

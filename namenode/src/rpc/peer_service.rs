@@ -21,11 +21,11 @@ use tonic::{Request, Response, Status, Streaming};
 use tracing::info;
 
 use super::check_text;
-use super::gate::Gate;
+use super::entry::gate::Gate;
 use crate::backup::BackupStream;
+use crate::config::address::{configured, is_connectable, is_loopback};
 use crate::engine::membership::{FEATURE_LEVEL, refusal};
 use crate::engine::succession::Witness;
-use crate::member::address::{configured, is_connectable, is_loopback};
 use crate::member::{Member, MembershipChange};
 
 /// The maximum number of Raft snapshots sent concurrently. Each snapshot for a new member copies the metadata changes
@@ -107,13 +107,13 @@ impl PeerApi {
                        its own and the same release";
             return Err(refusal(&request.address, why));
         }
-        self.gate.conversion.send_replace(Some(own));
+        self.gate.role.conversion.send_replace(Some(own));
         Err(FsError::Unavailable { why: "the lone namenode is becoming a group".to_owned() })
     }
 
     /// Returns the response to a group member that contacts this namenode while it is not running as a member.
     fn reject_peer(&self, status: PeerStatus) -> PeerAck {
-        let view = self.gate.view();
+        let view = self.gate.role.view();
         if view.cluster_id == status.cluster_id && view.retired_groups.contains(&status.group_id) {
             return PeerAck { verdict: Verdict::Retired.into(), is_other_namenode: false };
         }
@@ -123,8 +123,8 @@ impl PeerApi {
             addresses: vec![status.address.clone(), status.to_address.clone()],
             ..GroupHistory::default()
         };
-        self.gate.sightings.note(&history, Witness::Member);
-        self.gate.note_caller(status);
+        self.gate.role.sightings.note(&history, Witness::Member);
+        self.gate.role.note_caller(status);
         let is_lone = !view.cluster_id.is_empty() && view.group_id.is_empty();
         PeerAck { verdict: Verdict::Stranger.into(), is_other_namenode: is_lone }
     }
@@ -202,7 +202,7 @@ impl Exchange {
                 check_status(status).ok().filter(|()| status.from == self.from)?;
                 let verdict = self.member.judge(status);
                 if verdict == Verdict::Unspecified {
-                    self.gate.security.note_peer(&status.address, status.has_certificate);
+                    self.gate.role.security.note_peer(&status.address, status.has_certificate);
                 }
                 if verdict != Verdict::Unspecified {
                     return Some(verdict);

@@ -119,7 +119,7 @@ impl Security {
             .ok_or(FsError::NotAllowed { path: "server".to_owned(), why })
     }
 
-    pub(super) fn grant(
+    pub(crate) fn grant(
         &self,
         cluster: ClusterId,
         record: &SecurityRecord,

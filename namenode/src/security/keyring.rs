@@ -60,7 +60,7 @@ impl Keyring {
     }
 
     /// Adds the unknown ones among `keys` to the key file. They become usable only once they are stored.
-    pub(super) async fn add(&self, mut keys: Vec<ClusterKey>) -> Result<(), SecurityError> {
+    pub(crate) async fn add(&self, mut keys: Vec<ClusterKey>) -> Result<(), SecurityError> {
         let _storing = self.storing.lock().await;
         let known = self.ids();
         keys.retain(|key| !known.contains(&key.id));
@@ -121,7 +121,7 @@ impl Keyring {
         key.map(LessSafeKey::new).ok_or_else(|| self.missing())
     }
 
-    pub(super) fn missing(&self) -> SecurityError {
+    pub(crate) fn missing(&self) -> SecurityError {
         SecurityError::KeyMissing { path: self.path.clone() }
     }
 }

@@ -17,7 +17,7 @@ use crate::engine::records::{children, inodes, security};
 use crate::engine::tables::{StoreError, Tables};
 
 /// Gives `/` and `/.trash` to the administrator if necessary. `system_account` runs this namenode.
-pub(super) async fn reclaim(driver: &Driver, system_account: &str) -> Result<(), FsError> {
+pub(crate) async fn reclaim(driver: &Driver, system_account: &str) -> Result<(), FsError> {
     for command in driver.read(|tables| Ok(changes(tables, system_account)?)).await? {
         info!(path = command.path, "giving a shared directory to the user {ADMIN}");
         driver.propose(None, Change::SetAttributes(command)).await?;

@@ -28,7 +28,7 @@ pub(super) const ADMIN: &str = "admin";
 impl Security {
     /// Secures the cluster. The addresses `namenodes` are written to the administrator's credentials. `lost` holds
     /// earlier secrets that can no longer be decrypted.
-    pub(super) async fn enable(
+    pub(crate) async fn enable(
         &self,
         driver: &Driver,
         namenodes: Vec<String>,

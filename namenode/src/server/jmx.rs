@@ -88,10 +88,10 @@ fn glob(pattern: &str, text: &str) -> bool {
 /// Returns the attributes of each bean. Without the leader's `report`, they have no figures.
 fn beans(gate: &Gate, report: Option<&ReportResponse>) -> Vec<(&'static str, Map<String, Value>)> {
     let (state, is_secured) =
-        (if report.is_some() { "active" } else { "standby" }, gate.security.is_secured());
+        (if report.is_some() { "active" } else { "standby" }, gate.role.security.is_secured());
     let version = env!("CARGO_PKG_VERSION");
     let status = json!({
-        "HostAndPort": gate.own_address(),
+        "HostAndPort": gate.role.own_address(),
         "NNRole": "NameNode",
         "SecurityEnabled": is_secured,
         "State": state,

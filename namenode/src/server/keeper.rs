@@ -19,13 +19,14 @@ use tokio::sync::Mutex;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use super::{Security, SecurityError, authority, ownership};
 use crate::config::SecureMode;
 use crate::control::census;
-use crate::driver::{Driver, identity};
+use crate::directory::identity;
+use crate::driver::Driver;
 use crate::engine::membership::{SECURITY_FEATURE_LEVEL, TOKEN_FEATURE_LEVEL};
 use crate::engine::records::security;
 use crate::rpc::Gate;
+use crate::security::{Security, SecurityError, authority, ownership};
 
 const INTERVAL: Duration = Duration::from_millis(500);
 /// How long enrollment with a join token is retried while the cluster is unreachable.
@@ -47,7 +48,7 @@ pub(crate) struct Keeper {
 
 impl Keeper {
     pub(crate) async fn new(gate: Arc<Gate>, local_addr: &str, system_account: String) -> Self {
-        let Security { config, seams, identity, .. } = &gate.security;
+        let Security { config, seams, identity, .. } = &gate.role.security;
         let address = config.advertise.clone().unwrap_or_else(|| local_addr.to_owned());
         let mut server = ServerDescription {
             role: ServerRole::Namenode,
@@ -75,7 +76,7 @@ impl Keeper {
 
     /// Checks the options against the directory, and uses the join token if this namenode has no certificate.
     pub(crate) async fn prepare(&self) -> Result<(), SecurityError> {
-        let Security { config, seams, identity: own, .. } = &self.gate.security;
+        let Security { config, seams, identity: own, .. } = &self.gate.role.security;
         // Ignore an unreadable directory here; it is reported later during startup.
         let Ok(found) = identity::read(seams.disk.as_ref(), &config.dir) else { return Ok(()) };
         let is_member =
@@ -111,7 +112,7 @@ impl Keeper {
     }
 
     async fn enroll(&self, token: &JoinToken) -> Result<(), SecurityError> {
-        let Security { config, seams, .. } = &self.gate.security;
+        let Security { config, seams, .. } = &self.gate.role.security;
         create_dir_durably(seams.disk.as_ref(), &config.dir)
             .map_err(FileError::of("create", &config.dir))?;
         let (mut enrollment, deadline) =
@@ -136,7 +137,7 @@ impl Keeper {
 
     /// Runs the periodic certificate and key maintenance until the future is dropped.
     pub(crate) async fn run(&self) {
-        let clock = &self.gate.security.seams.clock;
+        let clock = &self.gate.role.security.seams.clock;
         let (mut quiet_since, mut swept, mut former) = (clock.now(), clock.now(), Vec::new());
         loop {
             let mut result = self.round().await;
@@ -163,7 +164,7 @@ impl Keeper {
     /// the non-members from one call to the next. A namenode that has not reported its details yet is still joining,
     /// and is skipped.
     async fn revoke_former_members(&self, former: &mut Vec<Bytes>) -> Result<(), SecurityError> {
-        let (this, before) = (&self.gate.security, std::mem::take(former));
+        let (this, before) = (&self.gate.role.security, std::mem::take(former));
         let Some(serving) = self.gate.serving().filter(|_| this.identity.certificate().is_some())
         else {
             return Ok(());
@@ -171,7 +172,7 @@ impl Keeper {
         let (driver, own) =
             (&serving.context.driver, authority::key_id(&this.identity.public_key().await?));
         let servers = driver.read(|tables| Ok(security::servers(tables)?)).await?;
-        let members = self.gate.namenodes();
+        let members = self.gate.role.namenodes();
         for server in servers {
             let is_active =
                 server.role() == ServerRole::Namenode && server.report.is_some() && !server.revoked;
@@ -194,9 +195,9 @@ impl Keeper {
             return self.lead(&mut enrollment, &serving.context.driver, false).await;
         }
         let Some(member) = self.gate.member() else { return Ok(()) };
-        let (this, address) = (&self.gate.security, member.identity.address.clone());
+        let (this, address) = (&self.gate.role.security, member.identity.address.clone());
         enrollment.set_address(address);
-        let Some(Some(record)) = self.gate.peek(security::get) else { return Ok(()) };
+        let Some(Some(record)) = self.gate.role.peek(security::get) else { return Ok(()) };
         this.observe(&record);
         let Some(certificate) = this.identity.certificate() else {
             return Err(SecurityError::Options(
@@ -208,7 +209,7 @@ impl Keeper {
             || this.identity.tls().is_premature()
         {
             let key_id = authority::key_id(&this.identity.public_key().await?);
-            let server = self.gate.peek(|tables| security::server(tables, &key_id)).flatten();
+            let server = self.gate.role.peek(|tables| security::server(tables, &key_id)).flatten();
             let request = enrollment.sync_request(this.keyring.ids());
             let server = server.filter(|server| !server.revoked);
             // Issuing its own certificate fails if this namenode lacks the newest cluster key. It must then wait for
@@ -219,7 +220,7 @@ impl Keeper {
                 self.adopt(grant, None).await?;
             }
         }
-        enrollment.learn(self.gate.namenodes());
+        enrollment.learn(self.gate.role.namenodes());
         let grant = enrollment.sync(this.keyring.ids()).await.map_err(SecurityError::Enroll)?;
         self.adopt(grant, None).await
     }
@@ -230,7 +231,7 @@ impl Keeper {
         driver: &Driver,
         is_starting: bool,
     ) -> Result<(), SecurityError> {
-        let this = &self.gate.security;
+        let this = &self.gate.role.security;
         let mut record = match this.load(driver).await? {
             Some(record) => record,
             None if this.config.secure.is_some() || this.is_required() => {
@@ -242,7 +243,8 @@ impl Keeper {
             if !(is_starting && this.config.reset_security) {
                 return Err(this.keyring.missing());
             }
-            record = this.enable(driver, self.gate.namenodes(), record.secrets.as_ref()).await?;
+            record =
+                this.enable(driver, self.gate.role.namenodes(), record.secrets.as_ref()).await?;
         }
         if is_starting && this.is_required() && !record.required {
             record = this.commit(driver, None, Change::Require(true)).await?;
@@ -256,7 +258,7 @@ impl Keeper {
         if is_starting && census::is_due(driver) {
             driver.propose(None, census::batch()).await?; // On a new cluster, this completes it.
         }
-        enrollment.set_address(self.gate.own_address());
+        enrollment.set_address(self.gate.role.own_address());
         let key_id = self.enroll_self(enrollment, driver, is_starting).await?;
         let grant = this.sync(driver, &key_id, enrollment.sync_request(this.keyring.ids())).await?;
         self.adopt(grant, None).await?;
@@ -283,7 +285,7 @@ impl Keeper {
                 "the cluster can be secured only after all namenodes are upgraded",
             ));
         }
-        self.gate.security.enable(driver, self.gate.namenodes(), None).await
+        self.gate.role.security.enable(driver, self.gate.role.namenodes(), None).await
     }
 
     /// Enrolls this namenode without a join token, and returns its key id. A founding or restored namenode needs no
@@ -294,7 +296,7 @@ impl Keeper {
         driver: &Driver,
         is_starting: bool,
     ) -> Result<Bytes, SecurityError> {
-        let this = &self.gate.security;
+        let this = &self.gate.role.security;
         let key_id = authority::key_id(&this.identity.public_key().await?);
         match driver.read(|tables| Ok(security::server(tables, &key_id)?)).await? {
             Some(server) if server.revoked && is_starting => this.identity.replace_key().await?,
@@ -322,7 +324,7 @@ impl Keeper {
         mut grant: Grant,
         token: Option<&JoinToken>,
     ) -> Result<(), SecurityError> {
-        let this = &self.gate.security;
+        let this = &self.gate.role.security;
         this.keyring.add(std::mem::take(&mut grant.cluster_keys)).await?;
         let adopted = this.identity.adopt(&grant, token).await;
         this.observe_identity();

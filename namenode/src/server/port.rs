@@ -6,7 +6,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::SecurityError;
+use crate::security::SecurityError;
 use doldam_runtime::admission::{Admitted, ConnectionLimit};
 use doldam_runtime::grpc::{Guarded, PortGuard};
 use doldam_runtime::http::{Https, Mode, OperatorCertificate};
@@ -18,8 +18,9 @@ use tracing::debug;
 
 use crate::engine::records::security;
 use crate::engine::succession::Witness;
-use crate::rpc::{Gate, UserConnection};
-use crate::succession::notice;
+use crate::role::Role;
+use crate::rpc::UserConnection;
+use crate::security::notice;
 
 /// Maximum number of unauthenticated connections. At the limit, a new one evicts the oldest.
 const STRANGERS_MAX: usize = 512;
@@ -28,41 +29,41 @@ const STRANGER_TIMEOUT: Duration = Duration::from_secs(5);
 const REFUSAL_LINGER: Duration = Duration::from_millis(200);
 
 pub(crate) struct Port {
-    gate: Arc<Gate>,
+    role: Arc<Role>,
     strangers: ConnectionLimit,
 }
 
 impl Port {
-    pub(crate) fn new(gate: Arc<Gate>) -> Self {
-        Self { gate, strangers: ConnectionLimit::new(STRANGERS_MAX) }
+    pub(crate) fn new(role: Arc<Role>) -> Self {
+        Self { role, strangers: ConnectionLimit::new(STRANGERS_MAX) }
     }
 
     async fn open_tls(&self, stream: BoxStream) -> Option<Guarded> {
         let stranger = timeout(STRANGER_TIMEOUT, self.strangers.admit()).await.ok()?;
         let accepted = tokio::select! {
             biased;
-            accepted = self.gate.security.identity.tls().accept_calls(stream) => accepted,
+            accepted = self.role.security.identity.tls().accept_calls(stream) => accepted,
             () = stranger.evicted() => return None,
         };
         let (stream, session) =
             accepted.inspect_err(|cause| debug!(%cause, "a TLS handshake failed")).ok()?;
-        let (gate, session) = (Arc::clone(&self.gate), Arc::new(session));
+        let (role, session) = (Arc::clone(&self.role), Arc::new(session));
         let connection = Arc::new(UserConnection::default());
         session.attach(Arc::<UserConnection>::clone(&connection));
         let stream = connection.pausing(stream);
-        let expelled = Box::pin(expel_tls(gate, Arc::clone(&session), connection, stranger));
+        let expelled = Box::pin(expel_tls(role, Arc::clone(&session), connection, stranger));
         Some(Guarded { stream, session: Some(session), expelled })
     }
 
     /// Accepts a connection without TLS. If security is required, it stays open only long enough for the peer to read
     /// the error.
     async fn open_plain(&self, stream: BoxStream) -> Option<Guarded> {
-        let gate = Arc::clone(&self.gate);
-        let expelled: BoxFuture<'static, ()> = if gate.security.is_required() {
+        let role = Arc::clone(&self.role);
+        let expelled: BoxFuture<'static, ()> = if role.security.is_required() {
             let stranger = timeout(STRANGER_TIMEOUT, self.strangers.admit()).await.ok()?;
             Box::pin(async move { _ = timeout(STRANGER_TIMEOUT, stranger.evicted()).await })
         } else {
-            Box::pin(async move { until(&gate, || gate.security.is_required()).await })
+            Box::pin(async move { role.security.until(|| role.security.is_required()).await })
         };
         Some(Guarded { stream, session: None, expelled })
     }
@@ -75,7 +76,7 @@ impl Port {
             history = notice::read(stream) => history?,
             _ = timeout(STRANGER_TIMEOUT, stranger.evicted()) => return None,
         };
-        self.gate.sightings.note(&history, Witness::Unverified);
+        self.role.sightings.note(&history, Witness::Unverified);
         None
     }
 }
@@ -93,7 +94,7 @@ impl PortGuard for Port {
 /// Resolves when a TLS connection must be closed: it has not authenticated in time, it exceeds its user's share, or its
 /// peer is a disabled user or a revoked server.
 async fn expel_tls(
-    gate: Arc<Gate>,
+    role: Arc<Role>,
     session: Arc<Session>,
     connection: Arc<UserConnection>,
     stranger: Admitted,
@@ -107,36 +108,25 @@ async fn expel_tls(
         let is_disabled = || {
             let user = connection
                 .only_user()
-                .and_then(|name| gate.peek(|tables| security::user(tables, name)));
+                .and_then(|name| role.peek(|tables| security::user(tables, name)));
             user.flatten().is_some_and(|user| user.disabled || user.keys.is_empty())
         };
         return tokio::select! {
             biased;
-            () = until(&gate, is_disabled) => {}
+            () = role.security.until(is_disabled) => {}
             () = connection.refused() => sleep(REFUSAL_LINGER).await,
         };
     };
     // A lagging follower may not know a new member yet, so an unknown server is disconnected only after a later
     // security change.
     let mut is_first = true;
-    until(&gate, || {
-        let server = gate.peek(|tables| security::server(tables, &certificate.key_id));
-        let may_be_unknown = std::mem::take(&mut is_first);
-        server.is_some_and(|server| server.map_or(!may_be_unknown, |server| server.revoked))
-    })
-    .await;
-}
-
-/// Waits until `is_due` returns true. Checks now, and after each change of the mode, the trusted CAs, the revoked
-/// servers or a user.
-pub(crate) async fn until(gate: &Gate, mut is_due: impl FnMut() -> bool) {
-    loop {
-        let changed = gate.security.changed.notified();
-        if is_due() {
-            return;
-        }
-        changed.await;
-    }
+    role.security
+        .until(|| {
+            let server = role.peek(|tables| security::server(tables, &certificate.key_id));
+            let may_be_unknown = std::mem::take(&mut is_first);
+            server.is_some_and(|server| server.map_or(!may_be_unknown, |server| server.revoked))
+        })
+        .await;
 }
 
 /// The network to the other members.
@@ -144,20 +134,20 @@ pub(crate) async fn until(gate: &Gate, mut is_due: impl FnMut() -> bool) {
 /// In permissive mode, a link is plain until the other member has said that it has a certificate. A failed handshake
 /// never leads to a plain call, only to a [`notice`].
 pub(crate) struct PeerNet {
-    gate: Arc<Gate>,
+    role: Arc<Role>,
     secure: Arc<dyn Net>,
 }
 
 impl PeerNet {
-    pub(crate) fn new(gate: Arc<Gate>) -> Self {
-        let secure = gate.security.identity.tls().secure(Arc::clone(&gate.security.seams.net));
-        Self { gate, secure }
+    pub(crate) fn new(role: Arc<Role>) -> Self {
+        let secure = role.security.identity.tls().secure(Arc::clone(&role.security.seams.net));
+        Self { role, secure }
     }
 }
 
 impl Net for PeerNet {
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<BoxStream>> {
-        let security = &self.gate.security;
+        let security = &self.role.security;
         let has_certificates =
             || security.is_secured_peer(address) && security.identity.cluster().is_some();
         let net = if security.is_required() || has_certificates() {
@@ -182,14 +172,14 @@ impl Net for PeerNet {
 }
 
 /// Returns the TLS configuration of the namenode's HTTP listener.
-pub(crate) fn https(gate: &Arc<Gate>, tasks: &BackgroundTasks) -> Result<Https, SecurityError> {
-    let (gate, config) = (Arc::clone(gate), &gate.security.config);
+pub(crate) fn https(role: &Arc<Role>, tasks: &BackgroundTasks) -> Result<Https, SecurityError> {
+    let (role, config) = (Arc::clone(role), &role.security.config);
     let files = config.https_certificate.as_ref().zip(config.https_key.as_ref());
     let operator = files.map(|(chain, key)| OperatorCertificate::watch(chain, key, tasks));
     Ok(Https {
-        identity: Some(Arc::clone(&gate.security.identity)),
+        identity: Some(Arc::clone(&role.security.identity)),
         operator: operator.transpose().map_err(SecurityError::Https)?,
-        mode: Box::new(move || match &gate.security {
+        mode: Box::new(move || match &role.security {
             security if security.is_required() => Mode::Required,
             security if security.is_secured() => Mode::Permissive,
             _ => Mode::Open,

@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use doldam_namenode::StartError;
 use doldam_namenode::backup::{BackupError, restore, verify_file};
-use doldam_namenode::driver::identity::IdentityError;
-use doldam_namenode::driver::verify;
+use doldam_namenode::directory::identity::IdentityError;
 use doldam_namenode::engine::invariant;
+use doldam_namenode::verify::verify;
 use doldam_runtime::disk::Disk;
 use doldam_runtime::tasks::with_causes;
 use serde::Serialize;

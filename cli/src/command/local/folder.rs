@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use doldam_namenode::driver::identity;
+use doldam_namenode::directory::identity;
 use doldam_runtime::Seams;
 use doldam_runtime::config::load_toml;
 use doldam_runtime::disk::{DirLock, write_file_durably};

@@ -5,7 +5,7 @@ use std::io;
 use std::path::PathBuf;
 
 use doldam_namenode::StartError;
-use doldam_namenode::driver::identity::IdentityError;
+use doldam_namenode::directory::identity::IdentityError;
 use doldam_namenode::member::recover;
 use doldam_runtime::tasks::with_causes;
 use serde::Serialize;

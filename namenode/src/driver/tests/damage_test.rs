@@ -13,9 +13,11 @@ use prometheus_client::encoding::text::encode;
 use prometheus_client::registry::Registry;
 
 use super::{GRACE, Running, options, start_with};
-use crate::driver::{DriverOptions, ScrubMetrics, ScrubOptions, StartError, identity, verify};
+use crate::directory::{StartError, identity};
+use crate::driver::{DriverOptions, ScrubMetrics, ScrubOptions};
 use crate::engine::namespace::view;
 use crate::store::test_store::strip_checksums;
+use crate::verify::verify;
 
 const DIR: &str = "/nn";
 const DIRECTORIES: u64 = 3;

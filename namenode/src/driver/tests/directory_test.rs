@@ -6,8 +6,10 @@ use doldam_proto::id::ClusterId;
 use doldam_runtime::disk::RealDisk;
 
 use super::{options, start, start_with};
-use crate::driver::identity::{FILE_NAME, IdentityError};
-use crate::driver::{DriverOptions, StartError, verify};
+use crate::directory::StartError;
+use crate::directory::identity::{FILE_NAME, IdentityError};
+use crate::driver::DriverOptions;
+use crate::verify::verify;
 
 #[tokio::test]
 async fn two_namenodes_do_not_share_a_folder() {

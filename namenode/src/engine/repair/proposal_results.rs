@@ -8,12 +8,12 @@ use doldam_proto::wire::{AddReplicaCommand, RemoveReplicaCommand};
 
 use super::copy::task::CopyReason;
 use super::plan::RETRY_AFTER;
+use super::replica_probe::{self, Step};
 use super::replica_set::deletions::DeletionReason;
 use super::replica_set::over_replicated::Removal;
 use super::{PlannerContext, ProposalEnd, ProposedRemoval, RepairPlanner, SuspectedFault};
 use crate::engine::cluster::Uptime;
 use crate::engine::tables::StoreError;
-use crate::replica_probe::{self, Step};
 
 impl RepairPlanner {
     /// Handles the result of a proposed change, which was applied or rejected.

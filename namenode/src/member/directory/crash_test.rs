@@ -14,7 +14,7 @@ use prometheus_client::registry::Registry;
 use tempfile::TempDir;
 
 use super::*;
-use crate::driver::{Driver, verify};
+use crate::driver::Driver;
 use crate::engine::namespace::{apply, view};
 use crate::engine::tables::{Table, Tables, WriteSet};
 use crate::journal::{self, JournalOptions};
@@ -23,6 +23,7 @@ use crate::member::recovery::recover_with;
 use crate::member::{identity, replay};
 use crate::metrics::Metrics;
 use crate::store::StoreBuilder;
+use crate::verify::verify;
 
 const VOTE: (u64, u64) = (9, 77);
 const SNAPSHOT: LogPosition = LogPosition { index: 500, term: 3 };
@@ -50,7 +51,7 @@ fn has(tables: &dyn Tables, path: &str) -> bool {
 }
 
 fn convert_on(disk: Arc<dyn Disk>, dir: &Path) -> Result<(), StartError> {
-    let cluster = crate::driver::identity::read(&RealDisk, dir).unwrap().unwrap().cluster;
+    let cluster = crate::directory::identity::read(&RealDisk, dir).unwrap().unwrap().cluster;
     convert(&Seams { disk, ..Seams::system() }, &options(dir), cluster, "nn:1".to_owned())
 }
 
@@ -190,7 +191,7 @@ async fn a_recovery_keeps_uncommitted_entries_and_never_leaves_them_to_a_member(
         run_alone(dir, "/new").await;
         let verified = verify(&real(), dir).unwrap();
         assert!(["/old", "/tail", "/new"].iter().all(|path| has(&verified.store, path)));
-        assert!(dir.join(crate::member::RECOVERED_FILE).exists());
+        assert!(dir.join(crate::directory::RECOVERED_FILE).exists());
     })
     .await;
 }

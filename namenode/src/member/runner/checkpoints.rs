@@ -15,7 +15,8 @@ use tokio::sync::{mpsc, oneshot};
 use tracing::debug;
 
 use super::Runner;
-use crate::driver::{DriverOptions, StartError, TermParts};
+use crate::directory::StartError;
+use crate::driver::{DriverOptions, TermParts};
 use crate::member::consensus::ELECTION_TICKS;
 use crate::member::disk_check::spare_segments;
 use crate::member::downloads;

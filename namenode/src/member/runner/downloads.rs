@@ -9,7 +9,7 @@ use doldam_runtime::tasks::with_causes;
 use tracing::warn;
 
 use super::Runner;
-use crate::driver::StartError;
+use crate::directory::StartError;
 use crate::engine::member_health::Download;
 use crate::engine::membership;
 use crate::member::Input;

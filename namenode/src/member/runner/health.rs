@@ -60,7 +60,7 @@ impl Runner {
             is_disk_full: space.is_some_and(|it| it.available < self.options.journal.segment_bytes),
             disk_capacity: space.map_or(0, |space| space.total),
             disk_available: space.map_or(0, |space| space.available),
-            cut_off: leader.map(|leader| self.gate.reach.reports().cut_off_from(leader, since)),
+            cut_off: leader.map(|leader| self.role.reach.reports().cut_off_from(leader, since)),
         }
     }
 

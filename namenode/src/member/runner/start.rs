@@ -15,7 +15,8 @@ use super::checkpoints::Checkpoints;
 use super::health::Health;
 use super::yielding::Yielding;
 use super::{Ending, Runner};
-use crate::driver::{Driver, StartError, TermParts, start_scrub};
+use crate::directory::StartError;
+use crate::driver::{Driver, TermParts, start_scrub};
 use crate::engine::membership::FEATURE_LEVEL;
 use crate::journal::{self, JournalEnd, JournalWriter};
 use crate::member::consensus::Consensus;
@@ -26,8 +27,8 @@ use crate::member::peers::Peers;
 use crate::member::probe::{self, Event};
 use crate::member::snapshot::blocking;
 use crate::member::{INPUTS_MAX, Member, MemberIdentity};
-use crate::server::Server;
-use crate::succession::notice::Notifying;
+use crate::security::notice::Notifying;
+use crate::setup::Setup;
 
 /// Maximum memory for caching log entries that are committed and durable.
 const CACHE_BYTES_MAX: Limit = Limit::new("namenode.member.log_cache_bytes", 8 << 20);
@@ -42,7 +43,7 @@ pub(in crate::member) struct Running {
 }
 
 pub(in crate::member) async fn start(
-    server: &Server,
+    setup: &Setup,
     identity: &MemberIdentity,
     opened: Opened,
     tasks: &BackgroundTasks,
@@ -50,28 +51,27 @@ pub(in crate::member) async fn start(
     let Opened { store, log: StoredLog { index, state, end, reader }, tail, membership } = opened;
     let HardState { term, vote, .. } = state;
     probe::emit(|| Event::Opened { member: identity.id, term, vote });
-    start_scrub(store.scrubber(), &server.options, &server.seams, tasks);
+    start_scrub(store.scrubber(), &setup.options, &setup.seams, tasks);
     let parts = TermParts {
         cluster: identity.cluster,
-        seams: server.seams.clone(),
+        seams: setup.seams.clone(),
         store: Arc::new(RwLock::new(store)),
-        journal: Arc::new(start_journal(server, end, Epoch(term), tasks).await?),
+        journal: Arc::new(start_journal(setup, end, Epoch(term), tasks).await?),
         tasks: tasks.clone(),
-        metrics: Arc::clone(&server.metrics),
-        proposals_max: server.options.proposals_max,
+        metrics: Arc::clone(&setup.metrics),
+        proposals_max: setup.options.proposals_max,
         wakeup: Arc::default(),
         store_damaged: Arc::default(),
     };
-    let cache_bytes =
-        CACHE_BYTES_MAX.get().min((server.options.journal.segment_bytes / 4) as usize);
+    let cache_bytes = CACHE_BYTES_MAX.get().min((setup.options.journal.segment_bytes / 4) as usize);
     let (journal, wakeup) = (Arc::clone(&parts.journal), Arc::clone(&parts.wakeup));
     let log = Log::new((index, state, reader), tail, journal, cache_bytes, wakeup);
     let consensus = Consensus::new(identity.id, log, membership)?;
-    let runner = Runner::new(server, identity, parts, consensus)?;
+    let runner = Runner::new(setup, identity, parts, consensus)?;
     let (check, seams, dir, stopping) = (
         Arc::clone(&runner.health.disk),
-        server.seams.clone(),
-        server.config.dir.clone(),
+        setup.seams.clone(),
+        setup.config.dir.clone(),
         tasks.stopping(),
     );
     tasks.spawn("disk check", async move {
@@ -83,24 +83,24 @@ pub(in crate::member) async fn start(
         _ = end.send(runner.run().await); // The receiver is dropped only at process exit.
         Ok::<_, std::convert::Infallible>(())
     };
-    let failed = StartError::io("starting a thread for", &server.config.dir);
+    let failed = StartError::io("starting a thread for", &setup.config.dir);
     tasks.spawn_critical_loop("raft", work).map_err(failed)?;
     Ok(Running { member, leading, ended })
 }
 
 async fn start_journal(
-    server: &Server,
+    setup: &Setup,
     end: JournalEnd,
     term: Epoch,
     tasks: &BackgroundTasks,
 ) -> Result<JournalWriter, StartError> {
     let (options, clock, metrics) =
-        (server.options.journal, Arc::clone(&server.seams.clock), Arc::clone(&server.metrics));
+        (setup.options.journal, Arc::clone(&setup.seams.clock), Arc::clone(&setup.metrics));
     let on_batch = Box::new(move |batch| metrics.journal_batch(batch));
     let start =
         move || journal::start(end, term, options, clock, on_batch).map_err(StartError::from);
     let (writer, commit_loop, keeper) = blocking(start).await?;
-    let failed = || StartError::io("starting a thread for", &server.config.dir);
+    let failed = || StartError::io("starting a thread for", &setup.config.dir);
     let work = async move { commit_loop.work().await.map_err(|cause| with_causes(&cause)) };
     tasks.spawn_critical_loop("journal", work).map_err(failed())?;
     if !inline::is_entered() {
@@ -112,12 +112,12 @@ async fn start_journal(
 
 impl Runner {
     fn new(
-        server: &Server,
+        setup: &Setup,
         identity: &MemberIdentity,
         parts: TermParts,
         consensus: Consensus,
     ) -> Result<Self, StartError> {
-        let (config, now) = (server.config.clone(), server.seams.clock.now());
+        let (config, now) = (setup.config.clone(), setup.seams.clock.now());
         let (sender, inputs) = mpsc::channel(INPUTS_MAX.get());
         let member = Arc::new(Member {
             identity: identity.clone(),
@@ -128,8 +128,8 @@ impl Runner {
             parts: parts.clone(),
         });
         let net = Notifying {
-            net: Arc::clone(&server.seams.net),
-            plain: Arc::clone(&server.gate.security.seams.net),
+            net: Arc::clone(&setup.seams.net),
+            plain: Arc::clone(&setup.role.security.seams.net),
             history: GroupHistory {
                 cluster_id: identity.cluster.to_bytes(),
                 group_id: identity.group.to_bytes(),
@@ -148,21 +148,21 @@ impl Runner {
             cluster_id: identity.cluster.to_bytes(),
             group_id: identity.group.to_bytes(),
             from: identity.id,
-            incarnation: server.seams.random.next_u64(),
+            incarnation: setup.seams.random.next_u64(),
             address: identity.address.clone(),
             external_address: config.advertise_external.clone().unwrap_or_default(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             feature_level: FEATURE_LEVEL,
-            has_certificate: server.gate.security.identity.cluster().is_some(),
+            has_certificate: setup.role.security.identity.cluster().is_some(),
             ..PeerStatus::default()
         };
         let mut runner = Self {
             id: identity.id,
-            checkpoints: Checkpoints::start(&server.options, &parts, now)?,
+            checkpoints: Checkpoints::start(&setup.options, &parts, now)?,
             peers: Peers::new(linker.clone(), status, 2 * config.election_timeout.0),
-            gate: Arc::clone(&server.gate),
-            metrics: server.group_metrics.clone(),
-            options: server.options.clone(),
+            role: Arc::clone(&setup.role),
+            metrics: setup.group_metrics.clone(),
+            options: setup.options.clone(),
             requests: Requests::default(),
             health: Health::new(now, consensus.committed()),
             yielding: Yielding::default(),

@@ -8,7 +8,8 @@ use doldam_runtime::planted::{Bug, is_planted};
 use tracing::{info, warn};
 
 use super::Runner;
-use crate::driver::{StartError, Term};
+use crate::directory::StartError;
+use crate::driver::Term;
 use crate::engine::records::meta;
 use crate::engine::tables::WriteSet;
 use crate::member::probe::{self, Event};

@@ -24,18 +24,18 @@ impl Runner {
 
     /// Sends this member's status to its peers.
     pub(super) fn announce(&mut self) {
-        self.gate.reach.reports().expire(self.now, |id| id == self.id || self.hears(id));
+        self.role.reach.reports().expire(self.now, |id| id == self.id || self.hears(id));
         let leader = self.consensus.leader().and_then(|id| self.peers.get(id));
-        let newest = match self.gate.serving() {
-            Some(serving) => Some(Findings::of(&serving.context.cluster_state)),
+        let newest = match self.role.leading() {
+            Some(leading) => Some(Findings::of(&leading.cluster_state)),
             None => leader.and_then(|leader| Findings::sent_in(&leader.status)),
         };
-        let findings = newest.or_else(|| self.gate.findings.lock().clone());
-        self.gate.findings.lock().clone_from(&findings);
+        let findings = newest.or_else(|| self.role.findings.lock().clone());
+        self.role.findings.lock().clone_from(&findings);
         let (lost, cluster) = findings.map(|it| (it.lost, it.condition)).unzip();
         let applied = self.applied().min(self.consensus.committed());
         let needed = if self.consensus.is_leader() { self.needed_index() } else { 0 };
-        let has_certificate = self.gate.security.identity.cluster().is_some();
+        let has_certificate = self.role.security.identity.cluster().is_some();
         let condition = Some(self.condition());
         self.peers.announce(|status| {
             (status.has_certificate, status.condition) = (has_certificate, condition);
@@ -84,7 +84,7 @@ impl Runner {
             retired_groups: membership.retired_groups.clone(),
             failures_tolerated: Some(failures_tolerated(&all)),
         };
-        self.gate.publish(view, peer);
+        self.role.publish(view, peer);
     }
 
     /// On a follower, the last committed entry that the leader's status names. Otherwise 0.

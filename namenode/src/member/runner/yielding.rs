@@ -78,11 +78,11 @@ impl Runner {
             return None;
         }
         let datanodes = {
-            let serving = self.gate.serving()?;
-            let cluster = serving.context.cluster_state.cluster();
+            let leading = self.role.leading()?;
+            let cluster = leading.cluster_state.cluster();
             cluster.count(NodeState::Live) + cluster.count(NodeState::Suspect)
         };
-        let (reach, ago) = (&self.gate.reach, |time| self.now.saturating_sub(time));
+        let (reach, ago) = (&self.role.reach, |time| self.now.saturating_sub(time));
         let lost = reach.reports().cut_off_from(follower.record.id, ago(HOST_REPORT_KEPT));
         advantage(gained, &lost, &reach.served_since(ago(SERVED_FOR)), datanodes)
     }

@@ -25,7 +25,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use super::{CONNECT_TIMEOUT, Fetch, FetchError, PART_TIMEOUT, blocking};
-use crate::driver::StartError;
+use crate::directory::StartError;
 use crate::engine::membership::member;
 use crate::member::lifecycle::RETRY_PAUSE;
 use crate::member::link;

@@ -3,21 +3,22 @@
 use std::pin::Pin;
 use std::sync::Arc;
 
-use doldam_proto::FsError;
-use doldam_proto::wire;
 use doldam_proto::wire::admin_service_server::AdminService;
 use doldam_proto::wire::command::Change;
+use doldam_proto::{FsError, wire};
 use futures::{Stream, StreamExt};
 use tonic::{Request, Response, Status};
 
-use super::{Context, User, fsck};
+use super::fsck;
+use crate::callers::User;
 use crate::engine::namespace::access::{self, Operation, Protocol};
 use crate::engine::namespace::view;
 use crate::engine::tables::Tables;
 use crate::metrics::{CallOutcome, Method};
+use crate::rpc::Context;
 
 /// Implements the gRPC `AdminService`.
-pub(super) struct AdminApi(pub(super) Arc<Context>);
+pub(in crate::rpc) struct AdminApi(pub(in crate::rpc) Arc<Context>);
 
 #[tonic::async_trait]
 impl AdminService for AdminApi {
@@ -189,11 +190,11 @@ impl AdminService for AdminApi {
 }
 
 impl Context {
-    pub(super) async fn is_in_safe_mode(&self) -> Result<bool, FsError> {
+    pub(in crate::rpc) async fn is_in_safe_mode(&self) -> Result<bool, FsError> {
         self.driver.read(|tables| Ok(view::is_in_safe_mode(tables)?)).await
     }
 
-    pub(super) async fn set_safe_mode(&self, on: bool) -> Result<(), FsError> {
+    pub(in crate::rpc) async fn set_safe_mode(&self, on: bool) -> Result<(), FsError> {
         if self.is_in_safe_mode().await? != on {
             self.driver.propose(None, Change::SetSafeMode(wire::SetSafeModeCommand { on })).await?;
             tracing::warn!(on, "an administrator changed safe mode");
@@ -207,7 +208,7 @@ impl Context {
         self.confirmed(Method::Report, ticket, self.report().await).await
     }
 
-    pub(super) async fn report(&self) -> Result<wire::ReportResponse, FsError> {
+    pub(in crate::rpc) async fn report(&self) -> Result<wire::ReportResponse, FsError> {
         let was_complete = self.cluster_state.is_complete();
         let read = self.driver.read(|tables| {
             Ok((view::totals(tables)?, self.cluster_state.block_counts(&self.driver, tables)?))
@@ -250,7 +251,7 @@ impl Context {
             refused: self.refused_datanodes(),
             replaced,
             erasure: self.driver.read(|tables| self.erasure_report(tables)).await?,
-            group: Some(self.gate.view()),
+            group: Some(self.gate.role.view()),
             open_files: Some(open_files),
             incomplete: !was_complete || !self.cluster_state.is_complete(),
             safe_mode: self.is_in_safe_mode().await?,

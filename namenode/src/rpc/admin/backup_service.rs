@@ -13,9 +13,9 @@ use tokio::sync::{Semaphore, mpsc};
 use tonic::{Request, Response, Status};
 use tracing::warn;
 
-use super::Context;
 use crate::backup::BackupStream;
 use crate::metrics::Method;
+use crate::rpc::Context;
 
 /// The longest wait for the client to accept one part of a backup. The wait is limited because a running backup
 /// prevents the store from reusing old pages.
@@ -26,7 +26,7 @@ const MESSAGE_BYTES_MAX: usize = 512 << 10;
 type Parts = Pin<Box<dyn Stream<Item = Result<BackupPart, Status>> + Send>>;
 
 /// Implements the gRPC `BackupService`.
-pub(super) struct BackupApi {
+pub(in crate::rpc) struct BackupApi {
     context: Arc<Context>,
     tasks: BackgroundTasks,
     /// Allows only one backup at a time, because each one copies the metadata changes that are not yet checkpointed.
@@ -34,7 +34,7 @@ pub(super) struct BackupApi {
 }
 
 impl BackupApi {
-    pub(super) fn new(context: Arc<Context>, tasks: BackgroundTasks) -> Self {
+    pub(in crate::rpc) fn new(context: Arc<Context>, tasks: BackgroundTasks) -> Self {
         Self { context, tasks, running: Arc::new(Semaphore::new(1)) }
     }
 

@@ -13,19 +13,19 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::node_mode::find;
-use super::{Context, check_text};
+use crate::rpc::{Context, check_text};
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The calls that wait for a datanode's response.
 #[derive(Default)]
-pub(super) struct DiskOrders {
+pub(in crate::rpc) struct DiskOrders {
     next_id: AtomicU64,
     waiting: Mutex<BTreeMap<(NodeId, u64), oneshot::Sender<DiskResult>>>,
 }
 
 impl DiskOrders {
-    pub(super) fn deliver(&self, node: NodeId, results: Vec<DiskResult>) {
+    pub(in crate::rpc) fn deliver(&self, node: NodeId, results: Vec<DiskResult>) {
         for result in results {
             if let Some(call) = self.waiting.lock().remove(&(node, result.order_id)) {
                 _ = call.send(result); // The call may have timed out.

@@ -7,10 +7,7 @@ use doldam_proto::id::{BlockId, NodeId};
 use doldam_proto::node::NodeAddress;
 use doldam_proto::wire::{self, Caller};
 
-use super::Context;
-use super::erasure::FileSurvey;
 use super::fsck::health_of;
-use super::locate::located;
 use crate::control::repair_queries::RepairView;
 use crate::engine::cluster::Cluster;
 use crate::engine::namespace::access::{self, Operation, Protocol};
@@ -18,6 +15,9 @@ use crate::engine::namespace::view::{self, Block, Stripe};
 use crate::engine::placement::rack_aware::RULE;
 use crate::engine::repair::assess::Assessment;
 use crate::engine::repair::policy::rack_repair;
+use crate::rpc::Context;
+use crate::rpc::client::erasure::FileSurvey;
+use crate::rpc::client::locate::located;
 
 /// The maximum number of blocks in one response.
 const BLOCKS_MAX: u32 = 256;

@@ -3,22 +3,21 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use doldam_proto::FsError;
 use doldam_proto::file::FileStatus;
 use doldam_proto::id::NodeId;
 use doldam_proto::path::FsPath;
-use doldam_proto::wire;
 use doldam_proto::wire::BlockHealth;
+use doldam_proto::{FsError, wire};
 use doldam_runtime::limit::Limit;
 use futures::{Stream, stream};
 
-use super::Context;
-use super::erasure::FileSurvey;
 use crate::engine::cluster::Cluster;
 use crate::engine::cluster::topology::SharedDomain;
 use crate::engine::namespace::access::{self, Operation, Protocol};
 use crate::engine::namespace::view::{self, Block, WalkCursor};
 use crate::engine::repair::assess::Assessment;
+use crate::rpc::Context;
+use crate::rpc::client::erasure::FileSurvey;
 
 /// The number of directory entries visited per acquisition of the namespace lock.
 const ENTRIES_PER_LOCK: Limit = Limit::new("namenode.fsck_entries", 128);
@@ -49,7 +48,7 @@ enum Next {
 }
 
 /// Streams the fsck result for every file under `path`, or only for files with problems if `only_findings` is set.
-pub(super) fn files(
+pub(in crate::rpc) fn files(
     context: Arc<Context>,
     caller: Option<wire::Caller>,
     path: FsPath,

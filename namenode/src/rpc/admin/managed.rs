@@ -5,11 +5,11 @@ use doldam_proto::id::InodeId;
 use doldam_proto::path::FsPath;
 use doldam_proto::wire::{self, Caller};
 
-use super::Context;
 use crate::engine::namespace::access::{self, Operation, Protocol};
 use crate::engine::namespace::{NamespaceError, view};
 use crate::engine::records::{BREAK, CONTINUE, totals};
 use crate::engine::tables::Tables;
+use crate::rpc::Context;
 
 /// The most directories that one call examines, and the most that it returns.
 const SCANNED_MAX: usize = 8192;
@@ -53,7 +53,7 @@ impl Context {
 }
 
 /// Whether a recursive listing of the root would show `caller` the contents of the directory `path`.
-pub(super) fn may_find(
+pub(in crate::rpc) fn may_find(
     tables: &dyn Tables,
     caller: &Caller,
     path: &str,

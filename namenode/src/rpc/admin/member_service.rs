@@ -16,20 +16,20 @@ use futures::stream::{self, BoxStream};
 use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
-use super::check_text;
-use super::gate::Gate;
-use super::guard::Server;
 use crate::engine::membership::{refusal, voters};
 use crate::engine::succession::Witness;
 use crate::member::MembershipChange;
 use crate::metrics::Method;
+use crate::rpc::check_text;
+use crate::rpc::entry::gate::Gate;
+use crate::rpc::entry::guard::Server;
 
 /// The maximum time between two membership views sent on a `Watch` stream.
 const WATCH_INTERVAL: Duration = Duration::from_millis(900);
 /// The same on a group's leader. Datanodes report a leader that has sent nothing for a second.
 const LEADER_WATCH_INTERVAL: Duration = Duration::from_millis(450);
 
-pub(super) struct MemberApi(pub(super) Arc<Gate>);
+pub(in crate::rpc) struct MemberApi(pub(in crate::rpc) Arc<Gate>);
 
 impl MemberApi {
     /// Records what the caller says about the group. On a secured cluster, only servers may speak as datanodes.
@@ -38,14 +38,15 @@ impl MemberApi {
         if *datanode == 0 {
             if let Some(Peer(peer)) = request.extensions().get()
                 && let Some((_, leader)) =
-                    gate.other_leader().filter(|(_, it)| unreached.contains(it))
+                    gate.role.other_leader().filter(|(_, it)| unreached.contains(it))
             {
-                gate.reach.note_client(peer, leader);
+                gate.role.reach.note_client(peer, leader);
             }
-        } else if !gate.security.is_secured() || request.extensions().get::<Server>().is_some() {
+        } else if !gate.role.security.is_secured() || request.extensions().get::<Server>().is_some()
+        {
             match history {
-                _ if gate.member().is_some() => gate.reach.note_datanode(*datanode, unreached),
-                Some(history) => gate.sightings.note(history, Witness::Watching),
+                _ if gate.member().is_some() => gate.role.reach.note_datanode(*datanode, unreached),
+                Some(history) => gate.role.sightings.note(history, Witness::Watching),
                 None => {}
             }
         }
@@ -54,7 +55,7 @@ impl MemberApi {
     /// Returns the member with this address or external address.
     fn find(&self, field: &str, address: &str) -> Result<Member, FsError> {
         check_text(field, address)?;
-        let (address, members) = (namenode_address(address), self.0.view().members);
+        let (address, members) = (namenode_address(address), self.0.role.view().members);
         let internal = members.iter().find(|member| member.address == address);
         let external =
             || members.iter().find(|it| !address.is_empty() && it.external_address == address);
@@ -67,7 +68,7 @@ impl MemberApi {
 
     fn member(&self, why: &str) -> Result<Arc<crate::member::Member>, FsError> {
         self.0.member().ok_or_else(|| {
-            refusal(&self.0.own_address(), format!("it is the only namenode, {why}"))
+            refusal(&self.0.role.own_address(), format!("it is the only namenode, {why}"))
         })
     }
 
@@ -91,7 +92,7 @@ impl MemberService for MemberApi {
         request: Request<MembersRequest>,
     ) -> Result<Response<GroupView>, Status> {
         self.listen_to(&request);
-        Ok(Response::new(self.0.view()))
+        Ok(Response::new(self.0.role.view()))
     }
 
     type WatchStream = BoxStream<'static, Result<GroupView, Status>>;
@@ -104,17 +105,18 @@ impl MemberService for MemberApi {
         let views = stream::unfold((Arc::clone(&self.0), None), |(gate, seen)| async move {
             let waited = match seen {
                 Some(seen) => {
-                    let leads = gate.membership_version() != 0 && gate.other_leader().is_none();
+                    let leads =
+                        gate.role.membership_version() != 0 && gate.role.other_leader().is_none();
                     let interval = if leads { LEADER_WATCH_INTERVAL } else { WATCH_INTERVAL };
-                    let changed = timeout(interval, gate.changed_since(seen));
-                    gate.stopping.run_until_cancelled(changed).await.is_some()
+                    let changed = timeout(interval, gate.role.changed_since(seen));
+                    gate.role.stopping.run_until_cancelled(changed).await.is_some()
                 }
                 None => true,
             };
             // Send a changed membership view even during shutdown, because a stopping leader's last view names the next
             // leader.
-            let changes = Some(gate.changes());
-            (waited || changes != seen).then(|| (Ok(gate.view()), (gate, changes)))
+            let changes = Some(gate.role.changes());
+            (waited || changes != seen).then(|| (Ok(gate.role.view()), (gate, changes)))
         });
         Ok(Response::new(views.boxed()))
     }
@@ -128,7 +130,7 @@ impl MemberService for MemberApi {
         // Confirm the leadership before the handover, because this namenode is no longer the leader afterwards.
         context.answer(Method::Handover, async { Ok(()) }).await?;
         match self.hand_over(&request.get_ref().to).await {
-            Err(FsError::NotLeader { .. }) => Err(self.0.redirect().await.into()),
+            Err(FsError::NotLeader { .. }) => Err(self.0.role.redirect().await.into()),
             result => Ok(Response::new(result?)),
         }
     }

@@ -10,7 +10,6 @@ use doldam_proto::wire::{self, NodeMode, SetNodeModeCommand, command::Change};
 use tracing::info;
 
 use super::open_files::OpenBlocks;
-use super::{Context, check_text};
 use crate::engine::cluster::node::is_in_service;
 use crate::engine::cluster::topology::host_of;
 use crate::engine::cluster::{Cluster, Mode, Node, Uptime};
@@ -18,6 +17,7 @@ use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::view::{self, Decision, Stripe};
 use crate::engine::placement::stripe::{Rule, Spread, in_service};
 use crate::engine::tables::Tables;
+use crate::rpc::{Context, check_text};
 
 /// The maximum duration of maintenance.
 const MAINTENANCE_MAX: Duration = Duration::from_hours(24 * 365);
@@ -30,7 +30,7 @@ const NODES_NAMED_MAX: usize = 20;
 
 impl Context {
     /// Sets a datanode's admin state, and returns the datanode's updated report.
-    pub(super) async fn set_node_mode(
+    pub(in crate::rpc) async fn set_node_mode(
         self: &Arc<Self>,
         request: wire::SetNodeModeRequest,
     ) -> Result<wire::SetNodeModeResponse, FsError> {
@@ -171,7 +171,7 @@ impl Context {
     }
 
     /// Returns the reports of the datanodes that match `is_wanted`.
-    pub(super) async fn reports_of(
+    pub(in crate::rpc) async fn reports_of(
         &self,
         is_wanted: impl Fn(&Node) -> bool,
     ) -> Result<Vec<wire::DatanodeReport>, FsError> {
@@ -237,7 +237,7 @@ fn check_duration(duration_ms: u64) -> Result<u64, FsError> {
 ///
 /// An address or host name never matches a datanode that was replaced. An address is refused as ambiguous if several
 /// datanodes have used it and none of them has registered since the namenode started.
-pub(super) fn find<'a>(cluster: &'a Cluster, text: &str) -> Result<&'a Node, FsError> {
+pub(in crate::rpc) fn find<'a>(cluster: &'a Cluster, text: &str) -> Result<&'a Node, FsError> {
     let refuse = |what: &str, nodes: &[&Node]| {
         let more = if nodes.len() > NODES_NAMED_MAX { ", ..." } else { "" };
         let named = |node: &&Node| format!("{} ({})", node.identity.id, node.identity.address);

@@ -7,8 +7,6 @@ use doldam_proto::path::FsPath;
 use doldam_proto::wire::{self, command::Change};
 use doldam_runtime::limit::Limit;
 
-use super::Context;
-use super::hadoop::common;
 use crate::control::recovery::may_have_abandoned_blocks;
 use crate::engine::lease_recovery::StuckFile;
 use crate::engine::membership::SNAPSHOT_RECOVERY_FEATURE_LEVEL;
@@ -17,6 +15,8 @@ use crate::engine::namespace::snapshot::deleted_open_files::abandoned_block;
 use crate::engine::namespace::view::{self, LeaseCursor, WriteView};
 use crate::engine::records::block_owners;
 use crate::engine::tables::Tables;
+use crate::rpc::Context;
+use crate::rpc::hadoop::common;
 
 /// The maximum number of users, and of paths, that a report names.
 const LISTED_MAX: usize = 5;
@@ -34,7 +34,7 @@ const FORMER_WRITER: &str = "a former client";
 /// The blocks that are being written to a datanode.
 #[derive(Debug, Default)]
 pub(super) struct OpenBlocks {
-    pub(super) count: u64,
+    pub(in crate::rpc) count: u64,
     /// Whether the search gave up.
     pub(super) may_have_more: bool,
     examples: Vec<BlockId>,
@@ -149,7 +149,7 @@ impl Context {
         read.await
     }
 
-    pub(super) async fn recover_lease(
+    pub(in crate::rpc) async fn recover_lease(
         &self,
         request: wire::RecoverLeaseRequest,
     ) -> Result<wire::RecoverLeaseResponse, FsError> {
@@ -234,7 +234,7 @@ impl Context {
         wire::StuckFile { path, missing, why }
     }
 
-    pub(super) async fn open_files(&self) -> Result<wire::OpenFiles, FsError> {
+    pub(in crate::rpc) async fn open_files(&self) -> Result<wire::OpenFiles, FsError> {
         let stuck: Vec<StuckFile> =
             self.cluster_state.stuck_files.lock().values().take(STUCK_MAX).cloned().collect();
         let (reserved, holders, short) = {

@@ -8,13 +8,13 @@ use doldam_proto::FsError;
 use doldam_proto::id::{BlockId, NodeId};
 use doldam_proto::wire::{self, balance_request::Action};
 
-use super::Context;
 use crate::control::repair_queries::RepairView;
 use crate::engine::repair::Event;
 use crate::engine::repair::balance::WHOLE_PPM;
 use crate::engine::repair::balance::moves::{BalanceEnd, BalanceStatus};
 use crate::engine::repair::copy::task::{CopyReason, CopyTask};
 use crate::engine::repair::explain::Explanation;
+use crate::rpc::Context;
 
 /// The maximum number of blocks, and of running copies, in one response.
 const LISTED_MAX: u32 = 1000;
@@ -23,7 +23,7 @@ const NODES_NAMED_MAX: usize = 20;
 
 impl Context {
     /// Reports the blocks at risk, the running copies, and why the other blocks are waiting for repair.
-    pub(super) async fn repair(
+    pub(in crate::rpc) async fn repair(
         self: &Arc<Self>,
         request: wire::RepairRequest,
     ) -> Result<wire::RepairResponse, FsError> {
@@ -75,7 +75,7 @@ impl Context {
     }
 
     /// Starts or stops the balancer if the request has an action, and returns the balancer's status.
-    pub(super) async fn balance(
+    pub(in crate::rpc) async fn balance(
         self: &Arc<Self>,
         request: wire::BalanceRequest,
     ) -> Result<wire::BalanceResponse, FsError> {
@@ -139,14 +139,14 @@ impl Context {
         )
     }
 
-    pub(super) fn name(&self, id: NodeId) -> String {
+    pub(in crate::rpc) fn name(&self, id: NodeId) -> String {
         match self.cluster_state.cluster().address(id) {
             Some(node) => node.to_string(),
             None => format!("datanode {id}"),
         }
     }
 
-    pub(super) fn copy(&self, task: &CopyTask, age: Duration) -> wire::RunningCopy {
+    pub(in crate::rpc) fn copy(&self, task: &CopyTask, age: Duration) -> wire::RunningCopy {
         let address = |id| self.cluster_state.cluster().address(id).map(Into::into);
         let reason = match task.reason {
             CopyReason::Repair => wire::CopyReason::Repair,
@@ -166,7 +166,7 @@ impl Context {
         }
     }
 
-    pub(super) fn waiting(
+    pub(in crate::rpc) fn waiting(
         &self,
         explained: &Explanation,
         path: Option<&str>,

@@ -7,14 +7,14 @@ use doldam_proto::wire::{self, SetNodeModeCommand, command::Change};
 use tracing::info;
 
 use super::node_mode::find;
-use super::{Context, check_text};
 use crate::engine::cluster::{Cluster, Node};
 use crate::engine::namespace::view;
 use crate::engine::repair::Event;
+use crate::rpc::{Context, check_text};
 
 impl Context {
     /// Removes an offline datanode from the cluster until it registers again.
-    pub(super) async fn forget_node(
+    pub(in crate::rpc) async fn forget_node(
         &self,
         request: wire::ForgetNodeRequest,
     ) -> Result<wire::ForgetNodeResponse, FsError> {
@@ -44,7 +44,9 @@ impl Context {
     }
 
     /// Ends the repair pause. Returns once reports show that repair has resumed.
-    pub(super) async fn resume_repair(&self) -> Result<wire::ResumeRepairResponse, FsError> {
+    pub(in crate::rpc) async fn resume_repair(
+        &self,
+    ) -> Result<wire::ResumeRepairResponse, FsError> {
         let missing = self.cluster_state.end_pause(&self.config.repair().pause);
         if !missing.is_empty() {
             info!(missing = missing.len(), "an administrator ended the repair pause");

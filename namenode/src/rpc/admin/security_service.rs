@@ -1,4 +1,4 @@
-//! The calls that enroll servers and manage a secured cluster. The [`guard`](super::guard) has checked each caller.
+//! The calls that enroll servers and manage a secured cluster. The [`guard`](crate::rpc::entry::guard) has checked each caller.
 
 mod manage;
 mod s3;
@@ -14,18 +14,19 @@ use doldam_proto::wire::{self, AuthorityStatus, Grant, ServerRecord};
 use tonic::{Request, Response, Status};
 use tracing::info;
 
-use super::guard::{Invitation, PresentedKey, Server, User};
-use super::{Context, check_text};
+use crate::callers::{PresentedKey, User};
 use crate::engine::membership::TOKEN_FEATURE_LEVEL;
 use crate::engine::records::security;
 use crate::metrics::Method;
+use crate::rpc::entry::guard::{Invitation, Server};
+use crate::rpc::{Context, check_text};
 use crate::security::authority;
 
 /// The maximum number of users in one response. Each user is sent with all of their groups and keys.
 const USERS_PER_PAGE: usize = 200;
 const TOKEN_LIFETIME_MAX: Duration = Duration::from_hours(366 * 24);
 
-pub(super) struct SecurityApi(pub(super) Arc<Context>);
+pub(in crate::rpc) struct SecurityApi(pub(in crate::rpc) Arc<Context>);
 
 /// Returns the caller's identity that the guard stored in the request.
 fn checked<T: Clone + Send + Sync + 'static, Q>(request: &Request<Q>) -> Result<T, FsError> {
@@ -43,9 +44,9 @@ impl SecurityService for SecurityApi {
         let answer = async {
             let (Invitation(role, hash), request) = (checked(&request)?, request.into_inner());
             let address = request.address.clone();
-            let grant = gate.security.enroll(driver, (role, hash), request).await?;
+            let grant = gate.role.security.enroll(driver, (role, hash), request).await?;
             info!(role = role.name(), address, "a server enrolled");
-            Ok(Grant { namenodes: gate.namenodes(), ..grant })
+            Ok(Grant { namenodes: gate.role.namenodes(), ..grant })
         };
         self.0.answer(Method::Enroll, answer).await
     }
@@ -54,8 +55,9 @@ impl SecurityService for SecurityApi {
         let Context { gate, driver, .. } = &*self.0;
         let answer = async {
             let Server(server) = checked(&request)?;
-            let grant = gate.security.sync(driver, &server.key_id, request.into_inner()).await?;
-            Ok(Grant { namenodes: gate.namenodes(), ..grant })
+            let grant =
+                gate.role.security.sync(driver, &server.key_id, request.into_inner()).await?;
+            Ok(Grant { namenodes: gate.role.namenodes(), ..grant })
         };
         self.0.answer(Method::Sync, answer).await
     }
@@ -68,12 +70,12 @@ impl SecurityService for SecurityApi {
             let User { caller, key_expires_ms, has_token } = checked(&request)?;
             if request.get_ref().from_url && !has_token {
                 let id = short_id(checked::<PresentedKey, _>(&request)?.hash.as_bytes());
-                self.0.gate.security.note_exposed_key(&caller.user, &id);
+                self.0.gate.role.security.note_exposed_key(&caller.user, &id);
             }
             // Gateways show the cluster's state to superusers, which a token must not see.
             let (user, groups, superuser) =
                 (caller.user, caller.groups, caller.superuser && !has_token);
-            let required = self.0.gate.security.is_required();
+            let required = self.0.gate.role.security.is_required();
             Ok(wire::WhoAmIResponse { user, groups, superuser, key_expires_ms, required })
         };
         self.0.answer(Method::WhoAmI, answer).await
@@ -186,7 +188,7 @@ impl Context {
     /// Returns the cluster's secrets, if they include the credential key.
     async fn secrets_for_tokens(&self) -> Result<wire::Secrets, FsError> {
         self.driver.require_level(TOKEN_FEATURE_LEVEL, "tokens")?;
-        let secrets = self.gate.security.record(&self.driver).await?.secrets;
+        let secrets = self.gate.role.security.record(&self.driver).await?.secrets;
         let why = "the leader has not created the credential key yet".to_owned();
         secrets.filter(|it| it.credential_key.is_some()).ok_or(FsError::Unavailable { why })
     }
@@ -202,7 +204,7 @@ impl Context {
             return Err(FsError::InvalidArgument { field: "lifetime".to_owned(), why });
         }
         let secrets = self.secrets_for_tokens().await?;
-        let signer = authority::credential_key(&self.gate.security.keyring, &secrets)?;
+        let signer = authority::credential_key(&self.gate.role.security.keyring, &secrets)?;
         let mut expires_ms = self.seams.clock.wall_ms() + lifetime.as_millis() as u64;
         if user.key_expires_ms != 0 {
             expires_ms = expires_ms.min(user.key_expires_ms);
@@ -221,7 +223,7 @@ impl Context {
     /// Lists the access keys that were sent in URLs, and can still be used.
     async fn exposed_keys(&self, now_ms: u64) -> Result<Vec<wire::ExposedKey>, FsError> {
         let mut usable = Vec::new();
-        for exposed in self.gate.security.exposed_keys() {
+        for exposed in self.gate.role.security.exposed_keys() {
             let user =
                 self.driver.read(|tables| Ok(security::user(tables, &exposed.user)?)).await?;
             let mut keys = user.into_iter().flat_map(|user| user.keys);
@@ -240,7 +242,7 @@ impl Context {
 
     async fn security_status(&self) -> Result<wire::SecurityStatusResponse, FsError> {
         let (record, mut servers) =
-            (self.gate.security.record(&self.driver).await?, self.enrolled_servers().await?);
+            (self.gate.role.security.record(&self.driver).await?, self.enrolled_servers().await?);
         let (secrets, wall_ms) = (record.secrets.unwrap_or_default(), self.seams.clock.wall_ms());
         servers
             .sort_by(|a, b| (a.role, a.node_id, &a.address).cmp(&(b.role, b.node_id, &b.address)));
@@ -263,7 +265,7 @@ impl Context {
             plain_callers: if record.required {
                 Vec::new()
             } else {
-                self.gate.security.plain_callers()
+                self.gate.role.security.plain_callers()
             },
             servers,
             join_tokens: valid.count() as u32,
@@ -287,7 +289,7 @@ impl Context {
             servers.iter().filter(|it| !it.revoked && it.report.as_ref().is_some_and(&is_wanted));
         let (namenodes, others): (Vec<_>, Vec<_>) =
             ready.partition(|it| it.role() == ServerRole::Namenode);
-        let members = self.gate.view().members.into_iter().map(|member| member.address);
+        let members = self.gate.role.view().members.into_iter().map(|member| member.address);
         let members = members.filter(|address| namenodes.iter().all(|it| it.address != *address));
         let mut missing: Vec<String> =
             members.map(|address| format!("namenode {address}")).collect();

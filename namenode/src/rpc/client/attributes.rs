@@ -7,13 +7,13 @@ use doldam_proto::path::FsPath;
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::{self, Caller};
 
-use super::{Context, request_of};
 use crate::engine::namespace::access::{self, Operation, Protocol};
 use crate::engine::namespace::attributes::xattr::{is_restricted, needs_superuser};
 use crate::engine::namespace::view;
+use crate::rpc::{Context, request_of};
 
 impl Context {
-    pub(super) async fn set_attributes(
+    pub(in crate::rpc) async fn set_attributes(
         &self,
         caller: Caller,
         request: wire::SetAttributesRequest,
@@ -26,7 +26,7 @@ impl Context {
         Ok(wire::SetAttributesResponse {})
     }
 
-    pub(super) async fn set_xattr(
+    pub(in crate::rpc) async fn set_xattr(
         &self,
         caller: Caller,
         request: wire::SetXattrRequest,
@@ -38,7 +38,7 @@ impl Context {
         Ok(wire::SetXattrResponse {})
     }
 
-    pub(super) async fn remove_xattr(
+    pub(in crate::rpc) async fn remove_xattr(
         &self,
         caller: Caller,
         request: wire::RemoveXattrRequest,
@@ -64,7 +64,7 @@ impl Context {
     }
 
     /// Returns the attribute `name`, or all if it is empty. They include those that only superusers may see.
-    pub(super) async fn read_xattrs(
+    pub(in crate::rpc) async fn read_xattrs(
         &self,
         caller: &Caller,
         path: &str,
@@ -78,7 +78,7 @@ impl Context {
         read.await
     }
 
-    pub(super) async fn change_acl(
+    pub(in crate::rpc) async fn change_acl(
         &self,
         caller: Caller,
         request: wire::ChangeAclRequest,
@@ -101,7 +101,7 @@ impl Context {
         })
     }
 
-    pub(super) async fn read_acl(
+    pub(in crate::rpc) async fn read_acl(
         &self,
         caller: &Caller,
         path: &FsPath,

@@ -20,9 +20,10 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 use tracing::Instrument;
 
-use super::{Context, field_limit};
 use crate::audit::{AuditPaths, Origin};
 use crate::metrics::Method;
+use crate::rpc::Context;
+use crate::rpc::entry::field_limit;
 
 /// How long a finished call waits for the others. They may be waiting for a lease or for returning datanodes.
 const STRAGGLER_WAIT: Duration = Duration::from_millis(250);
@@ -40,7 +41,7 @@ struct Batch<'a> {
 }
 
 impl Context {
-    pub(super) async fn batch(
+    pub(in crate::rpc) async fn batch(
         &self,
         request: Request<wire::BatchRequest>,
     ) -> Result<Response<wire::BatchResponse>, Status> {

@@ -14,8 +14,7 @@ use doldam_proto::wire::{BlockToken, Caller, CatchUpCommand};
 use doldam_runtime::limit::Limit;
 use futures::{StreamExt, TryStreamExt, stream};
 
-pub(super) use self::rounds::Rounds;
-use super::Context;
+pub(in crate::rpc) use self::rounds::Rounds;
 use crate::control::recovery::adoption_batch;
 use crate::engine::membership::{DEFERRAL_FEATURE_LEVEL, SNAPSHOT_RECOVERY_FEATURE_LEVEL};
 use crate::engine::namespace::NamespaceError;
@@ -23,6 +22,7 @@ use crate::engine::namespace::access::{self, Operation, Protocol};
 use crate::engine::namespace::view::{self, DeferredBlock, LeaseCursor};
 use crate::engine::records::meta;
 use crate::engine::tables::Tables;
+use crate::rpc::Context;
 
 /// The number of files that one call catches up with concurrently.
 const CONCURRENT_FILES: Limit = Limit::new("namenode.catch_up_files", 64);
@@ -31,7 +31,7 @@ const FILES_PER_LOCK: Limit = Limit::new("namenode.catch_up_page", 4096);
 
 /// What a call does if the datanodes that know a file's length do not respond.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum IfUnknown {
+pub(in crate::rpc) enum IfUnknown {
     /// For a reader, which must not mistake a part of the flushed bytes for all of them.
     Fail,
     /// For a status or a listing, which one file must not make unavailable.
@@ -40,23 +40,23 @@ pub(super) enum IfUnknown {
 
 /// The open files that a read has encountered.
 #[derive(Default)]
-pub(super) struct OpenFiles(Vec<InodeId>);
+pub(in crate::rpc) struct OpenFiles(Vec<InodeId>);
 
 impl OpenFiles {
-    pub(super) fn note(&mut self, status: &FileStatus) {
+    pub(in crate::rpc) fn note(&mut self, status: &FileStatus) {
         if status.being_written {
             self.0.push(status.inode);
         }
     }
 
-    pub(super) fn extend(&mut self, written: impl IntoIterator<Item = InodeId>) {
+    pub(in crate::rpc) fn extend(&mut self, written: impl IntoIterator<Item = InodeId>) {
         self.0.extend(written);
     }
 }
 
 impl Context {
     /// Whether a pipeline of these datanodes may defer its flushes.
-    pub(super) fn may_defer(&self, nodes: &[u32]) -> Result<bool, FsError> {
+    pub(in crate::rpc) fn may_defer(&self, nodes: &[u32]) -> Result<bool, FsError> {
         let is_supported = self.driver.supports(DEFERRAL_FEATURE_LEVEL)?;
         let cluster = self.cluster_state.cluster();
         let can_measure =
@@ -64,7 +64,7 @@ impl Context {
         Ok(is_supported && nodes.iter().all(can_measure))
     }
 
-    pub(super) async fn deferred_block(
+    pub(in crate::rpc) async fn deferred_block(
         &self,
         inode: InodeId,
     ) -> Result<Option<DeferredBlock>, FsError> {
@@ -73,7 +73,7 @@ impl Context {
 
     /// Like [`Driver::read`](crate::driver::Driver::read). The files that `read` notes include every flush that was
     /// acknowledged before this call.
-    pub(super) async fn read_current<T>(
+    pub(in crate::rpc) async fn read_current<T>(
         &self,
         if_unknown: IfUnknown,
         read: impl Fn(&dyn Tables, &mut OpenFiles) -> Result<T, NamespaceError>,
@@ -113,7 +113,7 @@ impl Context {
     }
 
     /// Records the flushes of `block` that were acknowledged before this call.
-    pub(super) async fn catch_up(
+    pub(in crate::rpc) async fn catch_up(
         &self,
         block: DeferredBlock,
         if_unknown: IfUnknown,
@@ -131,7 +131,7 @@ impl Context {
 
     /// Records the last flushes of the pipeline that the one in `token` replaces. The writer has left that pipeline, so
     /// there can be no more. This must precede the resumption, which truncates the replicas.
-    pub(super) async fn end_deferral(&self, token: &BlockToken) -> Result<(), FsError> {
+    pub(in crate::rpc) async fn end_deferral(&self, token: &BlockToken) -> Result<(), FsError> {
         let is_replaced =
             |it: &DeferredBlock| it.id.0 == token.block_id && it.generation.0 < token.generation;
         let Some(block) = self.deferred_block(InodeId(token.inode_id)).await?.filter(is_replaced)
@@ -146,7 +146,7 @@ impl Context {
 
     /// Prepares the open files below `directory` for a snapshot, if `caller` may create one: catches up with them, and
     /// makes sure that they get lease recovery if they are deleted.
-    pub(super) async fn catch_up_for_snapshot(
+    pub(in crate::rpc) async fn catch_up_for_snapshot(
         &self,
         caller: (&Caller, Protocol),
         directory: &str,

@@ -10,24 +10,23 @@ use doldam_proto::path::FsPath;
 use doldam_proto::permissions::Access;
 use doldam_proto::wire::client_service_server::ClientService;
 use doldam_proto::wire::command::Change;
-use doldam_proto::wire::outcome;
-use doldam_proto::wire::{self, Caller};
+use doldam_proto::wire::{self, Caller, outcome};
 use tonic::{Request, Response, Status};
 
 use super::catch_up::IfUnknown;
-use super::{Context, check_text, request_of, wrong_outcome};
 use crate::audit::{AuditLog, AuditPaths};
+use crate::config::address::is_loopback;
 use crate::engine::namespace::access::{self, Operation, Protocol};
 use crate::engine::namespace::view;
 use crate::engine::repair::Event;
-use crate::member::address::is_loopback;
 use crate::metrics::Method;
+use crate::rpc::{Context, check_text, request_of, wrong_outcome};
 
 /// The number of paths that a batched stat looks up per acquisition of the namespace lock.
 const STATS_PER_LOCK: usize = 64;
 
 /// Implements the gRPC `ClientService`.
-pub(super) struct ClientApi(pub(super) Arc<Context>);
+pub(in crate::rpc) struct ClientApi(pub(in crate::rpc) Arc<Context>);
 
 impl Context {
     fn hello(&self, request: wire::HelloRequest) -> Result<wire::HelloResponse, FsError> {
@@ -40,16 +39,16 @@ impl Context {
             default_block_bytes: self.config.default_block_bytes.0,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             wall_ms: self.seams.clock.wall_ms(),
-            exposed: !self.gate.security.is_required()
+            exposed: !self.gate.role.security.is_required()
                 && [&self.local_addr]
                     .into_iter()
                     .chain(&self.config.http)
                     .any(|it| !is_loopback(it)),
-            group: Some(self.gate.view()).filter(|view| !view.group_id.is_empty()),
+            group: Some(self.gate.role.view()).filter(|view| !view.group_id.is_empty()),
         })
     }
 
-    pub(super) async fn mkdir(
+    pub(in crate::rpc) async fn mkdir(
         &self,
         caller: Caller,
         request: wire::MkdirRequest,
@@ -117,7 +116,7 @@ impl Context {
         Ok(wire::StatBatchResponse { entries: found.into_iter().map(entry).collect() })
     }
 
-    pub(super) async fn list_page(
+    pub(in crate::rpc) async fn list_page(
         &self,
         caller: &Caller,
         request: wire::ListRequest,
@@ -202,7 +201,7 @@ impl Context {
         Ok(wire::SetTimesResponse {})
     }
 
-    pub(super) async fn report_bad_replica(
+    pub(in crate::rpc) async fn report_bad_replica(
         &self,
         _caller: Caller,
         request: wire::ReportBadReplicaRequest,

@@ -9,8 +9,6 @@ use doldam_proto::path::FsPath;
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::{self, Caller, ErasurePolicy, StripeState, erasure_command};
 
-use super::managed::may_find;
-use super::{Context, request_of};
 use crate::engine::cluster::Cluster;
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::access::{self, Operation, Protocol};
@@ -22,6 +20,8 @@ use crate::engine::repair::Event;
 use crate::engine::repair::erasure::assess::{is_whole, margin};
 use crate::engine::repair::erasure::located_member;
 use crate::engine::tables::{StoreError, Tables};
+use crate::rpc::admin::managed::may_find;
+use crate::rpc::{Context, request_of};
 
 /// The block size that a policy gives its directory. Smaller blocks let smaller files fill a stripe.
 const POLICY_BLOCK_BYTES: u64 = 16 << 20;
@@ -118,7 +118,7 @@ impl Context {
     }
 
     /// Returns the cluster report's part on erasure coding, or `None` if no policy was ever set.
-    pub(super) fn erasure_report(
+    pub(in crate::rpc) fn erasure_report(
         &self,
         tables: &dyn Tables,
     ) -> Result<Option<wire::ErasureReport>, NamespaceError> {
@@ -149,7 +149,7 @@ impl Context {
 }
 
 /// Sums up how one file is stored, from its blocks in order.
-pub(super) struct FileSurvey {
+pub(in crate::rpc) struct FileSurvey {
     goal: Goal,
     /// The scheme to which the file's replicated blocks are due to be converted.
     due: Option<Scheme>,
@@ -162,7 +162,7 @@ pub(super) struct FileSurvey {
 
 impl FileSurvey {
     /// Starts the survey of the file `inode` at or below `path`. Returns `None` if no policy was ever set.
-    pub(super) fn begin(
+    pub(in crate::rpc) fn begin(
         context: &Context,
         tables: &dyn Tables,
         (path, inode): (&FsPath, InodeId),
@@ -200,7 +200,12 @@ impl FileSurvey {
     }
 
     /// Adds the next block. Its stripe is listed if `lists` says so, given whether the stripe is degraded.
-    pub(super) fn add(&mut self, block: &Block, cluster: &Cluster, lists: impl Fn(bool) -> bool) {
+    pub(in crate::rpc) fn add(
+        &mut self,
+        block: &Block,
+        cluster: &Cluster,
+        lists: impl Fn(bool) -> bool,
+    ) {
         let Some(stripe) = &block.stripe else {
             self.run += usize::from(block.length == self.block_bytes);
             return;
@@ -237,7 +242,7 @@ impl FileSurvey {
         }
     }
 
-    pub(super) fn finish(mut self) -> wire::FileErasure {
+    pub(in crate::rpc) fn finish(mut self) -> wire::FileErasure {
         self.end_run();
         // A converted file is not waiting for the cluster, even if no new file could be converted now.
         if self.due.is_some() && self.summary.pending_bytes == 0 {

@@ -1,26 +1,25 @@
 //! The `Locate` call, which returns a file's block locations with the best replica first.
 
-use doldam_proto::FsError;
 use doldam_proto::block::LocatedBlock;
 use doldam_proto::id::{BlockId, InodeId, NodeId};
 use doldam_proto::node::NodeAddress;
-use doldam_proto::wire;
+use doldam_proto::{FsError, wire};
 
 use super::catch_up::IfUnknown;
 use super::rebuilders::add_rebuilders;
 use super::tokens::token_user;
-use super::{Context, check_text};
 use crate::engine::cluster::Cluster;
 use crate::engine::cluster::topology::normal_rack;
 use crate::engine::namespace::access::{self, Operation, Protocol};
 use crate::engine::namespace::view::{self, Block};
 use crate::engine::placement::SeededRng;
+use crate::rpc::{Context, check_text};
 
 /// The size from which datanodes mostly bypass the page cache when they write a block.
 const LARGE_BLOCK_BYTES: u64 = 16 << 20;
 
 impl Context {
-    pub(super) async fn locate(
+    pub(in crate::rpc) async fn locate(
         &self,
         caller: wire::Caller,
         request: wire::LocateRequest,
@@ -72,7 +71,7 @@ impl Context {
 }
 
 /// Converts a block and its replica locations to the message that is sent to readers.
-pub(super) fn located(
+pub(in crate::rpc) fn located(
     cluster: &Cluster,
     block: &Block,
     replicas: Vec<NodeAddress>,
@@ -91,7 +90,7 @@ pub(super) fn located(
 }
 
 /// Fills in each datanode's external address, for clients outside the cluster's network.
-pub(super) fn add_external_addresses(cluster: &Cluster, nodes: &mut [wire::NodeAddress]) {
+pub(in crate::rpc) fn add_external_addresses(cluster: &Cluster, nodes: &mut [wire::NodeAddress]) {
     for node in nodes {
         cluster.external_address(NodeId(node.node_id)).clone_into(&mut node.external_address);
     }
@@ -114,7 +113,7 @@ fn rack_of(request: &wire::LocateRequest) -> Result<Option<String>, FsError> {
 ///
 /// Equally near replicas are shuffled to spread the load. For a large block the order is fixed for each reader's host,
 /// so that repeated reads reach the same datanode's page cache.
-pub(super) fn best_first(
+pub(in crate::rpc) fn best_first(
     cluster: &Cluster,
     block: &Block,
     (hosts, rack): (&str, &str),

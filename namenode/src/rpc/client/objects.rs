@@ -8,11 +8,11 @@ use doldam_proto::wire::object_command::Change as ObjectChange;
 use doldam_proto::wire::{self, Caller, ObjectName, outcome};
 
 use super::catch_up::IfUnknown;
-use super::{Context, request_of};
 use crate::audit::AuditPaths;
 use crate::engine::namespace::access::{self, Operation, Protocol};
 use crate::engine::namespace::view;
 use crate::metrics::Method;
+use crate::rpc::{Context, request_of};
 
 fn path_of(name: Option<&ObjectName>) -> Result<ObjectPath, FsError> {
     ObjectPath::of(name.unwrap_or(&ObjectName::default()))
@@ -25,7 +25,7 @@ fn scope_of(name: Option<&ObjectName>) -> Result<(FsPath, &str), FsError> {
 }
 
 /// Returns the name under which the metrics and the audit log record `request`.
-pub(super) fn method_of(request: &wire::ChangeObjectRequest) -> Method {
+pub(in crate::rpc) fn method_of(request: &wire::ChangeObjectRequest) -> Method {
     match request.command.as_ref().and_then(|command| command.change.as_ref()) {
         Some(ObjectChange::PutMarker(_)) => Method::PutMarker,
         Some(ObjectChange::DeleteBucket(_)) => Method::DeleteBucket,

@@ -6,8 +6,8 @@ use doldam_proto::path::FsPath;
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::{self, Caller};
 
-use super::{Context, request_of};
 use crate::engine::namespace::view;
+use crate::rpc::{Context, request_of};
 
 impl Context {
     pub(super) async fn set_policy(

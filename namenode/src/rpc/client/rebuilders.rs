@@ -3,16 +3,15 @@
 //! No client decodes. A rebuilder is listed as one more location of the block, and derives the requested range when a
 //! reader turns to it. So every release of every client reads erasure-coded files, also while datanodes are down.
 
-use doldam_proto::FsError;
 use doldam_proto::id::{BlockId, NodeId};
 use doldam_proto::node::{NodeAddress, NodeState};
 use doldam_proto::security::block_token::Operation;
-use doldam_proto::wire;
+use doldam_proto::{FsError, wire};
 
-use super::Context;
 use crate::engine::cluster::Cluster;
 use crate::engine::namespace::view::{self, Block};
 use crate::engine::repair::erasure::{live_sources, located_stripe};
+use crate::rpc::Context;
 
 /// The most rebuilders of one block.
 const REBUILDERS_MAX: usize = 2;
@@ -48,7 +47,7 @@ fn rebuilders(cluster: &Cluster, block: &Block) -> Vec<NodeId> {
 ///
 /// If no good replica is live, they come first. Otherwise they are added only `as_reserve`, and marked as suspect so
 /// that clients try them last.
-pub(super) fn add_rebuilders(
+pub(in crate::rpc) fn add_rebuilders(
     cluster: &Cluster,
     block: &Block,
     locations: &mut Vec<NodeAddress>,
@@ -68,13 +67,13 @@ pub(super) fn add_rebuilders(
 
 impl Context {
     /// Returns the stripe from which the calling datanode can rebuild a block for a reader.
-    pub(super) async fn locate_stripe(
+    pub(in crate::rpc) async fn locate_stripe(
         &self,
         enrolled: Option<NodeId>,
         request: wire::LocateStripeRequest,
     ) -> Result<wire::LocateStripeResponse, FsError> {
         let (id, caller) = (BlockId(request.block_id), enrolled.unwrap_or(NodeId(request.node_id)));
-        let needs_tokens = !request.token.is_empty() || self.gate.security.is_required();
+        let needs_tokens = !request.token.is_empty() || self.gate.role.security.is_required();
         if needs_tokens {
             self.check_reader(&request, enrolled)?;
         }

@@ -4,11 +4,11 @@ use doldam_proto::FsError;
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::{self, Caller};
 
-use super::{Context, request_of};
 use crate::engine::namespace::access::Protocol;
+use crate::rpc::{Context, request_of};
 
 impl Context {
-    pub(super) async fn create_snapshot(
+    pub(in crate::rpc) async fn create_snapshot(
         &self,
         caller: Caller,
         request: wire::CreateSnapshotRequest,
@@ -21,7 +21,7 @@ impl Context {
         Ok(wire::CreateSnapshotResponse {})
     }
 
-    pub(super) async fn rename_snapshot(
+    pub(in crate::rpc) async fn rename_snapshot(
         &self,
         caller: Caller,
         request: wire::RenameSnapshotRequest,
@@ -37,7 +37,7 @@ impl Context {
         Ok(wire::RenameSnapshotResponse {})
     }
 
-    pub(super) async fn delete_snapshot(
+    pub(in crate::rpc) async fn delete_snapshot(
         &self,
         caller: Caller,
         request: wire::DeleteSnapshotRequest,

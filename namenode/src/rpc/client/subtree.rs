@@ -8,10 +8,10 @@ use doldam_proto::path::FsPath;
 use doldam_proto::permissions::Access;
 use doldam_proto::wire::{Caller, ListRequest};
 
-use super::Context;
 use crate::engine::namespace::access::{self, Operation, Protocol};
 use crate::engine::namespace::view;
 use crate::engine::tables::Tables;
+use crate::rpc::Context;
 
 /// The number of entries that a content summary reads per acquisition of the namespace lock.
 const SUMMARY_PAGE: u32 = 64;
@@ -21,7 +21,7 @@ const UNREQUESTED_PAGES: usize = 4096;
 impl Context {
     /// Returns the content summary of `path`, which is empty for a file. Fails with `AccessDenied` if an authenticated
     /// `caller` may not list every directory in it. Only directories whose summary is withheld are traversed.
-    pub(super) async fn summarize(
+    pub(in crate::rpc) async fn summarize(
         &self,
         caller: &Caller,
         path: &FsPath,
@@ -113,7 +113,7 @@ impl Context {
     /// Fails with `AccessDenied` unless `caller` has read, write and execute permission on every non-empty directory
     /// under `path`, as HDFS requires. Succeeds if the path does not exist. For an authenticated caller, the delete
     /// command checks this itself.
-    pub(super) async fn check_subtree(
+    pub(in crate::rpc) async fn check_subtree(
         &self,
         caller: &Caller,
         path: &FsPath,

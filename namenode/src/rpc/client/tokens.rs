@@ -5,14 +5,14 @@ use doldam_proto::FsError;
 use doldam_proto::security::block_token::{Operation, Token, TokenError};
 use doldam_proto::wire::{self, AccessClaims, Caller, TokenNode, order};
 
-use super::Context;
+use crate::rpc::Context;
 
 /// Returns the user to issue block tokens to, or `None` if the caller is not authenticated.
 pub(super) fn token_user(caller: &Caller) -> Option<String> {
     caller.authenticated.then(|| caller.user.clone())
 }
 
-pub(super) fn claims(
+pub(in crate::rpc) fn claims(
     operation: Operation,
     user: &str,
     block_id: u64,
@@ -27,14 +27,14 @@ pub(super) fn claims(
 impl Context {
     /// Signs a block token with the newest block key. Returns an empty token if no key is available. Clients never see
     /// that case, because a leader that lacks the cluster key accepts no TLS connections.
-    pub(super) fn sign(&self, claims: AccessClaims) -> Bytes {
+    pub(in crate::rpc) fn sign(&self, claims: AccessClaims) -> Bytes {
         let lifetime_ms = self.config.block_token_lifetime.0.as_millis() as u64;
         let claims = AccessClaims {
             lifetime_ms,
             expires_ms: self.seams.clock.wall_ms() + lifetime_ms,
             ..claims
         };
-        self.gate.security.block_keys().last().map(|key| key.sign(claims)).unwrap_or_default()
+        self.gate.role.security.block_keys().last().map(|key| key.sign(claims)).unwrap_or_default()
     }
 
     pub(super) fn allow_reading(&self, user: Option<&str>, block: &mut wire::LocatedBlock) {
@@ -65,8 +65,8 @@ impl Context {
 
     /// Adds block tokens to the commands in `message` that copy or derive blocks. In permissive mode it adds none,
     /// because the other datanodes may have no certificate.
-    pub(super) fn allow_copies(&self, message: &mut wire::NamenodeMessage) {
-        if !self.gate.security.is_required() {
+    pub(in crate::rpc) fn allow_copies(&self, message: &mut wire::NamenodeMessage) {
+        if !self.gate.role.security.is_required() {
             return;
         }
         for order in &mut message.orders {
@@ -84,15 +84,19 @@ impl Context {
     }
 
     /// Checks that this cluster signed `token`. Does not check its expiry.
-    pub(super) fn verify_token(&self, token: &Bytes) -> Result<Token, TokenError> {
-        let (token, keys) = (Token::decode(token)?, self.gate.security.block_keys());
+    pub(in crate::rpc) fn verify_token(&self, token: &Bytes) -> Result<Token, TokenError> {
+        let (token, keys) = (Token::decode(token)?, self.gate.role.security.block_keys());
         let key = keys.iter().find(|key| key.id == token.claims().key_id);
         key.ok_or(TokenError::UnknownKey)?.verify(&token).map(|()| token)
     }
 
     /// Renews a block token that was issued to `caller`. As in POSIX, permissions are not checked again for an open
     /// file.
-    pub(super) fn renew_token(&self, caller: &Caller, token: &Bytes) -> Result<Bytes, FsError> {
+    pub(in crate::rpc) fn renew_token(
+        &self,
+        caller: &Caller,
+        token: &Bytes,
+    ) -> Result<Bytes, FsError> {
         let refuse = |why: String| FsError::NotAllowed { path: "block token".to_owned(), why };
         let token = self
             .verify_token(token)

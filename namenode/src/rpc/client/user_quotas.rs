@@ -4,11 +4,11 @@ use doldam_proto::FsError;
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::{self, Caller};
 
-use super::{Context, check_text, request_of};
 use crate::control::census;
 use crate::engine::membership::CENSUS_FEATURE_LEVEL;
 use crate::engine::namespace::attributes::census::is_done;
 use crate::engine::records::{meta, owners, security};
+use crate::rpc::{Context, check_text, request_of};
 
 /// The maximum number of users in one response.
 const USERS_PER_PAGE: usize = 1000;

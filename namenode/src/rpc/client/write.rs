@@ -1,12 +1,12 @@
 //! Handlers for writing a file: create, allocate, commit, flush, complete and abandon. They also place blocks and renew
 //! leases.
 
-pub(super) mod append;
+pub(in crate::rpc) mod append;
 mod concat;
 mod lease_takeover;
 mod min_replication;
 mod pipeline_recovery;
-pub(super) mod placement;
+pub(in crate::rpc) mod placement;
 
 use doldam_proto::FsError;
 use doldam_proto::block::BlockBytes;
@@ -14,23 +14,22 @@ use doldam_proto::id::{BlockId, ClientId, InodeId};
 use doldam_proto::limits::REPLICATION_MAX;
 use doldam_proto::path::FsPath;
 use doldam_proto::wire::command::Change;
-use doldam_proto::wire::outcome;
-use doldam_proto::wire::{self, Caller, Outcome};
+use doldam_proto::wire::{self, Caller, Outcome, outcome};
 
 use self::placement::{BlockToPlace, check_placement_fields};
 use super::tokens::token_user;
-use super::{Context, check_text, request_of, wrong_outcome};
 use crate::callers::own_client_id;
 use crate::driver::RequestContext;
 use crate::engine::cluster::capacity::Writer;
 use crate::engine::namespace::view;
 use crate::engine::placement::SMALL_BYTES;
+use crate::rpc::{Context, check_text, request_of, wrong_outcome};
 
 /// The maximum number of uncommitted blocks of one file. Clients of version 0.1.0 commit 256 at a time.
 const OPEN_BLOCKS_MAX: usize = 1024;
 
 impl Context {
-    pub(super) async fn create(
+    pub(in crate::rpc) async fn create(
         &self,
         caller: Caller,
         request: wire::CreateRequest,
@@ -86,7 +85,7 @@ impl Context {
 
     /// Validates a create request and builds its command. Unset fields get the defaults of the directory or the
     /// cluster.
-    pub(super) fn create_command(
+    pub(in crate::rpc) fn create_command(
         &self,
         path: &FsPath,
         request: &wire::CreateRequest,
@@ -145,7 +144,7 @@ impl Context {
         }
     }
 
-    pub(super) async fn allocate_block(
+    pub(in crate::rpc) async fn allocate_block(
         &self,
         caller: Caller,
         request: wire::AllocateBlockRequest,
@@ -214,7 +213,7 @@ impl Context {
         Ok(wire::CommitBlocksResponse {})
     }
 
-    pub(super) async fn complete(
+    pub(in crate::rpc) async fn complete(
         &self,
         caller: Caller,
         request: wire::CompleteRequest,
@@ -239,7 +238,7 @@ impl Context {
         })
     }
 
-    pub(super) async fn flush(
+    pub(in crate::rpc) async fn flush(
         &self,
         caller: Caller,
         request: wire::FlushRequest,
@@ -265,7 +264,7 @@ impl Context {
         Ok(wire::FlushResponse { status, more_nodes })
     }
 
-    pub(super) async fn abandon(
+    pub(in crate::rpc) async fn abandon(
         &self,
         caller: Caller,
         request: wire::AbandonRequest,
@@ -277,7 +276,7 @@ impl Context {
         Ok(wire::AbandonResponse {})
     }
 
-    pub(super) async fn renew_lease(
+    pub(in crate::rpc) async fn renew_lease(
         &self,
         caller: Caller,
         request: wire::RenewLeaseRequest,

@@ -7,26 +7,30 @@ use doldam_proto::wire::{self, RefusalCause};
 use parking_lot::Mutex;
 use tracing::error;
 
-use super::Context;
 use crate::engine::cluster::Cluster;
 use crate::engine::cluster::admission::{Claim, Conflict, Refusal};
+use crate::rpc::Context;
 
 /// The datanode UUIDs and addresses whose stored records are being changed. Each entry acts as a lock.
 ///
 /// Admission is checked before the journal write and takes effect after it. Without this lock, two conflicting datanode
 /// processes could both pass the check. Unrelated registrations still share a journal sync.
 #[derive(Default)]
-pub(super) struct PendingClaims(Mutex<Vec<(NodeUuid, String)>>);
+pub(in crate::rpc) struct PendingClaims(Mutex<Vec<(NodeUuid, String)>>);
 
 /// Holds an entry of [`PendingClaims`] until it is dropped.
-pub(super) struct ClaimGuard<'a> {
+pub(in crate::rpc) struct ClaimGuard<'a> {
     claims: &'a PendingClaims,
     uuid: NodeUuid,
 }
 
 impl PendingClaims {
     /// Locks a datanode's UUID and address. If either is already locked, fails with a retryable error.
-    pub(super) fn lock(&self, uuid: NodeUuid, address: &str) -> Result<ClaimGuard<'_>, FsError> {
+    pub(in crate::rpc) fn lock(
+        &self,
+        uuid: NodeUuid,
+        address: &str,
+    ) -> Result<ClaimGuard<'_>, FsError> {
         let mut pending = self.0.lock();
         if pending.iter().any(|(other, at)| *other == uuid || at == address) {
             let why = format!("another request for the datanode at {address} is in progress");
@@ -45,7 +49,7 @@ impl Drop for ClaimGuard<'_> {
 
 impl Context {
     /// Checks whether a datanode process may register. `cluster` is the cluster id in its data directories, if any.
-    pub(super) fn admit(
+    pub(in crate::rpc) fn admit(
         &self,
         claim: &Claim,
         cluster: Option<ClusterId>,
@@ -82,7 +86,7 @@ impl Context {
     }
 
     /// Returns the datanodes whose registration was refused, for the cluster report.
-    pub(super) fn refused_datanodes(&self) -> Vec<wire::RefusedDatanode> {
+    pub(in crate::rpc) fn refused_datanodes(&self) -> Vec<wire::RefusedDatanode> {
         let cluster = self.cluster_state.cluster();
         let mut refused: Vec<_> = cluster.refused().collect();
         // A datanode that restarted has one entry for each process. Report it only once.

@@ -8,23 +8,21 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use doldam_proto::FsError;
 use doldam_proto::convert::BadMessage;
 use doldam_proto::id::{BlockId, ClusterId, NodeId, NodeUuid};
 use doldam_proto::limits::PROTOCOL_VERSION;
-use doldam_proto::wire;
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::datanode_service_server::DatanodeService;
 use doldam_proto::wire::{
     DatanodeMessage, GroupHistory, NamenodeMessage, RegisterNodeCommand, outcome,
 };
+use doldam_proto::{FsError, wire};
 use doldam_runtime::grpc::Peer;
 use futures::{Stream, stream};
 use tonic::{Request, Response, Status, Streaming};
 use tracing::{info, warn};
 
-use super::guard::Server;
-use super::{Context, check_text, heartbeat, wrong_outcome};
+use super::heartbeat;
 use crate::control::links::LinkEnd;
 use crate::control::shared_state::{ClusterState, NodeMessage};
 use crate::engine::cluster::admission::Claim;
@@ -32,9 +30,11 @@ use crate::engine::cluster::topology::{host_of, normal_rack};
 use crate::engine::cluster::{NodeIdentity, Session};
 use crate::engine::records::{node_uuids, security};
 use crate::metrics::{CallOutcome, Method};
+use crate::rpc::entry::guard::Server;
+use crate::rpc::{Context, check_text, wrong_outcome};
 
 /// Implements the gRPC `DatanodeService`.
-pub(super) struct DatanodeApi(pub(super) Arc<Context>);
+pub(in crate::rpc) struct DatanodeApi(pub(in crate::rpc) Arc<Context>);
 
 #[tonic::async_trait]
 impl DatanodeService for DatanodeApi {
@@ -105,7 +105,8 @@ impl Context {
     /// Checks that a datanode that was issued a certificate presents that certificate when it registers. This applies
     /// even in the permissive security mode.
     async fn check_identity(&self, enrolled: Option<NodeId>, uuid: &[u8]) -> Result<(), FsError> {
-        let Some(uuid) = NodeUuid::from_slice(uuid).filter(|_| self.gate.security.is_secured())
+        let Some(uuid) =
+            NodeUuid::from_slice(uuid).filter(|_| self.gate.role.security.is_secured())
         else {
             return Ok(());
         };
@@ -132,13 +133,14 @@ impl Context {
     ) -> Result<(), FsError> {
         let theirs = request.history.clone().unwrap_or_default();
         let theirs = GroupHistory { cluster_id: request.cluster_id.clone(), ..theirs };
-        let is_trusted = enrolled.is_some() || !self.gate.security.is_secured();
-        if self.gate.membership_version() == 0 && is_trusted && !theirs.cluster_id.is_empty() {
-            let judged =
-                self.stopping.run_until_cancelled(self.gate.sightings.judge_registration(&theirs));
+        let is_trusted = enrolled.is_some() || !self.gate.role.security.is_secured();
+        if self.gate.role.membership_version() == 0 && is_trusted && !theirs.cluster_id.is_empty() {
+            let judged = self
+                .stopping
+                .run_until_cancelled(self.gate.role.sightings.judge_registration(&theirs));
             judged.await.ok_or_else(stopping)?;
         }
-        let ours = GroupHistory::from(&self.gate.view());
+        let ours = GroupHistory::from(&self.gate.role.view());
         let why = if !ours.group_id.is_empty() && request.retired_groups.contains(&ours.group_id) {
             "this namenode's group was replaced by a recovery or a restore; stop its members, empty their \
              directories and join them to the recovered namenode"
@@ -202,7 +204,7 @@ impl Context {
             node_id: id.0,
             epoch: self.driver.epoch().0,
             heartbeat_ms: self.config.heartbeat.0.as_millis() as u32,
-            history: Some(GroupHistory::from(&self.gate.view())),
+            history: Some(GroupHistory::from(&self.gate.role.view())),
         })
     }
 }

@@ -25,17 +25,17 @@ const HELD_BLOCKS_MAX: usize = 5;
 
 /// The validated contents of a heartbeat.
 #[derive(Debug)]
-pub(super) struct Report {
-    pub(super) load: Load,
-    pub(super) sum: (Fingerprint, u64),
-    pub(super) events: Vec<Event>,
-    pub(super) buckets: Option<BTreeMap<u32, Fingerprint>>,
-    pub(super) listings: Vec<(u32, Vec<ReplicaId>)>,
-    pub(super) recovered: Vec<RecoveryReport>,
+pub(in crate::rpc) struct Report {
+    pub(in crate::rpc) load: Load,
+    pub(in crate::rpc) sum: (Fingerprint, u64),
+    pub(in crate::rpc) events: Vec<Event>,
+    pub(in crate::rpc) buckets: Option<BTreeMap<u32, Fingerprint>>,
+    pub(in crate::rpc) listings: Vec<(u32, Vec<ReplicaId>)>,
+    pub(in crate::rpc) recovered: Vec<RecoveryReport>,
 }
 
 /// Validates a heartbeat from `node`. `wall_ms` is the namenode's wall-clock time when the heartbeat arrived.
-pub(super) fn check(
+pub(in crate::rpc) fn check(
     node: NodeId,
     message: wire::DatanodeMessage,
     wall_ms: u64,

@@ -9,9 +9,9 @@ use doldam_proto::wire::command::Change;
 use doldam_proto::wire::{DiscardUnknownCommand, DiscardUnknownResponse, SkipBlocksCommand};
 use tracing::{info, warn};
 
-use super::Context;
 use crate::engine::cluster::Session;
 use crate::engine::namespace::view::{self, ReservedIdRanges};
+use crate::rpc::Context;
 
 /// No namenode allocates block ids this large. Such an id from a datanode is ignored, so that it cannot exhaust the id
 /// space.
@@ -60,14 +60,14 @@ impl Context {
 
     /// Returns the number of orphaned replicas found so far. These belong to blocks that are newer than the restored
     /// metadata, and are protected from deletion.
-    pub(super) async fn unknown_replicas(&self) -> Result<u64, FsError> {
+    pub(in crate::rpc) async fn unknown_replicas(&self) -> Result<u64, FsError> {
         let keeps_any =
             self.driver.read(|tables| Ok(ReservedIdRanges::of(tables)?.keeps_any())).await?;
         Ok(if keeps_any { self.cluster_state.unknown_replicas() } else { 0 })
     }
 
     /// Stops protecting the orphaned replicas. They are deleted when each datanode's block report is next compared.
-    pub(super) async fn discard_unknown(&self) -> Result<DiscardUnknownResponse, FsError> {
+    pub(in crate::rpc) async fn discard_unknown(&self) -> Result<DiscardUnknownResponse, FsError> {
         let replicas = self.unknown_replicas().await?;
         self.driver.propose(None, Change::DiscardUnknown(DiscardUnknownCommand {})).await?;
         info!(replicas, "an administrator discarded unknown replicas");

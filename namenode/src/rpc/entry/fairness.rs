@@ -30,8 +30,9 @@ use tonic::codegen::http::{Request, Response};
 
 pub(crate) use self::connection::UserConnection;
 use self::lanes::{Lane, Lanes};
+use super::field_limit;
 use super::services::{Answer, method_of};
-use super::{User, field_limit};
+use crate::callers::User;
 
 /// The memory for the requests and responses of all users' calls.
 const BUDGET_BYTES: usize = 64 << 20;
@@ -61,7 +62,7 @@ impl Fairness {
     }
 
     /// Runs an authorized gRPC call of a user with `serve`, unless it exceeds the user's share.
-    pub(super) async fn serve(
+    pub(in crate::rpc) async fn serve(
         &self,
         request: Request<Incoming>,
         serve: impl FnOnce(Request<Body>) -> Answer,
@@ -104,7 +105,11 @@ impl Fairness {
     }
 
     /// Runs `call`, after the earlier calls of `holder` if that user is making most of the calls.
-    pub(super) async fn in_turn<F: Future + Unpin>(&self, holder: &Holder, call: F) -> F::Output {
+    pub(in crate::rpc) async fn in_turn<F: Future + Unpin>(
+        &self,
+        holder: &Holder,
+        call: F,
+    ) -> F::Output {
         let lane: Option<Arc<Lane>> = self.lanes.lock().note_call(self.clock.now(), holder);
         match lane {
             Some(lane) => lane.run(call).await,
@@ -113,24 +118,28 @@ impl Fairness {
     }
 
     /// Charges the `count` calls of a batch to the share of `holder`.
-    pub(super) fn charge_calls(&self, holder: &Holder, count: usize) -> Result<Share, FsError> {
+    pub(in crate::rpc) fn charge_calls(
+        &self,
+        holder: &Holder,
+        count: usize,
+    ) -> Result<Share, FsError> {
         self.memory
             .try_take(holder, count * CALL_BYTES)
             .ok_or_else(|| self.refusal("memory for calls"))
     }
 
     /// Returns an empty share of the memory budget, for a connection that charges its own buffers.
-    pub(super) fn empty_share(&self, holder: &Holder) -> Share {
+    pub(in crate::rpc) fn empty_share(&self, holder: &Holder) -> Share {
         self.memory.try_take(holder, 0).expect("nothing always fits")
     }
 
     /// Counts a connection towards the share of `holder`. Returns `None` if that is used up.
-    pub(super) fn connection(&self, holder: &Holder) -> Option<Share> {
+    pub(in crate::rpc) fn connection(&self, holder: &Holder) -> Option<Share> {
         self.connections.try_take(holder, 1)
     }
 
     /// Counts a refused call, and returns its error, after which clients retry.
-    pub(super) fn refusal(&self, resource: &str) -> FsError {
+    pub(in crate::rpc) fn refusal(&self, resource: &str) -> FsError {
         self.refusals.inc();
         FsError::Unavailable {
             why: format!(
@@ -141,7 +150,7 @@ impl Fairness {
 }
 
 /// Returns the holder whose shares the calls of an authenticated user are charged to.
-pub(super) fn holder_for(caller: &Caller) -> Holder {
+pub(in crate::rpc) fn holder_for(caller: &Caller) -> Holder {
     if caller.superuser { Holder::Privileged } else { Holder::User(caller.user.as_str().into()) }
 }
 

@@ -20,7 +20,7 @@ const _: () = assert!(4 * XATTR_VALUE_BYTES_MAX <= NESTED_MAX);
 const DEPTH_MAX: usize = 8;
 
 /// Refuses an encoded `message` with too many fields. A malformed one is left to its decoder.
-pub(super) fn check(message: &[u8]) -> Result<(), Status> {
+pub(in crate::rpc) fn check(message: &[u8]) -> Result<(), Status> {
     let why = if message.len() > 2 * FIELDS_MAX && fields(message).nth(FIELDS_MAX).is_some() {
         format!("it has more than {FIELDS_MAX} fields and list entries")
     } else if message.len() > 2 * NESTED_MAX && count(message, DEPTH_MAX, NESTED_MAX).is_none() {

@@ -1,31 +1,15 @@
 //! Decides whether this namenode handles a call or redirects the caller to the leader.
 
-use std::collections::VecDeque;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use doldam_proto::FsError;
-use doldam_proto::group::MEMBERS_MAX;
-use doldam_proto::wire::{GroupView, MemberRole, PeerStatus};
-use parking_lot::{Mutex, RwLock};
-use tokio::sync::{Notify, watch};
-use tokio::time::timeout;
-use tokio_util::sync::CancellationToken;
+use parking_lot::RwLock;
 
 use super::fairness::Fairness;
 use super::services::LeaderServices;
-use super::{Context, DataMover};
-use crate::control::findings::Findings;
-use crate::engine::tables::{StoreError, Tables};
-use crate::member::metrics::GroupMetrics;
-use crate::member::reach::Reach;
-use crate::member::{Member, MemberIdentity};
-use crate::security::Security;
-use crate::succession::Sightings;
-
-/// How long a call waits for an election or a leadership handover to produce a leader.
-const HOLD: Duration = Duration::from_secs(1);
+use crate::member::Member;
+use crate::role::{Leading, Role};
+use crate::rpc::{Context, DataMover};
 
 /// The RPC services and their state. They exist while this namenode runs alone, or for one term as a group's leader.
 pub(crate) struct Serving {
@@ -33,41 +17,16 @@ pub(crate) struct Serving {
     pub(super) services: LeaderServices,
 }
 
-#[derive(Default)]
-struct State {
-    serving: Option<Arc<Serving>>,
-    member: Option<Arc<Member>>,
-    /// The address of the leader, if that is another member.
-    leader: Option<String>,
-    /// Set if no other namenode could handle calls. A call then waits for this namenode to start serving, until the
-    /// client times out.
-    is_alone: bool,
-}
-
-/// Tracks whether this namenode is serving, and which member is the leader. Shared by the RPC listener, the HTTP pages
-/// and the task that runs the lone namenode or group member.
+/// The services that belong to this namenode's current [`Role`].
+///
+/// A service is stored before the role announces it, and removed after the role has withdrawn it. So a caller that the
+/// role wakes finds the service.
 pub(crate) struct Gate {
-    state: RwLock<State>,
-    /// Incremented whenever `state` changes, or `view` has a new term or membership.
-    changes: AtomicU64,
-    /// Signals each increment of `changes`. A `watch` channel would wake its receivers in a random order, which a
-    /// simulation cannot replay.
-    changed: Notify,
-    view: Mutex<GroupView>,
-    membership_version: AtomicU64,
-    metrics: GroupMetrics,
-    /// The group members that most recently contacted this namenode while it was not running as a member.
-    callers: Mutex<VecDeque<PeerStatus>>,
-    /// What the most recent leader found; `None` until this namenode has known a leader.
-    pub(crate) findings: Mutex<Option<Findings>>,
-    pub(crate) reach: Reach,
-    pub(super) fairness: Fairness,
-    pub(crate) sightings: Sightings,
-    /// Set to request that this lone namenode become the first member of a group, at the given address.
-    pub(crate) conversion: watch::Sender<Option<String>>,
+    pub(crate) role: Arc<Role>,
+    serving: RwLock<Option<Arc<Serving>>>,
+    member: RwLock<Option<Arc<Member>>>,
+    pub(in crate::rpc) fairness: Fairness,
     pub(crate) data_mover: OnceLock<Arc<dyn DataMover>>,
-    pub(crate) security: Security,
-    pub(super) stopping: CancellationToken,
 }
 
 impl std::fmt::Debug for Gate {
@@ -77,189 +36,68 @@ impl std::fmt::Debug for Gate {
 }
 
 impl Gate {
-    pub(crate) fn new(
-        metrics: GroupMetrics,
-        security: Security,
-        stopping: CancellationToken,
-    ) -> Self {
+    pub(crate) fn new(role: Arc<Role>) -> Self {
+        let security = &role.security;
         Self {
-            state: RwLock::default(),
-            changes: AtomicU64::new(0),
-            changed: Notify::new(),
-            view: Mutex::default(),
-            membership_version: AtomicU64::new(0),
-            metrics,
-            callers: Mutex::default(),
-            findings: Mutex::default(),
-            reach: Reach::new(Arc::clone(&security.seams.clock)),
             fairness: Fairness::new(
                 Arc::clone(&security.seams.clock),
                 security.share_refusals.clone(),
             ),
-            sightings: Sightings::default(),
-            conversion: watch::Sender::new(None),
+            serving: RwLock::default(),
+            member: RwLock::default(),
             data_mover: OnceLock::new(),
-            security,
-            stopping,
+            role,
         }
     }
 
-    fn update<T>(&self, change: impl FnOnce(&mut State) -> T) {
-        let replaced = change(&mut self.state.write());
-        self.changes.fetch_add(1, Ordering::SeqCst);
-        self.changed.notify_waiters();
-        drop(replaced);
-    }
-
     pub(crate) fn serving(&self) -> Option<Arc<Serving>> {
-        self.state.read().serving.clone().filter(|serving| !serving.context.driver.has_ended())
+        self.role.leading()?;
+        self.serving.read().clone().filter(|serving| !serving.context.driver.has_ended())
     }
 
-    pub(crate) fn set_serving(&self, serving: Option<Arc<Serving>>) {
-        self.update(|state| {
-            state.is_alone &= serving.is_none();
-            std::mem::replace(&mut state.serving, serving)
-        });
+    pub(crate) fn start_serving(&self, serving: Serving) {
+        let Context { driver, cluster_state, .. } = &*serving.context;
+        let leading = Leading { driver: driver.clone(), cluster_state: Arc::clone(cluster_state) };
+        self.replace_serving(Some(Arc::new(serving)));
+        self.role.set_leading(Some(Arc::new(leading)));
+    }
+
+    pub(crate) fn stop_serving(&self) {
+        self.role.set_leading(None);
+        self.replace_serving(None);
     }
 
     /// Makes all calls wait until this namenode is serving.
     pub(crate) fn hold(&self) {
-        self.update(|state| {
-            state.is_alone = true;
-            state.serving.take()
-        });
+        self.role.hold();
+        self.replace_serving(None);
+    }
+
+    /// The former services are dropped after the lock is released.
+    fn replace_serving(&self, serving: Option<Arc<Serving>>) {
+        let former = std::mem::replace(&mut *self.serving.write(), serving);
+        drop(former);
     }
 
     pub(crate) fn member(&self) -> Option<Arc<Member>> {
-        self.state.read().member.clone()
+        self.member.read().clone()
     }
 
     pub(crate) fn enter(&self, member: Arc<Member>) {
-        self.update(|state| state.member.replace(member));
+        let store = Arc::clone(&member.parts.store);
+        *self.member.write() = Some(member);
+        self.role.enter(store);
     }
 
-    /// Clears the recorded leader and group state after this namenode has stopped running, alone or as a group member.
+    /// Forgets the services, the leader and the group after this namenode has stopped running.
     pub(crate) fn leave(&self) {
-        self.publish(GroupView::default(), None);
-        self.update(std::mem::take);
+        self.role.leave();
+        self.replace_serving(None);
+        *self.member.write() = None;
     }
 
-    /// Stores the latest membership view of the namenode group. `leader` is the leader's address if another member is
-    /// the leader.
-    pub(crate) fn publish(&self, view: GroupView, leader: Option<String>) {
-        self.metrics.measure(&view);
-        self.membership_version.store(view.version, Ordering::Relaxed);
-        let key = |view: &GroupView| {
-            (view.term, view.version, view.members.iter().map(|it| it.role).sum::<i32>())
-        };
-        let new = key(&view);
-        let is_new = key(&std::mem::replace(&mut *self.view.lock(), view)) != new;
-        if is_new || self.state.read().leader != leader {
-            self.update(|state| state.leader = leader);
-        }
-    }
-
-    pub(crate) fn view(&self) -> GroupView {
-        let view = self.view.lock().clone();
-        let serving = self.serving().filter(|_| !view.group_id.is_empty());
-        GroupView { epoch: serving.map_or(0, |it| it.context.driver.epoch().0), ..view }
-    }
-
-    /// Returns the current term and the leader's member id, if another member is the leader.
-    pub(super) fn other_leader(&self) -> Option<(u64, u64)> {
-        let view = self.view.lock();
-        let leader = view.members.iter().find(|member| member.role() == MemberRole::Leader)?;
-        (leader.id != view.responder_id).then_some((view.term, leader.id))
-    }
-
-    /// Returns the version of the group's membership, or 0 if this namenode is not in a group.
-    pub(super) fn membership_version(&self) -> u64 {
-        self.membership_version.load(Ordering::Relaxed)
-    }
-
-    /// Returns a counter that increases whenever the leader or the membership may have changed.
-    pub(super) fn changes(&self) -> u64 {
-        self.changes.load(Ordering::SeqCst)
-    }
-
-    /// Waits until [`changes`](Self::changes) is no longer `seen`. Cancel-safe.
-    pub(super) async fn changed_since(&self, seen: u64) {
-        let changed = self.changed.notified();
-        if self.changes() == seen {
-            changed.await;
-        }
-    }
-
-    /// Returns this namenode's services if it is serving, or else a `NotLeader` error with the leader's address. Waits
-    /// briefly if no leader is known.
-    pub(super) async fn leader(&self) -> Result<Arc<Serving>, FsError> {
-        let decided = async {
-            loop {
-                let seen = self.changes();
-                let leader = self.state.read().leader.clone();
-                match (self.serving(), leader) {
-                    (Some(serving), _) => return Ok(serving),
-                    (None, Some(leader)) => return Err(FsError::NotLeader { leader }),
-                    (None, None) => self.changed_since(seen).await,
-                }
-            }
-        };
-        let limit = if self.state.read().is_alone { Duration::from_hours(24) } else { HOLD };
-        match self.stopping.run_until_cancelled(timeout(limit, decided)).await {
-            Some(Ok(decided)) => decided,
-            Some(Err(_elapsed)) => Err(FsError::NotLeader { leader: String::new() }),
-            None => Err(match self.state.read().leader.clone() {
-                Some(leader) => FsError::NotLeader { leader },
-                None => FsError::Unavailable { why: "the namenode is stopping".to_owned() },
-            }),
-        }
-    }
-
-    /// Returns the error that redirects a caller to the current leader, which may be this namenode in a new term.
-    pub(super) async fn redirect(&self) -> FsError {
-        match self.leader().await {
-            Ok(_) => FsError::NotLeader { leader: self.own_address() },
-            Err(refusal) => refusal,
-        }
-    }
-
-    /// Reads this namenode's copy of the metadata. A follower's copy may lag, and a leader's may include uncommitted
-    /// changes. Returns `None` if there is no copy or the store fails.
-    pub(crate) fn peek<T>(
-        &self,
-        read: impl FnOnce(&dyn Tables) -> Result<T, StoreError>,
-    ) -> Option<T> {
-        match self.serving() {
-            Some(serving) => serving.context.driver.peek(|tables| Ok(read(tables)?)).0.ok(),
-            None => read(&*self.member()?.parts.store.read()).ok(),
-        }
-    }
-
-    /// Returns the addresses of all group members, with the leader's first. The members' external addresses come last.
-    pub(crate) fn namenodes(&self) -> Vec<String> {
-        let mut members = self.view.lock().members.clone();
-        members.sort_by_key(|member| member.role() != MemberRole::Leader);
-        let external = members.iter().map(|it| &it.external_address).filter(|it| !it.is_empty());
-        members.iter().map(|member| &member.address).chain(external).cloned().collect()
-    }
-
-    pub(crate) fn own_address(&self) -> String {
-        let view = self.view.lock();
-        let own = view.members.iter().find(|member| member.id == view.responder_id);
-        own.map(|own| own.address.clone()).unwrap_or_default()
-    }
-
-    pub(super) fn note_caller(&self, status: PeerStatus) {
-        let mut callers = self.callers.lock();
-        callers.retain(|known| known.address != status.address);
-        callers.truncate(MEMBERS_MAX);
-        callers.push_front(status);
-    }
-
-    /// Returns the addresses of the members of `identity`'s group that have contacted this namenode.
-    pub(crate) fn callers(&self, identity: &MemberIdentity) -> Vec<String> {
-        let callers = self.callers.lock();
-        let peers = callers.iter().filter(|status| status.group_id == identity.group.0[..]);
-        peers.map(|status| status.address.clone()).collect()
+    /// Returns this namenode's services if it is serving, or else the error of [`Role::leader`].
+    pub(in crate::rpc) async fn leader(&self) -> Result<Arc<Serving>, FsError> {
+        self.role.leader(|| self.serving()).await
     }
 }

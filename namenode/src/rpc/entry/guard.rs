@@ -22,15 +22,15 @@ use tonic::Status;
 use tonic::codegen::http::request::Parts;
 
 pub(crate) use self::entry::Entry;
-pub(crate) use self::keys::PresentedKey;
-pub(super) use self::keys::{Derivation, KnownKey};
-use super::Gate;
+pub(in crate::rpc) use self::keys::KnownKey;
+use crate::callers::{PresentedKey, User};
 use crate::engine::records::security;
 use crate::engine::tables::{StoreError, Tables};
+use crate::rpc::Gate;
 
 /// The callers that are allowed to make a call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Rule {
+pub(in crate::rpc) enum Rule {
     /// Any user or server.
     Anyone,
     /// Any user. The handler checks permissions.
@@ -99,27 +99,17 @@ pub(super) fn rule_of(service: &str, method: &str) -> Option<(Rule, bool)> {
     })
 }
 
-/// An authenticated user.
-#[derive(Debug, Clone)]
-pub(crate) struct User {
-    pub(crate) caller: Caller,
-    /// When the user's access key expires, in milliseconds since the Unix epoch, or 0 if it never expires.
-    pub(super) key_expires_ms: u64,
-    /// Whether the user presented a derived key, which cannot administer the cluster.
-    pub(super) has_token: bool,
-}
-
 /// An authenticated server.
 #[derive(Debug, Clone)]
-pub(super) struct Server(pub(super) ServerRecord);
+pub(in crate::rpc) struct Server(pub(in crate::rpc) ServerRecord);
 
 /// A valid join token that the caller presented: the server role that it grants, and its hash.
 #[derive(Debug, Clone)]
-pub(super) struct Invitation(pub(super) ServerRole, pub(super) Bytes);
+pub(in crate::rpc) struct Invitation(pub(in crate::rpc) ServerRole, pub(in crate::rpc) Bytes);
 
 /// Why a call is refused.
 #[derive(Debug)]
-pub(super) enum Refusal {
+pub(in crate::rpc) enum Refusal {
     /// The credentials are missing or unacceptable, regardless of the stored metadata.
     Certain(Status),
     /// The caller is not authorized according to this namenode's copy of the metadata, which may be out of date.
@@ -138,12 +128,16 @@ fn by_state(why: &str) -> Refusal {
 
 /// Checks the credentials of one call.
 pub(super) struct Guard<'a> {
-    pub(super) gate: &'a Gate,
-    pub(super) request: &'a mut Parts,
+    pub(in crate::rpc) gate: &'a Gate,
+    pub(in crate::rpc) request: &'a mut Parts,
 }
 
 impl Guard<'_> {
-    pub(super) fn check(mut self, rule: Rule, is_security_call: bool) -> Result<(), Refusal> {
+    pub(in crate::rpc) fn check(
+        mut self,
+        rule: Rule,
+        is_security_call: bool,
+    ) -> Result<(), Refusal> {
         let Some(session) = self.request.extensions.get::<Arc<Session>>().cloned() else {
             return self.check_plain(rule, is_security_call);
         };
@@ -171,7 +165,7 @@ impl Guard<'_> {
     }
 
     fn check_plain(&self, rule: Rule, is_security_call: bool) -> Result<(), Refusal> {
-        let security = &self.gate.security;
+        let security = &self.gate.role.security;
         if security.is_required() {
             return Err(certain(match rule {
                 Rule::Server(_) => {
@@ -206,7 +200,7 @@ impl Guard<'_> {
         &self,
         read: impl FnOnce(&dyn Tables) -> Result<T, StoreError>,
     ) -> Result<T, Refusal> {
-        self.gate.peek(read).ok_or(Refusal::NoState)
+        self.gate.role.peek(read).ok_or(Refusal::NoState)
     }
 
     fn key_owner(&mut self, session: &Session, what: &str) -> Result<&Caller, Refusal> {
@@ -276,7 +270,7 @@ impl Guard<'_> {
         // Accept a namenode whose key is not in this member's metadata yet. This member may be behind, and may have to
         // catch up from that same namenode to learn the key. Reject only revoked keys.
         let known =
-            self.gate.peek(|tables| security::server(tables, &certificate.key_id)).flatten();
+            self.gate.role.peek(|tables| security::server(tables, &certificate.key_id)).flatten();
         if known.is_some_and(|server| server.revoked) { Err(revoked()) } else { Ok(()) }
     }
 
@@ -298,7 +292,7 @@ impl Guard<'_> {
             .unwrap_or_default()
             .parse::<JoinToken>();
         let token = token.map_err(|bad| certain(&bad.to_string()))?;
-        let (hash, now_ms) = (token.secret.hash(), self.gate.security.seams.clock.wall_ms());
+        let (hash, now_ms) = (token.secret.hash(), self.gate.role.security.seams.clock.wall_ms());
         let is_valid = self.peek(|tables| {
             let tokens = security::get(tables)?.unwrap_or_default().join_tokens;
             // A join token stays valid after use until it expires, so that a server whose response was lost can retry.
@@ -317,7 +311,7 @@ impl Guard<'_> {
 }
 
 /// Explains that `what` needs an access key.
-pub(super) fn token_cannot(what: &str) -> String {
+pub(in crate::rpc) fn token_cannot(what: &str) -> String {
     format!("a token cannot {what}; use `doldam` with a credentials file")
 }
 

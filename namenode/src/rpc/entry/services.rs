@@ -29,17 +29,18 @@ use tonic::body::Body;
 use tonic::codegen::http::{Request, Response, Uri};
 use tonic::codegen::{BoxFuture, Service};
 
-use super::admin_service::AdminApi;
-use super::backup_service::BackupApi;
-use super::client_service::ClientApi;
-use super::datanode_service::DatanodeApi;
 use super::gate::Serving;
 use super::guard::Entry;
-use super::hadoop::HadoopApi;
-use super::member_service::MemberApi;
-use super::peer_service::PeerApi;
-use super::security_service::SecurityApi;
-use super::{Context, Gate, User};
+use crate::callers::User;
+use crate::rpc::admin::admin_service::AdminApi;
+use crate::rpc::admin::backup_service::BackupApi;
+use crate::rpc::admin::member_service::MemberApi;
+use crate::rpc::admin::security_service::SecurityApi;
+use crate::rpc::client::client_service::ClientApi;
+use crate::rpc::datanode::datanode_service::DatanodeApi;
+use crate::rpc::hadoop::HadoopApi;
+use crate::rpc::peer_service::PeerApi;
+use crate::rpc::{Context, Gate};
 
 pub(super) type Answer = BoxFuture<Response<Body>, Infallible>;
 
@@ -81,16 +82,16 @@ impl Serving {
             && epoch.to_str().ok().and_then(|text| text.parse().ok()) != Some(driver.epoch().0)
             && !request.uri().path().ends_with("/Hello")
         {
-            return refuse(FsError::NotLeader { leader: gate.own_address() }.into());
+            return refuse(FsError::NotLeader { leader: gate.role.own_address() }.into());
         }
-        let version = gate.membership_version();
+        let version = gate.role.membership_version();
         if version == 0 {
             return self.services.call(request);
         }
         if matches!(method_of(request.uri()), (CLIENT, method) if method != "Hello")
             && let Some(Peer(peer)) = request.extensions().get()
         {
-            gate.reach.note_served(peer);
+            gate.role.reach.note_served(peer);
         }
         let answer = self.services.call(request);
         Box::pin(async move {
@@ -208,10 +209,10 @@ fn fairly(
 }
 
 /// Splits a URI path such as `/doldam.v1.ClientService/Stat` into the service name and the method name.
-pub(super) fn method_of(uri: &Uri) -> (&str, &str) {
+pub(in crate::rpc) fn method_of(uri: &Uri) -> (&str, &str) {
     uri.path().strip_prefix('/').and_then(|path| path.split_once('/')).unwrap_or_default()
 }
 
-pub(super) fn refuse(status: Status) -> Answer {
+pub(in crate::rpc) fn refuse(status: Status) -> Answer {
     Box::pin(async { Ok(status.into_http()) })
 }

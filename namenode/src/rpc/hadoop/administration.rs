@@ -23,7 +23,7 @@ use crate::engine::cluster::Mode;
 use crate::engine::namespace::{NamespaceError, view};
 use crate::engine::records::security;
 use crate::engine::tables::Tables;
-use crate::rpc::fsck;
+use crate::rpc::admin::fsck;
 
 /// The maximum number of entries in one page of a list.
 const PAGE_ENTRIES: usize = 1000;

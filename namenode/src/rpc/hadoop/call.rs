@@ -18,7 +18,7 @@ use tokio::time::timeout;
 use super::{Forwarded, client_id, login};
 use crate::audit::Origin;
 use crate::callers::own_client_id;
-use crate::rpc::guard::token_cannot;
+use crate::rpc::entry::guard::token_cannot;
 use crate::rpc::{Context, Gate, Serving};
 
 /// How long a follower holds the call of a client that is cut off from the leader.
@@ -65,10 +65,10 @@ pub(super) async fn invoke(
                 None => Box::pin(await_leadership(gate, origin, request.as_ref())).await?,
             },
         };
-        if gate.security.is_required() && !origin.is_hadoop_login {
+        if gate.role.security.is_required() && !origin.is_hadoop_login {
             return Ok(Err(login::no_token()));
         }
-        let note_served = || gate.reach.note_served(&origin.client);
+        let note_served = || gate.role.reach.note_served(&origin.client);
         note_served();
         let Context { hadoop, .. } = &*serving.context;
         let invoked = serving.context.invoke(
@@ -99,7 +99,7 @@ pub(super) async fn invoke(
 
 fn check_health(gate: &Gate) -> Result<Bytes, Exception> {
     let message = "this namenode is not healthy; see its /health page";
-    if crate::health::is_healthy(gate) {
+    if crate::health::is_healthy(&gate.role) {
         Ok(Bytes::new())
     } else {
         Err(Exception::new(class::IO, message))
@@ -129,11 +129,11 @@ async fn await_leadership(
     origin: &Origin,
     request: Option<&RequestId>,
 ) -> Result<Arc<Serving>, FsError> {
-    let seen = gate.changes();
-    if let Some(((term, leader), request)) = gate.other_leader().zip(request)
-        && gate.reach.note_redirect(&origin.client, request, term, leader)
+    let seen = gate.role.changes();
+    if let Some(((term, leader), request)) = gate.role.other_leader().zip(request)
+        && gate.role.reach.note_redirect(&origin.client, request, term, leader)
     {
-        _ = timeout(HANDOVER_WAIT, gate.changed_since(seen)).await;
+        _ = timeout(HANDOVER_WAIT, gate.role.changed_since(seen)).await;
     }
     gate.leader().await
 }

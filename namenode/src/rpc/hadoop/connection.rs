@@ -30,9 +30,9 @@ use super::buffers::{Buffers, Queues};
 use super::call::invoke;
 use super::login::{self, Attempt, Login};
 use crate::audit::Origin;
-use crate::rpc::fairness::holder_for;
-use crate::rpc::{Entry, Gate, PresentedKey};
-use crate::security::until;
+use crate::callers::PresentedKey;
+use crate::rpc::entry::fairness::holder_for;
+use crate::rpc::{Entry, Gate};
 
 /// The maximum number of calls in progress on one connection. Further calls wait in the socket's buffer.
 const CALLS_MAX: usize = 128;
@@ -159,7 +159,7 @@ impl Connection {
                         return Err(io::ErrorKind::WriteZero.into());
                     }
                 }
-                () = self.gate.stopping.cancelled() => return Ok(()),
+                () = self.gate.role.stopping.cancelled() => return Ok(()),
                 read = self.reader.read_buf(input), if may_read => {
                     if read? == 0 {
                         return Ok(());
@@ -177,7 +177,7 @@ impl Connection {
     }
 
     fn is_stranger(&self) -> bool {
-        self.login.is_none() && self.gate.security.is_required()
+        self.login.is_none() && self.gate.role.security.is_required()
     }
 
     /// Ends the connection if its buffers exceed the user's share. The client then retries its calls.
@@ -214,7 +214,7 @@ impl Connection {
                     }
                 }
                 Some(Event::Negotiate) => {
-                    let security = &self.gate.security;
+                    let security = &self.gate.role.security;
                     self.nonce = security.is_secured().then(|| security.seams.random.next_id());
                     rpc::put_sasl_offer(self.nonce.as_ref(), &mut self.buffers.plain.output);
                 }
@@ -251,7 +251,9 @@ impl Connection {
         let (gate, login) = (Arc::clone(&self.gate), Arc::new(login));
         let watched = Arc::clone(&login);
         let revoked =
-            Box::pin(async move { until(&gate, || watched.origin(&gate).is_err()).await });
+            Box::pin(
+                async move { gate.role.security.until(|| watched.origin(&gate).is_err()).await },
+            );
         self.login = Some(LoggedIn { login, revoked, _connection: connection });
         Ok(())
     }
@@ -285,8 +287,8 @@ impl Connection {
             return Err(login::no_token());
         }
         let origin = self.origin.clone().expect("the context precedes all calls");
-        if self.gate.security.is_secured() {
-            self.gate.security.note_plain_caller(&origin.user, &origin.client);
+        if self.gate.role.security.is_secured() {
+            self.gate.role.security.note_plain_caller(&origin.user, &origin.client);
         }
         Ok(origin)
     }
@@ -348,7 +350,7 @@ impl Connection {
     /// Waits for the calls in progress, so that each is audited, then tries to send the remaining responses and closes
     /// the connection.
     async fn close(mut self) {
-        let stopping = self.gate.stopping.clone();
+        let stopping = self.gate.role.stopping.clone();
         let finishing = async {
             while let Some(finished) = self.calls.next().await {
                 _ = self.respond(finished); // The connection closes either way.

@@ -15,8 +15,8 @@ use super::tokens::Purpose;
 use super::{Invocation, Reply, invalid};
 use crate::engine::cluster::{Cluster, Mode};
 use crate::engine::namespace::view::Block;
-use crate::rpc::locate::best_first;
-use crate::rpc::rebuilders::add_rebuilders;
+use crate::rpc::client::locate::best_first;
+use crate::rpc::client::rebuilders::add_rebuilders;
 
 /// The IP addresses from which datanodes registered. A Hadoop client does not send its host name, so its IP address is
 /// compared with these to find nearby datanodes.

@@ -11,8 +11,9 @@ use doldam_proto::security::derived_key::Claim;
 use doldam_proto::wire::Caller;
 
 use crate::audit::Origin;
-use crate::rpc::guard::{KnownKey, Refusal};
-use crate::rpc::{Gate, PresentedKey};
+use crate::callers::PresentedKey;
+use crate::rpc::Gate;
+use crate::rpc::entry::guard::{KnownKey, Refusal};
 
 const NEW_TOKEN: &str = "run `doldam admin hadoop-conf --with-token --output DIR`, and set HADOOP_CONF_DIR=DIR and \
                          HADOOP_TOKEN_FILE_LOCATION=DIR/token";

@@ -18,7 +18,7 @@ use super::{Invocation, Refusal, Reply, invalid};
 use crate::engine::membership::ACL_FEATURE_LEVEL;
 use crate::engine::namespace::view::{self, WriteView};
 use crate::engine::placement::favoured::Favoured;
-use crate::rpc::write::placement::{BlockToPlace, check_placement_fields};
+use crate::rpc::client::write::placement::{BlockToPlace, check_placement_fields};
 use crate::rpc::wrong_outcome;
 
 impl Invocation<'_> {

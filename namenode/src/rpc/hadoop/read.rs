@@ -15,7 +15,7 @@ use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::access::{self, Operation};
 use crate::engine::namespace::view::{self, Block, DirectoryDetails};
 use crate::engine::tables::Tables;
-use crate::rpc::catch_up::{IfUnknown, OpenFiles};
+use crate::rpc::client::catch_up::{IfUnknown, OpenFiles};
 
 /// The maximum number of blocks in one response. Some clients request all blocks of a file when they open it.
 const BLOCKS_MAX: usize = 1 << 16;

@@ -17,7 +17,7 @@ use crate::callers::own_client_id;
 use crate::engine::fan_out::{Report, Stage};
 use crate::engine::namespace::view;
 use crate::metrics::Method;
-use crate::rpc::guard::Server;
+use crate::rpc::entry::guard::Server;
 use crate::rpc::{Context, wrong_outcome};
 
 /// Implements the gRPC `HadoopService`.
@@ -81,7 +81,7 @@ impl Context {
     /// Returns the id of the calling datanode, if the cluster requires credentials.
     fn checked_sender<Q>(&self, request: &Request<Q>) -> Option<u32> {
         let server = request.extensions().get::<Server>();
-        server.filter(|_| self.gate.security.is_required()).map(|server| server.0.node_id)
+        server.filter(|_| self.gate.role.security.is_required()).map(|server| server.0.node_id)
     }
 
     /// Registers a pipeline. If the client's token is signed, exchanges it for a write token for that pipeline.

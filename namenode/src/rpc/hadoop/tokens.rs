@@ -13,7 +13,7 @@ use prost::Message;
 
 use super::{Invocation, Reply};
 use crate::rpc::Context;
-use crate::rpc::tokens::claims;
+use crate::rpc::client::tokens::claims;
 
 /// What a block token is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -89,7 +89,7 @@ impl Invocation<'_> {
         _: wire::Empty,
     ) -> Reply<wire::EncryptionKeyResponse> {
         let Some(token) = self.login else { return Ok(wire::EncryptionKeyResponse { key: None }) };
-        let keys = self.context.gate.security.block_keys();
+        let keys = self.context.gate.role.security.block_keys();
         let why = "this namenode has not loaded the block key yet".to_owned();
         // Only the part that all datanodes share is used, so the node does not matter.
         let key = keys.last().ok_or(FsError::Unavailable { why })?.for_node(NodeId(1));

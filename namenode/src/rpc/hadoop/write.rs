@@ -23,9 +23,9 @@ use super::{
 use crate::engine::cluster::capacity::Writer;
 use crate::engine::namespace::access::Operation;
 use crate::engine::namespace::view;
-use crate::rpc::catch_up::IfUnknown;
-use crate::rpc::write::append::{ATTEMPTS_MAX, is_outdated};
-use crate::rpc::write::placement::BlockToPlace;
+use crate::rpc::client::catch_up::IfUnknown;
+use crate::rpc::client::write::append::{ATTEMPTS_MAX, is_outdated};
+use crate::rpc::client::write::placement::BlockToPlace;
 use crate::rpc::{check_text, wrong_outcome};
 
 const CREATE: u32 = 0x01;

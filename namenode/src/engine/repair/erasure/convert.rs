@@ -26,10 +26,10 @@ use crate::engine::namespace::view::{self, Stripe};
 use crate::engine::placement::SeededRng;
 use crate::engine::records::{meta, stripes};
 use crate::engine::repair::copy::task::CopyReason;
+use crate::engine::repair::replica_probe::{self, Step as Probed};
 use crate::engine::repair::replica_set::verifications::Priority;
 use crate::engine::repair::{Action, OrderEnd, PlannerContext, ProposalEnd, RepairPlanner};
 use crate::engine::tables::StoreError;
-use crate::replica_probe::{self, Step as Probed};
 
 /// The interval between two rounds over the changing stripes.
 pub(super) const ROUND_EVERY: Duration = Duration::from_millis(20);

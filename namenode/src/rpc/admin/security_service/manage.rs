@@ -58,7 +58,8 @@ impl Context {
         caller: Caller,
         request: wire::ManageRequest,
     ) -> Result<wire::ManageResponse, FsError> {
-        let ((asked, _), security) = (request_of(caller, request.request)?, &self.gate.security);
+        let ((asked, _), security) =
+            (request_of(caller, request.request)?, &self.gate.role.security);
         // Skip the change if this request was already applied. A retry must not wait for server reports again, or fail
         // because the first attempt already revoked a server.
         let record = if self.driver.read(|tables| Ok(was_applied(tables, &asked.request)?)).await? {
@@ -84,11 +85,11 @@ impl Context {
         let roots = authority::roots(&record.secrets.unwrap_or_default());
         let pin =
             roots.last().and_then(|root| pin_of(root)).map(Vec::from).unwrap_or_default().into();
-        Ok(wire::ManageResponse { roots, pin, namenodes: self.gate.namenodes() })
+        Ok(wire::ManageResponse { roots, pin, namenodes: self.gate.role.namenodes() })
     }
 
     async fn prepare(&self, action: Action) -> Result<Command, FsError> {
-        let security = &self.gate.security;
+        let security = &self.gate.role.security;
         let secrets = security.record(&self.driver).await?.secrets.unwrap_or_default();
         let authority = security.authority(self.driver.cluster_id());
         Ok(match action {
@@ -178,7 +179,7 @@ impl Context {
         };
         let found: Vec<ServerRecord> =
             self.enrolled_servers().await?.into_iter().filter(is_named).collect();
-        let own_key = self.gate.security.identity.public_key().await.ok();
+        let own_key = self.gate.role.security.identity.public_key().await.ok();
         match &found[..] {
             [] => Err(refuse(
                 "server",

@@ -4,19 +4,19 @@
 
 use std::time::Duration;
 
-use doldam_proto::FsError;
 use doldam_proto::error::status::unauthenticated;
 use doldam_proto::security::derived_key::Claim;
 use doldam_proto::security::s3_key::S3KeyId;
-use doldam_proto::wire;
+use doldam_proto::{FsError, wire};
 use doldam_runtime::security::signature::{Verdict, verify};
 use tonic::{Extensions, Request, Response, Status};
 
-use super::super::Context;
-use super::super::guard::{KnownKey, PresentedKey, Refusal};
+use crate::callers::PresentedKey;
 use crate::engine::membership::OBJECT_FEATURE_LEVEL;
 use crate::engine::records::security;
 use crate::metrics::Method;
+use crate::rpc::Context;
+use crate::rpc::entry::guard::{KnownKey, Refusal};
 use crate::security::authority;
 
 /// How long a gateway may act for a user after a signature. One upload or download must end within this time.
@@ -35,7 +35,7 @@ impl Context {
     async fn credential_key(&self) -> Result<doldam_proto::security::Secret, FsError> {
         self.driver.require_level(OBJECT_FEATURE_LEVEL, "S3")?;
         let secrets = self.secrets_for_tokens().await?;
-        Ok(authority::credential_key(&self.gate.security.keyring, &secrets)?
+        Ok(authority::credential_key(&self.gate.role.security.keyring, &secrets)?
             .expect("the secrets include it"))
     }
 
@@ -62,7 +62,7 @@ impl Context {
             Ok(SignIn::Refused(status)) | Err(status) => (Err(status.clone()), Some(status)),
         };
         if failure.as_ref().is_some_and(|status| status.code() == tonic::Code::Unauthenticated) {
-            self.gate.security.refusals.inc();
+            self.gate.role.security.refusals.inc();
         }
         if let Some(audit) = &self.audit {
             audit.end(audit.begin(Method::SignIn, &metadata, &extensions, &[]), failure.as_ref());

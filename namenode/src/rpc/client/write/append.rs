@@ -1,18 +1,17 @@
 //! Reopens a closed file to append to it or truncate it.
 
-use doldam_proto::FsError;
 use doldam_proto::id::{BlockId, InodeId};
 use doldam_proto::path::FsPath;
-use doldam_proto::wire;
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::{AppendCommand, AppendOutcome, OpenTail, outcome};
+use doldam_proto::{FsError, wire};
 
 use super::placement::{BlockToPlace, check_placement_fields};
 use crate::engine::cluster::capacity::Writer;
 use crate::engine::namespace::access::{self, Operation, Protocol};
 use crate::engine::namespace::view::{self, Tail};
-use crate::rpc::locate::{best_first, located};
-use crate::rpc::tokens::token_user;
+use crate::rpc::client::locate::{best_first, located};
+use crate::rpc::client::tokens::token_user;
 use crate::rpc::{Context, check_text, request_of, wrong_outcome};
 
 /// The maximum number of attempts to open a file whose last block keeps changing concurrently.

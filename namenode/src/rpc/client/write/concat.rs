@@ -2,8 +2,7 @@
 
 use doldam_proto::FsError;
 use doldam_proto::wire::command::Change;
-use doldam_proto::wire::outcome;
-use doldam_proto::wire::{self, Caller};
+use doldam_proto::wire::{self, Caller, outcome};
 
 use crate::rpc::{Context, request_of, wrong_outcome};
 

@@ -1,15 +1,14 @@
 //! Pipeline recovery: chooses replacement datanodes and a new generation stamp for a block.
 
-use doldam_proto::FsError;
 use doldam_proto::id::{BlockId, InodeId, NodeId};
 use doldam_proto::limits::REPLICATION_MAX;
-use doldam_proto::wire;
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::outcome;
+use doldam_proto::{FsError, wire};
 
 use super::placement::{BlockToPlace, check_placement_fields};
 use crate::engine::namespace::view::{self, WriteView, WritingBlock};
-use crate::rpc::tokens::token_user;
+use crate::rpc::client::tokens::token_user;
 use crate::rpc::{Context, request_of, wrong_outcome};
 
 impl Context {

@@ -2,9 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use doldam_proto::FsError;
 use doldam_proto::id::{BlockId, InodeId, NodeId};
-use doldam_proto::wire;
+use doldam_proto::{FsError, wire};
 use doldam_runtime::planted::{Safeguard, is_off};
 use tokio::time::timeout;
 

@@ -12,10 +12,11 @@ use tonic::codegen::http::Request;
 use tonic::codegen::http::request::Parts;
 use tonic::metadata::MetadataMap;
 
-use super::{Guard, Refusal, User, rule_of};
+use super::{Guard, Refusal, rule_of};
 use crate::audit::{AuditLog, AuditedCall, Origin};
+use crate::callers::User;
 use crate::rpc::Gate;
-use crate::rpc::services::{Answer, method_of, refuse};
+use crate::rpc::entry::services::{Answer, method_of, refuse};
 
 /// The maximum number of unauthenticated calls audited per second, so that they cannot flood the audit log. Further
 /// refusals are only counted in a metric.
@@ -60,7 +61,8 @@ impl Entry {
     ) -> Answer {
         let (service, method) = method_of(request.uri());
         let is_security_call = service.ends_with(".SecurityService");
-        if !self.gate.security.is_secured() && request.extensions().get::<Arc<Session>>().is_none()
+        if !self.gate.role.security.is_secured()
+            && request.extensions().get::<Arc<Session>>().is_none()
         {
             if is_security_call {
                 let why = "it is not secured; start its namenode with --secure".to_owned();
@@ -115,7 +117,7 @@ impl Entry {
             }
             (Refusal::ByState(_) | Refusal::NoState, _) => {
                 let redirect =
-                    tokio::time::timeout(Duration::from_secs(2), self.gate.redirect()).await;
+                    tokio::time::timeout(Duration::from_secs(2), self.gate.role.redirect()).await;
                 let why = "the namenode is starting".to_owned();
                 return redirect.unwrap_or(FsError::Unavailable { why }).into();
             }
@@ -140,9 +142,9 @@ impl Entry {
 
     /// Counts a refused unauthenticated call. Returns whether the rate limit allows auditing it.
     fn count_unauthenticated(&self) -> bool {
-        self.gate.security.refusals.inc();
+        self.gate.role.security.refusals.inc();
         let (second, mut audited) =
-            (self.gate.security.seams.clock.now().as_secs(), self.audited.lock());
+            (self.gate.role.security.seams.clock.now().as_secs(), self.audited.lock());
         *audited = (second, if audited.0 == second { audited.1.saturating_add(1) } else { 1 });
         audited.1 <= AUDITED_PER_SECOND
     }

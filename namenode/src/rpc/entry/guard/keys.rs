@@ -1,32 +1,14 @@
 //! Checks access keys, and the keys that are derived from them, against this namenode's copy of the metadata.
 
 use doldam_proto::security::AccessKey;
-use doldam_proto::security::derived_key::{Claim, KEY_ID_BYTES};
+use doldam_proto::security::derived_key::Claim;
 use doldam_proto::wire::{Caller, KeyRecord, UserRecord};
 
-use super::{Refusal, User, by_state};
+use super::{Refusal, by_state};
+use crate::callers::{Derivation, PresentedKey, User};
 use crate::engine::records::security;
 use crate::rpc::Gate;
 use crate::security::authority;
-
-/// The access key that a call presented, whether or not it is valid.
-#[derive(Debug, Clone)]
-pub(crate) struct PresentedKey {
-    pub(crate) user: String,
-    /// For a genuine derived key, the hash of its access key.
-    pub(crate) hash: blake3::Hash,
-    pub(crate) derivation: Option<Derivation>,
-}
-
-/// The facts about a genuine derived key, at the time when it was checked.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Derivation {
-    pub(in crate::rpc) key_id: [u8; KEY_ID_BYTES],
-    pub(in crate::rpc) expires_ms: u64,
-    pub(in crate::rpc) allows_hadoop_tokens: bool,
-    /// The serial number of the latest revocation of datanode logins.
-    pub(in crate::rpc) serial: u64,
-}
 
 /// A genuine key. It may have expired, and its user may be disabled.
 pub(in crate::rpc) struct KnownKey {
@@ -38,7 +20,8 @@ pub(in crate::rpc) struct KnownKey {
 impl KnownKey {
     /// Looks up an access key or a derived key. Returns `None` if it is neither.
     pub(in crate::rpc) fn find(gate: &Gate, key: &AccessKey) -> Result<Option<Self>, Refusal> {
-        let user = gate.peek(|tables| security::user(tables, &key.user)).ok_or(Refusal::NoState)?;
+        let user =
+            gate.role.peek(|tables| security::user(tables, &key.user)).ok_or(Refusal::NoState)?;
         let (Some(user), hash) = (user, key.secret.hash()) else { return Ok(None) };
         if let Some(stored) = user.keys.iter().find(|it| hash == it.hash[..]).cloned() {
             return Ok(Some(Self { user, stored, derivation: None }));
@@ -59,7 +42,7 @@ impl KnownKey {
         claim: &Claim,
     ) -> Result<Option<(AccessKey, Self)>, Refusal> {
         let user =
-            gate.peek(|tables| security::user(tables, &claim.user)).ok_or(Refusal::NoState)?;
+            gate.role.peek(|tables| security::user(tables, &claim.user)).ok_or(Refusal::NoState)?;
         user.map_or(Ok(None), |user| Self::derive_for(gate, user, claim))
     }
 
@@ -71,9 +54,9 @@ impl KnownKey {
         let Some(Self { user, stored, .. }) = Self::with_id(user, &claim.key_id) else {
             return Ok(None);
         };
-        let record = gate.peek(security::get).ok_or(Refusal::NoState)?.unwrap_or_default();
+        let record = gate.role.peek(security::get).ok_or(Refusal::NoState)?.unwrap_or_default();
         let secrets = record.secrets.unwrap_or_default();
-        let signer = authority::credential_key(&gate.security.keyring, &secrets);
+        let signer = authority::credential_key(&gate.role.security.keyring, &secrets);
         let Some(signer) = signer.map_err(|_| Refusal::NoState)? else { return Ok(None) };
         let derivation = Some(Derivation {
             key_id: claim.key_id,
@@ -91,7 +74,7 @@ impl KnownKey {
 
     /// Returns the key's user, unless the key has expired or the user is disabled.
     pub(in crate::rpc) fn admit(self, gate: &Gate) -> Result<User, Refusal> {
-        let (now_ms, name) = (gate.security.seams.clock.wall_ms(), &self.user.name);
+        let (now_ms, name) = (gate.role.security.seams.clock.wall_ms(), &self.user.name);
         if (1..=now_ms).contains(&self.stored.expires_ms) {
             return Err(by_state(&format!("the access key of {name} has expired")));
         }

@@ -1,0 +1,14 @@
+//! The handlers of the calls that administrators make.
+
+pub(super) mod admin_service;
+pub(super) mod backup_service;
+pub(super) mod disks;
+pub(super) mod explain;
+pub(super) mod fsck;
+pub(super) mod managed;
+pub(super) mod member_service;
+pub(super) mod node_mode;
+pub(super) mod open_files;
+pub(super) mod repair;
+pub(super) mod retirement;
+pub(super) mod security_service;

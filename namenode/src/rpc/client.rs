@@ -1,0 +1,17 @@
+//! The handlers of the calls that clients and gateways make.
+
+pub(super) mod attributes;
+pub(super) mod batch;
+pub(super) mod catch_up;
+pub(super) mod client_service;
+pub(super) mod erasure;
+pub(super) mod locate;
+pub(super) mod objects;
+pub(super) mod policy;
+pub(super) mod rebuilders;
+pub(super) mod snapshot;
+pub(super) mod subtree;
+pub(super) mod tokens;
+pub(super) mod trash;
+pub(super) mod user_quotas;
+pub(super) mod write;

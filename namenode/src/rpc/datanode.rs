@@ -1,0 +1,6 @@
+//! The handlers of the calls that datanodes make.
+
+pub(super) mod admission;
+pub(super) mod datanode_service;
+pub(super) mod heartbeat;
+pub(super) mod restore_guard;
