@@ -17,7 +17,7 @@ use futures::future::BoxFuture;
 use crate::client::{Client, parse};
 use crate::compose::copy::permissions_of_copy;
 use crate::error::ClientError;
-use crate::metadata::{FirstBlock, bad_answer, method};
+use crate::metadata::{FirstBlock, NewFile, bad_answer, method};
 use crate::read::open_file::OpenFile;
 use crate::read::reader::FileReader;
 use crate::write::create::WriteOptions;
@@ -65,7 +65,7 @@ impl Client {
             let options =
                 WriteOptions { permissions: object.permissions, ..WriteOptions::default() };
             let (mut write, first) =
-                self.start_object(object, (options, Bytes::new()), first).await?;
+                self.start_object(object, options, Bytes::new(), first).await?;
             let end = Arc::clone(write.object_end.insert(Arc::default()));
             Ok(ObjectWriter {
                 file: FileWriter::create(write, first, self.config().retained_bytes_max),
@@ -78,7 +78,8 @@ impl Client {
     async fn start_object(
         &self,
         object: &NewObject,
-        (options, upload_id): (WriteOptions, Bytes),
+        options: WriteOptions,
+        upload_id: Bytes,
         first: FirstBlock,
     ) -> Result<(OpenWrite, Option<doldam_proto::block::AllocatedBlock>), ClientError> {
         let path = ObjectPath::of(&object.name)?.path;
@@ -88,7 +89,8 @@ impl Client {
         let start = ObjectStart { bucket: object.name.bucket.clone(), conditions, upload_id };
         let replaced =
             path.name().filter(|_| object.permissions.is_none()).unwrap_or_default().to_owned();
-        OpenWrite::create_with(self.inner(), path, (&options, &replaced, Some(&start)), first).await
+        let file = NewFile { options: &options, replaced_name: &replaced, object: Some(&start) };
+        OpenWrite::create_with(self.inner(), path, file, first).await
     }
 
     /// Starts writing a part of a multipart upload. Also returns the kind of checksum that the upload requires.

@@ -60,7 +60,7 @@ pub(crate) enum LinkEvent {
     Orders(u64, Vec<Order>),
     /// A command to derive blocks of a stripe, with its epoch and id, and its timeout. It bypasses the scheduler,
     /// because [`OrderKind`] cannot gain a variant. The namenode never sends it twice.
-    Derive((u64, u64), Duration, wire::DeriveOrder),
+    Derive(u64, u64, Duration, wire::DeriveOrder),
 }
 
 /// The result of a finished datanode command.
@@ -145,7 +145,7 @@ impl Driver {
                 event = self.events.recv() => match event {
                     Some(LinkEvent::Registered(epoch)) => self.registered(epoch),
                     Some(LinkEvent::Retired) => self.registered(NO_EPOCH),
-                    Some(LinkEvent::Derive(id, timeout, order)) => self.derive(id, timeout, order),
+                    Some(LinkEvent::Derive(epoch, id, timeout, order)) => self.derive(epoch, id, timeout, order),
                     Some(LinkEvent::Orders(epoch, orders)) => {
                         self.book.received(self.node.seams.clock.now(), epoch, orders);
                     }
@@ -169,7 +169,7 @@ impl Driver {
         std::mem::replace(&mut self.deriving, (epoch, CancellationToken::new())).1.cancel();
     }
 
-    fn derive(&self, (epoch, id): (u64, u64), timeout: Duration, order: wire::DeriveOrder) {
+    fn derive(&self, epoch: u64, id: u64, timeout: Duration, order: wire::DeriveOrder) {
         if epoch != self.deriving.0 {
             return;
         }

@@ -72,7 +72,8 @@ impl Stripe {
         self.data_blocks..self.members.len()
     }
 
-    pub(crate) fn replica(&self, (position, replica): Source) -> &NodeAddress {
+    pub(crate) fn replica(&self, source: Source) -> &NodeAddress {
+        let (position, replica) = source;
         &self.members[position].replicas[replica]
     }
 }

@@ -93,7 +93,8 @@ impl Control {
     pub(crate) fn new(
         driver: Driver,
         cluster_state: Arc<ClusterState>,
-        (messages, questions): (mpsc::Receiver<NodeMessage>, mpsc::Receiver<RepairQuery>),
+        messages: mpsc::Receiver<NodeMessage>,
+        questions: mpsc::Receiver<RepairQuery>,
         limits: RepairLimits,
         periodic: PeriodicTasks,
         seed: u64,
@@ -291,7 +292,8 @@ impl Control {
         self.wanted.extend(self.periodic.tick(now, &self.driver, &self.cluster_state));
     }
 
-    fn take_proposed(&mut self, (change, outcome): Proposed, events: &mut Vec<Event>) {
+    fn take_proposed(&mut self, proposed: Proposed, events: &mut Vec<Event>) {
+        let (change, outcome) = proposed;
         if let (Change::FinishRecovery(closed), Ok(_)) = (&change, &outcome) {
             let length = closed.block.as_ref().map_or(0, |block| block.length);
             info!(inode = closed.inode_id, length, "closed an abandoned file");

@@ -187,22 +187,24 @@ pub async fn run_with_options(
     tasks: &BackgroundTasks,
     routes: Option<Router>,
 ) -> Result<NamenodeHandle, NamenodeError> {
-    start_boxed((config, options), seams, tasks, routes).await
+    start_boxed(config, options, seams, tasks, routes).await
 }
 
 /// Starts the namenode through a boxed future, so that its code is compiled only in this crate. An `async fn` would be
 /// compiled in each crate that awaits it, together with all tasks that it spawns.
 fn start_boxed(
-    settings: (NamenodeConfig, NamenodeOptions),
+    config: NamenodeConfig,
+    options: NamenodeOptions,
     seams: Seams,
     tasks: &BackgroundTasks,
     routes: Option<Router>,
 ) -> BoxFuture<'_, Result<NamenodeHandle, NamenodeError>> {
-    Box::pin(start(settings, seams, tasks, routes))
+    Box::pin(start(config, options, seams, tasks, routes))
 }
 
 async fn start(
-    (config, options): (NamenodeConfig, NamenodeOptions),
+    config: NamenodeConfig,
+    options: NamenodeOptions,
     seams: Seams,
     tasks: &BackgroundTasks,
     routes: Option<Router>,

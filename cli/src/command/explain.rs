@@ -111,14 +111,14 @@ async fn explain(
         return Err(CommandError::request(what, "blocks are numbered from 0"));
     }
     if !session.output.is_json() {
-        session.output.text(&headline(path, (&file, erasure.as_ref()), count))?;
+        session.output.text(&headline(path, &file, erasure.as_ref(), count))?;
     }
     let inode = file.status.inode;
-    next += print(session, path, (file, erasure))?;
+    next += print(session, path, file, erasure)?;
     while args.all && next < count {
         let (file, erasure) = ask(client, path, next, PAGE_BLOCKS).await?;
         check_same(path, inode, &file)?;
-        next += print(session, path, (file, erasure))?;
+        next += print(session, path, file, erasure)?;
     }
     if args.block.is_none() && next < count && !session.output.is_json() {
         let more = counted(u64::from(count - next), "more block", "more blocks");
@@ -154,7 +154,8 @@ fn check_same(path: &str, inode: InodeId, file: &ExplainedFile) -> Result<(), Co
 fn print(
     session: &mut Session,
     path: &str,
-    (file, erasure): (ExplainedFile, Option<FileErasure>),
+    file: ExplainedFile,
+    erasure: Option<FileErasure>,
 ) -> Result<u32, CommandError> {
     let (stripes, why) = erasure.map(|it| (it.stripes, it.why_replicated)).unwrap_or_default();
     let (mut shown, mut printed) = (None, 0);
@@ -180,11 +181,7 @@ fn block_count(file: &ExplainedFile) -> u32 {
     u32::try_from(count).unwrap_or(u32::MAX)
 }
 
-fn headline(
-    path: &str,
-    (file, erasure): (&ExplainedFile, Option<&FileErasure>),
-    count: u32,
-) -> String {
+fn headline(path: &str, file: &ExplainedFile, erasure: Option<&FileErasure>, count: u32) -> String {
     let status = &file.status;
     let blocks = counted(u64::from(count), "block", "blocks");
     let replicas = counted(u64::from(status.replication), "replica", "replicas");

@@ -305,7 +305,8 @@ async fn start(
     s3::serve(
         session,
         listener,
-        (&namenode, Arc::clone(&cluster.identity)),
+        &namenode,
+        Arc::clone(&cluster.identity),
         cluster.namenodes.clone(),
         tasks,
     )?;

@@ -215,7 +215,7 @@ pub(crate) async fn run(session: &mut Session, args: PutArgs) -> CommandResult {
             Ok(())
         },
     ));
-    let finish = async |directory| store.finish(directory).await;
+    let finish = async |(target, kept)| store.finish(target, kept).await;
     outcomes.add(preserve::finish_beside(transferred, filling, &messages, &finish).await?);
     session.progress.finish();
     session.shortfalls.warn(&messages);
@@ -394,10 +394,7 @@ impl Store {
     }
 
     /// Sets a directory's preserved attributes, after all its contents are uploaded.
-    async fn finish(
-        &self,
-        (target, kept): (FsPath, PreservedAttributes),
-    ) -> Result<(), CommandError> {
+    async fn finish(&self, target: FsPath, kept: PreservedAttributes) -> Result<(), CommandError> {
         let now = self.client.stat(&target).await;
         let now = now.map_err(CommandError::cluster("stat", &target))?;
         kept.set_in_cluster(&self.client, &target, &now).await

@@ -129,7 +129,8 @@ async fn watch(session: &mut Session, client: &Client, every: Duration) -> Comma
                 Some(error.one_line())
             }
         };
-        let shown = frame(last.as_ref(), trouble.as_deref(), Screen::size(), colors);
+        let (height, width) = Screen::size();
+        let shown = frame(last.as_ref(), trouble.as_deref(), height, width, colors);
         session.output.bytes(shown.as_bytes())?;
         session.output.flush()?;
         sleep(every).await;

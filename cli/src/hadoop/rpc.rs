@@ -64,7 +64,8 @@ impl Namenodes {
         addresses: Vec<String>,
         user: String,
         seams: Seams,
-        (connect_timeout, call_timeout): (Duration, Duration),
+        connect_timeout: Duration,
+        call_timeout: Duration,
     ) -> Self {
         let (active, idle, outage) = (Cell::default(), RefCell::default(), RefCell::default());
         Self { addresses, user, seams, connect_timeout, call_timeout, active, idle, outage }

@@ -57,7 +57,7 @@ impl Gateway<'_> {
         )?;
         let identity = match (self.dir, self.join_token.read(None, self.dir.cloned().as_slice())?) {
             (Some(dir), token) => Some(
-                enroll(session, dir, token, (&address, &self.names.certificate_names()), tasks)
+                enroll(session, dir, token, &address, &self.names.certificate_names(), tasks)
                     .await?,
             ),
             (None, Some(_)) => {
@@ -132,7 +132,8 @@ async fn enroll(
     session: &Session,
     dir: &Path,
     token: Option<JoinToken>,
-    (address, names): (&str, &[String]),
+    address: &str,
+    names: &[String],
     tasks: &BackgroundTasks,
 ) -> Result<Arc<Identity>, CommandError> {
     let (disk, net) = (&session.seams.disk, &session.seams.net);

@@ -98,7 +98,7 @@ pub(crate) fn copy(
         check_options(&create)?;
         let replaced = target.name().filter(|_| options.overwrite).unwrap_or_default().to_owned();
         let (mut write, _) =
-            OpenWrite::create_replacing(inner, target, (&create, &replaced), FirstBlock::Later)
+            OpenWrite::create_replacing(inner, target, &create, &replaced, FirstBlock::Later)
                 .await?;
         let span = request_span(&write.trace, "copy file");
         let copied = copy_blocks(&mut write, file, &options).instrument(span).await;

@@ -111,11 +111,20 @@ pub(super) fn status(status: Option<wire::FileStatus>) -> Result<FileStatus, Cli
     Ok(status.ok_or_else(|| bad_answer("a response without a status"))?.try_into()?)
 }
 
+/// What a `create` call creates.
+#[derive(Clone, Copy)]
+pub(crate) struct NewFile<'a> {
+    pub(crate) options: &'a WriteOptions,
+    /// The name of the file that it is to replace, or empty.
+    pub(crate) replaced_name: &'a str,
+    pub(crate) object: Option<&'a wire::ObjectStart>,
+}
+
 impl Metadata {
     pub(crate) async fn create(
         &self,
         path: &FsPath,
-        (options, replaced_name, object): (&WriteOptions, &str, Option<&wire::ObjectStart>),
+        NewFile { options, replaced_name, object }: NewFile<'_>,
         first: FirstBlock,
         excluded: &[NodeId],
         trace: &TraceId,
@@ -224,7 +233,8 @@ impl Metadata {
     pub(crate) async fn complete(
         &self,
         inode: InodeId,
-        (length, commits): (u64, Vec<BlockCommit>),
+        length: u64,
+        commits: Vec<BlockCommit>,
         object: Option<wire::ObjectEnd>,
         trace: &TraceId,
     ) -> Result<(FileStatus, u32), ClientError> {

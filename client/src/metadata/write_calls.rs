@@ -119,7 +119,8 @@ impl Metadata {
         inode: InodeId,
         target: &FileStatus,
         sources: &[FileStatus],
-        (length, commits): (u64, Vec<BlockCommit>),
+        length: u64,
+        commits: Vec<BlockCommit>,
         trace: &TraceId,
     ) -> Result<(FileStatus, u32), ClientError> {
         let guard = self.requests.begin();

@@ -35,7 +35,7 @@ impl Client {
                 ..WriteOptions::default()
             };
             let (mut write, _) =
-                self.start_object(object, (options, Bytes::new()), FirstBlock::Later).await?;
+                self.start_object(object, options, Bytes::new(), FirstBlock::Later).await?;
             write.object_end = Some(Arc::new(OnceLock::from(end)));
             let options = CopyOptions { parallel: PARALLEL, ..CopyOptions::default() };
             let copied = copy_blocks(&mut write, source.file(), &options).await;
@@ -50,9 +50,10 @@ impl Client {
     pub fn complete_upload<'a>(
         &'a self,
         object: &'a NewObject,
-        (upload, parts): (&'a UploadStatus, &'a [PartStatus]),
+        listed: (&'a UploadStatus, &'a [PartStatus]),
         mut end: ObjectEnd,
     ) -> Call<'a, FileStatus> {
+        let (upload, parts) = listed;
         Box::pin(async move {
             let block_bytes = block_bytes_for(parts, upload.block_bytes);
             let options = WriteOptions {
@@ -62,7 +63,7 @@ impl Client {
                 ..WriteOptions::default()
             };
             let (mut write, _) = self
-                .start_object(object, (options, upload.upload_id.clone()), FirstBlock::Later)
+                .start_object(object, options, upload.upload_id.clone(), FirstBlock::Later)
                 .await?;
             let source = |(part, is_adopted): (&PartStatus, bool)| {
                 if is_adopted {

@@ -114,7 +114,8 @@ impl BlockStore {
     /// Puts the directory `path` into service, and formats it for `identity` if it is new. Performs blocking I/O.
     pub(crate) fn add_volume(
         &self,
-        (path, origin): (PathBuf, Origin),
+        path: PathBuf,
+        origin: Origin,
         identity: &FolderIdentity,
         config: &DatanodeConfig,
         seams: &Seams,

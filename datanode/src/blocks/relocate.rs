@@ -63,7 +63,7 @@ impl BlockStore {
                 self.choose_volume(packed.iter().map(|(_, it)| it.length).sum())?;
             for ((key, old), slot) in packed.into_iter().zip(target.pack(records)?) {
                 let new = Replica { volume: target.index(), packed: Some(slot), ..old };
-                self.switch(key, (old, new), State::may_move);
+                self.switch(key, old, new, State::may_move);
             }
         }
         Ok(bytes)
@@ -91,7 +91,7 @@ impl BlockStore {
             publish(&target, &name, &sidecar)
                 .map_err(failed)
                 .inspect_err(|_| self.discard(key, new))?;
-            self.switch(key, (old, new), State::serves);
+            self.switch(key, old, new, State::serves);
             Ok(())
         });
         remove_unfinished(&target, &aside);
@@ -107,7 +107,8 @@ impl BlockStore {
     fn switch(
         &self,
         key: ReplicaKey,
-        (old, new): (Replica, Replica),
+        old: Replica,
+        new: Replica,
         allows: fn(&State, ReplicaKey, Replica) -> bool,
     ) {
         let unused = {

@@ -75,7 +75,7 @@ async fn locate(
             stripe.members[..stripe.data_blocks].iter().position(|it| it.id == key.block);
         let is_wanted = response.is_lost || (response.is_rebuilder && reader.knows_reserves);
         let Some(position) = position.filter(|_| is_wanted) else { return Ok(None) };
-        let hashes = stripe.hashes(node, (position, Some(position)), Purpose::Reader).await?;
+        let hashes = stripe.hashes(node, position, Some(position), Purpose::Reader).await?;
         found = Some(Arc::new(Rebuildable { stripe, position, hashes, is_lost: response.is_lost }));
     }
     let mut known = reads.known.lock();
@@ -100,7 +100,8 @@ impl Rebuild {
     /// proof. Returns `None` if the block is not this datanode's to rebuild.
     pub(crate) async fn begin(
         node: &Node,
-        (key, length): (ReplicaKey, u64),
+        key: ReplicaKey,
+        length: u64,
         range: Range<u64>,
         reader: Reader<'_>,
     ) -> Result<Option<(Self, BytesMut)>, Failure> {
@@ -117,8 +118,13 @@ impl Rebuild {
             (Arc::clone(&reads.reads).try_acquire_owned().map_err(|_| busy())?, share.transpose()?);
         let reader_of = |range: Range<u64>| {
             let whole = range.start..range.end.next_multiple_of(GROUP_BYTES);
-            let members = (block.stripe.data_blocks, Some(block.position));
-            StripeReader::new(&block.stripe, members, whole, Purpose::Reader)
+            StripeReader::new(
+                &block.stripe,
+                block.stripe.data_blocks,
+                Some(block.position),
+                whole,
+                Purpose::Reader,
+            )
         };
         let last = length / GROUP_BYTES * GROUP_BYTES;
         let mut rebuild = Self {
@@ -160,8 +166,10 @@ impl Rebuild {
         }
         let _step = node.degraded_reads.steps.acquire().await;
         self.output.resize(count as usize, 0);
-        let wanted = (self.block.position, &self.block.hashes[..]);
-        let decoded = self.reader.decode(node, wanted, &mut self.output).await;
+        let decoded = self
+            .reader
+            .decode(node, self.block.position, &self.block.hashes[..], &mut self.output)
+            .await;
         decoded.map_err(|failure| failed(node, self.key, &failure))?;
         Ok(&self.output[..count.min(self.end - unread.start) as usize])
     }

@@ -88,7 +88,7 @@ async fn encode(node: &Node, stripe: &Arc<Stripe>, lost: Option<usize>) -> Resul
     let mut outputs: Vec<_> = positions.iter().map(begin).collect::<Result<_, Failure>>()?;
     let whole = 0..stripe.block_bytes();
     let mut reader =
-        StripeReader::new(stripe, (stripe.data_blocks, lost), whole, Purpose::Background);
+        StripeReader::new(stripe, stripe.data_blocks, lost, whole, Purpose::Background);
     while let Some(count) = step_of(&reader) {
         let began = node.seams.clock.now();
         reader.load_verified(node, count).await?;
@@ -106,7 +106,7 @@ async fn encode(node: &Node, stripe: &Arc<Stripe>, lost: Option<usize>) -> Resul
     }
     let mut hashes = Vec::new();
     for position in 0..stripe.data_blocks {
-        let of_block = stripe.hashes(node, (position, lost), Purpose::Background).await?;
+        let of_block = stripe.hashes(node, position, lost, Purpose::Background).await?;
         hashes.extend(of_block.into_iter().flat_map(|hash| hash.0));
     }
     for (mut output, mut tree) in outputs {
@@ -124,14 +124,14 @@ async fn encode(node: &Node, stripe: &Arc<Stripe>, lost: Option<usize>) -> Resul
 async fn rebuild(node: &Node, stripe: &Arc<Stripe>, position: usize) -> Result<(), Failure> {
     let (member, lost) = (&stripe.members[position], Some(position));
     let mut output = Output::begin(node, stripe, position)?;
-    let hashes = stripe.hashes(node, (position, lost), Purpose::Background).await?;
+    let hashes = stripe.hashes(node, position, lost, Purpose::Background).await?;
     let whole = 0..stripe.block_bytes();
     let mut reader =
-        StripeReader::new(stripe, (stripe.data_blocks, lost), whole, Purpose::Background);
+        StripeReader::new(stripe, stripe.data_blocks, lost, whole, Purpose::Background);
     let mut first_root = None;
     while let Some(count) = step_of(&reader) {
         let (began, mut frame) = (node.seams.clock.now(), Frame::new(node, count));
-        reader.decode(node, (position, &hashes), frame.bytes()).await?;
+        reader.decode(node, position, &hashes, frame.bytes()).await?;
         if member.offset == 0 && first_root.is_none() {
             first_root = group_value(0, &frame.bytes()[..GROUP_BYTES as usize]).root_value;
         }
@@ -147,8 +147,8 @@ async fn rebuild(node: &Node, stripe: &Arc<Stripe>, position: usize) -> Result<(
 /// Wrong parity has a valid hash, so only decoding can expose it. Each parity block enters each decoded byte through an
 /// invertible matrix, so no error in it can go unnoticed.
 async fn check(node: &Node, stripe: &Arc<Stripe>) -> Result<(), Failure> {
-    let (whole, all) = (0..stripe.block_bytes(), (stripe.members.len(), None));
-    let mut reader = StripeReader::new(stripe, all, whole, Purpose::Check);
+    let whole = 0..stripe.block_bytes();
+    let mut reader = StripeReader::new(stripe, stripe.members.len(), None, whole, Purpose::Check);
     let decoded: Vec<usize> = (0..stripe.parity().len()).collect();
     while let Some(count) = step_of(&reader) {
         let began = node.seams.clock.now();
@@ -169,7 +169,7 @@ async fn check(node: &Node, stripe: &Arc<Stripe>) -> Result<(), Failure> {
     }
     for source in stripe.sources.iter().filter(|(position, _)| *position >= stripe.data_blocks) {
         for position in 0..stripe.data_blocks {
-            stripe.stored_hashes(node, (*source, position), Purpose::Check).await?;
+            stripe.stored_hashes(node, *source, position, Purpose::Check).await?;
         }
     }
     Ok(())

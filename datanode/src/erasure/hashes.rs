@@ -23,7 +23,8 @@ impl Stripe {
     pub(super) async fn hashes(
         &self,
         node: &Node,
-        (position, lost): (usize, Option<usize>),
+        position: usize,
+        lost: Option<usize>,
         purpose: Purpose,
     ) -> Result<Vec<ChainingValue>, Failure> {
         let mut failure = Failure::here(failure::Code::Disk, "no parity block is available");
@@ -32,7 +33,7 @@ impl Stripe {
             let found = if source.0 == position {
                 self.read(*source, purpose).hashes(node).await
             } else {
-                self.stored_hashes(node, (*source, position), purpose).await
+                self.stored_hashes(node, *source, position, purpose).await
             };
             match found {
                 Ok(hashes) => return Ok(hashes),
@@ -47,7 +48,8 @@ impl Stripe {
     pub(super) async fn stored_hashes(
         &self,
         node: &Node,
-        (source, position): (Source, usize),
+        source: Source,
+        position: usize,
         purpose: Purpose,
     ) -> Result<Vec<ChainingValue>, Failure> {
         let count = hashes_bytes(self.block_bytes());

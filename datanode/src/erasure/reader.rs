@@ -44,7 +44,8 @@ impl StripeReader {
     /// Prepares to read `range`, which consists of whole groups, from `needed` members other than `lost`.
     pub(super) fn new(
         stripe: &Arc<Stripe>,
-        (needed, lost): (usize, Option<usize>),
+        needed: usize,
+        lost: Option<usize>,
         range: Range<u64>,
         purpose: Purpose,
     ) -> Self {
@@ -89,7 +90,8 @@ impl StripeReader {
     pub(super) async fn decode(
         &mut self,
         node: &Node,
-        (position, hashes): (usize, &[ChainingValue]),
+        position: usize,
+        hashes: &[ChainingValue],
         output: &mut [u8],
     ) -> Result<(), Failure> {
         let start = self.range.start;

@@ -360,7 +360,7 @@ impl<'a> Framer<'a> {
         if !last {
             self.note_frame();
         }
-        let forwarding = self.incoming.forward_then(frame, &header, (before, end), || Ok(()));
+        let forwarding = self.incoming.forward_then(frame, &header, before, end, || Ok(()));
         self.queue.during(pin!(forwarding)).await??;
         let range = start + count - (end - before) as usize..start + count;
         self.queue

@@ -111,7 +111,8 @@ struct Source<'a> {
 impl<'a> Source<'a> {
     async fn open(
         node: &'a Arc<Node>,
-        (block, relay): (Expected, &Relay),
+        block: Expected,
+        relay: &Relay,
         range: Range<u64>,
     ) -> Result<Self, Failure> {
         let request = ReadBlock {
@@ -198,7 +199,7 @@ impl Reading {
 
     /// Sends packets until the range ends or the client stalls.
     async fn send_some(&mut self, node: &Arc<Node>, output: &mut Output) -> Result<(), Failure> {
-        let mut source = Source::open(node, (self.block, &self.relay), self.range.clone()).await?;
+        let mut source = Source::open(node, self.block, &self.relay, self.range.clone()).await?;
         let mut trailer = Vec::new();
         while !self.range.is_empty() {
             let frame = source.frames.next().await?;
@@ -298,7 +299,7 @@ pub(super) async fn checksum(
         Err(failure) => return fail(node, Some(socket), None, failure).await,
     };
     let (length, options) = (request.header.block.length(), request.options.unwrap_or_default());
-    let value = match compute(node, (block, &relay), length, options).await {
+    let value = match compute(node, block, &relay, length, options).await {
         Ok(value) => value,
         Err(failure) => return fail(node, Some(socket), Some(block), failure).await,
     };
@@ -315,7 +316,8 @@ pub(super) async fn checksum(
 
 async fn compute(
     node: &Arc<Node>,
-    (block, relay): (Expected, &Relay),
+    block: Expected,
+    relay: &Relay,
     length: u64,
     options: wire::ChecksumOptions,
 ) -> Result<bytes::Bytes, Failure> {
@@ -327,7 +329,7 @@ async fn compute(
         Combination::CompositeCrc => BlockChecksum::composite(),
     };
     if length > 0 {
-        let mut source = Source::open(node, (block, relay), 0..length).await?;
+        let mut source = Source::open(node, block, relay, 0..length).await?;
         while source.verifier.offset < length {
             let frame = source.frames.next().await?;
             assert!(!frame.is_empty(), "the frames cover the range");

@@ -72,7 +72,7 @@ pub(super) async fn write(
     let written = tokio::select! {
         biased;
         () = node.stopping.cancelled() => Err(Failure::here(Code::Stopping, "the datanode is stopping")),
-        written = run(node, socket, (&request, peer), &mut is_streaming) => written,
+        written = run(node, socket, &request, peer, &mut is_streaming) => written,
     };
     node.served_client();
     node.metrics.request(Operation::Write, written.as_ref().err().map(|failure| failure.code));
@@ -101,7 +101,8 @@ pub(super) async fn write(
 async fn run(
     node: &Arc<Node>,
     Socket { input, output }: &mut Socket,
-    (request, peer): (&wire::WriteBlock, Peer<'_>),
+    request: &wire::WriteBlock,
+    peer: Peer<'_>,
     is_streaming: &mut bool,
 ) -> Result<(), Failure> {
     let purpose =
@@ -145,7 +146,7 @@ async fn set_up(
         .ok_or_else(|| Failure::here(Code::Busy, "not registered with a namenode yet"))?;
     let nodes = std::iter::once(Ok(here)).chain(request.downstream.iter().map(convert::node_id));
     let nodes: Vec<NodeId> = nodes.take(REPLICATION_MAX as usize + 1).collect::<Result<_, _>>()?;
-    let mut start = start_of(node, request, (&token, relay.token), &nodes).await?;
+    let mut start = start_of(node, request, &token, relay.token, &nodes).await?;
     let route = match (request.stage(), token.pipeline.len()) {
         _ if !token.allows_fan_out || nodes.len() > 1 => Route::Pipeline,
         (Stage::Create, 1) => Route::Alone,
@@ -212,7 +213,8 @@ async fn set_up(
 async fn start_of(
     node: &Node,
     request: &wire::WriteBlock,
-    (token, signed_token): (&BlockToken, Bytes),
+    token: &BlockToken,
+    signed_token: Bytes,
     nodes: &[NodeId],
 ) -> Result<ResumeBlockResponse, Failure> {
     match Stage::try_from(request.stage) {

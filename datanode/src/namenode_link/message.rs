@@ -1,7 +1,5 @@
 //! Builds heartbeat messages.
 
-use std::sync::Arc;
-
 use doldam_proto::limits::{DATA_DIRECTORIES_MAX, TEXT_BYTES_MAX};
 use doldam_proto::wire::replica_event::Kind;
 use doldam_proto::wire::{self, VolumeMode};
@@ -48,7 +46,11 @@ pub(crate) fn compose(
         quarantined,
         left_open,
         withdrawn,
-        folders: volumes.iter().zip(shown).map(gauges).collect(),
+        folders: volumes
+            .iter()
+            .zip(shown)
+            .map(|(volume, directory)| gauges(volume, directory))
+            .collect(),
     });
     trace!(sequence, replicas, events = bundle.events.len(), "heartbeat");
     // Discard the results of commands from other namenode epochs. Such commands can finish while the datanode is
@@ -63,7 +65,7 @@ pub(crate) fn compose(
         fingerprint: fingerprint.to_bytes().to_vec().into(),
         replica_count: replicas,
         unverified: node.store.deferred_syncs().unverified(),
-        events: bundle.events.into_iter().map(event).collect(),
+        events: bundle.events.into_iter().map(|(key, change)| event(key, change)).collect(),
         results: answers.map(result).collect(),
         wall_ms: node.seams.clock.wall_ms(),
         sync_us,
@@ -125,7 +127,7 @@ pub(super) fn status_of(node: &Node, volume: &Volume) -> wire::VolumeStatus {
     }
 }
 
-fn gauges((volume, directory): (&wire::VolumeStatus, &Arc<Volume>)) -> FolderGauges {
+fn gauges(volume: &wire::VolumeStatus, directory: &Volume) -> FolderGauges {
     let usage = directory.seen_usage();
     FolderGauges {
         disk_used: usage.used,
@@ -139,7 +141,7 @@ fn gauges((volume, directory): (&wire::VolumeStatus, &Arc<Volume>)) -> FolderGau
     }
 }
 
-fn event((key, event): (ReplicaKey, ReplicaEvent)) -> wire::ReplicaEvent {
+fn event(key: ReplicaKey, event: ReplicaEvent) -> wire::ReplicaEvent {
     let mut message = wire::ReplicaEvent {
         block_id: key.block.0,
         generation: key.generation.0,

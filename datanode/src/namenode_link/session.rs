@@ -180,7 +180,7 @@ impl Session<'_> {
             }
             if let Some(wire::order::Kind::Derive(derive)) = order.kind {
                 let timeout = Duration::from_millis(order.deadline_ms.into());
-                driver.send(LinkEvent::Derive((message.epoch, id), timeout, derive)).await?;
+                driver.send(LinkEvent::Derive(message.epoch, id, timeout, derive)).await?;
                 continue;
             }
             match Order::try_from(order) {

@@ -194,9 +194,9 @@ async fn serve_request(
     };
     let after = match request.operation {
         BlockOperation::Write(write) => serve_write(node, connection, write, &relay).await,
-        BlockOperation::Read(read) => serve_read(node, connection, (read, purpose), &relay).await,
+        BlockOperation::Read(read) => serve_read(node, connection, read, purpose, &relay).await,
         BlockOperation::Compose(compose) => {
-            serve_compose(node, connection, (compose, tokens), &relay).await
+            serve_compose(node, connection, compose, tokens, &relay).await
         }
     };
     if repair.is_none() {

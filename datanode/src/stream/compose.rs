@@ -53,13 +53,14 @@ impl<F: Into<Failure>> From<F> for Stop {
 pub(crate) async fn serve_compose(
     node: &Arc<Node>,
     connection: &mut BlockConnection,
-    (request, tokens): (ComposeBlock, Vec<Bytes>),
+    request: ComposeBlock,
+    tokens: Vec<Bytes>,
     relay: &Relay,
 ) -> After {
     let key = ReplicaKey { block: request.id, generation: request.generation };
     let started = node.seams.clock.now();
     // Boxed because this future is large, and would otherwise enlarge every connection's future, even for reads.
-    let made = Box::pin(compose(node, connection, (request, tokens), key, relay)).await;
+    let made = Box::pin(compose(node, connection, request, tokens, key, relay)).await;
     let took = node.seams.clock.now().saturating_sub(started);
     match made {
         Ok(length) => {
@@ -89,7 +90,8 @@ pub(crate) async fn serve_compose(
 async fn compose(
     node: &Arc<Node>,
     connection: &mut BlockConnection,
-    (mut request, tokens): (ComposeBlock, Vec<Bytes>),
+    mut request: ComposeBlock,
+    tokens: Vec<Bytes>,
     key: ReplicaKey,
     relay: &Relay,
 ) -> Result<u64, Stop> {
@@ -104,7 +106,7 @@ async fn compose(
         if is_local { clone_replica(node, connection, &request, key).await? } else { None };
     let made = match cloned {
         Some(made) => made,
-        None => assemble(node, connection, (request, access), key, relay).await?,
+        None => assemble(node, connection, request, access, key, relay).await?,
     };
     let done = wire::WriteDone {
         length: made.length,
@@ -160,7 +162,8 @@ async fn clone_replica(
 async fn assemble(
     node: &Arc<Node>,
     connection: &mut BlockConnection,
-    (request, mut access): (ComposeBlock, Vec<PieceAccess>),
+    request: ComposeBlock,
+    mut access: Vec<PieceAccess>,
     key: ReplicaKey,
     relay: &Relay,
 ) -> Result<Assembled, Stop> {

@@ -112,7 +112,8 @@ pub(crate) fn is_background(purpose: Purpose) -> bool {
 pub(crate) async fn serve_read(
     node: &Arc<Node>,
     connection: &mut BlockConnection,
-    (request, purpose): (ReadBlock, Purpose),
+    request: ReadBlock,
+    purpose: Purpose,
     relay: &Relay,
 ) -> After {
     let key = ReplicaKey { block: request.id, generation: request.generation };
@@ -126,7 +127,7 @@ pub(crate) async fn serve_read(
     };
     let sent = match prepared {
         Ok(prepared) => {
-            send(node, connection, prepared, (request.values_only, purpose), slot.is_some()).await
+            send(node, connection, prepared, request.values_only, purpose, slot.is_some()).await
         }
         Err(failure) => Err(ReadAbort::Refused(failure)),
     };
@@ -167,8 +168,7 @@ pub(crate) async fn prepare_for(
     let Some(block_length) = request.block_length else { return Err(failure) };
     let key = ReplicaKey { block: request.id, generation: request.generation };
     let range = in_groups(&request, block_length)?;
-    let rebuild =
-        Box::pin(Rebuild::begin(node, (key, block_length), range.clone(), reader)).await?;
+    let rebuild = Box::pin(Rebuild::begin(node, key, block_length, range.clone(), reader)).await?;
     let (rebuild, proof) = rebuild.ok_or(failure)?;
     Ok(Prepared { origin: Origin::Rebuilt(Box::new(rebuild)), block_length, range, proof })
 }
@@ -236,7 +236,8 @@ async fn send(
     node: &Node,
     connection: &mut BlockConnection,
     mut prepared: Prepared,
-    (values_only, purpose): (bool, Purpose),
+    values_only: bool,
+    purpose: Purpose,
     has_slot: bool,
 ) -> Result<(), ReadAbort> {
     let (range, proof) = (prepared.range.clone(), std::mem::take(&mut prepared.proof));

@@ -163,7 +163,7 @@ async fn receive_block(
         connection,
         begun,
         next.as_mut(),
-        (here, sync, downstream),
+        Position { here, sync, downstream },
         relay.user.as_ref(),
     )
     .await?;
@@ -206,13 +206,22 @@ async fn send_resume_offset(
     connection.send_message(&wire::BlockResponse { kind }).await
 }
 
+/// This datanode's part in a pipeline.
+struct Position {
+    here: NodeId,
+    /// Whether it syncs the block.
+    sync: bool,
+    /// The number of datanodes after it.
+    downstream: usize,
+}
+
 /// Receives, stores and forwards all frames. Returns the local result and the receipts of the downstream datanodes.
 async fn receive_frames(
     node: &Arc<Node>,
     connection: &mut BlockConnection,
     BegunWrite { partial, receiver }: BegunWrite,
     next: Option<&mut Next>,
-    (here, sync, downstream): (NodeId, bool, usize),
+    Position { here, sync, downstream }: Position,
     user: Option<&Holder>,
 ) -> Result<(Stored, Vec<wire::ReplicaReceipt>), Stop> {
     let (key, fenced) = (partial.key(), partial.fenced());
@@ -415,7 +424,7 @@ impl<'a> Incoming<'a> {
             Ok((verified.payload.len(), verified.finished))
         };
         let verified =
-            queue.during(pin!(self.forward_then(frame, &header, (before, end), verify))).await?;
+            queue.during(pin!(self.forward_then(frame, &header, before, end, verify))).await?;
         if is_bad {
             queue.drain().await?.spoil();
         }
@@ -443,7 +452,8 @@ impl<'a> Incoming<'a> {
         &mut self,
         frame: &[u8],
         header: &FrameHeader,
-        (before, end): (u64, u64),
+        before: u64,
+        end: u64,
         store: impl FnOnce() -> Result<T, Failure>,
     ) -> Result<T, Failure> {
         let clock = &*self.node.seams.clock;

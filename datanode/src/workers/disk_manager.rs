@@ -46,7 +46,7 @@ pub(crate) async fn add(
     let cluster = node.membership.cluster().ok_or("the datanode has not joined a cluster yet")?;
     let identity = FolderIdentity { node: node.membership.uuid, cluster: Some(cluster) };
     let volume = change(node, move |node| {
-        node.store.add_volume((path, origin), &identity, &node.config, &node.seams)
+        node.store.add_volume(path, origin, &identity, &node.config, &node.seams)
     })
     .await?;
     info!(directory = %volume.layout().root().display(), "a data directory is in service");

@@ -59,7 +59,8 @@ pub(crate) struct Call<'a> {
 impl<'a> Call<'a> {
     pub(crate) fn new(
         gateway: &'a Arc<Gateway>,
-        (parts, request): (&'a Parts, Request),
+        parts: &'a Parts,
+        request: Request,
         user: User,
         id: &'a str,
     ) -> Result<Self, S3Error> {

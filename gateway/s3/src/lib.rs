@@ -207,6 +207,6 @@ impl Gateway {
         if changes && self.options.read_only {
             return Err(Code::AccessDenied.because("this gateway is read-only"));
         }
-        Call::new(self, (parts, request), user, id)?.run(operation, body).await
+        Call::new(self, parts, request, user, id)?.run(operation, body).await
     }
 }

@@ -157,7 +157,7 @@ impl Web {
         })?;
         let identity = identity.ok_or_else(HttpError::starting)?;
         let caller =
-            self.verify(request.extensions.get().copied(), (key, from_url), &identity).await?;
+            self.verify(request.extensions.get().copied(), key, from_url, &identity).await?;
         request.extensions.insert(caller);
         self.admit(request)
     }
@@ -169,7 +169,7 @@ impl Web {
         let (web, remote) = (self.clone(), request.extensions.get().copied());
         drop(spawn_detached("report failed login", async move {
             let key = AccessKey { user: NOBODY.to_owned(), secret: Secret([0; 32]) };
-            _ = web.verify(remote, (key, false), &identity).await; // The refusal is the purpose of the call.
+            _ = web.verify(remote, key, false, &identity).await; // The refusal is the purpose of the call.
             drop(permit);
         }));
     }
@@ -177,7 +177,8 @@ impl Web {
     async fn verify(
         &self,
         remote: Option<RemoteAddress>,
-        (key, from_url): (AccessKey, bool),
+        key: AccessKey,
+        from_url: bool,
         identity: &Arc<Identity>,
     ) -> Result<Caller, HttpError> {
         let cluster = identity.cluster().ok_or_else(HttpError::starting)?;

@@ -183,8 +183,7 @@ impl Datanode {
     }
 
     fn bucket(&self, bucket: u32) -> impl Iterator<Item = u64> + use<> {
-        let members = (self.place.member, GROUPS[self.place.group]);
-        blocks_of(members, bucket, self.place.blocks)
+        blocks_of(self.place.member, GROUPS[self.place.group], bucket, self.place.blocks)
     }
 
     /// Builds a heartbeat with the datanode's status and no reports.

@@ -60,14 +60,14 @@ pub(crate) async fn measure(plan: &Plan) -> Outcome<Curve<Point>> {
     let mut curve = Curve::new();
     for &files in plan.file_counts() {
         match filled(plan, files).await? {
-            Ok(folder) => curve.points.push(point(plan, folder, files).await?),
+            Ok((dir, fill_secs)) => curve.points.push(point(plan, dir, fill_secs, files).await?),
             Err(why) => curve.leave_out(&format!("{files} files"), &why),
         }
     }
     Ok(curve)
 }
 
-async fn point(plan: &Plan, (dir, fill_secs): (PathBuf, f64), files: u64) -> Outcome<Point> {
+async fn point(plan: &Plan, dir: PathBuf, fill_secs: f64, files: u64) -> Outcome<Point> {
     let counts = if plan.quick {
         Counts { stats: 5_000, creates: 1_000, pages: 100 }
     } else {

@@ -58,7 +58,8 @@ fn member_of(block: u64, members: u32) -> u32 {
 /// Returns the sorted ids of the blocks in one block report `bucket` of a datanode. The datanode is number `member` in
 /// a cluster of `members` datanodes, which holds the blocks 1 to `blocks`.
 pub(crate) fn blocks_of(
-    (member, members): (u32, u32),
+    member: u32,
+    members: u32,
     bucket: u32,
     blocks: u64,
 ) -> impl Iterator<Item = u64> {

@@ -56,7 +56,7 @@ impl Observed {
                 require(first == member, ONE_LEADER, || format!("{first} served"))
             }
             Event::Applied { member, index, term, tables } => {
-                self.applied(member, (index, term), tables)
+                self.applied(member, index, term, tables)
             }
             Event::Committed { member, index, term } => {
                 self.member(member).commit_index = index;
@@ -105,7 +105,8 @@ impl Observed {
     fn applied(
         &mut self,
         member: u64,
-        (index, term): (u64, u64),
+        index: u64,
+        term: u64,
         tables: Option<[u8; 32]>,
     ) -> Result<(), Violation> {
         let member = self.member(member);

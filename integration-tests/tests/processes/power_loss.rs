@@ -214,7 +214,8 @@ async fn assert_recovered(
     cluster: &Cluster,
     client: &Client,
     path: &str,
-    (content, least): (&[u8], usize),
+    content: &[u8],
+    least: usize,
 ) {
     let is_closed =
         || async { client.stat(path).await.ok().filter(|status| !status.being_written) };
@@ -271,7 +272,7 @@ async fn cut_large_files(options: &'static str) {
     }
     let client = patient_client(&machines.cluster).await;
     for (path, least) in [("/open", synced), ("/closed", content.len())] {
-        assert_recovered(&machines.cluster, &client, path, (&content, least)).await;
+        assert_recovered(&machines.cluster, &client, path, &content, least).await;
     }
     let Machines { cluster, disks, .. } = machines;
     drop(cluster);
@@ -339,7 +340,7 @@ async fn cut_after_writers_died(options: &'static str) {
 
     let client = patient_client(&machines.cluster).await;
     for path in ["/native", "/hadoop"] {
-        assert_recovered(&machines.cluster, &client, path, (&content, synced)).await;
+        assert_recovered(&machines.cluster, &client, path, &content, synced).await;
     }
     let Machines { cluster, disks, .. } = machines;
     drop(cluster);
@@ -375,7 +376,7 @@ async fn cut_after_deferred_flushes(datanodes: &[usize]) {
 
     let client = patient_client(&machines.cluster).await;
     let least = if datanodes.len() < DATANODES { content.len() } else { synced };
-    assert_recovered(&machines.cluster, &client, "/log", (&content, least)).await;
+    assert_recovered(&machines.cluster, &client, "/log", &content, least).await;
     let Machines { cluster, disks, .. } = machines;
     drop(cluster);
     drop(disks);

@@ -39,21 +39,16 @@ impl Control {
         let Ok((findings, steps)) = compared else { return };
         events.extend(findings);
         for step in steps {
-            self.take_step((node, session), step, events);
+            self.take_step(node, session, step, events);
         }
     }
 
-    fn take_step(
-        &mut self,
-        (node, session): (NodeId, Session),
-        step: Step,
-        events: &mut Vec<Event>,
-    ) {
+    fn take_step(&mut self, node: NodeId, session: Session, step: Step, events: &mut Vec<Event>) {
         let kind = match step {
-            Step::Confirmed => return self.confirm((node, session), events),
+            Step::Confirmed => return self.confirm(node, session, events),
             Step::Shown(at) => {
                 events.push(Event::BlockReportConfirmed { node, at });
-                return self.confirm((node, session), events);
+                return self.confirm(node, session, events);
             }
             Step::ReportBuckets => order::Kind::ReportBuckets(ReportBuckets {}),
             Step::ListBuckets(buckets) => order::Kind::ListBuckets(ListBuckets { buckets }),
@@ -63,7 +58,7 @@ impl Control {
         self.cluster_state.links.send(node, vec![order]);
     }
 
-    fn confirm(&self, (node, session): (NodeId, Session), events: &mut Vec<Event>) {
+    fn confirm(&self, node: NodeId, session: Session, events: &mut Vec<Event>) {
         if self.cluster_state.confirm(node, session) {
             debug!(%node, "the datanode's block report is reconciled");
             events.push(Event::NodeConfirmed(node));
@@ -91,12 +86,13 @@ fn compare(
         steps.extend(inventory.buckets(now, node, buckets, tables)?);
     }
     for (bucket, replicas) in &report.listings {
-        let (findings, step) = inventory.listing(now, node, (*bucket, replicas), tables)?;
+        let (findings, step) = inventory.listing(now, node, *bucket, replicas, tables)?;
         events.extend(findings.into_iter().map(|finding| Event::Found(node, finding)));
         steps.extend(step);
     }
     if report.buckets.is_none() && report.listings.is_empty() {
-        let step = inventory.heartbeat(now, node, report.sum, report.is_awaited, tables)?;
+        let (root, count) = report.sum;
+        let step = inventory.heartbeat(now, node, root, count, report.is_awaited, tables)?;
         steps.extend(step);
     }
     Ok((events, steps))

@@ -103,7 +103,8 @@ impl ClusterState {
         cluster: Cluster,
         leases: Leases,
         epoch: Epoch,
-        (messages, questions): (mpsc::Sender<NodeMessage>, RepairQueries),
+        messages: mpsc::Sender<NodeMessage>,
+        questions: RepairQueries,
         reads: AccessTimes,
     ) -> Self {
         Self {
@@ -443,9 +444,16 @@ mod tests {
     fn what_a_node_held_before_it_registered_anew_confirms_nothing() {
         let cluster = Cluster::new(NamenodeConfig::default().liveness(), [], Duration::ZERO);
         let leases = Leases::new(Duration::ZERO, Duration::ZERO);
-        let ways_in = (mpsc::channel(1).0, mpsc::channel(1).0);
         let (clock, reads) = (Arc::new(ManualClock::default()), AccessTimes::new(Duration::ZERO));
-        let cluster_state = ClusterState::new(clock, cluster, leases, Epoch(1), ways_in, reads);
+        let cluster_state = ClusterState::new(
+            clock,
+            cluster,
+            leases,
+            Epoch(1),
+            mpsc::channel(1).0,
+            mpsc::channel(1).0,
+            reads,
+        );
         let register = || {
             let (uuid, address, rack) = (NodeUuid([1; 16]), "h1:1".to_owned(), "/r".to_owned());
             cluster_state.register(

@@ -77,10 +77,16 @@ pub(crate) async fn start(
     let (sender, messages) = mpsc::channel(MESSAGES_WAITING_MAX.get());
     let (asking, questions) = mpsc::channel(QUERIES_WAITING_MAX);
     let clock = Arc::clone(&seams.clock);
-    let ways_in = (sender, asking);
     let reads = AccessTimes::new(config.access_time_precision.0);
-    let cluster_state =
-        ClusterState::new(Arc::clone(&clock), cluster, leases, driver.epoch(), ways_in, reads);
+    let cluster_state = ClusterState::new(
+        Arc::clone(&clock),
+        cluster,
+        leases,
+        driver.epoch(),
+        sender,
+        asking,
+        reads,
+    );
     let cluster_state = Arc::new(cluster_state);
     if driver.read(|tables| Ok(meta::counters(tables)?.erasure_coding)).await? {
         cluster_state.note_erasure_coding();
@@ -97,10 +103,16 @@ pub(crate) async fn start(
     let periodic =
         PeriodicTasks::new(clock, Arc::clone(metrics), config).with_upload_keep(upload_keep);
     let (control_state, seed) = (Arc::clone(&cluster_state), seams.random.next_u64());
-    let inbox = (messages, questions);
-    let control =
-        Control::new(driver.clone(), control_state, inbox, config.repair(), periodic, seed)
-            .with_block_report_interval(config.block_report_interval.0);
+    let control = Control::new(
+        driver.clone(),
+        control_state,
+        messages,
+        questions,
+        config.repair(),
+        periodic,
+        seed,
+    )
+    .with_block_report_interval(config.block_report_interval.0);
     tasks.spawn_critical("control", control.run(tasks.clone()));
     Ok(cluster_state)
 }

@@ -218,7 +218,9 @@ pub(super) struct Log {
 impl Log {
     /// Creates the running log. `tail` must hold every entry after `state.commit`.
     pub(super) fn new(
-        (index, state, reader): (LogIndex, HardState, JournalReader),
+        index: LogIndex,
+        state: HardState,
+        reader: JournalReader,
         tail: Vec<LogEntry>,
         journal: Arc<JournalWriter>,
         cache_bytes_max: usize,

@@ -221,7 +221,8 @@ pub(super) fn common(change: Change) -> HadoopChange {
 impl Context {
     pub(super) async fn propose_hadoop(
         &self,
-        (request, caller): (Option<RequestId>, Option<Caller>),
+        request: Option<RequestId>,
+        caller: Option<Caller>,
         holder: Option<ClientId>,
         change: HadoopChange,
     ) -> Result<Outcome, FsError> {
@@ -283,7 +284,7 @@ impl Invocation<'_> {
         operation: Operation,
         path: &FsPath,
     ) -> Result<(), NamespaceError> {
-        access::check(tables, (&self.caller, Protocol::Hadoop), operation, path)
+        access::check(tables, &self.caller, Protocol::Hadoop, operation, path)
     }
 
     /// Applies a change at most once, however often the client retries the call.
@@ -292,8 +293,9 @@ impl Invocation<'_> {
         holder: Option<ClientId>,
         change: HadoopChange,
     ) -> Result<Outcome, FsError> {
-        let asked = (self.request.clone(), Some(self.caller.clone()));
-        self.context.propose_hadoop(asked, holder, change).await
+        self.context
+            .propose_hadoop(self.request.clone(), Some(self.caller.clone()), holder, change)
+            .await
     }
 
     /// Applies a change that Doldam's native protocol also has, at most once.
@@ -308,8 +310,6 @@ impl Invocation<'_> {
         client_name: &str,
         change: HadoopChange,
     ) -> Result<Outcome, FsError> {
-        self.context
-            .propose_hadoop((None, None), Some(self.lease_holder(client_name)), change)
-            .await
+        self.context.propose_hadoop(None, None, Some(self.lease_holder(client_name)), change).await
     }
 }

@@ -63,7 +63,8 @@ impl Security {
     pub(crate) async fn enroll(
         &self,
         driver: &Driver,
-        (role, join_token_hash): (ServerRole, Bytes),
+        role: ServerRole,
+        join_token_hash: Bytes,
         request: EnrollRequest,
     ) -> Result<Grant, SecurityError> {
         let EnrollRequest { public_key, address, node_uuid, host_names } = request;

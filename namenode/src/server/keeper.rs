@@ -312,7 +312,7 @@ impl Keeper {
             host_names: own.host_names,
             ..EnrollRequest::default()
         };
-        self.adopt(this.enroll(driver, (ServerRole::Namenode, Bytes::new()), request).await?, None)
+        self.adopt(this.enroll(driver, ServerRole::Namenode, Bytes::new(), request).await?, None)
             .await?;
         Ok(key_id)
     }

@@ -88,7 +88,7 @@ impl BlockConnection {
         cluster: ClusterId,
         deadlines: Deadlines,
     ) -> Result<Self, StreamError> {
-        Self::connect_as(net, address, (address, None), cluster, deadlines).await
+        Self::connect_as(net, address, address, None, cluster, deadlines).await
     }
 
     /// Like [`connect`](Self::connect), but expects the datanode `node` if one is given. `peer` is the address that
@@ -96,7 +96,8 @@ impl BlockConnection {
     pub(crate) async fn connect_as(
         net: &dyn Net,
         address: &str,
-        (peer, node): (&str, Option<NodeId>),
+        peer: &str,
+        node: Option<NodeId>,
         cluster: ClusterId,
         deadlines: Deadlines,
     ) -> Result<Self, StreamError> {

@@ -159,7 +159,8 @@ pub fn serve_on(
             listener,
             monitoring.clone(),
             None,
-            (METRICS_CONNECTIONS_MAX, IDLE_TIMEOUT),
+            METRICS_CONNECTIONS_MAX,
+            IDLE_TIMEOUT,
             stopping.clone(),
             tasks,
         );
@@ -176,7 +177,8 @@ pub fn serve_on(
             listener,
             router,
             listeners.https,
-            (connections, IDLE_TIMEOUT),
+            connections,
+            IDLE_TIMEOUT,
             stopping.clone(),
             tasks,
         );
@@ -207,7 +209,8 @@ pub fn serve_gateway(
             listener,
             paths,
             https,
-            (Budget::of_server().gateway_connections(), idle_timeout),
+            Budget::of_server().gateway_connections(),
+            idle_timeout,
             stopping,
             tasks,
         );

@@ -123,11 +123,7 @@ impl ConnectionPool {
         let connection = match self.external.get(address) {
             None => {
                 BlockConnection::connect_as(
-                    &**net,
-                    address,
-                    (address, self.node),
-                    *cluster,
-                    *deadlines,
+                    &**net, address, address, self.node, *cluster, *deadlines,
                 )
                 .await?
             }
@@ -170,11 +166,7 @@ impl ConnectionPool {
     ) -> Result<BlockConnection, StreamError> {
         let Shared { net, cluster, deadlines, .. } = &*self.shared;
         let mut connection = BlockConnection::connect_as(
-            &**net,
-            &address,
-            (advertised, self.node),
-            *cluster,
-            *deadlines,
+            &**net, &address, advertised, self.node, *cluster, *deadlines,
         )
         .await?;
         match check {

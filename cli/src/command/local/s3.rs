@@ -30,7 +30,8 @@ pub(super) async fn listen(
 pub(super) fn serve(
     session: &Session,
     listener: Box<dyn Listener>,
-    (namenode, identity): (&NamenodeConfig, Arc<Identity>),
+    namenode: &NamenodeConfig,
+    identity: Arc<Identity>,
     namenodes: Vec<String>,
     tasks: &BackgroundTasks,
 ) -> Result<(), CommandError> {

@@ -132,8 +132,9 @@ impl Tree for PutTree {
         &mut self,
         root: &FsPath,
         at: &Position,
-        (source, kind): Self::Entry,
+        entry: Self::Entry,
     ) -> Result<Option<PutJob>, CommandError> {
+        let (source, kind) = entry;
         if at.is_partial() {
             return Ok(None);
         }

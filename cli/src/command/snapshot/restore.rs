@@ -216,10 +216,8 @@ impl Restore {
         }))
     }
 
-    async fn finish_directory(
-        &self,
-        (source, target, is_new): Directory,
-    ) -> Result<(), CommandError> {
+    async fn finish_directory(&self, directory: Directory) -> Result<(), CommandError> {
+        let (source, target, is_new) = directory;
         let current = async || {
             self.client.stat(&target).await.map_err(CommandError::cluster("restore", &target))
         };
@@ -314,7 +312,7 @@ impl Tree for RestoreTree<'_> {
 
     fn plan(
         &mut self,
-        (): &(),
+        _: &Self::Path,
         at: &Position,
         source: RemoteEntry,
     ) -> Result<Option<CopyJob>, CommandError> {

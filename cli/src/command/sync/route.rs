@@ -49,7 +49,7 @@ pub(super) async fn connect(
         let client = session.connect().await?;
         source.refuse_overlap(&client, &root).await?;
         let target = Target::new(settings, client.clone(), Root::Cluster(root.clone()));
-        let importer = Importer::new(session, settings, client, (source, root), args);
+        let importer = Importer::new(session, settings, client, source, root, args);
         let source = Side::Hdfs(importer.side().await?);
         return Ok(Connected { route: Route::Hdfs(Box::new(importer)), source, target });
     }

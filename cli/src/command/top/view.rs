@@ -325,7 +325,8 @@ enum Style {
 pub(super) fn frame(
     look: Option<&TopRecord>,
     trouble: Option<&str>,
-    (height, width): (usize, usize),
+    height: usize,
+    width: usize,
     colors: bool,
 ) -> String {
     let mut lines = Vec::new();

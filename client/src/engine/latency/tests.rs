@@ -20,7 +20,8 @@ fn node(id: u32) -> NodeAddress {
 fn order_for(
     latencies: &Latencies,
     suspect: &[u32],
-    (hosts, rack): (&str, &str),
+    hosts: &str,
+    rack: &str,
     now: Uptime,
 ) -> Vec<u32> {
     let mut nodes: Vec<NodeAddress> = (1..=4).map(node).collect();
@@ -34,15 +35,15 @@ fn order_for(
 }
 
 fn order(latencies: &Latencies, now: Uptime) -> Vec<u32> {
-    order_for(latencies, &[], ("", ""), now)
+    order_for(latencies, &[], "", "", now)
 }
 
 #[test]
 fn the_own_host_comes_first_then_the_own_rack_then_the_namenodes_order_and_suspects_last() {
     let latencies = Latencies::default();
     assert_eq!(order(&latencies, NOW), [1, 2, 3, 4]);
-    assert_eq!(order_for(&latencies, &[], ("h3", "/r0"), NOW), [3, 2, 4, 1]);
-    assert_eq!(order_for(&latencies, &[3, 2], ("h3", "/r0"), NOW), [4, 1, 3, 2]);
+    assert_eq!(order_for(&latencies, &[], "h3", "/r0", NOW), [3, 2, 4, 1]);
+    assert_eq!(order_for(&latencies, &[3, 2], "h3", "/r0", NOW), [4, 1, 3, 2]);
 }
 
 #[test]
@@ -52,9 +53,9 @@ fn what_failed_comes_last_for_ten_seconds_then_for_twenty_until_it_delivers() {
         latencies.failed(NodeId(1), now);
         let end = now + Duration::from_secs(expected);
         let before = end.saturating_sub(ms(1));
-        assert_eq!(order_for(latencies, &[2], ("h1", ""), before), [3, 4, 2, 1]);
+        assert_eq!(order_for(latencies, &[2], "h1", "", before), [3, 4, 2, 1]);
         assert!(latencies.is_penalized(NodeId(1), before));
-        assert_eq!(order_for(latencies, &[2], ("h1", ""), end), [1, 3, 4, 2]);
+        assert_eq!(order_for(latencies, &[2], "h1", "", end), [1, 3, 4, 2]);
         assert!(!latencies.is_penalized(NodeId(1), end));
         end
     };
@@ -78,9 +79,9 @@ fn a_node_counts_as_slower_from_more_than_twice_the_best_and_ranks_by_how_much()
     latencies.answered(NodeId(3), ms(200), NOW);
     assert_eq!(order(&latencies, NOW), [1, 4, 2, 3]);
     // Locality outranks speed, but a recent failure outranks locality.
-    assert_eq!(order_for(&latencies, &[], ("h3", ""), NOW), [3, 1, 4, 2]);
+    assert_eq!(order_for(&latencies, &[], "h3", "", NOW), [3, 1, 4, 2]);
     latencies.failed(NodeId(3), NOW);
-    assert_eq!(order_for(&latencies, &[], ("h3", ""), NOW), [1, 4, 2, 3]);
+    assert_eq!(order_for(&latencies, &[], "h3", "", NOW), [1, 4, 2, 3]);
 }
 
 #[test]

@@ -21,7 +21,8 @@ fn short() -> WritePipeline {
 fn flush_at(
     secs: u64,
     pipeline: &mut WritePipeline,
-    (generation, length): (u64, u64),
+    generation: u64,
+    length: u64,
     more_nodes: bool,
 ) -> (bool, Vec<WriteAction>) {
     let wanted = WriteEvent::FlushWanted { length, sync: false };
@@ -45,28 +46,28 @@ fn a_flush_asks_for_nodes_now_and_then_and_nothing_happens_if_there_are_none() {
     let asked = [(PAUSE - 1, false), (PAUSE, true), (PAUSE + 1, false), (2 * PAUSE, true)];
     for (at, (secs, is_asked)) in asked.into_iter().enumerate() {
         let length = 20 + at as u64;
-        assert_eq!(flush_at(secs, &mut pipeline, (2, length), false), (is_asked, vec![]), "{secs}");
+        assert_eq!(flush_at(secs, &mut pipeline, 2, length, false), (is_asked, vec![]), "{secs}");
     }
 }
 
 #[test]
 fn a_pipeline_that_could_have_more_nodes_is_left_and_gone_on_with_by_all() {
     let mut pipeline = short();
-    assert_eq!(flush_at(PAUSE, &mut pipeline, (2, 20), true), (true, vec![LEAVE]));
+    assert_eq!(flush_at(PAUSE, &mut pipeline, 2, 20, true), (true, vec![LEAVE]));
     assert_eq!(after_at(PAUSE, &mut pipeline, [stalled(20)]), [], "there is nothing to send");
     // The namenode knows which datanodes have the flushed bytes, and node 3 is no longer excluded.
     assert_eq!(after_at(PAUSE, &mut pipeline, [filled(21)]), [recover(2, 20, &[], &[])]);
     let events = [recovered(3, &[1, 2, 3], 20, &[1, 2]), reached(2, 21, false)];
     assert_eq!(after_at(PAUSE, &mut pipeline, events), [resume_after(3, &[1, 2, 3], 20, &[1, 2])]);
     // The late report from the old pipeline did not trigger a flush.
-    assert_eq!(flush_at(PAUSE, &mut pipeline, (3, 21), false), (false, vec![]));
+    assert_eq!(flush_at(PAUSE, &mut pipeline, 3, 21, false), (false, vec![]));
     assert_eq!(pipeline.rewritten_blocks(), 0);
 }
 
 #[test]
 fn what_was_acknowledged_behind_the_flush_is_kept_by_those_who_have_it() {
     let mut pipeline = short();
-    flush_at(PAUSE, &mut pipeline, (2, 20), true);
+    flush_at(PAUSE, &mut pipeline, 2, 20, true);
     let found = after_at(PAUSE, &mut pipeline, [filled(30), stalled(25)]);
     assert_eq!(found, [recover(2, 25, &[1, 2], &[])]);
 }
@@ -74,7 +75,7 @@ fn what_was_acknowledged_behind_the_flush_is_kept_by_those_who_have_it() {
 #[test]
 fn a_flush_that_waits_while_the_pipeline_is_left_is_told_by_the_next() {
     let mut pipeline = short();
-    flush_at(PAUSE, &mut pipeline, (2, 20), true);
+    flush_at(PAUSE, &mut pipeline, 2, 20, true);
     let wanted = WriteEvent::FlushWanted { length: 25, sync: false };
     let events = [filled(25), wanted, stalled(25), reached(2, 25, false)];
     assert_eq!(after_at(PAUSE, &mut pipeline, events), [recover(2, 25, &[1, 2], &[])]);
@@ -98,7 +99,7 @@ fn a_block_that_is_about_to_end_is_left_alone() {
 #[test]
 fn a_block_that_ends_before_its_pipeline_is_left_is_done() {
     let mut pipeline = short();
-    flush_at(PAUSE, &mut pipeline, (2, 20), true);
+    flush_at(PAUSE, &mut pipeline, 2, 20, true);
     let done = WriteEvent::Done { index: 0, commit: part(2, 20) };
     let found = after_at(PAUSE, &mut pipeline, [WriteEvent::Ended { length: 20 }, whole(1), done]);
     assert_eq!(found, [WriteAction::Complete { length: 20, commits: vec![part(2, 20)] }]);
@@ -119,9 +120,9 @@ fn pauses_grow_while_pipelines_are_left_in_vain_and_not_after_one_that_lasted() 
     let mut pipeline = short();
     let (mut secs, mut generation, mut length) = (0_u64, 2_u64, 20_u64);
     let mut leave_after = |pause: u64, pipeline: &mut WritePipeline| {
-        assert!(!flush_at(secs + pause - 1, pipeline, (generation, length), false).0, "{pause}");
+        assert!(!flush_at(secs + pause - 1, pipeline, generation, length, false).0, "{pause}");
         secs += pause;
-        assert_eq!(flush_at(secs, pipeline, (generation, length + 1), true), (true, vec![LEAVE]));
+        assert_eq!(flush_at(secs, pipeline, generation, length + 1, true), (true, vec![LEAVE]));
         generation += 1;
         length += 2;
         // Node 3 fails the new pipeline before it has received any data.
@@ -137,5 +138,5 @@ fn pauses_grow_while_pipelines_are_left_in_vain_and_not_after_one_that_lasted() 
     }
     let secs = leave_after(8 * PAUSE, &mut pipeline) + PAUSE;
     after_at(secs, &mut pipeline, [broke(2, 100), recovered(20, &[1], 100, &[1])]);
-    assert!(flush_at(secs + PAUSE, &mut pipeline, (20, 120), false).0);
+    assert!(flush_at(secs + PAUSE, &mut pipeline, 20, 120, false).0);
 }

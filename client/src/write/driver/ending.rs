@@ -29,7 +29,7 @@ impl OpenWrite {
         self.settled = true;
         let object = self.object_end.as_ref().and_then(|end| end.get()).cloned();
         let completed =
-            self.inner.metadata.complete(self.inode, (length, commits), object, &self.trace);
+            self.inner.metadata.complete(self.inode, length, commits, object, &self.trace);
         completed.await.inspect_err(|error| self.settled = error.refusal().is_none())
     }
 
@@ -43,8 +43,8 @@ impl OpenWrite {
         commits: Vec<BlockCommit>,
     ) -> Result<(FileStatus, u32), ClientError> {
         self.settled = true;
-        let (metadata, blocks) = (&self.inner.metadata, (length, commits));
-        let joined = metadata.concat(self.inode, target, sources, blocks, &self.trace);
+        let metadata = &self.inner.metadata;
+        let joined = metadata.concat(self.inode, target, sources, length, commits, &self.trace);
         joined.await.inspect_err(|error| self.settled = error.refusal().is_none())
     }
 

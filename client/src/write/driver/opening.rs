@@ -9,14 +9,14 @@ use doldam_proto::id::InodeId;
 use doldam_proto::object::ObjectPath;
 use doldam_proto::path::FsPath;
 use doldam_proto::wire::object_command::Change;
-use doldam_proto::wire::{CreatePart, ObjectName, ObjectStart, UploadOutcome};
+use doldam_proto::wire::{CreatePart, ObjectName, UploadOutcome};
 use doldam_runtime::net::BoxFuture;
 use doldam_runtime::telemetry::TraceId;
 
 use super::OpenWrite;
 use crate::client::Inner;
 use crate::error::ClientError;
-use crate::metadata::{Appended, Created, FirstBlock, Lease, bad_answer};
+use crate::metadata::{Appended, Created, FirstBlock, Lease, NewFile, bad_answer};
 use crate::write::create::WriteOptions;
 
 impl OpenWrite {
@@ -28,7 +28,7 @@ impl OpenWrite {
         first: FirstBlock,
     ) -> Result<(Self, Option<AllocatedBlock>), ClientError> {
         let replaced = options.replaced_name(&path).to_owned();
-        Self::create_replacing(inner, path, (options, &replaced), first).await
+        Self::create_replacing(inner, path, options, &replaced, first).await
     }
 
     /// Like [`create`](Self::create), but limits the new file's permissions to those of the named file in the same
@@ -36,17 +36,23 @@ impl OpenWrite {
     pub(crate) fn create_replacing<'a>(
         inner: &'a Arc<Inner>,
         path: FsPath,
-        (options, replaced): (&'a WriteOptions, &'a str),
+        options: &'a WriteOptions,
+        replaced: &'a str,
         first: FirstBlock,
     ) -> BoxFuture<'a, Result<(Self, Option<AllocatedBlock>), ClientError>> {
-        Self::create_with(inner, path, (options, replaced, None), first)
+        Self::create_with(
+            inner,
+            path,
+            NewFile { options, replaced_name: replaced, object: None },
+            first,
+        )
     }
 
     /// Like [`create_replacing`](Self::create_replacing), but the file may be an S3 object.
     pub(crate) fn create_with<'a>(
         inner: &'a Arc<Inner>,
         path: FsPath,
-        options: (&'a WriteOptions, &'a str, Option<&'a ObjectStart>),
+        file: NewFile<'a>,
         first: FirstBlock,
     ) -> BoxFuture<'a, Result<(Self, Option<AllocatedBlock>), ClientError>> {
         Box::pin(async move {
@@ -57,7 +63,7 @@ impl OpenWrite {
             let may_exclude = first.is_allocated() && inner.config.min_replication == 1;
             let excluded_from_writes =
                 if may_exclude { inner.choice.excluded_from_writes() } else { Vec::new() };
-            let create = |excluded| inner.metadata.create(&path, options, first, excluded, &trace);
+            let create = |excluded| inner.metadata.create(&path, file, first, excluded, &trace);
             let created = match create(&excluded_from_writes).await {
                 // Retry without exclusions: a possibly unresponsive datanode is better than none.
                 Err(ClientError::Refused(FsError::NoDatanodes { .. }))
@@ -69,7 +75,7 @@ impl OpenWrite {
             };
             let Created { inode, block_bytes, durability, first, is_object } = created;
             let write = Self::new(inner, path, inode, block_bytes, durability, trace, lease);
-            if is_object != options.2.is_some() {
+            if is_object != file.object.is_some() {
                 return Err(bad_answer("it does not support S3; upgrade the namenodes"));
             }
             Ok((write, first))

@@ -53,7 +53,7 @@ pub(super) async fn put(
         None
     } else {
         let stored =
-            put_partial_file(inner, Arc::clone(&file), (&partial, &target), options.clone()).await;
+            put_partial_file(inner, Arc::clone(&file), &partial, &target, options.clone()).await;
         stored.map_err(|error| with_target_path(error, &partial, &target))?
     };
     let Some(report) = stored else {
@@ -110,7 +110,8 @@ fn nothing_sent(status: FileStatus, file: &LocalFile, options: &PutOptions) -> W
 async fn put_partial_file(
     inner: &Arc<Inner>,
     file: Arc<LocalFile>,
-    (partial, target): (&FsPath, &FsPath),
+    partial: &FsPath,
+    target: &FsPath,
     options: PutOptions,
 ) -> Result<Option<WriteReport>, ClientError> {
     let replaced = options.create.replaced_name(target);
@@ -138,7 +139,8 @@ async fn put_partial_file(
         let (write, first) = match OpenWrite::create_replacing(
             inner,
             partial.clone(),
-            (&create, replaced),
+            &create,
+            replaced,
             FirstBlock::Now,
         )
         .await

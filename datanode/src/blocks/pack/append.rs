@@ -172,7 +172,7 @@ impl Volume {
         let live: u32 = records.iter().map(|record| record_bytes(record.header.length)).sum();
         let mut bytes = Vec::with_capacity(live as usize);
         let put = |Record { header, data }: &Record| {
-            pack.name.put_record((start, &mut bytes), header, data)
+            pack.name.put_record(start, &mut bytes, header, data)
         };
         let (entries, end): (Vec<Entry>, _) = (records.iter().map(put).collect(), start + live);
         let written = pack.file.write_all_at(&bytes, start.into()).and_then(|()| {

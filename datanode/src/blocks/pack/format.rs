@@ -166,7 +166,8 @@ impl PackName {
     /// Appends a record to `batch`, which will be written at the offset `start`.
     pub(crate) fn put_record(
         &self,
-        (start, batch): (u32, &mut Vec<u8>),
+        start: u32,
+        batch: &mut Vec<u8>,
         header: &Header,
         data: &[u8],
     ) -> Entry {

@@ -251,7 +251,7 @@ fn a_stored_record_cannot_pass_for_one_of_the_pack() {
     let name = PackName { number: NonZeroU32::MIN, salt: 7 };
     let encoded = |name: PackName, start| {
         let mut bytes = Vec::new();
-        name.put_record((start, &mut bytes), &record(1).header, &content(1));
+        name.put_record(start, &mut bytes, &record(1).header, &content(1));
         bytes
     };
     let found = |stored: Vec<u8>| name.scan(&[&[0xff; 80], &stored[..]].concat()).entries;

@@ -62,9 +62,9 @@ impl BlockStore {
         }
         match volume.disk().open(&path, OpenMode::Write) {
             Ok(data) => {
-                let known = (length, None);
                 let volume = Arc::clone(volume);
-                let file = OpenFile::new(volume, path, file_offset, key.generation, data, known);
+                let file =
+                    OpenFile::new(volume, path, file_offset, key.generation, data, length, None);
                 if let Some(generation) = hashes {
                     file.adopt_hashes(ReplicaKey { generation, ..key });
                 }

@@ -110,9 +110,10 @@ impl BlockStore {
             remove_unfinished(volume, &link);
             return Ok(None);
         };
-        let (offset, nothing) = (twin.file_offset, (0, Some(Vec::new())));
+        let offset = twin.file_offset;
         let generation = twin.key.generation;
-        let file = OpenFile::new(Arc::clone(volume), link, offset, generation, data, nothing);
+        let file =
+            OpenFile::new(Arc::clone(volume), link, offset, generation, data, 0, Some(Vec::new()));
         let (file, purpose) = (Arc::new(file), Purpose::Write);
         let partial =
             self.partial(twin.key, file, purpose, reservation, twin.length, fenced, claim);

@@ -89,7 +89,8 @@ impl HashesFile {
     pub(super) fn write(
         &self,
         volume: &Volume,
-        (first, records): (usize, &[u8]),
+        first: usize,
+        records: &[u8],
         is_new: bool,
         handle: &mut Handle,
     ) -> io::Result<()> {

@@ -74,7 +74,8 @@ impl OpenFile {
         file_offset: u64,
         written_under: Generation,
         data: Box<dyn DiskFile>,
-        (length, groups): (u64, Option<Vec<ChainingValue>>),
+        length: u64,
+        groups: Option<Vec<ChainingValue>>,
     ) -> Self {
         let is_found = groups.is_none();
         let view = View {
@@ -152,7 +153,7 @@ impl OpenFile {
         let file = current.unwrap_or_else(|| HashesFile::new(&self.volume, key));
         let older = view.hashes.replace(file.clone()).filter(|_| is_new);
         drop(view);
-        let written = file.write(&self.volume, (first, &records), is_new, handle);
+        let written = file.write(&self.volume, first, &records, is_new, handle);
         if let Some(older) = older {
             older.remove(&self.volume);
         }

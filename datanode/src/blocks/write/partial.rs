@@ -195,8 +195,9 @@ impl BlockStore {
             Purpose::Copy => (ReplicaName::copy(key), FileKind::Copy),
         };
         let path = volume.layout().file(Place::Writing, &name, kind);
-        let (data, nothing) = (Box::<MemoryFile>::default(), (0, Some(Vec::new())));
-        let file = OpenFile::new(volume, path, file_offset, key.generation, data, nothing);
+        let data = Box::<MemoryFile>::default();
+        let file =
+            OpenFile::new(volume, path, file_offset, key.generation, data, 0, Some(Vec::new()));
         Ok((Arc::new(file), reservation))
     }
 
@@ -256,9 +257,15 @@ impl PartialReplica {
             let created = create_replacing(&volume, &path);
             match self.note(created.map_err(StoreError::disk(&path, "creating a block"))) {
                 Ok(data) => {
-                    let nothing = (0, Some(Vec::new()));
-                    let file =
-                        OpenFile::new(volume, path, file_offset, key.generation, data, nothing);
+                    let file = OpenFile::new(
+                        volume,
+                        path,
+                        file_offset,
+                        key.generation,
+                        data,
+                        0,
+                        Some(Vec::new()),
+                    );
                     (self.file, self.content) = (Arc::new(file), Content::InFile);
                     if self.purpose == Purpose::Write {
                         self.store.state().open.insert(key, Arc::clone(&self.file));

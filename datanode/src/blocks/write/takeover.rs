@@ -273,8 +273,15 @@ impl BlockStore {
             }
             opened => opened.map_err(StoreError::disk(&link, "linking a block"))?,
         };
-        let known = (start.length, Some(groups.clone()));
-        let file = OpenFile::new(volume, link, file_offset, key.generation, data, known);
+        let file = OpenFile::new(
+            volume,
+            link,
+            file_offset,
+            key.generation,
+            data,
+            start.length,
+            Some(groups.clone()),
+        );
         file.cut(start.length, groups)?; // Remove any bytes that an earlier append left after the replica's end.
         let file = Arc::new(file);
         self.state().open.insert(key, Arc::clone(&file));
@@ -355,9 +362,16 @@ impl BlockStore {
         });
         let data = copied.inspect_err(|_| remove_unfinished(volume, &aside))?;
         reservation.used(start.length);
-        let known = (start.length, Some(from.groups.to_vec()));
         let (volume, offset) = (Arc::clone(volume), start.file_offset);
-        let file = Arc::new(OpenFile::new(volume, path, offset, key.generation, data, known));
+        let file = Arc::new(OpenFile::new(
+            volume,
+            path,
+            offset,
+            key.generation,
+            data,
+            start.length,
+            Some(from.groups.to_vec()),
+        ));
         if let Some(replaced) = replaced {
             file.inherit_durability(&replaced);
             file.inherit_hashes(&replaced);

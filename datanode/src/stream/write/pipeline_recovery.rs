@@ -43,7 +43,7 @@ pub(crate) async fn begin(
     let (file_offset, block_bytes) = (request.file_offset, request.block_bytes.get());
     let receiver = BlockReceiver::new(file_offset, block_bytes, ordered)?;
     if let Some(resume) = &request.resume {
-        return resume_here(node, resume, here, key, (file_offset, block_bytes)).await;
+        return resume_here(node, resume, here, key, file_offset, block_bytes).await;
     }
     let Some(copy) = ordered else {
         let partial = node.store.begin_write(key, file_offset, block_bytes)?;
@@ -66,7 +66,8 @@ async fn resume_here(
     resume: &Resume,
     here: NodeId,
     key: ReplicaKey,
-    (file_offset, block_bytes): (u64, u64),
+    file_offset: u64,
+    block_bytes: u64,
 ) -> Result<BegunWrite, Failure> {
     if !resume.holders.contains(&here) {
         let message = format!("cannot resume {key}: datanode {here} is not listed as having it");

@@ -115,8 +115,9 @@ impl Credentials {
     fn four(
         credential: &str,
         signature: &str,
-        (headers, signed_ms, lifetime): (&str, u64, Option<i64>),
+        signed: (&str, u64, Option<i64>),
     ) -> Result<Self, &'static str> {
+        let (headers, signed_ms, lifetime) = signed;
         let fields: Vec<&str> = credential.rsplitn(5, '/').collect();
         let ["aws4_request", "s3", _region, date, id] = fields[..] else {
             return Err("the credential must be ID/DATE/REGION/s3/aws4_request");

@@ -49,14 +49,15 @@ impl Call<'_> {
             tags: if has_tags { new.tags } else { old.tags.clone() },
             ..ObjectAttributes::default()
         };
-        self.keeping_alive(move |call| Box::pin(call.copy(source, (object, attributes), requested)))
+        self.keeping_alive(move |call| Box::pin(call.copy(source, object, attributes, requested)))
             .await
     }
 
     async fn copy(
         &self,
         source: Opened,
-        (mut object, attributes): (NewObject, ObjectAttributes),
+        mut object: NewObject,
+        attributes: ObjectAttributes,
         requested: Requested,
     ) -> Result<Document, S3Error> {
         let mut document = Document::new("CopyObjectResult");
@@ -106,7 +107,7 @@ impl Call<'_> {
                 let mut body = self.read_source(source, 0..length).await?;
                 let writer = self.client().create_object(&object, Some(length)).await?;
                 let (tag, modified_ms) = self
-                    .store(writer, (&mut body, expected), Some(attributes))
+                    .store(writer, &mut body, expected, Some(attributes))
                     .await
                     .map_err(source_failed)?;
                 (tag, None, modified_ms)
@@ -132,7 +133,7 @@ impl Call<'_> {
         let mut body = self.read_source(source, range).await?;
         let writer = self.create_part(&mut expected).await?;
         let (tag, modified_ms) =
-            self.store(writer, (&mut body, expected), None).await.map_err(source_failed)?;
+            self.store(writer, &mut body, expected, None).await.map_err(source_failed)?;
         let mut document = Document::new("CopyPartResult");
         document
             .time("LastModified", modified_ms)

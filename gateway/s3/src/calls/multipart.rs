@@ -133,7 +133,7 @@ impl Call<'_> {
         let listing = Listing::of(&self.query, "max-uploads")?;
         let marker = |name| self.query.get(name).unwrap_or_default();
         let (key_marker, id_marker) = (marker("key-marker"), marker("upload-id-marker"));
-        let mut uploads = self.first_uploads(&listing, (key_marker, id_marker)).await?;
+        let mut uploads = self.first_uploads(&listing, key_marker, id_marker).await?;
         let is_truncated =
             uploads.len() > listing.max as usize && uploads.pop_last().is_some() && listing.max > 0;
         let (next_key, next_id) =
@@ -166,7 +166,8 @@ impl Call<'_> {
     async fn first_uploads(
         &self,
         listing: &Listing<'_>,
-        (key_marker, id_marker): (&str, &str),
+        key_marker: &str,
+        id_marker: &str,
     ) -> Result<Uploads, S3Error> {
         let name = ObjectName { bucket: self.name.bucket.clone(), key: listing.prefix.to_owned() };
         let (mut first, mut from) = (Uploads::new(), String::new());

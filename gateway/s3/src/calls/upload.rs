@@ -36,13 +36,13 @@ impl Call<'_> {
             return Ok(stored(&tag));
         }
         let writer = self.client().create_object(&object, expected.length).await?;
-        Ok(stored(&self.store(writer, (body, expected), Some(attributes)).await?.0))
+        Ok(stored(&self.store(writer, body, expected, Some(attributes)).await?.0))
     }
 
     pub(super) async fn upload_part(&self, body: &mut Body) -> Reply {
         let mut expected = self.expected_upload(body)?;
         let writer = self.create_part(&mut expected).await?;
-        Ok(stored(&self.store(writer, (body, expected), None).await?.0))
+        Ok(stored(&self.store(writer, body, expected, None).await?.0))
     }
 
     fn expected_upload(&self, body: &Body) -> Result<Expected, S3Error> {
@@ -77,7 +77,8 @@ impl Call<'_> {
     pub(super) async fn store(
         &self,
         mut writer: ObjectWriter,
-        (body, expected): (&mut Body, Expected),
+        body: &mut Body,
+        expected: Expected,
         attributes: Option<ObjectAttributes>,
     ) -> Result<(ContentTag, u64), S3Error> {
         let verdict = expected.decode(body, &self.gateway.hashing_threads);

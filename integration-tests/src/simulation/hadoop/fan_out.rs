@@ -91,7 +91,7 @@ impl Actor<'_> {
         let mut sync = false;
         for _ in 0..=self.chance.below(3) {
             sync = self.one_in(3);
-            self.send_edit(writer, (file, session), sync).await?;
+            self.send_edit(writer, file, session, sync).await?;
         }
         writer.acknowledged().await?;
         self.tell(
@@ -106,7 +106,8 @@ impl Actor<'_> {
     async fn send_edit(
         &self,
         writer: &mut FanOutWriter<'_>,
-        (file, session): (usize, &mut Session),
+        file: usize,
+        session: &mut Session,
         sync: bool,
     ) -> Result<(), Error> {
         let bytes = self.new_bytes(pick(&self.chance, &SIZES));
@@ -123,7 +124,7 @@ impl Actor<'_> {
         session: &mut Session,
     ) -> Result<(), Error> {
         let _others = writer.connections.split_off(1);
-        self.send_edit(&mut writer, (file, session), false).await?;
+        self.send_edit(&mut writer, file, session, false).await?;
         sleep(Duration::from_millis(200)).await;
         self.tell(&path_of(file), "its writer is killed");
         self.world.mixed.writer_died();

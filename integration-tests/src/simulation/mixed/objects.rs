@@ -43,11 +43,13 @@ fn name(key: &str) -> ObjectName {
     ObjectName { bucket: BUCKET.to_owned(), key: key.to_owned() }
 }
 
-fn bytes((number, length): Version) -> Vec<u8> {
+fn bytes(version: Version) -> Vec<u8> {
+    let (number, length) = version;
     bytes_of(ContentId((1 << 61) + number), length)
 }
 
-fn end((number, _): Version) -> ObjectEnd {
+fn end(version: Version) -> ObjectEnd {
+    let (number, _) = version;
     let md5 = u128::from(number).to_be_bytes().to_vec().into();
     ObjectEnd { tag: Some(ContentTag { md5, ..ContentTag::default() }), ..ObjectEnd::default() }
 }

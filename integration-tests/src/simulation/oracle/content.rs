@@ -49,7 +49,7 @@ impl Contents {
     /// Registers a new content and returns its id. [`bytes_of`] generates its bytes.
     pub fn add(&mut self, length: u64, block_bytes: u64, volatile: bool) -> ContentId {
         let id = self.next_id();
-        self.insert(id, &bytes_of(id, length), (block_bytes, volatile), Vec::new())
+        self.insert(id, &bytes_of(id, length), block_bytes, volatile, Vec::new())
     }
 
     /// Registers the concatenation of `target` and `source`, with the block size and durability of `target`.
@@ -57,7 +57,7 @@ impl Contents {
         let bytes = [self.bytes(target), self.bytes(source)].concat();
         let ContentRecord { block_bytes, volatile, may_be_lost, .. } = *self.get(target);
         let parts = vec![target, source];
-        let joined = self.insert(self.next_id(), &bytes, (block_bytes, volatile), parts);
+        let joined = self.insert(self.next_id(), &bytes, block_bytes, volatile, parts);
         if let Some(facts) = self.facts.get_mut(&joined) {
             // If the target's blocks may already be lost, so may the result: concatenation reuses the target's full
             // blocks without reading them.
@@ -74,7 +74,8 @@ impl Contents {
         &mut self,
         id: ContentId,
         bytes: &[u8],
-        (block_bytes, volatile): (u64, bool),
+        block_bytes: u64,
+        volatile: bool,
         parts: Vec<ContentId>,
     ) -> ContentId {
         let digest = blake3::hash(bytes);

@@ -76,7 +76,8 @@ impl Model for Directory {
         [None; NAMES]
     }
 
-    fn step(state: &State, (request, response): &Self::Op) -> (bool, State) {
+    fn step(state: &State, operation: &Self::Op) -> (bool, State) {
+        let (request, response) = operation;
         let mut next = *state;
         let expected = apply(&mut next, *request);
         (response.is_none_or(|response| response == expected), next)

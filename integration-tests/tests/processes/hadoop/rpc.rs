@@ -29,11 +29,8 @@ async fn log_in(address: &str) -> Connection {
 }
 
 /// Sends one RPC without retries. Returns the response, or the class of the exception.
-async fn call(
-    connection: &mut Connection,
-    number: i32,
-    (method, request): &Request,
-) -> Result<Bytes, String> {
+async fn call(connection: &mut Connection, number: i32, call: &Request) -> Result<Bytes, String> {
+    let (method, request) = call;
     connection.send(&encode::call(&id(number), method, request)).await.unwrap();
     let (header, body) = connection.response().await.unwrap();
     assert_eq!(header.call_id, number.cast_unsigned(), "{method}: {header:?}");

@@ -55,14 +55,16 @@ impl Server {
     }
 
     /// Uploads one part, and returns its entry for the completion.
-    async fn part(&self, (key, id): (&str, &str), number: u32, data: &[u8]) -> String {
+    async fn part(&self, upload: (&str, &str), number: u32, data: &[u8]) -> String {
+        let (key, id) = upload;
         let line = format!("PUT /bucket/{key}?partNumber={number}&uploadId={id}");
         let stored = self.ok(&line, "", data).await;
         let etag = stored.header("etag").unwrap();
         format!("<Part><PartNumber>{number}</PartNumber><ETag>{etag}</ETag></Part>")
     }
 
-    async fn complete(&self, (key, id): (&str, &str), headers: &str, parts: &str) -> Answer {
+    async fn complete(&self, upload: (&str, &str), headers: &str, parts: &str) -> Answer {
+        let (key, id) = upload;
         let body = format!("<CompleteMultipartUpload>{parts}</CompleteMultipartUpload>");
         self.ask(&format!("POST /bucket/{key}?uploadId={id}"), headers, body.as_bytes()).await
     }

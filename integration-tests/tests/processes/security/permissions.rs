@@ -55,7 +55,8 @@ fn outcome<T: std::fmt::Debug>(result: Result<T, ClientError>) -> Outcome {
 }
 
 /// Whether `user` meets `need`, by an implementation that is independent of the namenode's.
-fn meets(need: Need, user: usize, entry: Entry, (parent, mode): (u32, u32)) -> bool {
+fn meets(need: Need, user: usize, entry: Entry, modes: (u32, u32)) -> bool {
+    let (parent, mode) = modes;
     let has = |mode: u32, bits: u32| (mode >> (6 - 3 * user)) & bits == bits;
     let (is_owner, is_directory) =
         (user == 0, matches!(entry, Entry::Directory | Entry::Snapshotted));
@@ -79,7 +80,8 @@ fn meets(need: Need, user: usize, entry: Entry, (parent, mode): (u32, u32)) -> b
     }
 }
 
-fn is_allowed((_, entry, operations): Row, user: usize, modes: (u32, u32)) -> bool {
+fn is_allowed(row: Row, user: usize, modes: (u32, u32)) -> bool {
+    let (_, entry, operations) = row;
     let mut needs = operations.iter().flat_map(|operation| operation.needs(Protocol::Native, true));
     user == 3
         || ((modes.0 >> (6 - 3 * user)) & 1 == 1
@@ -90,8 +92,9 @@ fn is_allowed((_, entry, operations): Row, user: usize, modes: (u32, u32)) -> bo
 async fn prepare(
     ann: &Client,
     entry: Entry,
-    (parent, mode): (u32, u32),
+    modes: (u32, u32),
 ) -> Result<(String, String), ClientError> {
+    let (parent, mode) = modes;
     static NEXT: AtomicUsize = AtomicUsize::new(0);
     let (number, bits) =
         (NEXT.fetch_add(1, Ordering::Relaxed), |bits| Permissions::new(bits).unwrap());
@@ -117,7 +120,8 @@ async fn prepare(
 /// Tries the calls in `rows` with `call`. Together with `without_path`, they must be all `declared` calls.
 async fn check(
     declared: BTreeSet<String>,
-    (rows, without_path): (&[Row], &str),
+    rows: &[Row],
+    without_path: &str,
     call: impl AsyncFn(&str, &Trial<'_>) -> Outcome,
 ) {
     let names = rows

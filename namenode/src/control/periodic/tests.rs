@@ -61,14 +61,14 @@ impl World {
         let driver = Driver::start(options, seams, &tasks, Arc::clone(&metrics)).await.unwrap();
         let cluster = Cluster::new(NamenodeConfig::default().liveness(), [], Duration::ZERO);
         let leases = Leases::new(RETENTION, RETENTION);
-        let ways_in = (mpsc::channel(1).0, mpsc::channel(1).0);
         let hub_clock = Arc::<TwoClocks>::clone(&clock);
         let cluster_state = ClusterState::new(
             hub_clock,
             cluster,
             leases,
             driver.epoch(),
-            ways_in,
+            mpsc::channel(1).0,
+            mpsc::channel(1).0,
             AccessTimes::new(Duration::ZERO),
         );
         let config = NamenodeConfig {

@@ -167,7 +167,8 @@ impl BlockReports {
         &mut self,
         now: Uptime,
         node: NodeId,
-        (root, count): (Fingerprint, u64),
+        root: Fingerprint,
+        count: u64,
         is_awaited: bool,
         tables: &dyn Tables,
     ) -> Result<Option<Step>, StoreError> {
@@ -266,7 +267,8 @@ impl BlockReports {
         &mut self,
         now: Uptime,
         node: NodeId,
-        (bucket, theirs): (u32, &[ReplicaId]),
+        bucket: u32,
+        theirs: &[ReplicaId],
         tables: &dyn Tables,
     ) -> Result<(Vec<Finding>, Option<Step>), StoreError> {
         let nothing = Ok((Vec::new(), None));

@@ -90,11 +90,13 @@ impl Reserved {
 }
 
 impl Sums {
-    fn add(&mut self, (node, bytes): (NodeId, u64)) {
+    fn add(&mut self, part: (NodeId, u64)) {
+        let (node, bytes) = part;
         *self.0.entry(node).or_default() += bytes;
     }
 
-    fn subtract(&mut self, (node, bytes): (NodeId, u64)) {
+    fn subtract(&mut self, part: (NodeId, u64)) {
+        let (node, bytes) = part;
         let sum = self.0.entry(node).or_default();
         assert!(
             *sum >= bytes,
@@ -179,10 +181,11 @@ impl Reservations {
     fn set(
         &mut self,
         now: Uptime,
-        (inode, index): (InodeId, u32),
+        place: (InodeId, u32),
         block: OpenBlock,
         look_up: &dyn Fn(InodeId) -> Result<Option<LeasedFile>, StoreError>,
     ) -> Result<(), StoreError> {
+        let (inode, index) = place;
         let mut file = if let Some(file) = self.take(inode) {
             file
         } else {
@@ -197,7 +200,8 @@ impl Reservations {
         Ok(())
     }
 
-    fn remove(&mut self, (inode, index): (InodeId, u32)) {
+    fn remove(&mut self, place: (InodeId, u32)) {
+        let (inode, index) = place;
         if self.files.get(&inode).is_some_and(|file| file.blocks.contains_key(&index))
             && let Some(mut file) = self.take(inode)
         {

@@ -97,9 +97,12 @@ proptest! {
 
     #[test]
     fn a_file_that_lost_its_end_is_closed_at_a_start_that_is_not_shorter_than_what_was_synced(
-        (synced, flushed) in (length(), length()),
+        synced in length(),
+        flushed in length(),
         left in prop::collection::vec((length(), any::<bool>(), any::<Index>()), 3),
-        (closed, is_torn_alike, has_lost_hashes) in any::<(bool, bool, bool)>(),
+        closed in any::<bool>(),
+        is_torn_alike in any::<bool>(),
+        has_lost_hashes in any::<bool>(),
         ops in prop::collection::vec(op(), 0..40),
     ) {
         // Each replica has at least the synced bytes, followed by any bytes that survived the power failure.

@@ -46,7 +46,8 @@ use crate::engine::tables::{StoreError, Tables};
 /// `AccessDenied`, or if the store fails. A path that does not exist is not an error.
 pub fn check(
     tables: &dyn Tables,
-    (caller, protocol): (&Caller, Protocol),
+    caller: &Caller,
+    protocol: Protocol,
     operation: Operation,
     path: &FsPath,
 ) -> Result<(), NamespaceError> {

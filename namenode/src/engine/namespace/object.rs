@@ -253,7 +253,7 @@ pub(crate) fn describe(
         write.file.tag = Some(Box::new(ContentTag { digest_prefix, ..tag.clone() }));
     }
     write.inode.xattr_count =
-        put_attributes(txn, (write.id, write.inode.xattr_count), end.attributes.as_ref())?;
+        put_attributes(txn, write.id, write.inode.xattr_count, end.attributes.as_ref())?;
     Ok(())
 }
 
@@ -274,7 +274,8 @@ fn check_checksum(checksum: Option<&Checksum>) -> Result<(), FsError> {
 /// Replaces the S3 attributes of an inode that has `count` extended attributes. Returns its new count.
 fn put_attributes(
     txn: &mut Transaction<'_>,
-    (id, mut count): (InodeId, u32),
+    id: InodeId,
+    mut count: u32,
     attributes: Option<&ObjectAttributes>,
 ) -> Result<u32, NamespaceError> {
     let ObjectAttributes { headers, tags, parts } = attributes.cloned().unwrap_or_default();
@@ -286,7 +287,7 @@ fn put_attributes(
             )
             .into());
         }
-        count = xattr::replace(txn, (id, count), name, Some(value).filter(|it| !it.is_empty()))?;
+        count = xattr::replace(txn, id, count, name, Some(value).filter(|it| !it.is_empty()))?;
     }
     Ok(count)
 }

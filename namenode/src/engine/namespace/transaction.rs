@@ -138,7 +138,8 @@ impl<'a> Transaction<'a> {
     /// directory's, or the caller's first group if the directory has none. It inherits the directory's default ACL.
     pub(super) fn new_record(
         &self,
-        (parent, name): (InodeId, &str),
+        parent: InodeId,
+        name: &str,
         permissions: Permissions,
         file: Option<FileRecord>,
     ) -> Result<InodeRecord, StoreError> {

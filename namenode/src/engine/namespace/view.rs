@@ -176,7 +176,7 @@ pub fn list(
     start_after: &str,
     max_entries: u32,
 ) -> Result<ListPage, NamespaceError> {
-    list_as(tables, Viewer::default(), path, (start_after, max_entries))
+    list_as(tables, Viewer::default(), path, start_after, max_entries)
 }
 
 /// Like [`list`], but withholds what `caller` may not learn about the entries.
@@ -190,14 +190,15 @@ pub fn list_for(
     start_after: &str,
     max_entries: u32,
 ) -> Result<ListPage, NamespaceError> {
-    list_as(tables, viewer(tables, caller)?, path, (start_after, max_entries))
+    list_as(tables, viewer(tables, caller)?, path, start_after, max_entries)
 }
 
 fn list_as(
     tables: &dyn Tables,
     viewer: Viewer<'_>,
     path: &FsPath,
-    (start_after, max_entries): (&str, u32),
+    start_after: &str,
+    max_entries: u32,
 ) -> Result<ListPage, NamespaceError> {
     if start_after.len() > NAME_BYTES_MAX {
         let why = format!("{} bytes exceed the maximum name length", start_after.len());

@@ -80,7 +80,8 @@ pub(crate) fn put(
     set: &mut WriteSet<'_>,
     table: Table,
     key: &[u8],
-    (root, snapshot): (InodeId, u64),
+    root: InodeId,
+    snapshot: u64,
     record: &HistoryRecord,
 ) {
     set.put(Table::History, &whole(table, key, root, snapshot), encode(record));
@@ -92,7 +93,8 @@ pub(crate) fn delete(
     set: &mut WriteSet<'_>,
     table: Table,
     key: &[u8],
-    (root, snapshot): (InodeId, u64),
+    root: InodeId,
+    snapshot: u64,
 ) {
     set.delete(Table::History, &whole(table, key, root, snapshot));
     set.delete(Table::HistoryOf, &of_snapshot(table, key, snapshot));

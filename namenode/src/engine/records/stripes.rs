@@ -27,7 +27,8 @@ fn key(kind: u8, id: InodeId) -> [u8; 9] {
 
 fn scan(
     tables: &dyn Tables,
-    (kind, after): (u8, InodeId),
+    kind: u8,
+    after: InodeId,
     visit: &mut dyn FnMut(InodeId, &[u8]) -> Flow,
 ) -> Result<(), StoreError> {
     let from = key(kind, after);
@@ -69,7 +70,7 @@ pub(crate) fn scan_all(
     tables: &dyn Tables,
     visit: &mut dyn FnMut(InodeId, StripeRecord) -> Flow,
 ) -> Result<(), StoreError> {
-    scan(tables, (STRIPE, InodeId(0)), &mut |id, value| {
+    scan(tables, STRIPE, InodeId(0), &mut |id, value| {
         visit(id, decode(Table::Stripes, Bytes::copy_from_slice(value))?)
     })
 }
@@ -81,7 +82,7 @@ pub(crate) fn changing(
     max: usize,
 ) -> Result<Vec<InodeId>, StoreError> {
     let mut found = Vec::new();
-    scan(tables, (CHANGING, after), &mut |id, _| {
+    scan(tables, CHANGING, after, &mut |id, _| {
         found.push(id);
         if found.len() == max { BREAK } else { CONTINUE }
     })?;
@@ -112,7 +113,7 @@ pub(crate) fn policies(
     max: usize,
 ) -> Result<Vec<(InodeId, ErasurePolicy)>, StoreError> {
     let mut found = Vec::new();
-    scan(tables, (POLICY, after), &mut |id, value| {
+    scan(tables, POLICY, after, &mut |id, value| {
         found.push((id, decode(Table::Stripes, Bytes::copy_from_slice(value))?));
         if found.len() == max { BREAK } else { CONTINUE }
     })?;

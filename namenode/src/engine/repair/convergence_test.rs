@@ -228,10 +228,11 @@ impl Simulation {
         self.world.now += Duration::from_secs(1);
         for node in self.up.clone() {
             self.world.beat(node);
-            let theirs = sum(&self.disks[&node]);
+            let (root, count) = sum(&self.disks[&node]);
             let World { now, tables, planner, .. } = &self.world;
             let is_awaited = planner.awaits(node);
-            let step = self.inventory.heartbeat(*now, node, theirs, is_awaited, tables).unwrap();
+            let step =
+                self.inventory.heartbeat(*now, node, root, count, is_awaited, tables).unwrap();
             self.compare(node, step);
         }
         let transitions = self.world.cluster.tick(self.world.now);
@@ -269,7 +270,7 @@ impl Simulation {
                         let there = disk.filter(|block| bucket_of(**block) == bucket);
                         let there: Vec<_> = there.map(|block| replica(*block)).collect();
                         let (now, tables) = (self.world.now, &self.world.tables);
-                        let answer = self.inventory.listing(now, node, (bucket, &there), tables);
+                        let answer = self.inventory.listing(now, node, bucket, &there, tables);
                         let (findings, step) = answer.unwrap();
                         next = step.or(next);
                         for finding in findings {

@@ -64,7 +64,8 @@ impl RepairPlanner {
         &mut self,
         now: Uptime,
         node: NodeId,
-        (replica, hash): (ReplicaId, ChainingValue),
+        replica: ReplicaId,
+        hash: ChainingValue,
         around: &PlannerContext<'_>,
     ) -> Result<(), StoreError> {
         let block = view::block(around.tables, replica.block)?;

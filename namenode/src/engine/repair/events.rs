@@ -85,13 +85,13 @@ impl RepairPlanner {
             }
             Event::Intact(node, replica, hash) => {
                 self.pending_additions.denied(now, (node, replica.block, replica.generation));
-                self.intact(now, node, (replica, hash), around)?;
+                self.intact(now, node, replica, hash, around)?;
             }
             Event::Suspected(node, block, generation) => {
                 self.verify(now, node, block, generation, around)?;
             }
             Event::Found(node, finding) => self.found(now, node, finding, around)?,
-            Event::Answered(node, order, end) => self.answered(now, (node, order), end, around)?,
+            Event::Answered(node, order, end) => self.answered(now, node, order, end, around)?,
             Event::Proposed(change, end) => self.proposed(now, &change, end, around)?,
         }
         Ok(())
@@ -210,9 +210,10 @@ impl RepairPlanner {
     fn dropped(
         &mut self,
         now: Uptime,
-        (node, id, generation): Key,
+        key: Key,
         around: &PlannerContext<'_>,
     ) -> Result<(), StoreError> {
+        let (node, id, generation) = key;
         self.drops.dropped(node, id, generation);
         self.queue.unpark(id); // The node can be a copy target for this block again.
         if block_at_generation(id, generation, around)?.is_none() {
@@ -435,7 +436,8 @@ impl RepairPlanner {
     fn answered(
         &mut self,
         now: Uptime,
-        (node, order): (NodeId, u64),
+        node: NodeId,
+        order: u64,
         end: OrderEnd,
         around: &PlannerContext<'_>,
     ) -> Result<(), StoreError> {
@@ -446,7 +448,7 @@ impl RepairPlanner {
             self.queue.unpark(block);
             return Ok(());
         }
-        self.job_answered(now, (node, order), end, around)?;
+        self.job_answered(now, node, order, end, around)?;
         let verification = self.verifications.answered(node, order);
         if let Some(verification) = verification.filter(|_| end == OrderEnd::Done) {
             return self.verified(now, node, verification, around);

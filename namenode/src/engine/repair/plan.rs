@@ -162,13 +162,13 @@ impl RepairPlanner {
                 Pair::Found(source, target) => {
                     self.pace.take(now, block.length);
                     let reason = assessment.reason();
-                    self.start_copy(now, block, (source, target), reason, around.cluster);
+                    self.start_copy(now, block, source, target, reason, around.cluster);
                 }
                 Pair::Rebuild(sources, target) => {
                     let Some(stripe) = &block.stripe else {
                         unreachable!("only members are rebuilt")
                     };
-                    self.start_rebuild(now, (block, stripe), (&sources, target), around.cluster);
+                    self.start_rebuild(now, block, stripe, &sources, target, around.cluster);
                 }
                 Pair::Busy(hand) => {
                     self.queue.block_on(block.id, health, hand);
@@ -188,7 +188,8 @@ impl RepairPlanner {
         &mut self,
         now: Uptime,
         block: &Block,
-        (source, target): (NodeId, NodeId),
+        source: NodeId,
+        target: NodeId,
         reason: CopyReason,
         cluster: &Cluster,
     ) {
@@ -233,8 +234,7 @@ impl RepairPlanner {
         let (failed_source, failed_target) = self.failed.get(&block.id).copied().unzip();
         let avoided =
             assessment.crowded_domain(around.cluster).filter(|_| assessment.only_spreads());
-        let choose =
-            |unfit| self.choose_target(block, (avoided, unfit), failed_target, around, rng);
+        let choose = |unfit| self.choose_target(block, avoided, unfit, failed_target, around, rng);
         let target =
             self.exclusions(block, assessment, around.cluster).into_iter().find_map(choose);
         let Some(target) = target else {
@@ -265,7 +265,8 @@ impl RepairPlanner {
     fn choose_target(
         &self,
         block: &Block,
-        (avoided, mut unfit): (Option<SharedDomain<'_>>, Vec<NodeId>),
+        avoided: Option<SharedDomain<'_>>,
+        mut unfit: Vec<NodeId>,
         failed: Option<NodeId>,
         around: &PlannerContext<'_>,
         rng: &mut SeededRng,

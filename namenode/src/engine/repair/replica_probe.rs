@@ -62,7 +62,8 @@ mod simulated {
         OBSERVER.set(observer);
     }
 
-    pub(crate) fn emit(step: Step, (node, id, generation): Key, around: &PlannerContext<'_>) {
+    pub(crate) fn emit(step: Step, key: Key, around: &PlannerContext<'_>) {
+        let (node, id, generation) = key;
         if let Some(observer) = OBSERVER.with_borrow(Clone::clone)
             && let Ok(Some(block)) = view::block(around.tables, id)
             && block.generation == generation

@@ -35,8 +35,7 @@ async fn running(dir: &Path, write: impl AsyncFnOnce(&mut Log)) {
     let (journal, commit_loop, _keeper) =
         journal::start(end, Epoch(state.term), options(), clock, Box::new(|_| {})).unwrap();
     tasks.spawn_thread("journal", move || commit_loop.run().unwrap()).unwrap();
-    let mut log =
-        Log::new((index, state, reader), Vec::new(), Arc::new(journal), 0, Arc::default());
+    let mut log = Log::new(index, state, reader, Vec::new(), Arc::new(journal), 0, Arc::default());
     write(&mut log).await;
     drop(log);
     tasks.finish().await;

@@ -65,7 +65,7 @@ pub(in crate::member) async fn start(
     };
     let cache_bytes = CACHE_BYTES_MAX.get().min((setup.options.journal.segment_bytes / 4) as usize);
     let (journal, wakeup) = (Arc::clone(&parts.journal), Arc::clone(&parts.wakeup));
-    let log = Log::new((index, state, reader), tail, journal, cache_bytes, wakeup);
+    let log = Log::new(index, state, reader, tail, journal, cache_bytes, wakeup);
     let consensus = Consensus::new(identity.id, log, membership)?;
     let runner = Runner::new(setup, identity, parts, consensus)?;
     let (check, seams, dir, stopping) = (

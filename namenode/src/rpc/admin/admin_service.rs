@@ -45,7 +45,7 @@ impl AdminService for AdminApi {
         self.0.confirmed(Method::Fsck, self.0.driver.ticket(), Ok(())).await?;
         if let Some(caller) = &caller {
             let check = |tables: &dyn Tables| {
-                access::check(tables, (caller, Protocol::Native), Operation::Read, &path)
+                access::check(tables, caller, Protocol::Native, Operation::Read, &path)
             };
             self.0.driver.read(check).await?;
             // Fail for every private directory. Otherwise the result would reveal which ones contain files.

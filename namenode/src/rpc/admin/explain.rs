@@ -34,11 +34,11 @@ impl Context {
         let path = view::parse_path(&request.path)?;
         let max = request.blocks_max.min(BLOCKS_MAX) as usize;
         let found = self.driver.read(|tables| {
-            access::check(tables, (&caller, Protocol::Native), Operation::Explain, &path)?;
+            access::check(tables, &caller, Protocol::Native, Operation::Explain, &path)?;
             let status = view::stat(tables, &path)?;
             let (inode, first) = (status.inode, request.first_block);
             let blocks = view::file_blocks_below(tables, &path, inode, first, max)?;
-            Ok((status, blocks, FileSurvey::begin(self, tables, (&path, inode))?))
+            Ok((status, blocks, FileSurvey::begin(self, tables, &path, inode)?))
         });
         let (status, blocks, mut survey) = found.await?;
         if status.is_dir() {

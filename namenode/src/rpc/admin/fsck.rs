@@ -104,12 +104,7 @@ impl Walk {
             .filter(|end| *end > self.path.as_str().len());
         let checked = self.context.driver.read(|tables| {
             let check = |operation, path| {
-                access::check(
-                    tables,
-                    (caller, Protocol::Native),
-                    operation,
-                    &view::parse_path(path)?,
-                )
+                access::check(tables, caller, Protocol::Native, operation, &view::parse_path(path)?)
             };
             for end in ends {
                 check(Operation::List, &file[..end])?;
@@ -133,9 +128,10 @@ impl Walk {
             erasure: None,
             denials: Vec::new(),
         };
-        let at = (&self.path, status.inode);
-        let survey =
-            self.context.driver.read(|tables| FileSurvey::begin(&self.context, tables, at));
+        let survey = self
+            .context
+            .driver
+            .read(|tables| FileSurvey::begin(&self.context, tables, &self.path, status.inode));
         let mut survey = survey.await?;
         let wire::FsckRequest { only_findings, only_erasure, .. } = self.request;
         let mut first = Some(0);

@@ -59,7 +59,7 @@ pub(in crate::rpc) fn may_find(
     path: &str,
 ) -> Result<bool, NamespaceError> {
     for directory in std::iter::successors(Some(view::parse_path(path)?), FsPath::parent) {
-        match access::check(tables, (caller, Protocol::Native), Operation::List, &directory) {
+        match access::check(tables, caller, Protocol::Native, Operation::List, &directory) {
             Err(NamespaceError::Refused(_)) => return Ok(false),
             checked => checked?,
         }

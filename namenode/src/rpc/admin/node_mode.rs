@@ -98,7 +98,7 @@ impl Context {
                         if let Some(stripe) = block.as_ref().and_then(|it| it.stripe.as_ref())
                             && shapes.insert((stripe.scheme, stripe.members.len()))
                         {
-                            self.check_stripe_can_move(tables, (node, *id), stripe)?;
+                            self.check_stripe_can_move(tables, node, *id, stripe)?;
                         }
                         (wanted, most) = (wanted, most)
                             .max((block.map_or(0, |block| block.wanted as usize), *id));
@@ -140,7 +140,8 @@ impl Context {
     fn check_stripe_can_move(
         &self,
         tables: &dyn Tables,
-        (node, block): (NodeId, BlockId),
+        node: NodeId,
+        block: BlockId,
         stripe: &Stripe,
     ) -> Result<(), NamespaceError> {
         let (cluster, width) = (self.cluster_state.cluster(), stripe.members.len());

@@ -183,7 +183,7 @@ impl Context {
             "an administrator aborted an upload"
         );
         let abandon = common(Change::Abandon(wire::AbandonCommand { inode_id: write.inode.0 }));
-        self.propose_hadoop((None, None), Some(write.client), abandon).await?;
+        self.propose_hadoop(None, None, Some(write.client), abandon).await?;
         self.cluster_state.note_abandoned();
         // The writer may just have flushed.
         Ok(wire::RecoverLeaseResponse { recovering: write.inode.0, ..Default::default() })

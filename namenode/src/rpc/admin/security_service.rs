@@ -44,7 +44,7 @@ impl SecurityService for SecurityApi {
         let answer = async {
             let (Invitation(role, hash), request) = (checked(&request)?, request.into_inner());
             let address = request.address.clone();
-            let grant = gate.role.security.enroll(driver, (role, hash), request).await?;
+            let grant = gate.role.security.enroll(driver, role, hash, request).await?;
             info!(role = role.name(), address, "a server enrolled");
             Ok(Grant { namenodes: gate.role.namenodes(), ..grant })
         };

@@ -72,7 +72,7 @@ impl Context {
     ) -> Result<Vec<wire::Xattr>, FsError> {
         let path = view::parse_path(path)?;
         let read = self.driver.read(|tables| {
-            access::check(tables, (caller, Protocol::Native), Operation::Read, &path)?;
+            access::check(tables, caller, Protocol::Native, Operation::Read, &path)?;
             view::xattrs(tables, &path, name)
         });
         read.await
@@ -107,7 +107,7 @@ impl Context {
         path: &FsPath,
     ) -> Result<(FileStatus, Acl), FsError> {
         let read = self.driver.read(|tables| {
-            access::check(tables, (caller, Protocol::Native), Operation::Stat, path)?;
+            access::check(tables, caller, Protocol::Native, Operation::Stat, path)?;
             Ok((view::stat_for(tables, caller, path)?, view::acl(tables, path)?))
         });
         read.await

@@ -148,14 +148,17 @@ impl Context {
     /// makes sure that they get lease recovery if they are deleted.
     pub(in crate::rpc) async fn catch_up_for_snapshot(
         &self,
-        caller: (&Caller, Protocol),
+        caller: &Caller,
+        protocol: Protocol,
         directory: &str,
     ) -> Result<(), FsError> {
         // The command reports an invalid request, unless it is a retry of one that succeeded.
         let Ok(directory) = FsPath::parse(directory) else { return Ok(()) };
         if self
             .driver
-            .peek(|tables| access::check(tables, caller, Operation::CreateSnapshot, &directory))
+            .peek(|tables| {
+                access::check(tables, caller, protocol, Operation::CreateSnapshot, &directory)
+            })
             .0
             .is_err()
         {

@@ -100,7 +100,7 @@ impl Context {
         for paths in paths.chunks(STATS_PER_LOCK) {
             let read = self.read_current(IfUnknown::UseRecorded, |tables, open| {
                 let stat = |path| {
-                    access::check(tables, (&caller, Protocol::Native), Operation::Stat, path)?;
+                    access::check(tables, &caller, Protocol::Native, Operation::Stat, path)?;
                     Ok(view::if_exists(view::stat_for(tables, &caller, path))?
                         .inspect(|status| open.note(status)))
                 };
@@ -124,7 +124,7 @@ impl Context {
         let path = view::parse_path(&request.path)?;
         let (after, max) = (request.start_after, request.max_entries);
         let page = self.read_current(IfUnknown::UseRecorded, |tables, open| {
-            access::check(tables, (caller, Protocol::Native), Operation::List, &path)?;
+            access::check(tables, caller, Protocol::Native, Operation::List, &path)?;
             let page = view::list_for(tables, caller, &path, &after, max)?;
             page.entries.iter().for_each(|status| open.note(status));
             Ok(page)

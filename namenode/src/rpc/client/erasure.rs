@@ -65,7 +65,7 @@ impl Context {
     ) -> Result<wire::GetErasurePolicyResponse, FsError> {
         let path = view::parse_path(&request.path)?;
         let read = self.driver.read(|tables| {
-            access::check(tables, (&caller, Protocol::Native), Operation::Stat, &path)?;
+            access::check(tables, &caller, Protocol::Native, Operation::Stat, &path)?;
             let status = view::stat_for(tables, &caller, &path)?;
             let mut response = wire::GetErasurePolicyResponse::default();
             if !status.is_dir() || status.below.is_some() {
@@ -165,7 +165,8 @@ impl FileSurvey {
     pub(in crate::rpc) fn begin(
         context: &Context,
         tables: &dyn Tables,
-        (path, inode): (&FsPath, InodeId),
+        path: &FsPath,
+        inode: InodeId,
     ) -> Result<Option<Self>, NamespaceError> {
         if !meta::counters(tables)?.erasure_coding {
             return Ok(None);

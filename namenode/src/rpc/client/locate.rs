@@ -33,15 +33,15 @@ impl Context {
             (!request.bucket.is_empty()).then(|| view::parse_path(&request.bucket)).transpose()?;
         let located = self.read_current(IfUnknown::Fail, |tables, open| {
             if request.of_part {
-                return Ok((view::locate_part(tables, &caller, expected, (offset, max))?, None));
+                return Ok((view::locate_part(tables, &caller, expected, offset, max)?, None));
             }
             let object = bucket.as_ref().map(|bucket| {
-                access::check(tables, (&caller, Protocol::Native), Operation::Stat, &path)?;
-                view::object(tables, (&path, false), false)
+                access::check(tables, &caller, Protocol::Native, Operation::Stat, &path)?;
+                view::object(tables, &path, false, false)
                     .map_err(|error| view::explain_missing(tables, bucket, error))
             });
             let object = object.transpose()?.map(|(info, _)| Box::new(info));
-            access::check(tables, (&caller, Protocol::Native), Operation::Read, &path)?;
+            access::check(tables, &caller, Protocol::Native, Operation::Read, &path)?;
             let located = view::locate(tables, &path, offset, max, expected)?;
             open.note(&located.status);
             Ok((located, object))
@@ -55,7 +55,7 @@ impl Context {
             None => (&*request.client_host, cluster.rack_of_host(&request.client_host)),
         };
         let blocks = located.blocks.into_iter().map(|block| {
-            let mut replicas = best_first(&cluster, &block, (hosts, rack), &mut rng);
+            let mut replicas = best_first(&cluster, &block, hosts, rack, &mut rng);
             add_rebuilders(&cluster, &block, &mut replicas, true);
             self::located(&cluster, &block, replicas)
         });
@@ -116,7 +116,8 @@ fn rack_of(request: &wire::LocateRequest) -> Result<Option<String>, FsError> {
 pub(in crate::rpc) fn best_first(
     cluster: &Cluster,
     block: &Block,
-    (hosts, rack): (&str, &str),
+    hosts: &str,
+    rack: &str,
     rng: &mut SeededRng,
 ) -> Vec<NodeAddress> {
     let mut holders = block.good.clone();

@@ -91,14 +91,14 @@ impl Context {
         let name = path_of(request.name.as_ref())?;
         let found = self.read_current(IfUnknown::UseRecorded, |tables, open| {
             if name.path == name.bucket {
-                access::check(tables, (&caller, Protocol::Native), Operation::Stat, &name.bucket)?;
+                access::check(tables, &caller, Protocol::Native, Operation::Stat, &name.bucket)?;
                 return view::bucket_info(tables, &name, &caller);
             }
             // The key `a` is missing if `a` is a directory, whatever the permissions of that directory.
-            access::check(tables, (&caller, Protocol::Native), Operation::Stat, &name.path)?;
-            let found = view::object(tables, (&name.path, name.is_directory), request.with_parts);
+            access::check(tables, &caller, Protocol::Native, Operation::Stat, &name.path)?;
+            let found = view::object(tables, &name.path, name.is_directory, request.with_parts);
             if name.is_directory || found.is_ok() {
-                access::check(tables, (&caller, Protocol::Native), Operation::Read, &name.path)?;
+                access::check(tables, &caller, Protocol::Native, Operation::Read, &name.path)?;
             }
             let (info, written) =
                 found.map_err(|error| view::explain_missing(tables, &name.bucket, error))?;
@@ -115,7 +115,7 @@ impl Context {
     ) -> Result<wire::ListKeysResponse, FsError> {
         let (bucket, prefix) = scope_of(request.name.as_ref())?;
         let page = self.read_current(IfUnknown::UseRecorded, |tables, open| {
-            let (page, written) = view::keys(tables, &caller, (&bucket, prefix), &request)?;
+            let (page, written) = view::keys(tables, &caller, &bucket, prefix, &request)?;
             open.extend(written);
             Ok(page)
         });
@@ -129,8 +129,8 @@ impl Context {
     ) -> Result<wire::ListUploadsResponse, FsError> {
         let (bucket, prefix) = scope_of(request.name.as_ref())?;
         let page = self.driver.read(|tables| {
-            access::check(tables, (&caller, Protocol::Native), Operation::Stat, &bucket)?;
-            view::uploads(tables, &caller, (&bucket, prefix), &request)
+            access::check(tables, &caller, Protocol::Native, Operation::Stat, &bucket)?;
+            view::uploads(tables, &caller, &bucket, prefix, &request)
         });
         page.await
     }
@@ -142,7 +142,7 @@ impl Context {
     ) -> Result<wire::ListPartsResponse, FsError> {
         let bucket = path_of(request.name.as_ref())?.bucket;
         let page = self.driver.read(|tables| {
-            access::check(tables, (&caller, Protocol::Native), Operation::Stat, &bucket)?;
+            access::check(tables, &caller, Protocol::Native, Operation::Stat, &bucket)?;
             view::parts(tables, &caller, &request)
         });
         page.await

@@ -15,7 +15,7 @@ impl Context {
     ) -> Result<wire::CreateSnapshotResponse, FsError> {
         let (asked, _) = request_of(caller, request.request)?;
         let wire::CreateSnapshotRequest { path, name, .. } = request;
-        self.catch_up_for_snapshot((&asked.caller, Protocol::Native), &path).await?;
+        self.catch_up_for_snapshot(&asked.caller, Protocol::Native, &path).await?;
         let change = Change::CreateSnapshot(wire::CreateSnapshotCommand { path, name });
         self.driver.propose(Some(asked), change).await?;
         Ok(wire::CreateSnapshotResponse {})
@@ -33,7 +33,7 @@ impl Context {
             from,
             to,
         });
-        self.propose_hadoop((Some(asked.request), Some(asked.caller)), None, change).await?;
+        self.propose_hadoop(Some(asked.request), Some(asked.caller), None, change).await?;
         Ok(wire::RenameSnapshotResponse {})
     }
 

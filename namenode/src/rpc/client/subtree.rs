@@ -76,7 +76,7 @@ impl Context {
                 return Err(FsError::NotAllowed { path: path.to_string(), why });
             }
             let visit = |tables: &dyn Tables| {
-                access::check(tables, (caller, Protocol::Native), Operation::Summarize, directory)?;
+                access::check(tables, caller, Protocol::Native, Operation::Summarize, directory)?;
                 let seen = view::stat_for(tables, caller, directory)?;
                 if totals.is_none() {
                     let status = view::stat(tables, directory)?;

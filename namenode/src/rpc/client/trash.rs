@@ -39,10 +39,10 @@ impl Context {
         )?;
         let read = self.driver.read(|tables| {
             if caller.authenticated || in_hadoop.is_some() {
-                access::check(tables, (&caller, Protocol::Native), Operation::List, &home)?;
+                access::check(tables, &caller, Protocol::Native, Operation::List, &home)?;
             }
             let from = in_hadoop.unwrap_or(&request.from);
-            let page = view::trash_page_of(tables, &caller, &home, (from, request.max_entries))?;
+            let page = view::trash_page_of(tables, &caller, &home, from, request.max_entries)?;
             Ok((view::original_paths(tables, &page)?, page))
         });
         let (originals, page) = match read.await {

@@ -70,8 +70,14 @@ impl Context {
             return Err(wrong_outcome());
         };
         let first = (created.block_id != 0).then(|| {
-            let block = (BlockId(created.block_id), created.generation);
-            self.allocated(user.as_deref(), block, 0, &created.targets, command.block_bytes)
+            self.allocated(
+                user.as_deref(),
+                BlockId(created.block_id),
+                created.generation,
+                0,
+                &created.targets,
+                command.block_bytes,
+            )
         });
         Ok(wire::CreateResponse {
             inode_id: created.inode_id,
@@ -152,7 +158,7 @@ impl Context {
         let user = token_user(&caller);
         let (asked, client) = request_of(caller, request.request.clone())?;
         check_placement_fields(&request.client_host, &request.excluded_nodes)?;
-        self.check_commits((client, request.inode_id), &request.commits).await?;
+        self.check_commits(client, request.inode_id, &request.commits).await?;
         let inode = InodeId(request.inode_id);
         let write = self.driver.read(|tables| view::unfinished_write(tables, inode)).await?;
         let write =
@@ -192,9 +198,10 @@ impl Context {
             return Err(wrong_outcome());
         };
         self.note_commits(&request.commits);
-        let block = (BlockId(allocated.block_id), allocated.generation);
+        let (id, generation) = (BlockId(allocated.block_id), allocated.generation);
         let (index, targets) = (request.index, &allocated.targets);
-        let block = self.allocated(user.as_deref(), block, index, targets, write.block_bytes);
+        let block =
+            self.allocated(user.as_deref(), id, generation, index, targets, write.block_bytes);
         Ok(wire::AllocateBlockResponse { block: Some(block) })
     }
 
@@ -205,7 +212,7 @@ impl Context {
     ) -> Result<wire::CommitBlocksResponse, FsError> {
         let (asked, client) = request_of(caller, request.request)?;
         self.cluster_state.leases().renew(client, self.cluster_state.now());
-        self.check_commits((client, request.inode_id), &request.commits).await?;
+        self.check_commits(client, request.inode_id, &request.commits).await?;
         let (inode_id, commits) = (request.inode_id, request.commits.clone());
         let command = wire::CommitBlocksCommand { inode_id, commits };
         self.driver.propose(Some(asked), Change::CommitBlocks(command)).await?;
@@ -220,7 +227,7 @@ impl Context {
     ) -> Result<wire::CompleteResponse, FsError> {
         let (asked, client) = request_of(caller, request.request)?;
         let wire::CompleteRequest { inode_id, length, commits, object, .. } = request;
-        self.check_commits((client, inode_id), &commits).await?;
+        self.check_commits(client, inode_id, &commits).await?;
         let command = wire::CompleteCommand {
             inode_id,
             length,
@@ -246,7 +253,7 @@ impl Context {
         let (asked, client) = request_of(caller, request.request)?;
         self.cluster_state.leases().renew(client, self.cluster_state.now());
         let wire::FlushRequest { inode_id, length, commits, open, synced, .. } = request;
-        self.check_commits((client, inode_id), commits.iter().chain(&open)).await?;
+        self.check_commits(client, inode_id, commits.iter().chain(&open)).await?;
         let asked_about = open.as_ref().filter(|_| request.ask_for_nodes);
         let holders = asked_about.map(|open| open.node_ids.clone());
         let told = commits.clone();
@@ -312,7 +319,8 @@ impl Context {
     fn allocated(
         &self,
         user: Option<&str>,
-        (block, generation): (BlockId, u64),
+        block: BlockId,
+        generation: u64,
         index: u32,
         targets: &[u32],
         bytes: u64,

@@ -74,14 +74,15 @@ pub(super) async fn invoke(
         let invoked = serving.context.invoke(
             origin,
             request.clone(),
-            (&call.method, call.body.clone()),
+            &call.method,
+            call.body.clone(),
             call.is_from_java,
         );
         match &request {
             Some(request) => {
                 hadoop
                     .slow_calls
-                    .run((&origin.user, request), retries > 0, invoked, note_served)
+                    .run(&origin.user, request, retries > 0, invoked, note_served)
                     .await
             }
             None => invoked.await,

@@ -150,7 +150,8 @@ impl Context {
         &self,
         origin: &Origin,
         request: Option<RequestId>,
-        (name, body): (&str, Bytes),
+        name: &str,
+        body: Bytes,
         is_from_java: bool,
     ) -> Result<Result<Bytes, Exception>, FsError> {
         let (started, ticket) = (self.seams.clock.now(), self.driver.ticket());

@@ -63,7 +63,8 @@ fn try_again() -> FsError {
 /// Returns the datanodes that must confirm `report`, or `None` if it has already taken effect.
 fn unconfirmed(
     tables: &dyn Tables,
-    (inode, holder): (InodeId, ClientId),
+    inode: InodeId,
+    holder: ClientId,
     report: &Report,
 ) -> Result<Option<Vec<u32>>, NamespaceError> {
     let is_own = view::unfinished_write(tables, inode)?.is_some_and(|write| write.client == holder);
@@ -94,12 +95,13 @@ impl Context {
     /// Handles the report of one datanode. Returns when all datanodes have confirmed it and it is durable.
     pub(super) async fn report_independently(
         &self,
-        (token, holder): (&BlockToken, ClientId),
+        token: &BlockToken,
+        holder: ClientId,
         report: Report,
         defer: bool,
     ) -> Result<(), FsError> {
         let read =
-            |tables: &dyn Tables| unconfirmed(tables, (InodeId(token.inode_id), holder), &report);
+            |tables: &dyn Tables| unconfirmed(tables, InodeId(token.inode_id), holder, &report);
         let Some(targets) = self.driver.read(read).await? else { return Ok(()) };
         let node = match report.block.node_ids[..] {
             [node] if targets.contains(&node) => node,
@@ -129,7 +131,7 @@ impl Context {
         };
         if let Some(decided) = decided {
             let result = match decided {
-                Ok(agreed) => self.record_report((token, holder), agreed, defer).await,
+                Ok(agreed) => self.record_report(token, holder, agreed, defer).await,
                 Err(conflict) => Err(conflict),
             };
             // A repeated report may have been overtaken by a longer one, which the next attempt finds.

@@ -102,7 +102,8 @@ impl Position {
     pub(super) fn located(
         &self,
         cluster: &Cluster,
-        (token, wrapped): (&BlockToken, wire::Token),
+        token: &BlockToken,
+        wrapped: wire::Token,
         nodes: &[NodeAddress],
     ) -> wire::LocatedBlock {
         let block = wire::Block {
@@ -156,7 +157,6 @@ impl Invocation<'_> {
         may_read: bool,
     ) -> Vec<wire::LocatedBlock> {
         let (mut rng, cluster) = (self.context.rng(), self.context.cluster_state.cluster());
-        let reader = (position.hosts.as_str(), cluster.rack_of_host(&position.hosts));
         let located = |block: &Block| {
             let token = BlockToken {
                 block_id: block.id.0,
@@ -167,7 +167,13 @@ impl Invocation<'_> {
                 chaining_value: block.chaining_value.to_bytes(),
                 ..BlockToken::default()
             };
-            let mut nodes = best_first(&cluster, block, reader, &mut rng);
+            let mut nodes = best_first(
+                &cluster,
+                block,
+                position.hosts.as_str(),
+                cluster.rack_of_host(&position.hosts),
+                &mut rng,
+            );
             // Schedulers take locations for data locality, so rebuilders are listed only when they are needed.
             let can_rebuild = add_rebuilders(&cluster, block, &mut nodes, false);
             let corrupt = block.good.is_empty() && !can_rebuild;
@@ -176,7 +182,7 @@ impl Invocation<'_> {
             } else {
                 wire::Token::default()
             };
-            wire::LocatedBlock { corrupt, ..position.located(&cluster, (&token, wrapped), &nodes) }
+            wire::LocatedBlock { corrupt, ..position.located(&cluster, &token, wrapped, &nodes) }
         };
         blocks.iter().map(located).collect()
     }

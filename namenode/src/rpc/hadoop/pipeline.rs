@@ -46,8 +46,11 @@ impl Invocation<'_> {
     pub(super) async fn writable(
         &self,
         position: &Position,
-        (purpose, client_name): (Purpose, &str),
-        (block_id, generation, targets): (u64, u64, &[u32]),
+        purpose: Purpose,
+        client_name: &str,
+        block_id: u64,
+        generation: u64,
+        targets: &[u32],
     ) -> Reply<wire::LocatedBlock> {
         let (write, state) = self.write_of(client_name, block_id).await?;
         let nodes: Vec<NodeId> = targets.iter().copied().map(NodeId).collect();
@@ -68,7 +71,7 @@ impl Invocation<'_> {
             ..BlockToken::default()
         };
         let wrapped = self.block_token(purpose, &token, targets.iter().copied().map(NodeId));
-        Ok(position.located(&cluster, (&token, wrapped), &nodes))
+        Ok(position.located(&cluster, &token, wrapped, &nodes))
     }
 
     pub(super) async fn add_block(
@@ -104,9 +107,17 @@ impl Invocation<'_> {
         let Some(outcome::Kind::Allocate(block)) = allocated else {
             return Err(wrong_outcome().into());
         };
-        let block = (block.block_id, block.generation, block.targets.as_slice());
         Ok(wire::BlockResponse {
-            block: self.writable(&position, (Purpose::Create, &request.client), block).await?,
+            block: self
+                .writable(
+                    &position,
+                    Purpose::Create,
+                    &request.client,
+                    block.block_id,
+                    block.generation,
+                    &block.targets,
+                )
+                .await?,
         })
     }
 
@@ -148,8 +159,16 @@ impl Invocation<'_> {
         };
         self.context.await_returning(&wish).await;
         let targets = self.context.extend_pipeline(wanted, &wish);
-        let block = (request.block.id, state.generation.0, targets.as_slice());
-        let mut block = self.writable(&position, (Purpose::Resume, &request.client), block).await?;
+        let mut block = self
+            .writable(
+                &position,
+                Purpose::Resume,
+                &request.client,
+                request.block.id,
+                state.generation.0,
+                &targets,
+            )
+            .await?;
         block.block = request.block;
         Ok(wire::BlockResponse { block })
     }
@@ -168,9 +187,16 @@ impl Invocation<'_> {
         else {
             return Err(wrong_outcome().into());
         };
-        let block = (block.block_id, block.generation, block.targets.as_slice());
-        let mut block =
-            self.writable(&self.position(), (Purpose::Resume, &request.client), block).await?;
+        let mut block = self
+            .writable(
+                &self.position(),
+                Purpose::Resume,
+                &request.client,
+                block.block_id,
+                block.generation,
+                &block.targets,
+            )
+            .await?;
         block.block.length = request.block.length;
         Ok(wire::BlockResponse { block })
     }

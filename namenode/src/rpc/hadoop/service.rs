@@ -36,7 +36,7 @@ impl HadoopService for HadoopApi {
         }
         let origin = Origin::of_call(&metadata, &extensions);
         let response =
-            match self.0.invoke(&origin, call.request, (&call.method, call.body), false).await? {
+            match self.0.invoke(&origin, call.request, &call.method, call.body, false).await? {
                 Ok(body) => wire::HadoopCallResponse { body, ..Default::default() },
                 Err(exception) => wire::HadoopCallResponse {
                     exception_class: exception.class,
@@ -169,11 +169,8 @@ impl Context {
         // data yet.
         let client = client_id("resume:", &prost::Message::encode_to_vec(&command));
         let once = RequestId { client_id: client.to_bytes(), sequence: 1, answered_below: 0 };
-        let outcome = self.propose_hadoop(
-            (Some(once), None),
-            Some(holder),
-            HadoopChange::ResumeBlock(command),
-        );
+        let outcome =
+            self.propose_hadoop(Some(once), None, Some(holder), HadoopChange::ResumeBlock(command));
         let Some(outcome::Kind::RecoverBlock(resumed)) = outcome.await?.kind else {
             return Err(wrong_outcome());
         };
@@ -206,8 +203,7 @@ impl Context {
                 block_id: token.block_id,
                 length: request.grow_to,
             };
-            self.propose_hadoop((None, None), Some(holder), HadoopChange::GrowBlock(command))
-                .await?;
+            self.propose_hadoop(None, None, Some(holder), HadoopChange::GrowBlock(command)).await?;
             return Ok(wire::ReportBlockResponse::default());
         }
         let block = request.block.filter(|block| block.block_id == token.block_id);
@@ -218,10 +214,10 @@ impl Context {
             (false, false) => Stage::Received,
         };
         if request.independent {
-            self.report_independently((&token, holder), Report { block, stage }, request.defer)
+            self.report_independently(&token, holder, Report { block, stage }, request.defer)
                 .await?;
         } else {
-            self.record_report((&token, holder), Report { block, stage }, request.defer).await?;
+            self.record_report(&token, holder, Report { block, stage }, request.defer).await?;
         }
         let is_own = |it: view::DeferredBlock| {
             (it.id.0, it.generation.0) == (token.block_id, token.generation)
@@ -234,19 +230,20 @@ impl Context {
     /// Flushes or commits a block for all of its datanodes.
     pub(super) async fn record_report(
         &self,
-        (token, holder): (&BlockToken, ClientId),
+        token: &BlockToken,
+        holder: ClientId,
         Report { block, stage }: Report,
         defer: bool,
     ) -> Result<(), FsError> {
         let defer = defer && self.may_defer(&block.node_ids)?;
-        self.check_commits((holder, token.inode_id), [&block]).await?;
+        self.check_commits(holder, token.inode_id, [&block]).await?;
         let length = token.file_offset.saturating_add(block.length);
         let (commits, open) =
             if stage == Stage::Finalized { (vec![block], None) } else { (Vec::new(), Some(block)) };
         let (inode_id, synced) = (token.inode_id, stage == Stage::Synced);
         let command =
             wire::FlushCommand { inode_id, length, commits: commits.clone(), open, synced, defer };
-        self.propose_hadoop((None, None), Some(holder), common(Change::Flush(command))).await?;
+        self.propose_hadoop(None, None, Some(holder), common(Change::Flush(command))).await?;
         self.cluster_state.leases().renew_known(holder, self.cluster_state.now());
         self.note_commits(&commits);
         self.hadoop.reported.notify_waiters();

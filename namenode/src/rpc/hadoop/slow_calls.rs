@@ -50,7 +50,8 @@ impl SlowCalls {
     /// would otherwise conclude that it cannot reach this one.
     pub(super) async fn run(
         &self,
-        (user, request): (&str, &RequestId),
+        user: &str,
+        request: &RequestId,
         is_retry: bool,
         call: impl Future<Output = Invoked>,
         on_waiting: impl Fn(),
@@ -158,15 +159,15 @@ mod tests {
         let client_timeout = Duration::from_millis(1500);
         let reported = Mutex::new(Instant::now());
         let report = || *reported.lock() = Instant::now();
-        let first = calls.run(("ann", &request), false, after(LONG, done.clone()), report);
+        let first = calls.run("ann", &request, false, after(LONG, done.clone()), report);
         let retries = async {
             sleep(client_timeout).await;
-            let other = calls.run(("bob", &request), true, async { Ok(Ok(Bytes::new())) }, || ());
+            let other = calls.run("bob", &request, true, async { Ok(Ok(Bytes::new())) }, || ());
             assert_eq!(other.await, Ok(Ok(Bytes::new())), "another user got the result");
             loop {
                 assert!(reported.lock().elapsed() <= SLOW_AFTER, "the client counts as cut off");
                 let retry =
-                    calls.run(("ann", &request), true, async { unreachable!("ran again") }, || ());
+                    calls.run("ann", &request, true, async { unreachable!("ran again") }, || ());
                 match timeout(client_timeout, retry).await.unwrap() {
                     Ok(Err(exception)) => assert_eq!(exception.class, class::RETRIABLE),
                     result => return result,
@@ -174,7 +175,7 @@ mod tests {
             }
         };
         assert_eq!(tokio::join!(first, retries), (done.clone(), done.clone()));
-        let late = calls.run(("ann", &request), true, async { unreachable!("ran again") }, || ());
+        let late = calls.run("ann", &request, true, async { unreachable!("ran again") }, || ());
         assert_eq!(late.await, done);
     }
 
@@ -183,12 +184,9 @@ mod tests {
         let (calls, request) = (SlowCalls::default(), request());
         let busy = Err(FsError::Unavailable { why: "busy".to_owned() });
         for limit in [LONG / 2, LONG * 2] {
-            _ = timeout(
-                limit,
-                calls.run(("ann", &request), false, after(LONG, busy.clone()), || ()),
-            )
-            .await;
-            let retry = calls.run(("ann", &request), true, async { Ok(Ok(Bytes::new())) }, || ());
+            _ = timeout(limit, calls.run("ann", &request, false, after(LONG, busy.clone()), || ()))
+                .await;
+            let retry = calls.run("ann", &request, true, async { Ok(Ok(Bytes::new())) }, || ());
             assert_eq!(retry.await, Ok(Ok(Bytes::new())));
         }
     }

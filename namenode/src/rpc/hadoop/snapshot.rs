@@ -129,7 +129,7 @@ impl Invocation<'_> {
             now.unwrap_or_default().format(DEFAULT_NAME).to_string()
         });
         self.context
-            .catch_up_for_snapshot((&self.caller, super::Protocol::Hadoop), &request.path)
+            .catch_up_for_snapshot(&self.caller, super::Protocol::Hadoop, &request.path)
             .await?;
         let command = CreateSnapshotCommand { path: request.path, name };
         let created = self.propose_once(None, HadoopChange::CreateSnapshot(command)).await;

@@ -110,9 +110,16 @@ impl Invocation<'_> {
         let status = status_of(opened.status)?;
         let mut last_block = None;
         if opened.block_id != 0 {
-            let tail = (opened.block_id, opened.generation, opened.targets.as_slice());
-            let mut located =
-                self.writable(&position, (Purpose::Resume, &request.client), tail).await?;
+            let mut located = self
+                .writable(
+                    &position,
+                    Purpose::Resume,
+                    &request.client,
+                    opened.block_id,
+                    opened.generation,
+                    opened.targets.as_slice(),
+                )
+                .await?;
             located.block.length = Some(opened.length % status.block_bytes);
             last_block = Some(located);
         }

@@ -69,7 +69,8 @@ impl Server {
         &self,
         created: &wire::CreateResponse,
         generation: u64,
-        (survivors, acknowledged): (&[u32], u64),
+        survivors: &[u32],
+        acknowledged: u64,
         excluded: &[u32],
     ) -> Result<wire::RecoverBlockResponse, FsError> {
         let request = wire::RecoverBlockRequest {
@@ -143,7 +144,7 @@ async fn a_broken_pipeline_is_gone_on_with_by_survivors_and_a_replacement() {
     let first = created.first.as_ref().unwrap();
     let before = targets(first);
     let (survivors, lost) = (&before[1..], before[0]);
-    let recovered = server.recover_block(&created, 1, (survivors, 500), &[lost]).await.unwrap();
+    let recovered = server.recover_block(&created, 1, survivors, 500, &[lost]).await.unwrap();
     assert_eq!((recovered.length, recovered.holders.as_slice()), (500, survivors));
     let block = recovered.block.unwrap();
     assert_eq!((block.block_id, block.generation), (first.block_id, 2));
@@ -173,7 +174,7 @@ async fn a_flush_that_asks_is_told_whether_the_open_block_could_have_another_nod
     let _third = FakeDatanode::join(&server, 3).await;
     assert!(server.flush_open(&created, open.clone(), true).await.more_nodes);
     assert!(!server.flush_open(&created, open, false).await.more_nodes, "nobody asked");
-    let recovered = server.recover_block(&created, 1, (&[], 0), &[]).await.unwrap();
+    let recovered = server.recover_block(&created, 1, &[], 0, &[]).await.unwrap();
     let block = recovered.block.unwrap();
     let open = commit(&block, &targets(&block));
     assert!(!server.flush_open(&created, open, true).await.more_nodes, "it has all it is to have");
@@ -187,15 +188,15 @@ async fn a_block_that_lost_all_its_nodes_goes_back_to_what_was_flushed() {
     let second = FakeDatanode::join(&server, 2).await;
     let created = server.create("/f").await;
     server.flush(&created, &[first.id, second.id]).await;
-    let back = server.recover_block(&created, 1, (&[], 0), &[second.id]).await.unwrap();
+    let back = server.recover_block(&created, 1, &[], 0, &[second.id]).await.unwrap();
     assert_eq!((back.length, back.holders), (LENGTH, vec![first.id]));
-    let nobody = server.recover_block(&created, 1, (&[], 0), &[first.id, second.id]).await;
+    let nobody = server.recover_block(&created, 1, &[], 0, &[first.id, second.id]).await;
     let Err(FsError::NoDatanodes { path, refusals }) = nobody else { panic!("{nobody:?}") };
     assert_eq!((path.as_str(), refusals.len()), ("/f", 2));
-    let unheard = server.recover_block(&created, 9, (&[first.id], 2000), &[]).await;
+    let unheard = server.recover_block(&created, 9, &[first.id], 2000, &[]).await;
     assert!(matches!(unheard, Err(FsError::BlockMismatch { .. })));
     let invisible = server.create("/g").await;
-    let recovered = server.recover_block(&invisible, 1, (&[], 0), &[]).await.unwrap();
+    let recovered = server.recover_block(&invisible, 1, &[], 0, &[]).await.unwrap();
     assert_eq!(
         (recovered.length, recovered.holders.len(), recovered.block.unwrap().generation),
         (0, 0, 2)
@@ -346,7 +347,7 @@ async fn a_part_of_a_block_is_dropped_when_nobody_has_a_use_for_it_and_not_befor
     let block = created.first.as_ref().unwrap().block_id;
     node.report_replica_event(replica_event::Kind::Open, block, 1, 10).await; // Kept: the write may resume.
     server.await_processed(&mut node).await;
-    server.recover_block(&created, 1, (&[node.id], 10), &[]).await.unwrap();
+    server.recover_block(&created, 1, &[node.id], 10, &[]).await.unwrap();
     node.report_replica_event(replica_event::Kind::Open, block, 1, 10).await; // Kept for the new pipeline.
     server.await_processed(&mut node).await;
     let abandon =

@@ -146,7 +146,7 @@ pub async fn serve_shared(
             tokio::select! {
                 biased;
                 () = expelled => {}
-                () = serve_connection(service, (stream, peer, admitted), session, grace, stopping) => {}
+                () = serve_connection(service, stream, peer, admitted, session, grace, stopping) => {}
             }
         });
     }
@@ -171,8 +171,15 @@ async fn serve_bounded(
     let (stopping, limit) = (tasks.stopping(), ConnectionLimit::new(connections_max));
     while let Some(accepted) = stopping.run_until_cancelled(accept(&*listener, &limit)).await {
         let Some(stream) = register(accepted.incoming) else { continue };
-        let connection = (stream, accepted.peer, accepted.admitted);
-        let served = serve_connection(service.clone(), connection, None, grace, stopping.clone());
+        let served = serve_connection(
+            service.clone(),
+            stream,
+            accepted.peer,
+            accepted.admitted,
+            None,
+            grace,
+            stopping.clone(),
+        );
         tasks.spawn("grpc connection", served);
     }
 }
@@ -181,7 +188,9 @@ async fn serve_bounded(
 /// random order, and simulations must be deterministic.
 async fn serve_connection(
     service: impl Service,
-    (stream, peer, admitted): (BoxStream, Peer, Admitted),
+    stream: BoxStream,
+    peer: Peer,
+    admitted: Admitted,
     session: Option<Arc<Session>>,
     grace: Duration,
     stopping: CancellationToken,

@@ -74,7 +74,8 @@ pub(super) fn listen(
     listener: Box<dyn Listener>,
     router: axum::Router,
     https: Option<Https>,
-    (connections_max, idle_timeout): (usize, Duration),
+    connections_max: usize,
+    idle_timeout: Duration,
     stopping: CancellationToken,
     tasks: &BackgroundTasks,
 ) {

@@ -39,7 +39,8 @@ impl Importer {
         session: &Session,
         settings: &Settings,
         client: Client,
-        (source, target): (Source, FsPath),
+        source: Source,
+        target: FsPath,
         args: &SyncArgs,
     ) -> Self {
         let permissions = Some(portable(0o600, false));

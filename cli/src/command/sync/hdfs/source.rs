@@ -84,8 +84,13 @@ impl Source {
         let user = env::var("HADOOP_USER_NAME").ok().filter(|name| !name.is_empty());
         let user = user.or_else(|| session.settings.user.clone()).unwrap_or_else(system_user);
         let config = session.client_config();
-        let timeouts = (config.connect_timeout, config.operation_timeout);
-        let namenodes = Namenodes::new(addresses, user.clone(), session.seams.clone(), timeouts);
+        let namenodes = Namenodes::new(
+            addresses,
+            user.clone(),
+            session.seams.clone(),
+            config.connect_timeout,
+            config.operation_timeout,
+        );
         let found = file_info(&namenodes, root.as_str()).await;
         match found.map_err(|error| failure("read", typed, error))? {
             Some(inode) if inode.is_dir => {}

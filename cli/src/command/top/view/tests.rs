@@ -136,7 +136,7 @@ fn a_slow_way_to_a_datanode_is_told_and_so_is_one_that_is_cut_off() {
 fn a_frame_fits_its_terminal() {
     let nodes: Vec<DatanodeReport> = (1..=100).map(|id| node(id, NodeState::Live)).collect();
     let look = look(&nodes);
-    let shown = frame(Some(&look), None, (24, 80), false);
+    let shown = frame(Some(&look), None, 24, 80, false);
     let lines: Vec<&str> = shown.split("\r\n").collect();
     assert!((20..=24).contains(&lines.len()), "{shown}");
     let text = |line: &&str| line.replace("\x1b[H", "").replace("\x1b[K", "").replace("\x1b[J", "");
@@ -152,7 +152,7 @@ fn members_are_shown_only_for_a_group() {
     let mut look = look(&[node(1, NodeState::Live)]);
     assert!(!look.to_string().contains("namenodes"), "{look}");
     look.group = crate::command::admin::report::tests::group();
-    let shown = frame(Some(&look), None, (24, 80), false);
+    let shown = frame(Some(&look), None, 24, 80, false);
     for text in ["namenodes  leader nn1:8020", "UNREACHABLE", "1,234", "10.0.0.1:8030"] {
         assert!(shown.contains(text), "{text}: {shown}");
     }
@@ -161,8 +161,8 @@ fn members_are_shown_only_for_a_group() {
 #[test]
 fn trouble_is_told_above_what_was_seen_last() {
     let look = look(&[node(1, NodeState::Suspect)]);
-    let shown = frame(Some(&look), Some("cannot ask"), (24, 80), true);
+    let shown = frame(Some(&look), Some("cannot ask"), 24, 80, true);
     assert!(shown.starts_with("\x1b[H\x1b[31mcannot ask; retrying\x1b[0m"), "{shown}");
     assert!(shown.contains("suspect"), "{shown}");
-    assert!(frame(None, Some("cannot ask"), (1, 6), false).contains("cannot\x1b[K"));
+    assert!(frame(None, Some("cannot ask"), 1, 6, false).contains("cannot\x1b[K"));
 }

@@ -136,7 +136,8 @@ async fn every_method_follows_the_table() {
     let table = dispatch.split_once("\nmethods! {").unwrap().1.split_once("\n}").unwrap().0;
     check(
         table.split('"').skip(1).step_by(2).map(str::to_owned).collect(),
-        (ROWS, WITHOUT_PATH),
+        ROWS,
+        WITHOUT_PATH,
         call,
     )
     .await;

@@ -104,7 +104,7 @@ async fn every_webhdfs_operation_follows_the_table() {
         };
         send(trial, format!("{method} /webhdfs/v1{}?op={op}&{query}", trial.path)).await
     };
-    check(names_in("gateway/webhdfs/src/operation.rs", 4), (WEBHDFS, WITHOUT_PATH), call).await;
+    check(names_in("gateway/webhdfs/src/operation.rs", 4), WEBHDFS, WITHOUT_PATH, call).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -113,5 +113,5 @@ async fn every_method_of_the_file_api_follows_the_table() {
         let (method, query) = name.split_once('/').unwrap();
         send(trial, format!("{method} /files{}?{query}", trial.path)).await
     };
-    check(names_in("gateway/web/src/files.rs", 3), (FILES, ""), call).await;
+    check(names_in("gateway/web/src/files.rs", 3), FILES, "", call).await;
 }

@@ -150,5 +150,5 @@ async fn every_call_follows_the_table() {
     let name = |path: String| path.strip_prefix("/doldam.v1.ClientService/").map(str::to_owned);
     let names =
         declared().into_iter().filter_map(name).chain(["Explain", "Fsck"].map(str::to_owned));
-    check(names.collect(), (ROWS, WITHOUT_PATH), call).await;
+    check(names.collect(), ROWS, WITHOUT_PATH, call).await;
 }

@@ -55,8 +55,7 @@ fn state(blocks: &[u64]) -> MemoryTables {
 }
 
 fn beat(inventory: &mut BlockReports, now: Duration, theirs: &[u64], ours: &[u64]) -> Option<Step> {
-    let root = (sum(theirs), theirs.len() as u64);
-    inventory.heartbeat(now, NODE, root, false, &state(ours)).unwrap()
+    inventory.heartbeat(now, NODE, sum(theirs), theirs.len() as u64, false, &state(ours)).unwrap()
 }
 
 /// Sends a heartbeat while the planner is waiting for a block report from the node.
@@ -66,8 +65,7 @@ fn awaited_beat(
     theirs: &[u64],
     ours: &[u64],
 ) -> Option<Step> {
-    let root = (sum(theirs), theirs.len() as u64);
-    inventory.heartbeat(now, NODE, root, true, &state(ours)).unwrap()
+    inventory.heartbeat(now, NODE, sum(theirs), theirs.len() as u64, true, &state(ours)).unwrap()
 }
 
 /// Runs a comparison up to the request for the buckets in which `theirs` and `ours` differ, and returns those buckets
@@ -144,7 +142,7 @@ fn an_answer_that_does_not_come_is_asked_for_again_at_its_time_and_not_before() 
 fn a_difference_that_stays_is_asked_about_after_a_pause_and_not_at_every_message() {
     let (theirs, ours) = (&[1], &[]);
     let (mut inventory, _) = asked_for_lists(theirs, ours);
-    let (_, step) = inventory.listing(ZERO, NODE, (1, &[replica(1)]), &state(ours)).unwrap();
+    let (_, step) = inventory.listing(ZERO, NODE, 1, &[replica(1)], &state(ours)).unwrap();
     assert_eq!(step, Some(Step::Shown(ZERO)));
     let just_before = RECONCILE_PAUSE.saturating_sub(Duration::from_nanos(1));
     assert_eq!(beat(&mut inventory, just_before, theirs, ours), None);
@@ -157,7 +155,7 @@ fn a_difference_that_nothing_mends_is_compared_ever_more_seldom() {
     let (mut inventory, _) = asked_for_lists(theirs, ours);
     let (mut now, mut pauses) = (ZERO, Vec::new());
     for _ in 0..8 {
-        inventory.listing(now, NODE, (1, &[replica(1)]), &state(ours)).unwrap();
+        inventory.listing(now, NODE, 1, &[replica(1)], &state(ours)).unwrap();
         let answered = now;
         while beat(&mut inventory, now, theirs, ours).is_none() {
             now += RECONCILE_PAUSE;
@@ -212,9 +210,9 @@ fn only_buckets_that_differ_are_listed_and_empty_ones_count() {
 fn lists_show_what_is_unexpected_and_what_is_missing() {
     let (theirs, ours) = (&[1, 2], &[1, 3]);
     let (mut inventory, _) = asked_for_lists(theirs, ours);
-    let unexpected = inventory.listing(ZERO, NODE, (2, &[replica(2)]), &state(ours)).unwrap();
+    let unexpected = inventory.listing(ZERO, NODE, 2, &[replica(2)], &state(ours)).unwrap();
     assert_eq!(unexpected, (vec![Finding::Unexpected(replica(2))], None));
-    let missing = inventory.listing(ZERO, NODE, (3, &[]), &state(ours)).unwrap();
+    let missing = inventory.listing(ZERO, NODE, 3, &[], &state(ours)).unwrap();
     let finding = Finding::Missing(BlockId(3), Generation(1));
     assert_eq!(missing, (vec![finding], None), "it leaves its set first");
     assert_eq!(beat(&mut inventory, ZERO, &[1, 2], &[1, 2]), Some(Step::Confirmed));
@@ -225,7 +223,7 @@ fn a_replica_of_another_length_is_unexpected_and_not_missing() {
     let ours = &[7];
     let (mut inventory, _) = asked_for_lists(&[], ours);
     let cut = ReplicaId { length: 99, ..replica(7) };
-    let (findings, _) = inventory.listing(ZERO, NODE, (7, &[cut]), &state(ours)).unwrap();
+    let (findings, _) = inventory.listing(ZERO, NODE, 7, &[cut], &state(ours)).unwrap();
     assert_eq!(findings, [Finding::Unexpected(cut)]);
 }
 
@@ -233,14 +231,14 @@ fn a_replica_of_another_length_is_unexpected_and_not_missing() {
 fn what_joined_the_set_after_the_question_is_not_missing() {
     let (mut inventory, _) = asked_for_lists(&[], &[5]);
     let later = state(&[5, 5 + 1024]);
-    let (findings, _) = inventory.listing(ZERO, NODE, (5, &[]), &later).unwrap();
+    let (findings, _) = inventory.listing(ZERO, NODE, 5, &[], &later).unwrap();
     assert_eq!(findings, [Finding::Missing(BlockId(5), Generation(1))]);
 }
 
 #[test]
 fn what_left_the_set_after_the_question_is_not_missing_either() {
     let (mut inventory, _) = asked_for_lists(&[], &[5]);
-    let (findings, _) = inventory.listing(ZERO, NODE, (5, &[]), &state(&[])).unwrap();
+    let (findings, _) = inventory.listing(ZERO, NODE, 5, &[], &state(&[])).unwrap();
     assert_eq!(findings, []);
 }
 
@@ -250,7 +248,7 @@ fn answers_nobody_asked_for_say_nothing() {
     inventory.registered(NODE);
     let ours = &[1];
     assert_eq!(inventory.buckets(ZERO, NODE, &BTreeMap::new(), &state(ours)).unwrap(), None);
-    let answer = inventory.listing(ZERO, NODE, (1, &[]), &state(ours)).unwrap();
+    let answer = inventory.listing(ZERO, NODE, 1, &[], &state(ours)).unwrap();
     assert_eq!(answer, (vec![], None));
 }
 
@@ -260,11 +258,11 @@ fn each_generation_of_a_block_is_there_or_missing_by_itself() {
     let newer = ReplicaId { generation: Generation(2), ..replica(7) };
     for order in [[newer, replica(7)], [replica(7), newer]] {
         let (mut inventory, _) = asked_for_lists(&[], ours);
-        let (findings, _) = inventory.listing(ZERO, NODE, (7, &order), &state(ours)).unwrap();
+        let (findings, _) = inventory.listing(ZERO, NODE, 7, &order, &state(ours)).unwrap();
         assert_eq!(findings, [Finding::Unexpected(newer)]);
     }
     let (mut inventory, _) = asked_for_lists(&[], ours);
-    let (findings, _) = inventory.listing(ZERO, NODE, (7, &[newer]), &state(ours)).unwrap();
+    let (findings, _) = inventory.listing(ZERO, NODE, 7, &[newer], &state(ours)).unwrap();
     let missing = Finding::Missing(BlockId(7), Generation(1));
     assert_eq!(findings, [Finding::Unexpected(newer), missing]);
 }
@@ -283,23 +281,23 @@ fn old_copy(blocks: &[u64], discarded: bool) -> MemoryTables {
 #[test]
 fn what_is_kept_of_unknown_blocks_is_listed_once_and_found_when_it_is_given_up() {
     let (theirs, ours) = (&[1, 7], &[1]);
-    let (root, tables) = ((sum(theirs), 2), old_copy(ours, false));
+    let (root, tables) = (sum(theirs), old_copy(ours, false));
     let mut inventory = BlockReports::default();
-    let step = inventory.heartbeat(ZERO, NODE, root, false, &tables).unwrap();
+    let step = inventory.heartbeat(ZERO, NODE, root, 2, false, &tables).unwrap();
     assert_eq!(step, Some(Step::ReportBuckets));
     let step = inventory.buckets(ZERO, NODE, &buckets(theirs), &tables).unwrap();
     assert_eq!(step, Some(Step::ListBuckets(vec![7])));
-    let listed = inventory.listing(ZERO, NODE, (7, &[replica(7)]), &tables).unwrap();
+    let listed = inventory.listing(ZERO, NODE, 7, &[replica(7)], &tables).unwrap();
     assert_eq!(listed, (vec![], Some(Step::Shown(ZERO))));
     assert_eq!(inventory.unknown_replicas(), 1);
-    let step = inventory.heartbeat(RECONCILE_EVERY, NODE, root, false, &tables).unwrap();
+    let step = inventory.heartbeat(RECONCILE_EVERY, NODE, root, 2, false, &tables).unwrap();
     assert_eq!(step, Some(Step::Confirmed), "there is nothing to ask about");
 
     let tables = old_copy(ours, true);
-    let step = inventory.heartbeat(RECONCILE_EVERY, NODE, root, false, &tables).unwrap();
+    let step = inventory.heartbeat(RECONCILE_EVERY, NODE, root, 2, false, &tables).unwrap();
     assert_eq!((step, inventory.unknown_replicas()), (Some(Step::ReportBuckets), 0));
     inventory.buckets(RECONCILE_EVERY, NODE, &buckets(theirs), &tables).unwrap();
-    let listed = inventory.listing(RECONCILE_EVERY, NODE, (7, &[replica(7)]), &tables).unwrap();
+    let listed = inventory.listing(RECONCILE_EVERY, NODE, 7, &[replica(7)], &tables).unwrap();
     assert_eq!(listed.0, [Finding::Unexpected(replica(7))]);
 }
 
@@ -317,9 +315,9 @@ fn what_both_states_may_have_given_is_kept_unless_the_block_is_known() {
         let changes = set.into_changes();
         tables.apply_changes(changes);
         let mut inventory = BlockReports::default();
-        inventory.heartbeat(ZERO, NODE, (sum(theirs), 2), false, &tables).unwrap();
+        inventory.heartbeat(ZERO, NODE, sum(theirs), 2, false, &tables).unwrap();
         inventory.buckets(ZERO, NODE, &buckets(theirs), &tables).unwrap();
-        let (findings, _) = inventory.listing(ZERO, NODE, (7, &[newer]), &tables).unwrap();
+        let (findings, _) = inventory.listing(ZERO, NODE, 7, &[newer], &tables).unwrap();
         let expected = if is_known { vec![Finding::Unexpected(newer)] } else { vec![] };
         assert_eq!((findings, inventory.unknown_replicas()), (expected, u64::from(!is_known)));
     }

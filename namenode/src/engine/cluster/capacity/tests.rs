@@ -73,7 +73,8 @@ impl World {
         (created.inode_id, created.block_id)
     }
 
-    fn flush(&mut self, (inode_id, block_id): (u64, u64)) {
+    fn flush(&mut self, file: (u64, u64)) {
+        let (inode_id, block_id) = file;
         let open = Some(ten_bytes(block_id));
         let flush = wire::FlushCommand { inode_id, length: 10, open, ..Default::default() };
         self.apply(Some("ann"), Change::Flush(flush));

@@ -97,7 +97,7 @@ pub(crate) fn settle(txn: &mut Transaction<'_>, is_limited: bool) -> Result<(), 
         for (key, change) in txn.set.changes().range(table, Bound::Unbounded) {
             let id = children::parent_of(key)?; // The keys of both tables also start with the inode id.
             if census::has_counted(&txn.counters, id) && !given_away.contains(&id) {
-                ledger.note_content(txn, (table, key, id), change.value())?;
+                ledger.note_content(txn, table, key, id, change.value())?;
             }
         }
     }
@@ -200,7 +200,9 @@ impl Ledger {
     fn note_content(
         &mut self,
         txn: &Transaction<'_>,
-        (table, key, id): (Table, &[u8], InodeId),
+        table: Table,
+        key: &[u8],
+        id: InodeId,
         after: Option<&Bytes>,
     ) -> Result<(), StoreError> {
         let space = |value: Option<Bytes>| match value {

@@ -74,7 +74,8 @@ pub(crate) fn set(
 /// caller must store.
 pub(crate) fn replace(
     txn: &mut Transaction<'_>,
-    (inode, count): (InodeId, u32),
+    inode: InodeId,
+    count: u32,
     name: &str,
     value: Option<Bytes>,
 ) -> Result<u32, NamespaceError> {

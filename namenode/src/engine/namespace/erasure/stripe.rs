@@ -270,7 +270,8 @@ fn mark(txn: &mut Transaction<'_>, id: InodeId, stripe: StripeRecord) -> Result<
 /// Moves a member that its file no longer needs to the hidden inode. Frees the stripe if no member is left in a file.
 pub(crate) fn retire(
     txn: &mut Transaction<'_>,
-    (inode, index): (InodeId, u32),
+    inode: InodeId,
+    index: u32,
     block: &BlockRecord,
 ) -> Result<(), NamespaceError> {
     let id = InodeId(block.stripe_id);

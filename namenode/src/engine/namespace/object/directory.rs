@@ -73,7 +73,7 @@ pub(super) fn put_marker(
         path.as_str(),
         exists.then_some(EMPTY_ETAG),
     )?;
-    let xattr_count = put_attributes(txn, (id, record.xattr_count), put.attributes.as_ref())?;
+    let xattr_count = put_attributes(txn, id, record.xattr_count, put.attributes.as_ref())?;
     let record = InodeRecord { is_marker: true, xattr_count, modified_ms: txn.time_ms, ..record };
     inodes::put(&mut txn.set, id, &record);
     Ok(Kind::Done(Done {}))
@@ -94,7 +94,7 @@ pub(super) fn delete(
         (None, true) if is_key(&txn.set, id, &record)? => {
             check(conditions, path.as_str(), Some(EMPTY_ETAG))?;
             if !is_empty(&txn.set, id)? {
-                let xattr_count = put_attributes(txn, (id, record.xattr_count), None)?;
+                let xattr_count = put_attributes(txn, id, record.xattr_count, None)?;
                 inodes::put(
                     &mut txn.set,
                     id,

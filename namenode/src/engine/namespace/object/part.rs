@@ -87,7 +87,7 @@ pub(super) fn create(
     let name = format!(".s3-upload-{upload_inode}.part-{number}");
     reservations::put(&mut txn.set, target.bucket, &reservations::key(&name, &write, id), id);
     let file = FileRecord { block_bytes, pending: Some(write), ..file };
-    let record = txn.new_record((target.bucket, &name), Permissions::PRIVATE, Some(file))?;
+    let record = txn.new_record(target.bucket, &name, Permissions::PRIVATE, Some(file))?;
     inodes::put(&mut txn.set, id, &record);
     leases::put(&mut txn.set, client, id);
     Ok(Kind::Upload(UploadOutcome {
@@ -104,7 +104,9 @@ pub(crate) fn finish(
     txn: &mut Transaction<'_>,
     write: Write,
     part: Part,
-    (length, content, end): (u64, &Content, &ObjectEnd),
+    length: u64,
+    content: &Content,
+    end: &ObjectEnd,
 ) -> Result<InodeRecord, NamespaceError> {
     let tag = end.tag.clone().ok_or_else(|| invalid("tag", "is missing"))?;
     check_tag(&tag)?;
@@ -165,7 +167,8 @@ pub(crate) fn finished(
 /// Moves the blocks of the part `id` of `upload` to the same indexes in `completion`.
 pub(super) fn adopt(
     txn: &mut Transaction<'_>,
-    (upload, id): (InodeId, InodeId),
+    upload: InodeId,
+    id: InodeId,
     completion: &Write,
 ) -> Result<(), NamespaceError> {
     let (write, part) = find(&txn.set, id)?.ok_or_else(replaced_part)?;
@@ -187,7 +190,7 @@ pub(super) fn adopt(
                 invalid("adopted_parts", &format!("the object already has block {index}")).into()
             );
         }
-        move_to(txn, (id, index), &before, completion)?;
+        move_to(txn, id, index, &before, completion)?;
     }
     Ok(())
 }

@@ -96,7 +96,7 @@ pub(crate) fn put(world: &mut World, key: &str) {
 }
 
 fn etag(world: &World, at: &str) -> String {
-    view::object(&world.tables, (&path(at), false), false).unwrap().0.status.unwrap().etag
+    view::object(&world.tables, &path(at), false, false).unwrap().0.status.unwrap().etag
 }
 
 fn upload_outcome(outcome: Result<Outcome, FsError>) -> UploadOutcome {
@@ -358,7 +358,8 @@ fn an_upload_belongs_to_its_owner_and_needs_the_right_to_write_its_key() {
             &world.tables,
             &user(name).unwrap(),
             doldam_proto::id::InodeId(inode),
-            (0, 0),
+            0,
+            0,
         )
         .is_ok()
     };

@@ -146,8 +146,8 @@ pub(super) fn create(
         pending: Some(write),
         ..FileRecord::default()
     };
-    let mut record = txn.new_record((target.bucket, &name), Permissions::PRIVATE, Some(file))?;
-    record.xattr_count = put_attributes(txn, (id, 0), create.attributes.as_ref())?;
+    let mut record = txn.new_record(target.bucket, &name, Permissions::PRIVATE, Some(file))?;
+    record.xattr_count = put_attributes(txn, id, 0, create.attributes.as_ref())?;
     inodes::put(&mut txn.set, id, &record);
     let age = meta::upload_ms(&txn.set)?;
     meta::put_upload(&mut txn.set, id, Some(age));
@@ -200,7 +200,7 @@ pub(super) fn complete(
         return Err(invalid("adopted_parts", "are too many").into());
     }
     for part in adopted {
-        part::adopt(txn, (id, InodeId(*part)), completion)?;
+        part::adopt(txn, id, InodeId(*part), completion)?;
     }
     discard(txn, upload).map(drop)
 }

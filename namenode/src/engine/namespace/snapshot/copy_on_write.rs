@@ -83,7 +83,7 @@ fn store(
         if history::find(&txn.set, table, key, root, seen_by.to)?.is_none() {
             let payer = owners::payer_for(txn, root)?;
             let record = HistoryRecord { value: value.cloned(), since: seen_by.from, payer };
-            history::put(&mut txn.set, table, key, (root, seen_by.to), &record);
+            history::put(&mut txn.set, table, key, root, seen_by.to, &record);
             stored += 1;
         }
     }
@@ -170,7 +170,7 @@ fn keep_block(
     let mut found = Vec::new();
     for seen_by in resolver.of_inode(id, &owner)? {
         // The file may have grown since the snapshot, which then does not contain this block.
-        if shows(&txn.set, (InodeId(seen_by.root_id), seen_by.to), (id, index))? {
+        if shows(&txn.set, InodeId(seen_by.root_id), seen_by.to, (id, index))? {
             found.push(seen_by);
         }
     }
@@ -255,9 +255,10 @@ fn count_moved_blocks(txn: &mut Transaction<'_>) -> Result<(), NamespaceError> {
 /// Counts the values saved for snapshots that refer to `block` at the given index of its former file.
 pub(crate) fn references(
     tables: &dyn Tables,
-    (file, index): (InodeId, u32),
+    place: (InodeId, u32),
     block: BlockId,
 ) -> Result<u64, StoreError> {
+    let (file, index) = place;
     let aside = position(index) + doldam_proto::limits::FILE_BLOCKS_MAX;
     debug_assert!(is_aside(aside));
     let mut references = 0;
@@ -273,8 +274,9 @@ pub(crate) fn references(
 /// Removes a moved block from the inode that currently holds it.
 pub(crate) fn remove_moved(
     txn: &mut Transaction<'_>,
-    (owner, index): (InodeId, u32),
+    place: (InodeId, u32),
 ) -> Result<(), NamespaceError> {
+    let (owner, index) = place;
     let missing = || damaged(Table::Blocks, format!("{owner} has no block {index}"));
     let block = blocks::get(&txn.set, owner, index)?.ok_or_else(missing)?;
     remove(txn, owner, index, &block)

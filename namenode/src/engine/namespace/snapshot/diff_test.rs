@@ -31,7 +31,8 @@ fn entries(world: &World, top: &str, below: &str) -> BTreeMap<String, FileStatus
 
 /// Returns the paths whose names or contents differ between two states of a directory. With `passes_over`, skips
 /// subdirectories that are marked as unchanged.
-fn differing(world: &World, (old, new): (&str, &str), passes_over: bool) -> Vec<String> {
+fn differing(world: &World, states: (&str, &str), passes_over: bool) -> Vec<String> {
+    let (old, new) = states;
     let (mut found, mut waiting) = (Vec::new(), vec![String::new()]);
     while let Some(below) = waiting.pop() {
         let (was, mut is) = (entries(world, old, &below), entries(world, new, &below));

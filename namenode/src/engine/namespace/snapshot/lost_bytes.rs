@@ -68,7 +68,7 @@ pub(crate) fn settle(txn: &mut Transaction<'_>) -> Result<(), StoreError> {
         shorten_totals(txn, root, &loss)?;
     }
     for (root, snapshot, record) in versions {
-        history::put(&mut txn.set, Table::Inodes, &key, (root, snapshot), &record);
+        history::put(&mut txn.set, Table::Inodes, &key, root, snapshot, &record);
         shorten_block(txn, root, snapshot, &loss)?;
     }
     Ok(())
@@ -88,9 +88,9 @@ fn shorten_block(
     match blocks::get(&txn.set, loss.id, index)?.as_ref().and_then(content) {
         Some(recovered) => {
             let record = HistoryRecord { value: Some(recovered.encode_to_vec().into()), ..record };
-            history::put(&mut txn.set, Table::Blocks, &key, (root, saved_for), &record);
+            history::put(&mut txn.set, Table::Blocks, &key, root, saved_for, &record);
         }
-        None => history::delete(&mut txn.set, Table::Blocks, &key, (root, saved_for)),
+        None => history::delete(&mut txn.set, Table::Blocks, &key, root, saved_for),
     }
     Ok(())
 }
@@ -116,13 +116,13 @@ fn shorten_totals(txn: &mut Transaction<'_>, root: InodeId, loss: &Loss) -> Resu
                 && history::find(&txn.set, Table::Totals, &key, root, older)?
                     .is_none_or(|(saved_for, _)| saved_for >= snapshot)
             {
-                history::put(&mut txn.set, Table::Totals, &key, (root, older), &record);
+                history::put(&mut txn.set, Table::Totals, &key, root, older, &record);
             }
             let none = || damaged(Table::History, format!("directory {directory} has no totals"));
             let mut totals: TotalsRecord = decode(Table::Totals, record.value.ok_or_else(none)?)?;
             usage::add(totals.below.get_or_insert_default(), &change);
             record.value = Some(totals.encode_to_vec().into());
-            history::put(&mut txn.set, Table::Totals, &key, (root, snapshot), &record);
+            history::put(&mut txn.set, Table::Totals, &key, root, snapshot, &record);
         }
     }
     Ok(())

@@ -30,16 +30,16 @@ pub(crate) fn release(
         let found = history::find(&txn.set, *table, key, root, snapshot)?;
         let none = || damaged(Table::HistoryOf, format!("nothing is kept for snapshot {snapshot}"));
         let (_, record) = found.filter(|(id, _)| *id == snapshot).ok_or_else(none)?;
-        history::delete(&mut txn.set, *table, key, (root, snapshot));
+        history::delete(&mut txn.set, *table, key, root, snapshot);
         let sees_it = older != 0 && older >= record.since && {
             let next = history::find(&txn.set, *table, key, root, older)?;
             next.is_none_or(|(id, _)| id > snapshot)
                 // The older snapshot lacks this block if the file has grown since.
                 && (*table != Table::Blocks
-                    || shows(&txn.set, (root, older), blocks::parse_key(key)?)?)
+                    || shows(&txn.set, root, older, blocks::parse_key(key)?)?)
         };
         if sees_it {
-            history::put(&mut txn.set, *table, key, (root, older), &record);
+            history::put(&mut txn.set, *table, key, root, older, &record);
             if let Some(inode) = named(*table, &record)? {
                 let kept = snapshot_refs::get(&txn.set, inode)?;
                 requeue_if_waiting(txn, inode, kept);

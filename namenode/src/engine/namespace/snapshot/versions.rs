@@ -13,9 +13,11 @@ use crate::engine::tables::{StoreError, Table, Tables};
 /// Whether the snapshot `snapshot` of `root` contains the block at `index` of the file `id`.
 pub(crate) fn shows(
     tables: &dyn Tables,
-    (root, snapshot): (InodeId, u64),
-    (id, index): (InodeId, u32),
+    root: InodeId,
+    snapshot: u64,
+    place: (InodeId, u32),
 ) -> Result<bool, StoreError> {
+    let (id, index) = place;
     let then = inodes::get(&SnapshotView::new(tables, root, snapshot), id)?;
     let Some(file) = then.and_then(|inode| inode.file) else { return Ok(false) };
     let position = position(index);

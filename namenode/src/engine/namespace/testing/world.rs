@@ -391,7 +391,8 @@ pub(crate) fn recover(
     block_id: u64,
     generation: u64,
     length: u64,
-    (holders, targets): (usize, &[u32]),
+    holders: usize,
+    targets: &[u32],
 ) -> Change {
     Change::RecoverBlock(RecoverBlockCommand {
         inode_id,

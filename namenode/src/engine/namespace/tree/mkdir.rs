@@ -94,7 +94,7 @@ fn make(
     permissions: Permissions,
 ) -> Result<InodeId, StoreError> {
     let inode = txn.next_inode();
-    let record = txn.new_record((parent, name), permissions, None)?;
+    let record = txn.new_record(parent, name, permissions, None)?;
     inodes::put(&mut txn.set, inode, &record);
     children::put(&mut txn.set, parent, name, inode);
     txn.counters.directories += 1;

@@ -99,17 +99,18 @@ fn roots_that_saved(
 /// Returns the file's path in a snapshot of one of `roots` that has the block.
 fn in_snapshot(
     tables: &dyn Tables,
-    (block, (inode, index)): Position,
+    position: Position,
     roots: &BTreeSet<InodeId>,
     budget: &mut usize,
 ) -> Result<Option<String>, StoreError> {
+    let (block, (inode, index)) = position;
     let mut found = None;
     for &root in roots {
         let Some(directory) = path_of(tables, root)?.filter(|_| found.is_none()) else { continue };
         snapshots::scan(tables, root, "", &mut |name, record| {
             let past = SnapshotView::of(tables, root, &record);
             if blocks::get(&past, inode, index)?.is_some_and(|it| it.block_id == block.0)
-                && shows(tables, (root, record.id), (inode, index))?
+                && shows(tables, root, record.id, (inode, index))?
             {
                 let directory = directory.trim_end_matches('/');
                 found = path_below(&past, root, inode)?

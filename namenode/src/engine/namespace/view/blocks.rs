@@ -147,7 +147,7 @@ pub(super) fn seen_blocks(
     let block = |(index, record): (u32, BlockRecord)| {
         let shown =
             seen(&record).ok_or_else(|| damaged(Table::Blocks, "a block has no visible data"))?;
-        let block = of_content(tables, (inode, owner), (index, &record), &shown, previous.take())?;
+        let block = of_content(tables, inode, owner, index, &record, &shown, previous.take())?;
         previous.clone_from(&block.stripe);
         Ok(block)
     };
@@ -162,7 +162,7 @@ pub fn seen_block(tables: &dyn Tables, id: BlockId) -> Result<Option<Block>, Sto
     let Some((inode, index, record)) = find(tables, id)? else { return Ok(None) };
     let owner = inodes::require(tables, inode)?;
     seen(&record)
-        .map(|seen| of_content(tables, (inode, &owner), (index, &record), &seen, None))
+        .map(|seen| of_content(tables, inode, &owner, index, &record, &seen, None))
         .transpose()
 }
 
@@ -282,15 +282,17 @@ fn from_record(
     index: u32,
     record: &BlockRecord,
 ) -> Result<Block, StoreError> {
-    of_content(tables, (inode, owner), (index, record), &committed(record), None)
+    of_content(tables, inode, owner, index, record, &committed(record), None)
 }
 
 /// Builds a `Block` with the generation stamp, length, hash and locations of `content`. `known` is a stripe that was
 /// just read, which the block may belong to.
 fn of_content(
     tables: &dyn Tables,
-    (inode, owner): (InodeId, &InodeRecord),
-    (index, record): (u32, &BlockRecord),
+    inode: InodeId,
+    owner: &InodeRecord,
+    index: u32,
+    record: &BlockRecord,
     content: &VisibleContent<'_>,
     known: Option<Arc<Stripe>>,
 ) -> Result<Block, StoreError> {

@@ -39,7 +39,8 @@ pub(crate) type KeyPage = (ListKeysResponse, Vec<InodeId>);
 pub(crate) fn keys(
     tables: &dyn Tables,
     caller: &Caller,
-    (bucket_path, prefix): (&FsPath, &str),
+    bucket_path: &FsPath,
+    prefix: &str,
     request: &ListKeysRequest,
 ) -> Result<KeyPage, NamespaceError> {
     if [prefix, &request.delimiter, &request.start_after]

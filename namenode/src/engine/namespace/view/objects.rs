@@ -64,7 +64,8 @@ pub(crate) fn explain_missing(
 /// Describes the object at `path`, for a caller who may read it. Also returns its inode if it is being written.
 pub(crate) fn object(
     tables: &dyn Tables,
-    (path, is_directory): (&FsPath, bool),
+    path: &FsPath,
+    is_directory: bool,
     with_parts: bool,
 ) -> Result<(ObjectInfo, Option<InodeId>), NamespaceError> {
     let place = place::find(tables, path)?;
@@ -140,7 +141,8 @@ fn upload_status(upload: Found) -> UploadStatus {
 pub(crate) fn uploads(
     tables: &dyn Tables,
     caller: &Caller,
-    (bucket_path, prefix): (&FsPath, &str),
+    bucket_path: &FsPath,
+    prefix: &str,
     request: &ListUploadsRequest,
 ) -> Result<ListUploadsResponse, NamespaceError> {
     if request.from.len() > NAME_BYTES_MAX {
@@ -207,7 +209,8 @@ pub(crate) fn locate_part(
     tables: &dyn Tables,
     caller: &Caller,
     id: InodeId,
-    (offset, max_blocks): (u64, u32),
+    offset: u64,
+    max_blocks: u32,
 ) -> Result<Located, NamespaceError> {
     let found = part::find(tables, id)?.filter(|(write, _)| owns(Some(caller), &write.inode));
     let (write, part) = found.ok_or_else(replaced_part)?;

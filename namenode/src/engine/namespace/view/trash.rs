@@ -45,7 +45,7 @@ pub fn trash_page(
     from: &str,
     max_entries: u32,
 ) -> Result<TrashPage, NamespaceError> {
-    trash_page_of(tables, caller, &parse_path(&trash_of(&caller.user))?, (from, max_entries))
+    trash_page_of(tables, caller, &parse_path(&trash_of(&caller.user))?, from, max_entries)
 }
 
 /// Returns the stored original path of each entry of `page`, which is empty if its path in the trash ends with it.
@@ -64,7 +64,8 @@ pub(crate) fn trash_page_of(
     tables: &dyn Tables,
     caller: &Caller,
     home: &FsPath,
-    (from, max_entries): (&str, u32),
+    from: &str,
+    max_entries: u32,
 ) -> Result<TrashPage, NamespaceError> {
     let max = bounded(max_entries, LIST_ENTRIES_MAX);
     // The stack of directories being traversed, each with the last name visited in it.

@@ -268,7 +268,8 @@ pub(crate) fn put_new_block(
 /// Moves the block at `index` of the file `from` to the same index of `target`, which must be unused.
 pub(crate) fn move_to(
     txn: &mut Transaction<'_>,
-    (from, index): (InodeId, u32),
+    from: InodeId,
+    index: u32,
     before: &BlockRecord,
     target: &Write,
 ) -> Result<(), NamespaceError> {
@@ -302,7 +303,7 @@ pub(crate) fn remove(
         return Err(damaged(Table::Blocks, what).into());
     }
     if block.stripe_id != 0 {
-        return stripe::retire(txn, (inode, index), block);
+        return stripe::retire(txn, inode, index, block);
     }
     blocks::delete(&mut txn.set, inode, index);
     block_owners::delete(&mut txn.set, BlockId(block.block_id));

@@ -35,7 +35,7 @@ pub(crate) fn complete(
     let record =
         if let (Some(ObjectState::Part(part)), Some(end)) = (object::state(&write.pending), end) {
             let part = part.clone();
-            object::part::finish(txn, write, part, (command.length, &content, end))?
+            object::part::finish(txn, write, part, command.length, &content, end)?
         } else {
             if !write.pending.visible {
                 link(txn, &write, &path)?;

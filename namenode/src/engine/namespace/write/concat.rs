@@ -138,7 +138,7 @@ fn hand_over(
                 remove(txn, target.id, index, &replaced)?;
             }
         }
-        move_to(txn, (write.id, index), &before, target)?;
+        move_to(txn, write.id, index, &before, target)?;
     }
     Ok(())
 }

@@ -51,7 +51,7 @@ pub(crate) fn create(
     if object.is_some() {
         object::directory::mark_new(txn)?;
     }
-    txn.replaces_file = check_existing(txn, command, (&path, &place), conditions)?;
+    txn.replaces_file = check_existing(txn, command, &path, &place, conditions)?;
     if !command.shared
         && let Some(other) = pending::get(&txn.set, place.parent, place.name)?
     {
@@ -78,7 +78,7 @@ pub(crate) fn create(
         pending: Some(write),
         ..FileRecord::default()
     };
-    let record = txn.new_record((place.parent, place.name), permissions, Some(file))?;
+    let record = txn.new_record(place.parent, place.name, permissions, Some(file))?;
     let record = no_wider_than_replaced(txn, record, &command.replaced_name)?;
     inodes::put(&mut txn.set, inode, &record);
     leases::put(&mut txn.set, client, inode);
@@ -102,7 +102,8 @@ pub(crate) fn create(
 fn check_existing(
     txn: &Transaction<'_>,
     command: &CreateCommand,
-    (path, place): (&FsPath, &Place<'_>),
+    path: &FsPath,
+    place: &Place<'_>,
     conditions: Option<&Conditions>,
 ) -> Result<bool, NamespaceError> {
     let Some(existing) = children::get(&txn.set, place.parent, place.name)? else {

@@ -111,7 +111,8 @@ fn file(name: u8) -> String {
     format!("/{}", char::from(b'a' + name))
 }
 
-fn part((index, block): &(u32, BlockRecord), length: u64) -> BlockCommit {
+fn part(open: &(u32, BlockRecord), length: u64) -> BlockCommit {
+    let (index, block) = open;
     let writing = in_progress(block);
     let generation = writing.map_or(block.generation, |writing| writing.generation);
     let nodes = writing.map_or(&block.replicas[..], |writing| writing.targets);
@@ -353,7 +354,7 @@ impl History {
         let targets: Vec<u32> = first.map(|node| node.0).into_iter().chain(other).collect();
         let length = if keep { writing.floor.max(30) } else { writing.floor };
         let holders = usize::from(first.is_some());
-        let change = recover(inode_id, id.0, 1, length, (holders, &targets));
+        let change = recover(inode_id, id.0, 1, length, holders, &targets);
         _ = self.world.request(client, change);
     }
 

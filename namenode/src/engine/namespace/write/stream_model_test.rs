@@ -341,7 +341,7 @@ impl Pair {
         let other = (1..=4).rev().find(|node| !targets.contains(node)).unwrap();
         targets.push(other);
         let generation = in_progress(&record).unwrap().generation;
-        let change = recover(self.inode, id.0, generation, length, (count, &targets));
+        let change = recover(self.inode, id.0, generation, length, count, &targets);
         self.world.request(1, change).unwrap();
     }
 

@@ -337,7 +337,7 @@ impl RepairPlanner {
             balancing.pace.take(now, bytes);
             balancing.fruitless.clear();
         }
-        self.start_copy(now, block, (from, to), CopyReason::Balance, cluster);
+        self.start_copy(now, block, from, to, CopyReason::Balance, cluster);
         Try::Moved
     }
 

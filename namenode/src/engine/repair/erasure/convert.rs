@@ -204,7 +204,7 @@ impl RepairPlanner {
         if is_encoding {
             let sources = live_sources(cluster, stripe, usize::MAX);
             if sources.len() == stripe.data_blocks() && cluster.standing(stripe.encoder).is_live() {
-                self.start_job(now, stripe, (Kind::Encode, stripe.encoder), &sources, cluster);
+                self.start_job(now, stripe, Kind::Encode, stripe.encoder, &sources, cluster);
             }
         } else if let Some(homes) = sure_homes(stripe, cluster) {
             let is_free = |node: &NodeId| {
@@ -213,7 +213,7 @@ impl RepairPlanner {
             let mut checkers: Vec<NodeId> = homes.iter().map(|it| it.1).filter(is_free).collect();
             rng.shuffle(&mut checkers);
             if let Some(checker) = checkers.first() {
-                self.start_job(now, stripe, (Kind::Check, *checker), &homes, cluster);
+                self.start_job(now, stripe, Kind::Check, *checker, &homes, cluster);
             }
         }
     }
@@ -222,7 +222,8 @@ impl RepairPlanner {
         &mut self,
         now: Uptime,
         stripe: &Stripe,
-        (kind, worker): (Kind, NodeId),
+        kind: Kind,
+        worker: NodeId,
         sources: &[(usize, NodeId)],
         cluster: &Cluster,
     ) {
@@ -306,7 +307,8 @@ impl RepairPlanner {
     pub(in crate::engine::repair) fn job_answered(
         &mut self,
         now: Uptime,
-        (node, order): (NodeId, u64),
+        node: NodeId,
+        order: u64,
         end: OrderEnd,
         around: &PlannerContext<'_>,
     ) -> Result<(), StoreError> {

@@ -109,8 +109,10 @@ impl RepairPlanner {
     pub(in crate::engine::repair) fn start_rebuild(
         &mut self,
         now: Uptime,
-        (block, stripe): (&Block, &Stripe),
-        (sources, target): (&[(usize, NodeId)], NodeId),
+        block: &Block,
+        stripe: &Stripe,
+        sources: &[(usize, NodeId)],
+        target: NodeId,
         cluster: &Cluster,
     ) {
         let read = block.length * sources.len() as u64;

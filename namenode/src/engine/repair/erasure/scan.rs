@@ -158,7 +158,7 @@ impl RepairPlanner {
                 continue;
             }
             let from = walk.index;
-            match self.examine(now, (&mut walk, &mut left), counters, around, rng)? {
+            match self.examine(now, &mut walk, &mut left, counters, around, rng)? {
                 Examined::UpTo(index) => (walk.index, walk.moved_at) = (index, now),
                 Examined::Done => {
                     walk.files.pop_front();
@@ -181,7 +181,8 @@ impl RepairPlanner {
     fn examine(
         &mut self,
         now: Uptime,
-        (walk, left): (&mut Walk, &mut usize),
+        walk: &mut Walk,
+        left: &mut usize,
         counters: &CountersRecord,
         around: &PlannerContext<'_>,
         rng: &mut SeededRng,
@@ -212,7 +213,7 @@ impl RepairPlanner {
             let rest = batch[at..].iter().map(|(_, block)| block);
             if block.stripe_id != 0 {
                 let stripe = InodeId(block.stripe_id);
-                if !self.dissolve_unless_allowed(stripe, (goal, walk), counters, tables)? {
+                if !self.dissolve_unless_allowed(stripe, goal, walk, counters, tables)? {
                     return Ok(Examined::Waits(*index));
                 }
                 at += rest.take_while(|next| next.stripe_id == stripe.0).count();
@@ -243,7 +244,8 @@ impl RepairPlanner {
     fn dissolve_unless_allowed(
         &mut self,
         id: InodeId,
-        (goal, walk): (Goal, &mut Walk),
+        goal: Goal,
+        walk: &mut Walk,
         counters: &CountersRecord,
         tables: &dyn Tables,
     ) -> Result<bool, StoreError> {

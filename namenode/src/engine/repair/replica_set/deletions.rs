@@ -261,7 +261,8 @@ impl Deletions {
     }
 
     /// Returns whether a deletion of this replica is queued and not yet issued.
-    pub fn is_waiting(&self, (node, block, generation): &Key) -> bool {
+    pub fn is_waiting(&self, key: &Key) -> bool {
+        let (node, block, generation) = key;
         let waiting = self.waiting.get(node);
         waiting.is_some_and(|waiting| waiting.why.contains_key(&(*block, *generation)))
     }
@@ -299,10 +300,11 @@ impl Deletions {
 /// Schedules a deletion to be sent again at `at`.
 fn schedule_resend(
     lost: &mut BTreeMap<NodeId, BTreeSet<(Uptime, BlockId, Generation)>>,
-    (node, block, generation): Key,
+    key: Key,
     ordered: &mut Ordered,
     at: Uptime,
 ) {
+    let (node, block, generation) = key;
     let of_node = lost.entry(node).or_default();
     if let Some(before) = ordered.again_at.replace(at) {
         of_node.remove(&(before, block, generation));

@@ -112,7 +112,8 @@ impl PendingRemovals {
     }
 
     /// Records that a node verified its replica, on a command that was issued at `ordered_at`.
-    pub fn verified(&mut self, now: Uptime, (node, block, generation): Key, ordered_at: Uptime) {
+    pub fn verified(&mut self, now: Uptime, key: Key, ordered_at: Uptime) {
+        let (node, block, generation) = key;
         let counts = |entry: &&mut PendingEntry| {
             entry.parting.leaves.2 == generation
                 && entry.began <= ordered_at

@@ -33,7 +33,7 @@ impl Context {
             attempts += 1;
             let cut = request.truncate.then_some(request.truncate_to);
             let tail = self.driver.read(|tables| {
-                access::check(tables, (&asked.caller, Protocol::Native), Operation::Append, &path)?;
+                access::check(tables, &asked.caller, Protocol::Native, Operation::Append, &path)?;
                 view::tail(tables, &path, cut)
             });
             let tail = tail.await?;
@@ -123,12 +123,12 @@ impl Context {
         let before = self.driver.read(|tables| Ok(view::seen_block(tables, id)?)).await?;
         let inode = InodeId(opened.status.as_ref().map_or(0, |status| status.inode_id));
         let before = before.ok_or(FsError::LeaseLost { inode: inode.0 })?;
-        let block = (id, opened.generation);
-        let block = self.allocated(user, block, before.index, &opened.targets, block_bytes);
+        let block =
+            self.allocated(user, id, opened.generation, before.index, &opened.targets, block_bytes);
         let mut before = {
             let (mut rng, cluster) = (self.rng(), self.cluster_state.cluster());
             let rack = cluster.rack_of_host(&request.client_host);
-            let replicas = best_first(&cluster, &before, (&request.client_host, rack), &mut rng);
+            let replicas = best_first(&cluster, &before, &request.client_host, rack, &mut rng);
             located(&cluster, &before, replicas)
         };
         self.allow_reading(user, &mut before);

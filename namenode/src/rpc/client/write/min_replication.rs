@@ -38,7 +38,8 @@ impl Context {
     /// Rejects blocks that were written to too few datanodes, before they become part of the file.
     pub(in crate::rpc) async fn check_commits<'a>(
         &self,
-        (client, inode): (ClientId, u64),
+        client: ClientId,
+        inode: u64,
         commits: impl IntoIterator<Item = &'a BlockCommit>,
     ) -> Result<(), FsError> {
         let fewest = commits.into_iter().map(|commit| commit.node_ids.len()).min().unwrap_or(0);

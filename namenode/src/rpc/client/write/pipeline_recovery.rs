@@ -41,7 +41,7 @@ impl Context {
         let (index, targets) = (recovered.index, &recovered.targets);
         let bytes = write.block_bytes;
         let block =
-            self.allocated(user.as_deref(), (block, recovered.generation), index, targets, bytes);
+            self.allocated(user.as_deref(), block, recovered.generation, index, targets, bytes);
         Ok(wire::RecoverBlockResponse {
             block: Some(block),
             length: recovered.length,

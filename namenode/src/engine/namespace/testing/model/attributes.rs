@@ -91,8 +91,10 @@ impl Attributes {
     /// their creator, and inodes whose entries or contents differ from `before` get a new modification time.
     pub(crate) fn follow(
         &mut self,
-        (before, after): (&Model, &Model),
-        (first, last): (&Command, &Command),
+        before: &Model,
+        after: &Model,
+        first: &Command,
+        last: &Command,
     ) {
         let now = (first.time_ms, last.time_ms);
         let inodes = after.directories.keys().chain(after.files.keys()).chain(after.writes.keys());

@@ -11,7 +11,8 @@ impl Model {
     pub(crate) fn concat(
         &mut self,
         write: u64,
-        (target, source): (&str, &str),
+        target: &str,
+        source: &str,
         length: u64,
         nodes: &BTreeSet<u32>,
     ) -> Refusable {

@@ -120,7 +120,7 @@ impl Pair {
     pub(super) fn compare_attributes(&mut self, before: &Model, from: usize) {
         let commands = &self.world.history[from..];
         let (Some(first), Some(last)) = (commands.first(), commands.last()) else { return };
-        self.attributes.follow((before, &self.model), (first, last));
+        self.attributes.follow(before, &self.model, first, last);
         self.compare_below("/", &self.attributes.now);
         for ((directory, name), then) in &self.attributes.then {
             let directory = self.model.path_of(*directory).unwrap();

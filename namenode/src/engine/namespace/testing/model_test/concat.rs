@@ -44,7 +44,7 @@ impl Pair {
         let nodes = Nodes::from([1, 2]);
         compare(
             found,
-            self.model.limited(|model| model.concat(write, (&target, &source), length, &nodes)),
+            self.model.limited(|model| model.concat(write, &target, &source, length, &nodes)),
         );
     }
 }

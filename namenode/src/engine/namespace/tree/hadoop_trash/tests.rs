@@ -45,7 +45,7 @@ fn pass(world: &mut World, passed_ms: u64) {
 
 fn listed(world: &World, caller: &Caller) -> Vec<String> {
     let home = path(&hadoop_trash_of(&caller.user));
-    let page = view::trash_page_of(&world.tables, caller, &home, ("", 0)).unwrap();
+    let page = view::trash_page_of(&world.tables, caller, &home, "", 0).unwrap();
     let originals = view::original_paths(&world.tables, &page).unwrap();
     let original = |(entry, stored): (&view::Deleted, String)| {
         if stored.is_empty() {

@@ -15,7 +15,9 @@ use crate::engine::placement::SeededRng;
 fn list(
     world: &World,
     caller: &Caller,
-    (prefix, delimiter, after): (&str, &str, &str),
+    prefix: &str,
+    delimiter: &str,
+    after: &str,
     max_entries: u32,
 ) -> Vec<String> {
     let mut all: Vec<String> = Vec::new();
@@ -27,7 +29,7 @@ fn list(
             start_after,
             max_entries,
         };
-        let (page, _) = keys(&world.tables, caller, (&path("/b"), prefix), &request).unwrap();
+        let (page, _) = keys(&world.tables, caller, &path("/b"), prefix, &request).unwrap();
         assert!(!page.more || page.entries.len() == max_entries as usize);
         all.extend(page.entries.into_iter().map(|entry| entry.key));
         if !page.more {
@@ -37,10 +39,7 @@ fn list(
     }
 }
 
-fn expected(
-    keys: &BTreeSet<String>,
-    (prefix, delimiter, after): (&str, &str, &str),
-) -> Vec<String> {
+fn expected(keys: &BTreeSet<String>, prefix: &str, delimiter: &str, after: &str) -> Vec<String> {
     let entry = |key: &String| match key
         .strip_prefix(prefix)?
         .split_once(delimiter)
@@ -92,11 +91,11 @@ fn every_listing_equals_that_of_a_sorted_set() {
             };
             let (prefix, delimiter, after) =
                 (start(&mut rng, 2), text(&mut rng, 2), start(&mut rng, 4));
-            let (wanted, max) = ((&*prefix, &*delimiter, &*after), 1 + rng.next_u64() as u32 % 5);
+            let max = 1 + rng.next_u64() as u32 % 5;
             assert_eq!(
-                list(&world, &caller("ann", &[]), wanted, max),
-                expected(&stored, wanted),
-                "{wanted:?} in {stored:?}"
+                list(&world, &caller("ann", &[]), &prefix, &delimiter, &after, max),
+                expected(&stored, &prefix, &delimiter, &after),
+                "{prefix:?}, {delimiter:?}, {after:?} in {stored:?}"
             );
         }
     }
@@ -109,8 +108,8 @@ fn an_empty_or_unreadable_directory_is_one_key() {
     put(&mut world, "private/secret");
     world.own(chmod("/b/private", 0o700)).unwrap();
     let ann = caller("ann", &[]);
-    assert_eq!(list(&world, &ann, ("", "", ""), 9), ["made/empty/", "private/"]);
-    assert_eq!(list(&world, &ann, ("", "", "private/s"), 9), [""; 0]);
-    let inside = keys(&world.tables, &ann, (&path("/b"), "private/s"), &ListKeysRequest::default());
+    assert_eq!(list(&world, &ann, "", "", "", 9), ["made/empty/", "private/"]);
+    assert_eq!(list(&world, &ann, "", "", "private/s", 9), [""; 0]);
+    let inside = keys(&world.tables, &ann, &path("/b"), "private/s", &ListKeysRequest::default());
     assert!(matches!(inside, Err(NamespaceError::Refused(FsError::AccessDenied { .. }))));
 }

@@ -199,9 +199,9 @@ fn replicas_of_the_committed_generation_are_kept_up_while_the_next_is_written() 
     assert_eq!(outcome.dropped, []);
 
     // The whole pipeline is lost, so the write resumes from a node with the committed block.
-    let refused = world.request(2, recover(inode, 1, 2, 499, (1, &[4]))).unwrap_err();
+    let refused = world.request(2, recover(inode, 1, 2, 499, 1, &[4])).unwrap_err();
     assert!(matches!(refused, FsError::InvalidArgument { field, .. } if field == "length"));
-    world.request(2, recover(inode, 1, 2, 500, (1, &[4]))).unwrap();
+    world.request(2, recover(inode, 1, 2, 500, 1, &[4])).unwrap();
     let open = Some(commit_of(3, 1, 0, 700, &[4]));
     world.request(2, flush(inode, 700, open)).unwrap();
     assert_eq!(world.shown("/f"), [(3, 700, vec![4])]);

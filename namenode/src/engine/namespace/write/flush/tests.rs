@@ -171,9 +171,9 @@ fn what_a_sync_told_is_kept_by_who_has_it_until_the_next_one() {
     let inode = write.inode_id;
     world.request(1, sync(inode, 9, commit(1, 0, 9, &[1, 2]))).unwrap();
     // Nodes 1 and 2 fail in turn. Nodes 3 and 4 have copied their bytes, but have not synced them.
-    world.request(1, recover(inode, 1, 1, 12, (1, &[2, 3]))).unwrap();
+    world.request(1, recover(inode, 1, 1, 12, 1, &[2, 3])).unwrap();
     world.request(1, flush(inode, 12, Some(commit_of(2, 1, 0, 12, &[2, 3])))).unwrap();
-    let outcome = world.request(1, recover(inode, 1, 2, 12, (1, &[3, 4]))).unwrap();
+    let outcome = world.request(1, recover(inode, 1, 2, 12, 1, &[3, 4])).unwrap();
     assert_eq!(outcome.dropped, []);
     let flushed = flush(inode, 13, Some(commit_of(3, 1, 0, 13, &[3, 4])));
     assert_eq!(world.request(1, flushed).unwrap().dropped, [], "power may be lost now");
