@@ -219,7 +219,9 @@ pub(crate) async fn make_blocks(
 /// Has the datanodes build one block. Returns the block's commit for the namenode, and the number of failed attempts.
 async fn make_block(write: &OpenWrite, plan: Plan) -> Result<(BlockCommit, u32), ClientError> {
     let metadata = &write.inner.metadata;
-    let (mut tried, mut excluded, mut replaces) = (Vec::new(), Vec::new(), None);
+    let mut tried = Vec::new();
+    let mut excluded = Vec::new();
+    let mut replaces = None;
     let mut is_near = true;
     let mut attempts = 0;
     let attempts_max = write.inner.config.block_attempts_max;
@@ -229,7 +231,9 @@ async fn make_block(write: &OpenWrite, plan: Plan) -> Result<(BlockCommit, u32),
             pieces.push(part.piece(attempts > 0).await?);
         }
         let near = if is_near { largest(&pieces) } else { None };
-        let (index, commits, rounds) = (plan.index, Vec::new(), 0);
+        let index = plan.index;
+        let commits = Vec::new();
+        let rounds = 0;
         let allocation =
             Allocation { index, commits, replaces, excluded: Vec::clone(&excluded), rounds };
         let allocated = metadata.allocate_near(write.inode, &allocation, near, &write.trace).await;

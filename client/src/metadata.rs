@@ -257,7 +257,9 @@ impl Metadata {
         method: &Method<Q, A>,
         request: Q,
     ) -> Result<A, ClientError> {
-        let (request, decode, mut response) = ((method.encode)(&request), method.decode, None);
+        let request = (method.encode)(&request);
+        let decode = method.decode;
+        let mut response = None;
         let mut accept = |bytes| decode(bytes).map(|decoded| response = Some(decoded));
         self.call_encoded(retry, trace, method.path, request, &mut accept).await?;
         Ok(response.expect("a successful call has accepted a response"))

@@ -101,10 +101,8 @@ impl Client {
     ) -> Call<'a, (ObjectWriter, Option<wire::Checksum>)> {
         Box::pin(async move {
             let (mut write, created) = OpenWrite::create_part(self.inner(), name, part).await?;
-            let (end, bound) = (
-                Arc::clone(write.object_end.insert(Arc::default())),
-                self.config().retained_bytes_max,
-            );
+            let end = Arc::clone(write.object_end.insert(Arc::default()));
+            let bound = self.config().retained_bytes_max;
             let file = match u64::from(created.first_block) * write.block_bytes.get() {
                 0 => FileWriter::create(write, None, bound),
                 offset => FileWriter::append(write, offset, None, bound),

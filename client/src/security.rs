@@ -93,10 +93,8 @@ impl Client {
     /// Derives a key from this client's access key. It lasts for `lifetime`, which is at most 366 days, or until the
     /// access key expires.
     pub async fn derive_key(&self, lifetime: Duration) -> Result<DerivedKey, ClientError> {
-        let (user, request) = (
-            self.who_am_i().await?.user,
-            wire::DeriveKeyRequest { lifetime_ms: milliseconds(lifetime) },
-        );
+        let user = self.who_am_i().await?.user;
+        let request = wire::DeriveKeyRequest { lifetime_ms: milliseconds(lifetime) };
         let wire::DeriveKeyResponse { secret, expires_ms, allows_hadoop_tokens } =
             self.metadata().query("derive a key", &method::DERIVE_KEY, request).await?;
         let secret = Secret::from_slice(&secret).ok_or_else(|| ClientError::BadAnswer {
@@ -183,8 +181,8 @@ impl Client {
         uses: u32,
     ) -> Result<JoinToken, ClientError> {
         let secret = self.new_secret();
-        let (hash, lifetime_ms) =
-            (secret.hash().as_bytes().to_vec().into(), milliseconds(lifetime));
+        let hash = secret.hash().as_bytes().to_vec().into();
+        let lifetime_ms = milliseconds(lifetime);
         let change =
             Change::AddJoinToken(wire::AddJoinToken { hash, role: role.into(), lifetime_ms, uses });
         let pin = self.metadata().manage("create a join token", change).await?.pin;

@@ -266,7 +266,9 @@ impl Link<'_> {
     }
 
     async fn attempt(&mut self, namenode: &str) -> Result<Infallible, End> {
-        let (node, driver, namenodes) = (self.node, self.driver, self.namenodes);
+        let node = self.node;
+        let driver = self.driver;
+        let namenodes = self.namenodes;
         // An invalid address is not fatal here. Configured addresses were checked at start-up, so it can only have come
         // from a namenode.
         let connect_timeout = node.config.connect_timeout.0;

@@ -207,8 +207,8 @@ async fn start(
     let (monitoring, metrics_addr) = bind_if(&seams, config.metrics_listen.as_deref()).await?;
     let (metrics, registry) = Metrics::new();
     let address = config.advertise.clone().unwrap_or_else(|| reachable(&local_addr));
-    let (started, listeners) =
-        (Started::default(), http::Listeners { http, metrics: monitoring, https: None });
+    let started = Started::default();
+    let listeners = http::Listeners { http, metrics: monitoring, https: None };
     let (pages, readiness) = pages(&address, &started, registry);
     // If the start fails, dropping the guard frees the ports.
     let http_guard = http::serve_on(listeners, pages, None, Some(readiness), tasks).drop_guard();
@@ -316,8 +316,9 @@ async fn open_store(
 ) -> Result<(Arc<BlockStore>, FolderIdentity), DatanodeError> {
     let failed = |(path, source)| DatanodeError::Folder { path, source };
     let layouts: Vec<Layout> = config.dirs.iter().cloned().map(Layout::new).collect();
-    let (reserve, auto_format, opening) =
-        (config.reserve_bytes.0, config.auto_format, seams.clone());
+    let reserve = config.reserve_bytes.0;
+    let auto_format = config.auto_format;
+    let opening = seams.clone();
     let (opened, removed) = in_thread(move || {
         let Unlisted { added, removed } = Unlisted::find(&*opening.disk, &layouts);
         (open_layouts(&opening, layouts.into_iter().chain(added), reserve, auto_format), removed)
@@ -369,7 +370,9 @@ async fn in_thread<T: Send + 'static>(
 /// Builds the block store from the startup scans of all data directories.
 pub(crate) fn build_store(volumes: Vec<Arc<Volume>>, found: Vec<Scan>) -> Arc<BlockStore> {
     let mut inventory = Inventory::new();
-    let (mut duplicates, mut damage, mut open) = (Vec::new(), Vec::new(), Vec::new());
+    let mut duplicates = Vec::new();
+    let mut damage = Vec::new();
+    let mut open = Vec::new();
     let mut unsynced = BTreeSet::new();
     let mut oversized = Vec::new();
     for (scan, volume) in found.into_iter().zip(&volumes) {

@@ -134,7 +134,9 @@ impl Load {
     fn client(&self, stream: TcpStream, began: Duration) -> io::Result<Vec<Duration>> {
         let (mut to, mut from) = (stream.try_clone()?, BufReader::new(stream));
         let end = began + Duration::from_secs(self.arguments.seconds);
-        let (mut request, mut answer, mut latencies) = (Vec::new(), Vec::new(), Vec::new());
+        let mut request = Vec::new();
+        let mut answer = Vec::new();
+        let mut latencies = Vec::new();
         loop {
             let number = self.next.fetch_add(1, Ordering::Relaxed);
             let start = self.clock.now();

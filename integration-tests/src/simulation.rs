@@ -230,7 +230,9 @@ pub fn run(options: Options) -> Run {
         trace.line("end", format_args!("{result:?}"));
         (result, world.shared_history.take(), world.hadoop.events(), world.exempted.take())
     });
-    let (hash, text, faults) = (trace.hash(), trace.text(), trace.faults());
+    let hash = trace.hash();
+    let text = trace.text();
+    let faults = trace.faults();
     drop(runtime);
     drop(entered);
     plant(None);

@@ -78,7 +78,9 @@ fn lone(seed: u64) -> Options {
 
 fn assert_keeps_promises(run: &Run) {
     if let Err(broken) = &run.result {
-        let (seed, promise, what) = (run.seed, broken.promise, &broken.what);
+        let seed = run.seed;
+        let promise = broken.promise;
+        let what = &broken.what;
         panic!("{}\nseed {seed}: {promise}: {what}\nlimits: {:?}", run.trace, run.limits);
     }
 }

@@ -317,7 +317,8 @@ impl NamenodeConfig {
         }
         if !JOURNAL_SEGMENT_BYTES.contains(&self.journal_segment_bytes.0) {
             let (min, max) = JOURNAL_SEGMENT_BYTES.into_inner();
-            let (bytes, min, max) = (self.journal_segment_bytes, ByteSize(min), ByteSize(max));
+            let bytes = self.journal_segment_bytes;
+            let [min, max] = [min, max].map(ByteSize);
             return refuse(
                 "journal_segment_bytes",
                 format!("{bytes} is not between {min} and {max}"),

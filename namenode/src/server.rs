@@ -66,8 +66,8 @@ impl Server {
     pub(crate) async fn run(self, listener: Box<dyn Listener>) -> Result<(), String> {
         let entry = Arc::new(Entry::new(Arc::clone(&self.gate), self.who.audit.clone()));
         let (services, connections) = (Services::new(Arc::clone(&entry)), self.rpc.clone());
-        let (hadoop, port) =
-            (Arc::new(HadoopRpc(entry)), Arc::new(Port::new(Arc::clone(&self.setup.role))));
+        let hadoop = Arc::new(HadoopRpc(entry));
+        let port = Arc::new(Port::new(Arc::clone(&self.setup.role)));
         self.rpc.spawn_critical("rpc", async move {
             grpc::serve_shared(services, hadoop, port, listener, STOP_GRACE, &connections).await;
             Ok::<_, Infallible>(())
@@ -149,8 +149,9 @@ impl Server {
         tasks.finish().await;
         let Some((driver, address)) = ended? else { return Ok(()) };
         driver.end();
-        let (seams, options, cluster) =
-            (self.setup.seams.clone(), self.setup.options.clone(), driver.cluster_id());
+        let seams = self.setup.seams.clone();
+        let options = self.setup.options.clone();
+        let cluster = driver.cluster_id();
         drop(driver);
         if !self.setup.tasks.stopping().is_cancelled() {
             let converted =
@@ -188,8 +189,8 @@ impl Server {
         self.setup.role.conversion.send_replace(None);
         let mut conversion = self.setup.role.conversion.subscribe();
         let view = self.lone_view(driver.cluster_id(), former.as_ref()).await;
-        let (mut succession, stopping) =
-            (Succession::open(&self.setup, driver.clone(), view)?, self.setup.tasks.stopping());
+        let mut succession = Succession::open(&self.setup, driver.clone(), view)?;
+        let stopping = self.setup.tasks.stopping();
         let listened = stopping.run_until_cancelled(sleep_until(serves_from));
         succession.watch_until(listened).await?.ok_or(GroupError::Stopped)?;
         succession.publish();

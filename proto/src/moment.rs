@@ -23,7 +23,9 @@ impl Moment {
         let seconds = milliseconds / 1000;
         let (year, month, day) = civil_date(seconds / 86_400);
         let of_day = seconds % 86_400;
-        let (hour, minute, second) = (of_day / 3600, of_day / 60 % 60, of_day % 60);
+        let hour = of_day / 3600;
+        let minute = of_day / 60 % 60;
+        let second = of_day % 60;
         Self { year, month, day, hour, minute, second }
     }
 }

@@ -171,7 +171,9 @@ async fn check(session: &mut Session, path: &Path, base: Option<FsPath>) -> Comm
     let client = session.connect().await?;
     // The exit code must be right even if standard output is closed early.
     session.output.ignore_closed_pipe();
-    let (mut outcomes, mut compared, mut failed) = (Outcomes::default(), 0_u64, 0_u64);
+    let mut outcomes = Outcomes::default();
+    let mut compared = 0_u64;
+    let mut failed = 0_u64;
     let answers = lines.chunks(STAT_BATCH_MAX).map(|listed| compare(&client, listed));
     let mut answers = pin!(answers.buffered(REQUESTS_MAX));
     while let Some(answer) = answers.next().await {

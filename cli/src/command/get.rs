@@ -160,7 +160,9 @@ pub(crate) async fn run(session: &mut Session, args: GetArgs) -> CommandResult {
     };
     let (quiet, verbose) = (session.global.quiet, session.global.verbose > 0);
     let messages = session.messages.clone();
-    let (mut files, mut bytes, mut saved) = (0, 0, 0);
+    let mut files = 0;
+    let mut bytes = 0;
+    let mut saved = 0;
     let output = &mut session.output;
     let transferred = Box::pin(transfer::run_all(
         &messages,
@@ -202,8 +204,8 @@ async fn find_place(
     sources: &[RemoteEntry],
     count: usize,
 ) -> Result<Placement, CommandError> {
-    let (typed, existing) =
-        (args.operands.target.to_string_lossy(), existing(&args.operands.target));
+    let typed = args.operands.target.to_string_lossy();
+    let existing = existing(&args.operands.target);
     // `get DIR NEW/` names the copy NEW, as `get DIR NEW` does, so the trailing slash is ignored for a directory.
     let is_dir = sources.first().is_some_and(|source| source.status.is_dir());
     let name = if is_dir { typed.trim_end_matches('/') } else { &typed };

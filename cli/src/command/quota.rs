@@ -135,8 +135,8 @@ struct QuotaRecord {
 
 impl fmt::Display for QuotaRecord {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (names, space) =
-            ((self.names, self.names_quota), (self.replicated_bytes, self.space_quota));
+        let names = (self.names, self.names_quota);
+        let space = (self.replicated_bytes, self.space_quota);
         write!(formatter, "{}: {}", self.path, describe(names, space))
     }
 }

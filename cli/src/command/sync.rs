@@ -338,8 +338,8 @@ impl Totals {
             0 => String::new(),
             _ => format!(", {} {}{what}", grouped(count), if dry_run { "would be " } else { "" }),
         };
-        let (modes, deleted) =
-            (also(self.modes, "given new permissions"), also(self.deleted, "deleted"));
+        let modes = also(self.modes, "given new permissions");
+        let deleted = also(self.deleted, "deleted");
         let owners = also(self.owners, "given a new owner or group");
         format!("{done}; {} up to date{modes}{owners}{deleted}", grouped(up_to_date))
     }

@@ -77,8 +77,8 @@ mod tests {
         let namenodes = ["a:1".to_owned(), "[::1]:2".to_owned()];
         let mut written = define_nameservice("lake", &namenodes);
         written.insert("a<b".to_owned(), "</value>&amp;]]>".to_owned());
-        let (file, mut site) =
-            (tempfile::NamedTempFile::new().unwrap(), crate::hadoop::site::Site::default());
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let mut site = crate::hadoop::site::Site::default();
         std::fs::write(&file, to_xml(&written)).unwrap();
         site.read(file.path()).unwrap();
         let read = site.properties();

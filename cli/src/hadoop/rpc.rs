@@ -67,7 +67,9 @@ impl Namenodes {
         connect_timeout: Duration,
         call_timeout: Duration,
     ) -> Self {
-        let (active, idle, outage) = (Cell::default(), RefCell::default(), RefCell::default());
+        let active = Cell::default();
+        let idle = RefCell::default();
+        let outage = RefCell::default();
         Self { addresses, user, seams, connect_timeout, call_timeout, active, idle, outage }
     }
 

@@ -73,10 +73,8 @@ impl Site {
     /// Adds the properties of `file`. They replace earlier ones that are not final.
     pub(crate) fn read(&mut self, file: &Path) -> Result<(), String> {
         let text = self.text_of(file)?;
-        let (entities, base) = (
-            vec![OnceCell::new(); FILES_MAX + 1],
-            Self { files: self.files.clone(), ..Self::default() },
-        );
+        let entities = vec![OnceCell::new(); FILES_MAX + 1];
+        let base = Self { files: self.files.clone(), ..Self::default() };
         let resolver = |_: Option<&str>, uri: &str| {
             let Some(entity) = base.locate(uri, file)? else { return Ok(None) };
             let text = base.text_of(&entity)?;
@@ -114,8 +112,8 @@ impl Site {
     }
 
     fn text_of(&self, file: &Path) -> Result<String, String> {
-        let (mut bytes, failed) =
-            (Vec::new(), |why: String| format!("cannot read {}: {why}", file.display()));
+        let mut bytes = Vec::new();
+        let failed = |why: String| format!("cannot read {}: {why}", file.display());
         if self.files.replace(self.files.get() + 1) >= FILES_MAX {
             return Err(failed(format!(
                 "more than {FILES_MAX} files are included; check for a cycle"

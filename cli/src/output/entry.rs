@@ -155,8 +155,9 @@ impl fmt::Display for EntryRecord {
             };
             let width = if self.style.human { 10 } else { 14 };
             let modified = utc(self.modified_ms);
-            let (letters, owner, group) =
-                (self.letters(), or_dash(&self.owner), or_dash(&self.group));
+            let letters = self.letters();
+            let owner = or_dash(&self.owner);
+            let group = or_dash(&self.group);
             let acl = if self.has_acl { '+' } else { ' ' };
             write!(formatter, "{letter}{letters}{acl}{replication:>2} {owner:<8} {group:<10} ")?;
             write!(formatter, "{size:>width$}  {modified}  ")?;

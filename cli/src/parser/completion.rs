@@ -45,7 +45,9 @@ pub(crate) fn complete_if_asked() {
 /// at the start of the word, bash would already have removed it.
 fn unquoted(word: OsString) -> OsString {
     let Some(text) = word.to_str() else { return word };
-    let (mut plain, mut open, mut letters) = (String::new(), None, text.chars());
+    let mut plain = String::new();
+    let mut open = None;
+    let mut letters = text.chars();
     while let Some(letter) = letters.next() {
         match (letter, open) {
             ('\\', _) => plain.extend(letters.next()),

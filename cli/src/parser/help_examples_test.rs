@@ -8,7 +8,9 @@ use crate::parser::{Cli, spell_out};
 
 /// Splits an example into words, as a shell would. Text after two spaces is an explanation and is ignored.
 fn words(line: &str) -> Vec<String> {
-    let (mut words, mut word, mut is_quoted) = (Vec::new(), String::new(), false);
+    let mut words = Vec::new();
+    let mut word = String::new();
+    let mut is_quoted = false;
     for letter in line.trim().chars() {
         match letter {
             '\'' => is_quoted = !is_quoted,

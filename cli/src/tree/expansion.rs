@@ -204,7 +204,9 @@ impl Search {
         if let [step] = directory.steps[..]
             && let Step::Name(name) = &self.steps[step]
         {
-            let (client, action, name) = (self.client.clone(), self.action, name.clone());
+            let client = self.client.clone();
+            let action = self.action;
+            let name = name.clone();
             let found = async move {
                 let path = joined(&folder, &name)?;
                 let status = client.try_stat(&path).await;

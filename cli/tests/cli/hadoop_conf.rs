@@ -38,8 +38,8 @@ fn a_group_is_a_nameservice_that_dfs_and_hdfs_native_follow() {
         Home::of_servers(STABLE_LEADER),
         &["--namenodes", "3", "--datanodes", "1"],
     );
-    let (home, record) =
-        (cluster.home(), cluster.run(&["--json", "admin", "hadoop-conf"]).ok().json());
+    let home = cluster.home();
+    let record = cluster.run(&["--json", "admin", "hadoop-conf"]).ok().json();
     assert_eq!(record[0]["default_fs"], "hdfs://doldam");
     assert_eq!(record[0]["properties"]["dfs.ha.namenodes.doldam"], "nn1,nn2,nn3");
 

@@ -133,7 +133,9 @@ fn commit_of(
         Some(chaining_value)
             if done.length == length && root_value.is_some() == (block.index == 0) =>
         {
-            let (id, generation, nodes) = (block.id, block.generation, vec![node.id]);
+            let id = block.id;
+            let generation = block.generation;
+            let nodes = vec![node.id];
             Ok(BlockCommit { id, generation, length, chaining_value, root_value, nodes })
         }
         Some(_) | None => Err(StreamFailure::protocol(format!(

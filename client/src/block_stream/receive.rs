@@ -31,8 +31,8 @@ pub(crate) struct GroupValues {
 impl GroupValues {
     /// Returns the hashes of the 64 KiB groups with the indexes `groups`, or an empty slice if any of them is missing.
     pub(crate) fn of(&self, groups: Range<usize>) -> &[ChainingValue] {
-        let (start, end) =
-            (groups.start.checked_sub(self.first), groups.end.checked_sub(self.first));
+        let start = groups.start.checked_sub(self.first);
+        let end = groups.end.checked_sub(self.first);
         start.zip(end).and_then(|(start, end)| self.values.get(start..end)).unwrap_or(&[])
     }
 }

@@ -49,8 +49,8 @@ impl BlockTokens {
         let generation = Some(Generation(claims.generation));
         let generation = generation.filter(|_| claims.operation() != Operation::Read);
         // Copy the token, because it is a slice that would keep the whole response in memory.
-        let (token, lifetime) =
-            (Bytes::copy_from_slice(token), Duration::from_millis(claims.lifetime_ms));
+        let token = Bytes::copy_from_slice(token);
+        let lifetime = Duration::from_millis(claims.lifetime_ms);
         self.keep((BlockId(claims.block_id), generation), Held { token, received: now, lifetime });
     }
 

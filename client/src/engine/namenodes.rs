@@ -87,7 +87,9 @@ impl Namenodes {
     /// Starts with the first address in `configured`. Returns `None` if the list is empty.
     pub(crate) fn new(configured: Vec<String>) -> Option<Self> {
         let known: Vec<Known> = configured.into_iter().map(|text| Known::new(text, true)).collect();
-        let (cluster, view, retired) = (None, None, Vec::new());
+        let cluster = None;
+        let view = None;
+        let retired = Vec::new();
         (!known.is_empty()).then_some(Self {
             known,
             current: 0,

@@ -19,7 +19,9 @@ impl Metadata {
         path: &FsPath,
         policy: Option<wire::ErasurePolicy>,
     ) -> Result<(), ClientError> {
-        let (guard, trace, timeouts) = (self.requests.begin(), self.new_trace(), self.timeouts());
+        let guard = self.requests.begin();
+        let trace = self.new_trace();
+        let timeouts = self.timeouts();
         let request =
             wire::SetErasurePolicyRequest { request: guard.id(), path: path.to_string(), policy };
         change!(self.SET_ERASURE_POLICY("set a policy", timeouts, &trace, request)).await.map(drop)

@@ -117,8 +117,8 @@ impl Metadata {
         let others = join_all(others.iter().map(|it| self.fetch_view(it, None, SURVEY_TIMEOUT)));
         let (lone, others) = join(self.fetch_view(endpoint, None, SURVEY_TIMEOUT), others).await;
         let unknown = |_| wire::GroupView { cluster_id: cluster.to_bytes(), ..Default::default() };
-        let (lone, known) =
-            (lone.unwrap_or_else(unknown), self.endpoints.read(|it| it.view().cloned()));
+        let lone = lone.unwrap_or_else(unknown);
+        let known = self.endpoints.read(|it| it.view().cloned());
         let mut groups = others.into_iter().flatten().chain(known);
         groups.any(|group| supersedes(&group, &lone, &endpoint.address))
     }

@@ -172,7 +172,9 @@ impl Metadata {
         };
         let answer =
             change!(self.APPEND("append", self.timeouts_excluding(&[]), trace, request)).await?;
-        let (length, again, status) = (answer.length, answer.again, status(answer.status)?);
+        let length = answer.length;
+        let again = answer.again;
+        let status = status(answer.status)?;
         let block_bytes = BlockBytes::new(status.block_bytes)
             .ok_or_else(|| bad_answer(format!("block size {}", status.block_bytes)))?;
         let durability = status.durability.unwrap_or_default();

@@ -116,8 +116,8 @@ impl Client {
 
     /// Sets the storage defaults, and then the quotas, which need a superuser.
     async fn add_policy(&self, path: &str, policy: DirectoryPolicy) -> Result<(), ClientError> {
-        let (DirectoryPolicy { names_quota, space_quota, replication, block_bytes }, none) =
-            (policy, PolicyChange::default());
+        let DirectoryPolicy { names_quota, space_quota, replication, block_bytes } = policy;
+        let none = PolicyChange::default();
         let changes = [
             PolicyChange { replication, block_bytes, ..none },
             PolicyChange { names_quota, space_quota, ..none },

@@ -111,7 +111,9 @@ impl Restorer {
     }
 
     async fn list_deleted(&self) -> Result<Deleted, ClientError> {
-        let (mut deleted, mut count, mut trash) = (Deleted::new(), 0, self.client.list_trash());
+        let mut deleted = Deleted::new();
+        let mut count = 0;
+        let mut trash = self.client.list_trash();
         while let Some(entry) = trash.try_next().await? {
             if entry.status.is_dir() {
                 deleted.entry(entry.original).or_default().push((entry.deleted_ms, entry.path));

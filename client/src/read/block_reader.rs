@@ -49,7 +49,9 @@ impl BlockReader {
         file.note_block();
         let file = Arc::clone(file);
         let (position, end) = (range.start, range.end);
-        let (stream, values, failed_over) = (None, GroupValues::default(), false);
+        let stream = None;
+        let values = GroupValues::default();
+        let failed_over = false;
         Ok(Self { file, block, plan, stream, values, failed_over, position, end })
     }
 

@@ -94,7 +94,9 @@ impl Drop for OpenWrite {
         if self.settled || tokio::runtime::Handle::try_current().is_err() {
             return;
         }
-        let (inner, inode, trace) = (Arc::clone(&self.inner), self.inode, self.trace.clone());
+        let inner = Arc::clone(&self.inner);
+        let inode = self.inode;
+        let trace = self.trace.clone();
         let unfinished = self.unfinished.clone();
         // If the runtime shuts down before this task finishes, the lease's expiry aborts the write later.
         drop(spawn_detached("abandon write", async move {

@@ -131,8 +131,9 @@ impl BlockStore {
                 .map(|()| Arc::clone(volume))
                 .map_err(|cause| format!("cannot write to it: {cause}"));
         }
-        let (layout, disk, index) =
-            (Layout::new(path), Arc::clone(&seams.disk), self.disks.all().count());
+        let layout = Layout::new(path);
+        let disk = Arc::clone(&seams.disk);
+        let index = self.disks.all().count();
         let slot = self
             .disks
             .slots

@@ -43,7 +43,9 @@ impl BlockStore {
         self: &Arc<Self>,
         replicas: &[(ReplicaKey, Replica)],
     ) -> Result<u64, StoreError> {
-        let (mut packed, mut records, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut packed = Vec::new();
+        let mut records = Vec::new();
+        let mut bytes = 0;
         for &(key, replica) in
             replicas.iter().filter(|(key, replica)| self.state().may_move(*key, *replica))
         {
@@ -74,8 +76,8 @@ impl BlockStore {
         if target.index() == old.volume {
             return Ok(()); // The directory has returned to service.
         }
-        let (name, new) =
-            (ReplicaName::whole(key, old.length), Replica { volume: target.index(), ..old });
+        let name = ReplicaName::whole(key, old.length);
+        let new = Replica { volume: target.index(), ..old };
         let aside = target.layout().file(Place::Writing, &name, FileKind::Copy);
         let failed = |cause| {
             let failure = StoreError::disk(&aside, "moving a replica")(cause);
@@ -148,8 +150,8 @@ impl BlockStore {
 /// Gives the synced `.copy` file of `name` its sidecar and its final name.
 fn publish(target: &Volume, name: &ReplicaName, sidecar: &[u8]) -> io::Result<()> {
     let (disk, file) = (target.disk(), |place, kind| target.layout().file(place, name, kind));
-    let (aside, unsynced) =
-        (file(Place::Writing, FileKind::Side), file(Place::Blocks, FileKind::UnsyncedSide));
+    let aside = file(Place::Writing, FileKind::Side);
+    let unsynced = file(Place::Blocks, FileKind::UnsyncedSide);
     let renamed = create_replacing(target, &aside).and_then(|side| {
         side.write_all_at(sidecar, 0)?;
         side.sync_data()?;

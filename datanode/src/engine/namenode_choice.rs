@@ -146,7 +146,9 @@ impl NamenodeChoice {
         let group = GroupId::try_from(&view.group_id[..]).ok();
         let leader = view.members.iter().find(|member| member.role() == MemberRole::Leader);
         let leads = leader.is_some_and(|leader| leader.id == view.responder_id);
-        let (id, term, epoch) = (view.responder_id, view.term, view.epoch);
+        let id = view.responder_id;
+        let term = view.term;
+        let epoch = view.epoch;
         let history = GroupHistory::from(view);
         let is_outdated = !history.descends_from(&self.history);
         let responder = Responder { cluster, group, id, term, leads, epoch, is_outdated };

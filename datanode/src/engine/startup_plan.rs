@@ -273,8 +273,8 @@ mod tests {
                 let left = |of: Places, removed: &[Place]| -> Vec<Place> {
                     of.iter().filter(|place| !removed.contains(place)).collect()
                 };
-                let (mut data_left, side_left) =
-                    (left(data, &plan.remove_data), left(side, &plan.remove_side));
+                let mut data_left = left(data, &plan.remove_data);
+                let side_left = left(side, &plan.remove_side);
                 if plan.is_open {
                     assert!(data_left.contains(&Place::Writing) && !data.trash && !side.trash);
                     data_left.retain(|place| *place != Place::Writing);

@@ -150,7 +150,9 @@ impl StripeReader {
                 let Some(next) = next else { return Err(self.too_few()) };
                 chosen.push(next);
             }
-            let (stripe, purpose, range) = (&self.stripe, self.purpose, &self.range);
+            let stripe = &self.stripe;
+            let purpose = self.purpose;
+            let range = &self.range;
             let open = |source: &Source| {
                 let read = stripe.read(*source, purpose);
                 async move { read.open(node, range.clone()).await }

@@ -154,7 +154,9 @@ impl<'a> Framer<'a> {
         packets: &mut Packets,
         durability: Durability,
     ) -> Result<Option<BlockDigest>, Failure> {
-        let (mut wanted, mut large_packet, mut is_synced) = (0, None, false);
+        let mut wanted = 0;
+        let mut large_packet = None;
+        let mut is_synced = false;
         while !self.shared.read(PacketLedger::is_complete) {
             match packets.next(&mut input.bytes)? {
                 Next::Part(part) => {
@@ -197,7 +199,9 @@ impl<'a> Framer<'a> {
 
     /// Waits for more input, or performs a flush or keep-alive that becomes due first. Returns whether input arrived.
     async fn wait(&mut self, input: &mut Input, wanted: usize) -> Result<bool, Failure> {
-        let (node, shared, sent) = (self.node, self.shared, self.receiver.length());
+        let node = self.node;
+        let shared = self.shared;
+        let sent = self.receiver.length();
         let has_groups = self.frame.as_ref().is_some_and(|frame| frame.filled >= GROUP);
         let next_checkpoint = self.last_checkpoint + CHECKPOINT_INTERVAL;
         let due = async {
@@ -226,8 +230,8 @@ impl<'a> Framer<'a> {
             Idle::NoteSilence
         };
         let timeout = node.config.client_timeout.0;
-        let (keep_alive, give_up) =
-            (self.last_frame + timeout / 3, self.last_heard + timeout.max(CLIENT_SILENCE_MIN));
+        let keep_alive = self.last_frame + timeout / 3;
+        let give_up = self.last_heard + timeout.max(CLIENT_SILENCE_MIN);
         let waiting = async {
             tokio::select! {
                 biased;
@@ -326,16 +330,17 @@ impl<'a> Framer<'a> {
         }
         let slot = self.slot().await?;
         let mut buffer = self.node.buffers.take_for_write(FRAME_BYTES);
-        let (start, filled) =
-            (buffer.aligned(FRAME_BYTES, LEAD_BYTES).start + LEAD_BYTES, self.tail.len());
+        let start = buffer.aligned(FRAME_BYTES, LEAD_BYTES).start + LEAD_BYTES;
+        let filled = self.tail.len();
         buffer[start..start + filled].copy_from_slice(&self.tail);
         Ok(Frame { buffer, start, filled, slot })
     }
 
     /// Hashes, forwards and queues at most `limit` of the unsent bytes. Returns the digest after the last frame.
     async fn send(&mut self, limit: usize, ending: Ending) -> Result<Option<BlockDigest>, Failure> {
-        let (before, offset, last) =
-            (self.receiver.length(), self.frame_offset(), ending == Ending::Last);
+        let before = self.receiver.length();
+        let offset = self.frame_offset();
+        let last = ending == Ending::Last;
         let sync = !last && (ending == Ending::Sync || self.shared.read(PacketLedger::wants_sync));
         let count =
             Some(self.unsent().len().min(limit)).filter(|count| offset + *count as u64 > before);
@@ -343,8 +348,8 @@ impl<'a> Framer<'a> {
             self.note_frame();
             return Ok(None);
         }
-        let (count, Frame { mut buffer, start, filled, slot }) =
-            (count.unwrap_or(0), self.take_frame().await?);
+        let count = count.unwrap_or(0);
+        let Frame { mut buffer, start, filled, slot } = self.take_frame().await?;
         self.tail.clear();
         self.tail.extend_from_slice(&buffer[start + count / GROUP * GROUP..start + filled]);
         let is_continuation =
@@ -380,8 +385,8 @@ impl<'a> Framer<'a> {
     }
 
     fn note_frame(&mut self) {
-        let (tree, overdue) =
-            (self.receiver.tree(), self.last_checkpoint.elapsed() >= CHECKPOINT_INTERVAL);
+        let tree = self.receiver.tree();
+        let overdue = self.last_checkpoint.elapsed() >= CHECKPOINT_INTERVAL;
         if self.shared.update(|ledger| ledger.note_frame(tree.length(), overdue, || tree.digest()))
         {
             self.last_checkpoint = Instant::now();

@@ -226,8 +226,8 @@ async fn start_of(
         Ok(
             Stage::Append | Stage::AppendRecovery | Stage::StreamingRecovery | Stage::CloseRecovery,
         ) => {
-            let (token, node_ids) =
-                (Some(token.clone()), nodes.iter().map(|node| node.0).collect());
+            let token = Some(token.clone());
+            let node_ids = nodes.iter().map(|node| node.0).collect();
             namenode_calls::resume(
                 node,
                 ResumeBlockRequest {
@@ -281,7 +281,9 @@ async fn store(
     input: &mut Input,
     packets: &mut Packets,
 ) -> Result<(), Failure> {
-    let (key, fenced, downstream) = (partial.key(), partial.fenced(), shared.pipeline.len() - 1);
+    let key = partial.key();
+    let fenced = partial.fenced();
+    let downstream = shared.pipeline.len() - 1;
     let tracker = &AckTracker::new(receiver.length(), next.as_ref().map(|next| next.has));
     let storing = async {
         let Some(Next { address, connection, timeouts, has }) = &mut next else {

@@ -495,7 +495,9 @@ async fn what_writers_left_is_told_at_every_registration_and_recovered_and_finis
         assert_eq!((event.generation, event.length), (1, 70_000));
     }
     let mut stream = namenode.next_conversation().await;
-    let (block_id, generation, block_bytes) = (1, 3, 1 << 20);
+    let block_id = 1;
+    let generation = 3;
+    let block_bytes = 1 << 20;
     let recover = wire::RecoverOrder { block_id, generation, block_bytes, ..Default::default() };
     stream.order(1, vec![(1, Kind::Recover(recover))]).await;
     let found = stream.until(|message| message.recovered.first().cloned()).await;
@@ -529,7 +531,9 @@ async fn what_a_writer_left_is_dropped_by_order() {
     let datanode = start_in(dir, &[&namenode]).await;
     let mut stream = namenode.next_conversation().await;
     assert_eq!(stream.next().await.volumes[0].used, 70_000);
-    let (block_id, generation, only_bad) = (1, 1, false);
+    let block_id = 1;
+    let generation = 1;
+    let only_bad = false;
     let drop_order = Kind::Drop(wire::DropOrder { block_id, generation, only_bad });
     stream.order(1, vec![(1, drop_order)]).await;
     assert!(stream.result_of(1).await.done);

@@ -74,8 +74,8 @@ async fn readers_leave_half_of_the_slots_and_are_served_without_one() {
 async fn one_user_who_stalls_in_every_frame_leaves_slots_for_another() {
     let slots = StreamSlots::new(&DatanodeConfig::default());
     let [ann, bob] = ["ann", "bob"].map(|name| Holder::User(name.into()));
-    let (reads, mut writes) =
-        (std::iter::from_fn(|| slots.for_read(Some(&bob))).collect::<Vec<_>>(), Vec::new());
+    let reads = std::iter::from_fn(|| slots.for_read(Some(&bob))).collect::<Vec<_>>();
+    let mut writes = Vec::new();
     while let Ok(slot) = slots.for_write(2, Some(&bob)).await {
         writes.push(slot);
     }

@@ -142,7 +142,9 @@ async fn clone_replica(
         value: source.chaining_value,
         block_bytes: request.block_bytes.get(),
     };
-    let (store, sync, copied) = (Arc::clone(&node.store), request.sync, Arc::default());
+    let store = Arc::clone(&node.store);
+    let sync = request.sync;
+    let copied = Arc::default();
     let progress = Arc::clone(&copied);
     let making = run_blocking(move || store.clone_replica(&twin, sync, &copied));
     match with_progress(connection, &progress, making).await? {

@@ -84,7 +84,9 @@ impl<'a> ReadAhead<'a> {
         frame_bytes: u64,
         caching: Caching,
     ) -> Self {
-        let (buffer, ready, slots) = (FrameBuffer::default(), VecDeque::new(), Vec::new());
+        let buffer = FrameBuffer::default();
+        let ready = VecDeque::new();
+        let slots = Vec::new();
         let unread = range;
         let mut this = Self {
             node,

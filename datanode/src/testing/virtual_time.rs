@@ -44,8 +44,8 @@ impl VirtualNet {
         let node = Arc::clone(&started.node);
         started.tasks.spawn("listener", async move {
             while let Ok(incoming) = listener.accept().await {
-                let (stream, deadlines) =
-                    (incoming.register().unwrap(), node.config.serving_deadlines());
+                let stream = incoming.register().unwrap();
+                let deadlines = node.config.serving_deadlines();
                 let accepted = BlockConnection::accept(stream, "memory", CLUSTER, deadlines).await;
                 let admitted = ConnectionLimit::new(1).admit().await;
                 serve(&node, accepted.unwrap(), Peer::new(&admitted, None, Instant::now())).await;

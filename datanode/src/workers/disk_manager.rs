@@ -28,8 +28,8 @@ async fn change<T: Send + 'static>(
     node: &Arc<Node>,
     work: impl FnOnce(&Node) -> Result<T, String> + Send + 'static,
 ) -> Result<T, String> {
-    let (alone, node) =
-        (Arc::clone(&node.store.disks.changing).lock_owned().await, Arc::clone(node));
+    let alone = Arc::clone(&node.store.disks.changing).lock_owned().await;
+    let node = Arc::clone(node);
     let changed = run_blocking(move || {
         let _alone = alone;
         work(&node)
@@ -105,8 +105,9 @@ async fn pass(node: &Arc<Node>, volume: &Arc<Volume>) -> Result<Obstacle, String
             if batch.is_empty() || !volume.is_draining() {
                 break;
             }
-            let (store, batch, began) =
-                (Arc::clone(&node.store), batch.to_vec(), node.seams.clock.now());
+            let store = Arc::clone(&node.store);
+            let batch = batch.to_vec();
+            let began = node.seams.clock.now();
             let moved = run_blocking(move || store.relocate(&batch))
                 .await
                 .map_err(|panicked| panicked.to_string())?;

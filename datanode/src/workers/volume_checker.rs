@@ -138,7 +138,9 @@ impl Watch {
             }
             Err(Silent) => return,
         }
-        let (mut after, mut vouched, mut unreadable) = (None, 0_u64, 0);
+        let mut after = None;
+        let mut vouched = 0_u64;
+        let mut unreadable = 0;
         let timeout = self.node.config.disk_timeout.0 * VERIFY_TIMEOUT_FACTOR;
         let mut damaged_pack = None;
         while unreadable < UNREADABLE_MAX {

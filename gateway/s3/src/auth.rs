@@ -104,8 +104,8 @@ impl Authenticator {
         if let Some(RemoteAddress(remote)) = parts.extensions.get_mut() {
             *remote = SocketAddr::new(remote.ip(), 0);
         }
-        let (credentials, is_open) =
-            (Credentials::parse(&parts.headers, &request.query)?, is_open(parts));
+        let credentials = Credentials::parse(&parts.headers, &request.query)?;
+        let is_open = is_open(parts);
         if let Some(credentials) = &credentials {
             credentials.check_time(self.seams.clock.wall_ms(), is_open)?;
             if credentials.is_presigned() {
@@ -191,8 +191,8 @@ impl Authenticator {
         } else {
             ""
         };
-        let (name, now) =
-            ((credentials.access_key_id.clone(), scope.to_owned()), self.seams.clock.now());
+        let name = (credentials.access_key_id.clone(), scope.to_owned());
+        let now = self.seams.clock.now();
         let is_current = |session: &Session| now < session.since + SESSION_LIFETIME;
         let known = self.sessions.lock().get(&name).filter(|it| is_current(it)).cloned();
         // The leader also gets a signature that is wrong here. It audits it, and the secret may have been rotated.

@@ -49,8 +49,8 @@ impl Request {
             .iter()
             .filter(|_| !is_domain)
             .filter_map(|domain| host.strip_suffix(domain)?.strip_suffix('.'));
-        let (in_host, rest) =
-            (labels.min_by_key(|label| label.len()), path.strip_prefix('/').unwrap_or(&path));
+        let in_host = labels.min_by_key(|label| label.len());
+        let rest = path.strip_prefix('/').unwrap_or(&path);
         let (bucket, key) = in_host
             .map_or_else(|| rest.split_once('/').unwrap_or((rest, "")), |bucket| (bucket, rest));
         if bucket.is_empty() && !rest.is_empty() {

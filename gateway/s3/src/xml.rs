@@ -59,8 +59,8 @@ impl Document {
 
     pub(crate) fn time(&mut self, name: &str, milliseconds: u64) -> &mut Self {
         let milliseconds = milliseconds.min(TIME_MS_MAX);
-        let (Moment { year, month, day, hour, minute, second }, fraction) =
-            (Moment::of(milliseconds), milliseconds % 1000);
+        let Moment { year, month, day, hour, minute, second } = Moment::of(milliseconds);
+        let fraction = milliseconds % 1000;
         self.field(
             name,
             format_args!(

@@ -191,7 +191,9 @@ impl Web {
                 Some((client, true)) => client,
                 Some((other, false)) => other.with_access_key(&key)?,
                 None => {
-                    let (namenodes, key, roots) = (Vec::new(), key.clone(), roots.clone());
+                    let namenodes = Vec::new();
+                    let key = key.clone();
+                    let roots = roots.clone();
                     let credentials = Credentials { cluster, namenodes, key, roots };
                     let builder = self.builder()?.connecting_for(remote.map(|remote| remote.0));
                     builder.credentials(credentials).connect().await?

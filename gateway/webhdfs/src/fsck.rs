@@ -128,7 +128,9 @@ impl Check {
         }
         // Writing to a string cannot fail.
         if self.has("files") {
-            let (bytes, replication, blocks) = (file.length, file.replication, file.block_count);
+            let bytes = file.length;
+            let replication = file.replication;
+            let blocks = file.block_count;
             let state = if file.health == BlockHealth::Healthy { " OK" } else { "" };
             _ = writeln!(
                 lines,
@@ -136,7 +138,9 @@ impl Check {
             );
         }
         for block in file.blocks.iter().filter(|block| lacks_replicas(block, file.replication)) {
-            let (name, wanted, live) = (self.name(block), file.replication, block.live);
+            let name = self.name(block);
+            let wanted = file.replication;
+            let live = block.live;
             _ = writeln!(
                 lines,
                 "{path}:  Under replicated {name}. Target Replicas is {wanted} but found {live} live replica(s)."

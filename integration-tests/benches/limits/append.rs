@@ -58,7 +58,9 @@ fn produce(appends: &Sender<Append>, count: u64) {
 
 /// Writes the queued records in batches, syncs once per batch, and notifies their producers.
 fn write(log: &File, queue: &Receiver<Append>) -> io::Result<()> {
-    let (mut offset, mut batch, mut waiting) = (0, Vec::new(), Vec::new());
+    let mut offset = 0;
+    let mut batch = Vec::new();
+    let mut waiting = Vec::new();
     while let Ok(first) = queue.recv() {
         batch.clear();
         for (record, done) in std::iter::once(first).chain(queue.try_iter()) {

@@ -193,7 +193,9 @@ impl Group {
         share: f64,
     ) -> Outcome<Comparison> {
         let sent = || self.counts.sent.load(Ordering::Relaxed);
-        let (began, cpu, sent_before) = (self.seams.clock.now(), namenode.cpu_secs()?, sent());
+        let began = self.seams.clock.now();
+        let cpu = namenode.cpu_secs()?;
+        let sent_before = sent();
         self.questions.send_modify(|(number, asked)| (*number, *asked) = (*number + 1, question));
         for _ in 0..self.running.len() {
             self.answered.recv().await.ok_or("the datanodes ended")?;

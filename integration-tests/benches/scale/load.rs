@@ -40,7 +40,9 @@ where
     let next = Arc::new(AtomicU64::new(calls.start));
     let callers: Vec<_> = (0..IN_FLIGHT)
         .map(|_| {
-            let (next, end, call) = (Arc::clone(&next), calls.end, call.clone());
+            let next = Arc::clone(&next);
+            let end = calls.end;
+            let call = call.clone();
             spawn_detached("caller", async move {
                 loop {
                     let number = next.fetch_add(1, Ordering::Relaxed);

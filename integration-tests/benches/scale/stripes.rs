@@ -130,8 +130,8 @@ async fn write(driver: &Driver, file: u64) -> Outcome<Vec<u64>> {
         let root_value = if index == 0 { committed.root_value.clone() } else { Bytes::new() };
         commits.push(BlockCommit { root_value, ..committed });
     }
-    let (blocks, length) =
-        (commits.iter().map(|it| it.block_id).collect(), FILE_BLOCKS * BLOCK_LENGTH);
+    let blocks = commits.iter().map(|it| it.block_id).collect();
+    let length = FILE_BLOCKS * BLOCK_LENGTH;
     let complete = wire::CompleteCommand { inode_id, length, commits, object: None };
     request(FILE_BLOCKS + 2, Change::Complete(complete)).await?;
     Ok(blocks)
@@ -203,7 +203,9 @@ async fn scan(driver: &Driver) -> Outcome<(Duration, Duration)> {
     let liveness = LivenessLimits { suspect_after: long, dead_after: long };
     let (cluster, reserved) = (Cluster::new(liveness, [], Duration::ZERO), Reserved::default());
     let (mut planner, mut rng) = (RepairPlanner::new(limits, Duration::ZERO), SeededRng::new(1));
-    let (mut now, mut total, mut longest) = (Duration::ZERO, Duration::ZERO, Duration::ZERO);
+    let mut now = Duration::ZERO;
+    let mut total = Duration::ZERO;
+    let mut longest = Duration::ZERO;
     loop {
         let began = Instant::now();
         let poll = driver.read(|tables| {

@@ -103,7 +103,9 @@ fn parse_outages(word: &str) -> Option<Outages> {
 
 fn main() -> ExitCode {
     let Some(Arguments { seeds, trace, options }) = parse(std::env::args().skip(1)) else {
-        let (patterns, bugs, safeguards) = (Pattern::ALL, Bug::ALL, Safeguard::ALL);
+        let patterns = Pattern::ALL;
+        let bugs = Bug::ALL;
+        let safeguards = Safeguard::ALL;
         eprintln!("{USAGE}\nPatterns: {patterns:?}\nBugs: {bugs:?}\nSafeguards: {safeguards:?}");
         eprintln!("Outages: {:?}", Outage::ALL);
         return ExitCode::from(2);

@@ -120,8 +120,8 @@ pub async fn to_datanode(connection: &mut Connection, key: &Key) -> Result<(), E
     let accepted = receive_handshake(connection).await?;
     let cipher =
         accepted.ciphers.first().filter(|_| accepted.payload == Some(session.confirmation()));
-    let (cipher, mut layer) =
-        (cipher.ok_or_else(|| violation("confirmation"))?, session.layer(Side::Client));
+    let cipher = cipher.ok_or_else(|| violation("confirmation"))?;
+    let mut layer = session.layer(Side::Client);
     let mut keystream = |key: &[u8], iv: &[u8]| {
         let key = layer.unwrap(key).ok().and_then(|key| key.try_into().ok());
         key.zip(iv.try_into().ok())

@@ -283,7 +283,9 @@ impl<'a> Streamer<'a> {
                 self.stage = Stage::Streaming;
                 return Ok(());
             };
-            let (block, path, client) = (self.block(), path.clone(), client.clone());
+            let block = self.block();
+            let path = path.clone();
+            let client = client.clone();
             let request = wire::AbandonBlockRequest { block, path, client, file_id };
             let cause = self.client.note(bad.cause);
             self.client.call::<wire::Empty>("abandonBlock", &request).await?;

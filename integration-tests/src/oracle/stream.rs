@@ -76,7 +76,9 @@ pub struct StreamFile {
 impl Default for StreamFile {
     fn default() -> Self {
         let sights = vec![Arc::new(vec![PossibleState::Absent])];
-        let (sessions, writer, cutting) = (0, 0, Vec::new());
+        let sessions = 0;
+        let writer = 0;
+        let cutting = Vec::new();
         Self { sights, sessions, cutting, writer, losses: 0 }
     }
 }
@@ -312,7 +314,9 @@ impl StreamFile {
 impl Session {
     fn sight(&self) -> PossibleState {
         let (bytes, least) = (Arc::clone(&self.bytes), self.bytes.len());
-        let (session, durable, may_shrink) = (self.number, self.durable, false);
+        let session = self.number;
+        let durable = self.durable;
+        let may_shrink = false;
         PossibleState::File { session, bytes, least, durable, may_shrink }
     }
 }

@@ -37,7 +37,9 @@ fn events_of(
     mut input: &[u8],
     sizes: impl Iterator<Item = usize>,
 ) -> (Vec<Event>, Option<ProtocolError>) {
-    let (mut decoder, mut buffer, mut events) = (Decoder::default(), BytesMut::new(), Vec::new());
+    let mut decoder = Decoder::default();
+    let mut buffer = BytesMut::new();
+    let mut events = Vec::new();
     for size in sizes {
         if input.is_empty() {
             break;

@@ -61,8 +61,8 @@ pub fn credentials(bytes: &[u8]) {
 }
 
 pub(super) fn credentials_seeds() -> Vec<Vec<u8>> {
-    let (namenodes, roots) =
-        (vec!["a:1".to_owned(), "b:2".to_owned()], vec![Bytes::from_static(ROOT)]);
+    let namenodes = vec!["a:1".to_owned(), "b:2".to_owned()];
+    let roots = vec![Bytes::from_static(ROOT)];
     let text = Credentials { cluster: CLUSTER, namenodes, key: key(), roots }.expose();
     vec![text.replace('\n', "\r\n").into(), text.into()]
 }

@@ -169,8 +169,8 @@ impl<'a> Actor<'a> {
             config.is_best_effort = self.one_in(2);
             config.replaces_at_close = self.one_in(2);
         }
-        let (events, violation) =
-            (Rc::clone(&world.hadoop.events), Rc::clone(&world.hadoop.violation));
+        let events = Rc::clone(&world.hadoop.events);
+        let violation = Rc::clone(&world.hadoop.violation);
         let trace = Arc::clone(&world.trace);
         let observer = Rc::new(move |event: Event, details: &str| {
             trace.line(machine, format_args!("{event:?}: {details}"));

@@ -207,8 +207,8 @@ impl Streamer {
 
     async fn fill(&mut self, shared: &Shared, session: &mut Session) {
         for _ in 0..=self.random.below(4) {
-            let (seed, length) =
-                (self.random.next_u64(), 1 + self.random.below(WRITE_MAX) as usize);
+            let seed = self.random.next_u64();
+            let length = 1 + self.random.below(WRITE_MAX) as usize;
             self.streams.known(self.file).writes(session, &bytes(seed, length));
             let Answer::Done(_) = self.ask(shared, &Order::Write(seed, length)).await else {
                 return;

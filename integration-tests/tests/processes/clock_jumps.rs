@@ -162,8 +162,8 @@ async fn wall_clocks_that_jump_end_no_lease_kill_no_node_and_lose_nothing() {
 #[tokio::test(flavor = "multi_thread")]
 async fn certificates_that_were_issued_while_the_clock_was_ahead_lock_no_user_out() {
     let (dir, clock) = (tempfile::tempdir().unwrap(), Arc::new(JumpingClock::default()));
-    let (seams, tasks) =
-        (Seams { clock: clock.clone(), ..Seams::system() }, BackgroundTasks::default());
+    let seams = Seams { clock: clock.clone(), ..Seams::system() };
+    let tasks = BackgroundTasks::default();
     let now_ms = clock.monotonic.wall_ms();
     clock.wall_ms.store(now_ms + YEAR_MS, Ordering::Relaxed);
     let (listen, secure) = ("127.0.0.1:0".to_owned(), Some(SecureMode::Required));

@@ -68,7 +68,9 @@ async fn a_node_drained_during_writes_and_reads_is_killed_and_no_block_lacks_a_r
     let stop = Arc::new(AtomicBool::new(false));
     let written = Arc::new(AtomicU64::new(0));
     let writing = spawn_detached("client", {
-        let (client, stop, written) = (client.clone(), Arc::clone(&stop), Arc::clone(&written));
+        let client = client.clone();
+        let stop = Arc::clone(&stop);
+        let written = Arc::clone(&written);
         async move {
             while !stop.load(Ordering::Relaxed) {
                 let file = written.load(Ordering::Relaxed);

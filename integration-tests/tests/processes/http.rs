@@ -237,7 +237,9 @@ async fn a_long_directory_comes_in_pages_each_name_once() {
     let made = stream::iter(0..NAMES).map(make).buffer_unordered(64).try_collect::<Vec<_>>().await;
     assert_eq!(made.unwrap().len(), NAMES);
 
-    let (mut names, mut pages, mut after) = (BTreeSet::new(), 0, String::new());
+    let mut names = BTreeSet::new();
+    let mut pages = 0;
+    let mut after = String::new();
     loop {
         let page = server.get(&format!("/files/d?limit=400&after={after}")).await.json();
         let entries = page["entries"].as_array().unwrap();

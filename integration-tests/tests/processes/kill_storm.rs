@@ -125,7 +125,9 @@ async fn a_storm_of_kills_loses_nothing_that_was_acknowledged() {
     let mut storm = KillDriver { cluster, random, workload, streams, kills: 0, down: Vec::new() };
     storm.run_kills(kills).await;
     let KillDriver { cluster, workload, streams, .. } = storm;
-    let (changes, reads, failures) = (workload.changes(), workload.reads(), workload.failures());
+    let changes = workload.changes();
+    let reads = workload.reads();
+    let failures = workload.failures();
     let history = workload.stop().await;
     let (acknowledged, unknown) = history.counts();
     let steps = streams.steps();

@@ -356,7 +356,9 @@ fn a_power_cut_after_the_death_of_writers_leaves_a_prefix_of_their_files() {
 async fn cut_after_deferred_flushes(datanodes: &[usize]) {
     let folder = tempfile::Builder::new().prefix("doldam-test-disks-").tempdir().unwrap();
     let mut machines = Machines::start(&folder, "data=writeback,commit=900,noauto_da_alloc").await;
-    let (java, content, synced) = (hadoop_client(&machines.cluster), bytes(1, 150_000), 2000);
+    let java = hadoop_client(&machines.cluster);
+    let content = bytes(1, 150_000);
+    let synced = 2000;
     let create = CreateOptions { overwrite: false, replication: 4, block_bytes: 1 << 20 };
     let mut log = java.create("/log", create).await.unwrap();
     for (record, end) in content.chunks(1000).zip((1000..).step_by(1000)) {

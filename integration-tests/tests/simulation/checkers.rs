@@ -36,7 +36,9 @@ fn read(name: usize, value: u64) -> (Request, Option<Response>) {
 
 #[test]
 fn a_stale_read_is_rejected_and_named() {
-    let (mkdir, first, second) = (Request::Mkdir(0), Request::Set(0, 1), Request::Set(0, 2));
+    let mkdir = Request::Mkdir(0);
+    let first = Request::Set(0, 1);
+    let second = Request::Set(0, 2);
     assert_eq!(verdict(&[done(mkdir), done(first), done(second), read(0, 2)]), Ok(()));
     let stale = [done(mkdir), done(first), done(second), read(0, 1), read(0, 2)];
     let broken = history(&stale).check().unwrap_err();

@@ -181,7 +181,9 @@ impl Schedule {
         let dir = config.backup_dir.as_ref().unwrap_or(&config.dir).join(SAVED_DIR);
         let directory =
             BackupDirectory { disk: Arc::clone(&seams.disk), dir, cluster: driver.cluster_id() };
-        let (driver, seams, metrics) = (driver.clone(), seams.clone(), BackupMetrics::default());
+        let driver = driver.clone();
+        let seams = seams.clone();
+        let metrics = BackupMetrics::default();
         let once =
             Self { directory, interval: Duration::ZERO, keep: SAVED_MAX, driver, seams, metrics };
         let taken = once.take().await;

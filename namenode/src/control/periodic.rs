@@ -288,7 +288,9 @@ fn measure_capacity(gauges: &Gauges, cluster_state: &ClusterState) {
 /// Updates the gauges for draining nodes, their remaining replicas, nodes in maintenance and dead nodes. A node that is
 /// fully decommissioned or in maintenance may be offline, so it does not count as dead.
 fn measure_admin_states(gauges: &Gauges, driver: &Driver, cluster_state: &ClusterState) {
-    let (mut draining, mut in_maintenance, mut dead) = (Vec::new(), 0, 0);
+    let mut draining = Vec::new();
+    let mut in_maintenance = 0;
+    let mut dead = 0;
     for node in cluster_state.cluster().nodes() {
         let is_dead = node.state() == NodeState::Dead;
         match node.mode {

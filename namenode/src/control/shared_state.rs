@@ -155,7 +155,9 @@ impl ClusterState {
 
     /// Registers a datanode in the cluster view. Call this after the registration is durable.
     pub(crate) fn register(&self, identity: NodeIdentity, incarnation: u64, version: String) {
-        let (id, uuid, address) = (identity.id, identity.uuid, identity.address.clone());
+        let id = identity.id;
+        let uuid = identity.uuid;
+        let address = identity.address.clone();
         let mut cluster = self.cluster.write();
         let mut transitions = cluster.register(self.now(), identity, version);
         transitions.extend(cluster.assign(id, &Claim { address, uuid, incarnation }));
@@ -455,7 +457,9 @@ mod tests {
             reads,
         );
         let register = || {
-            let (uuid, address, rack) = (NodeUuid([1; 16]), "h1:1".to_owned(), "/r".to_owned());
+            let uuid = NodeUuid([1; 16]);
+            let address = "h1:1".to_owned();
+            let rack = "/r".to_owned();
             cluster_state.register(
                 NodeIdentity { id: NODE, uuid, address, rack },
                 0,

@@ -230,7 +230,9 @@ fn replay(
     }
     let end = replay.finish()?;
     if let Some(cut) = end.cut_tail() {
-        let (path, offset, bytes) = (cut.path.display(), cut.offset, cut.bytes);
+        let path = cut.path.display();
+        let offset = cut.offset;
+        let bytes = cut.bytes;
         warn!(%path, offset, bytes, "truncated unacknowledged journal records");
     }
     let took = seams.clock.now().saturating_sub(started);

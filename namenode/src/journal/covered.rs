@@ -24,7 +24,9 @@ pub struct CoveredDamage {
 
 impl fmt::Display for CoveredDamage {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (path, offset, what) = (self.path.display(), self.offset, &self.what);
+        let path = self.path.display();
+        let offset = self.offset;
+        let what = &self.what;
         write!(formatter, "{path}, offset {offset}: {what}; the checkpoint covers these records")
     }
 }

@@ -120,7 +120,9 @@ fn a_covered_segment_may_be_damaged_or_missing_and_is_still_removed() {
 fn inspecting_reports_covered_damage_in_every_segment_and_changes_nothing() {
     let (disk, records) = journal_of(BATCHES, false);
     let extents = extents(&records);
-    let (fourth, fifth, end) = (extents[3].1.start, extents[4].1.start, extents[7].1.end);
+    let fourth = extents[3].1.start;
+    let fifth = extents[4].1.start;
+    let end = extents[7].1.end;
     disk.damage(&segment_path(1), |bytes| bytes[fourth] ^= 1);
     disk.damage(&segment_path(2), |bytes| {
         bytes[fifth + 40] ^= 1;

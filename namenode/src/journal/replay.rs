@@ -220,7 +220,9 @@ impl Replay {
         let marked = self.segment.as_ref().map(|segment| segment.mark.epoch);
         self.last_epoch = self.epoch.max(marked.unwrap_or_default());
         if self.expected < self.from {
-            let (dir, last, needed) = (self.dir.clone(), self.last_index, self.from);
+            let dir = self.dir.clone();
+            let last = self.last_index;
+            let needed = self.from;
             return Err(JournalError::MissingEnd { dir, last, needed });
         }
         Ok(())
@@ -395,7 +397,9 @@ impl Replay {
             let what = "the segment was sealed, but there is no next one";
             return Err(self.damaged(what));
         }
-        let (position, expected, acknowledged) = (self.position, self.expected, self.acknowledged);
+        let position = self.position;
+        let expected = self.expected;
+        let acknowledged = self.acknowledged;
         Tail { segment, position, expected, acknowledged, stop }.judge()
     }
 

@@ -369,13 +369,17 @@ impl Consensus {
     /// Sends the position at which this log starts to each follower that seems to need older, removed entries. If the
     /// follower lacks the entry at that position, it downloads a snapshot.
     fn point_to_log_start(&mut self, output: &mut Output) {
-        let (base, term, commit) = (self.log().index().base(), self.term(), self.committed());
+        let base = self.log().index().base();
+        let term = self.term();
+        let commit = self.committed();
         let is_leader = self.is_leader();
         for id in self.node.store().behind.take().into_iter().filter(|_| is_leader) {
             let Some(progress) = self.node.raft.mut_prs().get_mut(id) else { continue };
             progress.become_probe();
             progress.pause();
-            let (kind, index, log_term) = (Kind::LogStart.into(), base.index, base.term);
+            let kind = Kind::LogStart.into();
+            let index = base.index;
+            let log_term = base.term;
             output.messages.push((
                 id,
                 RaftMessage { kind, term, index, log_term, commit, ..RaftMessage::default() },

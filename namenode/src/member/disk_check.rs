@@ -51,7 +51,9 @@ impl DiskCheck {
     /// Checks the disk of `dir` periodically, until the future is dropped.
     pub(super) async fn run(&self, seams: Seams, dir: PathBuf) {
         loop {
-            let (disk, path, started) = (Arc::clone(&seams.disk), dir.clone(), seams.clock.now());
+            let disk = Arc::clone(&seams.disk);
+            let path = dir.clone();
+            let started = seams.clock.now();
             self.0.lock().running_since = Some(started);
             let checked = run_blocking(move || check(disk.as_ref(), &path)).await;
             let checked = checked.unwrap_or_else(|panicked| Err(io::Error::other(panicked)));

@@ -116,8 +116,9 @@ async fn unless_stopped<T>(
 }
 
 async fn write(setup: &Setup, identity: &MemberIdentity) -> Result<(), StartError> {
-    let (disk, dir, identity) =
-        (Arc::clone(&setup.seams.disk), setup.config.dir.clone(), identity.clone());
+    let disk = Arc::clone(&setup.seams.disk);
+    let dir = setup.config.dir.clone();
+    let identity = identity.clone();
     blocking(move || identity.write(disk.as_ref(), &dir)).await
 }
 
@@ -179,8 +180,9 @@ async fn join(setup: &Setup, identity: &mut MemberIdentity) -> Result<(), Nameno
         [STORE_DIR, LOG_DIR].into_iter().try_for_each(|name| remove_tree(disk.as_ref(), &dir, name))
     })
     .await?;
-    let (seams, dir, stopping) =
-        (setup.seams.clone(), setup.config.dir.clone(), setup.tasks.stopping());
+    let seams = setup.seams.clone();
+    let dir = setup.config.dir.clone();
+    let stopping = setup.tasks.stopping();
     let overlay_bytes = setup.options.overlay_bytes;
     let fetch = Fetch { seams, dir, identity: identity.clone(), overlay_bytes, stopping };
     match Box::pin(fetch.run(&leader)).await {
@@ -196,8 +198,9 @@ async fn join(setup: &Setup, identity: &mut MemberIdentity) -> Result<(), Nameno
 }
 
 async fn install(setup: &Setup, identity: &mut MemberIdentity) -> Result<(), NamenodeError> {
-    let (disk, options, before) =
-        (Arc::clone(&setup.seams.disk), setup.options.clone(), identity.clone());
+    let disk = Arc::clone(&setup.seams.disk);
+    let options = setup.options.clone();
+    let before = identity.clone();
     let index = blocking(move || directory::install(&disk, &options, &before)).await?;
     identity.state = State::Member;
     setup.group_metrics.snapshots_installed.inc();
@@ -327,8 +330,9 @@ async fn serve(
 /// Warns if the `join` setting names a namenode of another cluster. An existing member ignores that setting, but it is
 /// probably a mistake.
 fn warn_of_foreign_join(setup: &Setup, identity: &MemberIdentity, tasks: &BackgroundTasks) {
-    let (seams, addresses, cluster) =
-        (setup.seams.clone(), setup.config.join.clone(), identity.cluster);
+    let seams = setup.seams.clone();
+    let addresses = setup.config.join.clone();
+    let cluster = identity.cluster;
     let check = async move {
         for address in addresses {
             let view = view_of(&seams, &namenode_address(&address)).await.unwrap_or_default();

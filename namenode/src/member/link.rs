@@ -65,7 +65,9 @@ impl Linker {
         let outgoing = Outgoing { stream: None, status, finds_other_namenode: false };
         let outgoing = Arc::new(Mutex::new(outgoing));
         let stop = self.tasks.stopping().child_token();
-        let (linker, shared, stopped) = (self.clone(), Arc::clone(&outgoing), stop.clone());
+        let linker = self.clone();
+        let shared = Arc::clone(&outgoing);
+        let stopped = stop.clone();
         let _entered = self.runtime.enter();
         self.tasks.spawn("peer link", async move {
             stopped.run_until_cancelled(Box::pin(linker.keep(&address, &shared))).await;

@@ -226,8 +226,8 @@ impl Log {
         cache_bytes_max: usize,
         wakeup: Arc<Wakeup>,
     ) -> Self {
-        let (cache_bytes, last_record) =
-            (tail.iter().map(entry_bytes).sum(), journal.durable_index());
+        let cache_bytes = tail.iter().map(entry_bytes).sum();
+        let last_record = journal.durable_index();
         let (cache, reader) = (tail.into(), RefCell::new(reader));
         let first_record = JournalIndex(0);
         Self {
@@ -297,8 +297,8 @@ impl Log {
     ) -> Result<Vec<LogEntry>, StartError> {
         let cached_from = self.cache.front().map_or(u64::MAX, |first| first.index);
         if range.start < cached_from {
-            let (range, segments) =
-                (range.start..range.end.min(cached_from), self.journal.segments());
+            let range = range.start..range.end.min(cached_from);
+            let segments = self.journal.segments();
             return read(&self.index, &mut self.reader.borrow_mut(), &segments, range, bytes_max);
         }
         let places = (range.start - cached_from) as usize..(range.end - cached_from) as usize;

@@ -67,7 +67,9 @@ fn membership_in_log(
     checkpoint: u64,
 ) -> Result<Option<Membership>, StartError> {
     let mut log = StoredLog::scan(disk, dir, false)?;
-    let (mut next, end, mut last) = (checkpoint + 1, log.state.commit + 1, None);
+    let mut next = checkpoint + 1;
+    let end = log.state.commit + 1;
+    let mut last = None;
     while next < end {
         let entries = log.entries(next..end, READ_BYTES.get())?;
         next += entries.len() as u64;

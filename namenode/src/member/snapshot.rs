@@ -171,8 +171,9 @@ impl Fetch {
 
     async fn build(&self) -> Result<Store, FetchError> {
         let path = self.path(DOWNLOAD_FILE);
-        let (disk, source, dir) =
-            (Arc::clone(&self.seams.disk), path.clone(), self.dir.join(SNAPSHOT_DIR));
+        let disk = Arc::clone(&self.seams.disk);
+        let source = path.clone();
+        let dir = self.dir.join(SNAPSHOT_DIR);
         let mut work = blocking(move || Build::start(&disk, &source, &dir)).await?;
         while !work.is_complete {
             if self.stopping.is_cancelled() {

@@ -143,8 +143,8 @@ impl Authority<'_> {
     }
 
     pub(crate) fn rotate_ca(&self, secrets: &Secrets) -> Result<Secrets, SecurityError> {
-        let (key, id) =
-            (KeyPair::generate().map_err(failed)?, u64::from_le_bytes(self.keyring.random()));
+        let key = KeyPair::generate().map_err(failed)?;
+        let id = u64::from_le_bytes(self.keyring.random());
         let mut params = self.authority_params(id);
         let expires_ms = self.set_validity(&mut params, AUTHORITY_LIFETIME)?;
         let root = Bytes::from(params.self_signed(&key).map_err(failed)?.der().to_vec());

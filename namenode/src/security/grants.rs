@@ -104,8 +104,9 @@ impl Security {
         }
         let server = self.server(driver, key_id).await?;
         if (&server.address, &server.report) != (&request.address, &request.report) {
-            let (key_id, address, report) =
-                (server.key_id.clone(), request.address.clone(), request.report.clone());
+            let key_id = server.key_id.clone();
+            let address = request.address.clone();
+            let report = request.report.clone();
             let reported = ServerRecord { key_id, address, report, ..ServerRecord::default() };
             self.commit(driver, None, SecurityChange::UpdateServer(reported)).await?;
         }
@@ -128,8 +129,8 @@ impl Security {
         request: &SyncRequest,
     ) -> Result<Grant, SecurityError> {
         let secrets = record.secrets.as_ref().ok_or_else(|| self.keyring.missing())?;
-        let (authority, report) =
-            (self.authority(cluster), request.report.clone().unwrap_or_default());
+        let authority = self.authority(cluster);
+        let report = request.report.clone().unwrap_or_default();
         let (now_ms, lifetime) = (authority.now_ms, self.config.certificate_lifetime.0);
         let is_due = request.renew
             || secrets.authorities.last().is_none_or(|newest| newest.id != report.authority)

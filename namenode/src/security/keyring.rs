@@ -53,8 +53,8 @@ impl Keyring {
 
     /// Generates a key and stores it. Returns its id.
     pub(crate) async fn generate(&self) -> Result<u64, SecurityError> {
-        let (id, secret) =
-            (self.seams.random.next_u64().max(1), self.random::<32>().to_vec().into());
+        let id = self.seams.random.next_u64().max(1);
+        let secret = self.random::<32>().to_vec().into();
         self.add(vec![ClusterKey { id, secret }]).await?;
         Ok(id)
     }
@@ -68,8 +68,9 @@ impl Keyring {
             return Ok(());
         }
         let record = KeyringRecord { keys: [self.except(&[]), keys].concat() };
-        let (disk, path, stored) =
-            (Arc::clone(&self.seams.disk), self.path.clone(), record.clone());
+        let disk = Arc::clone(&self.seams.disk);
+        let path = self.path.clone();
+        let stored = record.clone();
         let written = run_blocking(move || secret_file::write(disk.as_ref(), &path, &stored)).await;
         written.map_err(|panicked| {
             FileError::of("write", &self.path)(std::io::Error::other(panicked))

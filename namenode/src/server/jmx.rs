@@ -87,8 +87,8 @@ fn glob(pattern: &str, text: &str) -> bool {
 
 /// Returns the attributes of each bean. Without the leader's `report`, they have no figures.
 fn beans(gate: &Gate, report: Option<&ReportResponse>) -> Vec<(&'static str, Map<String, Value>)> {
-    let (state, is_secured) =
-        (if report.is_some() { "active" } else { "standby" }, gate.role.security.is_secured());
+    let state = if report.is_some() { "active" } else { "standby" };
+    let is_secured = gate.role.security.is_secured();
     let version = env!("CARGO_PKG_VERSION");
     let status = json!({
         "HostAndPort": gate.role.own_address(),

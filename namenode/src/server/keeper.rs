@@ -138,7 +138,9 @@ impl Keeper {
     /// Runs the periodic certificate and key maintenance until the future is dropped.
     pub(crate) async fn run(&self) {
         let clock = &self.gate.role.security.seams.clock;
-        let (mut quiet_since, mut swept, mut former) = (clock.now(), clock.now(), Vec::new());
+        let mut quiet_since = clock.now();
+        let mut swept = clock.now();
+        let mut former = Vec::new();
         loop {
             let mut result = self.round().await;
             if result.is_ok() && clock.now() >= swept + SWEEP_INTERVAL {
@@ -169,8 +171,8 @@ impl Keeper {
         else {
             return Ok(());
         };
-        let (driver, own) =
-            (&serving.context.driver, authority::key_id(&this.identity.public_key().await?));
+        let driver = &serving.context.driver;
+        let own = authority::key_id(&this.identity.public_key().await?);
         let servers = driver.read(|tables| Ok(security::servers(tables)?)).await?;
         let members = self.gate.role.namenodes();
         for server in servers {
@@ -263,8 +265,8 @@ impl Keeper {
         let grant = this.sync(driver, &key_id, enrollment.sync_request(this.keyring.ids())).await?;
         self.adopt(grant, None).await?;
 
-        let (authority, secrets) =
-            (this.authority(driver.cluster_id()), record.secrets.unwrap_or_default());
+        let authority = this.authority(driver.cluster_id());
+        let secrets = record.secrets.unwrap_or_default();
         let created_ms = secrets.block_keys.last().map_or(0, |newest| newest.created_ms);
         // A key that was created while the clock was ahead must not stay in use until that date.
         let next = if authority.now_ms.abs_diff(created_ms) >= BLOCK_KEY_LIFETIME.as_millis() as u64
@@ -303,8 +305,8 @@ impl Keeper {
             Some(_) => return Ok(key_id),
             None => {}
         }
-        let (public_key, own) =
-            (this.identity.public_key().await?, enrollment.sync_request(Vec::new()));
+        let public_key = this.identity.public_key().await?;
+        let own = enrollment.sync_request(Vec::new());
         let key_id = authority::key_id(&public_key);
         let request = EnrollRequest {
             public_key,

@@ -72,7 +72,9 @@ pub fn acl_entry(entry: &AclEntry) -> wire::AclEntry {
 /// Fails if one has an unknown type or an invalid name.
 pub fn acl_entries(entries: &[wire::AclEntry]) -> Result<Vec<AclEntry>, BadAcl> {
     let convert = |entry: &wire::AclEntry| {
-        let (kind, rights, name) = (entry.kind, entry.rights, entry.name().to_owned());
+        let kind = entry.kind;
+        let rights = entry.rights;
+        let name = entry.name().to_owned();
         AclEntry::try_from(&doldam_proto::wire::AclEntry {
             kind,
             is_default: entry.scope != 0,

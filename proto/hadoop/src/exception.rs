@@ -164,8 +164,8 @@ pub fn message_of(error: &FsError) -> String {
 /// Formats a size as HDFS's quota errors do: `5000 B = 4.88 KB`.
 fn size(bytes: u64) -> String {
     let power = bytes.checked_ilog(1024).unwrap_or(0);
-    let (unit, prefix) =
-        (1_u128 << (10 * power), ["", "K", "M", "G", "T", "P", "E"][power as usize]);
+    let unit = 1_u128 << (10 * power);
+    let prefix = ["", "K", "M", "G", "T", "P", "E"][power as usize];
     let hundredths = (u128::from(bytes) * 100 + unit / 2) / unit;
     let fraction = if u128::from(bytes).is_multiple_of(unit) {
         String::new()

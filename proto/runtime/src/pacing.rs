@@ -50,7 +50,9 @@ mod tests {
     /// Runs 10,000 writes of `writers` who each wait for their last write. Returns the number of batches, and how many
     /// of them reached the time limit.
     fn run(pacer: &mut Pacer, writers: usize) -> (usize, usize) {
-        let (mut writes, mut batches, mut late) = (0, 0, 0);
+        let mut writes = 0;
+        let mut batches = 0;
+        let mut late = 0;
         while writes < 10_000 {
             let count = pacer.target().min(writers);
             late += usize::from(count < pacer.target());

@@ -114,8 +114,8 @@ impl BackgroundTasks {
     }
 
     fn part(&self, parent: Option<Arc<Shared>>) -> Self {
-        let (abandoned, running) =
-            (self.shared.abandoned.clone(), Arc::clone(&self.shared.running));
+        let abandoned = self.shared.abandoned.clone();
+        let running = Arc::clone(&self.shared.running);
         Self { shared: Arc::new(Shared { abandoned, running, parent, ..Shared::default() }) }
     }
 

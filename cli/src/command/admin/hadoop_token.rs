@@ -86,8 +86,8 @@ pub(crate) async fn run(session: &mut Session, args: HadoopTokenArgs) -> Command
     let file = file.map_err(CommandError::local("create", &args.output))?;
     let written = file.write_all_at(&bytes, 0).and_then(|()| file.sync_all());
     written.map_err(CommandError::local("write", &args.output))?;
-    let (file, services) =
-        (args.output.display().to_string(), services.into_iter().map(|it| it.1).collect());
+    let file = args.output.display().to_string();
+    let services = services.into_iter().map(|it| it.1).collect();
     session.output.record(&HadoopTokenRecord { file, user: key.user, services, expires_ms })?;
     Ok(ExitCode::Done)
 }

@@ -217,7 +217,9 @@ pub(crate) async fn create(
 }
 
 async fn list(session: &mut Session, client: &Client, only: Option<String>) -> CommandResult {
-    let (mut users, mut rows, mut is_found) = (Users::new(client), Vec::new(), false);
+    let mut users = Users::new(client);
+    let mut rows = Vec::new();
+    let mut is_found = false;
     while let Some(user) = users.next().await? {
         if only.as_ref().is_some_and(|only| *only != user.name) {
             continue;

@@ -118,7 +118,9 @@ async fn wait_for(
     mut report: DatanodeReport,
     deadline: Option<Duration>,
 ) -> Result<DatanodeReport, CommandError> {
-    let (id, mode, started) = (report.node.id, report.mode, session.now());
+    let id = report.node.id;
+    let mode = report.mode;
+    let started = session.now();
     let mut told_at = started;
     while !report.safe_to_stop {
         let name = report.node.to_string();

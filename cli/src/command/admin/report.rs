@@ -167,8 +167,8 @@ pub(super) fn tolerance(group: &Group) -> String {
 /// Formats a table with one row per namenode of the group.
 pub(crate) fn members(group: &Group) -> String {
     let rows = group.members.iter().map(|member| {
-        let (state, is_healthy) =
-            (member.health.to_string(), member.health == MemberHealth::Healthy);
+        let state = member.health.to_string();
+        let is_healthy = member.health == MemberHealth::Healthy;
         [
             member.address.clone(),
             member.role.to_string(),

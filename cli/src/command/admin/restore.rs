@@ -63,7 +63,9 @@ pub(crate) async fn run(session: &mut Session, args: RestoreArgs) -> CommandResu
     session.progress.start("restore");
     session.progress.expect_file(bytes);
     let progress = session.progress.start_file(&file.display().to_string(), Some(bytes));
-    let (disk, advance, target) = (session.seams.disk.clone(), progress.advance(), dir.clone());
+    let disk = session.seams.disk.clone();
+    let advance = progress.advance();
+    let target = dir.clone();
     let info =
         in_thread(move || restore(&disk, &file, &target, &*advance)).await.map_err(backup_error)?;
     progress.done();

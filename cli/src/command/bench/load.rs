@@ -308,7 +308,9 @@ async fn begin_all(
         let permit = Arc::clone(&in_flight).acquire_owned().await;
         let begun = latency_start(start + due, clock.now());
         let (operation, file) = (args.mix.draw(&**random), random.below(args.files));
-        let (target, clock, ended) = (Arc::clone(target), Arc::clone(clock), ended.clone());
+        let target = Arc::clone(target);
+        let clock = Arc::clone(clock);
+        let ended = ended.clone();
         spawn_detached("bench", async move {
             let result = target.call(operation, file, number).await;
             drop(permit);

@@ -126,7 +126,9 @@ async fn measure(
     prepare(client, &format!("{base}/listed"), args.entries).await?;
     let mut measured = Vec::new();
     for operation in Operation::ALL {
-        let (name, client, base) = (operation.name(), client.clone(), Arc::clone(&base));
+        let name = operation.name();
+        let client = client.clone();
+        let base = Arc::clone(&base);
         let call = move |_worker, op: u64| {
             let (client, base) = (client.clone(), Arc::clone(&base));
             async move {

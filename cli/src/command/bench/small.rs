@@ -139,7 +139,9 @@ async fn measure(
     let mut content = pattern(session);
     content.truncate(args.size as usize);
     let content = Arc::new(content);
-    let (seams, clients, files) = (&session.seams, u64::from(args.clients), args.files);
+    let seams = &session.seams;
+    let clients = u64::from(args.clients);
+    let files = args.files;
 
     let put = {
         let (client, base) = (client.clone(), Arc::clone(&base));

@@ -116,7 +116,9 @@ where
     let next = Arc::new(AtomicU64::new(0));
     let start = seams.clock.now();
     let one = |worker| {
-        let (clock, next, call) = (Arc::clone(&seams.clock), Arc::clone(&next), call.clone());
+        let clock = Arc::clone(&seams.clock);
+        let next = Arc::clone(&next);
+        let call = call.clone();
         async move {
             let mut latencies = Latencies::new();
             loop {

@@ -62,7 +62,9 @@ impl Tree for CopyTree {
     }
 
     async fn create_directory(&mut self, at: &Position, job: CopyJob) -> Result<(), CommandError> {
-        let (client, target, is_root) = (&self.client, &job.target, at.relative.is_empty());
+        let client = &self.client;
+        let target = &job.target;
+        let is_root = at.relative.is_empty();
         // Missing parents of the root of the copy are not created.
         let made = match client.mkdir(target, !is_root).await {
             Err(error) if is_root => is_directory(client, target, error).await,

@@ -138,7 +138,9 @@ pub(super) async fn truncate(shell: &mut Shell<'_>, call: &Call) -> Outcome {
 pub(super) async fn rm(shell: &mut Shell<'_>, call: &Call) -> Outcome {
     let Paths { client, locations } = shell.locate(&call.operands).await?;
     let uses_trash = shell.session.settings.trash && !call.has("skipTrash");
-    let (client, uri, home) = (&client, shell.uri(), &shell.home());
+    let client = &client;
+    let uri = shell.uri();
+    let home = &shell.home();
     // Process one argument at a time, because a later argument may name the parent directory of an earlier one.
     for location in locations {
         let removals = matches(client, location, Purpose::Names).map(|item| async move {

@@ -184,7 +184,9 @@ impl<'a> Shell<'a> {
         session.global.quiet = true;
         session.messages = Messages::new(verb, &session.global, session.progress.clone());
         let default_namenodes = session.settings.namenodes.clone();
-        let (cluster, is_terminal, has_failed) = (None, io::stdout().is_terminal(), false);
+        let cluster = None;
+        let is_terminal = io::stdout().is_terminal();
+        let has_failed = false;
         Self { session, verb, storage, syntax, default_namenodes, cluster, is_terminal, has_failed }
     }
 

@@ -196,8 +196,8 @@ impl Launcher<'_> {
         }
         let tasks = if count == 1 { self.tasks.clone() } else { self.supervised(index) };
         let routes = (index == 0).then(|| server::http_routes(self.web, config.http_read_only));
-        let (options, seams) =
-            (self.session.file.namenode_options.clone(), self.session.seams.clone());
+        let options = self.session.file.namenode_options.clone();
+        let seams = self.session.seams.clone();
         match Box::pin(doldam_namenode::run_with_options(config, options, seams, &tasks, routes))
             .await
         {

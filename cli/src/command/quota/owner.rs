@@ -58,8 +58,8 @@ pub(super) async fn set(
     names: Option<u64>,
     space: Option<u64>,
 ) -> CommandResult {
-    let (client, failed) =
-        (session.connect().await?, || CommandError::cluster("set the quota of", user));
+    let client = session.connect().await?;
+    let failed = || CommandError::cluster("set the quota of", user);
     client.set_user_quota(user, names, space).await.map_err(failed())?;
     session.changed(&UserQuotaRecord::from(client.user_quota(user).await.map_err(failed())?))?;
     Ok(ExitCode::Done)

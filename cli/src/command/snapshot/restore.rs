@@ -93,8 +93,8 @@ pub(super) async fn run(
     let typed =
         args.paths.iter().map(|path| restore.in_snapshot(path)).collect::<Result<Vec<_>, _>>()?;
     let (messages, is_verbose) = (session.messages.clone(), session.global.verbose > 0);
-    let (mut outcomes, mut summary) =
-        (Outcomes::default(), Summary { verb: "restored", ..Summary::default() });
+    let mut outcomes = Outcomes::default();
+    let mut summary = Summary { verb: "restored", ..Summary::default() };
     session.progress.start("restore");
     session.output.ignore_closed_pipe();
     // One argument at a time, because one may contain another.
@@ -107,8 +107,8 @@ pub(super) async fn run(
             sources.boxed_local(),
             session.progress.clone(),
         );
-        let (output, slots) =
-            (&mut session.output, session.settings.parallel.unwrap_or(SLOTS_DEFAULT));
+        let output = &mut session.output;
+        let slots = session.settings.parallel.unwrap_or(SLOTS_DEFAULT);
         let report = |record: Option<CopiedRecord>| {
             let Some(record) = record else { return Ok(()) };
             (summary.files, summary.bytes) = (summary.files + 1, summary.bytes + record.bytes);
@@ -331,8 +331,8 @@ impl Tree for RestoreTree<'_> {
     }
 
     async fn create_directory(&mut self, at: &Position, job: CopyJob) -> Result<(), CommandError> {
-        let (client, failed) =
-            (&self.restore.client, || CommandError::cluster("restore", &job.target));
+        let client = &self.restore.client;
+        let failed = || CommandError::cluster("restore", &job.target);
         let is_new = client.mkdir(&job.target, true).await.map_err(failed())?;
         if is_new {
             client.set_permissions(&job.target, Permissions::PRIVATE).await.map_err(failed())?;

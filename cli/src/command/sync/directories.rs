@@ -56,8 +56,9 @@ pub(super) async fn open(
     roots: &Roots,
     relative: &str,
 ) -> Result<PreservedAttributes, CommandError> {
-    let (client, local, remote) =
-        (&roots.client, roots.local_path(relative), roots.remote_path(relative)?);
+    let client = &roots.client;
+    let local = roots.local_path(relative);
+    let remote = roots.remote_path(relative)?;
     let opened = |kept: PreservedAttributes| {
         Permissions::new(kept.permissions.bits() | 0o700).unwrap_or(kept.permissions)
     };

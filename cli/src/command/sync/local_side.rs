@@ -119,7 +119,9 @@ impl LocalSide {
 
     /// Reads a batch of entries of the directory at `relative`, from its start or after the name `behind`.
     async fn read(&self, relative: String, behind: Option<OsString>) -> Result<Open, CommandError> {
-        let (folder, links, max) = (below(&self.root, &relative), self.links, self.entries_max);
+        let folder = below(&self.root, &relative);
+        let links = self.links;
+        let max = self.entries_max;
         let path = folder.clone();
         let read = move || read_folder(&path, relative, links, behind.as_deref(), max);
         let read = tokio::task::spawn_blocking(read).await;

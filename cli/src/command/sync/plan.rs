@@ -342,7 +342,9 @@ fn other_kind(source: &Entry, target: &Entry, next_step: &str) -> CommandError {
         Kind::File => "a file",
         Kind::Other => "a link or device",
     };
-    let (path, here, there) = (&source.relative, name(source.kind), name(target.kind));
+    let path = &source.relative;
+    let here = name(source.kind);
+    let there = name(target.kind);
     CommandError::request(
         format!("{path} is {here} in the source and {there} in the target"),
         next_step,

@@ -39,7 +39,9 @@ enum Seen {
 impl Followed {
     /// Starts following a file that has been printed up to the length in `status`.
     pub(super) fn new(path: &FsPath, status: &FileStatus) -> Self {
-        let (path, inode, printed) = (path.clone(), Some(status.inode), status.length);
+        let path = path.clone();
+        let inode = Some(status.inode);
+        let printed = status.length;
         Self { path, inode, printed, has_failed: false }
     }
 

@@ -80,8 +80,8 @@ pub(crate) async fn run(session: &mut Session, args: RestoreArgs) -> CommandResu
             warn_if_name_is_pattern(session, typed, first.as_str());
         }
         let restores_max = if are_apart(&found) { CHANGES_MAX } else { 1 };
-        let (restorer, parents) =
-            (Restorer::new(&client), RefCell::new(RecreatedParents::default()));
+        let restorer = Restorer::new(&client);
+        let parents = RefCell::new(RecreatedParents::default());
         let back = RefCell::new(BTreeSet::<FsPath>::new());
         let restores = stream::iter(found).map(async |(from, to): (FsPath, FsPath)| {
             // If a parent directory was just restored, this entry may have come back with it. Do not overwrite it with

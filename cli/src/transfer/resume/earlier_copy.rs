@@ -52,7 +52,9 @@ pub(crate) async fn on_this_machine(
 ) -> Result<bool, CommandError> {
     let Some(name) = source.path.name() else { return Ok(false) };
     let entries = std::fs::read_dir(target).map_err(CommandError::local("list", target))?;
-    let (mut paths, mut kinds, mut any) = (Vec::new(), Vec::new(), false);
+    let mut paths = Vec::new();
+    let mut kinds = Vec::new();
+    let mut any = false;
     for entry in entries.take(ENTRIES_MAX) {
         let entry = entry.map_err(CommandError::local("list", target))?;
         let found = entry.file_name().into_string().ok().filter(|found| found != name);

@@ -216,7 +216,9 @@ proptest! {
         let mut plan = ReadPlan::new(nodes(&first));
         let mut script = script.into_iter().chain(std::iter::repeat(0));
         let (mut tried, mut bad) = (BTreeSet::new(), BTreeSet::new());
-        let (mut deliveries, mut reads, mut relocations) = (0, 0, 0);
+        let mut deliveries = 0;
+let mut reads = 0;
+let mut relocations = 0;
         loop {
             if plan.current().is_none() {
                 match plan.next() {

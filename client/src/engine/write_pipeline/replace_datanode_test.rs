@@ -118,7 +118,9 @@ fn a_pipeline_that_broke_meanwhile_is_not_left() {
 #[test]
 fn pauses_grow_while_pipelines_are_left_in_vain_and_not_after_one_that_lasted() {
     let mut pipeline = short();
-    let (mut secs, mut generation, mut length) = (0_u64, 2_u64, 20_u64);
+    let mut secs = 0_u64;
+    let mut generation = 2_u64;
+    let mut length = 20_u64;
     let mut leave_after = |pause: u64, pipeline: &mut WritePipeline| {
         assert!(!flush_at(secs + pause - 1, pipeline, generation, length, false).0, "{pause}");
         secs += pause;

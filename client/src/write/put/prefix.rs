@@ -133,7 +133,9 @@ fn copy<'a>(
 /// Returns the progress callback for one attempt. It reports only the bytes beyond the `furthest` point of earlier
 /// attempts.
 fn attempt_progress(told: &Progress, furthest: &Arc<AtomicU64>) -> Progress {
-    let (told, furthest, done) = (Arc::clone(told), Arc::clone(furthest), AtomicU64::new(0));
+    let told = Arc::clone(told);
+    let furthest = Arc::clone(furthest);
+    let done = AtomicU64::new(0);
     Arc::new(move |bytes| {
         let reached = done.fetch_add(bytes, Ordering::Relaxed) + bytes;
         let before = furthest.fetch_max(reached, Ordering::Relaxed);

@@ -76,7 +76,9 @@ impl<'a> Loader<'a> {
     }
 
     fn add(&mut self, key: ReplicaKey, length: u32, slot: PackSlot, state: ReplicaState) {
-        let (length, volume, packed) = (length.into(), self.volume.index(), Some(slot));
+        let length = length.into();
+        let volume = self.volume.index();
+        let packed = Some(slot);
         self.found.push((key, Replica { length, volume, state, packed }));
     }
 

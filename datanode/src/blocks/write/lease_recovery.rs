@@ -96,7 +96,9 @@ impl BlockStore {
         };
         let newest_open = held.first().filter(|newest| newest.is_open);
         let newest_open = newest_open.map(|it| ReplicaKey { generation: it.generation, ..key });
-        let (mut newest, mut floored, mut shown) = (None, None, None);
+        let mut newest = None;
+        let mut floored = None;
+        let mut shown = None;
         let mut unreadable = None;
         for found in held {
             let from = ReplicaKey { generation: found.generation, ..key };
@@ -193,7 +195,9 @@ impl BlockStore {
         take: TakeOver,
         order: FinishOrder,
     ) -> Result<(), StoreError> {
-        let (key, length, value) = (take.key, order.length, order.chaining_value);
+        let key = take.key;
+        let length = order.length;
+        let value = order.chaining_value;
         let start =
             Start { file_offset: order.file_offset, length, value, length_max: order.length };
         let (partial, tree) = self.take_over(take, start)?;

@@ -106,7 +106,9 @@ impl PartialReplica {
         tree: &BlockTree,
         digest: &BlockDigest,
     ) -> Result<Option<Record>, StoreError> {
-        let (key, length, hash) = (self.key, tree.length(), digest.chaining_value);
+        let key = self.key;
+        let length = tree.length();
+        let hash = digest.chaining_value;
         if !self.fits_pack(length) {
             return Ok(None);
         }

@@ -115,8 +115,9 @@ async fn pieces_from_here_and_elsewhere_are_joined_at_their_new_place() {
 
 #[tokio::test]
 async fn behind_a_source_that_fails_another_goes_on() {
-    let (here, rotten, good) =
-        (TestNode::start(1).await, TestNode::start(2).await, TestNode::start(3).await);
+    let here = TestNode::start(1).await;
+    let rotten = TestNode::start(2).await;
+    let good = TestNode::start(3).await;
     let content = bytes(3 * MIB as usize);
     put(key(1), &content, &[&rotten, &good], Durability::All).await.unwrap();
     let path = rotten.files().into_iter().find(|path| path.extension().unwrap() == "data");

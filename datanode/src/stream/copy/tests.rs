@@ -41,8 +41,9 @@ fn events(node: &TestNode) -> Vec<(ReplicaKey, ReplicaEvent)> {
 #[tokio::test]
 async fn a_replica_of_any_size_is_copied_to_all_targets_which_report_it() {
     for length in [1, MIB - 1, MIB, MIB + 1, 3 * MIB + 70_000] {
-        let (source, one, two) =
-            (TestNode::start(1).await, TestNode::start(2).await, TestNode::start(3).await);
+        let source = TestNode::start(1).await;
+        let one = TestNode::start(2).await;
+        let two = TestNode::start(3).await;
         let block = bytes(length);
         store_block(&source.store, key(1), &block, true);
         let order = order(&block, &[&one, &two]);
@@ -86,8 +87,9 @@ async fn a_source_that_fails_its_own_check_copies_nothing_and_reports_itself() {
 
 #[tokio::test]
 async fn another_source_goes_on_behind_what_came_from_one_that_broke() {
-    let (first, second, target) =
-        (TestNode::start(1).await, TestNode::start(2).await, TestNode::start(3).await);
+    let first = TestNode::start(1).await;
+    let second = TestNode::start(2).await;
+    let target = TestNode::start(3).await;
     let block = bytes(3 * MIB + 9);
     for source in [&first, &second] {
         store_block(&source.store, key(1), &block, true);
@@ -149,7 +151,9 @@ impl Pair {
             };
             net.start(id, Duration::from_millis(2), limit).await
         };
-        let (source, target, block) = (node(1).await, node(2).await, bytes(4 * MIB));
+        let source = node(1).await;
+        let target = node(2).await;
+        let block = bytes(4 * MIB);
         store_block(&source.store, key(1), &block, true);
         Self { net, source, target, block }
     }

@@ -173,8 +173,8 @@ impl AckTracker {
 
     /// Returns whether an acknowledgement or the final response from the next datanode is outstanding.
     pub(crate) fn awaits_response(&self) -> bool {
-        let (sent, to_sync) =
-            (self.sent.load(Ordering::Relaxed), self.to_sync.load(Ordering::Relaxed));
+        let sent = self.sent.load(Ordering::Relaxed);
+        let to_sync = self.to_sync.load(Ordering::Relaxed);
         self.is_finishing() || self.progress.lock().outstanding(sent, to_sync) > 0
     }
 
@@ -214,8 +214,8 @@ impl AckTracker {
                 },
                 _ = ticks.tick() => (self.progress.lock().acknowledged(), true),
             };
-            let (bytes, moved) =
-                (self.work.bytes.load(Ordering::Relaxed), self.work.moved.load(Ordering::Relaxed));
+            let bytes = self.work.bytes.load(Ordering::Relaxed);
+            let moved = self.work.moved.load(Ordering::Relaxed);
             let is_syncing = || self.syncing_until.get().is_some_and(|end| Instant::now() < *end);
             if is_due && moved == moved_before && !is_syncing() {
                 continue; // Send nothing without progress, so that the sender detects a stalled pipeline.

@@ -156,8 +156,8 @@ impl Credentials {
 
     /// Refuses an expired URL. Unless the cluster `is_open`, also refuses a request from a wrong clock.
     pub(crate) fn check_time(&self, now_ms: u64, is_open: bool) -> Result<(), S3Error> {
-        let (skew_ms, denied) =
-            (SKEW_MAX.as_millis() as u64, |why: &str| Err(Code::AccessDenied.because(why)));
+        let skew_ms = SKEW_MAX.as_millis() as u64;
+        let denied = |why: &str| Err(Code::AccessDenied.because(why));
         let expires_ms = match self.version {
             Version::Four { signed_ms, lifetime: None, .. }
                 if !is_open && signed_ms.abs_diff(now_ms) > skew_ms =>

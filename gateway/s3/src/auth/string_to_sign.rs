@@ -138,8 +138,8 @@ fn of_version_two(parts: &Parts, request: &Request, expires_secs: u64) -> Result
         SIGNED_IN_TWO.contains(&name.as_str()) || name.starts_with("response-")
     });
     for (index, (name, value)) in signed.enumerate() {
-        let (separator, equals) =
-            (if index == 0 { "?" } else { "&" }, if value.is_empty() { "" } else { "=" });
+        let separator = if index == 0 { "?" } else { "&" };
+        let equals = if value.is_empty() { "" } else { "=" };
         text.extend([separator, name, equals, value].concat().bytes());
     }
     Ok(text)

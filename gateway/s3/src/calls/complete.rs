@@ -257,8 +257,8 @@ impl Call<'_> {
 
     /// Computes the object's checksum, if the upload or the request has one, and compares it with the request's.
     async fn checksum_of(&self, plan: &Plan) -> Result<Option<Checksum>, S3Error> {
-        let (mut requested, mut kind) =
-            (Requested::of(self.headers())?, self.header(checksum::TYPE_HEADER)?);
+        let mut requested = Requested::of(self.headers())?;
+        let mut kind = self.header(checksum::TYPE_HEADER)?;
         if let Some(chosen) = &plan.upload.checksum {
             requested.require(Algorithm::parse(&chosen.algorithm)?)?;
             if *kind.get_or_insert(checksum::type_name(chosen)) != checksum::type_name(chosen) {

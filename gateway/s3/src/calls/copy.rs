@@ -32,8 +32,8 @@ impl Call<'_> {
                 Err(Code::InvalidArgument.because(format!("{header} must be COPY or REPLACE")))
             }
         };
-        let (has_headers, has_tags) =
-            (replaces("x-amz-metadata-directive")?, replaces("x-amz-tagging-directive")?);
+        let has_headers = replaces("x-amz-metadata-directive")?;
+        let has_tags = replaces("x-amz-tagging-directive")?;
         if name == self.name
             && !(has_headers
                 || has_tags
@@ -102,8 +102,8 @@ impl Call<'_> {
                 object.permissions = object
                     .permissions
                     .or(reader.as_ref().and_then(|it| self.client().permissions_of_copy(it)));
-                let (length, expected) =
-                    (source.status.length, Expected::copy(source.status.length, requested));
+                let length = source.status.length;
+                let expected = Expected::copy(source.status.length, requested);
                 let mut body = self.read_source(source, 0..length).await?;
                 let writer = self.client().create_object(&object, Some(length)).await?;
                 let (tag, modified_ms) = self

@@ -26,10 +26,8 @@ impl Call<'_> {
 
     /// Deletes one key. A missing key is an error only if the request expects a certain object.
     async fn delete(&self, key: &str, conditions: Conditions) -> Result<(), S3Error> {
-        let (name, must_exist) = (
-            ObjectName { bucket: self.name.bucket.clone(), key: key.to_owned() },
-            !conditions.if_match.is_empty(),
-        );
+        let name = ObjectName { bucket: self.name.bucket.clone(), key: key.to_owned() };
+        let must_exist = !conditions.if_match.is_empty();
         let deleting = async {
             self.check_readable(&name).await?;
             // A snapshot is read-only. Without this, its objects would count as missing, and so as deleted.

@@ -35,8 +35,9 @@ impl Call<'_> {
         work: impl for<'c> FnOnce(&'c Call<'c>) -> BoxFuture<'c, Outcome> + Send + 'static,
     ) -> Reply {
         let Self { gateway, parts, query, bucket, name, user, id } = self;
-        let (gateway, parts, request_id) =
-            (Arc::clone(gateway), Parts::clone(parts), id.to_owned());
+        let gateway = Arc::clone(gateway);
+        let parts = Parts::clone(parts);
+        let request_id = id.to_owned();
         let running = spawn_detached("S3 copy", async move {
             let _turn = gateway.web.job(&parts, TURN_TIMEOUT).await?;
             let call = Call {

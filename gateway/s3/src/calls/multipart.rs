@@ -99,15 +99,13 @@ impl Call<'_> {
     }
 
     pub(super) async fn list_parts(&self) -> Reply {
-        let (after, max) = (
-            self.query.number("part-number-marker")?.unwrap_or(0),
-            Listing::of(&self.query, "max-parts")?.max,
-        );
+        let after = self.query.number("part-number-marker")?.unwrap_or(0);
+        let max = Listing::of(&self.query, "max-parts")?.max;
         let ListPartsResponse { upload, mut parts, more, .. } =
             self.parts_after(after, max.max(1)).await?;
         parts.truncate(max as usize);
-        let (upload, last) =
-            (upload.unwrap_or_default(), parts.last().and_then(|last| last.part.as_ref()));
+        let upload = upload.unwrap_or_default();
+        let last = parts.last().and_then(|last| last.part.as_ref());
         let mut document = Document::new("ListPartsResult");
         document.field("Bucket", &self.bucket).field("Key", &upload.key);
         describe(&mut document, &upload);

@@ -24,8 +24,9 @@ const KEY_BYTES_MAX: usize = 1024;
 
 impl Call<'_> {
     pub(super) async fn put_object(&self, body: &mut Body) -> Reply {
-        let (object, attributes, expected) =
-            (self.new_object().await?, self.attributes()?, self.expected_upload(body)?);
+        let object = self.new_object().await?;
+        let attributes = self.attributes()?;
+        let expected = self.expected_upload(body)?;
         if self.name.key.ends_with('/') {
             let (_, tag) =
                 self.read_body(body, expected, 0).await.map_err(|error| match error.code {
@@ -145,8 +146,8 @@ impl Call<'_> {
             Some(acl) => self.mode_of(acl)?,
             None => None,
         };
-        let (conditions, permissions) =
-            (conditions::of_change(self.headers())?, mode.and_then(Permissions::new));
+        let conditions = conditions::of_change(self.headers())?;
+        let permissions = mode.and_then(Permissions::new);
         Ok(NewObject { name: self.name.clone(), conditions, permissions })
     }
 
@@ -167,8 +168,8 @@ impl Call<'_> {
 
     /// Returns the headers, the user metadata and the tags that the request gives its object.
     pub(super) fn attributes(&self) -> Result<ObjectAttributes, S3Error> {
-        let (headers, tags) =
-            (encode_headers(self.headers())?, Tags::of_header(self.headers())?.encode());
+        let headers = encode_headers(self.headers())?;
+        let tags = Tags::of_header(self.headers())?.encode();
         Ok(ObjectAttributes { headers, tags, ..ObjectAttributes::default() })
     }
 }

@@ -47,8 +47,8 @@ impl Md5Job {
                 if batch.len() == BATCH_PIECES_MAX
                     || batch.iter().map(Bytes::len).sum::<usize>() >= BATCH_BYTES
                 {
-                    let (state, batch) =
-                        ((&mut *running).await.ok_or_else(failed)?, std::mem::take(batch));
+                    let state = (&mut *running).await.ok_or_else(failed)?;
+                    let batch = std::mem::take(batch);
                     *running = run_blocking(move || updated(state, &batch)).map(Result::ok).boxed();
                 }
             }

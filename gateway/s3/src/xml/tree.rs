@@ -33,8 +33,8 @@ impl Element {
         let (mut open, mut elements) = (vec![Self::default()], 0);
         loop {
             let event = reader.read_event().map_err(malformed)?;
-            let (depth, text) =
-                (open.len(), &mut open.last_mut().expect("the document stays open").text);
+            let depth = open.len();
+            let text = &mut open.last_mut().expect("the document stays open").text;
             match event {
                 Event::Start(_) if depth > DEPTH_MAX || elements == ELEMENTS_MAX => {
                     return Err(malformed(format!(
@@ -124,8 +124,8 @@ mod tests {
 
     #[test]
     fn incomplete_deep_and_expanding_documents_are_refused() {
-        let (deep, wide) =
-            ("<A>".repeat(1_000_000), format!("<A>{}</A>", "<B/>".repeat(ELEMENTS_MAX)));
+        let deep = "<A>".repeat(1_000_000);
+        let wide = format!("<A>{}</A>", "<B/>".repeat(ELEMENTS_MAX));
         for bad in [
             "",
             "<A>",

@@ -83,7 +83,9 @@ pub(crate) fn no_leader(group: &Group) -> Option<Alarm> {
     if group.group_id.is_none() || group.leader().is_some() {
         return None;
     }
-    let (reachable, voters, quorum) = (group.reachable_voters(), group.voters(), quorum(group));
+    let reachable = group.reachable_voters();
+    let voters = group.voters();
+    let quorum = quorum(group);
     let offline = addresses(group, |member| !member.reachable);
     let offline = offline.map_or_else(String::new, |names| format!("; unreachable: {names}"));
     let (what, next_step) = if reachable < quorum {

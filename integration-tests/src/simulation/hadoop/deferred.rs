@@ -57,8 +57,8 @@ impl Log<'_> {
 /// Flushes records, injects `fault`, and checks that readers and lease recovery find all of them.
 pub(in crate::simulation) async fn check(world: &World, fault: Fault) -> Result<(), Violation> {
     let actor = Actor::new(world, MACHINES[1]);
-    let (client, failed) =
-        (actor.client(false), |what: String| broken(SURVIVE, PATH, format!("{fault:?}: {what}")));
+    let client = actor.client(false);
+    let failed = |what: String| broken(SURVIVE, PATH, format!("{fault:?}: {what}"));
     let (content, took) =
         actor.flush_records(&client, fault).await.map_err(|it| failed(with_causes(&it)))?;
     if took >= DOWNTIME {

@@ -20,8 +20,9 @@ impl Actor<'_> {
     pub(super) async fn write_log(&self, client: &Client) -> Result<(), Violation> {
         let file = self.new_file();
         let Some(open) = self.create(client, file, false).await? else { return Ok(()) };
-        let (path, file_id, mut session) =
-            (path_of(file), open.writer.status().file_id, open.session);
+        let path = path_of(file);
+        let file_id = open.writer.status().file_id;
+        let mut session = open.session;
         let mut is_closed = false;
         if let Some(mut writer) =
             self.tolerate(&path, "connect", client.fan_out(&path, file_id).await)

@@ -68,8 +68,8 @@ impl Actor<'_> {
         let Some(reader) = opened else {
             return saw(None).map(|_| Found::Absent).map_err(|what| broken(VISIBLE, path, what));
         };
-        let (length, is_closed) =
-            (reader.located().file_length, !reader.located().under_construction);
+        let length = reader.located().file_length;
+        let is_closed = !reader.located().under_construction;
         if !oracles.borrow()[file].allows_length(since, length as usize) {
             return Err(broken(VISIBLE, path, format!("a Hadoop reader sees {length} bytes")));
         }

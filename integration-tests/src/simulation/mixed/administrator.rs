@@ -196,7 +196,9 @@ impl<'a> Administrator<'a> {
             {
                 continue;
             }
-            let (from, to, data) = (machine(copies[0].server), machine(target), &copies[0].path);
+            let from = machine(copies[0].server);
+            let to = machine(target);
+            let data = &copies[0].path;
             self.tell(&format!("botches a copy of {}", data.display()));
             // A faulty disk may leave any part of the copy.
             let _ = copy(&from, &to, data, |bytes| bytes.iter_mut().for_each(|byte| *byte ^= 0x55));

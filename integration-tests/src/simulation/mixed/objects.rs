@@ -180,8 +180,8 @@ impl Objects {
             })
             .await?;
         self.attempt(key, Some(version));
-        let (object, upload) =
-            (NewObject { name, ..NewObject::default() }, listed.upload.unwrap_or_default());
+        let object = NewObject { name, ..NewObject::default() };
+        let upload = listed.upload.unwrap_or_default();
         client.complete_upload(&object, (&upload, &listed.parts), end(version)).await?;
         self.acknowledge(key, Some(version));
         Ok(())

@@ -57,8 +57,8 @@ async fn released_http_routes_respond() {
     let servers = ["namenode", "namenode-metrics", "datanode", "datanode-metrics"];
     let ports = BTreeMap::from(servers.map(|server| (server, ReservedPort::take())));
     let settings = |server: &str| {
-        let (http, metrics) =
-            (ports[server].number(), ports[&*format!("{server}-metrics")].number());
+        let http = ports[server].number();
+        let metrics = ports[&*format!("{server}-metrics")].number();
         format!("http = '127.0.0.1:{http}'\nmetrics_listen = '127.0.0.1:{metrics}'")
     };
     let layout = Layout::new(1).settings(&settings("namenode"));

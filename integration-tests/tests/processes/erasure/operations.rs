@@ -114,7 +114,9 @@ async fn converted_files_can_be_changed_while_a_holder_is_down() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_of_a_partial_block_is_rebuilt_from_the_block_that_it_became() {
     let mut cluster = Cluster::start_as(layout(4)).await;
-    let (client, content, seen) = (cluster.client().await, bytes(1, 2 * BLOCK), BLOCK + 70_001);
+    let client = cluster.client().await;
+    let content = bytes(1, 2 * BLOCK);
+    let seen = BLOCK + 70_001;
     client.mkdir("/cold", true).await.unwrap();
     client.write("/cold/f", &content[..seen]).await.unwrap();
     client.create_snapshot("/cold", "s").await.unwrap();

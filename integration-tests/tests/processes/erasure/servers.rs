@@ -78,8 +78,8 @@ async fn restore_and_read(cluster: &mut Cluster, backup: &Path, content: &[u8]) 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restored_backup_has_the_stripes_and_the_policy() {
     let mut cluster = Cluster::start_as(layout(4)).await;
-    let (content, backup) =
-        (cold_file(&cluster, "rs-2-2", 2 * BLOCK).await, cluster.folder().join("backup"));
+    let content = cold_file(&cluster, "rs-2-2", 2 * BLOCK).await;
+    let backup = cluster.folder().join("backup");
     expect(&cluster, "mv /cold/f /cold/first", 0, &[]);
     expect(&cluster, &format!("admin backup {}", backup.display()), 0, &[]);
     restore_and_read(&mut cluster, &backup, &content).await;

@@ -166,8 +166,9 @@ fn kills_freezes_partitions_and_replacements_lose_nothing_that_was_acknowledged(
         }
         let Chaos { cluster, workload, .. } = chaos;
         cluster.wait_for_group(&ALL).await;
-        let (changes, reads, failures) =
-            (workload.changes(), workload.reads(), workload.failures());
+        let changes = workload.changes();
+        let reads = workload.reads();
+        let failures = workload.failures();
         eprintln!(
             "{changes} changes, {reads} reads, {} steps, {failures} failures",
             streams.steps()

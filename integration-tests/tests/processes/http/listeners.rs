@@ -73,8 +73,9 @@ async fn metrics_listeners_serve_no_files_and_read_only_servers_change_nothing()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_audit_log_names_the_http_caller() {
-    let (http, web, dir) =
-        (ReservedPort::take(), ReservedPort::take(), tempfile::tempdir().unwrap());
+    let http = ReservedPort::take();
+    let web = ReservedPort::take();
+    let dir = tempfile::tempdir().unwrap();
     let log = dir.path().join("audit.log");
     let settings = format!("http = '{}'\naudit_log = '{}'", address(&http), log.display());
     let cluster = Cluster::start_as(Layout::new(1).settings(&settings)).await;

@@ -39,15 +39,13 @@ fn channel(cluster: &Cluster, credentials: &Credentials) -> grpc::Channel {
 
 /// Prepares a new block for `operation`: a stored block for a read, or else a newly allocated one.
 async fn target(cluster: &Cluster, operation: &str) -> Target {
-    let (own, id) =
-        (cluster.own_credentials().unwrap(), doldam_runtime::Seams::system().random.next_id());
+    let own = cluster.own_credentials().unwrap();
+    let id = doldam_runtime::Seams::system().random.next_id();
     let path = format!("/{}", blake3::hash(&id));
     let mut service = ClientServiceClient::new(channel(cluster, &own));
     if operation == "read" {
-        let (client, options) = (
-            cluster.client().await,
-            WriteOptions { replication: Some(1), ..WriteOptions::default() },
-        );
+        let client = cluster.client().await;
+        let options = WriteOptions { replication: Some(1), ..WriteOptions::default() };
         let mut writer = client.create(&path).options(options).open().await.unwrap();
         writer.write_all(b"secret").await.unwrap();
         writer.close().await.unwrap();

@@ -89,8 +89,8 @@ async fn admitted(
         if secret.is_some() {
             request.metadata_mut().insert("doldam-acting-as", "admin".parse().unwrap());
         }
-        let (mut client, codec) =
-            (tonic::client::Grpc::new(channel), ProstCodec::<(), ()>::default());
+        let mut client = tonic::client::Grpc::new(channel);
+        let codec = ProstCodec::<(), ()>::default();
         client.ready().await.unwrap();
         let is_refused = match client.server_streaming(request, path.parse().unwrap(), codec).await
         {

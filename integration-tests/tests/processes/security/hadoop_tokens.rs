@@ -77,8 +77,8 @@ async fn a_stream_outlives_its_block_tokens_the_keys_and_the_leader() {
     let layout = Layout::new(3).namenodes(3).secure().settings("block_token_lifetime = \"2s\"");
     let mut cluster = Cluster::start_as(layout).await;
     allow(&cluster);
-    let (ann, content) =
-        (client_with(&cluster, token_of(&cluster, "ann").await), bytes(1, 400_000));
+    let ann = client_with(&cluster, token_of(&cluster, "ann").await);
+    let content = bytes(1, 400_000);
     let mut writer = ann.create("/ann/log", OPTIONS).await.unwrap();
     writer.write(&content[..1000]).await.unwrap();
     writer.flush(false).await.unwrap();

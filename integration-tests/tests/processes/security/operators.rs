@@ -88,11 +88,11 @@ async fn standard_clients_negotiate_http2_and_send_the_key_as_a_password() {
 #[test]
 fn a_server_recognizes_that_its_certificate_is_not_valid_yet() {
     for (year, is_premature) in [(2000, false), (3000, true)] {
-        let (key, mut params) =
-            (rcgen::KeyPair::generate().unwrap(), rcgen::CertificateParams::default());
+        let key = rcgen::KeyPair::generate().unwrap();
+        let mut params = rcgen::CertificateParams::default();
         params.not_before = rcgen::date_time_ymd(year, 1, 1);
-        let (chain, tls) =
-            ([params.self_signed(&key).unwrap().der().to_vec().into()], Tls::default());
+        let chain = [params.self_signed(&key).unwrap().der().to_vec().into()];
+        let tls = Tls::default();
         tls.install(ClusterId([1; 16]), &chain, &chain, &key.serialize_der()).unwrap();
         assert_eq!(tls.is_premature(), is_premature);
     }

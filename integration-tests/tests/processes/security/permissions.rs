@@ -58,8 +58,8 @@ fn outcome<T: std::fmt::Debug>(result: Result<T, ClientError>) -> Outcome {
 fn meets(need: Need, user: usize, entry: Entry, modes: (u32, u32)) -> bool {
     let (parent, mode) = modes;
     let has = |mode: u32, bits: u32| (mode >> (6 - 3 * user)) & bits == bits;
-    let (is_owner, is_directory) =
-        (user == 0, matches!(entry, Entry::Directory | Entry::Snapshotted));
+    let is_owner = user == 0;
+    let is_directory = matches!(entry, Entry::Directory | Entry::Snapshotted);
     match need {
         Need::Superuser => false,
         Need::WriteParent | Need::WriteAncestor => entry != Entry::Missing || has(parent, 2),
@@ -96,8 +96,8 @@ async fn prepare(
 ) -> Result<(String, String), ClientError> {
     let (parent, mode) = modes;
     static NEXT: AtomicUsize = AtomicUsize::new(0);
-    let (number, bits) =
-        (NEXT.fetch_add(1, Ordering::Relaxed), |bits| Permissions::new(bits).unwrap());
+    let number = NEXT.fetch_add(1, Ordering::Relaxed);
+    let bits = |bits| Permissions::new(bits).unwrap();
     let (directory, other) = (format!("/t/{number}"), format!("/t/{number}.other"));
     let path = format!("{directory}/entry");
     ann.mkdir(if matches!(entry, Entry::Missing | Entry::File) { &directory } else { &path }, true)
@@ -139,8 +139,8 @@ async fn check(
     admin.mkdir("/t", false).await.unwrap();
     admin.set_owner("/t", None, Some("team")).await.unwrap();
     admin.set_permissions("/t", Permissions::OLD_DIRECTORY).await.unwrap();
-    let (digest, (cluster, users, call)) =
-        (blake3::hash(b"").to_string(), (&cluster, &users, &call));
+    let digest = blake3::hash(b"").to_string();
+    let (cluster, users, call) = (&cluster, &users, &call);
     let check_row = async |(row, modes): (Row, (u32, u32))| {
         let mut paths = None;
         for (user, (credentials, client)) in users.iter().enumerate().rev() {

@@ -38,8 +38,8 @@ async fn a_backup_restores_with_the_cluster_key_and_without_it() {
     client.write("/ann/file", &contents).await.unwrap();
     let (dir, backup) = (cluster.namenodes[0].dir.clone(), cluster.folder().join("backup"));
     cluster.doldam_ok(&["admin", "backup", backup.to_str().unwrap()]);
-    let (key_file, saved) =
-        (dir.join("security/cluster.key"), cluster.folder().join("saved.credentials"));
+    let key_file = dir.join("security/cluster.key");
+    let saved = cluster.folder().join("saved.credentials");
     let key = fs::read(&key_file).unwrap();
     fs::copy(dir.join("admin.credentials"), &saved).unwrap();
     cluster.log_in(saved).await;

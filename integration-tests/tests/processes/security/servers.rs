@@ -161,8 +161,8 @@ async fn strangers_are_disconnected_and_cost_little_memory() {
     const STRANGERS: usize = 120;
     let cluster = start(1, "").await;
     let (namenode, datanode) = (&cluster.namenodes[0], &cluster.datanodes[0]);
-    let (own, processes) =
-        (cluster.own_credentials().unwrap(), [cluster.namenode.id(), datanode.server.id()]);
+    let own = cluster.own_credentials().unwrap();
+    let processes = [cluster.namenode.id(), datanode.server.id()];
     let (before, tls) = (processes.map(resident_bytes), client_net(&own));
     // The first bytes that each connection sends: nothing, an unfinished TLS record, or the start of HTTP/2, of a
     // block stream or of a Hadoop client's login.

@@ -23,8 +23,8 @@ async fn unfinished(channel: grpc::Channel, credentials: &Credentials) -> Status
     let message = StatRequest { path: "a".repeat(2 << 20), ..Default::default() };
     let request =
         with_bearer(stream::iter([message]).chain(stream::pending()), &credentials.key.expose());
-    let (mut client, path) =
-        (tonic::client::Grpc::new(channel), "/doldam.v1.ClientService/Stat".parse().unwrap());
+    let mut client = tonic::client::Grpc::new(channel);
+    let path = "/doldam.v1.ClientService/Stat".parse().unwrap();
     client.ready().await.unwrap();
     client.client_streaming(request, path, ProstCodec::<_, ()>::default()).await.unwrap_err()
 }
@@ -61,8 +61,8 @@ async fn unfinished_requests_use_only_their_users_share_and_end_when_it_is_disab
 async fn stalled_uploads_use_only_their_users_share_and_end_when_it_is_disabled() {
     descriptors::raise_limit().unwrap();
     let cluster = start(1, "").await;
-    let ((ann, client), (bob, _)) =
-        (add_user(&cluster, "ann").await, add_user(&cluster, "bob").await);
+    let (ann, client) = add_user(&cluster, "ann").await;
+    let (bob, _) = add_user(&cluster, "bob").await;
     client.write("/ann/f", b"text").await.unwrap();
     let upload = |_| begin_https(&cluster, &bob, "PUT /webhdfs/v1/bob/f?op=CREATE&data=true", 10);
     let count = Budget::of_server().gateway_connections() * 2 / 3;

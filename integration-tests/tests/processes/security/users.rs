@@ -65,8 +65,9 @@ async fn a_client_id_gives_no_access_to_the_leases_and_outcomes_of_another_user(
     let cluster = start(1, "").await;
     let (ann, bob) = (add_user(&cluster, "ann").await.0, add_user(&cluster, "bob").await.0);
     let channel = grpc::channel(client_net(&ann), cluster.address(), DEADLINE).unwrap();
-    let (mut service, ann, bob) =
-        (ClientServiceClient::new(channel), ann.key.expose(), bob.key.expose());
+    let mut service = ClientServiceClient::new(channel);
+    let ann = ann.key.expose();
+    let bob = bob.key.expose();
     let id =
         |sequence| Some(RequestId { client_id: vec![1; 16].into(), sequence, answered_below: 1 });
     let create =

@@ -13,10 +13,8 @@ use super::{add_user, assert_contains, bearer, curl, start, start_gateway};
 async fn uploads_and_downloads_act_as_the_owner_of_the_key() {
     let cluster = start(1, "").await;
     let server = format!("https://{}", cluster.namenodes[0].http.as_ref().unwrap());
-    let (admin, users) = (
-        cluster.client().await,
-        [add_user(&cluster, "ann").await, add_user(&cluster, "bob").await],
-    );
+    let admin = cluster.client().await;
+    let users = [add_user(&cluster, "ann").await, add_user(&cluster, "bob").await];
     let token = |index: usize| {
         URL_SAFE_NO_PAD.encode(delegation::token(&users[index].0.key, Scheme::Swebhdfs, "", 0))
     };
@@ -67,8 +65,8 @@ async fn uploads_and_downloads_act_as_the_owner_of_the_key() {
 async fn a_session_ends_with_a_logout_or_with_its_key() {
     let cluster = start(1, "").await;
     let server = format!("https://{}", cluster.namenodes[0].http.as_ref().unwrap());
-    let (key, login) =
-        (add_user(&cluster, "ann").await.0.key.expose(), format!("{server}/api/login"));
+    let key = add_user(&cluster, "ann").await.0.key.expose();
+    let login = format!("{server}/api/login");
     let log_in = || {
         let (status, head) =
             curl(&cluster, &["--include", "--data", "", "--header", &bearer(&key), &login]);
@@ -91,7 +89,9 @@ async fn a_session_ends_with_a_logout_or_with_its_key() {
             ],
         )
     };
-    let (first, second, own) = (log_in(), log_in(), format!("Origin: {server}"));
+    let first = log_in();
+    let second = log_in();
+    let own = format!("Origin: {server}");
     assert_contains(&send(&first, "GET", "/api/server", &own).1, r#""user":"ann""#);
     assert_eq!(send(&first, "MKCOL", "/files/ann/new", "Origin: https://other.example").0, 403);
     assert_eq!(send(&first, "MKCOL", "/files/ann/new", &own).0, 201);

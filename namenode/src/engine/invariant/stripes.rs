@@ -18,7 +18,9 @@ pub(super) fn check(
     tables: &dyn Tables,
     found: &mut Findings,
 ) -> Result<(), StoreError> {
-    let (sealed_stripes, encoding_stripes, dissolving_stripes) = (0, 0, 0);
+    let sealed_stripes = 0;
+    let encoding_stripes = 0;
+    let dissolving_stripes = 0;
     let mut counters =
         CountersRecord { sealed_stripes, encoding_stripes, dissolving_stripes, ..state.counters };
     counters.erasure_coding |= !stripes::is_empty(tables)?;

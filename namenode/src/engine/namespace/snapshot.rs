@@ -209,7 +209,9 @@ const SEARCHED_ENTRIES_MAX: usize = 1000;
 /// Names the first directory with snapshots at or below `path`, for an error message. If the search reaches its limit,
 /// names an ancestor of that directory.
 fn owner(txn: &Transaction<'_>, id: InodeId, path: &FsPath) -> Result<String, StoreError> {
-    let (mut directory, mut path, mut left) = (id, path.as_str().to_owned(), SEARCHED_ENTRIES_MAX);
+    let mut directory = id;
+    let mut path = path.as_str().to_owned();
+    let mut left = SEARCHED_ENTRIES_MAX;
     while totals::require(&txn.set, directory)?.snapshots == 0 {
         let mut entries = Vec::new();
         children::scan(&txn.set, directory, "", &mut |name, child| {

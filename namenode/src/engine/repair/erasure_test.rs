@@ -233,8 +233,8 @@ fn decommissioning_copies_a_member_to_a_node_without_another() {
 #[test]
 fn maintenance_needs_copies_only_if_no_margin_would_remain() {
     let (mut world, block) = converted(&["/a"; 8]);
-    let (homes, mode) =
-        (world.homes(block), Mode::Maintenance { until: Duration::MAX, until_ms: 1 });
+    let homes = world.homes(block);
+    let mode = Mode::Maintenance { until: Duration::MAX, until_ms: 1 };
     world.set_mode(homes[0], mode);
     assert_eq!(world.run(OrderEnd::Done), []);
     assert_eq!(world.planner.left_on(NodeId(homes[0])), Some(0));

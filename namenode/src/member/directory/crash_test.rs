@@ -61,8 +61,8 @@ fn open_member(dir: &Path) -> Opened {
 
 /// Runs a lone namenode on `dir`, and creates `path` in its namespace.
 async fn run_alone(dir: &Path, path: &str) {
-    let (tasks, metrics) =
-        (BackgroundTasks::default(), Metrics::register(&mut Registry::default()));
+    let tasks = BackgroundTasks::default();
+    let metrics = Metrics::register(&mut Registry::default());
     let driver =
         Driver::start(options(dir), Seams::system(), &tasks, Arc::new(metrics)).await.unwrap();
     driver.propose(None, mkdir(path)).await.unwrap();

@@ -92,8 +92,8 @@ impl Runner {
             (None, _) => match self.choose_successor(to) {
                 Ok(to) => {
                     info!(to = self.address_of(to), "handing the leadership over");
-                    let (deadline, replies) =
-                        (self.now + self.election_timeout(), reply.into_iter().collect());
+                    let deadline = self.now + self.election_timeout();
+                    let replies = reply.into_iter().collect();
                     self.requests.handover =
                         Some(Handover { to, deadline, replies, has_begun: false });
                     return;

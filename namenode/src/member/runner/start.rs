@@ -68,12 +68,10 @@ pub(in crate::member) async fn start(
     let log = Log::new(index, state, reader, tail, journal, cache_bytes, wakeup);
     let consensus = Consensus::new(identity.id, log, membership)?;
     let runner = Runner::new(setup, identity, parts, consensus)?;
-    let (check, seams, dir, stopping) = (
-        Arc::clone(&runner.health.disk),
-        setup.seams.clone(),
-        setup.config.dir.clone(),
-        tasks.stopping(),
-    );
+    let check = Arc::clone(&runner.health.disk);
+    let seams = setup.seams.clone();
+    let dir = setup.config.dir.clone();
+    let stopping = tasks.stopping();
     tasks.spawn("disk check", async move {
         stopping.run_until_cancelled(check.run(seams, dir)).await;
     });
@@ -94,8 +92,9 @@ async fn start_journal(
     term: Epoch,
     tasks: &BackgroundTasks,
 ) -> Result<JournalWriter, StartError> {
-    let (options, clock, metrics) =
-        (setup.options.journal, Arc::clone(&setup.seams.clock), Arc::clone(&setup.metrics));
+    let options = setup.options.journal;
+    let clock = Arc::clone(&setup.seams.clock);
+    let metrics = Arc::clone(&setup.metrics);
     let on_batch = Box::new(move |batch| metrics.journal_batch(batch));
     let start =
         move || journal::start(end, term, options, clock, on_batch).map_err(StartError::from);

@@ -34,8 +34,8 @@ impl DiskOrders {
     }
 
     fn begin(&self, node: NodeId) -> (u64, oneshot::Receiver<DiskResult>) {
-        let (id, (sender, result)) =
-            (self.next_id.fetch_add(1, Ordering::Relaxed), oneshot::channel());
+        let id = self.next_id.fetch_add(1, Ordering::Relaxed);
+        let (sender, result) = oneshot::channel();
         let mut waiting = self.waiting.lock();
         waiting.retain(|_, call| !call.is_closed());
         waiting.insert((node, id), sender);

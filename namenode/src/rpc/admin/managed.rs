@@ -22,8 +22,9 @@ impl Context {
         request: wire::ListManagedRequest,
     ) -> Result<wire::ListManagedResponse, FsError> {
         let read = self.driver.read(|tables| {
-            let (mut found, mut scanned, mut page) =
-                (Vec::new(), 0, wire::ListManagedResponse::default());
+            let mut found = Vec::new();
+            let mut scanned = 0;
+            let mut page = wire::ListManagedResponse::default();
             totals::scan_after(tables, InodeId(request.after), &mut |id, record| {
                 let has_quota =
                     record.policy.is_some_and(|it| it.names_quota != 0 || it.space_quota != 0);

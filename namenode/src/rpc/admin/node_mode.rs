@@ -92,7 +92,9 @@ impl Context {
                 .driver
                 .read(|tables| {
                     let blocks = view::blocks_of_node(tables, node, after, SLICE_BLOCKS)?;
-                    let (mut wanted, mut most, mut shapes) = (0, BlockId(0), BTreeSet::new());
+                    let mut wanted = 0;
+                    let mut most = BlockId(0);
+                    let mut shapes = BTreeSet::new();
                     for id in &blocks {
                         let block = view::block(tables, *id)?.filter(|block| !block.unlinked);
                         if let Some(stripe) = block.as_ref().and_then(|it| it.stripe.as_ref())

@@ -122,8 +122,8 @@ impl Context {
         }
         held.truncate(BLOCKING_MAX);
         let read = self.driver.read(|tables| {
-            let (paths, mut files) =
-                (view::paths_of_blocks(tables, held.iter().map(|(.., block)| *block))?, Vec::new());
+            let paths = view::paths_of_blocks(tables, held.iter().map(|(.., block)| *block))?;
+            let mut files = Vec::new();
             for (node_id, directory, block) in held {
                 if let Some((path, (inode, _))) =
                     paths.get(&block).cloned().zip(block_owners::get(tables, block)?)

@@ -27,8 +27,8 @@ impl Context {
         self: &Arc<Self>,
         request: wire::RepairRequest,
     ) -> Result<wire::RepairResponse, FsError> {
-        let (blocks, copies) =
-            (request.blocks_max.min(LISTED_MAX), request.copies_max.min(LISTED_MAX));
+        let blocks = request.blocks_max.min(LISTED_MAX);
+        let copies = request.copies_max.min(LISTED_MAX);
         let view = self.repair_view(blocks as usize, copies as usize, Vec::new()).await?;
         let leaving = self.reports_of(|node| !node.mode.is_in_service()).await?;
         let state = &self.cluster_state;

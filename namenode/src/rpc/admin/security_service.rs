@@ -73,8 +73,9 @@ impl SecurityService for SecurityApi {
                 self.0.gate.role.security.note_exposed_key(&caller.user, &id);
             }
             // Gateways show the cluster's state to superusers, which a token must not see.
-            let (user, groups, superuser) =
-                (caller.user, caller.groups, caller.superuser && !has_token);
+            let user = caller.user;
+            let groups = caller.groups;
+            let superuser = caller.superuser && !has_token;
             let required = self.0.gate.role.security.is_required();
             Ok(wire::WhoAmIResponse { user, groups, superuser, key_expires_ms, required })
         };
@@ -241,8 +242,8 @@ impl Context {
     }
 
     async fn security_status(&self) -> Result<wire::SecurityStatusResponse, FsError> {
-        let (record, mut servers) =
-            (self.gate.role.security.record(&self.driver).await?, self.enrolled_servers().await?);
+        let record = self.gate.role.security.record(&self.driver).await?;
+        let mut servers = self.enrolled_servers().await?;
         let (secrets, wall_ms) = (record.secrets.unwrap_or_default(), self.seams.clock.wall_ms());
         servers
             .sort_by(|a, b| (a.role, a.node_id, &a.address).cmp(&(b.role, b.node_id, &b.address)));

@@ -145,8 +145,9 @@ mod tests {
 
     #[test]
     fn only_one_request_at_a_time_holds_an_identity_or_an_address() {
-        let (claims, first, second) =
-            (PendingClaims::default(), NodeUuid([1; 16]), NodeUuid([2; 16]));
+        let claims = PendingClaims::default();
+        let first = NodeUuid([1; 16]);
+        let second = NodeUuid([2; 16]);
         let held = claims.lock(first, "a:1").unwrap();
         assert!(claims.lock(first, "b:1").is_err());
         assert!(claims.lock(second, "a:1").is_err());

@@ -56,8 +56,8 @@ impl Invocation<'_> {
     pub(super) async fn mkdirs(&self, request: wire::MkdirsRequest) -> Reply<wire::BoolResponse> {
         let wire::MkdirsRequest { path, permission, parents, unmasked } = request;
         let is_in_trash = self.is_in_own_trash(&parse_path(&path)?)?;
-        let (permissions, masked_bits) =
-            (Some(mode(permission)), masked_bits(permission, unmasked));
+        let permissions = Some(mode(permission));
+        let masked_bits = masked_bits(permission, unmasked);
         let change =
             if is_in_trash && parents { HadoopChange::MkdirsInTrash } else { HadoopChange::Mkdirs };
         self.propose_once(None, change(MkdirCommand { path, parents, permissions, masked_bits }))

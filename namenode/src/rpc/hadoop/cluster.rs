@@ -134,8 +134,8 @@ impl Invocation<'_> {
         let position = self.position();
         let cluster = self.context.cluster_state.cluster();
         let describe = |report: &DatanodeReport| {
-            let (node, state) =
-                (NodeAddress::try_from(report.node.clone()?).ok()?, admin_state(report));
+            let node = NodeAddress::try_from(report.node.clone()?).ok()?;
+            let state = admin_state(report);
             let is_selected = match request.selection() {
                 Selection::All => true,
                 Selection::Live => node.state != NodeState::Dead,

@@ -134,8 +134,9 @@ impl Connection {
         let mut progress = Instant::now();
         loop {
             self.start_calls().await?;
-            let (is_stranger, unread, unsent) =
-                (self.is_stranger(), self.buffers.unread(), self.buffers.unsent());
+            let is_stranger = self.is_stranger();
+            let unread = self.buffers.unread();
+            let unsent = self.buffers.unsent();
             if is_stranger && unread + unsent > STRANGER_BYTES_MAX {
                 return Err(self.refuse(login::no_token(), None));
             }

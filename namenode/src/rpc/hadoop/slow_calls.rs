@@ -79,7 +79,9 @@ impl SlowCalls {
     }
 
     fn record(&self, key: Key, started: Instant) -> Recorded<'_> {
-        let (patience, result, finished) = (OnceLock::new(), OnceLock::new(), Notify::new());
+        let patience = OnceLock::new();
+        let result = OnceLock::new();
+        let finished = Notify::new();
         let call = Arc::new(SlowCall { started, patience, result, finished });
         let mut calls = self.0.lock();
         trim(&mut calls, CALLS_MAX - 1);
@@ -155,7 +157,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn retries_join_a_slow_call_and_get_a_response_within_their_timeout() {
-        let (calls, request, done) = (SlowCalls::default(), request(), Ok(Ok(Bytes::from("done"))));
+        let calls = SlowCalls::default();
+        let request = request();
+        let done = Ok(Ok(Bytes::from("done")));
         let client_timeout = Duration::from_millis(1500);
         let reported = Mutex::new(Instant::now());
         let report = || *reported.lock() = Instant::now();

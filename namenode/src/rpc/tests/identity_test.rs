@@ -187,7 +187,9 @@ async fn fsck_finds_replicas_on_one_host_only_if_there_is_another() {
     server.until("both are confirmed", is_confirmed).await;
     server.file("/f", &mut [&mut first, &mut second]).await;
     let findings = async || -> Vec<wire::FsckFile> {
-        let (path, only_findings, check_placement) = ("/".to_owned(), true, true);
+        let path = "/".to_owned();
+        let only_findings = true;
+        let check_placement = true;
         let request =
             wire::FsckRequest { path, only_findings, check_placement, only_erasure: false };
         server.admin().fsck(request).await.unwrap().into_inner().try_collect().await.unwrap()

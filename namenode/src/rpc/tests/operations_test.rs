@@ -18,7 +18,9 @@ impl Server {
         mode: NodeMode,
     ) -> Result<wire::DatanodeReport, FsError> {
         let duration_ms = if mode == NodeMode::Maintenance { 60_000 } else { 0 };
-        let (node, mode, force) = (node.to_owned(), mode as i32, false);
+        let node = node.to_owned();
+        let mode = mode as i32;
+        let force = false;
         let request = wire::SetNodeModeRequest { node, mode, duration_ms, force };
         Ok(answer(self.admin().set_node_mode(request).await)?.node.unwrap())
     }

@@ -266,8 +266,8 @@ async fn an_abandoned_file_is_closed_even_if_the_namenode_restarts_in_between() 
 #[tokio::test]
 async fn what_was_flushed_is_given_up_only_once_every_node_that_may_have_it_has_answered() {
     let server = Server::start().await;
-    let (first, second) =
-        (FakeDatanode::join(&server, 1).await, FakeDatanode::join(&server, 2).await);
+    let first = FakeDatanode::join(&server, 1).await;
+    let second = FakeDatanode::join(&server, 2).await;
     let created = server.create("/f").await;
     let block = created.first.as_ref().unwrap().block_id;
     server.flush(&created, &[first.id, second.id]).await;

@@ -41,7 +41,9 @@ fn parse_millis(text: &str) -> Option<u64> {
     if let Some(millis) = multiply(text, 1000) {
         return Some(millis);
     }
-    let (mut rest, mut total, mut previous_unit) = (text, 0_u64, u64::MAX);
+    let mut rest = text;
+    let mut total = 0_u64;
+    let mut previous_unit = u64::MAX;
     while !rest.is_empty() {
         let (number, tail) = split_number(rest);
         let tail = tail.trim_start();

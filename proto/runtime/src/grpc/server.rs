@@ -122,7 +122,9 @@ pub async fn serve_shared(
 ) {
     let (stopping, limit) = (tasks.stopping(), ConnectionLimit::new(connections_max()));
     while let Some(mut accepted) = stopping.run_until_cancelled(accept(&*listener, &limit)).await {
-        let (service, other, stopping) = (service.clone(), Arc::clone(&other), stopping.clone());
+        let service = service.clone();
+        let other = Arc::clone(&other);
+        let stopping = stopping.clone();
         let guard = Arc::clone(&guard);
         tasks.spawn("connection", async move {
             let first = tokio::select! {

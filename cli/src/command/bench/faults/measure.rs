@@ -287,8 +287,8 @@ impl<'a> Measurements<'a> {
             made.map_err(CommandError::cluster("create the directory", directory))?;
         }
         let make = |index: u64| {
-            let (client, path) =
-                (client.clone(), format!("/many/{}/{index}", index / PER_DIRECTORY));
+            let client = client.clone();
+            let path = format!("/many/{}/{index}", index / PER_DIRECTORY);
             async move { client.create_empty(path, WriteOptions::default()).await.map(drop) }
         };
         let made = futures::stream::iter(0..count).map(make).buffer_unordered(CONCURRENT_CREATES);

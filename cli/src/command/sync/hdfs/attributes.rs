@@ -40,8 +40,8 @@ pub(super) async fn set_ownership(
 
 /// Returns the mode and the ACL entries for a copy of `source`. `now` is the copy's current status.
 fn access(source: &Entry, now: &FileStatus) -> (u32, Option<Vec<AclEntry>>) {
-    let (mode, acl) =
-        (source.permissions.bits(), source.origin.as_ref().and_then(|origin| origin.acl.clone()));
+    let mode = source.permissions.bits();
+    let acl = source.origin.as_ref().and_then(|origin| origin.acl.clone());
     let has_group = source.ownership.group.as_ref().is_none_or(|group| *group == now.group);
     if has_group { (mode, acl) } else { for_another_group(mode, acl) }
 }

@@ -121,8 +121,9 @@ async fn a_datanode_refuses_every_kind_of_invalid_login() {
 async fn a_block_token_works_only_unaltered_for_its_user_its_block_and_its_purpose() {
     let cluster = start(1, "").await;
     allow(&cluster);
-    let (ann, bob, address) =
-        (user(&cluster, "ann").await, user(&cluster, "bob").await, &cluster.datanodes[0].address);
+    let ann = user(&cluster, "ann").await;
+    let bob = user(&cluster, "bob").await;
+    let address = &cluster.datanodes[0].address;
     let (located, other) = (put(&ann, "/ann/file").await, put(&ann, "/ann/other").await);
     let (block, token) = (&located.block, &located.token);
     let status = async |client: &Client, operation| {

@@ -27,7 +27,9 @@ impl World {
         let (tables, reservations) = (MemoryTables::new(), Reservations::default());
         let mut world = Self { tables, reservations, sequence: 0 };
         world.apply(None, Change::Format(wire::FormatCommand { cluster_id: vec![9; 16].into() }));
-        let (node_uuid, address, rack) = (vec![1; 16].into(), "h:1".to_owned(), "/r".to_owned());
+        let node_uuid = vec![1; 16].into();
+        let address = "h:1".to_owned();
+        let rack = "/r".to_owned();
         world.apply(
             None,
             Change::RegisterNode(wire::RegisterNodeCommand { node_uuid, address, rack }),

@@ -103,8 +103,8 @@ impl Target<'_> {
         let (mut waiting, mut inspected) = (Vec::from_iter(self.directory().map(|it| it.id)), 0);
         while let Some(id) = waiting.pop() {
             let directory = Entry::read(self.tables, id)?;
-            let (is_own, is_empty) =
-                (directory.is_owned_by(self.caller), is_empty(self.tables, id)?);
+            let is_own = directory.is_owned_by(self.caller);
+            let is_empty = is_empty(self.tables, id)?;
             if !(is_own && is_empty) {
                 self.browse(&directory, || self.path_of(&directory))?;
             }

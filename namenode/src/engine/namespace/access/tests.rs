@@ -46,7 +46,9 @@ pub(crate) fn chmod(path: &str, permissions: u32) -> Change {
 }
 
 pub(crate) fn chown(path: &str, owner: &str, group: &str) -> Change {
-    let (path, owner, group) = (path.to_owned(), owner.to_owned(), group.to_owned());
+    let path = path.to_owned();
+    let owner = owner.to_owned();
+    let group = group.to_owned();
     Change::SetAttributes(SetAttributesCommand { path, owner, group, ..Default::default() })
 }
 

@@ -43,7 +43,9 @@ pub(crate) fn count(
         }
     }
     let (end, max) = (txn.counters.census_end, command.max_items.clamp(1, ITEMS_MAX));
-    let (mut batch, mut items, mut next) = (Vec::new(), 0_u32, end);
+    let mut batch = Vec::new();
+    let mut items = 0_u32;
+    let mut next = end;
     inodes::scan_after(&txn.set, InodeId(txn.counters.census_next - 1), &mut |id, record| {
         if id.0 >= end || items >= max {
             next = id.0.min(end);

@@ -101,7 +101,9 @@ fn owners_groups_and_permissions_that_cannot_be_are_refused() {
         ("group", "ann", "a,b", 0o700),
         ("permissions", "ann", "staff", 0o2755),
     ] {
-        let (path, owner, group) = ("/d".to_owned(), owner.to_owned(), group.to_owned());
+        let path = "/d".to_owned();
+        let owner = owner.to_owned();
+        let group = group.to_owned();
         let permissions = Some(permissions);
         let command = SetAttributesCommand { path, owner, group, permissions, accessed_ms: 5 };
         let refusal = world.request(1, Change::SetAttributes(command)).unwrap_err();

@@ -59,7 +59,9 @@ pub(crate) fn reserve_id(
     if let Some(node) = node_uuids::get(&txn.set, uuid)? {
         return Ok(node);
     }
-    let (node, node_uuid, address) = (txn.next_node(), uuid.to_bytes(), address.to_owned());
+    let node = txn.next_node();
+    let node_uuid = uuid.to_bytes();
+    let address = address.to_owned();
     node_uuids::put(&mut txn.set, uuid, node);
     nodes::put(
         &mut txn.set,

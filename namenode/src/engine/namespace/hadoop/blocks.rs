@@ -86,8 +86,9 @@ pub(super) fn add(
     if let Some(block) = existing.as_ref().filter(|block| is_empty(block))
         && !block.replicas.iter().any(|node| command.excluded.contains(node))
     {
-        let (block_id, generation, targets) =
-            (block.block_id, block.generation, block.replicas.clone());
+        let block_id = block.block_id;
+        let generation = block.generation;
+        let targets = block.replicas.clone();
         return Ok(Kind::Allocate(AllocateOutcome { block_id, generation, targets }));
     }
     let allocate = AllocateBlockCommand {

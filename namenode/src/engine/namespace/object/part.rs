@@ -51,7 +51,9 @@ pub(super) fn create(
     target: &Target<'_>,
     create: &CreatePart,
 ) -> Result<Kind, NamespaceError> {
-    let (client, number, length) = (txn.client()?, create.number, create.length);
+    let client = txn.client()?;
+    let number = create.number;
+    let length = create.length;
     if !(1..=PARTS_MAX).contains(&number) || create.holder.len() > TEXT_BYTES_MAX {
         return Err(invalid(
             "part",
@@ -60,8 +62,9 @@ pub(super) fn create(
         .into());
     }
     let mut upload = upload::find(&txn.set, txn.caller(), target, &create.upload_id)?;
-    let (upload_inode, file, checksum) =
-        (upload.write.id, upload.write.file.clone(), upload.state.checksum.clone());
+    let upload_inode = upload.write.id;
+    let file = upload.write.file.clone();
+    let checksum = upload.state.checksum.clone();
     // The last part is the only shorter one, and it may arrive first.
     let is_longest =
         length > upload.state.part_bytes && place(file.block_bytes, length, 1).is_some();

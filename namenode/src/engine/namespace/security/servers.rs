@@ -30,7 +30,9 @@ pub(super) fn add_join_token(
             format!("{JOIN_TOKENS_MAX} have not expired yet; use one token for several servers");
         return Err(refuse("join token", why));
     }
-    let (hash, role, uses) = (command.hash.clone(), command.role, command.uses);
+    let hash = command.hash.clone();
+    let role = command.role;
+    let uses = command.uses;
     let expires_ms = txn.time_ms.saturating_add(command.lifetime_ms);
     record.join_tokens.push(JoinTokenRecord { hash, role, expires_ms, uses });
     Ok(())

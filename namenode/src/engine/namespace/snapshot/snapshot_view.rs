@@ -62,7 +62,9 @@ impl<'t> SnapshotView<'t> {
     /// current ones in this snapshot.
     fn kept(&self, table: Table, from: Bound<&[u8]>) -> Result<HistoryBatch, StoreError> {
         let mut found: Vec<(Bytes, HistoryRecord)> = Vec::new();
-        let (mut last, mut looked_at, mut end) = (Bytes::new(), 0, None);
+        let mut last = Bytes::new();
+        let mut looked_at = 0;
+        let mut end = None;
         history::scan_table(self.tables, table, from, &mut |(_, key, root, id), record| {
             if looked_at >= HISTORY_BATCH && last != key {
                 end = Some(last.clone());

@@ -39,7 +39,9 @@ impl<'t> VisibilityResolver<'t> {
             return Ok(found.clone());
         }
         let (tables, mut found) = (self.tables, Vec::new());
-        let (mut at, mut since, mut way) = (id, 0, CycleGuard::default());
+        let mut at = id;
+        let mut since = 0;
+        let mut way = CycleGuard::default();
         while at.0 != 0 {
             way.pass(at)?;
             let Some((directory, seen_by)) = self.read(at)? else { break };

@@ -31,7 +31,9 @@ pub(crate) fn paths_of_blocks(
     tables: &dyn Tables,
     blocks: impl IntoIterator<Item = BlockId>,
 ) -> Result<BTreeMap<BlockId, String>, NamespaceError> {
-    let (mut paths, mut unnamed, mut budget) = (BTreeMap::new(), BTreeSet::new(), SNAPSHOTS_MAX);
+    let mut paths = BTreeMap::new();
+    let mut unnamed = BTreeSet::new();
+    let mut budget = SNAPSHOTS_MAX;
     for block in blocks {
         let Some((mut inode, mut index)) = block_owners::get(tables, block)? else { continue };
         // A block of a stripe's hidden inode is named after the file that it protects.

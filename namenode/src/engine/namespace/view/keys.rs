@@ -47,8 +47,8 @@ pub(crate) fn keys(
         .iter()
         .any(|it| it.len() > 2 * PATH_BYTES_MAX)
     {
-        let (field, why) =
-            ("prefix, delimiter or start_after".to_owned(), "is too long".to_owned());
+        let field = "prefix, delimiter or start_after".to_owned();
+        let why = "is too long".to_owned();
         return Err(FsError::InvalidArgument { field, why }.into());
     }
     let base = &prefix[..prefix.rfind('/').map_or(0, |slash| slash + 1)];
@@ -113,7 +113,9 @@ struct Walk<'a> {
 
 impl Walk<'_> {
     fn page(&mut self, request: &ListKeysRequest) -> Result<KeyPage, StoreError> {
-        let (prefix, delimiter, after) = (self.prefix, &request.delimiter, &request.start_after);
+        let prefix = self.prefix;
+        let delimiter = &request.delimiter;
+        let after = &request.start_after;
         let group_of = |key: &str| {
             let at = key.strip_prefix(prefix).filter(|_| !delimiter.is_empty())?.find(delimiter)?;
             Some(key[..prefix.len() + at + delimiter.len()].to_owned())
@@ -122,8 +124,8 @@ impl Walk<'_> {
             Some(group) => self.seek(successor(&group).as_deref())?,
             None => self.seek(Some(&format!("{after}\0")))?,
         }
-        let (max, viewer) =
-            (bounded(request.max_entries, LIST_ENTRIES_MAX), Viewer::of(self.caller));
+        let max = bounded(request.max_entries, LIST_ENTRIES_MAX);
+        let viewer = Viewer::of(self.caller);
         let (mut entries, mut open) = (Vec::new(), Vec::new());
         while let Some((key, entry)) = self.next()? {
             if entries.len() == max || (self.reads > READS_MAX && !entries.is_empty()) {

@@ -140,7 +140,9 @@ impl History {
 
     /// Returns the open block in which a flush would end, and the number of bytes before it.
     fn open(&self, inode: u64) -> (Option<(u32, BlockRecord)>, u64) {
-        let (mut open, mut before, mut next) = (None, 0, 0);
+        let mut open = None;
+        let mut before = 0;
+        let mut next = 0;
         blocks::scan(&self.world.tables, InodeId(inode), 0, &mut |index, block| {
             if index == next && open.is_none() {
                 next += 1;

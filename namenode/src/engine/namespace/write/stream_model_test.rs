@@ -134,7 +134,9 @@ fn commit(bytes: &[u8], index: usize, record: &BlockRecord, length: usize) -> Bl
 impl Pair {
     fn new() -> Self {
         let (world, state) = (World::new(), State::Closed);
-        let (bytes, shown, behind) = (Vec::new(), None, None);
+        let bytes = Vec::new();
+        let shown = None;
+        let behind = None;
         Self {
             world,
             inode: 0,

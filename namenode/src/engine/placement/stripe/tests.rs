@@ -70,8 +70,8 @@ fn an_obstacle_names_what_is_lacking() {
     let why = |locations: &[(u8, u8)], old: &[u32], ignore_topology| {
         obstacle(&cluster(locations, old), Scheme::Rs22, ignore_topology).unwrap_or_default()
     };
-    let (one_rack, two_racks) =
-        ([(0, 0), (0, 1), (0, 2), (0, 3)], [(0, 0), (0, 1), (1, 0), (1, 1)]);
+    let one_rack = [(0, 0), (0, 1), (0, 2), (0, 3)];
+    let two_racks = [(0, 0), (0, 1), (1, 0), (1, 1)];
     assert_eq!((why(&one_rack, &[], false), why(&two_racks, &[], false)), Default::default());
     assert!(why(&one_rack[..3], &[], true).contains("needs 4 live datanodes"));
     assert!(why(&one_rack, &[2], true).contains("h0-2:2"));

@@ -145,7 +145,9 @@ mod tests {
 
     fn copy(block: u64, source: u32, target: u32) -> CopyTask {
         let (source, target) = (NodeId(source), NodeId(target));
-        let (block, reason, started) = (BlockId(block), CopyReason::Repair, Duration::ZERO);
+        let block = BlockId(block);
+        let reason = CopyReason::Repair;
+        let started = Duration::ZERO;
         let (bytes, until) = (5, UNTIL);
         let (resumes, is_stored) = (false, false);
         CopyTask { block, source, target, bytes, reason, started, until, resumes, is_stored }

@@ -58,8 +58,8 @@ impl Context {
         caller: Caller,
         request: wire::ManageRequest,
     ) -> Result<wire::ManageResponse, FsError> {
-        let ((asked, _), security) =
-            (request_of(caller, request.request)?, &self.gate.role.security);
+        let (asked, _) = request_of(caller, request.request)?;
+        let security = &self.gate.role.security;
         // Skip the change if this request was already applied. A retry must not wait for server reports again, or fail
         // because the first attempt already revoked a server.
         let record = if self.driver.read(|tables| Ok(was_applied(tables, &asked.request)?)).await? {

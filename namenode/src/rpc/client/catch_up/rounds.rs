@@ -98,8 +98,9 @@ impl Context {
         let order =
             Order { order_id: number, deadline_ms: ROUND_MAX.as_millis() as u32, kind: Some(kind) };
         let mut awaited: BTreeSet<NodeId> = block.nodes.iter().copied().collect();
-        let (mut unasked, mut responses, started) =
-            (awaited.clone(), BTreeMap::new(), Instant::now());
+        let mut unasked = awaited.clone();
+        let mut responses = BTreeMap::new();
+        let started = Instant::now();
         loop {
             unasked.retain(|node| {
                 !self.cluster_state.links.send(*node, vec![order.clone()]).is_empty()

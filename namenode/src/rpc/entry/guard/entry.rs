@@ -143,8 +143,8 @@ impl Entry {
     /// Counts a refused unauthenticated call. Returns whether the rate limit allows auditing it.
     fn count_unauthenticated(&self) -> bool {
         self.gate.role.security.refusals.inc();
-        let (second, mut audited) =
-            (self.gate.role.security.seams.clock.now().as_secs(), self.audited.lock());
+        let second = self.gate.role.security.seams.clock.now().as_secs();
+        let mut audited = self.audited.lock();
         *audited = (second, if audited.0 == second { audited.1.saturating_add(1) } else { 1 });
         audited.1 <= AUDITED_PER_SECOND
     }

@@ -144,7 +144,9 @@ async fn a_server_that_fell_silent_is_noticed_by_its_missing_pongs() {
 #[tokio::test(start_paused = true)]
 async fn an_idle_connection_is_evicted_and_its_channel_reconnects() {
     let server = TestServer::start(Arc::new(MemoryNet::default()), "server:1", 1).await;
-    let (first, second, trace) = (server.channel(), server.channel(), TraceId::default());
+    let first = server.channel();
+    let second = server.channel();
+    let trace = TraceId::default();
     for channel in [&first, &second, &first, &second] {
         let answer = tokio::time::timeout(TIMEOUT, echo(channel, &trace)).await;
         assert_eq!(answer.expect("an idle connection is in the way").unwrap().status(), 200);

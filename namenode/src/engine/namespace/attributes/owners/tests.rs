@@ -16,7 +16,9 @@ fn census(max_items: u32) -> Change {
 }
 
 fn xattr(path: &str, bytes: usize) -> Change {
-    let (path, name, value) = (path.to_owned(), "user.a".to_owned(), vec![1; bytes].into());
+    let path = path.to_owned();
+    let name = "user.a".to_owned();
+    let value = vec![1; bytes].into();
     Change::SetXattr(SetXattrCommand { path, name, value, ..Default::default() })
 }
 

@@ -75,7 +75,9 @@ impl Inode {
 }
 
 fn refused(path: &str, name: &str, why: &str) -> FsError {
-    let (path, name, why) = (path.to_owned(), name.to_owned(), why.to_owned());
+    let path = path.to_owned();
+    let name = name.to_owned();
+    let why = why.to_owned();
     FsError::XattrRefused { path, name, why }
 }
 

@@ -68,11 +68,15 @@ impl Model {
             let wanted = after.space_needed.filter(|(at, _)| after.is_at_or_below(*at, directory));
             let space = now.1 + wanted.map_or(0, |(_, space)| space);
             if names_quota != 0 && names > names_quota && names > before.0 {
-                let (quota, used, asked) = (names_quota, before.0, names - before.0);
+                let quota = names_quota;
+                let used = before.0;
+                let asked = names - before.0;
                 return Err(FsError::NamesQuotaExceeded { path, quota, used, asked });
             }
             if space_quota != 0 && space > space_quota && space > before.1 {
-                let (quota, used, asked) = (space_quota, before.1, space - before.1);
+                let quota = space_quota;
+                let used = before.1;
+                let asked = space - before.1;
                 return Err(FsError::SpaceQuotaExceeded { path, quota, used, asked });
             }
         }

@@ -62,7 +62,9 @@ fn xattr() -> impl Strategy<Value = Change> {
     let names = select(XATTRS.to_vec());
     let modes = select(vec![XattrMode::Unspecified, XattrMode::Create, XattrMode::Replace]);
     (any_path(), names, any::<u8>(), modes).prop_map(|(path, name, value, mode)| {
-        let (name, value, mode) = (name.to_owned(), vec![value].into(), mode.into());
+        let name = name.to_owned();
+        let value = vec![value].into();
+        let mode = mode.into();
         Change::SetXattr(SetXattrCommand { path, name, value, mode })
     })
 }

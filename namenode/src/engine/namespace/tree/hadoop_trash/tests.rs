@@ -17,8 +17,8 @@ fn hadoop(change: HadoopChange) -> Change {
 
 /// Creates the directory `/d/NAME`, and deletes it as Hadoop's client does, under the name `stored`.
 fn remove(world: &mut World, caller: &Caller, name: &str, stored: &str) {
-    let (from, parent) =
-        (format!("/d/{name}"), format!("{}/Current/d", hadoop_trash_of(&caller.user)));
+    let from = format!("/d/{name}");
+    let parent = format!("{}/Current/d", hadoop_trash_of(&caller.user));
     ask(world, caller, mkdir(&from, false)).unwrap();
     let to = format!("{parent}/{stored}");
     let mkdirs =

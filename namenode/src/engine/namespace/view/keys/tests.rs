@@ -67,8 +67,9 @@ fn text(rng: &mut SeededRng, length_max: u64) -> String {
 #[test]
 fn every_listing_equals_that_of_a_sorted_set() {
     for seed in 0..12 {
-        let (mut world, mut rng, mut stored) =
-            (bucket(), SeededRng::new(seed), BTreeSet::<String>::new());
+        let mut world = bucket();
+        let mut rng = SeededRng::new(seed);
+        let mut stored = BTreeSet::<String>::new();
         for _ in 0..60 {
             let key = format!("a{}", text(&mut rng, 5));
             let is_above = |one: &str, other: &str| other.starts_with(&format!("{one}/"));
@@ -89,8 +90,9 @@ fn every_listing_equals_that_of_a_sorted_set() {
             let start = |rng: &mut SeededRng, max| {
                 ["", "a"][rng.next_u64() as usize % 2].to_owned() + &text(rng, max)
             };
-            let (prefix, delimiter, after) =
-                (start(&mut rng, 2), text(&mut rng, 2), start(&mut rng, 4));
+            let prefix = start(&mut rng, 2);
+            let delimiter = text(&mut rng, 2);
+            let after = start(&mut rng, 4);
             let max = 1 + rng.next_u64() as u32 % 5;
             assert_eq!(
                 list(&world, &caller("ann", &[]), &prefix, &delimiter, &after, max),
