@@ -39,6 +39,15 @@ fn the_last_copy_waits_for_a_busy_datanode_in_another_rack() {
 }
 
 #[test]
+fn a_block_with_one_replica_does_not_wait_for_a_busy_rack() {
+    let mut world = World::new(&["/a", "/a", "/a", "/a", "/b"]);
+    for number in 0..4 {
+        world.file(&format!("/{number}"), 2, &[1 + number % 2]);
+    }
+    assert_eq!(copies(&world.poll()).len(), 4);
+}
+
+#[test]
 fn one_host_needs_no_repair_until_a_second_joins() {
     let mut world = world(&["a", "a", "a"]);
     let block = world.file("/f", 2, &[1, 2]);

@@ -20,14 +20,16 @@ pub fn needs_spreading(holders: &[NodeId], cluster: &Cluster) -> bool {
         })
 }
 
-/// Returns whether a copy to `target` would give a block its `wanted` replicas, and leave it mis-replicated.
+/// Returns whether a copy to `target` would give a block its `wanted` replicas, and leave it mis-replicated. A
+/// block with a single replica is exempt, because any second one is better than waiting.
 pub fn ends_crowded(holders: &[NodeId], target: NodeId, wanted: u32, cluster: &Cluster) -> bool {
     let stays = |id: &NodeId| {
         let mode = cluster.mode(*id);
         mode.is_maintenance() || (mode.is_in_service() && !cluster.standing(*id).is_lost())
     };
     let after: Vec<NodeId> = holders.iter().copied().filter(stays).chain([target]).collect();
-    wanted > 1 && after.len() >= wanted as usize && needs_spreading(&after, cluster)
+    let present = holders.iter().filter(|id| !cluster.standing(**id).is_lost()).count();
+    present > 1 && after.len() >= wanted as usize && needs_spreading(&after, cluster)
 }
 
 /// Describes how the replicas are spread, and whether that satisfies the placement policy.
