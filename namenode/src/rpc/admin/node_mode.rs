@@ -201,7 +201,8 @@ impl Context {
     ) -> Result<(), FsError> {
         let id = node.identity.id;
         // In this order, a block that is committed meanwhile is counted at least once.
-        let OpenBlocks { count: open, may_have_more, .. } = self.open_blocks_on(id).await?;
+        let OpenBlocks { count: open, may_have_more, .. } =
+            self.open_blocks_on(id, node.mode.is_maintenance()).await?;
         let replicas = self.driver.read(|tables| Ok(view::replica_sum(tables, id)?.count)).await?;
         report.open_blocks_left = open;
         match node.mode {

@@ -66,9 +66,14 @@ impl Context {
         Ok(())
     }
 
-    pub(super) async fn open_blocks_on(&self, node: NodeId) -> Result<OpenBlocks, FsError> {
+    /// Finds the open blocks for which `node` waits before it leaves, which depends on whether it `returns`.
+    pub(super) async fn open_blocks_on(
+        &self,
+        node: NodeId,
+        returns: bool,
+    ) -> Result<OpenBlocks, FsError> {
         // In this order, a file that gets a lease meanwhile is found at least once.
-        let mut found = self.abandoned_blocks_on(node).await?;
+        let mut found = self.abandoned_blocks_on(node, returns).await?;
         self.visit_open_files(|tables, inode| {
             found.add(view::open_blocks_on(tables, inode, node)?);
             Ok(())
@@ -78,17 +83,20 @@ impl Context {
     }
 
     /// Finds the open blocks of deleted files in snapshots, which have no lease until all namenodes are upgraded.
-    async fn abandoned_blocks_on(&self, node: NodeId) -> Result<OpenBlocks, FsError> {
+    async fn abandoned_blocks_on(
+        &self,
+        node: NodeId,
+        returns: bool,
+    ) -> Result<OpenBlocks, FsError> {
         let mut found = OpenBlocks::default();
         let mut next = may_have_abandoned_blocks(&self.driver).then_some(InodeId(0));
         // A datanode in maintenance returns, so another live one can stand in for it. An upgrade depends on that.
-        let (returns, stand_ins) = {
+        let stand_ins: Vec<NodeId> = {
             let cluster = self.cluster_state.cluster();
-            let returns = cluster.mode(node).is_maintenance();
             let live = cluster
                 .nodes()
                 .filter(|it| returns && it.standing().is_live() && it.mode.is_in_service());
-            (returns, live.map(|it| it.identity.id).collect::<Vec<_>>())
+            live.map(|it| it.identity.id).collect()
         };
         let page = FILES_PER_LOCK.get();
         for _ in 0..KEPT_INODES_MAX.div_ceil(page) {
@@ -112,7 +120,8 @@ impl Context {
         for report in datanodes {
             let node = report.node.as_ref().map_or(0, |node| node.node_id);
             if report.open_blocks_left > 0 && held.len() < BLOCKING_MAX {
-                let open = self.open_blocks_on(NodeId(node)).await?;
+                let returns = self.cluster_state.cluster().mode(NodeId(node)).is_maintenance();
+                let open = self.open_blocks_on(NodeId(node), returns).await?;
                 held.extend(open.examples.into_iter().map(|block| (node, "", block)));
             }
             for disk in &report.disks {

@@ -26,7 +26,7 @@ impl Context {
         let _claim = self.claims.lock(node.identity.uuid, &node.identity.address)?;
         let refuse = |why| FsError::NotAllowed { path: address.to_string(), why };
         check_offline(&self.cluster_state.cluster(), id).map_err(refuse)?;
-        let open = self.open_blocks_on(id).await?.count;
+        let open = self.open_blocks_on(id, false).await?.count;
         let read = self.driver.read(|tables| Ok(view::replica_sum(tables, id)?.count));
         let replicas = open + read.await?;
         if replicas > 0 && !request.force && !is_forgotten {
