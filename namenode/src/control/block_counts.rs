@@ -1,11 +1,22 @@
 //! The numbers of unhealthy blocks that the cluster report, the metrics and `/health` show.
 
+use std::collections::BTreeMap;
+
 use super::shared_state::ClusterState;
 use crate::driver::Driver;
 use crate::engine::cluster::{Cluster, Node};
 use crate::engine::namespace::view::{self, Block};
 use crate::engine::repair::tally::Counts;
 use crate::engine::tables::{StoreError, Tables};
+
+/// What stuck lease recoveries add to the repair planner's counts.
+#[derive(Default)]
+pub(crate) struct StuckBlocks {
+    under_replicated: u64,
+    pub(crate) missing: u64,
+    /// How many of the `missing` blocks the planner has counted as at risk, by their number of replicas.
+    pub(crate) counted_with: BTreeMap<usize, u64>,
+}
 
 impl ClusterState {
     /// Returns the numbers of unhealthy blocks, including those of open files and of files in lease recovery.
@@ -37,7 +48,7 @@ impl ClusterState {
         }
         let committed = at_most.max(reported.under_replicated).min(totals.blocks);
         let open = driver.reservations().under_replicated(&cluster).count() as u64;
-        let stuck = self.stuck_counts(&cluster, tables)?;
+        let stuck = self.stuck_blocks(&cluster, tables)?;
         Ok(Counts {
             under_replicated: committed + open + stuck.under_replicated,
             missing: reported.missing + stuck.missing,
@@ -48,21 +59,25 @@ impl ClusterState {
 
     /// Counts the blocks whose lease recovery lacks a datanode with their flushed bytes. The repair planner knows only
     /// the committed replicas of those that were appended to, and has counted them accordingly.
-    pub(crate) fn stuck_counts(
+    pub(crate) fn stuck_blocks(
         &self,
         cluster: &Cluster,
         tables: &dyn Tables,
-    ) -> Result<Counts, StoreError> {
-        let mut counts = Counts::default();
+    ) -> Result<StuckBlocks, StoreError> {
+        let mut stuck = StuckBlocks::default();
         for file in self.stuck_files.lock().values().filter(|file| file.is_missing()) {
-            let committed = view::block(tables, file.block)?;
             let left = |block: &Block| {
                 block.good.iter().filter(|node| !cluster.standing(**node).is_lost()).count()
             };
-            counts.under_replicated +=
-                u64::from(committed.as_ref().is_none_or(|it| left(it) >= it.wanted as usize));
-            counts.missing += u64::from(committed.as_ref().is_none_or(|it| left(it) > 0));
+            match view::block(tables, file.block)?.map(|it| (left(&it), it.wanted as usize)) {
+                Some((0, _)) => continue,
+                Some((left, wanted)) if left < wanted => {
+                    *stuck.counted_with.entry(left).or_default() += 1;
+                }
+                Some(_) | None => stuck.under_replicated += 1,
+            }
+            stuck.missing += 1;
         }
-        Ok(counts)
+        Ok(stuck)
     }
 }

@@ -33,11 +33,13 @@ impl Context {
         let leaving = self.reports_of(|node| !node.mode.is_in_service()).await?;
         let state = &self.cluster_state;
         let stuck =
-            self.driver.read(|tables| Ok(state.stuck_counts(&state.cluster(), tables)?)).await?;
+            self.driver.read(|tables| Ok(state.stuck_blocks(&state.cluster(), tables)?)).await?;
         let mut at_risk: BTreeMap<usize, u64> = view.at_risk.iter().copied().collect();
-        if stuck.missing > 0 {
-            *at_risk.entry(0).or_default() += stuck.missing;
+        *at_risk.entry(0).or_default() += stuck.missing;
+        for (live, blocks) in stuck.counted_with {
+            at_risk.entry(live).and_modify(|count| *count = count.saturating_sub(blocks));
         }
+        at_risk.retain(|_, blocks| *blocks > 0);
         let at_risk = at_risk.iter().map(|(live, blocks)| {
             let live = u32::try_from(*live).unwrap_or(u32::MAX);
             wire::AtRisk { live, blocks: *blocks }
