@@ -184,18 +184,13 @@ impl Volume {
         let Some(file) = self.truncate_pack(name, live)? else { return Ok(0) };
         let end = self.packs().table.lock().packs.get(&name.number).map(|pack| pack.usage.end);
         let mut freed = end.unwrap_or(0).saturating_sub(live.pages_end());
-        let mut has_holes = false;
         for pages in unused_pages(live.entries.iter().map(|entry| entry.offset..entry.end())) {
             let bytes = pages.end - pages.start;
             // Without holes, compaction frees the space.
             if let Err(cause) = file.punch_hole(pages.start.into(), bytes.into()) {
                 debug!(pack = %name, %cause, "cannot punch a hole in a pack");
-                if has_holes {
-                    break;
-                }
-                return Ok(freed); // The deleted records are whole, so a scan can read them.
+                break;
             }
-            has_holes = true;
             freed += bytes;
         }
         if is_scanned && let Err(cause) = erase_remains(&*file, &live.entries) {
@@ -205,18 +200,23 @@ impl Volume {
     }
 }
 
-/// Zeroes the bytes between the live records in the pages that those use. A scan would take the part of a deleted
-/// record that a hole has left for damage, and would need space to save it.
+/// Zeroes all bytes outside the live records. A scan would take the part of a deleted record that a hole or a
+/// truncation has left for damage, and would need space to save it. Holes are not written to, so this needs no space.
 fn erase_remains(file: &dyn DiskFile, entries: &[Entry]) -> io::Result<()> {
     let length = u32::try_from(file.len()?).unwrap_or(u32::MAX);
-    let zeros = [0; PAGE_BYTES as usize];
+    let mut page = [0; PAGE_BYTES as usize];
     let starts = [0].into_iter().chain(entries.iter().map(Entry::end));
     let ends = entries.iter().map(|entry| entry.offset).chain([length]);
-    for (start, end) in starts.zip(ends).filter(|(start, end)| start < end && *end <= length) {
-        let head = start..end.min(start.next_multiple_of(PAGE_BYTES));
-        let tail = head.end.max(end - end % PAGE_BYTES)..end;
-        for part in [head, tail].into_iter().filter(|part| !part.is_empty()) {
-            file.write_all_at(&zeros[..part.len()], part.start.into())?;
+    for (mut start, end) in starts.zip(ends).filter(|(_, end)| *end <= length) {
+        while start < end {
+            let stop = end.min((start + 1).next_multiple_of(PAGE_BYTES));
+            let part = &mut page[..(stop - start) as usize];
+            file.read_exact_at(part, start.into())?;
+            if part.iter().any(|byte| *byte != 0) {
+                part.fill(0);
+                file.write_all_at(part, start.into())?;
+            }
+            start = stop;
         }
     }
     file.sync_data()
