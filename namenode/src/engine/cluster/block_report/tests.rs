@@ -115,6 +115,19 @@ fn a_hash_that_differs_and_stands_still_is_asked_about() {
 }
 
 #[test]
+fn a_slow_block_report_delays_the_next_one() {
+    let mut inventory = BlockReports::default();
+    inventory.registered(NODE);
+    assert_eq!(beat(&mut inventory, ZERO, &[1], &[2]), Some(Step::ReportBuckets));
+    let took = Duration::from_secs(3);
+    inventory.buckets(took, NODE, &buckets(&[1]), &state(&[1])).unwrap();
+    assert_eq!(beat(&mut inventory, took, &[1, 2], &[1]), None);
+    let just_before = (10 * took).saturating_sub(Duration::from_nanos(1));
+    assert_eq!(beat(&mut inventory, just_before, &[1, 2], &[1]), None);
+    assert_eq!(beat(&mut inventory, 10 * took, &[1, 2], &[1]), Some(Step::ReportBuckets));
+}
+
+#[test]
 fn a_hash_that_moves_with_every_few_messages_does_not_stand_still() {
     let mut inventory = BlockReports::default();
     inventory.registered(NODE);
