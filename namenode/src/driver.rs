@@ -54,10 +54,8 @@ pub use self::scrub::{ScrubMetrics, ScrubOptions};
 pub(crate) use self::term::{Term, TermParts};
 use crate::directory::StartError;
 use crate::engine::cluster::capacity::Reservations;
-use crate::engine::features;
-use crate::engine::membership::{
-    ACL_FEATURE_LEVEL, ERASURE_FEATURE_LEVEL, OBJECT_FEATURE_LEVEL, SNAPSHOT_RECOVERY_FEATURE_LEVEL,
-};
+use crate::engine::features::{self, FEATURE_LEVEL, Level};
+
 use crate::engine::namespace::NamespaceError;
 use crate::engine::records::meta;
 use crate::engine::tables::Tables;
@@ -163,24 +161,14 @@ impl Driver {
         caller: Option<Caller>,
         mut change: Change,
     ) -> Result<Outcome, FsError> {
-        if let Some(feature) = features::of_acl_level(&change) {
-            self.require_level(ACL_FEATURE_LEVEL, feature)?;
-        }
-        if features::is_of_objects(&change) {
-            self.require_level(OBJECT_FEATURE_LEVEL, "S3")?;
-        }
-        if matches!(change, Change::Erasure(_)) {
-            self.require_level(ERASURE_FEATURE_LEVEL, "erasure coding")?;
-        }
-        if matches!(change, Change::AdoptOpenBlocks(_)) {
-            self.require_level(SNAPSHOT_RECOVERY_FEATURE_LEVEL, "lease recovery in snapshots")?;
-        }
         if let Change::CatchUp(command) = &mut change
             && !command.unheard.is_empty()
-            && !self.supports(SNAPSHOT_RECOVERY_FEATURE_LEVEL)?
+            && !self.supports(Level::SnapshotRecovery)?
         {
             command.unheard.clear(); // An older member would ignore them.
         }
+        let (level, feature) = features::required_level(&change);
+        self.require_level(level, feature)?;
         let time_ms = self.shared.seams.clock.wall_ms();
         let command = Command { time_ms, request, caller, change: Some(change) };
         let payload = command.encode_to_vec();
@@ -300,18 +288,26 @@ impl Driver {
     }
 
     /// Whether every namenode that applies this driver's changes supports the feature `level`.
-    pub(crate) fn supports(&self, level: u32) -> Result<bool, FsError> {
-        if self.shared.quorum.is_none() {
-            return Ok(true);
+    pub(crate) fn supports(&self, level: Level) -> Result<bool, FsError> {
+        let Some(quorum) = &self.shared.quorum else { return Ok(true) };
+        // A group's level never falls, so the store is read only until it is high enough.
+        if quorum.feature_level.load(Ordering::Relaxed) < level as u32 {
+            let membership = self.peek(|tables| Ok(meta::membership(tables)?)).0?;
+            let found = membership.map_or(FEATURE_LEVEL, |it| it.feature_level);
+            quorum.feature_level.fetch_max(found, Ordering::Relaxed);
         }
-        let membership = self.peek(|tables| Ok(meta::membership(tables)?)).0?;
-        Ok(membership.is_none_or(|it| it.feature_level >= level))
+        Ok(quorum.feature_level.load(Ordering::Relaxed) >= level as u32)
     }
 
     /// Fails unless every namenode supports `level`. `what` names the features that need it.
-    pub(crate) fn require_level(&self, level: u32, what: &str) -> Result<(), FsError> {
+    pub(crate) fn require_level(&self, level: Level, what: &str) -> Result<(), FsError> {
         if self.supports(level)? {
             return Ok(());
+        }
+        if level == Level::Hadoop {
+            // This error makes a Hadoop client retry.
+            let why = "Hadoop clients can write only after all namenodes are upgraded".to_owned();
+            return Err(FsError::Unavailable { why });
         }
         let why = "available only after all namenodes are upgraded".to_owned();
         Err(FsError::NotAllowed { path: what.to_owned(), why })

@@ -4,7 +4,7 @@ use doldam_proto::wire::CensusCommand;
 use doldam_proto::wire::command::Change;
 
 use crate::driver::Driver;
-use crate::engine::membership::CENSUS_FEATURE_LEVEL;
+use crate::engine::features::Level;
 use crate::engine::namespace::attributes::census::{has_begun, is_done};
 use crate::engine::records::{meta, security};
 
@@ -22,5 +22,5 @@ pub(crate) fn is_due(driver: &Driver) -> bool {
         Ok(!is_done(&counters) && (has_begun(&counters) || security::get(tables)?.is_some()))
     });
     // The errors can be ignored, because a store failure already stops the process.
-    is_wanted.unwrap_or(false) && driver.supports(CENSUS_FEATURE_LEVEL).unwrap_or(false)
+    is_wanted.unwrap_or(false) && driver.supports(Level::Census).unwrap_or(false)
 }

@@ -9,8 +9,8 @@ use tracing::{error, info, warn};
 
 use super::Control;
 use crate::driver::Driver;
+use crate::engine::features::Level;
 use crate::engine::lease_recovery::{Loss, RecoveryReport};
-use crate::engine::membership::SNAPSHOT_RECOVERY_FEATURE_LEVEL;
 use crate::engine::namespace::snapshot::deleted_open_files::is_complete;
 use crate::engine::namespace::view;
 use crate::engine::records::meta;
@@ -30,8 +30,7 @@ pub(crate) fn may_have_abandoned_blocks(driver: &Driver) -> bool {
 }
 
 fn is_adoption_due(driver: &Driver) -> bool {
-    may_have_abandoned_blocks(driver)
-        && driver.supports(SNAPSHOT_RECOVERY_FEATURE_LEVEL).unwrap_or(false)
+    may_have_abandoned_blocks(driver) && driver.supports(Level::SnapshotRecovery).unwrap_or(false)
 }
 
 /// Keeps at most one adoption command in flight.

@@ -5,7 +5,7 @@
 //! can then have committed anything before the call arrived. Clocks play no part.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
 use doldam_proto::FsError;
 use doldam_proto::id::JournalIndex;
@@ -24,6 +24,8 @@ pub(super) struct Quorum {
     pub(super) wanted: AtomicU64,
     /// The last heartbeat round that a quorum acknowledged. Here the `DurableIndex` counts rounds, not commands.
     pub(super) rounds: DurableIndex,
+    /// The highest feature level that the group is known to have reached.
+    pub(super) feature_level: AtomicU32,
     pub(super) wakeup: Arc<Wakeup>,
     pub(super) store_damaged: Arc<AtomicBool>,
 }

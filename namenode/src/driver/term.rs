@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use doldam_proto::id::{ClusterId, Epoch, JournalIndex};
@@ -61,6 +61,7 @@ impl Term {
         let quorum = Quorum {
             proposed: AtomicU64::new(applied.0),
             started: AtomicU64::new(0),
+            feature_level: AtomicU32::new(0),
             wanted: AtomicU64::new(0),
             rounds: DurableIndex::new(JournalIndex(0)),
             wakeup: Arc::clone(&parts.wakeup),

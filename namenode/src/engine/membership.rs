@@ -8,30 +8,7 @@ use doldam_proto::group::{MEMBERS_MAX, RETIRED_GROUPS_MAX};
 use doldam_proto::id::GroupId;
 use doldam_proto::wire::{JoinRequest, MemberRecord, Membership};
 
-/// The highest feature level of this release.
-///
-/// All members of a namenode group must apply every log entry identically. So a release that adds a command, or changes
-/// a command's effect, raises this number. It uses the new behavior only once the stored [`Membership::feature_level`]
-/// has reached that number.
-pub(crate) const FEATURE_LEVEL: u32 = SNAPSHOT_RECOVERY_FEATURE_LEVEL;
-/// The feature level from which namenodes apply the changes of Hadoop clients.
-pub(crate) const HADOOP_FEATURE_LEVEL: u32 = 2;
-/// The feature level from which namenodes store security records, and apply the rules for authenticated callers.
-pub(crate) const SECURITY_FEATURE_LEVEL: u32 = 3;
-/// The feature level from which namenodes maintain the usage of each user, and count restricted directories.
-pub(crate) const CENSUS_FEATURE_LEVEL: u32 = 4;
-/// The feature level from which namenodes store ACLs, and apply the other changes in [`features`](super::features).
-pub(crate) const ACL_FEATURE_LEVEL: u32 = 5;
-/// The feature level from which namenodes store the credential key, and the revocations of Hadoop clients' logins.
-pub(crate) const TOKEN_FEATURE_LEVEL: u32 = 6;
-/// The feature level from which datanodes may [defer flushes](super::deferred_flush).
-pub(crate) const DEFERRAL_FEATURE_LEVEL: u32 = 7;
-/// The feature level from which namenodes store S3 objects and multipart uploads.
-pub(crate) const OBJECT_FEATURE_LEVEL: u32 = 8;
-/// The feature level from which namenodes store erasure coding policies and stripes.
-pub(crate) const ERASURE_FEATURE_LEVEL: u32 = 9;
-/// The feature level from which lease recovery covers the open files in snapshots, and records unheard datanodes.
-pub(crate) const SNAPSHOT_RECOVERY_FEATURE_LEVEL: u32 = 10;
+use super::features::FEATURE_LEVEL;
 
 /// Returns the initial membership of a new namenode group. `former` is the group that last wrote the founding
 /// namenode's state, if any.

@@ -17,7 +17,7 @@ use tracing::warn;
 
 use super::identity::MemberIdentity;
 use super::link;
-use crate::engine::membership::FEATURE_LEVEL;
+use crate::engine::features::FEATURE_LEVEL;
 use crate::error::GroupError;
 use crate::setup::Setup;
 

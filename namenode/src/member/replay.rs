@@ -9,7 +9,7 @@ use prost::Message;
 
 use super::log::{StoredLog, damaged};
 use crate::directory::StartError;
-use crate::engine::membership::FEATURE_LEVEL;
+use crate::engine::features::FEATURE_LEVEL;
 use crate::engine::namespace::apply_again;
 use crate::engine::records::meta;
 use crate::engine::tables::{Changes, WriteSet};

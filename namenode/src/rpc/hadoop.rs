@@ -26,7 +26,7 @@ mod write;
 mod xattr;
 
 use std::net::IpAddr;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 
 use bytes::Bytes;
 use doldam_hadoop::exception::class;
@@ -48,7 +48,7 @@ use self::slow_calls::SlowCalls;
 use super::Context;
 use super::entry::guard::token_cannot;
 use crate::callers::{Derivation, own_client_id};
-use crate::engine::membership::{ACL_FEATURE_LEVEL, HADOOP_FEATURE_LEVEL};
+use crate::engine::features::Level;
 use crate::engine::namespace::access::{self, Operation, Protocol};
 use crate::engine::namespace::{NamespaceError, view};
 use crate::engine::tables::Tables;
@@ -95,8 +95,6 @@ pub(super) struct HadoopState {
     pub(super) hosts: RwLock<DatanodeHosts>,
     /// Notified when a datanode has flushed or committed a block.
     reported: Notify,
-    /// Set once every namenode in the group is known to support [`HadoopCommand`].
-    is_enabled: AtomicBool,
     /// Held while `saveNamespace` writes a backup.
     saving: tokio::sync::Mutex<()>,
     slow_calls: SlowCalls,
@@ -226,29 +224,16 @@ impl Context {
         holder: Option<ClientId>,
         change: HadoopChange,
     ) -> Result<Outcome, FsError> {
-        self.check_feature_level()?;
         let lease_holder = holder.map(ClientId::to_bytes).unwrap_or_default();
         let command = HadoopCommand { lease_holder, change: Some(change) };
         self.driver.submit(request, caller, Change::Hadoop(Box::new(command))).await
-    }
-
-    fn check_feature_level(&self) -> Result<(), FsError> {
-        if self.hadoop.is_enabled.load(Ordering::Relaxed) {
-            return Ok(());
-        }
-        if !self.driver.supports(HADOOP_FEATURE_LEVEL)? {
-            let why = "Hadoop clients can write only after all namenodes are upgraded".to_owned();
-            return Err(FsError::Unavailable { why });
-        }
-        self.hadoop.is_enabled.store(true, Ordering::Relaxed);
-        Ok(())
     }
 }
 
 impl Invocation<'_> {
     /// Whether every namenode stores ACLs, and has the other features of that level.
     fn has_acl_level(&self) -> Result<bool, FsError> {
-        self.context.driver.supports(ACL_FEATURE_LEVEL)
+        self.context.driver.supports(Level::Acl)
     }
 
     /// Fails unless the caller is a superuser. `what` describes the operation.

@@ -24,7 +24,8 @@ use super::check_text;
 use super::entry::gate::Gate;
 use crate::backup::BackupStream;
 use crate::config::address::{configured, is_connectable, is_loopback};
-use crate::engine::membership::{FEATURE_LEVEL, refusal};
+use crate::engine::features::FEATURE_LEVEL;
+use crate::engine::membership::refusal;
 use crate::engine::succession::Witness;
 use crate::member::{Member, MembershipChange};
 

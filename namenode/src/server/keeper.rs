@@ -23,7 +23,7 @@ use crate::config::SecureMode;
 use crate::control::census;
 use crate::directory::identity;
 use crate::driver::Driver;
-use crate::engine::membership::{SECURITY_FEATURE_LEVEL, TOKEN_FEATURE_LEVEL};
+use crate::engine::features::Level;
 use crate::engine::records::security;
 use crate::rpc::Gate;
 use crate::security::{Security, SecurityError, authority, ownership};
@@ -272,7 +272,7 @@ impl Keeper {
         let next = if authority.now_ms.abs_diff(created_ms) >= BLOCK_KEY_LIFETIME.as_millis() as u64
         {
             authority.rotate_block_key(&secrets)?
-        } else if secrets.credential_key.is_none() && driver.supports(TOKEN_FEATURE_LEVEL)? {
+        } else if secrets.credential_key.is_none() && driver.supports(Level::Token)? {
             authority.rotate_credential_key(&secrets)?
         } else {
             return Ok(());
@@ -282,7 +282,7 @@ impl Keeper {
     }
 
     async fn enable(&self, driver: &Driver) -> Result<SecurityRecord, SecurityError> {
-        if !driver.supports(SECURITY_FEATURE_LEVEL)? {
+        if !driver.supports(Level::Security)? {
             return Err(SecurityError::Options(
                 "the cluster can be secured only after all namenodes are upgraded",
             ));

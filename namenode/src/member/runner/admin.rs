@@ -10,7 +10,8 @@ use doldam_runtime::limit::Limit;
 use tracing::{info, warn};
 
 use super::Runner;
-use crate::engine::membership::{self, FEATURE_LEVEL, has_quorum, no_quorum, refusal};
+use crate::engine::features::FEATURE_LEVEL;
+use crate::engine::membership::{self, has_quorum, no_quorum, refusal};
 use crate::member::consensus::{ELECTION_TICKS, HEARTBEAT_TICKS};
 use crate::member::{MembershipChange, Reply};
 

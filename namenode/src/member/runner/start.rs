@@ -17,7 +17,7 @@ use super::yielding::Yielding;
 use super::{Ending, Runner};
 use crate::directory::StartError;
 use crate::driver::{Driver, TermParts, start_scrub};
-use crate::engine::membership::FEATURE_LEVEL;
+use crate::engine::features::FEATURE_LEVEL;
 use crate::journal::{self, JournalEnd, JournalWriter};
 use crate::member::consensus::Consensus;
 use crate::member::directory::Opened;

@@ -8,8 +8,8 @@ use doldam_proto::wire::{self, command::Change};
 use doldam_runtime::limit::Limit;
 
 use crate::control::recovery::may_have_abandoned_blocks;
+use crate::engine::features::Level;
 use crate::engine::lease_recovery::StuckFile;
-use crate::engine::membership::SNAPSHOT_RECOVERY_FEATURE_LEVEL;
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::snapshot::deleted_open_files::abandoned_block;
 use crate::engine::namespace::view::{self, LeaseCursor, WriteView};
@@ -211,7 +211,7 @@ impl Context {
             let (write, is_abandoned) = read.await?;
             if is_abandoned && may_have_abandoned_blocks(&self.driver) {
                 let what = "lease recovery of a deleted file";
-                self.driver.require_level(SNAPSHOT_RECOVERY_FEATURE_LEVEL, what)?;
+                self.driver.require_level(Level::SnapshotRecovery, what)?;
                 let why = "it is still searching the snapshots for open files".to_owned();
                 return Err(FsError::Unavailable { why });
             }

@@ -16,7 +16,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 
 pub(in crate::rpc) use self::rounds::Rounds;
 use crate::control::recovery::adoption_batch;
-use crate::engine::membership::{DEFERRAL_FEATURE_LEVEL, SNAPSHOT_RECOVERY_FEATURE_LEVEL};
+use crate::engine::features::Level;
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::access::{self, Operation, Protocol};
 use crate::engine::namespace::view::{self, DeferredBlock, LeaseCursor};
@@ -57,7 +57,7 @@ impl OpenFiles {
 impl Context {
     /// Whether a pipeline of these datanodes may defer its flushes.
     pub(in crate::rpc) fn may_defer(&self, nodes: &[u32]) -> Result<bool, FsError> {
-        let is_supported = self.driver.supports(DEFERRAL_FEATURE_LEVEL)?;
+        let is_supported = self.driver.supports(Level::Deferral)?;
         let cluster = self.cluster_state.cluster();
         let can_measure =
             |id: &u32| cluster.node(NodeId(*id)).is_some_and(|node| node.load.can_measure);
@@ -167,7 +167,7 @@ impl Context {
         let is_below =
             |path: String| FsPath::parse(&path).is_ok_and(|path| path.starts_with(&directory));
         let (counters, _) = self.driver.peek(|tables| Ok(meta::counters(tables)?));
-        if !counters?.recovers_snapshots && self.driver.supports(SNAPSHOT_RECOVERY_FEATURE_LEVEL)? {
+        if !counters?.recovers_snapshots && self.driver.supports(Level::SnapshotRecovery)? {
             self.driver.propose(None, adoption_batch()).await?;
         }
         let mut next = Some(LeaseCursor::START);

@@ -5,7 +5,6 @@ use doldam_proto::wire::command::Change;
 use doldam_proto::wire::{self, Caller};
 
 use crate::control::census;
-use crate::engine::membership::CENSUS_FEATURE_LEVEL;
 use crate::engine::namespace::attributes::census::is_done;
 use crate::engine::records::{meta, owners, security};
 use crate::rpc::{Context, check_text, request_of};
@@ -75,7 +74,6 @@ impl Context {
         if self.driver.read(|tables| Ok(is_done(&meta::counters(tables)?))).await? {
             return Ok(());
         }
-        self.driver.require_level(CENSUS_FEATURE_LEVEL, "user quotas")?;
         self.driver.propose(None, census::batch()).await.map(drop)
     }
 }

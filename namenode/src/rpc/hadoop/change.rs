@@ -17,6 +17,7 @@ use super::{
     DataMover, Invocation, Refusal, Reply, common, invalid, is_missing, masked_bits, mode,
     or_not_found, parse_path,
 };
+use crate::engine::features::Level;
 use crate::engine::namespace::access::Operation;
 use crate::engine::namespace::view;
 
@@ -281,7 +282,7 @@ impl Invocation<'_> {
         let Some(mover) = self.context.gate.data_mover.get() else {
             return Err(FsError::Unavailable { why: "it cannot move data yet".to_owned() }.into());
         };
-        self.context.check_feature_level()?;
+        self.context.driver.require_level(Level::Hadoop, "Hadoop clients")?;
         if self.was_applied().await? {
             return Ok(());
         }

@@ -25,12 +25,11 @@ use doldam_proto::wire::pending_object::Kind as ObjectState;
 use doldam_proto::wire::{CountersRecord, DirectoryTotals, FileRecord, InodeRecord, TotalsRecord};
 
 use super::census;
-use crate::engine::membership::ACL_FEATURE_LEVEL;
-use crate::engine::namespace::NamespaceError;
+use crate::engine::features::Level;
 use crate::engine::namespace::access::visibility::restriction;
 use crate::engine::namespace::resolve::{AncestorPath, ascend};
 use crate::engine::namespace::transaction::Transaction;
-use crate::engine::namespace::{erasure, object};
+use crate::engine::namespace::{NamespaceError, erasure, object};
 use crate::engine::records::{damaged, inodes, meta, totals};
 use crate::engine::tables::{StoreError, Table, Tables};
 
@@ -378,7 +377,7 @@ impl UsageDeltas {
 
 /// Whether new directories count their entries. An older member of the group would not maintain the count.
 fn counts_entries(tables: &dyn Tables) -> Result<bool, StoreError> {
-    Ok(meta::membership(tables)?.is_none_or(|group| group.feature_level >= ACL_FEATURE_LEVEL))
+    Ok(meta::membership(tables)?.is_none_or(|group| group.feature_level >= Level::Acl as u32))
 }
 
 /// A quota that the command would exceed.

@@ -12,7 +12,7 @@ use doldam_runtime::security::signature::{Verdict, verify};
 use tonic::{Extensions, Request, Response, Status};
 
 use crate::callers::PresentedKey;
-use crate::engine::membership::OBJECT_FEATURE_LEVEL;
+use crate::engine::features::Level;
 use crate::engine::records::security;
 use crate::metrics::Method;
 use crate::rpc::Context;
@@ -33,7 +33,7 @@ enum SignIn {
 
 impl Context {
     async fn credential_key(&self) -> Result<doldam_proto::security::Secret, FsError> {
-        self.driver.require_level(OBJECT_FEATURE_LEVEL, "S3")?;
+        self.driver.require_level(Level::Object, "S3")?;
         let secrets = self.secrets_for_tokens().await?;
         Ok(authority::credential_key(&self.gate.role.security.keyring, &secrets)?
             .expect("the secrets include it"))
