@@ -5,6 +5,7 @@ use std::path::Path;
 
 use doldam_client::{BlockHealth, CheckedFile};
 
+use super::survival::disks::valid_sidecars;
 use super::{Copy, replica_copies};
 use crate::simulation::oracle::tree::snapshot_path;
 use crate::simulation::world::World;
@@ -39,6 +40,7 @@ pub fn check(world: &World, files: &[CheckedFile]) -> Result<(), String> {
             }
         }
     }
+    let sidecars: Vec<_> = world.servers.borrow().iter().map(valid_sidecars).collect();
     for (stem, copies) in &copies {
         for copy in copies {
             if !listed.contains(&(copy.server, stem.clone())) {
@@ -48,6 +50,11 @@ pub fn check(world: &World, files: &[CheckedFile]) -> Result<(), String> {
             }
             if !copy.is_good && !unknown.contains(stem) || !copy.is_durable {
                 return Err(format!("a bad or volatile replica is left: {copy:?}"));
+            }
+            if copy.record.is_none()
+                && !sidecars[copy.server].contains(&copy.path.with_extension(""))
+            {
+                return Err(format!("a replica without a valid sidecar is left: {copy:?}"));
             }
         }
     }

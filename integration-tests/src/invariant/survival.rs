@@ -4,7 +4,7 @@
 //! and from trying every combination of failures. The oracle shares no code with the repair planner, and ignores the
 //! namenode's replica locations.
 
-mod disks;
+pub(super) mod disks;
 pub mod listing;
 
 use std::collections::{BTreeMap, BTreeSet};

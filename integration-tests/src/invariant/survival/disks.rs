@@ -82,7 +82,7 @@ fn each_usable_copy(world: &World, mut see: impl FnMut(usize, &Found<'_>)) {
 }
 
 /// Returns the paths, without their extensions, of the valid sidecars outside the quarantine.
-fn valid_sidecars(server: &Server) -> BTreeSet<PathBuf> {
+pub(in crate::invariant) fn valid_sidecars(server: &Server) -> BTreeSet<PathBuf> {
     let mut paths = BTreeSet::new();
     server.machine.each_file(is_in(&["blocks"]), |file| {
         let is_sidecar = matches!(file.name.rsplit_once('.'), Some((_, "side" | "unsynced")));
