@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use doldam_client::BlockId;
 use doldam_integration_tests::invariant::blocks_are_repaired::REPAIRED;
-use doldam_integration_tests::invariant::reports_are_true::COUNTS;
+use doldam_integration_tests::invariant::reports_are_true::{COUNTS, FSCK, SAFE_TO_STOP};
 use doldam_integration_tests::invariant::survival::{Stored, StoredBlock, StoredStripe};
 use doldam_integration_tests::simulation::held_files::KEPT;
 use doldam_integration_tests::simulation::limits::Limits;
@@ -97,7 +97,7 @@ fn a_report_that_counts_only_queued_blocks_is_found() {
 
 #[test]
 fn a_deleted_open_file_that_is_never_recovered_is_found() {
-    let promises = ["the namenode's state is sound"];
+    let promises = [SAFE_TO_STOP, COUNTS, FSCK];
     assert_missed(Safeguard::RecoverDeletedFiles, Outage::Decommission, &promises);
 }
 

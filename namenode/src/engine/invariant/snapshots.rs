@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use doldam_proto::id::{BlockId, InodeId};
 use doldam_proto::wire::BlockRecord;
+use doldam_runtime::planted::{Safeguard, is_off};
 
 use super::{Findings, Snapshot};
 use crate::engine::namespace::snapshot::deleted_open_files::{is_complete, is_unfinished};
@@ -100,7 +101,8 @@ fn check_open_blocks(
     tables: &dyn Tables,
     found: &mut Findings,
 ) -> Result<(), StoreError> {
-    if !is_complete(&state.counters) {
+    // The planted fault must be left to the checks that see only the disks and the reports.
+    if !is_complete(&state.counters) || is_off(Safeguard::RecoverDeletedFiles) {
         return Ok(());
     }
     for ((id, index), block) in state.blocks.iter().filter(|(_, block)| is_unfinished(block)) {
