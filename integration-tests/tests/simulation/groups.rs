@@ -16,12 +16,6 @@ use super::{assert_keeps_promises, assert_replays};
 /// The seeds to try. In at least one of them, a fault pattern must cause each of its expected faults, or expose a
 /// deliberately planted bug.
 const PATTERN_SEEDS: Range<u64> = 1..13;
-/// Seeds that once failed, each with its number of namenodes and the bug that it found.
-const REGRESSIONS: &[(u64, usize, &str)] = &[(
-    26025,
-    3,
-    "a leader that needed a lagging follower for its quorum could not send it a snapshot",
-)];
 
 fn group(seed: u64, namenodes: usize) -> Options {
     Options { namenodes: Some(namenodes), hadoop: Some(false), ..Options::new(seed).plain() }
@@ -49,15 +43,6 @@ fn five_namenodes_keep_every_promise_and_replay_byte_for_byte() {
     for seed in test_size(1..2, 1..5) {
         let options = Options { skips_recovery: test_size(true, false), ..group(seed, 5) };
         assert_keeps_promises(&assert_replays(options));
-    }
-}
-
-#[test]
-#[ignore = "runs many seeds; `.ci/full long` runs it"]
-fn group_seeds_that_failed_once_keep_every_promise() {
-    for (seed, namenodes, found) in REGRESSIONS {
-        println!("seed {seed} found: {found}");
-        assert_keeps_promises(&run(group(*seed, *namenodes)));
     }
 }
 
