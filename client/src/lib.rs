@@ -77,6 +77,8 @@ mod builder;
 mod client;
 mod compose;
 mod config;
+#[doc(hidden)]
+pub mod data_mover;
 mod engine;
 mod erasure;
 mod error;

@@ -1,91 +1,31 @@
-//! Runs Hadoop's `concat` and `truncate` for a namenode. They copy data, so they need the client library, on which the
-//! namenode does not depend. A follower also uses it to forward calls to the leader.
+//! Gives a namenode the client that it needs for Hadoop's `concat` and `truncate`. Neither crate depends on the other.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
-use doldam_client::{
-    Client, ClientConfig, ClientError, ConcatOptions, ErrorKind, FsError, HadoopCallKind,
-    HadoopResponse,
-};
+use doldam_client::data_mover::ClientMover;
+use doldam_client::{ClientConfig, FsError, HadoopResponse};
 use doldam_namenode::{DataMover, Forwarded, NamenodeHandle};
 use doldam_runtime::Seams;
 use doldam_runtime::net::BoxFuture;
-use doldam_runtime::security::Identity;
-use doldam_runtime::tasks::with_causes;
-use tokio::sync::{OnceCell, Semaphore};
-use tokio::time::timeout;
 
-use super::security::seams_of;
-
-/// The maximum number of operations that run concurrently.
-const OPERATIONS_MAX: usize = 8;
-/// How long an operation waits in the queue for a free slot.
-const QUEUE_TIMEOUT: Duration = Duration::from_mins(5);
-/// The maximum number of bytes that one operation buffers in the namenode's memory.
-const RETAINED_BYTES_MAX: u64 = 16 << 20;
-
-/// A client of the namenode's own cluster, which connects when it is first needed.
-struct ClientMover {
-    namenode: String,
-    config: ClientConfig,
-    identity: Arc<Identity>,
-    plain: OnceCell<Client>,
-    /// The client that is used once the cluster requires TLS. It presents the namenode's certificate.
-    secure: OnceCell<Client>,
-    permits: Semaphore,
-}
+struct Mover(ClientMover);
 
 /// Enables `concat` and `truncate` on `namenode`, by giving it a client of its own cluster with the settings `config`.
 pub(crate) fn attach(namenode: &NamenodeHandle, config: ClientConfig) {
-    namenode.set_data_mover(Arc::new(ClientMover {
-        namenode: namenode.local_addr().to_owned(),
-        config: ClientConfig { retained_bytes_max: RETAINED_BYTES_MAX, ..config },
-        identity: Arc::clone(namenode.identity()),
-        plain: OnceCell::new(),
-        secure: OnceCell::new(),
-        permits: Semaphore::new(OPERATIONS_MAX),
-    }));
+    let identity = Arc::clone(namenode.identity());
+    let mover = ClientMover::new(namenode.local_addr(), identity, Seams::system(), config);
+    namenode.set_data_mover(Arc::new(Mover(mover)));
 }
 
-impl ClientMover {
-    async fn run<T, F: Future<Output = Result<T, ClientError>>>(
-        &self,
-        user: &str,
-        operation: impl FnOnce(Client) -> F,
-    ) -> Result<T, FsError> {
-        let Ok(Ok(_permit)) = timeout(QUEUE_TIMEOUT, self.permits.acquire()).await else {
-            let why = format!("{OPERATIONS_MAX} concat or truncate operations are in progress");
-            return Err(FsError::Unavailable { why });
-        };
-        let (client, seams) = if self.identity.is_required() {
-            (&self.secure, seams_of(&self.identity, &Seams::system()))
-        } else {
-            (&self.plain, Seams::system())
-        };
-        let connect = || {
-            let builder = Client::builder().namenodes([self.namenode.as_str()]).seams(seams);
-            builder.config(self.config.clone()).connect()
-        };
-        let client = client.get_or_try_init(connect).await;
-        let client = client.map_err(|error| FsError::Unavailable { why: with_causes(&error) })?;
-        // Give each operation its own lease. With a shared one, two operations on the same file would abort each other.
-        let client = client.with_own_lease().acting_as(user).map_err(|error| refusal(&error))?;
-        operation(client).await.map_err(|error| refusal(&error))
-    }
-}
-
-impl DataMover for ClientMover {
+impl DataMover for Mover {
     fn concat<'a>(
         &'a self,
         user: &'a str,
         target: &'a str,
         sources: &'a [String],
     ) -> BoxFuture<'a, Result<(), FsError>> {
-        Box::pin(self.run(user, move |client| async move {
-            client.concat(target, sources, ConcatOptions::default()).await.map(drop)
-        }))
+        self.0.concat(user, target, sources)
     }
 
     fn truncate<'a>(
@@ -94,12 +34,7 @@ impl DataMover for ClientMover {
         path: &'a str,
         length: u64,
     ) -> BoxFuture<'a, Result<(), FsError>> {
-        Box::pin(
-            self.run(
-                user,
-                move |client| async move { client.truncate(path, length).await.map(drop) },
-            ),
-        )
+        self.0.truncate(user, path, length)
     }
 
     fn forward<'a>(
@@ -108,32 +43,11 @@ impl DataMover for ClientMover {
         method: &'static str,
         body: Bytes,
     ) -> BoxFuture<'a, Forwarded> {
-        Box::pin(self.run(user, move |client| async move {
-            Ok(match client.hadoop_call(HadoopCallKind::MoveData, method, body).await? {
+        Box::pin(async move {
+            Ok(match self.0.forward(user, method, body).await? {
                 HadoopResponse::Success(body) => Ok(body),
                 HadoopResponse::Exception { class, message } => Err((class, message)),
             })
-        }))
-    }
-}
-
-/// Converts a client error into the error that is returned to the Hadoop client. `Unavailable` makes the Hadoop client
-/// retry, so it is used only if the operation has changed nothing.
-fn refusal(error: &ClientError) -> FsError {
-    match error {
-        ClientError::Refused(refusal) => refusal.clone(),
-        ClientError::Earlier(cause) => refusal(cause),
-        ClientError::InvalidPath { path, source } => {
-            FsError::InvalidPath { path: path.clone(), why: source.to_string() }
-        }
-        ClientError::InvalidOption { option, why } => {
-            FsError::InvalidArgument { field: (*option).to_owned(), why: why.clone() }
-        }
-        ClientError::BlockUnreadable { .. } | ClientError::BlockUnwritable { .. }
-            if error.kind() == ErrorKind::Unavailable =>
-        {
-            FsError::Unavailable { why: with_causes(error) }
-        }
-        _ => FsError::Internal { what: with_causes(error) },
+        })
     }
 }
