@@ -6,10 +6,12 @@
 //! - `writing`: creates, flushes, appends, lease recovery, and calls that must be applied exactly once.
 //! - `fan_out`: a writer without a pipeline, like HBase's log.
 //! - `deferred`: flushes that only the datanodes know of, with one fault at a time.
+//! - `moving`: `concat` and `truncate`, in mixed runs.
 //! - `reading`: Hadoop and native readers of these files, and Hadoop readers of native files.
 
 pub mod deferred;
 mod fan_out;
+pub(super) mod moving;
 mod reading;
 mod writing;
 
@@ -48,6 +50,7 @@ const USER: &str = "c0";
 pub struct Hadoop {
     /// The oracle of each file. A file's index determines its path.
     files: RefCell<Vec<StreamFile>>,
+    pairs: RefCell<Vec<moving::Pair>>,
     events: Rc<RefCell<BTreeMap<Event, u64>>>,
     violation: Rc<RefCell<Option<String>>>,
     /// A counter that provides unique numbers for client processes and for single-use paths.
@@ -95,16 +98,29 @@ pub(super) async fn settle(world: &World, deadline: Instant) -> Result<(), Viola
     for file in 0..files {
         actor.bounded(actor.settle(&actor.client(false), file, deadline)).await?;
     }
+    for pair in world.hadoop.pairs.take() {
+        actor.bounded(actor.settle_pair(&actor.client(false), &pair, deadline)).await?;
+    }
     Ok(())
 }
 
-/// Checks that in a healthy cluster, a Hadoop write survives the failure of a datanode.
+/// Checks that in a healthy cluster, a Hadoop write survives the failure of a datanode, and that `concat` and
+/// `truncate` succeed.
 pub(super) async fn write_last(world: &World) -> Result<(), Violation> {
     if !world.settings.has_hadoop {
         return Ok(());
     }
     let actor = Actor::new(world, MACHINES[1]);
-    actor.bounded(actor.write_last()).await
+    actor.bounded(actor.write_last()).await?;
+    if !world.settings.is_mixed {
+        return Ok(());
+    }
+    let client = actor.client(false);
+    let moved = async {
+        let result = actor.concat_and_truncate(&client).await?;
+        result.map_err(|error| broken(writing::HEALTHY, "concat and truncate", error))
+    };
+    actor.bounded(with_leases(&client, moved)).await
 }
 
 /// Returns a client with Java's defaults, which does not renew its leases.
@@ -135,6 +151,9 @@ impl<'a> Actor<'a> {
                     _ if self.machine == MACHINES[0] => self.read_any(&client).await,
                     0 => self.change_names(&client).await,
                     1 => Box::pin(self.write_log(&client)).await,
+                    2 if self.world.settings.is_mixed => {
+                        Box::pin(self.concat_and_truncate(&client)).await.map(drop)
+                    }
                     _ => Box::pin(self.write_file(&client)).await,
                 }
             };

@@ -461,8 +461,10 @@ impl World {
                     join: self.join_addresses(number),
                     ..namenode_config(number, &self.settings)
                 };
-                let started = doldam_namenode::run(config, seams, tasks).await;
-                started.map(Some).map_err(|cause| with_causes(&cause))
+                let started = doldam_namenode::run(config, seams.clone(), tasks).await;
+                let namenode = started.map_err(|cause| with_causes(&cause))?;
+                super::hadoop::moving::attach(&namenode, seams);
+                Ok(Some(namenode))
             }
             Role::Datanode(number) => {
                 let config = datanode_config(number, &self.settings);

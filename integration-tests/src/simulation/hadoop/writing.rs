@@ -25,7 +25,7 @@ const LONG_PAUSE: Duration = Duration::from_secs(22);
 const SEND_TIME: Duration = Duration::from_millis(200);
 const APPLIES_ONCE: &str = "a retried call applies once";
 const ONE_WRITER: &str = "one writer";
-const HEALTHY: &str = "a healthy cluster takes files";
+pub(super) const HEALTHY: &str = "a healthy cluster takes files";
 
 /// A file that is being written, together with its write session in the oracle.
 pub(super) struct OpenFile<'a> {
