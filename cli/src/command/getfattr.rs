@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use doldam_client::Client;
+use doldam_hadoop::xattr::to_hex;
 use serde::Serialize;
 
 use crate::error::{CommandError, CommandResult};
@@ -115,8 +116,6 @@ async fn look_at(
 fn shown(value: &[u8]) -> String {
     match std::str::from_utf8(value) {
         Ok(text) if !text.starts_with("0x") && !text.contains(char::is_control) => text.to_owned(),
-        Ok(_) | Err(_) => {
-            value.iter().fold("0x".to_owned(), |hex, byte| hex + &format!("{byte:02x}"))
-        }
+        Ok(_) | Err(_) => to_hex(value),
     }
 }

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use data_encoding::HEXLOWER_PERMISSIVE;
 use doldam_client::XattrMode;
 use serde::Serialize;
 
@@ -58,13 +59,10 @@ impl fmt::Display for SetRecord {
 
 fn parse_value(text: &str) -> Result<Value, String> {
     let Some(hex) = text.strip_prefix("0x") else { return Ok(Value(text.as_bytes().to_vec())) };
-    let bytes = hex.as_bytes().chunks(2).map(|pair| {
-        let is_hex = pair.len() == 2 && pair.iter().all(u8::is_ascii_hexdigit);
-        let pair = std::str::from_utf8(pair).ok().filter(|_| is_hex)?;
-        u8::from_str_radix(pair, 16).ok()
-    });
-    let bytes: Option<Vec<u8>> = bytes.collect();
-    bytes.map(Value).ok_or_else(|| "0x must be followed by pairs of hexadecimal digits".to_owned())
+    HEXLOWER_PERMISSIVE
+        .decode(hex.as_bytes())
+        .map(Value)
+        .map_err(|_| "0x must be followed by pairs of hexadecimal digits".to_owned())
 }
 
 /// Runs `setfattr`.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
+use data_encoding::HEXLOWER;
 use doldam_client::FileReader;
 use doldam_hadoop::checksum::{BlockChecksum, CHUNK_BYTES};
 use doldam_runtime::shares::Share;
@@ -18,7 +19,7 @@ use tokio::time::timeout;
 use tracing::warn;
 
 use crate::error::Error;
-use crate::json::{hex, respond};
+use crate::json::respond;
 use crate::{Call, download, redirect};
 
 /// The longest time without sending anything to the client. Hadoop's client times out after 60 s.
@@ -82,7 +83,7 @@ async fn compute(
     }
     let (chunk_bytes, crc) = if blocks == 0 { (0, "CRC32") } else { (CHUNK_BYTES, "CRC32C") };
     let crcs_per_block = if blocks > 1 { block_bytes / CHUNK_BYTES as u64 } else { 0 };
-    let digest = hex(&md5.finalize());
+    let digest = HEXLOWER.encode(&md5.finalize());
     Ok(json!({"FileChecksum": {
         "algorithm": format!("MD5-of-{crcs_per_block}MD5-of-{chunk_bytes}{crc}"),
         "bytes": format!("{chunk_bytes:08x}{crcs_per_block:016x}{digest}00000000"),

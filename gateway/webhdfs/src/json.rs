@@ -25,10 +25,6 @@ pub(crate) fn octal(permission: wire::Permission) -> String {
     format!("{:o}", permission.bits & !ACL_BIT)
 }
 
-pub(crate) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 pub(crate) fn file_status(status: &wire::FileStatus) -> Value {
     let mut object = json!({
         "accessTime": status.accessed_ms,

@@ -1,16 +1,15 @@
 //! Extended attributes. A value is written as `"text"`, as `0x` and hexadecimal digits, or as `0s` and Base64.
 
 use axum::response::Response;
-use base64::Engine as _;
-use base64::prelude::{BASE64_STANDARD, BASE64_STANDARD_NO_PAD};
 use bytes::Bytes;
 use doldam_hadoop::exception::class;
 use doldam_hadoop::wire::{self, xattr::Namespace};
+use doldam_hadoop::xattr::{decode_value, to_base64, to_hex};
 use serde_json::{Value, json};
 
 use crate::Call;
 use crate::error::Error;
-use crate::json::{empty, hex};
+use crate::json::empty;
 use crate::parameters::{missing, one_of};
 
 const NAME: &str = "xattr.name";
@@ -42,8 +41,8 @@ pub(crate) async fn get(call: &Call<'_>) -> Result<Value, Error> {
     let wire::XattrsResponse { xattrs } = call.read("getXAttrs", request).await?;
     let xattrs = xattrs.iter().map(|xattr| {
         let value = xattr.value.as_ref().map(|value| match encoding {
-            "HEX" => format!("0x{}", hex(value)),
-            "BASE64" => format!("0s{}", BASE64_STANDARD.encode(value)),
+            "HEX" => to_hex(value),
+            "BASE64" => to_base64(value),
             _ => format!("\"{}\"", String::from_utf8_lossy(value)),
         });
         json!({"name": full_name(xattr), "value": value})
@@ -76,24 +75,6 @@ fn full_name(xattr: &wire::Xattr) -> String {
 }
 
 fn decode(text: &str) -> Result<Bytes, Error> {
-    let bytes = match text.split_at_checked(2) {
-        Some(("0x" | "0X", digits)) => from_hex(digits.as_bytes()),
-        Some(("0s" | "0S", letters)) => {
-            // An unescaped `+` arrives as a space.
-            let letters = letters.trim_end_matches('=').replace([' ', '-'], "+").replace('_', "/");
-            BASE64_STANDARD_NO_PAD.decode(letters).ok()
-        }
-        _ => {
-            let quoted = text.strip_prefix('"').and_then(|text| text.strip_suffix('"'));
-            Some(quoted.unwrap_or(text).into())
-        }
-    };
     let why = "it starts with 0x or 0s but is not hexadecimal or Base64; put text in double quotes";
-    bytes.map(Bytes::from).ok_or_else(|| Error::invalid_parameter("xattr.value", why))
-}
-
-fn from_hex(digits: &[u8]) -> Option<Vec<u8>> {
-    let digit = |digit: &u8| char::from(*digit).to_digit(16);
-    let byte = |pair: &[u8]| Some((digit(pair.first()?)? * 16 + digit(pair.get(1)?)?) as u8);
-    digits.chunks(2).map(byte).collect()
+    decode_value(text).map(Bytes::from).ok_or_else(|| Error::invalid_parameter("xattr.value", why))
 }

@@ -10,6 +10,7 @@
 //! - [`delegation`]: the tokens with which Hadoop's client authenticates.
 //! - [`digest`]: the login with such a token, and the encryption of Hadoop RPC.
 //! - [`handshake`]: the login and the encryption of the data transfer protocol.
+//! - [`xattr`]: the text forms of attribute values.
 
 pub mod checksum;
 pub mod colons;
@@ -20,6 +21,7 @@ pub mod exception;
 pub mod handshake;
 pub mod rpc;
 pub mod transfer;
+pub mod xattr;
 
 /// The messages generated from `wire/`.
 #[allow(

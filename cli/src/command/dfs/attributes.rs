@@ -1,7 +1,7 @@
 //! Verbs for permissions, ACLs, owners, replication factors and extended attributes.
 
-use base64::prelude::{BASE64_STANDARD, Engine};
 use doldam_client::{AclChange, XattrMode};
+use doldam_hadoop::xattr::{decode_value, to_base64, to_hex};
 use doldam_proto::limits::REPLICATION_MAX;
 use futures::StreamExt;
 
@@ -118,10 +118,8 @@ pub(super) async fn getfattr(shell: &mut Shell<'_>, call: &Call) -> Outcome {
     let encoding = call.value("e").unwrap_or("text").to_ascii_lowercase();
     let encode: fn(&[u8]) -> String = match encoding.as_str() {
         "text" => |value| format!("\"{}\"", String::from_utf8_lossy(value)),
-        "hex" => {
-            |value| value.iter().fold("0x".to_owned(), |hex, byte| hex + &format!("{byte:02x}"))
-        }
-        "base64" => |value| format!("0s{}", BASE64_STANDARD.encode(value)),
+        "hex" => to_hex,
+        "base64" => to_base64,
         _ => return Err(Failure::usage("The encoding must be text, hex or base64")),
     };
     let wanted = call.value("n").filter(|_| !call.has("d"));
@@ -172,17 +170,6 @@ pub(super) async fn setfattr(shell: &mut Shell<'_>, call: &Call) -> Outcome {
 
 /// Decodes a value that is text, quoted text, hexadecimal after `0x`, or base64 after `0s`.
 fn decode(text: &str) -> Outcome<Vec<u8>> {
-    let hex_byte = |pair: &[u8]| {
-        let digit = |at: usize| char::from(*pair.get(at)?).to_digit(16);
-        Some((digit(0)? * 16 + digit(1)?) as u8)
-    };
-    let decoded = match text.split_at_checked(2) {
-        Some(("0x" | "0X", hex)) => hex.as_bytes().chunks(2).map(hex_byte).collect(),
-        Some(("0s" | "0S", base64)) => BASE64_STANDARD.decode(base64).ok(),
-        _ => {
-            let quoted = text.strip_prefix('"').and_then(|text| text.strip_suffix('"'));
-            Some(quoted.unwrap_or(text).as_bytes().to_vec())
-        }
-    };
-    decoded.ok_or_else(|| Failure::Message(format!("Invalid hexadecimal or base64 value: {text}")))
+    decode_value(text)
+        .ok_or_else(|| Failure::Message(format!("Invalid hexadecimal or base64 value: {text}")))
 }
