@@ -2,86 +2,24 @@
 
 #![expect(clippy::unwrap_used, reason = "helpers of tests")]
 
+#[path = "tidy/imports.rs"]
+mod imports;
+#[path = "tidy/packages.rs"]
+mod packages;
+#[path = "tidy/parameters.rs"]
+mod parameters;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use doldam_integration_tests::parser::PARSERS;
-use toml::{Table, Value};
+use toml::Table;
+
+use self::packages::PACKAGES;
 
 const LINES_MAX: usize = 600;
 const COLUMNS_MAX: usize = 120;
-
-/// Each package's directory, its name, and the workspace packages that it may depend on. A package never depends on a
-/// later one, and no server depends on another.
-const PACKAGES: &[(&str, &str, &[&str])] = &[
-    ("proto", "doldam-proto", &[]),
-    ("proto/runtime", "doldam-runtime", &["doldam-proto"]),
-    ("proto/hadoop", "doldam-hadoop", &["doldam-proto"]),
-    ("test-support", "doldam-test-support", &["doldam-proto", "doldam-runtime"]),
-    (
-        "namenode",
-        "doldam-namenode",
-        &["doldam-proto", "doldam-runtime", "doldam-test-support", "doldam-hadoop"],
-    ),
-    (
-        "datanode",
-        "doldam-datanode",
-        &["doldam-proto", "doldam-runtime", "doldam-test-support", "doldam-hadoop"],
-    ),
-    ("client", "doldam-client", &["doldam-proto", "doldam-runtime", "doldam-test-support"]),
-    ("gateway/web", "doldam-web", &["doldam-proto", "doldam-runtime", "doldam-client"]),
-    (
-        "gateway/webhdfs",
-        "doldam-webhdfs",
-        &["doldam-proto", "doldam-runtime", "doldam-hadoop", "doldam-client", "doldam-web"],
-    ),
-    ("gateway/s3", "doldam-s3", &["doldam-proto", "doldam-runtime", "doldam-client", "doldam-web"]),
-    (
-        "cli",
-        "doldam",
-        &[
-            "doldam-proto",
-            "doldam-runtime",
-            "doldam-test-support",
-            "doldam-namenode",
-            "doldam-datanode",
-            "doldam-client",
-            "doldam-web",
-            "doldam-hadoop",
-            "doldam-webhdfs",
-            "doldam-s3",
-        ],
-    ),
-    (
-        "integration-tests",
-        "doldam-integration-tests",
-        &[
-            "doldam-proto",
-            "doldam-runtime",
-            "doldam-test-support",
-            "doldam-namenode",
-            "doldam-datanode",
-            "doldam-client",
-            "doldam-web",
-            "doldam-hadoop",
-            "doldam-webhdfs",
-            "doldam-s3",
-        ],
-    ),
-    (
-        "client/object-store",
-        "doldam-object-store",
-        &["doldam-proto", "doldam-runtime", "doldam-client", "doldam-integration-tests"],
-    ),
-    (
-        "client/object-store/datafusion",
-        "doldam-datafusion",
-        &["doldam-client", "doldam-object-store"],
-    ),
-    ("integration-tests/fuzz", "doldam-fuzz", &["doldam-integration-tests"]),
-];
 
 /// Words that must not appear in engine code, which only makes decisions and uses no I/O, clock, randomness or locks.
 const IMPURE: &[&str] = &[
@@ -290,89 +228,8 @@ fn engines_name_every_variant_they_match() {
     assert_none("an engine denies `clippy::wildcard_enum_match_arm`", &findings);
 }
 
-#[test]
-fn imports_of_the_cli_run_one_way() {
-    let mut findings = Vec::new();
-    for (path, text) in files(&["rs"]) {
-        let Some(module) = path.strip_prefix("cli/src/") else { continue };
-        let forbidden: &[&str] = match module.split(['/', '.']).next() {
-            Some("lib" | "parser") => &[],
-            Some("command") => &["crate::parser"],
-            _ => &["crate::parser", "crate::command"],
-        };
-        for (line, code) in without_tests(&text) {
-            let code = code.split("//").next().unwrap();
-            let found = forbidden.iter().filter(|name| has_word(code, name));
-            findings.extend(found.map(|name| format!("{path}:{line}: {name}")));
-        }
-    }
-    assert_none("the parser uses the commands, and the commands use the rest", &findings);
-}
-
 fn manifest(folder: &str) -> Table {
     fs::read_to_string(root().join(folder).join("Cargo.toml")).unwrap().parse().unwrap()
-}
-
-#[test]
-fn packages_build_upon_each_other_in_one_order() {
-    let mut findings = Vec::new();
-    for (folder, name, allowed) in PACKAGES {
-        let manifest = manifest(folder);
-        assert_eq!(manifest["package"]["name"].as_str(), Some(*name));
-        for section in ["dependencies", "dev-dependencies", "build-dependencies"] {
-            let Some(Value::Table(dependencies)) = manifest.get(section) else { continue };
-            for used in dependencies.keys().filter(|used| used.starts_with("doldam")) {
-                // A package may depend on itself, so that its tests use it as its users do.
-                if !allowed.contains(&used.as_str()) && used != name {
-                    findings.push(format!("{name} uses {used}"));
-                }
-            }
-        }
-    }
-    assert_none(
-        "proto, runtime, servers and client, web, cli, tests: each uses those before",
-        &findings,
-    );
-}
-
-#[test]
-fn every_package_is_listed_and_keeps_the_lints_of_the_workspace() {
-    let listed: BTreeSet<&str> = PACKAGES.iter().map(|(folder, ..)| *folder).collect();
-    let workspace = manifest("");
-    let members = workspace["workspace"]["members"].as_array().unwrap().iter();
-    let excluded = workspace["workspace"]["exclude"].as_array().unwrap().iter();
-    let found: BTreeSet<&str> = members.chain(excluded).filter_map(Value::as_str).collect();
-    assert_eq!(found, listed);
-    for member in workspace["workspace"]["members"].as_array().unwrap() {
-        let manifest = manifest(member.as_str().unwrap());
-        assert_eq!(manifest["lints"]["workspace"].as_bool(), Some(true), "{member}");
-        assert_eq!(manifest["package"]["license"]["workspace"].as_bool(), Some(true), "{member}");
-    }
-}
-
-/// Depending on the client library must not pull in a server, the web UI or the CLI.
-#[test]
-fn the_client_library_brings_little_along() {
-    let tree = Command::new(env!("CARGO"))
-        .args(["tree", "--package", "doldam-client", "--edges", "normal", "--prefix", "none"])
-        .args(["--locked", "--offline"])
-        .current_dir(root())
-        .output()
-        .unwrap();
-    assert!(tree.status.success(), "{}", String::from_utf8_lossy(&tree.stderr));
-    let text = String::from_utf8(tree.stdout).unwrap();
-    let crates: BTreeSet<&str> = text.lines().filter_map(|line| line.split(' ').next()).collect();
-    assert!(crates.contains("doldam-client") && crates.contains("tokio"), "{text}");
-    let unwanted = ["axum", "clap", "prometheus-client", "redb", "toml", "tracing-subscriber"];
-    let ours = ["doldam", "doldam-datanode", "doldam-namenode"];
-    let found: Vec<String> = unwanted
-        .iter()
-        .chain(&ours)
-        .filter(|name| crates.contains(*name))
-        .map(ToString::to_string)
-        .collect();
-    assert_none("doldam-client does without", &found);
-    assert!(crates.len() <= 100, "{} crates are many: {crates:?}", crates.len());
 }
 
 /// Returns the anchor that GitHub generates for a heading.

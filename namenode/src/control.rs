@@ -292,8 +292,8 @@ impl Control {
         self.wanted.extend(self.periodic.tick(now, &self.driver, &self.cluster_state));
     }
 
-    fn take_proposed(&mut self, proposed: Proposed, events: &mut Vec<Event>) {
-        let (change, outcome) = proposed;
+    fn take_proposed(&mut self, done: Proposed, events: &mut Vec<Event>) {
+        let (change, outcome) = done;
         if let (Change::FinishRecovery(closed), Ok(_)) = (&change, &outcome) {
             let length = closed.block.as_ref().map_or(0, |block| block.length);
             info!(inode = closed.inode_id, length, "closed an abandoned file");

@@ -1,5 +1,7 @@
 //! Runs a namenode on its directory: alone at first, and as a member once a group has formed.
 
+#[cfg(test)]
+mod cluster_test;
 pub(crate) mod jmx;
 mod keeper;
 pub(crate) mod port;

@@ -274,8 +274,8 @@ fn a_policy_lends_its_block_size_unless_one_was_chosen() {
 }
 
 /// Runs one of the operations that can meet a stripe. Any of them may be refused.
-fn run(world: &mut World, step: (u8, usize, usize)) {
-    let (operation, file, number) = step;
+fn run(world: &mut World, choice: (u8, usize, usize)) {
+    let (operation, file, number) = choice;
     let files = ["/d/a", "/d/e/b", "/c"];
     let (text, name) = (files[file], ["s", "t"][number % 2]);
     let change = match operation {
