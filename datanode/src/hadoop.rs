@@ -153,3 +153,25 @@ async fn refuse(
         OperationResponse { status, message, first_bad_link, ..OperationResponse::default() };
     if respond(socket, &response).await == After::Next { After::Linger } else { After::Close }
 }
+
+#[cfg(test)]
+mod tests {
+    use prost::Message;
+
+    use super::*;
+
+    #[test]
+    fn only_a_rejected_token_makes_the_client_fetch_a_new_one() {
+        let status = |code| status_of(&Failure::here(code, "refused"));
+        assert_eq!(status(Code::Unauthorized), Status::ErrorAccessToken);
+        for code in [Code::BadRequest, Code::Busy, Code::Checksum, Code::NotFound] {
+            assert_eq!(status(code), Status::Error, "{code:?}");
+        }
+    }
+
+    #[test]
+    fn a_success_response_has_the_four_bytes_that_the_go_client_needs() {
+        // Field 1 is the status `SUCCESS`, and field 2 is an empty string.
+        assert_eq!(success().encode_to_vec(), [0x08, 0, 0x12, 0]);
+    }
+}

@@ -141,6 +141,16 @@ impl<'a> Source<'a> {
     }
 }
 
+/// Widens a requested range to Hadoop's checksum chunks, of which the block's last may be short.
+fn chunk_range(offset: u64, length: u64, block_length: u64) -> Result<Range<u64>, ProtocolError> {
+    let end = offset.checked_add(length).filter(|end| *end <= block_length);
+    let end = end.ok_or(ProtocolError::Invalid("the range is beyond the end of the block"))?;
+    let chunk = CHUNK_BYTES as u64;
+    let start = offset / chunk * chunk;
+    let end = if length == 0 { start } else { end.next_multiple_of(chunk).min(block_length) };
+    Ok(start..end)
+}
+
 /// A read in progress.
 struct Reading {
     block: Expected,
@@ -157,16 +167,11 @@ struct Reading {
 impl Reading {
     async fn new(node: &Node, peer: Peer<'_>, request: &wire::ReadBlock) -> Result<Self, Failure> {
         let (block, relay) = Expected::of(node, peer, &request.header.base).await?;
-        let end = request.offset.checked_add(request.length).filter(|end| *end <= block.length);
-        let end = end.ok_or(ProtocolError::Invalid("the range is beyond the end of the block"))?;
-        let chunk = CHUNK_BYTES as u64;
-        let start = request.offset / chunk * chunk;
-        let end =
-            if request.length == 0 { start } else { end.next_multiple_of(chunk).min(block.length) };
+        let range = chunk_range(request.offset, request.length, block.length)?;
         Ok(Self {
             block,
             relay,
-            range: start..end,
+            range,
             with_checksums: request.with_checksums(),
             sequence: 0,
             has_ended: false,
@@ -369,4 +374,92 @@ async fn fail(
         namenode_calls::report_bad_replica(node, report).await;
     }
     after
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Buf;
+
+    use super::*;
+
+    #[test]
+    fn a_read_covers_whole_chunks_up_to_the_end_of_the_block() {
+        assert_eq!(chunk_range(512, 512, 2000), Ok(512..1024));
+        assert_eq!(chunk_range(511, 2, 2000), Ok(0..1024));
+        assert_eq!(chunk_range(1999, 1, 2000), Ok(1536..2000));
+        assert_eq!(chunk_range(700, 0, 2000), Ok(512..512));
+    }
+
+    #[test]
+    fn a_read_beyond_the_end_of_the_block_is_refused() {
+        for (offset, length) in [(0, 2001), (2000, 1), (2001, 0), (1, u64::MAX), (u64::MAX, 1)] {
+            assert!(chunk_range(offset, length, 2000).is_err(), "{length} bytes at {offset}");
+        }
+    }
+
+    #[test]
+    fn a_group_is_valid_only_with_its_own_bytes_at_its_own_file_offset() {
+        let data = vec![7; GROUP_BYTES as usize + 10];
+        let (full, short) = data.split_at(GROUP_BYTES as usize);
+        let hashes = vec![
+            group_chaining_value(5 * GROUP_BYTES, full),
+            group_chaining_value(6 * GROUP_BYTES, short),
+        ];
+        let verify = |file_offset, bytes: &[u8]| {
+            let hashes = hashes.clone().into_iter();
+            let mut verifier = Verifier {
+                file_offset,
+                offset: GROUP_BYTES,
+                hashes,
+                mismatch: Code::StaleGeneration,
+            };
+            verifier.verify(bytes).map_err(|failure| failure.code)
+        };
+        assert_eq!(verify(4 * GROUP_BYTES, &data), Ok(GROUP_BYTES..2 * GROUP_BYTES + 10));
+        assert_eq!(verify(0, &data), Err(Code::StaleGeneration));
+        assert_eq!(verify(4 * GROUP_BYTES, &data[1..]), Err(Code::StaleGeneration));
+        assert_eq!(verify(4 * GROUP_BYTES, &[full, &[8; 10]].concat()), Err(Code::StaleGeneration));
+    }
+
+    #[test]
+    fn a_read_sends_one_response_then_numbered_packets_and_an_empty_last_one() {
+        let crc_of_digits: &[u8] = &[0xe3, 0x06, 0x92, 0x83];
+        for (kind, crc) in [(ChecksumType::Crc32c, crc_of_digits), (ChecksumType::None, &[][..])] {
+            let mut reading = Reading {
+                block: Expected {
+                    key: ReplicaKey::new(1, 1),
+                    length: 521,
+                    value: ChainingValue([0; 32]),
+                },
+                relay: Relay::default(),
+                range: 512..521,
+                with_checksums: !crc.is_empty(),
+                sequence: 0,
+                has_ended: false,
+            };
+            let mut output = Socket::new(Box::new(tokio::io::duplex(1).0), Duration::ZERO).output;
+            reading.put_head(b"123456789", &mut output);
+            reading.put_head(&[], &mut output);
+
+            let mut sent = &output.bytes[..];
+            let (response, used) =
+                transfer::decode_message::<OperationResponse>(sent).unwrap().unwrap();
+            let checksum = wire::Checksum { kind: kind.into(), chunk_bytes: 512 };
+            assert_eq!(
+                response.read,
+                Some(operation_response::ReadStart { checksum, offset: 512 })
+            );
+            sent.advance(used);
+            let (head, used) = PacketHead::decode(sent).unwrap().unwrap();
+            let empty = PacketHead::default();
+            assert_eq!(
+                head,
+                PacketHead { offset: 512, checksum_bytes: crc.len(), data_bytes: 9, ..empty }
+            );
+            // The caller sends the data, so the next packet follows the checksums here.
+            let rest = sent[used..].strip_prefix(crc).unwrap();
+            let last = PacketHead { offset: 521, sequence: 1, last: true, ..empty };
+            assert_eq!(PacketHead::decode(rest), Ok(Some((last, rest.len()))));
+        }
+    }
 }

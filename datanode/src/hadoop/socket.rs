@@ -184,3 +184,43 @@ impl Output {
         Ok(true)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use doldam_hadoop::transfer::{Operation, decode_operation};
+    use tokio::io::duplex;
+
+    use super::*;
+
+    const LIMIT: Duration = Duration::from_secs(10);
+
+    #[tokio::test(start_paused = true)]
+    async fn output_that_a_stalled_client_did_not_accept_is_sent_later_in_order() {
+        let (ours, mut client) = duplex(4);
+        let mut output = Socket::new(Box::new(ours), LIMIT).output;
+        output.bytes.extend_from_slice(b"ab");
+        assert_eq!(output.send([&b"cdef"[..], &b"gh"[..]], LIMIT).await, Ok(false));
+        assert!(output.flush().await.is_err(), "the client still accepts nothing");
+        let mut received = [0; 8];
+        client.read_exact(&mut received[..4]).await.unwrap();
+        output.flush().await.unwrap();
+        drop(output);
+        assert_eq!(client.read(&mut received[4..]).await.unwrap(), 4);
+        assert_eq!(&received, b"abcdefgh");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn input_after_a_message_is_kept_and_an_incomplete_message_times_out() {
+        let (ours, mut client) = duplex(64);
+        let mut input = Socket::new(Box::new(ours), LIMIT).input;
+        client.write_all(&[0, 28, 82, 0, 28, 83, 0]).await.unwrap();
+        for code in [82, 83] {
+            assert_eq!(
+                input.receive(decode_operation, LIMIT).await,
+                Ok(Operation::Unsupported(code))
+            );
+        }
+        let failure = input.receive(decode_operation, LIMIT).await.unwrap_err();
+        assert_eq!(failure.code, Code::BadRequest);
+    }
+}
