@@ -62,3 +62,43 @@ impl DegradedReads {
         self.known.lock().retain(|(other, ..)| *other != key);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use doldam_runtime::shares::Holder;
+
+    use super::*;
+
+    #[test]
+    fn rebuilds_get_a_sixteenth_of_the_connections_but_from_2_to_64() {
+        for (connections, reads) in [(0, 2), (47, 2), (48, 3), (1024, 64), (1040, 64)] {
+            assert_eq!(
+                DegradedReads::new(connections).reads.available_permits(),
+                reads,
+                "{connections}"
+            );
+        }
+    }
+
+    #[test]
+    fn one_user_cannot_take_all_rebuilds() {
+        let reads = DegradedReads::new(256);
+        let take = |user: &str| reads.user_reads.try_take(&Holder::User(user.into()), 1);
+        let held: Vec<_> = (0..16).filter_map(|_| take("ann")).collect();
+        assert!((1..=12).contains(&held.len()), "at most three quarters: {}", held.len());
+        assert!(take("bob").is_some());
+    }
+
+    #[test]
+    fn forgetting_a_block_removes_all_of_its_responses_and_no_others() {
+        let reads = DegradedReads::new(256);
+        let failed = ReplicaKey::new(1, 1);
+        let others = [ReplicaKey::new(1, 2), ReplicaKey::new(2, 1)];
+        for key in [failed, others[0], failed, others[1]] {
+            reads.known.lock().push_back((key, Uptime::ZERO, None));
+        }
+        reads.forget(failed);
+        let kept: Vec<ReplicaKey> = reads.known.lock().iter().map(|known| known.0).collect();
+        assert_eq!(kept, others);
+    }
+}

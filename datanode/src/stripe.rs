@@ -77,3 +77,6 @@ impl Stripe {
         &self.members[position].replicas[replica]
     }
 }
+
+#[cfg(test)]
+pub(crate) mod tests;

@@ -253,3 +253,23 @@ impl Output {
 fn write_failed() -> Failure {
     Failure::here(Code::Disk, "writing a block failed")
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::stripe::tests::{located, validated};
+
+    #[test]
+    fn steps_cover_the_range_and_have_at_most_one_frame() {
+        let stripe = Arc::new(validated(located(2, 2, 4 << 20)));
+        let steps = |range: Range<u64>| {
+            let mut reader = StripeReader::new(&stripe, 2, None, range, Purpose::Background);
+            let next = || step_of(&reader).inspect(|count| reader.advance(*count));
+            std::iter::from_fn(next).take(9).collect::<Vec<usize>>()
+        };
+        assert!(steps(0..0).is_empty());
+        assert_eq!(steps(0..GROUP_BYTES), [64 << 10]);
+        assert_eq!(steps(0..16 * GROUP_BYTES), [1 << 20]);
+        assert_eq!(steps(GROUP_BYTES..34 * GROUP_BYTES), [1 << 20, 1 << 20, 64 << 10]);
+    }
+}

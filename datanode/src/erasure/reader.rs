@@ -142,14 +142,7 @@ impl StripeReader {
     /// Requests the remaining range from further members until enough are being read.
     async fn open_inputs(&mut self, node: &Node) -> Result<(), Failure> {
         while self.inputs.len() < self.needed {
-            let mut chosen: Vec<Source> = Vec::new();
-            while self.inputs.len() + chosen.len() < self.needed {
-                let in_use = self.inputs.iter().map(|it| &it.source).chain(&chosen);
-                let is_free = |(at, _): &Source| !in_use.clone().any(|(other, _)| other == at);
-                let next = self.spare.iter().position(is_free).and_then(|at| self.spare.remove(at));
-                let Some(next) = next else { return Err(self.too_few()) };
-                chosen.push(next);
-            }
+            let chosen = self.choose()?;
             let stripe = &self.stripe;
             let purpose = self.purpose;
             let range = &self.range;
@@ -166,6 +159,19 @@ impl StripeReader {
             }
         }
         Ok(())
+    }
+
+    /// Takes a spare replica for each missing input. No member is read twice.
+    fn choose(&mut self) -> Result<Vec<Source>, Failure> {
+        let mut chosen: Vec<Source> = Vec::new();
+        while self.inputs.len() + chosen.len() < self.needed {
+            let in_use = self.inputs.iter().map(|it| &it.source).chain(&chosen);
+            let is_free = |(at, _): &Source| !in_use.clone().any(|(other, _)| other == at);
+            let next = self.spare.iter().position(is_free).and_then(|at| self.spare.remove(at));
+            let Some(next) = next else { return Err(self.too_few()) };
+            chosen.push(next);
+        }
+        Ok(chosen)
     }
 
     /// Stops reading the members whose current bytes are wrong, and reports them. Returns whether there were any.
@@ -198,5 +204,54 @@ impl StripeReader {
         let cause = self.last_failure.as_ref().map(|it| format!("; the last failure was {it}"));
         let what = format!("fewer than {} blocks of the stripe can be read", self.needed);
         Failure::here(Code::Disk, what + &cause.unwrap_or_default())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use doldam_proto::wire::{LocatedStripe, NodeState};
+
+    use super::*;
+    use crate::stripe::tests::{located, replica, validated};
+
+    const BLOCK_BYTES: u64 = 1 << 20;
+
+    fn reader_of(stripe: LocatedStripe, lost: usize) -> StripeReader {
+        let stripe = Arc::new(validated(stripe));
+        StripeReader::new(&stripe, stripe.data_blocks, Some(lost), 0..BLOCK_BYTES, Purpose::Reader)
+    }
+
+    #[test]
+    fn the_lost_member_is_not_read_even_if_it_has_a_preferred_replica() {
+        let stripe = LocatedStripe { preferred: vec![1, 4], ..located(3, 2, BLOCK_BYTES) };
+        assert_eq!(reader_of(stripe, 1).choose(), Ok(vec![(4, 0), (0, 0), (2, 0)]));
+    }
+
+    #[test]
+    fn a_second_replica_of_a_member_is_used_only_to_replace_the_first() {
+        let mut stripe = located(3, 3, BLOCK_BYTES);
+        stripe.members[1].replicas.push(replica(9, NodeState::Live));
+        for member in &mut stripe.members[2..] {
+            member.replicas[0].state = NodeState::Suspect.into();
+        }
+        let mut reader = reader_of(stripe, 0);
+        assert_eq!(reader.choose(), Ok(vec![(1, 0), (2, 0), (3, 0)]));
+        // None of them became an input, as if all had failed to open.
+        assert_eq!(reader.choose(), Ok(vec![(1, 1), (4, 0), (5, 0)]));
+    }
+
+    #[test]
+    fn too_few_members_are_a_disk_failure_that_names_the_last_cause() {
+        let mut stripe = located(2, 2, BLOCK_BYTES);
+        stripe.members[1].replicas.push(replica(9, NodeState::Live));
+        stripe.members[2].replicas.clear();
+        stripe.members[3].replicas.clear();
+        let mut reader = reader_of(stripe, 0);
+        reader.note(Failure::here(Code::Checksum, "a corrupt member"));
+        let failure = reader.choose().unwrap_err();
+        // A client would take `Checksum` for a corrupt replica on this datanode.
+        assert_eq!(failure.code, Code::Disk);
+        assert!(failure.message.starts_with("fewer than 2 blocks"), "{failure}");
+        assert!(failure.message.ends_with("a corrupt member"), "{failure}");
     }
 }
