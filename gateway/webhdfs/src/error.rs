@@ -128,3 +128,68 @@ impl IntoResponse for Error {
         response
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    use axum::body::to_bytes;
+    use serde_json::Value;
+
+    use super::*;
+
+    #[test]
+    fn the_status_follows_from_the_exception_class() {
+        let status = |error: Error| error.into_response().status().as_u16();
+        assert_eq!(status(Error::not_found("/a")), 404);
+        assert_eq!(status(Error::invalid_parameter("op", "unknown")), 400);
+        assert_eq!(status(Error::unsupported("CREATESYMLINK", "no links")), 400);
+        assert_eq!(status(Error::new(class::INVALID_PATH, "")), 400);
+        assert_eq!(status(Error::new(class::RETRIABLE, "")), 503);
+        for name in [class::IO, class::ACCESS_CONTROL, class::ALREADY_EXISTS, class::STANDBY] {
+            assert_eq!(status(Error::new(name, "")), 403, "{name}");
+        }
+    }
+
+    #[tokio::test]
+    async fn the_body_is_a_remote_exception_with_the_innermost_class_name() {
+        let body = Error::new(class::INVALID_TOKEN, "expired").into_response().into_body();
+        let bytes = to_bytes(body, usize::MAX).await.unwrap();
+        let expected = json!({"RemoteException": {
+            "exception": "InvalidToken",
+            "javaClassName": "org.apache.hadoop.security.token.SecretManager$InvalidToken",
+            "message": "expired",
+        }});
+        assert_eq!(serde_json::from_slice::<Value>(&bytes).unwrap(), expected);
+    }
+
+    #[test]
+    fn gateway_errors_keep_their_status_and_get_the_headers_that_it_needs() {
+        for (status, name, needed) in [
+            (StatusCode::UNAUTHORIZED, class::ACCESS_CONTROL, header::WWW_AUTHENTICATE),
+            (StatusCode::SERVICE_UNAVAILABLE, class::RETRIABLE, header::RETRY_AFTER),
+        ] {
+            let error = Error::from(HttpError::new(status, "refused", "try again"));
+            assert_eq!(error.exception, Exception::new(name, "refused; try again"));
+            let response = error.into_response();
+            assert_eq!(response.status(), status);
+            assert!(response.headers().contains_key(needed), "{status}");
+        }
+    }
+
+    #[test]
+    fn a_client_fails_over_unless_its_change_may_have_been_applied() {
+        let cause = ClientError::Unreachable {
+            operation: "rename",
+            tried: Vec::new(),
+            waited: Duration::ZERO,
+        };
+        let error = Error::from(ClientError::Earlier(Arc::new(cause)));
+        assert_eq!(error.exception.class, class::STANDBY);
+        assert!(error.is_unanswered);
+        let no_leader = HttpError::new(StatusCode::SERVICE_UNAVAILABLE, "no leader", "wait");
+        assert_eq!(Error::without_leader(&no_leader, false).exception.class, class::STANDBY);
+        assert_eq!(Error::without_leader(&no_leader, true).exception.class, class::IO);
+    }
+}

@@ -133,3 +133,74 @@ fn datanode(node: &wire::Datanode) -> Value {
         "xferPort": node.id.transfer_port,
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_status_has_the_fields_of_the_webhdfs_schema() {
+        let mut status = wire::FileStatus {
+            kind: Kind::File.into(),
+            name: "a.patch".into(),
+            length: 24_930,
+            permission: wire::Permission { bits: 0o644 },
+            owner: "ann".to_owned(),
+            group: "staff".to_owned(),
+            modified_ms: 2000,
+            accessed_ms: 1000,
+            replication: Some(3),
+            block_size: Some(33_554_432),
+            file_id: Some(16_388),
+            children: Some(0),
+            ..wire::FileStatus::default()
+        };
+        let mut expected = json!({
+            "accessTime": 1000, "blockSize": 33_554_432, "childrenNum": 0, "fileId": 16_388,
+            "group": "staff", "length": 24_930, "modificationTime": 2000, "owner": "ann",
+            "pathSuffix": "a.patch", "permission": "644", "replication": 3, "storagePolicy": 0,
+            "type": "FILE",
+        });
+        assert_eq!(file_status(&status), expected);
+
+        // The ACL is a field of its own, and must not appear in the permission.
+        status.kind = Kind::Directory.into();
+        status.permission.bits = 0o1777 | ACL_BIT;
+        status.flags = Some(ACL_FLAG);
+        expected["type"] = json!("DIRECTORY");
+        expected["permission"] = json!("1777");
+        expected["aclBit"] = json!(true);
+        assert_eq!(file_status(&status), expected);
+    }
+
+    #[test]
+    fn block_locations_name_datanodes_as_hdfs_does() {
+        let id = wire::DatanodeId {
+            ip: "10.0.0.1".to_owned(),
+            host: "dn1".to_owned(),
+            transfer_port: 9866,
+            ..wire::DatanodeId::default()
+        };
+        let node = wire::Datanode {
+            id,
+            rack: Some("/r1".to_owned()),
+            admin_state: Some(AdminState::Decommissioning.into()),
+            ..wire::Datanode::default()
+        };
+        let block = wire::LocatedBlock {
+            block: wire::Block { length: Some(100), ..wire::Block::default() },
+            offset: 4096,
+            locations: vec![node],
+            storage_types: vec![wire::StorageType::Disk.into()],
+            storage_ids: vec!["s1".to_owned()],
+            ..wire::LocatedBlock::default()
+        };
+        let expected = json!({
+            "cachedHosts": [], "corrupt": false, "hosts": ["dn1"], "length": 100,
+            "names": ["10.0.0.1:9866"], "offset": 4096, "storageIds": ["s1"],
+            "storageTypes": ["DISK"], "topologyPaths": ["/r1/10.0.0.1:9866"],
+        });
+        assert_eq!(block_location(&block), expected);
+        assert_eq!(located_block(&block)["locations"][0]["adminState"], "DECOMMISSION_INPROGRESS");
+    }
+}

@@ -127,3 +127,26 @@ fn unknown(call: &Call<'_>, op: &str) -> Error {
     let method = &call.parts.method;
     Error::invalid_parameter("op", format!("{op} is not a {method} operation; see docs/webhdfs.md"))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_idempotent_changes_and_redirects_may_be_repeated() {
+        let of = |op: &str, changes: bool, query: &str| {
+            effect(op, changes, &Parameters::parse(query).unwrap()).unwrap()
+        };
+        assert_eq!(of("OPEN", false, "data=true"), Effect::None);
+        for op in ["CREATE", "APPEND"] {
+            assert_eq!(of(op, true, ""), Effect::None, "{op}");
+            assert_eq!(of(op, true, "data=true"), Effect::NotRepeatable, "{op}");
+        }
+        for op in ["MKDIRS", "SETOWNER", "SETPERMISSION", "SETTIMES"] {
+            assert_eq!(of(op, true, ""), Effect::Repeatable, "{op}");
+        }
+        for op in ["RENAME", "DELETE", "CONCAT", "TRUNCATE", "CREATESNAPSHOT", "SETXATTR"] {
+            assert_eq!(of(op, true, ""), Effect::NotRepeatable, "{op}");
+        }
+    }
+}

@@ -134,3 +134,80 @@ pub(crate) fn rights(text: &str) -> Option<u32> {
 pub(crate) fn missing(name: &str) -> Error {
     Error::invalid_parameter(name, "it is required for this operation")
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(query: &str) -> Parameters {
+        Parameters::parse(query).unwrap()
+    }
+
+    #[test]
+    fn a_path_is_decoded_once_and_keeps_its_plus_signs() {
+        assert_eq!(decode_path("/webhdfs/v1").unwrap(), "/");
+        assert_eq!(decode_path("/webhdfs/v1/a+b%20c%2520;d:%C3%A9").unwrap(), "/a+b c%20;d:é");
+        assert_eq!(
+            decode_path("/webhdfs/v1/%FF").unwrap_err().exception.class,
+            class::INVALID_PATH
+        );
+    }
+
+    #[test]
+    fn names_ignore_case_values_are_decoded_once_and_empty_values_are_absent() {
+        let parameters = parse("OP=Open&to=a+b%2B%2520=c&owner=&group&name=1&Name=2");
+        assert_eq!(parameters.text("op"), Some("Open"));
+        assert_eq!(parameters.text("to"), Some("a b+%20=c"));
+        assert!(parameters.required("owner").is_err());
+        assert!(parameters.required("group").is_err());
+        assert_eq!(parameters.all("name").collect::<Vec<_>>(), ["1", "2"]);
+        assert!(Parameters::parse("to=%FF").is_err());
+    }
+
+    #[test]
+    fn flags_and_words_ignore_case_and_refuse_unknown_values() {
+        let parameters = parse("a=TRUE&b=false&c=1&d=replace,+Create&e=create,append");
+        assert!(parameters.flag("a", false).unwrap());
+        assert!(!parameters.flag("b", true).unwrap());
+        assert!(parameters.flag("absent", true).unwrap());
+        assert!(parameters.flag("c", false).is_err());
+        let known = ["CREATE", "REPLACE"];
+        assert_eq!(parameters.words("d", &known).unwrap(), ["REPLACE", "CREATE"]);
+        assert!(parameters.words("e", &known).is_err());
+    }
+
+    #[test]
+    fn a_size_is_a_java_long_that_is_not_negative() {
+        let size = |text: &str| parse(&format!("length={text}")).size("length");
+        assert_eq!(size("0").unwrap(), Some(0));
+        assert_eq!(size("9223372036854775807").unwrap(), Some(u64::MAX / 2));
+        assert_eq!(size("null").unwrap(), None);
+        for text in ["-1", "9223372036854775808", "1.5", "1k"] {
+            assert!(size(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn times_and_quotas_may_be_minus_one_but_not_less() {
+        let signed = |query: &str| parse(query).signed("time", 5).ok();
+        assert_eq!(signed(""), Some(5));
+        assert_eq!(signed("time=0"), Some(0));
+        assert_eq!(signed("time=-1"), Some(u64::MAX));
+        assert_eq!(signed("time=-2"), None);
+    }
+
+    #[test]
+    fn permissions_are_octal_up_to_1777_and_only_the_default_has_a_umask() {
+        let bits = |query: &str| {
+            let permissions = parse(query).new_permissions(Permissions::OLD_FILE).ok();
+            permissions.map(|it| (it.bits(), it.masked_bits()))
+        };
+        assert_eq!(bits(""), Some((0o644, 0o022)));
+        assert_eq!(bits("permission=0"), Some((0, 0)));
+        assert_eq!(bits("permission=1777"), Some((0o1777, 0)));
+        assert_eq!(bits("permission=750&unmaskedpermission=777"), Some((0o750, 0o027)));
+        for query in ["permission=2000", "permission=8", "permission=-1", "permission=rwx"] {
+            assert_eq!(bits(query), None, "{query}");
+        }
+    }
+}

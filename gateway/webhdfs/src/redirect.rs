@@ -2,7 +2,7 @@
 //! datanode. This server redirects it to itself, and marks the second request with `data=true`, as HttpFS does.
 
 use axum::http::uri::Authority;
-use axum::http::{StatusCode, header};
+use axum::http::{StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use doldam_hadoop::exception::class;
 use doldam_runtime::http::Transport;
@@ -31,17 +31,22 @@ pub(crate) fn to_data(call: &Call<'_>) -> Result<Response, Error> {
     })?;
     let is_https = is_encrypted(call) || header("x-forwarded-proto") == Some("https");
     let scheme = if is_https { "https" } else { "http" };
-    let pairs = call.parts.uri.query().unwrap_or_default().split('&').filter(|pair| {
-        let name = pair.split('=').next().unwrap_or_default();
-        !name.eq_ignore_ascii_case("noredirect") && !name.eq_ignore_ascii_case("data")
-    });
-    let query: String = pairs.flat_map(|pair| [pair, "&"]).collect();
-    let target = format!("{}?{query}data=true", call.parts.uri.path());
-    let location = format!("{scheme}://{host}{}", utf8_percent_encode(&target, UNSAFE));
+    let location = format!("{scheme}://{host}{}", data_target(&call.parts.uri));
     if call.parameters.flag("noredirect", false)? {
         return Ok(respond(json!({"Location": location})));
     }
     Ok((StatusCode::TEMPORARY_REDIRECT, [(header::LOCATION, location)]).into_response())
+}
+
+/// Returns the path and query of the data transfer step that follows a request for `uri`.
+fn data_target(uri: &Uri) -> String {
+    let pairs = uri.query().unwrap_or_default().split('&').filter(|pair| {
+        let name = pair.split('=').next().unwrap_or_default();
+        !name.eq_ignore_ascii_case("noredirect") && !name.eq_ignore_ascii_case("data")
+    });
+    let query: String = pairs.flat_map(|pair| [pair, "&"]).collect();
+    let target = format!("{}?{query}data=true", uri.path());
+    utf8_percent_encode(&target, UNSAFE).to_string()
 }
 
 fn is_encrypted(call: &Call<'_>) -> bool {
@@ -56,4 +61,16 @@ pub(crate) fn created(call: &Call<'_>) -> Response {
     let location =
         format!("{scheme}://{}{}", host.unwrap_or_default(), utf8_percent_encode(path, UNSAFE));
     (StatusCode::CREATED, [(header::LOCATION, location)]).into_response()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_redirect_keeps_the_request_and_does_not_redirect_again() {
+        let uri =
+            Uri::from_static("/webhdfs/v1/a%20b|c?op=OPEN&NoRedirect=true&DATA=false&database=x");
+        assert_eq!(data_target(&uri), "/webhdfs/v1/a%20b%7Cc?op=OPEN&database=x&data=true");
+    }
 }

@@ -78,3 +78,16 @@ fn decode(text: &str) -> Result<Bytes, Error> {
     let why = "it starts with 0x or 0s but is not hexadecimal or Base64; put text in double quotes";
     decode_value(text).map(Bytes::from).ok_or_else(|| Error::invalid_parameter("xattr.value", why))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_needs_a_known_namespace_in_any_case_and_a_suffix() {
+        assert_eq!(full_name(&named("Trusted.A.b").unwrap()), "trusted.A.b");
+        for name in ["user", "user.", ".a", "other.a"] {
+            assert_eq!(named(name).unwrap_err().exception.class, class::ILLEGAL_ARGUMENT, "{name}");
+        }
+    }
+}
