@@ -116,6 +116,11 @@ impl Packs {
     fn forget_records(&self, number: NonZeroU32, records: &[(u32, u32)]) -> bool {
         let mut table = self.table.lock();
         let Some(pack) = table.packs.get_mut(&number) else { return false };
+        assert_eq!(
+            pack.usage.has_unmarked,
+            !pack.unmarked.is_empty(),
+            "the usage of pack {number} tracks its unmarked records"
+        );
         pack.usage.remove(records.iter().map(|(_, length)| record_bytes(*length)).sum());
         pack.unmarked.extend(records.iter().map(|(offset, _)| *offset));
         pack.usage.has_unmarked = !pack.unmarked.is_empty();

@@ -175,6 +175,7 @@ impl Volume {
             pack.name.put_record(start, &mut bytes, header, data)
         };
         let (entries, end): (Vec<Entry>, _) = (records.iter().map(put).collect(), start + live);
+        assert_eq!(bytes.len(), live as usize, "a batch has the size that is accounted for it");
         let written = pack.file.write_all_at(&bytes, start.into()).and_then(|()| {
             if end > pack.zeroed_to && end < size && !packs.pressure().is_full() {
                 pack.zeroed_to = end.next_multiple_of(ZEROED_STEP_BYTES).min(size);
@@ -193,7 +194,16 @@ impl Volume {
             return Ok(None);
         }
         let number = pack.name.number;
-        packs.update(number, |usage| (usage.end, usage.live) = (end, usage.live + live));
+        packs.update(number, |usage| {
+            assert!(usage.is_open, "pack {number} takes records only until it is sealed");
+            assert_eq!(usage.end, pack.end(), "the usage of pack {number} ends at its last record");
+            usage.end = end;
+            usage.live += live;
+            assert!(
+                usage.live + usage.deleted <= end,
+                "pack {number} has all records of {usage:?}"
+            );
+        });
         let slots = entries.iter().map(|it| PackSlot { pack: number, offset: it.offset }).collect();
         pack.entries.extend(entries);
         if end < size {

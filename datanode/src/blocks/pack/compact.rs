@@ -36,6 +36,9 @@ impl Volume {
     }
 
     fn delete_pack(&self, name: &PackName) -> io::Result<()> {
+        let usage = self.packs().table.lock().packs.get(&name.number).map(|pack| pack.usage);
+        let is_unused = usage.is_none_or(|it| it.live == 0 && !it.is_open && !it.is_kept);
+        assert!(is_unused, "pack {name} is deleted only if it is sealed and empty: {usage:?}");
         // The order of `PackFile::ALL` must also hold after a power failure.
         for kind in [PackFile::Index, PackFile::Records] {
             match self.remove_durably(name, kind) {

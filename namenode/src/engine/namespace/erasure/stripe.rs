@@ -74,6 +74,17 @@ pub(in crate::engine) fn counter(counters: &mut CountersRecord, state: StripeSta
     }
 }
 
+/// Whether a stripe in the state `before` may be stored in the state `after`.
+fn may_follow(before: StripeState, after: StripeState) -> bool {
+    match after {
+        // `begin` does not check that its id is unused, and damaged counters must not stop the process.
+        StripeState::Encoding => true,
+        StripeState::Encoded => matches!(before, StripeState::Encoding | StripeState::Encoded),
+        StripeState::Sealed => matches!(before, StripeState::Encoded | StripeState::Sealed),
+        StripeState::Dissolving => before == StripeState::Sealed,
+    }
+}
+
 /// Stores or removes a stripe, and counts it.
 fn store(
     txn: &mut Transaction<'_>,
@@ -81,10 +92,14 @@ fn store(
     after: Option<&StripeRecord>,
 ) -> Result<(), StoreError> {
     if let Some(before) = stripes::get(&txn.set, id)? {
+        let is_allowed = after.is_none_or(|after| may_follow(before.state(), after.state()));
+        assert!(is_allowed, "stripe {id} cannot change from {before:?} to {after:?}");
         let count = counter(&mut txn.counters, before.state());
         *count = count.checked_sub(1).ok_or_else(|| damaged(Table::Meta, "a total is negative"))?;
     }
     if let Some(after) = after {
+        let is_stuck = after.must_dissolve && after.state() == StripeState::Dissolving;
+        assert!(!is_stuck, "stripe {id} is marked while it dissolves, so it cannot be released");
         *counter(&mut txn.counters, after.state()) += 1;
     }
     stripes::put(&mut txn.set, id, after);

@@ -37,6 +37,7 @@ pub(crate) fn is_key(
 pub(crate) fn mark_new(txn: &mut Transaction<'_>) -> Result<(), StoreError> {
     for id in txn.new_inodes() {
         let record = InodeRecord { is_implicit: true, ..inodes::require(&txn.set, id)? };
+        assert!(record.file.is_none(), "inode {id} is a file, so it cannot be implicit");
         inodes::put(&mut txn.set, id, &record);
     }
     Ok(())

@@ -114,6 +114,7 @@ pub(crate) fn finish(
     let tag = end.tag.clone().ok_or_else(|| invalid("tag", "is missing"))?;
     check_tag(&tag)?;
     let mut upload = Found::require(&txn.set, InodeId(part.upload_inode))?;
+    assert!(length >= write.pending.least_length, "part {} ends before it starts", write.id);
     let part = Part { length: length - write.pending.least_length, tag: Some(tag), ..part };
     upload.state.stored_bytes += part.length;
     release(txn, write.id, &write.inode)?;

@@ -256,7 +256,12 @@ impl RepairPlanner {
             until: now + timeout,
             parity: parity.map(|member| (member.id, None)).collect(),
         };
-        self.conversions.jobs.insert(stripe.id, job);
+        if is_check {
+            assert_eq!(job.sources.len(), stripe.members.len(), "a check reads every member");
+        }
+        assert_eq!(job.parity.is_empty(), is_check, "only an encoding waits for parity");
+        let earlier = self.conversions.jobs.insert(stripe.id, job);
+        assert!(earlier.is_none(), "stripe {} has one job at a time", stripe.id);
         self.conversions.seen_at.remove(&stripe.id);
         self.actions.push(Action::Order(worker, order));
     }

@@ -272,6 +272,8 @@ impl RepairPlanner {
         around: &PlannerContext<'_>,
         rng: &mut SeededRng,
     ) {
+        let sizes = scheme.parity_blocks()..=scheme.data_blocks();
+        assert!(sizes.contains(&data.len()), "{scheme} cannot have {} data blocks", data.len());
         let cluster = around.cluster;
         let sure = |block: &&BlockRecord| {
             let nodes = block.replicas.iter().copied().map(NodeId);
