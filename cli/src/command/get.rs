@@ -130,19 +130,17 @@ pub(crate) async fn run(session: &mut Session, args: GetArgs) -> CommandResult {
     let settings = session.settings.clone().with_parallel(&args.parallel);
     let client = session.connect().await?;
     let mut outcomes = Outcomes::default();
-    let mut sources = expand_files(&client, "get", &args.operands.sources);
+    let operands = &args.operands.sources;
+    let mut sources = expand_files(&client, "get", operands);
     let first = outcomes.look_ahead(session, &mut sources).await;
     if first.is_empty() {
         return Ok(outcomes.exit_code());
     }
-    let count = outcomes.count_sources(&args.operands.sources, &first);
+    let count = outcomes.count_sources(operands, &first);
     let placement = find_place(&client, &args, &first, count).await?;
     let names = Names::new("get", &args.operands.target, args.overwrite);
-    outcomes
-        .reject_name_collisions(session, &mut sources, count, &args.operands.sources, names)
-        .await;
+    outcomes.reject_name_collisions(session, &mut sources, count, operands, names).await;
     let several = count > 1 || first[0].status.is_dir();
-
     session.progress.start("get");
     session.output.ignore_closed_pipe();
     let (way, filling) = preserve::way();

@@ -158,7 +158,7 @@ mod tests {
 
         fn plan(
             &mut self,
-            _: &Self::Path,
+            _root: &(),
             _: &Position,
             path: Self::Entry,
         ) -> Result<Option<Self::Job>, CommandError> {

@@ -312,7 +312,7 @@ impl Tree for RestoreTree<'_> {
 
     fn plan(
         &mut self,
-        _: &Self::Path,
+        _root: &(),
         at: &Position,
         source: RemoteEntry,
     ) -> Result<Option<CopyJob>, CommandError> {

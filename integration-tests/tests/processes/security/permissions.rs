@@ -94,8 +94,8 @@ async fn prepare(
     entry: Entry,
     modes: (u32, u32),
 ) -> Result<(String, String), ClientError> {
-    let (parent, mode) = modes;
     static NEXT: AtomicUsize = AtomicUsize::new(0);
+    let (parent, mode) = modes;
     let number = NEXT.fetch_add(1, Ordering::Relaxed);
     let bits = |bits| Permissions::new(bits).unwrap();
     let (directory, other) = (format!("/t/{number}"), format!("/t/{number}.other"));
