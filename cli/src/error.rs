@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cause_is_said_once_and_on_one_line() {
+    fn causes_are_deduplicated_and_joined_on_one_line() {
         assert_eq!(server(&["a: b", "b"]).one_line(), "cannot start: a: b");
         assert_eq!(server(&["a\n b", "c"]).one_line(), "cannot start: a b: c");
         assert_eq!(server(&[]).one_line(), "cannot start");
@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn the_option_that_helps_is_named() {
+    fn a_missing_parent_suggests_the_p_option_only_for_commands_that_create() {
         let missing = || ClientError::from(FsError::NotFound { path: "/a/b".into() });
         let error = CommandError::cluster("store", "/a/b")(missing());
         assert_eq!(error.one_line(), "cannot store /a/b: no such file or directory");

@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn partial_needs_something_done_and_something_failed() {
+    fn the_exit_code_is_partial_only_with_both_successes_and_failures() {
         let mut tally = Tally::default();
         assert_eq!(tally.exit_code(), ExitCode::Done);
         tally.add_failure(ExitCode::ClusterFailed);

@@ -21,7 +21,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_of_several_is_slow_and_never_all() {
+    fn the_slow_threshold_is_relative_to_peers_and_has_a_minimum() {
         let above = |times: &[u64]| slow_above(times.iter().copied(), 10);
         assert_eq!(above(&[]), 10);
         assert_eq!(above(&[900]), 3600, "with whom should it be compared");

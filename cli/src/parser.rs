@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn the_value_of_no_global_option_is_taken_for_the_command() {
+    fn a_global_option_value_is_not_mistaken_for_the_subcommand() {
         let command = Cli::command();
         let options = command.get_arguments().filter(|it| it.get_action().takes_values());
         let names: Vec<&str> =

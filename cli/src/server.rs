@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn the_systems_reason_leads_to_the_next_step() {
+    fn the_os_error_kind_selects_the_next_step() {
         let error = CannotListen { source: io::ErrorKind::AddrInUse.into() };
         assert_eq!(io_kind(&error), Some(io::ErrorKind::AddrInUse));
         let error = not_started("the namenode", error);

@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_cluster_that_is_away_is_not_asked_for_ever() {
+    async fn transfers_stop_early_when_the_cluster_is_unavailable() {
         assert!(tried(unmet).await < 50);
         let busy = || ClientError::from(FsError::Unavailable { why: String::new() });
         assert!(tried(|| CommandError::cluster("get", "/a")(busy())).await < 50);

@@ -159,7 +159,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_name_of_a_part_is_told_from_others_and_is_never_too_long() {
+    fn partial_file_names_are_recognizable_and_never_too_long() {
         assert_eq!(partial_name(b"a.tar"), ".a.tar.doldam-part");
         let longest = NAME_BYTES_MAX - PARTIAL_SUFFIX.len() - 1;
         for length in [1, longest, longest + 1, NAME_BYTES_MAX] {

@@ -313,12 +313,12 @@ mod tests {
     }
 
     #[test]
-    fn the_defaults_with_a_folder_make_sense() {
+    fn the_default_config_with_a_data_directory_is_valid() {
         assert_eq!(good().check(), Ok(()));
     }
 
     #[test]
-    fn each_senseless_setting_is_named() {
+    fn each_invalid_setting_is_named_in_the_error() {
         let setting = |config: DatanodeConfig| config.check().unwrap_err().setting;
         assert_eq!(setting(DatanodeConfig { dirs: vec![], ..good() }), "dirs");
         let twice = vec!["/d".into(), "/e".into(), "/d".into()];
@@ -345,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn who_wants_late_syncs_at_once_gets_no_loop_without_a_pause() {
+    fn a_zero_late_sync_delay_still_pauses_between_rounds() {
         let at_once = HumanDuration(Duration::ZERO);
         let config = DatanodeConfig { late_sync_after: at_once, ..good() };
         assert_eq!(config.late_sync_pause(), LATE_SYNC_PAUSE_MIN);
@@ -353,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_sets_what_it_names_and_refuses_what_it_misspells() {
+    fn a_config_file_sets_known_keys_and_rejects_unknown_ones() {
         let text = "dirs = [\"/d\"]\nscrub_interval = \"7d\"\nreserve_bytes = \"10GiB\"\n";
         let config: DatanodeConfig = parse_toml(Path::new("x"), text).unwrap();
         assert_eq!(config.scrub_interval.0, Duration::from_hours(7 * 24));

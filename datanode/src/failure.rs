@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_is_told_from_a_broken_one() {
+    fn a_full_disk_and_an_io_error_have_different_codes() {
         let failed = |errno| {
             let cause = std::io::Error::from_raw_os_error(errno);
             Failure::from(StoreError::disk("/d", "writing")(cause)).code
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_story_is_cut_at_a_character() {
+    fn a_long_message_is_truncated_at_a_character_boundary() {
         let long = "é".repeat(TEXT_BYTES_MAX);
         let cut = shortened(long);
         assert!(cut.len() <= TEXT_BYTES_MAX && cut.chars().all(|c| c == 'é'));

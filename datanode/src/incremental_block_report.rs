@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_follows_the_last_part_of_its_report() {
+    fn a_command_result_is_sent_with_the_last_part_of_its_report() {
         let pending_reports = PendingReports::default();
         let part =
             |bucket| Report::Listings(vec![wire::BucketListing { bucket, replicas: Vec::new() }]);
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn no_answer_is_lost_or_waits_for_a_later_report() {
+    fn no_command_result_is_lost_or_waits_for_a_later_report() {
         let pending_reports = PendingReports::default();
         let count = ANSWERS_MAX.get() + 1;
         (0..count as u64).for_each(|order| pending_reports.answer(answer(order)));
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn a_report_too_many_is_refused_whole() {
+    fn a_report_beyond_the_queue_limit_is_rejected() {
         let pending_reports = PendingReports::default();
         let parts = vec![Report::Buckets(Vec::new()); REPORTS_MAX.get()];
         pending_reports.report(parts).unwrap();
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn a_broken_stream_takes_answers_with_it_and_keeps_events() {
+    fn a_broken_stream_discards_command_results_and_keeps_events() {
         let pending_reports = PendingReports::default();
         let key = ReplicaKey::new(1, 1);
         pending_reports.event(key, ReplicaEvent::Dropped);

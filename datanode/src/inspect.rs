@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tree_that_is_none_is_refused_even_under_a_right_hash() {
+    fn a_corrupt_hash_tree_is_rejected_even_with_valid_checksums() {
         let (tree, digest) = tree_of(0, &bytes(200_000));
         let mut file = encode_sidecar(ReplicaKey::new(7, 3), &tree, &digest);
         // Corrupt an inner node of the tree, and then recompute both checksums.

@@ -168,7 +168,7 @@ mod tests {
     use crate::testing::cluster::{TestNode, key, request, write_request};
 
     #[tokio::test]
-    async fn repair_copies_are_not_what_repair_yields_to() {
+    async fn repair_copies_do_not_count_as_foreground_streams() {
         let node = TestNode::start(1).await;
         let expected = ExpectedBlock { length: 100, chaining_value: ChainingValue([1; 32]) };
         let mut open = Vec::new();

@@ -117,7 +117,7 @@ fn places(count: usize, most: usize) -> impl Iterator<Item = usize> {
 }
 
 #[test]
-fn every_cut_and_every_flipped_bit_of_the_corpus_passes() {
+fn every_truncation_and_every_flipped_bit_of_the_corpus_passes() {
     for parser in PARSERS {
         for input in corpus(parser) {
             for length in places(input.len(), 256) {

@@ -114,7 +114,7 @@ fn assert_replays(options: Options) -> Run {
 
 /// Tests the command with which a developer replays the seed that a failed run printed.
 #[test]
-fn the_command_replays_a_seed_with_all_that_happened() {
+fn the_command_replays_a_seed_with_its_full_trace() {
     let command = env!("CARGO_BIN_EXE_doldam-sim");
     let words = ["--seed", "1", "--namenodes", "1", "--hadoop", "false", "--plain", "--trace"];
     let replayed = Command::new(command).args(words).output().unwrap();
@@ -126,7 +126,7 @@ fn the_command_replays_a_seed_with_all_that_happened() {
 }
 
 #[test]
-fn the_command_passes_nothing_that_it_did_not_run_as_asked() {
+fn the_command_refuses_invalid_arguments() {
     for words in [
         "--seeds 5..5",
         "--seeds 9..5",

@@ -123,7 +123,7 @@ fn files_are_short_and_lines_too() {
 }
 
 #[test]
-fn every_source_file_says_what_it_is_for() {
+fn every_source_file_starts_with_a_module_comment() {
     let findings: Vec<String> = files(&["rs"])
         .into_iter()
         .filter(|(_, text)| !text.starts_with("//! "))
@@ -157,7 +157,7 @@ fn nothing_under_an_engine_is_impure() {
 /// Code that runs in the simulator must avoid constructs that the simulator cannot control: `spawn_blocking`, and
 /// `select!` without `biased`.
 #[test]
-fn what_a_simulator_steers_goes_through_its_doors() {
+fn simulated_code_uses_run_blocking_and_biased_selects() {
     let mut findings = Vec::new();
     let door = "proto/runtime/src/tasks/inline.rs";
     let simulated = ["proto/runtime/src/", "namenode/src/", "datanode/src/", "client/src/"];
@@ -183,7 +183,7 @@ fn what_a_simulator_steers_goes_through_its_doors() {
 /// A test that sleeps for a fixed time instead of waiting for a condition fails on a busy machine. Sleeping is allowed
 /// only in virtual time and in polling loops.
 #[test]
-fn tests_wait_for_what_is_to_happen_and_not_for_a_time() {
+fn tests_wait_for_conditions_instead_of_sleeping() {
     let mut findings = Vec::new();
     for (path, text) in files(&["rs"]) {
         let is_test = ["/tests/", "/testing/", "_test.rs", "/tests.rs"]

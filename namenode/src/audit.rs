@@ -386,7 +386,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_log_makes_room_and_the_oldest_goes() {
+    fn a_full_log_is_rotated_and_the_oldest_file_is_deleted() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("audit.log");
         let new = || LogFile {

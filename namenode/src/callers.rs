@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn superusers_are_who_is_named_who_is_in_the_group_and_who_runs_the_namenode() {
+    fn superusers_are_the_configured_users_the_supergroup_and_the_namenode_user() {
         let callers = callers();
         let supers: Vec<&str> = ["sue", "eve", "daemon", "ann", NOBODY]
             .into_iter()
@@ -231,13 +231,13 @@ mod tests {
     }
 
     #[test]
-    fn everybody_is_a_superuser_where_permissions_are_not_checked() {
+    fn all_users_are_superusers_when_permissions_are_disabled() {
         let config = NamenodeConfig { permissions: false, ..NamenodeConfig::default() };
         assert!(Callers::new(&config, "daemon").named("ann").superuser);
     }
 
     #[test]
-    fn a_call_without_a_name_is_nobodys_and_a_bad_name_is_refused() {
+    fn a_call_without_a_user_runs_as_the_anonymous_user_and_an_invalid_name_is_refused() {
         let callers = callers();
         let mut metadata = MetadataMap::new();
         assert_eq!(callers.claimed(&metadata, &Extensions::new()).unwrap(), callers.named(NOBODY));

@@ -461,12 +461,12 @@ mod tests {
     }
 
     #[test]
-    fn the_defaults_make_sense() {
+    fn the_default_config_is_valid() {
         assert_eq!(NamenodeConfig::default().check(), Ok(()));
     }
 
     #[test]
-    fn each_setting_that_makes_no_sense_is_named() {
+    fn the_error_names_each_invalid_setting() {
         let secs = |secs| HumanDuration(Duration::from_secs(secs));
         assert_eq!(refused(|config| config.heartbeat = secs(0)), "heartbeat");
         assert_eq!(refused(|config| config.suspect_after = secs(1)), "suspect_after");

@@ -409,7 +409,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn more_messages_than_are_handled_at_once_go_on_waiting_and_none_is_lost() {
+    fn messages_beyond_the_batch_limit_stay_queued_for_the_next_batch() {
         let (sender, mut waiting) = mpsc::channel(8);
         (1..=6).for_each(|number| sender.try_send(number).unwrap());
         assert_eq!(drain_batch(0, &mut waiting, 4), [0, 1, 2, 3]);

@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_short_and_visible_and_separate_nothing() {
+    fn account_names_round_trip_and_invalid_ones_are_rejected() {
         let longest = "a".repeat(ACCOUNT_BYTES_MAX);
         let plain = ["ann", "1000", "hdfs/host@REALM", "DOMAIN\\ann", "svc$", NOBODY, &longest];
         for name in plain.into_iter().chain(["domain users", "müller", &"김".repeat(64)]) {

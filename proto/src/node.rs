@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_goes_before_a_rack_and_what_is_not_known_is_never_near() {
+    fn same_host_ranks_before_same_rack_and_unknown_locations_are_remote() {
         let (id, state) = (NodeId(1), NodeState::Live);
         let node = NodeAddress { id, address: "10.0.0.1:80".into(), rack: "/r".into(), state };
         assert_eq!(node.nearness("dn1,10.0.0.1", "/other"), Locality::SameHost);

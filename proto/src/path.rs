@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn each_rule_refuses_what_it_forbids_and_nothing_less() {
+    fn each_path_rule_rejects_exactly_the_invalid_paths() {
         let name = "n".repeat(NAME_BYTES_MAX);
         assert!(FsPath::parse(&format!("/{name}")).is_ok());
         assert_eq!(

@@ -178,7 +178,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bits_read_as_everywhere() {
+    fn permissions_are_displayed_in_unix_notation() {
         for (bits, text) in [
             (0o644, "rw-r--r--"),
             (0o1777, "rwxrwxrwt"),
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn each_relation_has_bits_of_its_own() {
+    fn owner_group_and_others_use_separate_bits() {
         let permissions = Permissions::new(0o421).unwrap();
         let allowed = |who| [4, 2, 1].map(|bit| permissions.allow(who, bit));
         assert_eq!(allowed(PermissionClass::Owner), [true, false, false]);

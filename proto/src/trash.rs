@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_original_path_is_what_stands_below_the_moment() {
+    fn the_original_path_is_the_part_after_the_timestamp_directory() {
         let original = |text: &str| original_path(&FsPath::parse(text).unwrap());
         let path = |text: &str| Some(FsPath::parse(text).unwrap());
         assert_eq!(trash_of("ann"), "/.trash/ann");

@@ -451,7 +451,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_was_renamed_twice_is_not_lost_by_the_sync_of_its_first_folder() {
+    fn a_file_renamed_twice_is_not_lost_by_a_sync_of_its_first_directory() {
         for seed in 0..50 {
             let disk = SimDisk::with_directory("/");
             let (first, second) = (Path::new("/first"), Path::new("/second"));

@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_choice_is_off_or_two_delays_in_order() {
+    fn a_hedge_option_is_off_or_an_ordered_range_of_delays() {
         let (min, max) = (Duration::from_millis(20), Duration::from_secs(1));
         assert_eq!("20ms..1s".parse(), Ok(HedgeChoice::After { min, max }));
         assert_eq!("1s..1s".parse(), Ok(HedgeChoice::After { min: max, max }));
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn a_choice_goes_into_the_settings() {
+    fn a_hedge_option_is_applied_to_the_client_config() {
         let mut config = ClientConfig::default();
         HedgeChoice::Off.apply(&mut config);
         assert!(!config.hedged_reads);

@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn changes_mean_what_they_do_elsewhere() {
+    fn octal_and_symbolic_modes_apply_as_in_chmod() {
         for (before, change, file, directory) in [
             (0o644, "600", 0o600, 0o600),
             (0o644, "1777", 0o1777, 0o1777),
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_change_is_refused() {
+    fn invalid_modes_are_refused() {
         for text in ["", "8", "2755", "rwx", "u+z", "u+r,", "k+r", "+é"] {
             assert!(text.parse::<PermissionChange>().is_err(), "{text:?}");
         }

@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_owner_a_group_or_both() {
+    fn an_owner_a_group_or_both_are_parsed() {
         let parts = |text: &str| text.parse().map(|NewOwner { owner, group }| (owner, group));
         let some = |name: &str| Some(name.to_owned());
         assert_eq!(parts("ann"), Ok((some("ann"), None)));

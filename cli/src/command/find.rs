@@ -409,7 +409,7 @@ mod tests {
     }
 
     #[test]
-    fn whose_it_is_and_who_may_use_it() {
+    fn permission_owner_and_group_tests_match_a_file() {
         let file = status(FileKind::File, 0, 0); // Owner ann, group analysts, mode 0644.
         for (perm, expected) in [
             ("644", true),
@@ -431,7 +431,7 @@ mod tests {
     }
 
     #[test]
-    fn bounds_that_are_none_are_refused() {
+    fn invalid_size_and_age_bounds_are_refused() {
         for text in ["x", "+", "-", "+1.5X", ""] {
             assert!(text.parse::<Bound<Size>>().is_err(), "{text:?}");
             assert!(text.parse::<Bound<Age>>().is_err(), "{text:?}");

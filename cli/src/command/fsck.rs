@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn replicas_that_may_be_lost_are_told() {
+    fn unconfirmed_replicas_are_reported() {
         let health = wire::BlockHealth::UnderReplicated as i32;
         let told =
             printed(wire::FsckBlock { health, live: 3, unconfirmed: 1, ..Default::default() });

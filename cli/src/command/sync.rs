@@ -361,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn the_summary_tells_everything_there_was() {
+    fn the_summary_counts_copied_failed_unchanged_and_deleted_files() {
         let mut totals = Totals::default();
         let record =
             |action, bytes| ChangeRecord { action, path: "a".to_owned(), bytes, saved_bytes: 0 };

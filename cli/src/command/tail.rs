@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_line_counts_with_and_without_its_end() {
+    fn the_last_line_counts_with_and_without_a_trailing_newline() {
         for (content, lines, expected) in [
             ("a\nb\nc", 2, "b\nc"),
             ("a\nb\nc\n", 2, "b\nc\n"),

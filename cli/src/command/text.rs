@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_packed_is_told_by_its_first_bytes() {
+    fn gzip_and_zstd_are_detected_by_their_magic_bytes() {
         let content: Vec<u8> = (0..=250).cycle().take(3 * BUFFER_BYTES).collect();
         let mut gzip = GzEncoder::new(Vec::new(), Compression::fast());
         gzip.write_all(&content).unwrap();
@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_mark_of_its_own_is_told_by_its_name() {
+    fn formats_without_magic_bytes_are_detected_by_their_extension() {
         let mut deflate = ZlibEncoder::new(Vec::new(), Compression::fast());
         deflate.write_all(b"text").unwrap();
         let deflate = deflate.finish().unwrap();
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn bzip2_is_told_from_text_that_begins_like_it() {
+    fn bzip2_is_distinguished_from_text_with_the_same_prefix() {
         assert!(unpacked(b"BZh91AY&SY\0\0").is_none());
         assert!(unpacked(b"BZh9\x17rE8P\x90\0\0\0\0").is_none(), "nothing, packed");
         assert_eq!(unpacked(b"BZh9 is a name").unwrap(), b"BZh9 is a name");

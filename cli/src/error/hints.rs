@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_source_is_not_to_be_created() {
+    fn the_hint_for_a_missing_source_does_not_suggest_creating_it() {
         let hint = |action, subject, missing: &str| {
             for_cluster("", action, subject, &FsError::NotFound { path: missing.into() }.into())
         };

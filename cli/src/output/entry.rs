@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn live_replicas_stand_before_the_wanted_ones() {
+    fn live_replicas_are_printed_before_the_replication_factor() {
         let long = EntryStyle { long: true, ..EntryStyle::default() };
         let record = EntryRecord { live_replicas: Some(2), ..record(FileKind::File) }.styled(long);
         assert!(record.to_string().starts_with("-rw-r----- 2/3 ann "), "{record}");
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_being_written_is_told_from_others() {
+    fn an_open_file_is_marked_in_long_and_json_output() {
         let written = EntryRecord { being_written: true, ..record(FileKind::File) };
         let json = serde_json::to_string(&written).unwrap();
         assert!(json.ends_with("\"permissions\":\"0640\",\"being_written\":true}"), "{json}");

@@ -195,7 +195,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_done_counts_files_and_bytes_without_a_terminal() {
+    fn progress_counts_files_and_bytes_without_a_terminal() {
         let progress = Progress::new(false);
         assert_eq!(progress.summary_so_far(), None);
         progress.path_changed();

@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn rates_and_shares_of_nothing_are_no_division_by_zero() {
+    fn rates_and_percentages_handle_a_zero_denominator() {
         assert_eq!(human_rate(1_000_000, 0.0), "0.0 MB/s");
         assert_eq!(human_rate(500_000_000, 0.5), "1000 MB/s");
         assert_eq!(percent(0, 0), "-");

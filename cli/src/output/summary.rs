@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn detours_are_told_only_if_there_were_any() {
+    fn failovers_and_hedged_reads_are_reported_only_if_any_occurred() {
         let mut record = VerificationRecord::default();
         assert_eq!(record.failover_summary(), "");
         (record.failovers, record.hedges, record.hedges_won) = (1, 2, 1);

@@ -26,7 +26,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_stand_on_the_right_and_nothing_trails() {
+    fn numbers_are_right_aligned_and_lines_have_no_trailing_spaces() {
         let rows = vec![["a".to_owned(), "1000".to_owned()], ["bcd".to_owned(), "7".to_owned()]];
         assert_eq!(table(["", "n"], rows, &[1]), "        n\na    1000\nbcd     7");
     }

@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn moments_are_read_as_they_are_printed() {
+    fn timestamps_round_trip_and_invalid_ones_are_refused() {
         for seconds in [0, 951_782_399, 951_782_400, 1_709_251_199, 1_735_689_600, 4_107_542_400] {
             let text = utc(seconds * 1000);
             assert_eq!(parse_utc(&text), Ok(seconds * 1000), "{text}");
@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn ages_are_told_in_the_largest_unit_of_which_there_are_two() {
+    fn ages_use_the_largest_unit_with_a_count_of_at_least_two() {
         let ages = [0, 119, 120, 7_199, 7_200, 172_799, 172_800].map(human_age);
         assert_eq!(ages, ["0 s", "119 s", "2 min", "119 min", "2 h", "47 h", "2 d"]);
     }

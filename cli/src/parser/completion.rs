@@ -12,8 +12,7 @@ use clap_complete::engine::{
     ArgValueCompleter, CompletionCandidate, PathCompleter, ValueCompleter,
 };
 use clap_complete::env::CompleteEnv;
-use doldam_client::Credentials;
-use doldam_client::{Client, ClientConfig, is_partial};
+use doldam_client::{Client, ClientConfig, Credentials, is_partial};
 use doldam_runtime::address::strip_cluster_scheme;
 use futures::StreamExt;
 
@@ -271,7 +270,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cluster_that_is_far_away_may_be_given_more_time() {
+    fn the_completion_timeout_is_configurable_and_invalid_values_use_the_default() {
         assert_eq!(parse_timeout(Some("5s")), Duration::from_secs(5));
         for none in [None, Some(""), Some("long"), Some("0s")] {
             assert_eq!(parse_timeout(none), TIMEOUT, "{none:?}");
@@ -279,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_path_is_told_from_those_behind_it() {
+    fn the_first_path_argument_is_distinguished_from_later_ones() {
         let is_first = |line: &str| is_first_path(line.split(' ').map(ToOwned::to_owned));
         assert!(is_first("doldam -- doldam put "));
         assert!(is_first("doldam -- doldam put -f /h"));
@@ -288,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn words_are_taken_as_they_are_meant() {
+    fn shell_quotes_and_escapes_are_removed_from_words() {
         let plain = |word: &str| unquoted(word.into()).into_string().unwrap();
         assert_eq!(plain(r"/My\ Documents/\\"), r"/My Documents/\");
         assert_eq!(plain(r#""/My Documents/"'to'"#), "/My Documents/to");

@@ -37,7 +37,7 @@ fn compare(name: &str, expected: &str) {
 }
 
 #[test]
-fn the_reference_of_commands_is_what_the_parser_says() {
+fn the_command_reference_matches_the_parser() {
     let mut root = Cli::command();
     root.build();
     let mut page = format!("# Commands\n\n{GENERATED}\n\n");
@@ -121,7 +121,7 @@ fn option(page: &mut String, arg: &Arg) {
 }
 
 #[test]
-fn the_reference_of_settings_is_what_the_structs_say() {
+fn the_settings_reference_matches_the_config_structs() {
     let mut page = format!("# Settings\n\n{GENERATED}\n\n");
     page.push_str(include_str!("reference/configuration_introduction.txt"));
     let namenode = toml_of(&NamenodeConfig::default());

@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn one_source_becomes_a_target_that_is_not_there_yet() {
+    fn a_single_source_takes_the_target_name_unless_the_target_is_a_directory() {
         let target = FsPath::parse("/new").unwrap();
         let placement = place("/new", Existing::Nothing, 1).unwrap();
         assert_eq!(below(&target, &placement, Some("a")).unwrap().as_str(), "/new");
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn what_needs_a_directory_does_not_get_a_file() {
+    fn a_trailing_slash_or_several_sources_require_an_existing_directory() {
         for (typed, existing, sources) in [
             ("/x/", Existing::Nothing, 1),
             ("/x/", Existing::File, 1),

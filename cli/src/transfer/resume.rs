@@ -92,14 +92,14 @@ mod tests {
     use crate::output::messages::testing::silent;
 
     #[test]
-    fn only_large_files_are_kept_unasked() {
+    fn only_large_files_are_resumable_by_default() {
         assert_eq!(choose(false, RESUMABLE_BYTES_MIN), Resume::Never);
         assert_eq!(choose(false, RESUMABLE_BYTES_MIN + 1), Resume::Later);
         assert_eq!(choose(true, 0), Resume::Now);
     }
 
     #[tokio::test]
-    async fn a_writer_that_is_gone_is_outlasted_and_other_errors_are_not_waited_for() {
+    async fn a_held_lease_is_retried_and_other_errors_fail_immediately() {
         let lease_wait = LeaseWait::new(&silent(), &Seams::system());
         let attempts = AtomicU32::new(0);
         let held = |ends_in_secs| FsError::LeaseHeld {

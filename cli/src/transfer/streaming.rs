@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_source_that_cannot_be_read_is_an_error_and_an_end() {
+    async fn an_unreadable_source_yields_one_error_and_ends_the_stream() {
         let mut chunks = read_ahead(File::open("/").unwrap());
         assert!(chunks.recv().await.unwrap().is_err());
         assert!(chunks.recv().await.is_none());

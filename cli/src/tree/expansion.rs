@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pattern_looks_into_a_target_where_something_new_may_match() {
+    fn patterns_that_may_match_new_entries_in_the_target_are_detected() {
         for (pattern, target, expected) in [
             ("/in/*", "/out", false),
             ("/in/*", "/in/done", false),
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_found_beforehand_is_complete_or_refused() {
+    async fn matches_are_buffered_completely_or_refused_above_the_limit() {
         let entry = |name: &str| {
             Ok::<_, CommandError>(RemoteEntry { path: path(name), status: file_status(1) })
         };

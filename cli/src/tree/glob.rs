@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn many_ways_to_one_match_are_gone_once() {
+    fn repeated_double_stars_do_not_take_exponential_time() {
         assert!(matches(&"/**/*".repeat(30), &"/a".repeat(60)));
         assert!(!matches(&"/**/*".repeat(30), &"/a".repeat(29)));
     }

@@ -208,14 +208,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn directories_come_before_what_is_in_them_and_names_in_order() {
+    async fn directories_precede_their_entries_and_names_are_sorted() {
         let folder = tree();
         let expected = ["/", "a.gz=1", "b/", "b/c/", "b/c/y.txt=3", "b/x.gz=2", "empty/"];
         assert_eq!(walked(folder.path()).await, expected);
     }
 
     #[tokio::test]
-    async fn links_are_followed_but_not_round_and_round() {
+    async fn symlinks_are_followed_and_loops_are_reported() {
         let folder = tree();
         std::os::unix::fs::symlink("../a.gz", folder.path().join("b/link")).unwrap();
         std::os::unix::fs::symlink("..", folder.path().join("b/up")).unwrap();

@@ -119,7 +119,7 @@ mod tests {
     use crate::transfer::destination::remote_path;
 
     #[tokio::test]
-    async fn files_are_changed_together_and_a_directory_before_what_is_in_it() {
+    async fn files_are_changed_concurrently_after_their_directory() {
         let (is_open, both) = (Cell::new(false), Barrier::new(2));
         let (folder, file) = (FileKind::Directory, FileKind::File);
         let paths = stream::iter([("/d", folder), ("/d/a", file), ("/d/b", file)]);
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn directories_that_are_apart_are_changed_together() {
+    async fn independent_directories_are_changed_concurrently() {
         let both = Barrier::new(2);
         let found = stream::iter(["/a", "/b"]).map(|path| {
             let status = FileStatus { kind: FileKind::Directory, ..file_status(0) };

@@ -19,7 +19,7 @@ fn the_report_counts_and_names_every_datanode() {
 }
 
 #[test]
-fn the_report_tells_within_what_time_everything_was_verified() {
+fn the_report_shows_the_age_of_the_oldest_verification() {
     let cluster = Cluster::start();
     cluster.store("/file", "content");
     let verified = until(|| {
@@ -93,7 +93,7 @@ fn benchmarks_of_small_operations_measure_and_clean_up() {
 }
 
 #[test]
-fn a_load_calls_what_its_mix_says_and_counts_every_call() {
+fn bench_load_runs_the_operations_of_its_mix_and_counts_the_calls() {
     let cluster = Cluster::start();
     let load = ["--json", "bench", "load", "--rate", "100", "--seconds", "1", "--files", "3"];
     let record = &cluster.run(&[&load[..], &["--mix", "stat=1,read=1,write=1"]].concat()).ok();
@@ -111,7 +111,7 @@ fn a_load_calls_what_its_mix_says_and_counts_every_call() {
 }
 
 #[test]
-fn a_datanode_is_drained_taken_back_and_sent_into_maintenance() {
+fn a_datanode_is_decommissioned_recommissioned_and_put_into_maintenance() {
     let cluster = Cluster::with_datanodes(4);
     for file in 0..4 {
         cluster.store(&format!("/{file}"), vec![file; 100_000]);
@@ -141,7 +141,7 @@ fn a_datanode_is_drained_taken_back_and_sent_into_maintenance() {
 }
 
 #[test]
-fn what_cannot_be_done_with_a_datanode_says_what_to_do_and_the_rest_is_done() {
+fn a_refused_datanode_operation_gives_a_hint_and_other_datanodes_are_processed() {
     let cluster = Cluster::start();
     cluster.store("/file", "content");
     let refused = cluster.run(&["admin", "decommission", "1"]).expect(2);
@@ -163,7 +163,7 @@ fn what_cannot_be_done_with_a_datanode_says_what_to_do_and_the_rest_is_done() {
 }
 
 #[test]
-fn a_write_that_nobody_takes_names_each_datanode_with_its_reason() {
+fn a_write_that_no_datanode_accepts_lists_each_datanode_with_its_reason() {
     let cluster = Cluster::with_datanodes(2);
     cluster.run(&["admin", "decommission", "1"]).ok();
     cluster.run(&["admin", "maintenance", "--for", "1h", "2"]).ok();
@@ -178,7 +178,7 @@ fn a_write_that_nobody_takes_names_each_datanode_with_its_reason() {
 }
 
 #[test]
-fn repair_is_shown_with_what_waits_and_why() {
+fn admin_repair_lists_waiting_blocks_with_the_reason() {
     let cluster = Cluster::with_datanodes(2);
     cluster.store("/file", "content");
     let calm = cluster.run(&["admin", "repair"]).ok();

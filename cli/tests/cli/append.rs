@@ -30,7 +30,7 @@ fn files_and_standard_input_are_added_in_order_and_the_digest_is_that_of_the_who
 }
 
 #[test]
-fn what_cannot_be_appended_changes_nothing_and_says_what_to_do() {
+fn an_invalid_append_changes_nothing_and_is_explained() {
     let cluster = Cluster::start();
     cluster.store("/a", "hello");
     let home = crate::support::Home::new();
@@ -52,7 +52,7 @@ fn what_cannot_be_appended_changes_nothing_and_says_what_to_do() {
 }
 
 #[test]
-fn files_are_cut_to_a_length_and_no_longer_than_they_are() {
+fn truncate_shortens_files_and_refuses_to_extend_them() {
     let cluster = Cluster::start();
     let content = noise(2, 200_000);
     for path in ["/a", "/b"] {
@@ -74,7 +74,7 @@ fn files_are_cut_to_a_length_and_no_longer_than_they_are() {
 }
 
 #[test]
-fn a_file_that_is_being_appended_to_is_told_from_others_and_locked() {
+fn a_file_open_for_append_is_marked_and_refuses_other_writers() {
     let cluster = Cluster::start();
     cluster.store("/a", "hello");
     let mut command = cluster.command();
@@ -94,7 +94,7 @@ fn a_file_that_is_being_appended_to_is_told_from_others_and_locked() {
 }
 
 #[test]
-fn an_interrupted_append_leaves_the_file_as_it_was_and_free() {
+fn an_interrupted_append_leaves_the_file_unchanged_and_releases_the_lease() {
     let cluster = Cluster::start();
     cluster.store("/a", "old");
     let mut command = cluster.command();

@@ -7,7 +7,7 @@ use crate::support::terminal::Terminal;
 use crate::support::{Cluster, noise, read_all, signal};
 
 #[test]
-fn files_follow_one_another_and_a_missing_one_is_told() {
+fn files_are_concatenated_and_a_missing_one_is_reported() {
     let cluster = Cluster::start();
     let content = noise(1, 400_000);
     cluster.store("/d/a", &content);
@@ -66,7 +66,7 @@ fn head_and_tail_take_lines_and_bytes_from_either_end() {
 }
 
 #[test]
-fn an_interrupt_is_heard_while_nobody_takes_the_output() {
+fn an_interrupt_stops_cat_while_its_output_is_blocked() {
     let cluster = Cluster::start();
     cluster.store("/a", noise(2, 8 << 20));
     let mut command = cluster.command();

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use crate::support::{Cluster, noise, tree};
 
 #[test]
-fn who_only_prints_ends_early_and_that_is_no_error() {
+fn read_only_commands_exit_successfully_on_a_closed_pipe() {
     let cluster = Cluster::start();
     cluster.store("/a", noise(7, 16 << 20));
     cluster.store("/private", "never opened, as nobody reads it");
@@ -27,7 +27,7 @@ fn who_only_prints_ends_early_and_that_is_no_error() {
 }
 
 #[test]
-fn who_changes_something_finishes_it_and_tells_by_the_exit_code() {
+fn commands_that_make_changes_finish_on_a_closed_pipe_and_keep_their_exit_code() {
     const FILES: usize = 260;
     let cluster = Cluster::with_datanodes(1);
     let home = cluster.home();
@@ -54,7 +54,7 @@ fn who_changes_something_finishes_it_and_tells_by_the_exit_code() {
 }
 
 #[test]
-fn what_a_full_disk_breaks_off_locks_no_path() {
+fn a_put_aborted_by_a_full_output_disk_releases_its_leases() {
     let cluster = Cluster::with_datanodes(1);
     let home = cluster.home();
     for index in 0..260 {

@@ -23,7 +23,7 @@ fn the_overview_explains_the_exit_codes() {
 }
 
 #[test]
-fn wrong_arguments_are_named_and_end_with_2() {
+fn invalid_arguments_are_reported_with_exit_code_2() {
     let home = Home::new();
     for (arguments, reason) in [
         (&["put", "/only-one"][..], "required"),
@@ -139,7 +139,7 @@ fn completions_and_manual_are_generated() {
 }
 
 #[test]
-fn colour_is_for_terminals_and_those_who_ask() {
+fn piped_output_is_coloured_only_on_request() {
     let home = Home::new();
     let arguments = ["--timeout", "1s", "--namenode", NOBODY, "ls"];
     assert!(!home.run(&arguments).stderr.contains('\u{1b}'));

@@ -74,7 +74,7 @@ fn uris_and_relative_paths_are_completed_as_they_are_spelled() {
 }
 
 #[test]
-fn without_a_cluster_nothing_is_shown_and_nothing_is_said() {
+fn completion_prints_nothing_if_the_cluster_is_unreachable() {
     let home = Home::new();
     let mut command = home.command();
     command.env("DOLDAM_NAMENODE", "127.0.0.1:1");

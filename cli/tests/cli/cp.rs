@@ -21,7 +21,7 @@ fn a_copy_has_the_content_and_the_layout_of_its_source() {
 }
 
 #[test]
-fn a_copy_may_have_other_blocks_than_its_source() {
+fn a_copy_may_have_a_different_block_size_than_its_source() {
     let cluster = Cluster::start();
     let content = noise(2, 500_000);
     cluster.run_with(&["put", "--block-size", "128KiB", "-", "/a"], &content).ok();
@@ -80,7 +80,7 @@ fn a_copied_tree_is_as_private_as_its_source_and_has_only_whole_files() {
 }
 
 #[test]
-fn nothing_is_replaced_unasked() {
+fn cp_overwrites_only_with_force() {
     let cluster = Cluster::start();
     cluster.store("/a", "a");
     cluster.store("/b", "b");
@@ -108,7 +108,7 @@ fn nothing_is_replaced_unasked() {
 }
 
 #[test]
-fn an_interrupted_copy_of_a_tree_leaves_no_file_and_keeps_no_path() {
+fn an_interrupted_recursive_copy_leaves_no_file_and_reserves_no_path() {
     let stalled = Stalled::start();
     stalled.run(&["mkdir", "/d"]).ok();
     stalled.run(&["mv", "/a", "/d"]).ok();

@@ -57,7 +57,7 @@ fn sums_count_files_and_replicas() {
 }
 
 #[test]
-fn totals_cost_as_many_calls_however_much_is_below() {
+fn count_and_du_need_the_same_number_of_calls_for_any_tree_size() {
     let cluster = Cluster::start();
     cluster.store("/few/a", "a");
     let folders: Vec<String> = (0..40).map(|index| format!("/many/{index}/below")).collect();

@@ -59,7 +59,7 @@ fn a_file_that_cannot_be_read_for_a_while_does_not_stop_the_others() {
 }
 
 #[test]
-fn a_file_that_is_gone_is_waited_for() {
+fn tail_waits_for_a_deleted_file_to_reappear() {
     let cluster = Cluster::start();
     cluster.store("/log", "1\n");
     let mut command = cluster.command();

@@ -45,7 +45,7 @@ fn a_local_file_is_replaced_only_on_request() {
 }
 
 #[test]
-fn sources_that_want_one_name_are_told_before_the_first_has_arrived() {
+fn a_destination_conflict_is_reported_before_the_first_download_finishes() {
     let stalled = Stalled::start();
     stalled.run(&["mkdir", "-p", "/d/a"]).ok();
     // `/a` stalls and `/empty` waits for the only transfer slot, so `/d/a` is never fetched. Its name conflict must
@@ -97,7 +97,7 @@ fn patterns_are_expanded_in_the_cluster() {
 }
 
 #[test]
-fn what_is_left_is_rescued_however_much_is_lost_before_it() {
+fn readable_files_are_downloaded_after_many_files_with_missing_blocks() {
     let home = Home::new();
     let listen = ["--listen", "127.0.0.1:0"];
     let namenode = Server::start(&home, &[&["namenode", "--dir", "nn"], &listen[..]].concat());
@@ -135,7 +135,7 @@ fn standard_output_gets_the_bytes_and_nothing_else() {
 }
 
 #[test]
-fn a_full_disk_is_told() {
+fn a_full_output_disk_is_reported() {
     let cluster = Cluster::start();
     cluster.store("/a", noise(8, 1 << 20));
     let full = std::fs::File::options().write(true).open("/dev/full").unwrap();
@@ -148,7 +148,7 @@ fn a_full_disk_is_told() {
 }
 
 #[test]
-fn json_tells_what_was_verified() {
+fn json_output_reports_verified_bytes_and_hedged_reads() {
     let cluster = Cluster::start();
     cluster.store("/a", noise(9, 100_000));
     let fetched = &finish(cluster.command().args(["--json", "get", "/a", "x"]), b"").ok().json()[0];
@@ -164,7 +164,7 @@ fn json_tells_what_was_verified() {
 }
 
 #[test]
-fn a_get_that_is_ended_leaves_neither_the_file_nor_a_part_of_it() {
+fn a_get_stopped_by_a_signal_leaves_no_complete_or_partial_file() {
     let stalled = Stalled::start();
     for (names, told) in
         [(&["INT"][..], "interrupted"), (&["TERM"], "terminated"), (&["HUP", "HUP"], "hung up")]
@@ -183,7 +183,7 @@ fn a_get_that_is_ended_leaves_neither_the_file_nor_a_part_of_it() {
 }
 
 #[test]
-fn the_end_of_a_terminal_ends_nothing_that_is_to_outlive_it() {
+fn a_get_under_nohup_survives_sighup() {
     let stalled = Stalled::start();
     // Start the command with SIGHUP ignored, as `nohup` does.
     let mut process = stalled.begin_on_terminal("ignore", &["get", "/a", "into"]);
@@ -195,7 +195,7 @@ fn the_end_of_a_terminal_ends_nothing_that_is_to_outlive_it() {
 }
 
 #[test]
-fn what_a_killed_one_leaves_is_never_stored() {
+fn put_skips_partial_files_left_by_a_killed_download() {
     let stalled = Stalled::start();
     for arguments in [&["get", "/a", "into"][..], &["getmerge", "/a", "into/all"]] {
         let mut process = stalled.begin(arguments);

@@ -52,7 +52,7 @@ fn only_a_regular_file_is_replaced_and_links_to_it_stay() {
 }
 
 #[test]
-fn an_interrupted_getmerge_leaves_nothing_and_says_how_far_it_came() {
+fn an_interrupted_getmerge_leaves_no_file_and_prints_a_warning() {
     let stalled = Stalled::start();
     let arguments = ["getmerge", "--nl", "/empty", "/a", "into/all"];
     let mut process = stalled.begin(&arguments);
@@ -64,7 +64,7 @@ fn an_interrupted_getmerge_leaves_nothing_and_says_how_far_it_came() {
 }
 
 #[test]
-fn packed_files_are_printed_as_text() {
+fn text_decompresses_files_and_refuses_unsupported_formats() {
     let cluster = Cluster::start();
     let mut gzip = std::process::Command::new("gzip");
     let mut gzip = gzip.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();

@@ -6,7 +6,7 @@ use std::process::Stdio;
 use crate::support::{Home, Server, read_all, signal};
 
 #[test]
-fn it_says_how_to_reach_it_and_stops_on_ctrl_c() {
+fn a_local_cluster_prints_its_address_and_stops_on_ctrl_c() {
     let home = Home::new();
     let mut command = home.command();
     command.args(["local", "--dir", "data", "--listen", "127.0.0.1:0", "--datanodes", "2"]);
@@ -71,7 +71,7 @@ fn separate_processes_make_a_cluster_too() {
 }
 
 #[test]
-fn each_line_of_a_log_for_collectors_is_an_object() {
+fn each_line_of_a_json_log_is_valid_json() {
     let home = Home::new();
     for (flag, variable) in [(&["--log-format", "json"][..], "text"), (&[], "json")] {
         let mut command = home.command();

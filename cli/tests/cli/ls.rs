@@ -29,7 +29,7 @@ fn names_come_in_byte_order_and_directories_with_a_slash() {
 }
 
 #[test]
-fn long_lines_hold_everything() {
+fn long_listings_show_permissions_replication_owner_size_and_time() {
     let cluster = Cluster::start();
     cluster.store("/d/file", vec![0; 1536]);
     cluster.run(&["mkdir", "/d/sub"]).ok();
@@ -67,7 +67,7 @@ fn json_has_whole_paths_and_numbers() {
 }
 
 #[test]
-fn what_is_not_there_is_told_and_the_rest_listed() {
+fn missing_paths_are_reported_and_the_others_are_listed() {
     let cluster = Cluster::start();
     cluster.store("/a", "");
     cluster.run(&["ls", "/missing"]).expect(2).says(&["doldam: ls: cannot list /missing", "help:"]);
@@ -81,7 +81,7 @@ fn what_is_not_there_is_told_and_the_rest_listed() {
 }
 
 #[test]
-fn directories_are_coloured_on_a_terminal_unless_somebody_objects() {
+fn directories_are_coloured_on_a_terminal_unless_no_color_is_set() {
     let cluster = Cluster::start();
     cluster.run(&["mkdir", "/d"]).ok();
     let shown = |variable: &str| {
@@ -104,7 +104,7 @@ fn many_long_paths(cluster: &Cluster) -> (String, Vec<String>) {
 }
 
 #[test]
-fn more_than_memory_is_to_hold_is_sorted_through_a_file_or_not_at_all() {
+fn a_large_listing_is_sorted_in_a_temporary_file_or_fails_without_output() {
     let cluster = Cluster::start();
     let (pattern, paths) = many_long_paths(&cluster);
     // Repeating the pattern 27 times yields about 10 MB of paths to sort.

@@ -21,7 +21,7 @@ fn files_and_directories_get_new_names() {
 }
 
 #[test]
-fn nothing_is_replaced_unasked() {
+fn mv_overwrites_only_with_replace() {
     let cluster = Cluster::start();
     cluster.store("/a", "a");
     cluster.store("/b", "b");

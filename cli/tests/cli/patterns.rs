@@ -3,7 +3,7 @@
 use crate::support::{Cluster, tree};
 
 #[test]
-fn what_is_moved_or_deleted_page_by_page_is_met_once() {
+fn each_match_is_visited_once_when_moving_or_deleting_across_pages() {
     let cluster = Cluster::start();
     // More than one page of a listing, which has 1,000 entries.
     let names: Vec<String> = (0..1100).map(|number| format!("n{number:04}")).collect();
@@ -30,7 +30,7 @@ fn what_is_moved_or_deleted_page_by_page_is_met_once() {
 }
 
 #[test]
-fn a_directory_takes_along_what_is_in_it() {
+fn matches_inside_a_deleted_directory_are_not_deleted_separately() {
     let cluster = Cluster::start();
     for path in ["/d/a/b/c", "/d/a/d", "/d/e"] {
         cluster.store(path, path);
@@ -42,7 +42,7 @@ fn a_directory_takes_along_what_is_in_it() {
 }
 
 #[test]
-fn what_has_arrived_is_not_taken_for_another_source() {
+fn a_pattern_does_not_match_entries_that_the_same_command_copied_or_moved() {
     let cluster = Cluster::start();
     for path in ["/a/1.csv", "/a/d/f", "/z/2.csv"] {
         cluster.store(path, path);
@@ -65,7 +65,7 @@ fn what_has_arrived_is_not_taken_for_another_source() {
 }
 
 #[test]
-fn whatever_is_set_or_shown_is_so_of_all_that_matches() {
+fn attribute_and_query_commands_apply_to_every_match() {
     let cluster = Cluster::start();
     for path in ["/d/a", "/d/b", "/d/sub/c", "/e/a"] {
         cluster.store(path, path);
@@ -98,7 +98,7 @@ fn whatever_is_set_or_shown_is_so_of_all_that_matches() {
 }
 
 #[test]
-fn touch_renews_what_matches_and_creates_nothing() {
+fn touch_with_a_pattern_updates_matches_and_creates_nothing() {
     let cluster = Cluster::start();
     for path in ["/d/a", "/d/b", "/d/[a]"] {
         cluster.store(path, "");
@@ -134,7 +134,7 @@ fn fsck_and_explain_look_at_all_that_matches() {
 }
 
 #[test]
-fn what_a_put_has_not_finished_is_no_match_for_who_wants_whole_files() {
+fn commands_that_read_content_skip_partial_uploads_when_expanding_patterns() {
     let cluster = Cluster::start();
     let half = "/in/.b.doldam-part";
     for (path, content) in [("/all", ""), ("/in/a", "a\n"), (half, "half"), ("/in/c", "c\n")] {

@@ -3,7 +3,7 @@
 use crate::support::Cluster;
 
 #[test]
-fn only_who_may_can_and_others_learn_why_not() {
+fn permissions_are_enforced_and_a_denial_gives_the_reason() {
     let cluster = Cluster::start();
     let ann = |arguments: &[&str]| cluster.run(&[&["--user", "ann"], arguments].concat());
     let bob = |arguments: &[&str]| cluster.run(&[&["--user", "bob"], arguments].concat());
@@ -43,7 +43,7 @@ fn only_who_may_can_and_others_learn_why_not() {
 }
 
 #[test]
-fn a_closed_directory_does_not_hide_its_neighbours() {
+fn a_forbidden_directory_does_not_hide_its_siblings() {
     let cluster = Cluster::start();
     let bob = |arguments: &[&str]| cluster.run(&[&["--user", "bob"], arguments].concat());
     for path in ["/w/a/f", "/w/b/f", "/w/c/f"] {
@@ -77,7 +77,7 @@ fn a_closed_directory_does_not_hide_its_neighbours() {
 }
 
 #[test]
-fn new_files_get_what_the_umask_leaves_or_what_they_had() {
+fn new_files_get_permissions_from_the_umask_or_preserve_those_of_the_source() {
     use std::os::unix::fs::PermissionsExt;
     let cluster = Cluster::start();
     let permissions = |path: &str| {
@@ -100,7 +100,7 @@ fn new_files_get_what_the_umask_leaves_or_what_they_had() {
 }
 
 #[test]
-fn notes_follow_their_file() {
+fn extended_attributes_are_set_listed_removed_and_survive_a_rename() {
     let cluster = Cluster::start();
     cluster.store("/a", "x");
     cluster.run(&["setfattr", "-n", "user.source", "-v", "sensor 7", "/a"]).ok();

@@ -35,7 +35,7 @@ fn files_arrive_whole_under_the_name_that_cp_would_give_them() {
 }
 
 #[test]
-fn an_existing_file_is_replaced_only_on_request_and_then_at_once() {
+fn an_existing_file_is_replaced_only_with_overwrite() {
     let cluster = Cluster::start();
     cluster.store("/a", "old");
     cluster.home().write("new", "new");
@@ -48,7 +48,7 @@ fn an_existing_file_is_replaced_only_on_request_and_then_at_once() {
 }
 
 #[test]
-fn no_source_replaces_what_another_has_just_brought() {
+fn a_second_source_with_the_same_destination_is_refused() {
     let cluster = Cluster::start();
     for name in ["a/x", "b/x", "c/y", "a/d/1", "b/d/2"] {
         cluster.home().write(name, name);
@@ -143,7 +143,7 @@ fn a_tree_arrives_with_its_empty_directories() {
 }
 
 #[test]
-fn one_bad_file_of_a_tree_is_told_and_the_rest_arrives() {
+fn one_unreadable_file_of_a_tree_is_reported_and_the_rest_is_uploaded() {
     let cluster = Cluster::start();
     let home = cluster.home();
     home.write("t/a", "1");
@@ -170,7 +170,7 @@ fn patterns_that_the_shell_left_alone_are_expanded() {
 }
 
 #[test]
-fn a_pattern_leaves_nothing_out_unsaid_and_takes_nothing_twice() {
+fn a_pattern_reports_unusable_matches_and_uploads_each_file_once() {
     let cluster = Cluster::start();
     let home = cluster.home();
     for name in ["l/a.gz", "l/m/d.gz", "l/z.gz"] {
@@ -192,7 +192,7 @@ fn a_pattern_leaves_nothing_out_unsaid_and_takes_nothing_twice() {
 }
 
 #[test]
-fn quiet_says_nothing_and_json_says_it_all() {
+fn quiet_prints_nothing_and_json_prints_a_record_per_file() {
     let cluster = Cluster::start();
     cluster.home().write("t/a", "1");
     cluster.home().write("t/b", "22");
@@ -206,7 +206,7 @@ fn quiet_says_nothing_and_json_says_it_all() {
 }
 
 #[test]
-fn with_too_few_datanodes_it_is_stored_and_said_so() {
+fn a_put_with_too_few_datanodes_succeeds_with_a_warning() {
     let cluster = Cluster::with_datanodes(1);
     cluster.home().write("x", "x");
     let put = ["put", "--replication", "2", "x", "/x"];

@@ -3,7 +3,7 @@
 use crate::support::Cluster;
 
 #[test]
-fn a_quota_refuses_with_its_directory_and_what_to_do() {
+fn a_quota_error_names_the_directory_and_the_next_step() {
     let cluster = Cluster::start();
     cluster.run(&["mkdir", "-p", "/q/sub"]).ok();
     cluster.run(&["quota", "set", "/q", "--names", "3", "--space", "8KiB"]).ok();
@@ -40,7 +40,7 @@ fn a_quota_refuses_with_its_directory_and_what_to_do() {
 }
 
 #[test]
-fn files_get_what_the_nearest_directory_says_unless_asked_otherwise() {
+fn files_inherit_the_defaults_of_the_nearest_directory_unless_overridden() {
     let cluster = Cluster::start();
     cluster.run(&["mkdir", "-p", "/d/e"]).ok();
     cluster.run(&["defaults", "set", "/d", "--replication", "1", "--block-size", "1MiB"]).ok();

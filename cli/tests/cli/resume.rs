@@ -59,7 +59,7 @@ fn a_put_that_was_killed_sends_only_what_is_missing() {
 }
 
 #[test]
-fn a_put_goes_on_only_behind_bytes_that_are_still_those_of_the_file() {
+fn a_resumed_put_skips_only_blocks_that_still_match_the_local_file() {
     let cluster = Wired::start(home());
     let mut content = noise(6, 8 * MIB);
     cluster.home.write("big", &content);
@@ -75,7 +75,7 @@ fn a_put_goes_on_only_behind_bytes_that_are_still_those_of_the_file() {
 }
 
 #[test]
-fn an_interrupted_put_of_a_tree_says_how_to_go_on_and_does() {
+fn an_interrupted_put_of_a_tree_prints_a_hint_and_can_be_resumed() {
     let cluster = Wired::start(home());
     let home = &cluster.home;
     home.write("t/a", "1");
@@ -120,7 +120,7 @@ fn a_get_that_was_killed_fetches_only_what_is_missing() {
 }
 
 #[test]
-fn a_get_goes_on_only_behind_bytes_that_are_those_of_the_cluster() {
+fn a_resumed_get_keeps_only_bytes_that_match_the_cluster_file() {
     let cluster = Wired::start(home());
     let home = &cluster.home;
     let content = noise(7, 8 * MIB);
@@ -137,7 +137,7 @@ fn a_get_goes_on_only_behind_bytes_that_are_those_of_the_cluster() {
 }
 
 #[test]
-fn a_file_that_may_not_be_written_is_not_replaced_by_a_part_of_another() {
+fn a_resumable_put_cannot_replace_a_read_only_file() {
     let cluster = cluster();
     cluster.home().write("old", noise(4, MIB));
     cluster.home().write("new", noise(5, MIB));
@@ -151,7 +151,7 @@ fn a_file_that_may_not_be_written_is_not_replaced_by_a_part_of_another() {
 }
 
 #[test]
-fn a_tree_that_is_there_in_part_is_completed() {
+fn resume_completes_a_partially_transferred_tree() {
     let cluster = cluster();
     let home = cluster.home();
     for (name, content) in [("t/a", "1"), ("t/b", "22"), ("t/sub/c", "333")] {
@@ -173,7 +173,7 @@ fn a_tree_that_is_there_in_part_is_completed() {
 }
 
 #[test]
-fn what_goes_into_a_directory_with_others_does_so_although_they_are_missing() {
+fn resume_copies_into_the_target_directory_even_if_the_other_sources_are_missing() {
     let cluster = cluster();
     let home = cluster.home();
     home.write("t/a", "1");

@@ -20,7 +20,7 @@ fn directories_are_made_one_by_one_or_with_their_parents() {
 }
 
 #[test]
-fn touch_makes_empty_files_and_renews_others() {
+fn touch_creates_empty_files_and_updates_the_times_of_existing_ones() {
     let cluster = Cluster::start();
     cluster.run(&["touch", "/new"]).ok();
     cluster.run(&["test", "-z", "/new"]).ok();

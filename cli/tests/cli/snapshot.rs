@@ -46,7 +46,7 @@ fn a_snapshot_is_read_by_every_command_and_freed_when_deleted() {
 }
 
 #[test]
-fn a_diff_looks_only_where_something_has_changed() {
+fn a_snapshot_diff_visits_only_changed_directories() {
     let cluster = Cluster::start();
     let directories: Vec<String> = (0..200).map(|number| format!("/d/{number}/e")).collect();
     let mut mkdir = vec!["mkdir", "-p"];
@@ -74,7 +74,7 @@ fn a_diff_looks_only_where_something_has_changed() {
 }
 
 #[test]
-fn a_pattern_means_a_snapshot_of_each_directory() {
+fn a_pattern_creates_a_snapshot_of_each_matching_directory() {
     let cluster = Cluster::start();
     for path in ["/d/a/x", "/d/b/x", "/d/file"] {
         cluster.store(path, path);

@@ -98,7 +98,7 @@ fn checksums_are_those_of_b3sum() {
 }
 
 #[test]
-fn a_list_of_checksums_is_checked_line_by_line_as_it_comes() {
+fn a_checksum_list_is_checked_line_by_line_as_it_is_read() {
     let cluster = Cluster::start();
     let line = |path: &str| format!("{}  {path}\n", blake3::hash(path.as_bytes()));
     for path in ["/a", "/closed/b", "/c"] {
@@ -127,7 +127,7 @@ fn a_list_of_checksums_is_checked_line_by_line_as_it_comes() {
 }
 
 #[test]
-fn who_interrupts_a_command_hears_what_it_changed() {
+fn an_interrupted_command_reports_how_many_paths_it_changed() {
     let cluster = Cluster::with_datanodes(1);
     cluster.store("/a", "a");
     cluster.store("/b", "b");
@@ -145,7 +145,7 @@ fn who_interrupts_a_command_hears_what_it_changed() {
 }
 
 #[test]
-fn replication_changes_and_fsck_tells_the_debt() {
+fn setrep_changes_replication_and_fsck_reports_under_replicated_blocks() {
     let cluster = Cluster::start();
     cluster.run_with(&["put", "--replication", "1", "-", "/a"], b"a").ok();
     assert_eq!(

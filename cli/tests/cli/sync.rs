@@ -25,7 +25,7 @@ fn told(finished: &Finished) -> Vec<String> {
 }
 
 #[test]
-fn a_tree_goes_to_the_cluster_and_back_and_the_second_time_nothing_does() {
+fn a_tree_syncs_in_both_directions_and_a_second_run_copies_nothing() {
     let cluster = Cluster::start();
     let home = cluster.home();
     for (name, content) in [("t/a", "1"), ("t/a.b/c", "22"), ("t/sub/deep/d", "333"), ("t/ü", "")]
@@ -83,7 +83,7 @@ fn only_what_differs_is_copied_and_only_with_delete_is_anything_deleted() {
 }
 
 #[test]
-fn on_the_way_down_the_same_is_compared_and_deleted() {
+fn sync_from_the_cluster_copies_differences_and_deletes_extra_files() {
     let cluster = Cluster::start();
     let home = cluster.home();
     for path in ["/t/same", "/t/longer", "/t/gone"] {
@@ -113,7 +113,7 @@ fn on_the_way_down_the_same_is_compared_and_deleted() {
 }
 
 #[test]
-fn what_is_deleted_in_the_cluster_is_in_the_trash_unless_told_otherwise() {
+fn sync_deletes_cluster_files_into_the_trash_unless_skip_trash_is_given() {
     let cluster = Cluster::start();
     cluster.home().write("t/a", "1");
     let delete = |options: &[&str]| {
@@ -129,7 +129,7 @@ fn what_is_deleted_in_the_cluster_is_in_the_trash_unless_told_otherwise() {
 }
 
 #[test]
-fn the_same_size_and_time_are_believed_unless_asked() {
+fn a_file_with_the_same_size_and_time_is_skipped_unless_checksum_is_given() {
     let cluster = Cluster::start();
     let home = cluster.home();
     home.write("t/a", "1");
@@ -148,7 +148,7 @@ fn the_same_size_and_time_are_believed_unless_asked() {
 }
 
 #[test]
-fn what_is_left_out_is_neither_copied_nor_deleted() {
+fn excluded_paths_are_neither_copied_nor_deleted() {
     let cluster = Cluster::start();
     let home = cluster.home();
     for name in ["t/a.txt", "t/a.tmp", "t/target/x", "t/sub/b.txt", "t/sub/b.tmp"] {
@@ -176,7 +176,7 @@ fn what_is_left_out_is_neither_copied_nor_deleted() {
 }
 
 #[test]
-fn what_gives_way_to_something_else_is_told_beforehand_and_then() {
+fn replacing_a_file_with_a_directory_or_the_reverse_is_reported_also_in_a_dry_run() {
     let cluster = Cluster::start();
     let home = cluster.home();
     home.write("t/x", "a file here, a directory there");
@@ -193,7 +193,7 @@ fn what_gives_way_to_something_else_is_told_beforehand_and_then() {
 }
 
 #[test]
-fn what_is_left_out_gives_way_to_nothing() {
+fn a_directory_with_excluded_files_is_not_replaced_by_a_file() {
     let cluster = Cluster::start();
     let home = cluster.home();
     home.write("t/x", "a file here");
@@ -214,7 +214,7 @@ fn what_is_left_out_gives_way_to_nothing() {
 }
 
 #[test]
-fn what_cannot_be_read_is_told_and_stops_deletion() {
+fn an_unreadable_source_is_reported_and_stops_deletion() {
     let cluster = Cluster::start();
     let home = cluster.home();
     home.write("t/a", "1");
@@ -250,7 +250,7 @@ fn nothing_outside_of_the_target_is_changed_through_a_link() {
 }
 
 #[test]
-fn an_interrupted_sync_tells_what_it_has_deleted_too() {
+fn an_interrupted_sync_also_reports_its_deletions() {
     let stalled = Stalled::start();
     stalled.run(&["mkdir", "/d"]).ok();
     stalled.run(&["mv", "/a", "/d"]).ok();
@@ -265,7 +265,7 @@ fn an_interrupted_sync_tells_what_it_has_deleted_too() {
 }
 
 #[test]
-fn wrong_ends_are_named() {
+fn invalid_sources_and_targets_are_reported() {
     let cluster = Cluster::start();
     cluster.home().write("file", "1");
     cluster.run(&["sync", "a", "/b"]).expect(2).says(&["neither a nor /b", ":/archive/photos"]);

@@ -97,7 +97,7 @@ async fn client_namenode_and_datanodes_send_their_parts_of_one_trace() {
 }
 
 #[test]
-fn a_collector_that_is_away_stops_nobody() {
+fn an_unreachable_collector_does_not_fail_a_command() {
     let cluster = Cluster::start();
     let put = ["--otlp", "http://127.0.0.1:1", "put", "-", "/file"];
     cluster.run_with(&put, b"content").ok();
@@ -105,7 +105,7 @@ fn a_collector_that_is_away_stops_nobody() {
 }
 
 #[test]
-fn a_silent_collector_costs_a_moment_only() {
+fn an_unresponsive_collector_delays_a_command_only_briefly() {
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", silent.local_addr().unwrap());
     let cluster = Cluster::start();
@@ -120,7 +120,7 @@ fn a_silent_collector_costs_a_moment_only() {
 }
 
 #[test]
-fn an_address_for_others_stops_nobody_and_a_typed_one_is_refused() {
+fn an_unsupported_endpoint_is_a_warning_in_the_environment_and_an_error_as_a_flag() {
     let home = Home::new();
     for address in ["https://collector:4317", "collector:4317"] {
         let mut command = home.command();

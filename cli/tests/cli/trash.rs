@@ -3,7 +3,7 @@
 use crate::support::Cluster;
 
 #[test]
-fn what_was_deleted_can_be_had_back_the_last_deletion_first() {
+fn restore_returns_the_most_recent_deletion_first() {
     let cluster = Cluster::start();
     for content in ["old", "new"] {
         cluster.store("/d/a", content);
@@ -27,7 +27,7 @@ fn what_was_deleted_can_be_had_back_the_last_deletion_first() {
 }
 
 #[test]
-fn a_part_of_a_deleted_directory_can_be_had_back() {
+fn part_of_a_deleted_directory_can_be_restored() {
     let cluster = Cluster::start();
     cluster.store("/d/e/a", "a");
     cluster.store("/d/b", "b");
@@ -38,7 +38,7 @@ fn a_part_of_a_deleted_directory_can_be_had_back() {
 }
 
 #[test]
-fn what_a_pattern_deleted_it_brings_back() {
+fn a_pattern_restores_the_latest_deletion_of_each_match() {
     let cluster = Cluster::start();
     for (path, content) in [("/a.gz", "old"), ("/a.gz", "a"), ("/b.gz", "b"), ("/c.txt", "c")] {
         cluster.store(path, content);
@@ -51,7 +51,7 @@ fn what_a_pattern_deleted_it_brings_back() {
 }
 
 #[test]
-fn a_directory_comes_back_before_what_was_deleted_in_it() {
+fn a_directory_is_restored_before_files_deleted_from_it() {
     let cluster = Cluster::start();
     cluster.store("/d/a", "a");
     cluster.run(&["rm", "/d/a"]).ok();
@@ -77,7 +77,7 @@ fn the_trash_is_left_out_unless_it_is_named() {
 }
 
 #[test]
-fn who_wants_no_trash_deletes_for_good() {
+fn rm_deletes_permanently_if_the_trash_is_skipped_disabled_or_holds_the_path() {
     let cluster = Cluster::start();
     let is_empty = || cluster.run(&["trash", "ls"]).ok().text().is_empty();
     cluster.store("/a", "a");

@@ -34,7 +34,7 @@ fn each_block_is_explained_with_its_replicas_and_what_it_is_verified_against() {
 }
 
 #[test]
-fn a_block_that_waits_says_what_for_and_long_files_are_cut() {
+fn explain_shows_why_a_block_awaits_repair_and_limits_the_block_list() {
     let cluster = Cluster::with_datanodes(2);
     cluster.run_with(&["put", "--block-size", "64KiB", "-", "/file"], &noise(1, 12 << 16)).ok();
     cluster.run(&["setrep", "3", "/file"]).ok();
@@ -50,7 +50,7 @@ fn a_block_that_waits_says_what_for_and_long_files_are_cut() {
 }
 
 #[test]
-fn a_healthy_cluster_needs_nobody_and_every_server_is_tried() {
+fn doctor_probes_every_server_and_finds_no_danger_in_a_healthy_cluster() {
     let cluster = Cluster::start();
     cluster.store("/file", "content");
     let found = until(|| {
@@ -81,7 +81,7 @@ fn a_healthy_cluster_needs_nobody_and_every_server_is_tried() {
 }
 
 #[test]
-fn who_cannot_be_reached_is_named_with_the_step_that_failed_and_what_to_do() {
+fn doctor_reports_an_unreachable_namenode_with_the_failed_step_and_a_hint() {
     let home = Home::new();
     // Nothing listens on port 1, because binding it requires root.
     let found = home.run(&["--namenode", "127.0.0.1:1", "doctor"]).expect(3);
@@ -91,7 +91,7 @@ fn who_cannot_be_reached_is_named_with_the_step_that_failed_and_what_to_do() {
 }
 
 #[test]
-fn a_datanode_that_only_the_namenode_reaches_is_named_with_what_to_do() {
+fn doctor_reports_a_datanode_that_only_the_namenode_can_reach() {
     let home = Home::new();
     let listen = ["--listen", "127.0.0.1:0"];
     let namenode = Server::start(&home, &[&["namenode", "--dir", "nn"], &listen[..]].concat());
@@ -114,7 +114,7 @@ fn a_datanode_that_only_the_namenode_reaches_is_named_with_what_to_do() {
 }
 
 #[test]
-fn one_look_is_printed_where_there_is_no_terminal() {
+fn top_prints_a_single_sample_without_a_terminal() {
     let cluster = Cluster::start();
     cluster.store("/file", "content");
     // `top` needs two heartbeats from every datanode, which takes one second, but it takes at most five samples. The
@@ -131,7 +131,7 @@ fn one_look_is_printed_where_there_is_no_terminal() {
 }
 
 #[test]
-fn on_a_terminal_it_goes_on_until_q_and_gives_everything_back() {
+fn top_refreshes_until_q_is_pressed_and_restores_the_terminal() {
     let cluster = Cluster::start();
     let mut command = cluster.command();
     command.args(["top", "--every", "100ms"]);

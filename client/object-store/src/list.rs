@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_directory_is_passed_over_only_if_nothing_in_it_can_be_behind_the_offset() {
+    fn a_directory_is_skipped_only_if_all_its_entries_sort_before_the_offset() {
         for (directory, offset, expected) in [
             ("a", "b", true),
             ("a", "a", false),

@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn locations_are_paths_letter_by_letter_unless_no_file_can_have_them() {
+    fn locations_map_to_paths_verbatim_and_invalid_paths_are_rejected() {
         for (location, path) in
             [("", "/"), ("a/b c.parquet", "/a/b c.parquet"), ("%41/ü~#", "/%41/ü~#")]
         {

@@ -40,7 +40,7 @@ async fn run_suite(store: &dyn ObjectStore) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_suite_of_the_trait_passes() {
+async fn the_object_store_conformance_suite_passes() {
     let cluster = Cluster::start(3).await;
     let store = store(&cluster).await;
     // This test must run first: it needs a completely empty store, without even directories.
@@ -83,7 +83,7 @@ async fn the_e_tag_is_the_digest_and_decides_about_updates() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn directories_are_neither_seen_nor_taken_for_objects() {
+async fn directories_are_not_listed_or_treated_as_objects() {
     let cluster = Cluster::start(1).await;
     let store = store(&cluster).await;
     let client = store.client();

@@ -4,20 +4,18 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use doldam_proto::FsError;
 use doldam_proto::convert::block_stream::{BlockOperation, BlockRequest, ReadBlock};
 use doldam_proto::id::{BlockId, ClusterId, Generation, NodeId};
 use doldam_proto::limits::PROTOCOL_VERSION;
 use doldam_proto::node::NodeAddress;
 use doldam_proto::security::{AUTHORIZATION_KEY, AccessKey};
-use doldam_proto::wire;
-use doldam_runtime::Seams;
+use doldam_proto::{FsError, wire};
 use doldam_runtime::clock::Uptime;
 use doldam_runtime::connection::{BlockConnection, Deadlines, StreamError};
 use doldam_runtime::external_address::{BothFailed, verify_identity};
-use doldam_runtime::grpc;
 use doldam_runtime::security::Credentials;
 use doldam_runtime::tasks::with_causes;
+use doldam_runtime::{Seams, grpc};
 use futures::future::BoxFuture;
 use serde::Serialize;
 use tokio::time::timeout;
@@ -335,7 +333,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clock_is_compared_with_the_middle_of_the_question() {
+    fn clock_skew_is_measured_from_the_midpoint_of_the_request() {
         assert_eq!(clock_ahead(1_000, 100, 300), Some(800));
         assert_eq!(clock_ahead(100, 1_000, 1_000), Some(-900));
         assert_eq!(clock_ahead(0, 1_000, 1_000), None);

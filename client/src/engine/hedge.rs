@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_is_late_at_three_times_the_usual_and_within_the_limits() {
+    fn the_hedge_delay_is_three_times_the_usual_latency_within_the_limits() {
         let mut hedging = hedging(50, 400);
         assert_eq!(hedging.delay(Piece::First), Some(ms(400)), "nothing is known");
         for _ in 0..15 {
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn hedges_are_earned_by_pieces_in_time_one_by_twenty_and_only_so_many_are_saved() {
+    fn twenty_timely_pieces_earn_one_hedge_up_to_the_budget_limit() {
         let mut hedging = hedging(50, 400);
         let take_all = |hedging: &mut Hedging| (0..1000).take_while(|_| hedging.take()).count();
         assert_eq!(take_all(&mut hedging), 32);
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn where_all_is_slow_alike_nothing_is_earned() {
+    fn uniformly_slow_reads_earn_no_hedges() {
         let mut hedging = hedging(50, 400);
         assert_eq!((0..100).filter(|_| hedging.take()).count(), 32);
         for _ in 0..10_000 {

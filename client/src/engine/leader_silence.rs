@@ -37,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_an_uninterrupted_search_for_one_silent_leader_counts() {
+    fn only_an_uninterrupted_search_for_one_unresponsive_leader_counts() {
         let (mut silence, at) = (LeaderSilence::default(), Duration::from_millis);
         let mut polls = |leader, times: [u64; 3], responder| {
             silence.responded(responder, at(times[0]));

@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_is_cut_where_blocks_meet() {
+    fn a_range_is_split_at_block_boundaries() {
         let cut = |range| segments(range, 100).collect::<Vec<_>>();
         assert_eq!(cut(0..100), [segment(0, 0..100)]);
         assert_eq!(cut(99..101), [segment(0, 99..100), segment(1, 0..1)]);

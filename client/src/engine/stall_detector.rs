@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pipeline_is_looked_into_when_it_owes_something_and_nothing_is_heard() {
+    fn a_pipeline_is_probed_when_an_outstanding_acknowledgement_stalls() {
         let mut silence = StallDetector::new(ms(500));
         assert!(!silence.handle(ms(0), 0, true));
         assert!(!silence.handle(ms(499), 0, true));
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn while_all_answer_it_is_looked_into_less_and_less_often_until_something_is_heard() {
+    fn the_probe_interval_backs_off_until_the_pipeline_makes_progress() {
         let mut silence = StallDetector::new(ms(500));
         let looks = |silence: &mut StallDetector, from: u64, heard| {
             let times = (from..from + 20_000).step_by(100);
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_stuck_beside_others_that_answer_and_not_where_all_are_slow() {
+    fn the_probe_timeout_scales_with_the_slowest_response() {
         let mut answers = ProbeResponses::default();
         assert_eq!(answers.limit(), ms(3000), "nobody answers: it may be us");
         answers.answered(ms(5));
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_that_was_kept_from_running_proves_nothing() {
+    fn a_probe_is_inconclusive_if_the_client_was_paused() {
         let mut answers = ProbeResponses::default();
         answers.answered(ms(5));
         assert!(!answers.is_conclusive(ms(999)));

@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_still_waited_for_is_never_called_answered() {
+    fn a_pending_request_is_never_marked_as_completed() {
         let ids = RequestIds::new(Arc::new(SeededRandom::new(1)));
         let numbers = |guard: &RequestGuard<'_>| {
             let id = guard.id().unwrap();

@@ -427,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_that_does_not_say_what_became_of_a_lost_try_leaves_it_open() {
+    fn an_inconclusive_refusal_after_a_lost_attempt_leaves_the_outcome_unknown() {
         let metadata = metadata();
         let long = Duration::from_secs(1000);
         let timeouts = Timeouts { total: long, placement: long };
@@ -454,7 +454,7 @@ mod tests {
     }
 
     #[test]
-    fn a_namenode_that_failed_with_a_change_is_told_of_though_it_is_gone_by_then() {
+    fn a_lost_response_is_reported_even_if_the_namenode_is_then_unreachable() {
         let metadata = metadata();
         let failed = Status::from(FsError::AnswerLost);
         let change = Retry::for_change(&metadata, "complete", metadata.timeouts());
@@ -464,7 +464,7 @@ mod tests {
     }
 
     #[test]
-    fn a_greeting_that_is_refused_says_nothing_of_a_try_before_it() {
+    fn a_refused_handshake_leaves_the_outcome_of_an_earlier_attempt_unknown() {
         let metadata = metadata();
         let endpoint = &metadata.endpoints.route().endpoint;
         let other = FsError::WrongVersion { expected: 2, found: 1 };
@@ -478,7 +478,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_may_change_is_tried_again() {
+    fn only_transient_errors_are_retried() {
         let status = |error: FsError| Status::from(error);
         let not_leader = FsError::NotLeader { leader: "b:1".into() };
         let verdict = judge("a:1", &status(not_leader));

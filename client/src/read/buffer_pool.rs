@@ -48,7 +48,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_consumer_dropped_is_used_again_whatever_else_it_holds() {
+    fn a_released_buffer_is_reused_while_others_are_still_held() {
         let mut buffer_pool = BufferPool::default();
         let (first, second) = (read(&mut buffer_pool), read(&mut buffer_pool));
         let place = first.as_ptr();
@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn of_a_consumer_that_keeps_everything_little_is_remembered() {
+    fn the_pool_stays_bounded_if_the_consumer_keeps_every_buffer() {
         let mut buffer_pool = BufferPool::default();
         let kept: Vec<Bytes> = (0..100).map(|_| read(&mut buffer_pool)).collect();
         assert_eq!((kept.len(), buffer_pool.0.len()), (100, BUFFERS_MAX));

@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn a_block_that_is_finished_during_a_flush_is_told_by_another() {
+    fn a_block_finished_during_a_flush_is_reported_by_the_next_flush() {
         let kept = of_three_blocks(1);
         assert!(kept.next().is_some());
         kept.finished.store(2, Ordering::Release);
@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn blocks_that_are_all_finished_at_once_are_kept_before_the_end_is_tried() {
+    fn blocks_that_finish_together_are_flushed_before_the_file_is_completed() {
         let kept = of_three_blocks(3);
         assert!(!kept.is_finished() && kept.next().is_some());
         kept.flushed();

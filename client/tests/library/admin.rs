@@ -19,7 +19,7 @@ fn file(path: &str, health: wire::BlockHealth) -> wire::FsckFile {
 }
 
 #[tokio::test]
-async fn a_report_tells_of_the_cluster_and_its_datanodes() {
+async fn a_report_describes_the_cluster_and_its_datanodes() {
     let cluster = FakeCluster::start(0).await;
     let client = cluster.client().await;
     let report = client.report().await.unwrap();
@@ -62,7 +62,7 @@ async fn a_walk_hands_out_files_as_they_are_found_and_ends_with_its_error() {
 }
 
 #[tokio::test]
-async fn decisions_about_a_datanode_arrive_as_they_are_meant() {
+async fn decommission_maintenance_and_recommission_requests_reach_the_namenode() {
     let cluster = FakeCluster::start(0).await;
     let client = cluster.client().await;
     let drained = client.decommission("a:1", true).await.unwrap();
@@ -77,7 +77,7 @@ async fn decisions_about_a_datanode_arrive_as_they_are_meant() {
 }
 
 #[tokio::test]
-async fn repair_tells_what_runs_and_what_waits() {
+async fn the_repair_report_lists_running_copies_and_waiting_blocks() {
     let cluster = FakeCluster::start(0).await;
     let client = cluster.client().await;
     let node = |node_id| wire::NodeAddress {
@@ -115,7 +115,7 @@ async fn repair_tells_what_runs_and_what_waits() {
 }
 
 #[tokio::test]
-async fn replicas_that_nobody_knows_are_reported_and_given_up() {
+async fn unknown_replicas_are_reported_and_discarded() {
     let cluster = FakeCluster::start(0).await;
     let client = cluster.client().await;
     cluster.namenode.admin.report.lock().unknown_replicas = 5;

@@ -22,7 +22,7 @@ async fn content_of(client: &Client, path: &str) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn a_file_of_any_length_is_written_on_where_it_ends() {
+async fn a_file_of_any_length_can_be_appended_to() {
     let cluster = FakeCluster::start(3).await;
     let client = cluster.client().await;
     for before in LENGTHS {
@@ -41,7 +41,7 @@ async fn a_file_of_any_length_is_written_on_where_it_ends() {
 }
 
 #[tokio::test]
-async fn an_append_reads_one_group_and_sends_nothing_that_is_there() {
+async fn an_append_reads_one_group_and_resends_no_existing_data() {
     let cluster = FakeCluster::start(2).await;
     let client = cluster.client().await;
     let content = bytes((3 << 20) + 70_100);
@@ -105,7 +105,7 @@ async fn a_bad_replica_of_the_end_is_reported_and_another_is_read() {
 }
 
 #[tokio::test]
-async fn a_file_whose_end_cannot_be_read_is_not_written_on() {
+async fn an_append_fails_if_the_end_of_the_file_is_unreadable() {
     let cluster = FakeCluster::start(1).await;
     let client = cluster.client().await;
     cluster.add_file("/f", &bytes(100_000), BLOCK, &[1]);
@@ -142,7 +142,7 @@ async fn an_append_survives_the_failure_of_its_pipeline() {
 }
 
 #[tokio::test]
-async fn a_file_that_is_being_written_or_not_there_is_refused() {
+async fn appending_to_an_open_or_missing_file_fails() {
     let cluster = FakeCluster::start(1).await;
     let client = cluster.client().await;
     assert!(client.append("/f").open().await.unwrap_err().is_not_found());
@@ -158,7 +158,7 @@ async fn a_file_that_is_being_written_or_not_there_is_refused() {
 }
 
 #[tokio::test]
-async fn a_lost_answer_to_an_append_changes_nothing_twice() {
+async fn an_append_is_idempotent_after_a_lost_response() {
     let cluster = FakeCluster::start(1).await;
     let client = cluster.client().await;
     cluster.add_file("/f", b"hello", BLOCK, &[1]);
@@ -170,7 +170,7 @@ async fn a_lost_answer_to_an_append_changes_nothing_twice() {
 }
 
 #[tokio::test]
-async fn a_file_is_cut_at_any_length() {
+async fn a_file_can_be_truncated_to_any_length() {
     let cluster = FakeCluster::start(3).await;
     let client = cluster.client().await;
     let content = bytes(300_000);
@@ -190,7 +190,7 @@ async fn a_file_is_cut_at_any_length() {
 }
 
 #[tokio::test]
-async fn a_file_is_not_cut_to_more_than_it_has() {
+async fn truncating_beyond_the_file_length_fails() {
     let cluster = FakeCluster::start(1).await;
     let client = cluster.client().await;
     cluster.add_file("/f", b"hello", BLOCK, &[1]);

@@ -83,24 +83,24 @@ async fn is_passed_over(prepare: impl FnOnce(&FakeCluster)) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_takes_connections_and_says_nothing_is_passed_over() {
+async fn a_datanode_that_accepts_connections_but_never_responds_is_skipped() {
     is_passed_over(|cluster| cluster.datanode(1).freeze()).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_does_not_even_take_connections_is_passed_over() {
+async fn a_datanode_that_does_not_accept_connections_is_skipped() {
     is_passed_over(|cluster| cluster.net().swallow(&cluster.datanode(1).address)).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_falls_silent_in_mid_block_is_passed_over() {
+async fn a_datanode_that_stalls_mid_block_is_skipped() {
     for frame in [0, 1, 3] {
         is_passed_over(|cluster| cluster.datanode(1).next_fails(Fault::Stall { frame })).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_is_slow_is_passed_over() {
+async fn a_slow_datanode_is_skipped() {
     let by = Duration::from_secs(2);
     is_passed_over(|cluster| cluster.datanode(1).delay_reads(by)).await;
     let slow = Fault::Slow { frame: 2, by };
@@ -108,7 +108,7 @@ async fn a_node_that_is_slow_is_passed_over() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn two_silent_nodes_of_three_cost_two_short_stalls() {
+async fn two_unresponsive_datanodes_of_three_cause_two_short_stalls() {
     let content = content();
     let cluster = cluster_with(&content).await;
     let client = cluster.client_with(hedging()).await;
@@ -135,7 +135,7 @@ async fn small_reads_are_hedged_too() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_fetched_file_is_whole_though_a_node_stops_answering() {
+async fn a_download_is_complete_although_a_datanode_stops_responding() {
     let content = content();
     let cluster = cluster_with(&content).await;
     let client = cluster.client_with(hedging()).await;
@@ -149,7 +149,7 @@ async fn a_fetched_file_is_whole_though_a_node_stops_answering() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_first_may_win_after_all_and_the_others_connection_is_not_kept() {
+async fn if_the_first_read_wins_the_hedge_connection_is_closed() {
     let content = bytes(1000);
     let cluster = cluster_with(&content).await;
     let client = cluster.client_with(hedging()).await;
@@ -171,7 +171,7 @@ async fn a_replica_without_another_is_waited_for() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_hedges_a_silent_node_costs_its_deadline() {
+async fn without_hedging_an_unresponsive_datanode_costs_the_full_timeout() {
     let content = content();
     let cluster = cluster_with(&content).await;
     let config = ClientConfig { hedged_reads: false, ..hedging() };
@@ -208,7 +208,7 @@ async fn where_all_nodes_are_slow_hedges_end_and_reads_go_on() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_a_hedge_left_a_node_that_is_known_to_be_silent_is_left_for_a_better_one() {
+async fn without_hedge_budget_a_read_fails_over_from_a_known_unresponsive_datanode() {
     let content = content();
     let cluster = cluster_with(&content).await;
     let client = cluster.client_with(hedging()).await;
@@ -342,7 +342,7 @@ async fn reads_right_or_says_why(faults: &[Vec<Option<Fault>>], frozen: Option<u
 }
 
 #[test]
-fn whatever_nodes_do_a_reader_gets_the_right_bytes_or_a_typed_error_and_asks_two_at_a_time() {
+fn under_any_faults_a_read_uses_two_datanodes_at_most_and_is_correct_or_a_typed_error() {
     let histories = proptest::collection::vec(proptest::collection::vec(fault(), 0..5), 3);
     let frozen = proptest::option::weighted(0.2, 1_u32..=3);
     let mut runner = TestRunner::new(ProptestConfig::with_cases(48));

@@ -57,7 +57,7 @@ async fn an_error_is_an_item_and_the_last_one() {
 }
 
 #[tokio::test]
-async fn a_walk_sees_everything_below_once_with_its_whole_path() {
+async fn a_walk_lists_every_entry_recursively_once_with_its_full_path() {
     let cluster = FakeCluster::start(1).await;
     for path in ["/a/b/1", "/a/b/2", "/a/c/3", "/a/z", "/other"] {
         cluster.add_file(path, b"", 65_536, &[1]);
@@ -74,7 +74,7 @@ async fn a_walk_sees_everything_below_once_with_its_whole_path() {
 }
 
 #[tokio::test]
-async fn a_walk_leaves_out_what_it_is_told_to_and_goes_on_after_an_error() {
+async fn a_walk_skips_directories_on_request_and_continues_after_an_error() {
     let cluster = FakeCluster::start(1).await;
     for path in ["/a/1", "/b/2", "/c/3"] {
         cluster.add_file(path, b"", 65_536, &[1]);

@@ -34,7 +34,7 @@ async fn an_unreachable_namenode_is_named_with_the_cause_and_the_next_step() {
 }
 
 #[tokio::test]
-async fn the_greeting_tells_the_cluster_and_its_defaults() {
+async fn the_handshake_returns_the_cluster_id_and_defaults() {
     let cluster = FakeCluster::start(0).await;
     let client = cluster.client().await;
     assert_eq!(client.cluster_id(), CLUSTER);
@@ -42,7 +42,7 @@ async fn the_greeting_tells_the_cluster_and_its_defaults() {
 }
 
 #[tokio::test]
-async fn another_namenode_is_tried_when_one_does_not_answer() {
+async fn another_namenode_is_tried_when_one_is_unreachable() {
     let (cluster, nobody) = (FakeCluster::start(0).await, Port::take());
     let addresses = [nobody.address(), cluster.namenode.address()];
     let client = connect(&addresses, config()).await.unwrap();
@@ -52,7 +52,7 @@ async fn another_namenode_is_tried_when_one_does_not_answer() {
 }
 
 #[tokio::test]
-async fn one_that_takes_connections_and_says_nothing_leaves_time_for_the_others() {
+async fn an_unresponsive_namenode_leaves_time_to_try_the_others() {
     let cluster = FakeCluster::start(0).await;
     let silent = RealNet.bind("127.0.0.1:0").await.unwrap();
     let addresses = [silent.local_addr().unwrap(), cluster.namenode.address()];
@@ -86,7 +86,7 @@ async fn a_namenode_of_another_version_is_refused() {
 }
 
 #[tokio::test]
-async fn a_busy_namenode_is_asked_again_with_the_same_request() {
+async fn a_busy_namenode_is_retried_with_the_same_request() {
     let cluster = FakeCluster::start(0).await;
     let client = cluster.client().await;
     let busy = FsError::Unavailable { why: "full".into() };
@@ -108,7 +108,7 @@ async fn a_busy_namenode_is_asked_again_with_the_same_request() {
 
 // Virtual time prevents a slow machine from making an attempt time out.
 #[tokio::test(start_paused = true)]
-async fn a_namenode_that_stays_busy_is_told_as_such() {
+async fn a_namenode_that_stays_busy_is_reported_as_unavailable() {
     let cluster = FakeCluster::start_virtual(0).await;
     let client = cluster.client_with(quick()).await;
     let busy = FsError::Unavailable { why: "full".into() };
@@ -120,7 +120,7 @@ async fn a_namenode_that_stays_busy_is_told_as_such() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn silence_ends_at_the_deadline() {
+async fn a_call_to_an_unresponsive_namenode_times_out() {
     let cluster = FakeCluster::start_virtual(0).await;
     let client = cluster.client_with(quick()).await;
     cluster.namenode.answer_next("stat", Answer::Silence);
@@ -131,7 +131,7 @@ async fn silence_ends_at_the_deadline() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_last_try_without_an_answer_does_not_hide_why_those_before_it_failed() {
+async fn a_final_timeout_does_not_hide_the_errors_of_earlier_attempts() {
     let cluster = FakeCluster::start_virtual(0).await;
     let client = cluster.client_with(quick()).await;
     let busy = FsError::Unavailable { why: "full".into() };

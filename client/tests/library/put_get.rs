@@ -104,7 +104,7 @@ async fn a_source_that_grows_or_shrinks_meanwhile_is_not_stored() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_read_is_refused_before_the_namenode_is_asked() {
+async fn an_unreadable_source_is_rejected_before_any_namenode_call() {
     let cluster = FakeCluster::start(1).await;
     let client = cluster.client().await;
     let folder = tempfile::tempdir().unwrap();
@@ -141,7 +141,7 @@ async fn a_put_that_is_dropped_is_abandoned() {
 }
 
 #[tokio::test]
-async fn the_namenodes_digest_is_not_believed_but_compared() {
+async fn a_download_fails_if_its_digest_differs_from_the_namenodes() {
     let cluster = FakeCluster::start(1).await;
     let client = cluster.client().await;
     let folder = tempfile::tempdir().unwrap();

@@ -83,7 +83,7 @@ async fn a_seek_lands_where_it_should_within_and_beyond_what_was_read_ahead() {
 }
 
 #[tokio::test]
-async fn ranges_are_cut_at_the_end_and_asked_for_with_little_more_than_they_need() {
+async fn ranges_are_clamped_to_the_file_and_fetch_only_the_needed_groups() {
     let content = bytes(2 * BLOCK as usize + 10);
     let cluster = cluster_with(&content, BLOCK).await;
     let client = cluster.client().await;
@@ -199,7 +199,7 @@ async fn a_read_that_is_dropped_half_way_loses_no_byte() {
 }
 
 #[tokio::test]
-async fn what_is_no_file_is_not_opened() {
+async fn opening_a_missing_path_or_a_directory_fails() {
     let cluster = FakeCluster::start(1).await;
     let client = cluster.client().await;
     let error = client.open("/nothing").await.unwrap_err();
@@ -227,7 +227,7 @@ async fn locations_come_in_pages_and_a_replaced_file_is_noticed() {
 }
 
 #[tokio::test]
-async fn what_was_written_behind_a_cut_is_not_taken_for_what_was_cut_off() {
+async fn a_reader_detects_a_file_truncated_and_rewritten_to_the_same_length() {
     let content = bytes(300 * 65_536);
     let cluster = cluster_with(&content, 65_536).await;
     let client = cluster.client().await;

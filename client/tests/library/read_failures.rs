@@ -36,7 +36,7 @@ async fn survives(fault: Fault) -> (Verification, Vec<u32>) {
 }
 
 #[tokio::test]
-async fn a_read_goes_on_elsewhere_from_the_exact_byte() {
+async fn a_read_resumes_on_another_datanode_at_the_exact_byte() {
     for frame in [0, 1, 3] {
         let (verification, reported) = survives(Fault::Reset { frame }).await;
         assert_eq!(verification.bytes_verified, BLOCK_BYTES + 100_000, "no byte is read twice");
@@ -45,7 +45,7 @@ async fn a_read_goes_on_elsewhere_from_the_exact_byte() {
 }
 
 #[tokio::test]
-async fn a_replica_that_fails_verification_is_reported_with_what_was_seen() {
+async fn a_replica_that_fails_verification_is_reported_with_details() {
     for fault in [Fault::FlipByte { frame: 0 }, Fault::FlipByte { frame: 3 }, Fault::FlipProof] {
         let (verification, reported) = survives(fault).await;
         assert_eq!(reported, [1]);
@@ -62,7 +62,7 @@ async fn a_replica_that_fails_verification_is_reported_with_what_was_seen() {
 }
 
 #[tokio::test]
-async fn a_datanode_that_says_its_replica_is_bad_or_gone_is_reported_and_one_that_stops_is_not() {
+async fn a_corrupt_or_missing_replica_is_reported_but_a_stopping_datanode_is_not() {
     for code in [Code::Corrupt, Code::NotFound, Code::Checksum] {
         for frame in [0, 2] {
             assert_eq!(survives(Fault::Fail { frame, code, node: 0 }).await.1, [1], "{code:?}");
@@ -76,7 +76,7 @@ async fn a_datanode_that_says_its_replica_is_bad_or_gone_is_reported_and_one_tha
 }
 
 #[tokio::test]
-async fn a_replica_of_another_generation_proves_itself_or_is_left_without_an_accusation() {
+async fn a_replica_of_another_generation_is_used_if_it_verifies_and_is_never_reported() {
     for rotten in [false, true] {
         let cluster = FakeCluster::start(2).await;
         let client = cluster.client().await;
@@ -101,13 +101,13 @@ async fn a_replica_of_another_generation_proves_itself_or_is_left_without_an_acc
 }
 
 #[tokio::test(start_paused = true)]
-async fn silence_ends_a_stream() {
+async fn a_read_fails_over_from_a_stalled_stream() {
     survives(Fault::Stall { frame: 0 }).await;
     survives(Fault::Stall { frame: 2 }).await;
 }
 
 #[tokio::test]
-async fn nonsense_ends_a_stream() {
+async fn a_read_fails_over_after_a_protocol_violation() {
     survives(Fault::RepeatFrame).await;
     survives(Fault::WrongAnswer).await;
 }
@@ -125,7 +125,7 @@ async fn a_dead_datanode_is_tried_once_per_file_and_not_per_block() {
 }
 
 #[tokio::test]
-async fn a_rotten_disk_never_gets_through_whatever_is_read() {
+async fn corrupt_data_never_reaches_the_reader() {
     let content = bytes(3 * 65_536);
     let cluster = FakeCluster::start(2).await;
     cluster.add_file("/f", &content, 65_536, &[1, 2]);
@@ -141,7 +141,7 @@ async fn a_rotten_disk_never_gets_through_whatever_is_read() {
 }
 
 #[tokio::test]
-async fn a_block_that_nobody_can_send_names_every_node_with_its_cause() {
+async fn an_unreadable_block_error_names_every_datanode_with_its_cause() {
     let cluster = FakeCluster::start(3).await;
     cluster.add_file("/f", &bytes(100), 65_536, &[1, 2, 3]);
     let client = cluster.client().await;
@@ -171,7 +171,7 @@ async fn a_block_that_nobody_can_send_names_every_node_with_its_cause() {
 }
 
 #[tokio::test]
-async fn all_replicas_rotten_is_damage() {
+async fn a_read_fails_as_damaged_if_all_replicas_are_corrupt() {
     let cluster = FakeCluster::start(2).await;
     cluster.add_file("/f", &bytes(100), 65_536, &[1, 2]);
     cluster.datanode(1).rot();

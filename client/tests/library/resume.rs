@@ -46,7 +46,7 @@ impl Setting {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_put_that_failed_is_gone_on_with_behind_what_the_cluster_kept() {
+async fn a_failed_put_resumes_after_the_blocks_that_the_cluster_kept() {
     let setting = Setting::new().await;
     let content = bytes(5 * BLOCK as usize + 77);
     let lost = FsError::Internal { what: "a fault".to_owned() };
@@ -64,7 +64,7 @@ async fn a_put_that_failed_is_gone_on_with_behind_what_the_cluster_kept() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_namenode_hears_of_each_finished_block_before_the_last_is() {
+async fn finished_blocks_are_reported_to_the_namenode_before_the_put_ends() {
     let setting = Setting::new().await;
     let source = setting.path("source");
     fs::write(&source, bytes(5 * BLOCK as usize)).unwrap();
@@ -104,7 +104,7 @@ async fn a_put_that_ends_before_its_first_block_leaves_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_blocks_that_are_the_same_are_not_sent_again() {
+async fn a_resumed_put_skips_only_the_leading_blocks_that_match() {
     let block = BLOCK as usize;
     let content = bytes(4 * block + 9);
     let mut changed = content.clone();
@@ -130,7 +130,7 @@ async fn only_blocks_that_are_the_same_are_not_sent_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_target_with_the_content_is_left_and_another_is_in_the_way() {
+async fn a_resumed_put_skips_an_identical_target_and_rejects_a_different_one() {
     let setting = Setting::new().await;
     let content = bytes(2 * BLOCK as usize);
     setting.cluster.add_file("/f", &content, BLOCK, &[1, 2, 3]);
@@ -146,7 +146,7 @@ async fn a_target_with_the_content_is_left_and_another_is_in_the_way() {
 }
 
 #[tokio::test]
-async fn a_part_that_another_writes_is_named_by_its_target() {
+async fn a_lease_conflict_on_the_part_file_names_the_target_path() {
     let setting = Setting::new().await;
     let content = bytes(2 * BLOCK as usize);
     setting.cluster.add_file(PART, &content[..BLOCK as usize], BLOCK, &[1, 2, 3]);
@@ -158,7 +158,7 @@ async fn a_part_that_another_writes_is_named_by_its_target() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_get_that_failed_is_gone_on_with_wherever_blocks_are_missing() {
+async fn a_resumed_get_downloads_only_the_missing_blocks() {
     let setting = Setting::new().await;
     let block = BLOCK as usize;
     let content = bytes(5 * block + 3);
@@ -190,7 +190,7 @@ async fn a_get_that_failed_is_gone_on_with_wherever_blocks_are_missing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_part_that_another_get_writes_is_left_to_it() {
+async fn a_part_file_locked_by_another_get_is_not_touched() {
     let setting = Setting::new().await;
     let content = bytes(3 * BLOCK as usize);
     setting.cluster.add_file("/f", &content, BLOCK, &[1, 2]);

@@ -85,7 +85,7 @@ async fn tiny_writes_make_full_frames() {
 }
 
 #[tokio::test]
-async fn what_is_kept_in_memory_stays_within_its_bound() {
+async fn retained_bytes_stay_within_the_memory_limit() {
     let cluster = FakeCluster::start(1).await;
     let config = ClientConfig { retained_bytes_max: 12 << 20, ..config() };
     let client = cluster.client_with(config).await;
@@ -140,7 +140,7 @@ async fn options_reach_the_namenode() {
 }
 
 #[tokio::test]
-async fn a_writer_that_is_dropped_leaves_nothing_and_says_so_to_the_namenode() {
+async fn dropping_a_writer_abandons_the_file_at_the_namenode() {
     let cluster = FakeCluster::start(1).await;
     let client = cluster.client().await;
     let mut file = client.create("/f").open().await.unwrap();
@@ -180,7 +180,7 @@ async fn shutdown_closes_and_its_report_is_kept() {
 }
 
 #[tokio::test]
-async fn a_missing_replica_is_told_in_the_report() {
+async fn the_write_report_counts_under_replicated_blocks() {
     let cluster = FakeCluster::start(2).await;
     let client = cluster.client().await;
     let mut file = client.create("/f").replication(3).open().await.unwrap();

@@ -70,7 +70,7 @@ async fn a_failure_in_the_pipeline_excludes_the_node_it_names() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_datanode_that_falls_silent_is_given_up_at_its_deadline() {
+async fn an_unresponsive_datanode_is_excluded_after_the_timeout() {
     assert_eq!(survives(Fault::Stall { frame: 2 }).await, [1]);
     assert_eq!(survives(Fault::NeverDone).await, [1]);
 }
@@ -83,7 +83,7 @@ fn patient() -> ClientConfig {
 }
 
 #[tokio::test(start_paused = true)]
-async fn in_a_silent_pipeline_the_datanode_that_is_stuck_is_found_and_blamed() {
+async fn the_stuck_datanode_in_a_stalled_pipeline_is_found_and_excluded() {
     let cluster = FakeCluster::start_virtual(4).await;
     let client = cluster.client_with(patient()).await;
     // The first datanode waits for the frozen third one, and cannot report the cause.
@@ -96,7 +96,7 @@ async fn in_a_silent_pipeline_the_datanode_that_is_stuck_is_found_and_blamed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_first_datanode_that_takes_the_connection_and_says_nothing_is_found() {
+async fn a_first_datanode_that_connects_but_never_responds_is_excluded() {
     let cluster = FakeCluster::start_virtual(4).await;
     let hour = Duration::from_hours(1);
     let config = ClientConfig { datanode_connect_timeout: hour, ..patient() };
@@ -108,7 +108,7 @@ async fn a_first_datanode_that_takes_the_connection_and_says_nothing_is_found() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_did_not_answer_one_write_gets_no_block_of_the_next_unless_there_is_no_other() {
+async fn an_unresponsive_datanode_is_excluded_from_the_next_write_unless_it_is_the_only_one() {
     let cluster = FakeCluster::start_virtual(4).await;
     let client = cluster.client_with(patient()).await;
     cluster.datanode(1).freeze();
@@ -149,7 +149,7 @@ async fn a_pipeline_that_is_only_slow_is_waited_for() {
 }
 
 #[tokio::test]
-async fn an_acknowledgement_that_does_not_say_what_was_asked_for_is_none() {
+async fn an_acknowledgement_with_a_wrong_hash_or_insufficient_receipts_fails_the_pipeline() {
     for fault in [Fault::WrongValue, Fault::NotDurable, Fault::FewerReceipts] {
         assert_eq!(survives(fault).await, [1]);
     }
@@ -196,7 +196,7 @@ async fn without_datanodes_the_namenodes_reason_is_the_error() {
 
 // In virtual time, a busy machine cannot cause a second pause.
 #[tokio::test(start_paused = true)]
-async fn an_application_that_pauses_blames_nobody_and_loses_nothing() {
+async fn an_idle_writer_excludes_no_datanode_and_loses_no_data() {
     let cluster = FakeCluster::start_virtual(1).await;
     let stall_timeout = Duration::from_millis(50);
     let client = cluster.client_with(ClientConfig { stall_timeout, ..config() }).await;
@@ -245,7 +245,7 @@ async fn a_writer_that_failed_says_why_at_every_call() {
 }
 
 #[tokio::test]
-async fn a_lost_answer_of_the_namenode_changes_nothing_twice() {
+async fn namenode_calls_are_retried_with_the_same_request_after_a_lost_response() {
     let cluster = FakeCluster::start(1).await;
     let client = cluster.client().await;
     for call in ["create", "allocate", "complete"] {
@@ -264,7 +264,7 @@ async fn a_lost_answer_of_the_namenode_changes_nothing_twice() {
 
 // Virtual time ensures that all calls before the last one finish within the short timeout.
 #[tokio::test(start_paused = true)]
-async fn a_file_is_not_taken_for_absent_when_the_namenode_lost_its_answer_and_is_busy_since() {
+async fn a_file_is_not_abandoned_if_complete_loses_its_response_and_the_namenode_stays_busy() {
     let cluster = FakeCluster::start_virtual(1).await;
     let operation_timeout = Duration::from_millis(300);
     let client = cluster.client_with(ClientConfig { operation_timeout, ..config() }).await;

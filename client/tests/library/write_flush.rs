@@ -28,7 +28,7 @@ async fn create(client: &Client, replication: u32) -> FileWriter {
 }
 
 #[tokio::test]
-async fn what_is_flushed_is_seen_and_nothing_more() {
+async fn readers_see_exactly_the_flushed_bytes() {
     let cluster = FakeCluster::start(3).await;
     let client = cluster.client().await;
     let content = bytes(1_000_000);
@@ -67,7 +67,7 @@ async fn many_small_flushes_take_little_memory() {
 }
 
 #[tokio::test]
-async fn a_flush_of_nothing_new_asks_nobody() {
+async fn a_flush_without_new_data_makes_no_call() {
     let cluster = FakeCluster::start(1).await;
     let client = cluster.client().await;
     let mut file = create(&client, 1).await;
@@ -83,7 +83,7 @@ async fn a_flush_of_nothing_new_asks_nobody() {
 }
 
 #[tokio::test]
-async fn a_sync_asks_for_stable_storage_also_of_what_was_flushed() {
+async fn a_sync_also_makes_previously_flushed_bytes_durable() {
     let cluster = FakeCluster::start(1).await;
     let client = cluster.client().await;
     let mut file = create(&client, 1).await;
@@ -103,7 +103,7 @@ async fn a_sync_asks_for_stable_storage_also_of_what_was_flushed() {
 }
 
 #[tokio::test]
-async fn a_sync_is_refused_where_it_would_promise_too_much() {
+async fn a_sync_is_rejected_unless_durability_is_all() {
     let cluster = FakeCluster::start(1).await;
     let client = cluster.client().await;
     for durability in [Durability::One, Durability::Memory] {
@@ -144,7 +144,7 @@ async fn a_flush_survives_a_pipeline_that_fails_at_any_point() {
 }
 
 #[tokio::test]
-async fn a_pipeline_that_fails_after_a_flush_goes_back_to_it_if_nobody_else_is_left() {
+async fn a_pipeline_without_survivors_is_recovered_from_the_last_flush() {
     let cluster = FakeCluster::start(2).await;
     let client = cluster.client().await;
     let content = bytes(130_000);
@@ -193,7 +193,7 @@ async fn an_application_that_pauses_between_flushes_loses_nothing() {
 }
 
 #[tokio::test]
-async fn what_was_flushed_stays_when_the_writer_is_dropped() {
+async fn flushed_bytes_are_kept_when_the_writer_is_dropped() {
     let cluster = FakeCluster::start(1).await;
     let client = cluster.client().await;
     let content = bytes(100_000);
@@ -263,7 +263,7 @@ async fn a_flush_that_is_refused_ends_the_write_with_that_error() {
 }
 
 #[tokio::test]
-async fn a_lost_answer_to_a_flush_changes_nothing_twice() {
+async fn a_flush_is_idempotent_after_a_lost_response() {
     let cluster = FakeCluster::start(1).await;
     let client = cluster.client().await;
     cluster.namenode.answer_next("flush", Answer::Lose);

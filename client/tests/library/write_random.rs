@@ -108,7 +108,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(12))]
 
     #[test]
-    fn what_is_seen_is_what_was_flushed_whatever_fails(
+    fn readers_see_the_flushed_bytes_under_any_faults(
         steps in proptest::collection::vec(step(), 1..16),
         faults in proptest::collection::vec((1..=NODES, fault()), 0..5),
         replication in 2_u32..4,

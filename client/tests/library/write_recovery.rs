@@ -35,7 +35,7 @@ fn recoveries(cluster: &FakeCluster) -> Vec<wire::RecoverBlockRequest> {
 }
 
 #[tokio::test]
-async fn what_the_survivors_acknowledged_is_not_sent_again() {
+async fn bytes_acknowledged_by_surviving_datanodes_are_not_resent() {
     let cluster = FakeCluster::start(4).await;
     let client = cluster.client().await;
     let content = bytes(BLOCK_BYTES as usize);
@@ -70,7 +70,7 @@ async fn a_block_survives_one_failure_after_another() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_file_that_is_flushed_for_long_gets_back_the_replica_that_it_lost() {
+async fn a_long_running_flushed_write_regains_its_lost_replica() {
     let cluster = FakeCluster::start_virtual(3).await;
     let client = cluster.client().await;
     let mut content = bytes(MIB as usize);
@@ -123,7 +123,7 @@ async fn a_block_whose_last_node_is_lost_is_sent_again_from_its_start() {
 }
 
 #[tokio::test]
-async fn a_block_that_is_lost_at_its_very_end_is_only_ended_again() {
+async fn a_failure_at_the_end_of_a_block_resends_only_the_last_frame() {
     let cluster = FakeCluster::start(4).await;
     let client = cluster.client().await;
     // By the time of the fault, all but the last frame is acknowledged.
@@ -136,7 +136,7 @@ async fn a_block_that_is_lost_at_its_very_end_is_only_ended_again() {
 }
 
 #[tokio::test]
-async fn a_lost_answer_to_a_recovery_changes_nothing_twice() {
+async fn pipeline_recovery_is_idempotent_after_a_lost_response() {
     let cluster = FakeCluster::start(4).await;
     let client = cluster.client().await;
     let content = bytes(BLOCK_BYTES as usize);
@@ -149,7 +149,7 @@ async fn a_lost_answer_to_a_recovery_changes_nothing_twice() {
 }
 
 #[tokio::test]
-async fn a_node_that_holds_the_others_up_is_left_out_unless_that_is_switched_off() {
+async fn a_slow_datanode_is_excluded_unless_detection_is_disabled() {
     for (slow_node_factor, left_out) in [(8, vec![3]), (0, vec![])] {
         let cluster = FakeCluster::start(4).await;
         let config = ClientConfig { slow_node_factor, slow_node_after: Duration::ZERO, ..config() };
@@ -185,13 +185,13 @@ async fn written_with_little_memory(replication: u32, fault: Fault) -> Result<()
 }
 
 #[tokio::test]
-async fn a_block_larger_than_the_bound_on_memory_is_written_and_gone_on_with() {
+async fn a_block_larger_than_the_memory_limit_is_resumed_after_a_failure() {
     let fault = Fault::Fail { frame: 13, code: Code::Disk, node: 0 };
     written_with_little_memory(2, fault).await.unwrap();
 }
 
 #[tokio::test]
-async fn a_block_larger_than_the_bound_on_memory_does_not_survive_its_last_node_and_says_why() {
+async fn a_block_larger_than_the_memory_limit_fails_with_the_cause_if_its_last_datanode_is_lost() {
     let lost = written_with_little_memory(1, Fault::Reset { frame: 13 }).await.unwrap_err();
     let ClientError::BlockUnwritable { index: 0, tried, .. } = &lost else { panic!("{lost:?}") };
     assert_eq!(tried[0].node.as_ref().map(|node| node.id.0), Some(1));

@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_that_rots_in_quarantine_stays_there_and_is_not_called_intact_again() {
+    fn a_replica_corrupted_in_quarantine_is_not_reinstated_or_reported_intact() {
         let dir = tempfile::tempdir().unwrap();
         let (store, right) = quarantined(dir.path());
         store.recheck(key(1));

@@ -58,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn a_namenode_that_is_still_letting_go_is_given_more_time() {
+    fn the_grace_period_is_extended_while_the_namenode_makes_progress() {
         let mut wait = GracePeriod::default();
         for round in 0..10_u32 {
             let now = START + ALMOST * round;

@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_sent_shortly_before_the_stream_broke_is_sent_again() {
+    fn events_sent_shortly_before_the_stream_broke_are_resent() {
         let mut outbox = Outbox::default();
         outbox.push(key(1), ReplicaEvent::Dropped);
         outbox.take_unsent(at(0), 10);
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_left_of_what_was_received_or_replaced() {
+    fn delivered_and_replaced_events_are_removed_from_the_outbox() {
         let mut outbox = Outbox::default();
         outbox.push(key(1), ReplicaEvent::Dropped);
         outbox.push(key(2), ReplicaEvent::Dropped);

@@ -59,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn beside_others_it_takes_its_share_of_the_time_and_several_copies_divide_it() {
+    fn under_client_load_repair_copies_divide_the_configured_share_of_time() {
         assert_eq!(SHARE.pause_after(MIB, ms(10), true, 1), ms(30));
         assert_eq!(SHARE.pause_after(MIB, ms(10), true, 2), ms(70));
     }
@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn the_whole_share_is_no_limit() {
+    fn a_share_of_100_percent_disables_throttling() {
         let whole = RepairThrottle { percent: 100, ..SHARE };
         assert_eq!(whole.pause_after(MIB, ms(10), true, 1), Duration::ZERO);
     }

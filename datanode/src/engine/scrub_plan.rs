@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn before_the_first_pass_is_complete_everything_is_as_old_as_its_start() {
+    fn during_the_first_pass_the_oldest_verification_dates_from_its_start() {
         let mut position = ScrubPosition::default();
         assert_eq!(position.oldest_ms(9999), 0);
         walk(&mut position, 5000, &BTreeSet::from([ReplicaKey::new(1, 1)]));

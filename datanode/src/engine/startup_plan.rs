@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a_half_that_no_crash_explains_is_never_removed() {
+    fn an_unexplained_lone_data_file_or_sidecar_is_quarantined_and_never_removed() {
         for place in [Place::Blocks, Place::Quarantine] {
             for (data, side) in [(&[place][..], &[][..]), (&[], &[place])] {
                 let plan = plan(Found { data: places(data), side: places(side) });
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_copy_beside_a_bad_one_survives_a_crash_at_any_point() {
+    fn replacing_a_corrupt_replica_survives_a_crash_at_any_point() {
         use Place::{Blocks, Quarantine, Trash, Writing};
         // While the new copy is written, and between the two renames that finalize it, the corrupt replica is kept.
         assert_eq!(judge(&[Quarantine, Writing], &[Quarantine]), BAD);
@@ -260,7 +260,7 @@ mod tests {
     /// For all 256 combinations of locations, at most one copy of each file remains, in the correct directory. The only
     /// exception is an additional open block.
     #[test]
-    fn what_is_left_is_one_replica_an_open_block_or_nothing() {
+    fn every_plan_leaves_one_replica_an_open_block_or_nothing() {
         let subsets = || {
             (0..16_u32).map(|bits| {
                 let chosen = ALL.iter().zip(0..).filter(|(_, bit)| bits >> bit & 1 == 1);

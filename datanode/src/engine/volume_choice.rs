@@ -42,7 +42,7 @@ mod tests {
     }
 
     #[test]
-    fn the_emptiest_folder_is_taken_until_its_writers_have_to_share() {
+    fn the_volume_with_the_most_free_space_per_writer_is_chosen() {
         let idle = [candidate(0, 100, 0), candidate(1, 150, 0)];
         assert_eq!(choose(&idle, 10), Some(VolumeIndex(1)));
         let busy = [candidate(0, 100, 0), candidate(1, 150, 1)];
@@ -50,7 +50,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_that_failed_or_is_too_full_is_never_taken() {
+    fn a_failed_or_full_volume_is_never_chosen() {
         let failed = Candidate { failed: true, ..candidate(0, 100, 0) };
         assert_eq!(choose(&[failed, candidate(1, 9, 0)], 10), None);
         assert_eq!(choose(&[failed, candidate(1, 10, 5)], 10), Some(VolumeIndex(1)));

@@ -192,7 +192,7 @@ mod tests {
     use crate::testing::cluster::TestNode;
 
     #[tokio::test]
-    async fn a_namenode_gets_no_answers_to_orders_of_an_earlier_run() {
+    async fn results_of_commands_from_an_earlier_epoch_are_not_sent() {
         let node = TestNode::start(1).await;
         let registration = Registration { node: NodeId(1), epoch: 2, heartbeat: Duration::ZERO };
         let answer = |epoch, order| Answer { epoch, order, result: Ok(()) };

@@ -240,7 +240,7 @@ async fn a_node_joins_once_and_keeps_its_name_and_cluster() {
 }
 
 #[tokio::test]
-async fn a_registration_names_the_newest_block_even_if_it_is_no_replica() {
+async fn a_registration_reports_the_highest_block_id_including_open_blocks() {
     let dir = folder_with(2);
     std::fs::write(dir.path().join("writing/0000000000000007_1@0.data"), bytes(70_000)).unwrap();
     let mut namenode = FakeNamenode::start(vec![]).await;
@@ -250,7 +250,7 @@ async fn a_registration_names_the_newest_block_even_if_it_is_no_replica() {
 }
 
 #[tokio::test]
-async fn heartbeats_tell_what_is_held() {
+async fn heartbeats_report_replica_count_fingerprint_and_volume_usage() {
     let mut namenode = FakeNamenode::start(vec![]).await;
     let datanode = start_in(folder_with(3), &[&namenode]).await;
     let mut stream = namenode.next_conversation().await;
@@ -267,7 +267,7 @@ async fn heartbeats_tell_what_is_held() {
 }
 
 #[tokio::test]
-async fn buckets_and_listings_are_reported_when_asked_for() {
+async fn buckets_and_listings_are_reported_on_request() {
     let mut namenode = FakeNamenode::start(vec![]).await;
     let datanode = start_in(folder_with(3), &[&namenode]).await;
     let mut stream = namenode.next_conversation().await;
@@ -301,7 +301,7 @@ async fn buckets_and_listings_are_reported_when_asked_for() {
 }
 
 #[tokio::test]
-async fn a_drop_order_removes_only_what_it_names_and_is_reported() {
+async fn a_delete_command_removes_only_the_named_replica_and_is_reported() {
     let mut namenode = FakeNamenode::start(vec![]).await;
     let datanode = start_in(folder_with(2), &[&namenode]).await;
     let mut stream = namenode.next_conversation().await;
@@ -320,7 +320,7 @@ async fn a_drop_order_removes_only_what_it_names_and_is_reported() {
 }
 
 #[tokio::test]
-async fn a_verify_order_finds_what_differs_from_the_namenodes_value() {
+async fn a_verify_command_detects_a_mismatch_with_the_namenodes_hash() {
     let mut namenode = FakeNamenode::start(vec![]).await;
     let datanode = start_in(folder_with(2), &[&namenode]).await;
     let mut stream = namenode.next_conversation().await;
@@ -345,7 +345,7 @@ async fn a_verify_order_finds_what_differs_from_the_namenodes_value() {
 }
 
 #[tokio::test]
-async fn a_copy_order_reaches_its_target() {
+async fn a_copy_command_replicates_to_its_target_and_invalid_ones_fail() {
     let mut namenode = FakeNamenode::start(vec![]).await;
     let datanode = start_in(folder_with(1), &[&namenode]).await;
     let mut stream = namenode.next_conversation().await;
@@ -377,7 +377,7 @@ async fn a_copy_order_reaches_its_target() {
 }
 
 #[tokio::test]
-async fn orders_of_an_earlier_epoch_are_refused() {
+async fn commands_of_an_earlier_epoch_are_rejected() {
     let mut namenode = FakeNamenode::start(vec![Ok(welcome(4))]).await;
     let datanode = start_in(folder_with(1), &[&namenode]).await;
     let mut stream = namenode.next_conversation().await;
@@ -390,7 +390,7 @@ async fn orders_of_an_earlier_epoch_are_refused() {
 }
 
 #[tokio::test]
-async fn after_a_broken_stream_the_node_registers_again_and_repeats_its_last_news() {
+async fn after_a_broken_stream_the_datanode_reregisters_and_resends_its_last_incremental_report() {
     let mut namenode = FakeNamenode::start(vec![Ok(welcome(1)), Ok(welcome(2))]).await;
     let datanode = start_in(folder_with(2), &[&namenode]).await;
     let mut stream = namenode.next_conversation().await;
@@ -423,7 +423,7 @@ async fn replicas_found_bad_are_reported_at_every_registration() {
 }
 
 #[tokio::test]
-async fn what_may_go_is_told_again_now_and_then_while_the_stream_lives() {
+async fn corrupt_replicas_and_open_blocks_are_reported_again_periodically() {
     let dir = folder_with(1);
     std::fs::remove_file(dir.path().join("blocks/01/0000000000000001_1_1001.side")).unwrap();
     std::fs::write(dir.path().join("writing/0000000000000002_1@0.data"), bytes(70_000)).unwrap();
@@ -453,7 +453,7 @@ fn folder_with_open_block() -> (TempDir, Vec<u8>) {
 }
 
 #[tokio::test]
-async fn a_copy_that_runs_is_cut_when_it_is_cancelled() {
+async fn cancelling_a_running_copy_aborts_it() {
     let mut namenode = FakeNamenode::start(vec![]).await;
     let datanode = start_in(folder_with(1), &[&namenode]).await;
     let mut stream = namenode.next_conversation().await;
@@ -484,7 +484,7 @@ async fn a_copy_that_runs_is_cut_when_it_is_cancelled() {
 }
 
 #[tokio::test]
-async fn what_writers_left_is_told_at_every_registration_and_recovered_and_finished_by_order() {
+async fn open_blocks_are_reported_at_every_registration_and_recovered_and_finalized_on_command() {
     let (dir, content) = folder_with_open_block();
     let mut namenode = FakeNamenode::start(vec![]).await;
     let datanode = start_in(dir, &[&namenode]).await;
@@ -525,7 +525,7 @@ async fn what_writers_left_is_told_at_every_registration_and_recovered_and_finis
 }
 
 #[tokio::test]
-async fn what_a_writer_left_is_dropped_by_order() {
+async fn an_abandoned_open_block_is_deleted_on_command() {
     let (dir, _) = folder_with_open_block();
     let mut namenode = FakeNamenode::start(vec![]).await;
     let datanode = start_in(dir, &[&namenode]).await;
@@ -544,7 +544,7 @@ async fn what_a_writer_left_is_dropped_by_order() {
 }
 
 #[tokio::test]
-async fn a_namenode_that_does_not_lead_or_does_not_answer_is_passed_over() {
+async fn a_namenode_that_is_not_the_leader_is_skipped() {
     let not_leader = FsError::NotLeader { leader: String::new() };
     let mut follower = FakeNamenode::start(vec![Err(not_leader.into())]).await;
     let mut leader = FakeNamenode::start(vec![]).await;
@@ -578,7 +578,7 @@ async fn a_refused_datanode_retries_as_the_same_process_and_keeps_its_cluster() 
 }
 
 #[tokio::test]
-async fn the_end_of_the_datanode_ends_the_stream_at_once() {
+async fn stopping_the_datanode_closes_the_stream_immediately() {
     let mut namenode = FakeNamenode::start(vec![]).await;
     let datanode = start(&namenode).await;
     let mut stream = namenode.next_conversation().await;

@@ -125,7 +125,7 @@ mod tests {
     use crate::testing::cluster::TestNode;
 
     #[tokio::test]
-    async fn the_pages_say_which_folder_failed_and_why_and_a_node_without_any_is_not_well() {
+    async fn health_and_web_ui_name_the_failed_directory_and_a_datanode_without_any_is_unhealthy() {
         let node = TestNode::start(1).await;
         node.node.membership.set_connected(true);
         assert!(health(&node.node).healthy);
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn the_page_says_how_far_the_verification_is() {
+    fn the_web_ui_shows_scrubber_progress() {
         let position = ScrubPosition {
             passes: 3,
             under_way: true,

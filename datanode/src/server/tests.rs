@@ -61,7 +61,7 @@ async fn it_starts_without_a_namenode_and_stops_cleanly() {
 }
 
 #[tokio::test]
-async fn what_does_not_start_says_why() {
+async fn startup_errors_name_their_cause() {
     let tasks = BackgroundTasks::default();
     let dir = folder();
     let refused = run(DatanodeConfig::default(), Seams::system(), &tasks).await.unwrap_err();
@@ -78,7 +78,7 @@ async fn what_does_not_start_says_why() {
 }
 
 #[tokio::test]
-async fn two_bad_copies_in_two_folders_go_together() {
+async fn corrupt_duplicates_in_two_directories_are_removed_together() {
     let content = bytes(1000);
     let drop_them = |store: &Arc<BlockStore>| assert!(store.drop_bad_replica(key(1)).unwrap());
     let replace_them = |store: &Arc<BlockStore>| store_block(store, key(1), &bytes(1000), true);
@@ -99,7 +99,7 @@ async fn two_bad_copies_in_two_folders_go_together() {
 }
 
 #[tokio::test]
-async fn of_two_good_copies_in_two_folders_one_is_removed() {
+async fn one_of_two_good_duplicates_in_two_directories_is_removed() {
     let (one, two) = (with_replica(&bytes(500)), with_replica(&bytes(500)));
     same_node(&one, &two);
     let store = opened(&[&one, &two]).await;
@@ -120,7 +120,7 @@ async fn of_two_copies_the_one_on_stable_storage_is_kept() {
 }
 
 #[tokio::test]
-async fn what_stands_in_for_a_bad_copy_gets_its_late_sync_and_is_not_called_bad() {
+async fn an_unsynced_duplicate_of_a_corrupt_replica_is_synced_and_not_reported_as_corrupt() {
     let (one, two) = (with_replica(&bytes(500)), folder());
     std::fs::remove_file(data_file(&one, 500).with_extension("side")).unwrap();
     store_block(&open_store(Arc::new(RealDisk), &[two.path()]), key(1), &bytes(500), false);
@@ -161,7 +161,7 @@ fn with_left(content: &[u8], sync: bool) -> (tempfile::TempDir, tempfile::TempDi
 }
 
 #[tokio::test]
-async fn what_a_writer_left_goes_once_a_replica_is_there_of_it_and_durable() {
+async fn an_abandoned_open_block_is_deleted_once_its_replica_is_durable() {
     let content = bytes(100);
     let (first, second, left) = with_left(&content, true);
     drop(opened(&[&first, &second]).await);
@@ -176,7 +176,7 @@ async fn what_a_writer_left_goes_once_a_replica_is_there_of_it_and_durable() {
 }
 
 #[tokio::test]
-async fn what_a_writer_left_stays_beside_a_replica_that_is_bad() {
+async fn an_abandoned_open_block_is_kept_if_its_replica_is_corrupt() {
     let content = bytes(100);
     let (first, second, left) = with_left(&content, true);
     std::fs::write(data_file(&first, 100), [&content[..99], &[!content[99]]].concat()).unwrap();

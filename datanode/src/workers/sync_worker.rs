@@ -120,7 +120,7 @@ mod tests {
     use crate::testing::{UnreliableDisk, bytes, open_store, store_block};
 
     #[tokio::test]
-    async fn a_disk_that_does_not_answer_holds_up_no_sync_of_another() {
+    async fn an_unresponsive_disk_does_not_block_syncs_on_another() {
         let (one, two) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let disk = UnreliableDisk::untracked();
         disk.limit_space(1 << 30);

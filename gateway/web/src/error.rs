@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_and_what_to_do_is_said_in_json() {
+    fn the_json_error_contains_the_cause_and_the_next_step() {
         let missing = HttpError::from(ClientError::from(FsError::NotFound { path: "/a/b".into() }));
         assert_eq!(
             serde_json::to_string(&missing).unwrap(),

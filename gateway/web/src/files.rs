@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_condition_that_is_not_understood_is_refused_and_not_passed_over() {
+    async fn an_unparsable_precondition_is_rejected_and_not_ignored() {
         // No cluster is configured, so a request that passed validation would get 503 instead of 400.
         let web = Web::new(Vec::new(), ClientConfig::default());
         for method in [Method::PUT, Method::DELETE] {

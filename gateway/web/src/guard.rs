@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_another_site_could_have_is_refused_for_reading_too() {
+    fn a_foreign_host_header_is_rejected_even_for_reads() {
         let by_name = |name| status(&[("host", name)], false);
         for own in [
             "127.0.0.1:8021",
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_page_of_this_server_changes_anything() {
+    fn cross_origin_requests_cannot_make_changes() {
         let (host, here) = (("host", "10.0.0.1:8021"), ("origin", "http://10.0.0.1:8021"));
         assert_eq!(status(&[host], true), 200, "curl");
         assert_eq!(status(&[host, here], true), 200);

@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_file_that_the_page_names_is_served_and_none_from_elsewhere() {
+    fn every_file_that_the_web_ui_references_is_served_locally() {
         let served = |name: &str| FILES.iter().any(|(path, ..)| *path == name);
         for (path, _, content) in FILES {
             for part in content.split(" from \"./").skip(1) {

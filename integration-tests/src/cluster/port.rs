@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_port_is_given_once_and_free_for_a_server() {
+    fn a_reserved_port_is_unique_and_a_server_can_bind_it() {
         let (first, second) = (ReservedPort::take(), ReservedPort::take());
         assert_ne!(first.number(), second.number());
         assert!(ReservedPort::try_take(first.number()).is_none());
@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn a_probe_that_lingers_keeps_no_server_out_and_a_server_is_noticed() {
+    fn a_lingering_probe_does_not_block_a_server_and_a_probe_detects_one() {
         let port = ReservedPort::take();
         let _lingering = probe(port.number()).unwrap();
         let _server = TcpListener::bind(("127.0.0.1", port.number())).unwrap();

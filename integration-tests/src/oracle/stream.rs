@@ -357,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn a_close_that_was_answered_late_does_not_undo_the_cut_that_came_after_it() {
+    fn a_late_close_response_does_not_undo_a_later_truncate() {
         let mut file = StreamFile::default();
         let mut session = file.opened_new();
         file.writes(&mut session, b"abc");
@@ -370,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_flush_shows_that_nobody_was_told_of_may_be_lost_with_the_power() {
+    fn bytes_of_an_unacknowledged_flush_may_be_lost_in_a_power_failure() {
         let mut file = StreamFile::default();
         let mut session = file.opened_new();
         file.writes(&mut session, b"abc");
@@ -387,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_flushed_is_seen_from_then_on_and_never_less() {
+    fn flushed_bytes_are_visible_and_the_visible_length_never_shrinks() {
         let mut file = StreamFile::default();
         let mut session = file.opened_new();
         file.writes(&mut session, b"abc");
@@ -407,7 +407,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_on_stays_as_it_was_until_it_is_flushed() {
+    fn appended_bytes_are_invisible_until_they_are_flushed() {
         let mut file = StreamFile::default();
         let mut session = file.opened_new();
         file.writes(&mut session, b"abc");
@@ -427,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_that_was_not_answered_may_have_been_made() {
+    fn a_truncate_without_a_response_may_have_been_applied() {
         let mut file = StreamFile::default();
         let mut session = file.opened_new();
         file.writes(&mut session, b"abc");
@@ -443,7 +443,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_flushed_may_be_lost_with_the_power_and_what_was_synced_may_not() {
+    fn a_power_failure_may_lose_flushed_bytes_but_not_synced_bytes() {
         let mut file = StreamFile::default();
         let mut session = file.opened_new();
         file.writes(&mut session, b"abc");
@@ -466,7 +466,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_flushed_again_after_a_loss_is_there_until_the_next() {
+    fn bytes_flushed_after_a_power_failure_must_be_visible() {
         let mut file = StreamFile::default();
         let mut session = file.opened_new();
         file.writes(&mut session, b"abc");

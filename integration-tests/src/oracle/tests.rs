@@ -26,7 +26,7 @@ fn found(files: &[(&str, u8)]) -> BTreeMap<String, Content> {
 }
 
 #[test]
-fn what_was_acknowledged_must_be_there_and_nothing_else() {
+fn exactly_the_acknowledged_files_must_exist() {
     let mut history = History::default();
     acknowledged(&mut history, write("/a", 1));
     acknowledged(&mut history, write("/a", 2));
@@ -41,7 +41,7 @@ fn what_was_acknowledged_must_be_there_and_nothing_else() {
 }
 
 #[test]
-fn a_refused_change_did_not_happen_and_one_without_an_answer_may_have() {
+fn a_refused_change_did_not_happen_and_one_without_a_response_may_have() {
     let mut history = History::default();
     let refused = history.begin(write("/a", 1));
     history.refused(refused);
@@ -54,7 +54,7 @@ fn a_refused_change_did_not_happen_and_one_without_an_answer_may_have() {
 }
 
 #[test]
-fn a_look_at_one_path_of_a_rename_settles_the_other() {
+fn observing_one_path_of_a_rename_determines_the_other() {
     for done in [true, false] {
         let mut history = History::default();
         acknowledged(&mut history, write("/a", 1));
@@ -71,7 +71,7 @@ fn a_look_at_one_path_of_a_rename_settles_the_other() {
 }
 
 #[test]
-fn a_snapshot_has_all_files_of_its_moment_or_does_not_exist() {
+fn a_snapshot_is_created_atomically() {
     let files = [("/a", 1), ("/b", 2), ("/s/a", 1), ("/s/b", 2)];
     for done in [true, false] {
         let mut history = History::default();
@@ -90,7 +90,7 @@ fn a_snapshot_has_all_files_of_its_moment_or_does_not_exist() {
 }
 
 #[test]
-fn a_copy_that_replaces_its_like_changes_nothing() {
+fn overwriting_a_file_with_an_identical_copy_changes_nothing() {
     let mut history = History::default();
     acknowledged(&mut history, write("/a", 1));
     for _ in 0..2 {
@@ -103,7 +103,7 @@ fn a_copy_that_replaces_its_like_changes_nothing() {
 }
 
 #[test]
-fn a_reader_sees_what_was_there_at_some_moment_of_its_read() {
+fn a_reader_sees_content_that_existed_at_some_point_during_its_read() {
     let mut history = History::default();
     let early = history.begin_read("/a");
     acknowledged(&mut history, write("/a", 1));

@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_seeds_are_segments_once_they_are_mended() {
+    fn the_seeds_are_valid_segments_once_their_checksums_are_fixed() {
         let found = log_segment_seeds().into_iter().map(|seed| {
             let mut segment = seed[1..].to_vec();
             fix_segment_checksums(&mut segment);

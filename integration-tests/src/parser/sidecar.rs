@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mended_seed_is_accepted_and_one_with_a_wrong_node_is_not() {
+    fn a_seed_with_fixed_checksums_is_accepted_and_a_corrupt_hash_node_is_not() {
         for seed in sidecar_seeds() {
             let mut file = seed[1..].to_vec();
             let hash = blake3::hash(&file[HEADER_BYTES..]);

@@ -271,7 +271,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_seeds_are_sound_and_so_is_the_store_without_changes() {
+    fn the_seeds_and_the_unmodified_store_are_valid() {
         for deleted in [false, true] {
             let tables = decode_entries(&encode_entries(&state(deleted)));
             assert_eq!(tables, state(deleted));

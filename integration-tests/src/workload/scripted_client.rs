@@ -233,7 +233,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_order_is_read_as_it_was_written() {
+    fn script_commands_round_trip_through_text() {
         let path = || "/s/f0".to_owned();
         for order in [
             Order::Create(path()),

@@ -103,17 +103,17 @@ async fn assert_damage_is_repaired(which: ReplicaFile, offset_from_end: u64, see
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_flipped_bit_in_a_block_is_never_read_and_mended() {
+async fn a_flipped_bit_in_a_block_is_never_read_and_is_repaired() {
     assert_damage_is_repaired(ReplicaFile::Data, BLOCK_BYTES / 2 + 17, 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_flipped_bit_at_the_end_of_a_block_is_never_read_and_mended() {
+async fn a_flipped_bit_at_the_end_of_a_block_is_never_read_and_is_repaired() {
     assert_damage_is_repaired(ReplicaFile::Data, 1, 2).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_flipped_bit_in_a_sidecar_is_never_read_and_mended() {
+async fn a_flipped_bit_in_a_sidecar_is_never_read_and_is_repaired() {
     assert_damage_is_repaired(ReplicaFile::Sidecar, 200, 3).await;
 }
 
@@ -141,7 +141,7 @@ async fn the_last_copy_is_kept_though_it_is_bad_and_never_read() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_copy_with_one_replica_is_not_made_of_bytes_that_have_rotted() {
+async fn a_copy_with_one_replica_is_never_built_from_a_corrupt_replica() {
     let cluster = Cluster::start(3).await;
     put(&cluster, "/f", 5).await;
     let block = &blocks(&cluster, "/f").await[0];

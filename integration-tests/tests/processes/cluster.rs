@@ -154,7 +154,7 @@ async fn deleted_and_replaced_files_free_the_disks() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_folder_has_one_server() {
+async fn a_data_directory_is_locked_by_one_server() {
     let cluster = Cluster::start(1).await;
     let command = |kind: &str, dir: &std::path::Path, more: &[&str]| {
         let binary = doldam_integration_tests::cluster::process::binary();

@@ -169,7 +169,7 @@ async fn a_namenode_killed_amid_a_thousand_creates_forgets_none_and_repeats_none
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn all_servers_killed_at_once_come_back_with_every_acknowledged_file() {
+async fn killing_all_servers_concurrently_loses_no_acknowledged_file() {
     let mut cluster = Cluster::start(3).await;
     let mut acknowledged = Vec::new();
     for round in 0..3_u64 {
@@ -262,7 +262,7 @@ async fn put_small(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_frozen_datanode_is_routed_around_and_welcome_back() {
+async fn a_frozen_datanode_is_avoided_and_rejoins_when_it_resumes() {
     let mut cluster = Cluster::start(4).await;
     let client = cluster.client().await;
     let source = cluster.folder().join("source");
@@ -355,7 +355,7 @@ async fn assert_small(client: &Client, path: &str, seed: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_old_copy_of_the_namenode_takes_no_block_for_another_and_keeps_what_is_newer() {
+async fn a_restored_namenode_reuses_no_block_id_and_keeps_newer_replicas() {
     let mut cluster = Cluster::start(3).await;
     let client = client_with_timeout(&cluster, Duration::from_mins(1)).await;
     put_small(&client, "/before", 1).await.unwrap();

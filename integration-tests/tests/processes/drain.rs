@@ -126,7 +126,7 @@ async fn a_node_drained_during_writes_and_reads_is_killed_and_no_block_lacks_a_r
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_drain_that_cannot_be_is_refused_and_one_that_is_taken_back_leaves_no_trace() {
+async fn an_impossible_decommission_is_refused_and_a_forced_one_can_be_cancelled() {
     let cluster = Cluster::start(3).await;
     let client = cluster.client().await;
     put(&client, "/file", 3, &bytes(1, 2 << 20)).await;
@@ -145,7 +145,7 @@ async fn a_drain_that_cannot_be_is_refused_and_one_that_is_taken_back_leaves_no_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_in_maintenance_is_away_without_its_blocks_being_copied_until_its_time_is_over() {
+async fn an_offline_node_in_maintenance_is_not_re_replicated_until_maintenance_expires() {
     let mut cluster = Cluster::start(4).await;
     let client = cluster.client().await;
     put(&client, "/file", 3, &bytes(1, 4 << 20)).await;

@@ -74,7 +74,7 @@ async fn assert_kept(client: &Client, kept: &[u64], count: u64) {
 }
 
 #[test]
-fn full_datanodes_refuse_with_a_reason_and_take_blocks_again_when_there_is_room() {
+fn full_datanodes_refuse_with_a_reason_and_accept_blocks_once_space_is_freed() {
     sandbox::run(sandbox::DISKS, || async {
         let parent = temporary();
         let disks = small_disks(&parent, 3);
@@ -103,7 +103,7 @@ fn full_datanodes_refuse_with_a_reason_and_take_blocks_again_when_there_is_room(
 }
 
 #[test]
-fn a_disk_that_others_fill_in_the_middle_of_a_put_costs_nothing() {
+fn a_put_survives_a_disk_that_another_process_fills() {
     sandbox::run(sandbox::DISKS, || async {
         let parent = temporary();
         let disks = small_disks(&parent, 1);

@@ -185,7 +185,7 @@ async fn a_file_goes_in_and_out_whole_and_in_parts() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_file_that_was_replaced_is_not_deleted_in_place_of_the_one_that_was_meant() {
+async fn a_conditional_delete_does_not_remove_a_replaced_file() {
     let cluster = Cluster::start(1).await;
     let server = Server::start(&cluster).await;
     assert_eq!(server.ask("PUT /files/f", "", b"new").await.status, 201);
@@ -200,7 +200,7 @@ async fn a_file_that_was_replaced_is_not_deleted_in_place_of_the_one_that_was_me
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn however_many_ask_for_files_monitors_are_answered() {
+async fn monitoring_requests_are_served_however_many_clients_request_files() {
     let cluster = Cluster::start(1).await;
     let server = Server::start(&cluster).await;
     let mut uploads = Vec::new();
@@ -294,7 +294,7 @@ async fn a_flipped_bit_breaks_the_download_where_it_is_and_is_never_sent() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_upload_that_breaks_off_leaves_nothing() {
+async fn an_interrupted_upload_leaves_no_file_and_no_blocks() {
     let cluster = Cluster::start(1).await;
     let server = Server::start(&cluster).await;
     let options = "?block_size=1MiB&replication=1";

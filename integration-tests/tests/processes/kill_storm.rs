@@ -109,7 +109,7 @@ fn number(variable: &str) -> Option<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_storm_of_kills_loses_nothing_that_was_acknowledged() {
+async fn random_kills_lose_nothing_that_was_acknowledged() {
     let kills = number("DOLDAM_STORM_KILLS").unwrap_or_else(|| test_size(16, 40));
     let seed = number("DOLDAM_STORM_SEED").unwrap_or_else(|| SystemRandom.next_u64() >> 32);
     // Write to stderr directly, because the test harness hides the `eprintln!` output of passing tests.

@@ -89,7 +89,7 @@ fn temporary() -> TempDir {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_folder_that_is_removed_is_replaced_by_copies_elsewhere() {
+async fn replicas_of_a_removed_data_directory_are_re_replicated() {
     let parent = temporary();
     let folders = [parent.path().join("one"), parent.path().join("two")];
     let (lost, aside) = (folders[0].clone(), parent.path().join("aside"));
@@ -132,7 +132,7 @@ fn a_disk_that_is_pulled_out_is_replaced_by_copies_elsewhere() {
 
 /// Simulates a file system that turns read-only after an error: reads succeed and writes fail.
 #[test]
-fn a_disk_that_is_read_only_takes_nothing_and_serves_what_it_has() {
+fn a_read_only_disk_accepts_no_blocks_and_still_serves_its_replicas() {
     sandbox::run(sandbox::DISKS, || async {
         let parent = temporary();
         let disks = disks(&parent);

@@ -119,7 +119,7 @@ async fn page_of_s3(cluster: &Cluster) -> String {
 }
 
 #[tokio::test]
-async fn dashboard_and_alerts_ask_for_metrics_that_there_are() {
+async fn dashboard_and_alerts_query_only_existing_metrics() {
     let (namenode, datanode) = (ReservedPort::take(), ReservedPort::take());
     let cluster = start_with_pages(&namenode, &datanode).await;
     let there = names(&complete_metric_pages(&cluster, &namenode, &datanode).await.concat());
@@ -168,7 +168,7 @@ fn rows(page: &str, starts: &[&str]) -> String {
 }
 
 #[tokio::test]
-async fn the_reference_of_metrics_is_what_the_servers_say() {
+async fn the_metrics_reference_matches_what_the_servers_export() {
     let (namenode, datanode) = (ReservedPort::take(), ReservedPort::take());
     let cluster = start_with_pages(&namenode, &datanode).await;
     let mut pages = complete_metric_pages(&cluster, &namenode, &datanode).await.to_vec();
@@ -216,7 +216,7 @@ fn metrics_are_named_by_convention() {
 }
 
 #[tokio::test]
-async fn a_datanode_tells_whether_it_has_a_namenode() {
+async fn a_datanode_reports_whether_it_is_registered() {
     let datanode = ReservedPort::take();
     let settings = format!("http = \"127.0.0.1:{}\"", datanode.number());
     let mut cluster = Cluster::start_as(Layout::new(1).datanode_settings(&settings)).await;
@@ -252,7 +252,7 @@ async fn what_the_scrubber_verifies_and_finds_bad_is_counted() {
 }
 
 #[tokio::test]
-async fn every_server_tells_of_its_process_and_its_release() {
+async fn every_server_exports_process_and_release_metrics() {
     let (namenode, datanode) = (ReservedPort::take(), ReservedPort::take());
     let cluster = start_with_pages(&namenode, &datanode).await;
     let web = ReservedPort::take();
@@ -281,7 +281,7 @@ async fn every_server_tells_of_its_process_and_its_release() {
 }
 
 #[tokio::test]
-async fn files_over_http_and_the_room_for_them_are_counted() {
+async fn http_file_transfers_and_cluster_capacity_are_exported_as_metrics() {
     let (namenode, datanode) = (ReservedPort::take(), ReservedPort::take());
     let cluster = start_with_pages(&namenode, &datanode).await;
     assert!(ask(&namenode, "PUT /files/f", "bytes").starts_with("HTTP/1.1 201 "));

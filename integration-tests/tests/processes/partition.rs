@@ -73,14 +73,14 @@ async fn cut_is_survived(cut: impl FnOnce(&Network)) {
 }
 
 #[test]
-fn a_datanode_that_loses_the_namenode_is_left_out_and_back_in_time() {
+fn a_datanode_partitioned_from_the_namenode_is_excluded_and_rejoins() {
     sandbox::run(sandbox::NETWORK, || {
         cut_is_survived(|network| network.cut(Host::Datanode(0), Host::Namenode))
     });
 }
 
 #[test]
-fn a_datanode_that_hears_the_namenode_no_more_is_left_out_and_back_in_time() {
+fn a_datanode_that_receives_nothing_from_the_namenode_is_excluded_and_rejoins() {
     sandbox::run(sandbox::NETWORK, || {
         cut_is_survived(|network| network.cut_one_way(Host::Namenode, Host::Datanode(0)))
     });
@@ -94,7 +94,7 @@ fn a_datanode_that_clients_cannot_reach_is_written_and_read_around() {
 }
 
 #[test]
-fn a_datanode_whose_answers_get_lost_is_written_and_read_around() {
+fn reads_and_writes_avoid_a_datanode_whose_responses_are_lost() {
     sandbox::run(sandbox::NETWORK, || {
         cut_is_survived(|network| network.cut_one_way(Host::Datanode(0), Host::Client))
     });
@@ -112,7 +112,7 @@ fn a_datanode_that_other_datanodes_cannot_reach_is_written_around() {
 }
 
 #[test]
-fn wires_that_lose_packets_only_slow_things_down() {
+fn packet_loss_only_slows_transfers_down() {
     sandbox::run(sandbox::NETWORK, || {
         cut_is_survived(|network| {
             for index in 0..DATANODES {
@@ -125,7 +125,7 @@ fn wires_that_lose_packets_only_slow_things_down() {
 }
 
 #[test]
-fn a_client_that_is_cut_off_is_told_so_in_time_and_leaves_nothing_half_written() {
+fn a_partitioned_client_times_out_and_leaves_no_partial_file() {
     sandbox::run(sandbox::NETWORK, || async {
         let cluster = cluster().await;
         let config = ClientConfig {
@@ -155,7 +155,7 @@ fn a_client_that_is_cut_off_is_told_so_in_time_and_leaves_nothing_half_written()
 }
 
 #[test]
-fn cuts_of_any_wires_while_many_clients_work_lose_nothing() {
+fn network_partitions_under_concurrent_load_lose_nothing() {
     sandbox::run(sandbox::NETWORK, || async {
         let cluster = cluster().await;
         // Keep the files small, because each block that hits a cut link may delay its writer by many seconds.
@@ -184,7 +184,7 @@ fn cuts_of_any_wires_while_many_clients_work_lose_nothing() {
 }
 
 #[test]
-fn a_copy_within_the_cluster_sends_nothing_over_the_wire_of_its_client() {
+fn a_copy_within_the_cluster_sends_no_data_through_the_client() {
     sandbox::run(sandbox::NETWORK, || async {
         let cluster = cluster().await;
         let source = cluster.folder().join("source");
@@ -215,7 +215,7 @@ const SMALL_FILES: usize = 48;
 /// killed or paused datanodes, whose kernel still responds.
 #[test]
 #[ignore = "takes a minute and prints times, which stand in docs/reliability.md"]
-fn how_soon_a_datanode_is_avoided_that_nothing_answers_for() {
+fn how_soon_an_unresponsive_datanode_is_avoided() {
     sandbox::run(sandbox::NETWORK, || async {
         let layout =
             Layout::new(DATANODES).with_default_settings().network(Network::build(DATANODES));
@@ -285,7 +285,7 @@ async fn time_of_last_hit<F: Future<Output = bool>>(
 
 /// Every connection has a round trip time of 200 ms.
 #[tokio::test(flavor = "multi_thread")]
-async fn slow_wires_only_slow_things_down() {
+async fn high_latency_only_slows_transfers_down() {
     const DELAY: Duration = Duration::from_millis(100);
     let mut cluster = Cluster::start(0).await;
     let namenode = Relay::start(cluster.address(), DELAY);

@@ -199,7 +199,7 @@ async fn cut_flushed_files(options: &'static str) {
 }
 
 #[test]
-fn a_power_cut_ends_flushed_files_not_before_what_was_synced_or_closed() {
+fn a_power_cut_keeps_the_synced_or_closed_bytes_of_flushed_files() {
     sandbox::run(sandbox::DISKS, || cut_flushed_files("defaults"));
 }
 
@@ -418,7 +418,7 @@ fn cut_takes_what_was_not_synced() -> bool {
 /// proving anything. It is tried several times, because the kernel or another process's `sync` may write the data back
 /// at any time.
 #[test]
-fn a_power_cut_takes_what_was_not_synced_and_nothing_else() {
+fn a_power_cut_loses_only_unsynced_data() {
     sandbox::run(sandbox::DISKS, || async {
         assert!((0..CUTS).any(|_| cut_takes_what_was_not_synced()), "{CUTS} cuts lost nothing");
     });

@@ -44,7 +44,7 @@ fn code(text: &str, language: &str) -> Vec<String> {
 }
 
 #[test]
-fn the_sample_settings_are_accepted_and_the_defaults_are_as_told() {
+fn the_sample_settings_are_accepted_and_the_defaults_are_as_documented() {
     let sample = code(&document("docs/operations.md"), "toml").remove(0);
     let mut sample: toml::Table = sample.parse().unwrap();
     let namenode: NamenodeConfig = sample.remove("namenode").unwrap().try_into().unwrap();

@@ -25,7 +25,7 @@ async fn client(cluster: &Cluster) -> Client {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn reads_go_on_though_two_of_three_datanodes_are_stopped_in_mid_file() {
+async fn reads_continue_when_two_of_three_datanodes_freeze_in_mid_file() {
     let cluster = Cluster::start(3).await;
     let client = client(&cluster).await;
     let content = bytes(3, FILE_BYTES);

@@ -59,7 +59,7 @@ async fn write_while<T>(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_datanode_stopped_in_the_middle_of_a_put_is_left_behind_and_harmless_when_it_wakes() {
+async fn a_datanode_frozen_during_a_put_is_excluded_and_harmless_when_it_resumes() {
     let cluster = cluster(4).await;
     let client = cluster.client().await;
     let stop = async || {
@@ -80,7 +80,7 @@ async fn a_datanode_stopped_in_the_middle_of_a_put_is_left_behind_and_harmless_w
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_datanode_that_only_pauses_in_a_put_loses_and_spoils_nothing() {
+async fn a_datanode_pause_during_a_put_loses_and_corrupts_nothing() {
     let cluster = cluster(3).await;
     let client = cluster.client().await;
     let pause = async || {
@@ -139,7 +139,7 @@ async fn pause_namenode(cluster: &Cluster, operation_timeout: Duration) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_namenode_that_pauses_delays_a_put_and_spoils_nothing() {
+async fn a_namenode_pause_delays_a_put_and_corrupts_nothing() {
     let cluster = cluster(3).await;
     let client = cluster.client().await;
     let pause = async || {
@@ -154,7 +154,7 @@ async fn a_namenode_that_pauses_delays_a_put_and_spoils_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_namenode_that_pauses_for_longer_than_leases_last_takes_no_file_from_its_writer() {
+async fn a_namenode_pause_longer_than_the_lease_limit_expires_no_lease() {
     let leases = "lease_soft = \"3s\"\nlease_hard = \"6s\"";
     let cluster = Cluster::start_as(Layout::new(3).with_default_settings().settings(leases)).await;
     let mut files = Vec::new();

@@ -82,7 +82,7 @@ fn a_concatenation_with_too_few_replicas_is_found() {
 
 #[test]
 #[ignore = "runs many seeds; `.ci/full long` runs it"]
-fn a_flush_on_the_word_of_one_datanode_is_found() {
+fn a_flush_acknowledged_by_only_one_datanode_is_found() {
     assert_missed(Safeguard::FanOutWaitsForAll, &["flushed bytes are on all datanodes"]);
 }
 

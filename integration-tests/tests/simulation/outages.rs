@@ -62,7 +62,7 @@ fn an_outage_with_tiny_limits_replays_byte_for_byte() {
 }
 
 #[test]
-fn membership_changes_do_not_use_up_the_room_for_uncommitted_entries() {
+fn membership_changes_do_not_exhaust_the_limit_on_uncommitted_entries() {
     assert_keeps_promises(&run(Options {
         namenodes: Some(3),
         limits: Limits::Only("namenode.member.unsynced_bytes"),

@@ -14,7 +14,7 @@ fn directed(seed: u64, namenodes: usize, pattern: Pattern) -> Options {
 }
 
 #[test]
-fn a_leader_that_is_cut_off_hands_over_and_an_old_image_serves_nobody() {
+fn a_partitioned_leader_hands_over_and_an_old_image_serves_no_client() {
     for pattern in [Pattern::CutOffDatanodes, Pattern::OldImage] {
         assert_keeps_promises(&run(Options { skips_recovery: true, ..directed(1, 3, pattern) }));
     }
@@ -41,7 +41,7 @@ fn five_namenodes_survive_each_single_fault() {
 
 #[test]
 #[ignore = "runs many seeds; `.ci/full long` runs it"]
-fn each_safeguard_against_a_single_fault_is_missed() {
+fn disabling_any_safeguard_against_a_single_fault_is_detected() {
     for (safeguard, pattern, promise) in [
         (Safeguard::StopWhenSuperseded, Pattern::EmptyDisk, ONE_CLUSTER),
         (Safeguard::StopWhenSuperseded, Pattern::OldImage, ONE_CLUSTER),

@@ -140,7 +140,7 @@ fn every_package_is_listed_and_keeps_the_lints_of_the_workspace() {
 
 /// Depending on the client library must not pull in a server, the web UI or the CLI.
 #[test]
-fn the_client_library_brings_little_along() {
+fn the_client_library_has_few_dependencies() {
     let text = tree(&["--package", "doldam-client", "--edges", "normal"]);
     let crates: BTreeSet<&str> = text.lines().filter_map(|line| line.split(' ').next()).collect();
     assert!(crates.contains("doldam-client") && crates.contains("tokio"), "{text}");

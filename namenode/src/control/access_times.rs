@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn an_access_is_noted_once_in_a_while_and_never_if_nobody_asks_for_it() {
+    fn access_times_are_recorded_once_per_precision_interval_and_never_if_disabled() {
         for (precision, accessed_ms, noted) in
             [(1000, 5000, 1), (1000, 5001, 0), (1000, 7000, 1), (0, 0, 0)]
         {
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn many_accesses_are_noted_in_slices() {
+    fn access_times_are_recorded_in_bounded_batches() {
         let reads = AccessTimes::new(Duration::from_secs(1));
         let count = READS_NOTED_MAX as u64 + 5;
         (0..count).for_each(|inode| reads.note(&read_at(0, inode), 6000));

@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn while_the_namenode_stands_still_no_lease_ends_and_nobody_may_take_over() {
+    fn a_namenode_pause_does_not_count_towards_the_soft_or_hard_lease_limit() {
         for woken_at in [SOFT, HARD, HARD * 99] {
             let mut leases = Leases::new(SOFT, HARD);
             leases.renew(CLIENT, Duration::ZERO);
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn who_was_not_heard_of_in_this_run_can_be_spared() {
+    fn inherited_leases_can_be_exempted_from_expiry_until_they_are_renewed() {
         let mut leases = Leases::new(SOFT, HARD);
         leases.inherit(CLIENT, Duration::ZERO);
         run(&mut leases, Duration::ZERO, HARD);

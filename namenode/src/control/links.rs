@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn orders_reach_the_newest_stream_together_in_messages_of_bounded_size() {
+    fn datanode_commands_are_sent_to_the_newest_stream_in_bounded_batches() {
         let links = Links::new(Epoch(3));
         assert_eq!(links.send(NODE, orders(2)), [1, 2], "there is no stream");
         let mut older = links.open(NODE, Session(1));
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_that_takes_nothing_fills_up_and_the_rest_comes_back() {
+    fn a_full_stream_returns_the_commands_that_it_cannot_queue() {
         let links = Links::new(Epoch(1));
         let _end = links.open(NODE, Session(1));
         assert!(links.send(NODE, orders(ORDERS_WAITING_MAX.get() as u64)).is_empty());

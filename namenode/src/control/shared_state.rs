@@ -443,7 +443,7 @@ mod tests {
     const NODE: NodeId = NodeId(1);
 
     #[test]
-    fn what_a_node_held_before_it_registered_anew_confirms_nothing() {
+    fn a_block_report_from_an_earlier_registration_does_not_confirm_a_datanode() {
         let cluster = Cluster::new(NamenodeConfig::default().liveness(), [], Duration::ZERO);
         let leases = Leases::new(Duration::ZERO, Duration::ZERO);
         let (clock, reads) = (Arc::new(ManualClock::default()), AccessTimes::new(Duration::ZERO));

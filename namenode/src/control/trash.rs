@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn a_round_tells_the_time_once_and_goes_on_where_the_last_slice_ended() {
+    fn an_expiry_round_counts_elapsed_time_once_and_resumes_after_the_last_batch() {
         let secs = Duration::from_secs;
         let mut trash = TrashKeeper::new(secs(7200), secs(5));
         assert_eq!(command(trash.tick(secs(104))), None);
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_kept_for_ever_is_never_looked_at() {
+    fn trash_expiry_never_runs_with_unlimited_retention() {
         let mut trash = TrashKeeper::new(Duration::ZERO, Duration::ZERO);
         assert_eq!(command(trash.tick(Duration::from_hours(1000))), None);
     }

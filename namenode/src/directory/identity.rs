@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_folder_gets_an_identity_and_keeps_it() {
+    fn a_new_directory_gets_an_identity_and_keeps_it() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("LOCK"), "").unwrap();
         assert_eq!(open_in(dir.path()).unwrap(), CLUSTER);
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_with_something_else_in_it_is_refused() {
+    fn a_directory_with_unrelated_files_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("thesis.txt"), "").unwrap();
         let refused = open_in(dir.path()).unwrap_err();
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn every_change_of_a_byte_is_noticed_or_harmless() {
+    fn a_corrupt_or_truncated_identity_file_or_an_unknown_format_is_refused() {
         let good = text(CLUSTER).into_bytes();
         assert_eq!(parse(&good).unwrap(), Identity { cluster: CLUSTER, format: FORMAT });
         assert!(parse(&good[..good.len() - 2]).is_err());

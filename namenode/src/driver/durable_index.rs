@@ -138,7 +138,7 @@ mod tests {
     const AT: JournalIndex = JournalIndex(5);
 
     #[test]
-    fn nobody_is_let_out_before_its_command_is_durable() {
+    fn replies_and_reads_wait_until_their_command_is_durable() {
         let progress = DurableIndex::new(JournalIndex(4));
         assert!(progress.reached(JournalIndex(4)).is_none());
         let mut reader = progress.reached(AT).unwrap();
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_failure_everybody_is_told_and_nobody_waits() {
+    fn a_failure_fails_all_current_and_future_waiters() {
         let progress = DurableIndex::new(JournalIndex(4));
         let mut before = progress.reached(AT).unwrap();
         progress.fail();

@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn what_waits_is_taken_after_a_close_and_refused_when_it_is_abandoned() {
+    fn closing_keeps_queued_proposals_and_abandoning_fails_them() {
         let queue = ProposalQueue::new(2);
         let (first, mut answered) = proposal();
         queue.push(first).unwrap();

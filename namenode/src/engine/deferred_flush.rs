@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_that_has_lost_bytes_does_not_speak_for_dead_datanodes() {
+    fn a_replica_that_lost_bytes_does_not_decide_the_length_while_datanodes_are_dead() {
         assert_eq!(length(&[(9, false), (0, false)], &[3], &[]), Err(1));
         assert_eq!(length(&[], &[1, 2, 3], &[]), Err(3));
         assert_eq!(length(&[(9, false), (0, false)], &[], &[3]), Ok(10));

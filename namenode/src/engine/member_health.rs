@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn each_fault_of_a_member_costs_one_failure() {
+    fn each_kind_of_member_fault_reduces_the_failure_tolerance_by_one() {
         type Fault = fn(&mut Member);
         let faults: [(MemberHealth, Fault); 7] = [
             (Duplicate, |it| it.1 = Contact::Duplicate),

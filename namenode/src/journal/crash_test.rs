@@ -164,7 +164,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(1000))]
 
     #[test]
-    fn what_was_acknowledged_is_found_and_nothing_else(
+    fn replay_after_a_crash_finds_every_acknowledged_record_and_no_spurious_ones(
         steps in prop::collection::vec(step(), 1..40),
         seed in any::<u64>(),
     ) {

@@ -68,7 +68,7 @@ fn every_flipped_bit_is_noticed_or_harmless_before_the_mark_is_written() {
 }
 
 #[test]
-fn a_segment_cut_at_any_byte_is_refused() {
+fn a_segment_truncated_at_any_byte_is_refused() {
     let (disk, records) = journal_of(BATCHES, true);
     for number in [1, 2] {
         let path = segment_path(number);
@@ -105,7 +105,7 @@ fn a_lost_sector_is_noticed() {
 }
 
 #[test]
-fn before_the_mark_only_the_last_batch_looks_torn() {
+fn before_the_mark_is_written_a_lost_sector_is_undetected_only_in_the_last_batch() {
     let noticed = lose_each_sector(false);
     // The last batch has 896 bytes: it touches the last two or three sectors.
     let missed = noticed.iter().filter(|noticed| !**noticed).count();
@@ -114,7 +114,7 @@ fn before_the_mark_only_the_last_batch_looks_torn() {
 }
 
 #[test]
-fn a_torn_mark_leaves_the_one_before() {
+fn a_torn_acknowledgement_mark_falls_back_to_the_previous_one() {
     let disk = SimDisk::with_directory(FOLDER);
     let (_, end) = read_all(&disk, 1).unwrap();
     let (_writer, mut commit_loop, _) = start_small(end).unwrap();
@@ -162,7 +162,7 @@ fn a_record_of_an_earlier_epoch_than_the_one_before_is_damage() {
 }
 
 #[test]
-fn damage_is_told_with_file_offset_and_index() {
+fn a_damage_error_names_the_file_offset_and_record_index() {
     let (disk, _) = journal_of(&[&[10], &[10], &[10]], true);
     let path = segment_path(1);
     disk.damage(&path, |bytes| bytes[4096 + 64 + 40] ^= 1);
@@ -188,7 +188,7 @@ fn a_missing_segment_is_noticed() {
 }
 
 #[test]
-fn a_journal_that_does_not_reach_what_the_state_has_is_refused() {
+fn a_journal_that_ends_before_the_checkpoint_is_refused() {
     let (disk, records) = journal_of(&[&[10], &[10]], true);
     assert_eq!(read_all(&disk, 3).unwrap().0, []);
     assert_eq!(read_all(&disk, 2).unwrap().0, records[1..]);
@@ -200,7 +200,7 @@ fn a_journal_that_does_not_reach_what_the_state_has_is_refused() {
 }
 
 #[test]
-fn a_torn_end_is_cut_off_and_does_not_come_back() {
+fn a_torn_tail_is_permanently_truncated() {
     let (disk, records) = journal_of(&[&[10], &[600, 600, 600]], false);
     let path = segment_path(1);
     // The sector with the header of the second batch's second record never reached the disk.

@@ -305,7 +305,7 @@ mod tests {
         SegmentHeader { number: 3, first_index: JournalIndex(77), epoch: Epoch(5), bytes: 8192 };
 
     #[test]
-    fn a_header_comes_back_and_no_flipped_bit_passes() {
+    fn a_header_round_trips_and_every_flipped_bit_is_detected() {
         let path = Path::new("x");
         let sector = HEADER.encode();
         assert_eq!(SegmentHeader::decode(&sector, path).unwrap(), HEADER);
@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mark_comes_back_and_no_flipped_bit_passes() {
+    fn a_mark_round_trips_and_every_flipped_bit_is_detected() {
         let mark = Mark { epoch: Epoch(2), acknowledged: JournalIndex(9), sealed: true };
         let bytes = mark.encode();
         assert_eq!(Mark::decode(&bytes), Some(mark));

@@ -101,7 +101,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_agrees_with_a_list_of_entries(steps in prop::collection::vec((0..6_u8, 0..5_usize), 0..80)) {
+        fn the_log_index_matches_a_list_model(steps in prop::collection::vec((0..6_u8, 0..5_usize), 0..80)) {
             let mut index = LogIndex::after(LogPosition { index: 10, term: 1 });
             let mut model: Vec<(u64, u64, u64)> = Vec::new();
             let (mut term, mut record) = (1, 0);

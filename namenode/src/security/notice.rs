@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn only_a_whole_notice_of_limited_size_is_read() {
+    async fn a_truncated_or_oversized_notice_is_not_read() {
         let history = |address_bytes| GroupHistory {
             cluster_id: vec![1; 16].into(),
             group_id: vec![2; 16].into(),

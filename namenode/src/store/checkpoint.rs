@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_format_version_is_written_at_once() {
+    fn a_new_format_version_is_checkpointed_immediately() {
         let load = StoreLoad {
             active_bytes: 1,
             unwritten: true,

@@ -54,7 +54,7 @@ fn a_checkpoint_survives_and_what_came_after_does_not() {
 }
 
 #[test]
-fn commits_and_reads_go_on_while_a_flush_runs() {
+fn commits_and_reads_continue_during_a_flush() {
     let disk = SimDisk::with_directory(FOLDER);
     let mut store = open(&disk).unwrap();
     store.commit(put("a", "1"), JournalIndex(1));
@@ -106,7 +106,7 @@ fn a_failed_flush_is_an_error_and_leaves_the_checkpoint_before() {
 }
 
 #[test]
-fn a_file_that_is_no_database_is_refused() {
+fn an_invalid_database_file_is_refused() {
     let disk = SimDisk::with_directory(FOLDER);
     drop(open(&disk).unwrap());
     let path = Path::new(FOLDER).join("tables.redb");
@@ -143,7 +143,7 @@ fn a_changed_byte_is_found_when_every_page_is_checked() {
 }
 
 #[test]
-fn a_scan_stops_where_the_visitor_says() {
+fn a_scan_stops_when_the_visitor_breaks() {
     let disk = SimDisk::with_directory(FOLDER);
     let mut store = open(&disk).unwrap();
     store.commit(put("a", "1"), JournalIndex(1));

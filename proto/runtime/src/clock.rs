@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn a_manual_clock_moves_both_its_times_and_only_when_told() {
+    fn a_manual_clock_moves_uptime_and_wall_time_only_when_advanced() {
         let clock = ManualClock::default();
         assert_eq!((clock.now(), clock.now()), (Duration::ZERO, Duration::ZERO));
         clock.advance(Duration::from_millis(1500));

@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_file_does_not_say_keeps_its_default() {
+    fn settings_missing_from_the_file_keep_their_defaults() {
         let path = Path::new("x");
         assert_eq!(parse_toml::<Settings>(path, "").unwrap(), Settings::default());
         let text = "block_bytes = \"128MiB\"\ntimeout = 10\n";

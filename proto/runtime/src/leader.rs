@@ -68,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn silence_moves_on_once_however_many_noticed_it() {
+    fn repeated_timeouts_of_one_namenode_cause_a_single_failover() {
         let mut leader = three();
         assert!(leader.handle_silence("a:1"));
         assert!(leader.handle_silence("a:1"));

@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn this_machine_is_called_by_the_address_it_uses_towards_the_peer() {
+    async fn local_names_include_the_source_address_used_to_reach_the_peer() {
         for (peer, address) in [("127.0.0.1:9", "127.0.0.1"), ("127.0.0.7:9", "127.0.0.1")] {
             let names = RealNet.local_names(peer).await;
             assert_eq!(names.last().unwrap(), address, "{names:?}");
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nobody_listening_is_an_error_and_not_a_wait() {
+    async fn connecting_to_a_closed_port_is_refused() {
         let held = HeldPort::take();
         let refused = RealNet.connect(&held.address()).await.err().unwrap();
         assert_eq!(refused.kind(), io::ErrorKind::ConnectionRefused);

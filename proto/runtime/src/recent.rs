@@ -34,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_time_counts_whole_and_later_ones_in_part() {
+    fn the_first_sample_sets_the_average_and_later_ones_are_weighted() {
         let recent = RecentTime::default();
         assert_eq!(recent.micros(), 0);
         recent.note(Duration::from_micros(800));
@@ -46,7 +46,7 @@ mod tests {
     }
 
     #[test]
-    fn what_takes_no_time_is_told_from_what_never_was() {
+    fn zero_durations_are_distinguishable_from_no_samples() {
         let recent = RecentTime::default();
         (0..99).for_each(|_| recent.note(Duration::ZERO));
         assert_eq!(recent.micros(), 1);

@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn pauses_differ_by_chance_and_repeat_by_seed() {
+    fn backoff_jitter_is_determined_by_the_seed() {
         let pauses = |seed| {
             let (random, mut backoff) = (SeededRandom::new(seed), Backoff::new(MAX, MAX));
             (0..4).map(|_| backoff.next_pause(&random)).collect::<Vec<_>>()

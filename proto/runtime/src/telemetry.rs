@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn what_could_forge_a_line_of_the_log_is_no_trace_id() {
+    fn a_trace_id_that_could_forge_a_log_line_is_rejected() {
         let too_long = "a".repeat(TRACE_CHARS_MAX + 1);
         for text in ["a\nb", "a b", "a\"b", "ü", "\u{1b}[31m", &too_long] {
             assert_eq!(TraceId::from_peer(text), TraceId::default(), "{text:?}");

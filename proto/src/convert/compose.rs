@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn it_survives_the_wire() {
+    fn a_compose_request_survives_the_wire() {
         assert_eq!(ComposeBlock::try_from(wire::ComposeBlock::from(compose())), Ok(compose()));
     }
 

@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn an_order_of_a_later_version_is_refused_by_name() {
+    fn a_command_of_an_unknown_kind_is_rejected_with_the_field_name() {
         let order = wire::Order { order_id: 1, deadline_ms: 5, kind: None };
         assert_eq!(Order::try_from(order).unwrap_err().field, "kind");
     }

@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn block_by_block_gives_the_digest_of_all_blocks_at_once() {
+    fn the_incremental_digest_equals_the_digest_of_all_blocks() {
         let value = |index: u8| ChainingValue([index; 32]);
         for count in 0..70 {
             let root_value = Some(FileDigest([255; 32]));

@@ -80,14 +80,14 @@ fn blocks_of_every_count_up_to_33_compose() {
 }
 
 #[test]
-fn an_empty_file_has_the_public_digest_and_an_empty_block_none() {
+fn an_empty_file_has_the_standard_blake3_digest_and_an_empty_block_has_none() {
     assert_eq!(file_digest(None, &[]), Some(public(b"")));
     assert_eq!(FileDigest::empty(), public(b""));
     assert_eq!(BlockTree::new(0).digest(), None);
 }
 
 #[test]
-fn a_file_whose_first_block_lacks_its_root_value_has_no_digest_until_a_second_block_comes() {
+fn a_file_whose_first_block_lacks_its_root_hash_has_no_digest_until_a_second_block_is_added() {
     let first = BlockDigest { root_value: None, ..block_digest(0, &bytes(64 * KIB, 2)) };
     assert_eq!(file_digest(Some(&first), &[]), None);
     let second = block_digest(64 * KIB, b"tail").chaining_value;
@@ -95,7 +95,7 @@ fn a_file_whose_first_block_lacks_its_root_value_has_no_digest_until_a_second_bl
 }
 
 #[test]
-fn the_same_bytes_elsewhere_in_the_file_have_another_value() {
+fn the_same_bytes_at_another_offset_have_a_different_hash() {
     let bytes = bytes(64 * KIB, 3);
     let here = group_chaining_value(0, &bytes);
     assert_eq!(here, group_value(0, &bytes).chaining_value);
@@ -153,7 +153,7 @@ proptest! {
 }
 
 #[test]
-fn a_block_gone_on_with_at_any_group_ends_with_the_same_value() {
+fn a_block_resumed_at_any_group_has_the_same_hash() {
     let group = GROUP_BYTES as usize;
     for length in [1, group, group + 1, 5 * group, 5 * group + 7] {
         let whole = bytes(length, 3);

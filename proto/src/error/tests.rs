@@ -145,7 +145,7 @@ fn the_longest_path_survives_within_the_headers_a_peer_accepts() {
 }
 
 #[test]
-fn more_refusals_than_a_status_holds_are_cut_to_the_first() {
+fn a_long_list_of_refusals_is_truncated_to_fit_the_status() {
     let path = "ü".repeat(PATH_BYTES_MAX / 2);
     let many = FsError::NoDatanodes { path: path.clone(), refusals: refusals(5000, &path) };
     let status = Status::from(many);
@@ -158,7 +158,7 @@ fn more_refusals_than_a_status_holds_are_cut_to_the_first() {
 }
 
 #[test]
-fn a_foreign_status_is_none_of_ours() {
+fn a_foreign_status_is_not_decoded_as_an_fs_error() {
     let details = ErrorDetails::with_error_info("NOT_FOUND", "another", HashMap::new());
     let foreign = Status::with_error_details(Code::NotFound, "no such bucket", details);
     assert_eq!(FsError::from_status(&foreign), None);
@@ -166,7 +166,7 @@ fn a_foreign_status_is_none_of_ours() {
 }
 
 #[test]
-fn an_error_of_a_later_release_or_without_its_fields_is_none_of_ours() {
+fn a_status_with_an_unknown_reason_or_invalid_fields_is_not_decoded() {
     for (reason, fields) in [
         ("SOMETHING_NEW", HashMap::new()),
         ("NOT_FOUND", HashMap::new()),
@@ -180,7 +180,7 @@ fn an_error_of_a_later_release_or_without_its_fields_is_none_of_ours() {
 }
 
 #[test]
-fn an_error_without_candidates_says_so() {
+fn the_no_datanodes_error_lists_refusals_or_states_that_none_has_registered() {
     let error = FsError::NoDatanodes { path: "/a".into(), refusals: Vec::new() };
     assert_eq!(error.to_string(), "no datanode can accept a block of /a: none has registered");
     let error = FsError::NoDatanodes { path: "/a".into(), refusals: refusals(1, "full") };
@@ -189,7 +189,7 @@ fn an_error_without_candidates_says_so() {
 
 proptest! {
     #[test]
-    fn any_details_are_an_error_or_none(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
+    fn arbitrary_status_details_are_not_decoded_as_an_error(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
         let status = Status::with_details(Code::Aborted, "", bytes.into());
         prop_assert_eq!(FsError::from_status(&status), None);
     }

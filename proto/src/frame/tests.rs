@@ -44,7 +44,7 @@ fn a_header_is_laid_out_as_documented() {
 }
 
 #[test]
-fn each_rule_of_a_header_refuses_what_it_forbids_and_nothing_less() {
+fn each_header_rule_rejects_exactly_the_invalid_headers() {
     assert!(malformed(FrameHeader::data(0, 0, false)), "an empty data frame");
     assert!(!malformed(FrameHeader::data(0, 0, true)), "but the last may be empty");
     assert!(!malformed(FrameHeader::data(GROUP_BYTES - 1, 1, false)), "a continuation");
@@ -81,7 +81,7 @@ fn each_rule_of_a_header_refuses_what_it_forbids_and_nothing_less() {
 }
 
 #[test]
-fn the_body_of_a_write_is_values_payload_and_the_last_value() {
+fn a_write_body_is_group_hashes_then_payload_then_the_block_hash() {
     for (payload, last, groups) in [
         (1, false, 1),
         (GROUP, false, 1),
@@ -185,7 +185,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_a_message_or_refused(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+    fn decoding_arbitrary_bytes_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
         let _ = decode_message::<BlockRequest>(&bytes);
         let _ = decode_message::<BlockResponse>(&bytes);
         if let Ok(start) = <[u8; HANDSHAKE_BYTES]>::try_from(bytes.as_slice()) {

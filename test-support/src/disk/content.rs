@@ -478,7 +478,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_failed_sync_dropped_is_read_until_the_power_goes_and_never_after() {
+    fn data_of_a_failed_sync_is_readable_only_until_a_power_failure() {
         let mut content = Content::default();
         content.write(b"old", 0);
         content.sync();

@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_never_begun_is_not_said_to_have_ended() {
+    fn an_idle_balancer_is_reported_as_not_balancing_and_a_running_one_with_progress() {
         assert_eq!(BalanceRecord(BalanceReport::default()).to_string(), "not balancing");
         let running = BalanceReport {
             running: true,

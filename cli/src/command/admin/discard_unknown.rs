@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_to_give_up_is_told_from_something() {
+    fn the_message_counts_discarded_replicas_or_says_that_none_were_found() {
         let text = |replicas| DiscardedRecord { replicas }.to_string();
         assert_eq!(text(0), "no unknown replicas were found");
         assert!(text(1).starts_with("1 unknown replica discarded"));

@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_is_read_by_its_status() {
+    fn the_http_status_determines_health_and_invalid_responses_are_rejected() {
         let answer = |status: &str| {
             format!("HTTP/1.1 {status}\r\ncontent-type: application/json\r\n\r\n{{\"a\":1}}")
         };

@@ -276,7 +276,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn what_was_never_verified_as_a_whole_is_told_apart() {
+    fn a_datanode_without_a_complete_scrub_pass_is_shown_as_not_yet_verified() {
         assert_eq!(verified(0, 0), "not yet");
         assert_eq!(verified(0, 50), "not yet");
         assert_eq!(verified(1, 0), "0 s ago");

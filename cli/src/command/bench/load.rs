@@ -371,7 +371,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mix_is_drawn_as_it_says() {
+    fn operations_are_drawn_in_proportion_to_their_weights() {
         let mix: Mix = "read=3,stat=1,list=0".parse().unwrap();
         let chance = SeededRandom::new(1);
         let drawn: Vec<Operation> = (0..4000).map(|_| mix.draw(&chance)).collect();
@@ -381,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mix_that_makes_no_sense_says_why() {
+    fn an_invalid_mix_is_refused_with_a_reason() {
         for text in ["", "read", "read=x", "fly=1", "read=0,stat=0", "read=1,read=2"] {
             let refused = text.parse::<Mix>().unwrap_err();
             assert!(!refused.is_empty(), "{text:?}");
@@ -389,14 +389,14 @@ mod tests {
     }
 
     #[test]
-    fn gaps_make_the_rate() {
+    fn random_intervals_average_to_the_requested_rate() {
         let chance = SeededRandom::new(2);
         let all: Duration = (0..10_000).map(|_| gap(&chance, 100)).sum();
         assert!((95.0..105.0).contains(&all.as_secs_f64()), "{all:?}");
     }
 
     #[test]
-    fn what_a_stall_delays_counts_from_when_it_was_due() {
+    fn the_latency_of_a_stalled_request_counts_from_its_scheduled_start() {
         let at = |millis| Uptime::ZERO + Duration::from_millis(millis);
         assert_eq!(latency_start(at(10), at(11)), at(11));
         assert_eq!(latency_start(at(10), at(500)), at(10));

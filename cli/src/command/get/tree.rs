@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_root_of_the_cluster_has_no_name_to_keep() {
+    fn the_cluster_root_is_downloaded_directly_into_the_target() {
         let target = Path::new("here");
         assert_eq!(root_of(target, &Placement::Into, Some("a")), Path::new("here/a"));
         assert_eq!(root_of(target, &Placement::Into, None), target);
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_existing_directory_will_do_and_an_existing_file_will_not() {
+    async fn creating_a_directory_accepts_an_existing_directory_but_not_a_file() {
         let folder = tempfile::tempdir().unwrap();
         let (new, file) = (folder.path().join("new"), folder.path().join("file"));
         std::fs::write(&file, "x").unwrap();

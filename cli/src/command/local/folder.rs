@@ -148,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_are_kept_and_a_folder_has_one_user() {
+    fn addresses_persist_and_the_data_directory_is_locked() {
         let parent = tempfile::tempdir().unwrap();
         let path = parent.path().join("new/data");
         let folder = Folder::open(&path, &Seams::system()).unwrap();

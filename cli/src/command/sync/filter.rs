@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn includes_win_and_have_directories_searched() {
+    fn includes_override_excludes_and_excluded_directories_are_still_searched() {
         let filter = filter(&["*"], &["*.gz", "keep"]);
         assert_eq!(filter.judge("a.gz", false), Verdict::Take);
         assert_eq!(filter.judge("a.txt", false), Verdict::Leave);
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn many_ways_to_one_match_are_gone_once() {
+    fn repeated_double_stars_do_not_take_exponential_time() {
         let filter = filter(&["/**/*".repeat(30).as_str()], &[]);
         assert_eq!(filter.judge(&["a"; 29].join("/"), false), Verdict::Take);
         assert_eq!(filter.judge(&["a"; 60].join("/"), false), Verdict::Leave);

@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_left_out_is_on_neither_side() {
+    async fn excluded_paths_and_partial_files_are_omitted_from_both_sides() {
         let places = merged(&["a/x", "t/1", ".p.doldam-part"], &["t/2", "u"], "t").await;
         assert_eq!(places, ["+a", "+a/x", "-u"]);
     }

@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_late_answer_makes_no_slow_way_and_none_at_all_is_told_at_once() {
+    fn response_times_are_smoothed_and_a_missing_response_is_reported_immediately() {
         let (mut answers, node) = (ResponseTimes::default(), NodeId(1));
         assert_eq!((answers.micros(node), answers.is_cut_off(node)), (None, false));
         for micros in [800, 800, 80_000] {

@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rate_is_that_between_two_heartbeats_however_often_one_looks() {
+    fn rates_are_computed_between_heartbeats_regardless_of_the_polling_interval() {
         let mut rates = Rates::default();
         assert_eq!(note(&mut rates, 10_000, 500, 0), None);
         assert_eq!(note(&mut rates, 10_300, 800, 0), None, "the same heartbeat");

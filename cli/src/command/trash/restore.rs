@@ -212,7 +212,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_goes_into_another_directory_waits_for_it() {
+    fn nested_restore_targets_are_not_independent() {
         let found = |targets: &[&str]| -> Vec<(FsPath, FsPath)> {
             let pairs = targets.iter().map(|to| (FsPath::root(), FsPath::parse(to).unwrap()));
             pairs.collect()

@@ -141,7 +141,7 @@ const CONTENT: &str = "cat, head, tail, text, completions, man";
 const REFUSING: &str = "dfs";
 
 #[test]
-fn the_reference_of_records_is_what_the_structs_say() {
+fn the_json_reference_matches_the_record_structs() {
     let written = fs::read_to_string(root().join("docs/json.md")).unwrap();
     let (by_hand, _) = written.split_once(GENERATED).expect("what is written by hand ends there");
     let mut page = format!("{by_hand}{GENERATED}\n\n");

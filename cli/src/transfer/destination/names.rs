@@ -138,7 +138,7 @@ mod tests {
     use crate::transfer::destination::remote_path;
 
     #[test]
-    fn only_what_one_directory_has_is_apart() {
+    fn sources_have_distinct_names_only_if_they_match_in_a_single_directory() {
         for (sources, expected) in [
             (&["/in/*"][..], true),
             (&["/in/*.csv/"], true),
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_replaced_by_what_comes_after_too_many_names() {
+    fn overwriting_is_refused_once_the_limit_on_tracked_names_is_exceeded() {
         let file = |path| RemoteEntry { path: remote_path(path).unwrap(), status: file_status(1) };
         for replaces in [false, true] {
             let mut names = Names { max: 1, ..Names::new("copy", "/t", replaces) };

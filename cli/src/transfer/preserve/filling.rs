@@ -140,7 +140,7 @@ mod tests {
     use crate::output::messages::testing::silent;
 
     #[tokio::test]
-    async fn a_directory_is_finished_when_all_in_it_is_there_and_finished() {
+    async fn a_directory_is_finished_only_after_all_its_entries() {
         let (mut way, filling) = way();
         let seen = RefCell::new(Vec::new());
         let finish = async |name: &'static str| {
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_cluster_that_is_away_is_not_asked_for_each_directory() {
+    async fn finishing_directories_stops_when_the_cluster_is_unavailable() {
         let (mut way, filling) = way();
         for directory in ["", "a", "a/b"] {
             way.enter(directory, ());

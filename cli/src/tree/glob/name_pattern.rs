@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn each_kind_of_token_takes_what_it_should() {
+    fn wildcards_classes_alternatives_and_escapes_match_correctly() {
         for (pattern, name, expected) in [
             ("*.gz", "x.gz", true),
             ("*.gz", ".gz", true),
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pattern_made_to_be_slow_is_not() {
+    fn a_pattern_with_many_stars_does_not_take_exponential_time() {
         let pattern = format!("{}b", "a*".repeat(100));
         assert!(!matches(&pattern, &"a".repeat(255)));
     }

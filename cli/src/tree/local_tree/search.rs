@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn links_are_followed_but_not_round_and_round() {
+    async fn symlinks_are_followed_without_looping() {
         let folder = folder_with(&["a.gz", "b/x.gz"]);
         let folder = folder.path();
         symlink(".", folder.join("here")).unwrap();
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_cannot_be_read_is_told_in_its_place_and_no_name_is_left_out() {
+    async fn unreadable_entries_are_reported_in_order_and_non_utf8_names_match() {
         let folder = folder_with(&["a.gz", "z.gz", ".x.gz.doldam-part"]);
         let folder = folder.path();
         symlink("loop", folder.join("loop")).unwrap();

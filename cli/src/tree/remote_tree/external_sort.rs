@@ -129,7 +129,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn records_come_as_if_sorted_in_memory_and_no_more_than_a_run_is_held(
+        fn records_are_sorted_with_at_most_one_run_in_memory(
             mut records in vec((0..50_u128, vec(any::<u8>(), 0..20)), 0..100),
             run_bytes_max in 0..2000_usize,
         ) {

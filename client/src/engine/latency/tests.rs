@@ -47,7 +47,7 @@ fn the_own_host_comes_first_then_the_own_rack_then_the_namenodes_order_and_suspe
 }
 
 #[test]
-fn what_failed_comes_last_for_ten_seconds_then_for_twenty_until_it_delivers() {
+fn a_failed_datanode_ranks_last_with_exponential_backoff_until_it_delivers() {
     let mut latencies = Latencies::default();
     let hold = |expected: u64, latencies: &mut Latencies, now: Uptime| {
         latencies.failed(NodeId(1), now);
@@ -70,7 +70,7 @@ fn what_failed_comes_last_for_ten_seconds_then_for_twenty_until_it_delivers() {
 }
 
 #[test]
-fn a_node_counts_as_slower_from_more_than_twice_the_best_and_ranks_by_how_much() {
+fn datanodes_over_twice_as_slow_as_the_best_are_ranked_by_latency() {
     let mut latencies = Latencies::default();
     latencies.answered(NodeId(4), ms(10), NOW);
     latencies.answered(NodeId(1), ms(20), NOW);
@@ -85,7 +85,7 @@ fn a_node_counts_as_slower_from_more_than_twice_the_best_and_ranks_by_how_much()
 }
 
 #[test]
-fn a_millisecond_makes_no_difference() {
+fn latency_differences_up_to_a_millisecond_are_ignored() {
     let mut latencies = Latencies::default();
     latencies.answered(NodeId(4), Duration::from_micros(10), NOW);
     latencies.answered(NodeId(1), Duration::from_micros(1010), NOW);
@@ -95,7 +95,7 @@ fn a_millisecond_makes_no_difference() {
 }
 
 #[test]
-fn throughput_counts_as_much_as_the_first_byte_and_small_pieces_say_nothing_about_it() {
+fn throughput_affects_the_ranking_but_small_pieces_are_ignored() {
     let mut latencies = Latencies::default();
     latencies.delivered(NodeId(2), 1 << 20, Some(ms(5)), NOW);
     latencies.delivered(NodeId(1), 512 << 10, Some(ms(100)), NOW);
@@ -105,7 +105,7 @@ fn throughput_counts_as_much_as_the_first_byte_and_small_pieces_say_nothing_abou
 }
 
 #[test]
-fn a_node_that_was_slow_gets_another_chance_in_time_and_each_sample_counts_a_quarter() {
+fn latency_is_a_moving_average_that_decays_over_time() {
     let mut latencies = Latencies::default();
     latencies.answered(NodeId(2), ms(10), NOW);
     latencies.answered(NodeId(1), ms(50), NOW);
@@ -123,7 +123,7 @@ fn a_node_that_was_slow_gets_another_chance_in_time_and_each_sample_counts_a_qua
 }
 
 #[test]
-fn so_many_nodes_are_remembered_and_no_more() {
+fn the_number_of_tracked_datanodes_is_bounded() {
     let mut latencies = Latencies::default();
     for id in 0..NODES_MAX as u32 {
         latencies.failed(NodeId(id), NOW + ms(u64::from(id)));
@@ -138,7 +138,7 @@ fn so_many_nodes_are_remembered_and_no_more() {
 
 proptest! {
     #[test]
-    fn every_replica_stays_in_the_order_exactly_once_whatever_was_seen(
+    fn the_ranking_contains_every_replica_exactly_once_for_any_samples(
         samples in proptest::collection::vec((1_u32..5, 0_u8..4, any::<u64>(), any::<u32>()), 0..60),
         later in any::<u32>(),
     ) {
@@ -161,7 +161,7 @@ proptest! {
 }
 
 #[test]
-fn who_did_not_answer_gets_no_new_blocks_and_is_read_last_until_it_delivers_or_time_is_up() {
+fn a_stuck_datanode_is_excluded_from_writes_until_it_delivers_or_the_penalty_expires() {
     let mut latencies = Latencies::default();
     latencies.failed(NodeId(2), NOW);
     assert_eq!(

@@ -29,7 +29,7 @@ fn read(id: u32) -> ReadStep {
 }
 
 #[test]
-fn replicas_are_tried_in_their_order_then_once_more_then_given_up() {
+fn replicas_are_tried_in_order_and_retried_once_before_the_read_fails() {
     let mut plan = plan(&[3, 1]);
     assert_eq!(plan.next(), read(3));
     assert_eq!(plan.current(), Some(&node(3)));
@@ -63,7 +63,7 @@ fn a_block_that_moves_again_and_again_is_followed() {
 }
 
 #[test]
-fn a_block_without_replicas_is_asked_for_once_more() {
+fn locations_of_a_block_without_replicas_are_fetched_once_more() {
     let mut plan = plan(&[]);
     assert_eq!(plan.next(), ReadStep::Relocate);
     plan.relocate(nodes(&[]));
@@ -117,7 +117,7 @@ fn hedged(ids: &[u32]) -> ReadPlan {
 }
 
 #[test]
-fn the_second_that_delivers_is_read_on_and_the_late_one_goes_to_the_end_of_the_line() {
+fn a_winning_hedge_takes_over_and_the_late_replica_moves_to_the_end_of_the_queue() {
     let mut plan = hedged(&[1, 2, 3]);
     assert_eq!(
         (plan.node(Side::Current), plan.node(Side::Second)),
@@ -133,7 +133,7 @@ fn the_second_that_delivers_is_read_on_and_the_late_one_goes_to_the_end_of_the_l
 }
 
 #[test]
-fn the_first_that_delivers_after_all_is_read_on_and_the_second_waits_for_its_turn() {
+fn if_the_first_replica_wins_the_hedged_replica_returns_to_the_queue() {
     let mut plan = hedged(&[1, 2, 3]);
     assert_eq!(plan.delivered(Side::Current), Some(node(2)));
     assert_eq!((plan.current(), plan.node(Side::Second)), (Some(&node(1)), None));
@@ -159,7 +159,7 @@ fn when_one_of_two_fails_the_other_is_read() {
 }
 
 #[test]
-fn when_both_are_late_the_older_makes_room_for_the_next() {
+fn when_both_reads_are_late_the_next_replica_replaces_the_older() {
     let mut plan = hedged(&[1, 2, 3]);
     assert_eq!(plan.late(LATE, false, || true), LateStep::Replace(node(3)));
     assert_eq!(
@@ -177,7 +177,7 @@ fn when_both_are_late_the_older_makes_room_for_the_next() {
 }
 
 #[test]
-fn without_a_hedge_left_only_one_that_is_known_to_be_silent_is_left() {
+fn without_hedge_budget_only_a_known_unresponsive_replica_is_abandoned() {
     let mut plan = plan(&[1, 2, 3]);
     assert_eq!(plan.late(LATE, true, || true), LateStep::Wait, "nothing is being read");
     assert_eq!(plan.next(), read(1));
@@ -191,7 +191,7 @@ fn without_a_hedge_left_only_one_that_is_known_to_be_silent_is_left() {
 }
 
 #[test]
-fn a_hedge_goes_to_the_best_of_the_line_as_it_is_then() {
+fn a_hedge_goes_to_the_current_head_of_the_queue() {
     let mut plan = plan(&[1, 2, 3]);
     assert_eq!(plan.next(), read(1));
     plan.queue_mut().reverse();

@@ -24,7 +24,7 @@ fn judged(limits: SlowNodeLimits, after: Duration, timings: &[Timing]) -> Option
 }
 
 #[test]
-fn a_disk_that_holds_the_others_up_is_left_out() {
+fn a_datanode_with_a_slow_disk_is_excluded() {
     // The last datanode is busy all the time, and the first two wait for it.
     let timings = [timing(1, 50, 100, 4_800), timing(2, 50, 100, 4_800), timing(3, 50, 4_900, 0)];
     assert_eq!(judged(LIMITS, 5 * SECOND, &timings), Some(NodeId(3)));
@@ -38,7 +38,7 @@ fn a_disk_that_holds_the_others_up_is_left_out() {
 }
 
 #[test]
-fn a_link_that_holds_the_others_up_costs_the_node_behind_it() {
+fn a_slow_link_excludes_the_downstream_datanode() {
     // The first datanode is blocked while the second is nearly idle, so the link between them is slow.
     let timings = [timing(1, 50, 100, 4_800), timing(2, 50, 100, 20), timing(3, 50, 100, 0)];
     assert_eq!(judged(LIMITS, 5 * SECOND, &timings), Some(NodeId(2)));
@@ -48,14 +48,14 @@ fn a_link_that_holds_the_others_up_costs_the_node_behind_it() {
 }
 
 #[test]
-fn nobody_is_left_out_at_the_fraction_and_somebody_below_it() {
+fn a_datanode_is_excluded_only_beyond_the_slowness_factor() {
     let store = |ms| [timing(1, 50, 400, 0), timing(2, 50, 400, 0), timing(3, 50, ms, 0)];
     assert_eq!(judged(LIMITS, 5 * SECOND, &store(3_200)), None, "exactly eight times slower");
     assert_eq!(judged(LIMITS, 5 * SECOND, &store(3_201)), Some(NodeId(3)));
 }
 
 #[test]
-fn nobody_is_left_out_before_the_period_is_over() {
+fn no_datanode_is_excluded_before_the_period_ends() {
     let timings = [timing(1, 50, 10, 0), timing(2, 50, 4_500, 0)];
     assert_eq!(judged(LIMITS, Duration::from_millis(4_999), &timings), None);
     assert_eq!(judged(LIMITS, 5 * SECOND, &timings), Some(NodeId(2)));
@@ -88,14 +88,14 @@ fn nodes_that_are_all_slow_stay() {
 }
 
 #[test]
-fn of_two_others_the_slower_counts() {
+fn a_datanode_is_compared_with_the_slower_of_the_other_two() {
     let second = |ms| [timing(1, 50, 1, 0), timing(2, 50, ms, 0), timing(3, 50, 4_000, 0)];
     assert_eq!(judged(LIMITS, 5 * SECOND, &second(500)), None);
     assert_eq!(judged(LIMITS, 5 * SECOND, &second(499)), Some(NodeId(3)));
 }
 
 #[test]
-fn nobody_is_left_out_of_one_or_if_it_is_switched_off() {
+fn no_datanode_is_excluded_if_it_is_alone_or_detection_is_disabled() {
     assert_eq!(judged(LIMITS, 5 * SECOND, &[timing(1, 5, 5_000, 0)]), None);
     let timings = [timing(1, 50, 1, 0), timing(2, 50, 5_000, 0)];
     let off = SlowNodeLimits { factor: 0, ..LIMITS };
@@ -104,7 +104,7 @@ fn nobody_is_left_out_of_one_or_if_it_is_switched_off() {
 }
 
 #[test]
-fn what_was_slow_once_is_forgotten_with_its_period() {
+fn each_period_is_judged_separately() {
     let mut watch = SlowNodeWatch::new(LIMITS);
     let quick = |mib, ms| [timing(1, mib, ms, 0), timing(2, mib, ms, 0)];
     let slow = |mib, ms| [timing(1, mib, ms, 0), timing(2, mib, ms + 4_000, 0)];
@@ -119,7 +119,7 @@ fn what_was_slow_once_is_forgotten_with_its_period() {
 }
 
 #[test]
-fn reports_that_go_back_or_change_their_nodes_accuse_nobody() {
+fn timings_that_decrease_or_change_datanodes_exclude_no_datanode() {
     let mut watch = SlowNodeWatch::new(LIMITS);
     assert_eq!(watch.handle(SECOND, &[timing(1, 9, 900, 900), timing(2, 9, 900, 0)]), None);
     assert_eq!(watch.handle(7 * SECOND, &idle(2)), None, "they go back");

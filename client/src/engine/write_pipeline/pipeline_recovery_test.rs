@@ -90,7 +90,7 @@ fn flushed(length: u64, sync: bool) -> WriteEvent {
 }
 
 #[test]
-fn what_the_survivors_have_is_gone_on_with_under_a_new_generation() {
+fn a_block_resumes_on_the_surviving_datanodes_under_a_new_generation() {
     let mut pipeline = new_file(LIMITS, &[1, 2, 3]);
     assert_eq!(after(&mut pipeline, [whole(1)]), [send(0, 7, &[1, 2, 3])]);
     assert_eq!(after(&mut pipeline, [broke(2, 50)]), [recover(1, 50, &[1, 3], &[2])]);
@@ -165,12 +165,12 @@ fn only_failures_in_a_row_end_a_write() {
 }
 
 #[test]
-fn pipelines_that_get_on_and_break_at_once_are_tried_less_and_less_often() {
+fn pipelines_that_fail_immediately_after_progress_are_retried_with_backoff() {
     assert_eq!(rounds_after(&[0, 0, 0, 0, 0, 1, 0, 0, 0]), [0, 0, 1, 2, 3, 0, 0, 0, 1]);
 }
 
 #[test]
-fn what_was_acknowledged_before_does_not_count_again() {
+fn bytes_acknowledged_again_do_not_reset_the_failure_count() {
     let mut pipeline = new_file(LIMITS, &[1]);
     after(&mut pipeline, [whole(1), broke(1, 50), allocated(0, 8, &[2])]);
     after(&mut pipeline, [broke(2, 40), allocated(0, 9, &[3])]);
@@ -179,7 +179,7 @@ fn what_was_acknowledged_before_does_not_count_again() {
 }
 
 #[test]
-fn who_failed_half_a_minute_ago_is_welcome_again_in_the_same_block() {
+fn a_failed_datanode_is_eligible_for_the_same_block_after_30_seconds() {
     for (secs, excluded) in [(29, &[1, 2][..]), (30, &[2])] {
         let mut pipeline = new_file(LIMITS, &[1, 2, 3]);
         after(&mut pipeline, [whole(1), broke(1, 50), recovered(2, &[2, 3], 50, &[2, 3])]);
@@ -189,7 +189,7 @@ fn who_failed_half_a_minute_ago_is_welcome_again_in_the_same_block() {
 }
 
 #[test]
-fn a_namenode_that_knows_of_less_is_followed_to_the_start_if_need_be() {
+fn a_write_rolls_back_to_the_shorter_length_that_the_namenode_returns() {
     let mut pipeline = new_file(MANY, &[1, 2]);
     after(&mut pipeline, [whole(1), broke(1, 50)]);
     let events = [recovered(2, &[3], 20, &[3])];
@@ -203,7 +203,7 @@ fn a_namenode_that_knows_of_less_is_followed_to_the_start_if_need_be() {
 }
 
 #[test]
-fn a_stalled_block_is_gone_on_with_when_there_is_more_of_it() {
+fn a_stalled_block_is_resumed_when_more_data_arrives() {
     let mut pipeline = new_file(LIMITS, &[1, 2]);
     let stalled = WriteEvent::Stalled { index: 0, acknowledged: 50 };
     let found = after(&mut pipeline, [filled(50), stalled, filled(50)]);
@@ -216,14 +216,14 @@ fn a_stalled_block_is_gone_on_with_when_there_is_more_of_it() {
 }
 
 #[test]
-fn a_stalled_block_that_turns_out_to_be_whole_is_ended() {
+fn a_stalled_block_is_recovered_when_its_data_is_complete() {
     let mut pipeline = new_file(LIMITS, &[1]);
     after(&mut pipeline, [filled(50), WriteEvent::Stalled { index: 0, acknowledged: 50 }]);
     assert_eq!(after(&mut pipeline, [whole(1)]), [recover(1, 50, &[1], &[])]);
 }
 
 #[test]
-fn a_flush_is_told_when_all_before_its_end_is_acknowledged() {
+fn a_flush_is_sent_to_the_namenode_once_all_its_bytes_are_acknowledged() {
     let mut pipeline = new_file(LIMITS, &[1, 2]);
     after(&mut pipeline, [filled(50)]);
     let wanted = WriteEvent::FlushWanted { length: 50, sync: false };
@@ -245,7 +245,7 @@ fn a_sync_waits_for_stable_storage() {
 }
 
 #[test]
-fn a_flush_at_the_bound_of_a_block_waits_for_it_and_tells_its_commit() {
+fn a_flush_at_a_block_boundary_waits_for_the_block_and_carries_its_commit() {
     let mut pipeline = new_file(LIMITS, &[1]);
     let wanted = WriteEvent::FlushWanted { length: BLOCK, sync: true };
     assert_eq!(after(&mut pipeline, [whole(1), wanted]), [send(0, 7, &[1])]);
@@ -267,7 +267,7 @@ fn an_empty_file_is_flushed_without_a_block() {
 }
 
 #[test]
-fn a_pipeline_that_broke_tells_no_flush() {
+fn a_flush_acknowledged_by_a_failed_pipeline_is_not_sent_to_the_namenode() {
     let mut pipeline = new_file(MANY, &[1, 2]);
     after(&mut pipeline, [filled(50)]);
     // The pipeline reports the flushed length and then fails, before the flush can be sent to the namenode.
@@ -287,7 +287,7 @@ fn a_pipeline_that_broke_tells_no_flush() {
 }
 
 #[test]
-fn a_stalled_block_is_gone_on_with_for_a_flush_that_waits_for_it() {
+fn a_stalled_block_is_resumed_for_a_pending_flush() {
     let mut pipeline = new_file(LIMITS, &[1]);
     after(&mut pipeline, [filled(50), WriteEvent::Stalled { index: 0, acknowledged: 50 }]);
     let wanted = WriteEvent::FlushWanted { length: 50, sync: true };
@@ -295,7 +295,7 @@ fn a_stalled_block_is_gone_on_with_for_a_flush_that_waits_for_it() {
 }
 
 #[test]
-fn the_loss_of_everybody_leads_back_to_what_was_flushed() {
+fn losing_all_datanodes_rolls_back_to_the_flushed_length() {
     let mut pipeline = new_file(MANY, &[1, 2]);
     let wanted = WriteEvent::FlushWanted { length: 40, sync: false };
     let flushed = flushed(40, false);
@@ -307,7 +307,7 @@ fn the_loss_of_everybody_leads_back_to_what_was_flushed() {
 }
 
 #[test]
-fn a_pipeline_that_is_lost_while_a_flush_is_told_is_gone_back_to_it() {
+fn a_pipeline_lost_during_a_flush_call_is_recovered_at_the_flushed_length() {
     let mut pipeline = new_file(MANY, &[1]);
     let wanted = WriteEvent::FlushWanted { length: 40, sync: false };
     after(&mut pipeline, [filled(40), wanted, reached(1, 40, false)]);
@@ -317,7 +317,7 @@ fn a_pipeline_that_is_lost_while_a_flush_is_told_is_gone_back_to_it() {
 }
 
 #[test]
-fn nobody_left_to_take_a_block_over_is_asked_for_again_with_everybody() {
+fn recovery_is_retried_without_exclusions_when_no_datanode_is_left() {
     let mut pipeline = new_file(MANY, &[1]);
     let wanted = WriteEvent::FlushWanted { length: 40, sync: false };
     let flushed = flushed(40, false);
@@ -327,7 +327,7 @@ fn nobody_left_to_take_a_block_over_is_asked_for_again_with_everybody() {
 }
 
 #[test]
-fn bytes_that_nobody_has_any_more_end_the_write_and_it_says_so() {
+fn a_write_fails_with_the_cause_if_acknowledged_bytes_cannot_be_resent() {
     let mut pipeline = new_file(MANY, &[1]);
     after(&mut pipeline, [filled(90), broke(1, 50), allocated(0, 8, &[2])]);
     let found = after(&mut pipeline, [WriteEvent::Gone { index: 0, kept_from: 40 }]);
@@ -345,7 +345,7 @@ fn appended() -> WritePipeline {
 }
 
 #[test]
-fn an_append_goes_on_inside_the_last_block_and_knows_no_digest() {
+fn an_append_resumes_inside_the_last_block_and_has_no_digest() {
     let mut pipeline = appended();
     assert_eq!(after(&mut pipeline, []), []);
     let started = WriteEvent::Available { started: 2, whole: 1, filled: 150 };
@@ -362,7 +362,7 @@ fn an_append_goes_on_inside_the_last_block_and_knows_no_digest() {
 }
 
 #[test]
-fn an_append_of_nothing_is_completed_as_it_was() {
+fn an_empty_append_completes_with_the_original_length() {
     let mut pipeline = appended();
     let length = BLOCK + 100;
     let complete = WriteAction::Complete { length, commits: vec![] };
@@ -382,7 +382,7 @@ fn an_append_inside_block_0_knows_the_digest_once_it_has_written_it() {
 }
 
 #[test]
-fn an_append_that_loses_its_nodes_goes_back_to_what_was_there() {
+fn an_append_that_loses_its_datanodes_rolls_back_to_the_original_length() {
     let mut pipeline = appended();
     after(&mut pipeline, [WriteEvent::Available { started: 2, whole: 1, filled: 150 }]);
     for (node, survivors) in [(1, &[2][..]), (2, &[])] {
@@ -402,7 +402,7 @@ fn an_append_that_loses_its_nodes_goes_back_to_what_was_there() {
 }
 
 #[test]
-fn an_append_at_a_blocks_bound_starts_with_a_new_block() {
+fn an_append_at_a_block_boundary_starts_a_new_block() {
     let start = WriteStart::Behind { length: 2 * BLOCK, tail: None };
     let mut pipeline = WritePipeline::new(LIMITS, BlockBytes::new(BLOCK).unwrap(), start);
     let started = WriteEvent::Available { started: 3, whole: 2, filled: 10 };

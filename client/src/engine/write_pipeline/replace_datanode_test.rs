@@ -41,7 +41,7 @@ fn stalled(acknowledged: u64) -> WriteEvent {
 const LEAVE: WriteAction = WriteAction::Leave { index: 0 };
 
 #[test]
-fn a_flush_asks_for_nodes_now_and_then_and_nothing_happens_if_there_are_none() {
+fn a_flush_periodically_requests_datanodes_and_keeps_the_pipeline_if_there_are_none() {
     let mut pipeline = short();
     let asked = [(PAUSE - 1, false), (PAUSE, true), (PAUSE + 1, false), (2 * PAUSE, true)];
     for (at, (secs, is_asked)) in asked.into_iter().enumerate() {
@@ -51,7 +51,7 @@ fn a_flush_asks_for_nodes_now_and_then_and_nothing_happens_if_there_are_none() {
 }
 
 #[test]
-fn a_pipeline_that_could_have_more_nodes_is_left_and_gone_on_with_by_all() {
+fn a_short_pipeline_is_closed_and_resumed_with_more_datanodes() {
     let mut pipeline = short();
     assert_eq!(flush_at(PAUSE, &mut pipeline, 2, 20, true), (true, vec![LEAVE]));
     assert_eq!(after_at(PAUSE, &mut pipeline, [stalled(20)]), [], "there is nothing to send");
@@ -65,7 +65,7 @@ fn a_pipeline_that_could_have_more_nodes_is_left_and_gone_on_with_by_all() {
 }
 
 #[test]
-fn what_was_acknowledged_behind_the_flush_is_kept_by_those_who_have_it() {
+fn bytes_acknowledged_after_the_flush_are_kept_on_the_surviving_datanodes() {
     let mut pipeline = short();
     flush_at(PAUSE, &mut pipeline, 2, 20, true);
     let found = after_at(PAUSE, &mut pipeline, [filled(30), stalled(25)]);
@@ -73,7 +73,7 @@ fn what_was_acknowledged_behind_the_flush_is_kept_by_those_who_have_it() {
 }
 
 #[test]
-fn a_flush_that_waits_while_the_pipeline_is_left_is_told_by_the_next() {
+fn a_flush_pending_during_pipeline_replacement_completes_on_the_new_pipeline() {
     let mut pipeline = short();
     flush_at(PAUSE, &mut pipeline, 2, 20, true);
     let wanted = WriteEvent::FlushWanted { length: 25, sync: false };
@@ -86,7 +86,7 @@ fn a_flush_that_waits_while_the_pipeline_is_left_is_told_by_the_next() {
 }
 
 #[test]
-fn a_block_that_is_about_to_end_is_left_alone() {
+fn the_pipeline_of_a_block_that_is_about_to_end_is_not_replaced() {
     for last in [whole(1), WriteEvent::Ended { length: 20 }] {
         let mut pipeline = short();
         let wanted = WriteEvent::FlushWanted { length: 20, sync: false };
@@ -97,7 +97,7 @@ fn a_block_that_is_about_to_end_is_left_alone() {
 }
 
 #[test]
-fn a_block_that_ends_before_its_pipeline_is_left_is_done() {
+fn a_block_that_ends_before_its_pipeline_is_replaced_completes() {
     let mut pipeline = short();
     flush_at(PAUSE, &mut pipeline, 2, 20, true);
     let done = WriteEvent::Done { index: 0, commit: part(2, 20) };
@@ -106,7 +106,7 @@ fn a_block_that_ends_before_its_pipeline_is_left_is_done() {
 }
 
 #[test]
-fn a_pipeline_that_broke_meanwhile_is_not_left() {
+fn a_pipeline_that_failed_meanwhile_is_recovered_instead_of_replaced() {
     let mut pipeline = short();
     let wanted = WriteEvent::FlushWanted { length: 20, sync: false };
     after_at(PAUSE, &mut pipeline, [filled(20), wanted, reached(2, 20, false), broke(2, 20)]);
@@ -116,7 +116,7 @@ fn a_pipeline_that_broke_meanwhile_is_not_left() {
 }
 
 #[test]
-fn pauses_grow_while_pipelines_are_left_in_vain_and_not_after_one_that_lasted() {
+fn replacement_backs_off_after_failures_and_resets_after_a_stable_pipeline() {
     let mut pipeline = short();
     let mut secs = 0_u64;
     let mut generation = 2_u64;

@@ -132,7 +132,7 @@ fn the_next_block_is_prepared_ahead_and_starts_when_the_one_before_is_sent() {
 }
 
 #[test]
-fn what_is_prepared_waits_for_a_block_that_failed_and_avoids_its_node() {
+fn a_preallocated_block_waits_for_a_failed_block_and_avoids_its_datanode() {
     let mut pipeline = pipeline(LIMITS, Some(block(0, 7, &[1, 2])));
     after(&mut pipeline, [whole(2), allocated(1, 8, &[2, 3])]);
     let again = |index, block| Allocation {
@@ -151,7 +151,7 @@ fn what_is_prepared_waits_for_a_block_that_failed_and_avoids_its_node() {
 }
 
 #[test]
-fn a_pipeline_that_was_asked_for_before_its_node_failed_is_not_used() {
+fn a_pipeline_requested_before_its_datanode_failed_is_not_used() {
     let mut pipeline = pipeline(LIMITS, Some(block(0, 7, &[1, 2])));
     after(&mut pipeline, [whole(2), failed(0, Some(2))]);
     let again =
@@ -190,7 +190,7 @@ fn a_failure_without_a_name_or_with_a_foreign_one_blames_the_first_node() {
 }
 
 #[test]
-fn exclusions_hold_for_later_blocks_and_are_dropped_when_nobody_is_left() {
+fn exclusions_apply_to_later_blocks_and_are_cleared_when_no_datanode_is_left() {
     let limits = WriteLimits { attempts_max: 9, ..LIMITS };
     let mut pipeline = pipeline(limits, Some(block(0, 7, &[1])));
     after(&mut pipeline, [whole(1), failed(0, None), allocated(0, 8, &[2])]);
@@ -207,7 +207,7 @@ fn exclusions_hold_for_later_blocks_and_are_dropped_when_nobody_is_left() {
 }
 
 #[test]
-fn a_node_that_failed_is_passed_over_for_some_blocks_and_not_for_ever() {
+fn a_failed_datanode_is_excluded_for_a_limited_number_of_blocks() {
     let mut pipeline = pipeline(LIMITS, Some(block(0, 1, &[1])));
     after(&mut pipeline, [whole(1), failed(0, None), allocated(0, 100, &[2])]);
     let mut excluded = Vec::new();
@@ -250,7 +250,7 @@ fn a_write_fails_at_the_bound_of_attempts_and_not_before() {
 }
 
 #[test]
-fn a_stalled_block_of_which_nothing_is_acknowledged_is_sent_again_and_blames_nobody() {
+fn a_stalled_unacknowledged_block_is_resent_without_excluding_a_datanode() {
     let mut pipeline = pipeline(LIMITS, Some(block(0, 7, &[1])));
     let started = WriteEvent::Available { started: 1, whole: 0, filled: 50 };
     assert_eq!(after(&mut pipeline, [started]), [send(0, 7, &[1])]);

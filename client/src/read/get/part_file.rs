@@ -263,7 +263,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_private_is_so_from_the_start() {
+    fn a_private_part_file_is_created_with_its_mode_and_locked() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("part");
         let file = lock(&path, 0o600).unwrap().unwrap();

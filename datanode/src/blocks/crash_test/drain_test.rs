@@ -39,7 +39,7 @@ fn count() -> (u64, u64) {
 }
 
 #[test]
-fn a_power_cut_anywhere_in_a_drain_loses_no_replica() {
+fn a_power_failure_at_any_step_of_a_drain_loses_no_replica() {
     for at in 0..=count().1 {
         for (names, bytes) in LOSSES {
             let world = filled();

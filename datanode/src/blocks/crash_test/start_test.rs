@@ -6,7 +6,7 @@ use super::*;
 
 /// Crashes at every step of a start-up that has to clean up every kind of leftover file.
 #[test]
-fn a_crash_anywhere_in_a_start_is_made_up_for_by_the_next() {
+fn the_next_startup_recovers_from_a_crash_at_any_step_of_startup() {
     let leftovers = |world: &World| {
         let layout = layouts(world.root.path()).remove(0);
         let copy = |from: PathBuf, to: PathBuf| std::fs::copy(from, to).unwrap();
@@ -54,7 +54,7 @@ fn a_crash_anywhere_in_a_start_is_made_up_for_by_the_next() {
 /// Fails each operation of a deferred sync, restarts the process without losing the page cache, and then cuts the
 /// power. Data that the failed sync left only in the page cache must not be treated as durable.
 #[test]
-fn what_is_final_after_a_failed_sync_and_a_start_survives_a_loss_of_power() {
+fn a_replica_finalized_after_a_failed_sync_and_a_restart_survives_a_power_failure() {
     let (count, _) = operations_of(&LATE_SYNC, 1);
     for at in 0..count {
         let World { root, disk, store, mut promises } = world(1);
@@ -95,7 +95,7 @@ fn a_record_that_is_served_after_a_failed_sync_and_a_start_survives_a_loss_of_po
 }
 
 #[test]
-fn a_crash_anywhere_in_the_late_sync_of_what_a_start_found_keeps_every_promise() {
+fn a_crash_in_the_deferred_sync_of_replicas_found_at_startup_loses_no_durable_data() {
     let run = |fault: Option<Fault>| {
         let World { root, disk, store, promises } = world(1);
         drop(store);
@@ -129,7 +129,7 @@ fn restart_elsewhere() -> Arc<BlockStore> {
 }
 
 #[test]
-fn a_crash_anywhere_in_the_adoption_of_folders_leaves_folders_that_start() {
+fn data_directories_open_after_a_crash_at_any_step_of_formatting() {
     let adopt = |fault: Option<Fault>| {
         let root = folder();
         let disk = UnreliableDisk::over(root.path()).unwrap();

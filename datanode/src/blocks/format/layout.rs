@@ -273,7 +273,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_what_the_formats_say() {
+    fn file_names_match_the_documented_format() {
         let layout = Layout::new("/d".into());
         let name = ReplicaName::whole(ReplicaKey::new(0xabc, 3), 65_537);
         let data = layout.file(Place::Blocks, &name, FileKind::Data);
@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn other_names_are_none_of_ours() {
+    fn malformed_replica_file_names_are_not_parsed() {
         for name in [
             "",
             "lost+found",
@@ -324,7 +324,7 @@ mod tests {
         }
 
         #[test]
-        fn no_name_panics(name: String) {
+        fn parsing_an_arbitrary_name_never_panics(name: String) {
             if let Some((parsed, kind)) = ReplicaName::parse(&name) {
                 prop_assert_eq!(parsed.file(kind), name);
             }

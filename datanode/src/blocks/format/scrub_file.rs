@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read_back_and_nothing_else_is_read() {
+    fn the_scrub_position_round_trips_and_damaged_files_are_rejected() {
         for last in [None, Some(ReplicaKey::new(5, 6))] {
             let position = ScrubPosition {
                 last,

@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read_back() {
+    fn the_version_file_round_trips() {
         for cluster in [None, Some(ClusterId([9; 16])), Some(ClusterId([0; 16]))] {
             let identity = identity(cluster);
             for has_packs in [false, true] {
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn no_length_panics() {
+    fn a_truncated_version_file_is_rejected() {
         let bytes = identity(None).encode(false);
         for length in 0..bytes.len() {
             assert!(FolderIdentity::decode(&bytes[..length]).is_err());

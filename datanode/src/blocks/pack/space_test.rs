@@ -81,7 +81,7 @@ fn a_full_disk_gets_most_of_the_space_back_whatever_is_deleted() {
 }
 
 #[test]
-fn holes_need_no_spare() {
+fn punching_holes_frees_space_on_a_full_disk_without_the_spare() {
     let disk = SimDisk::with_directory(ROOT);
     let store = open_packing_store(disk.clone(), Path::new(ROOT), PACK_BYTES);
     let count = fill(&store, 40_000);

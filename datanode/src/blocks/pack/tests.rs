@@ -331,7 +331,7 @@ fn start_up_notices_a_pack_that_was_removed_shortened_or_replaced_until_it_is_ba
 }
 
 #[test]
-fn verification_notices_it_although_a_reader_keeps_the_pack_open() {
+fn verification_detects_a_tampered_pack_that_a_reader_keeps_open() {
     for tampering in TAMPERINGS {
         let fixture = Fixture::with(9);
         fixture.store.open_for_reader(key(8)).unwrap();
@@ -343,7 +343,7 @@ fn verification_notices_it_although_a_reader_keeps_the_pack_open() {
 }
 
 #[test]
-fn a_write_notices_it_and_goes_to_a_new_pack() {
+fn a_write_detects_a_tampered_pack_and_uses_a_new_one() {
     for tampering in TAMPERINGS {
         let fixture = Fixture::with(3);
         fixture.tamper(3, tampering);

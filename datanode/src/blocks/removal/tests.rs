@@ -36,7 +36,7 @@ impl Fixture {
 const DATA: &str = "0000000000000001_1_100.data";
 
 #[test]
-fn a_dropped_replica_is_gone_and_reported_once() {
+fn a_deleted_replica_is_removed_and_reported_once() {
     let fixture = fixture();
     assert!(fixture.store.drop_replica(key(1)).unwrap());
     assert!(!fixture.store.drop_replica(key(1)).unwrap());
@@ -50,7 +50,7 @@ fn a_dropped_replica_is_gone_and_reported_once() {
 }
 
 #[test]
-fn a_folder_that_does_not_answer_holds_up_no_quarantine_of_another() {
+fn an_unresponsive_directory_does_not_block_quarantine_in_another() {
     let (one, two) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let store = open_store(healthy_disk(), &[one.path(), two.path()]);
     store_block(&store, key(1), &bytes(100), true);
@@ -61,7 +61,7 @@ fn a_folder_that_does_not_answer_holds_up_no_quarantine_of_another() {
 }
 
 #[test]
-fn a_drop_leaves_other_generations_and_blocks_alone() {
+fn a_deletion_does_not_affect_other_generations() {
     let fixture = fixture();
     store_block(&fixture.store, ReplicaKey::new(1, 2), &bytes(50), true);
     assert!(!fixture.store.drop_replica(ReplicaKey::new(1, 3)).unwrap());
@@ -70,7 +70,7 @@ fn a_drop_leaves_other_generations_and_blocks_alone() {
 }
 
 #[test]
-fn a_replica_that_is_being_read_can_be_dropped_and_read_to_its_end() {
+fn an_open_replica_can_be_read_to_its_end_after_deletion() {
     let fixture = fixture();
     let open = fixture.store.open(key(1)).unwrap();
     fixture.store.drop_replica(key(1)).unwrap();
@@ -80,7 +80,7 @@ fn a_replica_that_is_being_read_can_be_dropped_and_read_to_its_end() {
 }
 
 #[test]
-fn a_drop_that_fails_leaves_the_replica_in_use() {
+fn a_failed_deletion_leaves_the_replica_in_use() {
     let fixture = fixture();
     fixture.disk.fail(Operation::Rename, "trash", 5);
     assert!(fixture.store.drop_replica(key(1)).is_err());
@@ -90,7 +90,7 @@ fn a_drop_that_fails_leaves_the_replica_in_use() {
 }
 
 #[test]
-fn a_bad_replica_is_kept_until_it_is_dropped_and_is_not_vouched_for() {
+fn a_corrupt_replica_is_kept_until_deleted_but_left_out_of_block_reports() {
     let fixture = fixture();
     assert!(!fixture.store.state().inventory.root().is_empty());
     fixture.store.quarantine(key(1), "rot");
@@ -105,7 +105,7 @@ fn a_bad_replica_is_kept_until_it_is_dropped_and_is_not_vouched_for() {
 }
 
 #[test]
-fn where_only_a_bad_replica_is_to_go_a_good_one_stays() {
+fn a_deletion_limited_to_corrupt_replicas_keeps_a_good_one() {
     let fixture = fixture();
     assert!(!fixture.store.drop_bad_replica(key(1)).unwrap());
     assert!(fixture.store.verify(key(1), None).is_ok());
@@ -117,7 +117,7 @@ fn where_only_a_bad_replica_is_to_go_a_good_one_stays() {
 }
 
 #[test]
-fn a_bad_replica_that_cannot_be_moved_is_out_of_use_all_the_same() {
+fn a_corrupt_replica_is_not_served_even_if_moving_it_to_quarantine_fails() {
     let fixture = fixture();
     fixture.disk.fail(Operation::Rename, "quarantine", 30);
     fixture.store.quarantine(key(1), "rot");
@@ -129,7 +129,7 @@ fn a_bad_replica_that_cannot_be_moved_is_out_of_use_all_the_same() {
 }
 
 #[test]
-fn dropping_the_bad_replica_does_not_touch_the_one_being_written_in_its_place() {
+fn deleting_a_corrupt_replica_does_not_affect_its_replacement_being_written() {
     let fixture = fixture();
     fixture.store.quarantine(key(1), "rot");
     let mut partial = fixture.store.begin_write(key(1), 0, 100).unwrap();
@@ -142,7 +142,7 @@ fn dropping_the_bad_replica_does_not_touch_the_one_being_written_in_its_place() 
 }
 
 #[test]
-fn writers_and_droppers_of_one_block_at_once_leave_a_whole_replica_or_none() {
+fn concurrent_writes_and_deletions_leave_a_complete_replica_or_none() {
     let fixture = fixture();
     std::thread::scope(|scope| {
         for round in 0..4 {

@@ -104,7 +104,7 @@ fn the_sidecar_of_an_interrupted_publication_must_be_of_the_same_length() {
 }
 
 #[test]
-fn a_drop_of_an_open_block_that_was_interrupted_is_finished() {
+fn an_interrupted_deletion_of_an_open_block_is_completed() {
     let folder = folder();
     drop(rescan(folder.path()));
     fs::write(folder.path().join("trash/00000000000001ab_4@0.data"), b"some").unwrap();
@@ -113,7 +113,7 @@ fn a_drop_of_an_open_block_that_was_interrupted_is_finished() {
 }
 
 #[test]
-fn a_drop_that_was_interrupted_is_finished() {
+fn an_interrupted_deletion_is_completed() {
     for moved in 0..2 {
         let (folder, data, side) = with_replica();
         move_to([&data, &side][moved], folder.path(), "trash");
@@ -128,7 +128,7 @@ fn a_drop_that_was_interrupted_is_finished() {
 }
 
 #[test]
-fn both_sidecars_of_a_replica_that_was_dropped_twice_leave_the_trash() {
+fn both_sidecars_of_a_replica_deleted_twice_are_removed_from_the_trash() {
     let folder = folder();
     drop(rescan(folder.path()));
     for end in ["unsynced", "side", "data"] {
@@ -154,7 +154,7 @@ fn a_quarantine_that_was_interrupted_is_finished_and_stays() {
 }
 
 #[test]
-fn half_a_replica_that_no_crash_explains_is_quarantined_and_not_removed() {
+fn a_replica_missing_its_data_file_or_sidecar_is_quarantined_and_not_removed() {
     for lost in 0..2 {
         let (folder, data, side) = with_replica();
         fs::remove_file([&data, &side][lost]).unwrap();
@@ -166,7 +166,7 @@ fn half_a_replica_that_no_crash_explains_is_quarantined_and_not_removed() {
 }
 
 #[test]
-fn a_data_file_may_be_longer_than_its_replica_for_it_may_be_appended_to() {
+fn a_data_file_may_be_longer_than_its_replica_after_an_append() {
     let (folder, data, _) = with_replica();
     fs::write(&data, [&bytes(100)[..], b"appended"].concat()).unwrap();
     let scan = rescan(folder.path());
@@ -187,7 +187,7 @@ fn files_of_the_wrong_length_are_quarantined() {
 }
 
 #[test]
-fn a_replica_without_its_sync_is_found_as_such_and_verified_before_it_is_confirmed() {
+fn an_unsynced_replica_found_at_startup_is_verified_before_it_is_finalized() {
     let folder = folder();
     let disk = UnreliableDisk::untracked();
     let key = ReplicaKey::new(2, 1);
@@ -243,7 +243,7 @@ fn unknown_files_are_left_alone() {
 }
 
 #[test]
-fn folders_of_two_nodes_or_clusters_are_refused() {
+fn directories_of_different_datanodes_or_clusters_are_rejected() {
     let (one, two) = (folder(), folder());
     drop(rescan(one.path()));
     drop(rescan(two.path()));
@@ -262,7 +262,7 @@ fn folders_of_two_nodes_or_clusters_are_refused() {
 }
 
 #[test]
-fn an_empty_folder_is_taken_in_with_the_identity_of_the_others() {
+fn an_empty_directory_is_formatted_with_the_identity_of_the_others() {
     let (one, two) = (folder(), folder());
     let cluster = Some(ClusterId([5; 16]));
     let identity = FolderIdentity { node: NodeUuid([1; 16]), cluster };
@@ -276,7 +276,7 @@ fn an_empty_folder_is_taken_in_with_the_identity_of_the_others() {
 }
 
 #[test]
-fn a_folder_in_use_or_of_unknown_origin_is_refused() {
+fn a_directory_in_use_or_without_a_valid_version_file_is_rejected() {
     let (folder, _, _) = with_replica();
     let dirs = [folder.path().to_owned()];
     let held = open_folders(&Seams::system(), &dirs, 0).unwrap();
@@ -294,7 +294,7 @@ fn a_folder_in_use_or_of_unknown_origin_is_refused() {
 }
 
 #[test]
-fn of_two_copies_in_two_folders_a_verified_one_is_kept() {
+fn of_duplicate_replicas_in_two_directories_a_verified_one_is_kept() {
     let copy = |volume, length, state| Replica {
         length,
         volume: VolumeIndex(volume),

@@ -392,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn when_too_many_wait_writers_sync_at_once() {
+    fn writers_sync_immediately_when_the_deferred_queue_is_full() {
         let (dir, disk) = (tempfile::tempdir().unwrap(), UnreliableDisk::untracked());
         let store = open_store(disk.handle(), &[dir.path()]);
         for block in 0..WAITING_MAX.get() as u64 {
@@ -408,7 +408,7 @@ mod tests {
     }
 
     #[test]
-    fn of_what_a_start_found_a_part_is_taken_at_a_time_and_holds_up_nothing_else() {
+    fn replicas_found_at_startup_are_synced_in_batches_without_delaying_new_ones() {
         let (dir, disk) = (tempfile::tempdir().unwrap(), UnreliableDisk::untracked());
         let store = open_store(disk.handle(), &[dir.path()]);
         (1..=3).for_each(|block| store_block(&store, key(block), &bytes(10), false));
@@ -426,7 +426,7 @@ mod tests {
     }
 
     #[test]
-    fn replicas_that_share_a_folder_share_its_sync() {
+    fn replicas_in_one_directory_share_a_directory_sync() {
         let (dir, disk) = (tempfile::tempdir().unwrap(), UnreliableDisk::untracked());
         let store = open_store(disk.handle(), &[dir.path()]);
         for block in [1, 65, 129] {

@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn what_lies_on_a_failed_folder_is_not_listed_but_still_read() {
+    fn replicas_on_a_failed_volume_are_not_listed_but_stay_readable() {
         let Fixture { store, dir: _dir } = taken_out();
         assert_eq!(listed(&store), [0_u64; 0]);
         assert!(store.state().inventory.root().is_empty());
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_not_let_go_is_vouched_for_again_if_it_is_whole() {
+    fn a_withdrawn_replica_is_listed_again_if_it_is_intact_and_not_deleted() {
         let Fixture { store, dir } = taken_out();
         assert!(store.drop_bad_replica(key(1)).unwrap());
         let data = dir.path().join("blocks/03/0000000000000003_1_100.data");
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_let_go_keeps_its_files_and_counts_again_after_a_start() {
+    fn a_replica_deleted_on_a_failed_volume_keeps_its_files_and_returns_after_a_restart() {
         let Fixture { store, dir } = taken_out();
         assert!(store.drop_bad_replica(key(1)).unwrap());
         assert!(store.open(key(1)).is_err());

@@ -22,7 +22,7 @@ fn with_room(bytes: u64) -> Fixture {
 }
 
 #[test]
-fn a_disk_whose_reserve_is_reached_has_nothing_left_and_takes_blocks_again_once_there_is_room() {
+fn a_disk_at_its_reserve_rejects_blocks_until_space_is_freed() {
     let Fixture { disk, volume, _dir } = with_room(RESERVE + 8 * MIB);
     assert_eq!(volume.space().available, 8 * MIB);
     assert!(volume.reserve(8 * MIB).is_none(), "no room for the sidecar");
@@ -35,7 +35,7 @@ fn a_disk_whose_reserve_is_reached_has_nothing_left_and_takes_blocks_again_once_
 }
 
 #[test]
-fn what_is_promised_is_gone_for_others_until_it_is_written_or_given_back() {
+fn reserved_space_is_unavailable_to_others_until_it_is_used_or_released() {
     let Fixture { volume, _dir, .. } = with_room(RESERVE + 100 * MIB);
     let mut first = volume.reserve(60 * MIB).unwrap();
     assert!(volume.reserve(60 * MIB).is_none());
@@ -46,7 +46,7 @@ fn what_is_promised_is_gone_for_others_until_it_is_written_or_given_back() {
 }
 
 #[test]
-fn writers_that_grow_together_are_never_promised_the_reserve() {
+fn concurrent_reservations_never_use_the_disk_reserve() {
     let Fixture { volume, _dir, .. } = with_room(RESERVE + 64 * MIB);
     let promised: Vec<Reservation> = std::thread::scope(|scope| {
         let writer = || {

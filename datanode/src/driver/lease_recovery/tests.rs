@@ -47,7 +47,7 @@ fn reported(node: &TestNode) -> wire::RecoveredReplica {
 }
 
 #[tokio::test]
-async fn a_writer_is_ended_its_bytes_reported_and_made_a_replica() {
+async fn recovery_stops_the_writer_reports_its_bytes_and_finalizes_the_replica() {
     let node = TestNode::start(1).await;
     let block = bytes(2 * GROUP + 9);
     let frames = frames(0, &block, GROUP);
@@ -111,7 +111,7 @@ async fn a_writer_is_ended_its_bytes_reported_and_made_a_replica() {
 }
 
 #[tokio::test]
-async fn a_node_without_the_block_says_so_and_takes_no_late_writer() {
+async fn a_datanode_without_the_block_reports_that_and_fences_stale_writers() {
     let node = TestNode::start(1).await;
     recover(Arc::clone(&node.node), 1, 5, recover_order(3)).await.unwrap();
     let nothing = wire::RecoveredReplica {
@@ -141,7 +141,7 @@ async fn a_block_of_one_group_at_the_start_of_its_file_is_reported_with_its_dige
 }
 
 #[tokio::test]
-async fn a_block_that_is_being_written_is_dropped_by_an_order_that_names_it() {
+async fn a_block_being_written_is_deleted_only_by_a_command_for_its_generation() {
     let node = TestNode::start(1).await;
     let mut connection = node.connect().await;
     let write = write_request(key(1), &[&node], Durability::All);
@@ -156,7 +156,7 @@ async fn a_block_that_is_being_written_is_dropped_by_an_order_that_names_it() {
 }
 
 #[tokio::test]
-async fn a_drop_whose_time_has_passed_does_not_begin() {
+async fn an_expired_delete_command_is_not_executed() {
     let node = TestNode::start(1).await;
     store_block(&node.store, key(1), &bytes(100), true);
     let passed = node.node.seams.clock.now();

@@ -212,7 +212,7 @@ fn an_older_history_is_not_followed_even_after_a_restart() {
 }
 
 #[test]
-fn a_silent_leader_is_reported_sooner_than_a_silent_follower() {
+fn an_unresponsive_leader_is_reported_sooner_than_an_unresponsive_follower() {
     let (mut choice, millis) = (in_session(), std::time::Duration::from_millis);
     choice.note_heard("a", millis(0));
     choice.observe("b", &view(2, 5, 1));

@@ -15,7 +15,7 @@ fn held(generation: u64, length: u64, is_open: bool) -> Held {
 }
 
 #[test]
-fn the_newest_generation_that_was_seen_refuses_all_older_ones_wherever_it_was_seen() {
+fn a_stored_claimed_open_or_fenced_generation_rejects_older_writers() {
     let newer = Err(Refusal::Newer(Generation(5)));
     let claim = |blocks: &mut Blocks| blocks.claim(key(4), Claimed::Writer(1), None);
 
@@ -54,7 +54,7 @@ fn a_repair_copy_is_refused_by_replicas_and_other_copies_only() {
 }
 
 #[test]
-fn what_was_left_is_not_begun_anew_and_what_is_in_hand_is_nobody_elses() {
+fn a_new_write_is_rejected_for_a_claimed_or_abandoned_block() {
     let mut blocks = Blocks::default();
     blocks.claim_for_new_write(key(1), 1, None).unwrap();
     blocks.insert(key(1), "file");
@@ -71,7 +71,7 @@ fn what_was_left_is_not_begun_anew_and_what_is_in_hand_is_nobody_elses() {
 }
 
 #[test]
-fn writers_of_older_generations_are_told_to_leave_and_waited_for() {
+fn writers_of_older_generations_are_signalled_and_awaited() {
     let mut blocks = Blocks::default();
     for (of, signal) in [(1, 11), (2, 12), (4, 14)] {
         blocks.claim(key(of), Claimed::Writer(signal), None).unwrap();
@@ -98,7 +98,7 @@ fn fences_are_bounded_and_the_oldest_goes_first() {
 }
 
 #[test]
-fn the_highest_id_is_known_wherever_it_was_seen() {
+fn the_highest_block_id_covers_open_claimed_fenced_and_unloadable_blocks() {
     let mut blocks = Blocks::default();
     assert_eq!(blocks.last_block(), None);
     blocks.insert(key(3), "file");
@@ -112,7 +112,7 @@ fn the_highest_id_is_known_wherever_it_was_seen() {
 }
 
 #[test]
-fn the_newest_copy_that_has_the_bytes_is_gone_on_with_and_older_ones_after_it() {
+fn resume_sources_are_the_long_enough_copies_newest_first() {
     let all = vec![
         held(1, 100, false),
         held(2, 90, false),
@@ -143,7 +143,7 @@ fn a_file_is_shared_only_if_no_byte_of_another_copy_can_change() {
 }
 
 #[test]
-fn a_read_prefers_what_was_asked_for_then_the_newest_and_replicas_to_open_blocks() {
+fn a_read_prefers_the_requested_generation_then_the_newest_and_replicas_to_open_blocks() {
     let all = [held(1, 100, false), held(2, 100, false), held(2, 100, true), held(3, 50, true)];
     assert_eq!(to_read(&all, Generation(1), 100), Some(held(1, 100, false)));
     assert_eq!(to_read(&all, Generation(2), 100), Some(held(2, 100, false)));
@@ -154,7 +154,7 @@ fn a_read_prefers_what_was_asked_for_then_the_newest_and_replicas_to_open_blocks
 }
 
 #[test]
-fn what_was_written_last_is_recovered_first() {
+fn the_most_recently_written_copy_is_recovered_first() {
     let all = [held(1, 100, false), held(2, 80, false), held(2, 90, true), held(3, 0, true)];
     let newest_first = [held(2, 90, true), held(2, 80, false), held(1, 100, false)];
     assert_eq!(to_recover(all.to_vec(), Generation(4)), newest_first);

@@ -57,7 +57,7 @@ fn done(order: u64) -> Action {
 }
 
 #[test]
-fn orders_start_in_the_order_of_receipt_as_far_as_their_limit_goes() {
+fn commands_start_in_arrival_order_up_to_the_concurrency_limit() {
     let mut book = book();
     book.received(at(1), 7, vec![drop_order(1), drop_order(2), drop_order(3)]);
     assert_eq!(book.poll_actions(at(1)), [start(1, 11), start(2, 11)]);
@@ -67,7 +67,7 @@ fn orders_start_in_the_order_of_receipt_as_far_as_their_limit_goes() {
 }
 
 #[test]
-fn kinds_do_not_wait_for_each_other() {
+fn commands_of_different_kinds_do_not_wait_for_each_other() {
     let mut book = book();
     let report = Order { id: 9, deadline: Duration::from_secs(1), kind: OrderKind::ReportBuckets };
     let orders = vec![drop_order(1), drop_order(2), drop_order(3), report.clone()];
@@ -78,7 +78,7 @@ fn kinds_do_not_wait_for_each_other() {
 }
 
 #[test]
-fn what_did_not_begin_in_time_is_answered_and_not_begun() {
+fn a_command_that_times_out_in_the_queue_fails_without_starting() {
     let mut book = book();
     book.received(at(0), 7, vec![drop_order(1), drop_order(2), drop_order(3)]);
     book.poll_actions(at(0));
@@ -90,7 +90,7 @@ fn what_did_not_begin_in_time_is_answered_and_not_begun() {
 }
 
 #[test]
-fn an_order_sent_again_is_answered_again_and_not_done_again() {
+fn a_duplicate_command_gets_the_same_result_without_running_again() {
     let mut book = book();
     book.received(at(0), 7, vec![drop_order(1)]);
     assert_eq!(book.poll_actions(at(0)), [start(1, 10)]);
@@ -103,7 +103,7 @@ fn an_order_sent_again_is_answered_again_and_not_done_again() {
 }
 
 #[test]
-fn orders_of_another_epoch_are_refused() {
+fn commands_of_another_epoch_are_rejected() {
     let mut book = book();
     book.received(at(0), 6, vec![drop_order(1)]);
     assert_eq!(book.poll_actions(at(0)), [refused(1, "command from epoch 6 received in epoch 7")]);
@@ -111,7 +111,7 @@ fn orders_of_another_epoch_are_refused() {
 }
 
 #[test]
-fn a_new_epoch_forgets_what_waits_and_mutes_what_runs_but_counts_it() {
+fn a_new_epoch_discards_queued_commands_and_old_results_but_counts_running_commands() {
     let mut book = book();
     book.received(at(0), 7, vec![drop_order(1), drop_order(2), drop_order(3)]);
     book.poll_actions(at(0));
@@ -142,7 +142,7 @@ fn a_numerically_lower_epoch_fences_the_previous_one() {
 }
 
 #[test]
-fn too_many_orders_are_refused_and_not_hoarded() {
+fn commands_beyond_the_queue_limit_are_rejected() {
     let mut book = book();
     let orders = (0..=WAITING_MAX.get() as u64).map(drop_order).collect();
     book.received(at(0), 7, orders);
@@ -153,7 +153,7 @@ fn too_many_orders_are_refused_and_not_hoarded() {
 }
 
 #[test]
-fn a_queue_full_of_deletions_keeps_out_no_block_report() {
+fn a_queue_full_of_deletions_does_not_delay_a_block_report() {
     let mut book = book();
     book.received(at(0), 7, (1..=WAITING_MAX.get() as u64).map(drop_order).collect());
     let order = Order { id: 0, deadline: Duration::from_secs(10), kind: OrderKind::ReportBuckets };
@@ -162,7 +162,7 @@ fn a_queue_full_of_deletions_keeps_out_no_block_report() {
 }
 
 #[test]
-fn orders_that_close_an_abandoned_file_go_before_all_replicas_that_are_to_be_looked_at() {
+fn lease_recovery_commands_run_before_queued_replica_checks() {
     let finish = |id| {
         let finish = FinishOrder {
             block: BlockId(id),
@@ -187,7 +187,7 @@ fn orders_that_close_an_abandoned_file_go_before_all_replicas_that_are_to_be_loo
 }
 
 #[test]
-fn a_copy_that_is_cancelled_is_not_begun_or_is_stopped_and_its_place_is_free() {
+fn a_cancelled_copy_is_dequeued_or_stopped_and_frees_its_slot() {
     let mut book = book();
     let started = |id| Action::Start { epoch: 7, order: copy_order(id), until: at(10) };
     book.received(at(0), 7, vec![copy_order(1), copy_order(2), copy_order(3), copy_order(4)]);
@@ -201,7 +201,7 @@ fn a_copy_that_is_cancelled_is_not_begun_or_is_stopped_and_its_place_is_free() {
 }
 
 #[test]
-fn what_is_no_copy_or_is_done_cannot_be_cancelled() {
+fn cancelling_a_finished_unknown_or_non_copy_command_has_no_effect() {
     let mut book = book();
     book.received(at(0), 7, vec![drop_order(1), drop_order(2), drop_order(3), copy_order(4)]);
     book.poll_actions(at(0));

@@ -32,7 +32,7 @@ fn acks(ledger: &mut PacketLedger) -> Vec<i64> {
 }
 
 #[test]
-fn a_bulk_write_needs_the_namenode_only_after_silence() {
+fn a_bulk_write_reports_to_the_namenode_only_after_going_idle() {
     let mut ledger = PacketLedger::new(BLOCK, 0, 0);
     // The short packet with which Hadoop 3.3 starts a block, followed by full packets.
     for (sequence, offset, bytes) in [(7, 0, 512), (8, 512, FULL), (9, 512 + FULL, FULL)] {

@@ -40,7 +40,7 @@ fn take(receiver: &mut BlockReceiver, frame: &(FrameHeader, Vec<u8>)) -> Result<
 }
 
 #[test]
-fn a_block_in_frames_of_any_size_ends_with_its_value() {
+fn a_block_in_frames_of_any_size_ends_with_its_hash() {
     for length in [1, GROUP - 1, GROUP, GROUP + 1, 3 * GROUP, 3 * GROUP + 7] {
         for frame_groups in [1, 2, 4] {
             let (block, file_offset) = (bytes(length), 8 * GROUP_BYTES);
@@ -108,7 +108,7 @@ fn blocks_start_where_blocks_can_start() {
 }
 
 #[test]
-fn a_copy_must_be_the_one_that_was_ordered() {
+fn a_copy_must_have_the_length_and_hash_in_the_command() {
     let block = bytes(GROUP + 1);
     let whole = frame(0, 0, &block, Some(&block));
     let value = subtree_value(&values(0, &block)).unwrap();
@@ -133,7 +133,7 @@ fn ack(received: u64, synced: u64) -> Ack {
 }
 
 #[test]
-fn acknowledged_is_what_both_sides_have() {
+fn the_acknowledged_length_is_the_minimum_of_local_and_downstream() {
     let mut progress = Progress::new(0, Some(0));
     progress.local(100);
     assert_eq!(progress.next_ack(), None);
@@ -149,7 +149,7 @@ fn acknowledged_is_what_both_sides_have() {
 }
 
 #[test]
-fn synced_is_what_both_sides_have_on_stable_storage() {
+fn the_synced_length_is_the_minimum_of_local_and_downstream() {
     let mut progress = Progress::new(0, Some(0));
     progress.local(100);
     progress.downstream(ack(100, 0), 100).unwrap();
@@ -162,7 +162,7 @@ fn synced_is_what_both_sides_have_on_stable_storage() {
 }
 
 #[test]
-fn a_node_that_is_fed_holds_acknowledgements_back_until_it_has_what_was_there_before() {
+fn a_resumed_pipeline_acknowledges_only_progress_beyond_its_starting_length() {
     let mut progress = Progress::new(50, Some(0));
     assert_eq!(progress.acknowledged(), ack(50, 0));
     progress.downstream(ack(50, 0), 50).unwrap();
@@ -173,7 +173,7 @@ fn a_node_that_is_fed_holds_acknowledgements_back_until_it_has_what_was_there_be
 }
 
 #[test]
-fn a_downstream_that_acknowledges_nonsense_is_refused() {
+fn invalid_downstream_acknowledgements_are_rejected() {
     let mut progress = Progress::new(0, Some(0));
     assert!(progress.downstream(ack(101, 0), 100).is_err());
     assert!(progress.downstream(ack(50, 51), 100).is_err());
@@ -189,7 +189,7 @@ fn again(file_offset: u64, from: usize, block: &[u8], whole: bool) -> (FrameHead
 }
 
 #[test]
-fn a_group_that_was_not_full_comes_again_and_only_what_is_new_is_stored() {
+fn only_the_new_bytes_of_a_resent_partial_group_are_stored() {
     let lengths = [1, 1024, 1025, GROUP - 1, GROUP, GROUP + 1, 2 * GROUP - 1, 2 * GROUP, 3 * GROUP];
     for file_offset in [0, 8 * GROUP_BYTES] {
         let block = bytes(3 * GROUP);
@@ -213,7 +213,7 @@ fn a_group_that_was_not_full_comes_again_and_only_what_is_new_is_stored() {
 }
 
 #[test]
-fn a_group_that_comes_again_is_what_it_was_and_no_shorter() {
+fn a_resent_group_must_match_the_earlier_bytes_and_not_be_shorter() {
     let block = bytes(GROUP + 1000);
     let begun = || {
         let mut receiver = BlockReceiver::new(0, 4 * GROUP_BYTES, None).unwrap();
@@ -251,7 +251,7 @@ fn frames_without_bytes_sync_or_end_a_block_in_the_middle_of_a_group() {
 }
 
 #[test]
-fn what_is_here_already_is_gone_on_with() {
+fn a_resumed_receiver_continues_after_the_existing_bytes() {
     let block = bytes(2 * GROUP + 9);
     for here in [1, GROUP, GROUP + 7] {
         let mut tree = BlockTree::new(0);
@@ -282,7 +282,7 @@ proptest! {
     }
 
     #[test]
-    fn whatever_comes_is_taken_or_refused_and_nothing_panics(
+    fn arbitrary_frames_are_accepted_or_rejected_without_a_panic(
         frames in prop::collection::vec(
             (0..3 * GROUP_BYTES, 0..3 * GROUP as u32, any::<bool>(), any::<u8>()), 1..6,
         ),

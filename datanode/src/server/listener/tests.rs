@@ -21,7 +21,7 @@ const MIB: usize = 1 << 20;
 const TIMEOUT: Duration = Duration::from_secs(7);
 
 #[tokio::test]
-async fn who_connects_is_greeted_while_the_thread_that_is_to_serve_waits_for_a_disk() {
+async fn the_handshake_completes_while_the_serving_thread_is_blocked_on_disk() {
     let listener = RealNet.bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let node = TestNode::over(1, Seams::system(), address.clone(), |_| {});
@@ -49,7 +49,7 @@ async fn assert_busy(connection: &mut BlockConnection) {
 }
 
 #[tokio::test]
-async fn a_connection_beyond_the_limit_is_told_to_wait() {
+async fn a_connection_beyond_the_limit_gets_a_busy_response() {
     let node = TestNode::start_with(1, |config| config.connections_max = 1).await;
     let mut first = node.connect().await;
     let write = write_request(key(1), &[&node], Durability::All);
@@ -98,7 +98,7 @@ async fn connected() -> (TestNode, BlockConnection) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_writer_that_falls_silent_in_mid_block_is_left_in_time() {
+async fn a_writer_that_stalls_mid_block_times_out() {
     let (node, mut client) = connected().await;
     let began = Instant::now();
     let write = write_request(key(1), &[&node], Durability::All);
@@ -111,7 +111,7 @@ async fn a_writer_that_falls_silent_in_mid_block_is_left_in_time() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_reader_that_takes_nothing_more_is_left_in_time() {
+async fn a_reader_that_stops_reading_times_out() {
     let (node, mut client) = connected().await;
     store_block(&node.store, key(1), &bytes(2 * MIB), true);
     let began = Instant::now();

@@ -70,7 +70,7 @@ async fn ask(
 }
 
 #[tokio::test]
-async fn a_block_is_copied_where_it_is_and_its_value_is_known() {
+async fn a_local_block_is_copied_and_its_hash_is_returned() {
     let node = TestNode::start(1).await;
     let content = bytes(200_000);
     put(key(1), &content, &[&node], Durability::All).await.unwrap();
@@ -114,7 +114,7 @@ async fn pieces_from_here_and_elsewhere_are_joined_at_their_new_place() {
 }
 
 #[tokio::test]
-async fn behind_a_source_that_fails_another_goes_on() {
+async fn compose_fails_over_to_the_next_source() {
     let here = TestNode::start(1).await;
     let rotten = TestNode::start(2).await;
     let good = TestNode::start(3).await;
@@ -133,7 +133,7 @@ async fn behind_a_source_that_fails_another_goes_on() {
 }
 
 #[tokio::test]
-async fn a_block_that_cannot_be_made_leaves_nothing() {
+async fn a_failed_compose_leaves_no_files() {
     let node = TestNode::start(1).await;
     let content = bytes(100_000);
     let piece = BlockPiece::whole(located(key(1), &content, vec![node.address()]));

@@ -86,7 +86,7 @@ async fn a_source_that_fails_its_own_check_copies_nothing_and_reports_itself() {
 }
 
 #[tokio::test]
-async fn another_source_goes_on_behind_what_came_from_one_that_broke() {
+async fn a_second_source_resumes_an_interrupted_copy() {
     let first = TestNode::start(1).await;
     let second = TestNode::start(2).await;
     let target = TestNode::start(3).await;
@@ -109,7 +109,7 @@ async fn another_source_goes_on_behind_what_came_from_one_that_broke() {
 }
 
 #[tokio::test]
-async fn a_replica_that_is_not_what_was_committed_is_bad_however_consistent() {
+async fn a_replica_that_differs_from_the_committed_hash_is_reported_as_corrupt() {
     let (source, target) = (TestNode::start(1).await, TestNode::start(2).await);
     let block = bytes(100);
     store_block(&source.store, key(1), &block, true);
@@ -119,7 +119,7 @@ async fn a_replica_that_is_not_what_was_committed_is_bad_however_consistent() {
 }
 
 #[tokio::test]
-async fn a_target_that_cannot_take_it_is_named_and_the_source_stays_good() {
+async fn a_full_target_is_named_in_the_error_and_the_source_stays_valid() {
     let (source, target) = (TestNode::start(1).await, TestNode::start(2).await);
     let block = bytes(100);
     store_block(&source.store, key(1), &block, true);
@@ -179,21 +179,21 @@ fn assert_throttled(took: Duration) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_copy_gives_way_to_a_client_of_its_source() {
+async fn a_copy_is_throttled_while_its_source_has_a_client() {
     let pair = Pair::start().await;
     let _client = pair.source.node.streams.enter();
     assert_throttled(pair.time_of_copy().await);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_copy_gives_way_to_a_client_of_its_target() {
+async fn a_copy_is_throttled_while_its_target_has_a_client() {
     let pair = Pair::start().await;
     let _client = pair.target.node.streams.enter();
     assert_throttled(pair.time_of_copy().await);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_copy_waits_for_nobody_if_there_is_nobody_else() {
+async fn a_copy_is_not_throttled_without_clients() {
     let pair = Pair::start().await;
     assert_eq!(pair.time_of_copy().await, Duration::ZERO);
     pair.target.until(|target| target.node.active_streams() == 0).await;
@@ -201,7 +201,7 @@ async fn a_copy_waits_for_nobody_if_there_is_nobody_else() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_copy_gives_way_to_a_client_that_is_between_two_requests() {
+async fn a_copy_is_throttled_while_a_client_is_between_requests() {
     let pair = Pair::start().await;
     pair.read().await;
     assert_throttled(pair.time_of_copy().await);

@@ -35,7 +35,7 @@ async fn every_range_around_the_boundaries_is_read_and_proved() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_read_is_refused_by_its_reason_and_the_connection_goes_on() {
+async fn a_failed_read_returns_its_error_code_and_the_connection_stays_usable() {
     let node = TestNode::start(1).await;
     let block = bytes(100);
     let digest = tree_of(0, &block).1;
@@ -60,7 +60,7 @@ async fn what_cannot_be_read_is_refused_by_its_reason_and_the_connection_goes_on
 }
 
 #[tokio::test]
-async fn a_replica_without_its_sync_is_read_like_any_other_also_while_it_is_synced() {
+async fn an_unsynced_replica_is_readable_before_and_during_its_sync() {
     let node = TestNode::start(1).await;
     let block = bytes(GROUP + 1);
     let digest = tree_of(0, &block).1;
@@ -98,7 +98,7 @@ async fn an_unreadable_sector_ends_the_read_quarantines_the_replica_and_reports_
 }
 
 #[tokio::test]
-async fn what_fails_before_the_first_byte_is_refused_plainly_and_the_connection_goes_on() {
+async fn a_disk_error_before_the_first_byte_fails_the_read_and_keeps_the_connection_usable() {
     let node = TestNode::start(1).await;
     let block = bytes(2 * GROUP);
     let digest = tree_of(0, &block).1;

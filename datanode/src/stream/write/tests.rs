@@ -58,7 +58,7 @@ async fn a_block_of_any_size_reaches_all_nodes_and_is_read_back_from_each() {
 }
 
 #[tokio::test]
-async fn each_durability_syncs_where_it_promises_and_says_so() {
+async fn each_durability_level_syncs_on_the_promised_datanodes_and_reports_it() {
     let nodes = three().await;
     for (durability, block_id, synced) in [
         (Durability::All, 1, [true, true, true]),
@@ -132,7 +132,7 @@ async fn acknowledgements_grow_to_the_length_and_one_connection_serves_block_aft
 }
 
 #[tokio::test]
-async fn a_block_far_into_its_file_has_the_values_of_its_place() {
+async fn block_hashes_depend_on_the_file_offset() {
     let node = TestNode::start(1).await;
     let (block, offset) = (bytes(GROUP + 9), 3 * (8 << 20));
     let write =
@@ -147,7 +147,7 @@ async fn a_block_far_into_its_file_has_the_values_of_its_place() {
 }
 
 #[tokio::test]
-async fn a_damaged_frame_is_refused_and_what_was_verified_before_it_stays() {
+async fn a_corrupt_frame_is_rejected_and_earlier_verified_bytes_are_kept() {
     let nodes = three().await;
     let block = bytes(2 * MIB + 100);
     // Corrupt, in turn: the hash of a 64 KiB group, a byte of the first group, a byte of the last group, and the
@@ -174,7 +174,7 @@ async fn a_damaged_frame_is_refused_and_what_was_verified_before_it_stays() {
 }
 
 #[tokio::test]
-async fn a_sender_that_leaves_in_mid_block_leaves_what_is_verified_and_the_namenode_is_told() {
+async fn verified_bytes_are_kept_and_reported_when_the_sender_disconnects_mid_block() {
     let nodes = three().await;
     let frames = frames(0, &bytes(3 * MIB), MIB);
     let mut connection = nodes[0].connect().await;
@@ -221,7 +221,7 @@ async fn a_node_that_dies_in_mid_block_is_named_and_the_others_keep_what_they_ha
 
 // Virtual time keeps the gap between the first and the second datanode's timeouts exactly as configured.
 #[tokio::test(start_paused = true)]
-async fn a_node_that_falls_silent_is_named_by_the_one_before_it() {
+async fn an_unresponsive_datanode_is_named_by_its_upstream_datanode() {
     let net = VirtualNet::default();
     let one = net.start(1, Duration::ZERO, |_| {}).await;
     let two = net.start(2, Duration::ZERO, |_| {}).await;
@@ -255,7 +255,7 @@ async fn an_unreachable_next_node_is_named() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_written_is_refused_by_its_reason() {
+async fn a_rejected_write_returns_the_error_code_for_its_cause() {
     let node = TestNode::start(1).await;
     let held = ReplicaKey { generation: Generation(5), ..key(1) };
     store_block(&node.store, held, &bytes(100), true);
@@ -279,7 +279,7 @@ async fn what_cannot_be_written_is_refused_by_its_reason() {
 }
 
 #[tokio::test]
-async fn a_writer_that_was_overtaken_cannot_publish() {
+async fn a_writer_fenced_by_a_newer_generation_cannot_publish() {
     let node = TestNode::start(1).await;
     let block = bytes(100);
     let (tree, digest) = tree_of(0, &block);
@@ -385,14 +385,14 @@ async fn a_repair_copy_must_be_as_ordered_and_is_reported() {
 }
 
 #[tokio::test]
-async fn a_client_write_is_not_reported_for_the_client_commits_it() {
+async fn a_client_write_causes_no_incremental_block_report() {
     let node = TestNode::start(1).await;
     put(key(1), &bytes(10), &[&node], Durability::All).await.unwrap();
     assert!(node.store.pending_reports().take(Duration::ZERO, 9).events.is_empty());
 }
 
 #[tokio::test]
-async fn garbage_on_the_port_is_answered_by_a_closed_connection_and_nothing_else() {
+async fn garbage_on_the_port_only_closes_the_connection() {
     let node = TestNode::start(1).await;
     let garbage: Vec<Vec<u8>> = vec![
         b"GET / HTTP/1.1\r\n\r\n".to_vec(),

@@ -37,7 +37,7 @@ fn bad_blocks(node: &TestNode) -> Vec<u64> {
 }
 
 #[tokio::test]
-async fn a_pass_finds_flipped_bits_missing_cut_and_exchanged_files() {
+async fn a_pass_finds_flipped_bits_and_missing_truncated_and_swapped_files() {
     let node = node().await;
     for block in 1..=9 {
         store_block(&node.store, key(block), &bytes(150_000), true);
@@ -79,7 +79,7 @@ async fn the_bytes_of_another_block_are_found_though_their_own_tree_is_right() {
 }
 
 #[tokio::test]
-async fn the_scrubber_takes_up_where_it_was() {
+async fn the_scrubber_resumes_from_its_saved_position() {
     let node = node().await;
     for block in 1..=3 {
         store_block(&node.store, key(block), &bytes(100), true);
@@ -102,7 +102,7 @@ async fn the_scrubber_takes_up_where_it_was() {
 }
 
 #[tokio::test]
-async fn a_position_that_cannot_be_read_costs_a_pass_and_nothing_else() {
+async fn a_corrupt_position_file_restarts_the_pass() {
     let node = node().await;
     for damage in [&b""[..], b"garbage", &[0; 48], &[0xff; 64], &[1; 4096]] {
         std::fs::write(node.dir.path().join("SCRUB"), damage).unwrap();
@@ -111,7 +111,7 @@ async fn a_position_that_cannot_be_read_costs_a_pass_and_nothing_else() {
 }
 
 #[tokio::test]
-async fn each_folder_is_walked_by_itself_and_a_failed_one_not_at_all() {
+async fn each_volume_is_scrubbed_separately_and_a_failed_one_is_skipped() {
     let node = node().await;
     store_block(&node.store, key(1), &bytes(100), true);
     assert_eq!(next_good(&node.store, VolumeIndex(0), None), Some(key(1)));
@@ -142,7 +142,7 @@ async fn slow_node() -> TestNode {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pass_takes_as_long_as_its_rate_says_and_its_place_is_saved_once_a_minute() {
+async fn a_pass_keeps_to_its_rate_and_saves_its_position_once_a_minute() {
     let node = slow_node().await;
     let scrubbing = scrub_volumes(Arc::clone(&node.node));
     let running = doldam_runtime::tasks::spawn_detached("scrubber", scrubbing);

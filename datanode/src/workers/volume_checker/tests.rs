@@ -18,7 +18,7 @@ fn failure(node: &TestNode) -> Option<String> {
 }
 
 #[tokio::test]
-async fn a_folder_that_works_is_left_alone_however_often_it_is_looked_at() {
+async fn repeated_checks_leave_a_healthy_directory_unchanged() {
     let node = node().await;
     store_block(&node.store, key(1), &bytes(100), true);
     let mut watch = watch(&node);
@@ -31,7 +31,7 @@ async fn a_folder_that_works_is_left_alone_however_often_it_is_looked_at() {
 }
 
 #[tokio::test]
-async fn a_folder_that_is_removed_is_noticed_without_any_traffic() {
+async fn a_removed_directory_is_detected_without_any_traffic() {
     let node = node().await;
     watch(&node).look().await;
     std::fs::remove_dir_all(node.dir.path()).unwrap();
@@ -40,7 +40,7 @@ async fn a_folder_that_is_removed_is_noticed_without_any_traffic() {
 }
 
 #[tokio::test]
-async fn an_empty_mount_point_in_its_place_is_noticed() {
+async fn a_directory_replaced_by_an_empty_mount_point_is_detected() {
     let node = node().await;
     std::fs::remove_dir_all(node.dir.path()).unwrap();
     std::fs::create_dir(node.dir.path()).unwrap();
@@ -49,7 +49,7 @@ async fn an_empty_mount_point_in_its_place_is_noticed() {
 }
 
 #[tokio::test]
-async fn the_folder_of_another_node_in_its_place_is_noticed_and_not_written() {
+async fn a_directory_of_another_datanode_is_detected_and_not_written_to() {
     let node = node().await;
     let other = tempfile::tempdir().unwrap();
     drop(open_folders(&doldam_runtime::Seams::system(), &[other.path().into()], 0).map(|_| ()));
@@ -72,7 +72,7 @@ async fn a_disk_that_cannot_be_written_synced_or_read_is_noticed_and_a_full_one_
 }
 
 #[tokio::test]
-async fn a_disk_that_does_not_answer_is_given_up_and_asked_nothing_more() {
+async fn an_unresponsive_disk_is_marked_as_failed_and_not_accessed_again() {
     let node = TestNode::start_with(1, |config| {
         config.disk_timeout = short(Duration::from_millis(20));
     })
@@ -89,7 +89,7 @@ async fn a_disk_that_does_not_answer_is_given_up_and_asked_nothing_more() {
 }
 
 #[tokio::test]
-async fn last_copies_on_a_folder_that_can_only_be_read_are_vouched_for_again() {
+async fn last_replicas_on_a_read_only_volume_are_listed_again() {
     let node = node().await;
     for block in 1..=3 {
         store_block(&node.store, key(block), &bytes(100), true);
@@ -107,7 +107,7 @@ async fn last_copies_on_a_folder_that_can_only_be_read_are_vouched_for_again() {
 }
 
 #[tokio::test]
-async fn a_folder_that_is_gone_is_not_searched_for_last_copies() {
+async fn a_removed_directory_is_not_searched_for_last_replicas() {
     let node = node().await;
     store_block(&node.store, key(1), &bytes(100), true);
     std::fs::remove_dir_all(node.dir.path()).unwrap();
@@ -120,7 +120,7 @@ async fn a_folder_that_is_gone_is_not_searched_for_last_copies() {
 }
 
 #[tokio::test]
-async fn the_namenode_is_told_nothing_of_a_folder_by_asking_its_disk() {
+async fn reported_free_space_is_cached_until_the_next_volume_check() {
     let node = node().await;
     let before = node.store.volumes()[0].seen_space();
     node.disk.limit_space(before.available / 2);

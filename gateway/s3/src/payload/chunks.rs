@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn signed_chunks_cannot_be_changed_dropped_or_cut_off() {
+    fn signed_chunks_cannot_be_changed_omitted_or_truncated() {
         let (signer, [first, second, last]) = example();
         let decode = |body: &str| decode(Some(signer.clone()), body, 7);
         let whole = format!("{first}{second}{last}");

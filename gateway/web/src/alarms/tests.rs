@@ -93,12 +93,12 @@ fn said(report: &ClusterReport, repair: &RepairReport) -> Vec<(Severity, String)
 }
 
 #[test]
-fn a_healthy_cluster_says_nothing() {
+fn a_healthy_cluster_has_no_alarms() {
     assert_eq!(said(&well(vec![node(1, NodeState::Live)]), &idle()), []);
 }
 
 #[test]
-fn the_worst_comes_first() {
+fn alarms_are_sorted_by_severity() {
     let mut report = well(vec![node(1, NodeState::Live), node(2, NodeState::Dead)]);
     (report.under_replicated, report.missing, report.available) = (5, 1, 2);
     assert_eq!(
@@ -113,7 +113,7 @@ fn the_worst_comes_first() {
 }
 
 #[test]
-fn replicas_that_no_datanode_is_left_for_need_somebody() {
+fn under_replication_is_a_warning_if_no_datanode_can_take_another_replica() {
     let mut report = well((1..=3).map(|id| node(id, NodeState::Live)).collect());
     report.under_replicated = 5;
     let at_risk = vec![AtRisk { live: 2, blocks: 1 }, AtRisk { live: 3, blocks: 4 }];
@@ -153,7 +153,7 @@ fn deleting_files_is_not_advised_while_datanodes_or_disks_are_offline() {
 }
 
 #[test]
-fn a_slow_journal_is_told_of() {
+fn a_slow_journal_raises_a_warning() {
     let usual = ClusterReport { journal_sync_us: 100_000, ..well(vec![node(1, NodeState::Live)]) };
     assert_eq!(said(&usual, &idle()), []);
     let slow = ClusterReport { journal_sync_us: 250_000, ..usual };
@@ -162,7 +162,7 @@ fn a_slow_journal_is_told_of() {
 }
 
 #[test]
-fn a_namenode_whose_disk_fills_up_is_told_of() {
+fn low_free_space_on_the_namenode_raises_a_warning() {
     const GB: u64 = 1_000_000_000;
     let left = |namenode_capacity, namenode_available| {
         let report = well(vec![node(1, NodeState::Live)]);
@@ -176,7 +176,7 @@ fn a_namenode_whose_disk_fills_up_is_told_of() {
 }
 
 #[test]
-fn a_datanode_that_was_told_to_go_is_not_missed() {
+fn a_dead_datanode_that_was_safe_to_stop_raises_no_alarm() {
     let gone =
         DatanodeReport { mode: NodeMode::Draining, safe_to_stop: true, ..node(1, NodeState::Dead) };
     let early = DatanodeReport { safe_to_stop: false, ..gone.clone() };
@@ -189,7 +189,7 @@ fn a_datanode_that_was_told_to_go_is_not_missed() {
 }
 
 #[test]
-fn a_long_list_of_names_is_cut() {
+fn a_long_list_of_names_is_truncated() {
     let dead = (1..=7).map(|id| node(id, NodeState::Suspect)).collect();
     let what =
         "unresponsive datanodes: dn1:8030, dn2:8030, dn3:8030, dn4:8030, dn5:8030 and 2 more";

@@ -196,7 +196,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_range_is_what_the_standard_says() {
+    fn range_headers_are_parsed_as_the_rfc_specifies() {
         assert_eq!(part("bytes=0-0", 10), Part::Range(0..1));
         assert_eq!(part("bytes=3-", 10), Part::Range(3..10));
         assert_eq!(part("bytes=-3", 10), Part::Range(7..10));

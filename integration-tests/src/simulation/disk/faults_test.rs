@@ -34,7 +34,7 @@ fn bytes_on(machine: &Machine) -> Vec<u8> {
 }
 
 #[test]
-fn reads_fail_as_often_as_is_said() {
+fn reads_fail_at_the_configured_rate() {
     let (machine, _, file) = machine_with_file();
     file.write_all_at(&[7; 10], 0).unwrap();
     for (read_errors, expected) in [(0, 0..=0), (500, 400..=600), (1000, 1000..=1000)] {
@@ -45,7 +45,7 @@ fn reads_fail_as_often_as_is_said() {
 }
 
 #[test]
-fn what_a_failed_sync_was_to_keep_is_lost_with_the_power_whatever_was_synced_since() {
+fn data_of_a_failed_sync_is_lost_in_a_power_failure_despite_later_syncs() {
     let (machine, _, file) = machine_with_file();
     machine.set_faults(Faults { sync_fails_after: Some(1), ..Faults::default() });
     file.write_all_at(b"old", 0).unwrap();
@@ -61,7 +61,7 @@ fn what_a_failed_sync_was_to_keep_is_lost_with_the_power_whatever_was_synced_sin
 }
 
 #[test]
-fn a_full_disk_says_so_and_takes_only_what_needs_no_room() {
+fn a_full_disk_refuses_growth_and_accepts_overwrites() {
     let (machine, disk, file) = machine_with_file();
     machine.set_faults(Faults { room: Some(10_000), ..Faults::default() });
     let available = || disk.space(Path::new("/")).unwrap().available;
@@ -99,7 +99,7 @@ fn the_data_of_a_failed_sync_can_be_evicted() {
 }
 
 #[test]
-fn a_process_dies_before_the_change_that_is_said_and_the_next_finds_what_it_did_until_then() {
+fn a_process_crashes_at_the_configured_write_and_its_earlier_writes_survive() {
     let (machine, disk, file) = machine_with_file();
     machine.set_faults(Faults { crash_after: Some(1), ..Faults::default() });
     file.write_all_at(b"done", 0).unwrap();
@@ -123,7 +123,7 @@ async fn a_sync_on_a_slow_disk_takes_simulated_time() {
 }
 
 #[test]
-fn a_flip_changes_one_bit_for_good() {
+fn a_flip_changes_one_bit_permanently() {
     let (machine, _, file) = machine_with_file();
     file.write_all_at(&[0; 5000], 0).unwrap();
     file.sync_data().unwrap();

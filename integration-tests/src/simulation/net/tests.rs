@@ -56,7 +56,7 @@ async fn the_first_byte_is_awaited_and_not_consumed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_link_that_is_cut_one_way_delivers_the_other_way() {
+async fn a_one_way_partition_still_delivers_in_the_other_direction() {
     let network = new_network(1);
     let mut link = connect(&network).await;
     network.block("a", "b");
@@ -67,7 +67,7 @@ async fn a_link_that_is_cut_one_way_delivers_the_other_way() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_a_cut_link_held_up_arrives_once_it_heals_or_is_reset() {
+async fn data_held_by_a_partition_arrives_after_healing_or_the_connection_is_reset() {
     let mut seen = BTreeSet::new();
     for seed in 0..20 {
         let network = new_network(seed);
@@ -81,7 +81,7 @@ async fn what_a_cut_link_held_up_arrives_once_it_heals_or_is_reset() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_slow_machine_is_late_with_what_it_sends_and_what_it_gets_until_all_heals() {
+async fn a_slow_machine_delays_traffic_in_both_directions_until_healed() {
     let network = new_network(1);
     let mut link = connect(&network).await;
     network.set_slow("b", Duration::from_secs(3));
@@ -103,7 +103,7 @@ async fn arrival(link: &mut Link) -> Instant {
 }
 
 #[tokio::test(start_paused = true)]
-async fn on_slow_links_what_one_connection_sends_overtakes_what_another_sent_before() {
+async fn random_latency_reorders_data_across_connections() {
     let network = new_network(1);
     let (mut one, mut other) = (connect(&network).await, connect(&network).await);
     network.set_faults(LinkFaults { latency_max_ms: 1000, ..LinkFaults::default() });
@@ -120,7 +120,7 @@ async fn on_slow_links_what_one_connection_sends_overtakes_what_another_sent_bef
 }
 
 #[tokio::test(start_paused = true)]
-async fn connections_are_refused_as_often_as_is_said() {
+async fn connections_are_refused_at_the_configured_rate() {
     let network = new_network(1);
     let [near, far] = ["a", "b"].map(|name| network.net_of(&Incarnation::new(name, 1)));
     let listener = far.bind("b:1").await.unwrap();
@@ -141,7 +141,7 @@ async fn connections_are_refused_as_often_as_is_said() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_reset_is_met_by_who_sends_and_by_who_reads() {
+async fn a_reset_fails_both_the_writer_and_the_reader() {
     let network = new_network(1);
     let (mut one, mut other) = (connect(&network).await, connect(&network).await);
     network.set_faults(LinkFaults { resets: 1000, ..LinkFaults::default() });
@@ -155,7 +155,7 @@ async fn a_reset_is_met_by_who_sends_and_by_who_reads() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_kill_is_heard_at_once_and_a_power_loss_when_the_machine_is_back() {
+async fn a_kill_resets_connections_immediately_and_a_power_failure_after_the_reboot() {
     for (is_loud, heard) in [(true, ErrorKind::ConnectionReset), (false, ErrorKind::TimedOut)] {
         let network = new_network(1);
         let mut link = connect(&network).await;

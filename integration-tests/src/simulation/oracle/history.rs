@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_unknown_may_have_happened_until_it_is_seen() {
+    fn a_change_with_an_unknown_outcome_is_resolved_by_an_observation() {
         let mut history = History::new("/h");
         history.changed(&mkdir("/h/a"), Answer::Unknown).unwrap();
         assert_eq!(history.states().len(), 2);
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_that_nobody_sees_keeps_its_directory_from_being_deleted() {
+    fn an_invisible_unfinished_write_may_block_the_deletion_of_its_directory() {
         let content = ContentId(1);
         let put = |answer| {
             let mut history = History::new("/h");
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_has_what_the_nearest_directory_may_have_said() {
+    fn a_file_inherits_any_possible_defaults_of_the_nearest_directory() {
         let mut history = History::new("/h");
         history.changed(&mkdir("/h/a"), Answer::Done).unwrap();
         let say = |path: &str, replication, block_bytes| {
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_that_was_set_stays_with_the_file_until_its_bytes_change() {
+    fn a_set_modification_time_stays_with_the_file_until_its_content_changes() {
         let mut history = History::new("/h");
         let path = |name: &str| format!("/h/{name}");
         let put = |name, number| {
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_that_no_state_allows_is_a_broken_promise() {
+    fn a_response_that_no_possible_state_allows_is_a_violation() {
         let mut history = History::new("/h");
         history.changed(&mkdir("/h/a"), Answer::Done).unwrap();
         assert!(history.clone().changed(&mkdir("/h/a"), Answer::Done).is_err());

@@ -89,7 +89,7 @@ async fn assert_all_clients_read(cluster: &Cluster, content: &[u8]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_protocol_reads_through_a_corrupt_a_frozen_and_a_killed_holder() {
+async fn every_protocol_reads_despite_a_corrupt_a_frozen_and_a_killed_datanode() {
     let mut cluster = Cluster::start_as(layout(5).namenodes(1)).await;
     let content = cold_file(&cluster, "rs-2-2", 2 * BLOCK).await;
     let report = String::from_utf8(get(&cluster, "/fsck?path=/cold&ugi=ann")).unwrap();

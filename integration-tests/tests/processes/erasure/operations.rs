@@ -65,7 +65,7 @@ async fn a_conversion_frees_the_space_that_the_commands_report_and_can_be_undone
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn converted_files_can_be_changed_while_a_holder_is_down() {
+async fn converted_files_can_be_changed_while_one_of_their_datanodes_is_down() {
     // The stripes stay degraded for the whole test.
     let settings = "dead_after = \"1h\"\ndefault_block_bytes = \"128KiB\"";
     let mut cluster =

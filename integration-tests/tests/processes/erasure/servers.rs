@@ -47,7 +47,7 @@ async fn a_secured_group_converts_and_rebuilds_across_a_failover() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_datanode_is_decommissioned_only_if_its_blocks_have_another_home() {
+async fn a_datanode_is_decommissioned_only_if_its_stripes_fit_on_other_datanodes() {
     let mut cluster = Cluster::start_as(layout(4)).await;
     let content = cold_file(&cluster, "rs-2-2", 4 * BLOCK).await;
     let line = format!("admin decommission {} -w --wait-max 90s", cluster.datanodes[0].address);

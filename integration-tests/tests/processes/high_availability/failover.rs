@@ -20,7 +20,7 @@ const BLOCK_BYTES: u64 = 128 << 10;
 const FILE_BYTES: u64 = 4 << 20;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lone_namenode_grows_under_load_and_those_who_know_only_its_address_outlive_it() {
+async fn a_lone_namenode_grows_under_load_and_clients_with_only_its_address_fail_over() {
     let mut cluster = Cluster::start_as(layout(3).namenodes(1)).await;
     let (idle, mut files) = (cluster.client().await, Files::default());
     let writers = Writers::start(&cluster).await;

@@ -34,7 +34,7 @@ fn put_back(cluster: &mut Cluster, image: &std::path::Path) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_members_of_a_secured_group_stop_an_old_image_for_good() {
+async fn the_members_of_a_secured_group_stop_an_old_image_permanently() {
     let (mut cluster, image, _) = grown(Layout::new(1).secure()).await;
     cluster.datanodes[0].server.kill();
     put_back(&mut cluster, &image);

@@ -157,7 +157,7 @@ async fn a_damaged_object_is_never_sent_whole() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_erasure_coded_object_keeps_its_etag_and_is_served_without_a_holder() {
+async fn an_erasure_coded_object_keeps_its_etag_and_is_served_with_a_datanode_down() {
     let mut cluster =
         Cluster::start_as(Layout::new(4).settings("default_block_bytes = \"1MiB\"")).await;
     let (gateway, data) = (gateway(&cluster).await, bytes(1, 2 * MIB + 5));

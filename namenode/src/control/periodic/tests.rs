@@ -130,7 +130,7 @@ impl World {
 }
 
 #[tokio::test]
-async fn garbage_that_comes_at_the_end_of_a_round_is_collected_by_the_next() {
+async fn garbage_created_at_the_end_of_a_round_is_collected_in_the_next_round() {
     let mut world = World::start().await;
     assert_eq!(world.tick(), []);
     world.delete_something().await;
@@ -183,7 +183,7 @@ async fn the_state_ages_by_the_monotonic_clock_and_never_by_more_than_one_round(
 }
 
 #[tokio::test]
-async fn an_old_copy_ends_no_writes_of_clients_it_never_heard_of_until_that_is_decided() {
+async fn after_a_restore_inherited_leases_do_not_expire_until_discard_unknown() {
     let mut world = World::start().await;
     let (of_the_copy, of_this_run) = (ClientId([1; 16]), ClientId([2; 16]));
     let expire =
@@ -204,7 +204,7 @@ async fn an_old_copy_ends_no_writes_of_clients_it_never_heard_of_until_that_is_d
 }
 
 #[tokio::test]
-async fn a_datanode_that_was_let_go_does_not_count_as_dead() {
+async fn the_dead_node_metric_excludes_decommissioned_and_maintenance_datanodes() {
     let mut world = World::start().await;
     for id in 1..=3_u8 {
         let (address, rack) = (format!("dn{id}:1"), "/r".to_owned());

@@ -48,7 +48,7 @@ async fn check_reopened(disk: Arc<SimDisk>, count: u64, acknowledged: &[(u64, Ou
 }
 
 #[tokio::test]
-async fn what_was_acknowledged_survives_a_power_loss_at_any_sync() {
+async fn acknowledged_changes_survive_a_power_loss_at_any_sync() {
     const COUNT: u64 = 60;
     for syncs in (0..40).chain([60, 100, 200]) {
         let chaos = SeededRandom::new(syncs);
@@ -65,7 +65,7 @@ async fn what_was_acknowledged_survives_a_power_loss_at_any_sync() {
 }
 
 #[tokio::test]
-async fn a_folder_is_whole_or_new_after_a_power_loss_while_it_is_formatted() {
+async fn formatting_is_atomic_across_a_power_loss() {
     for syncs in 0..30 {
         let disk = SimDisk::with_directory("/");
         disk.fail_after_syncs(syncs, SyncFailure::Power);
@@ -79,7 +79,7 @@ async fn a_folder_is_whole_or_new_after_a_power_loss_while_it_is_formatted() {
 }
 
 #[tokio::test]
-async fn a_journal_that_fails_stops_the_namenode_and_takes_nothing_more() {
+async fn a_journal_failure_stops_the_namenode_and_fails_later_requests() {
     let disk = SimDisk::with_directory("/");
     let running = start_with(options(Path::new(DIR)), disk.clone()).await.unwrap();
     running.mkdir(0).await.unwrap();

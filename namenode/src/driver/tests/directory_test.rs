@@ -12,7 +12,7 @@ use crate::driver::DriverOptions;
 use crate::verify::verify;
 
 #[tokio::test]
-async fn two_namenodes_do_not_share_a_folder() {
+async fn two_namenodes_cannot_share_a_data_directory() {
     let dir = tempfile::tempdir().unwrap();
     let running = start(dir.path()).await;
     let second = start_with(options(dir.path()), Arc::new(RealDisk)).await;
@@ -43,7 +43,7 @@ async fn a_cluster_keeps_its_id_and_another_clusters_state_is_refused() {
 }
 
 #[tokio::test]
-async fn a_folder_that_lost_its_identity_is_refused_and_not_formatted_anew() {
+async fn a_directory_without_its_identity_file_is_refused_and_not_reformatted() {
     let dir = tempfile::tempdir().unwrap();
     start(dir.path()).await.stop().await;
     std::fs::remove_file(dir.path().join(FILE_NAME)).unwrap();

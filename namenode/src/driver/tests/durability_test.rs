@@ -13,7 +13,7 @@ use crate::driver::queue::{Proposal, ProposalQueue, Refused};
 use crate::engine::namespace::view;
 
 #[tokio::test]
-async fn neither_outcome_nor_refusal_nor_read_leaves_before_what_it_rests_on_is_durable() {
+async fn results_errors_and_reads_wait_until_the_changes_they_depend_on_are_durable() {
     let dir = tempfile::tempdir().unwrap();
     let disk = UnreliableDisk::untracked();
     let running = start_with(options(dir.path()), disk.handle()).await.unwrap();
@@ -95,7 +95,7 @@ async fn a_read_waits_only_for_changes_that_it_has_seen() {
 }
 
 #[tokio::test]
-async fn a_stop_finishes_what_was_accepted() {
+async fn shutdown_completes_accepted_commands_and_refuses_new_ones() {
     let dir = tempfile::tempdir().unwrap();
     let disk = UnreliableDisk::untracked();
     let running = start_with(options(dir.path()), disk.handle()).await.unwrap();
@@ -118,7 +118,7 @@ async fn a_stop_finishes_what_was_accepted() {
 }
 
 #[tokio::test]
-async fn a_failure_refuses_what_comes_and_leaves_open_what_was_accepted() {
+async fn a_failed_sync_leaves_accepted_commands_indeterminate_and_refuses_new_ones() {
     let dir = tempfile::tempdir().unwrap();
     let disk = UnreliableDisk::untracked();
     let running = start_with(options(dir.path()), disk.handle()).await.unwrap();
@@ -136,7 +136,7 @@ async fn a_failure_refuses_what_comes_and_leaves_open_what_was_accepted() {
 }
 
 #[test]
-fn a_full_queue_refuses_and_a_closed_one_gives_out_what_it_has() {
+fn a_full_queue_refuses_proposals_and_a_closed_queue_can_be_drained() {
     let proposal = || {
         let (answer, _) = tokio::sync::oneshot::channel();
         Proposal { command: Command::default(), payload: Bytes::default(), answer }

@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_jump_of_the_wall_clock_makes_no_maintenance_longer() {
+    fn a_wall_clock_jump_never_extends_maintenance() {
         let decision = Decision::Maintain { until_ms: 60_000, duration_ms: 10_000 };
         for (wall_ms, left) in [(0, 10), (49_000, 10), (55_000, 5), (60_000, 0), (u64::MAX, 0)] {
             let until = NOW + Duration::from_secs(left);

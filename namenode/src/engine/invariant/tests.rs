@@ -89,7 +89,7 @@ fn a_wrong_record_is_found() {
 }
 
 #[test]
-fn directories_that_hold_each_other_are_found() {
+fn a_directory_cycle_is_detected() {
     let tables = rich_state();
     let directory = |parent_id| {
         let name = "loop".to_owned();

@@ -43,7 +43,7 @@ fn a_dead_datanode_that_returns_in_time_contributes_its_flushes() {
 }
 
 #[test]
-fn one_that_returns_later_has_its_bytes_counted_once_even_after_a_restart() {
+fn lost_bytes_on_a_datanode_that_returns_late_are_counted_once_even_after_a_restart() {
     let mut world = waiting_world();
     world.pass(Duration::from_secs(1));
     world.settle();
@@ -65,7 +65,7 @@ fn one_that_returns_later_has_its_bytes_counted_once_even_after_a_restart() {
 }
 
 #[test]
-fn one_that_returns_during_the_last_attempt_has_its_bytes_counted_too() {
+fn lost_bytes_on_a_datanode_that_returns_during_the_last_attempt_are_counted() {
     let mut world = waiting_world();
     world.pass(Duration::from_secs(1));
     world.arrive(0);

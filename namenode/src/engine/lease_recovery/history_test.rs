@@ -60,7 +60,7 @@ fn step(world: &mut World, op: &Op) {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(96))]
     #[test]
-    fn a_file_ends_as_a_start_of_what_was_written_and_not_before_what_readers_saw(
+    fn a_recovered_file_is_a_prefix_of_the_written_data_with_all_flushed_bytes(
         flushed in length(),
         written in prop::collection::vec(length(), 2..3),
         damages in prop::collection::vec((1..3_u32, any::<Index>()), 0..3),
@@ -96,7 +96,7 @@ proptest! {
     }
 
     #[test]
-    fn a_file_that_lost_its_end_is_closed_at_a_start_that_is_not_shorter_than_what_was_synced(
+    fn a_file_that_lost_its_tail_is_recovered_to_a_prefix_with_all_synced_bytes(
         synced in length(),
         flushed in length(),
         left in prop::collection::vec((length(), any::<bool>(), any::<Index>()), 3),

@@ -31,7 +31,7 @@ fn order(id: u64, kind: Kind) -> Order {
 }
 
 #[test]
-fn every_node_is_asked_under_a_new_generation_then_finishes_what_all_have() {
+fn recovery_queries_all_nodes_with_a_new_generation_stamp_and_finalizes_the_common_prefix() {
     let mut world = World::new(&[3 * GROUP, 3 * GROUP, 2 * GROUP + 5], GROUP + 1);
     let begin = Change::BeginRecovery(BeginRecoveryCommand { inode_id: world.inode.0 });
     assert_eq!(world.actions(), [Action::Propose(begin.clone())]);
@@ -76,7 +76,7 @@ fn every_node_is_asked_under_a_new_generation_then_finishes_what_all_have() {
 }
 
 #[test]
-fn a_node_that_does_not_lead_to_what_readers_see_has_no_part() {
+fn recovery_excludes_replicas_that_do_not_match_the_flushed_bytes() {
     for flushed in [2 * GROUP, 2 * GROUP + 9] {
         let mut world = World::new(&[3 * GROUP, GROUP, 3 * GROUP, 3 * GROUP], flushed);
         world.bytes.get_mut(&NodeId(3)).unwrap()[7] ^= 1;
@@ -88,14 +88,14 @@ fn a_node_that_does_not_lead_to_what_readers_see_has_no_part() {
 }
 
 #[test]
-fn one_node_alone_is_believed_no_further_than_readers_saw() {
+fn a_single_valid_replica_is_recovered_only_to_the_flushed_length() {
     let mut world = World::new(&[3 * GROUP + 1, 5], GROUP + 7);
     world.settle();
     assert_eq!(world.closed(), Some((GROUP + 7, nodes(&[1]))));
 }
 
 #[test]
-fn a_file_waits_for_a_node_that_has_what_readers_saw() {
+fn recovery_waits_for_a_node_that_has_the_flushed_bytes() {
     let mut world = World::new(&[GROUP + 7, 5, 5], GROUP + 7);
     world.leave(NodeId(1));
     world.settle();
@@ -113,7 +113,7 @@ fn a_file_waits_for_a_node_that_has_what_readers_saw() {
 }
 
 #[test]
-fn a_node_that_returns_during_an_attempt_is_asked_immediately_afterwards() {
+fn a_node_that_returns_during_an_attempt_is_queried_immediately_afterwards() {
     let mut world = World::new(&[GROUP + 7, 5, 5], GROUP + 7);
     world.leave(NodeId(1));
     world.poll();
@@ -128,7 +128,7 @@ fn a_node_that_returns_during_an_attempt_is_asked_immediately_afterwards() {
 }
 
 #[test]
-fn silent_nodes_hold_nothing_up_for_ever() {
+fn recovery_proceeds_without_unresponsive_nodes_after_a_timeout() {
     let mut world = World::new(&[GROUP, GROUP, GROUP], GROUP);
     world.poll();
     world.orders.remove(2);
@@ -158,7 +158,7 @@ fn a_node_that_fails_or_leaves_is_not_waited_for() {
 }
 
 #[test]
-fn a_restart_begins_anew_and_late_answers_to_older_orders_say_nothing() {
+fn a_restart_begins_a_new_attempt_and_ignores_late_responses_to_older_commands() {
     let mut world = World::new(&[2 * GROUP, 2 * GROUP], GROUP);
     world.poll();
     world.arrive(0);
@@ -207,7 +207,7 @@ fn ends_once_all_have_answered(mut world: World) -> Option<u64> {
 }
 
 #[test]
-fn what_nobody_has_any_more_is_given_up_down_to_what_is_on_stable_storage() {
+fn recovery_drops_flushed_bytes_that_no_replica_has_but_never_synced_bytes() {
     // Whole checksum chunks that a replica proves are kept. Otherwise only the synced bytes are kept, if there are any.
     for (written, synced, expected) in [
         ([GROUP + 5, GROUP + 4, GROUP + 3], GROUP + 3, Some(GROUP + 3)),
@@ -225,7 +225,7 @@ fn what_nobody_has_any_more_is_given_up_down_to_what_is_on_stable_storage() {
 }
 
 #[test]
-fn an_append_that_nobody_has_any_more_leaves_the_file_as_it_was() {
+fn a_lost_append_never_shortens_the_file_below_its_committed_or_synced_length() {
     for (written, synced, expected) in [
         ([GROUP, GROUP, GROUP], 0, Some(GROUP)),
         ([GROUP, 0, 0], 0, Some(GROUP)),
@@ -245,7 +245,7 @@ fn an_append_that_nobody_has_any_more_leaves_the_file_as_it_was() {
 }
 
 #[test]
-fn what_was_committed_stays_as_it_is_only_if_a_replica_of_it_is_there() {
+fn a_lost_append_keeps_the_old_generation_stamp_only_if_a_finalized_replica_exists() {
     for (replicas, generation) in [(&[2][..], 1), (&[], 4)] {
         let mut world = World::appended(&[GROUP, GROUP, 0], GROUP, 0, 2 * GROUP);
         world.replicas = nodes(replicas).into_iter().collect();
@@ -257,7 +257,7 @@ fn what_was_committed_stays_as_it_is_only_if_a_replica_of_it_is_there() {
 }
 
 #[test]
-fn a_damaged_part_is_not_believed_because_two_nodes_have_the_same() {
+fn identical_corruption_on_all_replicas_is_not_accepted() {
     // The damage is before the flushed length, and then after it.
     for flushed in [3 * GROUP, GROUP] {
         let mut world = World::new(&[3 * GROUP, 3 * GROUP, 3 * GROUP], flushed);
@@ -288,7 +288,7 @@ fn the_bytes_of_an_earlier_writer_are_not_kept() {
 }
 
 #[test]
-fn a_node_that_fails_is_slow_or_says_nothing_of_it_has_not_answered() {
+fn a_failed_timed_out_or_old_version_response_does_not_prove_data_loss() {
     let mut world = World::new(&[9, 9, 9], GROUP);
     world.poll();
     world.arrive(0);
@@ -315,7 +315,7 @@ fn a_node_that_fails_is_slow_or_says_nothing_of_it_has_not_answered() {
 }
 
 #[test]
-fn a_node_that_has_it_and_comes_back_ends_the_wait_with_all_of_it() {
+fn recovery_keeps_all_flushed_bytes_when_the_node_that_has_them_returns() {
     let mut world = World::synced(&[GROUP, 2 * GROUP + 5, GROUP], GROUP, 2 * GROUP + 5);
     world.leave(NodeId(2));
     world.settle();
@@ -367,7 +367,7 @@ fn replicas(lengths: &[u64]) -> BTreeMap<NodeId, RecoveredReplica> {
 }
 
 #[test]
-fn what_replicas_agree_on_is_told_by_whole_groups_or_by_equal_lengths() {
+fn the_common_prefix_ends_at_a_checksum_group_boundary_unless_lengths_are_equal() {
     let agreed = |flushed, lengths: &[u64]| {
         let RecoveredPrefix { length, chaining_value, root_value, .. } =
             agree(&what(flushed), &replicas(lengths))?;

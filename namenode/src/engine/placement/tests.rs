@@ -57,7 +57,7 @@ fn the_first_replica_is_on_the_host_of_the_writer() {
 }
 
 #[test]
-fn a_repair_goes_to_another_rack_while_all_holders_share_one() {
+fn re_replication_targets_another_rack_if_all_replicas_share_one() {
     let cluster = cluster(&["/a", "/a", "/a", "/b"]);
     for seed in 0..50 {
         let request =
@@ -84,7 +84,7 @@ fn with_fewer_nodes_than_replicas_all_of_them_are_used() {
 }
 
 #[test]
-fn a_node_with_more_room_and_less_to_do_is_drawn_more_often() {
+fn a_node_with_more_free_space_and_less_load_is_chosen_more_often() {
     let mut cluster = cluster(&["/a"]);
     join(&mut cluster, 2, "/a", 90 * GIB);
     let request = PlacementRequest { replicas: 1, ..Default::default() };
@@ -151,7 +151,7 @@ fn every_refused_node_is_listed_with_its_reason() {
 }
 
 #[test]
-fn of_very_many_refused_nodes_the_error_says_how_many_more_there_are_and_why() {
+fn a_placement_error_lists_the_first_rejected_nodes_and_summarizes_the_rest() {
     let cluster = cluster(&["/a"; 40]);
     let excluded = ids(&[20, 30]);
     let request = PlacementRequest { bytes: u64::MAX, excluded: &excluded, ..Default::default() };
@@ -166,7 +166,7 @@ fn of_very_many_refused_nodes_the_error_says_how_many_more_there_are_and_why() {
 }
 
 #[test]
-fn without_any_node_there_is_nothing_to_list() {
+fn placement_in_an_empty_cluster_fails_with_no_rejected_nodes() {
     let (cluster, none) = (cluster(&[]), Reserved::default());
     let request = PlacementRequest { replicas: 1, ..Default::default() };
     let refused = place(&RackAware, &cluster, &none, &request, &mut SeededRng::new(0));
@@ -174,7 +174,7 @@ fn without_any_node_there_is_nothing_to_list() {
 }
 
 #[test]
-fn room_is_needed_to_the_byte() {
+fn the_free_space_check_is_exact_to_the_byte() {
     let mut cluster = cluster(&[]);
     join(&mut cluster, 1, "/a", GIB);
     let request = |bytes| PlacementRequest { replicas: 1, bytes, ..Default::default() };

@@ -203,7 +203,7 @@ proptest! {
     }
 
     #[test]
-    fn single_records_survive(number in number(), small in small(), bytes in any::<[u8; 16]>()) {
+    fn single_records_round_trip(number in number(), small in small(), bytes in any::<[u8; 16]>()) {
         let inode = InodeRecord { parent_id: number, name: "n".into(), ..InodeRecord::default() };
         let node = NodeRecord { address: "a:1".into(), ..NodeRecord::default() };
         let garbage_entry = GarbageRecord { inode_id: number, ..GarbageRecord::default() };
@@ -241,7 +241,7 @@ proptest! {
 }
 
 #[test]
-fn an_empty_sum_is_no_entry() {
+fn storing_an_empty_replica_sum_deletes_its_entry() {
     let tables = state(|set| {
         fingerprints::put(set, NodeId(1), 2, &ReplicaSum { count: 1, ..ReplicaSum::default() });
         fingerprints::put(set, NodeId(1), 2, &ReplicaSum::default());
@@ -251,7 +251,7 @@ fn an_empty_sum_is_no_entry() {
 }
 
 #[test]
-fn what_does_not_decode_is_damage_and_names_its_table() {
+fn an_undecodable_record_is_reported_as_damage_with_its_table() {
     let key = 1_u64.to_be_bytes();
     let node_key = 1_u32.to_be_bytes();
     let pair = [key, key].concat();

@@ -336,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn copies_are_made_for_dead_holders_and_for_debts() {
+    fn copies_are_needed_for_replicas_on_dead_nodes_and_for_under_replication() {
         for (wanted, replicas, copies) in [
             (3, &[1, 2, 3][..], 0),
             (3, &[1, 2], 1),
@@ -367,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_replica_takes_the_place_of_a_dead_holder_before_a_suspect_one() {
+    fn a_new_replica_replaces_one_on_a_dead_node_before_one_on_a_suspect_node() {
         assert_eq!(assess(3, &[1, 5, 7]).holder_to_replace(), Some(NodeId(7)));
         assert_eq!(assess(3, &[1, 2, 5]).holder_to_replace(), Some(NodeId(5)));
         assert_eq!(assess(3, &[1, 2, 3]).holder_to_replace(), None);

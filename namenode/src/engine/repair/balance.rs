@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn the_fullest_gives_first_and_the_emptiest_takes_first() {
+    fn the_fullest_node_is_the_first_source_and_the_emptiest_the_first_target() {
         let balance = weigh(&fills(&[900, 100, 700, 300]), 10 * PERCENT);
         assert_eq!((nodes(&balance.givers), nodes(&balance.takers)), (vec![1, 3], vec![2, 4]));
         assert_eq!((balance.mean_ppm, balance.farthest_ppm), (50 * PERCENT, 40 * PERCENT));
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_empty_node_takes_from_everybody_above_the_mean() {
+    fn a_new_empty_node_receives_from_all_nodes_above_the_mean() {
         let balance = weigh(&fills(&[400, 400, 400, 0]), 15 * PERCENT);
         assert_eq!(nodes(&balance.takers), [4]);
         assert_eq!(nodes(&balance.givers), [1, 2, 3]);
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn moves_within_what_is_given_and_taken_always_bring_nodes_nearer() {
+    fn moves_within_the_source_and_target_allowances_converge_to_balance() {
         let mut fills = fills(&[1000, 0, 300]);
         for _ in 0..2000 {
             let balance = weigh(&fills, PERCENT);
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_moved_is_not_moved_back_whether_figures_show_it_or_not() {
+    fn moves_are_not_reversed_while_reported_usage_lags_behind() {
         // Three cases: no node's reported usage reflects the moves yet, only the target's does, or every node's does.
         for (gave, took) in [(400, 0), (400, 300), (300, 300)] {
             let mut fills = fills(&[gave, gave, gave, took]);
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_at_the_end_of_their_range_are_no_overflow() {
+    fn maximum_sizes_do_not_overflow() {
         let full = fill(1, u64::MAX, u64::MAX);
         let empty = fill(2, 0, u64::MAX);
         assert!(!weigh(&[full, empty], PERCENT).is_reached());

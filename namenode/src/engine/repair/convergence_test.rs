@@ -470,7 +470,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 128, ..ProptestConfig::default() })]
 
     #[test]
-    fn whatever_happens_all_blocks_are_whole_again_in_the_end(
+    fn all_blocks_are_eventually_fully_replicated_after_random_faults(
         troubles in prop::collection::vec(trouble(), 1..60),
         seed in any::<u64>(),
         drained in 1..=6_u32,
@@ -487,7 +487,7 @@ proptest! {
 }
 
 #[test]
-fn a_cluster_that_loses_a_node_for_good_is_whole_again_after_dead_after_and_a_little() {
+fn blocks_are_re_replicated_soon_after_a_node_is_declared_dead() {
     let mut simulation = Simulation::new(5);
     simulation.lossy = false;
     for _ in 0..20 {
@@ -505,7 +505,7 @@ fn a_cluster_that_loses_a_node_for_good_is_whole_again_after_dead_after_and_a_li
 }
 
 #[test]
-fn what_is_one_too_many_stays_if_a_folder_fails_unheard_that_was_to_keep_another() {
+fn an_excess_replica_is_kept_if_another_replica_was_lost_unreported() {
     for (wanted, nodes) in [(3, &[1, 2, 3, 5][..]), (1, &[1, 3])] {
         for lost in nodes {
             let mut simulation = Simulation::new(5);

@@ -171,7 +171,7 @@ fn a_rack_holds_no_more_members_than_there_is_parity() {
 }
 
 #[test]
-fn a_rebuild_waits_for_the_verdict_unless_no_margin_is_left() {
+fn a_rebuild_waits_until_the_node_is_dead_unless_no_redundancy_is_left() {
     let (mut world, block) = converted(&["/a"; 8]);
     let homes = world.homes(block);
     world.lose(homes[0]);

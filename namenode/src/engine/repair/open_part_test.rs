@@ -17,7 +17,7 @@ use super::{Action, Event};
 use crate::engine::cluster::block_report::Finding;
 
 #[test]
-fn a_part_of_a_finished_block_is_dropped_unless_its_holder_or_a_copy_may_need_it() {
+fn a_partial_replica_of_a_finalized_block_is_deleted_unless_its_node_or_a_copy_needs_it() {
     let mut world = World::new(&["/a", "/b", "/c", "/d"]);
     let block = world.file("/f", 3, &[1, 2]);
     let open = |node| Event::Open(NodeId(node), block, Generation(1));
@@ -32,7 +32,7 @@ fn a_part_of_a_finished_block_is_dropped_unless_its_holder_or_a_copy_may_need_it
 }
 
 #[test]
-fn a_part_of_a_block_without_a_good_replica_is_made_one_again_if_it_is_whole() {
+fn an_unfinalized_replica_is_finalized_if_its_block_has_no_good_replica() {
     let mut world = World::new(&["/a", "/b"]);
     let block = world.file("/f", 1, &[1]);
     world.event(Event::Found(NodeId(1), Finding::Missing(block, Generation(1))));
@@ -56,7 +56,7 @@ fn a_part_of_a_block_without_a_good_replica_is_made_one_again_if_it_is_whole() {
 }
 
 #[test]
-fn a_part_is_kept_until_a_holder_that_came_back_shows_its_replica_or_that_it_is_lost() {
+fn a_partial_replica_is_kept_until_a_returning_node_confirms_or_loses_the_good_one() {
     for is_lost in [false, true] {
         let mut world = World::new(&["/a", "/b"]);
         let block = world.file("/f", 1, &[1]);
@@ -81,7 +81,7 @@ fn a_part_is_kept_until_a_holder_that_came_back_shows_its_replica_or_that_it_is_
 }
 
 #[test]
-fn what_is_left_of_another_generation_is_kept_as_long_unless_the_file_is_gone() {
+fn a_stale_replica_is_kept_until_a_good_one_is_confirmed_or_the_file_is_deleted() {
     let mut world = World::new(&["/a", "/b"]);
     let [kept, deleted] = ["/kept", "/deleted"].map(|path| world.file(path, 1, &[1]));
     let told = |block| Event::OrphanReplicas(vec![(NodeId(2), block, Generation(7))]);
@@ -98,7 +98,7 @@ fn what_is_left_of_another_generation_is_kept_as_long_unless_the_file_is_gone() 
 }
 
 #[test]
-fn a_part_of_a_block_is_left_to_its_writer_whatever_is_left_of_its_replicas() {
+fn a_partial_replica_is_left_alone_while_its_block_is_being_written() {
     let mut world = World::new(&["/a", "/b"]);
     let block = world.file("/f", 1, &[1]);
     world.apply(Change::Append(wire::AppendCommand {
@@ -127,7 +127,7 @@ fn a_part_of_a_block_is_left_to_its_writer_whatever_is_left_of_its_replicas() {
 }
 
 #[test]
-fn a_commit_that_comes_into_force_late_is_looked_at_again() {
+fn a_block_is_reassessed_when_its_commit_takes_effect_at_a_later_flush() {
     let mut world = World::new(&["/a", "/b", "/c", "/d"]);
     let block = world.file("/f", 2, &[1, 3]);
     let inode_id = world.block(block).inode.0;
@@ -160,7 +160,7 @@ fn a_commit_that_comes_into_force_late_is_looked_at_again() {
 }
 
 #[test]
-fn a_node_that_drops_an_old_part_of_a_block_may_take_the_block_as_soon_as_it_has() {
+fn a_node_becomes_a_copy_target_only_after_deleting_its_stale_replica() {
     let mut world = World::new(&["/a", "/a", "/a"]);
     let block = world.file("/f", 2, &[2, 3]);
     world.event(Event::OrphanReplicas(vec![(NodeId(1), block, Generation(7))]));
@@ -203,7 +203,7 @@ fn a_replica_whose_id_was_allocated_twice_is_verified_and_dropped_if_it_differs(
 }
 
 #[test]
-fn what_may_have_other_bytes_counts_by_its_value_if_others_may_be_gone() {
+fn a_verified_replica_with_an_ambiguous_id_is_added_while_the_others_are_unconfirmed() {
     let (mut world, block) = given_twice(1, &[1]);
     // Node 1 has returned, but its block report is not confirmed yet.
     world.come_back(1);

@@ -50,7 +50,7 @@ fn explain(world: &World, block: BlockId) -> Explanation {
 }
 
 #[test]
-fn a_drained_replica_is_copied_first_then_leaves_its_set_then_is_dropped() {
+fn a_drained_replica_is_copied_then_removed_from_the_block_map_then_deleted() {
     let mut world = World::new(&["/a", "/a", "/a", "/a"]);
     let block = world.file("/f", 3, &[1, 2, 3]);
     world.poll();
@@ -71,7 +71,7 @@ fn a_drained_replica_is_copied_first_then_leaves_its_set_then_is_dropped() {
 }
 
 #[test]
-fn a_drain_begins_though_many_blocks_wait_to_lose_a_replica() {
+fn decommissioning_starts_despite_a_backlog_of_over_replicated_blocks() {
     let mut world = World::new(&["/a", "/a", "/b", "/b"]);
     let block = world.file("/drained", 2, &[1, 4]);
     let gone = |block| (NodeId(2), BlockId((1 << 40) + block), Generation(1));
@@ -151,7 +151,7 @@ fn with_too_few_nodes_a_drain_waits_unless_fewer_replicas_are_accepted() {
 }
 
 #[test]
-fn nothing_is_copied_for_a_node_that_is_away_in_maintenance_until_its_time_is_over() {
+fn replicas_of_an_offline_node_are_not_re_replicated_until_its_maintenance_expires() {
     let mut world = World::new(&["/a", "/a", "/a", "/a"]);
     let block = world.file("/f", 3, &[1, 2, 3]);
     let end = Duration::from_mins(20);
@@ -171,7 +171,7 @@ fn nothing_is_copied_for_a_node_that_is_away_in_maintenance_until_its_time_is_ov
 }
 
 #[test]
-fn a_node_may_not_go_before_it_is_known_what_one_that_is_back_has() {
+fn a_maintenance_node_is_not_safe_to_stop_until_the_other_replicas_are_confirmed() {
     let mut world = World::new(&["/a", "/a", "/a"]);
     world.file("/f", 2, &[1, 2]);
     world.come_back(2);
@@ -185,7 +185,7 @@ fn a_node_may_not_go_before_it_is_known_what_one_that_is_back_has() {
 }
 
 #[test]
-fn before_a_node_may_go_its_only_replicas_are_made_elsewhere_and_after_its_return_trimmed() {
+fn maintenance_copies_sole_replicas_first_and_trims_the_excess_afterwards() {
     let mut world = World::new(&["/a", "/a", "/a"]);
     let block = world.file("/only", 1, &[1]);
     world.set_mode(1, MAINTENANCE);
@@ -208,7 +208,7 @@ fn before_a_node_may_go_its_only_replicas_are_made_elsewhere_and_after_its_retur
 }
 
 #[test]
-fn when_a_second_rack_joins_every_block_gets_a_replica_there_and_then_loses_one() {
+fn when_a_second_rack_joins_each_block_with_several_replicas_moves_one_there() {
     let mut world = World::new(&["/a", "/a", "/a"]);
     let blocks: Vec<BlockId> =
         (0..5).map(|file| world.file(&format!("/f{file}"), 3, &[1, 2, 3])).collect();
@@ -232,7 +232,7 @@ fn when_a_second_rack_joins_every_block_gets_a_replica_there_and_then_loses_one(
 }
 
 #[test]
-fn what_cannot_be_spread_waits_for_the_rack_and_for_nothing_else() {
+fn a_mis_replicated_block_waits_until_the_other_rack_has_free_space() {
     let mut world = World::new(&["/a", "/a", "/a", "/b"]);
     let block = world.file("/f", 3, &[1, 2, 3]);
     let touched = Event::BlocksChanged(vec![block]);
@@ -250,7 +250,7 @@ fn what_cannot_be_spread_waits_for_the_rack_and_for_nothing_else() {
 }
 
 #[test]
-fn of_very_many_nodes_the_first_are_named_and_the_others_counted() {
+fn a_wait_explanation_lists_the_first_nodes_and_counts_the_rest() {
     let mut world = World::new(&["/a"; 130]);
     for node in 2..=130 {
         world.set_room(node, LENGTH - 1);
@@ -263,7 +263,7 @@ fn of_very_many_nodes_the_first_are_named_and_the_others_counted() {
 }
 
 #[test]
-fn the_limit_of_all_copies_together_holds_and_is_told() {
+fn the_cluster_wide_bandwidth_limit_is_enforced_and_reported() {
     let limits = super::RepairLimits { bytes_per_sec: LENGTH, ..LIMITS };
     let mut world = World::with_limits(&["/a", "/a", "/a"], limits);
     let files = [("/f0", 1), ("/f1", 1), ("/f2", 2)];
@@ -278,7 +278,7 @@ fn the_limit_of_all_copies_together_holds_and_is_told() {
 }
 
 #[test]
-fn each_reason_to_wait_is_told() {
+fn each_wait_reason_is_reported() {
     let mut world = World::new(&["/a", "/a", "/a", "/a"]);
     let blocks: Vec<BlockId> =
         (0..4).map(|file| world.file(&format!("/f{file}"), 2, &[1])).collect();
@@ -311,7 +311,7 @@ fn each_reason_to_wait_is_told() {
 }
 
 #[test]
-fn confirmed_copies_are_counted_and_what_is_left_is_estimated() {
+fn confirmed_copies_are_counted_and_the_remaining_time_is_estimated() {
     let mut world = World::new(&["/a", "/a", "/a"]);
     for file in 0..10 {
         world.file(&format!("/f{file}"), 2, &[1]);
@@ -332,7 +332,7 @@ fn confirmed_copies_are_counted_and_what_is_left_is_estimated() {
 }
 
 #[test]
-fn a_block_that_waits_for_a_target_is_told_as_it_is_now() {
+fn at_risk_counts_stay_current_while_a_block_waits_for_a_target() {
     let mut world = World::new(&["/a", "/a"]);
     world.file("/f", 3, &[1, 2]);
     world.poll();
@@ -357,7 +357,7 @@ fn blocks_of_a_node_that_moved_to_the_rack_of_the_others_are_spread_again() {
 }
 
 #[test]
-fn when_a_node_dies_every_other_one_copies_at_once_as_much_as_it_may() {
+fn when_a_node_dies_all_others_receive_copies_concurrently_up_to_their_limit() {
     let mut world = World::new(&["/a", "/a", "/a", "/b", "/b", "/b"]);
     for file in 0..60_u32 {
         let others = [2 + file % 2, 4 + file % 3];
@@ -374,7 +374,7 @@ fn when_a_node_dies_every_other_one_copies_at_once_as_much_as_it_may() {
 }
 
 #[test]
-fn a_stray_replica_is_not_dropped_while_another_copy_comes_to_its_node() {
+fn an_orphaned_replica_is_not_deleted_while_its_block_is_copied_to_that_node() {
     let mut world = World::new(&["/a", "/a", "/a", "/a"]);
     let block = world.file("/f", 3, &[1, 2, 3]);
     world.poll();
@@ -386,7 +386,7 @@ fn a_stray_replica_is_not_dropped_while_another_copy_comes_to_its_node() {
 }
 
 #[test]
-fn no_surplus_leaves_a_set_that_another_replica_is_about_to_leave() {
+fn no_excess_replica_is_trimmed_while_another_removal_is_pending() {
     let mut world = World::new(&["/a", "/a", "/a"]);
     let block = world.file("/f", 2, &[1, 2, 3]);
     world.event(Event::Dropped(NodeId(3), block, Generation(1)));

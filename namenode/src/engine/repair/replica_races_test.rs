@@ -38,7 +38,7 @@ fn remove(block: BlockId, node: u32) -> Change {
 }
 
 #[test]
-fn what_is_ordered_dropped_joins_no_set_until_its_node_has_answered() {
+fn a_replica_with_a_pending_delete_command_is_not_added_until_its_node_responds() {
     let (mut world, block) = with_an_extra();
     world.event(unowned(block));
     let actions = world.poll();
@@ -51,7 +51,7 @@ fn what_is_ordered_dropped_joins_no_set_until_its_node_has_answered() {
 }
 
 #[test]
-fn what_is_joining_its_set_is_not_dropped_unless_that_is_refused() {
+fn a_replica_being_added_is_not_deleted_unless_the_addition_is_refused() {
     let (mut world, block) = with_an_extra();
     world.event(listed(block));
     let joining = proposals(&world.poll()).remove(0);
@@ -64,7 +64,7 @@ fn what_is_joining_its_set_is_not_dropped_unless_that_is_refused() {
 }
 
 #[test]
-fn what_its_node_lost_on_the_way_into_its_set_leaves_it_again_and_nothing_rests_on_it() {
+fn a_replica_lost_while_being_added_is_removed_and_causes_no_trimming() {
     let (mut world, block) = with_an_extra();
     world.event(listed(block));
     let joining = proposals(&world.poll()).remove(0);
@@ -76,7 +76,7 @@ fn what_its_node_lost_on_the_way_into_its_set_leaves_it_again_and_nothing_rests_
 }
 
 #[test]
-fn if_all_holders_lost_theirs_at_once_nothing_rests_on_the_one_that_stays_listed() {
+fn if_all_replicas_are_lost_concurrently_the_last_listed_one_is_marked_bad() {
     let mut world = World::new(&["/a", "/b", "/c"]);
     let block = world.file("/f", 2, &[1, 2]);
     for node in [1, 2] {
@@ -90,7 +90,7 @@ fn if_all_holders_lost_theirs_at_once_nothing_rests_on_the_one_that_stays_listed
 }
 
 #[test]
-fn a_loss_that_is_found_again_and_again_is_noted_once_at_a_time() {
+fn a_repeatedly_reported_missing_replica_has_one_proposal_at_a_time() {
     for (replication, nodes) in [(1, &[2][..]), (2, &[1, 2])] {
         let mut world = World::new(&["/a", "/b", "/c"]);
         let block = world.file("/f", replication, nodes);
@@ -106,7 +106,7 @@ fn a_loss_that_is_found_again_and_again_is_noted_once_at_a_time() {
 }
 
 #[test]
-fn a_drop_that_may_be_lost_is_ordered_again_under_its_number_when_its_node_registers() {
+fn a_pending_delete_command_is_resent_with_the_same_id_when_its_node_re_registers() {
     let (mut world, block) = with_an_extra();
     world.event(unowned(block));
     let actions = world.poll();
@@ -122,7 +122,7 @@ fn a_drop_that_may_be_lost_is_ordered_again_under_its_number_when_its_node_regis
 }
 
 #[test]
-fn a_drop_that_could_not_be_sent_is_ordered_again_unless_the_replica_is_wanted_by_then() {
+fn an_unsent_delete_command_is_retried_unless_the_replica_is_needed_by_then() {
     for is_wanted in [false, true] {
         let (mut world, block) = with_an_extra();
         world.event(unowned(block));
@@ -364,7 +364,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
 
     #[test]
-    fn whatever_crosses_on_its_way_no_replica_is_in_its_set_and_dropped(
+    fn no_message_interleaving_leaves_a_deleted_replica_in_the_block_map(
         steps in prop::collection::vec(step(), 1..80),
     ) {
         let mut crossing = RaceModel::new();

@@ -46,7 +46,7 @@ fn add(block: BlockId, node: u32, replaces: u32) -> Change {
 }
 
 #[test]
-fn a_block_is_copied_when_a_holder_is_dead_and_not_while_it_is_suspect() {
+fn a_block_is_re_replicated_when_a_node_is_dead_and_not_while_it_is_suspect() {
     let mut world = World::new(&["/a", "/a", "/a", "/a"]);
     let block = world.file("/f", 3, &[1, 2, 3]);
     world.lose(3);
@@ -59,7 +59,7 @@ fn a_block_is_copied_when_a_holder_is_dead_and_not_while_it_is_suspect() {
 }
 
 #[test]
-fn the_last_live_replica_is_copied_as_soon_as_the_other_holders_are_suspect() {
+fn the_last_live_replica_is_copied_as_soon_as_the_other_replicas_nodes_are_suspect() {
     let mut world = World::new(&["/a", "/a", "/a", "/a", "/a"]);
     let block = world.file("/f", 3, &[1, 2, 3]);
     world.lose(3);
@@ -71,7 +71,7 @@ fn the_last_live_replica_is_copied_as_soon_as_the_other_holders_are_suspect() {
 }
 
 #[test]
-fn a_copy_order_says_all_the_source_needs() {
+fn a_copy_command_contains_the_block_metadata_target_and_timeout() {
     let mut world = World::new(&["/a", "/b"]);
     let block = world.file("/f", 2, &[1]);
     let actions = world.poll();
@@ -135,7 +135,7 @@ fn a_node_with_much_to_send_does_not_keep_another_from_sending() {
 }
 
 #[test]
-fn a_copy_that_is_not_confirmed_in_time_is_given_up_and_tried_elsewhere_later() {
+fn a_timed_out_copy_is_retried_on_another_target_after_a_delay() {
     let mut world = World::new(&["/a", "/a", "/a"]);
     world.file("/f", 2, &[1]);
     let (_, _, first_target) = copies(&world.poll())[0];
@@ -152,7 +152,7 @@ fn a_copy_that_is_not_confirmed_in_time_is_given_up_and_tried_elsewhere_later() 
 }
 
 #[test]
-fn a_source_that_cannot_is_believed_and_another_source_takes_over() {
+fn a_copy_that_its_source_reports_as_failed_is_retried_from_another_source() {
     let mut world = World::new(&["/a", "/a", "/a"]);
     let block = world.file("/f", 3, &[1, 2]);
     let actions = world.poll();
@@ -167,7 +167,7 @@ fn a_source_that_cannot_is_believed_and_another_source_takes_over() {
 }
 
 #[test]
-fn a_copy_that_broke_goes_on_at_its_target_once_and_then_elsewhere() {
+fn an_interrupted_copy_resumes_on_its_target_once_and_then_uses_another() {
     let mut world = World::new(&["/a", "/a", "/a", "/a", "/a", "/a"]);
     let block = world.file("/f", 3, &[1, 2]);
     let ordered = |actions: &[Action]| match actions {
@@ -216,7 +216,7 @@ fn a_block_without_a_live_replica_is_counted_and_not_planned() {
 }
 
 #[test]
-fn a_new_replica_takes_the_place_of_the_dead_holder() {
+fn a_new_replica_replaces_the_one_on_the_lost_node() {
     let mut world = World::new(&["/a", "/a", "/a"]);
     let block = world.file("/f", 2, &[1, 2]);
     world.lose(2);
@@ -249,7 +249,7 @@ fn while_most_nodes_are_missing_nothing_is_copied() {
 }
 
 #[test]
-fn a_surplus_replica_is_dropped_only_after_it_has_left_the_set() {
+fn an_excess_replica_is_deleted_only_after_its_removal_from_the_block_map() {
     let mut world = World::new(&["/a", "/a", "/b"]);
     let block = world.file("/f", 2, &[1, 2, 3]);
     let actions = world.poll();
@@ -262,7 +262,7 @@ fn a_surplus_replica_is_dropped_only_after_it_has_left_the_set() {
 }
 
 #[test]
-fn a_surplus_replica_stays_until_those_that_keep_the_others_have_shown_them() {
+fn an_excess_replica_stays_until_block_reports_confirm_the_retained_replicas() {
     let mut world = World::new(&["/a", "/a", "/b"]);
     world.auto_confirms = false;
     let block = world.file("/f", 2, &[1, 2, 3]);
@@ -277,7 +277,7 @@ fn a_surplus_replica_stays_until_those_that_keep_the_others_have_shown_them() {
 }
 
 #[test]
-fn a_surplus_replica_stays_while_its_node_has_enough_to_drop() {
+fn an_excess_replica_stays_while_its_node_is_at_the_pending_deletion_limit() {
     let mut world = World::new(&["/a", "/a", "/b"]);
     let gone = |block| (NodeId(2), BlockId((1 << 40) + block), Generation(1));
     world.event(Event::OrphanReplicas((0..DELETIONS_PENDING_MAX.get() as u64).map(gone).collect()));
@@ -291,7 +291,7 @@ fn a_surplus_replica_stays_while_its_node_has_enough_to_drop() {
 }
 
 #[test]
-fn of_the_blocks_that_wait_to_lose_a_replica_no_more_are_ready_than_may_part() {
+fn ready_over_replicated_blocks_are_bounded_by_the_pending_removal_limit() {
     let mut world = World::new(&["/a", "/a"]);
     let health = Health { live: 3, wanted: 2, ..Health::default() };
     for block in 0..LIMITS.tracked_max as u64 {
@@ -307,7 +307,7 @@ fn of_the_blocks_that_wait_to_lose_a_replica_no_more_are_ready_than_may_part() {
 }
 
 #[test]
-fn a_surplus_replica_is_kept_if_another_left_before_the_drop() {
+fn an_excess_replica_is_kept_if_another_is_lost_before_the_deletion() {
     let mut world = World::new(&["/a", "/a", "/b"]);
     let block = world.file("/f", 2, &[1, 2, 3]);
     world.poll();
@@ -318,7 +318,7 @@ fn a_surplus_replica_is_kept_if_another_left_before_the_drop() {
 }
 
 #[test]
-fn nothing_is_trimmed_on_account_of_a_node_that_is_not_confirmed() {
+fn a_replica_on_an_unconfirmed_node_does_not_cause_trimming() {
     let mut world = World::new(&["/a", "/a", "/b"]);
     world.come_back(3);
     let block = world.file("/f", 2, &[1, 2, 3]);
@@ -328,7 +328,7 @@ fn nothing_is_trimmed_on_account_of_a_node_that_is_not_confirmed() {
 }
 
 #[test]
-fn a_bad_replica_is_replaced_first_and_dropped_after() {
+fn a_bad_replica_is_replaced_before_it_is_deleted() {
     let mut world = World::new(&["/a", "/a", "/a"]);
     let block = world.file("/f", 2, &[1, 2]);
     world.event(Event::Bad(NodeId(2), block, Generation(1)));
@@ -351,7 +351,7 @@ fn a_bad_replica_is_replaced_first_and_dropped_after() {
 }
 
 #[test]
-fn a_bad_replica_that_left_its_set_or_lost_its_block_is_dropped_when_it_is_told_of_again() {
+fn an_unlisted_bad_replica_is_deleted_unless_its_block_was_never_allocated() {
     let mut world = World::new(&["/a", "/a", "/a"]);
     let block = world.file("/f", 2, &[1, 2]);
     world.event(Event::Bad(NodeId(3), block, Generation(1)));
@@ -361,7 +361,7 @@ fn a_bad_replica_that_left_its_set_or_lost_its_block_is_dropped_when_it_is_told_
 }
 
 #[test]
-fn a_bad_replica_beside_the_set_is_kept_until_a_good_one_is_surely_there() {
+fn an_unlisted_bad_replica_is_kept_until_a_good_one_is_confirmed() {
     let mut world = World::new(&["/a", "/a", "/a"]);
     let block = world.file("/f", 1, &[1]);
     let told = Event::Bad(NodeId(3), block, Generation(1));
@@ -377,7 +377,7 @@ fn a_bad_replica_beside_the_set_is_kept_until_a_good_one_is_surely_there() {
 }
 
 #[test]
-fn a_replica_that_is_first_missing_and_then_reported_bad_is_dropped() {
+fn a_replica_that_is_first_missing_and_then_reported_bad_is_deleted() {
     let mut world = World::new(&["/a", "/a", "/a"]);
     let block = world.file("/f", 2, &[1, 2]);
     let listed = Event::Found(NodeId(2), Finding::Missing(block, Generation(1)));
@@ -422,7 +422,7 @@ fn a_quarantined_replica_that_a_block_report_omits_is_kept_until_it_is_replaced(
 }
 
 #[test]
-fn nothing_is_dropped_while_a_replica_that_was_to_stay_is_said_to_be_lost() {
+fn an_excess_replica_is_not_deleted_if_the_retained_one_is_reported_missing() {
     let mut world = World::new(&["/a", "/a"]);
     let block = world.file("/f", 1, &[1, 2]);
     let removal = proposals(&world.poll()).remove(0);
@@ -436,7 +436,7 @@ fn nothing_is_dropped_while_a_replica_that_was_to_stay_is_said_to_be_lost() {
 }
 
 #[test]
-fn where_there_is_no_other_node_the_new_replica_goes_where_the_bad_one_is() {
+fn a_bad_replica_is_replaced_in_place_if_there_is_no_other_node() {
     let mut world = World::new(&["/a", "/a"]);
     let block = world.file("/f", 2, &[1, 2]);
     world.carry_out(Change::MarkBadReplica(MarkBadReplicaCommand {
@@ -452,7 +452,7 @@ fn where_there_is_no_other_node_the_new_replica_goes_where_the_bad_one_is() {
 }
 
 #[test]
-fn the_last_replica_is_never_dropped_even_if_it_is_bad() {
+fn the_last_replica_is_never_deleted_even_if_it_is_bad() {
     let mut world = World::new(&["/a", "/a"]);
     let block = world.file("/f", 1, &[1]);
     world.carry_out(Change::MarkBadReplica(MarkBadReplicaCommand {
@@ -469,7 +469,7 @@ fn the_last_replica_is_never_dropped_even_if_it_is_bad() {
 }
 
 #[test]
-fn the_report_of_a_reader_is_checked_by_the_node_itself_once() {
+fn repeated_corruption_reports_from_readers_cause_one_verification_on_the_datanode() {
     let mut world = World::new(&["/a", "/a"]);
     let block = world.file("/f", 2, &[1, 2]);
     let report = Event::Suspected(NodeId(2), block, Generation(1));
@@ -494,7 +494,7 @@ fn the_report_of_a_reader_is_checked_by_the_node_itself_once() {
 }
 
 #[test]
-fn what_an_inventory_shows_is_put_right() {
+fn block_report_findings_add_remove_or_delete_replicas() {
     let mut world = World::new(&["/a", "/a", "/a"]);
     let block = world.file("/f", 2, &[1, 2]);
     let found = |world: &mut World, node, finding| {
@@ -516,7 +516,7 @@ fn what_an_inventory_shows_is_put_right() {
 }
 
 #[test]
-fn a_replica_on_its_way_out_is_not_taken_back_by_an_old_inventory() {
+fn a_stale_block_report_does_not_re_add_a_deleted_replica() {
     let mut world = World::new(&["/a", "/a", "/b"]);
     let block = world.file("/f", 2, &[1, 2, 3]);
     world.poll();
@@ -534,7 +534,7 @@ fn a_replica_on_its_way_out_is_not_taken_back_by_an_old_inventory() {
 }
 
 #[test]
-fn replicas_of_deleted_files_are_dropped_where_there_is_a_stream() {
+fn replicas_of_deleted_files_are_deleted_only_on_connected_nodes() {
     let mut world = World::new(&["/a", "/a"]);
     let block = world.file("/f", 2, &[1, 2]);
     world.lose(2);
@@ -545,7 +545,7 @@ fn replicas_of_deleted_files_are_dropped_where_there_is_a_stream() {
 }
 
 #[test]
-fn debts_of_an_earlier_run_are_found_at_the_start() {
+fn under_replicated_blocks_from_an_earlier_run_are_found_at_startup() {
     let mut world = World::new(&["/a", "/a", "/a"]);
     let block = world.file("/f", 3, &[1, 2]);
     world.planner = super::RepairPlanner::new(LIMITS, world.now);

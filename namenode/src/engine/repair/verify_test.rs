@@ -102,7 +102,7 @@ fn a_verification_from_before_a_restart_of_its_datanode_is_repeated() {
 }
 
 #[test]
-fn a_keeper_that_never_responds_does_not_delay_the_removals_of_others() {
+fn an_unresponsive_node_does_not_delay_removals_that_do_not_depend_on_it() {
     let mut world = World::new(&["/a", "/a", "/a", "/a"]);
     world.auto_verifies = false;
     let stalled = |block| PendingRemoval {

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::{Change, Changes, MemoryTables, Table, Tables, WriteSet};
 
 #[test]
-fn tables_stand_in_order_of_their_numbers() {
+fn tables_are_listed_in_numeric_order() {
     for (index, table) in Table::ALL.into_iter().enumerate() {
         assert_eq!(table.index(), index);
         assert_eq!(table as usize, index + 1);
@@ -13,7 +13,7 @@ fn tables_stand_in_order_of_their_numbers() {
 }
 
 #[test]
-fn a_later_change_of_a_key_counts() {
+fn merging_keeps_the_later_change_of_a_key() {
     let mut changes = Changes::new();
     changes.insert(Table::Inodes, Bytes::from_static(b"a"), Change::Delete);
     changes.insert(Table::Inodes, Bytes::from_static(b"b"), Change::Delete);

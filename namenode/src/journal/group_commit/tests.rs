@@ -117,7 +117,7 @@ fn a_failed_sync_is_final() {
 }
 
 #[test]
-fn a_loop_that_vanishes_leaves_nobody_waiting() {
+fn dropping_the_commit_loop_fails_pending_and_later_appends() {
     let disk = SimDisk::with_directory(FOLDER);
     let (writer, commit_loop) = new_journal(&disk, small());
     let (done, told) = told();
@@ -129,7 +129,7 @@ fn a_loop_that_vanishes_leaves_nobody_waiting() {
 }
 
 #[test]
-fn records_that_do_not_follow_or_fit_are_refused_whole() {
+fn an_append_with_an_out_of_order_or_oversized_record_is_refused_atomically() {
     let disk = SimDisk::with_directory(FOLDER);
     let (writer, commit_loop) = new_journal(&disk, small());
     let (done, told) = told();
@@ -147,7 +147,7 @@ fn records_that_do_not_follow_or_fit_are_refused_whole() {
 }
 
 #[test]
-fn who_appends_too_much_waits_for_room() {
+fn an_append_blocks_while_the_queue_is_full() {
     let disk = SimDisk::with_directory(FOLDER);
     let options = JournalOptions { queue_bytes_max: 4096, ..small() };
     let (writer, commit_loop) = new_journal(&disk, options);

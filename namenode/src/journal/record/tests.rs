@@ -69,7 +69,7 @@ fn every_flipped_bit_of_a_record_is_damage() {
 }
 
 #[test]
-fn a_record_cut_at_any_byte_is_torn() {
+fn a_record_truncated_at_any_byte_is_torn() {
     let bytes = encoded(&sample(700), 1);
     for cut in 0..bytes.len() {
         let found = read(&bytes[..cut], 64);
@@ -105,7 +105,7 @@ fn a_length_beyond_the_limit_is_refused_before_anything_is_read() {
 
 proptest! {
     #[test]
-    fn a_record_comes_back_as_it_was(
+    fn a_record_round_trips(
         index in 70_000_u64..,
         epoch in 1_u64..,
         unacknowledged in 1_u16..,

@@ -228,7 +228,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_is_verified_as_far_as_the_worst_of_its_working_folders() {
+    fn the_scrub_status_of_a_node_is_that_of_its_worst_working_volume() {
         let volume = |scrub_passes, scrub_oldest_secs, failed| wire::VolumeStatus {
             scrub_passes,
             scrub_oldest_secs,
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn each_broken_rule_of_what_was_recovered_names_its_field() {
+    fn an_invalid_recovered_replica_is_refused_with_the_field_name() {
         let good = || wire::RecoveredReplica {
             length: GROUP_BYTES + 1,
             group_values: vec![1; 2 * VALUE_BYTES].into(),

@@ -1,9 +1,8 @@
 //! Tests that calls are authorized as the calling user, and are recorded in the audit log.
 
-use doldam_proto::FsError;
 use doldam_proto::account::USER_KEY;
 use doldam_proto::permissions::Access;
-use doldam_proto::wire;
+use doldam_proto::{FsError, wire};
 use tonic::Request;
 
 use super::{Server, answer};
@@ -15,7 +14,7 @@ fn of<Q>(user: &str, message: Q) -> Request<Q> {
 }
 
 #[tokio::test]
-async fn a_call_is_its_users_and_the_audit_log_tells_of_it() {
+async fn a_call_runs_as_its_user_and_is_recorded_in_the_audit_log() {
     let server = Server::start().await;
     let mut client = server.client();
     let path = || "/ann".to_owned();

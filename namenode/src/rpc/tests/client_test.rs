@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use doldam_proto::FsError;
 use doldam_proto::limits::PROTOCOL_VERSION;
-use doldam_proto::wire;
+use doldam_proto::{FsError, wire};
 
 use super::fake_datanode::{FakeDatanode, LENGTH, registration};
 use super::{Server, answer, commit};
@@ -26,7 +25,7 @@ async fn hello_names_the_cluster_and_refuses_another_protocol() {
 }
 
 #[tokio::test]
-async fn a_file_of_two_blocks_appears_whole_when_it_is_completed() {
+async fn a_file_of_two_blocks_appears_atomically_when_it_is_completed() {
     let server = Server::start().await;
     let node = FakeDatanode::join(&server, 1).await;
     let mut client = server.client();
@@ -82,7 +81,7 @@ async fn a_file_of_two_blocks_appears_whole_when_it_is_completed() {
 }
 
 #[tokio::test]
-async fn a_retry_gets_the_first_answer_also_after_a_restart() {
+async fn a_retry_gets_the_original_response_even_after_a_restart() {
     let server = Server::start().await;
     let _node = FakeDatanode::join(&server, 1).await;
     let request = server.create_request(1, "/f");
@@ -140,7 +139,7 @@ async fn a_path_that_is_being_written_can_be_taken_over_after_the_soft_limit() {
 }
 
 #[tokio::test]
-async fn what_a_silent_client_wrote_is_given_up_at_the_hard_limit() {
+async fn the_write_of_an_unresponsive_client_is_aborted_at_the_hard_limit() {
     let server = Server::start().await;
     let _node = FakeDatanode::join(&server, 1).await;
     let first = server.create("/f").await;
@@ -213,7 +212,7 @@ async fn directories_are_listed_in_pages_renamed_and_deleted() {
 }
 
 #[tokio::test]
-async fn a_wrong_request_is_told_so_even_while_there_are_no_datanodes() {
+async fn a_missing_parent_is_reported_even_when_there_are_no_datanodes() {
     let server = Server::start().await;
     let missing = answer(server.client().create(server.create_request(1, "/no/f")).await);
     assert!(matches!(missing, Err(FsError::NotFound { .. })), "{missing:?}");
@@ -278,7 +277,7 @@ async fn health_and_metrics_are_served() {
 }
 
 #[tokio::test]
-async fn the_readers_rack_comes_next_and_is_that_of_a_datanode_on_its_host_unless_it_says() {
+async fn locate_prefers_the_readers_rack_which_defaults_to_that_of_a_datanode_on_its_host() {
     let server = Server::start().await;
     let mut nodes = Vec::new();
     for (number, rack) in [(1, "/a"), (2, "/b"), (3, "/b"), (4, "/a")] {
@@ -315,7 +314,7 @@ async fn the_readers_rack_comes_next_and_is_that_of_a_datanode_on_its_host_unles
 }
 
 #[tokio::test]
-async fn a_block_near_another_goes_first_to_nodes_that_have_that_or_nowhere() {
+async fn allocating_near_a_block_puts_its_datanodes_first_and_fails_if_none_is_usable() {
     let server = Server::start().await;
     let mut nodes = Vec::new();
     for number in 1..=4 {

@@ -1,8 +1,7 @@
 //! Tests of datanode registration, heartbeats and liveness states.
 
-use doldam_proto::FsError;
 use doldam_proto::limits::PROTOCOL_VERSION;
-use doldam_proto::wire;
+use doldam_proto::{FsError, wire};
 
 use super::fake_datanode::{FakeDatanode, register, registration};
 use super::{Server, answer, report_of};
@@ -36,7 +35,7 @@ async fn a_node_keeps_its_id_and_may_change_its_address_and_rack() {
 }
 
 #[tokio::test]
-async fn nodes_that_do_not_belong_here_are_refused_with_both_sides_named() {
+async fn a_wrong_cluster_id_or_protocol_version_is_refused_with_expected_and_found_values() {
     let server = Server::start().await;
     let foreign = wire::RegisterRequest { cluster_id: vec![9; 16].into(), ..registration(1) };
     let refused = register(&server, foreign).await.unwrap_err();
@@ -77,7 +76,7 @@ async fn a_node_is_live_from_its_first_heartbeat_and_suspect_when_its_stream_end
 }
 
 #[tokio::test]
-async fn silence_makes_a_node_suspect_and_dead_by_the_clock() {
+async fn missed_heartbeats_make_a_node_suspect_and_then_dead() {
     let server = Server::start().await;
     let mut node = FakeDatanode::join(&server, 1).await;
     let is = |state: wire::NodeState| {
@@ -112,7 +111,7 @@ async fn a_stream_without_a_registration_in_this_run_is_refused() {
 }
 
 #[tokio::test]
-async fn the_room_of_each_working_folder_and_of_the_namenodes_own_disk_is_told() {
+async fn the_report_shows_the_free_space_of_working_volumes_and_of_the_namenode() {
     let server = Server::start().await;
     let mut node = FakeDatanode::join(&server, 1).await;
     let volume = |path: &str, available, failed| wire::VolumeStatus {
@@ -151,7 +150,7 @@ async fn a_process_that_reconnects_supersedes_its_old_stream() {
 }
 
 #[tokio::test]
-async fn messages_that_break_the_rules_end_the_stream_and_nothing_else() {
+async fn an_invalid_message_closes_only_its_own_stream() {
     let server = Server::start().await;
     let mut good = FakeDatanode::join(&server, 1).await;
     let bad: [fn(&mut wire::DatanodeMessage); 5] = [

@@ -44,7 +44,7 @@ fn at(number: u8, address: &str) -> wire::RegisterRequest {
 }
 
 #[tokio::test]
-async fn refused_datanodes_are_told_why_and_appear_in_the_report_and_metrics() {
+async fn refused_datanodes_get_the_reason_and_appear_in_the_report_and_metrics() {
     let server = Server::start().await;
     let mut first = FakeDatanode::join(&server, 1).await;
     let (clone, squatter) = (at(1, "h2:9000"), at(3, "h1:9000"));
@@ -81,7 +81,7 @@ async fn refused_datanodes_are_told_why_and_appear_in_the_report_and_metrics() {
 }
 
 #[tokio::test]
-async fn an_address_means_the_datanode_that_runs_there_now() {
+async fn an_address_resolves_to_the_datanode_that_currently_uses_it() {
     let server = Server::start().await;
     drop(FakeDatanode::join(&server, 1).await);
     server.until_state(1, NodeState::Suspect).await;
@@ -137,7 +137,7 @@ async fn a_forgotten_datanode_stays_forgotten_and_its_blocks_are_still_repaired(
 }
 
 #[tokio::test]
-async fn datanodes_without_replicas_that_stay_away_after_a_restart_do_not_pause_repair() {
+async fn empty_datanodes_that_stay_offline_after_a_restart_do_not_pause_repair() {
     let server = Server::start().await;
     drop(server.join_all(4).await);
     let server = server.restart().await;

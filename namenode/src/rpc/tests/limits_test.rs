@@ -1,8 +1,7 @@
 //! Tests that an out-of-range field is rejected with an error that names it, and that the server keeps running.
 
-use doldam_proto::FsError;
 use doldam_proto::limits::{PATH_BYTES_MAX, STAT_BATCH_MAX, TEXT_BYTES_MAX};
-use doldam_proto::wire;
+use doldam_proto::{FsError, wire};
 
 use super::fake_datanode::{FakeDatanode, register, registration};
 use super::{Server, answer};
@@ -98,7 +97,7 @@ async fn registrations_are_checked() {
 }
 
 #[tokio::test]
-async fn a_message_that_is_too_large_is_refused_and_the_server_goes_on() {
+async fn an_oversized_message_is_refused_and_the_server_keeps_serving() {
     let server = Server::start().await;
     let paths = vec!["x".repeat(1 << 20); 9];
     let refused = server

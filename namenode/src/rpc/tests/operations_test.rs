@@ -73,8 +73,7 @@ impl Server {
 }
 
 #[tokio::test]
-async fn a_drained_node_serves_until_its_last_block_is_elsewhere_and_stays_drained_over_a_restart()
-{
+async fn a_draining_node_serves_reads_until_re_replication_and_keeps_its_mode_after_a_restart() {
     let server = Server::start().await;
     let mut first = FakeDatanode::join(&server, 1).await;
     let mut second = FakeDatanode::join(&server, 2).await;
@@ -189,7 +188,7 @@ async fn a_drain_for_which_too_few_nodes_are_left_is_refused_unless_it_is_forced
 }
 
 #[tokio::test]
-async fn a_node_that_is_not_known_is_told_with_those_that_are() {
+async fn the_error_for_an_unknown_node_lists_the_known_nodes() {
     let server = Server::start().await;
     let _first = FakeDatanode::join(&server, 1).await;
     for unknown in ["h9", "9", "h1:1", ""] {
@@ -208,7 +207,7 @@ async fn a_node_that_is_not_known_is_told_with_those_that_are() {
 }
 
 #[tokio::test]
-async fn a_node_in_maintenance_may_be_away_until_its_time_is_over() {
+async fn an_offline_node_causes_no_re_replication_until_its_maintenance_expires() {
     let server = Server::start().await;
     let mut first = FakeDatanode::join(&server, 1).await;
     let mut second = FakeDatanode::join(&server, 2).await;
@@ -248,7 +247,7 @@ async fn a_node_in_maintenance_may_be_away_until_its_time_is_over() {
 }
 
 #[tokio::test]
-async fn what_waits_is_told_with_its_file_and_what_stands_against_each_node() {
+async fn the_repair_report_shows_waiting_blocks_with_their_file_and_per_node_reasons() {
     let server = Server::start().await;
     let mut first = FakeDatanode::join(&server, 1).await;
     let mut second = FakeDatanode::join(&server, 2).await;
@@ -278,7 +277,7 @@ async fn what_waits_is_told_with_its_file_and_what_stands_against_each_node() {
 }
 
 #[tokio::test]
-async fn how_long_the_rest_takes_is_told_by_how_fast_copies_were_confirmed() {
+async fn the_repair_report_estimates_the_remaining_time_from_confirmed_copies() {
     let server = Server::start().await;
     let mut first = FakeDatanode::join(&server, 1).await;
     let created = server.create("/f").await; // Replication factor 3, but only one replica is written.
@@ -306,7 +305,7 @@ async fn how_long_the_rest_takes_is_told_by_how_fast_copies_were_confirmed() {
 }
 
 #[tokio::test]
-async fn a_node_that_is_back_counts_for_health_once_it_is_known_what_it_has() {
+async fn replicas_of_a_returning_node_count_as_healthy_only_after_its_block_report() {
     let server = Server::start().await;
     let mut first = FakeDatanode::join(&server, 1).await;
     let mut second = FakeDatanode::join(&server, 2).await;
@@ -337,7 +336,7 @@ async fn a_node_that_is_back_counts_for_health_once_it_is_known_what_it_has() {
 }
 
 #[tokio::test]
-async fn balancing_is_started_looked_at_and_stopped() {
+async fn the_balancer_can_be_started_queried_and_stopped() {
     let server = Server::start().await;
     let _first = FakeDatanode::join(&server, 1).await;
     let balance = |action: Action, threshold_ppm| {
@@ -369,7 +368,7 @@ async fn balancing_is_started_looked_at_and_stopped() {
 }
 
 #[tokio::test]
-async fn when_repair_holds_still_report_health_page_and_metric_say_so() {
+async fn a_repair_pause_appears_in_the_report_health_endpoint_and_metrics() {
     let server = Server::start().await;
     let mut nodes = Vec::new();
     for number in 1..=4 {

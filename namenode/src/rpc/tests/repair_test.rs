@@ -46,7 +46,7 @@ async fn a_file_written_to_too_few_nodes_is_copied_when_more_join() {
 }
 
 #[tokio::test]
-async fn a_deleted_file_is_dropped_by_its_holders() {
+async fn deleting_a_file_sends_delete_commands_for_its_replicas() {
     let server = Server::start().await;
     let mut node = FakeDatanode::join(&server, 1).await;
     let block = single_replica_file(&server, "/f", &mut node).await;
@@ -111,7 +111,7 @@ async fn a_replica_that_a_reader_reports_is_checked_replaced_and_then_dropped() 
 }
 
 #[tokio::test]
-async fn what_a_node_holds_is_compared_with_what_it_should_hold() {
+async fn block_reports_add_unlisted_replicas_and_remove_lost_ones() {
     let server = Server::start().await;
     let mut first = FakeDatanode::join(&server, 1).await;
     let block = single_replica_file(&server, "/f", &mut first).await;
@@ -136,8 +136,7 @@ async fn what_a_node_holds_is_compared_with_what_it_should_hold() {
 }
 
 #[tokio::test]
-async fn after_a_restart_blocks_are_neither_copied_nor_trimmed_before_their_holders_had_their_time()
-{
+async fn after_a_restart_re_replication_waits_for_known_datanodes_until_the_dead_timeout() {
     let server = Server::start().await;
     let mut first = FakeDatanode::join(&server, 1).await;
     let mut second = FakeDatanode::join(&server, 2).await;

@@ -20,7 +20,7 @@ fn with_last_block(number: u8, last_block: u64) -> wire::RegisterRequest {
 }
 
 #[tokio::test]
-async fn replicas_of_newer_blocks_are_kept_until_an_administrator_gives_them_up() {
+async fn replicas_of_newer_blocks_are_kept_until_an_administrator_discards_them() {
     let server = Server::start().await;
     let mut node = FakeDatanode::start(&server, with_last_block(1, 7), &[7]).await;
     assert_eq!(new_block(&server, "/f").await, FAR);
@@ -39,7 +39,7 @@ async fn replicas_of_newer_blocks_are_kept_until_an_administrator_gives_them_up(
 }
 
 #[tokio::test]
-async fn a_newer_block_is_kept_though_its_id_was_given_again_and_is_gone_already() {
+async fn a_newer_replica_is_kept_even_if_its_block_id_was_reallocated_and_deleted() {
     let server = Server::start().await;
     let mut first = FakeDatanode::join(&server, 1).await;
     let created = server.create("/f").await;
@@ -57,7 +57,7 @@ async fn a_newer_block_is_kept_though_its_id_was_given_again_and_is_gone_already
 }
 
 #[tokio::test]
-async fn a_datanode_that_comes_late_shows_it_though_its_ids_were_given_again_by_then() {
+async fn a_late_datanode_reveals_a_restore_even_if_its_block_ids_were_reallocated() {
     let server = Server::start().await;
     let first = FakeDatanode::join(&server, 1).await;
     assert_eq!(new_block(&server, "/f").await, 1);

@@ -3,10 +3,9 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use doldam_proto::FsError;
-use doldam_proto::wire;
 use doldam_proto::wire::order::Kind;
 use doldam_proto::wire::{DropOrder, replica_event};
+use doldam_proto::{FsError, wire};
 
 use super::fake_datanode::{FakeDatanode, LENGTH};
 use super::{Server, answer, commit, in_time};
@@ -110,7 +109,7 @@ fn targets(block: &wire::AllocatedBlock) -> Vec<u32> {
 }
 
 #[tokio::test]
-async fn a_flush_shows_the_file_to_new_readers_and_who_has_it() {
+async fn a_flush_makes_the_file_and_its_block_locations_visible_to_new_readers() {
     let server = Server::start().await;
     let node = FakeDatanode::join(&server, 1).await;
     let created = server.create("/f").await;
@@ -134,7 +133,7 @@ async fn a_flush_shows_the_file_to_new_readers_and_who_has_it() {
 }
 
 #[tokio::test]
-async fn a_broken_pipeline_is_gone_on_with_by_survivors_and_a_replacement() {
+async fn a_broken_pipeline_resumes_with_the_surviving_nodes_and_a_replacement() {
     let server = Server::start().await;
     let mut nodes = Vec::new();
     for number in 1..=4 {
@@ -163,7 +162,7 @@ async fn a_broken_pipeline_is_gone_on_with_by_survivors_and_a_replacement() {
 }
 
 #[tokio::test]
-async fn a_flush_that_asks_is_told_whether_the_open_block_could_have_another_node() {
+async fn a_flush_reports_on_request_whether_a_node_can_be_added_to_the_pipeline() {
     let server = Server::start().await;
     let _first = FakeDatanode::join(&server, 1).await;
     let _second = FakeDatanode::join(&server, 2).await;
@@ -182,7 +181,7 @@ async fn a_flush_that_asks_is_told_whether_the_open_block_could_have_another_nod
 }
 
 #[tokio::test]
-async fn a_block_that_lost_all_its_nodes_goes_back_to_what_was_flushed() {
+async fn a_block_that_lost_its_whole_pipeline_resumes_from_the_flushed_length() {
     let server = Server::start().await;
     let first = FakeDatanode::join(&server, 1).await;
     let second = FakeDatanode::join(&server, 2).await;
@@ -264,7 +263,7 @@ async fn an_abandoned_file_is_closed_even_if_the_namenode_restarts_in_between() 
 }
 
 #[tokio::test]
-async fn what_was_flushed_is_given_up_only_once_every_node_that_may_have_it_has_answered() {
+async fn flushed_bytes_are_declared_lost_only_after_all_replica_locations_respond() {
     let server = Server::start().await;
     let first = FakeDatanode::join(&server, 1).await;
     let second = FakeDatanode::join(&server, 2).await;
@@ -301,7 +300,7 @@ async fn what_was_flushed_is_given_up_only_once_every_node_that_may_have_it_has_
 }
 
 #[tokio::test]
-async fn an_append_and_a_cut_go_on_with_the_last_block_beside_what_readers_see() {
+async fn append_and_truncate_reopen_the_last_block_while_readers_see_the_old_length() {
     let server = Server::start().await;
     let node = FakeDatanode::join(&server, 1).await;
     let created = server.create("/f").await;
@@ -340,7 +339,7 @@ async fn an_append_and_a_cut_go_on_with_the_last_block_beside_what_readers_see()
 }
 
 #[tokio::test]
-async fn a_part_of_a_block_is_dropped_when_nobody_has_a_use_for_it_and_not_before() {
+async fn a_partial_replica_is_deleted_only_after_its_write_is_abandoned() {
     let server = Server::start().await;
     let mut node = FakeDatanode::join(&server, 1).await;
     let created = server.create("/f").await;
@@ -369,7 +368,7 @@ async fn a_part_of_a_block_is_dropped_when_nobody_has_a_use_for_it_and_not_befor
 }
 
 #[tokio::test]
-async fn nobody_writes_in_the_name_of_the_namenode() {
+async fn a_client_cannot_use_the_namenodes_client_id() {
     let server = Server::start().await;
     let request = server.append_request(0, "/f");
     let refused = answer(server.client().append(request).await).unwrap_err();

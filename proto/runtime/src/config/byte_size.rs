@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_whole_number_of_bytes_is_refused() {
+    fn invalid_and_fractional_byte_sizes_are_rejected() {
         let refused =
             ["", "MiB", "-1", "1.", "1.1", "1.5B", "1e3", "5 parsecs", "16777216TiB", "1.2.3M"];
         for text in refused {
@@ -128,7 +128,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_printed_is_read_back(bytes: u64, shift in 0..45_u32) {
+        fn byte_sizes_round_trip_through_text(bytes: u64, shift in 0..45_u32) {
             let size = ByteSize(bytes >> shift << shift);
             prop_assert_eq!(size.to_string().parse(), Ok(size));
         }

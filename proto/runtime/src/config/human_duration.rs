@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_duration_is_refused() {
+    fn invalid_durations_are_rejected() {
         let refused = ["", "s", "-1s", "1m1h", "1s1s", "10 parsecs", "1s2", "99999999999999999d"];
         for text in refused.into_iter().chain(["1M", "1 month", "1,5s", "0.5ms", "1 5s", "1.s"]) {
             assert!(text.parse::<HumanDuration>().is_err(), "{text}");
@@ -163,7 +163,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_printed_is_read_back(millis: u64, shift in 0..60_u32) {
+        fn durations_round_trip_through_text(millis: u64, shift in 0..60_u32) {
             let duration = HumanDuration(Duration::from_millis(millis >> shift));
             prop_assert_eq!(duration.to_string().parse(), Ok(duration));
         }

@@ -18,7 +18,7 @@ fn told(error: &StreamError) -> String {
 }
 
 #[tokio::test]
-async fn a_peer_that_is_not_ours_is_refused_by_either_side_and_both_know_why() {
+async fn both_sides_reject_an_incompatible_handshake_and_report_the_cause() {
     let mut newer = handshake::encode(OURS);
     newer[4] += 1;
     let mut reserved = handshake::encode(OURS);

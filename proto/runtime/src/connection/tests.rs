@@ -107,7 +107,7 @@ async fn more_slices_than_one_call_takes_arrive_in_order() {
 }
 
 #[tokio::test]
-async fn a_body_is_read_into_the_room_the_caller_has() {
+async fn a_body_is_read_into_the_callers_buffer_without_reallocation() {
     let (mut client, mut peer) = with_raw_peer().await;
     let mut buffer = BytesMut::with_capacity(1 << 16);
     let room = buffer.as_ptr();
@@ -170,7 +170,7 @@ async fn a_cancelled_body_or_write_makes_the_connection_unusable() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn silence_is_noticed_at_its_deadline_and_each_byte_starts_it_anew() {
+async fn a_read_times_out_without_progress_and_each_byte_resets_the_timeout() {
     let (mut client, mut peer) = with_raw_peer().await;
     let started = tokio::time::Instant::now();
     let bytes = encoded(&progress(1));
@@ -195,7 +195,7 @@ async fn silence_is_noticed_at_its_deadline_and_each_byte_starts_it_anew() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_shorter_deadline_holds_though_the_timer_was_set_for_a_longer_one() {
+async fn a_shorter_timeout_applies_although_the_timer_was_set_for_a_longer_one() {
     let (mut client, mut peer) = with_raw_peer().await;
     let wait = tokio::time::timeout(Duration::from_secs(1), client.recv_request::<WriteProgress>());
     assert!(wait.await.is_err(), "the idle deadline is longer");
@@ -208,14 +208,14 @@ async fn a_shorter_deadline_holds_though_the_timer_was_set_for_a_longer_one() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_peer_that_takes_nothing_is_noticed() {
+async fn sending_to_a_peer_that_does_not_read_times_out() {
     let (mut client, _peer) = pair(10);
     let silence = client.send_message(&progress(1)).await.unwrap_err();
     assert_eq!(silence.to_string(), "node:1 did not respond within 30s (sending)");
 }
 
 #[tokio::test]
-async fn the_end_between_requests_is_no_error_and_within_one_it_is() {
+async fn end_of_stream_is_an_error_only_within_a_request() {
     let (mut server, mut peer) = with_raw_peer().await;
     peer.write_all(&encoded(&progress(3))).await.unwrap();
     drop(peer);
@@ -263,7 +263,7 @@ async fn halves_work_apart_and_are_joined_again() {
 }
 
 #[tokio::test]
-async fn lingering_throws_away_what_the_peer_still_sends_and_the_last_words_arrive() {
+async fn lingering_discards_incoming_data_and_delivers_the_final_message() {
     let (mut server, mut peer) = with_raw_peer().await;
     server.reader.recv_handshake().await.unwrap();
     server.writer.queue_message(&progress(9)).unwrap();
@@ -280,7 +280,7 @@ async fn lingering_throws_away_what_the_peer_still_sends_and_the_last_words_arri
 }
 
 #[tokio::test]
-async fn a_stale_connection_is_told_from_a_quiet_one() {
+async fn a_closed_connection_is_stale_and_an_idle_one_is_not() {
     let (mut client, peer) = pair(64);
     assert!(!client.is_stale());
     drop(peer);
@@ -307,7 +307,7 @@ impl Net for BlackHole {
 }
 
 #[tokio::test(start_paused = true)]
-async fn connecting_has_a_deadline_and_a_refusal_names_the_peer() {
+async fn connecting_times_out_and_the_error_names_the_peer() {
     let connecting = BlockConnection::connect(&BlackHole, "hole:1", OURS, DEADLINES);
     let silence = connecting.await.unwrap_err();
     assert_eq!(silence.to_string(), "hole:1 did not respond within 3s (connecting)");

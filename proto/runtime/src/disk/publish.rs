@@ -110,7 +110,7 @@ mod tests {
     use crate::disk::RealDisk;
 
     #[test]
-    fn a_file_is_replaced_whole_and_what_a_crash_left_aside_does_not_matter() {
+    fn a_file_is_replaced_atomically_despite_a_leftover_temporary_file() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("VERSION");
         write_file_durably(&RealDisk, &path, b"first").unwrap();
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn folders_are_created_with_their_parents_and_may_exist() {
+    fn directories_are_created_with_their_parents_and_may_already_exist() {
         let folder = tempfile::tempdir().unwrap();
         let deep = folder.path().join("a/b/c");
         create_dir_durably(&RealDisk, &deep).unwrap();

@@ -302,7 +302,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_is_free_though_a_copy_of_its_lock_is_still_open() {
+    fn a_directory_lock_is_released_although_a_duplicate_descriptor_is_open() {
         let dir = tempfile::tempdir().unwrap();
         let file = File::create(dir.path().join(LOCK_NAME)).unwrap();
         file.lock().unwrap();
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_another_program_has_locked_is_there() {
+    fn a_file_locked_by_another_program_can_be_opened() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("file");
         let other = File::create(&path).unwrap();

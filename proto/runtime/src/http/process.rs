@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_known_is_left_out() {
+    fn unknown_metrics_are_omitted() {
         let mut registry = Registry::default();
         registry.register_collector(Box::new(Process { started_secs: None }));
         let mut text = String::new();

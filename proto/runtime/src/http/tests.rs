@@ -67,7 +67,7 @@ async fn metrics_health_and_front_page_are_served_until_the_server_stops() {
 }
 
 #[test]
-fn text_cannot_leave_its_place_in_a_page() {
+fn html_special_characters_are_escaped() {
     assert_eq!(
         escape_html("<a href=\"x\">'&'</a>"),
         "&lt;a href=&quot;x&quot;&gt;&#39;&amp;&#39;&lt;/a&gt;"
@@ -75,7 +75,7 @@ fn text_cannot_leave_its_place_in_a_page() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_connects_and_says_nothing_is_hung_up_on() {
+async fn a_connection_with_an_incomplete_request_times_out() {
     let pages = Pages {
         title: String::new(),
         registry: Arc::default(),
@@ -91,7 +91,7 @@ async fn who_connects_and_says_nothing_is_hung_up_on() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn silent_connections_do_not_lock_out_a_monitor() {
+async fn idle_connections_do_not_lock_out_a_monitor() {
     let health = Box::new(|| Health::new(true));
     let pages = Pages { title: String::new(), registry: Arc::default(), health, page: None };
     let (tasks, net) = (BackgroundTasks::default(), MemoryNet::default());

@@ -124,7 +124,7 @@ mod tests {
     const TIMEOUT: Duration = Duration::from_secs(30);
 
     #[tokio::test(start_paused = true)]
-    async fn who_takes_nothing_is_given_up_and_who_is_only_slow_is_not() {
+    async fn a_stalled_reader_times_out_and_a_slow_one_does_not() {
         let (ours, mut theirs) = tokio::io::duplex(1024);
         let mut paced = WriteTimeout::new(ours, Arc::default());
         let read = async {

@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn silent_and_refusing_addresses_are_skipped() {
+    async fn unresponsive_and_refusing_addresses_are_skipped() {
         assert_eq!(connect(&[SILENT, REFUSES, SILENT, WORKS]).await.unwrap(), WORKS);
     }
 

@@ -129,7 +129,7 @@ async fn a_connection_in_the_middle_of_an_exchange_is_not_kept() {
 }
 
 #[tokio::test]
-async fn an_answer_nobody_took_closes_the_connection_instead_of_reaching_the_next_exchange() {
+async fn a_connection_with_an_unread_response_is_not_reused() {
     let (puppet, pool) = (FakeDatanode::start().await, pool(PoolLimits::default()));
     let (mut connection, _) = ask(&pool, &puppet).await;
     connection.send_message(&progress(0)).await.unwrap();
@@ -211,7 +211,7 @@ async fn runtimes_share_a_pool_but_no_connection() {
 }
 
 #[tokio::test]
-async fn a_datanode_of_another_cluster_is_told_apart_and_not_tried_twice() {
+async fn a_datanode_of_another_cluster_is_rejected_and_not_retried() {
     let puppet = FakeDatanode::start().await;
     let (deadlines, limits) = (Deadlines::default(), PoolLimits::default());
     let pool = ConnectionPool::new(Arc::new(RealNet), ClusterId([8; 16]), deadlines, limits);

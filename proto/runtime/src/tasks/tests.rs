@@ -60,7 +60,7 @@ async fn a_panic_in_any_other_task_leaves_the_server_up() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_ignores_the_signal_is_reported_by_name_and_not_waited_for() {
+async fn tasks_that_ignore_shutdown_are_reported_by_name_after_the_grace_period() {
     let tasks = BackgroundTasks::default();
     tasks.spawn_critical("stuck", pending::<Result<(), Infallible>>());
     tasks.spawn("connection", pending());
@@ -169,7 +169,7 @@ async fn a_detached_task_is_joined_by_its_handle() {
 }
 
 #[test]
-fn causes_are_told_in_one_line_and_once() {
+fn an_error_chain_is_formatted_on_one_line_without_duplicates() {
     #[derive(Debug, thiserror::Error)]
     #[error("the journal has failed")]
     struct Failed(#[source] io::Error);

@@ -171,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn filters_of_our_own_are_valid_and_others_are_named() {
+    fn built_in_filters_are_valid_and_an_invalid_filter_is_named_in_the_error() {
         for options in [LogOptions::quiet(), LogOptions::server()] {
             assert!(parse_filter(&options.filter).is_ok(), "{options:?}");
         }

@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_collector_that_takes_nothing_is_not_waited_for_longer_than_said() {
+    async fn shutdown_waits_for_a_stalled_collector_only_until_the_timeout() {
         let sending = spawn_detached("traces", std::future::pending());
         let collector = Collector { stopping: CancellationToken::new(), sending };
         let (began, within) = (tokio::time::Instant::now(), Duration::from_millis(500));
@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn servers_of_one_kind_are_told_apart() {
+    fn the_service_instance_id_contains_the_process_id() {
         let sender = sender("doldam datanode".to_owned());
         let instance = sender.get(&Key::from_static_str("service.instance.id"));
         let instance = instance.map(|value| value.to_string()).unwrap_or_default();

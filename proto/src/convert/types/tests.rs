@@ -3,7 +3,6 @@
 use proptest::prelude::*;
 
 use super::short_text;
-use crate::FsError;
 use crate::block::{AllocatedBlock, BlockBytes, BlockCommit, LocatedBlock};
 use crate::convert::BadMessage;
 use crate::digest::{ChainingValue, FileDigest};
@@ -12,7 +11,7 @@ use crate::id::{BlockId, Generation, InodeId, NodeId};
 use crate::limits::{BLOCK_BYTES_MAX, REPLICATION_MAX, TEXT_BYTES_MAX};
 use crate::node::{NodeAddress, NodeState};
 use crate::permissions::Permissions;
-use crate::wire;
+use crate::{FsError, wire};
 
 fn durability() -> impl Strategy<Value = Durability> {
     prop::sample::select(&[Durability::All, Durability::One, Durability::Memory][..])
@@ -269,7 +268,7 @@ fn a_block_size_is_a_power_of_two_within_the_limits() {
 }
 
 #[test]
-fn durability_says_who_syncs() {
+fn durability_determines_which_pipeline_positions_sync() {
     let syncs = |durability: Durability| [0, 1, 2].map(|position| durability.syncs_at(position));
     assert_eq!(syncs(Durability::All), [true, true, true]);
     assert_eq!(syncs(Durability::One), [true, false, false]);

@@ -56,7 +56,7 @@ fn every_range_of_every_small_tree_proves_its_leaves() {
 }
 
 #[test]
-fn one_flipped_bit_in_any_value_fails() {
+fn one_flipped_bit_in_any_hash_fails() {
     for count in 1..=40 {
         let leaves = leaves(count);
         let block = subtree_value(&leaves).unwrap();
@@ -74,7 +74,7 @@ fn one_flipped_bit_in_any_value_fails() {
 }
 
 #[test]
-fn any_flipped_bit_of_a_proof_or_of_the_block_value_fails() {
+fn any_flipped_bit_of_a_proof_or_of_the_block_hash_fails() {
     let leaves = leaves(7);
     let block = subtree_value(&leaves).unwrap();
     for range in ranges(7) {
@@ -93,7 +93,7 @@ fn any_flipped_bit_of_a_proof_or_of_the_block_value_fails() {
 }
 
 #[test]
-fn a_proof_cut_short_or_extended_fails() {
+fn a_truncated_or_extended_proof_fails() {
     let leaves = leaves(13);
     let block = subtree_value(&leaves).unwrap();
     for range in ranges(13) {
@@ -140,7 +140,7 @@ fn a_proof_for_another_range_never_yields_a_wrong_leaf() {
 /// The number of leaves comes from the namenode's committed length, never from the peer. Even with a wrong number,
 /// every hash that passes verification is a node of the real tree.
 #[test]
-fn a_wrong_number_of_leaves_never_lets_a_foreign_value_pass() {
+fn a_wrong_number_of_leaves_never_lets_a_foreign_hash_pass() {
     let mut refused = 0;
     for count in 1..=12 {
         let leaves = leaves(count);
@@ -162,7 +162,7 @@ fn a_wrong_number_of_leaves_never_lets_a_foreign_value_pass() {
 
 #[test]
 #[allow(clippy::reversed_empty_ranges, reason = "a peer may send any two numbers")]
-fn ranges_that_are_none_are_refused() {
+fn invalid_ranges_are_rejected() {
     let block = ChainingValue([0; VALUE_BYTES]);
     for (leaves, range) in [
         (0, 0..0),
@@ -193,7 +193,7 @@ fn the_largest_block_is_proved_within_a_frame() {
 
 proptest! {
     #[test]
-    fn nothing_a_peer_sends_panics_or_passes(
+    fn arbitrary_proofs_are_rejected_without_a_panic(
         block: [u8; VALUE_BYTES],
         count in prop_oneof![0..100_usize, any::<usize>()],
         start in prop_oneof![0..100_usize, any::<usize>()],

@@ -431,7 +431,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn repair_that_is_over_before_a_copy_is_seen_has_begun() {
+    fn a_repair_counts_as_started_even_if_it_finished_between_two_polls() {
         let lacked = AtomicBool::new(false);
         assert!(!has_begun(&lacked, 0, 0), "nobody misses the datanode yet");
         assert!(!has_begun(&lacked, 7, 0));

@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn nobody_waits_for_a_transfer_that_has_failed() {
+    async fn waiting_for_progress_ends_when_the_transfer_fails() {
         let clock: Arc<dyn Clock> = Arc::new(ManualClock::default());
         let watch = Watch::start(&clock, 10);
         watch.advance()(9);
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_stands_still_before_it_is_disturbed_does_not_count() {
+    async fn stalls_before_the_fault_is_injected_are_not_measured() {
         let manual = Arc::new(ManualClock::default());
         let clock: Arc<dyn Clock> = manual.clone();
         let watch = Watch::start(&clock, 10);

@@ -36,7 +36,7 @@ fn severities(found: &[Alarm]) -> Vec<Severity> {
 }
 
 #[test]
-fn a_namenode_that_is_away_is_a_danger_only_if_no_other_answers() {
+fn an_unreachable_namenode_is_a_danger_only_if_no_other_responds() {
     let away = failed("a:1", ProbeStep::Connect);
     let found = of_namenodes(&[away.clone(), failed("b:1", ProbeStep::Resolve)], "1");
     assert_eq!(severities(&found), [Severity::Danger, Severity::Danger]);
@@ -134,7 +134,7 @@ fn free_space_findings(available: &[&[u64]]) -> Vec<(Severity, String)> {
 }
 
 #[test]
-fn a_full_datanode_or_folder_is_named_while_others_have_room() {
+fn a_full_datanode_or_data_directory_is_reported_if_others_have_free_space() {
     assert_eq!(free_space_findings(&[&[50, 10], &[10]]), []);
     let what = "nearly full, while other datanodes have free space: dn1:8030 (9.0 GiB left)";
     assert_eq!(free_space_findings(&[&[9], &[50]]), [(Severity::Warning, what.to_owned())]);
@@ -145,7 +145,7 @@ fn a_full_datanode_or_folder_is_named_while_others_have_room() {
 }
 
 #[test]
-fn long_lists_are_cut() {
+fn long_lists_are_truncated() {
     let names = |count: usize| listed((0..count).map(|number| number.to_string()));
     assert_eq!(names(0), None);
     assert_eq!(names(5).unwrap(), "0, 1, 2, 3, 4");

@@ -105,7 +105,7 @@ fn look_with(nodes: &[DatanodeReport], answers: &ResponseTimes) -> TopRecord {
 }
 
 #[test]
-fn who_needs_attention_comes_first_and_then_the_busiest() {
+fn unhealthy_datanodes_are_listed_first_and_then_the_busiest() {
     let slow = DatanodeReport { sync_us: 900_000, ..node(2, NodeState::Live) };
     let nodes =
         [node(1, NodeState::Live), slow, node(3, NodeState::Live), node(4, NodeState::Dead)];
@@ -119,7 +119,7 @@ fn who_needs_attention_comes_first_and_then_the_busiest() {
 }
 
 #[test]
-fn a_slow_way_to_a_datanode_is_told_and_so_is_one_that_is_cut_off() {
+fn slow_and_unreachable_datanodes_are_marked() {
     let nodes: Vec<DatanodeReport> = (1..=4).map(|id| node(id, NodeState::Live)).collect();
     let mut answers = ResponseTimes::default();
     let found = [(1, Some(300)), (2, Some(90_000)), (3, None), (4, Some(19_000))];
@@ -159,7 +159,7 @@ fn members_are_shown_only_for_a_group() {
 }
 
 #[test]
-fn trouble_is_told_above_what_was_seen_last() {
+fn an_error_is_shown_above_the_last_successful_sample() {
     let look = look(&[node(1, NodeState::Suspect)]);
     let shown = frame(Some(&look), Some("cannot ask"), 24, 80, true);
     assert!(shown.starts_with("\x1b[H\x1b[31mcannot ask; retrying\x1b[0m"), "{shown}");

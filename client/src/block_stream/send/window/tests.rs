@@ -40,7 +40,7 @@ fn acknowledgements_never_go_back_nor_beyond_what_was_sent() {
 }
 
 #[test]
-fn a_flush_has_what_it_waits_for_when_all_have_it_and_is_told_once() {
+fn a_flush_is_reported_once_when_all_datanodes_have_acknowledged_it() {
     let window = Window::new(0);
     window.sending(50, false);
     noted(&window, 50, false);
@@ -63,7 +63,7 @@ fn a_sync_waits_for_stable_storage() {
 }
 
 #[test]
-fn a_pipeline_that_acknowledges_only_what_it_goes_on_behind_has_confirmed_nothing() {
+fn acknowledging_only_the_resume_offset_does_not_confirm_a_pipeline() {
     let window = Window::new(50);
     noted(&window, 50, false);
     // A resumed pipeline acknowledges its starting length even while one datanode is still copying those bytes from
@@ -81,7 +81,7 @@ fn a_pipeline_that_acknowledges_only_what_it_goes_on_behind_has_confirmed_nothin
 }
 
 #[test]
-fn only_what_has_passed_all_nodes_is_a_sign_of_life() {
+fn only_progress_on_all_datanodes_counts_as_activity() {
     let window = Window::new(0);
     window.sending(50, true);
     let is_sign = |received, synced, stored: &[u64]| {

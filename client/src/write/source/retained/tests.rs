@@ -34,7 +34,7 @@ fn mark(length: usize) -> Mark {
 }
 
 #[test]
-fn pieces_are_handed_out_from_the_group_of_the_position_on() {
+fn pieces_start_at_the_group_that_contains_the_position() {
     let (block, all) = (RetainedBlock::default(), bytes(6 * GROUP));
     assert_eq!(next(&block, 0), None);
     block.push(0, all.slice(..4 * GROUP), None, None);
@@ -51,7 +51,7 @@ fn pieces_are_handed_out_from_the_group_of_the_position_on() {
 }
 
 #[test]
-fn a_group_that_a_flush_cut_comes_again_and_replaces_itself() {
+fn a_partial_group_from_a_flush_is_replaced_by_its_longer_version() {
     let (block, all) = (RetainedBlock::default(), bytes(3 * GROUP));
     block.push(0, all.slice(..GROUP + 10), None, Some(FLUSH));
     let cut = GROUP + 10;
@@ -72,7 +72,7 @@ fn a_group_that_a_flush_cut_comes_again_and_replaces_itself() {
 }
 
 #[test]
-fn a_mark_is_told_where_it_is_and_once() {
+fn a_flush_mark_is_returned_once_at_its_position() {
     let (block, all) = (RetainedBlock::default(), bytes(GROUP));
     block.push(0, all.clone(), None, None);
     block.then(FLUSH);
@@ -88,7 +88,7 @@ fn a_mark_is_told_where_it_is_and_once() {
 }
 
 #[test]
-fn only_what_is_acknowledged_to_the_end_of_a_group_is_given_up() {
+fn only_fully_acknowledged_pieces_are_released() {
     let (block, all) = (RetainedBlock::default(), bytes(4 * GROUP));
     let memory = Arc::new(Semaphore::new(2));
     let permit = || Arc::clone(&memory).try_acquire_owned().ok();
@@ -110,7 +110,7 @@ fn only_what_is_acknowledged_to_the_end_of_a_group_is_given_up() {
 }
 
 #[test]
-fn a_block_that_goes_on_behind_others_starts_there() {
+fn a_resumed_block_starts_after_the_existing_bytes() {
     let (block, all) = (RetainedBlock::behind(GROUP_BYTES + 5), bytes(2 * GROUP));
     assert_eq!(block.length(), GROUP_BYTES + 5);
     block.push(GROUP_BYTES, all.slice(GROUP..GROUP + 5), None, Some(Then::End));

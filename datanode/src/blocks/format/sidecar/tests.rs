@@ -34,7 +34,7 @@ fn open(bytes: &[u8], length: u64) -> Result<Sidecar, StoreError> {
 }
 
 #[test]
-fn what_is_written_is_read_back_at_every_length_around_the_boundaries() {
+fn a_sidecar_round_trips_at_every_length_around_the_boundaries() {
     let group = GROUP_BYTES as usize;
     for length in [1, group - 1, group, group + 1, 2 * group, 5 * group + 3, 33 * group] {
         let (tree, bytes) = written(length);
@@ -67,7 +67,7 @@ fn a_proof_is_a_lookup_for_every_range() {
 }
 
 #[test]
-fn one_flipped_bit_at_any_place_is_found_by_who_reads_all() {
+fn reading_all_nodes_detects_a_flipped_bit_in_any_byte() {
     let (_, bytes) = written(3 * GROUP_BYTES as usize);
     for place in 0..bytes.len() {
         let mut flipped = bytes.clone();
@@ -78,7 +78,7 @@ fn one_flipped_bit_at_any_place_is_found_by_who_reads_all() {
 }
 
 #[test]
-fn a_file_cut_anywhere_is_an_error_and_not_a_panic() {
+fn a_file_truncated_anywhere_is_an_error_and_not_a_panic() {
     let (_, bytes) = written(2 * GROUP_BYTES as usize);
     for length in 0..bytes.len() {
         let found =
@@ -103,7 +103,7 @@ fn another_version_is_refused_by_its_number() {
 }
 
 #[test]
-fn a_header_that_lies_within_its_checksum_is_refused() {
+fn a_header_with_invalid_fields_is_rejected_despite_a_valid_checksum() {
     let (tree, _) = written(100);
     let value = tree.digest().unwrap().chaining_value;
     let good = SidecarHeader { key: KEY, length: 100, file_offset: 0, value, nodes_hash: [0; 32] };

@@ -29,7 +29,7 @@ fn blocks(segment: &Segment) -> Vec<u64> {
 }
 
 #[test]
-fn every_length_is_read_back_and_takes_what_is_said() {
+fn records_round_trip_and_have_the_predicted_size() {
     for length in [1, 200, 295, 296, 297, 806, 807, 808, 4096, 65_535, 65_536] {
         let data = bytes(length);
         let (mut encoded, sidecar) = (Vec::new(), sidecar_of(7, &data));
@@ -43,7 +43,7 @@ fn every_length_is_read_back_and_takes_what_is_said() {
 }
 
 #[test]
-fn what_an_earlier_epoch_left_behind_does_not_count() {
+fn records_of_an_earlier_epoch_are_ignored() {
     let (old, new) = (segment(4, &[3000; 8]), segment(5, &[700, 700]));
     let end = new.len() - new.iter().rev().take_while(|byte| **byte == 0).count();
     let end = end.next_multiple_of(SECTOR_BYTES);
@@ -62,7 +62,7 @@ fn what_an_earlier_epoch_left_behind_does_not_count() {
 }
 
 #[test]
-fn damage_in_the_middle_costs_the_record_that_it_struck_and_no_other() {
+fn a_flipped_bit_loses_only_the_record_that_contains_it() {
     let whole = segment(1, &[3000, 600, 5000]);
     assert_eq!(blocks(&read_segment(&whole)), [1, 2, 3]);
     let records = [record_bytes(3000), record_bytes(600), record_bytes(5000)];
@@ -99,7 +99,7 @@ fn a_torn_tail_ends_the_segment() {
 /// A block's data contains bytes that look like valid log records, and the header of the record that holds the block is
 /// corrupt. Those bytes must not be decoded as records.
 #[test]
-fn no_bytes_of_a_block_are_taken_for_a_record() {
+fn block_data_is_never_parsed_as_a_record() {
     let mut forged = Vec::new();
     encode_record(&mut forged, 99, 99, &sidecar_of(666, b"forged"), b"forged");
     for shift in 0..SECTOR_BYTES {
@@ -114,7 +114,7 @@ fn no_bytes_of_a_block_are_taken_for_a_record() {
 
 proptest! {
     #[test]
-    fn what_was_written_is_read_whatever_its_length(lengths in prop::collection::vec(1..9000_usize, 0..12)) {
+    fn records_of_any_length_round_trip(lengths in prop::collection::vec(1..9000_usize, 0..12)) {
         let read = read_segment(&segment(2, &lengths));
         let found: Vec<usize> = read.records.iter().map(|record| record.data.len()).collect();
         prop_assert_eq!(found, lengths);

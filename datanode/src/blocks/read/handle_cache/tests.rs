@@ -34,7 +34,7 @@ impl Fixture {
 }
 
 #[test]
-fn what_is_read_again_is_not_opened_again() {
+fn a_repeated_read_reuses_the_cached_handle() {
     let fixture = with_blocks(2);
     fixture.read(1);
     fixture.disk.fail(Operation::Open, "blocks", 24);
@@ -43,7 +43,7 @@ fn what_is_read_again_is_not_opened_again() {
 }
 
 #[test]
-fn what_is_dropped_found_bad_or_verified_is_closed() {
+fn deleting_quarantining_or_verifying_a_replica_closes_its_handle() {
     let fixture = with_blocks(3);
     let open = [1, 2, 3].map(|block| fixture.read(block));
     assert!(open.iter().all(|open| open.upgrade().is_some()));
@@ -56,7 +56,7 @@ fn what_is_dropped_found_bad_or_verified_is_closed() {
 }
 
 #[test]
-fn of_too_many_the_one_that_was_read_longest_ago_is_closed() {
+fn the_least_recently_read_handle_is_evicted() {
     let fixture = with_blocks(KEPT_MAX as u64 + 1);
     let (first, second) = (fixture.read(1), fixture.read(2));
     for block in 3..=KEPT_MAX as u64 {
@@ -69,7 +69,7 @@ fn of_too_many_the_one_that_was_read_longest_ago_is_closed() {
 }
 
 #[test]
-fn what_is_open_of_a_folder_that_failed_is_not_what_is_held_elsewhere() {
+fn a_cached_handle_is_not_used_for_a_replica_on_another_volume() {
     let fixture = with_blocks(1);
     let _open = fixture.read(1);
     let held = fixture.store.find(key(1)).unwrap();

@@ -53,7 +53,7 @@ fn a_reader_never_misses_a_block_that_moves() {
 }
 
 #[test]
-fn what_is_too_short_missing_or_bad_is_refused_by_its_name() {
+fn short_missing_and_quarantined_replicas_have_distinct_errors() {
     let dir = tempfile::tempdir().unwrap();
     let store = open_store(healthy_disk(), &[dir.path()]);
     let refusal = |length| store.open_to_read(ReplicaKey::new(1, 1), length).err().unwrap();

@@ -47,7 +47,7 @@ impl Found {
 }
 
 #[test]
-fn it_gets_new_files_of_the_same_bytes_and_is_final() {
+fn an_unsynced_replica_is_rewritten_to_identical_files_and_finalized() {
     let found = found();
     // Keep the old file open, so that the new file cannot reuse its inode number.
     let old = fs::File::open(found.file("data")).unwrap();
@@ -60,7 +60,7 @@ fn it_gets_new_files_of_the_same_bytes_and_is_final() {
 }
 
 #[test]
-fn without_room_it_stays_as_it_is_for_the_next_start() {
+fn without_free_space_a_replica_stays_unsynced_until_the_next_startup() {
     let found = found();
     found.disk.limit_space(LENGTH as u64 / 2);
     assert_eq!(found.after_sync(), ReplicaState::Unsynced);
@@ -73,7 +73,7 @@ fn without_room_it_stays_as_it_is_for_the_next_start() {
 }
 
 #[test]
-fn room_that_was_promised_to_writers_is_not_taken() {
+fn a_rewrite_does_not_use_space_reserved_for_writers() {
     let found = found();
     found.disk.limit_space(2 * LENGTH as u64);
     let promised = found.store.volumes()[0].reserve(LENGTH as u64 + 1000).unwrap();
@@ -82,7 +82,7 @@ fn room_that_was_promised_to_writers_is_not_taken() {
 }
 
 #[test]
-fn without_room_its_names_are_synced_all_the_same() {
+fn directory_entries_are_synced_even_without_free_space_for_a_rewrite() {
     let dir = tempfile::tempdir().unwrap();
     let disk = UnreliableDisk::over(dir.path()).unwrap();
     let start = |disk: &UnreliableDisk| open_store(Arc::new(disk.clone()), &[dir.path()]);
@@ -98,7 +98,7 @@ fn without_room_its_names_are_synced_all_the_same() {
 }
 
 #[test]
-fn while_somebody_has_it_in_hand_it_waits() {
+fn a_rewrite_waits_while_the_replica_is_under_recovery() {
     let found = found();
     let recovery = found.store.begin_recovery(key(1)).unwrap();
     assert_eq!(found.after_sync(), ReplicaState::Unsynced);

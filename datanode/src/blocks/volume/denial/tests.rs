@@ -72,7 +72,7 @@ fn a_lack_of_file_descriptors_changes_nothing() {
 }
 
 #[test]
-fn start_up_names_a_file_that_it_may_not_read_with_its_owner_and_the_cure() {
+fn startup_reports_an_unreadable_file_with_its_owner_and_the_fix() {
     for file in [".data", ".side", ".pack", ".marks"] {
         let (dir, disk, store) = fixture();
         store.drop_replica(key(3)).unwrap();

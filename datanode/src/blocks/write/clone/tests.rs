@@ -40,7 +40,7 @@ fn names(fixture: &Fixture, key: ReplicaKey, length: usize) -> u64 {
 }
 
 #[test]
-fn a_full_block_and_its_twin_share_a_file_and_neither_needs_the_other() {
+fn a_clone_of_a_full_block_shares_its_file_and_survives_deletion_of_the_original() {
     let fixture = fixture();
     let content = bytes(2 * GROUP);
     store_block(&fixture.store, original(), &content, true);
@@ -58,7 +58,7 @@ fn a_full_block_and_its_twin_share_a_file_and_neither_needs_the_other() {
 }
 
 #[test]
-fn who_cuts_a_block_and_goes_on_with_it_leaves_its_twin_as_it_was() {
+fn truncating_and_appending_to_a_block_leaves_its_clone_unchanged() {
     let fixture = fixture();
     let (store, content) = (&fixture.store, bytes(2 * GROUP));
     store_block(store, original(), &content, true);
@@ -77,7 +77,7 @@ fn who_cuts_a_block_and_goes_on_with_it_leaves_its_twin_as_it_was() {
 }
 
 #[test]
-fn what_may_still_grow_or_is_not_on_stable_storage_is_copied() {
+fn partial_single_group_and_unsynced_blocks_are_copied_instead_of_linked() {
     for (length, sync) in [(2 * GROUP - 1, true), (GROUP, true), (9, true), (2 * GROUP, false)] {
         let fixture = fixture();
         let content = bytes(length);
@@ -91,7 +91,7 @@ fn what_may_still_grow_or_is_not_on_stable_storage_is_copied() {
 }
 
 #[test]
-fn nothing_is_made_of_other_bytes_nor_of_damaged_ones() {
+fn cloning_a_missing_mismatched_or_corrupt_replica_fails() {
     let fixture = fixture();
     let (store, content) = (&fixture.store, bytes(GROUP + 9));
     let good = twin(&content, 2 * GROUP);

@@ -15,7 +15,7 @@ use crate::testing::{Operation, bytes, open_store, store_block, tree_of};
 const GROUP: usize = GROUP_BYTES as usize;
 
 #[test]
-fn a_block_is_recovered_and_its_start_finished_also_over_restarts() {
+fn a_block_is_recovered_and_its_prefix_finalized_across_restarts() {
     for length in [1, GROUP - 1, GROUP, GROUP + 1, 3 * GROUP] {
         let content = bytes(length);
         for restarts in 0..3 {
@@ -54,7 +54,7 @@ fn a_block_is_recovered_and_its_start_finished_also_over_restarts() {
 }
 
 #[test]
-fn a_replica_that_was_to_be_appended_to_is_recovered_and_finished_as_it_is() {
+fn a_replica_opened_for_append_is_recovered_and_finalized_unchanged() {
     let fixture = fixture();
     let store = &fixture.store;
     let content = bytes(GROUP + 5);
@@ -69,7 +69,7 @@ fn a_replica_that_was_to_be_appended_to_is_recovered_and_finished_as_it_is() {
 }
 
 #[test]
-fn of_several_copies_one_is_told_of_that_has_what_readers_see_or_what_is_on_stable_storage() {
+fn recovery_reports_the_copy_that_has_the_visible_or_the_synced_bytes() {
     let fixture = fixture();
     let store = &fixture.store;
     let content = content();
@@ -99,7 +99,7 @@ fn of_several_copies_one_is_told_of_that_has_what_readers_see_or_what_is_on_stab
 }
 
 #[test]
-fn a_replica_that_lost_its_bytes_with_the_power_does_not_have_what_readers_see() {
+fn a_replica_damaged_by_a_power_failure_is_quarantined_during_recovery() {
     let Fixture { dir, store, .. } = fixture();
     let content = bytes(2 * GROUP);
     store_block(&store, key(1), &content, false);
@@ -113,7 +113,7 @@ fn a_replica_that_lost_its_bytes_with_the_power_does_not_have_what_readers_see()
 }
 
 #[test]
-fn that_there_is_nothing_is_not_said_while_a_data_folder_cannot_be_looked_at() {
+fn recovery_fails_instead_of_reporting_no_replica_while_a_volume_is_unresponsive() {
     let fixture = fixture();
     let store = &fixture.store;
     let content = content();
@@ -131,7 +131,7 @@ fn that_there_is_nothing_is_not_said_while_a_data_folder_cannot_be_looked_at() {
 }
 
 #[test]
-fn that_there_is_nothing_is_not_said_of_a_block_that_could_not_be_taken_in() {
+fn recovery_fails_instead_of_reporting_no_replica_if_the_block_failed_to_load() {
     let fixture = fixture();
     drop(writer(&fixture.store, key(1), &content()));
     let Fixture { dir, store, .. } = fixture;
@@ -145,7 +145,7 @@ fn that_there_is_nothing_is_not_said_of_a_block_that_could_not_be_taken_in() {
 }
 
 #[test]
-fn what_is_not_what_the_order_says_is_not_finished_and_stays() {
+fn a_block_that_does_not_match_the_command_is_kept_and_not_finalized() {
     let fixture = fixture();
     let store = &fixture.store;
     let content = bytes(GROUP + 5);
@@ -224,7 +224,7 @@ fn bytes_survive_a_crash_at_every_step_of_a_sync_and_a_loss_of_power_once_it_is_
 
 /// After a failed sync, a file still reads correctly, but a power failure loses its data even if a later sync succeeds.
 #[test]
-fn what_a_failed_sync_left_open_is_made_durable_after_a_start() {
+fn a_block_left_open_by_a_failed_sync_is_made_durable_after_a_restart() {
     let (dir, content) = (tempfile::tempdir().unwrap(), content());
     let disk = UnreliableDisk::over(dir.path()).unwrap();
     let start = |disk: UnreliableDisk| open_store(Arc::new(disk), &[dir.path()]);
@@ -245,7 +245,7 @@ fn what_a_failed_sync_left_open_is_made_durable_after_a_start() {
 /// A durable block that is resumed must stay durable, even if its writer requests no sync. The old generation is
 /// deleted once the new one is committed, which can happen before the deferred sync.
 #[test]
-fn what_was_durable_stays_so_when_it_is_published_without_a_sync() {
+fn durable_bytes_stay_durable_when_published_without_a_sync() {
     for was_whole in [false, true] {
         let (dir, content) = (tempfile::tempdir().unwrap(), content());
         let disk = UnreliableDisk::over(dir.path()).unwrap();
@@ -295,7 +295,7 @@ fn check_going_on(setup: impl Fn(&Arc<BlockStore>), there: usize) {
 }
 
 #[test]
-fn bytes_survive_a_crash_at_every_step_of_cutting_what_was_left_and_going_on() {
+fn bytes_survive_a_crash_at_every_step_of_truncating_and_resuming_an_open_block() {
     check_going_on(|store| leave_synced(store, key(1), &content()), GROUP + 7);
 }
 

@@ -46,7 +46,7 @@ impl Fixture {
 }
 
 #[test]
-fn the_full_groups_of_a_copy_that_broke_are_gone_on_with_to_the_whole() {
+fn an_interrupted_copy_resumes_after_its_full_groups() {
     for came in [GROUP, 2 * GROUP + 9, 3 * GROUP, 3 * GROUP + 7] {
         let fixture = Fixture::new();
         let content = bytes(3 * GROUP + 7);
@@ -66,14 +66,14 @@ fn the_full_groups_of_a_copy_that_broke_are_gone_on_with_to_the_whole() {
 }
 
 #[test]
-fn what_is_all_there_still_waits_for_its_last_frame() {
+fn a_fully_received_copy_resumes_before_its_last_group() {
     let fixture = Fixture::new();
     drop(fixture.begun(1, &bytes(2 * GROUP), 2 * GROUP));
     assert_eq!(fixture.groups_here(1, 2 * GROUP, true), 1);
 }
 
 #[test]
-fn of_a_copy_that_is_wrong_cannot_be_published_or_has_no_full_group_nothing_is_kept() {
+fn a_copy_is_discarded_if_it_is_corrupt_fails_to_publish_or_has_no_full_group() {
     let fixture = Fixture::new();
     let mut wrong = fixture.begun(1, &bytes(2 * GROUP), 3 * GROUP);
     wrong.spoil();
@@ -93,7 +93,7 @@ fn of_a_copy_that_is_wrong_cannot_be_published_or_has_no_full_group_nothing_is_k
 }
 
 #[test]
-fn a_copy_that_may_not_go_on_begins_anew_and_leaves_nothing_behind() {
+fn a_copy_that_may_not_resume_restarts_and_discards_the_partial_file() {
     let fixture = Fixture::new();
     drop(fixture.begun(1, &bytes(2 * GROUP), 3 * GROUP));
     assert_eq!((fixture.groups_here(1, 3 * GROUP, false), fixture.writing()), (0, 0));
@@ -101,7 +101,7 @@ fn a_copy_that_may_not_go_on_begins_anew_and_leaves_nothing_behind() {
 }
 
 #[test]
-fn the_oldest_goes_for_one_too_many_and_all_go_in_time() {
+fn partial_copies_are_evicted_oldest_first_and_expire() {
     let fixture = Fixture::new();
     let count = KEPT_MAX.get() as u64 + 1;
     for block in 1..=count {
@@ -124,7 +124,7 @@ fn the_oldest_goes_for_one_too_many_and_all_go_in_time() {
 }
 
 #[test]
-fn what_is_kept_does_not_survive_a_start() {
+fn partial_copies_are_deleted_at_startup() {
     let fixture = Fixture::new();
     drop(fixture.begun(1, &bytes(GROUP), 2 * GROUP));
     let Fixture { dir, store, .. } = fixture;

@@ -20,7 +20,7 @@ fn open_keys(store: &BlockStore) -> Vec<ReplicaKey> {
 }
 
 #[test]
-fn what_is_verified_stays_when_its_writer_leaves_and_the_namenode_is_told() {
+fn verified_bytes_are_kept_and_reported_when_the_writer_disconnects() {
     let Fixture { dir, store, .. } = fixture();
     let content = bytes(GROUP + 9);
     let mut partial = writer(&store, key(1), &content);
@@ -40,7 +40,7 @@ fn what_is_verified_stays_when_its_writer_leaves_and_the_namenode_is_told() {
 }
 
 #[test]
-fn a_writer_of_which_nothing_is_verified_vanishes_and_a_repair_copy_is_no_open_block() {
+fn an_unverified_write_or_an_aborted_repair_copy_leaves_no_open_block() {
     let Fixture { dir, store, .. } = fixture();
     drop(store.begin_write(key(1), 0, MIB).unwrap());
     let (mut copy, _) = store.begin_copy(key(1), 100, true).unwrap();
@@ -57,7 +57,7 @@ fn a_writer_of_which_nothing_is_verified_vanishes_and_a_repair_copy_is_no_open_b
 }
 
 #[test]
-fn what_was_left_is_cut_renamed_and_gone_on_with() {
+fn an_abandoned_open_block_is_truncated_renamed_and_resumed() {
     let content = bytes(3 * GROUP);
     for (left, there) in
         [(3 * GROUP, GROUP), (2 * GROUP, 2 * GROUP), (GROUP + 9, GROUP + 5), (7, 3)]
@@ -82,7 +82,7 @@ fn what_was_left_is_cut_renamed_and_gone_on_with() {
 }
 
 #[test]
-fn other_bytes_too_few_bytes_and_nothing_are_refused_each_by_its_name_and_stay_as_they_are() {
+fn takeover_of_a_missing_short_or_mismatched_block_fails_and_keeps_the_block() {
     let fixture = fixture();
     let store = &fixture.store;
     let content = bytes(2 * GROUP);
@@ -129,7 +129,7 @@ fn an_append_shares_the_file_of_the_replica_and_neither_changes_the_other() {
 }
 
 #[test]
-fn what_nobody_waited_for_is_synced_before_an_append_shares_its_file() {
+fn an_unsynced_replica_is_synced_before_an_append_shares_its_file() {
     let fixture = fixture();
     let content = bytes(GROUP + 9);
     store_block(&fixture.store, key(1), &content, false);
@@ -140,7 +140,7 @@ fn what_nobody_waited_for_is_synced_before_an_append_shares_its_file() {
 }
 
 #[test]
-fn where_a_file_has_no_second_name_its_bytes_are_copied() {
+fn an_append_copies_the_file_if_a_hard_link_fails() {
     let fixture = fixture();
     let content = bytes(GROUP + 5);
     store_block(&fixture.store, key(1), &content[..GROUP], true);
@@ -169,7 +169,7 @@ fn an_append_does_not_write_into_the_file_of_a_longer_replica() {
 }
 
 #[test]
-fn to_cut_a_replica_its_bytes_are_copied_and_it_stays_whole() {
+fn truncation_copies_the_bytes_and_leaves_the_old_replica_intact() {
     let Fixture { dir, store, .. } = fixture();
     let content = bytes(2 * GROUP);
     store_block(&store, key(1), &content, true);
@@ -184,7 +184,7 @@ fn to_cut_a_replica_its_bytes_are_copied_and_it_stays_whole() {
 }
 
 #[test]
-fn a_rotten_replica_is_neither_copied_into_a_new_generation_nor_written_on() {
+fn a_corrupt_replica_is_neither_copied_to_a_new_generation_nor_appended_to() {
     for length in [GROUP, 2 * GROUP] {
         let Fixture { dir, store, .. } = fixture();
         let content = bytes(2 * GROUP);
@@ -202,7 +202,7 @@ fn a_rotten_replica_is_neither_copied_into_a_new_generation_nor_written_on() {
 }
 
 #[test]
-fn an_open_block_that_the_disk_spoiled_ends_before_the_spoiled_group() {
+fn a_corrupt_open_block_can_be_resumed_only_before_the_corrupt_group() {
     let Fixture { dir, store, .. } = fixture();
     let content = bytes(3 * GROUP);
     drop(writer(&store, key(1), &content));
@@ -217,7 +217,7 @@ fn an_open_block_that_the_disk_spoiled_ends_before_the_spoiled_group() {
 }
 
 #[test]
-fn a_replica_that_lost_its_bytes_with_the_power_is_not_gone_on_with() {
+fn a_replica_damaged_by_a_power_failure_is_not_resumed() {
     let Fixture { dir, store, .. } = fixture();
     let content = bytes(2 * GROUP);
     store_block(&store, key(1), &content, false);
@@ -231,7 +231,7 @@ fn a_replica_that_lost_its_bytes_with_the_power_is_not_gone_on_with() {
 }
 
 #[tokio::test]
-async fn nobody_gets_a_block_before_its_older_writer_is_out() {
+async fn a_takeover_fences_the_older_writer_and_waits_for_it_to_exit() {
     let fixture = fixture();
     let store = &fixture.store;
     let content = bytes(100);
@@ -251,7 +251,7 @@ async fn nobody_gets_a_block_before_its_older_writer_is_out() {
 }
 
 #[test]
-fn of_two_that_go_on_with_a_block_the_newer_one_does() {
+fn the_newer_of_two_concurrent_takeovers_wins() {
     let fixture = fixture();
     let store = &fixture.store;
     let content = bytes(100);
@@ -264,7 +264,7 @@ fn of_two_that_go_on_with_a_block_the_newer_one_does() {
 }
 
 #[test]
-fn what_was_left_is_dropped_by_an_order_that_names_it_and_by_no_other() {
+fn an_open_block_is_deleted_only_by_a_command_for_its_generation() {
     let Fixture { dir, store, .. } = fixture();
     drop(writer(&store, key(2), &bytes(100)));
     _ = events(&store);
@@ -292,7 +292,7 @@ fn an_older_open_block_stays_when_a_newer_generation_is_published() {
 }
 
 #[test]
-fn a_failed_sync_is_final() {
+fn a_block_cannot_be_synced_or_published_after_a_failed_sync() {
     let Fixture { disk, store, dir, .. } = fixture();
     let partial = writer(&store, key(1), &bytes(100));
     disk.fail(Operation::Sync, "@0.data", 5);

@@ -64,7 +64,7 @@ fn done() -> Kind {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_owes_nothing_may_be_silent_for_ever() {
+async fn no_timeout_runs_while_no_acknowledgement_is_outstanding() {
     let (mut ours, mut theirs) = pair().await;
     let tracker = AckTracker::new(0, Some(0));
     let next = next();
@@ -96,7 +96,7 @@ async fn a_done_that_arrives_before_the_watcher_has_seen_the_last_frame_is_accep
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_never_got_the_end_of_a_block_is_not_given_the_time_of_a_disk() {
+async fn the_finish_timeout_does_not_apply_until_all_bytes_are_acknowledged() {
     let (mut ours, mut theirs) = pair().await;
     let tracker = AckTracker::new(0, Some(0));
     tracker.forwarding(100, true);
@@ -108,7 +108,7 @@ async fn a_node_that_never_got_the_end_of_a_block_is_not_given_the_time_of_a_dis
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_owes_an_acknowledgement_is_given_up_after_its_deadline() {
+async fn a_datanode_fails_when_its_acknowledgement_times_out() {
     let (mut ours, _theirs) = pair().await;
     let tracker = AckTracker::new(0, Some(0));
     tracker.forwarding(50, false);
@@ -119,7 +119,7 @@ async fn a_node_that_owes_an_acknowledgement_is_given_up_after_its_deadline() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_answer_restarts_the_timeout_but_more_frames_do_not() {
+async fn each_response_restarts_the_timeout_but_more_frames_do_not() {
     let (mut ours, mut theirs) = pair().await;
     let tracker = AckTracker::new(0, Some(0));
     tracker.forwarding(50, false);
@@ -138,7 +138,7 @@ async fn each_answer_restarts_the_timeout_but_more_frames_do_not() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nonsense_is_a_failure_of_the_node_that_talks_it() {
+async fn an_invalid_response_is_a_downstream_failure() {
     let read = wire::ReadStart { byte_count: 1, ..Default::default() };
     for nonsense in [progress(51), done(), Kind::Read(read)] {
         let (mut ours, mut theirs) = pair().await;
@@ -151,7 +151,7 @@ async fn nonsense_is_a_failure_of_the_node_that_talks_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_syncs_may_take_as_long_as_one_that_publishes() {
+async fn a_sync_gets_the_same_timeout_as_finishing_a_block() {
     let (mut ours, mut theirs) = pair().await;
     let tracker = AckTracker::new(0, Some(0));
     tracker.forwarding_sync(50);
@@ -182,7 +182,7 @@ async fn told(theirs: &mut BlockConnection) -> wire::WriteProgress {
 /// The sender receives each datanode's timings after enough bytes or enough time. It receives nothing while there is no
 /// progress, so that it can detect a stalled datanode.
 #[tokio::test(start_paused = true)]
-async fn the_sender_is_told_how_long_each_node_worked_as_long_as_something_moves() {
+async fn datanode_timings_are_sent_upstream_while_the_write_makes_progress() {
     let (mut ours, mut theirs) = pair().await;
     let tracker = AckTracker::new(100, Some(0));
     let millis = Duration::from_millis;
@@ -224,7 +224,7 @@ async fn the_sender_is_told_how_long_each_node_worked_as_long_as_something_moves
 }
 
 #[test]
-fn a_node_that_stored_something_else_is_not_believed() {
+fn a_completion_with_a_wrong_length_hash_or_receipt_count_is_rejected() {
     let value = ChainingValue([5; 32]);
     let receipt = wire::ReplicaReceipt { node_id: 4, durable: true };
     let good = wire::WriteDone {
@@ -241,7 +241,7 @@ fn a_node_that_stored_something_else_is_not_believed() {
 
 /// When two datanodes wait for a third, the nearer one must time out first, or the wrong datanode is blamed.
 #[test]
-fn the_timeout_grows_with_the_number_of_nodes_behind() {
+fn the_timeout_grows_with_the_number_of_downstream_datanodes() {
     let config = DatanodeConfig::default();
     let [near, far] = [0, 1].map(|behind| Timeouts::of(&config, behind));
     assert!(near.acknowledge + near.acknowledge <= far.acknowledge);

@@ -229,17 +229,17 @@ async fn lose_all_but(survivor: usize) {
 }
 
 #[tokio::test]
-async fn a_block_survives_on_its_first_node_the_loss_of_the_others_at_any_frames() {
+async fn a_block_survives_when_only_the_first_datanode_remains() {
     lose_all_but(0).await;
 }
 
 #[tokio::test]
-async fn a_block_survives_on_its_second_node_the_loss_of_the_others_at_any_frames() {
+async fn a_block_survives_when_only_the_second_datanode_remains() {
     lose_all_but(1).await;
 }
 
 #[tokio::test]
-async fn a_block_survives_on_its_third_node_the_loss_of_the_others_at_any_frames() {
+async fn a_block_survives_when_only_the_third_datanode_remains() {
     lose_all_but(2).await;
 }
 
@@ -321,7 +321,7 @@ async fn a_late_writer_of_an_older_generation_is_refused_and_changes_nothing() {
 }
 
 #[tokio::test]
-async fn who_cannot_go_on_says_why_and_keeps_what_it_has() {
+async fn a_datanode_that_cannot_resume_returns_the_cause_and_keeps_its_bytes() {
     let nodes = four().await;
     let [one, two, ..] = &nodes;
     let block = bytes(2 * GROUP);
@@ -358,7 +358,7 @@ fn flush_frame(block: &[u8], there: usize, sync: bool) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn what_is_flushed_at_any_length_is_read_from_every_node_while_more_comes() {
+async fn flushed_bytes_are_readable_on_every_datanode_during_the_write() {
     let nodes = four().await;
     let pipeline = [&nodes[0], &nodes[1], &nodes[2]];
     let block = bytes(4 * GROUP + 1);
@@ -428,7 +428,7 @@ async fn a_sync_is_acknowledged_when_all_nodes_have_synced_and_not_before() {
 }
 
 #[tokio::test]
-async fn a_replica_is_appended_to_and_cut_and_stays_readable_as_it_was() {
+async fn the_old_generation_stays_readable_after_an_append_or_truncation() {
     let nodes = four().await;
     let [one, two, three, _] = &nodes;
     let block = bytes(4 * GROUP + 9);
@@ -459,7 +459,7 @@ async fn a_replica_is_appended_to_and_cut_and_stays_readable_as_it_was() {
 }
 
 #[tokio::test]
-async fn a_reader_gets_another_generation_if_it_knows_the_length_and_is_told_which() {
+async fn a_read_with_a_known_length_is_served_from_another_generation_and_names_it() {
     let one = TestNode::start(1).await;
     let block = bytes(2 * GROUP);
     store_block(&one.store, key(1), &block[..GROUP + 5], true);
@@ -475,7 +475,7 @@ async fn a_reader_gets_another_generation_if_it_knows_the_length_and_is_told_whi
 }
 
 #[tokio::test]
-async fn values_are_read_alone_and_the_connection_goes_on() {
+async fn a_hashes_only_read_leaves_the_connection_usable() {
     let one = TestNode::start(1).await;
     let block = bytes(3 * GROUP + 5);
     store_block(&one.store, key(1), &block, true);

@@ -80,21 +80,21 @@ fn asked_for_lists(theirs: &[u64], ours: &[u64]) -> (BlockReports, Vec<u32>) {
 }
 
 #[test]
-fn equal_hashes_confirm_a_node_without_a_question() {
+fn equal_hashes_confirm_a_node_without_requesting_a_block_report() {
     let mut inventory = BlockReports::default();
     inventory.registered(NODE);
     assert_eq!(beat(&mut inventory, ZERO, &[1, 2], &[1, 2]), Some(Step::Confirmed));
 }
 
 #[test]
-fn a_node_that_just_registered_is_asked_at_its_first_heartbeat() {
+fn a_hash_mismatch_at_the_first_heartbeat_requests_a_block_report() {
     let mut inventory = BlockReports::default();
     inventory.registered(NODE);
     assert_eq!(beat(&mut inventory, ZERO, &[1], &[1, 2]), Some(Step::ReportBuckets));
 }
 
 #[test]
-fn while_its_hash_moves_a_node_is_asked_only_when_the_last_comparison_is_old() {
+fn a_changing_hash_requests_a_block_report_only_after_the_reconcile_interval() {
     let mut inventory = BlockReports::default();
     inventory.registered(NODE);
     beat(&mut inventory, ZERO, &[1], &[1]);
@@ -104,7 +104,7 @@ fn while_its_hash_moves_a_node_is_asked_only_when_the_last_comparison_is_old() {
 }
 
 #[test]
-fn a_hash_that_differs_and_stands_still_is_asked_about() {
+fn a_stable_hash_mismatch_requests_a_block_report() {
     let mut inventory = BlockReports::default();
     inventory.registered(NODE);
     beat(&mut inventory, ZERO, &[1], &[1]);
@@ -128,7 +128,7 @@ fn a_slow_block_report_delays_the_next_one() {
 }
 
 #[test]
-fn a_hash_that_moves_with_every_few_messages_does_not_stand_still() {
+fn a_hash_that_changes_every_few_heartbeats_is_not_considered_stable() {
     let mut inventory = BlockReports::default();
     inventory.registered(NODE);
     beat(&mut inventory, ZERO, &[1], &[1]);
@@ -142,7 +142,7 @@ fn a_hash_that_moves_with_every_few_messages_does_not_stand_still() {
 }
 
 #[test]
-fn an_answer_that_does_not_come_is_asked_for_again_at_its_time_and_not_before() {
+fn a_block_report_is_requested_again_only_after_the_response_timeout() {
     let mut inventory = BlockReports::default();
     inventory.registered(NODE);
     beat(&mut inventory, ZERO, &[1], &[]);
@@ -152,7 +152,7 @@ fn an_answer_that_does_not_come_is_asked_for_again_at_its_time_and_not_before() 
 }
 
 #[test]
-fn a_difference_that_stays_is_asked_about_after_a_pause_and_not_at_every_message() {
+fn a_persistent_mismatch_is_rechecked_after_a_pause_and_not_at_every_heartbeat() {
     let (theirs, ours) = (&[1], &[]);
     let (mut inventory, _) = asked_for_lists(theirs, ours);
     let (_, step) = inventory.listing(ZERO, NODE, 1, &[replica(1)], &state(ours)).unwrap();
@@ -163,7 +163,7 @@ fn a_difference_that_stays_is_asked_about_after_a_pause_and_not_at_every_message
 }
 
 #[test]
-fn a_difference_that_nothing_mends_is_compared_ever_more_seldom() {
+fn a_persistent_mismatch_is_rechecked_with_exponential_backoff() {
     let (theirs, ours) = (&[1], &[]);
     let (mut inventory, _) = asked_for_lists(theirs, ours);
     let (mut now, mut pauses) = (ZERO, Vec::new());
@@ -180,7 +180,7 @@ fn a_difference_that_nothing_mends_is_compared_ever_more_seldom() {
 }
 
 #[test]
-fn an_awaited_node_shows_what_it_has_by_now_though_its_hash_is_right() {
+fn a_block_report_is_requested_from_an_awaited_node_even_if_its_hash_matches() {
     let there = &[1, 2];
     let mut inventory = BlockReports::default();
     inventory.registered(NODE);
@@ -199,7 +199,7 @@ fn an_awaited_node_shows_what_it_has_by_now_though_its_hash_is_right() {
 }
 
 #[test]
-fn an_awaited_node_is_asked_while_its_hash_moves_and_left_alone_most_of_the_time() {
+fn block_reports_from_an_awaited_node_with_a_changing_hash_are_rate_limited() {
     let ours = &[1, 2];
     let mut inventory = BlockReports::default();
     inventory.registered(NODE);
@@ -220,7 +220,7 @@ fn only_buckets_that_differ_are_listed_and_empty_ones_count() {
 }
 
 #[test]
-fn lists_show_what_is_unexpected_and_what_is_missing() {
+fn bucket_listings_reveal_unexpected_and_missing_replicas() {
     let (theirs, ours) = (&[1, 2], &[1, 3]);
     let (mut inventory, _) = asked_for_lists(theirs, ours);
     let unexpected = inventory.listing(ZERO, NODE, 2, &[replica(2)], &state(ours)).unwrap();
@@ -241,7 +241,7 @@ fn a_replica_of_another_length_is_unexpected_and_not_missing() {
 }
 
 #[test]
-fn what_joined_the_set_after_the_question_is_not_missing() {
+fn a_replica_added_after_the_report_request_is_not_missing() {
     let (mut inventory, _) = asked_for_lists(&[], &[5]);
     let later = state(&[5, 5 + 1024]);
     let (findings, _) = inventory.listing(ZERO, NODE, 5, &[], &later).unwrap();
@@ -249,14 +249,14 @@ fn what_joined_the_set_after_the_question_is_not_missing() {
 }
 
 #[test]
-fn what_left_the_set_after_the_question_is_not_missing_either() {
+fn a_replica_removed_after_the_report_request_is_not_missing() {
     let (mut inventory, _) = asked_for_lists(&[], &[5]);
     let (findings, _) = inventory.listing(ZERO, NODE, 5, &[], &state(&[])).unwrap();
     assert_eq!(findings, []);
 }
 
 #[test]
-fn answers_nobody_asked_for_say_nothing() {
+fn unsolicited_block_reports_are_ignored() {
     let mut inventory = BlockReports::default();
     inventory.registered(NODE);
     let ours = &[1];
@@ -266,7 +266,7 @@ fn answers_nobody_asked_for_say_nothing() {
 }
 
 #[test]
-fn each_generation_of_a_block_is_there_or_missing_by_itself() {
+fn each_generation_stamp_of_a_block_is_compared_separately() {
     let ours = &[7];
     let newer = ReplicaId { generation: Generation(2), ..replica(7) };
     for order in [[newer, replica(7)], [replica(7), newer]] {
@@ -292,7 +292,7 @@ fn old_copy(blocks: &[u64], discarded: bool) -> MemoryTables {
 }
 
 #[test]
-fn what_is_kept_of_unknown_blocks_is_listed_once_and_found_when_it_is_given_up() {
+fn unknown_replicas_are_listed_once_and_become_unexpected_after_discard_unknown() {
     let (theirs, ours) = (&[1, 7], &[1]);
     let (root, tables) = (sum(theirs), old_copy(ours, false));
     let mut inventory = BlockReports::default();
@@ -315,7 +315,7 @@ fn what_is_kept_of_unknown_blocks_is_listed_once_and_found_when_it_is_given_up()
 }
 
 #[test]
-fn what_both_states_may_have_given_is_kept_unless_the_block_is_known() {
+fn a_replica_with_an_ambiguous_id_is_kept_as_unknown_unless_its_block_exists() {
     let (theirs, newer) = (&[1, 7], replica(7));
     for is_known in [false, true] {
         let mut tables = state(&[1]);

@@ -43,7 +43,7 @@ fn a_registered_node_is_not_live_before_its_first_heartbeat() {
 }
 
 #[test]
-fn silence_makes_a_node_suspect_and_then_dead_at_exactly_the_limits() {
+fn missed_heartbeats_make_a_node_suspect_and_then_dead_exactly_at_the_timeouts() {
     let (mut cluster, session) = live();
     assert_eq!(cluster.tick(just_before(LIMITS.suspect_after)), []);
     assert_eq!(cluster.tick(LIMITS.suspect_after), [Transition::Suspect(NODE)]);
@@ -57,7 +57,7 @@ fn silence_makes_a_node_suspect_and_then_dead_at_exactly_the_limits() {
 }
 
 #[test]
-fn a_heartbeat_brings_a_suspect_back_and_is_no_news_from_a_live_node() {
+fn a_heartbeat_makes_a_suspect_node_live_and_causes_no_transition_for_a_live_one() {
     let (mut cluster, session) = live();
     cluster.tick(LIMITS.suspect_after);
     let now = LIMITS.suspect_after;
@@ -68,7 +68,7 @@ fn a_heartbeat_brings_a_suspect_back_and_is_no_news_from_a_live_node() {
 }
 
 #[test]
-fn a_closed_stream_makes_a_node_suspect_at_once_but_not_dead_sooner() {
+fn a_closed_stream_makes_a_node_suspect_immediately_but_not_dead_sooner() {
     let (mut cluster, session) = live();
     let now = Duration::from_millis(1);
     assert_eq!(cluster.stream_closed(now, NODE, session), Some(Transition::Suspect(NODE)));
@@ -89,7 +89,7 @@ fn a_registration_admits_exactly_one_stream() {
 }
 
 #[test]
-fn the_newer_of_two_registrations_wins_and_the_older_stream_counts_for_nothing() {
+fn a_new_registration_supersedes_the_old_one_and_its_stream_is_ignored() {
     let (mut cluster, older) = live();
     let closed = cluster.register(Duration::from_secs(1), identity(), "2".into());
     assert_eq!(closed, [Transition::CloseStream(NODE, older), Transition::Registered(NODE)]);
@@ -103,7 +103,7 @@ fn the_newer_of_two_registrations_wins_and_the_older_stream_counts_for_nothing()
 }
 
 #[test]
-fn a_known_node_is_awaited_for_dead_after_and_is_not_suspect_meanwhile() {
+fn after_startup_a_known_node_is_awaited_and_not_suspect_until_the_dead_timeout() {
     let start = Duration::from_secs(100);
     let mut cluster = Cluster::new(LIMITS, [identity()], start);
     assert_eq!(cluster.tick(just_before(start + LIMITS.dead_after)), []);
@@ -113,7 +113,7 @@ fn a_known_node_is_awaited_for_dead_after_and_is_not_suspect_meanwhile() {
 }
 
 #[test]
-fn what_a_node_holds_is_unconfirmed_again_after_each_registration() {
+fn each_registration_makes_the_replicas_of_a_node_unconfirmed() {
     let (mut cluster, _) = live();
     assert!(cluster.confirm(NODE) && !cluster.confirm(NODE));
     assert!(cluster.node(NODE).unwrap().confirmed);
@@ -122,7 +122,7 @@ fn what_a_node_holds_is_unconfirmed_again_after_each_registration() {
 }
 
 #[test]
-fn what_a_node_has_not_verified_itself_is_not_confirmed() {
+fn a_node_with_unverified_replicas_is_not_confirmed() {
     let (mut cluster, session) = live();
     let doubtful = Load { unverified: 1, ..Load::default() };
     cluster.heartbeat(Duration::ZERO, NODE, session, doubtful).unwrap();

@@ -15,14 +15,12 @@ use doldam_proto::wire::{
 };
 use proptest::prelude::*;
 
-use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::access::check_access;
-use crate::engine::namespace::apply;
 use crate::engine::namespace::snapshot::tests::{delete_snapshot, snapshot};
 use crate::engine::namespace::testing::world::{
     World, complete, create_command, created, delete, mkdir, path, register, rename, trash,
 };
-use crate::engine::namespace::view;
+use crate::engine::namespace::{NamespaceError, apply, view};
 use crate::engine::tables::MemoryTables;
 
 pub(crate) fn caller(user: &str, groups: &[&str]) -> Caller {
@@ -77,7 +75,7 @@ pub(crate) fn is(wanted: Access, path: &str) -> (Access, String) {
 }
 
 #[test]
-fn what_is_new_is_its_makers_in_the_group_of_the_directory() {
+fn a_new_entry_is_owned_by_its_creator_and_inherits_the_group_of_its_directory() {
     let [ann, bob, eve] = users();
     let mut world = World::new();
     ask(&mut world, &bob, mkdir("/b", false)).unwrap();
@@ -97,7 +95,7 @@ fn what_is_new_is_its_makers_in_the_group_of_the_directory() {
 }
 
 #[test]
-fn what_was_there_before_there_were_owners_is_everybodys() {
+fn legacy_entries_without_an_owner_are_writable_by_all_users() {
     let [ann, bob, _] = users();
     let mut world = World::new();
     world.mkdir("/old");
@@ -113,7 +111,7 @@ fn what_was_there_before_there_were_owners_is_everybodys() {
 }
 
 #[test]
-fn a_new_cluster_lets_everybody_begin_and_delete_only_what_is_theirs() {
+fn the_root_of_a_new_cluster_is_world_writable_and_sticky() {
     let [ann, bob, _] = users();
     let mut tables = MemoryTables::new();
     let format = Change::Format(FormatCommand { cluster_id: vec![7; 16].into() });
@@ -142,7 +140,7 @@ fn a_new_cluster_lets_everybody_begin_and_delete_only_what_is_theirs() {
 }
 
 #[test]
-fn who_replaces_a_file_that_came_meanwhile_needs_the_right_to_that_one() {
+fn overwriting_a_file_that_appeared_during_the_write_needs_write_permission_on_it() {
     let [ann, bob, _] = users();
     let mut world = World::new();
     let begun = CreateCommand { overwrite: true, ..create_command("/f") };
@@ -158,7 +156,7 @@ fn who_replaces_a_file_that_came_meanwhile_needs_the_right_to_that_one() {
 }
 
 #[test]
-fn a_refusal_names_user_and_owner_and_superusers_get_none() {
+fn a_permission_error_names_user_and_owner_and_superusers_bypass_checks() {
     let [ann, bob, _] = users();
     let mut world = World::new();
     ask(&mut world, &ann, mkdir("/a", false)).unwrap();
@@ -176,7 +174,7 @@ fn a_refusal_names_user_and_owner_and_superusers_get_none() {
 }
 
 #[test]
-fn whatever_is_set_for_a_file_or_directory_needs_the_right_to_write_to_it() {
+fn changing_the_metadata_of_a_file_or_directory_needs_write_permission() {
     let [ann, bob, eve] = users();
     let mut world = World::new();
     ask(&mut world, &ann, mkdir("/d", false)).unwrap();
@@ -205,7 +203,7 @@ fn whatever_is_set_for_a_file_or_directory_needs_the_right_to_write_to_it() {
 }
 
 #[test]
-fn joined_files_need_the_right_to_write_to_one_and_to_remove_the_others() {
+fn concat_needs_permission_to_write_the_target_and_delete_the_sources() {
     let [ann, bob, _] = users();
     let mut world = World::new();
     ask(&mut world, &ann, mkdir("/d", false)).unwrap();
@@ -234,7 +232,7 @@ fn quotas_are_for_superusers_alone() {
 }
 
 #[test]
-fn a_snapshot_is_read_by_who_could_then_and_may_enter_its_directory_now() {
+fn reading_a_snapshot_checks_its_saved_permissions_and_those_of_the_live_directory() {
     let [ann, bob, eve] = users();
     let mut world = World::new();
     ask(&mut world, &ann, mkdir("/d", false)).unwrap();
@@ -458,7 +456,7 @@ fn step(world: &mut World, caller: &Caller, op: &Op) {
 
 proptest! {
     #[test]
-    fn every_refusal_is_the_one_the_rules_name(
+    fn permission_errors_match_the_model(
         ops in prop::collection::vec((0..3_usize, op()), 1..60)
     ) {
         let mut world = World::new();

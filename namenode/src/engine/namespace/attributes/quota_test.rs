@@ -31,7 +31,7 @@ fn no_space(path: &str, quota: u64, used: u64, asked: u64) -> FsError {
 }
 
 #[test]
-fn a_quota_refuses_the_name_that_is_one_too_many() {
+fn a_name_quota_refuses_the_first_name_over_the_limit() {
     let mut world = World::new();
     world.mkdir("/q/d");
     limit(&mut world, "/q", 3, 0);
@@ -66,7 +66,7 @@ fn a_replacement_needs_a_name_itself_once_the_old_file_was_moved_away() {
 }
 
 #[test]
-fn a_lowered_quota_lets_nothing_in_until_there_is_room() {
+fn a_quota_below_current_usage_refuses_growth_but_allows_reductions() {
     let mut world = World::new();
     world.mkdir("/q/a/b");
     world.write_file("/q/a/f", &[10]);
@@ -117,7 +117,7 @@ fn space_is_refused_when_it_is_committed_and_not_before() {
 }
 
 #[test]
-fn the_nearest_directory_that_refuses_is_named() {
+fn a_quota_error_names_the_nearest_directory_whose_quota_is_exceeded() {
     let mut world = World::new();
     world.mkdir("/q/r/s");
     limit(&mut world, "/q", 2, 0);

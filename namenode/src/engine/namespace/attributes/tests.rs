@@ -18,7 +18,7 @@ fn set_replication(path: &str, replication: u32) -> Change {
 }
 
 #[test]
-fn another_replication_makes_debts_of_too_few_and_of_too_many() {
+fn changing_the_replication_factor_marks_blocks_under_or_over_replicated() {
     let mut world = World::new();
     world.write_file("/f", &[BLOCK, 1]);
     let previous = |previous| Some(Kind::SetReplication(SetReplicationOutcome { previous }));
@@ -58,7 +58,7 @@ fn replication_is_for_files_and_within_its_limits() {
 }
 
 #[test]
-fn times_are_set_as_asked() {
+fn set_times_sets_the_modification_time_of_files_and_directories() {
     let mut world = World::new();
     world.mkdir("/d");
     world.write_file("/f", &[1]);
@@ -73,7 +73,7 @@ fn times_are_set_as_asked() {
 }
 
 #[test]
-fn reads_are_noted_of_files_that_are_still_there() {
+fn access_times_are_recorded_only_for_existing_files() {
     let mut world = World::new();
     let file = world.write_file("/f", &[1]).inode_id;
     let gone = world.write_file("/gone", &[1]).inode_id;
@@ -92,7 +92,7 @@ fn reads_are_noted_of_files_that_are_still_there() {
 }
 
 #[test]
-fn owners_groups_and_permissions_that_cannot_be_are_refused() {
+fn invalid_owners_groups_and_permissions_are_refused() {
     let mut world = World::new();
     world.mkdir("/d");
     let before = world.stat("/d");

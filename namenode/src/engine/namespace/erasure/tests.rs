@@ -195,7 +195,7 @@ fn a_seal_needs_checked_parity_and_a_node_of_its_own_for_each_member() {
 }
 
 #[test]
-fn a_member_outlives_its_place_until_the_others_are_replicated() {
+fn a_truncated_stripe_member_is_kept_until_the_other_members_are_replicated() {
     let mut world = World::with_policy();
     let stripe = world.converted("/d/f");
     let cut = stripe.members[1].id.0;
@@ -255,7 +255,7 @@ fn the_nearest_policy_applies_to_files_that_are_old_and_large_enough() {
 }
 
 #[test]
-fn a_policy_lends_its_block_size_unless_one_was_chosen() {
+fn an_erasure_policy_sets_the_block_size_unless_one_was_set_explicitly() {
     let mut world = World::new();
     world.mkdir("/d/sub");
     let set = |world: &mut World, path, scheme| {

@@ -25,7 +25,7 @@ fn grown() -> World {
 }
 
 #[test]
-fn slices_of_any_size_leave_nothing_behind() {
+fn garbage_collection_removes_everything_with_any_batch_size() {
     for slice in [1, 2, 3, 5, 100] {
         let mut world = grown();
         world.request(3, delete("/t", true)).unwrap();
@@ -37,7 +37,7 @@ fn slices_of_any_size_leave_nothing_behind() {
 }
 
 #[test]
-fn a_slice_does_no_more_than_it_is_allowed_and_says_whether_more_is_left() {
+fn a_collection_batch_respects_its_limit_and_reports_whether_more_remains() {
     let mut world = grown();
     assert_eq!(world.collect(5).0, GarbageOutcome { more: false, items: 0 });
     world.request(3, delete("/t/f", false)).unwrap();

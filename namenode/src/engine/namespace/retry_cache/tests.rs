@@ -29,7 +29,7 @@ fn is_too_late(outcome: Result<Outcome, FsError>) -> bool {
 }
 
 #[test]
-fn a_retry_gets_the_first_answer_whatever_happened_since() {
+fn a_retry_gets_the_original_response_despite_later_changes() {
     let mut world = World::new();
     let make = command(1, 0, 5000, create("/f"));
     let write = created(world.run(make.clone()).unwrap());
@@ -62,7 +62,7 @@ fn a_refused_request_may_succeed_later_under_the_same_id() {
 }
 
 #[test]
-fn an_id_must_be_whole() {
+fn an_invalid_request_id_is_refused() {
     let mut world = World::new();
     let good = RequestId { client_id: client_id(5).to_bytes(), sequence: 3, answered_below: 3 };
     for (field, request) in [
@@ -80,7 +80,7 @@ fn an_id_must_be_whole() {
 }
 
 #[test]
-fn answered_requests_are_forgotten_in_batches_and_never_applied_again() {
+fn acknowledged_requests_are_evicted_in_batches_and_never_applied_again() {
     let mut world = World::new();
     for sequence in 1..PRUNE_STEP {
         world.run(command(sequence, sequence, 5000, mkdir("/a", true))).unwrap();
@@ -96,7 +96,7 @@ fn answered_requests_are_forgotten_in_batches_and_never_applied_again() {
 }
 
 #[test]
-fn a_long_backlog_is_forgotten_a_bounded_part_at_a_time() {
+fn a_long_backlog_is_evicted_in_bounded_batches() {
     let mut world = World::new();
     let count = PRUNE_MAX as u64 + PRUNE_STEP + 1;
     for sequence in 1..=count {
@@ -109,7 +109,7 @@ fn a_long_backlog_is_forgotten_a_bounded_part_at_a_time() {
 }
 
 #[test]
-fn a_request_that_was_given_up_on_does_nothing_once_a_later_one_was_applied() {
+fn an_abandoned_request_has_no_effect_after_a_later_one_was_applied() {
     let mut world = World::new();
     let late = command(1, 1, 5000, mkdir("/late", false));
     // A later request does not invalidate the first while the client still waits for it.
@@ -135,7 +135,7 @@ fn a_late_duplicate_of_a_refused_request_does_nothing_once_a_later_one_was_appli
 }
 
 #[test]
-fn a_request_that_was_given_up_on_does_nothing_once_a_later_one_was_refused() {
+fn an_abandoned_request_has_no_effect_after_a_later_one_was_refused() {
     let mut world = World::new();
     let mut refusals = Watermarks::default();
     let mut judge = |world: &World, command: &Command| {
@@ -158,7 +158,7 @@ fn a_request_that_was_given_up_on_does_nothing_once_a_later_one_was_refused() {
 }
 
 #[test]
-fn requests_of_clients_that_went_away_are_forgotten_when_the_state_has_aged() {
+fn cached_requests_expire_after_the_retention_period_regardless_of_the_wall_clock() {
     let mut world = World::new();
     let forget = |world: &mut World, passed_ms, retention_ms, max_items| {
         let change = ForgetRequestsCommand { max_items, passed_ms, retention_ms };

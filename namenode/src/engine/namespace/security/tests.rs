@@ -103,7 +103,7 @@ fn a_datanode_keeps_its_id_and_has_one_key_until_that_is_revoked() {
 }
 
 #[test]
-fn a_user_has_a_limited_number_of_keys_and_expired_ones_make_room() {
+fn a_user_has_a_limited_number_of_keys_and_expired_ones_do_not_count() {
     let mut world = secured();
     let mut add = |byte, lifetime_ms| {
         change(
@@ -143,7 +143,7 @@ fn a_recursive_delete_needs_the_rights_for_everything_that_it_removes() {
 }
 
 #[test]
-fn the_trash_is_no_way_around_the_rights() {
+fn the_trash_cannot_be_used_to_bypass_permissions() {
     let mut world = secured();
     mkdir(&mut world, "root", "/shared", 0o777);
     for (user, path) in [

@@ -139,7 +139,7 @@ fn replace_empty(world: &mut World) {
 type Case = (fn(&mut World), &'static [&'static str]);
 
 #[test]
-fn whatever_changes_is_found_without_a_look_at_the_rest() {
+fn a_diff_finds_every_kind_of_change_and_skips_unchanged_subtrees() {
     let cases: [Case; 13] = [
         (|world| _ = world.write_file("/d/a/b/new", &[1]), &["/a/b/new"]),
         (|world| _ = world.write_over("/d/a/b/g", &[5], true), &["/a/b/g"]),
@@ -166,7 +166,7 @@ fn whatever_changes_is_found_without_a_look_at_the_rest() {
 }
 
 #[test]
-fn what_a_comparison_does_not_tell_is_not_noted() {
+fn changes_that_a_diff_does_not_report_are_not_tracked() {
     let mut world = world();
     let path = || "/d/a/b/f".to_owned();
     let (owner, name) = ("ann".to_owned(), "user.x".to_owned());
@@ -188,7 +188,7 @@ fn what_a_comparison_does_not_tell_is_not_noted() {
 }
 
 #[test]
-fn an_older_snapshot_still_tells_what_changed_when_a_newer_one_is_gone() {
+fn a_diff_from_an_older_snapshot_stays_correct_after_a_newer_one_is_deleted() {
     let mut world = world();
     ask(&mut world, snapshot("/d", "newer"));
     ask(&mut world, rename("/d/a/b/f", "/d/a/b/i", false));
@@ -203,7 +203,7 @@ fn an_older_snapshot_still_tells_what_changed_when_a_newer_one_is_gone() {
 }
 
 #[test]
-fn a_snapshot_of_a_version_that_noted_no_changes_is_compared_whole() {
+fn a_snapshot_that_predates_change_tracking_is_compared_in_full() {
     let mut world = world();
     assert!(world.stat("/d/.snapshot/s/a").is_same_below(&world.stat("/d/a")));
     let directory = world.stat("/d").inode;
@@ -227,7 +227,7 @@ fn renamed(world: &mut World, from: &str, to: &str) -> usize {
 }
 
 #[test]
-fn a_change_is_noted_once_after_each_snapshot_and_never_without() {
+fn a_directory_is_marked_changed_once_per_snapshot_and_never_without_one() {
     let mut world = World::new();
     world.write_file("/f", &[5]);
     assert_eq!(renamed(&mut world, "/f", "/g"), 0);
@@ -240,7 +240,7 @@ fn a_change_is_noted_once_after_each_snapshot_and_never_without() {
 }
 
 #[test]
-fn a_change_below_many_directories_reads_each_of_them_a_few_times() {
+fn tracking_a_deep_change_reads_each_ancestor_only_a_few_times() {
     let mut world = World::new();
     let deep = "/d".repeat(60);
     world.mkdir(&deep);
@@ -298,7 +298,7 @@ pub(crate) fn step(world: &mut World, op: Op) {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(128))]
     #[test]
-    fn nothing_that_differs_is_passed_over(ops in prop::collection::vec(op(), 1..60)) {
+    fn skipping_unchanged_subtrees_never_misses_a_difference(ops in prop::collection::vec(op(), 1..60)) {
         let mut world = World::new();
         for op in ops {
             step(&mut world, op);

@@ -43,7 +43,7 @@ fn blocks(world: &World, text: &str) -> Vec<(u64, u64)> {
 }
 
 #[test]
-fn a_snapshot_shows_what_was_there_whatever_becomes_of_it() {
+fn a_snapshot_is_unaffected_by_later_changes() {
     let mut world = World::new();
     world.mkdir("/d/sub");
     let kept: FileStatus = {
@@ -83,7 +83,7 @@ fn a_snapshot_shows_what_was_there_whatever_becomes_of_it() {
 }
 
 #[test]
-fn appended_and_cut_files_are_seen_as_they_were() {
+fn a_snapshot_keeps_the_content_of_files_that_are_later_appended_to_or_truncated() {
     let mut world = World::new();
     world.mkdir("/d");
     let file = world.write_file("/d/f", &[BLOCK, 100]);
@@ -123,7 +123,7 @@ fn appended_and_cut_files_are_seen_as_they_were() {
 }
 
 #[test]
-fn a_file_that_is_being_written_is_seen_as_readers_saw_it() {
+fn a_snapshot_captures_an_open_file_at_its_flushed_length() {
     let mut world = World::new();
     let write = world.create(1, "/f");
     world.create(2, "/invisible");
@@ -145,7 +145,7 @@ fn blocks_left(world: &World) -> usize {
 }
 
 #[test]
-fn of_a_deleted_file_only_what_a_snapshot_shows_is_kept() {
+fn a_deleted_file_keeps_only_the_blocks_that_a_snapshot_references() {
     let mut world = World::new();
     world.mkdir("/d/sub");
     for (number, name) in ["/d/f", "/d/sub/f"].into_iter().enumerate() {
@@ -172,7 +172,7 @@ fn of_a_deleted_file_only_what_a_snapshot_shows_is_kept() {
 }
 
 #[test]
-fn of_what_was_cut_off_only_what_a_snapshot_shows_is_kept() {
+fn truncated_blocks_are_kept_only_if_a_snapshot_references_them() {
     let mut world = World::new();
     let file = world.write_file("/f", &[BLOCK, BLOCK]);
     world.request(1, snapshot("/", "short")).unwrap();
@@ -189,7 +189,7 @@ fn of_what_was_cut_off_only_what_a_snapshot_shows_is_kept() {
 }
 
 #[test]
-fn a_cut_that_a_snapshot_overtook_is_refused() {
+fn an_in_place_truncate_fails_if_a_snapshot_was_taken_after_it_began() {
     let mut world = World::new();
     let file = world.write_file("/f", &[100]);
     let cut = AppendCommand { truncate: true, truncate_to: 30, ..append_command("/f", 1, 1) };
@@ -205,7 +205,7 @@ fn a_cut_that_a_snapshot_overtook_is_refused() {
 }
 
 #[test]
-fn snapshots_are_read_only_and_hold_their_directory() {
+fn snapshots_are_read_only_and_prevent_deleting_their_directory() {
     let mut world = World::new();
     world.mkdir("/d/e");
     world.write_file("/d/e/f", &[5]);
@@ -233,7 +233,7 @@ fn snapshots_are_read_only_and_hold_their_directory() {
 }
 
 #[test]
-fn who_has_the_snapshots_that_forbid_a_deletion_is_named() {
+fn a_refused_delete_names_the_directory_that_has_snapshots() {
     let mut world = World::new();
     world.mkdir("/d/a");
     world.mkdir("/d/b/c");
@@ -274,7 +274,7 @@ impl Tables for Counting<'_> {
 }
 
 #[test]
-fn what_other_directories_have_kept_does_not_slow_a_listing_down() {
+fn listing_a_snapshot_does_not_scan_the_history_of_other_directories() {
     let mut world = World::new();
     for directory in ["/a", "/b"] {
         world.fill((0..400).map(|name| mkdir(&format!("{directory}/{name:03}"), true)));
@@ -299,7 +299,7 @@ fn walked(world: &World, text: &str) -> Vec<String> {
 }
 
 #[test]
-fn a_deleted_directory_keeps_for_snapshots_only_what_they_see() {
+fn a_deleted_directory_keeps_only_the_files_that_snapshots_reference() {
     let mut world = World::new();
     world.mkdir("/d/a/sub");
     world.write_file("/d/a/old", &[1]);
@@ -332,7 +332,7 @@ fn a_deleted_directory_keeps_for_snapshots_only_what_they_see() {
 }
 
 #[test]
-fn all_at_once_no_more_is_collected_than_in_slices() {
+fn garbage_collection_in_one_batch_keeps_the_blocks_that_a_snapshot_references() {
     let mut world = World::new();
     world.mkdir("/d/a/sub");
     for path in ["/d/a/changed", "/d/a/sub/f"] {
@@ -350,7 +350,7 @@ fn all_at_once_no_more_is_collected_than_in_slices() {
 }
 
 #[test]
-fn a_walk_is_through_one_snapshot() {
+fn a_walk_covers_either_the_live_tree_or_a_single_snapshot() {
     let mut world = World::new();
     world.write_file("/f", &[BLOCK, 1]);
     world.request(1, snapshot("/", "s")).unwrap();

@@ -27,11 +27,10 @@ use super::world::{
     BLOCK, World, client_id, commit, commit_blocks, complete, create_command, delete, expire_trash,
     mkdir, path, rename, trash, without_why,
 };
-use crate::engine::namespace::apply;
 use crate::engine::namespace::garbage::ITEMS_MAX;
 use crate::engine::namespace::snapshot::diff_test::compare_states;
 use crate::engine::namespace::snapshot::tests::{delete_snapshot, snapshot};
-use crate::engine::namespace::view;
+use crate::engine::namespace::{apply, view};
 use crate::engine::tables::{Change as KeyChange, Changes, MemoryTables, WriteSet};
 
 type Nodes = BTreeSet<u32>;
@@ -585,7 +584,7 @@ fn one_by_one(history: &[Command]) -> MemoryTables {
 
 proptest! {
     #[test]
-    fn every_answer_and_every_state_is_the_models(ops in prop::collection::vec(op(), 1..90)) {
+    fn every_result_and_every_state_matches_the_model(ops in prop::collection::vec(op(), 1..90)) {
         let world = run(ops);
         prop_assert_eq!(&one_by_one(&world.history), &world.tables, "replayed");
         prop_assert_eq!(&chained(&world.history), &world.tables, "chained");

@@ -5,11 +5,10 @@ use doldam_proto::id::InodeId;
 use doldam_proto::wire::command::Change;
 
 use super::WalkCursor;
-use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::testing::world::{
     BLOCK, World, create, create_command, delete, mkdir, path, rename,
 };
-use crate::engine::namespace::view;
+use crate::engine::namespace::{NamespaceError, view};
 
 fn refusal<T: std::fmt::Debug>(answer: Result<T, NamespaceError>) -> FsError {
     match answer {
@@ -65,7 +64,7 @@ fn a_page_is_never_longer_than_the_protocol_allows() {
 }
 
 #[test]
-fn stat_tells_nothing_there_from_a_file_in_the_way() {
+fn stat_distinguishes_not_found_from_not_a_directory() {
     let mut world = World::new();
     world.write_file("/f", &[1]);
     let found = |text| view::stat(&world.tables, &path(text));
@@ -81,7 +80,7 @@ fn stat_tells_nothing_there_from_a_file_in_the_way() {
 }
 
 #[test]
-fn locate_starts_at_the_block_with_the_byte_and_names_another_file() {
+fn locate_starts_at_the_block_with_the_offset_and_detects_a_replaced_file() {
     let mut world = World::new();
     let file = world.write_file("/f", &[BLOCK, BLOCK, 5]);
     let locate = |offset, max, inode| {
@@ -141,7 +140,7 @@ fn a_walk_visits_every_file_once_whatever_the_size_of_its_slices() {
 }
 
 #[test]
-fn a_walk_goes_on_in_a_namespace_that_changes() {
+fn a_walk_resumes_after_the_namespace_changes() {
     let mut world = tree();
     let first = view::walk(&world.tables, &path("/"), None, 3).unwrap();
     let seen: Vec<&str> = first.files.iter().map(|file| file.path.as_str()).collect();

@@ -414,7 +414,7 @@ impl History {
 
 proptest! {
     #[test]
-    fn readers_see_what_was_shown_to_them_and_nothing_is_left_behind(
+    fn random_writes_keep_flushed_data_visible_and_leak_nothing(
         ops in prop::collection::vec(op(), 1..80),
         any_write in any::<Index>(),
     ) {

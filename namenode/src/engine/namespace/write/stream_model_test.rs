@@ -470,7 +470,7 @@ impl Pair {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
     #[test]
-    fn a_file_is_what_the_model_says_byte_for_byte(
+    fn file_content_matches_the_model_byte_for_byte(
         ops in prop::collection::vec(op(), 1..60),
         upgrade_at in prop_oneof![2 => Just(0), 1 => 0..120_usize],
         collected in 0..8_u32,

@@ -44,7 +44,7 @@ fn most(is_valid: &dyn Fn(&[NodeId]) -> bool, chosen: &[NodeId], rest: &[Vec<Nod
 
 proptest! {
     #[test]
-    fn the_homes_obey_the_rule_and_no_choice_has_more(
+    fn stripe_placement_obeys_the_spread_rule_and_places_as_many_members_as_possible(
         locations in vec((0..3_u8, 0..4_u8), 9),
         replicas in vec(btree_set((0..9_u32).prop_map(NodeId), 0..4), 4..7),
     ) {
@@ -66,7 +66,7 @@ proptest! {
 }
 
 #[test]
-fn an_obstacle_names_what_is_lacking() {
+fn an_impossible_placement_reports_the_missing_datanodes_hosts_or_racks() {
     let why = |locations: &[(u8, u8)], old: &[u32], ignore_topology| {
         obstacle(&cluster(locations, old), Scheme::Rs22, ignore_topology).unwrap_or_default()
     };

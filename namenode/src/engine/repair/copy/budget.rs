@@ -131,7 +131,7 @@ mod tests {
     const B: NodeId = NodeId(2);
 
     #[test]
-    fn both_limits_hold_in_each_direction_on_their_own() {
+    fn copy_and_byte_limits_apply_separately_to_sending_and_receiving() {
         let mut budget = Budget::new(LIMITS);
         budget.take(A, B, 60);
         assert!(budget.may_send(A, 40) && !budget.may_send(A, 41));
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_given_back_is_free_again() {
+    fn released_budget_is_available_again() {
         let mut budget = Budget::new(LIMITS);
         budget.take(A, B, 1000);
         assert!(!budget.may_send(A, 0), "larger than the limit, but alone");

@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_older_than_a_minute_does_not_count() {
+    fn last_minute_statistics_exclude_older_copies() {
         let mut progress = Progress::default();
         progress.confirmed(at(10), 100);
         progress.confirmed(at(10), 100);
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_takes_as_long_as_what_was_done() {
+    fn the_remaining_time_is_estimated_from_the_recent_copy_rate() {
         let mut progress = Progress::default();
         assert_eq!(progress.estimate(at(10), 100), None);
         progress.confirmed(at(10), 100);

@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn a_task_is_found_by_block_node_and_deadline_until_it_ends() {
+    fn a_task_is_found_by_block_node_and_timeout_until_it_ends() {
         let mut tasks = Tasks::default();
         tasks.start(1, copy(7, 1, 2));
         tasks.start(2, copy(7, 1, 3));
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stored_replica_is_news_once() {
+    fn a_copy_is_marked_stored_only_once() {
         let mut tasks = Tasks::default();
         tasks.start(1, copy(7, 1, 2));
         assert!(tasks.mark_stored(BlockId(7), NodeId(3)).is_none());

@@ -48,7 +48,7 @@ mod tests {
     const START: Uptime = Duration::from_secs(100);
 
     #[test]
-    fn the_next_copy_waits_until_those_before_are_paid_for() {
+    fn the_next_copy_waits_until_the_rate_limit_covers_earlier_copies() {
         let mut pace = RateLimiter::new(1000);
         pace.take(START, 3000);
         let paid = START + Duration::from_secs(2); // The limiter had saved one second of unused rate.
@@ -57,7 +57,7 @@ mod tests {
     }
 
     #[test]
-    fn small_copies_start_together_as_far_as_a_second_goes() {
+    fn small_copies_can_burst_up_to_one_second_of_bandwidth() {
         let mut pace = RateLimiter::new(1000);
         let mut started = 0;
         while pace.may_start(START) {

@@ -48,7 +48,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_leaves_when_enough_others_are_sure_and_not_before() {
+    fn a_draining_replica_is_removed_only_when_enough_others_are_confirmed() {
         let mut cluster = cluster(&["/a", "/a", "/a", "/a"]);
         cluster.set_mode(NodeId(1), DRAINING);
         let assessment = assess(&cluster, 3, &[1, 2, 3, 4]);
@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn fewer_replicas_are_enough_only_if_that_was_said() {
+    fn decommissioning_accepts_fewer_replicas_only_with_accept_fewer() {
         let mut cluster = cluster(&["/a", "/a", "/a"]);
         cluster.set_mode(NodeId(1), DRAINING);
         assert_eq!(assess(&cluster, 3, &[1, 2, 3]).copies_needed(), 1);

@@ -41,7 +41,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_in_maintenance_may_go_if_another_live_replica_is_elsewhere() {
+    fn maintenance_needs_no_copy_if_another_live_replica_exists() {
         let mut cluster = first_in_maintenance();
         assert_eq!(assess(&cluster, 2, &[1, 2]).copies_needed(), 0);
         assert_eq!(assess(&cluster, 1, &[1]).copies_needed(), 1, "before it goes");
@@ -55,7 +55,7 @@ mod tests {
     }
 
     #[test]
-    fn what_must_stay_live_elsewhere_is_a_setting_and_never_more_than_wanted() {
+    fn the_minimum_of_live_replicas_in_maintenance_is_capped_at_the_replication_factor() {
         let cluster = first_in_maintenance().with_maintenance_live_min(2);
         assert_eq!(assess(&cluster, 3, &[1, 2, 3]).copies_needed(), 0);
         assert_eq!(assess(&cluster, 2, &[1, 2]).copies_needed(), 1);
@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn after_its_time_a_dead_node_is_dead_as_usual() {
+    fn an_offline_node_counts_as_dead_once_its_maintenance_ends() {
         let mut cluster = first_in_maintenance();
         lose(&mut cluster, 1, Duration::from_hours(1));
         cluster.set_mode(NodeId(1), Mode::InService);

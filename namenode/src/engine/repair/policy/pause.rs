@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_in_maintenance_are_neither_missed_nor_counted_on() {
+    fn nodes_in_maintenance_count_as_neither_missing_nor_present() {
         let maintenance = Mode::Maintenance { until: Duration::MAX, until_ms: 1 };
         let mut cluster = cluster(5, 3);
         cluster.set_mode(NodeId(1), maintenance);
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn retired_nodes_are_not_missed() {
+    fn retired_nodes_do_not_count_as_missing() {
         let retirements: [fn(&mut Cluster, NodeId); 3] = [
             |cluster, id| _ = cluster.set_mode(id, Mode::Draining { accept_fewer: false }),
             |cluster, id| _ = cluster.forget(Duration::ZERO, id),
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn after_the_window_the_missing_nodes_are_lost_and_repair_goes_on() {
+    fn repair_resumes_when_the_pause_window_ends() {
         let cluster = cluster(4, 3);
         assert!(is_paused(
             &cluster,

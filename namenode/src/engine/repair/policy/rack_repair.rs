@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn one_rack_is_excused_only_if_there_is_no_other() {
+    fn the_placement_description_accepts_a_single_rack_only_if_there_is_no_other() {
         let two_racks = cluster(&["/a", "/a", "/b"]);
         let said = |ids: &[u32]| in_words(&nodes(ids), &two_racks);
         assert_eq!(said(&[]), "nowhere");

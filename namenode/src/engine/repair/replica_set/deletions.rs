@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_works_on_a_bounded_number_of_drops() {
+    fn pending_deletions_per_node_are_bounded() {
         let mut drops = Deletions::default();
         for block in 0..=DELETIONS_PENDING_MAX.get() as u64 {
             drops.push(NODE, drop_of(BlockId(block), 1));
@@ -349,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn a_drop_may_be_carried_out_until_it_is_reported_or_its_time_is_up() {
+    fn a_deletion_is_pending_until_it_is_reported_or_times_out() {
         let mut drops = Deletions::default();
         drops.ordered(1, NODE, &drop_of(BLOCK, 1), UNTIL);
         drops.expire(UNTIL.saturating_sub(Duration::from_nanos(1)), |_| true);
@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_was_away_may_carry_out_what_it_was_ordered_before_when_it_is_back() {
+    fn a_deletion_does_not_time_out_while_its_node_is_offline() {
         let mut drops = Deletions::default();
         drops.ordered(1, NODE, &drop_of(BLOCK, 1), UNTIL);
         drops.expire(UNTIL * 9, |_| false);
@@ -376,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_ends_no_drop_of_another_node() {
+    fn a_response_from_another_node_does_not_complete_a_deletion() {
         let mut drops = Deletions::default();
         drops.ordered(1, NODE, &drop_of(BLOCK, 1), UNTIL);
         assert_eq!(drops.answered(NodeId(2), 1), None);
@@ -384,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn each_generation_is_dropped_by_itself() {
+    fn each_generation_stamp_is_deleted_separately() {
         let mut drops = Deletions::default();
         drops.ordered(1, NODE, &drop_of(BLOCK, 1), UNTIL);
         drops.push(NODE, drop_of(BLOCK, 1));
@@ -397,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn a_drop_that_was_queued_twice_is_ordered_once_at_a_time() {
+    fn a_deletion_queued_twice_is_sent_once() {
         let mut drops = Deletions::default();
         drops.push(NODE, drop_of(BLOCK, 1));
         drops.push(NODE, drop_of(BLOCK, 1));
@@ -408,7 +408,7 @@ mod tests {
     }
 
     #[test]
-    fn what_ended_in_any_way_makes_room_for_others_and_leaves_nothing_behind() {
+    fn a_finished_or_expired_deletion_frees_its_slot_and_leaks_no_state() {
         let mut drops = Deletions::default();
         for order in 0..3 {
             drops.ordered(order, NODE, &drop_of(BlockId(order), 1), UNTIL * (1 + order as u32));
@@ -428,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_be_lost_is_ordered_again_by_its_number_when_its_node_registers() {
+    fn a_pending_deletion_is_resent_with_the_same_id_when_its_node_re_registers() {
         let mut drops = Deletions::default();
         drops.ordered(1, NODE, &drop_of(BLOCK, 1), UNTIL);
         assert_eq!(drops.next_lost(UNTIL, NODE), None);
@@ -444,7 +444,7 @@ mod tests {
     }
 
     #[test]
-    fn an_order_that_could_not_be_sent_is_given_again_after_a_moment_or_is_over() {
+    fn an_unsent_deletion_is_retried_after_a_delay_and_can_be_aborted() {
         let mut drops = Deletions::default();
         drops.ordered(1, NODE, &drop_of(BLOCK, 1), UNTIL);
         assert!(!drops.unsent(UNTIL, NodeId(2), 1) && drops.unsent(UNTIL, NODE, 1));
@@ -457,7 +457,7 @@ mod tests {
     }
 
     #[test]
-    fn a_good_replica_that_was_one_too_many_is_not_ordered_dropped_again() {
+    fn the_deletion_of_an_excess_or_drained_replica_is_never_resent() {
         for why in [DeletionReason::Surplus, DeletionReason::Drained] {
             let mut drops = Deletions::default();
             drops.ordered(1, NODE, &Deletion { why, ..drop_of(BLOCK, 1) }, UNTIL);

@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn the_surplus_goes_from_the_fullest_rack_and_there_from_the_fullest_node() {
+    fn an_excess_replica_is_removed_from_the_fullest_node_of_the_rack_with_most_replicas() {
         let cluster = cluster(&[("/a", 5), ("/a", 9), ("/b", 1), ("/a", 7)]);
         assert_eq!(
             removal(&held(3, &[1, 2, 3, 4]), &cluster, None),
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn as_many_as_are_wanted_keep_theirs_when_a_good_one_goes() {
+    fn removing_a_good_replica_requires_as_many_retained_replicas_as_the_replication_factor() {
         let mut cluster = cluster(&[("/a", 1), ("/a", 1), ("/a", 1), ("/a", 1)]);
         let block = held(2, &[1, 2, 3, 4]);
         let surplus = Removal::Surplus(NodeId(1));
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_replica_goes_when_it_is_replaced_and_not_before() {
+    fn a_bad_replica_is_removed_only_after_it_is_replaced() {
         let cluster = cluster(&[("/a", 1), ("/a", 1), ("/a", 1)]);
         let mut block = held(2, &[1]);
         block.bad.push(NodeId(3));
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_replica_never_goes_whatever_is_wanted() {
+    fn the_last_replica_is_never_removed_whatever_the_replication_factor() {
         let cluster = cluster(&[("/a", 1)]);
         assert_eq!(removal(&held(0, &[1]), &cluster, None), None);
         let mut bad = held(0, &[]);
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dead_holder_leaves_a_set_that_is_full_without_it() {
+    fn a_replica_on_a_dead_node_is_removed_only_if_enough_live_replicas_exist() {
         let cluster = cluster(&[("/a", 1), ("/a", 1)]);
         let mut block = held(2, &[1, 2]);
         block.dead.push(NodeId(9));
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn a_drained_replica_leaves_before_any_surplus_and_a_preferred_one_before_others() {
+    fn removal_picks_a_drained_replica_first_then_the_preferred_one() {
         let mut cluster = cluster(&[("/a", 1), ("/a", 1), ("/b", 1), ("/b", 1)]);
         let block = held(2, &[1, 2, 3]);
         assert_eq!(removal(&block, &cluster, Some(NodeId(3))), Some(Removal::Surplus(NodeId(3))));
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_surplus_while_a_holder_is_in_maintenance() {
+    fn no_replica_is_trimmed_while_one_is_on_a_node_in_maintenance() {
         let cluster = cluster(&[("/a", 1), ("/a", 1), ("/a", 1)]);
         let block = held(2, &[1, 2, 3]);
         assert!(removal(&block, &cluster, None).is_some());

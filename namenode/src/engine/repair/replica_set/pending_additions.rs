@@ -113,7 +113,7 @@ mod tests {
     const KEY: Key = (NodeId(1), BlockId(7), Generation(1));
 
     #[test]
-    fn a_replica_joins_once_at_a_time_and_again_when_that_has_ended() {
+    fn a_replica_has_at_most_one_pending_addition() {
         let mut pending_additions = PendingAdditions::default();
         assert!(
             pending_additions.start(KEY)
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_word_of_its_node_counts() {
+    fn the_latest_report_from_the_datanode_wins() {
         let mut pending_additions = PendingAdditions::default();
         pending_additions.start(KEY);
         pending_additions.denied(Duration::ZERO, KEY);
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn a_denial_counts_until_every_list_knows_it_and_leaves_nothing_behind() {
+    fn a_reported_loss_expires_after_the_maximum_block_report_age() {
         let mut pending_additions = PendingAdditions::default();
         pending_additions.denied(Duration::ZERO, KEY);
         pending_additions.denied(Duration::from_secs(1), KEY);

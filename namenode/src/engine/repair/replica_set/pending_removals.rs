@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_leaves_once_every_keeper_was_asked_after_that_was_to_be_and_not_before() {
+    fn a_removal_waits_for_a_fresh_block_report_from_every_retained_replica() {
         let just_before = SINCE.saturating_sub(Duration::from_nanos(1));
         let mut pending_removals = PendingRemovals::default();
         pending_removals.shown(NodeId(2), just_before);
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn where_others_stay_or_another_leaves_the_parting_begins_anew() {
+    fn a_pending_removal_restarts_if_the_removed_or_retained_replicas_change() {
         let other_leaves =
             PendingRemoval { leaves: (NodeId(4), BLOCK, Generation(1)), ..parting(BLOCK, &[2]) };
         let newer =
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn all_that_wait_for_a_node_share_its_answer() {
+    fn one_block_report_serves_all_removals_that_wait_for_its_node() {
         let blocks: Vec<BlockId> = (0..1000).map(BlockId).collect();
         let mut pending_removals = PendingRemovals::default();
         for block in &blocks {
@@ -326,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn what_parts_for_long_is_looked_at_again_and_does_not_begin_anew_for_that() {
+    fn a_long_pending_removal_is_reassessed_without_restarting() {
         let mut pending_removals = PendingRemovals::default();
         assert!(waits(&mut pending_removals, SINCE, parting(BLOCK, &[2])));
         let again = SINCE + REASSESS_AFTER;
@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn however_a_parting_ends_it_leaves_nothing_behind() {
+    fn a_completed_or_cancelled_removal_leaks_no_state() {
         let (left, gone) = (BlockId(1), BlockId(2));
         let mut pending_removals = PendingRemovals::default();
         for block in [left, gone] {
@@ -356,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_given_up_begins_anew() {
+    fn a_cleared_removal_needs_new_confirmations() {
         let mut pending_removals = PendingRemovals::default();
         assert!(waits(&mut pending_removals, SINCE, parting(BLOCK, &[2])));
         pending_removals.shown(NodeId(2), SINCE);

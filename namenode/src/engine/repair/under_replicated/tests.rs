@@ -42,7 +42,7 @@ fn a_parked_block_is_ready_at_its_time_and_not_before() {
 }
 
 #[test]
-fn budget_wakes_the_most_urgent_of_the_blocks_that_wait_for_it() {
+fn freed_budget_unblocks_the_most_urgent_waiting_blocks() {
     let mut queue = RepairQueue::new(10);
     let (one, other) = (Resource::Sends(NodeId(1)), Resource::Receives(NodeId(1)));
     for (block, replicas, hand) in [(1, 2, one), (2, 1, one), (3, 1, one), (4, 1, other)] {
@@ -73,7 +73,7 @@ fn counts_follow_every_change_of_health() {
 }
 
 #[test]
-fn those_that_wait_are_told_the_nearest_to_loss_first() {
+fn waiting_blocks_are_listed_with_the_fewest_live_replicas_first() {
     let mut queue = RepairQueue::new(10);
     for (block, replicas) in [(1, 2), (2, 1), (3, 2), (4, 0), (5, 1)] {
         queue.make_ready(BlockId(block), live(replicas));
@@ -87,7 +87,7 @@ fn those_that_wait_are_told_the_nearest_to_loss_first() {
 }
 
 #[test]
-fn at_the_bound_the_least_urgent_give_way_and_it_is_said() {
+fn a_full_queue_evicts_the_least_urgent_blocks_and_reports_overflow() {
     let mut queue = RepairQueue::new(2);
     queue.make_ready(BlockId(1), live(2));
     queue.make_ready(BlockId(2), live(2));
@@ -99,7 +99,7 @@ fn at_the_bound_the_least_urgent_give_way_and_it_is_said() {
 }
 
 #[test]
-fn at_the_bound_a_blocked_block_gives_way_to_a_more_urgent_one() {
+fn a_full_queue_evicts_a_blocked_block_for_a_more_urgent_one() {
     let mut queue = RepairQueue::new(2);
     queue.block_on(BlockId(1), live(4), Resource::Deletions(NodeId(9)));
     queue.block_on(BlockId(2), live(2), Resource::Sends(NodeId(9)));

@@ -32,7 +32,7 @@ impl Fixture {
 }
 
 #[test]
-fn it_conforms_as_long_as_nothing_is_planned() {
+fn the_unreliable_disk_conforms_without_planned_faults() {
     let fixture = fixture();
     check(&fixture.disk, fixture.folder.path());
 }
@@ -66,7 +66,7 @@ fn a_crash_tears_a_write_and_nothing_changes_after_it() {
 }
 
 #[test]
-fn a_loss_of_power_takes_what_was_not_synced() {
+fn a_power_failure_loses_unsynced_data() {
     for (names, bytes, synced, unsynced) in [
         (Names::Kept, Bytes::Kept, Some(&b"content"[..]), Some(&b"content"[..])),
         (Names::Kept, Bytes::Synced, Some(b"content"), Some(b"")),
@@ -86,7 +86,7 @@ fn a_loss_of_power_takes_what_was_not_synced() {
 }
 
 #[test]
-fn what_a_failed_sync_was_to_keep_is_lost_with_the_power_whatever_was_synced_since() {
+fn data_of_a_failed_sync_is_lost_in_a_power_failure_despite_later_syncs() {
     let fixture = fixture();
     let file = fixture.create("a", b"old");
     file.sync_data().unwrap();
@@ -100,7 +100,7 @@ fn what_a_failed_sync_was_to_keep_is_lost_with_the_power_whatever_was_synced_sin
 }
 
 #[test]
-fn a_rename_between_folders_of_which_one_is_synced_may_leave_both_names_or_none() {
+fn a_rename_with_only_one_directory_synced_may_leave_both_names_or_none() {
     for (synced, left) in [("new", ["old", "new"].as_slice()), ("old", &[])] {
         let fixture = fixture();
         for folder in ["old", "new"] {

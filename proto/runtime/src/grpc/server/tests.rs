@@ -69,7 +69,7 @@ async fn echo(channel: &Channel, trace: &TraceId) -> Result<http::Response<Answe
 }
 
 #[tokio::test]
-async fn a_call_carries_its_trace_id_and_the_server_knows_who_asked() {
+async fn a_call_carries_its_trace_id_and_the_server_sees_the_peer_address() {
     let server = TestServer::start(Arc::new(RealNet), "127.0.0.1:0", 8).await;
     let trace = TraceId::new(&SeededRandom::new(1));
     let answer = echo(&server.channel(), &trace).await.unwrap();
@@ -118,7 +118,7 @@ async fn a_connection_beyond_the_limit_waits_while_a_call_is_streaming() {
 }
 
 #[tokio::test]
-async fn what_is_no_address_is_refused_before_anybody_is_called() {
+async fn an_invalid_address_is_rejected_before_connecting() {
     for address in
         ["", "namenode", "namenode:", ":8020", "namenode:8020/x", "x:1?y", "a b:1", "x:99999"]
     {
@@ -130,7 +130,7 @@ async fn what_is_no_address_is_refused_before_anybody_is_called() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_server_that_fell_silent_is_noticed_by_its_missing_pongs() {
+async fn keepalive_detects_an_unresponsive_server() {
     // The connection succeeds, but the listener never accepts it or reads from it.
     let net = Arc::new(MemoryNet::default());
     let _listener = net.bind("silent:1").await.unwrap();

@@ -25,7 +25,7 @@ fn files(files: u64, bytes: u64, replication: u64) -> DirectoryTotals {
 }
 
 #[test]
-fn a_directory_knows_what_is_below_it() {
+fn directory_totals_cover_the_whole_subtree() {
     let mut world = World::new();
     world.mkdir("/a/b");
     world.mkdir("/c");
@@ -47,7 +47,7 @@ fn a_directory_knows_what_is_below_it() {
 }
 
 #[test]
-fn a_write_counts_as_far_as_it_is_committed() {
+fn an_open_write_counts_only_its_committed_blocks() {
     let mut world = World::new();
     let write = world.create(1, "/f");
     assert_eq!(below(&world, "/"), DirectoryTotals { writes: 1, ..files(0, 0, 0) });
@@ -68,7 +68,7 @@ fn a_write_counts_as_far_as_it_is_committed() {
 }
 
 #[test]
-fn the_totals_of_an_old_state_are_counted_in_slices() {
+fn missing_totals_of_old_metadata_are_computed_in_batches() {
     let expected = rich_state();
     let mut tables = expected.clone();
     let mut old = WriteSet::new(&expected);
@@ -106,7 +106,7 @@ fn the_totals_of_an_old_state_are_counted_in_slices() {
 }
 
 #[test]
-fn the_nearest_directory_that_says_so_decides_for_new_files() {
+fn new_files_inherit_each_setting_from_the_nearest_directory_that_sets_it() {
     let mut world = World::new();
     world.mkdir("/a/b");
     let inherited =

@@ -40,7 +40,7 @@ fn decision(world: &World) -> view::Decision {
 }
 
 #[test]
-fn what_was_decided_about_a_node_stays_when_it_registers_anew() {
+fn the_admin_state_of_a_node_survives_re_registration() {
     let mut world = World::new();
     assert_eq!(decision(&world), view::Decision::InService);
     let drain = SetNodeModeCommand { accept_fewer: true, ..set_mode(NodeMode::Draining) };
@@ -54,7 +54,7 @@ fn what_was_decided_about_a_node_stays_when_it_registers_anew() {
 }
 
 #[test]
-fn only_the_maintenance_that_is_meant_ends() {
+fn a_conditional_end_of_maintenance_applies_only_if_the_end_time_matches() {
     let mut world = World::new();
     let maintain = |until_ms| SetNodeModeCommand {
         until_ms,
@@ -78,7 +78,7 @@ fn only_the_maintenance_that_is_meant_ends() {
 }
 
 #[test]
-fn a_mode_of_an_unknown_node_or_an_endless_moment_is_refused() {
+fn setting_the_mode_of_an_unknown_node_or_maintenance_without_a_duration_is_refused() {
     let mut world = World::new();
     let unknown = SetNodeModeCommand { node_id: 99, ..set_mode(NodeMode::Draining) };
     let refusal = world.own(Change::SetNodeMode(unknown)).unwrap_err();

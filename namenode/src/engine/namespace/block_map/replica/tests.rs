@@ -62,7 +62,7 @@ fn replica(changed: bool) -> Outcome {
 }
 
 #[test]
-fn a_bad_replica_is_replaced_first_and_dropped_after() {
+fn a_bad_replica_is_replaced_before_it_is_deleted() {
     let mut world = world();
     assert!(!in_debt(&world));
     assert_eq!(world.own(mark_bad(2)), Ok(replica(true)));
@@ -80,7 +80,7 @@ fn a_bad_replica_is_replaced_first_and_dropped_after() {
 }
 
 #[test]
-fn the_last_replica_stays_good_or_bad() {
+fn the_last_replica_is_never_removed_whether_good_or_bad() {
     let mut world = world();
     let stays = FsError::BlockMismatch { block: 1, generation: 1, why: String::new() };
     world.own(remove(2)).unwrap();
@@ -100,7 +100,7 @@ fn the_last_replica_stays_good_or_bad() {
 }
 
 #[test]
-fn a_copy_takes_the_place_of_a_dead_holder_in_one_step() {
+fn a_new_replica_atomically_replaces_the_one_on_a_dead_node() {
     let mut world = world();
     let outcome = Outcome { dropped: vec![dropped(2, 1)], ..replica(true) };
     assert_eq!(world.own(add(3, 2)), Ok(outcome));
@@ -114,7 +114,7 @@ fn a_copy_takes_the_place_of_a_dead_holder_in_one_step() {
 }
 
 #[test]
-fn a_replica_that_is_not_of_this_block_is_refused_and_one_of_no_block_dropped() {
+fn a_mismatching_replica_is_refused_and_a_stale_or_orphaned_one_is_deleted() {
     let mut world = world();
     let refused = |block| FsError::BlockMismatch { block, generation: 1, why: String::new() };
     for command in [
@@ -157,7 +157,7 @@ fn a_block_being_written_is_left_alone() {
 }
 
 #[test]
-fn every_replica_a_node_reports_has_its_standing() {
+fn each_reported_replica_is_classified_against_the_block_map() {
     let mut world = world();
     world.own(mark_bad(2)).unwrap();
     let replica = |block, generation, length| ReplicaId {
@@ -187,7 +187,7 @@ fn every_replica_a_node_reports_has_its_standing() {
 }
 
 #[test]
-fn a_node_is_known_by_the_sum_of_its_good_replicas() {
+fn the_fingerprint_of_a_node_covers_only_its_good_replicas() {
     let mut world = World::new();
     for file in 0..3 {
         world.write_file(&format!("/{file}"), &[file + 1]);

@@ -35,7 +35,7 @@ fn old_copy() -> World {
 }
 
 #[test]
-fn new_blocks_and_files_get_ids_that_no_newer_state_gave() {
+fn after_a_restore_new_block_and_inode_ids_skip_those_that_may_be_in_use() {
     let mut world = World::new();
     let before = world.write_file("/before", &[5]).inode_id;
     world.own(skip(2, 9)).unwrap();
@@ -52,7 +52,7 @@ fn new_blocks_and_files_get_ids_that_no_newer_state_gave() {
 }
 
 #[test]
-fn replicas_of_skipped_blocks_are_kept_until_they_are_given_up() {
+fn replicas_of_skipped_blocks_are_kept_until_discard_unknown() {
     let mut world = old_copy();
     let content = commit(7, 0, 5, &[]);
     let add = Change::AddReplica(AddReplicaCommand {
@@ -82,7 +82,7 @@ fn replicas_of_skipped_blocks_are_kept_until_they_are_given_up() {
 }
 
 #[test]
-fn what_both_states_may_have_given_is_all_that_is_older_than_the_skipped_ids() {
+fn only_block_ids_below_the_skipped_range_are_ambiguous() {
     let mut world = World::new();
     world.write_file("/before", &[5]);
     world.write_file("/since", &[5]);
@@ -97,7 +97,7 @@ fn what_both_states_may_have_given_is_all_that_is_older_than_the_skipped_ids() {
 }
 
 #[test]
-fn what_is_left_of_an_id_that_both_states_gave_is_kept_though_the_block_is_gone_here() {
+fn a_replica_with_an_ambiguous_id_is_kept_even_if_its_block_was_deleted() {
     let mut world = World::new();
     let older = world.create(1, "/older");
     let write = world.create(1, "/f");
@@ -115,7 +115,7 @@ fn what_is_left_of_an_id_that_both_states_gave_is_kept_though_the_block_is_gone_
 }
 
 #[test]
-fn an_id_behind_which_there_are_none_is_refused() {
+fn skipping_past_the_maximum_block_id_is_refused() {
     let mut world = old_copy();
     let refused = world.own(skip(2, u64::MAX)).map_err(without_why);
     let field = "last_block".to_owned();

@@ -30,7 +30,7 @@ fn a_directory_with_entries_or_unfinished_writes_is_deleted_only_recursively() {
 }
 
 #[test]
-fn what_is_not_there_and_the_root_are_not_deleted() {
+fn deleting_a_missing_path_or_the_root_fails() {
     let mut world = World::new();
     let refusal = FsError::NotFound { path: "/none".to_owned() };
     assert_eq!(world.request(1, delete("/none", true)), Err(refusal));
@@ -39,7 +39,7 @@ fn what_is_not_there_and_the_root_are_not_deleted() {
 }
 
 #[test]
-fn a_write_over_a_deleted_file_goes_on() {
+fn an_overwrite_continues_after_the_old_file_is_deleted() {
     let mut world = World::new();
     world.write_file("/f", &[1]);
     let over = doldam_proto::wire::CreateCommand {

@@ -12,7 +12,7 @@ fn text(path: &str) -> String {
 }
 
 #[test]
-fn a_directory_moves_with_all_that_is_below_it() {
+fn renaming_a_directory_moves_its_whole_subtree() {
     let mut world = World::new();
     world.mkdir("/a/b/c");
     world.mkdir("/x");
@@ -29,7 +29,7 @@ fn a_directory_moves_with_all_that_is_below_it() {
 }
 
 #[test]
-fn what_may_replace_what_is_as_in_posix() {
+fn rename_replaces_its_target_according_to_posix_rules() {
     let mut world = World::new();
     for directory in ["/empty", "/full/sub", "/dir/sub", "/busy"] {
         world.mkdir(directory);
@@ -57,7 +57,7 @@ fn what_may_replace_what_is_as_in_posix() {
 }
 
 #[test]
-fn a_name_is_never_lost_when_a_rename_is_refused_or_goes_nowhere() {
+fn a_refused_rename_or_a_rename_to_the_same_path_changes_nothing() {
     let mut world = World::new();
     world.mkdir("/a/b");
     world.write_file("/f", &[1]);

@@ -19,7 +19,7 @@ fn move_to_trash(world: &mut World, path: &str) -> String {
 }
 
 #[test]
-fn it_keeps_its_path_and_content_and_can_be_had_back() {
+fn a_trashed_entry_keeps_its_path_and_content_and_can_be_restored() {
     let mut world = World::new();
     let file = world.write_file("/a", &[5]);
     world.mkdir("/d/e");
@@ -50,7 +50,7 @@ fn deletions_of_one_path_in_one_second_never_collide() {
 }
 
 #[test]
-fn what_may_not_be_deleted_does_not_go_to_the_trash() {
+fn a_path_that_cannot_be_deleted_cannot_be_moved_to_the_trash() {
     let mut world = World::new();
     world.mkdir("/d/e");
     let refused = |world: &mut World, path: &str, recursive| {
@@ -70,7 +70,7 @@ fn what_may_not_be_deleted_does_not_go_to_the_trash() {
 }
 
 #[test]
-fn it_expires_by_the_age_of_the_trash_whatever_the_clock_says() {
+fn trash_expires_by_elapsed_time_regardless_of_the_wall_clock() {
     let mut world = World::new();
     assert_eq!(expire_trash(&mut world, 1000, 10, 1), 0);
     world.write_file("/a", &[5]);
@@ -89,7 +89,7 @@ fn it_expires_by_the_age_of_the_trash_whatever_the_clock_says() {
 }
 
 #[test]
-fn what_people_put_there_themselves_stays() {
+fn entries_created_directly_in_the_trash_do_not_expire() {
     let mut world = World::new();
     world.mkdir("/.trash/ann/mine");
     world.write_file("/.trash/note", &[5]);
@@ -98,7 +98,7 @@ fn what_people_put_there_themselves_stays() {
 }
 
 #[test]
-fn it_is_listed_page_by_page_without_the_directories_that_only_hold_it() {
+fn the_trash_listing_is_paginated_and_omits_intermediate_directories() {
     let mut world = World::new();
     for path in ["/a", "/d/b", "/d/c"] {
         world.mkdir("/d/e/f");

@@ -38,7 +38,7 @@ fn of(generation: u64, node_id: u32) -> DroppedReplica {
 }
 
 #[test]
-fn an_append_goes_on_beside_the_replicas_that_readers_see() {
+fn an_append_keeps_the_old_replicas_until_the_new_generation_is_committed() {
     let mut world = World::new();
     let file = written(&mut world, "/f", &[500]);
     let opened = appended(world.request(2, append("/f", 1)).unwrap());
@@ -72,7 +72,7 @@ fn an_append_goes_on_beside_the_replicas_that_readers_see() {
 }
 
 #[test]
-fn an_append_that_is_given_up_leaves_the_file_and_no_generation_comes_twice() {
+fn an_aborted_append_leaves_the_file_unchanged_and_never_reuses_a_generation_stamp() {
     let mut world = World::new();
     let file = written(&mut world, "/f", &[BLOCK, 500]);
     let inode = file.inode.0;
@@ -97,7 +97,7 @@ fn an_append_that_is_given_up_leaves_the_file_and_no_generation_comes_twice() {
 }
 
 #[test]
-fn what_is_cut_off_is_seen_until_the_flush_and_given_back_without_one() {
+fn a_truncate_takes_effect_at_the_flush_and_is_undone_if_aborted_before_it() {
     let mut world = World::new();
     let file = written(&mut world, "/f", &[BLOCK, BLOCK, 9]);
     let inode = file.inode.0;
@@ -133,7 +133,7 @@ fn what_is_cut_off_is_seen_until_the_flush_and_given_back_without_one() {
 }
 
 #[test]
-fn what_is_written_behind_a_cut_is_told_from_what_was_there_though_it_reaches_as_far() {
+fn a_truncate_is_counted_even_if_the_file_grows_past_its_old_length() {
     let mut world = World::new();
     let inode = written(&mut world, "/f", &[500]).inode.0;
     world.request(2, append("/f", 1)).unwrap();
@@ -146,7 +146,7 @@ fn what_is_written_behind_a_cut_is_told_from_what_was_there_though_it_reaches_as
 }
 
 #[test]
-fn a_cut_at_the_bound_of_a_block_needs_no_new_generation() {
+fn a_truncate_at_a_block_boundary_needs_no_new_generation_stamp() {
     let mut world = World::new();
     let file = written(&mut world, "/f", &[BLOCK, 9]);
     let opened = appended(world.request(2, cut("/f", 0, BLOCK)).unwrap());
@@ -176,7 +176,7 @@ fn an_append_that_writes_nothing_changes_nothing() {
 }
 
 #[test]
-fn replicas_of_the_committed_generation_are_kept_up_while_the_next_is_written() {
+fn committed_replicas_can_be_repaired_during_an_append() {
     let mut world = World::new();
     let file = written(&mut world, "/f", &[500]);
     let inode = file.inode.0;
@@ -211,7 +211,7 @@ fn replicas_of_the_committed_generation_are_kept_up_while_the_next_is_written() 
 }
 
 #[test]
-fn a_finished_tail_shows_what_it_showed_until_the_next_flush() {
+fn a_finalized_last_block_keeps_its_visible_length_until_the_next_flush() {
     let mut world = World::new();
     let file = written(&mut world, "/f", &[500]);
     let inode = file.inode.0;
@@ -225,7 +225,7 @@ fn a_finished_tail_shows_what_it_showed_until_the_next_flush() {
 }
 
 #[test]
-fn one_writer_at_a_time_and_only_what_is_there() {
+fn append_refuses_a_second_writer_a_missing_file_and_invalid_arguments() {
     let mut world = World::new();
     let file = written(&mut world, "/f", &[500]);
     world.mkdir("/d");

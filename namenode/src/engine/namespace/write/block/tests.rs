@@ -16,7 +16,7 @@ fn mismatch(block: u64) -> FsError {
 }
 
 #[test]
-fn blocks_may_be_allocated_in_any_order_and_finished_ones_committed_along() {
+fn blocks_can_be_allocated_in_any_order_and_an_allocation_can_commit_others() {
     let mut world = World::new();
     let write = world.create(1, "/f");
     assert_eq!(world.allocate(1, write.inode_id, 2).block_id, 2);
@@ -37,7 +37,7 @@ fn blocks_may_be_allocated_in_any_order_and_finished_ones_committed_along() {
 }
 
 #[test]
-fn a_failed_attempt_is_replaced_by_another_block_and_dropped() {
+fn a_failed_block_is_replaced_by_a_new_one_and_its_replicas_are_deleted() {
     let mut world = World::new();
     let write = world.create(1, "/f");
     let replace = |replaces_block_id, index| {
@@ -102,7 +102,7 @@ fn a_commit_must_fit_its_allocation() {
 }
 
 #[test]
-fn a_block_is_committed_once_and_saying_so_again_changes_nothing() {
+fn committing_a_block_is_idempotent() {
     let mut world = World::new();
     let write = world.create(1, "/f");
     let first = commit(1, 0, 5, &[1, 2]);
@@ -116,7 +116,7 @@ fn a_block_is_committed_once_and_saying_so_again_changes_nothing() {
 }
 
 #[test]
-fn only_the_client_that_holds_the_write_goes_on_with_it() {
+fn only_the_lease_holder_can_continue_a_write() {
     let mut world = World::new();
     let write = world.create(1, "/f");
     let inode = write.inode_id;

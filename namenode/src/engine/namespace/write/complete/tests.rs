@@ -1,14 +1,13 @@
 //! Tests of writes that are completed, abandoned or expired.
 
-use doldam_proto::FsError;
 use doldam_proto::digest::{BlockTree, FileDigest};
 use doldam_proto::id::InodeId;
-use doldam_proto::wire;
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::outcome::Kind;
 use doldam_proto::wire::{
     AbandonCommand, CreateCommand, ExpireLeaseCommand, FileStatus, GarbageOutcome,
 };
+use doldam_proto::{FsError, wire};
 
 use crate::engine::namespace::testing::world::{
     BLOCK, World, client_id, commit, commit_blocks, complete, completed_status, create,
@@ -18,7 +17,7 @@ use crate::engine::namespace::view;
 use crate::engine::namespace::write::lease::EXPIRED_WRITES_MAX;
 
 #[test]
-fn a_file_appears_whole_and_its_digest_is_that_of_its_bytes() {
+fn a_file_appears_atomically_and_its_digest_matches_its_content() {
     let mut world = World::new();
     world.mkdir("/d");
     let bytes: Vec<u8> = (0..BLOCK * 2 + 1000).map(|at| (at % 251) as u8).collect();
@@ -71,7 +70,7 @@ fn a_file_appears_whole_and_its_digest_is_that_of_its_bytes() {
 }
 
 #[test]
-fn an_empty_file_gives_its_first_block_back() {
+fn completing_an_empty_file_deletes_its_preallocated_block() {
     let mut world = World::new();
     let write = world.create(1, "/f");
     let outcome = world.request(1, complete(write.inode_id, 0, vec![])).unwrap();
@@ -132,7 +131,7 @@ fn a_hole_between_blocks_is_refused() {
 }
 
 #[test]
-fn an_overwritten_file_stays_until_the_new_one_is_complete_and_then_goes_whole() {
+fn an_overwritten_file_stays_until_the_new_one_is_complete_and_is_then_deleted() {
     let mut world = World::new();
     let old = world.write_file("/f", &[BLOCK, 5]);
     let over = CreateCommand { overwrite: true, ..create_command("/f") };
@@ -151,7 +150,7 @@ fn an_overwritten_file_stays_until_the_new_one_is_complete_and_then_goes_whole()
 }
 
 #[test]
-fn complete_looks_again_at_what_is_under_its_path() {
+fn complete_rechecks_its_path_for_a_conflicting_entry() {
     let mut world = World::new();
     let plain = world.create(1, "/f");
     world.write_file("/other", &[1]);
@@ -169,7 +168,7 @@ fn complete_looks_again_at_what_is_under_its_path() {
 }
 
 #[test]
-fn a_file_appears_where_its_directory_is_by_then_or_not_at_all() {
+fn an_open_file_follows_a_rename_of_its_directory_and_fails_if_that_is_deleted() {
     let mut world = World::new();
     world.mkdir("/a/b");
     let moved = world.create(1, "/a/b/f");
@@ -189,7 +188,7 @@ fn a_file_appears_where_its_directory_is_by_then_or_not_at_all() {
 }
 
 #[test]
-fn an_abandoned_write_frees_its_path_at_once_and_its_blocks_later() {
+fn an_abandoned_write_frees_its_path_immediately_and_its_blocks_later() {
     let mut world = World::new();
     let write = world.create(1, "/f");
     let block = world.allocate(1, write.inode_id, 1).block_id;
@@ -206,7 +205,7 @@ fn an_abandoned_write_frees_its_path_at_once_and_its_blocks_later() {
 }
 
 #[test]
-fn an_expired_lease_ends_all_writes_of_its_client_slice_by_slice() {
+fn an_expired_lease_ends_all_writes_of_its_client_in_batches() {
     let mut world = World::new();
     let names: Vec<String> =
         (0..EXPIRED_WRITES_MAX + 2).map(|number| format!("/{number}")).collect();
@@ -237,7 +236,7 @@ fn an_expired_lease_ends_all_writes_of_its_client_slice_by_slice() {
 }
 
 #[test]
-fn a_file_in_a_directory_that_was_moved_out_of_reach_waits_for_its_return() {
+fn complete_fails_while_a_rename_makes_the_path_exceed_the_limit() {
     let mut world = World::new();
     let deep = "/a".repeat(200);
     world.mkdir(&deep);

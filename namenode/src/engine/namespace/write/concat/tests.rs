@@ -44,7 +44,7 @@ fn world() -> (World, FileStatus) {
 }
 
 #[test]
-fn the_sources_are_gone_and_the_target_has_grown_in_one_step() {
+fn concat_atomically_extends_the_target_and_deletes_the_sources() {
     let (mut world, target) = world();
     let command = joining(&mut world, 12);
     let joined = completed_status(world.request(1, Change::Concat(command)).unwrap());
@@ -59,7 +59,7 @@ fn the_sources_are_gone_and_the_target_has_grown_in_one_step() {
 }
 
 #[test]
-fn nothing_happens_if_one_of_the_files_is_another_by_then() {
+fn concat_fails_without_effect_if_one_of_its_files_was_replaced() {
     for changed in ["/a", "/b", "/c"] {
         let (mut world, _) = world();
         let command = joining(&mut world, 12);
@@ -76,7 +76,7 @@ fn nothing_happens_if_one_of_the_files_is_another_by_then() {
 }
 
 #[test]
-fn what_does_not_add_up_is_refused() {
+fn concat_refuses_invalid_sources_a_missing_target_and_a_wrong_length() {
     let (mut world, _) = world();
     let good = joining(&mut world, 12);
     let refused = |world: &mut World, command: ConcatCommand| {

@@ -45,7 +45,7 @@ fn mkdir_makes_one_directory_or_with_parents_all_that_are_missing() {
 }
 
 #[test]
-fn a_file_in_the_way_is_named() {
+fn a_not_a_directory_error_names_the_file_in_the_path() {
     let mut world = World::new();
     world.mkdir("/d");
     world.write_file("/d/f", &[1]);
@@ -80,7 +80,7 @@ fn a_new_file_is_invisible_and_reserves_its_path() {
 }
 
 #[test]
-fn the_same_client_and_whoever_may_take_over_displace_an_unfinished_write() {
+fn a_create_by_the_same_client_or_with_take_over_replaces_an_unfinished_write() {
     let mut world = World::new();
     let first = world.create(1, "/f");
     let second = world.create(1, "/f");
@@ -96,7 +96,7 @@ fn the_same_client_and_whoever_may_take_over_displace_an_unfinished_write() {
 }
 
 #[test]
-fn shared_writes_of_one_path_disturb_nobody_and_the_last_to_complete_has_it() {
+fn shared_writes_to_one_path_do_not_conflict_and_the_last_to_complete_wins() {
     let mut world = World::new();
     let reserved = world.create(1, "/f");
     let shared = CreateCommand {
@@ -121,7 +121,7 @@ fn shared_writes_of_one_path_disturb_nobody_and_the_last_to_complete_has_it() {
 }
 
 #[test]
-fn a_file_that_is_not_the_expected_one_is_not_replaced_at_the_start_nor_at_the_end() {
+fn a_conditional_overwrite_checks_the_digest_at_create_and_at_complete() {
     let mut world = World::new();
     let changed = Err(FsError::FileChanged { path: "/f".into() });
     let over = |digest: &Bytes| CreateCommand {
@@ -164,7 +164,7 @@ fn an_existing_target_is_refused_unless_it_is_a_file_to_be_replaced() {
 }
 
 #[test]
-fn every_number_of_a_new_file_is_checked() {
+fn every_argument_of_create_is_validated() {
     let mut world = World::new();
     let good = create_command("/f");
     let wrong =
@@ -205,7 +205,7 @@ fn every_number_of_a_new_file_is_checked() {
 }
 
 #[test]
-fn a_bad_path_is_refused_with_its_beginning() {
+fn an_invalid_path_is_refused_and_shortened_in_the_error_if_long() {
     let mut world = World::new();
     let why = "a path in the cluster starts with `/`".to_owned();
     let refusal = FsError::InvalidPath { path: "a".to_owned(), why: why.clone() };

@@ -20,7 +20,7 @@ fn mismatch(block: u64, generation: u64) -> FsError {
 }
 
 #[test]
-fn a_flush_shows_the_file_and_the_write_goes_on() {
+fn a_flush_makes_the_file_visible_and_keeps_it_open() {
     let mut world = World::new();
     let write = world.create(1, "/f");
     let outcome =
@@ -53,7 +53,7 @@ fn a_flush_shows_the_file_and_the_write_goes_on() {
 }
 
 #[test]
-fn a_flush_takes_the_place_of_the_file_it_overwrites_and_of_nothing_else() {
+fn a_flush_replaces_an_existing_file_only_if_overwrite_was_requested() {
     let mut world = World::new();
     let old = world.write_file("/f", &[5]).inode_id;
     let command = CreateCommand { overwrite: true, ..create_command("/f") };
@@ -71,7 +71,7 @@ fn a_flush_takes_the_place_of_the_file_it_overwrites_and_of_nothing_else() {
 }
 
 #[test]
-fn what_readers_see_never_becomes_shorter() {
+fn the_visible_length_never_decreases() {
     let mut world = World::new();
     let write = world.create(1, "/f");
     world.request(1, flush(write.inode_id, 9, Some(commit(1, 0, 9, &[1])))).unwrap();
@@ -87,7 +87,7 @@ fn what_readers_see_never_becomes_shorter() {
 }
 
 #[test]
-fn a_flush_must_fit_what_is_being_written() {
+fn a_flush_must_match_the_open_block_and_the_lease() {
     let mut world = World::new();
     let write = world.create(1, "/f");
     world.allocate(1, write.inode_id, 1);
@@ -110,7 +110,7 @@ fn a_flush_must_fit_what_is_being_written() {
 }
 
 #[test]
-fn a_finished_block_shows_what_was_flushed_until_the_next_flush() {
+fn a_finalized_block_keeps_its_visible_length_until_the_next_flush() {
     let mut world = World::new();
     let write = world.create(1, "/f");
     world.request(1, flush(write.inode_id, 9, Some(commit(1, 0, 9, &[1, 2])))).unwrap();
@@ -122,7 +122,7 @@ fn a_finished_block_shows_what_was_flushed_until_the_next_flush() {
 }
 
 #[test]
-fn a_visible_file_may_be_moved_and_wanted_otherwise_while_it_is_written() {
+fn a_visible_open_file_can_be_renamed_and_have_its_replication_changed() {
     let mut world = World::new();
     let write = world.create(1, "/f");
     world.request(1, flush(write.inode_id, 9, Some(commit(1, 0, 9, &[1])))).unwrap();
@@ -142,7 +142,7 @@ fn a_visible_file_may_be_moved_and_wanted_otherwise_while_it_is_written() {
 }
 
 #[test]
-fn a_deleted_file_is_written_no_longer_and_nothing_of_it_stays() {
+fn deleting_an_open_file_fails_its_writer_and_frees_its_blocks() {
     let mut world = World::new();
     for (path, deleted) in [("/f", "/f"), ("/d/e/f", "/d")] {
         if deleted == "/d" {
@@ -165,7 +165,7 @@ fn a_deleted_file_is_written_no_longer_and_nothing_of_it_stays() {
 }
 
 #[test]
-fn what_a_sync_told_is_kept_by_who_has_it_until_the_next_one() {
+fn synced_replicas_survive_pipeline_recovery_until_the_next_sync() {
     let mut world = World::new();
     let write = world.create(1, "/f");
     let inode = write.inode_id;

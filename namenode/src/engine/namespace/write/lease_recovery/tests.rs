@@ -51,7 +51,7 @@ fn flushed(world: &mut World) -> u64 {
 }
 
 #[test]
-fn a_silent_writers_file_is_the_namenodes_until_it_is_known_what_it_ends_with() {
+fn the_namenode_holds_an_expired_lease_until_the_last_block_is_recovered() {
     let mut world = World::new();
     let inode = flushed(&mut world);
     world.allocate(1, inode, 2);
@@ -100,7 +100,7 @@ fn a_silent_writers_file_is_the_namenodes_until_it_is_known_what_it_ends_with() 
 }
 
 #[test]
-fn a_file_whose_visible_blocks_are_finished_is_closed_at_once() {
+fn a_file_whose_visible_blocks_are_finalized_is_closed_immediately() {
     let mut world = World::new();
     let inode = flushed(&mut world);
     // The writer finishes the flushed block and the one after the next, which leaves a gap.
@@ -122,7 +122,7 @@ fn a_file_whose_visible_blocks_are_finished_is_closed_at_once() {
 }
 
 #[test]
-fn an_append_that_was_flushed_may_end_with_what_the_older_replicas_have_too() {
+fn recovery_of_a_flushed_append_includes_the_replicas_of_the_older_generation() {
     let mut world = World::new();
     let inode = world.write_file("/f", &[500]).inode_id;
     world.request(2, Change::Append(append_command("/f", 1, 1))).unwrap();
@@ -145,7 +145,7 @@ fn an_append_that_was_flushed_may_end_with_what_the_older_replicas_have_too() {
 }
 
 #[test]
-fn a_file_that_is_deleted_while_it_is_recovered_is_gone() {
+fn deleting_a_file_cancels_its_lease_recovery() {
     let mut world = World::new();
     let inode = flushed(&mut world);
     world.own(begin(inode)).unwrap();
@@ -159,7 +159,7 @@ fn a_file_that_is_deleted_while_it_is_recovered_is_gone() {
 }
 
 #[test]
-fn only_visible_files_are_recovered_and_nobody_is_the_namenode() {
+fn only_visible_files_are_recovered_and_the_namenodes_client_id_is_reserved() {
     let mut world = World::new();
     let write = world.create(1, "/f");
     assert!(matches!(world.own(begin(write.inode_id)), Err(FsError::InvalidArgument { .. })));
@@ -200,7 +200,7 @@ fn mismatch(block: u64, generation: u64) -> FsError {
 }
 
 #[test]
-fn a_block_of_which_nothing_is_on_stable_storage_may_be_lost_whole() {
+fn recovery_may_drop_a_last_block_that_has_no_synced_bytes() {
     let mut world = World::new();
     let inode = flushed(&mut world);
     world.own(begin(inode)).unwrap();
@@ -233,7 +233,7 @@ fn a_block_of_which_nothing_is_on_stable_storage_may_be_lost_whole() {
 const EMPTY: &str = "af1349b9f5f9a1a6a0404dea36dcc9499bcb25c9adc112b7cc9a93cae41f3262";
 
 #[test]
-fn what_is_on_stable_storage_is_never_given_up() {
+fn recovery_never_drops_synced_bytes() {
     let mut world = World::new();
     let write = world.create(1, "/f");
     let inode = write.inode_id;
@@ -255,7 +255,7 @@ fn what_is_on_stable_storage_is_never_given_up() {
 }
 
 #[test]
-fn an_append_that_is_lost_leaves_what_was_committed_and_a_cut_what_it_left() {
+fn a_lost_append_reverts_to_the_committed_or_truncated_length() {
     let mut world = World::new();
     let inode = world.write_file("/f", &[500]).inode_id;
     world.request(2, Change::Append(append_command("/f", 1, 1))).unwrap();

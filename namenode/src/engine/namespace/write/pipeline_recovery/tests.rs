@@ -15,7 +15,7 @@ fn of(generation: u64, node_id: u32) -> DroppedReplica {
 }
 
 #[test]
-fn a_broken_pipeline_goes_on_under_the_next_generation_and_who_left_it_drops_its_part() {
+fn pipeline_recovery_bumps_the_generation_stamp_and_deletes_the_failed_nodes_replica() {
     let mut world = World::new();
     let write = world.create(1, "/f");
     let outcome = world.request(1, recover(write.inode_id, 1, 1, 500, 1, &[2, 3])).unwrap();
@@ -46,7 +46,7 @@ fn a_broken_pipeline_goes_on_under_the_next_generation_and_who_left_it_drops_its
 }
 
 #[test]
-fn what_readers_see_stays_where_it_is_until_others_have_more() {
+fn flushed_replicas_are_kept_until_the_new_pipeline_flushes() {
     let mut world = World::new();
     let write = world.create(1, "/f");
     world.request(1, flush(write.inode_id, 400, Some(commit(1, 0, 400, &[1, 2])))).unwrap();
@@ -68,7 +68,7 @@ fn what_readers_see_stays_where_it_is_until_others_have_more() {
 }
 
 #[test]
-fn a_block_is_gone_on_with_only_where_it_was_written_and_not_before_what_readers_see() {
+fn pipeline_recovery_must_resume_from_an_existing_replica_and_keep_flushed_bytes() {
     let mut world = World::new();
     let write = world.create(1, "/f");
     world.request(1, flush(write.inode_id, 400, Some(commit(1, 0, 400, &[1, 2])))).unwrap();
@@ -100,7 +100,7 @@ fn a_block_is_gone_on_with_only_where_it_was_written_and_not_before_what_readers
 }
 
 #[test]
-fn a_block_of_which_nothing_counts_begins_anew() {
+fn pipeline_recovery_at_length_zero_restarts_the_block_on_new_nodes() {
     let mut world = World::new();
     let write = world.create(1, "/f");
     let outcome = world.request(1, recover(write.inode_id, 1, 1, 0, 0, &[3, 4])).unwrap();

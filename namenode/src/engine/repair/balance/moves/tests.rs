@@ -41,7 +41,7 @@ fn run_for(world: &mut World, blocks: &[BlockId], seconds: u64) -> BalanceStatus
 }
 
 #[test]
-fn a_new_empty_node_gets_blocks_until_all_are_about_equally_full_and_none_are_lost_on_the_way() {
+fn balancing_fills_a_new_empty_node_without_losing_replicas() {
     let (mut world, blocks) = with_an_empty_node(40);
     start(&mut world, TWO_PERCENT, 0);
     let status = run_for(&mut world, &blocks, 200);
@@ -56,7 +56,7 @@ fn a_new_empty_node_gets_blocks_until_all_are_about_equally_full_and_none_are_lo
 }
 
 #[test]
-fn it_does_not_end_while_a_node_is_silent_that_may_come_back() {
+fn balancing_does_not_finish_while_a_node_is_unresponsive_but_not_dead() {
     for silent in [1, 4] {
         let (mut world, blocks) = with_an_empty_node(40);
         world.lose(silent);
@@ -70,7 +70,7 @@ fn it_does_not_end_while_a_node_is_silent_that_may_come_back() {
 }
 
 #[test]
-fn it_ends_without_a_node_that_is_dead() {
+fn balancing_finishes_without_a_dead_node() {
     let (mut world, blocks) = with_an_empty_node(40);
     world.lose(4);
     start(&mut world, TWO_PERCENT, 0);
@@ -79,7 +79,7 @@ fn it_ends_without_a_node_that_is_dead() {
 }
 
 #[test]
-fn blocks_that_are_only_busy_are_waited_for() {
+fn balancing_waits_for_blocks_with_pending_deletions() {
     let (mut world, blocks) = with_an_empty_node(8);
     let strays = blocks.iter().map(|block| (NodeId(4), *block, Generation(1)));
     world.event(Event::OrphanReplicas(strays.collect()));
@@ -96,7 +96,7 @@ fn blocks_that_are_only_busy_are_waited_for() {
 /// While moves are in progress, the lower bound on a source node's usage is often less than one block above the mean.
 /// That must not end the run.
 #[test]
-fn it_says_that_nothing_fits_only_when_less_than_a_block_is_left() {
+fn balancing_ends_with_nothing_fits_only_when_less_than_a_block_remains_to_move() {
     let (mut world, blocks) = with_an_empty_node(41);
     start(&mut world, 1000, 0);
     let status = run_for(&mut world, &blocks, 200);
@@ -105,7 +105,7 @@ fn it_says_that_nothing_fits_only_when_less_than_a_block_is_left() {
 }
 
 #[test]
-fn it_keeps_to_its_limit_and_stops_when_told() {
+fn balancing_respects_its_bandwidth_limit_and_stops_on_request() {
     let (mut world, _) = with_an_empty_node(40);
     start(&mut world, TWO_PERCENT, LENGTH);
     assert_eq!(copies(&world.poll()).len(), 1, "one a second");

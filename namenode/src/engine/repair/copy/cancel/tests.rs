@@ -6,7 +6,7 @@ use crate::engine::repair::test_world::{LIVENESS, World, cancelled, copies};
 use crate::engine::repair::{Action, Event, OrderEnd};
 
 #[test]
-fn when_the_node_is_back_what_waited_for_it_is_cancelled() {
+fn queued_copies_are_cancelled_when_the_dead_node_returns() {
     let mut world = World::new(&["/a", "/a", "/a", "/a", "/a"]);
     for file in 0..6 {
         world.file(&format!("/f{file}"), 3, &[1, 2, 3]);
@@ -49,7 +49,7 @@ fn a_running_copy_is_cancelled_once_it_is_known_that_the_node_still_has_its_repl
 }
 
 #[test]
-fn a_copy_that_was_cancelled_too_late_is_a_surplus_that_is_trimmed() {
+fn a_copy_cancelled_too_late_is_trimmed_as_an_excess_replica() {
     let (mut world, block, order, source) = copied_for_a_dead_node();
     world.come_back(3);
     world.confirm(NodeId(3));
@@ -71,7 +71,7 @@ fn a_copy_whose_replica_is_stored_already_is_not_cancelled() {
 }
 
 #[test]
-fn of_two_copies_one_goes_on_when_one_node_is_back() {
+fn one_of_two_copies_is_cancelled_when_one_of_two_dead_nodes_returns() {
     let mut world = World::new(&["/a", "/a", "/a", "/a", "/a"]);
     world.file("/f", 3, &[1, 2, 3]);
     world.lose(3);
