@@ -141,13 +141,13 @@ pub(crate) enum StoreError {
     },
     /// The data directory of the block has failed.
     #[error("the data directory {} has failed", path.display())]
-    FolderFailed {
+    DirectoryFailed {
         /// The data directory.
         path: PathBuf,
     },
     /// Every data directory has failed.
     #[error("every data directory has failed")]
-    NoFolder,
+    NoDirectory,
     /// A disk operation failed.
     #[error("{path}: {during} failed")]
     Disk {
@@ -202,7 +202,7 @@ pub(crate) fn is_full(cause: &io::Error) -> bool {
 
 /// Returns whether a write error means that the data directory has failed and must get no new blocks. That is true of
 /// every error except transient ones, such as a lack of space, memory or file descriptors.
-pub(crate) fn is_folder_failure(cause: &io::Error) -> bool {
+pub(crate) fn is_directory_failure(cause: &io::Error) -> bool {
     !is_full(cause) && !is_transient(cause)
 }
 
@@ -226,5 +226,5 @@ pub(crate) fn is_damage(cause: &io::Error) -> bool {
 /// Returns whether a read error will last, but says nothing about the data. Examples are a lack of permissions, a
 /// missing encryption key and a disconnected file system.
 pub(crate) fn is_inaccessible(cause: &io::Error) -> bool {
-    cause.raw_os_error().is_some() && is_folder_failure(cause) && !is_damage(cause)
+    cause.raw_os_error().is_some() && is_directory_failure(cause) && !is_damage(cause)
 }

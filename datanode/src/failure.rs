@@ -109,8 +109,8 @@ impl From<StoreError> for Failure {
                 Code::NoSpace
             }
             StoreError::Inaccessible { .. }
-            | StoreError::NoFolder
-            | StoreError::FolderFailed { .. }
+            | StoreError::NoDirectory
+            | StoreError::DirectoryFailed { .. }
             | StoreError::NoSpace { .. }
             | StoreError::Disk { .. } => Code::Disk,
         };

@@ -11,7 +11,7 @@ use crate::blocks::format::scrub_file::{decode_position, encode_position};
 use crate::blocks::format::sidecar::{
     SIDECAR_HEADER_BYTES, SidecarError, SidecarHeader, sidecar_bytes,
 };
-use crate::blocks::format::version_file::{FolderIdentity, VersionFileError};
+use crate::blocks::format::version_file::{DirectoryIdentity, VersionFileError};
 use crate::blocks::old_log::format::{Record, read_segment};
 use crate::blocks::pack::format::{HEADER_BYTES, Mark, PackFile, PackName};
 
@@ -137,7 +137,7 @@ pub fn log_segment(bytes: &[u8]) -> Vec<LoggedBlock> {
 /// # Errors
 /// Fails if the bytes are not a `VERSION` file, have another format version, or are corrupt.
 pub fn version_file(bytes: &[u8]) -> Result<(NodeUuid, Option<ClusterId>), VersionFileError> {
-    FolderIdentity::decode(bytes).map(|identity| (identity.node, identity.cluster))
+    DirectoryIdentity::decode(bytes).map(|identity| (identity.node, identity.cluster))
 }
 
 /// Returns whether `bytes` is a valid `SCRUB` file whose scrubber position survives being encoded and decoded again.

@@ -51,7 +51,7 @@ struct OrderLabels {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct FolderLabels {
+struct DirectoryLabels {
     folder: String,
 }
 
@@ -69,23 +69,23 @@ pub(crate) struct Metrics {
     scrubbed_bytes: Counter,
     scrubbed_bad: Counter,
     scrubbed_blocks: Counter,
-    scrub_passes: Family<FolderLabels, Counter>,
-    scrub_pass_bytes: Family<FolderLabels, Gauge>,
-    scrub_oldest_seconds: Family<FolderLabels, Gauge>,
+    scrub_passes: Family<DirectoryLabels, Counter>,
+    scrub_pass_bytes: Family<DirectoryLabels, Gauge>,
+    scrub_oldest_seconds: Family<DirectoryLabels, Gauge>,
     active_streams: Gauge,
     replicas: Gauge,
     quarantined: Gauge,
     left_open: Gauge,
     withdrawn: Gauge,
     registered: Gauge,
-    available_bytes: Family<FolderLabels, Gauge>,
-    stored_bytes: Family<FolderLabels, Gauge>,
-    disk_used_bytes: Family<FolderLabels, Gauge>,
-    free_inodes: Family<FolderLabels, Gauge>,
-    sync_seconds: Family<FolderLabels, Gauge<f64, AtomicU64>>,
+    available_bytes: Family<DirectoryLabels, Gauge>,
+    stored_bytes: Family<DirectoryLabels, Gauge>,
+    disk_used_bytes: Family<DirectoryLabels, Gauge>,
+    free_inodes: Family<DirectoryLabels, Gauge>,
+    sync_seconds: Family<DirectoryLabels, Gauge<f64, AtomicU64>>,
     failed_folders: Gauge,
-    folder_failed: Family<FolderLabels, Gauge>,
-    folder_draining: Family<FolderLabels, Gauge>,
+    folder_failed: Family<DirectoryLabels, Gauge>,
+    folder_draining: Family<DirectoryLabels, Gauge>,
     heartbeats: Counter,
 }
 
@@ -97,12 +97,12 @@ pub(crate) struct Gauges {
     pub(crate) quarantined: u64,
     pub(crate) left_open: u64,
     pub(crate) withdrawn: u64,
-    pub(crate) folders: Vec<FolderGauges>,
+    pub(crate) folders: Vec<DirectoryGauges>,
 }
 
 /// The current gauge values of one data directory.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct FolderGauges {
+pub(crate) struct DirectoryGauges {
     pub(crate) path: String,
     pub(crate) available: u64,
     pub(crate) stored: u64,
@@ -300,7 +300,7 @@ impl Metrics {
         pass_bytes: u64,
         oldest_ms: u64,
     ) {
-        let labels = FolderLabels { folder: folder.to_owned() };
+        let labels = DirectoryLabels { folder: folder.to_owned() };
         let number = |count: u64| i64::try_from(count).unwrap_or(i64::MAX);
         let counted = self.scrub_passes.get_or_create_owned(&labels);
         counted.inc_by(passes.saturating_sub(counted.get()));
@@ -334,7 +334,7 @@ impl Metrics {
         let failed = gauges.folders.iter().filter(|folder| folder.failed).count();
         self.failed_folders.set(number(failed as u64));
         for folder in &gauges.folders {
-            let labels = FolderLabels { folder: folder.path.clone() };
+            let labels = DirectoryLabels { folder: folder.path.clone() };
             self.folder_failed.get_or_create(&labels).set(i64::from(folder.failed));
             self.folder_draining.get_or_create(&labels).set(i64::from(folder.draining));
             self.available_bytes.get_or_create(&labels).set(number(folder.available));

@@ -37,7 +37,7 @@ use tonic::{Code, Request, Status};
 use tracing::{debug, error, info, warn};
 
 use self::watch::{Namenodes, watch_all};
-use crate::blocks::format::version_file::FolderIdentity;
+use crate::blocks::format::version_file::DirectoryIdentity;
 use crate::blocks::volume::FolderError;
 use crate::driver::LinkEvent;
 use crate::engine::namenode_choice::{Leave, NamenodeChoice};
@@ -444,7 +444,7 @@ async fn join(node: &Arc<Node>, namenode: &str, cluster: ClusterId) -> Result<()
         }
         None => {}
     }
-    let identity = FolderIdentity { node: node.membership.uuid, cluster: Some(cluster) };
+    let identity = DirectoryIdentity { node: node.membership.uuid, cluster: Some(cluster) };
     let store = Arc::clone(&node.store);
     let adopt = move || {
         // A data directory with a disk error is marked as failed, as at any other time. The datanode continues on the

@@ -19,7 +19,7 @@ use self::listener::listen;
 use self::pages::{Started, pages};
 use crate::blocks::directories::Unlisted;
 use crate::blocks::format::layout::Layout;
-use crate::blocks::format::version_file::FolderIdentity;
+use crate::blocks::format::version_file::DirectoryIdentity;
 use crate::blocks::startup::{
     Duplicate, Scan, open_layouts, remove_duplicate, require_one, resolve_duplicate, scan,
 };
@@ -313,7 +313,7 @@ fn reachable(local: &str) -> String {
 async fn open_store(
     config: &DatanodeConfig,
     seams: &Seams,
-) -> Result<(Arc<BlockStore>, FolderIdentity), DatanodeError> {
+) -> Result<(Arc<BlockStore>, DirectoryIdentity), DatanodeError> {
     let failed = |(path, source)| DatanodeError::Folder { path, source };
     let layouts: Vec<Layout> = config.dirs.iter().cloned().map(Layout::new).collect();
     let reserve = config.reserve_bytes.0;

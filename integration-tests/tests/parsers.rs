@@ -12,13 +12,13 @@ use proptest::prelude::*;
 use proptest::sample::Index;
 use proptest::test_runner::TestRunner;
 
-fn corpus_folder(parser: &Parser) -> PathBuf {
+fn corpus_dir(parser: &Parser) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus").join(parser.name)
 }
 
 /// Returns the committed corpus inputs of `parser`, sorted by file name.
 fn corpus(parser: &Parser) -> Vec<Vec<u8>> {
-    let folder = corpus_folder(parser);
+    let folder = corpus_dir(parser);
     let mut files: Vec<PathBuf> = fs::read_dir(&folder)
         .unwrap_or_else(|error| panic!("{}: {error}", folder.display()))
         .map(|entry| entry.unwrap().path())
@@ -161,7 +161,7 @@ fn random_changes_of_the_corpus_pass() {
 #[ignore = "writes to the source tree"]
 fn write_the_seeds() {
     for parser in PARSERS {
-        let folder = corpus_folder(parser);
+        let folder = corpus_dir(parser);
         fs::create_dir_all(&folder).unwrap();
         for (index, seed) in (parser.seeds)().iter().enumerate() {
             let file = folder.join(format!("seed_{index:02}"));

@@ -93,7 +93,7 @@ impl Machine {
             observer,
         };
         // The root directory always exists.
-        let _ = machine.state.lock().names.create_folders(Path::new("/"));
+        let _ = machine.state.lock().names.create_dirs(Path::new("/"));
         Arc::new(machine)
     }
 
@@ -347,11 +347,11 @@ impl Disk for SimDisk {
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
-        self.change(format_args!("create folder {}", path.display()))?.names.create_folders(path)
+        self.change(format_args!("create folder {}", path.display()))?.names.create_dirs(path)
     }
 
     fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
-        self.change(format_args!("remove folder {}", path.display()))?.names.remove_folders(path)
+        self.change(format_args!("remove folder {}", path.display()))?.names.remove_dirs(path)
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {

@@ -20,7 +20,7 @@ use self::space_test::{DISCARDED_APPEND, FREEING_WHEN_FULL, FREEING_WHEN_TIGHT};
 use super::StoreError;
 use super::format::layout::{FileKind, Layout, ReplicaName};
 use super::format::scrub_file::{load_position, save_position};
-use super::startup::{Refused, open_folders, open_layouts, scan};
+use super::startup::{Refused, open_directories, open_layouts, scan};
 use super::store::BlockStore;
 use super::write::clone::CloneRequest;
 use super::write::takeover::Start;

@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 
 use super::directories::{absolute, has_marker, update};
 use super::format::layout::Layout;
-use super::format::version_file::FolderIdentity;
+use super::format::version_file::DirectoryIdentity;
 use super::old_log;
 use super::startup::scan;
 use super::store::BlockStore;
@@ -116,7 +116,7 @@ impl BlockStore {
         &self,
         path: PathBuf,
         origin: Origin,
-        identity: &FolderIdentity,
+        identity: &DirectoryIdentity,
         config: &DatanodeConfig,
         seams: &Seams,
     ) -> Result<Arc<Volume>, String> {

@@ -18,7 +18,7 @@ use tracing::{info, warn};
 use super::directories::KnownDirectories;
 use super::format::layout::{FileKind, Layout, ReplicaName};
 use super::format::sidecar::sidecar_bytes;
-use super::format::version_file::FolderIdentity;
+use super::format::version_file::DirectoryIdentity;
 use super::old_log;
 use super::pack::load::Loader;
 use super::removal::{empty_trash, move_files};
@@ -79,11 +79,11 @@ pub(crate) type Refused = (PathBuf, FolderError);
 
 /// Like [`open_layouts`], with the default layout and automatic formatting.
 #[cfg(test)]
-pub(crate) fn open_folders(
+pub(crate) fn open_directories(
     seams: &Seams,
     dirs: &[PathBuf],
     reserve_bytes: u64,
-) -> Result<(Vec<Arc<Volume>>, FolderIdentity), Refused> {
+) -> Result<(Vec<Arc<Volume>>, DirectoryIdentity), Refused> {
     open_layouts(seams, dirs.iter().cloned().map(Layout::new), reserve_bytes, true)
 }
 
@@ -100,7 +100,7 @@ pub(crate) fn open_layouts(
     layouts: impl IntoIterator<Item = Layout>,
     reserve_bytes: u64,
     auto_format: bool,
-) -> Result<(Vec<Arc<Volume>>, FolderIdentity), Refused> {
+) -> Result<(Vec<Arc<Volume>>, DirectoryIdentity), Refused> {
     let layouts: Vec<Layout> = layouts.into_iter().collect();
     let known = KnownDirectories::read(&*seams.disk, &layouts);
     let mut opened = Vec::new();
@@ -136,7 +136,7 @@ pub(crate) fn open_layouts(
         }
     }
     let node = node.unwrap_or_else(|| NodeUuid(seams.random.next_id()));
-    let identity = FolderIdentity { node, cluster };
+    let identity = DirectoryIdentity { node, cluster };
     let mut volumes = Vec::new();
     for (volume, found) in opened {
         if found != Some(identity) && !volume.has_failed() {

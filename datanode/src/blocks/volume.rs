@@ -25,9 +25,9 @@ use self::file_system::fits_replica;
 use self::service::Service;
 use super::format::layout::Layout;
 use super::format::sidecar::sidecar_bytes;
-use super::format::version_file::{FolderIdentity, VERSION_FILE_BYTES, VersionFileError};
+use super::format::version_file::{DirectoryIdentity, VERSION_FILE_BYTES, VersionFileError};
 use super::pack::Packs;
-use super::{StoreError, is_folder_failure};
+use super::{StoreError, is_directory_failure};
 use crate::engine::replica::VolumeIndex;
 use crate::engine::scrub_plan::ScrubPosition;
 use crate::engine::startup_plan::Place;
@@ -96,7 +96,9 @@ impl FolderError {
         };
         let wrong = [AlreadyExists, InvalidInput, NotADirectory, NotFound, PermissionDenied];
         match self {
-            Self::Io { source, .. } => is_folder_failure(source) && !wrong.contains(&source.kind()),
+            Self::Io { source, .. } => {
+                is_directory_failure(source) && !wrong.contains(&source.kind())
+            }
             _ => false,
         }
     }
@@ -152,7 +154,7 @@ impl Volume {
         layout: Layout,
         index: VolumeIndex,
         reserve_bytes: u64,
-    ) -> Result<(Self, Option<FolderIdentity>), FolderError> {
+    ) -> Result<(Self, Option<DirectoryIdentity>), FolderError> {
         let root = layout.root();
         let failed = |during, path: &Path, cause| {
             FolderError::io(during)(explained(&*disk, root, path, cause))
@@ -239,7 +241,7 @@ impl Volume {
     /// # Errors
     ///
     /// Fails if the directory cannot be written.
-    pub(crate) fn adopt(&self, identity: &FolderIdentity) -> Result<(), FolderError> {
+    pub(crate) fn adopt(&self, identity: &DirectoryIdentity) -> Result<(), FolderError> {
         // Create the subdirectories before the `VERSION` file, because that file implies that they exist.
         for folder in self.layout.folders() {
             self.disk
@@ -260,7 +262,7 @@ impl Volume {
     pub(super) fn allow_packs(&self) -> io::Result<()> {
         let path = self.layout.version_file();
         let found = read_file_bounded(&*self.disk, &path, VERSION_FILE_BYTES as u64)?;
-        let raised = FolderIdentity::decode(&found).map_err(io::Error::other)?.encode(true);
+        let raised = DirectoryIdentity::decode(&found).map_err(io::Error::other)?.encode(true);
         self.disk.create_dir_all(&self.layout.packs())?;
         if found == raised {
             // An earlier attempt may have ended before its sync.
@@ -336,7 +338,7 @@ impl Volume {
     /// Fails if the data directory has failed. It then has no free space either, but that is not the cause.
     pub(crate) fn check_working(&self) -> Result<(), StoreError> {
         if self.has_failed() {
-            return Err(StoreError::FolderFailed { path: self.layout.root().into() });
+            return Err(StoreError::DirectoryFailed { path: self.layout.root().into() });
         }
         Ok(())
     }
@@ -400,7 +402,7 @@ impl Volume {
     /// unless it still belongs to `node` and can be written, synced and read. Performs blocking I/O.
     pub(crate) fn check(&self, node: NodeUuid) {
         if let Err((during, path, cause)) = self.try_check(node)
-            && is_folder_failure(&cause)
+            && is_directory_failure(&cause)
         {
             self.fail(during, &path, &cause);
         }
@@ -429,7 +431,7 @@ impl Volume {
     pub(crate) fn is_ours(&self, node: NodeUuid) -> io::Result<()> {
         let path = self.layout.version_file();
         let bytes = read_file_bounded(&*self.disk, &path, VERSION_FILE_BYTES as u64)?;
-        let found = FolderIdentity::decode(&bytes).map_err(io::Error::other)?.node;
+        let found = DirectoryIdentity::decode(&bytes).map_err(io::Error::other)?.node;
         if found == node {
             return Ok(());
         }
@@ -461,7 +463,7 @@ impl Volume {
     /// Handles an error from modifying the data directory. Marks the directory as failed unless the error is transient.
     pub(crate) fn note_error(&self, error: &StoreError) {
         if let StoreError::Disk { during, path, source } = error
-            && is_folder_failure(source)
+            && is_directory_failure(source)
         {
             self.fail(during, path, source);
         }
@@ -555,9 +557,9 @@ impl Drop for Reservation {
 pub(super) fn read_identity(
     disk: &dyn Disk,
     layout: &Layout,
-) -> Result<Option<FolderIdentity>, FolderError> {
+) -> Result<Option<DirectoryIdentity>, FolderError> {
     match read_file_bounded(disk, &layout.version_file(), 16 * VERSION_FILE_BYTES as u64) {
-        Ok(bytes) => Ok(Some(FolderIdentity::decode(&bytes)?)),
+        Ok(bytes) => Ok(Some(DirectoryIdentity::decode(&bytes)?)),
         Err(cause) if cause.kind() == io::ErrorKind::InvalidData => {
             Err(VersionFileError::NotOurs.into())
         }

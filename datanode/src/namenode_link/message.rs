@@ -11,7 +11,7 @@ use crate::engine::orders::Answer;
 use crate::engine::outbox::ReplicaEvent;
 use crate::engine::replica::ReplicaKey;
 use crate::incremental_block_report::{Bundle, Report};
-use crate::metrics::{FolderGauges, Gauges};
+use crate::metrics::{DirectoryGauges, Gauges};
 use crate::node::Node;
 
 /// Builds a heartbeat from the datanode's status and the pending reports in `bundle`. It accesses no disk, because a
@@ -127,9 +127,9 @@ pub(super) fn status_of(node: &Node, volume: &Volume) -> wire::VolumeStatus {
     }
 }
 
-fn gauges(volume: &wire::VolumeStatus, directory: &Volume) -> FolderGauges {
+fn gauges(volume: &wire::VolumeStatus, directory: &Volume) -> DirectoryGauges {
     let usage = directory.seen_usage();
-    FolderGauges {
+    DirectoryGauges {
         disk_used: usage.used,
         free_inodes: usage.inodes.map(|inodes| inodes.available),
         path: volume.path.clone(),

@@ -187,7 +187,7 @@ async fn start(namenode: &FakeNamenode) -> Datanode {
 }
 
 /// Creates a data directory with replicas of blocks 1 to `count`.
-fn folder_with(count: u64) -> TempDir {
+fn dir_with(count: u64) -> TempDir {
     let dir = tempfile::tempdir().unwrap();
     let store = open_store(Arc::new(RealDisk), &[dir.path()]);
     for block in 1..=count {
@@ -241,7 +241,7 @@ async fn a_node_joins_once_and_keeps_its_name_and_cluster() {
 
 #[tokio::test]
 async fn a_registration_reports_the_highest_block_id_including_open_blocks() {
-    let dir = folder_with(2);
+    let dir = dir_with(2);
     std::fs::write(dir.path().join("writing/0000000000000007_1@0.data"), bytes(70_000)).unwrap();
     let mut namenode = FakeNamenode::start(vec![]).await;
     let datanode = start_in(dir, &[&namenode]).await;
@@ -252,7 +252,7 @@ async fn a_registration_reports_the_highest_block_id_including_open_blocks() {
 #[tokio::test]
 async fn heartbeats_report_replica_count_fingerprint_and_volume_usage() {
     let mut namenode = FakeNamenode::start(vec![]).await;
-    let datanode = start_in(folder_with(3), &[&namenode]).await;
+    let datanode = start_in(dir_with(3), &[&namenode]).await;
     let mut stream = namenode.next_conversation().await;
     let (one, two) = (stream.next().await, stream.next().await);
     assert_eq!((one.node_id, one.epoch, one.replica_count), (5, 1, 3));
@@ -269,7 +269,7 @@ async fn heartbeats_report_replica_count_fingerprint_and_volume_usage() {
 #[tokio::test]
 async fn buckets_and_listings_are_reported_on_request() {
     let mut namenode = FakeNamenode::start(vec![]).await;
-    let datanode = start_in(folder_with(3), &[&namenode]).await;
+    let datanode = start_in(dir_with(3), &[&namenode]).await;
     let mut stream = namenode.next_conversation().await;
     stream.order(1, vec![(7, Kind::ReportBuckets(wire::ReportBuckets {}))]).await;
     let buckets =
@@ -303,7 +303,7 @@ async fn buckets_and_listings_are_reported_on_request() {
 #[tokio::test]
 async fn a_delete_command_removes_only_the_named_replica_and_is_reported() {
     let mut namenode = FakeNamenode::start(vec![]).await;
-    let datanode = start_in(folder_with(2), &[&namenode]).await;
+    let datanode = start_in(dir_with(2), &[&namenode]).await;
     let mut stream = namenode.next_conversation().await;
     let drop_order = |block_id, generation| {
         Kind::Drop(wire::DropOrder { block_id, generation, only_bad: false })
@@ -322,7 +322,7 @@ async fn a_delete_command_removes_only_the_named_replica_and_is_reported() {
 #[tokio::test]
 async fn a_verify_command_detects_a_mismatch_with_the_namenodes_hash() {
     let mut namenode = FakeNamenode::start(vec![]).await;
-    let datanode = start_in(folder_with(2), &[&namenode]).await;
+    let datanode = start_in(dir_with(2), &[&namenode]).await;
     let mut stream = namenode.next_conversation().await;
     let verify = |block_id: u64, chaining_value: ChainingValue| {
         Kind::Verify(wire::VerifyOrder {
@@ -347,7 +347,7 @@ async fn a_verify_command_detects_a_mismatch_with_the_namenodes_hash() {
 #[tokio::test]
 async fn a_copy_command_replicates_to_its_target_and_invalid_ones_fail() {
     let mut namenode = FakeNamenode::start(vec![]).await;
-    let datanode = start_in(folder_with(1), &[&namenode]).await;
+    let datanode = start_in(dir_with(1), &[&namenode]).await;
     let mut stream = namenode.next_conversation().await;
     let target = TestNode::start(8).await;
     let copy = wire::CopyOrder {
@@ -379,7 +379,7 @@ async fn a_copy_command_replicates_to_its_target_and_invalid_ones_fail() {
 #[tokio::test]
 async fn commands_of_an_earlier_epoch_are_rejected() {
     let mut namenode = FakeNamenode::start(vec![Ok(welcome(4))]).await;
-    let datanode = start_in(folder_with(1), &[&namenode]).await;
+    let datanode = start_in(dir_with(1), &[&namenode]).await;
     let mut stream = namenode.next_conversation().await;
     let drop_order = Kind::Drop(wire::DropOrder { block_id: 1, generation: 1, only_bad: false });
     stream.order(3, vec![(1, drop_order)]).await;
@@ -392,7 +392,7 @@ async fn commands_of_an_earlier_epoch_are_rejected() {
 #[tokio::test]
 async fn after_a_broken_stream_the_datanode_reregisters_and_resends_its_last_incremental_report() {
     let mut namenode = FakeNamenode::start(vec![Ok(welcome(1)), Ok(welcome(2))]).await;
-    let datanode = start_in(folder_with(2), &[&namenode]).await;
+    let datanode = start_in(dir_with(2), &[&namenode]).await;
     let mut stream = namenode.next_conversation().await;
     let drop_order = Kind::Drop(wire::DropOrder { block_id: 2, generation: 1, only_bad: false });
     stream.order(1, vec![(1, drop_order)]).await;
@@ -410,7 +410,7 @@ async fn after_a_broken_stream_the_datanode_reregisters_and_resends_its_last_inc
 
 #[tokio::test]
 async fn replicas_found_bad_are_reported_at_every_registration() {
-    let dir = folder_with(1);
+    let dir = dir_with(1);
     std::fs::remove_file(dir.path().join("blocks/01/0000000000000001_1_1001.side")).unwrap();
     let mut namenode = FakeNamenode::start(vec![]).await;
     let datanode = start_in(dir, &[&namenode]).await;
@@ -424,7 +424,7 @@ async fn replicas_found_bad_are_reported_at_every_registration() {
 
 #[tokio::test]
 async fn corrupt_replicas_and_open_blocks_are_reported_again_periodically() {
-    let dir = folder_with(1);
+    let dir = dir_with(1);
     std::fs::remove_file(dir.path().join("blocks/01/0000000000000001_1_1001.side")).unwrap();
     std::fs::write(dir.path().join("writing/0000000000000002_1@0.data"), bytes(70_000)).unwrap();
     let mut namenode = FakeNamenode::start(vec![]).await;
@@ -446,8 +446,8 @@ async fn corrupt_replicas_and_open_blocks_are_reported_again_periodically() {
 }
 
 /// Creates a data directory with the first 70,000 bytes of block 1, as a killed writer would leave them.
-fn folder_with_open_block() -> (TempDir, Vec<u8>) {
-    let (dir, content) = (folder_with(0), bytes(70_000));
+fn dir_with_open_block() -> (TempDir, Vec<u8>) {
+    let (dir, content) = (dir_with(0), bytes(70_000));
     std::fs::write(dir.path().join("writing/0000000000000001_1@0.data"), &content).unwrap();
     (dir, content)
 }
@@ -455,7 +455,7 @@ fn folder_with_open_block() -> (TempDir, Vec<u8>) {
 #[tokio::test]
 async fn cancelling_a_running_copy_aborts_it() {
     let mut namenode = FakeNamenode::start(vec![]).await;
-    let datanode = start_in(folder_with(1), &[&namenode]).await;
+    let datanode = start_in(dir_with(1), &[&namenode]).await;
     let mut stream = namenode.next_conversation().await;
     // A target that accepts the connection but never responds.
     let target = RealNet.bind("127.0.0.1:0").await.unwrap();
@@ -485,7 +485,7 @@ async fn cancelling_a_running_copy_aborts_it() {
 
 #[tokio::test]
 async fn open_blocks_are_reported_at_every_registration_and_recovered_and_finalized_on_command() {
-    let (dir, content) = folder_with_open_block();
+    let (dir, content) = dir_with_open_block();
     let mut namenode = FakeNamenode::start(vec![]).await;
     let datanode = start_in(dir, &[&namenode]).await;
     for _ in 0..2 {
@@ -526,7 +526,7 @@ async fn open_blocks_are_reported_at_every_registration_and_recovered_and_finali
 
 #[tokio::test]
 async fn an_abandoned_open_block_is_deleted_on_command() {
-    let (dir, _) = folder_with_open_block();
+    let (dir, _) = dir_with_open_block();
     let mut namenode = FakeNamenode::start(vec![]).await;
     let datanode = start_in(dir, &[&namenode]).await;
     let mut stream = namenode.next_conversation().await;

@@ -29,7 +29,7 @@ use prost::Message;
 use tempfile::TempDir;
 
 use super::{UnreliableDisk, open_store, tree_of};
-use crate::blocks::format::version_file::FolderIdentity;
+use crate::blocks::format::version_file::DirectoryIdentity;
 use crate::blocks::store::BlockStore;
 use crate::buffers::BufferPool;
 use crate::config::DatanodeConfig;
@@ -85,7 +85,7 @@ impl TestNode {
         let tasks = BackgroundTasks::default();
         let seams = Seams { disk: disk.handle(), ..seams };
         let version = std::fs::read(dir.path().join("VERSION")).unwrap();
-        let uuid = FolderIdentity::decode(&version).unwrap().node;
+        let uuid = DirectoryIdentity::decode(&version).unwrap().node;
         let membership = Membership::new(uuid, address);
         let security = Security::open(&config, &seams, &config.dirs).unwrap();
         membership.join(CLUSTER, &seams.net, &security.secure_net, config.forwarding_deadlines());

@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use tracing::info;
 
 pub(crate) use crate::blocks::disks::Origin;
-use crate::blocks::format::version_file::FolderIdentity;
+use crate::blocks::format::version_file::DirectoryIdentity;
 use crate::blocks::volume::Volume;
 use crate::blocks::volume::service::Obstacle;
 use crate::node::Node;
@@ -44,7 +44,7 @@ pub(crate) async fn add(
     origin: Origin,
 ) -> Result<Arc<Volume>, String> {
     let cluster = node.membership.cluster().ok_or("the datanode has not joined a cluster yet")?;
-    let identity = FolderIdentity { node: node.membership.uuid, cluster: Some(cluster) };
+    let identity = DirectoryIdentity { node: node.membership.uuid, cluster: Some(cluster) };
     let volume = change(node, move |node| {
         node.store.add_volume(path, origin, &identity, &node.config, &node.seams)
     })

@@ -320,7 +320,7 @@ async fn a_put_that_dies_leaves_nothing_visible_and_its_path_free() {
 }
 
 /// Copies all files under the directory `from` to `to`, recursively.
-fn copy_folder(from: &Path, to: &Path) {
+fn copy_dir(from: &Path, to: &Path) {
     for file in files_below(from) {
         let target = to.join(file.strip_prefix(from).unwrap());
         std::fs::create_dir_all(target.parent().unwrap()).unwrap();
@@ -363,7 +363,7 @@ async fn a_restored_namenode_reuses_no_block_id_and_keeps_newer_replicas() {
     let deleted = blocks_below(&cluster, "/deleted").await;
     let (state, copy) = (cluster.folder().join("namenode"), cluster.folder().join("copy"));
     assert!(cluster.namenode.stop());
-    copy_folder(&state, &copy);
+    copy_dir(&state, &copy);
     cluster.namenode.restart();
     cluster.wait_until_live(3).await;
     for seed in 0..4 {

@@ -44,7 +44,7 @@ async fn assert_identical(client: &Client, path: &str, seed: u64) {
 
 /// Stores a file and calls `lose` to break the first data directory. Checks that clients see no errors and that all
 /// lost replicas are replaced.
-async fn lose_a_folder(folders: [PathBuf; 2], lose: impl FnOnce()) -> Cluster {
+async fn lose_a_directory(folders: [PathBuf; 2], lose: impl FnOnce()) -> Cluster {
     let (lost, kept) = (folders[0].clone(), folders[1].clone());
     let cluster = Cluster::start_as(layout(folders)).await;
     let client = cluster.client().await;
@@ -98,7 +98,7 @@ async fn replicas_of_a_removed_data_directory_are_re_replicated() {
         fs::rename(&lost, &aside).unwrap();
         fs::remove_dir_all(&aside).unwrap();
     };
-    lose_a_folder(folders, lose).await;
+    lose_a_directory(folders, lose).await;
 }
 
 /// Creates two disks of the same size, so that the datanode uses both.
@@ -116,7 +116,7 @@ fn data(disks: &[Disk; 2]) -> [PathBuf; 2] {
 async fn lose_a_disk(lose: impl FnOnce(&Disk)) {
     let parent = temporary();
     let disks = disks(&parent);
-    let cluster = lose_a_folder(data(&disks), || lose(&disks[0])).await;
+    let cluster = lose_a_directory(data(&disks), || lose(&disks[0])).await;
     drop(cluster);
 }
 

@@ -145,7 +145,7 @@ impl Names {
     }
 
     /// Creates a directory and its missing ancestors.
-    pub(super) fn create_folders(&mut self, path: &Path) -> io::Result<()> {
+    pub(super) fn create_dirs(&mut self, path: &Path) -> io::Result<()> {
         for folder in path.ancestors().collect::<Vec<_>>().into_iter().rev() {
             if !self.folders.contains_key(folder) {
                 match self.get(folder) {
@@ -162,7 +162,7 @@ impl Names {
     }
 
     /// Removes a directory recursively.
-    pub(super) fn remove_folders(&mut self, path: &Path) -> io::Result<()> {
+    pub(super) fn remove_dirs(&mut self, path: &Path) -> io::Result<()> {
         self.folder(path)?;
         self.remove(path)?;
         self.folders.retain(|folder, _| !folder.starts_with(path));

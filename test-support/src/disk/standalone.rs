@@ -84,7 +84,7 @@ impl SimDisk {
     /// Creates a disk that contains only the durable, empty directory `path`.
     pub fn with_directory(path: &str) -> Arc<Self> {
         let mut names = Names::default();
-        names.create_folders(Path::new(path)).expect("an empty disk has no file in the way");
+        names.create_dirs(Path::new(path)).expect("an empty disk has no file in the way");
         names.make_durable();
         Self::with_names(names)
     }

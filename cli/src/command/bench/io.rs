@@ -113,7 +113,7 @@ impl fmt::Display for IoRecord {
 /// Fails if any transfer fails.
 pub(crate) async fn run(session: &mut Session, args: IoArgs) -> CommandResult {
     let settings = session.settings.clone().with_write(&args.write).with_parallel(&args.parallel);
-    let folder = local_folder(&args)?;
+    let folder = local_dir(&args)?;
     let client = session.connect().await?;
     let workplace = ScratchDirectory::make(session, &client, &args.path).await?;
     session.progress.start("bench");
@@ -145,7 +145,7 @@ async fn read_through(path: &Path) -> Result<(), CommandError> {
     read.map(drop).map_err(CommandError::local("read", path))
 }
 
-fn local_folder(args: &IoArgs) -> Result<tempfile::TempDir, CommandError> {
+fn local_dir(args: &IoArgs) -> Result<tempfile::TempDir, CommandError> {
     let parent = args.tmp.clone().unwrap_or_else(std::env::temp_dir);
     let folder = tempfile::Builder::new().prefix("doldam-bench-").tempdir_in(&parent);
     folder.map_err(CommandError::local("create a directory in", parent))

@@ -52,7 +52,7 @@ pub(super) struct LocalSide {
     entries_max: usize,
     open: Vec<Open>,
     /// The directory to enter next: the one that was just returned, or initially the root.
-    next_folder: Option<String>,
+    next_dir: Option<String>,
 }
 
 /// A directory on the walk's current path, with its current batch of entries.
@@ -69,29 +69,29 @@ type Identity = (u64, u64);
 
 impl LocalSide {
     pub(super) fn new(root: PathBuf, links: Links) -> Self {
-        let (open, next_folder) = (Vec::new(), Some(String::new()));
-        Self { root, links, entries_max: ENTRIES_MAX, open, next_folder }
+        let (open, next_dir) = (Vec::new(), Some(String::new()));
+        Self { root, links, entries_max: ENTRIES_MAX, open, next_dir }
     }
 
     /// Skips the contents of the directory that was just returned.
     pub(super) fn skip(&mut self) {
-        self.next_folder = None;
+        self.next_dir = None;
     }
 
     pub(super) async fn next(&mut self) -> Option<Found> {
-        if let Some(relative) = self.next_folder.clone()
+        if let Some(relative) = self.next_dir.clone()
             && let Err(error) = self.enter(relative).await
         {
-            self.next_folder = None;
+            self.next_dir = None;
             return Some(Err(error.into()));
         }
-        self.next_folder = None;
+        self.next_dir = None;
         loop {
             if let Some(found) = self.open.last_mut()?.entries.next() {
                 if let Ok(entry) = &found
                     && entry.is_dir()
                 {
-                    self.next_folder = Some(entry.relative.clone());
+                    self.next_dir = Some(entry.relative.clone());
                 }
                 return Some(found);
             }
@@ -123,7 +123,7 @@ impl LocalSide {
         let links = self.links;
         let max = self.entries_max;
         let path = folder.clone();
-        let read = move || read_folder(&path, relative, links, behind.as_deref(), max);
+        let read = move || read_directory(&path, relative, links, behind.as_deref(), max);
         let read = tokio::task::spawn_blocking(read).await;
         let read = read.unwrap_or_else(|stopped| Err(io::Error::other(stopped)));
         read.map_err(CommandError::local("list", &folder))
@@ -135,7 +135,7 @@ pub(super) fn below(root: &Path, relative: &str) -> PathBuf {
     if relative.is_empty() { root.to_owned() } else { root.join(relative) }
 }
 
-fn read_folder(
+fn read_directory(
     folder: &Path,
     relative: String,
     links: Links,

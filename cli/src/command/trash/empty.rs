@@ -55,7 +55,7 @@ pub(crate) async fn run(session: &mut Session, args: EmptyArgs) -> CommandResult
     let home = remote_path(&trash_of(&user))?;
     let now_ms = session.seams.clock.wall_ms();
     let oldest_ms = args.older_than.map(|age| now_ms.saturating_sub(age.as_millis() as u64));
-    let mut folders = delete_folders(&client, &home, oldest_ms).await?;
+    let mut folders = delete_directories(&client, &home, oldest_ms).await?;
     if let Some(oldest_ms) = oldest_ms {
         // A directory in Hadoop's trash collects deletions for a long time, so each entry has its own age.
         let mut entries = client.list_trash();
@@ -66,14 +66,15 @@ pub(crate) async fn run(session: &mut Session, args: EmptyArgs) -> CommandResult
             }
         }
     } else {
-        folders += delete_folders(&client, &remote_path(&hadoop_trash_of(&user))?, None).await?;
+        folders +=
+            delete_directories(&client, &remote_path(&hadoop_trash_of(&user))?, None).await?;
     }
     session.changed(&EmptiedRecord { path: home.to_string(), folders })?;
     Ok(ExitCode::Done)
 }
 
 /// Deletes the entries of `trash` that were created before `oldest_ms`, or all. Returns their number.
-async fn delete_folders(
+async fn delete_directories(
     client: &Client,
     trash: &FsPath,
     oldest_ms: Option<u64>,

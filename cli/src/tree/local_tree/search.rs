@@ -173,7 +173,7 @@ mod tests {
 
     use super::*;
 
-    fn folder_with(names: &[&str]) -> tempfile::TempDir {
+    fn dir_with(names: &[&str]) -> tempfile::TempDir {
         let folder = tempfile::tempdir().unwrap();
         for name in names {
             let path = folder.path().join(name);
@@ -194,7 +194,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_pattern_is_followed_only_if_nothing_has_that_name() {
-        let folder = folder_with(&["a.gz", "b/x.gz", "b/c/y.txt"]);
+        let folder = dir_with(&["a.gz", "b/x.gz", "b/c/y.txt"]);
         let folder = folder.path();
         assert_eq!(found(folder, "**/*.gz").await, ["a.gz", "b/x.gz"]);
         assert_eq!(found(folder, "b/?.gz").await, ["b/x.gz"]);
@@ -209,7 +209,7 @@ mod tests {
 
     #[tokio::test]
     async fn symlinks_are_followed_without_looping() {
-        let folder = folder_with(&["a.gz", "b/x.gz"]);
+        let folder = dir_with(&["a.gz", "b/x.gz"]);
         let folder = folder.path();
         symlink(".", folder.join("here")).unwrap();
         symlink("..", folder.join("b/up")).unwrap();
@@ -223,7 +223,7 @@ mod tests {
 
     #[tokio::test]
     async fn unreadable_entries_are_reported_in_order_and_non_utf8_names_match() {
-        let folder = folder_with(&["a.gz", "z.gz", ".x.gz.doldam-part"]);
+        let folder = dir_with(&["a.gz", "z.gz", ".x.gz.doldam-part"]);
         let folder = folder.path();
         symlink("loop", folder.join("loop")).unwrap();
         fs::write(folder.join(OsStr::from_bytes(b"t\xe4.gz")), "Latin-1").unwrap();

@@ -137,7 +137,7 @@ fn data_directories_open_after_a_crash_at_any_step_of_formatting() {
             disk.plan(fault);
         }
         let seams = Seams { disk: Arc::new(disk.clone()), ..Seams::system() };
-        let adopted = open_folders(&seams, &dirs(root.path()), 0).map(|(_, identity)| identity);
+        let adopted = open_directories(&seams, &dirs(root.path()), 0).map(|(_, identity)| identity);
         (root, disk, adopted.ok())
     };
     let count = adopt(None).1.changes();
@@ -147,7 +147,7 @@ fn data_directories_open_after_a_crash_at_any_step_of_formatting() {
             assert_eq!(adopted.is_some(), at == count);
             disk.lose_power(names, bytes).unwrap();
             let seams = Seams { disk: healthy_disk(), ..Seams::system() };
-            let again = open_folders(&seams, &dirs(root.path()), 0);
+            let again = open_directories(&seams, &dirs(root.path()), 0);
             let (volumes, identity) = again.unwrap_or_else(|(path, cause)| {
                 panic!("crash at {at}, {names:?} {bytes:?}: {}: {cause}", path.display())
             });

@@ -22,7 +22,7 @@ const CHECKED_BYTES: usize = 40;
 
 /// The datanode and cluster that own a data directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct FolderIdentity {
+pub(crate) struct DirectoryIdentity {
     /// The datanode's self-assigned UUID.
     pub(crate) node: NodeUuid,
     /// The datanode's cluster, once it has joined one. It never joins another.
@@ -48,7 +48,7 @@ pub enum VersionFileError {
     Damaged,
 }
 
-impl FolderIdentity {
+impl DirectoryIdentity {
     /// Encodes the identity as the contents of a `VERSION` file. Earlier releases refuse one that `has_packs`.
     pub(crate) fn encode(&self, has_packs: bool) -> [u8; VERSION_FILE_BYTES] {
         let version = if has_packs { LAYOUT_VERSION } else { 1 };
@@ -107,8 +107,8 @@ fn checksum(bytes: &[u8]) -> [u8; 8] {
 mod tests {
     use super::*;
 
-    fn identity(cluster: Option<ClusterId>) -> FolderIdentity {
-        FolderIdentity { node: NodeUuid([7; 16]), cluster }
+    fn identity(cluster: Option<ClusterId>) -> DirectoryIdentity {
+        DirectoryIdentity { node: NodeUuid([7; 16]), cluster }
     }
 
     #[test]
@@ -116,7 +116,7 @@ mod tests {
         for cluster in [None, Some(ClusterId([9; 16])), Some(ClusterId([0; 16]))] {
             let identity = identity(cluster);
             for has_packs in [false, true] {
-                assert_eq!(FolderIdentity::decode(&identity.encode(has_packs)), Ok(identity));
+                assert_eq!(DirectoryIdentity::decode(&identity.encode(has_packs)), Ok(identity));
             }
         }
     }
@@ -128,7 +128,7 @@ mod tests {
             for bit in 0..8 {
                 let mut flipped = bytes;
                 flipped[place] ^= 1 << bit;
-                assert!(FolderIdentity::decode(&flipped).is_err(), "byte {place}, bit {bit}");
+                assert!(DirectoryIdentity::decode(&flipped).is_err(), "byte {place}, bit {bit}");
             }
         }
     }
@@ -138,15 +138,15 @@ mod tests {
         let mut bytes = identity(None).encode(false);
         bytes[4] = 3;
         let other = VersionFileError::OtherVersion { expected: 2, found: 3 };
-        assert_eq!(FolderIdentity::decode(&bytes), Err(other.clone()));
-        assert_eq!(FolderIdentity::decode(&bytes[..10]), Err(other));
+        assert_eq!(DirectoryIdentity::decode(&bytes), Err(other.clone()));
+        assert_eq!(DirectoryIdentity::decode(&bytes[..10]), Err(other));
     }
 
     #[test]
     fn a_truncated_version_file_is_rejected() {
         let bytes = identity(None).encode(false);
         for length in 0..bytes.len() {
-            assert!(FolderIdentity::decode(&bytes[..length]).is_err());
+            assert!(DirectoryIdentity::decode(&bytes[..length]).is_err());
         }
     }
 }

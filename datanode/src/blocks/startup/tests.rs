@@ -29,7 +29,7 @@ fn with_replica() -> (TempDir, PathBuf, PathBuf) {
 
 fn rescan(root: &Path) -> Scan {
     let dirs = [root.to_owned()];
-    let (volumes, _) = open_folders(&Seams::system(), &dirs, 0).unwrap();
+    let (volumes, _) = open_directories(&Seams::system(), &dirs, 0).unwrap();
     scan(&volumes[0]).unwrap()
 }
 
@@ -248,16 +248,16 @@ fn directories_of_different_datanodes_or_clusters_are_rejected() {
     drop(rescan(one.path()));
     drop(rescan(two.path()));
     let both = [one.path().to_owned(), two.path().to_owned()];
-    let refused = open_folders(&Seams::system(), &both, 0).err().unwrap();
+    let refused = open_directories(&Seams::system(), &both, 0).err().unwrap();
     assert!(matches!(refused.1, FolderError::OtherNode { .. }), "{refused:?}");
     assert_eq!(refused.0, two.path());
 
     let node = NodeUuid([1; 16]);
     for (folder, cluster) in [(&one, 2), (&two, 3)] {
-        let identity = FolderIdentity { node, cluster: Some(ClusterId([cluster; 16])) };
+        let identity = DirectoryIdentity { node, cluster: Some(ClusterId([cluster; 16])) };
         fs::write(folder.path().join("VERSION"), identity.encode(false)).unwrap();
     }
-    let refused = open_folders(&Seams::system(), &both, 0).err().unwrap();
+    let refused = open_directories(&Seams::system(), &both, 0).err().unwrap();
     assert!(matches!(refused.1, FolderError::OtherCluster { .. }), "{refused:?}");
 }
 
@@ -265,31 +265,31 @@ fn directories_of_different_datanodes_or_clusters_are_rejected() {
 fn an_empty_directory_is_formatted_with_the_identity_of_the_others() {
     let (one, two) = (folder(), folder());
     let cluster = Some(ClusterId([5; 16]));
-    let identity = FolderIdentity { node: NodeUuid([1; 16]), cluster };
+    let identity = DirectoryIdentity { node: NodeUuid([1; 16]), cluster };
     drop(rescan(one.path()));
     fs::write(one.path().join("VERSION"), identity.encode(false)).unwrap();
     let both = [two.path().to_owned(), one.path().to_owned()];
-    let (_, found) = open_folders(&Seams::system(), &both, 0).unwrap();
+    let (_, found) = open_directories(&Seams::system(), &both, 0).unwrap();
     assert_eq!(found, identity);
     let written = fs::read(two.path().join("VERSION")).unwrap();
-    assert_eq!(FolderIdentity::decode(&written), Ok(identity));
+    assert_eq!(DirectoryIdentity::decode(&written), Ok(identity));
 }
 
 #[test]
 fn a_directory_in_use_or_without_a_valid_version_file_is_rejected() {
     let (folder, _, _) = with_replica();
     let dirs = [folder.path().to_owned()];
-    let held = open_folders(&Seams::system(), &dirs, 0).unwrap();
-    let refused = open_folders(&Seams::system(), &dirs, 0).err().unwrap();
+    let held = open_directories(&Seams::system(), &dirs, 0).unwrap();
+    let refused = open_directories(&Seams::system(), &dirs, 0).err().unwrap();
     assert!(matches!(refused.1, FolderError::InUse));
     drop(held);
 
     let version = folder.path().join("VERSION");
     fs::write(&version, b"not this").unwrap();
-    let refused = open_folders(&Seams::system(), &dirs, 0).err().unwrap();
+    let refused = open_directories(&Seams::system(), &dirs, 0).err().unwrap();
     assert!(matches!(refused.1, FolderError::Version(_)));
     fs::remove_file(&version).unwrap();
-    let refused = open_folders(&Seams::system(), &dirs, 0).err().unwrap();
+    let refused = open_directories(&Seams::system(), &dirs, 0).err().unwrap();
     assert!(matches!(refused.1, FolderError::NoVersion));
 }
 

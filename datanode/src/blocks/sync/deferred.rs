@@ -313,11 +313,11 @@ impl BlockStore {
         index: VolumeIndex,
         synced: Vec<(ReplicaKey, Replica)>,
     ) {
-        let folder_of = |key: ReplicaKey, replica: Replica| {
+        let dir_of = |key: ReplicaKey, replica: Replica| {
             self.volume(replica.volume).layout().folder(Place::Blocks, key.block)
         };
         let folders: BTreeSet<PathBuf> =
-            synced.iter().map(|(key, replica)| folder_of(*key, *replica)).collect();
+            synced.iter().map(|(key, replica)| dir_of(*key, *replica)).collect();
         let mut failed: BTreeSet<PathBuf> = BTreeSet::new();
         for folder in folders {
             let volume = self.volume(index);
@@ -330,7 +330,7 @@ impl BlockStore {
         }
         for (key, replica) in synced {
             let volume = self.volume(replica.volume);
-            if failed.contains(&folder_of(key, replica)) {
+            if failed.contains(&dir_of(key, replica)) {
                 self.sync_again(key, volume);
                 continue;
             }

@@ -213,7 +213,7 @@ impl BlockStore {
             .collect();
         let best = candidates.iter().map(|candidate| candidate.available).max().unwrap_or(0);
         if candidates.iter().all(|candidate| candidate.failed) {
-            return Err(StoreError::NoFolder);
+            return Err(StoreError::NoDirectory);
         }
         let full = || match self.volumes().iter().find(|volume| volume.lacks_inodes()) {
             Some(volume) if best == 0 => {

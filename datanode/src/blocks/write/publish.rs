@@ -150,7 +150,7 @@ impl PartialReplica {
             .and_then(|()| self.rename(&open, &data));
         let published = prepared.and_then(|()| {
             let renamed = self.rename(&aside, &side);
-            let synced = renamed.and_then(|()| if sync { self.sync_folder(&data) } else { Ok(()) });
+            let synced = renamed.and_then(|()| if sync { self.sync_parent_dir(&data) } else { Ok(()) });
             synced.inspect_err(|_| {
                 let sides = [FileKind::UnsyncedSide, FileKind::Side];
                 for kind in sides {
@@ -216,7 +216,7 @@ impl PartialReplica {
         renamed.map_err(StoreError::disk(from, "publishing a block"))
     }
 
-    fn sync_folder(&self, file: &Path) -> Result<(), StoreError> {
+    fn sync_parent_dir(&self, file: &Path) -> Result<(), StoreError> {
         let folder = file.parent().unwrap_or(file);
         let synced = self.volume.disk().sync_dir(folder);
         synced.map_err(StoreError::disk(folder, "syncing a directory of replicas"))

@@ -62,7 +62,7 @@ async fn a_live_session_is_left_for_a_learned_leader_which_gets_the_last_reports
     let addresses = [old.address.clone(), new.address.clone()];
     let addresses = [&addresses[0][..], &addresses[1][..]];
     old_view.send_replace(view(&addresses, 1, 1, 1));
-    let _datanode = start_in(folder_with(2), &[&old]).await;
+    let _datanode = start_in(dir_with(2), &[&old]).await;
     let mut stale = old.next_conversation().await;
     let drop_order = Kind::Drop(wire::DropOrder { block_id: 2, generation: 1, only_bad: false });
     stale.order(101, vec![(1, drop_order)]).await;

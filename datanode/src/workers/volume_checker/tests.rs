@@ -1,7 +1,7 @@
 //! Tests data directories that fail, disappear, fill up or hang while no client is writing.
 
 use super::*;
-use crate::blocks::startup::open_folders;
+use crate::blocks::startup::open_directories;
 use crate::testing::cluster::{TestNode, key, short};
 use crate::testing::{Operation, bytes, store_block, try_store_block};
 
@@ -52,7 +52,7 @@ async fn a_directory_replaced_by_an_empty_mount_point_is_detected() {
 async fn a_directory_of_another_datanode_is_detected_and_not_written_to() {
     let node = node().await;
     let other = tempfile::tempdir().unwrap();
-    drop(open_folders(&doldam_runtime::Seams::system(), &[other.path().into()], 0).map(|_| ()));
+    drop(open_directories(&doldam_runtime::Seams::system(), &[other.path().into()], 0).map(|_| ()));
     std::fs::copy(other.path().join("VERSION"), node.dir.path().join("VERSION")).unwrap();
     watch(&node).look().await;
     assert!(failure(&node).unwrap().contains("it now belongs to datanode"), "{:?}", failure(&node));

@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::tree::{Change, Node, Tree, apply, children, is_folder, parent};
+use super::tree::{Change, Node, Tree, apply, children, is_directory, parent};
 
 /// The limit on possible states. Above it, the client only reads, which narrows them down, before it makes more
 /// changes.
@@ -150,11 +150,11 @@ impl History {
         path: &str,
         names: Option<&BTreeMap<String, Node>>,
     ) -> Result<(), String> {
-        let fits = |state: &&Tree| match (is_folder(state, path), names) {
+        let fits = |state: &&Tree| match (is_directory(state, path), names) {
             (true, Some(names)) => {
                 children(state, path).eq(names.iter().map(|(name, node)| (name.as_str(), node)))
             }
-            (is_folder, names) => !is_folder && names.is_none(),
+            (is_directory, names) => !is_directory && names.is_none(),
         };
         let next = self.states.iter().filter(fits).cloned().collect();
         self.narrow(next, || format!("{path} was listed as {names:?}"))

@@ -186,7 +186,7 @@ pub fn apply(tree: &Tree, change: &Change) -> Result<Tree, Refused> {
     let mut tree = tree.clone();
     match change {
         Change::Mkdir { path } => {
-            if !is_folder(&tree, parent(path)) || tree.contains_key(path) {
+            if !is_directory(&tree, parent(path)) || tree.contains_key(path) {
                 return Err(Refused);
             }
             tree.insert(path.clone(), Node::folder());
@@ -264,7 +264,7 @@ fn place(tree: &mut Tree, path: &str, file: Node, overwrite: bool) -> Result<(),
         Some(Node::Folder(_)) => false,
         Some(Node::File { .. }) => overwrite,
     };
-    if !is_folder(tree, parent(path)) || !is_free {
+    if !is_directory(tree, parent(path)) || !is_free {
         return Err(Refused);
     }
     tree.insert(path.to_owned(), file);
@@ -282,7 +282,7 @@ fn check_deletion(tree: &Tree, path: &str, recursive: bool) -> Result<(), Refuse
 /// Creates a snapshot by copying the subtree at `path`, excluding the snapshots in it.
 fn snapshot(tree: &mut Tree, path: &str, name: &str) -> Result<(), Refused> {
     let at = snapshot_path(path, name);
-    if !is_folder(tree, path) || tree.contains_key(&at) {
+    if !is_directory(tree, path) || tree.contains_key(&at) {
         return Err(Refused);
     }
     let seen = tree.iter().filter(|(other, _)| is_at_or_below(other, path));
@@ -319,7 +319,7 @@ fn rename(tree: &mut Tree, from: &str, to: &str, replace: bool) -> Result<(), Re
     if from == to {
         return Ok(());
     }
-    if (moved.is_dir() && is_at_or_below(to, from)) || !is_folder(tree, parent(to)) {
+    if (moved.is_dir() && is_at_or_below(to, from)) || !is_directory(tree, parent(to)) {
         return Err(Refused);
     }
     match (&moved, tree.get(to)) {
@@ -358,7 +358,7 @@ fn is_empty(tree: &Tree, path: &str) -> bool {
 }
 
 /// Returns whether `path` is a directory. A directory's `.snapshot` path also counts as one.
-pub(super) fn is_folder(tree: &Tree, path: &str) -> bool {
+pub(super) fn is_directory(tree: &Tree, path: &str) -> bool {
     tree.get(path.strip_suffix(SNAPSHOT_DIR).unwrap_or(path)).is_some_and(Node::is_dir)
 }
 

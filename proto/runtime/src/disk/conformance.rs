@@ -21,7 +21,7 @@ pub fn check(disk: &dyn Disk, folder: &Path) {
     removes_large_files_that_others_use(disk, folder);
     knows_whether_it_still_has_its_name(disk, folder);
     lists_in_order(disk, folder);
-    locks_a_folder_once(disk, folder);
+    locks_a_directory_once(disk, folder);
     tells_its_space(disk, folder);
 }
 
@@ -199,7 +199,7 @@ fn lists_in_order(disk: &dyn Disk, folder: &Path) {
     assert_eq!(kind(disk.sync_dir(&tree)), Some(ErrorKind::NotFound));
 }
 
-fn locks_a_folder_once(disk: &dyn Disk, folder: &Path) {
+fn locks_a_directory_once(disk: &dyn Disk, folder: &Path) {
     let held = disk.lock_dir(folder).expect("nobody has it");
     assert_eq!(kind(disk.lock_dir(folder)), Some(ErrorKind::WouldBlock));
     drop(held);

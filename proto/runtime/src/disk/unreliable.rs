@@ -302,21 +302,21 @@ impl Disk for UnreliableDisk {
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
         self.shared.enter(path, Operation::CreateDir)?;
         RealDisk.create_dir_all(path)?;
-        self.shared.survival(|survival| survival.folder_created(path));
+        self.shared.survival(|survival| survival.dir_created(path));
         Ok(())
     }
 
     fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
         self.shared.enter(path, Operation::RemoveDir)?;
         RealDisk.remove_dir_all(path)?;
-        self.shared.survival(|survival| survival.folder_removed(path));
+        self.shared.survival(|survival| survival.dir_removed(path));
         Ok(())
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
         self.shared.enter(path, Operation::SyncDir)?;
         std::fs::metadata(path)?; // Fails like a real directory sync, without its cost.
-        self.shared.survival(|survival| survival.folder_synced(path));
+        self.shared.survival(|survival| survival.dir_synced(path));
         Ok(())
     }
 

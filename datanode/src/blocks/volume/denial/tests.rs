@@ -5,7 +5,7 @@ use doldam_runtime::disk::unreliable::EACCES;
 use tempfile::TempDir;
 
 use super::*;
-use crate::blocks::startup::{open_folders, scan};
+use crate::blocks::startup::{open_directories, scan};
 use crate::testing::cluster::key;
 use crate::testing::{
     Operation, UnreliableDisk, bytes, folder, open_packing_store, reclaim_all, store_block,
@@ -79,7 +79,7 @@ fn startup_reports_an_unreadable_file_with_its_owner_and_the_fix() {
         drop(store);
         disk.fail(Operation::Open, file, EACCES);
         let seams = Seams { disk: disk.handle(), ..Seams::system() };
-        let (volumes, _) = open_folders(&seams, &[dir.path().to_owned()], 0).unwrap();
+        let (volumes, _) = open_directories(&seams, &[dir.path().to_owned()], 0).unwrap();
         let why = scan(&volumes[0]).unwrap_err().to_string();
         assert!(why.contains(file) && why.contains("(owner ") && why.contains("run `ch"), "{why}");
     }

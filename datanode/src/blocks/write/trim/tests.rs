@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use doldam_runtime::Seams;
 
 use super::*;
-use crate::blocks::startup::{open_folders, scan};
+use crate::blocks::startup::{open_directories, scan};
 use crate::server::build_store;
 use crate::testing::open::{Fixture, append, fixture, key, take_over};
 use crate::testing::{Operation, bytes, store_block, tree_of};
@@ -63,7 +63,7 @@ fn a_file_that_a_clone_shares_is_trimmed_only_by_a_start_after_the_clone_is_gone
     fs::remove_file(clone).unwrap();
     drop(fixture.store);
     let seams = Seams { disk: fixture.disk.handle(), ..Seams::system() };
-    let (volumes, _) = open_folders(&seams, &[fixture.dir.path().to_owned()], 0).unwrap();
+    let (volumes, _) = open_directories(&seams, &[fixture.dir.path().to_owned()], 0).unwrap();
     let found = scan(&volumes[0]).unwrap();
     build_store(volumes, vec![found]).verify(key(1), None).unwrap();
     assert_eq!(file_bytes(&path), LENGTH);

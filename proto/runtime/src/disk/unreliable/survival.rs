@@ -42,7 +42,7 @@ pub(super) struct Survival {
     names: BTreeMap<PathBuf, FileId>,
     folders: BTreeSet<PathBuf>,
     durable_names: BTreeMap<PathBuf, FileId>,
-    durable_folders: BTreeSet<PathBuf>,
+    durable_dirs: BTreeSet<PathBuf>,
     durable_bytes: BTreeMap<FileId, Vec<u8>>,
     /// Direct writes since the last sync, with their offsets.
     direct_writes: BTreeMap<FileId, Vec<(u64, Vec<u8>)>>,
@@ -68,7 +68,7 @@ impl Survival {
             survival.folders.insert(folder);
         }
         survival.durable_names.clone_from(&survival.names);
-        survival.durable_folders.clone_from(&survival.folders);
+        survival.durable_dirs.clone_from(&survival.folders);
         Ok(survival)
     }
 
@@ -101,22 +101,22 @@ impl Survival {
         self.names.remove(path);
     }
 
-    pub(super) fn folder_created(&mut self, path: &Path) {
+    pub(super) fn dir_created(&mut self, path: &Path) {
         self.folders.extend(path.ancestors().map(Path::to_owned));
     }
 
-    pub(super) fn folder_removed(&mut self, path: &Path) {
+    pub(super) fn dir_removed(&mut self, path: &Path) {
         self.folders.retain(|folder| !folder.starts_with(path));
         self.names.retain(|name, _| !name.starts_with(path));
     }
 
-    pub(super) fn folder_synced(&mut self, path: &Path) {
+    pub(super) fn dir_synced(&mut self, path: &Path) {
         let is_in = |name: &Path| name.parent() == Some(path);
         self.durable_names.retain(|name, _| !is_in(name));
         let names = self.names.iter().filter(|(name, _)| is_in(name));
         self.durable_names.extend(names.map(|(name, id)| (name.clone(), *id)));
-        self.durable_folders.retain(|folder| !is_in(folder));
-        self.durable_folders.extend(self.folders.iter().filter(|folder| is_in(folder)).cloned());
+        self.durable_dirs.retain(|folder| !is_in(folder));
+        self.durable_dirs.extend(self.folders.iter().filter(|folder| is_in(folder)).cloned());
     }
 
     pub(super) fn file_synced(&mut self, id: FileId, bytes: Vec<u8>) {
@@ -140,9 +140,9 @@ impl Survival {
         if (names, bytes) == (Names::Kept, Bytes::Kept) {
             return Ok(());
         }
-        let (kept_names, kept_folders) = match names {
+        let (kept_names, kept_dirs) = match names {
             Names::Kept => (&self.names, &self.folders),
-            Names::Synced => (&self.durable_names, &self.durable_folders),
+            Names::Synced => (&self.durable_names, &self.durable_dirs),
         };
         // Read all files before removing any, because a restored name may refer to a file that currently has another
         // name.
@@ -157,9 +157,9 @@ impl Survival {
         }
         let reachable = |path: &Path| {
             let above = path.ancestors().skip(1).take_while(|folder| folder.starts_with(root));
-            above.into_iter().all(|folder| folder == root || kept_folders.contains(folder))
+            above.into_iter().all(|folder| folder == root || kept_dirs.contains(folder))
         };
-        for folder in kept_folders.iter().filter(|it| it.starts_with(root) && reachable(it)) {
+        for folder in kept_dirs.iter().filter(|it| it.starts_with(root) && reachable(it)) {
             fs::create_dir_all(folder)?;
         }
         let mut written: BTreeMap<FileId, &PathBuf> = BTreeMap::new();
