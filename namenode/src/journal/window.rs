@@ -29,7 +29,12 @@ impl Window {
         let end = offset + count as u64;
         if offset < self.offset || end > self.offset + self.buffer.len() as u64 {
             let rest = (segment.header.bytes - offset) as usize;
-            self.buffer.resize(count.max(WINDOW_BYTES.min(rest)), 0);
+            let length = count.max(WINDOW_BYTES.min(rest));
+            // Unlike `resize`, this does not write each byte in an unoptimised build.
+            if self.buffer.len() < length {
+                self.buffer = vec![0; length];
+            }
+            self.buffer.truncate(length);
             self.offset = offset;
             if let Err(error) = segment.file.read_exact_at(&mut self.buffer, offset) {
                 self.buffer.clear();

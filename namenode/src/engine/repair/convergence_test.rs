@@ -22,6 +22,7 @@ use crate::engine::cluster::{Mode, Session, Uptime};
 use crate::engine::invariant;
 use crate::engine::namespace::view;
 use crate::engine::placement::SeededRng;
+use crate::engine::tables::MemoryTables;
 
 /// A fault or an operation that happens in one simulated second.
 #[derive(Debug, Clone)]
@@ -77,6 +78,8 @@ struct InFlight {
 struct Simulation {
     world: World,
     inventory: BlockReports,
+    /// The last state whose invariants were checked. Most seconds change nothing.
+    checked: MemoryTables,
     rng: SeededRng,
     /// The good replicas on each node's disk. Quarantined replicas are not included.
     disks: BTreeMap<NodeId, BTreeSet<BlockId>>,
@@ -104,6 +107,7 @@ impl Simulation {
             up: nodes.into_iter().collect(),
             world,
             inventory: BlockReports::default(),
+            checked: MemoryTables::new(),
             rng: SeededRng::new(seed),
             files: Vec::new(),
             orders: Vec::new(),
@@ -242,7 +246,10 @@ impl Simulation {
         self.carry_out_orders();
         self.plan();
         self.check_limits();
-        assert_eq!(invariant::check(&self.world.tables), []);
+        if self.world.tables != self.checked {
+            assert_eq!(invariant::check(&self.world.tables), []);
+            self.checked = self.world.tables.clone();
+        }
     }
 
     /// Runs a node's block report comparison to its end, with immediate responses.

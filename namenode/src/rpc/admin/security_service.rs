@@ -1,4 +1,5 @@
-//! The calls that enroll servers and manage a secured cluster. The [`guard`](crate::rpc::entry::guard) has checked each caller.
+//! The calls that enroll servers and manage a secured cluster. The [`guard`](crate::rpc::entry::guard)
+//! has checked each caller.
 
 mod manage;
 mod s3;

@@ -209,6 +209,20 @@ impl FakeDatanode {
     /// Waits for a block recovery command, and responds that this datanode has no data for the block.
     pub(super) async fn lost(&mut self, block: u64) {
         let order = self.next_order_message().await;
+        self.report_lost(order, block).await;
+    }
+
+    /// Responds like that to every attempt. A datanode that returns during an attempt causes another one.
+    pub(super) async fn always_lost(&mut self, block: u64) {
+        loop {
+            let order = self.next_order_message().await;
+            if matches!(order.kind, Some(Kind::Recover(_))) {
+                self.report_lost(order, block).await;
+            }
+        }
+    }
+
+    async fn report_lost(&mut self, order: wire::Order, block: u64) {
         let Some(Kind::Recover(recover)) = order.kind else { panic!("{order:?}") };
         assert_eq!(recover.block_id, block);
         assert_eq!(recover.shown.map(|shown| shown.length), Some(LENGTH));

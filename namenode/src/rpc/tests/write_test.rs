@@ -6,6 +6,7 @@ use std::time::Duration;
 use doldam_proto::wire::order::Kind;
 use doldam_proto::wire::{DropOrder, replica_event};
 use doldam_proto::{FsError, wire};
+use futures::future::join;
 
 use super::fake_datanode::{FakeDatanode, LENGTH};
 use super::{Server, answer, commit, in_time};
@@ -292,9 +293,10 @@ async fn flushed_bytes_are_declared_lost_only_after_all_replica_locations_respon
     assert_eq!(server.stat("/f").await.length, LENGTH, "the second may have it");
 
     let mut second = FakeDatanode::join(&server, 2).await;
-    first.lost(block).await;
-    second.lost(block).await;
-    server.until_closed("/f").await;
+    tokio::select! {
+        () = server.until_closed("/f") => {}
+        _ = join(first.always_lost(block), second.always_lost(block)) => {}
+    }
     assert_eq!(server.stat("/f").await.length, 0);
     server.stop().await;
 }
