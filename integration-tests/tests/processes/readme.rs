@@ -61,9 +61,11 @@ fn the_sample_settings_are_accepted_and_the_defaults_are_as_documented() {
 #[test]
 fn ci_runs_the_test_command_of_the_readme() {
     let readme = document("README.md");
-    let command = "cargo test --workspace";
-    assert!(code(&readme, "sh").contains(&format!("{command}\n")));
-    assert!(document(".ci/run").lines().any(|line| line.contains(command)));
+    for command in ["cargo test-core", "cargo test --workspace"] {
+        assert!(code(&readme, "sh").contains(&format!("{command}\n")));
+        let is_run = |line: &str| line.contains(command) && !line.contains("--no-run");
+        assert!(document(".ci/run").lines().any(is_run), "{command}");
+    }
     for mark in [
         "<!-- quick start: install -->",
         "<!-- quick start: first terminal -->",
