@@ -66,6 +66,11 @@ fn ci_runs_the_test_command_of_the_readme() {
         let is_run = |line: &str| line.contains(command) && !line.contains("--no-run");
         assert!(document(".ci/run").lines().any(is_run), "{command}");
     }
+    let aliases = document(".cargo/config.toml");
+    for rest in document(".ci/run").split("--exclude ").skip(1) {
+        let package = rest.split_whitespace().next().unwrap();
+        assert!(aliases.contains(&format!("-p {package}")), "{package} is never tested");
+    }
     for mark in [
         "<!-- quick start: install -->",
         "<!-- quick start: first terminal -->",
