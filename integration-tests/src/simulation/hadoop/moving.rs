@@ -63,6 +63,7 @@ type State = [Option<Vec<u8>>; 2];
 #[derive(Debug, Clone)]
 pub(super) struct Pair {
     paths: [String; 2],
+    /// Empty if the files could not be written.
     allowed: Vec<State>,
 }
 
@@ -88,8 +89,9 @@ impl Actor<'_> {
         let contents = [0, 1].map(|index| {
             bytes_of(ContentId((1 << 59) + 2 * number + index), pick(&self.chance, &LENGTHS))
         });
-        for (path, content) in paths.iter().zip(&contents) {
+        for (path, content) in paths.clone().iter().zip(&contents) {
             if let Err(error) = write(client, path, content).await {
+                self.world.hadoop.pairs.borrow_mut().push(Pair { paths, allowed: Vec::new() });
                 return Ok(Err(error));
             }
         }
@@ -122,10 +124,11 @@ impl Actor<'_> {
 
     async fn check_if_readable(&self, client: &Client, pair: &Pair) -> Result<(), Violation> {
         let found = self.tolerate(&pair.paths[0], "read", read(client, pair).await);
-        found.map_or(Ok(()), |found| check(pair, &found))
+        found.map_or(Ok(()), |found| self.check(pair, &found))
     }
 
-    /// Checks `pair` after the faults. A call with an unknown outcome may still be running at first.
+    /// Checks `pair` after the faults, or deletes it if it is incomplete. A call with an unknown outcome may still be
+    /// running at first.
     pub(super) async fn settle_pair(
         &self,
         client: &Client,
@@ -133,15 +136,43 @@ impl Actor<'_> {
         deadline: Instant,
     ) -> Result<(), Violation> {
         loop {
-            let found =
-                read(client, pair).await.map_err(|error| broken(ATOMIC, &pair.paths[0], error));
-            let checked = found.and_then(|found| check(pair, &found));
+            let failed = |error| broken(ATOMIC, &pair.paths[0], error);
+            let checked = if pair.allowed.is_empty() {
+                delete(client, pair).await.map_err(failed)
+            } else {
+                read(client, pair).await.map_err(failed).and_then(|found| self.check(pair, &found))
+            };
             if checked.is_ok() || Instant::now() >= deadline {
                 return checked;
             }
             sleep(Duration::from_secs(1)).await;
         }
     }
+
+    fn check(&self, pair: &Pair, found: &State) -> Result<(), Violation> {
+        if pair.allowed.contains(found) {
+            // Known blocks get bit flips, which a block that is being truncated may not survive.
+            if !self.world.is_injecting_faults.get() {
+                for content in found.iter().flatten() {
+                    self.world.contents.borrow_mut().knows(content, BLOCK_BYTES);
+                }
+            }
+            return Ok(());
+        }
+        let lengths =
+            |state: &State| state.each_ref().map(|content| content.as_ref().map(Vec::len));
+        let allowed: Vec<_> = pair.allowed.iter().map(lengths).collect();
+        Err(broken(
+            ATOMIC,
+            &pair.paths[0],
+            format!("wrong bytes; the lengths are {:?}, and may be {allowed:?}", lengths(found)),
+        ))
+    }
+}
+
+async fn delete(client: &Client, pair: &Pair) -> Result<(), Error> {
+    client.delete(&pair.paths[0]).await?;
+    client.delete(&pair.paths[1]).await.map(drop)
 }
 
 async fn write(client: &Client, path: &str, content: &[u8]) -> Result<(), Error> {
@@ -159,17 +190,4 @@ async fn read(client: &Client, pair: &Pair) -> Result<State, Error> {
         }
     }
     Ok(found)
-}
-
-fn check(pair: &Pair, found: &State) -> Result<(), Violation> {
-    if pair.allowed.contains(found) {
-        return Ok(());
-    }
-    let lengths = |state: &State| state.each_ref().map(|content| content.as_ref().map(Vec::len));
-    let allowed: Vec<_> = pair.allowed.iter().map(lengths).collect();
-    Err(broken(
-        ATOMIC,
-        &pair.paths[0],
-        format!("wrong bytes; the lengths are {:?}, and may be {allowed:?}", lengths(found)),
-    ))
 }
