@@ -1,6 +1,6 @@
 //! Erasure coding on a datanode: it reads members of a stripe from other datanodes in step, and derives others.
 //!
-//! - [`stripe`]: a stripe as the namenode describes it.
+//! - [`hashes`]: opens the members of a [stripe](crate::stripe), and fetches their hashes.
 //! - [`reader`]: reads the same range of several members, and replaces those that fail.
 //! - [`degraded_read`]: serves a reader a block of which this datanode has no good replica.
 //! - [`derive`](mod@derive): runs the commands that encode, check and repair.

@@ -158,9 +158,7 @@ pub(crate) async fn run(session: &mut Session, args: GetArgs) -> CommandResult {
     };
     let (quiet, verbose) = (session.global.quiet, session.global.verbose > 0);
     let messages = session.messages.clone();
-    let mut files = 0;
-    let mut bytes = 0;
-    let mut saved = 0;
+    let [mut files, mut bytes, mut saved] = [0_u64; 3];
     let output = &mut session.output;
     let transferred = Box::pin(transfer::run_all(
         &messages,
