@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::shared_state::ClusterState;
 use crate::driver::Driver;
 use crate::engine::cluster::{Cluster, Node};
+use crate::engine::lease_recovery::StuckFile;
 use crate::engine::namespace::view::{self, Block};
 use crate::engine::repair::tally::Counts;
 use crate::engine::tables::{StoreError, Tables};
@@ -57,26 +58,29 @@ impl ClusterState {
         })
     }
 
-    /// Counts the blocks whose lease recovery lacks a datanode with their flushed bytes. The repair planner knows only
-    /// the committed replicas of those that were appended to, and has counted them accordingly.
+    /// Counts the blocks whose stuck lease recovery lacks a datanode. They are also missing if no live datanode has
+    /// their flushed bytes. The repair planner knows only the committed replicas of those that were appended to, and
+    /// has counted them accordingly.
     pub(crate) fn stuck_blocks(
         &self,
         cluster: &Cluster,
         tables: &dyn Tables,
     ) -> Result<StuckBlocks, StoreError> {
         let mut stuck = StuckBlocks::default();
-        for file in self.stuck_files.lock().values().filter(|file| file.is_missing()) {
+        let is_short = |file: &&StuckFile| file.is_missing() || file.lacks_a_datanode(cluster);
+        for file in self.stuck_files.lock().values().filter(is_short) {
             let left = |block: &Block| {
                 block.good.iter().filter(|node| !cluster.standing(**node).is_lost()).count()
             };
             match view::block(tables, file.block)?.map(|it| (left(&it), it.wanted as usize)) {
                 Some((0, _)) => continue,
+                Some((left, wanted)) if left < wanted && !file.is_missing() => {}
                 Some((left, wanted)) if left < wanted => {
                     *stuck.counted_with.entry(left).or_default() += 1;
                 }
                 Some(_) | None => stuck.under_replicated += 1,
             }
-            stuck.missing += 1;
+            stuck.missing += u64::from(file.is_missing());
         }
         Ok(stuck)
     }

@@ -56,6 +56,11 @@ impl StuckFile {
         self.errors.is_empty() && !self.gives_up
     }
 
+    /// Whether a datanode that may have part of the block is offline.
+    pub fn lacks_a_datanode(&self, cluster: &Cluster) -> bool {
+        self.nodes.iter().any(|node| !cluster.standing(*node).is_live())
+    }
+
     /// Returns the cause and the next step.
     pub fn why(&self, cluster: &Cluster) -> String {
         if self.missing.is_empty() {
