@@ -24,7 +24,7 @@ const RESULT_KEPT: Duration = Duration::from_secs(30);
 const CALLS_MAX: usize = 1024;
 const RESULT_BYTES_MAX: usize = 64 << 20;
 /// A retry waits for the time that the client took to return, divided by this number.
-const PATIENCE_DIVISOR: u32 = 3;
+const RETRY_WAIT_DIVISOR: u32 = 3;
 
 /// The result of [`Context::invoke`](crate::rpc::Context::invoke).
 pub(super) type Invoked = Result<Result<Bytes, Exception>, FsError>;
@@ -38,7 +38,7 @@ pub(super) struct SlowCalls(Mutex<BTreeMap<Key, Arc<SlowCall>>>);
 struct SlowCall {
     started: Instant,
     /// How long a retry waits for the result. The first retry sets it.
-    patience: OnceLock<Duration>,
+    retry_wait: OnceLock<Duration>,
     result: OnceLock<(Invoked, Instant)>,
     finished: Notify,
 }
@@ -79,10 +79,10 @@ impl SlowCalls {
     }
 
     fn record(&self, key: Key, started: Instant) -> Recorded<'_> {
-        let patience = OnceLock::new();
+        let retry_wait = OnceLock::new();
         let result = OnceLock::new();
         let finished = Notify::new();
-        let call = Arc::new(SlowCall { started, patience, result, finished });
+        let call = Arc::new(SlowCall { started, retry_wait, result, finished });
         let mut calls = self.0.lock();
         trim(&mut calls, CALLS_MAX - 1);
         if calls.len() < CALLS_MAX {
@@ -128,10 +128,11 @@ impl Drop for Recorded<'_> {
 
 impl SlowCall {
     async fn join(&self) -> Invoked {
-        let patience = *self.patience.get_or_init(|| self.started.elapsed() / PATIENCE_DIVISOR);
+        let retry_wait =
+            *self.retry_wait.get_or_init(|| self.started.elapsed() / RETRY_WAIT_DIVISOR);
         let finished = self.finished.notified();
         if self.result.get().is_none() {
-            _ = timeout(patience, finished).await;
+            _ = timeout(retry_wait, finished).await;
         }
         let running = || Ok(Err(Exception::new(class::RETRIABLE, "the call is still running")));
         self.result.get().map_or_else(running, |(result, _)| result.clone())
