@@ -10,6 +10,7 @@ mod datanode;
 mod entry;
 mod hadoop;
 mod peer_service;
+mod service;
 #[cfg(test)]
 mod tests;
 

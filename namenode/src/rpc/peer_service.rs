@@ -28,6 +28,7 @@ use crate::engine::features::FEATURE_LEVEL;
 use crate::engine::membership::refusal;
 use crate::engine::succession::Witness;
 use crate::member::{Member, MembershipChange};
+use crate::rpc::service::service;
 
 /// The maximum number of Raft snapshots sent concurrently. Each snapshot for a new member copies the metadata changes
 /// that are not yet checkpointed.
@@ -221,59 +222,62 @@ impl Exchange {
     }
 }
 
-#[tonic::async_trait]
-impl PeerService for PeerApi {
-    async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
-        Ok(Response::new(self.admit(request.into_inner()).await?))
+type ExchangeStream = BoxStream<'static, Result<PeerAck, Status>>;
+type SnapshotStream = BoxStream<'static, Result<SnapshotPart, Status>>;
+
+service!(
+    impl PeerService for PeerApi {
+        type ExchangeStream = ExchangeStream;
+        type SnapshotStream = SnapshotStream;
+
+        async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
+            Ok(Response::new(self.admit(request.into_inner()).await?))
+        }
+
+        async fn exchange(
+            &self,
+            request: Request<Streaming<PeerBatch>>,
+        ) -> Result<Response<ExchangeStream>, Status> {
+            let mut batches = request.into_inner();
+            let first = timeout(FIRST_BATCH_TIMEOUT, batches.message()).await.unwrap_or(Ok(None))?;
+            let status = first.as_ref().and_then(|first| first.status.clone());
+            let status = status.ok_or_else(|| invalid("status", "the first batch has none"))?;
+            check_status(&status)?;
+            let ack = |verdict: Verdict| {
+                Ok(PeerAck { verdict: verdict.into(), is_other_namenode: verdict == Verdict::Stranger })
+            };
+            let Some(member) = self.gate.member() else {
+                return Ok(Response::new(stream::iter([Ok(self.reject_peer(status))]).boxed()));
+            };
+            let exchange = Exchange {
+                gate: Arc::clone(&self.gate),
+                member,
+                batches,
+                first,
+                from: status.from,
+                incarnation: status.incarnation,
+            };
+            let acks = stream::unfold(Some(exchange), move |exchange| async move {
+                let mut exchange = exchange?;
+                let verdict = exchange.next_verdict().await?;
+                Some((ack(verdict), Some(exchange).filter(|_| verdict == Verdict::Unspecified)))
+            });
+            Ok(Response::new(acks.boxed()))
+        }
+
+        async fn snapshot(
+            &self,
+            request: Request<SnapshotRequest>,
+        ) -> Result<Response<SnapshotStream>, Status> {
+            Ok(Response::new(self.start_snapshot(request.into_inner()).await?))
+        }
+
+        async fn read_log(
+            &self,
+            request: Request<ReadLogRequest>,
+        ) -> Result<Response<ReadLogResponse>, Status> {
+            let ReadLogRequest { group_id, member_id, after } = request.into_inner();
+            Ok(Response::new(self.fellow_of(&group_id, member_id)?.read_log(member_id, after).await?))
+        }
     }
-
-    type ExchangeStream = BoxStream<'static, Result<PeerAck, Status>>;
-
-    async fn exchange(
-        &self,
-        request: Request<Streaming<PeerBatch>>,
-    ) -> Result<Response<Self::ExchangeStream>, Status> {
-        let mut batches = request.into_inner();
-        let first = timeout(FIRST_BATCH_TIMEOUT, batches.message()).await.unwrap_or(Ok(None))?;
-        let status = first.as_ref().and_then(|first| first.status.clone());
-        let status = status.ok_or_else(|| invalid("status", "the first batch has none"))?;
-        check_status(&status)?;
-        let ack = |verdict: Verdict| {
-            Ok(PeerAck { verdict: verdict.into(), is_other_namenode: verdict == Verdict::Stranger })
-        };
-        let Some(member) = self.gate.member() else {
-            return Ok(Response::new(stream::iter([Ok(self.reject_peer(status))]).boxed()));
-        };
-        let exchange = Exchange {
-            gate: Arc::clone(&self.gate),
-            member,
-            batches,
-            first,
-            from: status.from,
-            incarnation: status.incarnation,
-        };
-        let acks = stream::unfold(Some(exchange), move |exchange| async move {
-            let mut exchange = exchange?;
-            let verdict = exchange.next_verdict().await?;
-            Some((ack(verdict), Some(exchange).filter(|_| verdict == Verdict::Unspecified)))
-        });
-        Ok(Response::new(acks.boxed()))
-    }
-
-    type SnapshotStream = BoxStream<'static, Result<SnapshotPart, Status>>;
-
-    async fn snapshot(
-        &self,
-        request: Request<SnapshotRequest>,
-    ) -> Result<Response<Self::SnapshotStream>, Status> {
-        Ok(Response::new(self.start_snapshot(request.into_inner()).await?))
-    }
-
-    async fn read_log(
-        &self,
-        request: Request<ReadLogRequest>,
-    ) -> Result<Response<ReadLogResponse>, Status> {
-        let ReadLogRequest { group_id, member_id, after } = request.into_inner();
-        Ok(Response::new(self.fellow_of(&group_id, member_id)?.read_log(member_id, after).await?))
-    }
-}
+);

@@ -16,178 +16,182 @@ use crate::engine::namespace::view;
 use crate::engine::tables::Tables;
 use crate::metrics::{CallOutcome, Method};
 use crate::rpc::Context;
+use crate::rpc::service::service;
 
 /// Implements the gRPC `AdminService`.
 pub(in crate::rpc) struct AdminApi(pub(in crate::rpc) Arc<Context>);
 
-#[tonic::async_trait]
-impl AdminService for AdminApi {
-    async fn report(
-        &self,
-        _request: Request<wire::ReportRequest>,
-    ) -> Result<Response<wire::ReportResponse>, Status> {
-        self.0.answer(Method::Report, self.0.report()).await
-    }
+type FsckStream = Pin<Box<dyn Stream<Item = Result<wire::FsckFile, Status>> + Send>>;
 
-    type FsckStream = Pin<Box<dyn Stream<Item = Result<wire::FsckFile, Status>> + Send>>;
+service!(
+    impl AdminService for AdminApi {
+        type FsckStream = FsckStream;
 
-    async fn fsck(
-        &self,
-        request: Request<wire::FsckRequest>,
-    ) -> Result<Response<Self::FsckStream>, Status> {
-        let caller = match restricted_user(&request).cloned() {
-            Some(caller) => Some(self.0.callers.complete(caller).await?),
-            None => None,
-        };
-        let request = request.into_inner();
-        let started = self.0.seams.clock.now();
-        let path = view::parse_path(&request.path)?;
-        self.0.confirmed(Method::Fsck, self.0.driver.ticket(), Ok(())).await?;
-        if let Some(caller) = &caller {
-            let check = |tables: &dyn Tables| {
-                access::check(tables, caller, Protocol::Native, Operation::Read, &path)
-            };
-            self.0.driver.read(check).await?;
-            // Fail for every private directory. Otherwise the result would reveal which ones contain files.
-            self.0.summarize(caller, &path).await?;
+        async fn report(
+            &self,
+            _request: Request<wire::ReportRequest>,
+        ) -> Result<Response<wire::ReportResponse>, Status> {
+            self.0.answer(Method::Report, self.0.report()).await
         }
-        let metrics = Arc::clone(&self.0.metrics);
-        let clock = Arc::clone(&self.0.seams.clock);
-        let files = fsck::files(Arc::clone(&self.0), caller, path, request);
-        let files = files.map(|file| file.map_err(Status::from));
-        let counted = files.chain(futures::stream::poll_fn(move |_| {
-            let took = clock.now().saturating_sub(started);
-            metrics.call(Method::Fsck, CallOutcome::Done, took);
-            std::task::Poll::Ready(None)
-        }));
-        Ok(Response::new(Box::pin(counted)))
-    }
 
-    async fn repair(
-        &self,
-        request: Request<wire::RepairRequest>,
-    ) -> Result<Response<wire::RepairResponse>, Status> {
-        self.0.answer(Method::Repair, self.0.repair(request.into_inner())).await
-    }
-
-    async fn explain(
-        &self,
-        request: Request<wire::ExplainRequest>,
-    ) -> Result<Response<wire::ExplainResponse>, Status> {
-        let (metadata, extensions, request) = request.into_parts();
-        let answer = async {
-            self.0.explain(self.0.callers.of_call(&metadata, &extensions).await?, request).await
-        };
-        self.0.answer(Method::Explain, answer).await
-    }
-
-    async fn set_node_mode(
-        &self,
-        request: Request<wire::SetNodeModeRequest>,
-    ) -> Result<Response<wire::SetNodeModeResponse>, Status> {
-        let answer = async {
-            self.0
-                .callers
-                .check_superuser(&request, "change the service state of datanodes")
-                .await?;
-            self.0.set_node_mode(request.into_inner()).await
-        };
-        self.0.answer(Method::SetNodeMode, answer).await
-    }
-
-    async fn balance(
-        &self,
-        request: Request<wire::BalanceRequest>,
-    ) -> Result<Response<wire::BalanceResponse>, Status> {
-        let answer = async {
-            if request.get_ref().action() != wire::balance_request::Action::Unspecified {
-                self.0.callers.check_superuser(&request, "start or stop balancing").await?;
+        async fn fsck(
+            &self,
+            request: Request<wire::FsckRequest>,
+        ) -> Result<Response<FsckStream>, Status> {
+            let caller = match restricted_user(&request).cloned() {
+                Some(caller) => Some(self.0.callers.complete(caller).await?),
+                None => None,
+            };
+            let request = request.into_inner();
+            let started = self.0.seams.clock.now();
+            let path = view::parse_path(&request.path)?;
+            self.0.confirmed(Method::Fsck, self.0.driver.ticket(), Ok(())).await?;
+            if let Some(caller) = &caller {
+                let check = |tables: &dyn Tables| {
+                    access::check(tables, caller, Protocol::Native, Operation::Read, &path)
+                };
+                self.0.driver.read(check).await?;
+                // Fail for every private directory. Otherwise the result would reveal which ones contain files.
+                self.0.summarize(caller, &path).await?;
             }
-            self.0.balance(request.into_inner()).await
-        };
-        self.0.answer(Method::Balance, answer).await
-    }
+            let metrics = Arc::clone(&self.0.metrics);
+            let clock = Arc::clone(&self.0.seams.clock);
+            let files = fsck::files(Arc::clone(&self.0), caller, path, request);
+            let files = files.map(|file| file.map_err(Status::from));
+            let counted = files.chain(futures::stream::poll_fn(move |_| {
+                let took = clock.now().saturating_sub(started);
+                metrics.call(Method::Fsck, CallOutcome::Done, took);
+                std::task::Poll::Ready(None)
+            }));
+            Ok(Response::new(Box::pin(counted)))
+        }
 
-    async fn discard_unknown(
-        &self,
-        request: Request<wire::DiscardUnknownRequest>,
-    ) -> Result<Response<wire::DiscardUnknownResponse>, Status> {
-        let answer = async {
-            let what = "discard unknown replicas";
-            self.0.callers.check_superuser(&request, what).await?;
-            self.0.discard_unknown().await
-        };
-        self.0.answer(Method::DiscardUnknown, answer).await
-    }
+        async fn repair(
+            &self,
+            request: Request<wire::RepairRequest>,
+        ) -> Result<Response<wire::RepairResponse>, Status> {
+            self.0.answer(Method::Repair, self.0.repair(request.into_inner())).await
+        }
 
-    async fn forget_node(
-        &self,
-        request: Request<wire::ForgetNodeRequest>,
-    ) -> Result<Response<wire::ForgetNodeResponse>, Status> {
-        let answer = async {
-            self.0.callers.check_superuser(&request, "forget datanodes").await?;
-            self.0.forget_node(request.into_inner()).await
-        };
-        self.0.answer(Method::ForgetNode, answer).await
-    }
+        async fn explain(
+            &self,
+            request: Request<wire::ExplainRequest>,
+        ) -> Result<Response<wire::ExplainResponse>, Status> {
+            let (metadata, extensions, request) = request.into_parts();
+            let answer = async {
+                self.0.explain(self.0.callers.of_call(&metadata, &extensions).await?, request).await
+            };
+            self.0.answer(Method::Explain, answer).await
+        }
 
-    async fn resume_repair(
-        &self,
-        request: Request<wire::ResumeRepairRequest>,
-    ) -> Result<Response<wire::ResumeRepairResponse>, Status> {
-        let answer = async {
-            self.0.callers.check_superuser(&request, "end a repair pause").await?;
-            self.0.resume_repair().await
-        };
-        self.0.answer(Method::ResumeRepair, answer).await
-    }
+        async fn set_node_mode(
+            &self,
+            request: Request<wire::SetNodeModeRequest>,
+        ) -> Result<Response<wire::SetNodeModeResponse>, Status> {
+            let answer = async {
+                self.0
+                    .callers
+                    .check_superuser(&request, "change the service state of datanodes")
+                    .await?;
+                self.0.set_node_mode(request.into_inner()).await
+            };
+            self.0.answer(Method::SetNodeMode, answer).await
+        }
 
-    async fn set_safe_mode(
-        &self,
-        request: Request<wire::SetSafeModeRequest>,
-    ) -> Result<Response<wire::SetSafeModeResponse>, Status> {
-        let answer = async {
-            self.0.callers.check_superuser(&request, "enter or leave safe mode").await?;
-            self.0.set_safe_mode(request.get_ref().on).await.map(|()| wire::SetSafeModeResponse {})
-        };
-        self.0.answer(Method::SetSafeMode, answer).await
-    }
+        async fn balance(
+            &self,
+            request: Request<wire::BalanceRequest>,
+        ) -> Result<Response<wire::BalanceResponse>, Status> {
+            let answer = async {
+                if request.get_ref().action() != wire::balance_request::Action::Unspecified {
+                    self.0.callers.check_superuser(&request, "start or stop balancing").await?;
+                }
+                self.0.balance(request.into_inner()).await
+            };
+            self.0.answer(Method::Balance, answer).await
+        }
 
-    async fn change_disk(
-        &self,
-        request: Request<wire::ChangeDiskRequest>,
-    ) -> Result<Response<wire::ChangeDiskResponse>, Status> {
-        let answer = async {
-            self.0.callers.check_superuser(&request, "add or drain disks").await?;
-            self.0.change_disk(request.into_inner()).await
-        };
-        self.0.answer(Method::ChangeDisk, answer).await
-    }
+        async fn discard_unknown(
+            &self,
+            request: Request<wire::DiscardUnknownRequest>,
+        ) -> Result<Response<wire::DiscardUnknownResponse>, Status> {
+            let answer = async {
+                let what = "discard unknown replicas";
+                self.0.callers.check_superuser(&request, what).await?;
+                self.0.discard_unknown().await
+            };
+            self.0.answer(Method::DiscardUnknown, answer).await
+        }
 
-    async fn recover_lease(
-        &self,
-        request: Request<wire::RecoverLeaseRequest>,
-    ) -> Result<Response<wire::RecoverLeaseResponse>, Status> {
-        let answer = async {
-            self.0.callers.check_superuser(&request, "take a lease from its writer").await?;
-            self.0.recover_lease(request.into_inner()).await
-        };
-        self.0.answer(Method::RecoverLease, answer).await
-    }
+        async fn forget_node(
+            &self,
+            request: Request<wire::ForgetNodeRequest>,
+        ) -> Result<Response<wire::ForgetNodeResponse>, Status> {
+            let answer = async {
+                self.0.callers.check_superuser(&request, "forget datanodes").await?;
+                self.0.forget_node(request.into_inner()).await
+            };
+            self.0.answer(Method::ForgetNode, answer).await
+        }
 
-    async fn list_managed(
-        &self,
-        request: Request<wire::ListManagedRequest>,
-    ) -> Result<Response<wire::ListManagedResponse>, Status> {
-        let (metadata, extensions, request) = request.into_parts();
-        let answer = async {
-            self.0
-                .list_managed(self.0.callers.of_call(&metadata, &extensions).await?, request)
-                .await
-        };
-        self.0.answer(Method::ListManaged, answer).await
+        async fn resume_repair(
+            &self,
+            request: Request<wire::ResumeRepairRequest>,
+        ) -> Result<Response<wire::ResumeRepairResponse>, Status> {
+            let answer = async {
+                self.0.callers.check_superuser(&request, "end a repair pause").await?;
+                self.0.resume_repair().await
+            };
+            self.0.answer(Method::ResumeRepair, answer).await
+        }
+
+        async fn set_safe_mode(
+            &self,
+            request: Request<wire::SetSafeModeRequest>,
+        ) -> Result<Response<wire::SetSafeModeResponse>, Status> {
+            let answer = async {
+                self.0.callers.check_superuser(&request, "enter or leave safe mode").await?;
+                self.0.set_safe_mode(request.get_ref().on).await.map(|()| wire::SetSafeModeResponse {})
+            };
+            self.0.answer(Method::SetSafeMode, answer).await
+        }
+
+        async fn change_disk(
+            &self,
+            request: Request<wire::ChangeDiskRequest>,
+        ) -> Result<Response<wire::ChangeDiskResponse>, Status> {
+            let answer = async {
+                self.0.callers.check_superuser(&request, "add or drain disks").await?;
+                self.0.change_disk(request.into_inner()).await
+            };
+            self.0.answer(Method::ChangeDisk, answer).await
+        }
+
+        async fn recover_lease(
+            &self,
+            request: Request<wire::RecoverLeaseRequest>,
+        ) -> Result<Response<wire::RecoverLeaseResponse>, Status> {
+            let answer = async {
+                self.0.callers.check_superuser(&request, "take a lease from its writer").await?;
+                self.0.recover_lease(request.into_inner()).await
+            };
+            self.0.answer(Method::RecoverLease, answer).await
+        }
+
+        async fn list_managed(
+            &self,
+            request: Request<wire::ListManagedRequest>,
+        ) -> Result<Response<wire::ListManagedResponse>, Status> {
+            let (metadata, extensions, request) = request.into_parts();
+            let answer = async {
+                self.0
+                    .list_managed(self.0.callers.of_call(&metadata, &extensions).await?, request)
+                    .await
+            };
+            self.0.answer(Method::ListManaged, answer).await
+        }
     }
-}
+);
 
 impl Context {
     pub(in crate::rpc) async fn is_in_safe_mode(&self) -> Result<bool, FsError> {

@@ -16,6 +16,7 @@ use tracing::warn;
 use crate::backup::BackupStream;
 use crate::metrics::Method;
 use crate::rpc::Context;
+use crate::rpc::service::service;
 
 /// The longest wait for the client to accept one part of a backup. The wait is limited because a running backup
 /// prevents the store from reusing old pages.
@@ -76,11 +77,12 @@ async fn send(mut backup: BackupStream, sender: mpsc::Sender<Result<BackupPart, 
     }
 }
 
-#[tonic::async_trait]
-impl BackupService for BackupApi {
-    type BackupStream = Parts;
+service!(
+    impl BackupService for BackupApi {
+        type BackupStream = Parts;
 
-    async fn backup(&self, request: Request<BackupRequest>) -> Result<Response<Parts>, Status> {
-        self.context.answer(Method::Backup, self.start(request)).await
+        async fn backup(&self, request: Request<BackupRequest>) -> Result<Response<Parts>, Status> {
+            self.context.answer(Method::Backup, self.start(request)).await
+        }
     }
-}
+);

@@ -23,6 +23,7 @@ use crate::metrics::Method;
 use crate::rpc::check_text;
 use crate::rpc::entry::gate::Gate;
 use crate::rpc::entry::guard::Server;
+use crate::rpc::service::service;
 
 /// The maximum time between two membership views sent on a `Watch` stream.
 const WATCH_INTERVAL: Duration = Duration::from_millis(900);
@@ -85,65 +86,68 @@ impl MemberApi {
     }
 }
 
-#[tonic::async_trait]
-impl MemberService for MemberApi {
-    async fn members(
-        &self,
-        request: Request<MembersRequest>,
-    ) -> Result<Response<GroupView>, Status> {
-        self.listen_to(&request);
-        Ok(Response::new(self.0.role.view()))
-    }
+type WatchStream = BoxStream<'static, Result<GroupView, Status>>;
 
-    type WatchStream = BoxStream<'static, Result<GroupView, Status>>;
+service!(
+    impl MemberService for MemberApi {
+        type WatchStream = WatchStream;
 
-    async fn watch(
-        &self,
-        request: Request<MembersRequest>,
-    ) -> Result<Response<Self::WatchStream>, Status> {
-        self.listen_to(&request);
-        let views = stream::unfold((Arc::clone(&self.0), None), |(gate, seen)| async move {
-            let waited = match seen {
-                Some(seen) => {
-                    let leads =
-                        gate.role.membership_version() != 0 && gate.role.other_leader().is_none();
-                    let interval = if leads { LEADER_WATCH_INTERVAL } else { WATCH_INTERVAL };
-                    let changed = timeout(interval, gate.role.changed_since(seen));
-                    gate.role.stopping.run_until_cancelled(changed).await.is_some()
-                }
-                None => true,
+        async fn members(
+            &self,
+            request: Request<MembersRequest>,
+        ) -> Result<Response<GroupView>, Status> {
+            self.listen_to(&request);
+            Ok(Response::new(self.0.role.view()))
+        }
+
+        async fn watch(
+            &self,
+            request: Request<MembersRequest>,
+        ) -> Result<Response<WatchStream>, Status> {
+            self.listen_to(&request);
+            let views = stream::unfold((Arc::clone(&self.0), None), |(gate, seen)| async move {
+                let waited = match seen {
+                    Some(seen) => {
+                        let leads =
+                            gate.role.membership_version() != 0 && gate.role.other_leader().is_none();
+                        let interval = if leads { LEADER_WATCH_INTERVAL } else { WATCH_INTERVAL };
+                        let changed = timeout(interval, gate.role.changed_since(seen));
+                        gate.role.stopping.run_until_cancelled(changed).await.is_some()
+                    }
+                    None => true,
+                };
+                // Send a changed membership view even during shutdown, because a stopping leader's last view names the
+                // next leader.
+                let changes = Some(gate.role.changes());
+                (waited || changes != seen).then(|| (Ok(gate.role.view()), (gate, changes)))
+            });
+            Ok(Response::new(views.boxed()))
+        }
+
+        async fn handover(
+            &self,
+            request: Request<HandoverRequest>,
+        ) -> Result<Response<HandoverResponse>, Status> {
+            let context = Arc::clone(&self.0.leader().await?.context);
+            context.callers.check_superuser(&request, "hand the leadership over").await?;
+            // Confirm the leadership before the handover, because this namenode is no longer the leader afterwards.
+            context.answer(Method::Handover, async { Ok(()) }).await?;
+            match self.hand_over(&request.get_ref().to).await {
+                Err(FsError::NotLeader { .. }) => Err(self.0.role.redirect().await.into()),
+                result => Ok(Response::new(result?)),
+            }
+        }
+
+        async fn remove_member(
+            &self,
+            request: Request<RemoveMemberRequest>,
+        ) -> Result<Response<RemoveMemberResponse>, Status> {
+            let context = Arc::clone(&self.0.leader().await?.context);
+            let remove = async {
+                context.callers.check_superuser(&request, "remove members").await?;
+                self.remove(&request.get_ref().address).await
             };
-            // Send a changed membership view even during shutdown, because a stopping leader's last view names the next
-            // leader.
-            let changes = Some(gate.role.changes());
-            (waited || changes != seen).then(|| (Ok(gate.role.view()), (gate, changes)))
-        });
-        Ok(Response::new(views.boxed()))
-    }
-
-    async fn handover(
-        &self,
-        request: Request<HandoverRequest>,
-    ) -> Result<Response<HandoverResponse>, Status> {
-        let context = Arc::clone(&self.0.leader().await?.context);
-        context.callers.check_superuser(&request, "hand the leadership over").await?;
-        // Confirm the leadership before the handover, because this namenode is no longer the leader afterwards.
-        context.answer(Method::Handover, async { Ok(()) }).await?;
-        match self.hand_over(&request.get_ref().to).await {
-            Err(FsError::NotLeader { .. }) => Err(self.0.role.redirect().await.into()),
-            result => Ok(Response::new(result?)),
+            context.answer(Method::RemoveMember, remove).await
         }
     }
-
-    async fn remove_member(
-        &self,
-        request: Request<RemoveMemberRequest>,
-    ) -> Result<Response<RemoveMemberResponse>, Status> {
-        let context = Arc::clone(&self.0.leader().await?.context);
-        let remove = async {
-            context.callers.check_superuser(&request, "remove members").await?;
-            self.remove(&request.get_ref().address).await
-        };
-        context.answer(Method::RemoveMember, remove).await
-    }
-}
+);

@@ -20,6 +20,7 @@ use crate::engine::features::Level;
 use crate::engine::records::security;
 use crate::metrics::Method;
 use crate::rpc::entry::guard::{Invitation, Server};
+use crate::rpc::service::service;
 use crate::rpc::{Context, check_text};
 use crate::security::authority;
 
@@ -35,156 +36,157 @@ fn checked<T: Clone + Send + Sync + 'static, Q>(request: &Request<Q>) -> Result<
     request.extensions().get().cloned().ok_or_else(unchecked)
 }
 
-#[tonic::async_trait]
-impl SecurityService for SecurityApi {
-    async fn enroll(
-        &self,
-        request: Request<wire::EnrollRequest>,
-    ) -> Result<Response<Grant>, Status> {
-        let Context { gate, driver, .. } = &*self.0;
-        let answer = async {
-            let (Invitation(role, hash), request) = (checked(&request)?, request.into_inner());
-            let address = request.address.clone();
-            let grant = gate.role.security.enroll(driver, role, hash, request).await?;
-            info!(role = role.name(), address, "a server enrolled");
-            Ok(Grant { namenodes: gate.role.namenodes(), ..grant })
-        };
-        self.0.answer(Method::Enroll, answer).await
-    }
-
-    async fn sync(&self, request: Request<wire::SyncRequest>) -> Result<Response<Grant>, Status> {
-        let Context { gate, driver, .. } = &*self.0;
-        let answer = async {
-            let Server(server) = checked(&request)?;
-            let grant =
-                gate.role.security.sync(driver, &server.key_id, request.into_inner()).await?;
-            Ok(Grant { namenodes: gate.role.namenodes(), ..grant })
-        };
-        self.0.answer(Method::Sync, answer).await
-    }
-
-    async fn who_am_i(
-        &self,
-        request: Request<wire::WhoAmIRequest>,
-    ) -> Result<Response<wire::WhoAmIResponse>, Status> {
-        let answer = async {
-            let User { caller, key_expires_ms, has_token } = checked(&request)?;
-            if request.get_ref().from_url && !has_token {
-                let id = short_id(checked::<PresentedKey, _>(&request)?.hash.as_bytes());
-                self.0.gate.role.security.note_exposed_key(&caller.user, &id);
-            }
-            // Gateways show the cluster's state to superusers, which a token must not see.
-            let user = caller.user;
-            let groups = caller.groups;
-            let superuser = caller.superuser && !has_token;
-            let required = self.0.gate.role.security.is_required();
-            Ok(wire::WhoAmIResponse { user, groups, superuser, key_expires_ms, required })
-        };
-        self.0.answer(Method::WhoAmI, answer).await
-    }
-
-    async fn derive_key(
-        &self,
-        request: Request<wire::DeriveKeyRequest>,
-    ) -> Result<Response<wire::DeriveKeyResponse>, Status> {
-        let answer = async {
-            let lifetime = Duration::from_millis(request.get_ref().lifetime_ms);
-            self.0.derive_key(checked(&request)?, checked(&request)?, lifetime).await
-        };
-        self.0.answer(Method::DeriveKey, answer).await
-    }
-
-    async fn s3_key(
-        &self,
-        request: Request<wire::S3KeyRequest>,
-    ) -> Result<Response<wire::S3KeyResponse>, Status> {
-        self.0.answer(Method::S3Key, async { self.0.s3_key(checked(&request)?).await }).await
-    }
-
-    async fn sign_in(
-        &self,
-        request: Request<wire::SignInRequest>,
-    ) -> Result<Response<wire::SignInResponse>, Status> {
-        self.0.sign_in(request).await
-    }
-
-    async fn renew_token(
-        &self,
-        request: Request<wire::RenewTokenRequest>,
-    ) -> Result<Response<wire::RenewTokenResponse>, Status> {
-        let answer = async {
-            let User { caller, .. } = checked(&request)?;
-            Ok(wire::RenewTokenResponse {
-                token: self.0.renew_token(&caller, &request.get_ref().token)?,
-            })
-        };
-        self.0.answer(Method::RenewToken, answer).await
-    }
-
-    async fn totals(
-        &self,
-        _request: Request<wire::ReportRequest>,
-    ) -> Result<Response<wire::ReportResponse>, Status> {
-        let answer = async {
-            // Every user may call this, so it names no datanodes, users or paths.
-            let mut report = self.0.report().await?;
-            (report.datanodes, report.refused, report.replaced) = Default::default();
-            (report.blocking_files, report.audit_failure) = Default::default();
-            if let Some(erasure) = &mut report.erasure {
-                (erasure.blocked, erasure.last_failure) = Default::default();
-            }
-            if let Some(files) = &mut report.open_files {
-                (files.holders, files.under_replicated_paths) = Default::default();
-            }
-            Ok(report)
-        };
-        self.0.answer(Method::Report, answer).await
-    }
-
-    async fn security_status(
-        &self,
-        _request: Request<wire::SecurityStatusRequest>,
-    ) -> Result<Response<wire::SecurityStatusResponse>, Status> {
-        self.0.answer(Method::SecurityStatus, self.0.security_status()).await
-    }
-
-    async fn list_users(
-        &self,
-        request: Request<wire::ListUsersRequest>,
-    ) -> Result<Response<wire::ListUsersResponse>, Status> {
-        let after = &request.get_ref().start_after;
-        let answer = async {
-            check_text("start_after", after)?;
-            let users =
-                self.0.driver.read(|tables| Ok(security::users(tables, after, USERS_PER_PAGE)?));
-            Ok(wire::ListUsersResponse { users: users.await? })
-        };
-        self.0.answer(Method::ListUsers, answer).await
-    }
-
-    async fn manage(
-        &self,
-        request: Request<wire::ManageRequest>,
-    ) -> Result<Response<wire::ManageResponse>, Status> {
-        let begun = self.0.audit.as_ref().map(|audit| {
-            let about =
-                request.get_ref().change.iter().flat_map(manage::describe).collect::<Vec<_>>();
-            (
-                audit,
-                audit.begin(Method::Manage, request.metadata(), request.extensions(), &[&about]),
-            )
-        });
-        let answer = async {
-            let User { caller, .. } = checked(&request)?;
-            self.0.manage(caller, request.into_inner()).await
-        };
-        let answered = self.0.answer(Method::Manage, answer).await;
-        if let Some((audit, begun)) = begun {
-            audit.end(begun, answered.as_ref().err());
+service!(
+    impl SecurityService for SecurityApi {
+        async fn enroll(
+            &self,
+            request: Request<wire::EnrollRequest>,
+        ) -> Result<Response<Grant>, Status> {
+            let Context { gate, driver, .. } = &*self.0;
+            let answer = async {
+                let (Invitation(role, hash), request) = (checked(&request)?, request.into_inner());
+                let address = request.address.clone();
+                let grant = gate.role.security.enroll(driver, role, hash, request).await?;
+                info!(role = role.name(), address, "a server enrolled");
+                Ok(Grant { namenodes: gate.role.namenodes(), ..grant })
+            };
+            self.0.answer(Method::Enroll, answer).await
         }
-        answered
+
+        async fn sync(&self, request: Request<wire::SyncRequest>) -> Result<Response<Grant>, Status> {
+            let Context { gate, driver, .. } = &*self.0;
+            let answer = async {
+                let Server(server) = checked(&request)?;
+                let grant =
+                    gate.role.security.sync(driver, &server.key_id, request.into_inner()).await?;
+                Ok(Grant { namenodes: gate.role.namenodes(), ..grant })
+            };
+            self.0.answer(Method::Sync, answer).await
+        }
+
+        async fn who_am_i(
+            &self,
+            request: Request<wire::WhoAmIRequest>,
+        ) -> Result<Response<wire::WhoAmIResponse>, Status> {
+            let answer = async {
+                let User { caller, key_expires_ms, has_token } = checked(&request)?;
+                if request.get_ref().from_url && !has_token {
+                    let id = short_id(checked::<PresentedKey, _>(&request)?.hash.as_bytes());
+                    self.0.gate.role.security.note_exposed_key(&caller.user, &id);
+                }
+                // Gateways show the cluster's state to superusers, which a token must not see.
+                let user = caller.user;
+                let groups = caller.groups;
+                let superuser = caller.superuser && !has_token;
+                let required = self.0.gate.role.security.is_required();
+                Ok(wire::WhoAmIResponse { user, groups, superuser, key_expires_ms, required })
+            };
+            self.0.answer(Method::WhoAmI, answer).await
+        }
+
+        async fn derive_key(
+            &self,
+            request: Request<wire::DeriveKeyRequest>,
+        ) -> Result<Response<wire::DeriveKeyResponse>, Status> {
+            let answer = async {
+                let lifetime = Duration::from_millis(request.get_ref().lifetime_ms);
+                self.0.derive_key(checked(&request)?, checked(&request)?, lifetime).await
+            };
+            self.0.answer(Method::DeriveKey, answer).await
+        }
+
+        async fn s3_key(
+            &self,
+            request: Request<wire::S3KeyRequest>,
+        ) -> Result<Response<wire::S3KeyResponse>, Status> {
+            self.0.answer(Method::S3Key, async { self.0.s3_key(checked(&request)?).await }).await
+        }
+
+        async fn sign_in(
+            &self,
+            request: Request<wire::SignInRequest>,
+        ) -> Result<Response<wire::SignInResponse>, Status> {
+            self.0.sign_in(request).await
+        }
+
+        async fn renew_token(
+            &self,
+            request: Request<wire::RenewTokenRequest>,
+        ) -> Result<Response<wire::RenewTokenResponse>, Status> {
+            let answer = async {
+                let User { caller, .. } = checked(&request)?;
+                Ok(wire::RenewTokenResponse {
+                    token: self.0.renew_token(&caller, &request.get_ref().token)?,
+                })
+            };
+            self.0.answer(Method::RenewToken, answer).await
+        }
+
+        async fn totals(
+            &self,
+            _request: Request<wire::ReportRequest>,
+        ) -> Result<Response<wire::ReportResponse>, Status> {
+            let answer = async {
+                // Every user may call this, so it names no datanodes, users or paths.
+                let mut report = self.0.report().await?;
+                (report.datanodes, report.refused, report.replaced) = Default::default();
+                (report.blocking_files, report.audit_failure) = Default::default();
+                if let Some(erasure) = &mut report.erasure {
+                    (erasure.blocked, erasure.last_failure) = Default::default();
+                }
+                if let Some(files) = &mut report.open_files {
+                    (files.holders, files.under_replicated_paths) = Default::default();
+                }
+                Ok(report)
+            };
+            self.0.answer(Method::Report, answer).await
+        }
+
+        async fn security_status(
+            &self,
+            _request: Request<wire::SecurityStatusRequest>,
+        ) -> Result<Response<wire::SecurityStatusResponse>, Status> {
+            self.0.answer(Method::SecurityStatus, self.0.security_status()).await
+        }
+
+        async fn list_users(
+            &self,
+            request: Request<wire::ListUsersRequest>,
+        ) -> Result<Response<wire::ListUsersResponse>, Status> {
+            let after = &request.get_ref().start_after;
+            let answer = async {
+                check_text("start_after", after)?;
+                let users =
+                    self.0.driver.read(|tables| Ok(security::users(tables, after, USERS_PER_PAGE)?));
+                Ok(wire::ListUsersResponse { users: users.await? })
+            };
+            self.0.answer(Method::ListUsers, answer).await
+        }
+
+        async fn manage(
+            &self,
+            request: Request<wire::ManageRequest>,
+        ) -> Result<Response<wire::ManageResponse>, Status> {
+            let begun = self.0.audit.as_ref().map(|audit| {
+                let about =
+                    request.get_ref().change.iter().flat_map(manage::describe).collect::<Vec<_>>();
+                (
+                    audit,
+                    audit.begin(Method::Manage, request.metadata(), request.extensions(), &[&about]),
+                )
+            });
+            let answer = async {
+                let User { caller, .. } = checked(&request)?;
+                self.0.manage(caller, request.into_inner()).await
+            };
+            let answered = self.0.answer(Method::Manage, answer).await;
+            if let Some((audit, begun)) = begun {
+                audit.end(begun, answered.as_ref().err());
+            }
+            answered
+        }
     }
-}
+);
 
 impl Context {
     /// Returns the cluster's secrets, if they include the credential key.

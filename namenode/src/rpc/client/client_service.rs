@@ -20,6 +20,7 @@ use crate::engine::namespace::access::{self, Operation, Protocol};
 use crate::engine::namespace::view;
 use crate::engine::repair::Event;
 use crate::metrics::Method;
+use crate::rpc::service::service;
 use crate::rpc::{Context, check_text, request_of, wrong_outcome};
 
 /// The number of paths that a batched stat looks up per acquisition of the namespace lock.
@@ -228,8 +229,7 @@ pub(super) fn check_version(found: u32) -> Result<(), FsError> {
 
 macro_rules! calls {
     ($($method:ident $name:ident $request:ident $response:ident [$($about:ident)*];)*) => {
-        #[tonic::async_trait]
-        impl ClientService for ClientApi {
+        service!(impl ClientService for ClientApi {
             async fn hello(
                 &self,
                 request: Request<wire::HelloRequest>,
@@ -284,7 +284,7 @@ macro_rules! calls {
                     answered
                 }
             )*
-        }
+        });
     };
 }
 

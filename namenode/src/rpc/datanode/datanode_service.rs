@@ -31,70 +31,74 @@ use crate::engine::cluster::{NodeIdentity, Session};
 use crate::engine::records::{node_uuids, security};
 use crate::metrics::{CallOutcome, Method};
 use crate::rpc::entry::guard::Server;
+use crate::rpc::service::service;
 use crate::rpc::{Context, check_text, wrong_outcome};
 
 /// Implements the gRPC `DatanodeService`.
 pub(in crate::rpc) struct DatanodeApi(pub(in crate::rpc) Arc<Context>);
 
-#[tonic::async_trait]
-impl DatanodeService for DatanodeApi {
-    async fn register(
-        &self,
-        request: Request<wire::RegisterRequest>,
-    ) -> Result<Response<wire::RegisterResponse>, Status> {
-        let peer =
-            request.extensions().get().and_then(|Peer(peer)| peer.parse::<SocketAddr>().ok());
-        let register = async {
-            let enrolled = enrolled_node(&request);
-            self.0.check_identity(enrolled, &request.get_ref().node_uuid).await?;
-            self.0.check_history(enrolled, request.get_ref()).await?;
-            self.0.register(request.into_inner()).await
-        };
-        let response = self.0.answer(Method::Register, register).await?;
-        if let Some(peer) = peer {
-            self.0.hadoop.hosts.write().note(NodeId(response.get_ref().node_id), peer.ip());
-        }
-        Ok(response)
-    }
+type HeartbeatStream = Pin<Box<dyn Stream<Item = Result<NamenodeMessage, Status>> + Send>>;
 
-    async fn locate_stripe(
-        &self,
-        request: Request<wire::LocateStripeRequest>,
-    ) -> Result<Response<wire::LocateStripeResponse>, Status> {
-        let enrolled = enrolled_node(&request);
-        self.0
-            .answer(Method::LocateStripe, self.0.locate_stripe(enrolled, request.into_inner()))
-            .await
-    }
+service!(
+    impl DatanodeService for DatanodeApi {
+        type HeartbeatStream = HeartbeatStream;
 
-    type HeartbeatStream = Pin<Box<dyn Stream<Item = Result<NamenodeMessage, Status>> + Send>>;
-
-    async fn heartbeat(
-        &self,
-        request: Request<Streaming<DatanodeMessage>>,
-    ) -> Result<Response<Self::HeartbeatStream>, Status> {
-        let enrolled = enrolled_node(&request);
-        let link = Link {
-            context: Arc::clone(&self.0),
-            enrolled,
-            inbound: request.into_inner(),
-            open: None,
-            knows_of_stripes: false,
-        };
-        let orders = stream::unfold(Some(link), |link| async {
-            let mut link = link?;
-            match link.next_orders().await {
-                Ok(Some(mut orders)) => {
-                    link.context.allow_copies(&mut orders);
-                    Some((Ok(orders), Some(link)))
-                }
-                Ok(None) => None,
-                Err(refusal) => Some((Err(link.refuse(refusal)), None)),
+        async fn register(
+            &self,
+            request: Request<wire::RegisterRequest>,
+        ) -> Result<Response<wire::RegisterResponse>, Status> {
+            let peer =
+                request.extensions().get().and_then(|Peer(peer)| peer.parse::<SocketAddr>().ok());
+            let register = async {
+                let enrolled = enrolled_node(&request);
+                self.0.check_identity(enrolled, &request.get_ref().node_uuid).await?;
+                self.0.check_history(enrolled, request.get_ref()).await?;
+                self.0.register(request.into_inner()).await
+            };
+            let response = self.0.answer(Method::Register, register).await?;
+            if let Some(peer) = peer {
+                self.0.hadoop.hosts.write().note(NodeId(response.get_ref().node_id), peer.ip());
             }
-        });
-        Ok(Response::new(Box::pin(orders)))
+            Ok(response)
+        }
+
+        async fn locate_stripe(
+            &self,
+            request: Request<wire::LocateStripeRequest>,
+        ) -> Result<Response<wire::LocateStripeResponse>, Status> {
+            let enrolled = enrolled_node(&request);
+            self.0
+                .answer(Method::LocateStripe, self.0.locate_stripe(enrolled, request.into_inner()))
+                .await
+        }
+
+        async fn heartbeat(
+            &self,
+            request: Request<Streaming<DatanodeMessage>>,
+        ) -> Result<Response<HeartbeatStream>, Status> {
+            let enrolled = enrolled_node(&request);
+            let link = Link {
+                context: Arc::clone(&self.0),
+                enrolled,
+                inbound: request.into_inner(),
+                open: None,
+                knows_of_stripes: false,
+            };
+            let orders = stream::unfold(Some(link), |link| async {
+                let mut link = link?;
+                match link.next_orders().await {
+                    Ok(Some(mut orders)) => {
+                        link.context.allow_copies(&mut orders);
+                        Some((Ok(orders), Some(link)))
+                    }
+                    Ok(None) => None,
+                    Err(refusal) => Some((Err(link.refuse(refusal)), None)),
+                }
+            });
+            Ok(Response::new(Box::pin(orders)))
+        }
     }
-}
+);
 
 /// Returns the datanode whose certificate the caller presented, if any.
 fn enrolled_node<Q>(request: &Request<Q>) -> Option<NodeId> {

@@ -18,52 +18,54 @@ use crate::engine::fan_out::{Report, Stage};
 use crate::engine::namespace::view;
 use crate::metrics::Method;
 use crate::rpc::entry::guard::Server;
+use crate::rpc::service::service;
 use crate::rpc::{Context, wrong_outcome};
 
 /// Implements the gRPC `HadoopService`.
 pub(in crate::rpc) struct HadoopApi(pub(in crate::rpc) Arc<Context>);
 
-#[tonic::async_trait]
-impl HadoopService for HadoopApi {
-    async fn call(
-        &self,
-        request: Request<wire::HadoopCallRequest>,
-    ) -> Result<Response<wire::HadoopCallResponse>, Status> {
-        let (metadata, extensions, mut call) = request.into_parts();
-        let caller = self.0.callers.claimed(&metadata, &extensions)?;
-        if let Some(request) = &mut call.request {
-            request.client_id = own_client_id(&caller, &request.client_id);
+service!(
+    impl HadoopService for HadoopApi {
+        async fn call(
+            &self,
+            request: Request<wire::HadoopCallRequest>,
+        ) -> Result<Response<wire::HadoopCallResponse>, Status> {
+            let (metadata, extensions, mut call) = request.into_parts();
+            let caller = self.0.callers.claimed(&metadata, &extensions)?;
+            if let Some(request) = &mut call.request {
+                request.client_id = own_client_id(&caller, &request.client_id);
+            }
+            let origin = Origin::of_call(&metadata, &extensions);
+            let response =
+                match self.0.invoke(&origin, call.request, &call.method, call.body, false).await? {
+                    Ok(body) => wire::HadoopCallResponse { body, ..Default::default() },
+                    Err(exception) => wire::HadoopCallResponse {
+                        exception_class: exception.class,
+                        exception_message: exception.message,
+                        ..Default::default()
+                    },
+                };
+            Ok(Response::new(response))
         }
-        let origin = Origin::of_call(&metadata, &extensions);
-        let response =
-            match self.0.invoke(&origin, call.request, &call.method, call.body, false).await? {
-                Ok(body) => wire::HadoopCallResponse { body, ..Default::default() },
-                Err(exception) => wire::HadoopCallResponse {
-                    exception_class: exception.class,
-                    exception_message: exception.message,
-                    ..Default::default()
-                },
-            };
-        Ok(Response::new(response))
-    }
 
-    async fn resume_block(
-        &self,
-        request: Request<wire::ResumeBlockRequest>,
-    ) -> Result<Response<wire::ResumeBlockResponse>, Status> {
-        let sender = self.0.checked_sender(&request);
-        self.0.answer(Method::RecoverBlock, self.0.resume_as(sender, request.into_inner())).await
-    }
+        async fn resume_block(
+            &self,
+            request: Request<wire::ResumeBlockRequest>,
+        ) -> Result<Response<wire::ResumeBlockResponse>, Status> {
+            let sender = self.0.checked_sender(&request);
+            self.0.answer(Method::RecoverBlock, self.0.resume_as(sender, request.into_inner())).await
+        }
 
-    async fn report_block(
-        &self,
-        request: Request<wire::ReportBlockRequest>,
-    ) -> Result<Response<wire::ReportBlockResponse>, Status> {
-        let (sender, request) = (self.0.checked_sender(&request), request.into_inner());
-        let method = if request.finalized { Method::CommitBlocks } else { Method::Flush };
-        self.0.answer(method, self.0.report_block(sender, request)).await
+        async fn report_block(
+            &self,
+            request: Request<wire::ReportBlockRequest>,
+        ) -> Result<Response<wire::ReportBlockResponse>, Status> {
+            let (sender, request) = (self.0.checked_sender(&request), request.into_inner());
+            let method = if request.finalized { Method::CommitBlocks } else { Method::Flush };
+            self.0.answer(method, self.0.report_block(sender, request)).await
+        }
     }
-}
+);
 
 fn writer_of(token: Option<BlockToken>) -> Result<(BlockToken, ClientId), FsError> {
     let holder = token.as_ref().and_then(|token| ClientId::from_slice(&token.lease_holder));
