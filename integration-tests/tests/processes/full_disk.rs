@@ -193,7 +193,8 @@ fn full_disks_that_block_lease_recovery_are_named() {
         let disks = small_disks(&folder, 1);
         let cluster = cluster_on(&disks, 1).await;
         let client = cluster.client().await;
-        let mut writer = client.create("/log").block_bytes(BLOCK_BYTES).open().await.unwrap();
+        let mut writer =
+            client.create("/log").replication(2).block_bytes(BLOCK_BYTES).open().await.unwrap();
         writer.write_all(&bytes(1, 300_000)).await.unwrap();
         writer.flush().await.unwrap();
         let filler = disks[0].fill();
@@ -213,6 +214,11 @@ fn full_disks_that_block_lease_recovery_are_named() {
             );
         }
         assert!(cluster.namenode.log().contains(cause));
+        // The only datanode is live, but the file has one replica too few.
+        let report = cluster.doldam_ok(&["admin", "report"]);
+        assert!(report.contains(" 1 under-replicated"), "{report}");
+        let repair = String::from_utf8(cluster.doldam(&["admin", "repair"]).stdout).unwrap();
+        assert!(repair.contains("1 block with 1 live"), "{repair}");
 
         drop(filler);
         cluster.doldam_ok(&["admin", "recover-lease", "/log"]);

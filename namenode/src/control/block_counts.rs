@@ -17,6 +17,8 @@ pub(crate) struct StuckBlocks {
     pub(crate) missing: u64,
     /// How many of the `missing` blocks the planner has counted as at risk, by their number of replicas.
     pub(crate) counted_with: BTreeMap<usize, u64>,
+    /// The other blocks at risk that the planner has not counted, by their number of replicas.
+    pub(crate) at_risk: BTreeMap<usize, u64>,
 }
 
 impl ClusterState {
@@ -78,7 +80,14 @@ impl ClusterState {
                 Some((left, wanted)) if left < wanted => {
                     *stuck.counted_with.entry(left).or_default() += 1;
                 }
-                Some(_) | None => stuck.under_replicated += 1,
+                Some(_) | None => {
+                    stuck.under_replicated += 1;
+                    if let Some(live @ 1..) = file.too_few_replicas(cluster)
+                        && !file.is_missing()
+                    {
+                        *stuck.at_risk.entry(live).or_default() += 1;
+                    }
+                }
             }
             stuck.missing += u64::from(file.is_missing());
         }

@@ -23,6 +23,10 @@ pub struct StuckFile {
     pub missing: Vec<NodeId>,
     /// All datanodes that may have part of the block. The return of any of them triggers a retry.
     pub(super) nodes: Vec<NodeId>,
+    /// The datanodes that may have the visible bytes.
+    pub(super) holders: Vec<NodeId>,
+    /// The file's replication factor.
+    pub(super) wanted: usize,
     /// The errors of the datanodes whose command failed.
     pub(super) errors: BTreeMap<NodeId, String>,
     /// Whether recovery continues without the missing datanodes after a while.
@@ -36,6 +40,8 @@ impl StuckFile {
             block: what.block,
             missing,
             nodes: what.nodes.clone(),
+            holders: what.must_answer.clone(),
+            wanted: what.wanted as usize,
             errors: BTreeMap::new(),
             gives_up: false,
         }
@@ -56,9 +62,16 @@ impl StuckFile {
         self.errors.is_empty() && !self.gives_up
     }
 
-    /// Whether a datanode that may have part of the block is offline.
+    /// Returns the number of live datanodes that may have the visible bytes, if it is below the replication factor.
+    pub fn too_few_replicas(&self, cluster: &Cluster) -> Option<usize> {
+        let live = self.holders.iter().filter(|node| cluster.standing(**node).is_live()).count();
+        (live < self.wanted).then_some(live)
+    }
+
+    /// Whether the block has too few replicas, or a datanode that may have part of it is offline.
     pub fn lacks_a_datanode(&self, cluster: &Cluster) -> bool {
-        self.nodes.iter().any(|node| !cluster.standing(*node).is_live())
+        self.too_few_replicas(cluster).is_some()
+            || self.nodes.iter().any(|node| !cluster.standing(*node).is_live())
     }
 
     /// Returns the cause and the next step.

@@ -342,6 +342,7 @@ fn what(length: u64) -> Recovering {
         must_answer: nodes(&[1, 2]),
         unheard: Vec::new(),
         floor: Floor::Nothing,
+        wanted: 2,
     }
 }
 

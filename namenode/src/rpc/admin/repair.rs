@@ -39,6 +39,9 @@ impl Context {
         for (live, blocks) in stuck.counted_with {
             at_risk.entry(live).and_modify(|count| *count = count.saturating_sub(blocks));
         }
+        for (live, blocks) in stuck.at_risk {
+            *at_risk.entry(live).or_default() += blocks;
+        }
         at_risk.retain(|_, blocks| *blocks > 0);
         let at_risk = at_risk.iter().map(|(live, blocks)| {
             let live = u32::try_from(*live).unwrap_or(u32::MAX);

@@ -309,6 +309,8 @@ pub struct Recovering {
     pub unheard: Vec<NodeId>,
     /// The prefix of the block that is on stable storage.
     pub floor: Floor,
+    /// The file's replication factor.
+    pub wanted: u32,
 }
 
 /// Returns the lease recovery state of the file `inode`, or `None` if it is not being recovered.
@@ -363,6 +365,7 @@ pub fn recovering(tables: &dyn Tables, inode: InodeId) -> Result<Option<Recoveri
         must_answer,
         unheard: node_ids(&flushed.unheard),
         floor: Floor::of(&record).ok_or_else(wrong)?,
+        wanted: record.wanted,
     }))
 }
 
