@@ -117,6 +117,8 @@ impl Actor<'_> {
         self.tell(&pair.paths[0], format_args!("concat, and truncate to {length}: {result:?}"));
         if result.is_ok() {
             self.check_if_readable(client, &pair).await?;
+        } else {
+            self.check_unfinished(client, &pair).await?;
         }
         self.world.hadoop.pairs.borrow_mut().push(pair);
         Ok(result)
@@ -125,6 +127,24 @@ impl Actor<'_> {
     async fn check_if_readable(&self, client: &Client, pair: &Pair) -> Result<(), Violation> {
         let found = self.tolerate(&pair.paths[0], "read", read(client, pair).await);
         found.map_or(Ok(()), |found| self.check(pair, &found))
+    }
+
+    /// Checks `pair` while a call may still be running. The call may take effect between two reads, but no read may see
+    /// an earlier state than the one before it.
+    async fn check_unfinished(&self, client: &Client, pair: &Pair) -> Result<(), Violation> {
+        let mut states = &pair.allowed[..];
+        for index in [1, 0, 1] {
+            let path = &pair.paths[index];
+            let Some(found) = self.tolerate(path, "read", read_one(client, path).await) else {
+                break;
+            };
+            let Some(first) = states.iter().position(|state| state[index] == found) else {
+                let length = found.map(|content| content.len());
+                return Err(broken(ATOMIC, path, format!("a failed call left {length:?} bytes")));
+            };
+            states = &states[first..];
+        }
+        Ok(())
     }
 
     /// Checks `pair` after the faults, or deletes it if it is incomplete. A call with an unknown outcome may still be
@@ -183,11 +203,12 @@ async fn write(client: &Client, path: &str, content: &[u8]) -> Result<(), Error>
 }
 
 async fn read(client: &Client, pair: &Pair) -> Result<State, Error> {
-    let mut found = State::default();
-    for (path, content) in pair.paths.iter().zip(&mut found) {
-        if let Some(reader) = client.open(path).await? {
-            *content = Some(reader.read_all().await?);
-        }
+    Ok([read_one(client, &pair.paths[0]).await?, read_one(client, &pair.paths[1]).await?])
+}
+
+async fn read_one(client: &Client, path: &str) -> Result<Option<Vec<u8>>, Error> {
+    match client.open(path).await? {
+        Some(reader) => reader.read_all().await.map(Some),
+        None => Ok(None),
     }
-    Ok(found)
 }
