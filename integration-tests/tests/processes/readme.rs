@@ -69,7 +69,8 @@ fn ci_runs_the_test_command_of_the_readme() {
     let aliases = document(".cargo/config.toml");
     for rest in document(".ci/run").split("--exclude ").skip(1) {
         let package = rest.split_whitespace().next().unwrap();
-        assert!(aliases.contains(&format!("-p {package}")), "{package} is never tested");
+        let mut words = aliases.split(|it: char| it.is_whitespace() || it == '"');
+        assert!(words.any(|word| word == package), "{package} is never tested");
     }
     for mark in [
         "<!-- quick start: install -->",
