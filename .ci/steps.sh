@@ -5,6 +5,8 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 export CARGO_TERM_COLOR=never RUST_BACKTRACE=1
 # Tests that need root or a missing program fail instead of skipping.
 export DOLDAM_TEST_SANDBOX=required
+# Slow property tests run all their cases, instead of a sample.
+export DOLDAM_TEST_CASES=all
 # What does not depend on the checkout is kept outside it: the releases' binaries and APIs, and other projects' clients.
 export DOLDAM_CI_CACHE=${DOLDAM_CI_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/doldam-ci}
 export DOLDAM_CLIENTS_CACHE=${DOLDAM_CLIENTS_CACHE:-$DOLDAM_CI_CACHE/clients}
@@ -32,9 +34,10 @@ need_test_tools() {
     need mkfs.ext4 e2fsprogs
 }
 
-# Builds target/debug/doldam. With fewer targets than the tests have, Cargo would compile most crates again.
+# debug_binary [CARGO OPTION...]: builds target/debug/doldam. With fewer targets than the tests have, Cargo would compile
+# most crates again.
 debug_binary() {
-    cargo build --workspace --locked --bins --tests --examples
+    cargo build --workspace --locked --bins --tests --examples "$@"
     export DOLDAM_BIN=$PWD/target/debug/doldam
 }
 

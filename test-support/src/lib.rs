@@ -3,6 +3,7 @@
 //! * [`disk`]: a disk in memory that can fail and lose power.
 //! * [`VirtualClock`]: a clock that follows the time of a paused tokio runtime.
 //! * [`noise`]: reproducible test data.
+//! * [`cases`]: the number of cases of a slow property test.
 //!
 //! The disk over real files and the network in memory are in `doldam_runtime`, behind its `conformance` feature.
 
@@ -18,4 +19,10 @@ pub fn noise(seed: u64, length: usize) -> Vec<u8> {
     let mut bytes = vec![0; length];
     blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof().fill(&mut bytes);
     bytes
+}
+
+/// Returns how many cases a slow property test runs: `all` if `DOLDAM_TEST_CASES=all`, as in CI, or else an eighth.
+pub fn cases(all: u32) -> u32 {
+    let is_all = std::env::var("DOLDAM_TEST_CASES").is_ok_and(|value| value == "all");
+    if is_all { all } else { all.div_ceil(8) }
 }

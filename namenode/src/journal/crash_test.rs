@@ -161,7 +161,7 @@ impl World {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(1000))]
+    #![proptest_config(ProptestConfig::with_cases(doldam_test_support::cases(1000)))]
 
     #[test]
     fn replay_after_a_crash_finds_every_acknowledged_record_and_no_spurious_ones(

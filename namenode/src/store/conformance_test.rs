@@ -234,7 +234,7 @@ fn behaves_like_ordered_maps<S: Subject>(steps: Vec<Step>) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(100))]
+    #![proptest_config(ProptestConfig::with_cases(doldam_test_support::cases(100)))]
 
     #[test]
     fn memory_conforms(steps in prop::collection::vec(step(), 0..40)) {

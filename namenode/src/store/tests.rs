@@ -188,7 +188,7 @@ fn change_of(key: u8, value: u8) -> Changes {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(60))]
+    #![proptest_config(ProptestConfig::with_cases(doldam_test_support::cases(60)))]
 
     /// After a crash, the store holds exactly the state at its applied index. Replaying the later journal records
     /// restores the state from before the crash.

@@ -58,7 +58,7 @@ fn step(world: &mut World, op: &Op) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(96))]
+    #![proptest_config(ProptestConfig::with_cases(doldam_test_support::cases(96)))]
     #[test]
     fn a_recovered_file_is_a_prefix_of_the_written_data_with_all_flushed_bytes(
         flushed in length(),

@@ -474,7 +474,7 @@ impl Simulation {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 128, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig::with_cases(doldam_test_support::cases(128)))]
 
     #[test]
     fn all_blocks_are_eventually_fully_replicated_after_random_faults(

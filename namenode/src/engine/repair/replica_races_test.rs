@@ -361,7 +361,7 @@ impl RaceModel {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig::with_cases(doldam_test_support::cases(64)))]
 
     #[test]
     fn no_message_interleaving_leaves_a_deleted_replica_in_the_block_map(

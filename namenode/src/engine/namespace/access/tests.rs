@@ -455,6 +455,7 @@ fn step(world: &mut World, caller: &Caller, op: &Op) {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(doldam_test_support::cases(256)))]
     #[test]
     fn permission_errors_match_the_model(
         ops in prop::collection::vec((0..3_usize, op()), 1..60)

@@ -307,7 +307,7 @@ fn run(world: &mut World, choice: (u8, usize, usize)) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(48))]
+    #![proptest_config(ProptestConfig::with_cases(doldam_test_support::cases(48)))]
 
     #[test]
     fn no_history_breaks_an_invariant_or_leaks_a_block(history in vec((0..19_u8, 0..3_usize, 0..5_usize), 60)) {

@@ -296,7 +296,7 @@ pub(crate) fn step(world: &mut World, op: Op) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(128))]
+    #![proptest_config(ProptestConfig::with_cases(doldam_test_support::cases(128)))]
     #[test]
     fn skipping_unchanged_subtrees_never_misses_a_difference(ops in prop::collection::vec(op(), 1..60)) {
         let mut world = World::new();

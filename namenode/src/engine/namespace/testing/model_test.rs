@@ -583,6 +583,7 @@ fn one_by_one(history: &[Command]) -> MemoryTables {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(doldam_test_support::cases(256)))]
     #[test]
     fn every_result_and_every_state_matches_the_model(ops in prop::collection::vec(op(), 1..90)) {
         let world = run(ops);

@@ -413,6 +413,7 @@ impl History {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(doldam_test_support::cases(256)))]
     #[test]
     fn random_writes_keep_flushed_data_visible_and_leak_nothing(
         ops in prop::collection::vec(op(), 1..80),

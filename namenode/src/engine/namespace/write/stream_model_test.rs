@@ -468,7 +468,7 @@ impl Pair {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(256))]
+    #![proptest_config(ProptestConfig::with_cases(doldam_test_support::cases(256)))]
     #[test]
     fn file_content_matches_the_model_byte_for_byte(
         ops in prop::collection::vec(op(), 1..60),

@@ -137,7 +137,7 @@ fn op() -> impl Strategy<Value = Op> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(64))]
+    #![proptest_config(ProptestConfig::with_cases(doldam_test_support::cases(64)))]
     #[test]
     fn the_usage_stays_right_while_the_census_runs(ops in prop::collection::vec(("[xy]", op()), 1..80)) {
         let mut world = World::new();

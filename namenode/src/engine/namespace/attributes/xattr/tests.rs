@@ -79,6 +79,7 @@ fn op() -> impl Strategy<Value = Op> {
 const PATHS: [&str; 3] = ["/f", "/d", "/d/g"];
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(doldam_test_support::cases(256)))]
     #[test]
     fn attributes_follow_their_file_and_go_with_it(ops in prop::collection::vec(op(), 1..60)) {
         let mut world = World::new();
