@@ -52,7 +52,7 @@ pub(crate) fn tree_of(file_offset: u64, bytes: &[u8]) -> (BlockTree, BlockDigest
 
 /// Opens a block store on `dirs`, as datanode startup does.
 pub(crate) fn open_store(disk: Arc<dyn Disk>, dirs: &[&Path]) -> Arc<BlockStore> {
-    store_over(disk, dirs.iter().map(|dir| Layout::new(dir.to_path_buf())), 0)
+    store_over(disk, dirs.iter().map(|dir| Layout::new(dir.to_path_buf())), 0, 0)
 }
 
 /// Like [`open_store`], for a store that packs small blocks.
@@ -61,7 +61,16 @@ pub(crate) fn open_packing_store(
     dir: &Path,
     pack_bytes: u64,
 ) -> Arc<BlockStore> {
-    store_over(disk, [Layout::new(dir.to_owned())], pack_bytes)
+    store_over(disk, [Layout::new(dir.to_owned())], pack_bytes, 0)
+}
+
+/// Like [`open_store`], for a store that keeps `reserve_bytes` free.
+pub(crate) fn open_reserving_store(
+    disk: Arc<dyn Disk>,
+    dir: &Path,
+    reserve_bytes: u64,
+) -> Arc<BlockStore> {
+    store_over(disk, [Layout::new(dir.to_owned())], 0, reserve_bytes)
 }
 
 /// Compacts and deletes packs until none is due or the disk is full.
@@ -76,8 +85,10 @@ fn store_over(
     disk: Arc<dyn Disk>,
     layouts: impl IntoIterator<Item = Layout>,
     pack_bytes: u64,
+    reserve_bytes: u64,
 ) -> Arc<BlockStore> {
-    let (volumes, _) = open_layouts(&Seams { disk, ..Seams::system() }, layouts, 0, true).unwrap();
+    let (volumes, _) =
+        open_layouts(&Seams { disk, ..Seams::system() }, layouts, reserve_bytes, true).unwrap();
     let (mut inventory, mut open) = (Inventory::new(), Vec::new());
     for volume in &volumes {
         volume.packs().configure(pack_bytes, 7);

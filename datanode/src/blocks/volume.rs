@@ -519,7 +519,8 @@ impl Reservation {
     }
 
     fn extend_as_seen(&mut self, bytes: u64) -> bool {
-        let sidecar = sidecar_bytes(bytes);
+        // A block that needs no more bytes may use the reserve for its sidecar. Otherwise its replica would be lost.
+        let sidecar = if bytes == 0 { 0 } else { sidecar_bytes(bytes) };
         let mut promised = self.volume.writers_reserved_bytes.lock();
         let available = self.volume.space_excluding(*promised).available;
         let fits = !self.volume.has_failed()

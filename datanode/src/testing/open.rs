@@ -185,14 +185,14 @@ pub(crate) fn crash_at_every_step<T>(
             let dir = folder();
             let disk = UnreliableDisk::over(dir.path()).unwrap();
             let layout = Layout::with_two_shards(dir.path().to_owned());
-            let store = store_over(Arc::new(disk.clone()), [layout.clone()], 0);
+            let store = store_over(Arc::new(disk.clone()), [layout.clone()], 0, 0);
             setup(&store);
             disk.plan(Fault::Crash { at: step });
             let promised = work(&store);
             let has_stopped = disk.has_crashed();
             drop(store); // Releases the lock on the data directory.
             disk.lose_power(lost.0, lost.1).unwrap();
-            let store = store_over(healthy_disk(), [layout], 0);
+            let store = store_over(healthy_disk(), [layout], 0, 0);
             check(&store, promised, Stop { step, lost });
             if !has_stopped {
                 assert!(step >= 3, "{step} steps");

@@ -170,7 +170,7 @@ impl BlockStore {
                         needed: left,
                         available: file.volume.space().available,
                     };
-                    let reservation = file.volume.reserve(left).or_else(|| file.volume.reserve(0));
+                    let reservation = file.volume.reserve(left).or_else(|| file.volume.reserve(1));
                     let reservation = reservation.ok_or(full)?;
                     let TakeOver { fenced, claim, .. } = take;
                     let (purpose, max) = (Purpose::Write, start.length_max);

@@ -10,7 +10,7 @@ use crate::testing::open::{
     Fixture, Stop, crash_at_every_step, events, finish, fixture, key, read, recover, recover_from,
     recover_order, restarted, take_over, writer,
 };
-use crate::testing::{Operation, bytes, open_store, store_block, tree_of};
+use crate::testing::{Operation, bytes, open_reserving_store, open_store, store_block, tree_of};
 
 const GROUP: usize = GROUP_BYTES as usize;
 
@@ -51,6 +51,20 @@ fn a_block_is_recovered_and_its_prefix_finalized_across_restarts() {
             assert_eq!(recover(&fixture.store, 5).unwrap().length, length);
         }
     }
+}
+
+#[test]
+fn a_disk_at_its_reserve_finalizes_a_recovered_block() {
+    const RESERVE: u64 = 10 << 20;
+    let (dir, disk) = (tempfile::tempdir().unwrap(), UnreliableDisk::untracked());
+    let store = open_reserving_store(disk.handle(), dir.path(), RESERVE);
+    let content = bytes(GROUP + 5);
+    drop(writer(&store, key(2), &content));
+    disk.limit_space(RESERVE - 1);
+    assert!(store.volumes()[0].reserve(1).is_none());
+    recover(&store, 3).unwrap();
+    finish(&store, 3, &content).unwrap();
+    store.verify(key(3), None).unwrap();
 }
 
 #[test]
