@@ -153,7 +153,16 @@ impl LeaseRecoveryPlanner {
                 self.losses.check(*node, replica, tables)?;
             }
             Event::Stored(node, replica, value) => self.stored(now, *node, replica, *value),
-            Event::Answered(node, order, OrderEnd::Failed | OrderEnd::Unsent) => {
+            Event::Answered(node, order, OrderEnd::Failed) => self.failed(now, *node, *order),
+            Event::Answered(node, order, OrderEnd::Unsent) => {
+                // An unreachable datanode is waited for. This one is only busy.
+                if cluster.node(*node).is_some_and(Node::has_stream) {
+                    self.note_error(
+                        *node,
+                        *order,
+                        "too many commands are waiting for it".to_owned(),
+                    );
+                }
                 self.failed(now, *node, *order);
             }
             Event::Proposed(Change::BeginRecovery(begun), end) => {
@@ -208,11 +217,7 @@ impl LeaseRecoveryPlanner {
     ) -> Result<(), StoreError> {
         match report {
             RecoveryReport::Replica(replica) => self.recovered(now, node, replica),
-            RecoveryReport::Failure(order, error) => {
-                if let Some((_, attempt)) = self.attempt_of(node, order) {
-                    attempt.errors.insert(node, error);
-                }
-            }
+            RecoveryReport::Failure(order, error) => self.note_error(node, order, error),
             RecoveryReport::Unfinished(replica) => self.losses.check(node, &replica, tables)?,
         }
         Ok(())
@@ -288,7 +293,7 @@ impl LeaseRecoveryPlanner {
         let is_reachable = |node: &&NodeId| cluster.node(**node).is_some_and(Node::has_stream);
         let nodes: Vec<NodeId> = what.nodes.iter().filter(is_reachable).copied().collect();
         if nodes.is_empty() {
-            self.park(now + PARKED_FOR, StuckFile::new(&what, what.must_answer.clone()));
+            self.park(now, now + PARKED_FOR, StuckFile::new(&what, what.must_answer.clone()));
             return Ok(());
         }
         let timeout = ANSWER_MAX + Duration::from_secs(what.block_bytes / READ_RATE_MIN);
@@ -319,7 +324,7 @@ impl LeaseRecoveryPlanner {
                 return self.catch_up(now, command, dead);
             }
             Some(Err(missing)) => {
-                return self.park(now + PARKED_FOR, StuckFile::new(&what, missing));
+                return self.park(now, now + PARKED_FOR, StuckFile::new(&what, missing));
             }
             None => {}
         }
@@ -332,7 +337,7 @@ impl LeaseRecoveryPlanner {
         match remains {
             Some(SalvagedLength::Block(agreed)) => self.finish(now, what, agreed, flushed),
             Some(SalvagedLength::Nothing) => self.propose_end(&what, None, flushed),
-            None => self.park(now + PARKED_FOR, StuckFile::new(&what, missing)),
+            None => self.park(now, now + PARKED_FOR, StuckFile::new(&what, missing)),
         }
     }
 
@@ -341,7 +346,7 @@ impl LeaseRecoveryPlanner {
         if !dead.missing.is_empty() {
             let until = self.queue.gives_up_at(dead.inode, now + DEFERRED_WAIT);
             if now < until {
-                return self.park(until, StuckFile { gives_up: true, ..dead });
+                return self.park(now, until, StuckFile { gives_up: true, ..dead });
             }
         }
         self.actions.push(Action::Propose(Change::CatchUp(command)));
@@ -392,7 +397,7 @@ impl LeaseRecoveryPlanner {
         let Finishing { what, flushed, agreed, stored, .. } = finishing;
         if stored.is_empty() {
             let file = StuckFile::new(what, agreed.nodes.clone());
-            return self.park(now + RETRY_AFTER, file);
+            return self.park(now, now + RETRY_AFTER, file);
         }
         let root_value = agreed.root_value.filter(|_| what.file_offset == 0);
         let block = BlockCommit {
@@ -429,6 +434,12 @@ impl LeaseRecoveryPlanner {
             self.losses.add(loss);
         }
         self.forget(inode);
+    }
+
+    fn note_error(&mut self, node: NodeId, order: u64, error: String) {
+        if let Some((_, attempt)) = self.attempt_of(node, order) {
+            attempt.errors.insert(node, error);
+        }
     }
 
     /// Handles the failure of a datanode command.
@@ -481,8 +492,10 @@ impl LeaseRecoveryPlanner {
     }
 
     /// Ends an attempt that lacks a datanode. The next starts at `until`, or when one of the block's datanodes returns.
-    fn park(&mut self, until: Uptime, file: StuckFile) {
+    /// It starts sooner if a command has failed, because no event tells when a live datanode can execute it.
+    fn park(&mut self, now: Uptime, until: Uptime, file: StuckFile) {
         if let Some(Attempt { errors, .. }) = self.attempts.remove(&file.inode) {
+            let until = if errors.is_empty() { until } else { until.min(now + RETRY_AFTER) };
             self.queue.park(until, StuckFile { errors, ..file });
         }
     }

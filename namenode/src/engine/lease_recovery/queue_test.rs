@@ -75,6 +75,22 @@ fn retries_leave_attempts_for_new_files_and_take_turns() {
 }
 
 #[test]
+fn a_datanode_whose_command_queue_was_full_is_asked_again_soon() {
+    let mut world = World::new(&[GROUP + 7, 5], GROUP + 7);
+    world.poll();
+    let (node, order) = world.orders.pop_front().unwrap();
+    world.event(&Event::Answered(node, order.order_id, OrderEnd::Unsent));
+    world.settle();
+    assert!(!world.planner.stuck(9)[0].is_missing());
+    let why = world.why();
+    assert!(why.contains("too many commands") && !why.contains("start it"), "{why}");
+
+    world.pass(RETRY_AFTER);
+    world.settle();
+    assert_eq!(world.ended(), Some(GROUP + 7));
+}
+
+#[test]
 fn full_disks_are_named_once_and_the_file_is_closed_when_they_have_space() {
     let mut world = World::new(&[GROUP, GROUP], GROUP);
     for attempt in 0..3 {
