@@ -196,7 +196,7 @@ fn leftovers(world: &World) -> usize {
     for server in world.servers.borrow().iter() {
         let is_wanted = |path: &Path| path.ends_with("writing") || path.ends_with("quarantine");
         server.machine.each_file(is_wanted, |file| {
-            count += usize::from(file.name.strip_suffix(".data").is_some())
+            count += usize::from(file.name.strip_suffix(".data").is_some());
         });
     }
     count
