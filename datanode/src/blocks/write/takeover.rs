@@ -170,6 +170,7 @@ impl BlockStore {
                         needed: left,
                         available: file.volume.space().available,
                     };
+                    // A writer needs at least one byte beyond the reserve. Lease recovery has no bytes left to write.
                     let reservation = file.volume.reserve(left).or_else(|| file.volume.reserve(1));
                     let reservation = reservation.ok_or(full)?;
                     let TakeOver { fenced, claim, .. } = take;
