@@ -94,10 +94,6 @@ pub enum Safeguard {
     CatchUp,
     /// A datanode also records the hashes of an open block of one group, so that deferred flushes survive its restart.
     HashesOfShortBlocks,
-    /// A deleted open file that a snapshot contains gets lease recovery.
-    RecoverDeletedFiles,
-    /// A file that loses flushed bytes is also shortened in its snapshots.
-    ShortenSnapshots,
     /// A datanode computes the right parity.
     RightParity,
     /// A second datanode checks the stored parity before replicas are deleted. Without it, the parity is also wrong.
@@ -108,6 +104,10 @@ pub enum Safeguard {
     RescanAfterOverflow,
     /// Reports also count the blocks that a full repair queue has refused.
     CountOutsideQueue,
+    /// A deleted open file that a snapshot contains gets lease recovery.
+    RecoverDeletedFiles,
+    /// A file that loses flushed bytes is also shortened in its snapshots.
+    ShortenSnapshots,
 }
 
 impl Safeguard {
@@ -131,13 +131,13 @@ impl Safeguard {
         Self::FanOutWaitsForAll,
         Self::CatchUp,
         Self::HashesOfShortBlocks,
-        Self::RecoverDeletedFiles,
-        Self::ShortenSnapshots,
         Self::RightParity,
         Self::CheckParity,
         Self::ParityUntilReplicated,
         Self::RescanAfterOverflow,
         Self::CountOutsideQueue,
+        Self::RecoverDeletedFiles,
+        Self::ShortenSnapshots,
     ];
 }
 
