@@ -57,9 +57,9 @@ impl StuckFile {
             && kinds(self) == kinds(other)
     }
 
-    /// Whether no live datanode has the flushed bytes of the block.
+    /// Whether no live datanode has the flushed bytes of the block. One that may have them and has failed is live.
     pub fn is_missing(&self) -> bool {
-        self.errors.is_empty() && !self.gives_up
+        !self.gives_up && !self.missing.iter().any(|node| self.errors.contains_key(node))
     }
 
     /// Returns the number of live datanodes that may have the visible bytes, if it is below the replication factor.
@@ -117,4 +117,24 @@ impl StuckFile {
 fn is_full_disk(error: &str) -> bool {
     let error = error.to_lowercase();
     FULL_DISK_ERRORS.iter().any(|part| error.contains(part))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_failure_of_a_datanode_without_the_flushed_bytes_leaves_the_block_missing() {
+        let failing = |node| StuckFile {
+            inode: InodeId(2),
+            block: BlockId(1),
+            missing: vec![NodeId(1)],
+            nodes: vec![NodeId(1), NodeId(2)],
+            holders: vec![NodeId(1)],
+            wanted: 2,
+            errors: BTreeMap::from([(NodeId(node), "I/O error".to_owned())]),
+            gives_up: false,
+        };
+        assert!(failing(2).is_missing() && !failing(1).is_missing());
+    }
 }
