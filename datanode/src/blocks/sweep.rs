@@ -3,9 +3,25 @@
 //! Block reports omit both kinds, so nothing else makes up for a lost event. There may be more of them than the outbox
 //! holds, so a [`Sweep`] queues only what fits, and continues later.
 
+use std::time::Duration;
+
 use super::store::BlockStore;
 use crate::engine::outbox::ReplicaEvent;
 use crate::engine::replica::ReplicaKey;
+
+/// The longest interval between two sweeps. The namenode may have missed the earlier report, or may still have needed
+/// the data at that time.
+const INTERVAL_MAX: Duration = Duration::from_mins(1);
+/// The shortest interval between two sweeps.
+const INTERVAL_MIN: Duration = Duration::from_secs(2);
+
+/// Returns whether a sweep is due, `elapsed` after one that began with `before` replicas to report.
+///
+/// While their number falls, the namenode is deleting them, and its queue may have had no space for the rest.
+pub(crate) fn is_due(elapsed: Duration, before: u64, now: impl FnOnce() -> u64) -> bool {
+    let has_rested = elapsed >= INTERVAL_MIN + Duration::from_millis(before);
+    elapsed >= INTERVAL_MAX || (before > 1 && has_rested && (1..before).contains(&now()))
+}
 
 /// The position of a sweep: its phase, and the last replica that it has reported in that phase.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,6 +35,12 @@ impl Sweep {
 }
 
 impl BlockStore {
+    /// Returns the number of replicas that a sweep would report.
+    pub(crate) fn sweep_count(&self) -> u64 {
+        let state = self.state();
+        state.open.without_writer().count() as u64 + state.inventory.quarantined_count()
+    }
+
     /// Queues up to `max` events of a sweep. Returns its new position, or `None` if it has ended.
     pub(crate) fn sweep(&self, position: Sweep, max: usize) -> Option<Sweep> {
         let reports = self.pending_reports();
@@ -56,13 +78,20 @@ impl BlockStore {
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
-    use std::time::Duration;
 
     use super::*;
     use crate::engine::replica::{Replica, ReplicaState, VolumeIndex};
     use crate::testing::bytes;
     use crate::testing::cluster::key;
     use crate::testing::open::{fixture, writer};
+
+    #[test]
+    fn a_sweep_is_repeated_early_only_while_some_of_its_replicas_are_being_deleted() {
+        let due = |seconds, before, now| is_due(Duration::from_secs(seconds), before, || now);
+        assert!(due(3, 10, 9) && due(60, 10, 10) && due(60, 0, 0));
+        assert!(!due(1, 10, 9) && !due(59, 10, 10) && !due(59, 10, 0) && !due(59, 0, 5));
+        assert!(!due(30, 50_000, 9), "a large sweep is followed by a long pause");
+    }
 
     #[test]
     fn a_sweep_reports_more_replicas_than_the_outbox_holds() {

@@ -21,7 +21,7 @@ use tracing::warn;
 
 use super::message::{compose, shortened, status_of};
 use super::{End, Registration};
-use crate::blocks::sweep::Sweep;
+use crate::blocks::sweep::{Sweep, is_due};
 use crate::driver::LinkEvent;
 use crate::engine::orders::Answer;
 use crate::engine::replica::ReplicaKey;
@@ -32,9 +32,6 @@ use crate::workers::disk_manager::{self, Origin};
 const OUTGOING_MAX: Limit = Limit::new("datanode.outgoing_heartbeats", 4);
 /// Maximum number of replica events, and of command results, in one heartbeat.
 const EVENTS_PER_MESSAGE: Limit = Limit::new("datanode.events_per_message", 1000);
-/// How often corrupt replicas and abandoned open blocks are reported again, so that the namenode can command their
-/// deletion. It may have missed the earlier report, or may still have needed the data at that time.
-const REREPORT_INTERVAL: Duration = Duration::from_mins(1);
 /// Maximum number of queued measurements. The namenode treats further ones as it treats an unresponsive datanode.
 const MEASUREMENTS_QUEUED_MAX: Limit = Limit::new("datanode.queued_measurements", 4096);
 /// Maximum number of concurrent measurements.
@@ -56,7 +53,8 @@ pub(super) async fn run(
     let (outgoing, messages) = mpsc::channel(OUTGOING_MAX.get());
     let told_at = node.seams.clock.now();
     let sweep = Some(Sweep::START);
-    let mut session = Session { node, registration, outgoing, sequence: 0, told_at, sweep };
+    let swept = node.store.sweep_count();
+    let mut session = Session { node, registration, outgoing, sequence: 0, told_at, swept, sweep };
     // Queue the first heartbeat before opening the stream, because the server may wait for it before responding.
     if let Err(end) = session.send(Vec::new(), None).await {
         return end;
@@ -107,6 +105,8 @@ struct Session<'a> {
     sequence: u64,
     /// When the last sweep started.
     told_at: Uptime,
+    /// The number of replicas that it had to report.
+    swept: u64,
     sweep: Option<Sweep>,
 }
 
@@ -207,8 +207,10 @@ impl Session<'_> {
         let now = self.node.seams.clock.now();
         let pending_reports = self.node.store.pending_reports();
         pending_reports.stream_alive(now);
-        if self.sweep.is_none() && now.saturating_sub(self.told_at) >= REREPORT_INTERVAL {
+        let count = || self.node.store.sweep_count();
+        if self.sweep.is_none() && is_due(now.saturating_sub(self.told_at), self.swept, count) {
             self.told_at = now;
+            self.swept = count();
             self.sweep = Some(Sweep::START);
         }
         self.sweep = self.sweep.and_then(|at| self.node.store.sweep(at, EVENTS_PER_MESSAGE.get()));

@@ -2,7 +2,6 @@
 //! time, and all guarantees must hold.
 
 use std::collections::BTreeSet;
-use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -14,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::mixed::erasure;
 use super::workload::Actor;
 use super::world::{World, home};
-use super::{Violation, audit, hadoop, held_files, limits, mixed, outage};
+use super::{Violation, audit, hadoop, held_files, mixed, outage};
 use crate::invariant::reports_are_true::Conditions;
 use crate::invariant::{self, replicas_converge};
 use crate::simulation::oracle::content::ContentId;
@@ -23,10 +22,6 @@ use crate::simulation::oracle::tree::{Change, Node, SNAPSHOT_DIR, snapshot_of, s
 
 /// The maximum simulated time for the cluster to become fully healthy.
 pub(super) const HEALING_MAX: Duration = Duration::from_mins(4);
-/// How often a datanode reports its open blocks and quarantined replicas again.
-const REREPORT_INTERVAL: Duration = Duration::from_mins(1);
-/// How much longer healing may take while a tiny queue of deletions makes progress.
-const SLOW_DELETION_MAX: Duration = Duration::from_hours(1);
 /// The maximum time to write a small file to a healthy cluster.
 const PUT_MAX: Duration = Duration::from_secs(3);
 /// The number of files that each client writes after the cluster has recovered.
@@ -168,38 +163,18 @@ pub(super) fn unhealthy(why: &str) -> Violation {
 pub(super) async fn until_healthy(
     world: &World,
     client: &Client,
-    mut deadline: Instant,
+    deadline: Instant,
 ) -> Result<(), Violation> {
-    let latest = deadline + SLOW_DELETION_MAX;
-    let mut left = 0;
     loop {
         invariant::check(world)?;
-        // Datanodes report their leftovers once a minute, and a tiny queue takes only a few of them each time.
-        if limits::is_shrunk("namenode.deletions_waiting") {
-            let before = std::mem::replace(&mut left, leftovers(world));
-            if left < before {
-                deadline = (Instant::now() + 2 * REREPORT_INTERVAL).max(deadline).min(latest);
-            }
-        }
-        world.until_group_converges(deadline).await.map_err(|why| unhealthy(&why))?;
-        match is_healthy(world, client).await {
+        let converged = world.until_group_converges(deadline).await;
+        // After the deadline, the group has no time to catch up. That must not hide why the cluster was late.
+        match is_healthy(world, client).await.and(converged) {
             Ok(()) => return Ok(()),
             Err(why) if Instant::now() >= deadline => return Err(unhealthy(&why)),
             Err(_) => sleep(Duration::from_secs(1)).await,
         }
     }
-}
-
-/// Counts the open blocks and quarantined replicas on all disks.
-fn leftovers(world: &World) -> usize {
-    let mut count = 0;
-    for server in world.servers.borrow().iter() {
-        let is_wanted = |path: &Path| path.ends_with("writing") || path.ends_with("quarantine");
-        server.machine.each_file(is_wanted, |file| {
-            count += usize::from(file.name.strip_suffix(".data").is_some());
-        });
-    }
-    count
 }
 
 async fn is_healthy(world: &World, client: &Client) -> Result<(), String> {

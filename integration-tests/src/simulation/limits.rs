@@ -35,11 +35,6 @@ impl Limits {
     }
 }
 
-/// Returns whether this thread's run shrinks the limit `name`.
-pub(super) fn is_shrunk(name: &'static str) -> bool {
-    limit::Limit::new(name, usize::MAX).get() < usize::MAX
-}
-
 /// Shrinks the limits of this thread until it is dropped.
 #[derive(Debug)]
 pub(super) struct Shrinking(Rc<RefCell<BTreeMap<&'static str, Option<usize>>>>);

@@ -432,7 +432,7 @@ impl RepairPlanner {
 
     /// Issues the queued deletions. Each is checked again first, because much may have changed since it was queued, and
     /// is discarded if it is no longer safe. Such a replica is found again later: a good one by a block report, and a
-    /// corrupt or unfinished one because its node reports it every minute.
+    /// corrupt or unfinished one because its node reports it again within a minute.
     pub(super) fn issue_deletions(
         &mut self,
         now: Uptime,
