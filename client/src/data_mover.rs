@@ -113,6 +113,17 @@ impl ClientMover {
         )
     }
 
+    /// Opens the file at `path` for append and closes it, as `user`.
+    pub fn reopen<'a>(
+        &'a self,
+        user: &'a str,
+        path: &'a str,
+    ) -> BoxFuture<'a, Result<(), FsError>> {
+        Box::pin(self.run(user, move |client| async move {
+            client.append(path).open().await?.close().await.map(drop)
+        }))
+    }
+
     /// Makes an administrative Hadoop call at the leader, as `user`.
     pub fn forward<'a>(
         &'a self,

@@ -18,13 +18,11 @@ const STEPS_MAX: usize = 16;
 /// The most rebuilds for readers. Each has a connection to every member that it reads.
 const READS_MAX: usize = 64;
 
-/// A block that can be rebuilt.
+/// A data member or a split block that can be rebuilt, with its group hashes.
 pub(crate) struct Rebuildable {
     pub(crate) stripe: Arc<Stripe>,
     pub(crate) position: usize,
     pub(crate) hashes: Vec<ChainingValue>,
-    /// Whether no other datanode has a live replica.
-    pub(crate) is_lost: bool,
 }
 
 /// The namenode's response about a block; `None` if no parity protects it.

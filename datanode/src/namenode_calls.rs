@@ -9,8 +9,8 @@ use doldam_proto::wire::client_service_client::ClientServiceClient;
 use doldam_proto::wire::datanode_service_client::DatanodeServiceClient;
 use doldam_proto::wire::hadoop_service_client::HadoopServiceClient;
 use doldam_proto::wire::{
-    LocateStripeRequest, LocateStripeResponse, ReportBadReplicaRequest, ReportBlockRequest,
-    ReportBlockResponse, ResumeBlockRequest, ResumeBlockResponse,
+    AdoptStripe, LocateStripeRequest, LocateStripeResponse, ReportBadReplicaRequest,
+    ReportBlockRequest, ReportBlockResponse, ResumeBlockRequest, ResumeBlockResponse,
 };
 use doldam_runtime::grpc::Channel;
 use doldam_runtime::retry::Backoff;
@@ -76,6 +76,20 @@ pub(crate) async fn locate_stripe(
     };
     let located = call(node, LOCATE_TIMEOUT, attempt).await;
     located.inspect_err(|failure| debug!(%failure, "cannot locate a stripe")).ok()
+}
+
+/// Tells a restored namenode about a parity block. It waits until a namenode has responded.
+pub(crate) async fn offer_parity(node: &Node, request: AdoptStripe) {
+    let request = &request;
+    let attempt = |channel| async move {
+        DatanodeServiceClient::new(channel).offer_parity(request.clone()).await
+    };
+    while let Err(failure) = call(node, REPORT_TIMEOUT, attempt).await {
+        debug!(%failure, block = request.block_id, "a parity block was not adopted");
+        if failure.code != Code::Busy {
+            return;
+        }
+    }
 }
 
 /// Repeats an idempotent call until the leader responds.

@@ -142,6 +142,8 @@ pub(crate) struct Registration {
     pub(crate) node: NodeId,
     pub(crate) epoch: u64,
     pub(crate) heartbeat: Duration,
+    /// The start and the end of the block ids that may be newer than the namenode's restored metadata.
+    pub(crate) orphans: (u64, u64),
 }
 
 /// Keeps the datanode registered and sending heartbeats until the server stops.
@@ -369,7 +371,8 @@ async fn register(
     let heartbeat = Duration::from_millis(u64::from(response.heartbeat_ms));
     let heartbeat = heartbeat.clamp(HEARTBEAT_MIN, HEARTBEAT_MAX);
     let (node, epoch) = (NodeId(response.node_id), response.epoch);
-    Ok((cluster, Registration { node, epoch, heartbeat }, response.history))
+    let orphans = (response.first_orphan, response.orphans_end);
+    Ok((cluster, Registration { node, epoch, heartbeat, orphans }, response.history))
 }
 
 /// Returns the history of the namenode at `channel`, which has `sent` it unless its release is older. Fails unless it

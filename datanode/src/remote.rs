@@ -136,10 +136,6 @@ impl RemoteRange {
         self.position > self.range.start
     }
 
-    pub(crate) fn replica(&self) -> &NodeAddress {
-        &self.replica
-    }
-
     /// Replaces the content of `buffer` with the next whole groups: `most` bytes, or the rest of the range. They are
     /// not verified. After a failure, the range must be opened again.
     pub(crate) async fn read(&mut self, buffer: &mut BytesMut, most: u64) -> Result<(), Failure> {

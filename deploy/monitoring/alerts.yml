@@ -137,6 +137,13 @@ groups:
         annotations:
           summary: "{{ $value }} erasure-coded stripes have been degraded for half an hour."
           action: "`doldam fsck` lists their files, and `doldam admin repair` shows why they are waiting."
+      - alert: DoldamStripesMisplaced
+        expr: doldam_namenode_misplaced_stripes > 0
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value }} erasure-coded stripes have had too many blocks on one datanode, host or rack for half an hour."
+          action: "`doldam fsck` shows what their blocks share. Add or return datanodes elsewhere."
       - alert: DoldamConversionsFailing
         expr: increase(doldam_namenode_failed_conversions_total[10m]) > 0
         for: 30m

@@ -12,6 +12,7 @@ tests:
       - { series: 'doldam_namenode_repair_paused{instance="namenode"}', values: "0+0x60" }
       - { series: 'doldam_namenode_under_replicated_blocks{instance="namenode"}', values: "0+0x60" }
       - { series: 'doldam_namenode_degraded_stripes{instance="namenode"}', values: "0+0x60" }
+      - { series: 'doldam_namenode_misplaced_stripes{instance="namenode"}', values: "0+0x60" }
       - { series: 'doldam_namenode_failed_conversions_total{instance="namenode"}', values: "1+0x60" }
       - { series: 'doldam_namenode_nodes_dead{instance="namenode"}', values: "0+0x60" }
       - { series: 'doldam_namenode_nodes_foreign{instance="namenode"}', values: "0+0x60" }
@@ -41,6 +42,7 @@ tests:
       - { series: 'doldam_namenode_repair_paused{instance="namenode"}', values: "1+0x60" }
       - { series: 'doldam_namenode_under_replicated_blocks{instance="namenode"}', values: "5+0x60" }
       - { series: 'doldam_namenode_degraded_stripes{instance="namenode"}', values: "2+0x60" }
+      - { series: 'doldam_namenode_misplaced_stripes{instance="namenode"}', values: "2+0x60" }
       - { series: 'doldam_namenode_failed_conversions_total{instance="namenode"}', values: "0+1x60" }
       - { series: 'doldam_namenode_nodes_dead{instance="namenode"}', values: "1+0x60" }
       - { series: 'doldam_namenode_nodes_foreign{instance="namenode"}', values: "1+0x60" }
@@ -79,6 +81,7 @@ tests:
           - { labels: '{alertname="DoldamBlocksUnderReplicated"}', value: 1 }
           - { labels: '{alertname="DoldamConversionsFailing"}', value: 1 }
           - { labels: '{alertname="DoldamStripesDegraded"}', value: 1 }
+          - { labels: '{alertname="DoldamStripesMisplaced"}', value: 1 }
           - { labels: '{alertname="DoldamBytesLost"}', value: 1 }
           - { labels: '{alertname="DoldamDataFolderFailed"}', value: 1 }
           - { labels: '{alertname="DoldamDatanodeConflict"}', value: 1 }

@@ -165,8 +165,6 @@ pub struct Run {
     pub hadoop: BTreeMap<Event, u64>,
     /// The shrunk limits that the run has used. A limit ignores a size below its minimum.
     pub limits: BTreeMap<&'static str, usize>,
-    /// The faults of the placement of stripes, which do not fail a run.
-    pub exempted: BTreeSet<&'static str>,
 }
 
 /// Statistics of a run without a violation.
@@ -188,6 +186,8 @@ pub struct Summary {
     pub files: u64,
     /// The number of stripes that were sealed.
     pub stripes: u64,
+    /// The number of those that are split.
+    pub split_stripes: u64,
     /// The run's total simulated time, in seconds.
     pub secs: u64,
     /// Simulated seconds from the end of the faults until the cluster was fully healthy.
@@ -212,7 +212,7 @@ pub fn run(options: Options) -> Run {
     let shrinking = Shrinking::start(options.seed, limits);
     let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
     let entered = inline::enter(Rc::new(pace::DiskPace));
-    let (result, shared_history, hadoop, exempted) = runtime.block_on(async {
+    let (result, shared_history, hadoop) = runtime.block_on(async {
         trace.start();
         let world = World::new(&options, &trace);
         pace::reset(world.settings.group.is_some());
@@ -228,7 +228,7 @@ pub fn run(options: Options) -> Run {
             None => result,
         };
         trace.line("end", format_args!("{result:?}"));
-        (result, world.shared_history.take(), world.hadoop.events(), world.exempted.take())
+        (result, world.shared_history.take(), world.hadoop.events())
     });
     let hash = trace.hash();
     let text = trace.text();
@@ -247,5 +247,5 @@ pub fn run(options: Options) -> Run {
         Limits::Only(name) if limits.is_empty() => Err(Violation::new("the limit is used", name)),
         _ => Ok(summary),
     });
-    Run { seed: options.seed, result, hash, trace: text, faults, hadoop, limits, exempted }
+    Run { seed: options.seed, result, hash, trace: text, faults, hadoop, limits }
 }

@@ -1,15 +1,20 @@
 //! The schemes of erasure coding, and the layout of stripes. See `docs/formats.md`.
 
+mod layout;
+mod manifest;
+
 use std::fmt;
 use std::str::FromStr;
 
 use serde::{Serialize, Serializer};
 
+pub use self::layout::Layout;
+pub use self::manifest::{MANIFEST_BYTES, Manifest, ManifestEntry};
 use crate::digest::VALUE_BYTES;
 use crate::limits::{BLOCK_BYTES_MAX, GROUP_BYTES};
 use crate::wire::ErasureScheme;
 
-/// The largest block size of a file that can be erasure-coded. A parity block is longer than a data block.
+/// The greatest length of a stripe's data block or piece. A parity block is longer.
 pub const CODED_BLOCK_BYTES_MAX: u64 = BLOCK_BYTES_MAX / 2;
 /// The most data blocks in a stripe.
 pub const DATA_BLOCKS_MAX: usize = 6;
@@ -120,7 +125,7 @@ pub const fn hashes_bytes(block_bytes: u64) -> u64 {
     block_bytes / GROUP_BYTES * VALUE_BYTES as u64
 }
 
-/// Returns the length of a parity block: the parity, followed by the group hashes of each data block.
+/// Returns the length of a parity block without a [`Manifest`]: the parity, and the group hashes of each data block.
 pub const fn parity_length(data_blocks: usize, block_bytes: u64) -> u64 {
     block_bytes + data_blocks as u64 * hashes_bytes(block_bytes)
 }

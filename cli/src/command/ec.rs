@@ -187,9 +187,18 @@ async fn record_of(client: &Client, path: &FsPath) -> Result<ErasureRecord, Comm
     Ok(ErasureRecord { path: path.to_string(), usage })
 }
 
+/// Says what becomes of the files under a blocked policy, of which `coded_bytes` are converted already.
+fn stay(coded_bytes: u64) -> &'static str {
+    if coded_bytes == 0 { "stay replicated" } else { "stay replicated or keep their stripes" }
+}
+
 fn warn_if_blocked(session: &Session, record: &ErasureRecord) {
     if let Some(why) = record.usage.policy.as_ref().and_then(|policy| policy.obstacle.as_ref()) {
-        session.messages.warn(&format!("files under {} stay replicated: {why}", record.path));
+        session.messages.warn(&format!(
+            "files under {} {}: {why}",
+            record.path,
+            stay(record.usage.coded_bytes)
+        ));
     }
 }
 

@@ -57,7 +57,7 @@ const SHOWN_BLOCKS: u32 = 10;
 struct BlockRecord<'a> {
     /// Path of the file.
     path: &'a str,
-    /// The file's replication factor, or 1 for a block of a sealed stripe.
+    /// The file's replication factor, or 1 for a block of a sealed stripe, or 0 if that holds it in pieces.
     wanted: u32,
     #[serde(flatten)]
     block: ExplainedBlock,
@@ -160,12 +160,11 @@ fn print(
     let (stripes, why) = erasure.map(|it| (it.stripes, it.why_replicated)).unwrap_or_default();
     let (mut shown, mut printed) = (None, 0);
     for block in file.blocks {
-        let stripe =
-            stripes.iter().find(|it| it.members.iter().any(|member| member.id == block.id));
-        let is_sealed = stripe.is_some_and(|stripe| stripe.state == StripeState::Sealed);
+        let stripe = stripes.iter().find(|it| it.contains(block.id));
+        let sealed = stripe.filter(|stripe| stripe.state == StripeState::Sealed);
         session.output.record(&BlockRecord {
             path,
-            wanted: if is_sealed { 1 } else { file.status.replication },
+            wanted: sealed.map_or(file.status.replication, |it| it.split_blocks.is_empty().into()),
             block,
             stripe: stripe.cloned(),
             why_replicated: why.clone(),
@@ -207,9 +206,13 @@ impl fmt::Display for BlockRecord<'_> {
             && self.stripe.as_ref().is_some_and(|stripe| stripe.state == StripeState::Sealed);
         write!(
             formatter,
-            "\nblock {index}: {}, {live} of {} live, {}{writing}",
+            "\nblock {index}: {}, {}, {}{writing}",
             if is_degraded { "degraded" } else { word(*health) },
-            self.wanted,
+            if self.wanted == 0 {
+                "in pieces".to_owned()
+            } else {
+                format!("{live} of {} live", self.wanted)
+            },
             human_bytes(*length)
         )?;
         write!(formatter, "\n  id         {id}, generation {generation}")?;

@@ -32,7 +32,8 @@ const DEGRADED: &str = "degraded";
 /// A block is missing if no live datanode has a good replica, and corrupt if a replica is bad but good ones remain. It
 /// is under-replicated if it has too few confirmed replicas on live datanodes. It is mis-replicated if all replicas are
 /// on one host or in one rack although another is available. An erasure-coded file is degraded if a block of one of its
-/// stripes must be rebuilt; it is still readable.
+/// stripes must be rebuilt; it is still readable. It is mis-replicated if a stripe has too many blocks on one datanode,
+/// host or rack.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -84,7 +85,8 @@ impl fmt::Display for FileRecord {
         let mut protected = BTreeSet::new();
         for stripe in erasure.into_iter().flat_map(|it| &it.stripes) {
             write!(formatter, "\n  {}", StripeLines(stripe))?;
-            let ids = stripe.members.iter().map(|member| member.id);
+            let ids =
+                stripe.members.iter().map(|member| member.id).chain(stripe.split_blocks.clone());
             protected.extend(ids.filter(|id| stripe.protects(*id)));
         }
         let misplaced = self.0.misreplicated_blocks.iter();

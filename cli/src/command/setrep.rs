@@ -4,7 +4,7 @@ use std::fmt;
 use std::pin::pin;
 use std::time::Duration;
 
-use doldam_client::Client;
+use doldam_client::{CheckedFile, Client, FsckBlock};
 use doldam_proto::limits::REPLICATION_MAX;
 use futures::StreamExt;
 use serde::Serialize;
@@ -25,7 +25,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Set the replication factor of files.
 ///
 /// The cluster adds or removes replicas in the background. Use -w to wait until it has finished. An erasure-coded file
-/// is converted back, and is exempt from its policy until `doldam ec unset FILE`.
+/// whose factor changes is converted back, and is exempt from its policy until `doldam ec unset FILE`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -45,7 +45,7 @@ pub(crate) struct SetrepArgs {
     #[arg(long, short = 'R', visible_short_alias = 'r')]
     recursive: bool,
 
-    /// Wait until every block has exactly COUNT live replicas.
+    /// Wait until every block has exactly COUNT live replicas, or stays erasure-coded.
     #[arg(long, short = 'w')]
     wait: bool,
 
@@ -161,11 +161,19 @@ async fn wait(
 ) -> Result<(), CommandError> {
     loop {
         let (mut blocks, mut ready) = (0, 0);
-        let mut files = client.fsck(path, false);
-        while let Some(file) = files.next().await {
-            let file = file.map_err(CommandError::cluster("inspect", path))?;
+        let mut files = client.fsck_with_placement(path, false);
+        while let Some(checked) = files.next().await {
+            let CheckedFile { file, erasure, .. } =
+                checked.map_err(CommandError::cluster("inspect", path))?;
+            // A converted file whose factor has not changed keeps its stripes.
+            let kept =
+                erasure.filter(|it| it.pending_bytes == 0).map(|it| it.stripes).unwrap_or_default();
+            let is_ready = |block: &&FsckBlock| {
+                block.live == args.replication
+                    || kept.iter().any(|stripe| stripe.protects(block.id))
+            };
             blocks += file.blocks.len();
-            ready += file.blocks.iter().filter(|block| block.live == args.replication).count();
+            ready += file.blocks.iter().filter(is_ready).count();
         }
         if ready == blocks {
             return Ok(());

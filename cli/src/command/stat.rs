@@ -9,6 +9,7 @@ use futures::StreamExt;
 use serde::Serialize;
 
 use crate::args::parse_remote;
+use crate::command::ec::savings;
 use crate::command::ec::stripes::location;
 use crate::error::{CommandError, CommandResult};
 use crate::output::entry::{EntryRecord, or_dash};
@@ -48,6 +49,12 @@ pub(crate) struct StatArgs {
 struct StatRecord {
     #[serde(flatten)]
     entry: EntryRecord,
+    /// With `stat`: the bytes of the file that are erasure-coded; absent if there are none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    coded_bytes: Option<u64>,
+    /// With `coded_bytes`: how much less disk space they take than their replicas would.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    saved_bytes: Option<u64>,
     /// With `stat --blocks`: the file's blocks and their replicas.
     #[serde(skip_serializing_if = "Option::is_none")]
     blocks: Option<Vec<FsckBlock>>,
@@ -95,7 +102,12 @@ async fn look_at(
         }
         blocks = Some(found);
     }
-    Ok(StatRecord { entry: EntryRecord::from(entry), blocks })
+    // The line is optional, because an older namenode does not know this call.
+    let may_be_coded = !entry.status.is_dir() && entry.status.length > 0;
+    let usage = if may_be_coded { client.erasure_usage(&entry.path).await.ok() } else { None };
+    let usage = usage.filter(|usage| usage.coded_bytes > 0);
+    let (coded_bytes, saved_bytes) = usage.map(|it| (it.coded_bytes, it.saved_bytes)).unzip();
+    Ok(StatRecord { entry: EntryRecord::from(entry), coded_bytes, saved_bytes, blocks })
 }
 
 impl fmt::Display for StatRecord {
@@ -114,6 +126,9 @@ impl fmt::Display for StatRecord {
                     .write_str("\n  state        being written, length and digest may change")?;
             }
             write!(formatter, "\n  replication  {}", entry.replication)?;
+            if let Some((coded, saved)) = self.coded_bytes.zip(self.saved_bytes) {
+                write!(formatter, "\n  converted    {}", savings(coded, saved))?;
+            }
             write!(formatter, "\n  block size   {}", human_bytes(entry.block_bytes))?;
         }
         if let Some(durability) = entry.durability {

@@ -37,6 +37,10 @@ impl DataMover for Mover {
         self.0.truncate(user, path, length)
     }
 
+    fn reopen<'a>(&'a self, user: &'a str, path: &'a str) -> BoxFuture<'a, Result<(), FsError>> {
+        self.0.reopen(user, path)
+    }
+
     fn forward<'a>(
         &'a self,
         user: &'a str,

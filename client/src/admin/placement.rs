@@ -18,7 +18,8 @@ pub struct CheckedFile {
     /// The file's health, which does not depend on placement.
     #[serde(flatten)]
     pub file: FsckFile,
-    /// Number of blocks whose replicas are all on one host or in one rack, although a datanode elsewhere is live.
+    /// Number of blocks whose replicas are all on one host or in one rack, although a datanode elsewhere is live,
+    /// or whose stripe is misplaced.
     pub misreplicated: u32,
     /// The mis-replicated blocks among those listed in `file.blocks`.
     pub misreplicated_blocks: Vec<MisreplicatedBlock>,

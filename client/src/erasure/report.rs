@@ -20,6 +20,8 @@ pub struct ErasureReport {
     pub stripes: u64,
     /// Number of stripes with a block that has no live replica.
     pub degraded_stripes: u64,
+    /// Number of stripes with too many blocks on one datanode, host or rack.
+    pub misplaced_stripes: u64,
     /// Number of stripes whose parity is being computed, placed or checked.
     pub encoding_stripes: u64,
     /// Number of stripes that are being converted back to replicas.
@@ -34,6 +36,8 @@ pub struct ErasureReport {
     pub last_failure: Option<String>,
     /// Up to ten policies under which the cluster cannot convert files.
     pub blocked: Vec<ErasurePolicy>,
+    /// Whether stripes are not converted back, because their replicas would fill the cluster.
+    pub lacks_space: bool,
 }
 
 /// How much of a file is erasure-coded.
@@ -50,11 +54,13 @@ pub struct FileErasure {
     pub stripe_count: u32,
     /// Number of those stripes with a block that has no confirmed live replica.
     pub degraded_stripes: u32,
+    /// Number of those stripes with too many blocks on one datanode, host or rack.
+    pub misplaced_stripes: u32,
     /// Why the file is not being converted; `None` if it is, or if no more of it can be.
     pub why_replicated: Option<String>,
-    /// Whether bytes are due, but the cluster has too few datanodes, hosts or racks, or a datanode is too old.
+    /// Whether bytes are due, but the cluster lacks datanodes, hosts, racks or space, or a datanode is too old.
     pub is_blocked: bool,
-    /// Up to 2,000 of the file's stripes; only the degraded ones if only problems were requested.
+    /// Up to 2,000 of the file's stripes; only the degraded and misplaced ones if only problems were requested.
     pub stripes: Vec<StripeReport>,
 }
 
@@ -70,8 +76,12 @@ pub struct StripeReport {
     pub state: StripeState,
     /// The number of further datanode failures that the stripe survives; `None` if too few of its blocks are live.
     pub margin: Option<u32>,
-    /// The data blocks in file order, and then the parity blocks.
+    /// Which datanode, host or rack has too many of its blocks; `None` if none has.
+    pub misplacement: Option<String>,
+    /// The data blocks or pieces in file order, and then the parity blocks.
     pub members: Vec<StripeMember>,
+    /// If the data members are pieces: the ids of the file's blocks that they hold. Otherwise empty.
+    pub split_blocks: Vec<BlockId>,
 }
 
 /// How far the conversion of a stripe has come.
@@ -97,16 +107,21 @@ pub struct StripeMember {
     pub id: BlockId,
     /// The block's generation stamp.
     pub generation: Generation,
-    /// Index of the block in the file; `None` for a parity block.
+    /// Index of the block in the file, or of the block in which a piece starts; `None` for a parity block.
     pub index: Option<u32>,
     /// Locations of all good replicas.
     pub replicas: Vec<NodeAddress>,
 }
 
 impl StripeReport {
-    /// Whether `block` is a member, and the parity protects it.
+    /// Whether `block` is a member or a split block.
+    pub fn contains(&self, block: BlockId) -> bool {
+        self.split_blocks.contains(&block) || self.members.iter().any(|member| member.id == block)
+    }
+
+    /// Whether the stripe contains `block`, and the parity protects it.
     pub fn protects(&self, block: BlockId) -> bool {
-        self.state >= StripeState::Sealed && self.members.iter().any(|member| member.id == block)
+        self.state >= StripeState::Sealed && self.contains(block)
     }
 }
 
@@ -131,6 +146,8 @@ impl TryFrom<wire::ErasureReport> for ErasureReport {
         Ok(Self {
             stripes: report.stripes,
             degraded_stripes: report.degraded_stripes,
+            misplaced_stripes: report.misplaced_stripes,
+            lacks_space: report.lacks_space,
             encoding_stripes: report.encoding_stripes,
             dissolving_stripes: report.dissolving_stripes,
             coded_bytes: report.coded_bytes,
@@ -152,6 +169,7 @@ impl TryFrom<wire::FileErasure> for FileErasure {
             pending_bytes: file.pending_bytes,
             stripe_count: file.stripes,
             degraded_stripes: file.degraded_stripes,
+            misplaced_stripes: file.misplaced_stripes,
             why_replicated: unless_empty(file.why_replicated),
             is_blocked: file.is_blocked,
             stripes: file.listed.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?,
@@ -182,6 +200,14 @@ impl TryFrom<wire::StripeReport> for StripeReport {
         };
         let members =
             stripe.members.into_iter().enumerate().map(member).collect::<Result<_, _>>()?;
-        Ok(Self { id: stripe.stripe_id, scheme, state, margin: stripe.margin, members })
+        Ok(Self {
+            id: stripe.stripe_id,
+            scheme,
+            state,
+            margin: stripe.margin,
+            misplacement: unless_empty(stripe.misplacement),
+            members,
+            split_blocks: stripe.split_blocks.into_iter().map(BlockId).collect(),
+        })
     }
 }

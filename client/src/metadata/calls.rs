@@ -58,6 +58,8 @@ pub(crate) struct Page {
 pub(crate) struct Located {
     pub(crate) status: FileStatus,
     pub(crate) blocks: Vec<LocatedBlock>,
+    /// For each of `blocks`: its pieces, if they were requested and it is in a split stripe.
+    pub(crate) pieces: Vec<Vec<LocatedBlock>>,
     /// How many times the file has lost visible bytes, through truncation or the loss of flushed data.
     pub(crate) cuts: u32,
     pub(crate) object: Option<Box<wire::ObjectInfo>>,
@@ -289,12 +291,20 @@ impl Metadata {
         if *self.rack.lock() != answer.client_rack {
             self.rack.lock().clone_from(&answer.client_rack);
         }
-        self.external.learn(answer.blocks.iter().flat_map(|block| &block.replicas));
-        self.learn_tokens(answer.blocks.iter().map(|block| &block.token));
-        let blocks = answer.blocks.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?;
+        let all =
+            || answer.blocks.iter().flat_map(|block| std::iter::once(block).chain(&block.pieces));
+        self.external.learn(all().flat_map(|block| &block.replicas));
+        self.learn_tokens(all().map(|block| &block.token));
+        let (mut blocks, mut pieces) = (Vec::new(), Vec::new());
+        for mut block in answer.blocks {
+            let of_block = std::mem::take(&mut block.pieces).into_iter().map(TryInto::try_into);
+            pieces.push(of_block.collect::<Result<_, _>>()?);
+            blocks.push(block.try_into()?);
+        }
         Ok(Located {
             status: status(answer.status)?,
             blocks,
+            pieces,
             cuts: answer.cuts,
             object: answer.object,
         })

@@ -169,6 +169,7 @@ impl Metadata {
             truncate: truncate_to.is_some(),
             truncate_to: truncate_to.unwrap_or(0),
             expected_inode_id: 0,
+            syncs_again: true,
         };
         let answer =
             change!(self.APPEND("append", self.timeouts_excluding(&[]), trace, request)).await?;

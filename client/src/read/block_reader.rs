@@ -1,5 +1,7 @@
 //! Reads a range of one block from any replica whose data passes verification. If a replica fails or is slow, the read
 //! continues on another from the exact same byte.
+//!
+//! A block in a split stripe is read from its pieces. If those fail, it is read from the datanodes that relay them.
 
 mod race;
 
@@ -16,7 +18,7 @@ use crate::block_stream::receive::{GroupValues, VerifiedStream};
 use crate::engine::read_plan::{ReadPlan, ReadStep};
 use crate::error::ClientError;
 use crate::read::buffer_pool::BufferPool;
-use crate::read::open_file::OpenFile;
+use crate::read::open_file::{Locations, OpenFile};
 
 /// The pause before the block's locations are fetched again, which gives a restarting datanode time to return.
 const RELOCATE_PAUSE: Duration = Duration::from_secs(1);
@@ -26,6 +28,10 @@ const RELOCATE_PAUSE: Duration = Duration::from_secs(1);
 pub(crate) struct BlockReader {
     file: Arc<OpenFile>,
     block: Arc<LocatedBlock>,
+    /// The block's pieces that may still be read.
+    pieces: Vec<LocatedBlock>,
+    /// What `plan` and `stream` refer to: the block or one of its pieces.
+    source: Arc<LocatedBlock>,
     plan: ReadPlan,
     stream: Option<VerifiedStream>,
     /// The hashes of the 64 KiB groups that the last finished stream delivered.
@@ -43,7 +49,7 @@ impl BlockReader {
         index: u32,
         range: Range<u64>,
     ) -> Result<Self, ClientError> {
-        let block = file.block(index).await?;
+        let Locations { block, pieces } = file.locations(index).await?;
         let plan = ReadPlan::new(block.replicas.clone()); // Replicas are sorted when the first read starts.
         let block = Arc::new(block);
         file.note_block();
@@ -52,7 +58,8 @@ impl BlockReader {
         let stream = None;
         let values = GroupValues::default();
         let failed_over = false;
-        Ok(Self { file, block, plan, stream, values, failed_over, position, end })
+        let source = Arc::clone(&block);
+        Ok(Self { file, block, pieces, source, plan, stream, values, failed_over, position, end })
     }
 
     /// Returns the offset in the block of the next byte to read.
@@ -79,6 +86,7 @@ impl BlockReader {
         buffer: &mut BytesMut,
     ) -> Result<Option<Bytes>, ClientError> {
         while self.position < self.end {
+            self.select_source();
             if self.select_replica().await?
                 && let Some((start, bytes)) = self.race(buffer).await
             {
@@ -103,14 +111,32 @@ impl BlockReader {
     /// read.
     pub(crate) fn group_values(&self, start: u64) -> &[ChainingValue] {
         let values = self.stream.as_ref().map_or(&self.values, VerifiedStream::values);
-        let group = |offset: u64| offset.div_ceil(GROUP_BYTES) as usize;
+        let group = |offset: u64| self.in_source(offset).div_ceil(GROUP_BYTES) as usize;
         values.of(group(start)..group(self.position))
     }
 
+    /// Converts an offset in the block to one in the source.
+    fn in_source(&self, offset: u64) -> u64 {
+        self.block.offset + offset - self.source.offset
+    }
+
+    /// Turns to the piece that has the next byte, or to the block if there is none.
+    fn select_source(&mut self) {
+        let at = self.block.offset + self.position;
+        let piece = self.pieces.iter().find(|it| (it.offset..it.offset + it.length).contains(&at));
+        let source = piece.unwrap_or(&self.block);
+        if source.id != self.source.id {
+            self.plan = ReadPlan::new(source.replicas.clone());
+            self.source = Arc::new(source.clone());
+            self.stream = None;
+        }
+    }
+
     /// Advances the position, and trims the bytes outside the requested range that were read only for verification.
+    /// `start` is their offset in the source.
     fn accept(&mut self, start: u64, mut bytes: Bytes) -> Bytes {
         self.file.note_verified(bytes.len() as u64);
-        bytes.advance((self.position - start) as usize);
+        bytes.advance((self.in_source(self.position) - start) as usize);
         bytes.truncate((self.end - self.position) as usize);
         self.position += bytes.len() as u64;
         bytes
@@ -130,6 +156,11 @@ impl BlockReader {
                 }
                 Ok(true)
             }
+            ReadStep::Relocate | ReadStep::GiveUp(_) if self.source.id != self.block.id => {
+                self.block = Arc::new(self.file.relocate(self.block.index).await?);
+                self.pieces.clear();
+                Ok(false)
+            }
             ReadStep::Relocate => {
                 if self.plan.may_recover() {
                     tokio::time::sleep(RELOCATE_PAUSE).await;
@@ -137,6 +168,8 @@ impl BlockReader {
                 let block = self.file.relocate(self.block.index).await?;
                 self.plan.relocate(block.replicas.clone());
                 self.block = Arc::new(block);
+                self.source = Arc::clone(&self.block);
+                self.pieces.clear();
                 Ok(false)
             }
             ReadStep::GiveUp(tried) => Err(ClientError::BlockUnreadable {

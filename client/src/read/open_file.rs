@@ -8,6 +8,7 @@ use doldam_proto::FsError;
 use doldam_proto::block::LocatedBlock;
 use doldam_proto::file::FileStatus;
 use doldam_proto::id::InodeId;
+use doldam_proto::limits::GROUP_BYTES;
 use doldam_proto::node::NodeAddress;
 use doldam_proto::object::ObjectPath;
 use doldam_proto::path::FsPath;
@@ -27,6 +28,13 @@ const PAGE_BLOCKS: u32 = 256;
 /// The maximum number of cached block locations. The cache is cleared when it would exceed this.
 const KEPT_BLOCKS_MAX: usize = 4 * PAGE_BLOCKS as usize;
 
+/// A block's locations, and those of its pieces if it is in a split stripe.
+#[derive(Debug, Clone)]
+pub(crate) struct Locations {
+    pub(crate) block: LocatedBlock,
+    pub(crate) pieces: Vec<LocatedBlock>,
+}
+
 type Opened = (Arc<OpenFile>, Option<Box<ObjectInfo>>);
 
 /// The state shared by all readers of one open file.
@@ -40,7 +48,7 @@ pub(crate) struct OpenFile {
     pub(crate) trace: TraceId,
     path: FsPath,
     is_part: bool,
-    blocks: Mutex<BTreeMap<u32, LocatedBlock>>,
+    blocks: Mutex<BTreeMap<u32, Locations>>,
     /// Whether any block's locations were fetched after an append. That block's length and hash then cover more bytes
     /// than it had when the file was opened.
     grown: AtomicBool,
@@ -88,8 +96,8 @@ impl OpenFile {
         request: LocateRequest,
     ) -> Result<Opened, ClientError> {
         let (trace, is_part) = (inner.metadata.new_trace(), request.of_part);
-        let request = LocateRequest { max_blocks: PAGE_BLOCKS, ..request };
-        let Located { status, blocks, cuts, object } =
+        let request = LocateRequest { max_blocks: PAGE_BLOCKS, with_pieces: true, ..request };
+        let Located { status, blocks, pieces, cuts, object } =
             inner.metadata.locate_with(&path, request, &trace).await?;
         if status.is_dir() {
             return Err(FsError::IsADirectory { path: path.to_string() }.into());
@@ -106,7 +114,7 @@ impl OpenFile {
             fetching: tokio::sync::Mutex::new(()),
             seen: Mutex::new(Verification::default()),
         };
-        file.keep(blocks)?;
+        file.keep(blocks, pieces)?;
         Ok((Arc::new(file), object))
     }
 
@@ -128,6 +136,11 @@ impl OpenFile {
 
     /// Returns the locations of the block at `index`, from the cache if possible.
     pub(crate) async fn block(&self, index: u32) -> Result<LocatedBlock, ClientError> {
+        Ok(self.locations(index).await?.block)
+    }
+
+    /// Like [`block`](Self::block), with the block's pieces.
+    pub(crate) async fn locations(&self, index: u32) -> Result<Locations, ClientError> {
         if let Some(block) = self.blocks.lock().get(&index) {
             return Ok(block.clone());
         }
@@ -140,15 +153,21 @@ impl OpenFile {
 
     /// Fetches the current locations of the block at `index` from the namenode.
     pub(crate) async fn relocate(&self, index: u32) -> Result<LocatedBlock, ClientError> {
-        self.fetch(index, 1).await
+        Ok(self.fetch(index, 1).await?.block)
     }
 
-    async fn fetch(&self, index: u32, max_blocks: u32) -> Result<LocatedBlock, ClientError> {
+    async fn fetch(&self, index: u32, max_blocks: u32) -> Result<Locations, ClientError> {
         let offset = u64::from(index) * self.status.block_bytes;
         let (expected_inode_id, of_part) = (self.status.inode.0, self.is_part);
-        let request =
-            LocateRequest { offset, max_blocks, expected_inode_id, of_part, ..Default::default() };
-        let Located { status, blocks, cuts, .. } =
+        let request = LocateRequest {
+            offset,
+            max_blocks,
+            expected_inode_id,
+            of_part,
+            with_pieces: true,
+            ..Default::default()
+        };
+        let Located { status, blocks, pieces, cuts, .. } =
             self.inner.metadata.locate_with(&self.path, request, &self.trace).await?;
         // An append is harmless, because it leaves the bytes that existed when the file was opened unchanged. After a
         // truncation they may differ, even if the file has grown back to its old length.
@@ -156,7 +175,7 @@ impl OpenFile {
         if is_another || status.length < self.status.length {
             return Err(FsError::FileChanged { path: self.path.to_string() }.into());
         }
-        self.keep(blocks)?;
+        self.keep(blocks, pieces)?;
         let found = self.blocks.lock().get(&index).cloned();
         found.ok_or_else(|| bad_answer(format!("{}: no block {index}", self.path)))
     }
@@ -166,12 +185,16 @@ impl OpenFile {
         self.grown.load(Ordering::Relaxed)
     }
 
-    fn keep(&self, located: Vec<LocatedBlock>) -> Result<(), ClientError> {
+    fn keep(
+        &self,
+        located: Vec<LocatedBlock>,
+        pieces: Vec<Vec<LocatedBlock>>,
+    ) -> Result<(), ClientError> {
         let mut blocks = self.blocks.lock();
         if blocks.len() + located.len() > KEPT_BLOCKS_MAX {
             blocks.clear();
         }
-        for mut block in located {
+        for (mut block, mut pieces) in located.into_iter().zip(pieces) {
             let due =
                 (u64::from(block.index) * self.status.block_bytes, self.block_length(block.index));
             if due.1 == 0 {
@@ -184,7 +207,7 @@ impl OpenFile {
                 )));
             }
             // Keep the length and hash that were cached first, even if the block has grown since.
-            if let Some(known) = blocks.get(&block.index)
+            if let Some(Locations { block: known, .. }) = blocks.get(&block.index)
                 && known.id == block.id
             {
                 (block.length, block.chaining_value) = (known.length, known.chaining_value);
@@ -192,7 +215,11 @@ impl OpenFile {
             if block.length > due.1 {
                 self.grown.store(true, Ordering::Relaxed);
             }
-            blocks.insert(block.index, block);
+            // The last group of a piece with further bytes has another hash than that of this version of the file.
+            pieces.retain(|it| {
+                it.offset.is_multiple_of(GROUP_BYTES) && it.offset + it.length <= self.status.length
+            });
+            blocks.insert(block.index, Locations { block, pieces });
         }
         Ok(())
     }

@@ -65,15 +65,19 @@ fn open(
         let (source, first) = (write.path.clone(), appended.length);
         let mut writer = FileWriter::append(write, first, tail, bound);
         if appended.again > 0 {
-            rewrite_snapshot_tail(inner, source, &mut writer, &appended).await?;
+            rewrite_tail(inner, source, &mut writer, &appended).await?;
+            if truncate_to.is_none() {
+                // The first flush releases the old block, whose bytes must still survive a power failure.
+                writer.sync().await?;
+            }
         }
         Ok((writer, appended))
     })
 }
 
-/// Copies the bytes that remain in a block after a truncation into a new block, because a snapshot still needs the
-/// original block.
-async fn rewrite_snapshot_tail(
+/// Copies the bytes that remain in the last block into a new block, because a snapshot or a stripe still needs the
+/// original one.
+async fn rewrite_tail(
     inner: &Arc<Inner>,
     path: FsPath,
     writer: &mut FileWriter,

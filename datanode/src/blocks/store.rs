@@ -159,6 +159,12 @@ impl BlockStore {
         }
     }
 
+    /// Returns the keys and lengths of up to `count` replicas that follow `after`.
+    pub(crate) fn replicas_after(&self, after: ReplicaKey, count: usize) -> Vec<(ReplicaKey, u64)> {
+        let page = self.state().inventory.slice_after(Some(after), count);
+        page.into_iter().map(|(key, replica)| (key, replica.length)).collect()
+    }
+
     /// Opens the replica `key`, and quarantines it if that reveals corruption.
     ///
     /// # Errors

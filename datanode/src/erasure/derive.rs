@@ -1,32 +1,28 @@
-//! Runs the namenode's commands that encode a stripe, check its parity, or rebuild one of its members.
-//!
-//! Unfinished output is a temporary copy, never an open block, and is deleted if the command fails.
+//! Runs the namenode's commands that split blocks into pieces, encode a stripe, check its parity, or rebuild one of
+//! its blocks.
 
-use std::ops::Range;
 use std::sync::Arc;
 
+use doldam_proto::digest::BlockTree;
 use doldam_proto::digest::group::group_value;
-use doldam_proto::digest::{BlockTree, ChainingValue};
+use doldam_proto::erasure::hashes_bytes;
 use doldam_proto::limits::{FRAME_PAYLOAD_BYTES, GROUP_BYTES};
 use doldam_proto::wire::DeriveOrder;
 use doldam_proto::wire::derive_order::Kind;
 use doldam_proto::wire::read_block::Purpose;
 use doldam_runtime::clock::Uptime;
 use doldam_runtime::planted::{Safeguard, is_off};
-use doldam_runtime::tasks::run_blocking;
 use doldam_runtime::telemetry::TraceId;
 use tracing::{debug, error, info};
 
+use super::data_reader::DataReader;
+use super::output::{Frame, Output};
 use super::reader::StripeReader;
-use crate::blocks::write::partial::PartialReplica;
-use crate::buffers::FrameBuffer;
-use crate::engine::outbox::ReplicaEvent;
-use crate::engine::replica::ReplicaKey;
-use crate::engine::write_route::LARGE_FRAME_BYTES;
+use crate::degraded_reads::Rebuildable;
 use crate::failure::{Code, Failure};
 use crate::metrics::Operation;
 use crate::node::Node;
-use crate::stripe::Stripe;
+use crate::stripe::{Stripe, range_of};
 
 /// Executes a command. Cancel-safe.
 pub(crate) async fn derive(
@@ -43,11 +39,14 @@ pub(crate) async fn derive(
         Kind::Encode => encode(node, &stripe, None).await,
         Kind::Check if is_off(Safeguard::CheckParity) => Ok(()),
         Kind::Check => check(node, &stripe).await,
-        Kind::Rebuild if position < stripe.data_blocks => rebuild(node, &stripe, position).await,
-        Kind::Rebuild if position < stripe.members.len() => {
+        Kind::Split if stripe.layout.is_split => Box::pin(split(node, &stripe)).await,
+        Kind::Rebuild if stripe.readable().any(|it| it == position) => {
+            Box::pin(rebuild(node, &stripe, position)).await
+        }
+        Kind::Rebuild if stripe.parity().contains(&position) => {
             encode(node, &stripe, Some(position)).await
         }
-        Kind::Rebuild | Kind::Unspecified => {
+        Kind::Split | Kind::Rebuild | Kind::Unspecified => {
             Err(Failure::here(Code::BadRequest, "invalid command"))
         }
     };
@@ -56,7 +55,7 @@ pub(crate) async fn derive(
     let took = node.seams.clock.now().saturating_sub(started);
     node.metrics.served(Operation::Derive, took);
     if kind == Kind::Rebuild {
-        info!(block = %stripe.members[position].id, ?took, "block rebuilt from its stripe");
+        info!(block = %stripe.block(position).id, ?took, "block rebuilt from its stripe");
     } else {
         debug!(?kind, first = %stripe.members[0].id, ?took, "stripe processed");
     }
@@ -69,9 +68,9 @@ fn step_of(reader: &StripeReader) -> Option<usize> {
     (!unread.is_empty()).then(|| ((unread.end - unread.start) as usize).min(FRAME_PAYLOAD_BYTES))
 }
 
-/// Yields to clients after a step that `began` then, and read `count` bytes of each member.
-async fn pause(node: &Node, stripe: &Stripe, began: Uptime, count: usize) {
-    let (bytes, took) = (count * stripe.data_blocks, node.seams.clock.now().saturating_sub(began));
+/// Yields to clients after a step that `began` then, and read these `bytes`.
+async fn pause(node: &Node, began: Uptime, bytes: usize) {
+    let took = node.seams.clock.now().saturating_sub(began);
     let share = node.config.repair_share();
     let pause = share.pause_after(bytes as u64, took, node.has_clients(), node.repairs.receiving());
     if pause.is_zero() {
@@ -81,12 +80,39 @@ async fn pause(node: &Node, stripe: &Stripe, began: Uptime, count: usize) {
     }
 }
 
+/// Copies the bytes of the split blocks into the pieces.
+async fn split(node: &Node, stripe: &Arc<Stripe>) -> Result<(), Failure> {
+    stripe.manifest()?; // The split blocks cover all pieces.
+    for (position, piece) in stripe.members[..stripe.data_blocks].iter().enumerate() {
+        let mut output = Output::begin(node, stripe, position)?;
+        let mut tree = BlockTree::new(piece.offset);
+        for source in stripe.split_positions() {
+            let (block, piece) = (range_of(stripe.block(source)), range_of(piece));
+            let shared = block.start.max(piece.start)..block.end.min(piece.end);
+            if shared.is_empty() {
+                continue;
+            }
+            let end = (shared.end - block.start).next_multiple_of(GROUP_BYTES);
+            let groups = shared.start - block.start..end;
+            let mut reader = StripeReader::of_one(stripe, source, groups, Purpose::Background);
+            while let Some(count) = step_of(&reader) {
+                let began = node.seams.clock.now();
+                let frame = Frame::copied(node, &reader.take(node, count).await?);
+                output.write(node, frame.hashed_into(&mut tree)).await?;
+                pause(node, began, count).await;
+            }
+        }
+        output.publish(tree, None).await?;
+    }
+    Ok(())
+}
+
 /// Computes and stores all parity blocks, or only the `lost` one.
 async fn encode(node: &Node, stripe: &Arc<Stripe>, lost: Option<usize>) -> Result<(), Failure> {
     let positions: Vec<usize> = lost.map_or(stripe.parity(), |lost| lost..lost + 1).collect();
     let begin = |at: &usize| Ok((Output::begin(node, stripe, *at)?, BlockTree::new(0)));
     let mut outputs: Vec<_> = positions.iter().map(begin).collect::<Result<_, Failure>>()?;
-    let whole = 0..stripe.block_bytes();
+    let whole = 0..stripe.layout.member_bytes;
     let mut reader =
         StripeReader::new(stripe, stripe.data_blocks, lost, whole, Purpose::Background);
     while let Some(count) = step_of(&reader) {
@@ -102,44 +128,54 @@ async fn encode(node: &Node, stripe: &Arc<Stripe>, lost: Option<usize>) -> Resul
         for ((output, tree), frame) in outputs.iter_mut().zip(frames) {
             output.write(node, frame.hashed_into(tree)).await?;
         }
-        pause(node, stripe, began, count).await;
+        pause(node, began, count * stripe.data_blocks).await;
     }
-    let mut hashes = Vec::new();
+    let mut trailer = Vec::new();
     for position in 0..stripe.data_blocks {
-        let of_block = stripe.hashes(node, position, lost, Purpose::Background).await?;
-        hashes.extend(of_block.into_iter().flat_map(|hash| hash.0));
+        let hashes = stripe.hashes(node, position, lost, Purpose::Background).await?;
+        trailer.extend(hashes.into_iter().flat_map(|hash| hash.0));
     }
+    trailer.resize(stripe.data_blocks * hashes_bytes(stripe.layout.member_bytes) as usize, 0);
+    trailer.extend(stripe.manifest()?);
     for (mut output, mut tree) in outputs {
-        for part in hashes.chunks(FRAME_PAYLOAD_BYTES) {
-            let mut frame = Frame::new(node, part.len());
-            frame.bytes().copy_from_slice(part);
-            output.write(node, frame.hashed_into(&mut tree)).await?;
+        for part in trailer.chunks(FRAME_PAYLOAD_BYTES) {
+            output.write(node, Frame::copied(node, part).hashed_into(&mut tree)).await?;
         }
         output.publish(tree, lost.map(|lost| stripe.members[lost].chaining_value)).await?;
     }
     Ok(())
 }
 
-/// Decodes and stores the data block at `position`.
+/// Stores the data member or the split block at `position`.
 async fn rebuild(node: &Node, stripe: &Arc<Stripe>, position: usize) -> Result<(), Failure> {
-    let (member, lost) = (&stripe.members[position], Some(position));
+    let block = stripe.block(position);
     let mut output = Output::begin(node, stripe, position)?;
-    let hashes = stripe.hashes(node, position, lost, Purpose::Background).await?;
-    let whole = 0..stripe.block_bytes();
-    let mut reader =
-        StripeReader::new(stripe, stripe.data_blocks, lost, whole, Purpose::Background);
+    let hashes = stripe.hashes_to_rebuild(node, position, Purpose::Background).await?;
+    let full_groups = hashes[..(block.length / GROUP_BYTES) as usize].to_vec();
+    let rebuildable = Arc::new(Rebuildable { stripe: Arc::clone(stripe), position, hashes });
+    let mut reader = DataReader::new(&rebuildable, 0..block.length, Purpose::Background, None);
+    let sources = if position < stripe.data_blocks { stripe.data_blocks } else { 1 };
     let mut first_root = None;
-    while let Some(count) = step_of(&reader) {
-        let (began, mut frame) = (node.seams.clock.now(), Frame::new(node, count));
-        reader.decode(node, position, &hashes, frame.bytes()).await?;
-        if member.offset == 0 && first_root.is_none() {
-            first_root = group_value(0, &frame.bytes()[..GROUP_BYTES as usize]).root_value;
+    let mut short_group = Vec::new();
+    loop {
+        let began = node.seams.clock.now();
+        let bytes = reader.next(node, FRAME_PAYLOAD_BYTES as u64).await?;
+        if bytes.is_empty() {
+            break;
         }
-        output.write(node, frame).await?;
-        pause(node, stripe, began, count).await;
+        let mut groups = bytes.chunks_exact(GROUP_BYTES as usize);
+        short_group = groups.remainder().to_vec();
+        if block.offset == 0 && first_root.is_none() {
+            first_root = groups.next().and_then(|group| group_value(0, group).root_value);
+        }
+        output.write(node, Frame::copied(node, bytes)).await?;
+        pause(node, began, bytes.len() * sources).await;
     }
-    let tree = BlockTree::from_full_groups(member.offset, hashes, first_root);
-    output.publish(tree, Some(member.chaining_value)).await
+    let mut tree = BlockTree::from_full_groups(block.offset, full_groups, first_root);
+    if !short_group.is_empty() {
+        tree.push_group(&short_group);
+    }
+    output.publish(tree, Some(block.chaining_value)).await
 }
 
 /// Reads every member, and checks that all of the parity yields the first data blocks.
@@ -147,7 +183,7 @@ async fn rebuild(node: &Node, stripe: &Arc<Stripe>, position: usize) -> Result<(
 /// Wrong parity has a valid hash, so only decoding can expose it. Each parity block enters each decoded byte through an
 /// invertible matrix, so no error in it can go unnoticed.
 async fn check(node: &Node, stripe: &Arc<Stripe>) -> Result<(), Failure> {
-    let whole = 0..stripe.block_bytes();
+    let whole = 0..stripe.layout.member_bytes;
     let mut reader = StripeReader::new(stripe, stripe.members.len(), None, whole, Purpose::Check);
     let decoded: Vec<usize> = (0..stripe.parity().len()).collect();
     while let Some(count) = step_of(&reader) {
@@ -165,97 +201,38 @@ async fn check(node: &Node, stripe: &Arc<Stripe>) -> Result<(), Failure> {
         }
         reader.advance(count);
         drop(frames);
-        pause(node, stripe, began, count).await;
+        pause(node, began, count * stripe.data_blocks).await;
     }
-    for source in stripe.sources.iter().filter(|(position, _)| *position >= stripe.data_blocks) {
+    check_trailers(node, stripe).await
+}
+
+/// Checks the hashes and the manifest in each parity block, and that the pieces have the hashes of the split blocks.
+async fn check_trailers(node: &Node, stripe: &Stripe) -> Result<(), Failure> {
+    let (manifest, end) = (stripe.manifest()?, stripe.layout.parity_length());
+    for source in stripe.sources.iter().filter(|(at, _)| stripe.parity().contains(at)) {
         for position in 0..stripe.data_blocks {
             stripe.stored_hashes(node, *source, position, Purpose::Check).await?;
         }
+        let range = end - manifest.len() as u64..end;
+        if !range.is_empty()
+            && stripe.unverified(node, *source, range, Purpose::Check).await? != manifest
+        {
+            return Err(Failure::downstream(
+                stripe.replica(*source),
+                "its parity block has a wrong manifest",
+            ));
+        }
+    }
+    for position in stripe.split_positions() {
+        stripe.hashes_to_rebuild(node, position, Purpose::Check).await?;
     }
     Ok(())
 }
 
-/// Bytes in a buffer that is aligned for direct I/O.
-struct Frame(FrameBuffer, Range<usize>);
-
-impl Frame {
-    fn new(node: &Node, count: usize) -> Self {
-        let mut buffer = node.buffers.take_for_direct_read(count);
-        let range = buffer.aligned(count, 0);
-        Self(buffer, range)
-    }
-
-    fn bytes(&mut self) -> &mut [u8] {
-        &mut self.0[self.1.clone()]
-    }
-
-    fn hashed_into(mut self, tree: &mut BlockTree) -> Self {
-        for group in self.bytes().chunks(GROUP_BYTES as usize) {
-            tree.push_group(group);
-        }
-        self
-    }
-}
-
-/// A member that is being written.
-struct Output {
-    /// `None` while a write is in progress, and after one has failed.
-    partial: Option<PartialReplica>,
-    length: u64,
-}
-
-impl Output {
-    fn begin(node: &Node, stripe: &Stripe, position: usize) -> Result<Self, Failure> {
-        let member = &stripe.members[position];
-        let key = ReplicaKey { block: member.id, generation: member.generation };
-        let (mut partial, _) = node.store.begin_copy(key, member.length, false)?;
-        partial.spoiled = true; // No later copy may resume from unverified bytes.
-        Ok(Self { partial: Some(partial), length: 0 })
-    }
-
-    async fn write(&mut self, node: &Node, mut frame: Frame) -> Result<(), Failure> {
-        let (offset, count) = (self.length, frame.bytes().len() as u64);
-        let is_large = count >= LARGE_FRAME_BYTES && count.is_multiple_of(GROUP_BYTES);
-        let (direct, mut partial) = (node.config.direct_io && is_large, self.take()?);
-        let write = move || partial.write_bulk(offset, &[frame.bytes()], direct).map(|()| partial);
-        self.partial = Some(run_blocking(write).await.map_err(|_panicked| write_failed())??);
-        self.length += count;
-        Ok(())
-    }
-
-    /// Syncs, finalizes and reports the block, if it has the `expected` hash.
-    async fn publish(
-        mut self,
-        tree: BlockTree,
-        expected: Option<ChainingValue>,
-    ) -> Result<(), Failure> {
-        assert_eq!(self.length, tree.length(), "the tree covers what was written");
-        let digest =
-            tree.digest().filter(|it| expected.is_none_or(|hash| hash == it.chaining_value));
-        let wrong = || Failure::here(Code::Checksum, "the rebuilt block has the wrong hash");
-        let (digest, partial) = (digest.ok_or_else(wrong)?, self.take()?);
-        let stored = ReplicaEvent::Stored { length: self.length, value: digest.chaining_value };
-        let publish = move || {
-            let (key, store) = (partial.key(), Arc::clone(&partial.store));
-            partial
-                .publish(&tree, &digest, true)
-                .map(|_| store.pending_reports().event(key, stored))
-        };
-        run_blocking(publish).await.map_err(|_panicked| write_failed())??;
-        Ok(())
-    }
-
-    fn take(&mut self) -> Result<PartialReplica, Failure> {
-        self.partial.take().ok_or_else(write_failed)
-    }
-}
-
-fn write_failed() -> Failure {
-    Failure::here(Code::Disk, "writing a block failed")
-}
-
 #[cfg(test)]
 mod tests {
+    use std::ops::Range;
+
     use super::*;
     use crate::stripe::tests::{located, validated};
 

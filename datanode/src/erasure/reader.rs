@@ -22,8 +22,9 @@ use crate::stripe::{Source, Stripe};
 /// A member that is being read.
 struct Input {
     source: Source,
-    range: RemoteRange,
-    /// The bytes of the current step, once they have arrived.
+    /// `None` if the member ends before the range.
+    range: Option<RemoteRange>,
+    /// The bytes of the current step, once they have arrived. They are zeros beyond the end of the member.
     bytes: Option<PooledBuffer>,
 }
 
@@ -49,9 +50,49 @@ impl StripeReader {
         range: Range<u64>,
         purpose: Purpose,
     ) -> Self {
-        let spare = stripe.sources.iter().copied().filter(|(at, _)| Some(*at) != lost).collect();
+        let is_wanted = |at| at < stripe.members.len() && Some(at) != lost;
+        Self::among(stripe, needed, is_wanted, range, purpose)
+    }
+
+    /// Prepares to read `range`, which consists of whole groups, from the block at `position` alone.
+    pub(super) fn of_one(
+        stripe: &Arc<Stripe>,
+        position: usize,
+        range: Range<u64>,
+        purpose: Purpose,
+    ) -> Self {
+        Self::among(stripe, 1, |at| at == position, range, purpose)
+    }
+
+    fn among(
+        stripe: &Arc<Stripe>,
+        needed: usize,
+        is_wanted: impl Fn(usize) -> bool,
+        range: Range<u64>,
+        purpose: Purpose,
+    ) -> Self {
+        let spare = stripe.sources.iter().copied().filter(|(at, _)| is_wanted(*at)).collect();
         let (stripe, inputs) = (Arc::clone(stripe), Vec::new());
         Self { stripe, purpose, needed, range, inputs, spare, last_failure: None }
+    }
+
+    /// Returns how many of the next `count` bytes the block at `position` has.
+    fn stored(&self, position: usize, count: usize) -> usize {
+        count.min(self.stripe.block(position).length.saturating_sub(self.range.start) as usize)
+    }
+
+    /// For a reader [of one block](Self::of_one): returns its next `count` bytes, or the rest of it. They are verified.
+    pub(super) async fn take(
+        &mut self,
+        node: &Node,
+        count: usize,
+    ) -> Result<PooledBuffer, Failure> {
+        self.load_verified(node, count).await?;
+        let stored = self.stored(self.inputs[0].source.0, count);
+        let mut bytes = self.inputs[0].bytes.take().unwrap_or_default();
+        bytes.truncate(stored);
+        self.advance(count);
+        Ok(bytes)
     }
 
     /// Returns the range that remains.
@@ -99,7 +140,8 @@ impl StripeReader {
             self.load(node, output.len()).await?;
             self.stripe.code.derive(&self.known(), &[position], &mut [&mut *output]);
             let file_offset = self.stripe.members[position].offset + start;
-            if match_hashes(file_offset, output, &hashes[groups_of(start)..]) {
+            let stored = &output[..self.stored(position, output.len())];
+            if match_hashes(file_offset, stored, &hashes[groups_of(start)..]) {
                 self.advance(output.len());
                 return Ok(());
             }
@@ -119,7 +161,12 @@ impl StripeReader {
                     return (input, Ok(()));
                 }
                 let mut bytes = node.buffers.take();
-                let read = input.range.read(&mut bytes, count as u64).await;
+                bytes.clear();
+                let read = match &mut input.range {
+                    Some(range) => range.read(&mut bytes, count as u64).await,
+                    None => Ok(()),
+                };
+                bytes.resize(count, 0);
                 (Input { bytes: Some(bytes), ..input }, read)
             };
             for (input, read) in join_all(self.inputs.drain(..).map(read)).await {
@@ -128,7 +175,7 @@ impl StripeReader {
                     continue;
                 };
                 // A datanode closes a read that has waited long for a slow reader, so it gets another chance.
-                if input.range.has_progressed() {
+                if input.range.as_ref().is_some_and(RemoteRange::has_progressed) {
                     self.spare.push_back(input.source);
                 }
                 self.note(failure);
@@ -148,7 +195,10 @@ impl StripeReader {
             let range = &self.range;
             let open = |source: &Source| {
                 let read = stripe.read(*source, purpose);
-                async move { read.open(node, range.clone()).await }
+                let range = range.start..range.end.min(read.block.length);
+                async move {
+                    if range.is_empty() { Ok(None) } else { read.open(node, range).await.map(Some) }
+                }
             };
             let opened = join_all(chosen.iter().map(open)).await;
             for (source, opened) in chosen.into_iter().zip(opened) {
@@ -177,16 +227,19 @@ impl StripeReader {
     /// Stops reading the members whose current bytes are wrong, and reports them. Returns whether there were any.
     async fn drop_corrupt(&mut self, node: &Node) -> bool {
         for input in std::mem::take(&mut self.inputs) {
-            let Some(Err(failure)) = input.bytes.as_ref().map(|it| input.range.verify(it)) else {
+            let verified = input.range.as_ref().zip(input.bytes.as_ref()).map(|(range, bytes)| {
+                range.verify(&bytes[..self.stored(input.source.0, bytes.len())])
+            });
+            let Some(Err(failure)) = verified else {
                 self.inputs.push(input);
                 continue;
             };
-            let member = &self.stripe.members[input.source.0];
+            let member = self.stripe.block(input.source.0);
             warn!(block = %member.id, %failure, "a member of a stripe is corrupt");
             let report = ReportBadReplicaRequest {
                 block_id: member.id.0,
                 generation: member.generation.0,
-                node_id: input.range.replica().id.0,
+                node_id: self.stripe.replica(input.source).id.0,
                 what: failure.message.clone(),
             };
             namenode_calls::report_bad_replica(node, report).await;

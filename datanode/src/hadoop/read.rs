@@ -29,7 +29,6 @@ use super::socket::{Output, Socket, client_gone};
 use super::{OPERATION_TIMEOUT, Peer, refuse, respond, status_of};
 use crate::blocks::format::sidecar::groups_of;
 use crate::engine::replica::ReplicaKey;
-use crate::erasure::degraded_read::Reader;
 use crate::failure::{Code, Failure};
 use crate::metrics::Operation;
 use crate::namenode_calls;
@@ -77,7 +76,8 @@ impl Expected {
 struct Verifier {
     file_offset: u64,
     offset: u64,
-    hashes: std::vec::IntoIter<ChainingValue>,
+    /// `None` for a rebuilt block, whose groups were verified against the same hashes when they were read.
+    hashes: Option<std::vec::IntoIter<ChainingValue>>,
     /// The error code for a mismatch. A replica with another generation stamp may differ without being corrupt.
     mismatch: Code,
 }
@@ -87,8 +87,9 @@ impl Verifier {
     fn verify(&mut self, groups: &[u8]) -> Result<Range<u64>, Failure> {
         let start = self.offset;
         for group in groups.chunks(GROUP_BYTES as usize) {
-            if self.hashes.next()
-                != Some(group_chaining_value(self.file_offset + self.offset, group))
+            if let Some(hashes) = &mut self.hashes
+                && hashes.next()
+                    != Some(group_chaining_value(self.file_offset + self.offset, group))
             {
                 return Err(Failure::here(
                     self.mismatch,
@@ -124,19 +125,23 @@ impl<'a> Source<'a> {
             values_only: false,
         };
         let (slot, active) = (node.streams.for_read(relay.user.as_ref()), node.streams.enter());
-        let prepared = prepare_for(node, request, Reader { relay, knows_reserves: false }).await?;
+        let prepared = prepare_for(node, request, relay).await?;
         let ((file_offset, generation), range) = (prepared.identity(), &prepared.range);
         let is_same = generation == block.key.generation;
         let mismatch = if is_same { Code::Checksum } else { Code::StaleGeneration };
         let groups = groups_of(range.start)..groups_of(range.end);
         let hashes = verify_proof(&block.value, groups_of(block.length), groups, &prepared.proof)
             .map_err(|cause| Failure::here(mismatch, cause.to_string()))?;
-        let verifier =
-            Verifier { file_offset, offset: range.start, hashes: hashes.into_iter(), mismatch };
-        let frames = match prepared.into_frames(node, slot.is_some(), ReadPurpose::Unspecified) {
-            Frames::Stored(frames) => Frames::Stored(frames.with_cached_frames_of(PACKET_BYTES)),
-            rebuilt @ Frames::Rebuilt(..) => rebuilt,
+        let offset = range.start;
+        let frames = prepared.into_frames(node, slot.is_some(), ReadPurpose::Unspecified);
+        let (frames, hashes) = match frames {
+            Frames::Stored(frames) => (
+                Frames::Stored(frames.with_cached_frames_of(PACKET_BYTES)),
+                Some(hashes.into_iter()),
+            ),
+            rebuilt @ Frames::Rebuilt(..) => (rebuilt, None),
         };
+        let verifier = Verifier { file_offset, offset, hashes, mismatch };
         Ok(Self { frames, verifier, _resources: (slot, active) })
     }
 }
@@ -406,7 +411,7 @@ mod tests {
             group_chaining_value(6 * GROUP_BYTES, short),
         ];
         let verify = |file_offset, bytes: &[u8]| {
-            let hashes = hashes.clone().into_iter();
+            let hashes = Some(hashes.clone().into_iter());
             let mut verifier = Verifier {
                 file_offset,
                 offset: GROUP_BYTES,

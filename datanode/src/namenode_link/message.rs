@@ -73,6 +73,7 @@ pub(crate) fn compose(
         sent_bytes: node.metrics.sent_bytes(),
         can_measure: true,
         can_derive: true,
+        can_split: true,
         yields_to_clients: node.has_clients() && node.config.repair_share_percent < 100,
         ..Default::default()
     };
@@ -194,7 +195,8 @@ mod tests {
     #[tokio::test]
     async fn results_of_commands_from_an_earlier_epoch_are_not_sent() {
         let node = TestNode::start(1).await;
-        let registration = Registration { node: NodeId(1), epoch: 2, heartbeat: Duration::ZERO };
+        let registration =
+            Registration { node: NodeId(1), epoch: 2, heartbeat: Duration::ZERO, orphans: (0, 0) };
         let answer = |epoch, order| Answer { epoch, order, result: Ok(()) };
         let bundle = Bundle { answers: vec![answer(1, 7), answer(2, 8)], ..Bundle::default() };
         let results = compose(&node.node, registration, 1, bundle).results;

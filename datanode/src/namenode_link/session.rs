@@ -25,6 +25,7 @@ use crate::blocks::sweep::{Sweep, is_due};
 use crate::driver::LinkEvent;
 use crate::engine::orders::Answer;
 use crate::engine::replica::ReplicaKey;
+use crate::erasure::offer::offer_parity;
 use crate::node::Node;
 use crate::workers::disk_manager::{self, Origin};
 
@@ -54,7 +55,9 @@ pub(super) async fn run(
     let told_at = node.seams.clock.now();
     let sweep = Some(Sweep::START);
     let swept = node.store.sweep_count();
-    let mut session = Session { node, registration, outgoing, sequence: 0, told_at, swept, sweep };
+    let offers_parity = registration.orphans.0 < registration.orphans.1;
+    let mut session =
+        Session { node, registration, outgoing, sequence: 0, told_at, swept, sweep, offers_parity };
     // Queue the first heartbeat before opening the stream, because the server may wait for it before responding.
     if let Err(end) = session.send(Vec::new(), None).await {
         return end;
@@ -108,6 +111,8 @@ struct Session<'a> {
     /// The number of replicas that it had to report.
     swept: u64,
     sweep: Option<Sweep>,
+    /// Whether parity blocks remain to be offered to a restored namenode.
+    offers_parity: bool,
 }
 
 impl Session<'_> {
@@ -128,6 +133,8 @@ impl Session<'_> {
         let (to_change, queued) = mpsc::channel(DISK_ORDERS_MAX.get());
         let mut changing =
             ReceiverStream::new(queued).then(|(id, order)| Box::pin(change_disk(node, id, order)));
+        let (first, end) = self.registration.orphans;
+        let mut offering = Box::pin(offer_parity(node, first..end));
         loop {
             let (mut measured, mut disk) = (Vec::new(), None);
             let takes_orders = node.store.pending_reports().has_room_for_answers();
@@ -137,6 +144,7 @@ impl Session<'_> {
                 _ = beat.tick() => {}
                 Some(finished) = measuring.next() => measured = finished,
                 Some(finished) = changing.next() => disk = Some(finished),
+                () = &mut offering, if self.offers_parity => self.offers_parity = false,
                 () = self.node.store.pending_reports().changed() => {}
                 message = orders.message(), if takes_orders => match message {
                     Ok(Some(message)) => {
@@ -222,8 +230,8 @@ impl Session<'_> {
         }
         self.sequence += 1;
         let message = compose(self.node, self.registration, self.sequence, bundle);
-        let message =
-            wire::DatanodeMessage { measured, disk_results: Vec::from_iter(disk), ..message };
+        let (disk_results, offers_parity) = (Vec::from_iter(disk), self.offers_parity);
+        let message = wire::DatanodeMessage { measured, disk_results, offers_parity, ..message };
         match self.outgoing.send_timeout(message, SEND_TIMEOUT).await {
             Ok(()) => {
                 self.node.metrics.heartbeat();

@@ -51,7 +51,13 @@ struct Service {
 
 fn welcome(epoch: u64) -> RegisterResponse {
     let cluster_id = CLUSTER.to_bytes();
-    RegisterResponse { cluster_id, node_id: 5, epoch, heartbeat_ms: 30, history: None }
+    RegisterResponse {
+        cluster_id,
+        node_id: 5,
+        epoch,
+        heartbeat_ms: 30,
+        ..RegisterResponse::default()
+    }
 }
 
 #[tonic::async_trait]
@@ -68,6 +74,13 @@ impl DatanodeService for Service {
         &self,
         _request: Request<wire::LocateStripeRequest>,
     ) -> Result<Response<wire::LocateStripeResponse>, Status> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn offer_parity(
+        &self,
+        _request: Request<wire::AdoptStripe>,
+    ) -> Result<Response<wire::OfferParityResponse>, Status> {
         Err(Status::unimplemented(""))
     }
 

@@ -25,7 +25,7 @@ use crate::blocks::StoreError;
 use crate::blocks::format::sidecar::groups_of;
 use crate::blocks::read::readable::Readable;
 use crate::engine::replica::ReplicaKey;
-use crate::erasure::degraded_read::{Reader, Rebuild};
+use crate::erasure::degraded_read::Rebuild;
 use crate::failure::{Code, Failure};
 use crate::metrics::Operation;
 use crate::node::Node;
@@ -120,9 +120,7 @@ pub(crate) async fn serve_read(
     let started = node.seams.clock.now();
     let slot = node.streams.for_read(relay.user.as_ref());
     let prepared = match purpose {
-        Purpose::Unspecified => {
-            prepare_for(node, request, Reader { relay, knows_reserves: true }).await
-        }
+        Purpose::Unspecified => prepare_for(node, request, relay).await,
         _ => Box::pin(prepare_member(node, request, purpose)).await,
     };
     let sent = match prepared {
@@ -159,7 +157,7 @@ pub(crate) async fn serve_read(
 pub(crate) async fn prepare_for(
     node: &Arc<Node>,
     request: ReadBlock,
-    reader: Reader<'_>,
+    relay: &Relay,
 ) -> Result<Prepared, Failure> {
     let failure = match prepare_stored(node, request).await {
         Err(failure) if !matches!(failure.code, Code::BadRequest | Code::Busy) => failure,
@@ -168,7 +166,7 @@ pub(crate) async fn prepare_for(
     let Some(block_length) = request.block_length else { return Err(failure) };
     let key = ReplicaKey { block: request.id, generation: request.generation };
     let range = in_groups(&request, block_length)?;
-    let rebuild = Box::pin(Rebuild::begin(node, key, block_length, range.clone(), reader)).await?;
+    let rebuild = Box::pin(Rebuild::begin(node, key, block_length, range.clone(), relay)).await?;
     let (rebuild, proof) = rebuild.ok_or(failure)?;
     Ok(Prepared { origin: Origin::Rebuilt(Box::new(rebuild)), block_length, range, proof })
 }

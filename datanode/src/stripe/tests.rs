@@ -32,7 +32,7 @@ pub(crate) fn located(
         ..wire::LocatedBlock::default()
     };
     let members = (0..data_blocks + parity_blocks).map(member).collect();
-    wire::LocatedStripe { data_blocks, members, preferred: Vec::new() }
+    wire::LocatedStripe { data_blocks, members, ..wire::LocatedStripe::default() }
 }
 
 pub(crate) fn validated(located: wire::LocatedStripe) -> Stripe {
@@ -48,13 +48,13 @@ fn full_and_short_stripes_of_every_scheme_are_accepted() {
     for (data, parity) in [(6, 3), (5, 3), (4, 3), (3, 3), (4, 2), (3, 2), (2, 2)] {
         let stripe = validated(located(data, parity, MIB));
         assert_eq!(stripe.parity(), data as usize..(data + parity) as usize);
-        assert_eq!(stripe.block_bytes(), MIB);
+        assert_eq!(stripe.layout.member_bytes, MIB);
     }
 }
 
 #[test]
 fn numbers_of_blocks_outside_the_schemes_are_refused() {
-    for (data, parity) in [(0, 0), (0, 2), (6, 0), (7, 3), (6, 4), (2, 3)] {
+    for (data, parity) in [(0, 0), (0, 2), (6, 0), (6, 1), (1, 1), (7, 3), (6, 4), (2, 3)] {
         assert!(!is_valid(located(data, parity, MIB)), "{data} + {parity}");
     }
     assert!(!is_valid(wire::LocatedStripe { data_blocks: u32::MAX, ..located(3, 2, MIB) }));
@@ -82,8 +82,7 @@ fn one_member_with_a_wrong_length_offset_or_hash_invalidates_the_stripe() {
         assert!(!is_valid_after(position, |it| it.length += 1), "{position}");
         assert!(!is_valid_after(position, |it| it.offset += 64 << 10), "{position}");
         assert!(!is_valid_after(position, |it| it.chaining_value.truncate(31)), "{position}");
-        // A data block may be anywhere in its file, but a parity block is hashed like a file's first block.
-        assert_eq!(is_valid_after(position, |it| it.offset += 8 * MIB), position < 3);
+        assert!(!is_valid_after(position, |it| it.offset += 8 * MIB), "{position}");
     }
 }
 
@@ -113,4 +112,24 @@ fn each_member_is_read_with_its_own_token() {
     let stripe = validated(located(2, 2, MIB));
     let tokens: Vec<&[u8]> = stripe.relays.iter().map(|relay| &relay.token[..]).collect();
     assert_eq!(tokens, ["token 0", "token 1", "token 2", "token 3"].map(str::as_bytes));
+}
+
+#[test]
+fn a_split_block_must_lie_within_the_pieces() {
+    let with_block = |offset, length| {
+        let mut stripe = located(2, 2, MIB);
+        stripe.members[1].length -= 7;
+        stripe.members[2..].iter_mut().for_each(|parity| parity.length += 1024);
+        stripe.layout = Layout::of_pieces(0, 2 * MIB - 7, Scheme::Rs22).to_wire();
+        stripe.scheme = Scheme::Rs22.to_wire();
+        let block = wire::LocatedBlock { block_id: 9, offset, length, ..stripe.members[0].clone() };
+        wire::LocatedStripe { split_blocks: vec![block], ..stripe }
+    };
+    let whole = validated(with_block(0, 2 * MIB - 7));
+    assert_eq!((whole.position(BlockId(9)), whole.position(BlockId(3))), (Some(4), None));
+    assert_eq!(Manifest::decode(&whole.manifest().unwrap()).unwrap().layout, whole.layout);
+    assert!(validated(with_block(MIB, MIB - 7)).manifest().is_err(), "the first block is unknown");
+    for (offset, length) in [(0, 2 * MIB), (0, MIB + 1), (1, 2 * MIB - 8)] {
+        assert!(!is_valid(with_block(offset, length)), "{length} bytes at {offset}");
+    }
 }

@@ -81,7 +81,7 @@ function facts(report) {
       fact("Uptime", span(report.uptime_ms)),
       fact("Version", report.version),
       fact("Namespace", `${count(report.files, "file")}, ${count(report.directories, "directory", "directories")}`),
-      erasure && fact("Erasure coding", `${size(erasure.coded_bytes)} in ${count(erasure.stripes, "stripe")}, ${erasure.degraded_stripes} degraded, saving ${size(erasure.saved_bytes)}`),
+      erasure && fact("Erasure coding", `${size(erasure.coded_bytes)} in ${count(erasure.stripes, "stripe")}, ${erasure.degraded_stripes} degraded, ${erasure.misplaced_stripes} misplaced, saving ${size(erasure.saved_bytes)}`),
     ),
   );
 }

@@ -68,6 +68,7 @@ const stateOf = (health, isStriped) => (isStriped && health === "under_replicate
 function erasureText(erasure) {
   const parts = [
     erasure.coded_bytes > 0 && `${size(erasure.coded_bytes)} in ${count(erasure.stripe_count, "stripe")}, saving ${size(erasure.saved_bytes)}`,
+    erasure.misplaced_stripes > 0 && `${count(erasure.misplaced_stripes, "stripe")} misplaced`,
     erasure.pending_bytes > 0 && `${size(erasure.pending_bytes)} left to convert`,
     erasure.why_replicated && `not being converted: ${erasure.why_replicated}`,
   ];
@@ -76,7 +77,7 @@ function erasureText(erasure) {
 
 /** Each block with the datanodes that hold it, some at a time. */
 function blockMap(blocks, file, stripes) {
-  const stripeOf = new Map(stripes.flatMap((stripe) => stripe.members.map((member) => [member.id, stripe])));
+  const stripeOf = new Map(stripes.flatMap((stripe) => [...stripe.members.map((member) => member.id), ...stripe.split_blocks].map((id) => [id, stripe])));
   const rows = h("tbody");
   const more = h("p", { class: "more" });
   const show = () => {
@@ -93,6 +94,9 @@ function blockMap(blocks, file, stripes) {
 
 function blockRow(block, file, stripe) {
   const bytes = Math.min(file.block_bytes, file.bytes - block.index * file.block_bytes);
+  // A split block has no replicas of its own.
+  const isSplit = stripe?.state === "sealed" && stripe.split_blocks.length > 0;
+  const pieces = isSplit ? stripe.members.filter((member) => member.index !== null).flatMap((member) => member.replicas) : [];
   const bad = block.health === "missing" ? "lost or corrupt" : "corrupt";
   const replica = (kind) => (node) =>
     h("li", { class: kind ?? node.state }, h("span", {}, node.address), h("span", { class: "quiet" }, `${node.rack} · ${kind ? bad : node.state}`));
@@ -101,6 +105,6 @@ function blockRow(block, file, stripe) {
     {},
     h("th", { scope: "row" }, `${block.index}`, h("span", { class: "quiet" }, ` · id ${block.id} · ${size(bytes)}`, stripe && ` · stripe ${stripe.id} (${stripe.scheme})`)),
     h("td", { class: block.health }, stateOf(block.health, stripe?.state === "sealed")),
-    h("td", {}, h("ul", { class: "replicas" }, block.replicas.map(replica(null)), block.bad_replicas.map(replica("bad")))),
+    h("td", {}, h("ul", { class: "replicas" }, block.replicas.map(replica(null)), pieces.map(replica(null)), block.bad_replicas.map(replica("bad")))),
   );
 }

@@ -2,6 +2,7 @@
 
 mod summary;
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::fmt::Write;
 use std::sync::Arc;
@@ -11,7 +12,9 @@ use axum::extract::{Request, State};
 use axum::http::header;
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
-use doldam_client::{BlockHealth, CheckedFile, Client, ClientError, FsckBlock};
+use doldam_client::{
+    BlockHealth, BlockId, CheckedFile, Client, ClientError, FsckBlock, StripeState,
+};
 use doldam_hadoop::exception::class;
 use doldam_hadoop::wire;
 use futures::stream::{self, BoxStream, StreamExt};
@@ -84,7 +87,20 @@ fn failed(path: &str, why: &str) -> String {
     format!("{why}\n\n\nFsck on path '{path}' FAILED\n")
 }
 
-/// Whether a block is readable but has too few replicas. A block of a whole stripe needs only one.
+/// Returns the blocks of a file that parity protects.
+fn coded_blocks(checked: &CheckedFile) -> BTreeSet<BlockId> {
+    let stripes = checked
+        .erasure
+        .iter()
+        .flat_map(|it| &it.stripes)
+        .filter(|it| it.state >= StripeState::Sealed);
+    let held = stripes
+        .flat_map(|it| it.members.iter().map(|member| member.id).chain(it.split_blocks.clone()));
+    let held: BTreeSet<BlockId> = held.collect();
+    checked.file.blocks.iter().map(|block| block.id).filter(|id| held.contains(id)).collect()
+}
+
+/// Whether a block is readable but has too few replicas.
 fn lacks_replicas(block: &FsckBlock, replication: u32) -> bool {
     !matches!(block.health, BlockHealth::Healthy | BlockHealth::Missing) && block.live < replication
 }
@@ -120,7 +136,8 @@ impl Check {
         Ok(None)
     }
 
-    fn describe(&self, CheckedFile { file, .. }: &CheckedFile) -> String {
+    fn describe(&self, checked: &CheckedFile) -> String {
+        let (file, coded) = (&checked.file, coded_blocks(checked));
         let (path, mut lines) = (&file.path, String::new());
         let missing = file.blocks.iter().filter(|block| block.health == BlockHealth::Missing);
         if self.has("listcorruptfileblocks") {
@@ -132,12 +149,18 @@ impl Check {
             let replication = file.replication;
             let blocks = file.block_count;
             let state = if file.health == BlockHealth::Healthy { " OK" } else { "" };
-            _ = writeln!(
-                lines,
-                "{path} {bytes} bytes, replicated: replication={replication}, {blocks} block(s): {state}"
-            );
+            let mut stripes = checked.erasure.iter().flat_map(|it| &it.stripes);
+            let stored = match stripes.find(|it| it.state >= StripeState::Sealed) {
+                Some(stripe) => format!(
+                    "erasure-coded: policy={}-1024k",
+                    stripe.scheme.to_string().to_uppercase()
+                ),
+                None => format!("replicated: replication={replication}"),
+            };
+            _ = writeln!(lines, "{path} {bytes} bytes, {stored}, {blocks} block(s): {state}");
         }
-        for block in file.blocks.iter().filter(|block| lacks_replicas(block, file.replication)) {
+        let replicated = file.blocks.iter().filter(|block| !coded.contains(&block.id));
+        for block in replicated.filter(|block| lacks_replicas(block, file.replication)) {
             let name = self.name(block);
             let wanted = file.replication;
             let live = block.live;

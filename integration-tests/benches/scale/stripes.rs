@@ -150,8 +150,16 @@ async fn convert(driver: &Driver, data: &[u64]) -> Outcome<()> {
     };
     let first = u64::from(first_block().await?.good[0].0) - 1;
     let (blocks, scheme) = (data.to_vec(), Scheme::Rs63.to_wire());
-    step(driver, Step::Begin(wire::BeginStripe { blocks, scheme, encoder: home(first, 6) }))
-        .await?;
+    step(
+        driver,
+        Step::Begin(wire::BeginStripe {
+            blocks,
+            scheme,
+            encoder: home(first, 6),
+            ..Default::default()
+        }),
+    )
+    .await?;
     let stripe = first_block().await?.stripe.ok_or("no stripe")?;
     let (stripe_id, hash) = (stripe.id.0, Bytes::from_static(&[5; 32]));
     let chaining_values = vec![hash.clone(); 3];

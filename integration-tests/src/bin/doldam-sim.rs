@@ -138,9 +138,6 @@ fn report(run: &Run, secs: f64) {
         Ok(done) => {
             let (faults, hadoop) = (&run.faults, &run.hadoop);
             println!("seed {seed} {hash} {secs:.2} s: {done:?}, met {faults:?}, Hadoop {hadoop:?}");
-            if !run.exempted.is_empty() {
-                println!("seed {seed} exempted {:?}", run.exempted);
-            }
         }
         Err(broken) => {
             println!("seed {seed} {hash} {secs:.2} s: BROKEN {broken:?}, limits {:?}", run.limits);

@@ -1,7 +1,7 @@
 //! Invariant: every block for which a source and a target exist is repaired, however long other blocks must wait.
 
 use super::reports_are_true::Conditions;
-use super::survival::{Stored, StoredBlock, Survey};
+use super::survival::{Stored, StoredBlock, StoredStripe, Survey};
 use crate::simulation::topology::{Domain, Topology};
 
 /// The invariant that this module checks.
@@ -27,11 +27,18 @@ fn can_be_repaired(topology: &Topology, block: &StoredBlock, conditions: &Condit
     }
     let targets = &conditions.in_service() - &conditions.full;
     let counted = &conditions.in_service() | &conditions.maintained;
-    if let Some(stripe) = &block.stripe {
+    // What is left of a stripe that cannot be decoded must be replicated.
+    if let Some(stripe) =
+        block.stripe.as_ref().filter(|it| it.is_readable(&(&conditions.online | &counted)))
+    {
         let is_unused = |target| stripe.members.iter().all(|holders| !holders.contains(target));
+        let is_lost = stripe.lost_members(&counted) > 0;
         return stripe.is_readable(&conditions.online)
-            && stripe.lost_members(&counted) > 0
-            && targets.iter().any(is_unused);
+            && if is_lost {
+                targets.iter().any(is_unused)
+            } else {
+                can_move_apart(topology, stripe, conditions)
+            };
     }
     let holders = &block.holders & &counted;
     let possible = &holders | &targets;
@@ -40,4 +47,17 @@ fn can_be_repaired(topology: &Topology, block: &StoredBlock, conditions: &Condit
     };
     holders.len() < block.factor.min(possible.len())
         || (block.factor > 1 && (is_crowded(Domain::Host) || is_crowded(Domain::Rack)))
+}
+
+/// Whether a complete stripe is crowded, although the datanodes in service could satisfy all rules at once.
+fn can_move_apart(topology: &Topology, stripe: &StoredStripe, conditions: &Conditions) -> bool {
+    let targets = &conditions.in_service() - &conditions.full;
+    let racks = topology.split(Domain::Rack, &targets);
+    let most = if racks.len() > 1 { stripe.parity_blocks() } else { usize::MAX };
+    let places: usize =
+        racks.iter().map(|it| topology.split(Domain::Host, it).len().min(most)).sum();
+    targets == conditions.online
+        && conditions.maintained.is_empty()
+        && places >= stripe.members.len()
+        && stripe.weakness(topology, &targets, &targets).is_some()
 }

@@ -7,6 +7,7 @@ mod stripe_placement;
 use doldam_client::{BlockHealth, CheckedFile, FsckBlock, NodeState};
 
 pub use self::claims::Claims;
+pub use self::stripe_placement::check_converted;
 use super::survival::{Stored, StoredBlock, StoredFile, Survey};
 use crate::simulation::Violation;
 use crate::simulation::topology::{Datanodes, Domain, Topology};
@@ -16,6 +17,8 @@ use crate::simulation::world::World;
 pub const COUNTS: &str = "reports count every block at risk";
 /// The invariant that `fsck` claims no more than the disks have.
 pub const FSCK: &str = "fsck claims no more than the disks have";
+/// The invariant that stripes obey the rules for hosts and racks, or are reported.
+pub const MISPLACED: &str = "a stripe that survives less than promised is reported";
 /// The invariant that a datanode that "may be stopped" is not needed.
 pub const SAFE_TO_STOP: &str = "a datanode that may be stopped is not needed";
 
@@ -62,19 +65,15 @@ pub fn check(
     }
     check_counts(claims, survey, &conditions.online)
         .map_err(|what| Violation::new(COUNTS, format!("{what}: {conditions:?}")))?;
-    stripe_placement::check(world, survey, conditions);
-    Ok(())
+    stripe_placement::check(&world.settings.topology, claims, survey, conditions)
+        .map_err(|what| Violation::new(MISPLACED, format!("{what}: {conditions:?}")))
 }
 
 /// Checks that no data needs the datanodes that are leaving, after the namenode said that they may be stopped.
 ///
 /// # Errors
 /// Describes a block that becomes unreadable, or that loses a replica to decommissioning.
-pub fn check_safe_to_stop(
-    world: &World,
-    survey: &Survey,
-    conditions: &Conditions,
-) -> Result<(), Violation> {
+pub fn check_safe_to_stop(survey: &Survey, conditions: &Conditions) -> Result<(), Violation> {
     let staying = conditions.in_service();
     let is_needed = |block: &StoredBlock| {
         let is_short = match &block.stripe {
@@ -82,14 +81,12 @@ pub fn check_safe_to_stop(
             None => block.copies(&staying) < block.factor.min(staying.len()),
         };
         let is_lost = block.is_readable(&conditions.online) && !block.is_readable(&staying);
-        is_lost || (is_short && block.copies(&conditions.draining) > 0)
+        let has_piece = block.pieces.iter().any(|it| !it.is_disjoint(&conditions.draining));
+        is_lost || (is_short && (has_piece || block.copies(&conditions.draining) > 0))
     };
     if let Some((file, block)) = survey.blocks().find(|(_, block)| is_needed(block)) {
         let what = format!("{}: {block:?}, {conditions:?}", file.path);
         return Err(Violation::new(SAFE_TO_STOP, what));
-    }
-    if !conditions.maintained.is_empty() {
-        stripe_placement::check_maintenance(world, survey, conditions);
     }
     Ok(())
 }

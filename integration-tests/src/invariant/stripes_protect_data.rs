@@ -4,6 +4,7 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use doldam_namenode::engine::namespace::view::{Member, Stripe};
 use doldam_proto::digest::block::subtree_value;
@@ -25,6 +26,10 @@ pub(super) struct Sealed {
     pub(super) data_blocks: usize,
     /// The name of each member's replicas, and the hash of its bytes.
     pub(super) members: Vec<(String, blake3::Hash)>,
+    /// If the stripe is split: the range of the file that each piece has.
+    pub(super) pieces: Vec<Range<u64>>,
+    /// The hashes of the bytes of its split blocks.
+    split_blocks: Vec<blake3::Hash>,
 }
 
 fn name_of(member: &Member) -> String {
@@ -37,6 +42,11 @@ impl SealedStripes {
         self.0.borrow().len() as u64
     }
 
+    /// Returns how many of them are split.
+    pub fn split_count(&self) -> u64 {
+        self.0.borrow().values().filter(|stripe| !stripe.pieces.is_empty()).count() as u64
+    }
+
     pub(super) fn get(&self, id: u64) -> Option<Sealed> {
         self.0.borrow().get(&id).cloned()
     }
@@ -47,11 +57,20 @@ impl SealedStripes {
         let (data, parity) = stripe.members.split_at(stripe.data_blocks());
         let blocks: Option<Vec<Vec<u8>>> = data.iter().map(|it| intact_bytes(world, it)).collect();
         let mut blocks = blocks.ok_or_else(|| broken("a data block has no intact replica"))?;
+        let split = joined(stripe, &blocks)
+            .ok_or_else(|| broken("the pieces differ from the split blocks"))?;
         let hashes =
-            data.iter().zip(&blocks).flat_map(|(it, bytes)| group_hashes(offset_of(it), bytes));
-        let hashes: Vec<u8> = hashes.flat_map(|hash| hash.0).collect();
+            data.iter().zip(&blocks).flat_map(|(it, bytes)| group_hashes(it.offset, bytes));
+        let mut trailer: Vec<u8> = hashes.flat_map(|hash| hash.0).collect();
+        trailer.resize(data.len() * blocks[0].len() / 2048, 0);
+        if stripe.layout.has_manifest {
+            trailer.extend(manifest_of(stripe));
+        }
+        for piece in blocks.iter().filter(|_| stripe.layout.is_split) {
+            world.contents.borrow_mut().knows(piece, piece.len() as u64);
+        }
         for (row, member) in (data.len()..).zip(parity) {
-            let bytes = [parity_of(&blocks[..data.len()], row), hashes.clone()].concat();
+            let bytes = [parity_of(&blocks[..data.len()], row), trailer.clone()].concat();
             if subtree_value(&group_hashes(0, &bytes)) != Some(member.chaining_value) {
                 return Err(broken("a parity block differs from its definition"));
             }
@@ -63,7 +82,13 @@ impl SealedStripes {
             .iter()
             .zip(&blocks)
             .map(|(it, bytes)| (name_of(it), blake3::hash(bytes)));
-        let sealed = Sealed { data_blocks: data.len(), members: members.collect() };
+        let pieces = data.iter().filter(|_| stripe.layout.is_split);
+        let sealed = Sealed {
+            data_blocks: data.len(),
+            members: members.collect(),
+            pieces: pieces.map(|it| it.offset..it.offset + it.length).collect(),
+            split_blocks: split.iter().map(|bytes| blake3::hash(bytes)).collect(),
+        };
         self.0.borrow_mut().insert(stripe.id.0, sealed);
         Ok(())
     }
@@ -73,7 +98,8 @@ impl SealedStripes {
         for stripe in self.0.borrow().values() {
             let hashes = stripe.members.iter().map(|(_, hash)| *hash.as_bytes());
             if hashes.clone().filter(|hash| stored.contains(hash)).count() >= stripe.data_blocks {
-                stored.extend(hashes);
+                stored
+                    .extend(hashes.chain(stripe.split_blocks.iter().map(|hash| *hash.as_bytes())));
             }
         }
     }
@@ -100,8 +126,37 @@ impl SealedStripes {
     }
 }
 
-fn offset_of(member: &Member) -> u64 {
-    u64::from(member.index) * member.length
+/// Cuts the bytes of the data members into the stripe's split blocks, if they have the hashes of those.
+fn joined(stripe: &Stripe, data: &[Vec<u8>]) -> Option<Vec<Vec<u8>>> {
+    let all = data.concat();
+    let block = |block: &Member| {
+        let bytes = all
+            .get(block.offset.checked_sub(stripe.members[0].offset)? as usize..)?
+            .get(..block.length as usize)?;
+        (subtree_value(&group_hashes(block.offset, bytes)) == Some(block.chaining_value))
+            .then(|| bytes.to_vec())
+    };
+    stripe.split_blocks.iter().map(block).collect()
+}
+
+fn manifest_of(stripe: &Stripe) -> Vec<u8> {
+    let (data, parity) = stripe.members.split_at(stripe.data_blocks());
+    let counts = [
+        1,
+        stripe.scheme.to_wire().to_le_bytes()[0],
+        data.len() as u8,
+        stripe.split_blocks.len() as u8,
+    ];
+    let mut bytes = [*b"DLSM", counts].concat();
+    for it in data.iter().chain(&stripe.split_blocks) {
+        bytes.extend(
+            [it.id.0, it.generation.0, it.offset, it.length].map(u64::to_le_bytes).concat(),
+        );
+        bytes.extend(it.chaining_value.0);
+    }
+    bytes.extend(parity.iter().flat_map(|it| it.id.0.to_le_bytes()));
+    bytes.resize(992, 0);
+    [&bytes[..], blake3::hash(&bytes).as_bytes()].concat()
 }
 
 fn intact_bytes(world: &World, member: &Member) -> Option<Vec<u8>> {
@@ -109,7 +164,7 @@ fn intact_bytes(world: &World, member: &Member) -> Option<Vec<u8>> {
     for server in world.servers.borrow().iter().filter(|server| server.is_datanode()) {
         each_replica(world, server, |found| {
             if found.name == name && intact.is_none() {
-                let hash = |bytes: &[u8]| subtree_value(&group_hashes(offset_of(member), bytes));
+                let hash = |bytes: &[u8]| subtree_value(&group_hashes(member.offset, bytes));
                 intact = Some(found.bytes()).filter(|it| hash(it) == Some(member.chaining_value));
             }
         });

@@ -52,6 +52,8 @@ pub struct StoredBlock {
     pub holders: Datanodes,
     /// The sealed stripe from which the block can be decoded.
     pub stripe: Option<StoredStripe>,
+    /// If that stripe is split: for each piece with bytes of the block, the datanodes that have it.
+    pub pieces: Vec<Datanodes>,
 }
 
 /// Where the members of a stripe are.
@@ -91,7 +93,11 @@ impl Stored for StoredStripe {
 
 impl Stored for StoredBlock {
     fn is_readable(&self, online: &Datanodes) -> bool {
-        self.copies(online) > 0 || self.stripe.as_ref().is_some_and(|it| it.is_readable(online))
+        let has_pieces =
+            !self.pieces.is_empty() && self.pieces.iter().all(|it| !it.is_disjoint(online));
+        self.copies(online) > 0
+            || has_pieces
+            || self.stripe.as_ref().is_some_and(|it| it.is_readable(online))
     }
 }
 
@@ -105,6 +111,27 @@ impl StoredStripe {
     /// Returns how many members have no copy on `datanodes`.
     pub fn lost_members(&self, datanodes: &Datanodes) -> usize {
         self.members.iter().filter(|holders| holders.is_disjoint(datanodes)).count()
+    }
+
+    /// Returns a kind of failure that the stripe survives less often than it could on the datanodes `possible`.
+    pub fn weakness(
+        &self,
+        topology: &Topology,
+        possible: &Datanodes,
+        online: &Datanodes,
+    ) -> Option<Domain> {
+        let (width, parity) = (self.members.len(), self.parity_blocks());
+        let racks = topology.split(Domain::Rack, possible);
+        let hosts = racks.iter().map(|rack| topology.split(Domain::Host, rack).len());
+        let promises = [
+            (Domain::Rack, 1, hosts.clone().map(|hosts| hosts.min(parity)).sum::<usize>() >= width),
+            (Domain::Host, parity, hosts.sum::<usize>() >= width),
+            (Domain::Datanode, parity, true),
+        ];
+        let mut broken = promises.into_iter().filter(|(domain, failures, is_possible)| {
+            *is_possible && self.survives(topology, *domain, online) < Some(*failures)
+        });
+        broken.next().map(|(domain, ..)| domain)
     }
 
     /// Returns the number of parity blocks.
@@ -155,6 +182,7 @@ impl Survey {
                 is_open: open.contains(&block.id),
                 holders,
                 stripe: block.stripe.map(|id| stripes[&id].clone()),
+                pieces: pieces(world, block, &stripes),
             });
             let blocks = blocks.collect();
             stored.push(StoredFile { path: file.path.clone(), digest: file.digest, blocks });
@@ -194,6 +222,22 @@ fn stripes(world: &World, blocks: &[&ListedBlock]) -> BTreeMap<u64, StoredStripe
         Some((id, StoredStripe { id, data_blocks: sealed.data_blocks, members }))
     };
     ids.into_iter().filter_map(locate).collect()
+}
+
+/// Returns the holders of each piece that has bytes of `block`.
+fn pieces(
+    world: &World,
+    block: &ListedBlock,
+    stripes: &BTreeMap<u64, StoredStripe>,
+) -> Vec<Datanodes> {
+    let Some((id, sealed)) = block.stripe.and_then(|id| Some((id, world.mixed.stripes.get(id)?)))
+    else {
+        return Vec::new();
+    };
+    let pieces = sealed.pieces.iter().zip(&stripes[&id].members);
+    let holding =
+        pieces.filter(|(it, _)| it.start < block.offset + block.length && block.offset < it.end);
+    holding.map(|(_, holders)| holders.clone()).collect()
 }
 
 /// Returns the replication factor of each block.

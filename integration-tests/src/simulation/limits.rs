@@ -8,6 +8,8 @@ use doldam_runtime::limit;
 
 use super::world::derive;
 
+const SPLIT: &str = "namenode.split_groups";
+
 /// Which of the [`Limit`](limit::Limit)s a run shrinks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Limits {
@@ -19,6 +21,8 @@ pub enum Limits {
     Tiny,
     /// Only the limit with this name.
     Only(&'static str),
+    /// Only the size from which files get split stripes, and that as far as possible.
+    Split,
 }
 
 impl Limits {
@@ -30,8 +34,10 @@ impl Limits {
             Self::Normal => false,
             Self::Tiny => true,
             Self::Only(only) => only == name,
+            Self::Split => name == SPLIT,
         };
-        is_shrunk.then(|| 1 + (derive(seed, name, 3) % 9) as usize)
+        // Few simulated files have more than two checksum groups.
+        is_shrunk.then(|| if name == SPLIT { 2 } else { 1 + (derive(seed, name, 3) % 9) as usize })
     }
 }
 

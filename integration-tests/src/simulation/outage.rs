@@ -4,6 +4,7 @@
 //! without a failover. The [`audit`] then compares all reports with the disks. Whenever datanodes stop,
 //! every file that survives is read.
 
+mod cold_file;
 mod leaving;
 mod packs;
 
@@ -149,6 +150,9 @@ impl Trial<'_> {
             let replication = pick(&self.chance, &[fewest, 2, 3, 3]);
             self.write_file(&format!("f{number}"), replication).await?;
         }
+        if self.world.settings.is_mixed {
+            self.write_cold_file().await?;
+        }
         let bytes = self.new_bytes();
         let replication = pick(&self.chance, &[2, 3]);
         let open = async || {
@@ -237,7 +241,7 @@ impl Trial<'_> {
         Box::pin(audit::check_first_count(self.world, self.client, &self.conditions)).await?;
         audit::read_survivors(self.client, survey, &self.conditions.online).await?;
         let mut survey = self.settle_across_failover().await?;
-        if self.free_disks().await {
+        if self.convert_cold_file().await? | self.free_disks().await {
             survey = self.settle().await?;
         }
         self.stop_more(&survey).await

@@ -54,6 +54,7 @@ async fn run_phases(world: &Rc<World>, skips_recovery: bool) -> Result<Summary, 
     }
     Ok(Summary {
         stripes: world.mixed.stripes.count(),
+        split_stripes: world.mixed.stripes.split_count(),
         secs: world.now().as_secs(),
         namenodes: world.enabled_namenodes().len() as u64,
         leaders: world.group.observed.borrow().terms_served() as u64,

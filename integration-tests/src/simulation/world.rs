@@ -176,8 +176,6 @@ pub struct World {
     pub packs: RefCell<BTreeMap<String, crate::invariant::KnownPack>>,
     /// The survival oracle's cache.
     pub block_hashes: BlockHashes,
-    /// The faults that the survival checks have found and exempted.
-    pub exempted: RefCell<BTreeSet<&'static str>>,
     /// The open files that snapshots hold.
     pub held: HeldFiles,
     /// The names of the replicas in which a bit was flipped.
@@ -256,7 +254,6 @@ impl World {
             hashes: RefCell::default(),
             packs: RefCell::default(),
             block_hashes: BlockHashes::default(),
-            exempted: RefCell::default(),
             held: HeldFiles::default(),
             flipped: RefCell::default(),
             metadata_rot: MetadataRot::default(),

@@ -5,6 +5,7 @@ use std::ops::Range;
 use doldam_integration_tests::invariant::good_replicas_remain::{REMAIN, VERIFIED};
 use doldam_integration_tests::invariant::stripes_protect_data::RIGHT_PARITY;
 use doldam_integration_tests::simulation::hadoop::deferred::SURVIVE;
+use doldam_integration_tests::simulation::limits::Limits;
 use doldam_integration_tests::simulation::mixed::{REPLICATION, RESERVATIONS};
 use doldam_integration_tests::simulation::{Options, run};
 use doldam_integration_tests::test_size;
@@ -22,9 +23,10 @@ fn mixed(seed: u64, namenodes: usize) -> Options {
 #[test]
 fn the_mixed_workload_keeps_every_promise() {
     for (seed, namenodes) in test_size(vec![(1, 1)], vec![(1, 1), (2, 3), (3, 1), (4, 5)]) {
-        let run = run(mixed(seed, namenodes));
+        let run = run(Options { limits: Limits::Split, ..mixed(seed, namenodes) });
         assert_keeps_promises(&run);
-        assert_ne!(run.result.unwrap().stripes, 0);
+        let summary = run.result.unwrap();
+        assert!((1..summary.stripes).contains(&summary.split_stripes), "{summary:?}");
     }
 }
 

@@ -111,8 +111,14 @@ fn survives(holders: &[usize], members: &[&[usize]], online: &Datanodes) -> [Opt
     let set = |datanodes: &[usize]| datanodes.iter().copied().collect();
     let members: Vec<Datanodes> = members.iter().map(|member| set(member)).collect();
     let stripe = (!members.is_empty()).then_some(StoredStripe { id: 1, data_blocks: 2, members });
-    let block =
-        StoredBlock { id: BlockId(1), factor: 3, is_open: false, holders: set(holders), stripe };
+    let block = StoredBlock {
+        id: BlockId(1),
+        factor: 3,
+        is_open: false,
+        holders: set(holders),
+        stripe,
+        pieces: Vec::new(),
+    };
     [Domain::Datanode, Domain::Host, Domain::Rack].map(|it| block.survives(&TOPOLOGY, it, online))
 }
 

@@ -7,9 +7,8 @@ use doldam_proto::FsError;
 use doldam_proto::id::ClusterId;
 use doldam_runtime::tasks::run_blocking;
 
-use super::format::{BackupInfo, CHUNK_BYTES, Encoder, put_record};
+use super::format::{BackupInfo, CHUNK_BYTES, Encoder, put_record, version_for};
 use crate::driver::Driver;
-use crate::engine::records::stripes;
 use crate::engine::tables::{StoreError, Table, Tables};
 use crate::store::PinnedState;
 
@@ -40,7 +39,7 @@ impl Exporter {
         let part = match std::mem::replace(&mut self.next, Next::Nothing) {
             Next::Header(info) => {
                 self.next = Next::Records(0, None);
-                self.encoder.header(info, !stripes::is_empty(tables)?)
+                self.encoder.header(info, version_for(tables)?)
             }
             Next::Records(position, after) => {
                 let payload = self.fill(tables, position, after)?;

@@ -18,10 +18,13 @@ use doldam_proto::id::{ClusterId, JournalIndex};
 use doldam_runtime::disk::{Disk, DiskFile, OpenMode};
 
 use super::BackupError;
-use crate::engine::tables::Table;
+use crate::engine::records::stripes;
+use crate::engine::tables::{StoreError, Table, Tables};
 
-/// The newest format that this release reads. It adds the table of stripes.
-pub const VERSION: u32 = 2;
+/// The newest format that this release reads. It adds split stripes.
+pub const VERSION: u32 = 3;
+/// The format of a backup with the table of stripes as version 0.1.1 knows it.
+const STRIPES_VERSION: u32 = 2;
 /// The format of a backup without that table, which older releases can restore.
 const PLAIN_VERSION: u32 = 1;
 const MAGIC: &[u8; 4] = b"DLDB";
@@ -54,10 +57,21 @@ pub(super) struct Encoder {
     hasher: blake3::Hasher,
 }
 
+/// Returns the oldest format that can hold `tables`.
+pub(super) fn version_for(tables: &dyn Tables) -> Result<u32, StoreError> {
+    Ok(if stripes::is_upgraded(tables)? {
+        VERSION
+    } else if stripes::is_empty(tables)? {
+        PLAIN_VERSION
+    } else {
+        STRIPES_VERSION
+    })
+}
+
 impl Encoder {
-    pub(super) fn header(&mut self, info: BackupInfo, has_stripes: bool) -> Bytes {
+    pub(super) fn header(&mut self, info: BackupInfo, version: u32) -> Bytes {
         let mut part = MAGIC.to_vec();
-        part.put_u32_le(if has_stripes { VERSION } else { PLAIN_VERSION });
+        part.put_u32_le(version);
         part.put_slice(&info.cluster.0);
         part.put_u64_le(info.index.0);
         part.put_u64_le(info.created_ms);

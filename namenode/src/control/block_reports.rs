@@ -1,6 +1,7 @@
 //! Handles heartbeats and block reports: turns them into planner events, and requests the next part of a block report.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 
 use doldam_proto::fingerprint::{Fingerprint, ReplicaId};
 use doldam_proto::id::NodeId;
@@ -29,6 +30,9 @@ impl Control {
         };
         if !is_current {
             return; // Events from an old registration still count, but its block report is obsolete.
+        }
+        if self.cluster_state.has_adopted.swap(false, Ordering::Relaxed) {
+            self.inventory.forget_unknown();
         }
         let is_awaited = self.planner.awaits(node);
         let (compared, _) = self.driver.peek(|tables| {

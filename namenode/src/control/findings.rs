@@ -38,6 +38,7 @@ impl Findings {
                 under_replicated_blocks: counts.under_replicated,
                 stuck_files: stuck as u64,
                 degraded_stripes: counts.degraded_stripes,
+                misplaced_stripes: counts.misplaced_stripes,
             },
         }
     }

@@ -81,6 +81,10 @@ pub(crate) struct ClusterState {
     repair: Mutex<PlannerStats>,
     /// The previous leader's counts, until this namenode's own are complete.
     inherited: Mutex<Option<ClusterCondition>>,
+    /// The previous leader's count of misplaced stripes, until this one has checked the placement of all blocks.
+    inherited_misplaced: AtomicU64,
+    /// Whether a stripe was adopted since the orphaned replicas were last listed.
+    pub(crate) has_adopted: AtomicBool,
     maintenance_left: Mutex<BTreeMap<NodeId, u64>>,
     has_abandoned: AtomicBool,
     erasure_coding: AtomicBool,
@@ -117,6 +121,8 @@ impl ClusterState {
             doubtful: Mutex::default(),
             repair: Mutex::default(),
             inherited: Mutex::new(Some(ClusterCondition::default())),
+            inherited_misplaced: AtomicU64::new(0),
+            has_adopted: AtomicBool::new(false),
             maintenance_left: Mutex::default(),
             has_abandoned: AtomicBool::new(false),
             unknown_replicas: AtomicU64::new(0),
@@ -320,6 +326,9 @@ impl ClusterState {
         recovery: RecoveryStats,
     ) {
         *self.repair.lock() = PlannerStats { repair, counted, recovery };
+        if repair.has_checked_placement {
+            self.inherited_misplaced.store(0, Ordering::Relaxed);
+        }
     }
 
     /// Returns the counts of this namenode's own repair planner, and the offline datanodes that they cover.
@@ -330,6 +339,7 @@ impl ClusterState {
 
     /// Reports at least the previous leader's counts of faults until [`complete`](Self::complete) is called.
     pub(super) fn inherit(&self, counts: ClusterCondition) {
+        self.inherited_misplaced.store(counts.misplaced_stripes, Ordering::Relaxed);
         *self.inherited.lock() = Some(counts);
     }
 
@@ -365,6 +375,8 @@ impl ClusterState {
         counts.missing = counts.missing.max(inherited.missing_blocks);
         counts.under_replicated = counts.under_replicated.max(inherited.under_replicated_blocks);
         counts.degraded_stripes = counts.degraded_stripes.max(inherited.degraded_stripes);
+        let misplaced = self.inherited_misplaced.load(Ordering::Relaxed);
+        counts.misplaced_stripes = counts.misplaced_stripes.max(misplaced);
         stats
     }
 

@@ -13,6 +13,8 @@ use doldam_proto::wire::object_command::Change as ObjectChange;
 use doldam_proto::wire::security_command::Change as SecurityChange;
 
 use super::namespace::attributes::xattr::is_restricted;
+use super::records::meta;
+use super::tables::{StoreError, Tables};
 
 /// What all members of a group support. The numbers are stored, and sent to other members.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -37,10 +39,17 @@ pub(crate) enum Level {
     Erasure = 9,
     /// Lease recovery covers the open files in snapshots, and records unheard datanodes.
     SnapshotRecovery = 10,
+    /// Split stripes, manifests, and the host and rack rules of each stripe.
+    SplitStripes = 11,
 }
 
 /// The number of the highest level that this release supports.
-pub(crate) const FEATURE_LEVEL: u32 = Level::SnapshotRecovery as u32;
+pub(crate) const FEATURE_LEVEL: u32 = Level::SplitStripes as u32;
+
+/// Returns whether the metadata is that of a lone namenode, or of a group that has reached `level`.
+pub(crate) fn is_reached(tables: &dyn Tables, level: Level) -> Result<bool, StoreError> {
+    Ok(meta::membership(tables)?.is_none_or(|group| group.feature_level >= level as u32))
+}
 
 /// A level, and the name of the feature that needs it for the error message.
 type Requirement = (Level, &'static str);
@@ -184,7 +193,15 @@ const fn of_objects(change: Option<&ObjectChange>) -> Requirement {
 }
 
 const fn of_erasure(change: Option<&ErasureChange>) -> Requirement {
+    const SPLIT_STRIPES: Requirement = (Level::SplitStripes, "split stripes");
     match change {
+        Some(ErasureChange::Begin(begin)) if begin.has_manifest => SPLIT_STRIPES,
+        Some(
+            ErasureChange::Upgrade(_)
+            | ErasureChange::Rescue(_)
+            | ErasureChange::SetRules(_)
+            | ErasureChange::Adopt(_),
+        ) => SPLIT_STRIPES,
         None
         | Some(
             ErasureChange::SetPolicy(_)

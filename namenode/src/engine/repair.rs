@@ -227,6 +227,10 @@ pub struct RepairStats {
     pub disputed: usize,
     /// The number of stripes whose parity was discarded after a failure, since the planner started.
     pub failed_conversions: u64,
+    /// Whether stripes are not converted back, because that would fill the cluster.
+    pub lacks_space: bool,
+    /// Whether the count of misplaced stripes is complete.
+    pub has_checked_placement: bool,
 }
 
 /// Decides which replicas are copied, verified and deleted.
@@ -467,6 +471,8 @@ impl RepairPlanner {
             moves_running: self.moves_running(),
             disputed: self.disputed_blocks().len(),
             failed_conversions: self.conversions.failures,
+            lacks_space: self.lacks_space(),
+            has_checked_placement: !self.topology_changed && !self.scans.is_checking_placement(),
         }
     }
 
@@ -475,7 +481,9 @@ impl RepairPlanner {
         if is_off(Safeguard::CountOutsideQueue) {
             return Tally::default();
         }
-        self.queue.overflow().tally().clone()
+        let mut tally = self.queue.overflow().tally().clone();
+        tally.counts.misplaced_stripes = self.queue.overflow().misplaced_stripes();
+        tally
     }
 
     /// Returns how many blocks of a node in maintenance had too few live replicas elsewhere in the last complete scan.

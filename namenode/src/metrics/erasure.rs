@@ -10,9 +10,10 @@ use crate::engine::repair::RepairStats;
 use crate::engine::tables::{StoreError, Tables};
 
 /// The name and help text of each gauge.
-const GAUGES: [(&str, &str); 6] = [
+const GAUGES: [(&str, &str); 7] = [
     ("stripes", "Erasure-coded stripes that are sealed"),
     ("degraded_stripes", "Stripes with a block that has no live replica"),
+    ("misplaced_stripes", "Stripes with too many blocks on one datanode, host or rack"),
     ("encoding_stripes", "Stripes whose parity is being computed, placed or checked"),
     ("dissolving_stripes", "Stripes that are being converted back to replicas"),
     ("erasure_coded_bytes", "Bytes of files that are in sealed stripes"),
@@ -45,6 +46,7 @@ impl ErasureGauges {
         let values = [
             counters.sealed_stripes,
             repair.counts.degraded_stripes,
+            repair.counts.misplaced_stripes,
             counters.encoding_stripes,
             counters.dissolving_stripes,
             below.coded_bytes,

@@ -4,6 +4,7 @@ pub(super) mod admin_service;
 pub(super) mod backup_service;
 pub(super) mod disks;
 pub(super) mod explain;
+mod file_survey;
 pub(super) mod fsck;
 pub(super) mod managed;
 pub(super) mod member_service;

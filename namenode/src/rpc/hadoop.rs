@@ -11,6 +11,7 @@ mod change;
 mod cluster;
 mod connection;
 mod dispatch;
+mod erasure;
 mod fan_out;
 mod locations;
 mod login;
@@ -76,6 +77,13 @@ pub trait DataMover: Send + Sync + 'static {
         path: &'a str,
         length: u64,
     ) -> BoxFuture<'a, Result<(), FsError>>;
+
+    /// Opens the file at `path` for append and closes it, as `user`. That rewrites its last block if a stripe contains
+    /// it. By default, this fails.
+    fn reopen<'a>(&'a self, _user: &'a str, path: &'a str) -> BoxFuture<'a, Result<(), FsError>> {
+        let why = "its last block is erasure-coded, and this namenode cannot rewrite it".to_owned();
+        Box::pin(std::future::ready(Err(FsError::NotAllowed { path: path.to_owned(), why })))
+    }
 
     /// Makes an administrative Hadoop call at the leader as `user`, because Hadoop's tools send it to every namenode.
     /// By default, the call is not forwarded.

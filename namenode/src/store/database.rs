@@ -26,6 +26,7 @@ use super::file::{self, CHECKSUMS_NAME, Monitor, StoreFile, TABLES_NAME};
 use super::overlay::Overlay;
 use super::view::View;
 use super::{StoreOptions, migration};
+use crate::engine::records::stripes::UPGRADED;
 use crate::engine::tables::{Change, StoreError, Table, Visit};
 
 /// The temporary name of the database file while it is being created.
@@ -38,6 +39,8 @@ const FORMAT_VERSION: u64 = 1;
 /// The version from the first write of [`Table::Stripes`] on. An older release would ignore that table, and take parity
 /// for garbage.
 const STRIPES_FORMAT_VERSION: u64 = 2;
+/// The version once that table has the key [`UPGRADED`]. An older release would take split blocks for lost ones.
+const SPLIT_FORMAT_VERSION: u64 = 3;
 
 const OPENING: &str = "opening the database";
 
@@ -207,8 +210,8 @@ impl Database {
             value.ok_or_else(|| monitor.damaged(&format!("the bookkeeping table has no {key}")))
         };
         let found = number(KEY_FORMAT_VERSION)?;
-        if !(FORMAT_VERSION..=STRIPES_FORMAT_VERSION).contains(&found) {
-            return Err(StoreError::UnknownVersion { found, known: STRIPES_FORMAT_VERSION });
+        if !(FORMAT_VERSION..=SPLIT_FORMAT_VERSION).contains(&found) {
+            return Err(StoreError::UnknownVersion { found, known: SPLIT_FORMAT_VERSION });
         }
         let mut tables = Vec::with_capacity(Table::COUNT);
         for table in Table::ALL {
@@ -322,9 +325,16 @@ fn set_numbers(
 ) -> Result<(), redb::Error> {
     let stripes = definition(Table::Stripes);
     let has_stripes = transaction.list_tables()?.any(|table| table.name() == stripes.name());
+    let version = if !has_stripes {
+        FORMAT_VERSION
+    } else if redb::ReadableTable::get(&transaction.open_table(stripes)?, UPGRADED)?.is_some() {
+        SPLIT_FORMAT_VERSION
+    } else {
+        STRIPES_FORMAT_VERSION
+    };
     let mut numbers = transaction.open_table(BOOKKEEPING)?;
     for (key, value) in [
-        (KEY_FORMAT_VERSION, if has_stripes { STRIPES_FORMAT_VERSION } else { FORMAT_VERSION }),
+        (KEY_FORMAT_VERSION, version),
         (KEY_APPLIED_INDEX, applied.0),
         (KEY_PREVIOUS_INDEX, previous.0),
     ] {

@@ -2,12 +2,13 @@
 
 use super::BadMessage;
 use super::compose::ComposeBlock;
+use super::datanode::check_file_offset;
 use super::types::{nodes, short_text, value32};
 use crate::block::BlockBytes;
 use crate::digest::ChainingValue;
 use crate::file::Durability;
 use crate::id::{BlockId, Generation, NodeId};
-use crate::limits::{BLOCK_BYTES_MAX, REPLICATION_MAX};
+use crate::limits::{BLOCK_BYTES_MAX, GROUP_BYTES, REPLICATION_MAX};
 use crate::node::NodeAddress;
 use crate::wire;
 
@@ -126,10 +127,8 @@ impl TryFrom<wire::WriteBlock> for WriteBlock {
         let Some(block_bytes) = BlockBytes::new(write.block_bytes) else {
             return Err(BadMessage::new("block_bytes", format!("{}", write.block_bytes)));
         };
-        let end = write.file_offset.checked_add(block_bytes.get());
-        if !write.file_offset.is_multiple_of(block_bytes.get()) || end.is_none() {
-            return Err(BadMessage::new("file_offset", "not a multiple of the block size"));
-        }
+        let unit = if write.repair { GROUP_BYTES } else { block_bytes.get() };
+        check_file_offset(write.file_offset, unit, block_bytes)?;
         if write.downstream.len() > REPLICATION_MAX as usize || write.position > REPLICATION_MAX {
             return Err(BadMessage::new("downstream", "the pipeline is too long"));
         }

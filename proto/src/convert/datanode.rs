@@ -165,7 +165,7 @@ impl TryFrom<wire::RecoverOrder> for RecoverOrder {
         let Some(block_bytes) = BlockBytes::new(recover.block_bytes) else {
             return Err(BadMessage::new("block_bytes", format!("{}", recover.block_bytes)));
         };
-        check_file_offset(recover.file_offset, block_bytes)?;
+        check_file_offset(recover.file_offset, block_bytes.get(), block_bytes)?;
         Ok(Self {
             block: BlockId(recover.block_id),
             generation: Generation(recover.generation),
@@ -216,10 +216,14 @@ impl TryFrom<wire::FinishOrder> for FinishOrder {
     }
 }
 
-fn check_file_offset(file_offset: u64, block_bytes: BlockBytes) -> Result<(), BadMessage> {
+pub(super) fn check_file_offset(
+    file_offset: u64,
+    unit: u64,
+    block_bytes: BlockBytes,
+) -> Result<(), BadMessage> {
     let end = file_offset.checked_add(block_bytes.get());
-    if !file_offset.is_multiple_of(block_bytes.get()) || end.is_none() {
-        return Err(BadMessage::new("file_offset", "not a multiple of the block size"));
+    if !file_offset.is_multiple_of(unit) || end.is_none() {
+        return Err(BadMessage::new("file_offset", "no block starts there"));
     }
     Ok(())
 }
@@ -234,7 +238,8 @@ impl TryFrom<wire::CopyOrder> for CopyOrder {
         if !(1..=block_bytes.get()).contains(&copy.length) {
             return Err(BadMessage::new("length", format!("{} of {block_bytes:?}", copy.length)));
         }
-        check_file_offset(copy.file_offset, block_bytes)?;
+        // A piece of a split stripe may start at any checksum group.
+        check_file_offset(copy.file_offset, GROUP_BYTES, block_bytes)?;
         if copy.targets.is_empty() || copy.targets.len() > REPLICATION_MAX as usize {
             return Err(BadMessage::new("targets", format!("{} targets", copy.targets.len())));
         }

@@ -191,7 +191,7 @@ impl From<LocatedBlock> for wire::LocatedBlock {
             length: block.length,
             chaining_value: block.chaining_value.to_bytes(),
             replicas: block.replicas.into_iter().map(Into::into).collect(),
-            token: bytes::Bytes::new(),
+            ..Self::default()
         }
     }
 }

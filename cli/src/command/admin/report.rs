@@ -121,10 +121,14 @@ fn write_space_and_health(
     if let Some(erasure) = &status.erasure {
         writeln!(
             formatter,
-            "stripes      {} sealed, {} degraded, {} changing; {}",
+            "stripes      {} sealed, {} degraded, {} changing{}; {}",
             grouped(erasure.stripes),
             grouped(erasure.degraded_stripes),
             grouped(erasure.encoding_stripes + erasure.dissolving_stripes),
+            match erasure.misplaced_stripes {
+                0 => String::new(),
+                count => format!(", {} misplaced", grouped(count)),
+            },
             savings(erasure.coded_bytes, erasure.saved_bytes)
         )?;
     }

@@ -7,7 +7,7 @@ use doldam_client::{CheckedFile, Client, FsPath};
 use futures::StreamExt;
 use serde::Serialize;
 
-use super::{record_of, savings};
+use super::{record_of, savings, stay};
 use crate::error::{CommandError, CommandResult};
 use crate::failover::Failovers;
 use crate::output::size::{counted, human_bytes};
@@ -41,6 +41,8 @@ struct ConversionRecord {
     stripes: u64,
     /// Number of stripes with a block that has no confirmed live replica.
     degraded_stripes: u64,
+    /// Number of stripes with too many blocks on one datanode, host or rack.
+    misplaced_stripes: u64,
     /// The files that are not being converted, by reason.
     replicated: Vec<ReplicatedFiles>,
     /// Why the cluster cannot convert the pending bytes of some file.
@@ -59,6 +61,8 @@ struct ReplicatedFiles {
     example: String,
     /// Why that file is not being converted.
     why: String,
+    /// Whether that is an obstacle in the cluster, and the files are converted once it is gone.
+    is_blocked: bool,
 }
 
 impl ConversionRecord {
@@ -94,6 +98,7 @@ impl ConversionRecord {
                 file.path,
                 file.length,
                 "no erasure coding policy applies".to_owned(),
+                false,
             );
         };
         self.coded_bytes += erasure.coded_bytes;
@@ -101,16 +106,22 @@ impl ConversionRecord {
         self.pending_bytes += erasure.pending_bytes;
         self.stripes += u64::from(erasure.stripe_count);
         self.degraded_stripes += u64::from(erasure.degraded_stripes);
+        self.misplaced_stripes += u64::from(erasure.misplaced_stripes);
         if let Some(why) = erasure.why_replicated {
             if erasure.is_blocked {
                 self.obstacle = Some(why.clone());
             }
-            self.count(file.path, file.length.saturating_sub(erasure.coded_bytes), why);
+            self.count(
+                file.path,
+                file.length.saturating_sub(erasure.coded_bytes),
+                why,
+                erasure.is_blocked,
+            );
         }
     }
 
     /// Counts a file under its reason. The details after a semicolon may differ between files.
-    fn count(&mut self, example: String, bytes: u64, mut why: String) {
+    fn count(&mut self, example: String, bytes: u64, mut why: String, is_blocked: bool) {
         let is_same =
             |known: &ReplicatedFiles| known.why.split(';').next() == why.split(';').next();
         let known = self.replicated.iter().position(is_same);
@@ -119,7 +130,7 @@ impl ConversionRecord {
             if at == REASONS_MAX {
                 "other reasons".clone_into(&mut why);
             }
-            self.replicated.push(ReplicatedFiles { files: 0, bytes: 0, example, why });
+            self.replicated.push(ReplicatedFiles { files: 0, bytes: 0, example, why, is_blocked });
         }
         self.replicated[at].files += 1;
         self.replicated[at].bytes += bytes;
@@ -137,10 +148,16 @@ impl fmt::Display for ConversionRecord {
         write!(formatter, "{}: {} in {}", self.path, human_bytes(self.bytes), files(self.files))?;
         write!(formatter, "\n  converted   {}", savings(self.coded_bytes, self.saved_bytes))?;
         write!(formatter, "\n  stripes     {}, {} degraded", self.stripes, self.degraded_stripes)?;
+        if self.misplaced_stripes > 0 {
+            write!(formatter, ", {} misplaced", self.misplaced_stripes)?;
+        }
         write!(formatter, "\n  pending     {}", human_bytes(self.pending_bytes))?;
         self.replicated.iter().try_for_each(
-            |ReplicatedFiles { files: count, bytes, example, why }| {
+            |ReplicatedFiles { files: count, bytes, example, why, is_blocked }| {
                 let (bytes, files) = (human_bytes(*bytes), files(*count));
+                if *is_blocked {
+                    return write!(formatter, "\n  blocked     {files}, such as {example}: {why}");
+                }
                 write!(formatter, "\n  replicated  {bytes} in {files}, such as {example}: {why}")
             },
         )
@@ -181,7 +198,7 @@ pub(super) async fn wait(
         }
         if let Some(why) = obstacle.take().and(record.obstacle.as_ref()) {
             return Err(CommandError::Unmet {
-                what: format!("files under {path} stay replicated: {why}"),
+                what: format!("files under {path} {}: {why}", stay(record.coded_bytes)),
                 next_step: "the policy is set, and takes effect once the cluster allows it"
                     .to_owned(),
             });

@@ -11,7 +11,8 @@ pub(crate) struct StripeLines<'a>(pub(crate) &'a StripeReport);
 
 impl fmt::Display for StripeLines<'_> {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let StripeReport { id, scheme, state, margin, members, .. } = self.0;
+        let StripeReport { id, scheme, state, margin, members, misplacement, split_blocks, .. } =
+            self.0;
         let state = match (state, margin) {
             (StripeState::Encoding | StripeState::Encoded, _) => "being converted".to_owned(),
             (_, None) => "too few live blocks to rebuild the others".to_owned(),
@@ -22,8 +23,15 @@ impl fmt::Display for StripeLines<'_> {
             }
         };
         write!(formatter, "stripe {id} ({scheme}): {state}")?;
+        if let Some(misplacement) = misplacement {
+            write!(formatter, "; misplaced: {misplacement}")?;
+        }
         for member in members {
-            let name = member.index.map_or_else(|| "parity".to_owned(), |it| format!("block {it}"));
+            let name = match member.index {
+                None => "parity".to_owned(),
+                Some(index) if split_blocks.is_empty() => format!("block {index}"),
+                Some(index) => format!("piece starting in block {index}"),
+            };
             let nodes: Vec<String> = member.replicas.iter().map(location).collect();
             let nodes =
                 if nodes.is_empty() { "no good replica".to_owned() } else { nodes.join(", ") };

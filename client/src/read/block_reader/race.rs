@@ -61,7 +61,7 @@ impl PendingReads {
 }
 
 impl BlockReader {
-    /// Returns the next piece and its offset in the block, or `None` if all requested replicas failed. Each request is
+    /// Returns the next piece and its offset in the source, or `None` if all requested replicas failed. Each request is
     /// limited by the timeouts of its connection.
     pub(super) async fn race(&mut self, buffer: &mut BytesMut) -> Option<(u64, Bytes)> {
         self.plan.cancel_hedge(); // A cancelled call may have left a hedged request in the plan.
@@ -93,12 +93,12 @@ impl BlockReader {
 
     /// Reads the next frame of data from `stream` or, without one, requests the rest of the range from `node`.
     fn ask(&self, node: &NodeAddress, stream: Option<VerifiedStream>, buffer: BytesMut) -> Attempt {
-        let (file, block) = (Arc::clone(&self.file), Arc::clone(&self.block));
-        let range = self.position..self.end;
+        let (file, block) = (Arc::clone(&self.file), Arc::clone(&self.source));
+        let range = self.in_source(self.position)..self.in_source(self.end).min(block.length);
         Box::pin(ask(file, block, node.clone(), range, stream, buffer))
     }
 
-    /// Makes the replica that delivered first the current one, and returns its data with the offset in the block.
+    /// Makes the replica that delivered first the current one, and returns its data with the offset in the source.
     fn won(&mut self, side: Side, delivery: Delivery, buffer: &mut BytesMut) -> (u64, Bytes) {
         let choice = &self.file.inner.choice;
         let Delivery { stream, bytes, buffer: used, answered_after, took } = delivery;
@@ -109,7 +109,7 @@ impl BlockReader {
         if side == Side::Second {
             self.file.note_hedge_won();
             if let Some(late) = other {
-                tracing::debug!(block = %self.block.id, node = %late, "a second replica was faster");
+                tracing::debug!(block = %self.source.id, node = %late, "a second replica was faster");
                 choice.failed(late.id);
             }
         }
@@ -142,7 +142,7 @@ impl BlockReader {
         self.failed_over |= asked.current.is_none();
         self.plan.failed(side, failure.cause.clone(), failure.bad_data);
         if let Some(node) = node {
-            self.file.note_failure(&self.block, &node, &failure).await;
+            self.file.note_failure(&self.source, &node, &failure).await;
         }
     }
 

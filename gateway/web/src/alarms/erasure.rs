@@ -1,4 +1,4 @@
-//! Alarms about degraded stripes, and about conversions that cannot proceed.
+//! Alarms about degraded and misplaced stripes, and about conversions that cannot proceed.
 
 use doldam_client::ErasureReport;
 
@@ -13,6 +13,23 @@ pub(super) fn all(report: &ErasureReport) -> Vec<Alarm> {
             "lost blocks are rebuilt automatically; if this persists, run `doldam admin repair`";
         alarm(Severity::Notice, what, next_step)
     });
+    let misplaced = (report.misplaced_stripes > 0).then(|| {
+        let stripes = be(report.misplaced_stripes, "erasure-coded stripe");
+        let what =
+            format!("{stripes} misplaced, with too many blocks on one datanode, host or rack");
+        let next_step =
+            "blocks move apart as soon as datanodes allow it; `doldam fsck` shows what is shared";
+        alarm(Severity::Warning, what, next_step)
+    });
+    let full = report.lacks_space.then(|| {
+        let what =
+            "erasure-coded files are not converted back: their replicas would fill the cluster";
+        alarm(
+            Severity::Warning,
+            what.to_owned(),
+            "free or add space, or set the former policy again",
+        )
+    });
     let blocked = report.blocked.iter().filter_map(|policy| {
         let what =
             format!("files under {} stay replicated: {}", policy.path, policy.obstacle.as_ref()?);
@@ -26,5 +43,5 @@ pub(super) fn all(report: &ErasureReport) -> Vec<Alarm> {
             "the data stays replicated, and the conversion is tried again",
         )
     });
-    degraded.into_iter().chain(blocked).chain(failed).collect()
+    degraded.into_iter().chain(misplaced).chain(full).chain(blocked).chain(failed).collect()
 }

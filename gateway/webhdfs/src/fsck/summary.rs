@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use doldam_client::{BlockHealth, CheckedFile};
+use doldam_client::{BlockHealth, CheckedFile, FileErasure, NodeState, StripeMember, StripeState};
 use doldam_hadoop::wire::Datanode;
 
 #[derive(Debug, Default)]
@@ -20,16 +20,98 @@ pub(super) struct Summary {
     misreplicated: u64,
     missing: u64,
     corrupt: u64,
+    groups: Groups,
+}
+
+/// The totals of the stripes, which HDFS calls block groups. The blocks in them are not counted as replicated.
+#[derive(Debug, Default)]
+struct Groups {
+    bytes: u64,
+    files: u64,
+    count: u64,
+    degraded: u64,
+    misplaced: u64,
+    /// The remaining counts cover the stripes that the namenode lists, which are at most 2,000 per file.
+    listed: u64,
+    unrecoverable: u64,
+    members: u64,
+    lost_members: u64,
+}
+
+impl Groups {
+    fn add(&mut self, erasure: &FileErasure) {
+        self.bytes += erasure.coded_bytes;
+        self.files += u64::from(erasure.stripe_count > 0);
+        self.count += u64::from(erasure.stripe_count);
+        self.degraded += u64::from(erasure.degraded_stripes);
+        self.misplaced += u64::from(erasure.misplaced_stripes);
+        for stripe in erasure.stripes.iter().filter(|it| it.state >= StripeState::Sealed) {
+            let is_lost =
+                |it: &&StripeMember| it.replicas.iter().all(|node| node.state != NodeState::Live);
+            self.listed += 1;
+            self.unrecoverable += u64::from(stripe.margin.is_none());
+            self.members += stripe.members.len() as u64;
+            self.lost_members += stripe.members.iter().filter(is_lost).count() as u64;
+        }
+    }
+
+    fn lines(&self) -> [String; 10] {
+        let average = self.bytes / self.count.max(1);
+        let of_all = |count| share(count, self.count);
+        [
+            "\nErasure Coded Block Groups:".to_owned(),
+            format!(" Total size:\t{} B", self.bytes),
+            format!(" Total files:\t{}", self.files),
+            format!(
+                " Total block groups (validated):\t{} (avg. block group size {average} B)",
+                self.count
+            ),
+            format!(
+                " Minimally erasure-coded block groups:\t{}",
+                of_all(self.count - self.unrecoverable)
+            ),
+            format!(
+                " Under-erasure-coded block groups:\t{}",
+                of_all(self.degraded.saturating_sub(self.unrecoverable))
+            ),
+            format!(" Unsatisfactory placement block groups:\t{}", of_all(self.misplaced)),
+            format!(
+                " Average block group size:\t{:?}",
+                ratio(self.members - self.lost_members, self.listed)
+            ),
+            format!(" Missing block groups:\t\t{}", self.unrecoverable),
+            format!(" Missing internal blocks:\t{}", share(self.lost_members, self.members)),
+        ]
+    }
+}
+
+fn ratio(count: u64, of: u64) -> f32 {
+    count as f32 / of.max(1) as f32
+}
+
+fn share(count: u64, of: u64) -> String {
+    format!("{count} ({:?} %)", ratio(count * 100, of))
 }
 
 impl Summary {
-    pub(super) fn add(&mut self, CheckedFile { file, misreplicated, .. }: &CheckedFile) {
-        self.bytes += file.length;
-        self.files += 1;
+    pub(super) fn add(&mut self, checked: &CheckedFile) {
+        let CheckedFile { file, misreplicated, erasure, .. } = checked;
+        let coded = super::coded_blocks(checked);
+        let replicated = u64::from(file.block_count).saturating_sub(coded.len() as u64);
+        self.bytes += file.length.saturating_sub(erasure.as_ref().map_or(0, |it| it.coded_bytes));
+        self.files += u64::from(replicated > 0 || coded.is_empty());
         self.corrupt_files += u64::from(file.health == BlockHealth::Missing);
-        self.blocks += u64::from(file.block_count);
-        self.misreplicated += u64::from(*misreplicated);
-        for block in &file.blocks {
+        self.blocks += replicated;
+        self.misreplicated += match erasure {
+            Some(erasure) if erasure.misplaced_stripes > 0 => {
+                checked.misreplicated_blocks.len() as u64
+            }
+            Some(_) | None => u64::from(*misreplicated),
+        };
+        if let Some(erasure) = erasure {
+            self.groups.add(erasure);
+        }
+        for block in file.blocks.iter().filter(|block| !coded.contains(&block.id)) {
             self.listed += 1;
             self.replicas += u64::from(block.live);
             // HDFS calls a block corrupt only if it has no good replica.
@@ -57,8 +139,6 @@ impl Summary {
         replication: u32,
     ) -> String {
         let status = if self.is_healthy() { "HEALTHY" } else { "CORRUPT" };
-        let ratio = |count: u64, of: u64| count as f32 / of.max(1) as f32;
-        let share = |count: u64, of: u64| format!("{count} ({:?} %)", ratio(count * 100, of));
         let mut lines = vec![format!("\nStatus: {status}")];
         if let Some(datanodes) = datanodes {
             let racks: BTreeSet<&str> = datanodes.iter().map(Datanode::rack).collect();
@@ -95,8 +175,11 @@ impl Summary {
                 " Missing replicas:\t\t{}",
                 share(self.missing_replicas, self.replicas + self.missing_replicas)
             ),
-            format!("\n\nThe filesystem under path '{path}' is {status}\n"),
         ]);
+        if self.groups.count > 0 {
+            lines.extend(self.groups.lines());
+        }
+        lines.push(format!("\n\nThe filesystem under path '{path}' is {status}\n"));
         lines.join("\n")
     }
 }

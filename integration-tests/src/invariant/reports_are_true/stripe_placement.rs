@@ -1,46 +1,67 @@
-//! The one exemption from the survival checks: the placement of stripes on hosts and racks.
-//!
-//! The namenode does not keep or report these rules yet. So [`exempt`] records their violations in the run's result,
-//! and does not fail the run.
+//! Checks the hosts and racks of stripes: what the reports say about them, and where conversions have put them.
 
-use super::Conditions;
-use crate::invariant::survival::{Stored, Survey};
-use crate::simulation::topology::Domain;
-use crate::simulation::world::World;
+use std::collections::BTreeSet;
 
-/// Records a fault of a stripe's placement. To enforce the rules, report it to `world.probes` instead.
-fn exempt(world: &World, fault: &'static str, stripe: &impl std::fmt::Debug) {
-    if world.exempted.borrow_mut().insert(fault) {
-        world.trace.line("world", format_args!("exempted: {fault}: {stripe:?}"));
+use doldam_client::StripeState;
+
+use super::{Claims, Conditions};
+use crate::invariant::survival::{Stored, StoredStripe, Survey};
+use crate::simulation::topology::{Domain, Topology};
+
+/// Checks that every complete stripe that survives less than its scheme promises is reported.
+pub(super) fn check(
+    topology: &Topology,
+    claims: &Claims,
+    survey: &Survey,
+    conditions: &Conditions,
+) -> Result<(), String> {
+    let (online, known) = (&conditions.online, &topology.all() - &conditions.draining);
+    let mut found = BTreeSet::new();
+    for (file, block) in survey.blocks() {
+        let stripe = block.stripe.as_ref().filter(|it| it.lost_members(online) == 0);
+        let Some((stripe, domain)) =
+            stripe.and_then(|it| Some((it, it.weakness(topology, &known, online)?)))
+        else {
+            continue;
+        };
+        let listed = claims.files.get(&file.path).and_then(|it| it.erasure.as_ref());
+        let listed = listed.and_then(|it| it.stripes.iter().find(|it| it.id == stripe.id));
+        if !claims.findings.contains(&file.path) {
+            return Err(format!(
+                "{} has no finding, but is crowded by {domain:?}: {stripe:?}",
+                file.path
+            ));
+        }
+        found.extend(listed.filter(|it| it.state == StripeState::Sealed).map(|it| it.id));
     }
+    let reported = claims.status.erasure.as_ref().map_or(0, |it| it.misplaced_stripes);
+    let claimed = reported.min(claims.metric("misplaced_stripes"));
+    if claimed < found.len() as u64 {
+        return Err(format!("{claimed} stripes are misplaced, but the disks show {found:?}"));
+    }
+    Ok(())
 }
 
-/// Finds complete stripes that survive less than their scheme promises and the datanodes in service allow.
-pub(super) fn check(world: &World, survey: &Survey, conditions: &Conditions) {
-    let topology = &world.settings.topology;
-    let online = &conditions.online;
-    let racks = topology.split(Domain::Rack, &conditions.in_service());
-    let hosts: Vec<usize> = racks.iter().map(|it| topology.split(Domain::Host, it).len()).collect();
-    for stripe in survey.stripes().filter(|it| it.lost_members(online) == 0) {
-        let width = stripe.members.len();
-        let parity = stripe.parity_blocks();
-        if hosts.iter().sum::<usize>() >= width
-            && stripe.survives(topology, Domain::Host, online) < Some(parity)
-        {
-            exempt(world, "a stripe survives fewer host failures than it has parity", stripe);
-        }
-        if hosts.iter().map(|hosts| parity.min(*hosts)).sum::<usize>() >= width
-            && stripe.survives(topology, Domain::Rack, online) == Some(0)
-        {
-            exempt(world, "a stripe survives no rack failure", stripe);
-        }
-    }
-}
-
-/// Finds stripes that lose a member if a datanode in maintenance is stopped.
-pub(super) fn check_maintenance(world: &World, survey: &Survey, conditions: &Conditions) {
-    if let Some(stripe) = survey.stripes().find(|it| it.lost_members(&conditions.in_service()) > 0)
-    {
-        exempt(world, "a datanode in maintenance has the only replica of a member", stripe);
+/// Checks the stripes of a file that was converted under these `conditions`, by a policy that waives no rule.
+///
+/// # Errors
+/// Describes a stripe that needs a datanode which is not in service, or that breaks the rule for hosts or racks.
+pub fn check_converted(
+    topology: &Topology,
+    survey: &Survey,
+    path: &str,
+    conditions: &Conditions,
+) -> Result<(), String> {
+    let staying = conditions.in_service();
+    let has_racks =
+        topology.split(Domain::Rack, &(&topology.all() - &conditions.draining)).len() > 1;
+    let is_weak = |stripe: &&StoredStripe| {
+        stripe.survives(topology, Domain::Host, &staying) < Some(stripe.parity_blocks())
+            || (has_racks && stripe.survives(topology, Domain::Rack, &staying) < Some(1))
+    };
+    let blocks = survey.blocks().filter(|(file, _)| file.path == path);
+    match blocks.filter_map(|(_, block)| block.stripe.as_ref()).find(is_weak) {
+        Some(stripe) => Err(format!("{path} was converted to {stripe:?}, {conditions:?}")),
+        None => Ok(()),
     }
 }

@@ -46,6 +46,10 @@ impl DataMover for Mover {
     ) -> BoxFuture<'a, Result<(), FsError>> {
         self.0.truncate(user, path, length)
     }
+
+    fn reopen<'a>(&'a self, user: &'a str, path: &'a str) -> BoxFuture<'a, Result<(), FsError>> {
+        self.0.reopen(user, path)
+    }
 }
 
 /// Gives a simulated namenode a client on the namenode's own machine.

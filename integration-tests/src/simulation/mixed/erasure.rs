@@ -62,6 +62,7 @@ pub(super) async fn change_policy(
 pub(in crate::simulation) fn check_settled(file: &CheckedFile) -> Result<(), String> {
     let is_settled = file.erasure.as_ref().is_none_or(|erasure| {
         erasure.pending_bytes == 0
+            && erasure.misplaced_stripes == 0
             && erasure.stripes.iter().all(|stripe| {
                 stripe.margin == Some(stripe.scheme.parity_blocks() as u32)
                     && stripe.members.iter().all(|member| member.replicas.len() == 1)
@@ -125,7 +126,7 @@ struct Trial<'a> {
     chance: SeededRandom,
 }
 
-/// Converts a file, and injects a fault when its first stripe reaches `step`.
+/// Converts a file, and injects a fault when one of its stripes reaches `step`.
 pub(in crate::simulation) async fn check_step(
     world: &World,
     client: &Client,
@@ -136,7 +137,8 @@ pub(in crate::simulation) async fn check_step(
     let set =
         |scheme| retry(async move || client.set_erasure_policy(DIRECTORY, scheme, at_once()).await);
     let all = bytes_of(ContentId((1 << 60) + step as u64), 6 * BLOCK_BYTES + 100);
-    let written = 4 * BLOCK_BYTES as usize + 1000;
+    // The last two blocks form a split stripe, if the run has shrunk the limit for that.
+    let written = 3 * BLOCK_BYTES as usize + 40_000;
     retry(async || client.mkdir(DIRECTORY, true).await).await?;
     set(Scheme::Replicated).await?;
     retry(async || trial.write(&all[..written], 0).await).await?;
@@ -151,9 +153,12 @@ pub(in crate::simulation) async fn check_step(
     heal().await?;
     retry(async || client.recommission(LEAVING).await).await?;
 
-    let first = retry(async || client.explain(PATH, 0, 1).await).await?.blocks.remove(0);
+    let (file, erasure) = retry(async || client.explain_with_stripes(PATH, 0, 8).await).await?;
+    let last_stripe = erasure.and_then(|mut erasure| erasure.stripes.pop());
+    let holders =
+        last_stripe.as_ref().map_or(&file.blocks[0].replicas, |it| &it.members[0].replicas);
     let is_holder =
-        |server: &usize| first.replicas[0].address == world.settings.topology.address(server - 1);
+        |server: &usize| holders[0].address == world.settings.topology.address(server - 1);
     world.kill(
         (1..=world.settings.datanodes).find(is_holder).unwrap(),
         true,
@@ -191,13 +196,13 @@ impl Trial<'_> {
         writer.close().await.map(drop)
     }
 
-    /// Waits until the file's first stripe has reached `step`, and then for a random moment.
+    /// Waits until the file's latest stripe has reached `step`, and then for a random moment.
     async fn until(&self, step: StripeState) -> Result<(), Violation> {
         let deadline = Instant::now() + HEALING_MAX;
         loop {
             let (_, erasure) =
-                retry(async || self.client.explain_with_stripes(PATH, 0, 1).await).await?;
-            let state = erasure.as_ref().and_then(|it| it.stripes.first()).map(|it| it.state);
+                retry(async || self.client.explain_with_stripes(PATH, 0, 8).await).await?;
+            let state = erasure.as_ref().and_then(|it| it.stripes.last()).map(|it| it.state);
             if state.map_or(step == StripeState::Dissolving, |state| state >= step) {
                 sleep(Duration::from_millis(self.chance.below(30))).await;
                 return Ok(());

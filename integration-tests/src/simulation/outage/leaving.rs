@@ -22,6 +22,7 @@ impl Trial<'_> {
         self.may_fill_disks(&[datanode].into()).await;
         retry(async || self.client.enter_maintenance(&address, FOREVER).await).await?;
         self.conditions.maintained.insert(datanode);
+        self.convert_cold_file().await?;
         self.stop_when_allowed(datanode).await?;
         self.settle_across_failover().await?;
         retry(async || self.client.recommission(&address).await).await?;
@@ -86,7 +87,7 @@ impl Trial<'_> {
         if after != before {
             survey = Survey::new(self.world, &after)?;
         }
-        check_safe_to_stop(self.world, &survey, &self.conditions)?;
+        check_safe_to_stop(&survey, &self.conditions)?;
         self.conditions.online.remove(&datanode);
         audit::read_survivors(self.client, &survey, &self.conditions.online).await.map(Ok)
     }

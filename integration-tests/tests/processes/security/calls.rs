@@ -44,7 +44,7 @@ const RULES: &[(&str, &str, &[&str])] = &[
         &["superuser"],
     ),
     ("BackupService", "Backup", &["superuser"]),
-    ("DatanodeService", "Register Heartbeat LocateStripe", &["datanode"]),
+    ("DatanodeService", "Register Heartbeat LocateStripe OfferParity", &["datanode"]),
     ("HadoopService", "Call", USERS),
     ("HadoopService", "ResumeBlock ReportBlock", &["datanode"]),
     ("PeerService", "Join Exchange Snapshot ReadLog", &["namenode"]),

@@ -151,6 +151,11 @@ impl BlockReports {
         self.nodes.insert(node, Progress::new());
     }
 
+    /// Has the orphaned replicas listed again, because some of them may now belong to blocks.
+    pub fn forget_unknown(&mut self) {
+        self.nodes.values_mut().for_each(|progress| progress.unknown.clear());
+    }
+
     /// Returns the number of orphaned replicas reported so far. After a restore from a backup, such replicas are kept
     /// instead of deleted.
     pub fn unknown_replicas(&self) -> u64 {

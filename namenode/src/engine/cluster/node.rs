@@ -76,6 +76,7 @@ impl Liveness {
 
 /// The usage and statistics from a datanode's latest heartbeat.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent fields of a heartbeat")]
 pub struct Load {
     /// The total size of the node's working volumes, in bytes.
     pub capacity: u64,
@@ -110,6 +111,10 @@ pub struct Load {
     pub can_measure: bool,
     /// Whether the node can encode, check and rebuild the members of stripes.
     pub can_derive: bool,
+    /// Whether the node handles split stripes and manifests.
+    pub can_split: bool,
+    /// Whether the node is still offering its parity blocks to this restored namenode.
+    pub offers_parity: bool,
     /// Whether the node slows its background work, because clients are active.
     pub yields_to_clients: bool,
 }

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use doldam_proto::digest::FileDigest;
 use doldam_proto::digest::file::FileTree;
 use doldam_proto::id::{BlockId, InodeId};
-use doldam_proto::wire::{BlockRecord, FileRecord};
+use doldam_proto::wire::{BlockRecord, FileRecord, StripeState};
 
 use super::{Findings, Snapshot};
-use crate::engine::namespace::erasure::stripe::PARITY_INDEX;
+use crate::engine::namespace::erasure::members::{PARITY_INDEX, PIECE_INDEX};
 use crate::engine::namespace::write::open_block::{newest, seen};
 use crate::engine::namespace::write::truncated_blocks::{index_for_readers, is_aside};
 use crate::engine::records::{CONTINUE, block_owners};
@@ -57,15 +57,28 @@ fn check_block(
     let Some(file) = state.inodes.get(&inode).and_then(|record| record.file.as_ref()) else {
         return wrong("its file does not exist");
     };
-    if block.wanted != if block.parity_share == 0 { file.replication } else { 1 } {
+    let stripe = state.stripes.get(&InodeId(block.stripe_id));
+    let is_hidden = block.stripe_id == inode.0;
+    let is_split = stripe.is_some_and(|stripe| stripe.split_blocks.contains(&block.block_id));
+    let is_dissolving = stripe.is_some_and(|stripe| stripe.state() == StripeState::Dissolving);
+    let wanted =
+        if is_hidden || block.parity_share != 0 { u32::from(!is_split) } else { file.replication };
+    let is_rescued = is_hidden && index >= PIECE_INDEX && is_dissolving && block.wanted > 1;
+    if block.wanted != wanted && !is_rescued {
         wrong("has a different replication factor than its file or its stripe requires");
     }
-    let is_parity = index >= PARITY_INDEX && block.stripe_id == inode.0;
+    let is_parity = is_hidden && (PARITY_INDEX..PIECE_INDEX).contains(&index);
     if block.committed && !is_parity && (block.length == 0 || block.length > file.block_bytes) {
         wrong("has an impossible length");
     }
-    if block.replicas.is_empty() && block.bad_replicas.is_empty() {
-        wrong("has no replica, not even a bad one");
+    let has_replica = !block.replicas.is_empty() || !block.bad_replicas.is_empty();
+    let is_adopted = is_hidden && stripe.is_some_and(|stripe| stripe.adopted_id != 0);
+    if has_replica != (wanted > 0) && !(is_adopted || (is_split && is_dissolving)) {
+        wrong(if has_replica {
+            "has a replica besides its pieces"
+        } else {
+            "has no replica, not even a bad one"
+        });
     }
     let mut nodes: Vec<u32> = block.replicas.iter().chain(&block.bad_replicas).copied().collect();
     nodes.sort_unstable();

@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use doldam_proto::erasure::parity_length;
 use doldam_proto::id::InodeId;
 use doldam_proto::wire::{CountersRecord, StripeRecord, StripeState};
 
 use super::{Findings, Snapshot};
 use crate::engine::namespace::erasure::coded;
-use crate::engine::namespace::erasure::stripe::{PARITY_INDEX, Stored, counter, members};
+use crate::engine::namespace::erasure::members::{Members, PARITY_INDEX, PIECE_INDEX, Stored};
+use crate::engine::namespace::erasure::stripe::counter;
 use crate::engine::namespace::write::truncated_blocks::position;
 use crate::engine::records::stripes;
 use crate::engine::tables::{StoreError, Table, Tables};
@@ -27,7 +27,8 @@ pub(super) fn check(
     let mut listed = BTreeMap::new();
     for (id, stripe) in &state.stripes {
         *counter(&mut counters, stripe.state()) += 1;
-        listed.extend(stripe.blocks.iter().map(|block| (*block, id.0)));
+        let blocks = stripe.blocks.iter().chain(&stripe.split_blocks).filter(|block| **block != 0);
+        listed.extend(blocks.map(|block| (*block, id.0)));
         for what in faults(state, tables, *id, stripe)? {
             found.add(Table::Stripes, format!("stripe {id} {what}"));
         }
@@ -73,32 +74,48 @@ fn faults(
     let Some(block_bytes) = hidden.and_then(|it| it.file.as_ref()).map(|it| it.block_bytes) else {
         return Ok(vec!["has no hidden inode"]);
     };
-    let (scheme, members) = members(tables, stripe)?;
-    let (data, parity) = members.split_at(members.len() - scheme.parity_blocks());
-    let in_files = || data.iter().filter(|member| member.inode != id);
+    let members = Members::of(tables, id, stripe)?;
+    let (layout, is_adopted) = (members.layout, stripe.adopted_id != 0);
     let is_sealed = stripe.state() == StripeState::Sealed;
+    let is_encoding = stripe.state() == StripeState::Encoding;
     let is_leaving = stripe.must_dissolve || stripe.state() == StripeState::Dissolving;
-    let is_full = |Stored { record, .. }: &Stored| {
-        record.committed && record.length == block_bytes && record.open.is_none()
+    let range_of = |block: &Stored| {
+        let offset = u64::from(position(block.index)).saturating_mul(block_bytes);
+        offset..offset.saturating_add(block.record.length)
     };
-    let is_parity = |(index, it): (u32, &Stored)| {
-        let length = it.record.committed.then_some(it.record.length);
-        let expected = (stripe.state() != StripeState::Encoding)
-            .then(|| parity_length(data.len(), block_bytes));
-        (it.inode, it.index, length) == (id, index, expected)
+    let is_member = |(at, it): (usize, &Stored)| {
+        let (index, length) = match at.checked_sub(layout.data_blocks()) {
+            _ if it.record.block_id == 0 => return true,
+            None if !layout.is_split => return range_of(it) == layout.member(at),
+            None => (PIECE_INDEX + at as u32, layout.member(at).end - layout.member(at).start),
+            Some(_) if is_encoding && it.record.committed => return false,
+            Some(row) => (PARITY_INDEX + row as u32, layout.parity_length()),
+        };
+        (it.inode, it.index) == (id, index)
+            && if it.record.committed { it.record.length == length } else { is_encoding }
     };
+    let is_closed =
+        |it: &Stored| it.record.block_id == 0 || (it.record.committed && it.record.open.is_none());
+    let end = members
+        .held()
+        .iter()
+        .map(range_of)
+        .try_fold(layout.offset, |at, it| (it.start == at).then_some(it.end));
     let is_charged = |it: &Stored| (it.record.parity_share != 0) == (is_sealed && it.inode != id);
+    let ids: BTreeSet<u64> = members.all().map(|it| it.record.block_id).collect();
     let checks = [
-        (stripe.blocks.iter().collect::<BTreeSet<_>>().len() == members.len(), "repeats a block"),
-        (data.iter().all(is_full), "has a data block that is short or open"),
+        (ids.len() == members.all().count(), "repeats a block"),
+        (members.held().iter().all(is_closed), "has a data block that is open"),
+        (is_adopted || end == Some(layout.range().end), "has data blocks that are not consecutive"),
+        (members.stored.iter().enumerate().all(is_member), "has a wrong member"),
+        (members.all().all(is_charged), "is charged wrongly"),
+        (members.in_files().next().is_some(), "protects nothing"),
         (
-            data.is_sorted_by(|a, b| position(a.index) + 1 == position(b.index)),
-            "has data blocks that are not consecutive",
+            is_leaving || members.in_files().count() == members.held().len(),
+            "keeps a released block forever",
         ),
-        ((PARITY_INDEX..).zip(parity).all(is_parity), "has a wrong parity block"),
-        (members.iter().all(is_charged), "is charged wrongly"),
-        (in_files().next().is_some(), "protects nothing"),
-        (is_leaving || in_files().count() == data.len(), "keeps a released block forever"),
+        (!is_adopted || stripe.state() == StripeState::Dissolving, "relies on unchecked parity"),
+        (!layout.has_manifest || stripes::is_upgraded(tables)?, "is newer than the store's format"),
     ];
     Ok(checks.into_iter().filter(|(holds, _)| !holds).map(|(_, what)| what).collect())
 }

@@ -1,13 +1,19 @@
 //! Erasure coding in the namespace: [`policy`] says which files are converted, and [`stripe`] converts their blocks.
 //!
-//! A *stripe* is a run of full blocks of one file, and their parity blocks. These are its *members*. Each stripe has a
-//! hidden inode with the same id. It holds the parity blocks, and the data blocks that have left their file: those
-//! still protect the others.
+//! A *stripe* holds a run of blocks of one file. Its *members* are its data and its parity blocks. The data members are
+//! either those blocks, which are then full, or *pieces* into which the run is *split*. A split block keeps its record,
+//! but has no replica of its own.
 //!
-//! A data block of a sealed stripe is charged for one replica and its share of the parity. So the hidden inode needs no
+//! Each stripe has a hidden inode with the same id. It holds the parity blocks, the pieces, and the blocks that have
+//! left their file: those still protect the others, or are named in the manifest.
+//!
+//! A block in a sealed stripe is charged for one replica and its share of the parity. So the hidden inode needs no
 //! owner, and the charge follows the file through renames and changes of its owner.
 
+mod adopt;
+pub(crate) mod members;
 pub(crate) mod policy;
+pub(crate) mod shape;
 pub(crate) mod stripe;
 
 use std::collections::BTreeMap;
@@ -22,7 +28,7 @@ use doldam_proto::wire::{BlockRecord, Done, ErasureCommand, FileRecord};
 
 use super::NamespaceError;
 use super::transaction::Transaction;
-use crate::engine::records::{blocks, inodes};
+use crate::engine::records::{blocks, inodes, stripes};
 use crate::engine::tables::{StoreError, Table};
 
 pub(super) fn apply(
@@ -37,9 +43,22 @@ pub(super) fn apply(
         Some(Change::Seal(command)) => stripe::seal(txn, command),
         Some(Change::Dissolve(id)) => stripe::dissolve(txn, InodeId(*id)),
         Some(Change::Release(command)) => stripe::release(txn, *command),
+        Some(Change::Upgrade(_)) => Ok(upgrade(txn)?),
+        Some(Change::Rescue(id)) => stripe::rescue(txn, InodeId(*id)),
+        Some(Change::SetRules(command)) => stripe::set_rules(txn, *command),
+        Some(Change::Adopt(command)) => adopt::adopt(txn, command),
         None => Err(FsError::Internal { what: "a command without a change".to_owned() }.into()),
     }?;
     Ok(Kind::Done(Done {}))
+}
+
+/// Starts to use the records and rules of feature level 11.
+fn upgrade(txn: &mut Transaction<'_>) -> Result<(), StoreError> {
+    txn.counters.erasure_coding = true;
+    if !stripes::is_upgraded(&txn.set)? {
+        stripes::upgrade(&mut txn.set);
+    }
+    Ok(())
 }
 
 /// Returns what a block adds to its file's `coded_bytes` and `parity_bytes`.

@@ -76,6 +76,10 @@ pub(super) fn apply(
         }
         HadoopChange::Append(command) => {
             let kind = checked(txn, &Change::Append(command.clone()))?;
+            if matches!(&kind, Kind::Append(opened) if opened.again > 0) {
+                let why = "is in a stripe, and must be rewritten first".to_owned();
+                return Err(FsError::BlockMismatch { block: 0, generation: 0, why }.into());
+            }
             blocks::reserve_tail(txn, &kind)?;
             Ok(kind)
         }

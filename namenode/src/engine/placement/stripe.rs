@@ -2,6 +2,11 @@
 //!
 //! Nothing is stored. The homes are a maximum matching of the members to their replicas, so existing replicas are used
 //! wherever possible, and the same locations always give the same homes.
+//!
+//! A stripe is sealed only if all members have a home under a [`Rule`]. Afterwards failures may make that impossible,
+//! so repair measures how far the members are from it ([`crowding`]).
+
+pub mod crowding;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,12 +44,26 @@ impl<'a> Rule<'a> {
         Self { cluster, spread, parity_blocks: scheme.parity_blocks() }
     }
 
-    /// Returns the strictest rule under which the datanodes in service can hold `width` members. After failures, that
-    /// may be weaker than the rule under which the stripe was made.
-    pub fn best(cluster: &'a Cluster, scheme: Scheme, width: usize) -> Self {
-        let holds = |rule: &Self| rule.capacity(in_service(cluster)) >= width;
+    /// Returns the strictest rule under which `nodes` can hold `width` members.
+    pub fn best<'n>(
+        cluster: &'a Cluster,
+        scheme: Scheme,
+        width: usize,
+        nodes: impl Iterator<Item = &'n Node>,
+    ) -> Self {
+        let nodes: Vec<&Node> = nodes.collect();
+        let holds = |rule: &Self| rule.capacity(nodes.iter().copied()) >= width;
         let rules = [Spread::Racks, Spread::Hosts].map(|spread| Self::new(cluster, scheme, spread));
         rules.into_iter().find(holds).unwrap_or(Self::new(cluster, scheme, Spread::Nodes))
+    }
+
+    /// Returns the rule of a policy that does not waive hosts and racks.
+    pub fn strict(cluster: &'a Cluster, scheme: Scheme) -> Self {
+        Self::new(
+            cluster,
+            scheme,
+            if has_several_racks(cluster) { Spread::Racks } else { Spread::Hosts },
+        )
     }
 
     /// Returns how far apart this rule keeps the homes.
@@ -142,6 +161,23 @@ impl<'a> Homes<'a> {
     }
 }
 
+/// Returns the datanodes that make up the topology. An offline one counts until an administrator forgets it.
+pub fn known(cluster: &Cluster) -> impl Iterator<Item = &Node> {
+    cluster.nodes().filter(|node| !node.mode.is_draining())
+}
+
+/// Whether the topology has more than one rack.
+pub fn has_several_racks(cluster: &Cluster) -> bool {
+    let mut racks = known(cluster).map(|node| &node.identity.rack);
+    racks.next().is_some_and(|first| racks.any(|rack| rack != first))
+}
+
+/// Whether every live datanode supports split stripes and manifests.
+pub fn can_all_split(cluster: &Cluster) -> bool {
+    let mut live = cluster.nodes().filter(|node| node.standing().is_live()).peekable();
+    live.peek().is_some() && live.all(|node| node.load.can_split)
+}
+
 /// Returns the datanodes that can hold replicas in the long run.
 pub fn in_service(cluster: &Cluster) -> impl Iterator<Item = &Node> {
     cluster.nodes().filter(|node| !node.mode.is_draining() && stays(cluster, node.identity.id))
@@ -153,26 +189,36 @@ pub fn stays(cluster: &Cluster, node: NodeId) -> bool {
     !mode.is_draining() && (cluster.standing(node).is_present() || mode.is_maintenance())
 }
 
+/// Returns the scheme that saves the most space on this many datanodes, if any fits.
+pub fn narrower_scheme(nodes: usize) -> Option<Scheme> {
+    Scheme::ALL.iter().copied().find(|it| it.parity_blocks() > 0 && it.width() <= nodes)
+}
+
 /// Returns why the cluster cannot convert files to `scheme` now, or `None` if it can.
 pub fn obstacle(cluster: &Cluster, scheme: Scheme, ignore_topology: bool) -> Option<String> {
     let width = scheme.width();
     let capacity = |spread| Rule::new(cluster, scheme, spread).capacity(cluster.takers());
     let waiver = "or set the policy with --ignore-topology";
-    let racks: BTreeSet<&str> = in_service(cluster).map(|it| it.identity.rack.as_str()).collect();
+    let racks: BTreeSet<&str> = known(cluster).map(|it| it.identity.rack.as_str()).collect();
     let is_old = |node: &&Node| node.standing().is_live() && !node.load.can_derive;
     Some(match [Spread::Nodes, Spread::Hosts, Spread::Racks].map(capacity) {
         [nodes, ..] if nodes < width => format!(
-            "{scheme} needs {width} live datanodes in service, but the cluster has {nodes}; add datanodes or choose a \
-             narrower scheme"
+            "{scheme} needs {width} live datanodes in service, but the cluster has {nodes}; add datanodes{}",
+            narrower_scheme(nodes).map(|it| format!(", or choose {it}")).unwrap_or_default()
         ),
         [_, hosts, _] if hosts < width && !ignore_topology => format!(
             "{scheme} needs live datanodes on {width} hosts, but they are on {hosts}; add hosts, {waiver}"
         ),
         [.., held] if held < width && racks.len() > 1 && !ignore_topology => format!(
             "{scheme} survives the loss of a rack only if none holds more than {} of a stripe's {width} blocks, but \
-             the {} racks can then hold only {held}; add racks, {waiver}",
+             the {} racks can then hold only {held}; {}add racks, {waiver}",
             scheme.parity_blocks(),
-            racks.len()
+            racks.len(),
+            if cluster.takers().count() < known(cluster).count() {
+                "return or forget the datanodes that are offline or in maintenance, "
+            } else {
+                ""
+            }
         ),
         _ => {
             let old = cluster.nodes().find(is_old)?;

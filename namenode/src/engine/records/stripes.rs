@@ -1,10 +1,11 @@
-//! The `Stripes` table: all state of erasure coding. The first byte of a key selects one of three kinds of record.
+//! The `Stripes` table: all state of erasure coding. The first byte of a key selects one of four kinds of record.
 //!
 //! | Key | Value |
 //! |---|---|
 //! | 0, stripe id (8 bytes) | `StripeRecord` |
 //! | 1, stripe id (8 bytes) | nothing. It lists the stripes that are changing: all but those that stay sealed. |
 //! | 2, inode id of a directory (8 bytes) | `ErasurePolicy` |
+//! | 3 | nothing. It is present once the records and rules of feature level 11 are in use. |
 
 use std::ops::Bound;
 
@@ -18,6 +19,17 @@ use crate::engine::tables::{StoreError, Table, Tables, WriteSet};
 const STRIPE: u8 = 0;
 const CHANGING: u8 = 1;
 const POLICY: u8 = 2;
+/// The key whose presence raises the format version of the store and of backups.
+pub(crate) const UPGRADED: &[u8] = &[3];
+
+/// Whether the records and rules of feature level 11 are in use.
+pub(crate) fn is_upgraded(tables: &dyn Tables) -> Result<bool, StoreError> {
+    Ok(tables.get(Table::Stripes, UPGRADED)?.is_some())
+}
+
+pub(crate) fn upgrade(set: &mut WriteSet<'_>) {
+    set.put(Table::Stripes, UPGRADED, Bytes::new());
+}
 
 fn key(kind: u8, id: InodeId) -> [u8; 9] {
     let mut key = [kind; 9];

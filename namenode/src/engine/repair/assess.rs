@@ -61,6 +61,8 @@ pub struct Health {
     pub counts_stripe: bool,
     /// Whether the block needs a copy to improve its placement.
     pub is_misplaced: bool,
+    /// Whether the block stands for a stripe whose members are too close together.
+    pub counts_misplaced: bool,
 }
 
 impl Health {
@@ -100,7 +102,8 @@ impl Assessment {
 
     /// Returns whether the block has no live replica, but can be rebuilt from its stripe.
     pub fn is_rebuildable(&self) -> bool {
-        self.live.is_empty() && self.under_parity().is_some_and(|stripe| stripe.margin.is_some())
+        self.live.is_empty()
+            && self.under_parity().is_some_and(|it| it.margin.is_some() && !it.is_spare)
     }
 
     fn of_holders(wanted: u32, good: &[NodeId], bad: &[NodeId], cluster: &Cluster) -> Self {
@@ -160,8 +163,9 @@ impl Assessment {
             (_, own) => (own, self.wanted),
         };
         let counts_stripe = self.under_parity().is_some_and(|stripe| stripe.is_first_lost);
-        let is_misplaced = self.is_misplaced();
-        Health { live, wanted, bad: self.bad.len(), todo_bytes, counts_stripe, is_misplaced }
+        let counts_misplaced = self.stripe.as_ref().is_some_and(|stripe| stripe.counts_misplaced);
+        let (bad, is_misplaced) = (self.bad.len(), self.is_misplaced() || counts_misplaced);
+        Health { live, wanted, bad, todo_bytes, counts_stripe, is_misplaced, counts_misplaced }
     }
 
     fn is_misplaced(&self) -> bool {
@@ -175,6 +179,12 @@ impl Assessment {
             && others.into_iter().all(Vec::is_empty)
             && self.bad.is_empty()
             && self.copies_needed() == 0
+            && !self.stripe.as_ref().is_some_and(|stripe| stripe.counts_misplaced)
+    }
+
+    /// Returns whether the block stands for a stripe whose remaining blocks must be replicated.
+    pub fn needs_rescue(&self) -> bool {
+        self.stripe.as_ref().is_some_and(|stripe| stripe.needs_rescue)
     }
 
     /// Returns how many live replicas are on nodes without a confirmed block report, which may have lost them.

@@ -39,6 +39,17 @@ impl RepairPlanner {
         for block in slice.found {
             self.consider_from(block, Origin::Revisit, around)?;
         }
+        if let Some(batch) = slice.placement {
+            if batch.is_first {
+                self.queue.overflow_mut().begin_placement_scan();
+            }
+            for block in batch.blocks {
+                self.consider_from(block, Origin::Placement, around)?;
+            }
+            if batch.is_last {
+                self.queue.overflow_mut().end_placement_scan();
+            }
+        }
         if let Some(node) = slice.scanned {
             self.node_scanned(node, around.cluster);
         }
@@ -67,7 +78,7 @@ impl RepairPlanner {
             let Some(block) = self.needed_block(id, around)? else { continue };
             if self.surveys.belongs_to(&block, source) {
                 self.consider_block(&block, Origin::Survey, around);
-                self.consider_fellows(&block, around)?;
+                self.consider_fellows(&block, Origin::Survey, around)?;
             }
         }
         self.counted.extend(self.surveys.batch_done(now, &mut self.queue).unwrap_or_default());
@@ -114,7 +125,7 @@ impl RepairPlanner {
         for id in &pass.blocks {
             let Some(block) = self.needed_block(*id, around)? else { continue };
             self.consider_block(&block, Origin::Revisit, around);
-            self.consider_fellows(&block, around)?;
+            self.consider_fellows(&block, Origin::Revisit, around)?;
             needy += u64::from(needs(&block));
         }
         Ok(needy)
@@ -137,7 +148,7 @@ impl RepairPlanner {
     ) -> Result<(), StoreError> {
         let Some(block) = self.needed_block(id, around)? else { return Ok(()) };
         self.consider_block(&block, origin, around);
-        self.consider_fellows(&block, around)
+        self.consider_fellows(&block, origin, around)
     }
 
     /// Returns the block, or forgets it if it was deleted.
@@ -171,12 +182,10 @@ impl RepairPlanner {
         let place = if self.removing.contains_key(&id) {
             Place::Running
         } else if assessment.copies_needed() > under_way
+            || assessment.needs_rescue()
             || over_replicated::removal(&assessment, around.cluster, None).is_some()
         {
-            match self.queue.place(id) {
-                Some((parked @ Place::Parked(_), _)) => parked, // It keeps its retry time.
-                Some(_) | None => Place::Ready,
-            }
+            self.queue.stays_parked(id, assessment.health()).unwrap_or(Place::Ready)
         } else if assessment.is_settled() && under_way == 0 {
             return self.forget(id);
         } else {

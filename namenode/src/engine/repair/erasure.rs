@@ -1,28 +1,46 @@
 //! The repair planner's work on stripes.
 //!
 //! - [`assess`] judges a member by the state of its whole stripe.
+//! - [`homes`] judges where its members are.
 //! - [`repair`] chooses where a member goes, and rebuilds one that has no live replica.
-//! - [`scan`] finds the files to convert, in either direction.
+//! - [`scan`] walks the directories with a policy, and [`examine`] finds the blocks to convert in either direction.
 //! - [`convert`] takes each stripe through its states.
+//! - [`dissolve`] converts stripes back, a few at a time and only while there is space.
 //!
 //! Guarantees:
 //!
 //! - A stripe is sealed only after a datanode other than its encoder has read every member from its home, synced and
 //!   verified it, and decoded data from all of the parity.
-//! - No excess replica of a member is removed while another member has no confirmed replica, or if a member would lose
-//!   its home.
+//! - No excess replica of a member is removed while another member has no confirmed replica, or if the stripe would
+//!   become more crowded.
 //! - Parity is deleted only after the data blocks are replicated again.
 
 pub mod assess;
 pub(super) mod convert;
+pub(crate) mod dissolve;
+mod examine;
+pub mod homes;
 mod repair;
 pub(super) mod scan;
 
 use doldam_proto::id::NodeId;
 use doldam_proto::wire;
 
-use crate::engine::cluster::Cluster;
+use crate::engine::cluster::{Cluster, Node};
+use crate::engine::features::{Level, is_reached};
 use crate::engine::namespace::view::{Member, Stripe};
+use crate::engine::placement::stripe::can_all_split;
+use crate::engine::tables::{StoreError, Tables};
+
+/// Returns whether all namenodes and live datanodes support split stripes and manifests.
+pub(crate) fn can_split(tables: &dyn Tables, cluster: &Cluster) -> Result<bool, StoreError> {
+    Ok(can_all_split(cluster) && is_reached(tables, Level::SplitStripes)?)
+}
+
+/// Returns whether the release of `node` can derive blocks from `stripe`.
+pub(crate) fn understands(node: &Node, stripe: &Stripe) -> bool {
+    if stripe.layout.has_manifest { node.load.can_split } else { node.load.can_derive }
+}
 
 /// Describes a member with its replicas on `nodes`.
 pub(crate) fn located_member(
@@ -35,11 +53,11 @@ pub(crate) fn located_member(
         block_id: member.id.0,
         generation: member.generation.0,
         index: member.index,
-        offset: u64::from(member.index) * member.length,
+        offset: member.offset,
         length: member.length,
         chaining_value: member.chaining_value.to_bytes(),
         replicas: replicas.map(Into::into).collect(),
-        token: bytes::Bytes::new(),
+        ..wire::LocatedBlock::default()
     }
 }
 
@@ -58,9 +76,13 @@ pub(crate) fn located_stripe(
         nodes.sort_by_key(|node| (!is_chosen(node), !cluster.standing(*node).is_live()));
         located_member(cluster, member, nodes)
     };
+    let mut members: Vec<_> = stripe.blocks().enumerate().map(located).collect();
     wire::LocatedStripe {
         data_blocks: stripe.data_blocks() as u32,
-        members: stripe.members.iter().enumerate().map(located).collect(),
+        split_blocks: members.split_off(stripe.members.len()),
+        members,
+        layout: stripe.layout.to_wire(),
+        scheme: stripe.scheme.to_wire(),
         preferred: sources.iter().map(|(position, _)| *position as u32).collect(),
     }
 }

@@ -466,12 +466,12 @@ impl RepairPlanner {
     }
 }
 
-/// Returns the committed block, if it has this generation stamp.
+/// Returns the committed block, if it has this generation stamp and wants replicas.
 fn block_at_generation(
     id: BlockId,
     generation: Generation,
     around: &PlannerContext<'_>,
 ) -> Result<Option<Block>, StoreError> {
     let block = view::block(around.tables, id)?;
-    Ok(block.filter(|block| block.generation == generation))
+    Ok(block.filter(|block| block.generation == generation && block.wanted > 0))
 }

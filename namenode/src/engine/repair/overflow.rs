@@ -14,6 +14,8 @@ pub enum Origin {
     Change,
     /// The running survey has reached the block. That happens once in each survey.
     Survey,
+    /// The scan of the placement of all blocks has reached the block. That happens once in each of these scans.
+    Placement,
     /// Another scan has reached the block, or it was planned.
     Revisit,
 }
@@ -33,6 +35,10 @@ pub struct Overflow {
     /// The fewest live replicas of a plannable block that was left out since the latest survey began.
     most_urgent: Option<usize>,
     has_misplaced: bool,
+    /// The misplaced stripes that were left out since the latest placement scan began. No survey finds them.
+    misplaced_stripes: u64,
+    /// While that scan is running: their number before it.
+    misplaced_before: u64,
 }
 
 impl Overflow {
@@ -55,6 +61,21 @@ impl Overflow {
     /// Returns whether a block was left out since the last call that only a scan of all blocks finds again.
     pub fn take_misplaced(&mut self) -> bool {
         std::mem::take(&mut self.has_misplaced)
+    }
+
+    /// Returns the number of misplaced stripes outside the queue. It may be too high until the next placement scan.
+    pub fn misplaced_stripes(&self) -> u64 {
+        self.misplaced_stripes.max(self.misplaced_before)
+    }
+
+    /// Starts to count the misplaced stripes again.
+    pub fn begin_placement_scan(&mut self) {
+        self.misplaced_before = std::mem::take(&mut self.misplaced_stripes);
+    }
+
+    /// Ends that count.
+    pub fn end_placement_scan(&mut self) {
+        self.misplaced_before = 0;
     }
 
     /// Starts to count the blocks again.
@@ -89,6 +110,8 @@ impl Overflow {
         self.has_blocks = true;
         self.has_new_blocks = true;
         self.has_misplaced |= health.is_misplaced;
+        let is_new = block.is_uncounted || block.origin == Origin::Placement;
+        self.misplaced_stripes += u64::from(health.counts_misplaced && is_new);
         if block.is_work {
             self.most_urgent = Some(self.most_urgent.unwrap_or(usize::MAX).min(health.live));
         }
@@ -111,4 +134,6 @@ pub(super) struct LeftOut {
     pub(super) is_uncounted: bool,
     /// The last survey that may have passed the block; 0 if there is none.
     pub(super) surveyed_in: u64,
+    /// Why the block, or the one that displaced it, was assessed.
+    pub(super) origin: Origin,
 }

@@ -77,6 +77,9 @@ impl RepairPlanner {
         let mut removal = removal.filter(|_| may_remove);
         if is_leaving {
             self.queue.run(id, health);
+        } else if let Some(stripe) = block.stripe.as_ref().filter(|_| assessment.needs_rescue()) {
+            let wait = self.rescue(stripe);
+            self.queue.park(id, health, now + wait);
         } else if needed > 0 {
             let has_target = self.start_copies(now, &block, &assessment, needed, around, rng);
             // A block whose placement cannot be improved for now may still have a replica removed.
@@ -502,6 +505,8 @@ impl RepairPlanner {
         }
         let assessment = Assessment::of(&block, around.cluster);
         Ok(match drop.why {
+            // Only the pieces of its stripe hold a split block.
+            _ if block.wanted == 0 => assessment.under_parity().is_some_and(|it| it.is_whole),
             DeletionReason::Surplus if is_current => {
                 over_replicated::sure_replicas(&assessment, around.cluster)
                     >= assessment.wanted.max(1)

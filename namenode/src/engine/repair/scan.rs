@@ -52,7 +52,7 @@ impl PlacementScan {
         now: Uptime,
         count: usize,
         tables: &dyn Tables,
-    ) -> Result<Vec<BlockId>, StoreError> {
+    ) -> Result<Option<PlacementSlice>, StoreError> {
         let is_due = self.is_wanted || (self.has_missed && self.rest.is_over(now, RECOUNT_EVERY));
         if self.after.is_none() && is_due {
             self.after = Some(BlockId(0));
@@ -60,14 +60,18 @@ impl PlacementScan {
             self.has_missed = false;
             self.rest.begin();
         }
-        let Some(after) = self.after else { return Ok(Vec::new()) };
+        let Some(after) = self.after else { return Ok(None) };
         let blocks = view::blocks_after(tables, after, count)?;
         self.after = blocks.last().copied().filter(|_| blocks.len() == count);
         self.rest.add(blocks.len());
         if self.after.is_none() {
             self.rest.end(now);
         }
-        Ok(blocks)
+        Ok(Some(PlacementSlice {
+            blocks,
+            is_first: after == BlockId(0),
+            is_last: self.after.is_none(),
+        }))
     }
 }
 
@@ -137,12 +141,25 @@ pub struct Slice {
     /// Blocks from the repair queue. They are rescanned when a node returns or its block report is confirmed, because
     /// their repair may have become possible.
     pub tracked: Vec<BlockId>,
-    /// Blocks of a node that went offline, and blocks whose placement is to be checked.
+    /// Blocks of a node that went offline.
     pub found: Vec<BlockId>,
+    /// Blocks whose placement is to be checked.
+    pub placement: Option<PlacementSlice>,
     /// The node whose scan ends with this batch.
     pub scanned: Option<NodeId>,
     /// The next batch of blocks of a node that is draining or in maintenance.
     pub leaving: Option<PassSlice>,
+}
+
+/// One batch of the scan that checks the placement of all blocks.
+#[derive(Debug)]
+pub struct PlacementSlice {
+    /// The blocks to assess.
+    pub blocks: Vec<BlockId>,
+    /// Whether the scan begins with this batch.
+    pub is_first: bool,
+    /// Whether the scan ends with this batch.
+    pub is_last: bool,
 }
 
 /// One batch of the scan over a node that is draining or in maintenance.
@@ -244,6 +261,11 @@ impl Scans {
         self.placement.has_missed = true;
     }
 
+    /// Returns whether a scan of the placement of all blocks is running or due.
+    pub fn is_checking_placement(&self) -> bool {
+        self.placement.after.is_some() || self.placement.is_wanted
+    }
+
     /// Returns whether any scan has a batch ready.
     pub fn has_work(&self) -> bool {
         !self.nodes.is_empty() || self.tracked.is_some() || self.has_more
@@ -281,10 +303,9 @@ impl Scans {
         self.has_more = false;
         if queue.has_fewer_to_copy(WAITING_MAX) {
             slice.leaving = self.next_of_passes(now, count, tables)?;
-            slice.found.extend(self.placement.next_batch(now, count, tables)?);
+            slice.placement = self.placement.next_batch(now, count, tables)?;
             let is_running = self.passes.values().any(|pass| pass.is_running);
-            self.has_more =
-                is_running || self.placement.after.is_some() || self.placement.is_wanted;
+            self.has_more = is_running || self.is_checking_placement();
         }
         Ok(slice)
     }

@@ -15,6 +15,8 @@ pub struct Counts {
     pub corrupt: u64,
     /// Stripes with a member that has no live replica.
     pub degraded_stripes: u64,
+    /// Stripes with too many members on one datanode, host or rack.
+    pub misplaced_stripes: u64,
 }
 
 /// The sums over a set of blocks.
@@ -39,6 +41,7 @@ impl Counts {
             missing: self.missing + other.missing,
             corrupt: self.corrupt + other.corrupt,
             degraded_stripes: self.degraded_stripes + other.degraded_stripes,
+            misplaced_stripes: self.misplaced_stripes + other.misplaced_stripes,
         }
     }
 }
@@ -60,6 +63,7 @@ impl Tally {
             (&mut self.counts.missing, health.is_missing().into()),
             (&mut self.counts.corrupt, health.is_corrupt().into()),
             (&mut self.counts.degraded_stripes, health.counts_stripe.into()),
+            (&mut self.counts.misplaced_stripes, health.counts_misplaced.into()),
             (&mut self.todo_blocks, (health.todo_bytes > 0).into()),
             (&mut self.todo_bytes, health.todo_bytes),
         ] {

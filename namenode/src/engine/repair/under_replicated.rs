@@ -97,12 +97,18 @@ impl RepairQueue {
         let before = self.take(block);
         let surveyed_in = match origin {
             Origin::Change | Origin::Survey => self.overflow.survey(),
-            Origin::Revisit => before.map_or(0, |it| it.surveyed_in),
+            Origin::Placement | Origin::Revisit => before.map_or(0, |it| it.surveyed_in),
         };
-        if !self.make_room(health, place) {
+        if !self.make_room(health, place, origin) {
             let is_uncounted = before.is_some() || origin == Origin::Change;
             let is_work = place.is_work();
-            return self.overflow.left_out(LeftOut { health, is_work, is_uncounted, surveyed_in });
+            return self.overflow.left_out(LeftOut {
+                health,
+                is_work,
+                is_uncounted,
+                surveyed_in,
+                origin,
+            });
         }
         if before.is_none() {
             self.overflow.admitted(health, origin);
@@ -186,6 +192,14 @@ impl RepairQueue {
     /// Returns whether the block is waiting for its retry time.
     pub fn is_parked(&self, block: BlockId) -> bool {
         self.blocks.get(&block).is_some_and(|tracked| matches!(tracked.place, Place::Parked(_)))
+    }
+
+    /// Returns the block's retry time, unless it is closer to loss with this `health` than when it was deferred.
+    pub fn stays_parked(&self, block: BlockId, health: Health) -> Option<Place> {
+        let tracked = self.blocks.get(&block).filter(|it| matches!(it.place, Place::Parked(_)))?;
+        let is_worse = health.live < tracked.health.live
+            || (health.is_under_replicated() && !tracked.health.is_under_replicated());
+        (!is_worse).then_some(tracked.place)
     }
 
     /// Defers the block until `until` if it is ready.
@@ -296,7 +310,7 @@ impl RepairQueue {
     }
 
     /// Returns whether there is space for a block with this `health` at `place`, if necessary after evicting another.
-    fn make_room(&mut self, health: Health, place: Place) -> bool {
+    fn make_room(&mut self, health: Health, place: Place, origin: Origin) -> bool {
         let if_less_urgent = |live: usize, block: BlockId| (live > health.live).then_some(block);
         let victim = match place {
             Place::Blocked(hand) if self.blocked_on.get(&hand) >= Some(&self.half()) => {
@@ -322,7 +336,13 @@ impl RepairQueue {
             return false;
         };
         let is_work = place.is_work();
-        self.overflow.left_out(LeftOut { health, is_work, is_uncounted: true, surveyed_in });
+        self.overflow.left_out(LeftOut {
+            health,
+            is_work,
+            is_uncounted: true,
+            surveyed_in,
+            origin,
+        });
         true
     }
 

@@ -7,6 +7,7 @@ use doldam_proto::id::{BlockId, NodeId};
 use doldam_proto::node::NodeAddress;
 use doldam_proto::wire::{self, Caller};
 
+use super::file_survey::FileSurvey;
 use super::fsck::health_of;
 use crate::control::repair_queries::RepairView;
 use crate::engine::cluster::Cluster;
@@ -16,7 +17,6 @@ use crate::engine::placement::rack_aware::RULE;
 use crate::engine::repair::assess::Assessment;
 use crate::engine::repair::policy::rack_repair;
 use crate::rpc::Context;
-use crate::rpc::client::erasure::FileSurvey;
 use crate::rpc::client::locate::located;
 
 /// The maximum number of blocks in one response.

@@ -11,13 +11,13 @@ use doldam_proto::{FsError, wire};
 use doldam_runtime::limit::Limit;
 use futures::{Stream, stream};
 
+use super::file_survey::FileSurvey;
 use crate::engine::cluster::Cluster;
 use crate::engine::cluster::topology::SharedDomain;
 use crate::engine::namespace::access::{self, Operation, Protocol};
 use crate::engine::namespace::view::{self, Block, WalkCursor};
 use crate::engine::repair::assess::Assessment;
 use crate::rpc::Context;
-use crate::rpc::client::erasure::FileSurvey;
 
 /// The number of directory entries visited per acquisition of the namespace lock.
 const ENTRIES_PER_LOCK: Limit = Limit::new("namenode.fsck_entries", 128);
@@ -147,9 +147,9 @@ impl Walk {
             for block in blocks {
                 self.add_block(&mut file, &block, &cluster);
                 if let Some(survey) = &mut survey {
-                    survey.add(&block, &cluster, |is_degraded| {
-                        !only_erasure && (is_degraded || !only_findings)
-                    });
+                    let lists = |has_finding| !only_erasure && (has_finding || !only_findings);
+                    let is_misplaced = survey.add(&block, &cluster, lists);
+                    file.misreplicated += u32::from(is_misplaced && self.request.check_placement);
                 }
             }
         }

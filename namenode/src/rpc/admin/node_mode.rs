@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use doldam_proto::FsError;
+use doldam_proto::erasure::Scheme;
 use doldam_proto::id::{BlockId, NodeId};
 use doldam_proto::wire::{self, NodeMode, SetNodeModeCommand, command::Change};
 use tracing::info;
@@ -15,7 +16,7 @@ use crate::engine::cluster::topology::host_of;
 use crate::engine::cluster::{Cluster, Mode, Node, Uptime};
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::view::{self, Decision, Stripe};
-use crate::engine::placement::stripe::{Rule, Spread, in_service};
+use crate::engine::placement::stripe::{Rule, Spread, in_service, narrower_scheme};
 use crate::engine::tables::Tables;
 use crate::rpc::{Context, check_text};
 
@@ -147,8 +148,10 @@ impl Context {
         stripe: &Stripe,
     ) -> Result<(), NamespaceError> {
         let (cluster, width) = (self.cluster_state.cluster(), stripe.members.len());
-        let rule = Rule::best(&cluster, stripe.scheme, width);
-        if rule.capacity(in_service(&cluster).filter(|other| other.identity.id != node)) >= width {
+        let rule = Rule::best(&cluster, stripe.scheme, width, in_service(&cluster));
+        let remaining =
+            rule.capacity(in_service(&cluster).filter(|other| other.identity.id != node));
+        if remaining >= width {
             return Ok(());
         }
         let needed = match rule.spread() {
@@ -158,9 +161,10 @@ impl Context {
         };
         let file = view::paths_of_blocks(tables, [block])?.remove(&block);
         let example = file.map(|path| format!(" (such as {path})")).unwrap_or_default();
+        let instead = narrower_scheme(remaining).unwrap_or(Scheme::Replicated);
         let why = format!(
             "it stores blocks of {} stripes that require {width} {needed}, and too few would remain: add datanodes, \
-             give these files{example} a narrower scheme, or force it to accept fewer tolerated failures",
+             give these files{example} the policy `{instead}`, or force it to accept fewer tolerated failures",
             stripe.scheme
         );
         let address = cluster.address(node).map(|node| node.address).unwrap_or_default();

@@ -6,7 +6,7 @@ use doldam_proto::node::NodeAddress;
 use doldam_proto::{FsError, wire};
 
 use super::catch_up::IfUnknown;
-use super::rebuilders::add_rebuilders;
+use super::rebuilders::{add_rebuilders, pieces};
 use super::tokens::token_user;
 use crate::engine::cluster::Cluster;
 use crate::engine::cluster::topology::normal_rack;
@@ -56,8 +56,9 @@ impl Context {
         };
         let blocks = located.blocks.into_iter().map(|block| {
             let mut replicas = best_first(&cluster, &block, hosts, rack, &mut rng);
-            add_rebuilders(&cluster, &block, &mut replicas, true);
-            self::located(&cluster, &block, replicas)
+            add_rebuilders(&cluster, &block, &mut replicas);
+            let pieces = if request.with_pieces { pieces(&cluster, &block) } else { Vec::new() };
+            wire::LocatedBlock { pieces, ..self::located(&cluster, &block, replicas) }
         });
         let mut blocks: Vec<_> = blocks.collect();
         let (status, client_rack) = (Some(located.status.into()), rack.to_owned());
@@ -65,6 +66,7 @@ impl Context {
         let user = token_user(&caller);
         for block in &mut blocks {
             self.allow_reading(user.as_deref(), block);
+            block.pieces.iter_mut().for_each(|piece| self.allow_reading(user.as_deref(), piece));
         }
         Ok(wire::LocateResponse { status, blocks, client_rack, cuts: located.cuts, object })
     }

@@ -2,67 +2,110 @@
 //!
 //! No client decodes. A rebuilder is listed as one more location of the block, and derives the requested range when a
 //! reader turns to it. So every release of every client reads erasure-coded files, also while datanodes are down.
+//!
+//! A split block has only rebuilders, which relay its pieces. A client that knows pieces reads them itself.
 
 use doldam_proto::id::{BlockId, NodeId};
 use doldam_proto::node::{NodeAddress, NodeState};
 use doldam_proto::security::block_token::Operation;
 use doldam_proto::{FsError, wire};
 
+use super::locate::add_external_addresses;
 use crate::engine::cluster::Cluster;
-use crate::engine::namespace::view::{self, Block};
-use crate::engine::repair::erasure::{live_sources, located_stripe};
+use crate::engine::namespace::view::{self, Block, Member, Stripe};
+use crate::engine::repair::erasure::{live_sources, located_member, located_stripe, understands};
 use crate::rpc::Context;
 
-/// The most rebuilders of one block.
+/// The most rebuilders of a member. With its own replica, it has as many locations as a replicated block.
 const REBUILDERS_MAX: usize = 2;
 
-/// Returns the rebuilders of `block`: live datanodes with other members. There are none unless it can be rebuilt.
-///
-/// The choice is the same for every reader, so a datanode that merely had a replica before the conversion sends a
-/// reader with outdated locations on, instead of rebuilding a healthy block.
-fn rebuilders(cluster: &Cluster, block: &Block) -> Vec<NodeId> {
-    let Some(stripe) = block.stripe.as_ref().filter(|it| it.is_protected()) else {
-        return Vec::new();
-    };
-    let position = stripe.position(block.id).unwrap_or(0);
-    let others = stripe.members.iter().cycle().skip(position + 1).take(stripe.members.len() - 1);
-    let is_present = |node: &NodeId| cluster.standing(*node).is_present();
-    if others.clone().filter(|member| member.good.iter().any(is_present)).count()
-        < stripe.data_blocks()
-    {
-        return Vec::new();
-    }
+/// Returns the live datanodes with other members of a stripe, from the member at `first` on.
+fn candidates(cluster: &Cluster, stripe: &Stripe, first: usize, holders: &[NodeId]) -> Vec<NodeId> {
+    let members = stripe.members.iter().cycle().skip(first).take(stripe.members.len());
     let mut chosen = Vec::new();
-    for node in others.flat_map(|member| &member.good).filter_map(|id| cluster.node(*id)) {
+    for node in members.flat_map(|member| &member.good).filter_map(|id| cluster.node(*id)) {
         let id = node.identity.id;
-        let is_fit = node.standing().is_live() && node.load.can_derive && !block.good.contains(&id);
-        if is_fit && !chosen.contains(&id) && chosen.len() < REBUILDERS_MAX {
+        let is_fit =
+            node.standing().is_live() && understands(node, stripe) && !holders.contains(&id);
+        if is_fit && !chosen.contains(&id) {
             chosen.push(id);
         }
     }
     chosen
 }
 
-/// Adds a block's rebuilders to its `locations`, and returns whether there are any.
+/// Returns the rebuilders of the block at `position` of a stripe. There are none unless it can be rebuilt.
 ///
-/// If no good replica is live, they come first. Otherwise they are added only `as_reserve`, and marked as suspect so
-/// that clients try them last.
+/// The choice is the same for every reader, so a datanode that merely had a replica before the conversion sends a
+/// reader with outdated locations on, instead of rebuilding a healthy block.
+fn rebuilders(cluster: &Cluster, stripe: &Stripe, position: usize) -> Vec<NodeId> {
+    let Some(block) = stripe.blocks().nth(position).filter(|_| stripe.is_protected()) else {
+        return Vec::new();
+    };
+    let is_present =
+        |member: &Member| member.good.iter().any(|it| cluster.standing(*it).is_present());
+    let present = stripe.members.iter().filter(|it| it.id != block.id && is_present(it)).count();
+    let pieces = stripe.pieces_of(block.id);
+    if present < stripe.data_blocks()
+        && !pieces.clone().is_some_and(|it| stripe.members[it].iter().all(is_present))
+    {
+        return Vec::new();
+    }
+    let first = pieces.as_ref().map_or(position + 1, |pieces| pieces.start);
+    let mut chosen = candidates(cluster, stripe, first, &block.good);
+    chosen.truncate(REBUILDERS_MAX + usize::from(pieces.is_some()));
+    chosen
+}
+
+/// Adds a block's rebuilders to its `locations`, and returns whether there are any.
 pub(in crate::rpc) fn add_rebuilders(
     cluster: &Cluster,
     block: &Block,
     locations: &mut Vec<NodeAddress>,
-    as_reserve: bool,
 ) -> bool {
-    let is_lost = !block.good.iter().any(|node| cluster.standing(*node).is_live());
-    let nodes = if is_lost || as_reserve { rebuilders(cluster, block) } else { Vec::new() };
+    let found = block.stripe.as_ref().and_then(|stripe| Some((stripe, stripe.position(block.id)?)));
+    found.is_some_and(|(stripe, position)| {
+        add_for(cluster, stripe, position, &block.good, locations)
+    })
+}
+
+/// If no `good` replica is live, the rebuilders come first. Otherwise they come last, and are marked as suspect so that
+/// clients keep them in reserve.
+fn add_for(
+    cluster: &Cluster,
+    stripe: &Stripe,
+    position: usize,
+    good: &[NodeId],
+    locations: &mut Vec<NodeAddress>,
+) -> bool {
+    let nodes = rebuilders(cluster, stripe, position);
     locations.retain(|location| !nodes.contains(&location.id));
     let addresses = nodes.iter().filter_map(|node| cluster.address(*node));
-    if is_lost {
-        locations.splice(..0, addresses);
-    } else {
+    if good.iter().any(|node| cluster.standing(*node).is_live()) {
         locations.extend(addresses.map(|node| NodeAddress { state: NodeState::Suspect, ..node }));
+    } else {
+        locations.splice(..0, addresses);
     }
     !nodes.is_empty()
+}
+
+/// Returns the pieces of a split block that has no live replica, each with its locations.
+pub(in crate::rpc) fn pieces(cluster: &Cluster, block: &Block) -> Vec<wire::LocatedBlock> {
+    let is_lost = !block.good.iter().any(|node| cluster.standing(*node).is_live());
+    let Some(stripe) = block.stripe.as_ref().filter(|it| is_lost && it.is_protected()) else {
+        return Vec::new();
+    };
+    let located = |position: usize| {
+        let piece = &stripe.members[position];
+        let mut nodes: Vec<_> = piece.good.iter().filter_map(|it| cluster.address(*it)).collect();
+        nodes.sort_by_key(|node| node.state);
+        add_for(cluster, stripe, position, &piece.good, &mut nodes);
+        let mut replicas: Vec<wire::NodeAddress> = nodes.into_iter().map(Into::into).collect();
+        add_external_addresses(cluster, &mut replicas);
+        wire::LocatedBlock { replicas, ..located_member(cluster, piece, []) }
+    };
+    let positions = stripe.pieces_of(block.id).unwrap_or_default();
+    positions.filter(|at| stripe.members[*at].id.0 != 0).map(located).collect()
 }
 
 impl Context {
@@ -84,11 +127,12 @@ impl Context {
             return Ok(wire::LocateStripeResponse::default());
         };
         let cluster = self.cluster_state.cluster();
-        let mut sources = live_sources(&cluster, stripe, stripe.position(id).unwrap_or(0));
+        let position = stripe.position(id).unwrap_or(0);
+        let mut sources = live_sources(&cluster, stripe, position);
         sources.sort_by_key(|(_, node)| *node != caller);
         let mut located = located_stripe(&cluster, stripe, &sources, false);
         let is_lost = block.good.iter().all(|it| *it == caller || !cluster.standing(*it).is_live());
-        let is_rebuilder = rebuilders(&cluster, block).contains(&caller);
+        let is_rebuilder = rebuilders(&cluster, stripe, position).contains(&caller);
         drop(cluster);
         if needs_tokens {
             self.allow_deriving(&mut located);

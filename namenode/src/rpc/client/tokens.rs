@@ -58,7 +58,8 @@ impl Context {
 
     /// Lets a datanode read the members of a stripe. These tokens name no user.
     pub(super) fn allow_deriving(&self, stripe: &mut wire::LocatedStripe) {
-        for member in stripe.members.iter_mut().filter(|member| !member.replicas.is_empty()) {
+        let blocks = stripe.members.iter_mut().chain(&mut stripe.split_blocks);
+        for member in blocks.filter(|member| !member.replicas.is_empty()) {
             self.allow_reading(Some(""), member);
         }
     }

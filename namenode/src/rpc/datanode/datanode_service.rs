@@ -62,6 +62,13 @@ service!(
             Ok(response)
         }
 
+        async fn offer_parity(
+            &self,
+            request: Request<wire::AdoptStripe>,
+        ) -> Result<Response<wire::OfferParityResponse>, Status> {
+            self.0.answer(Method::OfferParity, self.0.adopt_stripe(request.into_inner())).await
+        }
+
         async fn locate_stripe(
             &self,
             request: Request<wire::LocateStripeRequest>,
@@ -203,7 +210,10 @@ impl Context {
             request.version,
         );
         self.cluster_state.set_external_address(id, external);
+        let orphans = self.orphan_ids().await?;
         Ok(wire::RegisterResponse {
+            first_orphan: orphans.start,
+            orphans_end: orphans.end,
             cluster_id: cluster.to_bytes(),
             node_id: id.0,
             epoch: self.driver.epoch().0,

@@ -48,6 +48,8 @@ pub(in crate::rpc) fn check(
         sent_bytes: message.sent_bytes,
         can_measure: message.can_measure,
         can_derive: message.can_derive,
+        can_split: message.can_split,
+        offers_parity: message.offers_parity,
         yields_to_clients: message.yields_to_clients,
         ..load(message.volumes, message.active_streams, message.replica_count)?
     };

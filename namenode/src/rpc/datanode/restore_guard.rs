@@ -3,13 +3,19 @@
 //!
 //! `engine/namespace/block_map/restore_guard.rs` makes the resulting metadata changes.
 
+use std::ops::Range;
+use std::sync::atomic::Ordering;
+
 use doldam_proto::FsError;
 use doldam_proto::id::{BlockId, NodeId};
 use doldam_proto::wire::command::Change;
-use doldam_proto::wire::{DiscardUnknownCommand, DiscardUnknownResponse, SkipBlocksCommand};
-use tracing::{info, warn};
+use doldam_proto::wire::{
+    AdoptStripe, DiscardUnknownCommand, DiscardUnknownResponse, ErasureCommand,
+    OfferParityResponse, SkipBlocksCommand, erasure_command,
+};
+use tracing::{debug, info, warn};
 
-use crate::engine::cluster::Session;
+use crate::engine::cluster::{Node, Session};
 use crate::engine::namespace::view::{self, ReservedIdRanges};
 use crate::rpc::Context;
 
@@ -58,6 +64,28 @@ impl Context {
         Ok(())
     }
 
+    /// Returns a range that covers the block ids which may be newer than the restored metadata.
+    pub(super) async fn orphan_ids(&self) -> Result<Range<u64>, FsError> {
+        let ranges = self.driver.read(|tables| Ok(ReservedIdRanges::of(tables)?)).await?;
+        let both =
+            |one: Range<u64>, other: Range<u64>| one.start.min(other.start)..one.end.max(other.end);
+        Ok(ranges.kept().reduce(both).unwrap_or_default())
+    }
+
+    /// Adopts the stripe of a parity block that a datanode has offered, if the restored metadata needs it.
+    pub(super) async fn adopt_stripe(
+        &self,
+        offer: AdoptStripe,
+    ) -> Result<OfferParityResponse, FsError> {
+        let block = offer.block_id;
+        let command = ErasureCommand { change: Some(erasure_command::Change::Adopt(offer)) };
+        self.driver.propose(None, Change::Erasure(command)).await?;
+        self.cluster_state.note_erasure_coding();
+        self.cluster_state.has_adopted.store(true, Ordering::Relaxed);
+        debug!(block, "adopted a parity block that is newer than the restored metadata");
+        Ok(OfferParityResponse {})
+    }
+
     /// Returns the number of orphaned replicas found so far. These belong to blocks that are newer than the restored
     /// metadata, and are protected from deletion.
     pub(in crate::rpc) async fn unknown_replicas(&self) -> Result<u64, FsError> {
@@ -68,6 +96,12 @@ impl Context {
 
     /// Stops protecting the orphaned replicas. They are deleted when each datanode's block report is next compared.
     pub(in crate::rpc) async fn discard_unknown(&self) -> Result<DiscardUnknownResponse, FsError> {
+        let is_offering = |node: &Node| node.standing().is_live() && node.load.offers_parity;
+        if self.cluster_state.cluster().nodes().any(is_offering) {
+            let why =
+                "datanodes are still reporting the parity that restored files may need".to_owned();
+            return Err(FsError::Unavailable { why });
+        }
         let replicas = self.unknown_replicas().await?;
         self.driver.propose(None, Change::DiscardUnknown(DiscardUnknownCommand {})).await?;
         info!(replicas, "an administrator discarded unknown replicas");

@@ -88,7 +88,7 @@ pub(super) fn rule_of(service: &str, method: &str) -> Option<(Rule, bool)> {
         ("SecurityService", "Manage") => (Rule::Superuser("manage security"), false),
         ("SecurityService", "Enroll") => (Rule::JoinToken, true),
         ("SecurityService", "Sync") => (Rule::EnrolledKey, false),
-        ("DatanodeService", "Register" | "Heartbeat" | "LocateStripe")
+        ("DatanodeService", "Register" | "Heartbeat" | "LocateStripe" | "OfferParity")
         | ("HadoopService", "ResumeBlock" | "ReportBlock") => {
             (Rule::Server(ServerRole::Datanode), false)
         }

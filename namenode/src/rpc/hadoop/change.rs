@@ -279,14 +279,12 @@ impl Invocation<'_> {
         &'a self,
         work: impl FnOnce(&'a dyn DataMover) -> BoxFuture<'a, Result<(), FsError>>,
     ) -> Reply<()> {
-        let Some(mover) = self.context.gate.data_mover.get() else {
-            return Err(FsError::Unavailable { why: "it cannot move data yet".to_owned() }.into());
-        };
+        let mover = self.context.mover()?;
         self.context.driver.require_level(Level::Hadoop, "Hadoop clients")?;
         if self.was_applied().await? {
             return Ok(());
         }
-        work(&**mover).await.map_err(or_not_found)?;
+        work(mover).await.map_err(or_not_found)?;
         // The change is already durable. If recording it in the retry cache fails, the only effect is that a retry is
         // not recognised.
         _ = self.propose_once(None, HadoopChange::Remember(Done {})).await;

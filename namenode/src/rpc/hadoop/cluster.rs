@@ -92,9 +92,11 @@ impl Invocation<'_> {
     }
 
     pub(super) async fn stripe_stats(&self, _: wire::Empty) -> Reply<wire::StripeStatsResponse> {
+        let counts = self.context.cluster_state.repair().counts;
         Ok(wire::StripeStatsResponse {
+            degraded: counts.degraded_stripes,
             highest_priority: Some(0),
-            badly_distributed: Some(0),
+            badly_distributed: Some(counts.misplaced_stripes),
             ..Default::default()
         })
     }

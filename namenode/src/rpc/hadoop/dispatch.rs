@@ -64,7 +64,8 @@ methods! {
     "isFileClosed" => is_file_closed(PathRequest) as Stat [path];
     "getStoragePolicy" => storage_policy(PathRequest) as Stat [path];
     "setStoragePolicy" => set_storage_policy(SetStoragePolicyRequest) as Stat [path];
-    "unsetStoragePolicy" | "getErasureCodingPolicy" => exists(PathRequest) as Stat [path];
+    "unsetStoragePolicy" => exists(PathRequest) as Stat [path];
+    "getErasureCodingPolicy" => erasure_policy(PathRequest) as Stat [path];
     "reportBadBlocks" => report_bad_blocks(BadBlocksRequest) as ReportBadReplica [];
 
     "mkdirs" => mkdirs(MkdirsRequest) as Mkdir [path];
@@ -76,6 +77,8 @@ methods! {
     "setTimes" => set_times(SetTimesRequest) as SetTimes [path];
     "setReplication" => set_replication(SetReplicationRequest) as SetReplication [path];
     "setQuota" => set_quota(SetQuotaRequest) as SetPolicy [path];
+    "setErasureCodingPolicy" => set_erasure_policy(SetErasurePolicyRequest) as SetErasurePolicy [path];
+    "unsetErasureCodingPolicy" => unset_erasure_policy(PathRequest) as SetErasurePolicy [path];
     "concat" => concat(ConcatRequest) as Concat [target sources];
     "truncate" => truncate(TruncateRequest) as Append [path];
     "setAcl" => set_acl(AclRequest) as ChangeAcl [path];
@@ -128,7 +131,9 @@ methods! {
     "getStoragePolicies" => storage_policies(Empty) as Hello [];
     "getEnclosingRoot" => enclosing_root(Empty) as Hello [];
     "getDataEncryptionKey" => encryption_key(Empty) as Hello [];
-    "msync" | "getEZForPath" | "getDelegationToken" | "getErasureCodingPolicies" => nothing(Empty) as Hello [];
+    "msync" | "getEZForPath" | "getDelegationToken" => nothing(Empty) as Hello [];
+    "getErasureCodingPolicies" => erasure_policies(Empty) as Hello [];
+    "enableErasureCodingPolicy" => enable_erasure_policy(ErasurePolicyRequest) as Hello [];
 }
 
 fn audited_paths(context: &Context, about: &[&dyn AuditPaths]) -> Option<Vec<String>> {
@@ -216,7 +221,12 @@ impl Context {
             "other"
         };
         self.metrics.unsupported_hadoop_call(name);
-        Exception::new(class::NO_SUCH_METHOD, format!("Doldam does not support the method {name}"))
+        let is_of_stripes = name.contains("ErasureCoding") || name.contains("ECTopology");
+        let hint = if is_of_stripes { "; see `doldam ec --help`" } else { "" };
+        Exception::new(
+            class::NO_SUCH_METHOD,
+            format!("Doldam does not support the method {name}{hint}"),
+        )
     }
 }
 

@@ -174,8 +174,7 @@ impl Invocation<'_> {
                 cluster.rack_of_host(&position.hosts),
                 &mut rng,
             );
-            // Schedulers take locations for data locality, so rebuilders are listed only when they are needed.
-            let can_rebuild = add_rebuilders(&cluster, block, &mut nodes, false);
+            let can_rebuild = add_rebuilders(&cluster, block, &mut nodes);
             let corrupt = block.good.is_empty() && !can_rebuild;
             let wrapped = if may_read {
                 self.block_token(Purpose::Read, &token, nodes.iter().map(|node| node.id))

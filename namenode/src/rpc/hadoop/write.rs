@@ -140,11 +140,14 @@ impl Invocation<'_> {
             FsError::IsADirectory { path } => FsError::AlreadyExists { path }.into(),
             _ => or_not_found(error),
         })?;
-        if flags & NEW_BLOCK != 0 && tail.block.is_some() {
+        if flags & NEW_BLOCK != 0 && (tail.block.is_some() || tail.is_in_stripe) {
             return Err(Refusal::unsupported(
                 &request.path,
                 "appending in a new block after a partial one",
             ));
+        }
+        if tail.is_in_stripe {
+            return Err(or_not_found(self.context.rewrite_tail(&self.caller.user, path).await));
         }
         let command = self.context.append_command(request, path, &tail).await?;
         let change =

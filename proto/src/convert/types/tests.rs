@@ -125,6 +125,7 @@ fn wire_located() -> wire::LocatedBlock {
         length: 1,
         chaining_value: vec![1; 32].into(),
         replicas: vec![wire_node()],
+        pieces: Vec::new(),
     }
 }
 

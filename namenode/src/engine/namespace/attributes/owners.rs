@@ -124,7 +124,8 @@ fn space_of_block(block: &BlockRecord) -> u64 {
         finished,
     ];
     let length = lengths.into_iter().flatten().max().unwrap_or(0);
-    length.wrapping_mul(block.wanted.into()).wrapping_add(block.parity_share)
+    // A split block wants no replica, but its pieces are as long as one.
+    length.wrapping_mul(block.wanted.max(1).into()).wrapping_add(block.parity_share)
 }
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]

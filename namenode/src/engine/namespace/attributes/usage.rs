@@ -25,7 +25,7 @@ use doldam_proto::wire::pending_object::Kind as ObjectState;
 use doldam_proto::wire::{CountersRecord, DirectoryTotals, FileRecord, InodeRecord, TotalsRecord};
 
 use super::census;
-use crate::engine::features::Level;
+use crate::engine::features::{Level, is_reached};
 use crate::engine::namespace::access::visibility::restriction;
 use crate::engine::namespace::resolve::{AncestorPath, ascend};
 use crate::engine::namespace::transaction::Transaction;
@@ -283,7 +283,8 @@ impl UsageDeltas {
                     let account = if before.is_some() {
                         self.account(&txn.set, id)?
                     } else {
-                        let entries = counts_entries(&txn.set)?.then_some(0);
+                        // An older member of the group would not maintain the count.
+                        let entries = is_reached(&txn.set, Level::Acl)?.then_some(0);
                         self.accounts.entry(id).or_insert(Account { entries, ..Account::default() })
                     };
                     account.parent = InodeId(parent(after));
@@ -373,11 +374,6 @@ impl UsageDeltas {
         }
         nearest.map_or(Ok(()), |(_, refusal)| Err(refusal.into()))
     }
-}
-
-/// Whether new directories count their entries. An older member of the group would not maintain the count.
-fn counts_entries(tables: &dyn Tables) -> Result<bool, StoreError> {
-    Ok(meta::membership(tables)?.is_none_or(|group| group.feature_level >= Level::Acl as u32))
 }
 
 /// A quota that the command would exceed.

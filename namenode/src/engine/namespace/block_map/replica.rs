@@ -76,6 +76,10 @@ pub(crate) fn add(
         )
         .into());
     }
+    if before.wanted == 0 {
+        txn.drop_replica(node, block, generation); // The pieces of a split stripe have replaced it.
+        return Ok(UNCHANGED);
+    }
     let mut after = before.clone();
     after.bad_replicas.retain(|bad| *bad != node);
     if !after.replicas.contains(&node) {

@@ -11,6 +11,8 @@
 //! hold other bytes. If such a block is deleted after the restore, the remaining replicas with its id may date from
 //! before the restore and are kept too. See `docs/decisions/0025-block-ids-after-restore.md`.
 
+use std::ops::Range;
+
 use doldam_proto::FsError;
 use doldam_proto::fingerprint::ReplicaId;
 use doldam_proto::id::BlockId;
@@ -44,17 +46,20 @@ impl ReservedIdRanges {
         self.0.ranges.iter().any(|range| !range.discarded)
     }
 
+    /// Returns the ranges that still protect replicas of unknown blocks.
+    pub fn kept(&self) -> impl Iterator<Item = Range<u64>> {
+        let first =
+            |range: &SkippedRange| if range.shared == 0 { range.skipped } else { range.shared };
+        self.0.ranges.iter().filter(|range| !range.discarded).map(move |it| first(it)..it.end)
+    }
+
     /// Whether the replicas of `block` must be kept. That is the case if `tables` have no such block, but it may have
     /// been created after the backup from which they were restored.
     ///
     /// # Errors
     /// If the store fails.
     pub fn keeps(&self, tables: &dyn Tables, block: BlockId) -> Result<bool, StoreError> {
-        let is_in = |range: &SkippedRange| {
-            let first = if range.shared == 0 { range.skipped } else { range.shared };
-            (first..range.end).contains(&block.0)
-        };
-        let may_be_newer = self.0.ranges.iter().any(|range| !range.discarded && is_in(range));
+        let may_be_newer = self.kept().any(|range| range.contains(&block.0));
         Ok(may_be_newer && block_owners::get(tables, block)?.is_none())
     }
 

@@ -11,6 +11,7 @@ use doldam_proto::wire::{
 };
 use doldam_runtime::config::{ByteSize, HumanDuration};
 
+use super::shape::{Shape, split_bytes_min};
 use super::stripe;
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::attributes::policy::set_policy;
@@ -70,18 +71,20 @@ impl Goal {
         }
     }
 
-    /// Whether a stripe with this scheme may stay.
-    pub(crate) fn allows(self, scheme: Scheme) -> bool {
-        self == Self::Keep || self.coding().is_some_and(|(wanted, _)| wanted == scheme)
+    /// Whether the file's stripes must be converted back to replicas.
+    pub(crate) fn wants_replicas(self) -> bool {
+        self != Self::Keep && self.coding().is_none()
     }
 
-    /// Returns the scheme and the policy under which a file's replicated blocks are due to be converted at `now_ms`.
+    /// Returns how and under which policy a file is due to be converted at `now_ms`. `can_split` says whether all
+    /// servers support split stripes.
     pub(crate) fn due(
         self,
         record: &InodeRecord,
         file: &FileRecord,
         now_ms: u64,
-    ) -> Result<(Scheme, ErasurePolicy), Exemption> {
+        can_split: bool,
+    ) -> Result<(Shape, ErasurePolicy), Exemption> {
         let Some((scheme, policy)) = self.coding() else {
             return Err(match self {
                 Self::Policy(..) if file.keeps_replicas => Exemption::OwnPolicy,
@@ -91,18 +94,19 @@ impl Goal {
         };
         let (blocks, block_bytes) = (scheme.parity_blocks(), file.block_bytes);
         let left_ms = record.modified_ms.saturating_add(policy.after_ms).saturating_sub(now_ms);
-        if block_bytes > CODED_BLOCK_BYTES_MAX {
+        let shape = Shape::new(scheme, file, can_split);
+        if block_bytes > CODED_BLOCK_BYTES_MAX && !can_split {
             Err(Exemption::BlockSize)
         } else if file.replication < 2 {
             Err(Exemption::OneReplica)
         } else if file.pending.is_some() {
             Err(Exemption::Open)
-        } else if file.length < blocks as u64 * block_bytes {
-            Err(Exemption::TooSmall { blocks, block_bytes })
+        } else if file.length < blocks as u64 * block_bytes && !shape.splits() {
+            Err(Exemption::TooSmall { blocks, block_bytes, can_split })
         } else if policy.after_ms > 0 && left_ms > 0 {
             Err(Exemption::TooNew(Duration::from_secs(left_ms.div_ceil(1000))))
         } else {
-            Ok((scheme, policy))
+            Ok((shape, policy))
         }
     }
 }
@@ -116,7 +120,7 @@ pub(crate) enum Exemption {
     BlockSize,
     OneReplica,
     Open,
-    TooSmall { blocks: usize, block_bytes: u64 },
+    TooSmall { blocks: usize, block_bytes: u64, can_split: bool },
     TooNew(Duration),
 }
 
@@ -129,20 +133,22 @@ impl fmt::Display for Exemption {
                 formatter,
                 "`setrep` or `ec set replicated` exempted the file; `doldam ec unset FILE` ends that"
             ),
-            Self::BlockSize => {
-                write!(formatter, "the block size exceeds {}", ByteSize(CODED_BLOCK_BYTES_MAX))
-            }
+            Self::BlockSize => write!(
+                formatter,
+                "blocks above {} are converted once all servers are upgraded",
+                ByteSize(CODED_BLOCK_BYTES_MAX)
+            ),
             Self::OneReplica => {
                 write!(formatter, "the replication factor is 1, so parity would save no space")
             }
             Self::Open => write!(formatter, "the file is open for writing"),
-            Self::TooSmall { blocks, block_bytes } => {
-                write!(
-                    formatter,
-                    "a stripe needs {blocks} full blocks of {}",
-                    ByteSize(block_bytes)
-                )
-            }
+            Self::TooSmall { blocks, block_bytes, can_split } => write!(
+                formatter,
+                "a stripe needs {blocks} full blocks of {}, or a file of {}{}",
+                ByteSize(block_bytes),
+                ByteSize(split_bytes_min(block_bytes)),
+                if can_split { "" } else { " once all servers are upgraded" }
+            ),
             Self::TooNew(left) => {
                 write!(formatter, "modified too recently; due in {}", HumanDuration(left))
             }
@@ -177,6 +183,9 @@ pub(super) fn set(
         inodes::put(&mut txn.set, id, &record);
         if Goal::of(&txn.set, id, &record)?.coding().is_none() {
             stripe::dissolve_later(txn, id)?;
+        } else if stripes::is_upgraded(&txn.set)? {
+            stripe::keep_sealed(txn, id)?;
+            stripe::charge(txn, id, 1)?;
         }
         return Ok(());
     }
@@ -223,8 +232,11 @@ pub(crate) fn collect(txn: &mut Transaction<'_>, directory: InodeId) -> Result<(
     Ok(())
 }
 
-/// Handles `setrep`: whoever asks for a number of replicas gets them. A file that has stripes, or whose factor
-/// `has_changed` under a policy, is exempted and converted back.
+/// Handles `setrep`: whoever asks for another number of replicas gets them. A file that has stripes or a policy is
+/// exempted and converted back. It is charged for its replicas at once, so that a quota can refuse them.
+///
+/// Until the store is upgraded, a file with stripes is also exempted if its factor stays the same, and is charged only
+/// when they are dissolved.
 pub(crate) fn exempt_for_replication(
     txn: &mut Transaction<'_>,
     id: InodeId,
@@ -233,12 +245,19 @@ pub(crate) fn exempt_for_replication(
     if !txn.counters.erasure_coding {
         return Ok(());
     }
+    let is_upgraded = stripes::is_upgraded(&txn.set)?;
+    if is_upgraded && !has_changed {
+        return Ok(());
+    }
     let mut record = inodes::require(&txn.set, id)?;
     let is_covered = has_changed && Goal::of(&txn.set, id, &record)?.coding().is_some();
     if (stripe::dissolve_later(txn, id)? || is_covered)
         && let Some(file) = &mut record.file
     {
         file.keeps_replicas = true;
+        if is_upgraded {
+            stripe::charge(txn, id, file.replication)?;
+        }
         inodes::put(&mut txn.set, id, &record);
     }
     Ok(())

@@ -6,6 +6,8 @@
 //!             └────────────────┴─── dissolve: only the parity is discarded ───────►
 //! ```
 //!
+//! A split stripe has two commits: one for its pieces, and then one for its parity.
+//!
 //! Only `seal` removes replicas of data, and only `release` removes parity that protects data. A client's command
 //! never changes the other members of a stripe: it marks the stripe, and the namenode dissolves it later. So no quota
 //! refuses that, and handlers may keep the block records that they have read.
@@ -14,51 +16,21 @@ use std::collections::BTreeSet;
 
 use doldam_proto::FsError;
 use doldam_proto::digest::VALUE_BYTES;
-use doldam_proto::erasure::{CODED_BLOCK_BYTES_MAX, Scheme, parity_length};
-use doldam_proto::id::{BlockId, Generation, InodeId};
-use doldam_proto::limits::FILE_BLOCKS_MAX;
+use doldam_proto::erasure::{Layout, Scheme};
+use doldam_proto::id::{BlockId, Generation, InodeId, NodeId};
 use doldam_proto::wire::{
-    BeginStripe, BlockRecord, CommitParity, CountersRecord, FileRecord, InodeRecord, ReleaseStripe,
-    SealStripe, StripeRecord, StripeState,
+    BeginStripe, BlockRecord, CommitParity, CountersRecord, FileRecord, InodeRecord, NodeMode,
+    NodeRecord, ReleaseStripe, SealStripe, SetStripeRules, StripeRecord, StripeState,
 };
 
+use super::members::{Members, PARITY_INDEX, PIECE_INDEX, Stored, find};
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::block_map::replica_index;
 use crate::engine::namespace::transaction::Transaction;
 use crate::engine::namespace::write::block::{check_targets, put_new_block, remove};
 use crate::engine::namespace::write::truncated_blocks::position;
-use crate::engine::records::{CONTINUE, block_owners, blocks, damaged, inodes, stripes};
-use crate::engine::tables::{StoreError, Table, Tables};
-
-/// The index of the first parity block in a stripe's hidden inode. Data blocks keep their index, which is lower.
-pub(crate) const PARITY_INDEX: u32 = 2 * FILE_BLOCKS_MAX;
-
-/// A block's record, with the inode and the index under which it is stored.
-pub(crate) struct Stored {
-    pub(crate) inode: InodeId,
-    pub(crate) index: u32,
-    pub(crate) record: BlockRecord,
-}
-
-fn find(tables: &dyn Tables, id: u64) -> Result<Option<Stored>, StoreError> {
-    let Some((inode, index)) = block_owners::get(tables, BlockId(id))? else { return Ok(None) };
-    Ok(blocks::get(tables, inode, index)?.map(|record| Stored { inode, index, record }))
-}
-
-/// Returns a stripe's scheme and its members, in order.
-pub(crate) fn members(
-    tables: &dyn Tables,
-    stripe: &StripeRecord,
-) -> Result<(Scheme, Vec<Stored>), StoreError> {
-    let wrong = |what: &str| damaged(Table::Stripes, format!("{stripe:?} {what}"));
-    let is_valid = |scheme: &Scheme| {
-        (2 * scheme.parity_blocks().max(2)..=scheme.width()).contains(&stripe.blocks.len())
-    };
-    let scheme = Scheme::from_wire(stripe.scheme).filter(is_valid);
-    let scheme = scheme.ok_or_else(|| wrong("does not match its scheme"))?;
-    let member = |id: &u64| find(tables, *id)?.ok_or_else(|| wrong("has lost a member"));
-    Ok((scheme, stripe.blocks.iter().map(member).collect::<Result<_, _>>()?))
-}
+use crate::engine::records::{CONTINUE, block_owners, blocks, damaged, inodes, nodes, stripes};
+use crate::engine::tables::{StoreError, Table};
 
 /// Whether `id` is the hidden inode of a stripe.
 pub(crate) fn is_hidden(txn: &Transaction<'_>, id: InodeId) -> Result<bool, StoreError> {
@@ -81,12 +53,12 @@ fn may_follow(before: StripeState, after: StripeState) -> bool {
         StripeState::Encoding => true,
         StripeState::Encoded => matches!(before, StripeState::Encoding | StripeState::Encoded),
         StripeState::Sealed => matches!(before, StripeState::Encoded | StripeState::Sealed),
-        StripeState::Dissolving => before == StripeState::Sealed,
+        StripeState::Dissolving => matches!(before, StripeState::Sealed | StripeState::Dissolving),
     }
 }
 
 /// Stores or removes a stripe, and counts it.
-fn store(
+pub(super) fn store(
     txn: &mut Transaction<'_>,
     id: InodeId,
     after: Option<&StripeRecord>,
@@ -107,7 +79,7 @@ fn store(
 }
 
 /// Replaces a member's record, and has the repair planner assess it.
-fn update(
+pub(super) fn update(
     txn: &mut Transaction<'_>,
     member: &Stored,
     after: &BlockRecord,
@@ -117,7 +89,7 @@ fn update(
     replica_index::update(txn, Some(&member.record), Some(after))
 }
 
-fn refusal(id: InodeId, why: &str) -> NamespaceError {
+pub(super) fn refusal(id: InodeId, why: &str) -> NamespaceError {
     FsError::NotAllowed { path: format!("stripe {id}"), why: why.to_owned() }.into()
 }
 
@@ -132,43 +104,69 @@ fn require_in(
     stripe.ok_or_else(|| refusal(id, "it is gone, or in another state"))
 }
 
+pub(super) fn put_hidden_inode(txn: &mut Transaction<'_>, id: InodeId, block_bytes: u64) {
+    let hidden = FileRecord { replication: 1, block_bytes, ..FileRecord::default() };
+    inodes::put(&mut txn.set, id, &InodeRecord { file: Some(hidden), ..InodeRecord::default() });
+}
+
 pub(super) fn begin(
     txn: &mut Transaction<'_>,
     command: &BeginStripe,
 ) -> Result<(), NamespaceError> {
-    let id = txn.next_inode();
-    let count = command.blocks.len();
-    let fits = |it: &Scheme| (it.parity_blocks().max(2)..=it.data_blocks()).contains(&count);
-    let scheme = Scheme::from_wire(command.scheme).filter(fits);
-    let scheme = scheme.ok_or_else(|| refusal(id, "its size does not match its scheme"))?;
+    let (id, count) = (txn.next_inode(), command.blocks.len());
+    let mismatch = || refusal(id, "its size does not match its scheme");
+    let scheme =
+        Scheme::from_wire(command.scheme).filter(|it| (1..=it.data_blocks()).contains(&count));
+    let scheme = scheme.ok_or_else(mismatch)?;
     check_targets(txn, "encoder", &[command.encoder])?;
-    let data: Result<Option<Vec<_>>, _> =
+    let held: Result<Option<Vec<_>>, _> =
         command.blocks.iter().map(|it| find(&txn.set, *it)).collect();
-    let data = data?.ok_or_else(|| refusal(id, "a block was deleted"))?;
-    let owner = inodes::require(&txn.set, data[0].inode)?;
+    let held = held?.ok_or_else(|| refusal(id, "a block was deleted"))?;
+    let owner = inodes::require(&txn.set, held[0].inode)?;
     let is_closed = |file: &FileRecord| owner.parent_id != 0 && file.pending.is_none();
     let file = owner.file.clone().filter(is_closed);
     let file = file.ok_or_else(|| refusal(id, "the file is open or deleted"))?;
     let is_fit = |(index, block): (u32, &Stored)| {
-        (block.inode, block.index) == (data[0].inode, index)
-            && (block.record.length, block.record.stripe_id) == (file.block_bytes, 0)
+        (block.inode, block.index, block.record.stripe_id) == (held[0].inode, index, 0)
+            && (command.is_split || block.record.length == file.block_bytes)
     };
-    if !(data[0].index..).zip(&data).all(is_fit)
-        || file.keeps_replicas
-        || file.block_bytes > CODED_BLOCK_BYTES_MAX
-    {
+    if !(held[0].index..).zip(&held).all(is_fit) || file.keeps_replicas {
         return Err(refusal(id, "the blocks cannot be converted together"));
     }
-    let hidden = FileRecord { replication: 1, block_bytes: file.block_bytes, ..Default::default() };
-    inodes::put(&mut txn.set, id, &InodeRecord { file: Some(hidden), ..InodeRecord::default() });
-    let mut ids = command.blocks.clone();
-    for index in (PARITY_INDEX..).take(scheme.parity_blocks()) {
-        ids.push(put_new_block(txn, id, index, 1, vec![command.encoder]).0.0);
+    let offset = u64::from(held[0].index) * file.block_bytes;
+    let layout = if command.is_split {
+        Layout::of_pieces(offset, held.iter().map(|it| it.record.length).sum(), scheme)
+    } else {
+        Layout::of_blocks(offset, count, file.block_bytes, command.has_manifest)
+    };
+    if !layout.fits(scheme) || layout.has_manifest != command.has_manifest {
+        return Err(mismatch());
     }
-    let (scheme, encoder) = (command.scheme, command.encoder);
-    let stripe = StripeRecord { scheme, blocks: ids, encoder, ..StripeRecord::default() };
-    for member in members(&txn.set, &stripe)?.1 {
-        update(txn, &member, &BlockRecord { stripe_id: id.0, ..member.record.clone() })?;
+    if layout.has_manifest {
+        super::upgrade(txn)?;
+    }
+    put_hidden_inode(txn, id, file.block_bytes);
+    let mut allocate = |first: u32, count| -> Vec<u64> {
+        let block = |index| put_new_block(txn, id, index, 1, vec![command.encoder]).0.0;
+        (first..).take(count).map(block).collect()
+    };
+    let (mut members, split_blocks) = if layout.is_split {
+        (allocate(PIECE_INDEX, layout.data_blocks()), command.blocks.clone())
+    } else {
+        (command.blocks.clone(), Vec::new())
+    };
+    members.extend(allocate(PARITY_INDEX, scheme.parity_blocks()));
+    let stripe = StripeRecord {
+        scheme: command.scheme,
+        blocks: members,
+        encoder: command.encoder,
+        layout: layout.to_wire(),
+        split_blocks,
+        is_strict: command.is_strict,
+        ..StripeRecord::default()
+    };
+    for block in Members::of(&txn.set, id, &stripe)?.all() {
+        update(txn, block, &BlockRecord { stripe_id: id.0, ..block.record.clone() })?;
     }
     Ok(store(txn, id, Some(&stripe))?)
 }
@@ -179,51 +177,95 @@ pub(super) fn commit(
 ) -> Result<(), NamespaceError> {
     let id = InodeId(command.stripe_id);
     let stripe = require_in(txn, id, StripeState::Encoding)?;
-    let (scheme, members) = members(&txn.set, &stripe)?;
-    let (data, parity) = members.split_at(members.len() - scheme.parity_blocks());
+    let members = Members::of(&txn.set, id, &stripe)?;
+    let (layout, has_data) = (members.layout, members.data()[0].record.committed);
+    let stored = if has_data { members.parity() } else { members.data() };
     let hashes = &command.chaining_values;
-    if hashes.len() != parity.len() || hashes.iter().any(|hash| hash.len() != VALUE_BYTES) {
-        return Err(refusal(id, "each parity block needs a hash"));
+    if hashes.len() != stored.len() || hashes.iter().any(|hash| hash.len() != VALUE_BYTES) {
+        return Err(refusal(id, "each new block needs a hash"));
     }
-    let length = parity_length(data.len(), data[0].record.length);
-    for (member, hash) in parity.iter().zip(hashes) {
+    for (position, (member, hash)) in stored.iter().zip(hashes).enumerate() {
+        let piece = layout.member(position);
+        let length = if has_data { layout.parity_length() } else { piece.end - piece.start };
         let (chaining_value, before) = (hash.clone(), member.record.clone());
         update(txn, member, &BlockRecord { length, chaining_value, committed: true, ..before })?;
     }
-    for member in data {
+    if !has_data {
+        return Ok(());
+    }
+    for member in members.data() {
         txn.committed_late(BlockId(member.record.block_id));
     }
     Ok(store(txn, id, Some(&StripeRecord { state: StripeState::Encoded.into(), ..stripe }))?)
 }
 
 pub(super) fn seal(txn: &mut Transaction<'_>, command: &SealStripe) -> Result<(), NamespaceError> {
-    let (id, nodes) = (InodeId(command.stripe_id), &command.nodes);
+    let (id, homes) = (InodeId(command.stripe_id), &command.nodes);
     let stripe = require_in(txn, id, StripeState::Encoded)?;
-    let (scheme, members) = members(&txn.set, &stripe)?;
-    if nodes.len() != members.len()
-        || nodes.iter().collect::<BTreeSet<_>>().len() != members.len()
-        || !members.iter().zip(nodes).all(|(member, node)| member.record.replicas.contains(node))
+    let members = Members::of(&txn.set, id, &stripe)?;
+    let stored = &members.stored;
+    if homes.len() != stored.len()
+        || homes.iter().collect::<BTreeSet<_>>().len() != stored.len()
+        || !stored.iter().zip(homes).all(|(member, node)| member.record.replicas.contains(node))
     {
         return Err(refusal(id, "each member needs a good replica on a datanode of its own"));
     }
-    let data_blocks = members.len() - scheme.parity_blocks();
-    let parity_bytes: u64 = members[data_blocks..].iter().map(|it| it.record.length).sum();
-    for (member, node) in members.iter().zip(nodes) {
-        let before = &member.record;
-        for other in before.replicas.iter().chain(&before.bad_replicas).filter(|it| *it != node) {
-            txn.drop_replica(*other, BlockId(before.block_id), Generation(before.generation));
+    // Earlier releases accepted such a seal, and their journals must still apply.
+    for node in homes.iter().filter(|_| members.layout.has_manifest) {
+        if nodes::get(&txn.set, NodeId(*node))?.is_some_and(|it| is_leaving(&it, txn.time_ms)) {
+            return Err(refusal(id, "a member's datanode is not in service"));
         }
-        let after = BlockRecord {
-            wanted: 1,
-            replicas: vec![*node],
-            bad_replicas: Vec::new(),
-            parity_share: if member.inode == id { 0 } else { parity_bytes / data_blocks as u64 },
-            ..before.clone()
-        };
-        update(txn, member, &after)?;
+    }
+    for (position, block) in members.all().enumerate() {
+        let mut after = keep_only(txn, &block.record, homes.get(position).copied());
+        if block.inode != id {
+            after.parity_share = members.parity_share(&after);
+        }
+        update(txn, block, &after)?;
     }
     let sealed = StripeRecord { state: StripeState::Sealed.into(), encoder: 0, ..stripe };
     Ok(store(txn, id, Some(&sealed))?)
+}
+
+fn is_leaving(node: &NodeRecord, now_ms: u64) -> bool {
+    match node.mode() {
+        NodeMode::Unspecified => false,
+        NodeMode::Draining => true,
+        NodeMode::Maintenance => now_ms < node.until_ms,
+    }
+}
+
+/// Returns a block's record with only the replica on `home`, and has the others deleted. A split block keeps none.
+fn keep_only(txn: &mut Transaction<'_>, block: &BlockRecord, home: Option<u32>) -> BlockRecord {
+    for other in block.replicas.iter().chain(&block.bad_replicas).filter(|it| Some(**it) != home) {
+        txn.drop_replica(*other, BlockId(block.block_id), Generation(block.generation));
+    }
+    let (wanted, replicas) = (home.is_some().into(), Vec::from_iter(home));
+    BlockRecord { wanted, replicas, bad_replicas: Vec::new(), ..block.clone() }
+}
+
+pub(super) fn set_rules(
+    txn: &mut Transaction<'_>,
+    command: SetStripeRules,
+) -> Result<(), NamespaceError> {
+    let id = InodeId(command.stripe_id);
+    let stripe = require_in(txn, id, StripeState::Sealed)?;
+    super::upgrade(txn)?;
+    stripe.blocks.iter().for_each(|member| txn.committed_late(BlockId(*member)));
+    Ok(store(txn, id, Some(&StripeRecord { is_strict: command.is_strict, ..stripe }))?)
+}
+
+/// Dissolves a split stripe that cannot be decoded. Its remaining pieces are replicated too, because no block may be
+/// complete without the lost ones.
+pub(super) fn rescue(txn: &mut Transaction<'_>, id: InodeId) -> Result<(), NamespaceError> {
+    dissolve(txn, id)?;
+    let Some(stripe) = stripes::get(&txn.set, id)? else { return Ok(()) };
+    let members = Members::of(&txn.set, id, &stripe)?;
+    let wanted = members.in_files().map(|it| it.record.wanted).max().unwrap_or(1);
+    for piece in members.all().filter(|it| it.inode == id && it.index >= PIECE_INDEX) {
+        update(txn, piece, &BlockRecord { wanted, ..piece.record.clone() })?;
+    }
+    Ok(())
 }
 
 pub(super) fn dissolve(txn: &mut Transaction<'_>, id: InodeId) -> Result<(), NamespaceError> {
@@ -233,7 +275,7 @@ pub(super) fn dissolve(txn: &mut Transaction<'_>, id: InodeId) -> Result<(), Nam
         StripeState::Dissolving => return Ok(()),
         StripeState::Sealed => {}
     }
-    for member in members(&txn.set, &stripe)?.1.iter().filter(|member| member.inode != id) {
+    for member in Members::of(&txn.set, id, &stripe)?.in_files() {
         let wanted = inodes::require(&txn.set, member.inode)?.file.map_or(1, |it| it.replication);
         update(txn, member, &BlockRecord { wanted, parity_share: 0, ..member.record.clone() })?;
     }
@@ -247,28 +289,28 @@ pub(super) fn release(
 ) -> Result<(), NamespaceError> {
     let id = InodeId(command.stripe_id);
     let stripe = require_in(txn, id, StripeState::Dissolving)?;
-    let is_safe = |Stored { inode, record, .. }: &Stored| {
-        *inode == id || record.replicas.len() >= record.wanted.min(command.enough) as usize
+    let is_safe = |Stored { record, .. }: &Stored| {
+        record.replicas.len() >= record.wanted.min(command.enough) as usize
     };
-    if !members(&txn.set, &stripe)?.1.iter().all(is_safe) {
+    if !Members::of(&txn.set, id, &stripe)?.in_files().all(is_safe) {
         return Err(refusal(id, "a data block has too few replicas"));
     }
     free(txn, id, &stripe)
 }
 
 /// Removes a stripe and the blocks of its hidden inode.
-fn free(
+pub(super) fn free(
     txn: &mut Transaction<'_>,
     id: InodeId,
     stripe: &StripeRecord,
 ) -> Result<(), NamespaceError> {
-    for member in members(&txn.set, stripe)?.1 {
+    for member in Members::of(&txn.set, id, stripe)?.all() {
         let plain = BlockRecord { stripe_id: 0, ..member.record.clone() };
         if member.inode == id {
             remove(txn, id, member.index, &plain)?;
         } else {
             assert_eq!(plain.parity_share, 0, "block {} still needs its parity", plain.block_id);
-            update(txn, &member, &plain)?;
+            update(txn, member, &plain)?;
         }
     }
     inodes::delete(&mut txn.set, id);
@@ -282,7 +324,7 @@ fn mark(txn: &mut Transaction<'_>, id: InodeId, stripe: StripeRecord) -> Result<
     store(txn, id, Some(&StripeRecord { must_dissolve: true, ..stripe }))
 }
 
-/// Moves a member that its file no longer needs to the hidden inode. Frees the stripe if no member is left in a file.
+/// Moves a block that its file no longer needs to the hidden inode. Frees the stripe if no block is left in a file.
 pub(crate) fn retire(
     txn: &mut Transaction<'_>,
     inode: InodeId,
@@ -290,14 +332,20 @@ pub(crate) fn retire(
     block: &BlockRecord,
 ) -> Result<(), NamespaceError> {
     let id = InodeId(block.stripe_id);
-    let kept = BlockRecord { wanted: 1, parity_share: 0, ..block.clone() };
+    let stripe = stripes::require(&txn.set, id)?;
+    let is_split = !stripe.split_blocks.is_empty();
+    let kept = if is_split {
+        keep_only(txn, block, None)
+    } else {
+        BlockRecord { wanted: 1, ..block.clone() }
+    };
+    let kept = BlockRecord { parity_share: 0, ..kept };
     blocks::delete(&mut txn.set, inode, index);
     blocks::put(&mut txn.set, id, position(index), &kept);
     block_owners::put(&mut txn.set, BlockId(block.block_id), id, position(index));
     replica_index::update(txn, Some(block), Some(&kept))?;
-    let stripe = stripes::require(&txn.set, id)?;
     // Files release their blocks in order, so the search starts at the end.
-    for member in stripe.blocks.iter().rev() {
+    for member in stripe.blocks.iter().chain(&stripe.split_blocks).rev() {
         if block_owners::get(&txn.set, BlockId(*member))?.is_some_and(|(owner, _)| owner != id) {
             return Ok(mark(txn, id, stripe)?);
         }
@@ -305,16 +353,59 @@ pub(crate) fn retire(
     free(txn, id, &stripe)
 }
 
-/// Marks all stripes of a file to be dissolved, and returns whether it has any.
-pub(super) fn dissolve_later(txn: &mut Transaction<'_>, file: InodeId) -> Result<bool, StoreError> {
+fn stripes_of(txn: &Transaction<'_>, file: InodeId) -> Result<BTreeSet<InodeId>, StoreError> {
     let mut ids = BTreeSet::new();
     blocks::scan(&txn.set, file, 0, &mut |_, block| {
         ids.extend((block.stripe_id != 0).then_some(InodeId(block.stripe_id)));
         CONTINUE
     })?;
+    Ok(ids)
+}
+
+/// Marks all stripes of a file to be dissolved, and returns whether it has any.
+pub(super) fn dissolve_later(txn: &mut Transaction<'_>, file: InodeId) -> Result<bool, StoreError> {
+    let ids = stripes_of(txn, file)?;
     for id in &ids {
         let stripe = stripes::require(&txn.set, *id)?;
         mark(txn, *id, stripe)?;
     }
     Ok(!ids.is_empty())
+}
+
+/// Undoes [`dissolve_later`] for the sealed stripes that still have all of their blocks in a file.
+pub(super) fn keep_sealed(txn: &mut Transaction<'_>, file: InodeId) -> Result<(), StoreError> {
+    for id in stripes_of(txn, file)? {
+        let stripe = stripes::require(&txn.set, id)?;
+        let members = Members::of(&txn.set, id, &stripe)?;
+        if stripe.state() == StripeState::Sealed
+            && members.in_files().count() == members.held().len()
+        {
+            store(txn, id, Some(&StripeRecord { must_dissolve: false, ..stripe }))?;
+        }
+    }
+    Ok(())
+}
+
+/// Charges the blocks of a file in sealed stripes for their parity, or for this many `replicas` if that is more.
+pub(super) fn charge(
+    txn: &mut Transaction<'_>,
+    file: InodeId,
+    replicas: u32,
+) -> Result<(), StoreError> {
+    for id in stripes_of(txn, file)? {
+        let members = Members::of(&txn.set, id, &stripes::require(&txn.set, id)?)?;
+        for Stored { inode, index, record } in members.in_files() {
+            let further = record.length * u64::from(replicas.saturating_sub(1));
+            let parity_share = members.parity_share(record).max(further);
+            if *inode == file && ![0, parity_share].contains(&record.parity_share) {
+                blocks::put(
+                    &mut txn.set,
+                    file,
+                    *index,
+                    &BlockRecord { parity_share, ..record.clone() },
+                );
+            }
+        }
+    }
+    Ok(())
 }

@@ -66,6 +66,7 @@ impl World {
             blocks,
             scheme: Scheme::Rs22.to_wire(),
             encoder: 3,
+            ..BeginStripe::default()
         })))
     }
 
@@ -144,7 +145,8 @@ impl World {
         let id = self.stat(text).inode;
         let record = inodes::require(&self.tables, id).unwrap();
         let goal = Goal::of(&self.tables, id, &record).unwrap();
-        goal.due(&record, record.file.as_ref().unwrap(), now_ms).map(|(scheme, _)| scheme)
+        goal.due(&record, record.file.as_ref().unwrap(), now_ms, false)
+            .map(|(shape, _)| shape.scheme)
     }
 }
 

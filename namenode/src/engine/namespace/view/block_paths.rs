@@ -37,9 +37,8 @@ pub(crate) fn paths_of_blocks(
     for block in blocks {
         let Some((mut inode, mut index)) = block_owners::get(tables, block)? else { continue };
         // A block of a stripe's hidden inode is named after the file that it protects.
-        let members =
-            super::stripe(tables, inode)?.map(|it| it.members.clone()).unwrap_or_default();
-        let shown = members.iter().find(|member| !member.is_hidden).map_or(block, |it| it.id);
+        let stripe = super::stripe(tables, inode)?;
+        let shown = stripe.as_ref().and_then(|it| it.in_files().next()).map_or(block, |it| it.id);
         if shown != block {
             (inode, index) = block_owners::get(tables, shown)?.unwrap_or((inode, index));
         }

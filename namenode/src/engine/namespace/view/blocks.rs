@@ -5,12 +5,13 @@ use std::sync::Arc;
 use doldam_proto::digest::{ChainingValue, FileDigest};
 use doldam_proto::fingerprint::ReplicaId;
 use doldam_proto::id::{BlockId, Generation, InodeId, NodeId};
+use doldam_proto::limits::BLOCK_BYTES_MAX;
 use doldam_proto::path::FsPath;
 use doldam_proto::wire::{BlockRecord, FileRecord, InodeRecord};
 
 use super::{Stripe, is_linked, place, stripe};
 use crate::engine::namespace::block_map::restore_guard::may_be_newer;
-use crate::engine::namespace::erasure::stripe::PARITY_INDEX;
+use crate::engine::namespace::erasure::members::{PARITY_INDEX, PIECE_INDEX};
 use crate::engine::namespace::write::open_block::{
     VisibleContent, committed, is_in_use, newest, seen,
 };
@@ -41,7 +42,7 @@ pub struct Block {
     pub offset: u64,
     /// Block size of the file.
     pub block_bytes: u64,
-    /// The replication factor.
+    /// The replication factor; 0 for a block whose bytes are only in the pieces of a split stripe.
     pub wanted: u32,
     /// The datanodes that are believed to have a good replica.
     pub good: Vec<NodeId>,
@@ -52,7 +53,7 @@ pub struct Block {
     pub unlinked: bool,
     /// Whether a newer generation of the block is being written or recovered.
     pub being_written: bool,
-    /// The stripe that the block is a member of. A parity block has offset 0 and twice its stripe's block size.
+    /// The stripe that contains the block. A parity block has offset 0 and twice its file's block size.
     pub stripe: Option<Arc<Stripe>>,
 }
 
@@ -223,7 +224,7 @@ pub enum ReplicaVerdict {
     /// The replica belongs to a write in progress, or holds data that writers or readers may need. It must be left
     /// alone.
     BeingWritten,
-    /// The block was deleted, or the replica has an older generation stamp. The replica may be deleted.
+    /// The block was deleted or split, or the replica has an older generation stamp. The replica may be deleted.
     Unowned,
     /// The replica contradicts the metadata: its block was never allocated or may have been lost in a restore from a
     /// backup, or it has a newer generation stamp or another length. It must never be deleted, because the metadata may
@@ -255,6 +256,8 @@ pub fn standing(
         }
     } else if replica.length != record.length {
         ReplicaVerdict::Contradiction
+    } else if record.wanted == 0 {
+        ReplicaVerdict::Unowned
     } else if record.replicas.contains(&node.0) {
         ReplicaVerdict::Good
     } else if record.bad_replicas.contains(&node.0) {
@@ -300,9 +303,9 @@ fn of_content(
     let file = owner.file.as_ref().ok_or_else(no_file)?;
     let wrong = || damaged(Table::Blocks, format!("block {} has no 32-byte hash", record.block_id));
     let chaining_value = ChainingValue::from_slice(content.chaining_value).ok_or_else(wrong)?;
-    let is_parity = index >= PARITY_INDEX;
-    let index = if is_parity { 0 } else { position(index) };
-    if index == 0 && !is_parity && FileDigest::from_slice(content.root_value).is_none() {
+    let (is_derived, piece) = (index >= PARITY_INDEX, index.checked_sub(PIECE_INDEX));
+    let index = if is_derived { 0 } else { position(index) };
+    if index == 0 && !is_derived && FileDigest::from_slice(content.root_value).is_none() {
         return Err(wrong());
     }
     let beyond = || {
@@ -315,6 +318,10 @@ fn of_content(
         Some(known) if known.id.0 == record.stripe_id => Some(known),
         Some(_) | None => stripe(tables, InodeId(record.stripe_id))?,
     };
+    let piece = piece.zip(stripe.as_ref()).and_then(|(at, it)| it.members.get(at as usize));
+    let offset = piece.map_or(offset, |piece| piece.offset);
+    let doubled = file.block_bytes.saturating_mul(2).min(BLOCK_BYTES_MAX);
+    let block_bytes = if is_derived && piece.is_none() { doubled } else { file.block_bytes };
     let is_needed = is_linked(inode, owner) || record.stripe_id == inode.0;
     Ok(Block {
         id: BlockId(record.block_id),
@@ -324,7 +331,7 @@ fn of_content(
         inode,
         index,
         offset,
-        block_bytes: file.block_bytes << u32::from(is_parity),
+        block_bytes,
         wanted: record.wanted,
         good: nodes(content.good),
         bad: nodes(content.bad),

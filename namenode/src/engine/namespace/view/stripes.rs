@@ -1,22 +1,23 @@
 //! Looks up stripes and their members.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use doldam_proto::digest::ChainingValue;
-use doldam_proto::erasure::{Scheme, parity_length};
+use doldam_proto::erasure::{Layout, Scheme};
 use doldam_proto::id::{BlockId, Generation, InodeId, NodeId};
 use doldam_proto::path::FsPath;
 use doldam_proto::wire::{FileRecord, StripeState};
 
 use super::place::{self, Place};
 use crate::engine::namespace::NamespaceError;
+use crate::engine::namespace::erasure::members::{Members, Stored};
 use crate::engine::namespace::erasure::saved_bytes;
-use crate::engine::namespace::erasure::stripe::{Stored, members};
 use crate::engine::namespace::write::truncated_blocks::position;
-use crate::engine::records::{inodes, stripes, totals};
-use crate::engine::tables::{StoreError, Tables};
+use crate::engine::records::{damaged, inodes, stripes, totals};
+use crate::engine::tables::{StoreError, Table, Tables};
 
-/// Consecutive full blocks of a file, and their parity blocks.
+/// Consecutive blocks of a file or their pieces, and the parity blocks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Stripe {
     /// The id of the stripe and of its hidden inode.
@@ -31,6 +32,14 @@ pub struct Stripe {
     pub encoder: NodeId,
     /// The data blocks in file order, and then the parity blocks.
     pub members: Vec<Member>,
+    /// If the data members are pieces: the blocks that they hold. Their positions follow those of the members.
+    pub split_blocks: Vec<Member>,
+    /// The ranges of the data members.
+    pub layout: Layout,
+    /// Whether its policy does not waive the host and rack rules.
+    pub is_strict: bool,
+    /// Whether it was found after a restore. Members may then be unknown, and have the id 0.
+    pub is_adopted: bool,
 }
 
 /// A block of a stripe.
@@ -40,13 +49,15 @@ pub struct Member {
     pub id: BlockId,
     /// The generation stamp.
     pub generation: Generation,
+    /// The offset in the file; 0 for a parity block.
+    pub offset: u64,
     /// The length in bytes.
     pub length: u64,
-    /// The block's hash; zeros for a parity block that is not committed.
+    /// The block's hash; zeros for a parity block or a piece that is not committed.
     pub chaining_value: ChainingValue,
-    /// The block's index in its file; 0 for a parity block.
+    /// The index of the file's block in which it starts; 0 for a parity block.
     pub index: u32,
-    /// Whether the block is in no file: it is a parity block, or its file has released it.
+    /// Whether the block is in no file: it is a parity block or a piece, or its file has released it.
     pub is_hidden: bool,
     /// The number of replicas that the block needs.
     pub wanted: u32,
@@ -60,19 +71,30 @@ impl Stripe {
         self.members.len() - self.scheme.parity_blocks()
     }
 
-    /// Returns the length of each data block.
-    pub fn block_bytes(&self) -> u64 {
-        self.members[0].length
-    }
-
     /// Whether the parity was checked, so that lost members can be rebuilt from it.
     pub fn is_protected(&self) -> bool {
         matches!(self.state, StripeState::Sealed | StripeState::Dissolving)
     }
 
-    /// Returns the position of a member.
+    /// Returns the members, and then the split blocks.
+    pub fn blocks(&self) -> impl Iterator<Item = &Member> {
+        self.members.iter().chain(&self.split_blocks)
+    }
+
+    /// Returns the blocks that are in a file or in a snapshot.
+    pub fn in_files(&self) -> impl Iterator<Item = &Member> {
+        self.blocks().filter(|block| !block.is_hidden)
+    }
+
+    /// Returns the position of a member or a split block.
     pub fn position(&self, block: BlockId) -> Option<usize> {
-        self.members.iter().position(|member| member.id == block)
+        self.blocks().position(|member| member.id == block)
+    }
+
+    /// Returns the positions of the pieces that hold `block`, if it is a split block.
+    pub fn pieces_of(&self, block: BlockId) -> Option<Range<usize>> {
+        let block = self.split_blocks.iter().find(|it| it.id == block)?;
+        Some(self.layout.holding(block.offset..block.offset + block.length))
     }
 }
 
@@ -83,19 +105,33 @@ impl Stripe {
 pub fn stripe(tables: &dyn Tables, id: InodeId) -> Result<Option<Arc<Stripe>>, StoreError> {
     let tables = tables.current().unwrap_or(tables);
     let Some(record) = stripes::get(tables, id)? else { return Ok(None) };
-    let (scheme, stored) = members(tables, &record)?;
-    let data_blocks = stored.len() - scheme.parity_blocks();
-    let parity_length = parity_length(data_blocks, stored[0].record.length);
-    let member = |(at, Stored { inode, index, record }): (usize, Stored)| Member {
+    let Members { scheme, layout, stored, split_blocks, .. } = Members::of(tables, id, &record)?;
+    let block_bytes = if layout.is_split {
+        inodes::require(tables, id)?.file.map_or(1, |file| file.block_bytes.max(1))
+    } else {
+        layout.member_bytes
+    };
+    let member = |Stored { inode, record, .. }: &Stored, range: Range<u64>| Member {
         id: BlockId(record.block_id),
         generation: Generation(record.generation),
-        length: if at < data_blocks { record.length } else { parity_length },
+        offset: range.start,
+        length: range.end - range.start,
         chaining_value: ChainingValue::from_slice(&record.chaining_value)
             .unwrap_or(ChainingValue([0; 32])),
-        index: if at < data_blocks { position(index) } else { 0 },
-        is_hidden: inode == id,
+        index: (range.start / block_bytes) as u32,
+        is_hidden: *inode == id,
         wanted: record.wanted,
         good: record.replicas.iter().filter(|_| record.committed).copied().map(NodeId).collect(),
+    };
+    let range_at =
+        |at| if at < layout.data_blocks() { layout.member(at) } else { 0..layout.parity_length() };
+    let split = |block: &Stored| {
+        let offset = u64::from(position(block.index)).checked_mul(block_bytes);
+        let range = offset.and_then(|it| Some(it..it.checked_add(block.record.length)?));
+        let range = range.filter(|it| it.start >= layout.offset && it.end <= layout.range().end);
+        let outside =
+            || damaged(Table::Stripes, format!("stripe {id} does not hold one of its blocks"));
+        Ok(member(block, range.ok_or_else(outside)?))
     };
     Ok(Some(Arc::new(Stripe {
         id,
@@ -103,7 +139,11 @@ pub fn stripe(tables: &dyn Tables, id: InodeId) -> Result<Option<Arc<Stripe>>, S
         state: record.state(),
         must_dissolve: record.must_dissolve,
         encoder: NodeId(record.encoder),
-        members: stored.into_iter().enumerate().map(member).collect(),
+        members: stored.iter().enumerate().map(|(at, it)| member(it, range_at(at))).collect(),
+        split_blocks: split_blocks.iter().map(split).collect::<Result<_, StoreError>>()?,
+        layout,
+        is_strict: record.is_strict,
+        is_adopted: record.adopted_id != 0,
     })))
 }
 

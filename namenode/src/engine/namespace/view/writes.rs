@@ -178,6 +178,8 @@ pub struct Tail {
     pub block_bytes: u64,
     /// The partial block that the append continues; `None` if the append starts at a block boundary.
     pub block: Option<Block>,
+    /// Whether a stripe contains the partial block, which is then rewritten instead.
+    pub is_in_stripe: bool,
 }
 
 /// Returns the partial block that an append to `path` continues: the one at the end of the file, or at the truncation
@@ -197,13 +199,14 @@ pub fn tail(tables: &dyn Tables, path: &FsPath, cut: Option<u64>) -> Result<Tail
         Some(_) => None,
         None => tail_of(tables, inode, file, length)?,
     };
-    // A member of a stripe is never continued, so it needs no pipeline and no live replica.
-    let found = match found.filter(|(_, record)| record.stripe_id == 0) {
+    // A block in a stripe is never continued, so it needs no pipeline and no live replica.
+    let is_in_stripe = found.as_ref().is_some_and(|(_, record)| record.stripe_id != 0);
+    let found = match found.filter(|_| !is_in_stripe) {
         Some((_, record)) => block(tables, BlockId(record.block_id))?,
         None => None,
     };
     let (replication, block_bytes) = (file.replication, file.block_bytes);
-    Ok(Tail { owner: record.owner, replication, block_bytes, block: found })
+    Ok(Tail { owner: record.owner, replication, block_bytes, block: found, is_in_stripe })
 }
 
 /// The prefix of a block in lease recovery that is known to be on stable storage. Automatic recovery never ends the

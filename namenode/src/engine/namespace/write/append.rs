@@ -39,12 +39,13 @@ pub(crate) fn append(
     let (id, inode) = closed_file(txn, &path, command)?;
     let file = inode.file.clone().unwrap_or_default();
     let length = end_of(&file, command)?;
-    // A block that a snapshot or a stripe contains is not truncated in place: its prefix is rewritten to a new block.
+    // A block is neither changed while a stripe contains it, nor truncated in place while a snapshot does: its prefix
+    // is rewritten to a new block.
     let inside = length % file.block_bytes.max(1);
     let is_cut = command.truncate && inside != 0 && length < file.length;
-    let is_member = |tail: (u32, BlockRecord)| tail.1.stripe_id != 0;
-    let is_kept = is_cut
-        && (is_seen(txn, id)? || tail_of(&txn.set, id, &file, length)?.is_some_and(is_member));
+    let is_in_stripe = |tail: (u32, BlockRecord)| tail.1.stripe_id != 0;
+    let is_kept = (is_cut && is_seen(txn, id)?)
+        || tail_of(&txn.set, id, &file, length)?.is_some_and(is_in_stripe);
     let again = if is_kept { inside } else { 0 };
     let goes_on = length - again;
     let tail = tail_of(&txn.set, id, &file, goes_on)?;
@@ -66,10 +67,10 @@ pub(crate) fn append(
         outcome.generation = generation;
         outcome.targets.clone_from(&command.tail_targets);
         outcome.holders.clone_from(&command.tail_holders);
-    } else if command.tail_block_id != 0 && again == 0 {
+    } else if command.tail_block_id != 0 && (again == 0 || !command.truncate) {
         return Err(stale_tail_error(
             command,
-            "cannot be appended to: the file does not end inside it",
+            "cannot be appended to: the file does not end inside it, or a stripe contains it",
         )
         .into());
     }

@@ -8,22 +8,25 @@ use std::collections::BTreeMap;
 use doldam_proto::id::{BlockId, NodeId};
 use doldam_proto::wire::StripeState;
 
-use crate::engine::cluster::Cluster;
+use super::homes::{Placement, homes_to_seal, may_be_home, misplacement};
+use crate::engine::cluster::{Cluster, Mode};
 use crate::engine::namespace::view::{Member, Stripe};
-use crate::engine::placement::stripe::{Homes, Rule, Spread, in_service, stays};
+use crate::engine::placement::stripe::{Rule, Spread};
 
 /// The state of a block's stripe, and the block's place in it.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "independent findings")]
 pub struct StripeAssessment {
     /// Whether the parity was checked, so that lost members can be rebuilt.
     pub is_protected: bool,
-    /// Whether the block is in no file.
+    /// Whether no file lacks bytes if the block is lost. A piece counts as data until its split blocks want replicas.
     pub is_hidden: bool,
     /// The stripe's number of parity blocks, which is its margin while it is healthy.
     pub parity_blocks: usize,
-    /// The margin of the live replicas; `None` if too few members have one.
+    /// The margin of the live replicas; `None` if the block cannot be rebuilt from them.
     pub margin: Option<usize>,
+    /// Whether the block is not rebuilt: it wants no replica, or is hidden in an adopted stripe.
+    pub is_spare: bool,
     /// Whether a lost member cannot wait for its datanode: the margin is 0, even with the datanodes that have only not
     /// registered yet.
     pub is_urgent: bool,
@@ -33,9 +36,16 @@ pub struct StripeAssessment {
     pub is_whole: bool,
     /// Whether the block is the first member without a live replica. It stands for its stripe in counts.
     pub is_first_lost: bool,
-    /// Whether the block has no home, although a datanode in service could give it one.
+    /// Whether the block stands for a sealed stripe that cannot be decoded even if all suspect datanodes return. The
+    /// remaining blocks of such a stripe must be replicated.
+    pub needs_rescue: bool,
+    /// Whether the block stands for a stripe that is [misplaced](misplacement). The last member does that.
+    pub counts_misplaced: bool,
+    /// Whether the block is to be copied to a better home.
     pub needs_home: bool,
-    /// The replicas of the block that can be removed without any member losing its home.
+    /// Whether a better home exists, although another member may move first.
+    pub is_crowded: bool,
+    /// The replicas of the block that can be removed without making the stripe more crowded.
     pub dispensable: Vec<NodeId>,
 }
 
@@ -43,22 +53,6 @@ pub struct StripeAssessment {
 pub(super) fn replicas(stripe: &Stripe, counted: impl Fn(NodeId) -> bool) -> Vec<Vec<NodeId>> {
     let of = |member: &Member| member.good.iter().copied().filter(|node| counted(*node)).collect();
     stripe.members.iter().map(of).collect()
-}
-
-/// Returns the strictest rule that the cluster allows, and the homes under it.
-pub(super) fn homes<'a>(
-    cluster: &'a Cluster,
-    stripe: &Stripe,
-    replicas: &[Vec<NodeId>],
-) -> (Rule<'a>, Homes<'a>) {
-    // Trying the strictest rule first avoids a pass over all datanodes for a stripe that is well placed.
-    let strictest = Rule::new(cluster, stripe.scheme, Spread::Racks);
-    let homes = strictest.arrange(replicas);
-    if homes.count() == replicas.len() {
-        return (strictest, homes);
-    }
-    let rule = Rule::best(cluster, stripe.scheme, replicas.len());
-    (rule, rule.arrange(replicas))
 }
 
 /// Returns the margin that the replicas on the `counted` datanodes give. Several replicas of one member count once.
@@ -92,46 +86,82 @@ pub fn is_whole(cluster: &Cluster, stripe: &Stripe) -> bool {
 }
 
 impl StripeAssessment {
-    /// Assesses the member `block` of `stripe`.
+    /// Assesses `block`, which is a member or a split block of `stripe`.
     ///
     /// # Panics
-    /// If the block is not a member.
+    /// If it is neither.
     pub fn of(block: BlockId, stripe: &Stripe, cluster: &Cluster) -> Self {
-        let Some(position) = stripe.position(block) else {
-            unreachable!("block {block} is not a member of its stripe {stripe:?}");
+        let Some((position, own)) = stripe.blocks().enumerate().find(|(_, it)| it.id == block)
+        else {
+            unreachable!("block {block} is not in its stripe {stripe:?}");
         };
         let is_live = |node| cluster.standing(node).is_live();
-        let first_lost = stripe.members.iter().position(|it| !it.good.iter().copied().any(is_live));
+        let is_online = |member: &Member| member.good.iter().copied().any(is_live);
+        let is_first_lost = stripe.members.iter().position(|it| !is_online(it)) == Some(position);
         let live_margin = margin(cluster, stripe, is_live);
+        let has_pieces =
+            stripe.pieces_of(block).is_some_and(|it| stripe.members[it].iter().all(is_online));
         let has_margin =
             |counted: &dyn Fn(NodeId) -> bool| margin(cluster, stripe, counted) > Some(0);
         let is_maintained = |node: &NodeId| cluster.mode(*node).is_maintenance();
-
-        let mut staying = replicas(stripe, |node| stays(cluster, node));
-        let (rule, homes) = homes(cluster, stripe, &staying);
-        let is_placed = !stripe.must_dissolve
-            && matches!(stripe.state, StripeState::Encoded | StripeState::Sealed);
-        let needs_home = is_placed
-            && homes.nodes[position].is_none()
-            && !staying[position].is_empty()
-            && in_service(cluster).any(|node| homes.admit(node.identity.id));
-        let own = staying[position].clone();
-        let is_dispensable = |node: &NodeId| {
-            staying[position] = own.iter().copied().filter(|other| other != node).collect();
-            own.len() > 1 && rule.arrange(&staying).count() == homes.count()
-        };
-        Self {
+        let may_return = |node| cluster.standing(node).is_present() || is_maintained(&node);
+        let is_sealed = stripe.state == StripeState::Sealed;
+        let is_piece = stripe.layout.is_split && position < stripe.data_blocks();
+        let mut assessment = Self {
             is_protected: stripe.is_protected(),
-            is_hidden: stripe.members[position].is_hidden,
+            is_hidden: own.is_hidden && !(is_piece && is_sealed),
             parity_blocks: stripe.scheme.parity_blocks(),
-            margin: live_margin,
+            margin: live_margin.or(has_pieces.then_some(0)),
+            is_spare: own.wanted == 0 || (stripe.is_adopted && own.is_hidden),
             is_urgent: live_margin == Some(0) && !has_margin(&|it| !cluster.standing(it).is_lost()),
-            survives_maintenance: !stripe.members[position].good.iter().any(is_maintained)
+            survives_maintenance: !own.good.iter().any(is_maintained)
                 || has_margin(&|node| is_live(node) && !is_maintained(&node)),
             is_whole: is_whole(cluster, stripe),
-            is_first_lost: first_lost == Some(position),
-            needs_home,
-            dispensable: own.iter().copied().filter(is_dispensable).collect(),
+            is_first_lost,
+            needs_rescue: is_sealed
+                && is_first_lost
+                && live_margin.is_none()
+                && stripe.members[..stripe.data_blocks()].iter().any(is_online)
+                && margin(cluster, stripe, may_return).is_none(),
+            counts_misplaced: position + 1 == stripe.members.len()
+                && misplacement(cluster, stripe).is_some(),
+            ..Self::default()
+        };
+        if position < stripe.members.len() {
+            assessment.place(position, stripe, cluster);
+        } else {
+            assessment.dispensable.clone_from(&own.good);
+        }
+        assessment
+    }
+
+    /// Judges the place of the member at `position`.
+    fn place(&mut self, position: usize, stripe: &Stripe, cluster: &Cluster) {
+        let own = &stripe.members[position];
+        match stripe.state {
+            StripeState::Encoded if !stripe.must_dissolve => {
+                let homes = homes_to_seal(
+                    cluster,
+                    stripe,
+                    &replicas(stripe, |it| may_be_home(cluster, it)),
+                );
+                self.needs_home = homes.nodes[position].is_none()
+                    && cluster.takers().any(|node| homes.admit(node.identity.id));
+            }
+            StripeState::Sealed => {
+                let placement = Placement::of(cluster, stripe);
+                // Forced decommissioning does not wait for a better home.
+                let is_forced =
+                    |it: &NodeId| cluster.mode(*it) == Mode::Draining { accept_fewer: true };
+                self.is_crowded =
+                    !own.good.iter().any(is_forced) && placement.can_improve(position);
+                self.needs_home = self.is_crowded && placement.mover() == Some(position);
+                self.dispensable = placement.dispensable(position);
+            }
+            StripeState::Dissolving if own.wanted == 1 && own.good.len() > 1 => {
+                self.dispensable = Placement::of(cluster, stripe).dispensable(position);
+            }
+            StripeState::Encoding | StripeState::Encoded | StripeState::Dissolving => {}
         }
     }
 }

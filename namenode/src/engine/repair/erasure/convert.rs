@@ -1,11 +1,12 @@
-//! Takes the stripes that are changing through their states: has their parity computed and checked, seals them, and
-//! releases them once they are dissolved.
+//! Takes the stripes that are changing through their states: has their pieces and parity computed and checked, seals
+//! them, and releases them once they are dissolved.
 //!
 //! The state of each stripe is in the metadata, so a new leader goes on from there. It repeats the check, because that
 //! proves something only about the moment of the seal. Any failure before the seal just discards the parity, and the
 //! scan then finds the blocks again.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::time::Duration;
 
 use doldam_proto::digest::ChainingValue;
@@ -15,19 +16,21 @@ use doldam_proto::wire::command::Change;
 use doldam_proto::wire::derive_order::Kind;
 use doldam_proto::wire::erasure_command::Change as Step;
 use doldam_proto::wire::{
-    CommitParity, DeriveOrder, ErasureCommand, ReleaseStripe, SealStripe, StripeState, order,
+    CommitParity, DeriveOrder, ErasureCommand, ReleaseStripe, SealStripe, SetStripeRules,
+    StripeState, UpgradeStripes, order,
 };
-use doldam_runtime::planted::{Safeguard, is_off};
 
-use super::assess::{homes, replicas};
-use super::{live_sources, located_stripe};
+use super::assess::replicas;
+use super::dissolve::{Attempt, kept_free_if_marked};
+use super::homes::{homes_to_seal, may_be_home};
+use super::scan::Finding;
+use super::{can_split, located_stripe, understands};
 use crate::engine::cluster::{Cluster, Session, Uptime};
 use crate::engine::namespace::view::{self, Stripe};
 use crate::engine::placement::SeededRng;
 use crate::engine::records::{meta, stripes};
 use crate::engine::repair::copy::task::CopyReason;
 use crate::engine::repair::replica_probe::{self, Step as Probed};
-use crate::engine::repair::replica_set::verifications::Priority;
 use crate::engine::repair::{Action, OrderEnd, PlannerContext, ProposalEnd, RepairPlanner};
 use crate::engine::tables::StoreError;
 
@@ -35,10 +38,12 @@ use crate::engine::tables::StoreError;
 pub(super) const ROUND_EVERY: Duration = Duration::from_millis(20);
 /// The number of changing stripes that one round examines.
 const ROUND_STRIPES: usize = 64;
-/// The most stripes that are encoded at a time, and the most that the scan dissolves at a time.
+/// The most stripes that are encoded at a time, and the most that are dissolved at a time.
 pub(super) const CHANGING_MAX: usize = 16;
 /// The longest pause of new conversions after failed ones.
 const BACKOFF_MAX: Duration = Duration::from_mins(1);
+/// A stripe is no longer active if it has made no progress for this long.
+const ACTIVE_FOR: Duration = Duration::from_secs(2);
 
 /// The conversions that this namenode is working on.
 #[derive(Debug, Default)]
@@ -53,11 +58,19 @@ pub(in crate::engine::repair) struct Conversions {
     pub(super) resume_at: Uptime,
     round_at: Uptime,
     after: InodeId,
+    /// The highest id of a changing stripe that a round has seen.
+    newest: InodeId,
+    /// The stripes that make progress, which every round examines. Each has the time at which it stops counting as
+    /// active, and the bytes that it still needs for replicas.
+    active: BTreeMap<InodeId, (Uptime, u64)>,
+    /// Whether a marked stripe was not dissolved for lack of space.
+    lacks_space: Finding,
+    is_upgrading: bool,
     jobs: BTreeMap<InodeId, Job>,
     /// When each stripe that is not sealed was first seen in its state.
     seen_at: BTreeMap<InodeId, Uptime>,
     /// For a dissolving stripe's blocks that stay at one replica: whether that replica has been verified.
-    sole_replicas: BTreeMap<(InodeId, BlockId), bool>,
+    pub(super) sole_replicas: BTreeMap<(InodeId, BlockId), bool>,
     failures_in_a_row: u32,
     pub(in crate::engine::repair) failures: u64,
     pub(in crate::engine::repair) last_failure: String,
@@ -68,9 +81,34 @@ impl Conversions {
     pub(super) fn running(&self) -> usize {
         self.jobs.len()
     }
+
+    pub(super) fn note_active(&mut self, now: Uptime, stripe: InodeId, needed: u64) {
+        if self.active.len() < ROUND_STRIPES || self.active.contains_key(&stripe) {
+            self.active.insert(stripe, (now + ACTIVE_FOR, needed));
+        }
+    }
+
+    pub(super) fn is_active(&self, stripe: InodeId) -> bool {
+        self.active.contains_key(&stripe)
+    }
+
+    pub(super) fn has_active(&self) -> bool {
+        !self.active.is_empty()
+    }
+
+    /// Returns the number of active stripes that are being dissolved, and the bytes that they still need.
+    pub(super) fn dissolving(&self) -> (usize, u64) {
+        let needed = self.active.values().map(|(_, needed)| *needed).filter(|needed| *needed > 0);
+        (needed.clone().count(), needed.sum())
+    }
+
+    /// Whether conversions have kept failing until recently.
+    pub(super) fn is_failing(&self, now: Uptime) -> bool {
+        self.failures_in_a_row > 0 && now < self.resume_at + BACKOFF_MAX
+    }
 }
 
-/// A datanode command that encodes or checks a stripe.
+/// A datanode command that splits, encodes or checks a stripe.
 #[derive(Debug)]
 struct Job {
     order: u64,
@@ -80,8 +118,8 @@ struct Job {
     bytes: u64,
     began: Uptime,
     until: Uptime,
-    /// For an encoding: each parity block, with its hash once it is stored. Empty for a check.
-    parity: Vec<(BlockId, Option<ChainingValue>)>,
+    /// Each piece or parity block that the job stores, with its hash once it is stored. Empty for a check.
+    outputs: Vec<(BlockId, Option<ChainingValue>)>,
 }
 
 impl RepairPlanner {
@@ -98,6 +136,11 @@ impl RepairPlanner {
     pub(super) fn propose_step(&mut self, stripe: Option<InodeId>, step: Step) {
         self.conversions.proposed.extend(stripe);
         self.actions.push(Action::Propose(Change::Erasure(ErasureCommand { change: Some(step) })));
+    }
+
+    /// Returns whether stripes are not converted back, because that would fill the cluster.
+    pub(in crate::engine::repair) fn lacks_space(&self) -> bool {
+        self.conversions.lacks_space.holds() || self.file_scan.lacks_space.holds()
     }
 
     /// Whether conversions must leave the budgets to repair.
@@ -129,14 +172,33 @@ impl RepairPlanner {
         let ids = stripes::changing(around.tables, self.conversions.after, ROUND_STRIPES)?;
         let last = ids.last().filter(|_| ids.len() == ROUND_STRIPES);
         self.conversions.after = last.copied().unwrap_or_default();
+        let mut ids = BTreeSet::from_iter(ids);
+        ids.extend(stripes::changing(around.tables, self.conversions.newest, CHANGING_MAX)?);
+        self.conversions.newest =
+            self.conversions.newest.max(ids.last().copied().unwrap_or_default());
+        self.conversions.active.retain(|_, (until, _)| now < *until);
+        ids.extend(self.conversions.active.keys());
         for id in ids {
-            let is_busy =
-                self.conversions.jobs.contains_key(&id) || self.conversions.proposed.contains(&id);
-            if !is_busy && let Some(stripe) = view::stripe(around.tables, id)? {
-                self.advance(now, &stripe, around, rng);
+            if self.conversions.jobs.contains_key(&id) {
+                self.conversions.note_active(now, id, 0);
+            } else if !self.conversions.proposed.contains(&id) {
+                match view::stripe(around.tables, id)? {
+                    Some(stripe) => self.advance(now, &stripe, around, rng)?,
+                    None => _ = self.conversions.active.remove(&id),
+                }
             }
         }
-        self.scan_files(now, &counters, around, rng)
+        if self.conversions.after == InodeId::default() {
+            self.conversions.lacks_space.end_pass();
+        }
+        let can_split = can_split(around.tables, around.cluster)?;
+        if can_split && !stripes::is_upgraded(around.tables)? {
+            if !std::mem::replace(&mut self.conversions.is_upgrading, true) {
+                self.propose_step(None, Step::Upgrade(UpgradeStripes {}));
+            }
+            return Ok(());
+        }
+        self.scan_files(now, &counters, can_split, around, rng)
     }
 
     /// Ends the jobs that are overdue or whose datanode is gone, and forgets the stripes that were deleted.
@@ -177,23 +239,46 @@ impl RepairPlanner {
         stripe: &Stripe,
         around: &PlannerContext<'_>,
         rng: &mut SeededRng,
-    ) {
-        let cluster = around.cluster;
-        if stripe.must_dissolve {
-            return self.propose_step(Some(stripe.id), Step::Dissolve(stripe.id.0));
+    ) -> Result<(), StoreError> {
+        match stripe.state {
+            _ if stripe.must_dissolve => {
+                let attempt =
+                    self.try_to_dissolve(now, stripe, kept_free_if_marked(stripe), around)?;
+                self.conversions.lacks_space.note(attempt == Attempt::NoSpace);
+            }
+            StripeState::Encoding | StripeState::Encoded => {
+                self.encode(now, stripe, around.cluster, rng);
+            }
+            StripeState::Sealed => _ = self.conversions.active.remove(&stripe.id),
+            StripeState::Dissolving => {
+                self.note_progress(now, stripe);
+                self.release_if_replicated(now, stripe, around);
+            }
         }
-        if stripe.state == StripeState::Dissolving {
-            return self.release_if_replicated(now, stripe, around);
-        }
+        Ok(())
+    }
+
+    /// Starts the next job for a stripe that is not sealed, or discards its parity.
+    fn encode(&mut self, now: Uptime, stripe: &Stripe, cluster: &Cluster, rng: &mut SeededRng) {
+        self.conversions.note_active(now, stripe.id, 0);
         let seen_at = *self.conversions.seen_at.entry(stripe.id).or_insert(now);
-        let timeout = 4 * self.timeout_for(stripe.block_bytes() * stripe.members.len() as u64);
+        let timeout =
+            4 * self.timeout_for(stripe.layout.member_bytes * stripe.members.len() as u64);
         if now > seen_at + timeout {
             return self.discard(now, stripe.id, "its blocks could not be placed in time");
         }
         let is_lost = |node: &NodeId| cluster.standing(*node).is_lost();
-        let is_encoding = stripe.state == StripeState::Encoding;
-        let stored = if is_encoding { stripe.data_blocks() } else { stripe.members.len() };
-        if stripe.members[..stored].iter().any(|member| member.good.iter().all(is_lost))
+        let kind = match stripe.state {
+            StripeState::Encoding if stripe.members[0].chaining_value == ChainingValue([0; 32]) => {
+                Kind::Split
+            }
+            StripeState::Encoding => Kind::Encode,
+            StripeState::Encoded | StripeState::Sealed | StripeState::Dissolving => Kind::Check,
+        };
+        let inputs =
+            || stripe.blocks().enumerate().filter(|(at, _)| positions(stripe, kind).0.contains(at));
+        let is_encoding = kind != Kind::Check;
+        if inputs().any(|(_, block)| block.good.iter().all(is_lost))
             || (is_encoding && is_lost(&stripe.encoder))
         {
             return self.discard(now, stripe.id, "one of its blocks is offline or corrupt");
@@ -202,13 +287,17 @@ impl RepairPlanner {
             return;
         }
         if is_encoding {
-            let sources = live_sources(cluster, stripe, usize::MAX);
-            if sources.len() == stripe.data_blocks() && cluster.standing(stripe.encoder).is_live() {
-                self.start_job(now, stripe, Kind::Encode, stripe.encoder, &sources, cluster);
+            let is_live = |node: &&NodeId| cluster.standing(**node).is_live();
+            let sources = inputs().map(|(at, block)| Some((at, *block.good.iter().find(is_live)?)));
+            if let Some(sources) = sources.collect::<Option<Vec<_>>>()
+                && cluster.standing(stripe.encoder).is_live()
+            {
+                self.start_job(now, stripe, kind, stripe.encoder, &sources, cluster);
             }
         } else if let Some(homes) = sure_homes(stripe, cluster) {
             let is_free = |node: &NodeId| {
-                *node != stripe.encoder && self.budget.may_receive(*node, stripe.block_bytes())
+                *node != stripe.encoder
+                    && self.budget.may_receive(*node, stripe.layout.member_bytes)
             };
             let mut checkers: Vec<NodeId> = homes.iter().map(|it| it.1).filter(is_free).collect();
             rng.shuffle(&mut checkers);
@@ -227,7 +316,7 @@ impl RepairPlanner {
         sources: &[(usize, NodeId)],
         cluster: &Cluster,
     ) {
-        let (bytes, is_check) = (stripe.block_bytes(), kind == Kind::Check);
+        let (bytes, is_check) = (stripe.layout.member_bytes, kind == Kind::Check);
         if self.conversions.jobs.len() >= jobs_max(cluster, stripe.scheme) {
             self.conversions.seen_at.remove(&stripe.id); // Waiting for its turn is no failure to place it.
             return;
@@ -246,7 +335,7 @@ impl RepairPlanner {
         self.budget.take_all(&nodes, worker, bytes);
         self.pace.take(now, read);
         let with_session = |id: &NodeId| Some((*id, cluster.node(*id)?.session()));
-        let parity = stripe.members[stripe.data_blocks()..].iter().filter(|_| !is_check);
+        let outputs = stripe.members[positions(stripe, kind).1].iter();
         let job = Job {
             order: order.order_id,
             worker,
@@ -254,12 +343,12 @@ impl RepairPlanner {
             bytes,
             began: now,
             until: now + timeout,
-            parity: parity.map(|member| (member.id, None)).collect(),
+            outputs: outputs.map(|member| (member.id, None)).collect(),
         };
         if is_check {
             assert_eq!(job.sources.len(), stripe.members.len(), "a check reads every member");
         }
-        assert_eq!(job.parity.is_empty(), is_check, "only an encoding waits for parity");
+        assert_eq!(job.outputs.is_empty(), is_check, "only a check stores nothing");
         let earlier = self.conversions.jobs.insert(stripe.id, job);
         assert!(earlier.is_none(), "stripe {} has one job at a time", stripe.id);
         self.conversions.seen_at.remove(&stripe.id);
@@ -287,7 +376,7 @@ impl RepairPlanner {
         self.propose_step(Some(stripe), Step::Dissolve(stripe.0));
     }
 
-    /// Handles a replica that `node` has stored, and commits a stripe's parity once all of it is.
+    /// Handles a replica that `node` has stored, and commits a stripe's pieces or parity once all are.
     pub(in crate::engine::repair) fn parity_stored(
         &mut self,
         node: NodeId,
@@ -296,9 +385,9 @@ impl RepairPlanner {
     ) {
         let is_done = |(id, job): (&InodeId, &mut Job)| {
             let stored =
-                job.parity.iter_mut().find(|(it, _)| *it == block && job.worker == node)?;
+                job.outputs.iter_mut().find(|(it, _)| *it == block && job.worker == node)?;
             stored.1 = Some(hash);
-            let hashes = job.parity.iter().map(|(_, hash)| hash.map(ChainingValue::to_bytes));
+            let hashes = job.outputs.iter().map(|(_, hash)| hash.map(ChainingValue::to_bytes));
             Some((*id, hashes.collect::<Option<_>>()?))
         };
         if let Some((id, chaining_values)) = self.conversions.jobs.iter_mut().find_map(is_done) {
@@ -319,7 +408,7 @@ impl RepairPlanner {
     ) -> Result<(), StoreError> {
         let is_it = |(_, job): &(&InodeId, &Job)| (job.worker, job.order) == (node, order);
         let Some((&id, job)) = self.conversions.jobs.iter().find(is_it) else { return Ok(()) };
-        let is_check = job.parity.is_empty();
+        let is_check = job.outputs.is_empty();
         if end == OrderEnd::Done && !is_check {
             return Ok(()); // The reports of the stored parity complete an encoding.
         }
@@ -335,6 +424,7 @@ impl RepairPlanner {
         let is_unchanged = |(id, session): &(NodeId, Session)| {
             let node = around.cluster.node(*id);
             node.is_some_and(|node| node.session() == *session && node.standing().is_live())
+                && may_be_home(around.cluster, *id)
         };
         if job.sources.iter().all(is_unchanged)
             && !stripe.members.iter().any(|member| self.has_suspected_fault(member.id))
@@ -353,47 +443,6 @@ impl RepairPlanner {
         Ok(())
     }
 
-    /// Releases a dissolving stripe once each block in a file has its replicas. A new replica was verified when it was
-    /// copied. A block that stays at one replica is verified first.
-    fn release_if_replicated(&mut self, now: Uptime, stripe: &Stripe, around: &PlannerContext<'_>) {
-        let cluster = around.cluster;
-        let enough = cluster.nodes_in_service().max(2);
-        let mut is_safe = true;
-        for (member, sure) in stripe.members.iter().zip(replicas(stripe, |it| is_sure(cluster, it)))
-        {
-            if member.is_hidden {
-                continue;
-            }
-            is_safe &= sure.len() >= enough.min(member.wanted as usize);
-            is_safe &= !self.has_suspected_fault(member.id);
-            if let (1, Some(node)) = (member.wanted, sure.first())
-                && !*self.conversions.sole_replicas.entry((stripe.id, member.id)).or_default()
-            {
-                self.verifications.request(now, *node, member.id, Priority::Normal);
-                is_safe = false;
-            }
-        }
-        let is_skipped = is_off(Safeguard::ParityUntilReplicated);
-        if is_safe || is_skipped {
-            for member in stripe.members.iter().filter(|member| !member.is_hidden) {
-                let step = Probed::Released { kept: enough.min(member.wanted as usize) };
-                if let Some(node) = member.good.first() {
-                    replica_probe::emit(step, (*node, member.id, member.generation), around);
-                }
-            }
-            let enough = if is_skipped { 0 } else { enough as u32 };
-            let release = ReleaseStripe { stripe_id: stripe.id.0, enough };
-            self.propose_step(Some(stripe.id), Step::Release(release));
-        }
-    }
-
-    /// Records that a good replica of `block` was verified.
-    pub(in crate::engine::repair) fn sole_replica_verified(&mut self, block: BlockId) {
-        let of_block =
-            self.conversions.sole_replicas.iter_mut().filter(|((_, it), _)| *it == block);
-        of_block.for_each(|(_, is_verified)| *is_verified = true);
-    }
-
     /// Handles the result of a proposed step.
     pub(in crate::engine::repair) fn step_proposed(
         &mut self,
@@ -406,6 +455,10 @@ impl RepairPlanner {
                 conversions.beginning = conversions.beginning.saturating_sub(1);
                 return;
             }
+            Some(Step::Upgrade(_)) => {
+                conversions.is_upgrading = false;
+                return;
+            }
             Some(Step::Seal(seal)) => {
                 if end == ProposalEnd::Changed {
                     conversions.failures_in_a_row = 0;
@@ -416,11 +469,23 @@ impl RepairPlanner {
             Some(
                 Step::Commit(CommitParity { stripe_id, .. })
                 | Step::Release(ReleaseStripe { stripe_id, .. })
-                | Step::Dissolve(stripe_id),
+                | Step::SetRules(SetStripeRules { stripe_id, .. })
+                | Step::Dissolve(stripe_id)
+                | Step::Rescue(stripe_id),
             ) => *stripe_id,
-            Some(Step::SetPolicy(_) | Step::EndUnset(_)) | None => return,
+            Some(Step::SetPolicy(_) | Step::EndUnset(_) | Step::Adopt(_)) | None => return,
         };
         conversions.proposed.remove(&InodeId(stripe));
+    }
+}
+
+/// Returns the positions of the blocks that a job reads, and of those that it stores.
+fn positions(stripe: &Stripe, kind: Kind) -> (Range<usize>, Range<usize>) {
+    let (data, width) = (stripe.data_blocks(), stripe.members.len());
+    match kind {
+        Kind::Split => (width..width + stripe.split_blocks.len(), 0..data),
+        Kind::Encode => (0..data, data..width),
+        Kind::Check | Kind::Rebuild | Kind::Unspecified => (0..width, 0..0),
     }
 }
 
@@ -432,7 +497,7 @@ pub(super) fn jobs_max(cluster: &Cluster, scheme: Scheme) -> usize {
     (jobs.sum::<usize>() / scheme.width()).clamp(1, CHANGING_MAX)
 }
 
-/// Whether `node` is live and in service, and a block report has confirmed its replicas.
+/// Whether `node` is live and not draining, and a block report has confirmed its replicas.
 pub(super) fn is_sure(cluster: &Cluster, node: NodeId) -> bool {
     let node = cluster.node(node).filter(|node| node.confirmed && !node.mode.is_draining());
     node.is_some_and(|node| node.standing().is_live())
@@ -440,8 +505,9 @@ pub(super) fn is_sure(cluster: &Cluster, node: NodeId) -> bool {
 
 /// Returns the position and home of each member, if all have a confirmed one on a datanode that can be checked.
 fn sure_homes(stripe: &Stripe, cluster: &Cluster) -> Option<Vec<(usize, NodeId)>> {
-    let can_derive = |id| cluster.node(id).is_some_and(|node| node.load.can_derive);
-    let sure = replicas(stripe, |node| is_sure(cluster, node) && can_derive(node));
-    let (_, homes) = homes(cluster, stripe, &sure);
+    let is_fit =
+        |id| may_be_home(cluster, id) && cluster.node(id).is_some_and(|it| understands(it, stripe));
+    let homes =
+        homes_to_seal(cluster, stripe, &replicas(stripe, |it| is_sure(cluster, it) && is_fit(it)));
     homes.nodes.into_iter().enumerate().map(|(position, home)| Some((position, home?))).collect()
 }

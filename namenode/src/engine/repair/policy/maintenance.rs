@@ -1,13 +1,14 @@
 //! Maintenance: a node may be offline for a limited time. Its replicas still count and are not re-replicated, as long
 //! as each of its blocks has enough live replicas on nodes that are not in maintenance. A stripe needs a margin
-//! of one without them.
+//! of one without them, and decommissioning leaves no member only on such a node.
 
 use crate::engine::repair::assess::Assessment;
 
 /// Returns how many copies a block needs only because some of its nodes are in maintenance.
 pub fn copies_needed(assessment: &Assessment) -> usize {
     if (assessment.leaving.is_empty() && assessment.excused.is_empty())
-        || assessment.under_parity().is_some_and(|stripe| stripe.survives_maintenance)
+        || (assessment.draining.is_empty()
+            && assessment.under_parity().is_some_and(|stripe| stripe.survives_maintenance))
     {
         return 0;
     }

@@ -54,13 +54,13 @@ pub fn removal(
         }
         Some(_) | None => true,
     };
-    let needs_home = assessment.under_parity().is_some_and(|stripe| stripe.needs_home);
+    let is_crowded = assessment.under_parity().is_some_and(|stripe| stripe.is_crowded);
     if sure.len() < goal {
         None
     } else if let Some(bad) = assessment.bad.first() {
         Some(Removal::Bad(*bad))
     } else if let Some(drained) = decommission::replica_to_leave(assessment, sure.len(), cluster) {
-        (!needs_home).then_some(Removal::Drained(drained))
+        (!is_crowded).then_some(Removal::Drained(drained))
     } else if sure.len() > assessment.wanted.max(1) {
         let candidates: Vec<NodeId> = sure.iter().copied().filter(is_dispensable).collect();
         let preferred = preferred.filter(|node| candidates.contains(node));

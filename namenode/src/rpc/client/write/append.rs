@@ -12,7 +12,7 @@ use crate::engine::namespace::access::{self, Operation, Protocol};
 use crate::engine::namespace::view::{self, Tail};
 use crate::rpc::client::locate::{best_first, located};
 use crate::rpc::client::tokens::token_user;
-use crate::rpc::{Context, check_text, request_of, wrong_outcome};
+use crate::rpc::{Context, DataMover, check_text, request_of, wrong_outcome};
 
 /// The maximum number of attempts to open a file whose last block keeps changing concurrently.
 pub(in crate::rpc) const ATTEMPTS_MAX: usize = 5;
@@ -37,6 +37,14 @@ impl Context {
                 view::tail(tables, &path, cut)
             });
             let tail = tail.await?;
+            if tail.is_in_stripe && !request.truncate && !request.syncs_again {
+                match self.rewrite_tail(&asked.caller.user, &path).await {
+                    refusal if attempts == ATTEMPTS_MAX || !is_outdated(&refusal) => {
+                        return Err(refusal);
+                    }
+                    _ => continue,
+                }
+            }
             let command = self.append_command(&request, &path, &tail).await?;
             let propose =
                 |take_over| Change::Append(AppendCommand { take_over, ..command.clone() });
@@ -59,6 +67,19 @@ impl Context {
                 Err(_) => {}
             }
         }
+    }
+
+    /// Gives the last block of a file replicas again, for a client that cannot safely replace a block in a stripe.
+    /// Returns why the append must start over, or why it has failed.
+    pub(in crate::rpc) async fn rewrite_tail(&self, user: &str, path: &FsPath) -> FsError {
+        let rewritten = async { self.mover()?.reopen(user, path.as_str()).await }.await;
+        let why = "was in a stripe, and has been rewritten".to_owned();
+        rewritten.err().unwrap_or(FsError::BlockMismatch { block: 0, generation: 0, why })
+    }
+
+    pub(in crate::rpc) fn mover(&self) -> Result<&dyn DataMover, FsError> {
+        let mover = self.gate.data_mover.get().map(|mover| &**mover);
+        mover.ok_or_else(|| FsError::Unavailable { why: "it cannot move data yet".to_owned() })
     }
 
     /// Builds the append command, with a pipeline for the last block: the datanodes that have a replica, followed by

@@ -1,0 +1,184 @@
+//! Converts stripes back to replicas: a few at a time, and only while the cluster keeps free space.
+//!
+//! Only the stripes that make progress count towards that number, so those that are stuck hold up no others.
+
+use std::time::Duration;
+
+use doldam_proto::erasure::Scheme;
+use doldam_proto::id::{BlockId, NodeId};
+use doldam_proto::wire::ReleaseStripe;
+use doldam_proto::wire::erasure_command::Change as Step;
+use doldam_runtime::planted::{Safeguard, is_off};
+
+use super::convert::{CHANGING_MAX, is_sure};
+use crate::engine::cluster::{Cluster, Uptime};
+use crate::engine::namespace::view::Stripe;
+use crate::engine::records::{block_owners, inodes};
+use crate::engine::repair::plan::RETRY_AFTER;
+use crate::engine::repair::replica_probe::{self, Step as Probed};
+use crate::engine::repair::replica_set::verifications::Priority;
+use crate::engine::repair::under_replicated::Place;
+use crate::engine::repair::{PlannerContext, RepairPlanner};
+use crate::engine::tables::{StoreError, Tables};
+
+/// The percentage of each datanode's space that converting back leaves free.
+pub(crate) const KEPT_FREE: u64 = 10;
+/// The same for a stripe that is converted back only to be made again, in no more space.
+const KEPT_FREE_BRIEFLY: u64 = 2;
+/// What reports say while that is the obstacle.
+pub(crate) const NO_SPACE: &str =
+    "the replicas would fill the cluster; free or add space, or set the former policy again";
+/// No rescue is proposed while this many steps of conversions await their results.
+const RESCUES_MAX: usize = 256;
+
+/// The result of an attempt to dissolve a stripe.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Attempt {
+    Begun,
+    /// It must wait for other stripes.
+    Busy,
+    NoSpace,
+}
+
+/// Returns whether `replicas` of `bytes` fit in the cluster, besides `others` bytes, and leave `percent` of it free.
+pub(crate) fn has_space(
+    cluster: &Cluster,
+    bytes: u64,
+    replicas: u32,
+    others: u64,
+    percent: u64,
+) -> bool {
+    let spare = cluster.takers().map(|node| {
+        let (used, available) = (node.load.used, node.load.available);
+        available.saturating_sub(used.saturating_add(available) / 100 * percent)
+    });
+    let spare: Vec<u64> = spare.collect();
+    let replicas = spare.len().min(replicas as usize).max(1);
+    spare.iter().fold(0, |sum: u64, it| sum.saturating_add(*it)) >= others + bytes * replicas as u64
+        && spare.iter().filter(|it| **it >= bytes).count() >= replicas
+}
+
+/// Returns the bytes of a stripe that files need.
+pub(crate) fn bytes_in_files(stripe: &Stripe) -> u64 {
+    stripe.in_files().map(|block| block.length).sum()
+}
+
+/// Returns the percentage that must stay free when a stripe is dissolved because it was marked. A truncated one frees
+/// the blocks that have left its file.
+pub(crate) fn kept_free_if_marked(stripe: &Stripe) -> u64 {
+    if bytes_in_files(stripe) < stripe.layout.length { KEPT_FREE_BRIEFLY } else { KEPT_FREE }
+}
+
+/// Returns the percentage that must stay free when a stripe is dissolved to be made again with the scheme `new`.
+pub(crate) fn kept_free_to_recode(old: Scheme, new: Scheme) -> u64 {
+    let grows = new.width() * old.data_blocks() > old.width() * new.data_blocks();
+    if grows { KEPT_FREE } else { KEPT_FREE_BRIEFLY }
+}
+
+fn replication(tables: &dyn Tables, stripe: &Stripe) -> Result<u32, StoreError> {
+    let Some(block) = stripe.in_files().next() else { return Ok(1) };
+    let Some((inode, _)) = block_owners::get(tables, block.id)? else { return Ok(1) };
+    Ok(inodes::require(tables, inode)?.file.map_or(1, |file| file.replication))
+}
+
+impl RepairPlanner {
+    /// Proposes to dissolve a stripe, unless too many are being dissolved or less than `percent` would stay free.
+    pub(super) fn try_to_dissolve(
+        &mut self,
+        now: Uptime,
+        stripe: &Stripe,
+        percent: u64,
+        around: &PlannerContext<'_>,
+    ) -> Result<Attempt, StoreError> {
+        let mut needed = 0;
+        if stripe.is_protected() {
+            let (count, others) = self.conversions.dissolving();
+            if count >= CHANGING_MAX {
+                return Ok(Attempt::Busy);
+            }
+            let (bytes, replicas) = (bytes_in_files(stripe), replication(around.tables, stripe)?);
+            if !has_space(around.cluster, bytes, replicas, others, percent) {
+                return Ok(if self.conversions.has_active() {
+                    Attempt::Busy
+                } else {
+                    Attempt::NoSpace
+                });
+            }
+            needed = bytes * u64::from(replicas);
+        }
+        self.conversions.note_active(now, stripe.id, needed);
+        self.propose_step(Some(stripe.id), Step::Dissolve(stripe.id.0));
+        Ok(Attempt::Begun)
+    }
+
+    /// Proposes to replicate what is left of a stripe that cannot be decoded. Returns when to look at it again.
+    pub(in crate::engine::repair) fn rescue(&mut self, stripe: &Stripe) -> Duration {
+        let proposed = &self.conversions.proposed;
+        if proposed.len() >= RESCUES_MAX || proposed.contains(&stripe.id) {
+            return Duration::from_millis(100);
+        }
+        let step = if stripe.layout.is_split { Step::Rescue } else { Step::Dissolve };
+        self.propose_step(Some(stripe.id), step(stripe.id.0));
+        RETRY_AFTER
+    }
+
+    /// Keeps a dissolving stripe among the active ones while one of its blocks is being copied, or is about to be.
+    pub(super) fn note_progress(&mut self, now: Uptime, stripe: &Stripe) {
+        let is_moving = |block: BlockId| {
+            matches!(
+                self.queue.place(block),
+                Some((Place::Ready | Place::Blocked(_) | Place::Running, _))
+            )
+        };
+        if stripe.in_files().any(|block| is_moving(block.id)) {
+            let lacking = stripe
+                .in_files()
+                .map(|it| it.length * u64::from(it.wanted).saturating_sub(it.good.len() as u64));
+            self.conversions.note_active(now, stripe.id, lacking.sum::<u64>().max(1));
+        }
+    }
+
+    /// Releases a dissolving stripe once each block in a file has its replicas. A new replica was verified when it was
+    /// copied. A block that stays at one replica is verified first.
+    pub(super) fn release_if_replicated(
+        &mut self,
+        now: Uptime,
+        stripe: &Stripe,
+        around: &PlannerContext<'_>,
+    ) {
+        let cluster = around.cluster;
+        let enough = cluster.nodes_in_service().max(2);
+        let mut is_safe = true;
+        for member in stripe.in_files() {
+            let sure: Vec<NodeId> =
+                member.good.iter().copied().filter(|it| is_sure(cluster, *it)).collect();
+            is_safe &= sure.len() >= enough.min(member.wanted as usize);
+            is_safe &= !self.has_suspected_fault(member.id);
+            if let (1, Some(node)) = (member.wanted, sure.first())
+                && !*self.conversions.sole_replicas.entry((stripe.id, member.id)).or_default()
+            {
+                self.verifications.request(now, *node, member.id, Priority::Normal);
+                is_safe = false;
+            }
+        }
+        let is_skipped = is_off(Safeguard::ParityUntilReplicated);
+        if is_safe || is_skipped {
+            for member in stripe.in_files() {
+                let step = Probed::Released { kept: enough.min(member.wanted as usize) };
+                if let Some(node) = member.good.first() {
+                    replica_probe::emit(step, (*node, member.id, member.generation), around);
+                }
+            }
+            let enough = if is_skipped { 0 } else { enough as u32 };
+            let release = ReleaseStripe { stripe_id: stripe.id.0, enough };
+            self.propose_step(Some(stripe.id), Step::Release(release));
+        }
+    }
+
+    /// Records that a good replica of `block` was verified.
+    pub(in crate::engine::repair) fn sole_replica_verified(&mut self, block: BlockId) {
+        let of_block =
+            self.conversions.sole_replicas.iter_mut().filter(|((_, it), _)| *it == block);
+        of_block.for_each(|(_, is_verified)| *is_verified = true);
+    }
+}

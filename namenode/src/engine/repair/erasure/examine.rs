@@ -1,0 +1,271 @@
+//! Examines the blocks of one file, and proposes the changes that its erasure coding policy asks for.
+//!
+//! A stripe that must be made again is dissolved only if the cluster can make the new one, and only just before that.
+//! So a change of the scheme needs space for a few stripes, and not for the replicas of all files.
+
+use doldam_proto::erasure::{DATA_BLOCKS_MAX, Layout, Scheme};
+use doldam_proto::id::{InodeId, NodeId};
+use doldam_proto::wire::erasure_command::Change as Step;
+use doldam_proto::wire::{BeginStripe, BlockRecord, SetStripeRules, StripeRecord, StripeState};
+
+use super::convert::{CHANGING_MAX, is_sure, jobs_max};
+use super::dissolve::{Attempt, KEPT_FREE, kept_free_to_recode};
+use super::homes::{may_be_home, rule_to_seal};
+use super::scan::BATCH;
+use crate::engine::cluster::Uptime;
+use crate::engine::namespace::erasure::policy::Goal;
+use crate::engine::namespace::erasure::shape::Shape;
+use crate::engine::namespace::view;
+use crate::engine::placement::stripe::obstacle;
+use crate::engine::placement::{PlacementRequest, RackAware, SeededRng, place};
+use crate::engine::records::{BREAK, CONTINUE, blocks, inodes, stripes};
+use crate::engine::repair::{PlannerContext, RepairPlanner};
+use crate::engine::tables::StoreError;
+
+/// No stripe is dissolved to be made again while this many are changing.
+const RECODING_MAX: usize = 8;
+
+/// What holds for all files in one round.
+pub(super) struct Round<'a> {
+    pub(super) now: Uptime,
+    /// The number of stripes that are not sealed yet.
+    pub(super) encoding: usize,
+    pub(super) can_split: bool,
+    pub(super) around: &'a PlannerContext<'a>,
+}
+
+/// What the walk below one directory has found so far.
+#[derive(Debug, Default)]
+pub(super) struct Progress {
+    /// The next block of the current file.
+    pub(super) index: u32,
+    /// Whether the walk has met a stripe that must be converted back.
+    pub(super) is_unfinished: bool,
+    /// Whether no datanode could take a new stripe.
+    has_failed: bool,
+}
+
+/// The result of examining a batch of a file's blocks.
+pub(super) enum Examined {
+    /// The walk continues at this block.
+    UpTo(u32),
+    /// The walk waits at this block for other stripes.
+    Waits(u32),
+    Done,
+}
+
+/// What the policy asks of the file.
+struct Plan {
+    goal: Goal,
+    /// How the file is converted, if it is due and the cluster can do that.
+    due: Option<Shape>,
+    is_strict: bool,
+    block_bytes: u64,
+}
+
+/// What becomes of a stripe that the walk has reached.
+#[derive(PartialEq)]
+enum Fate {
+    /// The walk passes it.
+    Passed,
+    /// The walk waits for it: its blocks will soon be free for a new stripe, or it must wait for its turn.
+    Awaited,
+}
+
+impl RepairPlanner {
+    /// Examines the next blocks of the file `id`, and charges them to `left`.
+    pub(super) fn examine(
+        &mut self,
+        round: &Round<'_>,
+        id: InodeId,
+        progress: &mut Progress,
+        left: &mut usize,
+        rng: &mut SeededRng,
+    ) -> Result<Examined, StoreError> {
+        let tables = round.around.tables;
+        let Some(plan) = self.plan_for(round, id)? else { return Ok(Examined::Done) };
+        let mut batch: Vec<(u32, BlockRecord)> = Vec::new();
+        blocks::scan(tables, id, progress.index, &mut |index, block| {
+            batch.push((index, block));
+            if batch.len() == BATCH { BREAK } else { CONTINUE }
+        })?;
+        *left = left.saturating_sub(batch.len());
+        // The size of a stripe depends on the blocks after it, so the last ones of a full batch are read again.
+        let end = if batch.len() == BATCH { BATCH - 2 * DATA_BLOCKS_MAX } else { batch.len() };
+        let mut at = 0;
+        while let Some((index, block)) = batch.get(at).filter(|_| at < end) {
+            let rest = batch[at..].iter().map(|(_, block)| block);
+            if block.stripe_id != 0 {
+                if self.judge(round, &plan, InodeId(block.stripe_id), progress)? == Fate::Awaited {
+                    return Ok(Examined::Waits(*index));
+                }
+                at += rest.take_while(|next| next.stripe_id == block.stripe_id).count();
+                continue;
+            }
+            let Some(shape) = plan.due else {
+                at += 1;
+                continue;
+            };
+            let run: Vec<_> =
+                rest.take_while(|it| it.stripe_id == 0).take(2 * DATA_BLOCKS_MAX).collect();
+            let offset = u64::from(*index) * plan.block_bytes;
+            let range = offset..offset + run.iter().map(|it| it.length).sum::<u64>();
+            if let Some((_, next)) = batch.get(at + run.len()).filter(|_| !shape.is_decided(&range))
+                && self.judge(round, &plan, InodeId(next.stripe_id), progress)? == Fate::Awaited
+            {
+                return Ok(Examined::Waits(*index));
+            }
+            let Some(layout) = shape.next_stripe(range) else {
+                at += run.len();
+                continue;
+            };
+            if !self.may_begin(round, shape.scheme) {
+                return Ok(Examined::Waits(*index));
+            }
+            let held = &run[..layout.length.div_ceil(plan.block_bytes) as usize];
+            progress.has_failed |=
+                !self.begin(round, shape.scheme, plan.is_strict, &layout, held, rng);
+            at += held.len();
+        }
+        Ok(match batch.last().filter(|_| batch.len() == BATCH) {
+            Some((last, _)) => Examined::UpTo(batch.get(at).map_or(last + 1, |(index, _)| *index)),
+            None => Examined::Done,
+        })
+    }
+
+    fn plan_for(&self, round: &Round<'_>, id: InodeId) -> Result<Option<Plan>, StoreError> {
+        let PlannerContext { tables, cluster, .. } = *round.around;
+        let record = inodes::get(tables, id)?.filter(|record| record.parent_id != 0);
+        let Some((record, file)) = record.as_ref().and_then(|it| Some((it, it.file.as_ref()?)))
+        else {
+            return Ok(None);
+        };
+        let goal = Goal::of(tables, id, record)?;
+        let is_strict = goal.coding().is_some_and(|(_, policy)| !policy.ignore_topology);
+        let due = goal.due(record, file, self.conversions.wall_ms, round.can_split).ok();
+        let due = due
+            .map(|(shape, _)| shape)
+            .filter(|it| obstacle(cluster, it.scheme, !is_strict).is_none());
+        Ok(Some(Plan { goal, due, is_strict, block_bytes: file.block_bytes }))
+    }
+
+    fn may_begin(&self, round: &Round<'_>, scheme: Scheme) -> bool {
+        let beginning = self.conversions.beginning;
+        round.encoding + beginning < CHANGING_MAX
+            && self.conversions.running() + beginning < jobs_max(round.around.cluster, scheme)
+            && round.now >= self.conversions.resume_at
+            && !self.is_repairing()
+    }
+
+    /// Proposes to dissolve the stripe `id` if the policy asks for that, and otherwise updates its rules.
+    fn judge(
+        &mut self,
+        round: &Round<'_>,
+        plan: &Plan,
+        id: InodeId,
+        progress: &mut Progress,
+    ) -> Result<Fate, StoreError> {
+        let record = stripes::require(round.around.tables, id)?;
+        let Some(scheme) = Scheme::from_wire(record.scheme) else { return Ok(Fate::Passed) };
+        let data_blocks = record.blocks.len().saturating_sub(scheme.parity_blocks());
+        let is_split = !record.split_blocks.is_empty();
+        let new = plan.due.filter(|shape| shape.replaces(scheme, data_blocks, is_split));
+        let awaited_if = |is_awaited| if is_awaited { Fate::Awaited } else { Fate::Passed };
+        progress.is_unfinished |= plan.goal.wants_replicas();
+        let is_dissolving = record.must_dissolve || record.state() == StripeState::Dissolving;
+        if is_dissolving || self.conversions.proposed.contains(&id) {
+            let frees_blocks = plan.due.is_some() && (is_dissolving || new.is_some());
+            return Ok(awaited_if(frees_blocks && self.conversions.is_active(id)));
+        }
+        let percent = match new {
+            _ if plan.goal.wants_replicas() => KEPT_FREE,
+            None => return Ok(self.update_rules(round, plan, id, &record)),
+            Some(_) if progress.has_failed || self.conversions.is_failing(round.now) => {
+                return Ok(Fate::Passed);
+            }
+            Some(_) if self.changing(round) >= RECODING_MAX => return Ok(Fate::Awaited),
+            Some(shape) => kept_free_to_recode(scheme, shape.scheme),
+        };
+        let Some(stripe) = view::stripe(round.around.tables, id)? else { return Ok(Fate::Passed) };
+        let attempt = self.try_to_dissolve(round.now, &stripe, percent, round.around)?;
+        self.file_scan.lacks_space.note(attempt == Attempt::NoSpace);
+        Ok(awaited_if(attempt == Attempt::Busy || (attempt == Attempt::Begun && new.is_some())))
+    }
+
+    fn changing(&self, round: &Round<'_>) -> usize {
+        round.encoding + self.conversions.beginning + self.conversions.dissolving().0
+    }
+
+    /// Records in a sealed stripe whether its policy waives the host and rack rules.
+    fn update_rules(
+        &mut self,
+        round: &Round<'_>,
+        plan: &Plan,
+        id: InodeId,
+        record: &StripeRecord,
+    ) -> Fate {
+        let is_covered =
+            plan.goal.coding().is_some_and(|(scheme, _)| scheme.to_wire() == record.scheme);
+        let is_outdated =
+            record.state() == StripeState::Sealed && record.is_strict != plan.is_strict;
+        if round.can_split && is_covered && is_outdated {
+            if self.conversions.proposed.len() >= 4 * CHANGING_MAX {
+                return Fate::Awaited;
+            }
+            let rules = SetStripeRules { stripe_id: id.0, is_strict: plan.is_strict };
+            self.propose_step(Some(id), Step::SetRules(rules));
+        }
+        Fate::Passed
+    }
+
+    /// Proposes a stripe for the blocks `held`, with an encoder that can be the home of a member that it stores.
+    /// Returns false if no datanode can be the encoder.
+    fn begin(
+        &mut self,
+        round: &Round<'_>,
+        scheme: Scheme,
+        is_strict: bool,
+        layout: &Layout,
+        held: &[&BlockRecord],
+        rng: &mut SeededRng,
+    ) -> bool {
+        assert!(layout.fits(scheme), "{scheme} cannot have {layout:?}");
+        let PlannerContext { cluster, reserved, .. } = *round.around;
+        let sure = |block: &&BlockRecord| {
+            let nodes = block.replicas.iter().copied().map(NodeId);
+            nodes.filter(|node| is_sure(cluster, *node)).collect::<Vec<_>>()
+        };
+        let mut replicas: Vec<_> = held.iter().map(sure).collect();
+        if replicas.iter().any(Vec::is_empty) {
+            return true;
+        }
+        for nodes in &mut replicas {
+            nodes.retain(|node| !layout.is_split && may_be_home(cluster, *node));
+        }
+        let width = layout.data_blocks() + scheme.parity_blocks();
+        let homes = rule_to_seal(cluster, scheme, width, is_strict).arrange(&replicas);
+        let nodes = cluster.nodes().map(|node| node.identity.id);
+        let excluded: Vec<NodeId> = nodes.filter(|node| !homes.admit(*node)).collect();
+        let pieces = if layout.is_split { layout.length } else { 0 };
+        let bytes = pieces + scheme.parity_blocks() as u64 * layout.parity_length();
+        let request =
+            PlacementRequest { replicas: 1, bytes, excluded: &excluded, ..Default::default() };
+        let chosen = place(&RackAware, cluster, reserved, &request, rng).unwrap_or_default();
+        let Some(encoder) = chosen.first() else {
+            "no datanode can take the parity: each is offline, unsuitable, or has failed or full disks"
+                .clone_into(&mut self.conversions.last_failure);
+            return false;
+        };
+        self.conversions.beginning += 1;
+        let begin = BeginStripe {
+            blocks: held.iter().map(|block| block.block_id).collect(),
+            scheme: scheme.to_wire(),
+            encoder: encoder.0,
+            has_manifest: layout.has_manifest,
+            is_split: layout.is_split,
+            is_strict: is_strict && layout.has_manifest,
+        };
+        self.propose_step(None, Step::Begin(begin));
+        true
+    }
+}

@@ -1,0 +1,171 @@
+//! Sums up how much of one file is erasure-coded, for `fsck` and `explain`.
+
+use std::ops::Range;
+
+use doldam_proto::id::InodeId;
+use doldam_proto::path::FsPath;
+use doldam_proto::wire::{self, StripeState};
+
+use crate::engine::cluster::Cluster;
+use crate::engine::namespace::NamespaceError;
+use crate::engine::namespace::erasure::policy::{Exemption, Goal};
+use crate::engine::namespace::erasure::shape::Shape;
+use crate::engine::namespace::view::{self, Block, Stripe};
+use crate::engine::placement::stripe::obstacle;
+use crate::engine::records::{inodes, meta};
+use crate::engine::repair::erasure::assess::{is_whole, margin};
+use crate::engine::repair::erasure::dissolve::{
+    KEPT_FREE, NO_SPACE, bytes_in_files, has_space, kept_free_if_marked, kept_free_to_recode,
+};
+use crate::engine::repair::erasure::homes::misplacement;
+use crate::engine::repair::erasure::{can_split, located_member};
+use crate::engine::tables::Tables;
+use crate::rpc::Context;
+
+/// The maximum number of stripes listed for one file. Further stripes are only counted.
+const STRIPES_LISTED_MAX: usize = 2000;
+
+/// Sums up how one file is stored, from its blocks in order.
+pub(super) struct FileSurvey {
+    goal: Goal,
+    /// How the file's replicated blocks are due to be converted.
+    due: Option<Shape>,
+    /// The replicated blocks since the last one in a stripe.
+    run: Range<u64>,
+    /// The file's replication factor; 0 in a snapshot, where nothing is converted.
+    replication: u32,
+    /// Whether the repair planner has found no space to convert stripes back.
+    lacks_space: bool,
+    /// The last stripe that was added, and whether it is misplaced.
+    last_stripe: Option<(InodeId, bool)>,
+    summary: wire::FileErasure,
+}
+
+impl FileSurvey {
+    /// Starts the survey of the file `inode` at or below `path`. Returns `None` if no policy was ever set.
+    pub(super) fn begin(
+        context: &Context,
+        tables: &dyn Tables,
+        path: &FsPath,
+        inode: InodeId,
+    ) -> Result<Option<Self>, NamespaceError> {
+        if !meta::counters(tables)?.erasure_coding {
+            return Ok(None);
+        }
+        let mut survey = Self {
+            goal: Goal::Keep,
+            due: None,
+            run: 0..0,
+            replication: 0,
+            lacks_space: context.cluster_state.repair().lacks_space,
+            last_stripe: None,
+            summary: wire::FileErasure::default(),
+        };
+        let record = inodes::get(tables, inode)?.filter(|_| !path.has_snapshot());
+        if let Some(record) = record.filter(|record| record.parent_id != 0)
+            && let Some(file) = &record.file
+        {
+            (survey.goal, survey.replication) =
+                (Goal::of(tables, inode, &record)?, file.replication);
+            (survey.summary.coded_bytes, survey.summary.saved_bytes) = view::coded_bytes_of(file);
+            let cluster = context.cluster_state.cluster();
+            let now_ms = context.seams.clock.wall_ms();
+            match survey.goal.due(&record, file, now_ms, can_split(tables, &cluster)?) {
+                Ok((shape, policy)) => {
+                    let obstacle = obstacle(&cluster, shape.scheme, policy.ignore_topology);
+                    survey.due = Some(shape);
+                    survey.summary.is_blocked = obstacle.is_some();
+                    survey.summary.why_replicated = obstacle.unwrap_or_default();
+                }
+                Err(Exemption::NoPolicy) if file.coded_bytes > 0 => {}
+                Err(exemption) => survey.summary.why_replicated = exemption.to_string(),
+            }
+        }
+        Ok(Some(survey))
+    }
+
+    /// Adds the next block, and returns whether its stripe is misplaced. That stripe is listed if `lists` says so,
+    /// given whether it is degraded or misplaced.
+    pub(super) fn add(
+        &mut self,
+        block: &Block,
+        cluster: &Cluster,
+        lists: impl Fn(bool) -> bool,
+    ) -> bool {
+        let Some(stripe) = &block.stripe else {
+            let start = if self.run.is_empty() { block.offset } else { self.run.start };
+            self.run = start..block.offset + block.length;
+            return false;
+        };
+        self.end_run();
+        let kept_free = self.kept_free(stripe);
+        if stripe.state != StripeState::Sealed || kept_free.is_some() {
+            self.summary.pending_bytes += block.length;
+        }
+        if let Some((_, is_misplaced)) = self.last_stripe.filter(|(id, _)| *id == stripe.id) {
+            return is_misplaced;
+        }
+        let fits =
+            |percent| has_space(cluster, bytes_in_files(stripe), self.replication, 0, percent);
+        if self.lacks_space && !self.summary.is_blocked && kept_free.is_some_and(|it| !fits(it)) {
+            self.summary.is_blocked = true;
+            NO_SPACE.clone_into(&mut self.summary.why_replicated);
+        }
+        let is_degraded = stripe.is_protected() && !is_whole(cluster, stripe);
+        let misplacement = misplacement(cluster, stripe);
+        let is_misplaced = misplacement.is_some();
+        self.last_stripe = Some((stripe.id, is_misplaced));
+        self.summary.stripes += u32::from(stripe.is_protected());
+        self.summary.degraded_stripes += u32::from(is_degraded);
+        self.summary.misplaced_stripes += u32::from(is_misplaced);
+        if lists(is_degraded || is_misplaced) && self.summary.listed.len() < STRIPES_LISTED_MAX {
+            let members = stripe.members.iter();
+            self.summary.listed.push(wire::StripeReport {
+                stripe_id: stripe.id.0,
+                scheme: stripe.scheme.to_wire(),
+                state: stripe.state.into(),
+                margin: margin(cluster, stripe, |it| cluster.standing(it).is_live())
+                    .map(|it| it as u32),
+                members: members.map(|it| located_member(cluster, it, it.good.clone())).collect(),
+                split_blocks: stripe.split_blocks.iter().map(|block| block.id.0).collect(),
+                misplacement: misplacement.unwrap_or_default(),
+            });
+        }
+        is_misplaced
+    }
+
+    /// If a sealed stripe is to be dissolved, returns the percentage of the space that must then stay free.
+    fn kept_free(&self, stripe: &Stripe) -> Option<u64> {
+        let is_replaced =
+            |it: &Shape| it.replaces(stripe.scheme, stripe.data_blocks(), stripe.layout.is_split);
+        if stripe.state != StripeState::Sealed {
+            None
+        } else if stripe.must_dissolve {
+            Some(kept_free_if_marked(stripe))
+        } else if self.goal.wants_replicas() {
+            Some(KEPT_FREE)
+        } else {
+            self.due
+                .filter(is_replaced)
+                .map(|shape| kept_free_to_recode(stripe.scheme, shape.scheme))
+        }
+    }
+
+    fn end_run(&mut self) {
+        let mut run = std::mem::take(&mut self.run);
+        while let Some(layout) = self.due.and_then(|shape| shape.next_stripe(run.clone())) {
+            self.summary.pending_bytes += layout.length;
+            run.start += layout.length;
+        }
+    }
+
+    pub(super) fn finish(mut self) -> wire::FileErasure {
+        self.end_run();
+        // A converted file is not waiting for the cluster, even if no new file could be converted now.
+        if self.due.is_some() && self.summary.pending_bytes == 0 {
+            self.summary.why_replicated.clear();
+            self.summary.is_blocked = false;
+        }
+        self.summary
+    }
+}
