@@ -293,6 +293,18 @@ def test_a_reader_of_an_erasure_coded_file_survives_the_only_holder_of_a_block(s
     java.check(cluster, "/cold/file", len(data))
 
 
+def test_a_split_file_is_read_without_a_piece_and_appended_to(start, hadoop):
+    cluster, java = start(hadoop, racks=FOUR_NODES, namenode_settings='dead_after = "1h"')
+    data = CONTENT[: 3 * MIB + 5]
+    cluster.run("put", "-p", "--block-size", "4MiB", "-", "/cold/file", stdin=data)
+    java("open", "before the conversion", "/cold/file")
+    cluster.run("ec", "set", "rs-2-2", "/cold", "--after", "0", "--ignore-topology", "--wait")
+    wait_until("each datanode has one block", lambda: all(len(replica_files(it)) == 1 for it in cluster.datanodes))
+    assert java("rest", "before the conversion") == fingerprint(data)
+    min(cluster.datanodes, key=lambda it: replica_files(it)[0].stat().st_size).kill()
+    java.check(cluster, "/cold/file", len(data))
+
+
 def connect_to_the_group(cluster, java, directory):
     cluster.run("admin", "hadoop-conf", "--output", directory)
     sites = [directory / "core-site.xml", directory / "hdfs-site.xml"]

@@ -3,10 +3,12 @@
 //! - [`losses`]: reads and repairs while blocks of a stripe are lost, frozen or corrupt.
 //! - [`operations`]: changes of converted files, and what the commands show.
 //! - [`servers`]: security, failover, decommissioning, backups and stored data.
+//! - [`split`]: files with too few blocks for a stripe.
 
 mod losses;
 mod operations;
 mod servers;
+mod split;
 
 use doldam_client::{Client, FileErasure, StripeReport, StripeState};
 use doldam_integration_tests::cluster::Cluster;

@@ -540,6 +540,8 @@ pub fn uncounted<'a>(
 #[cfg(test)]
 mod convergence_test;
 #[cfg(test)]
+mod erasure_safety_test;
+#[cfg(test)]
 mod erasure_test;
 #[cfg(test)]
 mod hosts_test;

@@ -67,7 +67,7 @@ async fn up_to_three_losses_in_nine_are_read_through_and_heal_and_a_fourth_is_an
     assert_reads(&cluster.client().await, "/cold/f", &content).await;
 }
 
-fn get(cluster: &Cluster, target: &str) -> Vec<u8> {
+pub(super) fn get(cluster: &Cluster, target: &str) -> Vec<u8> {
     let url = format!("http://{}{target}", cluster.namenodes[0].http.as_ref().unwrap());
     let fetched = Command::new("curl").args(["-sSfL", "--noproxy", "*", &url]).output().unwrap();
     assert!(fetched.status.success(), "{}", String::from_utf8_lossy(&fetched.stderr));
@@ -75,7 +75,7 @@ fn get(cluster: &Cluster, target: &str) -> Vec<u8> {
 }
 
 /// Reads `/cold/f` with the native client, a Hadoop client and WebHDFS.
-async fn assert_all_clients_read(cluster: &Cluster, content: &[u8]) {
+pub(super) async fn assert_all_clients_read(cluster: &Cluster, content: &[u8]) {
     assert_reads(&cluster.client().await, "/cold/f", content).await;
     let config = Config::new(vec![cluster.address().to_owned()], "ann");
     let config = Config { timeout: Duration::from_secs(5), ..config };

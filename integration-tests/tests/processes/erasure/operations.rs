@@ -5,7 +5,7 @@ use doldam_hadoop::wire::{ContentSummaryResponse, PathRequest};
 use doldam_integration_tests::cluster::Cluster;
 use doldam_integration_tests::cluster::content::bytes;
 use doldam_integration_tests::cluster::layout::Layout;
-use doldam_proto::erasure::parity_length;
+use doldam_proto::erasure::{MANIFEST_BYTES, parity_length};
 use serde_json::Value;
 use tokio::io::AsyncWriteExt;
 
@@ -29,7 +29,8 @@ async fn a_conversion_frees_the_space_that_the_commands_report_and_can_be_undone
     client.create_snapshot("/cold", "before").await.unwrap();
     convert(&cluster, "rs-4-2", "/cold");
     let replicated = 3 * content.len() as u64;
-    let coded = 8 * BLOCK as u64 + 4 * parity_length(4, BLOCK as u64) + 3 * 1000;
+    let coded =
+        8 * BLOCK as u64 + 4 * (parity_length(4, BLOCK as u64) + MANIFEST_BYTES as u64) + 3 * 1000;
     wait_until_stored(&cluster, coded).await;
     assert_eq!(client.stat("/cold/f").await.unwrap().modified_ms, status.modified_ms);
     assert_eq!(cluster.doldam_ok(&["snapshot", "diff", "/cold", "before"]), "");

@@ -63,7 +63,7 @@ async fn a_datanode_is_decommissioned_only_if_its_stripes_fit_on_other_datanodes
 }
 
 /// Replaces the namenode's directory by `backup`, and reads `/cold/first` without the holder of its first block.
-async fn restore_and_read(cluster: &mut Cluster, backup: &Path, content: &[u8]) {
+pub(super) async fn restore_and_read(cluster: &mut Cluster, backup: &Path, content: &[u8]) {
     let dir = cluster.namenodes[0].dir.clone();
     cluster.namenode.kill();
     fs::remove_dir_all(&dir).unwrap();
@@ -93,7 +93,7 @@ const STORED: [(&str, u64, usize); 3] = [
 ];
 
 /// Returns content that differs in every block, and compresses well.
-fn stored(seed: u64, length: usize) -> Vec<u8> {
+pub(super) fn stored(seed: u64, length: usize) -> Vec<u8> {
     bytes(seed, 251).into_iter().cycle().take(length).collect()
 }
 
@@ -133,19 +133,25 @@ async fn the_backups_of_all_fixtures_restore_their_stripes() {
     }
 }
 
-/// Writes `fixtures/$FIXTURE/stripes.tar.gz` and a backup. Its last stripe is only in the journal.
+/// Writes `fixtures/$FIXTURE/stripes.tar.gz` and a backup.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "writes to the source tree"]
 async fn write_the_stripes_fixture() {
+    write_fixture("stripes", "64KiB", STORED).await;
+}
+
+/// Writes a fixture with these converted files, and a backup. The stripes of the last file are only in the journal.
+pub(super) async fn write_fixture(state: &str, block_size: &str, files: [(&str, u64, usize); 3]) {
     let Ok(release) = std::env::var("FIXTURE") else { return };
-    let fixture = Fixture::new(&release, "stripes");
+    let fixture = Fixture::new(&release, state);
     assert!(!fixture.archive.exists(), "a fixture must never change");
     let layout = Layout::in_racks(&["/r1", "/r1", "/r2", "/r2"]).with_default_settings();
-    let settings = "journal_segment_bytes = \"5MiB\"\ndefault_block_bytes = \"64KiB\"";
-    let mut cluster = Cluster::start_as(layout.settings(settings)).await;
+    let settings =
+        format!("journal_segment_bytes = \"5MiB\"\ndefault_block_bytes = \"{block_size}\"");
+    let mut cluster = Cluster::start_as(layout.settings(&settings)).await;
     let client = cluster.client().await;
     client.mkdir("/cold", true).await.unwrap();
-    for (path, seed, length) in STORED {
+    for (path, seed, length) in files {
         let path = path.replace("/.snapshot/s", "");
         if path == "/cold/last" {
             client.create_snapshot("/cold", "s").await.unwrap();
@@ -157,7 +163,7 @@ async fn write_the_stripes_fixture() {
         client.write(path, stored(seed, length)).await.unwrap();
         convert(&cluster, "rs-2-2", "/cold");
     }
-    let backup = fixture.archive.with_file_name("stripes.backup");
+    let backup = fixture.archive.with_file_name(format!("{state}.backup"));
     fs::create_dir_all(backup.parent().unwrap()).unwrap();
     expect(&cluster, &format!("admin backup {}", backup.display()), 0, &[]);
     cluster.namenode.kill();

@@ -21,7 +21,7 @@ use crate::engine::namespace::testing::world::{
 use crate::engine::namespace::view::{self, Stripe};
 
 /// Returns the commands in `actions` that derive members, each with its datanode and id.
-fn derivations(actions: &[Action]) -> Vec<(NodeId, u64, DeriveOrder)> {
+pub(super) fn derivations(actions: &[Action]) -> Vec<(NodeId, u64, DeriveOrder)> {
     let derive = |action: &Action| match action {
         Action::Order(node, wire::Order { order_id, kind: Some(order::Kind::Derive(it)), .. }) => {
             Some((*node, *order_id, it.clone()))
@@ -33,7 +33,7 @@ fn derivations(actions: &[Action]) -> Vec<(NodeId, u64, DeriveOrder)> {
 
 impl World {
     /// Creates a file of two full blocks that want three replicas, under a policy, and returns its first block.
-    fn cold_file(&mut self, path: &str) -> BlockId {
+    pub(super) fn cold_file(&mut self, path: &str) -> BlockId {
         let create = wire::CreateCommand { replication: 3, ..create_command(path) };
         let Some(outcome::Kind::Create(file)) = self.apply(Change::Create(create)).kind else {
             panic!("no file")
@@ -42,9 +42,13 @@ impl World {
         let commit = |id, index| commit(id, index, BLOCK_BYTES, &[1, 2]);
         let commits = vec![commit(file.block_id, 0), commit(second, 1)];
         self.apply(complete(file.inode_id, 2 * BLOCK_BYTES, commits));
-        self.apply(set_policy("/", Some(Scheme::Rs22), ErasurePolicy::default()));
-        self.event(Event::ErasurePolicyChanged);
+        self.set_scheme(Some(Scheme::Rs22));
         BlockId(file.block_id)
+    }
+
+    pub(super) fn set_scheme(&mut self, scheme: Option<Scheme>) {
+        self.apply(set_policy("/", scheme, ErasurePolicy::default()));
+        self.event(Event::ErasurePolicyChanged);
     }
 
     fn report_stored(&mut self, node: NodeId, block: BlockId, length: u64) {
@@ -57,7 +61,7 @@ impl World {
     }
 
     /// Runs for 3 s, and returns all actions. Each check of parity ends with `check`.
-    fn run(&mut self, check: OrderEnd) -> Vec<Action> {
+    pub(super) fn run(&mut self, check: OrderEnd) -> Vec<Action> {
         let mut all = Vec::new();
         for _ in 0..100 {
             self.advance_to(self.now + Duration::from_millis(30));
@@ -68,7 +72,7 @@ impl World {
         all
     }
 
-    fn obey(&mut self, actions: &[Action], check: OrderEnd) {
+    pub(super) fn obey(&mut self, actions: &[Action], check: OrderEnd) {
         for action in actions {
             match action {
                 Action::Propose(change) => _ = self.carry_out(change.clone()),
@@ -86,10 +90,15 @@ impl World {
         }
         for (node, id, derive) in derivations(actions) {
             let (stripe, position) = (derive.stripe.as_ref().unwrap(), derive.position as usize);
+            let (data, parity) = stripe.members.split_at(stripe.data_blocks as usize);
             let (stored, end) = match derive.kind() {
-                Kind::Encode => (&stripe.members[2..], OrderEnd::Done),
-                Kind::Rebuild => (&stripe.members[position..=position], OrderEnd::Done),
-                Kind::Check | Kind::Unspecified => (&[][..], check),
+                Kind::Split => (data.iter().collect(), OrderEnd::Done),
+                Kind::Encode => (parity.iter().collect(), OrderEnd::Done),
+                Kind::Rebuild => {
+                    let mut all = stripe.members.iter().chain(&stripe.split_blocks);
+                    (Vec::from_iter(all.nth(position)), OrderEnd::Done)
+                }
+                Kind::Check | Kind::Unspecified => (Vec::new(), check),
             };
             for it in stored {
                 self.report_stored(node, BlockId(it.block_id), it.length);
@@ -98,22 +107,23 @@ impl World {
         }
     }
 
-    fn stripe_of(&self, block: BlockId) -> Stripe {
+    pub(super) fn stripe_of(&self, block: BlockId) -> Stripe {
         (*self.block(block).stripe.unwrap()).clone()
     }
 
     /// Returns the only replica of each member, and asserts that they are on different nodes.
-    fn homes(&self, block: BlockId) -> Vec<u32> {
+    pub(super) fn homes(&self, block: BlockId) -> Vec<u32> {
         let stripe = self.stripe_of(block);
         assert_eq!(stripe.state, StripeState::Sealed);
         let homes: Vec<u32> =
             stripe.members.iter().flat_map(|it| &it.good).map(|it| it.0).collect();
-        assert_eq!((homes.len(), BTreeSet::from_iter(&homes).len()), (4, 4), "{stripe:?}");
+        let width = stripe.members.len();
+        assert_eq!((homes.len(), BTreeSet::from_iter(&homes).len()), (width, width), "{stripe:?}");
         homes
     }
 }
 
-fn converted(racks: &[&str]) -> (World, BlockId) {
+pub(super) fn converted(racks: &[&str]) -> (World, BlockId) {
     let mut world = World::new(racks);
     let block = world.cold_file("/f");
     world.run(OrderEnd::Done);
@@ -265,8 +275,7 @@ fn balancing_keeps_the_members_apart() {
 #[test]
 fn parity_is_deleted_only_after_the_data_is_replicated_again() {
     let (mut world, block) = converted(&["/a"; 5]);
-    world.apply(set_policy("/", None, ErasurePolicy::default()));
-    world.event(Event::ErasurePolicyChanged);
+    world.set_scheme(None);
     let mut held = Vec::new();
     for _ in 0..100 {
         world.advance_to(world.now + Duration::from_millis(30));

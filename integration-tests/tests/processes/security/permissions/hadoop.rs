@@ -21,6 +21,8 @@ const ROWS: &[Row] = &[
     ("setStoragePolicy", File, &[Stat]),
     ("unsetStoragePolicy", File, &[Stat]),
     ("getErasureCodingPolicy", File, &[Stat]),
+    ("setErasureCodingPolicy", Directory, &[SetDefaults]),
+    ("unsetErasureCodingPolicy", Directory, &[SetDefaults]),
     ("modifyAclEntries", File, &[SetAttributes]),
     ("removeAclEntries", File, &[SetAttributes]),
     ("removeAcl", File, &[SetAttributes]),
@@ -65,7 +67,7 @@ const WITHOUT_PATH: &str = "reportBadBlocks getServerDefaults getFsStats getData
     getErasureCodingPolicies create append addBlock abandonBlock fsync complete getDatanodeStorageReport \
     getErasureCodingCodecs getFsECBlockGroupStats getFsReplicatedBlockStats getGroupsForUser getSlowDatanodeReport \
     getSnapshottableDirListing listCacheDirectives listCachePools listEncryptionZones listReencryptionStatus \
-    renewLease getAdditionalDatanode updateBlockForPipeline updatePipeline";
+    renewLease getAdditionalDatanode updateBlockForPipeline updatePipeline enableErasureCodingPolicy";
 
 fn request(name: &str, path: String, other: String) -> Vec<u8> {
     let (permission, s) = (wire::Permission { bits: 0o700 }, || "s".to_owned());

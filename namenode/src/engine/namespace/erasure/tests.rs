@@ -70,8 +70,21 @@ impl World {
         })))
     }
 
+    /// Begins a split stripe for up to two blocks.
+    fn begin_split(&mut self, text: &str, first: usize) -> Result<Outcome, FsError> {
+        let blocks = self.blocks_of(text).iter().skip(first).take(2).map(|it| it.id.0).collect();
+        self.own(step(Step::Begin(BeginStripe {
+            blocks,
+            scheme: Scheme::Rs22.to_wire(),
+            encoder: 3,
+            has_manifest: true,
+            is_split: true,
+            is_strict: false,
+        })))
+    }
+
     fn add_replica(&mut self, stripe: &Stripe, position: usize, node_id: u32) {
-        let member = &stripe.members[position];
+        let Some(member) = stripe.blocks().nth(position) else { return };
         _ = self.own(Change::AddReplica(AddReplicaCommand {
             block_id: member.id.0,
             generation: member.generation.0,
@@ -99,6 +112,9 @@ impl World {
             StripeState::Dissolving => {
                 self.add_replica(stripe, 0, 2);
                 self.add_replica(stripe, 1, 1);
+                for (position, node) in [(4, 1), (4, 2), (5, 1), (5, 2)] {
+                    self.add_replica(stripe, position, node);
+                }
                 Step::Release(ReleaseStripe { stripe_id, enough: 2 })
             }
         };
@@ -114,6 +130,14 @@ impl World {
     fn converted(&mut self, text: &str) -> Stripe {
         self.write_file(text, &[BLOCK, BLOCK, 7]);
         self.begin_stripe(text, 0).unwrap();
+        self.advance_all();
+        self.stripes().pop().unwrap()
+    }
+
+    fn split(&mut self, text: &str) -> Stripe {
+        self.write_file(text, &[BLOCK, BLOCK, 7]);
+        self.begin_split(text, 1).unwrap();
+        self.advance_all();
         self.advance_all();
         self.stripes().pop().unwrap()
     }
@@ -214,6 +238,32 @@ fn a_truncated_stripe_member_is_kept_until_the_other_members_are_replicated() {
 }
 
 #[test]
+fn split_blocks_keep_their_identity_and_are_charged_for_pieces_and_parity() {
+    let mut world = World::with_policy();
+    let stripe = world.split("/d/f");
+    assert_eq!(stripe.state, StripeState::Sealed);
+    assert_eq!(world.shown("/d/f"), [(1, BLOCK, vec![1, 2]), (1, BLOCK, vec![]), (1, 7, vec![])]);
+    let stored: u64 = stripe.members.iter().map(|member| member.length).sum();
+    assert_eq!(world.space("/d"), 2 * BLOCK + stored);
+    world.request(1, delete("/d/f", false)).unwrap();
+    world.collect_all(1);
+    assert_eq!((world.stripes(), world.on_disk.len()), (vec![], 0));
+}
+
+#[test]
+fn a_new_replication_factor_is_charged_at_once_and_the_same_one_changes_nothing() {
+    let mut world = World::with_policy();
+    let stripe = world.converted("/d/f");
+    let space_quota = Some(world.space("/d") + BLOCK);
+    let quota = SetPolicyCommand { path: "/d".to_owned(), space_quota, ..Default::default() };
+    world.request(1, Change::SetPolicy(quota)).unwrap();
+    let refusal = world.request(1, set_replication("/d/f", 3)).unwrap_err();
+    assert!(matches!(refusal, FsError::QuotaExceeded { .. }), "{refusal}");
+    world.request(1, set_replication("/d/f", 2)).unwrap();
+    assert_eq!(world.stripes(), [stripe]);
+}
+
+#[test]
 fn a_snapshot_keeps_the_stripe_of_a_deleted_file() {
     let mut world = World::with_policy();
     let stripe = world.converted("/d/f");
@@ -281,8 +331,9 @@ fn run(world: &mut World, choice: (u8, usize, usize)) {
     let files = ["/d/a", "/d/e/b", "/c"];
     let (text, name) = (files[file], ["s", "t"][number % 2]);
     let change = match operation {
-        0 => return drop(world.write_over(text, &[BLOCK; 5][..=number], true)),
-        1..=3 => return drop(world.begin_stripe(text, number % 3)),
+        0 => return drop(world.write_over(text, &[BLOCK, BLOCK, BLOCK, BLOCK, 9][number..], true)),
+        1 | 2 => return drop(world.begin_stripe(text, number % 3)),
+        3 => return drop(world.begin_split(text, number % 4)),
         4..=7 => return world.stripes().iter().skip(file).for_each(|it| world.advance(it)),
         8 => return drop(world.truncate(text, number as u64 * BLOCK, false)),
         9 => {
@@ -316,7 +367,7 @@ proptest! {
         let mut world = World::with_policy();
         world.mkdir("/d/e");
         world.converted("/d/a");
-        world.converted("/d/e/b");
+        world.split("/d/e/b");
         for operation in history {
             run(&mut world, operation);
         }
@@ -327,6 +378,6 @@ proptest! {
         world.request(1, delete("/d", true)).unwrap();
         world.collect_all(7);
         world.assert_empty();
-        prop_assert!(world.tables.entries(Table::Stripes).is_empty());
+        prop_assert_eq!(world.tables.entries(Table::Stripes).len(), 1, "only the upgrade's marker");
     }
 }

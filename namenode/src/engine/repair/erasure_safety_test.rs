@@ -1,0 +1,176 @@
+//! Tests that stripes stay as safe as their scheme promises, and that no change of policy harms the cluster.
+
+use std::time::Duration;
+
+use doldam_proto::erasure::Scheme;
+use doldam_proto::id::BlockId;
+use doldam_proto::wire::command::Change;
+use doldam_proto::wire::derive_order::Kind;
+use doldam_proto::wire::{CreateCommand, StripeState};
+
+use super::erasure_test::{converted, derivations};
+use super::policy::pause::PauseLimits;
+use super::test_world::{LIMITS, LIVENESS, World, drops};
+use super::{OrderEnd, RepairLimits};
+use crate::engine::cluster::Mode;
+use crate::engine::namespace::testing::world::{commit, complete, create_command, created};
+use crate::engine::records::meta;
+
+const SHORT: u64 = (1 << 20) + 5;
+
+impl World {
+    /// Creates a cluster that never pauses repair, however many nodes die.
+    fn without_pause(racks: &[&str]) -> Self {
+        let pause = PauseLimits { nodes_min: 100, ..LIMITS.pause };
+        Self::with_limits(racks, RepairLimits { pause, ..LIMITS })
+    }
+
+    /// Creates a file whose only block is short, under a policy, and returns that block.
+    fn short_file(&mut self, path: &str) -> BlockId {
+        let create = CreateCommand { replication: 3, block_bytes: 2 << 20, ..create_command(path) };
+        let file = created(self.apply(Change::Create(create)));
+        self.apply(complete(file.inode_id, SHORT, vec![commit(file.block_id, 0, SHORT, &[1, 2])]));
+        self.set_scheme(Some(Scheme::Rs22));
+        BlockId(file.block_id)
+    }
+
+    fn kill(&mut self, nodes: &[u32]) {
+        nodes.iter().for_each(|node| self.lose(*node));
+        self.advance_to(self.now + LIVENESS.dead_after);
+    }
+
+    fn misplaced(&self) -> u64 {
+        self.planner.stats().counts.misplaced_stripes
+    }
+}
+
+#[test]
+fn a_short_block_is_split_and_is_put_together_again_before_its_pieces_are_deleted() {
+    let mut world = World::new(&["/a"; 5]);
+    let block = world.short_file("/f");
+    let jobs = derivations(&world.run(OrderEnd::Done));
+    let kinds: Vec<Kind> = jobs.iter().map(|(.., job)| job.kind()).collect();
+    assert_eq!(kinds, [Kind::Split, Kind::Encode, Kind::Check]);
+    assert_eq!((world.homes(block).len(), world.good(block).len()), (4, 0));
+    let counts = world.planner.stats().counts;
+    assert_eq!((counts.missing, counts.under_replicated), (0, 0));
+
+    world.kill(&[world.homes(block)[0]]);
+    world.run(OrderEnd::Done);
+    assert_eq!((world.homes(block).len(), world.good(block).len()), (4, 0));
+
+    world.set_scheme(None);
+    let actions = world.run(OrderEnd::Done);
+    assert_eq!(derivations(&actions).len(), 1);
+    assert_eq!((world.good(block).len(), world.block(block).stripe), (3, None));
+    assert_eq!(drops(&actions).len(), 4);
+}
+
+#[test]
+fn no_file_is_converted_while_the_second_rack_is_offline() {
+    let mut world = World::without_pause(&["/a", "/a", "/a", "/a", "/b", "/b"]);
+    world.kill(&[5, 6]);
+    let block = world.cold_file("/f");
+    assert_eq!(derivations(&world.run(OrderEnd::Done)), []);
+    assert_eq!(world.block(block).stripe, None);
+}
+
+#[test]
+fn a_rebuilt_member_stays_out_of_a_rack_that_has_its_share() {
+    let (mut world, block) = converted(&["/a", "/a", "/a", "/a", "/a", "/a", "/b", "/b", "/b"]);
+    let lost = world.homes(block).into_iter().find(|node| *node > 6).unwrap();
+    world.kill(&[lost]);
+    let [(target, ..)] = derivations(&world.run(OrderEnd::Done))[..] else { panic!() };
+    assert!(target.0 > 6, "{target}");
+    assert_eq!(world.misplaced(), 0);
+}
+
+#[test]
+fn a_change_of_the_topology_makes_a_stripe_misplaced_until_a_member_can_move() {
+    let (mut world, block) = converted(&["/a", "/a", "/b", "/b"]);
+    world.move_to_rack(3, "/a");
+    world.run(OrderEnd::Done);
+    assert_eq!(world.misplaced(), 1);
+    world.join("/b");
+    world.run(OrderEnd::Done);
+    let homes = world.homes(block);
+    assert!(homes.contains(&4) && homes.contains(&5), "{homes:?}");
+    assert_eq!(world.misplaced(), 0);
+}
+
+#[test]
+fn no_stripe_is_sealed_on_a_node_in_maintenance() {
+    let mut world = World::new(&["/a"; 6]);
+    let block = world.cold_file("/f");
+    for node in [1, 2] {
+        world.set_mode(node, Mode::Maintenance { until: Duration::MAX, until_ms: u64::MAX });
+    }
+    world.run(OrderEnd::Done);
+    assert!(world.homes(block).iter().all(|node| *node > 2));
+}
+
+#[test]
+fn the_surviving_block_of_an_unrecoverable_stripe_is_replicated_again() {
+    let mut world = World::without_pause(&["/a"; 7]);
+    let block = world.cold_file("/f");
+    world.run(OrderEnd::Done);
+    world.kill(&world.homes(block)[1..]);
+    world.run(OrderEnd::Done);
+    assert_eq!(world.good(block).len(), 3);
+    assert_eq!(world.stripe_of(block).state, StripeState::Dissolving, "the others may return");
+    assert_eq!(world.planner.stats().counts.missing, 1);
+}
+
+#[test]
+fn unrecoverable_stripes_do_not_hold_up_converting_back() {
+    let mut world = World::without_pause(&["/a"; 4]);
+    (0..20).for_each(|file| _ = world.cold_file(&format!("/a{file}")));
+    world.run(OrderEnd::Done);
+    world.run(OrderEnd::Done);
+    assert_eq!(meta::counters(&world.tables).unwrap().sealed_stripes, 20);
+    world.kill(&[2, 3, 4]);
+    (0..4).for_each(|_| _ = world.join("/a"));
+    let block = world.cold_file("/z");
+    world.run(OrderEnd::Done);
+    world.run(OrderEnd::Done);
+    world.homes(block);
+    world.set_scheme(None);
+    world.run(OrderEnd::Done);
+    world.run(OrderEnd::Done);
+    assert_eq!((world.good(block).len(), world.block(block).stripe), (3, None));
+}
+
+#[test]
+fn a_scheme_is_changed_a_few_stripes_at_a_time_and_only_if_the_cluster_can_meet_it() {
+    let mut world = World::new(&["/a"; 5]);
+    let blocks: Vec<BlockId> = (0..30).map(|file| world.short_file(&format!("/f{file}"))).collect();
+    (0..3).for_each(|_| _ = world.run(OrderEnd::Done));
+    let sealed = |world: &World| meta::counters(&world.tables).unwrap().sealed_stripes;
+    assert_eq!(sealed(&world), 30);
+    world.set_scheme(Some(Scheme::Rs63));
+    assert_eq!(world.run(OrderEnd::Done), []);
+
+    world.set_scheme(Some(Scheme::Rs32));
+    for _ in 0..1000 {
+        world.advance_to(world.now + Duration::from_millis(30));
+        let actions = world.poll();
+        world.obey(&actions, OrderEnd::Done);
+        assert!(sealed(&world) >= 20);
+    }
+    assert!(blocks.iter().all(|block| world.homes(*block).len() == 5));
+}
+
+#[test]
+fn converting_back_stops_short_of_filling_the_cluster_and_says_so() {
+    let mut world = World::new(&["/a"; 4]);
+    let block = world.short_file("/f");
+    world.run(OrderEnd::Done);
+    (1..=4).for_each(|node| world.set_room(node, SHORT));
+    world.set_scheme(None);
+    assert_eq!(world.run(OrderEnd::Done), []);
+    assert!(world.planner.stats().lacks_space);
+
+    (1..=4).for_each(|node| world.set_room(node, 100 * SHORT));
+    world.run(OrderEnd::Done);
+    assert_eq!((world.good(block).len(), world.planner.stats().lacks_space), (3, false));
+}
