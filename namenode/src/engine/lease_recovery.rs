@@ -337,7 +337,7 @@ impl LeaseRecoveryPlanner {
         match remains {
             Some(SalvagedLength::Block(agreed)) => self.finish(now, what, agreed, flushed),
             Some(SalvagedLength::Nothing) => self.propose_end(&what, None, flushed),
-            None => self.park(now, now + PARKED_FOR, StuckFile::new(&what, missing)),
+            None => self.park(now, now + PARKED_FOR, StuckFile::held_by(&what, missing)),
         }
     }
 
@@ -394,9 +394,11 @@ impl LeaseRecoveryPlanner {
     /// if none succeeded.
     fn close(&mut self, now: Uptime, inode: InodeId) {
         let Some(Phase::Finishing(finishing)) = self.phase(inode) else { return };
-        let Finishing { what, flushed, agreed, stored, .. } = finishing;
+        let Finishing { what, flushed, agreed, stored, ordered, .. } = finishing;
         if stored.is_empty() {
-            let file = StuckFile::new(what, agreed.nodes.clone());
+            let late = ordered.keys().map(|node| (*node, "it did not respond in time".to_owned()));
+            let file =
+                StuckFile { errors: late.collect(), ..StuckFile::held_by(what, agreed.nodes.clone()) };
             return self.park(now, now + RETRY_AFTER, file);
         }
         let root_value = agreed.root_value.filter(|_| what.file_offset == 0);
@@ -493,10 +495,11 @@ impl LeaseRecoveryPlanner {
 
     /// Ends an attempt that lacks a datanode. The next starts at `until`, or when one of the block's datanodes returns.
     /// It starts sooner if a command has failed, because no event tells when a live datanode can execute it.
-    fn park(&mut self, now: Uptime, until: Uptime, file: StuckFile) {
+    fn park(&mut self, now: Uptime, until: Uptime, mut file: StuckFile) {
         if let Some(Attempt { errors, .. }) = self.attempts.remove(&file.inode) {
-            let until = if errors.is_empty() { until } else { until.min(now + RETRY_AFTER) };
-            self.queue.park(until, StuckFile { errors, ..file });
+            file.errors.extend(errors);
+            let until = if file.may_succeed_soon() { until.min(now + RETRY_AFTER) } else { until };
+            self.queue.park(until, file);
         }
     }
 

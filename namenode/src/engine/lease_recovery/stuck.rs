@@ -11,6 +11,9 @@ use crate::engine::namespace::view::Recovering;
 const FULL_DISK_ERRORS: [&str; 4] =
     ["free space", "no free inodes", "no space left", "quota exceeded"];
 
+/// Parts of the errors with which they report a data directory that has failed.
+const FAILED_DISK_ERRORS: [&str; 3] = ["directory that failed", "folder that failed", " has failed"];
+
 /// A file whose last lease recovery attempt has failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StuckFile {
@@ -47,24 +50,37 @@ impl StuckFile {
         }
     }
 
+    /// Like `new`, if all other datanodes have shown that they lack the visible bytes.
+    pub(super) fn held_by(what: &Recovering, missing: Vec<NodeId>) -> Self {
+        Self { holders: missing.clone(), ..Self::new(what, missing) }
+    }
+
     /// Whether the two differ at most in the wording of errors, which name the generation stamp of each attempt.
     pub(super) fn has_same_cause(&self, other: &Self) -> bool {
-        let kinds = |file: &Self| -> Vec<(NodeId, bool)> {
-            file.errors.iter().map(|(node, error)| (*node, is_full_disk(error))).collect()
+        let kinds = |file: &Self| -> Vec<_> {
+            let errors = file.errors.iter();
+            errors.map(|(node, it)| (*node, is_full_disk(it), is_failed_disk(it))).collect()
         };
-        self.missing == other.missing
-            && self.gives_up == other.gives_up
+        (&self.missing, &self.holders, self.wanted, self.gives_up)
+            == (&other.missing, &other.holders, other.wanted, other.gives_up)
             && kinds(self) == kinds(other)
     }
 
-    /// Whether no live datanode has the flushed bytes of the block. One that may have them and has failed is live.
+    /// Whether the command has failed on a datanode that may have the flushed bytes on a working disk.
+    pub(super) fn may_succeed_soon(&self) -> bool {
+        self.missing.iter().any(|node| self.errors.get(node).is_some_and(|it| !is_failed_disk(it)))
+    }
+
+    /// Whether no live datanode has the flushed bytes of the block.
     pub fn is_missing(&self) -> bool {
-        !self.gives_up && !self.missing.iter().any(|node| self.errors.contains_key(node))
+        !self.gives_up && !self.may_succeed_soon()
     }
 
     /// Returns the number of live datanodes that may have the visible bytes, if it is below the replication factor.
     pub fn too_few_replicas(&self, cluster: &Cluster) -> Option<usize> {
-        let live = self.holders.iter().filter(|node| cluster.standing(**node).is_live()).count();
+        let works = |node: &NodeId| !self.errors.get(node).is_some_and(|it| is_failed_disk(it));
+        let live = self.holders.iter().filter(|it| cluster.standing(**it).is_live() && works(it));
+        let live = live.count();
         (live < self.wanted).then_some(live)
     }
 
@@ -89,6 +105,9 @@ impl StuckFile {
             let name = name.map_or_else(|| format!("datanode {node}"), |it| it.to_string());
             match self.errors.get(node) {
                 Some(error) if is_full_disk(error) => full.push(name),
+                Some(error) if is_failed_disk(error) => causes.push(format!(
+                    "a data directory of {name} has failed, and may have the flushed data; restore that directory"
+                )),
                 Some(error) => causes.push(format!("{name} failed: {error}")),
                 None => offline.push(name),
             }
@@ -119,22 +138,27 @@ fn is_full_disk(error: &str) -> bool {
     FULL_DISK_ERRORS.iter().any(|part| error.contains(part))
 }
 
+fn is_failed_disk(error: &str) -> bool {
+    FAILED_DISK_ERRORS.iter().any(|part| error.contains(part))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn the_failure_of_a_datanode_without_the_flushed_bytes_leaves_the_block_missing() {
-        let failing = |node| StuckFile {
+    fn a_block_is_missing_unless_a_working_disk_may_have_its_flushed_bytes() {
+        let failing = |node, error: &str| StuckFile {
             inode: InodeId(2),
             block: BlockId(1),
             missing: vec![NodeId(1)],
             nodes: vec![NodeId(1), NodeId(2)],
             holders: vec![NodeId(1)],
             wanted: 2,
-            errors: BTreeMap::from([(NodeId(node), "I/O error".to_owned())]),
+            errors: BTreeMap::from([(NodeId(node), error.to_owned())]),
             gives_up: false,
         };
-        assert!(failing(2).is_missing() && !failing(1).is_missing());
+        assert!(failing(2, "I/O error").is_missing() && !failing(1, "I/O error").is_missing());
+        assert!(failing(1, "looking for a block in a data directory that failed").is_missing());
     }
 }

@@ -14,6 +14,7 @@ use futures::{Stream, stream};
 use super::file_survey::FileSurvey;
 use crate::engine::cluster::Cluster;
 use crate::engine::cluster::topology::SharedDomain;
+use crate::engine::lease_recovery::StuckFile;
 use crate::engine::namespace::access::{self, Operation, Protocol};
 use crate::engine::namespace::view::{self, Block, WalkCursor};
 use crate::engine::repair::assess::Assessment;
@@ -143,9 +144,11 @@ impl Walk {
             let blocks = read.await?;
             let is_full = blocks.len() == BLOCKS_PER_LOCK.get();
             first = blocks.last().filter(|_| is_full).map(|block| block.index + 1);
+            let stuck = self.context.cluster_state.stuck_files.lock().get(&inode).cloned();
             let cluster = self.context.cluster_state.cluster();
             for block in blocks {
-                self.add_block(&mut file, &block, &cluster);
+                let stuck = stuck.as_ref().filter(|stuck| stuck.block == block.id);
+                self.add_block(&mut file, &block, stuck, &cluster);
                 if let Some(survey) = &mut survey {
                     let lists = |has_finding| !only_erasure && (has_finding || !only_findings);
                     let is_misplaced = survey.add(&block, &cluster, lists);
@@ -156,9 +159,22 @@ impl Walk {
         Ok(wire::FsckFile { erasure: survey.map(FileSurvey::finish), ..file })
     }
 
-    fn add_block(&self, file: &mut wire::FsckFile, block: &Block, cluster: &Cluster) {
+    /// Adds a block. If its lease recovery is `stuck`, that knows better which datanodes have it.
+    fn add_block(
+        &self,
+        file: &mut wire::FsckFile,
+        block: &Block,
+        stuck: Option<&StuckFile>,
+        cluster: &Cluster,
+    ) {
         let assessment = Assessment::of(block, cluster);
-        let health = health_of(&assessment, cluster);
+        let left = stuck.and_then(|it| if it.is_missing() { Some(0) } else { it.too_few_replicas(cluster) });
+        let health = health_of(&assessment, cluster).max(match left {
+            Some(0) => BlockHealth::Missing,
+            Some(_) => BlockHealth::UnderReplicated,
+            None => BlockHealth::Healthy,
+        });
+        let live = assessment.live.len().min(left.unwrap_or(usize::MAX));
         file.block_count += 1;
         file.health = file.health.max(health as i32);
         let shared = assessment.crowded_domain(cluster).filter(|_| self.request.check_placement);
@@ -181,8 +197,8 @@ impl Walk {
             generation: block.generation.0,
             index: block.index,
             health: health as i32,
-            live: assessment.live.len() as u32,
-            unconfirmed: assessment.unconfirmed(cluster) as u32,
+            live: live as u32,
+            unconfirmed: assessment.unconfirmed(cluster).min(live) as u32,
             replicas: addresses(&block.good),
             bad_replicas: addresses(&block.bad),
             shared_domain: match shared {
