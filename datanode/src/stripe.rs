@@ -7,7 +7,7 @@ use doldam_proto::convert::BadMessage;
 use doldam_proto::erasure::{DATA_BLOCKS_MAX, Layout, Manifest, Scheme};
 use doldam_proto::id::BlockId;
 use doldam_proto::limits::GROUP_BYTES;
-use doldam_proto::node::NodeAddress;
+use doldam_proto::node::{NodeAddress, NodeState};
 use doldam_proto::wire;
 use doldam_runtime::telemetry::TraceId;
 
@@ -91,6 +91,11 @@ impl Stripe {
     /// Returns the position of the data member or split block `id`.
     pub(crate) fn position(&self, id: BlockId) -> Option<usize> {
         self.readable().find(|position| self.block(*position).id == id)
+    }
+
+    /// Whether the block at `position` has a replica on a live datanode.
+    pub(crate) fn is_online(&self, position: usize) -> bool {
+        self.block(position).replicas.iter().any(|node| node.state == NodeState::Live)
     }
 
     pub(crate) fn parity(&self) -> Range<usize> {

@@ -11,6 +11,7 @@ mod entry;
 mod hadoop;
 mod peer_service;
 mod service;
+mod tail_rewrites;
 #[cfg(test)]
 mod tests;
 
@@ -66,6 +67,7 @@ pub(crate) struct Context {
     hadoop: hadoop::HadoopState,
     rounds: catch_up::Rounds,
     disk_orders: disks::DiskOrders,
+    tail_rewrites: tail_rewrites::TailRewrites,
     /// The first block id that this run of the namenode allocates.
     pub(crate) first_block: BlockId,
 }
@@ -106,6 +108,7 @@ impl Context {
             hadoop: hadoop::HadoopState::default(),
             rounds: catch_up::Rounds::default(),
             disk_orders: disks::DiskOrders::default(),
+            tail_rewrites: tail_rewrites::TailRewrites::default(),
             first_block,
         }
     }

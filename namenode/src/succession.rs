@@ -10,9 +10,11 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use doldam_proto::FsError;
 use doldam_proto::group::merge_retired;
+use doldam_proto::wire::command::Change;
 use doldam_proto::wire::lone_history::Superseded;
-use doldam_proto::wire::{GroupHistory, GroupView, LoneHistory};
+use doldam_proto::wire::{GroupHistory, GroupView, LoneHistory, SkipBlocksCommand};
 use doldam_runtime::clock::Uptime;
 use doldam_runtime::planted::{Safeguard, is_off};
 use doldam_runtime::tasks::{run_blocking, with_causes};
@@ -20,6 +22,7 @@ use tracing::{error, warn};
 
 use crate::directory::{StartError, history_file};
 use crate::driver::Driver;
+use crate::engine::namespace::erasure::adopt::unsealed;
 use crate::engine::namespace::view;
 use crate::engine::records::{self, meta};
 use crate::engine::succession::{Judgement, Lone, Witness};
@@ -65,6 +68,23 @@ impl<'a> Succession<'a> {
         let succession = Self { setup, driver, stored, is_restored, view, warn_at: Uptime::ZERO };
         succession.check()?;
         Ok(succession)
+    }
+
+    /// Has restored metadata forget the stripes that were not sealed yet. They may have been sealed since, even if no
+    /// datanode has a newer block that would reveal the restore.
+    pub(crate) async fn forget_unsealed_stripes(&self) -> Result<(), FsError> {
+        if !self.is_restored {
+            return Ok(());
+        }
+        let next = self.driver.read(|tables| {
+            let next = view::next_block(tables)?;
+            Ok((!unsealed(tables, next)?.is_empty()).then_some(next.0))
+        });
+        if let Some(next) = next.await? {
+            let command = SkipBlocksCommand { first_block: next, last_block: next };
+            self.driver.propose(None, Change::SkipBlocks(command)).await?;
+        }
+        Ok(())
     }
 
     pub(crate) fn publish(&self) {

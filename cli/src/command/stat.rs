@@ -161,7 +161,8 @@ impl fmt::Display for BlockLine<'_> {
         let FsckBlock { id, generation, index, replicas, bad_replicas, .. } = self.0;
         write!(formatter, "block {index} (id {id}, generation {generation}): ")?;
         if replicas.is_empty() && bad_replicas.is_empty() {
-            return formatter.write_str("no replica");
+            let is_lost = self.0.health == doldam_client::BlockHealth::Missing;
+            return formatter.write_str(if is_lost { "no replica" } else { "in pieces" });
         }
         let good = replicas.iter().map(location);
         let lost = if replicas.is_empty() { " or lost" } else { "" };

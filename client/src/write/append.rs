@@ -70,6 +70,7 @@ fn open(
                 // The first flush releases the old block, whose bytes must still survive a power failure.
                 writer.sync().await?;
             }
+            writer.limit_durability(appended.durability);
         }
         Ok((writer, appended))
     })

@@ -75,6 +75,8 @@ pub(crate) struct OpenWrite {
     pub(crate) trace: TraceId,
     /// For an S3 object or part: the data to store with it. It must be set before the write is completed.
     pub(crate) object_end: Option<Arc<OnceLock<ObjectEnd>>>,
+    /// The number of existing bytes that the write begins with, and does not count.
+    pub(crate) rewritten: u64,
     settled: bool,
     unfinished: TaskTrackerToken,
     _lease: Lease,
@@ -409,7 +411,7 @@ impl WriteDriver {
             }
             (Some(_), _) => Ok(WriteReport {
                 status,
-                bytes: length - self.behind,
+                bytes: (length - self.behind).saturating_sub(self.write.rewritten),
                 under_replicated_blocks,
                 rewritten_blocks: self.pipeline.rewritten_blocks(),
                 recovered_blocks: self.pipeline.recovered_blocks(),

@@ -76,6 +76,11 @@ impl FileWriter {
         Self::start(write, WriteStart::Behind { length, tail: open }, tree, end, bound)
     }
 
+    /// Has [`sync`](Self::sync) obey the durability of the file, which may be lower than that of this write.
+    pub(crate) fn limit_durability(&mut self, durability: Durability) {
+        self.durability = durability;
+    }
+
     fn start(
         write: OpenWrite,
         start: WriteStart,

@@ -11,7 +11,7 @@ use doldam_runtime::shares::{Holder, Share};
 use tokio::sync::OwnedSemaphorePermit;
 use tracing::debug;
 
-use super::reader::StripeReader;
+use super::reader::{StripeReader, unless_stalled};
 use crate::buffers::PooledBuffer;
 use crate::degraded_reads::Rebuildable;
 use crate::failure::{Code, Failure};
@@ -68,7 +68,7 @@ impl DataReader {
         let count = most.min(groups.end - groups.start);
         let mut current = match self.current.take() {
             Some(current) => current,
-            None if position == self.block.position => {
+            None if position == self.block.position || !self.block.stripe.is_online(position) => {
                 self.decoder(node, position, &groups).await?
             }
             None => {
@@ -79,7 +79,8 @@ impl DataReader {
         };
         if current.hashes.is_none() {
             self.output = PooledBuffer::default(); // The pool then hands out the same buffer again.
-            match current.reader.take(node, count as usize).await {
+            let taken = current.reader.take(node, count as usize);
+            match unless_stalled(self.purpose, taken).await {
                 Ok(bytes) => self.output = bytes,
                 Err(failure) => {
                     debug!(%failure, "decoding a piece that cannot be read");

@@ -10,6 +10,7 @@ use doldam_proto::limits::GROUP_BYTES;
 use doldam_proto::wire::read_block::Purpose;
 use futures::future::try_join_all;
 
+use super::reader::unless_stalled;
 use crate::blocks::format::sidecar::groups_of;
 use crate::failure::{self, Failure};
 use crate::node::Node;
@@ -72,12 +73,19 @@ impl Stripe {
     ) -> Result<Vec<ChainingValue>, Failure> {
         let mut failure = Failure::here(failure::Code::Disk, "no parity block is available");
         let has_them = |(at, _): &&Source| *at == position || self.parity().contains(at);
-        for source in self.sources.iter().filter(has_them).filter(|(at, _)| Some(*at) != lost) {
-            let found = if source.0 == position {
-                self.read(*source, purpose).hashes(node).await
-            } else {
-                self.stored_hashes(node, *source, position, purpose).await
+        let sources = self.sources.iter().filter(has_them).filter(|(at, _)| Some(*at) != lost);
+        let sources: Vec<&Source> = sources.collect();
+        for source in sources.iter().copied() {
+            let read = async {
+                if source.0 == position {
+                    self.read(*source, purpose).hashes(node).await
+                } else {
+                    self.stored_hashes(node, *source, position, purpose).await
+                }
             };
+            let is_last = sources.last() == Some(&source);
+            let read = Box::pin(read);
+            let found = if is_last { read.await } else { unless_stalled(purpose, read).await };
             match found {
                 Ok(hashes) => return Ok(hashes),
                 Err(cause) => failure = cause,

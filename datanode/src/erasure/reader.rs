@@ -4,11 +4,13 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use doldam_proto::digest::ChainingValue;
 use doldam_proto::wire::ReportBadReplicaRequest;
 use doldam_proto::wire::read_block::Purpose;
 use futures::future::join_all;
+use tokio::time::timeout;
 use tracing::{debug, warn};
 
 use crate::blocks::format::sidecar::groups_of;
@@ -18,6 +20,21 @@ use crate::namenode_calls;
 use crate::node::Node;
 use crate::remote::{RemoteRange, match_hashes};
 use crate::stripe::{Source, Stripe};
+
+/// How long a relay waits for a piece before it decodes it. Clients give up on a silent datanode after 5 s.
+const PIECE_TIMEOUT: Duration = Duration::from_millis(1500);
+
+/// Runs a read from the datanode that has a piece. If a reader is waiting, it fails after [`PIECE_TIMEOUT`].
+pub(super) async fn unless_stalled<T>(
+    purpose: Purpose,
+    read: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
+    if purpose != Purpose::Reader {
+        return read.await;
+    }
+    let stalled = |_| Failure::here(Code::Busy, "the datanode with a piece did not respond");
+    timeout(PIECE_TIMEOUT, read).await.map_err(stalled)?
+}
 
 /// A member that is being read.
 struct Input {

@@ -397,8 +397,10 @@ impl LeaseRecoveryPlanner {
         let Finishing { what, flushed, agreed, stored, ordered, .. } = finishing;
         if stored.is_empty() {
             let late = ordered.keys().map(|node| (*node, "it did not respond in time".to_owned()));
-            let file =
-                StuckFile { errors: late.collect(), ..StuckFile::held_by(what, agreed.nodes.clone()) };
+            let file = StuckFile {
+                errors: late.collect(),
+                ..StuckFile::held_by(what, agreed.nodes.clone())
+            };
             return self.park(now, now + RETRY_AFTER, file);
         }
         let root_value = agreed.root_value.filter(|_| what.file_offset == 0);

@@ -116,8 +116,11 @@ impl OpenWrite {
         let trace = inner.metadata.new_trace();
         let lease = Lease::hold(&inner.metadata);
         let appended = inner.metadata.append(&path, truncate_to, &trace).await?;
-        let Appended { inode, block_bytes, durability, .. } = appended;
-        let write = Self::new(inner, path, inode, block_bytes, durability, trace, lease);
+        let Appended { inode, block_bytes, durability, again, .. } = appended;
+        // The block that is rewritten may be on stable storage, whatever the file's durability.
+        let durability = if again > 0 { Durability::All } else { durability };
+        let mut write = Self::new(inner, path, inode, block_bytes, durability, trace, lease);
+        write.rewritten = appended.again;
         Ok((write, appended))
     }
 
@@ -140,6 +143,7 @@ impl OpenWrite {
             durability,
             trace,
             object_end: None,
+            rewritten: 0,
             settled,
             unfinished,
             _lease: lease,

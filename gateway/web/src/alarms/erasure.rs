@@ -32,7 +32,7 @@ pub(super) fn all(report: &ErasureReport) -> Vec<Alarm> {
     });
     let blocked = report.blocked.iter().filter_map(|policy| {
         let what =
-            format!("files under {} stay replicated: {}", policy.path, policy.obstacle.as_ref()?);
+            format!("files under {} are not converted: {}", policy.path, policy.obstacle.as_ref()?);
         Some(alarm(Severity::Warning, what, "`doldam ec list` shows the policies"))
     });
     let failed = report.last_failure.as_ref().map(|why| {

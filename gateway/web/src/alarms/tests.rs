@@ -284,7 +284,7 @@ fn degraded_stripes_and_stalled_conversions_raise_alarms() {
         }),
         [
             (Severity::Notice, "2 erasure-coded stripes are degraded".to_owned()),
-            (Severity::Warning, "files under /cold stay replicated: too few".to_owned()),
+            (Severity::Warning, "files under /cold are not converted: too few".to_owned()),
             (Severity::Warning, "a conversion to erasure coding failed: no space".to_owned()),
         ]
     );

@@ -151,7 +151,7 @@ async fn files_stay_replicated_for_a_stated_reason() {
     );
     expect(&cluster, "ec set rs-2-2 /cold --after 0 --wait", 3, &["stay replicated", "has 3"]);
     expect(&cluster, "explain /cold/f", 0, &["3 of 3 live", "needs 4 live datanodes"]);
-    expect(&cluster, "doctor", 1, &["files under /cold stay replicated"]);
+    expect(&cluster, "doctor", 1, &["files under /cold are not converted"]);
     cluster.add_datanode("/r1");
     cluster.wait_until_live(4).await;
     expect(&cluster, "ec list", 0, &["on 4 hosts, but they are on 1"]);

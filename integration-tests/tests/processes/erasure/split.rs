@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use doldam_client::{ConcatOptions, CopyOptions};
+use doldam_client::{ConcatOptions, CopyOptions, Durability};
 use doldam_hadoop::wire;
 use doldam_integration_tests::cluster::Cluster;
 use doldam_integration_tests::cluster::content::bytes;
@@ -45,6 +45,11 @@ async fn a_split_file_shrinks_and_every_protocol_reads_it_despite_losses() {
     assert_all_clients_read(&cluster, &content).await;
     expect(&cluster, "stat /cold/f", 0, &["converted"]);
     expect(&cluster, "fsck /cold", 0, &[]);
+
+    let frozen = holder(&cluster, &whole_stripes(&cluster, "/cold/f").await[0], 0);
+    cluster.datanodes[frozen].server.freeze();
+    assert_all_clients_read(&cluster, &content).await;
+    cluster.datanodes[frozen].server.thaw();
 
     let stripe = whole_stripes(&cluster, "/cold/f").await.remove(0);
     assert_eq!((stripe.members.len(), stripe.split_blocks.len()), (5, 2));
@@ -128,32 +133,67 @@ async fn a_hadoop_client_appends_to_a_split_file_and_manages_policies() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_append_to_a_split_file_needs_no_more_than_any_other_and_reports_only_its_own_bytes() {
+    let cluster = Cluster::start_as(layout(5).secure()).await;
+    let ((_, bob), admin) = (add_user(&cluster, "bob").await, cluster.client().await);
+    let content = bytes(1, LENGTH);
+    let mut writer = admin.create("/f").durability(Durability::Memory).open().await.unwrap();
+    writer.write_all(&content).await.unwrap();
+    writer.close().await.unwrap();
+    expect(&cluster, "chmod 622 /f", 0, &[]);
+    convert(&cluster, "rs-3-2", "/");
+    assert!(bob.open("/f").await.is_err());
+    let mut writer = bob.append("/f").open().await.unwrap();
+    writer.write_all(b"more").await.unwrap();
+    assert!(writer.sync().await.is_err() && bob.read("/f").await.is_err());
+    let report = writer.close().await.unwrap();
+    assert_eq!((report.bytes, report.under_replicated_blocks), (4, 0));
+    assert_reads(&admin, "/f", &[&content[..], b"more"].concat()).await;
+}
+
+fn back_up(cluster: &Cluster) {
+    expect(cluster, &format!("admin backup {}", cluster.folder().join("backup").display()), 0, &[]);
+}
+
+/// Restores the backup into the directory of the stopped namenode, and waits until `path` is healthy.
+async fn restore(cluster: &mut Cluster, path: &str) {
+    let (backup, dir) = (cluster.folder().join("backup"), cluster.namenodes[0].dir.clone());
+    fs::remove_dir_all(&dir).unwrap();
+    expect(cluster, &format!("admin restore {} --dir {}", backup.display(), dir.display()), 0, &[]);
+    cluster.namenode.restart();
+    let is_healthy = || async { cluster.doldam(&["fsck", path]).status.success().then_some(()) };
+    cluster.until("the file is replicated again", is_healthy).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_file_that_was_converted_after_a_backup_survives_the_restore_and_a_lost_datanode() {
     let mut cluster = Cluster::start_as(layout(6)).await;
     // One stripe of blocks, and one of pieces.
     let (client, content) = (cluster.client().await, bytes(1, 3 * BLOCK + LENGTH));
     client.write("/f", &content).await.unwrap();
-    let (backup, dir) = (cluster.folder().join("backup"), cluster.namenodes[0].dir.clone());
-    expect(&cluster, &format!("admin backup {}", backup.display()), 0, &[]);
+    expect(&cluster, "admin safe-mode enter", 0, &[]);
+    back_up(&cluster);
+    expect(&cluster, "admin safe-mode leave", 0, &[]);
     convert(&cluster, "rs-3-2", "/");
-    let stripes = whole_stripes(&cluster, "/f").await;
+    let lost = holder(&cluster, &whole_stripes(&cluster, "/f").await[0], 0);
     let parity = (16 + 9) * (65_536 + 3 * 32) + 2 * 1024;
     wait_until_stored(&cluster, content.len() as u64 + 2 * parity).await;
-
-    let lost = holder(&cluster, &stripes[0], 0);
     cluster.namenode.kill();
     cluster.datanodes[lost].server.kill();
-    fs::remove_dir_all(&dir).unwrap();
-    expect(
-        &cluster,
-        &format!("admin restore {} --dir {}", backup.display(), dir.display()),
-        0,
-        &[],
-    );
-    cluster.namenode.restart();
-    let is_healthy = || async { cluster.doldam(&["fsck", "/"]).status.success().then_some(()) };
-    cluster.until("the file is replicated again", is_healthy).await;
+    restore(&mut cluster, "/f").await;
     assert_reads(&cluster.client().await, "/f", &content).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_file_that_was_converted_back_after_a_backup_survives_the_restore() {
+    let mut cluster = Cluster::start_as(layout(5)).await;
+    let content = cold_file(&cluster, "rs-3-2", LENGTH).await;
+    back_up(&cluster);
+    expect(&cluster, "ec unset /cold --wait --wait-max 90s", 0, &[]);
+    wait_until_stored(&cluster, 3 * LENGTH as u64).await;
+    cluster.namenode.kill();
+    restore(&mut cluster, "/cold").await;
+    assert_reads(&cluster.client().await, "/cold/f", &content).await;
 }
 
 /// The files of the fixture, each with the seed and the length of its content. Each ends in a split stripe.
@@ -173,10 +213,14 @@ async fn the_split_stripes_of_all_fixtures_open_decode_and_restore() {
             let stripe = whole_stripes(&cluster, path).await.pop().unwrap();
             assert_ne!(stripe.split_blocks, []);
             let data = [0, 1].map(|position| holder(&cluster, &stripe, position));
-            data.iter().for_each(|node| cluster.datanodes[*node].server.kill());
+            for node in data {
+                cluster.datanodes[node].server.kill();
+            }
             assert_reads(&client, path, &stored(seed, length)).await;
             cluster.wait_until_live(2).await;
-            data.iter().for_each(|node| cluster.datanodes[*node].server.restart());
+            for node in data {
+                cluster.datanodes[node].server.restart();
+            }
             cluster.wait_until_live(4).await;
         }
 

@@ -12,7 +12,8 @@ const FULL_DISK_ERRORS: [&str; 4] =
     ["free space", "no free inodes", "no space left", "quota exceeded"];
 
 /// Parts of the errors with which they report a data directory that has failed.
-const FAILED_DISK_ERRORS: [&str; 3] = ["directory that failed", "folder that failed", " has failed"];
+const FAILED_DISK_ERRORS: [&str; 3] =
+    ["directory that failed", "folder that failed", " has failed"];
 
 /// A file whose last lease recovery attempt has failed.
 #[derive(Debug, Clone, PartialEq, Eq)]

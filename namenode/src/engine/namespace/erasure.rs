@@ -10,7 +10,7 @@
 //! A block in a sealed stripe is charged for one replica and its share of the parity. So the hidden inode needs no
 //! owner, and the charge follows the file through renames and changes of its owner.
 
-mod adopt;
+pub(crate) mod adopt;
 pub(crate) mod members;
 pub(crate) mod policy;
 pub(crate) mod shape;

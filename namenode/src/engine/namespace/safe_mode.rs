@@ -6,6 +6,7 @@
 use doldam_proto::FsError;
 use doldam_proto::id::InodeId;
 use doldam_proto::wire::command::Change;
+use doldam_proto::wire::erasure_command::Change as ErasureChange;
 use doldam_proto::wire::hadoop_command::Change as HadoopChange;
 use doldam_proto::wire::outcome::Kind;
 use doldam_proto::wire::{Done, SetSafeModeCommand};
@@ -39,6 +40,9 @@ pub(super) fn check(txn: &Transaction<'_>, change: &Change) -> Result<(), Namesp
                     | HadoopChange::Remember(_)
             )
         ),
+        Change::Erasure(command) => {
+            matches!(command.change, Some(ErasureChange::Adopt(_) | ErasureChange::Rescue(_)))
+        }
         Change::CommitBlocks(_)
         | Change::RecoverBlock(_)
         | Change::Abandon(_)

@@ -6,14 +6,14 @@ use doldam_proto::erasure::Scheme;
 use doldam_proto::id::BlockId;
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::derive_order::Kind;
-use doldam_proto::wire::{CreateCommand, StripeState};
+use doldam_proto::wire::{CollectGarbageCommand, CreateCommand, StripeState};
 
 use super::erasure_test::{converted, derivations};
 use super::policy::pause::PauseLimits;
 use super::test_world::{LIMITS, LIVENESS, World, drops};
 use super::{OrderEnd, RepairLimits};
 use crate::engine::cluster::Mode;
-use crate::engine::namespace::testing::world::{commit, complete, create_command, created};
+use crate::engine::namespace::testing::world::{commit, complete, create_command, created, delete};
 use crate::engine::records::meta;
 
 const SHORT: u64 = (1 << 20) + 5;
@@ -35,7 +35,9 @@ impl World {
     }
 
     fn kill(&mut self, nodes: &[u32]) {
-        nodes.iter().for_each(|node| self.lose(*node));
+        for node in nodes {
+            self.lose(*node);
+        }
         self.advance_to(self.now + LIVENESS.dead_after);
     }
 
@@ -95,6 +97,18 @@ fn a_change_of_the_topology_makes_a_stripe_misplaced_until_a_member_can_move() {
     world.run(OrderEnd::Done);
     let homes = world.homes(block);
     assert!(homes.contains(&4) && homes.contains(&5), "{homes:?}");
+    assert_eq!(world.misplaced(), 0);
+}
+
+#[test]
+fn a_deleted_stripe_is_no_longer_misplaced() {
+    let (mut world, _) = converted(&["/a", "/a", "/b", "/b"]);
+    world.move_to_rack(3, "/a");
+    world.run(OrderEnd::Done);
+    assert_eq!(world.misplaced(), 1);
+    world.apply(delete("/f", false));
+    world.apply(Change::CollectGarbage(CollectGarbageCommand { max_items: 10 }));
+    world.run(OrderEnd::Done);
     assert_eq!(world.misplaced(), 0);
 }
 

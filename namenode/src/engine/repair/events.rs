@@ -270,8 +270,7 @@ impl RepairPlanner {
                 && !self.tasks.of_block(id).any(|task| task.target == node)
                 && !self.verifications.is_pending(node, id)
         } else {
-            let replica = ReplicaId { block: id, generation, length: 0 };
-            view::standing(around.tables, node, &replica)? == ReplicaVerdict::Unowned
+            is_unowned(node, id, generation, around)?
         };
         if is_useless {
             self.drop_if_reachable(node, id, generation, DeletionReason::Unowned, around);
@@ -311,8 +310,7 @@ impl RepairPlanner {
     ) -> Result<(), StoreError> {
         self.verifications.failed(node, id);
         let Some(block) = block_at_generation(id, generation, around)? else {
-            let replica = ReplicaId { block: id, generation, length: 0 };
-            if view::standing(around.tables, node, &replica)? == ReplicaVerdict::Unowned {
+            if is_unowned(node, id, generation, around)? {
                 self.drop_if_reachable(node, id, generation, DeletionReason::Unowned, around);
             }
             return Ok(());
@@ -474,4 +472,16 @@ fn block_at_generation(
 ) -> Result<Option<Block>, StoreError> {
     let block = view::block(around.tables, id)?;
     Ok(block.filter(|block| block.generation == generation && block.wanted > 0))
+}
+
+/// Returns whether a partial or corrupt replica, whose length says nothing, belongs to no block that wants it.
+fn is_unowned(
+    node: NodeId,
+    block: BlockId,
+    generation: Generation,
+    around: &PlannerContext<'_>,
+) -> Result<bool, StoreError> {
+    let length = view::block(around.tables, block)?.map_or(0, |it| it.length);
+    let replica = ReplicaId { block, generation, length };
+    Ok(view::standing(around.tables, node, &replica)? == ReplicaVerdict::Unowned)
 }

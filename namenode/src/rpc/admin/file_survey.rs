@@ -15,7 +15,7 @@ use crate::engine::placement::stripe::obstacle;
 use crate::engine::records::{inodes, meta};
 use crate::engine::repair::erasure::assess::{is_whole, margin};
 use crate::engine::repair::erasure::dissolve::{
-    KEPT_FREE, NO_SPACE, bytes_in_files, has_space, kept_free_if_marked, kept_free_to_recode,
+    KEPT_FREE, NO_SPACE, has_space, kept_free_if_marked, kept_free_to_recode,
 };
 use crate::engine::repair::erasure::homes::misplacement;
 use crate::engine::repair::erasure::{can_split, located_member};
@@ -105,8 +105,7 @@ impl FileSurvey {
         if let Some((_, is_misplaced)) = self.last_stripe.filter(|(id, _)| *id == stripe.id) {
             return is_misplaced;
         }
-        let fits =
-            |percent| has_space(cluster, bytes_in_files(stripe), self.replication, 0, percent);
+        let fits = |percent| has_space(cluster, stripe, self.replication, 0, percent);
         if self.lacks_space && !self.summary.is_blocked && kept_free.is_some_and(|it| !fits(it)) {
             self.summary.is_blocked = true;
             NO_SPACE.clone_into(&mut self.summary.why_replicated);
@@ -165,6 +164,10 @@ impl FileSurvey {
         if self.due.is_some() && self.summary.pending_bytes == 0 {
             self.summary.why_replicated.clear();
             self.summary.is_blocked = false;
+            if self.summary.coded_bytes == 0 {
+                "parity would take as much space as its replicas"
+                    .clone_into(&mut self.summary.why_replicated);
+            }
         }
         self.summary
     }

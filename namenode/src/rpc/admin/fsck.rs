@@ -168,7 +168,8 @@ impl Walk {
         cluster: &Cluster,
     ) {
         let assessment = Assessment::of(block, cluster);
-        let left = stuck.and_then(|it| if it.is_missing() { Some(0) } else { it.too_few_replicas(cluster) });
+        let left = stuck
+            .and_then(|it| if it.is_missing() { Some(0) } else { it.too_few_replicas(cluster) });
         let health = health_of(&assessment, cluster).max(match left {
             Some(0) => BlockHealth::Missing,
             Some(_) => BlockHealth::UnderReplicated,

@@ -3,6 +3,7 @@
 use doldam_proto::block::LocatedBlock;
 use doldam_proto::id::{BlockId, InodeId, NodeId};
 use doldam_proto::node::NodeAddress;
+use doldam_proto::path::FsPath;
 use doldam_proto::{FsError, wire};
 
 use super::catch_up::IfUnknown;
@@ -13,6 +14,7 @@ use crate::engine::cluster::topology::normal_rack;
 use crate::engine::namespace::access::{self, Operation, Protocol};
 use crate::engine::namespace::view::{self, Block};
 use crate::engine::placement::SeededRng;
+use crate::engine::tables::Tables;
 use crate::rpc::{Context, check_text};
 
 /// The size from which datanodes mostly bypass the page cache when they write a block.
@@ -33,7 +35,8 @@ impl Context {
             (!request.bucket.is_empty()).then(|| view::parse_path(&request.bucket)).transpose()?;
         let located = self.read_current(IfUnknown::Fail, |tables, open| {
             if request.of_part {
-                return Ok((view::locate_part(tables, &caller, expected, offset, max)?, None));
+                let located = view::locate_part(tables, &caller, expected, offset, max)?;
+                return Ok((located, None, false));
             }
             let object = bucket.as_ref().map(|bucket| {
                 access::check(tables, &caller, Protocol::Native, Operation::Stat, &path)?;
@@ -41,12 +44,18 @@ impl Context {
                     .map_err(|error| view::explain_missing(tables, bucket, error))
             });
             let object = object.transpose()?.map(|(info, _)| Box::new(info));
-            access::check(tables, &caller, Protocol::Native, Operation::Read, &path)?;
+            if let Err(refusal) =
+                access::check(tables, &caller, Protocol::Native, Operation::Read, &path)
+            {
+                let tail =
+                    tail_to_rewrite(tables, &caller, &path, expected).filter(|_| object.is_none());
+                return Ok((tail.ok_or(refusal)?, None, false));
+            }
             let located = view::locate(tables, &path, offset, max, expected)?;
             open.note(&located.status);
-            Ok((located, object))
+            Ok((located, object, request.with_pieces))
         });
-        let (located, object) = located.await?;
+        let (located, object, with_pieces) = located.await?;
         self.cluster_state.reads.note(&located.status, self.seams.clock.wall_ms());
         let mut rng = self.rng();
         let cluster = self.cluster_state.cluster();
@@ -57,7 +66,7 @@ impl Context {
         let blocks = located.blocks.into_iter().map(|block| {
             let mut replicas = best_first(&cluster, &block, hosts, rack, &mut rng);
             add_rebuilders(&cluster, &block, &mut replicas);
-            let pieces = if request.with_pieces { pieces(&cluster, &block) } else { Vec::new() };
+            let pieces = if with_pieces { pieces(&cluster, &block) } else { Vec::new() };
             wire::LocatedBlock { pieces, ..self::located(&cluster, &block, replicas) }
         });
         let mut blocks: Vec<_> = blocks.collect();
@@ -70,6 +79,21 @@ impl Context {
         }
         Ok(wire::LocateResponse { status, blocks, client_rack, cuts: located.cuts, object })
     }
+}
+
+/// Locates the split last block of a file that is being appended to, if `caller` may append. Like any append, that
+/// needs the block's bytes but no permission to read. Its pieces also hold other blocks, so they are not disclosed.
+fn tail_to_rewrite(
+    tables: &dyn Tables,
+    caller: &wire::Caller,
+    path: &FsPath,
+    expected: InodeId,
+) -> Option<view::Located> {
+    access::check(tables, caller, Protocol::Native, Operation::Append, path).ok()?;
+    let last = view::locate(tables, path, 0, 1, expected).ok()?.status.length.checked_sub(1)?;
+    let located = view::locate(tables, path, last, 1, expected).ok()?;
+    let is_split = |block: &Block| block.stripe.is_some() && block.length < block.block_bytes;
+    (located.status.being_written && located.blocks.iter().all(is_split)).then_some(located)
 }
 
 /// Converts a block and its replica locations to the message that is sent to readers.

@@ -16,6 +16,7 @@ use doldam_proto::wire::{
 use tracing::{debug, info, warn};
 
 use crate::engine::cluster::{Node, Session};
+use crate::engine::features::Level;
 use crate::engine::namespace::view::{self, ReservedIdRanges};
 use crate::rpc::Context;
 
@@ -77,6 +78,9 @@ impl Context {
         &self,
         offer: AdoptStripe,
     ) -> Result<OfferParityResponse, FsError> {
+        // The datanode repeats its offer only after this kind of error.
+        let supported = self.driver.require_level(Level::SplitStripes, "adopting stripes");
+        supported.map_err(|error| FsError::Unavailable { why: error.to_string() })?;
         let block = offer.block_id;
         let command = ErasureCommand { change: Some(erasure_command::Change::Adopt(offer)) };
         self.driver.propose(None, Change::Erasure(command)).await?;
@@ -103,6 +107,19 @@ impl Context {
             return Err(FsError::Unavailable { why });
         }
         let replicas = self.unknown_replicas().await?;
+        let state = &self.cluster_state;
+        let offline = state.cluster().nodes().filter(|node| !node.standing().is_live()).count();
+        if replicas > 0
+            && offline > 0
+            && state.uses_erasure_coding()
+            && state.repair().counts.missing > 0
+        {
+            let why = format!(
+                "the missing blocks may be in stripes whose parity is on offline datanodes ({offline}); start those, \
+                 or use `doldam admin forget` if they are gone for good"
+            );
+            return Err(FsError::NotAllowed { path: "unknown replicas".to_owned(), why });
+        }
         self.driver.propose(None, Change::DiscardUnknown(DiscardUnknownCommand {})).await?;
         info!(replicas, "an administrator discarded unknown replicas");
         Ok(DiscardUnknownResponse { replicas })

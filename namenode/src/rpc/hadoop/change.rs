@@ -284,7 +284,7 @@ impl Invocation<'_> {
         if self.was_applied().await? {
             return Ok(());
         }
-        work(mover).await.map_err(or_not_found)?;
+        work(&**mover).await.map_err(or_not_found)?;
         // The change is already durable. If recording it in the retry cache fails, the only effect is that a retry is
         // not recognised.
         _ = self.propose_once(None, HadoopChange::Remember(Done {})).await;

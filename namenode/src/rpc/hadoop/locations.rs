@@ -9,6 +9,7 @@ use doldam_hadoop::{convert, wire};
 use doldam_proto::id::NodeId;
 use doldam_proto::node::{NodeAddress, host_of};
 use doldam_proto::wire::BlockToken;
+use doldam_proto::wire::StripeState;
 use doldam_runtime::clock::Uptime;
 
 use super::tokens::Purpose;
@@ -154,6 +155,7 @@ impl Invocation<'_> {
         &self,
         position: &Position,
         blocks: &[Block],
+        replication: u32,
         may_read: bool,
     ) -> Vec<wire::LocatedBlock> {
         let (mut rng, cluster) = (self.context.rng(), self.context.cluster_state.cluster());
@@ -175,6 +177,11 @@ impl Invocation<'_> {
                 &mut rng,
             );
             let can_rebuild = add_rebuilders(&cluster, block, &mut nodes);
+            if let Some(stripe) = block.stripe.as_ref().filter(|_| can_rebuild) {
+                // `hdfs dfs -setrep -w` waits until the number of locations is the replication factor.
+                let stays = stripe.state == StripeState::Sealed && !stripe.must_dissolve;
+                nodes.truncate(if stays { replication as usize } else { block.good.len() }.max(2));
+            }
             let corrupt = block.good.is_empty() && !can_rebuild;
             let wrapped = if may_read {
                 self.block_token(Purpose::Read, &token, nodes.iter().map(|node| node.id))

@@ -194,9 +194,11 @@ impl Invocation<'_> {
     ) -> wire::LocatedBlocks {
         wire::LocatedBlocks {
             file_length: file.status.length,
-            blocks: self.readable(position, &file.blocks, may_read),
+            blocks: self.readable(position, &file.blocks, file.status.replication, may_read),
             under_construction: file.status.being_written,
-            last_block: self.readable(position, file.last.as_slice(), may_read).pop(),
+            last_block: self
+                .readable(position, file.last.as_slice(), file.status.replication, may_read)
+                .pop(),
             last_block_complete: true,
         }
     }

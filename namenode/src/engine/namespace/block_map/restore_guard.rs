@@ -20,6 +20,7 @@ use doldam_proto::wire::outcome::Kind;
 use doldam_proto::wire::{Done, SkipBlocksCommand, SkippedBlocks, SkippedRange};
 
 use crate::engine::namespace::NamespaceError;
+use crate::engine::namespace::erasure::adopt::forget_unsealed;
 use crate::engine::namespace::transaction::Transaction;
 use crate::engine::records::{block_owners, meta};
 use crate::engine::tables::{StoreError, Tables};
@@ -101,7 +102,8 @@ pub(crate) fn skip(
         FsError::InvalidArgument { field: "last_block".to_owned(), why }
     })?;
     let ReservedIdRanges(mut known) = known;
-    known.ranges.push(SkippedRange { skipped: next, end, discarded: false, shared: first });
+    let shared = forget_unsealed(txn, BlockId(first_block))?.map_or(first, |it| it.min(first));
+    known.ranges.push(SkippedRange { skipped: next, end, discarded: false, shared });
     meta::put_skipped_blocks(&mut txn.set, &known);
     txn.counters.next_block = end;
     // Skip inode ids too: clients that opened a file before the restore still refer to it by inode id.

@@ -5,6 +5,9 @@
 //! convert its blocks back: every rebuilt block is verified against the hash in the restored metadata.
 //!
 //! The members get records without replicas. Block reports then find and verify those.
+//!
+//! A stripe that was not sealed at the time of the backup may have been sealed since. So it is forgotten, and adopted
+//! like a newer one.
 
 use std::collections::BTreeSet;
 
@@ -13,15 +16,17 @@ use doldam_proto::erasure::{Manifest, ManifestEntry};
 use doldam_proto::id::{BlockId, Generation, InodeId};
 use doldam_proto::wire::{AdoptStripe, BlockRecord, StripeRecord, StripeState};
 
-use super::members::{PARITY_INDEX, PIECE_INDEX, Stored, find};
-use super::stripe::{dissolve, free, is_hidden, put_hidden_inode, refusal, store, update};
+use super::members::{Members, PARITY_INDEX, PIECE_INDEX, Stored, find};
+use super::stripe::{
+    dissolve, free, free_blocks, is_hidden, put_hidden_inode, refusal, store, update,
+};
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::block_map::replica_index;
 use crate::engine::namespace::block_map::restore_guard::ReservedIdRanges;
 use crate::engine::namespace::transaction::Transaction;
 use crate::engine::namespace::write::block::FIRST_GENERATION;
-use crate::engine::records::{block_owners, blocks, inodes, stripes};
-use crate::engine::tables::StoreError;
+use crate::engine::records::{block_owners, blocks, inodes, meta, stripes};
+use crate::engine::tables::{StoreError, Tables};
 
 pub(super) fn adopt(
     txn: &mut Transaction<'_>,
@@ -66,6 +71,49 @@ pub(super) fn adopt(
     put_hidden(txn, PARITY_INDEX + row as u32, &parity)?;
     stripe.blocks[manifest.data.len() + row] = command.block_id;
     Ok(store(txn, id, Some(&stripe))?)
+}
+
+/// Returns the stripes with a manifest that are not sealed, and whose blocks have ids below `end`.
+pub(crate) fn unsealed(
+    tables: &dyn Tables,
+    end: BlockId,
+) -> Result<Vec<(InodeId, StripeRecord)>, StoreError> {
+    let (mut left, mut after) = (meta::counters(tables)?.encoding_stripes, InodeId::default());
+    let mut found = Vec::new();
+    while left > 0
+        && let Some(id) = stripes::changing(tables, after, 1)?.pop()
+    {
+        after = id;
+        let stripe = stripes::require(tables, id)?;
+        if matches!(stripe.state(), StripeState::Encoding | StripeState::Encoded) {
+            left -= 1;
+            if stripe.layout.is_some() && stripe.blocks.iter().all(|block| *block < end.0) {
+                found.push((id, stripe));
+            }
+        }
+    }
+    Ok(found)
+}
+
+/// Forgets the [`unsealed`] stripes, but keeps the replicas of their pieces and parity. Returns the lowest id of those.
+pub(crate) fn forget_unsealed(
+    txn: &mut Transaction<'_>,
+    end: BlockId,
+) -> Result<Option<u64>, NamespaceError> {
+    let mut lowest = None;
+    for (id, stripe) in unsealed(&txn.set, end)? {
+        let members = Members::of(&txn.set, id, &stripe)?;
+        for Stored { index, record, .. } in
+            members.all().filter(|it| it.index >= PARITY_INDEX && it.inode == id)
+        {
+            lowest = Some(record.block_id.min(lowest.unwrap_or(u64::MAX)));
+            blocks::delete(&mut txn.set, id, *index);
+            block_owners::delete(&mut txn.set, BlockId(record.block_id));
+            replica_index::update(txn, Some(record), None)?;
+        }
+        free_blocks(txn, id, members.held())?;
+    }
+    Ok(lowest)
 }
 
 fn is_orphan(txn: &Transaction<'_>, block: BlockId) -> Result<bool, StoreError> {

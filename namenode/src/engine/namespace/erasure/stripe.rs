@@ -304,9 +304,20 @@ pub(super) fn free(
     id: InodeId,
     stripe: &StripeRecord,
 ) -> Result<(), NamespaceError> {
-    for member in Members::of(&txn.set, id, stripe)?.all() {
+    let members = Members::of(&txn.set, id, stripe)?;
+    free_blocks(txn, id, members.all())
+}
+
+/// Removes a stripe that has only these blocks left.
+pub(super) fn free_blocks<'a>(
+    txn: &mut Transaction<'_>,
+    id: InodeId,
+    members: impl IntoIterator<Item = &'a Stored>,
+) -> Result<(), NamespaceError> {
+    for member in members {
         let plain = BlockRecord { stripe_id: 0, ..member.record.clone() };
         if member.inode == id {
+            txn.committed_late(BlockId(plain.block_id)); // It may stand for a misplaced stripe.
             remove(txn, id, member.index, &plain)?;
         } else {
             assert_eq!(plain.parity_share, 0, "block {} still needs its parity", plain.block_id);

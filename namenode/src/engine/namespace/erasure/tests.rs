@@ -7,14 +7,15 @@ use doldam_proto::id::InodeId;
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::erasure_command::Change as Step;
 use doldam_proto::wire::{
-    AbandonCommand, AddReplicaCommand, AppendCommand, BeginStripe, CommitParity, ErasureCommand,
-    ErasurePolicy, Outcome, ReleaseStripe, SealStripe, SetAttributesCommand, SetErasurePolicy,
-    SetPolicyCommand, SetReplicationCommand, StripeState,
+    AbandonCommand, AddReplicaCommand, AppendCommand, BeginStripe, Command, CommitParity,
+    ErasureCommand, ErasurePolicy, Outcome, ReleaseStripe, SealStripe, SetAttributesCommand,
+    SetErasurePolicy, SetPolicyCommand, SetReplicationCommand, SkipBlocksCommand, StripeState,
 };
 use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::policy::{Exemption, Goal};
+use crate::engine::namespace::apply;
 use crate::engine::namespace::snapshot::tests::{delete_snapshot, snapshot};
 use crate::engine::namespace::testing::world::{
     BLOCK, World, append_command, appended, commit, complete, delete, path, rename,
@@ -251,6 +252,28 @@ fn split_blocks_keep_their_identity_and_are_charged_for_pieces_and_parity() {
 }
 
 #[test]
+fn a_restored_namenode_keeps_the_members_of_a_stripe_that_may_have_been_sealed_since() {
+    for commits in 0..3 {
+        let mut world = World::with_policy();
+        world.write_file("/d/f", &[BLOCK, 7]);
+        world.begin_split("/d/f", 0).unwrap();
+        (0..commits).for_each(|_| world.advance(&world.stripes()[0]));
+        let (stripe, next) = (world.stripes().remove(0), view::next_block(&world.tables).unwrap());
+        let skip = SkipBlocksCommand { first_block: next.0, last_block: next.0 };
+        let applied = apply(
+            &world.tables,
+            &Command { change: Some(Change::SkipBlocks(skip)), ..Command::default() },
+        );
+        let applied = applied.unwrap();
+        assert_eq!(applied.outcome.unwrap().dropped, []);
+        world.tables.apply_changes(applied.changes);
+        assert_eq!((world.stripes(), world.blocks_of("/d/f")[0].stripe.clone()), (vec![], None));
+        let kept = view::ReservedIdRanges::of(&world.tables).unwrap();
+        assert!(stripe.members.iter().all(|it| kept.keeps(&world.tables, it.id).unwrap()));
+    }
+}
+
+#[test]
 fn a_new_replication_factor_is_charged_at_once_and_the_same_one_changes_nothing() {
     let mut world = World::with_policy();
     let stripe = world.converted("/d/f");
@@ -258,7 +281,7 @@ fn a_new_replication_factor_is_charged_at_once_and_the_same_one_changes_nothing(
     let quota = SetPolicyCommand { path: "/d".to_owned(), space_quota, ..Default::default() };
     world.request(1, Change::SetPolicy(quota)).unwrap();
     let refusal = world.request(1, set_replication("/d/f", 3)).unwrap_err();
-    assert!(matches!(refusal, FsError::QuotaExceeded { .. }), "{refusal}");
+    assert!(matches!(refusal, FsError::SpaceQuotaExceeded { .. }), "{refusal}");
     world.request(1, set_replication("/d/f", 2)).unwrap();
     assert_eq!(world.stripes(), [stripe]);
 }

@@ -3,7 +3,7 @@
 use doldam_proto::FsError;
 use doldam_proto::digest::FileDigest;
 use doldam_proto::digest::file::FileTree;
-use doldam_proto::id::BlockId;
+use doldam_proto::id::{BlockId, InodeId};
 use doldam_proto::limits::FILE_BLOCKS_MAX;
 use doldam_proto::wire::BlockRecord;
 
@@ -20,7 +20,7 @@ use crate::engine::namespace::block_map::replica_index::is_under_replicated;
 use crate::engine::namespace::object::part::first_block;
 use crate::engine::namespace::snapshot::copy_on_write;
 use crate::engine::namespace::transaction::Transaction;
-use crate::engine::records::{BREAK, CONTINUE, blocks, damaged};
+use crate::engine::records::{BREAK, CONTINUE, blocks, damaged, stripes};
 use crate::engine::tables::{StoreError, Table};
 
 /// The operation for which the blocks are validated.
@@ -133,12 +133,11 @@ fn read(
         steps: Vec::new(),
     };
     let mut refusal = None;
-    blocks::scan(&txn.set, write.id, 0, &mut |index, block| match reader.take(index, block)? {
-        Ok(()) => CONTINUE,
-        Err(why) => {
-            refusal = Some(why);
-            BREAK
-        }
+    blocks::scan(&txn.set, write.id, 0, &mut |index, block| {
+        let is_split = block.stripe_id != 0
+            && !stripes::require(&txn.set, InodeId(block.stripe_id))?.split_blocks.is_empty();
+        refusal = reader.take(index, block, is_split)?.err();
+        if refusal.is_some() { BREAK } else { CONTINUE }
     })?;
     if let Some(refusal) = refusal {
         return Err(refusal.into());
@@ -155,7 +154,13 @@ fn read(
 }
 
 impl Reader {
-    fn take(&mut self, index: u32, block: BlockRecord) -> Result<Result<(), FsError>, StoreError> {
+    /// Adds the next block. One that `is_split` lacks no replicas, because its pieces protect it.
+    fn take(
+        &mut self,
+        index: u32,
+        block: BlockRecord,
+        is_split: bool,
+    ) -> Result<Result<(), FsError>, StoreError> {
         if is_aside(index) {
             self.steps.push((index, block, Step::Remove));
             return Ok(Ok(()));
@@ -183,7 +188,7 @@ impl Reader {
                 let nodes = open.commit.as_ref().map_or(0, |commit| commit.node_ids.len());
                 nodes < block.wanted as usize
             }),
-            Some(_) | None => block.committed && is_under_replicated(&block),
+            Some(_) | None => block.committed && !is_split && is_under_replicated(&block),
         });
         self.steps.extend(step.map(|step| (index, block, step)));
         self.next += 1;

@@ -121,7 +121,9 @@ impl StripeAssessment {
             needs_rescue: is_sealed
                 && is_first_lost
                 && live_margin.is_none()
-                && stripe.members[..stripe.data_blocks()].iter().any(is_online)
+                // After a restore, the datanodes may have the split blocks themselves.
+                && (stripe.layout.is_split
+                    || stripe.members[..stripe.data_blocks()].iter().any(is_online))
                 && margin(cluster, stripe, may_return).is_none(),
             counts_misplaced: position + 1 == stripe.members.len()
                 && misplacement(cluster, stripe).is_some(),

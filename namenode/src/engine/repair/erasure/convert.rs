@@ -20,7 +20,7 @@ use doldam_proto::wire::{
     StripeState, UpgradeStripes, order,
 };
 
-use super::assess::replicas;
+use super::assess::{is_whole, replicas};
 use super::dissolve::{Attempt, kept_free_if_marked};
 use super::homes::{homes_to_seal, may_be_home};
 use super::scan::Finding;
@@ -192,7 +192,7 @@ impl RepairPlanner {
             self.conversions.lacks_space.end_pass();
         }
         let can_split = can_split(around.tables, around.cluster)?;
-        if can_split && !stripes::is_upgraded(around.tables)? {
+        if can_split && counters.sealed_stripes > 0 && !stripes::is_upgraded(around.tables)? {
             if !std::mem::replace(&mut self.conversions.is_upgrading, true) {
                 self.propose_step(None, Step::Upgrade(UpgradeStripes {}));
             }
@@ -241,6 +241,7 @@ impl RepairPlanner {
         rng: &mut SeededRng,
     ) -> Result<(), StoreError> {
         match stripe.state {
+            _ if stripe.must_dissolve && has_only_pieces(stripe, around.cluster) => {}
             _ if stripe.must_dissolve => {
                 let attempt =
                     self.try_to_dissolve(now, stripe, kept_free_if_marked(stripe), around)?;
@@ -260,6 +261,12 @@ impl RepairPlanner {
 
     /// Starts the next job for a stripe that is not sealed, or discards its parity.
     fn encode(&mut self, now: Uptime, stripe: &Stripe, cluster: &Cluster, rng: &mut SeededRng) {
+        if has_only_pieces(stripe, cluster) {
+            self.conversions.seen_at.remove(&stripe.id);
+            if stripe.state != StripeState::Encoded || !is_whole(cluster, stripe) {
+                return;
+            }
+        }
         self.conversions.note_active(now, stripe.id, 0);
         let seen_at = *self.conversions.seen_at.entry(stripe.id).or_insert(now);
         let timeout =
@@ -477,6 +484,16 @@ impl RepairPlanner {
         };
         conversions.proposed.remove(&InodeId(stripe));
     }
+}
+
+/// Whether the pieces of a stripe that is not sealed may be all that is left of one of its blocks. They must then stay.
+fn has_only_pieces(stripe: &Stripe, cluster: &Cluster) -> bool {
+    let has_replica = |node: &NodeId| {
+        cluster.node(*node).is_some_and(|node| node.confirmed && node.standing().is_live())
+    };
+    stripe.layout.is_split
+        && !stripe.is_protected()
+        && stripe.in_files().any(|block| !block.good.iter().any(has_replica))
 }
 
 /// Returns the positions of the blocks that a job reads, and of those that it stores.

@@ -40,14 +40,21 @@ pub(super) enum Attempt {
     NoSpace,
 }
 
-/// Returns whether `replicas` of `bytes` fit in the cluster, besides `others` bytes, and leave `percent` of it free.
+/// Returns whether `replicas` of a stripe's blocks fit in the cluster, besides `others` bytes, and leave `percent` of
+/// it free.
 pub(crate) fn has_space(
     cluster: &Cluster,
-    bytes: u64,
+    stripe: &Stripe,
     replicas: u32,
     others: u64,
     percent: u64,
 ) -> bool {
+    // A single replica takes less space than the stripe, and exists already unless it is split.
+    if replicas == 1 && !stripe.layout.is_split {
+        return true;
+    }
+    let percent = if replicas == 1 { KEPT_FREE_BRIEFLY } else { percent };
+    let bytes = bytes_in_files(stripe);
     let spare = cluster.takers().map(|node| {
         let (used, available) = (node.load.used, node.load.available);
         available.saturating_sub(used.saturating_add(available) / 100 * percent)
@@ -59,7 +66,7 @@ pub(crate) fn has_space(
 }
 
 /// Returns the bytes of a stripe that files need.
-pub(crate) fn bytes_in_files(stripe: &Stripe) -> u64 {
+fn bytes_in_files(stripe: &Stripe) -> u64 {
     stripe.in_files().map(|block| block.length).sum()
 }
 
@@ -97,7 +104,7 @@ impl RepairPlanner {
                 return Ok(Attempt::Busy);
             }
             let (bytes, replicas) = (bytes_in_files(stripe), replication(around.tables, stripe)?);
-            if !has_space(around.cluster, bytes, replicas, others, percent) {
+            if !has_space(around.cluster, stripe, replicas, others, percent) {
                 return Ok(if self.conversions.has_active() {
                     Attempt::Busy
                 } else {

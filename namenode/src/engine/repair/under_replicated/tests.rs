@@ -61,7 +61,7 @@ fn counts_follow_every_change_of_health() {
     let mut queue = RepairQueue::new(10);
     queue.rest(BlockId(1), live(0));
     queue.make_ready(BlockId(2), Health { live: 3, wanted: 3, bad: 1, ..Health::default() });
-    let counts = Counts { under_replicated: 1, missing: 1, corrupt: 1, degraded_stripes: 0 };
+    let counts = Counts { under_replicated: 1, missing: 1, corrupt: 1, ..Counts::default() };
     assert_eq!(queue.tally().counts, counts);
     assert_eq!((&queue.tally().at_risk, queue.tally().todo_bytes), (&BTreeMap::from([(0, 1)]), 10));
     queue.make_ready(BlockId(1), live(1));

@@ -1,5 +1,7 @@
 //! Reopens a closed file to append to it or truncate it.
 
+use std::sync::Arc;
+
 use doldam_proto::id::{BlockId, InodeId};
 use doldam_proto::path::FsPath;
 use doldam_proto::wire::command::Change;
@@ -69,16 +71,8 @@ impl Context {
         }
     }
 
-    /// Gives the last block of a file replicas again, for a client that cannot safely replace a block in a stripe.
-    /// Returns why the append must start over, or why it has failed.
-    pub(in crate::rpc) async fn rewrite_tail(&self, user: &str, path: &FsPath) -> FsError {
-        let rewritten = async { self.mover()?.reopen(user, path.as_str()).await }.await;
-        let why = "was in a stripe, and has been rewritten".to_owned();
-        rewritten.err().unwrap_or(FsError::BlockMismatch { block: 0, generation: 0, why })
-    }
-
-    pub(in crate::rpc) fn mover(&self) -> Result<&dyn DataMover, FsError> {
-        let mover = self.gate.data_mover.get().map(|mover| &**mover);
+    pub(in crate::rpc) fn mover(&self) -> Result<&Arc<dyn DataMover>, FsError> {
+        let mover = self.gate.data_mover.get();
         mover.ok_or_else(|| FsError::Unavailable { why: "it cannot move data yet".to_owned() })
     }
 
