@@ -68,9 +68,9 @@ impl PendingReports {
         self.changed.notify_one();
     }
 
-    /// Returns whether the replica has an event that the namenode may not have received.
-    pub(crate) fn has_pending_event(&self, key: ReplicaKey) -> bool {
-        self.outbox.lock().contains(key)
+    /// Returns whether an event of the replica is waiting to be sent.
+    pub(crate) fn has_unsent_event(&self, key: ReplicaKey) -> bool {
+        self.outbox.lock().is_unsent(key)
     }
 
     /// Queues the result of a datanode command.

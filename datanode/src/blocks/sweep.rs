@@ -64,7 +64,7 @@ impl BlockStore {
                 let page: Vec<ReplicaKey> = {
                     let state = self.state();
                     let keys = state.inventory.quarantined_after(after);
-                    keys.filter(|key| !reports.has_pending_event(*key)).take(room).collect()
+                    keys.filter(|key| !reports.has_unsent_event(*key)).take(room).collect()
                 };
                 for key in &page {
                     self.report_bad(*key, "already known to be corrupt");
@@ -112,5 +112,9 @@ mod tests {
             reported.extend(events.into_iter().map(|(key, _)| key));
         }
         assert_eq!(reported.len() as u64, count);
+
+        store.sweep(Sweep::Quarantined(Some(key(count - 3))), usize::MAX);
+        let again = store.pending_reports().take(Duration::ZERO, usize::MAX).events;
+        assert_eq!(again.len(), 2, "an early sweep repeats what was sent a moment ago");
     }
 }

@@ -93,9 +93,9 @@ impl Outbox {
         EVENTS_MAX.get().saturating_sub(self.unsent.len())
     }
 
-    /// Returns whether the replica has an event that the namenode may not have received.
-    pub(crate) fn contains(&self, key: ReplicaKey) -> bool {
-        self.entries.contains_key(&key)
+    /// Returns whether the replica has an event that is waiting to be sent.
+    pub(crate) fn is_unsent(&self, key: ReplicaKey) -> bool {
+        self.entries.get(&key).is_some_and(|entry| entry.sent_at.is_none())
     }
 
     /// Returns up to `events_max` events that have not been sent on the current stream, oldest first, and marks them as
@@ -210,7 +210,7 @@ mod tests {
         outbox.take_unsent(at(0), 10);
         outbox.push(key(2), ReplicaEvent::Open { length: 1 });
         outbox.stream_alive(at(10));
-        assert!(!outbox.contains(key(1)) && outbox.contains(key(2)));
+        assert!(!outbox.entries.contains_key(&key(1)) && outbox.is_unsent(key(2)));
         outbox.take_unsent(at(11), 10);
         outbox.stream_alive(at(30));
         assert!(outbox.entries.is_empty() && outbox.sent.is_empty() && outbox.unsent.is_empty());

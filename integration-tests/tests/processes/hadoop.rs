@@ -22,7 +22,7 @@ use doldam_runtime::random::SystemRandom;
 use hdfs_native::{ClientBuilder, WriteOptions};
 use tokio::io::AsyncWriteExt;
 
-const USER: &str = "ann";
+pub(crate) const USER: &str = "ann";
 const BLOCK_BYTES: u64 = 128 << 10;
 const OPTIONS: CreateOptions =
     CreateOptions { overwrite: false, replication: 2, block_bytes: BLOCK_BYTES };

@@ -105,6 +105,7 @@ async fn a_hadoop_client_appends_to_a_split_file_and_manages_policies() {
     let cluster = Cluster::start_as(layout(5)).await;
     let content = cold_file(&cluster, "rs-3-2", LENGTH).await;
     let hadoop = hadoop_client(&cluster);
+    expect(&cluster, &format!("chown -R {} /cold", crate::hadoop::USER), 0, &[]);
     let mut writer = hadoop.append("/cold/f").await.unwrap();
     writer.write(b"more").await.unwrap();
     writer.close().await.unwrap();
@@ -134,9 +135,9 @@ async fn a_hadoop_client_appends_to_a_split_file_and_manages_policies() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_append_to_a_split_file_needs_no_more_than_any_other_and_reports_only_its_own_bytes() {
-    let cluster = Cluster::start_as(layout(5).secure()).await;
-    let ((_, bob), admin) = (add_user(&cluster, "bob").await, cluster.client().await);
-    let content = bytes(1, LENGTH);
+    let cluster = Cluster::start_as(layout(5)).await;
+    let (admin, content) = (cluster.client().await, bytes(1, LENGTH));
+    let bob = admin.acting_as("bob").unwrap();
     let mut writer = admin.create("/f").durability(Durability::Memory).open().await.unwrap();
     writer.write_all(&content).await.unwrap();
     writer.close().await.unwrap();
@@ -155,12 +156,16 @@ fn back_up(cluster: &Cluster) {
     expect(cluster, &format!("admin backup {}", cluster.folder().join("backup").display()), 0, &[]);
 }
 
-/// Restores the backup into the directory of the stopped namenode, and waits until `path` is healthy.
-async fn restore(cluster: &mut Cluster, path: &str) {
+/// Restores the backup into the directory of the stopped namenode, and waits until `path` is whole again.
+async fn restore(cluster: &mut Cluster, path: &str, content: &[u8]) {
     let (backup, dir) = (cluster.folder().join("backup"), cluster.namenodes[0].dir.clone());
     fs::remove_dir_all(&dir).unwrap();
     expect(cluster, &format!("admin restore {} --dir {}", backup.display(), dir.display()), 0, &[]);
     cluster.namenode.restart();
+    let client = cluster.client().await;
+    let read = || async { client.read(path).await.ok() };
+    assert!(cluster.until("the file is readable", read).await == content);
+    expect(cluster, "admin safe-mode leave", 0, &[]);
     let is_healthy = || async { cluster.doldam(&["fsck", path]).status.success().then_some(()) };
     cluster.until("the file is replicated again", is_healthy).await;
 }
@@ -180,8 +185,7 @@ async fn a_file_that_was_converted_after_a_backup_survives_the_restore_and_a_los
     wait_until_stored(&cluster, content.len() as u64 + 2 * parity).await;
     cluster.namenode.kill();
     cluster.datanodes[lost].server.kill();
-    restore(&mut cluster, "/f").await;
-    assert_reads(&cluster.client().await, "/f", &content).await;
+    restore(&mut cluster, "/f", &content).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -192,8 +196,7 @@ async fn a_file_that_was_converted_back_after_a_backup_survives_the_restore() {
     expect(&cluster, "ec unset /cold --wait --wait-max 90s", 0, &[]);
     wait_until_stored(&cluster, 3 * LENGTH as u64).await;
     cluster.namenode.kill();
-    restore(&mut cluster, "/cold").await;
-    assert_reads(&cluster.client().await, "/cold/f", &content).await;
+    restore(&mut cluster, "/cold/f", &content).await;
 }
 
 /// The files of the fixture, each with the seed and the length of its content. Each ends in a split stripe.
