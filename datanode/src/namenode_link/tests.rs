@@ -51,13 +51,7 @@ struct Service {
 
 fn welcome(epoch: u64) -> RegisterResponse {
     let cluster_id = CLUSTER.to_bytes();
-    RegisterResponse {
-        cluster_id,
-        node_id: 5,
-        epoch,
-        heartbeat_ms: 30,
-        ..RegisterResponse::default()
-    }
+    RegisterResponse { cluster_id, node_id: 5, epoch, heartbeat_ms: 30, ..Default::default() }
 }
 
 #[tonic::async_trait]

@@ -330,7 +330,10 @@ mod tests {
         let good = || wire::WriteBlock::from(write());
         assert_eq!(field_of(wire::WriteBlock { block_id: 0, ..good() }), "block_id");
         assert_eq!(field_of(wire::WriteBlock { block_bytes: 3 << 20, ..good() }), "block_bytes");
-        assert_eq!(field_of(wire::WriteBlock { file_offset: 1 << 19, ..good() }), "file_offset");
+        assert_eq!(field_of(wire::WriteBlock { file_offset: 1 << 15, ..good() }), "file_offset");
+        let piece = || wire::WriteBlock { file_offset: 1 << 19, ..good() };
+        assert!(WriteBlock::try_from(piece()).is_ok(), "a copy of a piece starts at any group");
+        assert_eq!(field_of(wire::WriteBlock { repair: false, ..piece() }), "file_offset");
         assert_eq!(field_of(wire::WriteBlock { position: 17, ..good() }), "downstream");
         assert_eq!(field_of(wire::WriteBlock { expected_length: 0, ..good() }), "expected_length");
         let too_long = wire::WriteBlock { expected_length: (1 << 20) + 1, ..good() };

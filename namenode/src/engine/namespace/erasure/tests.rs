@@ -10,6 +10,7 @@ use doldam_proto::wire::{
     AbandonCommand, AddReplicaCommand, AppendCommand, BeginStripe, Command, CommitParity,
     ErasureCommand, ErasurePolicy, Outcome, ReleaseStripe, SealStripe, SetAttributesCommand,
     SetErasurePolicy, SetPolicyCommand, SetReplicationCommand, SkipBlocksCommand, StripeState,
+    UpgradeStripes,
 };
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -245,7 +246,7 @@ fn split_blocks_keep_their_identity_and_are_charged_for_pieces_and_parity() {
     assert_eq!(stripe.state, StripeState::Sealed);
     assert_eq!(world.shown("/d/f"), [(1, BLOCK, vec![1, 2]), (1, BLOCK, vec![]), (1, 7, vec![])]);
     let stored: u64 = stripe.members.iter().map(|member| member.length).sum();
-    assert_eq!(world.space("/d"), 2 * BLOCK + stored);
+    assert_eq!(world.space("/d"), 2 * BLOCK + stored - 1, "each block's share is rounded down");
     world.request(1, delete("/d/f", false)).unwrap();
     world.collect_all(1);
     assert_eq!((world.stripes(), world.on_disk.len()), (vec![], 0));
@@ -277,6 +278,7 @@ fn a_restored_namenode_keeps_the_members_of_a_stripe_that_may_have_been_sealed_s
 fn a_new_replication_factor_is_charged_at_once_and_the_same_one_changes_nothing() {
     let mut world = World::with_policy();
     let stripe = world.converted("/d/f");
+    world.own(step(Step::Upgrade(UpgradeStripes {}))).unwrap();
     let space_quota = Some(world.space("/d") + BLOCK);
     let quota = SetPolicyCommand { path: "/d".to_owned(), space_quota, ..Default::default() };
     world.request(1, Change::SetPolicy(quota)).unwrap();
