@@ -45,6 +45,7 @@ use crate::engine::placement::SeededRng;
 use crate::engine::repair::policy::rack_repair;
 use crate::metrics::{CallOutcome, Method, Metrics};
 use crate::setup::Setup;
+use datanode::inherited_stripes::InheritedStripes;
 pub(crate) use hadoop::HadoopRpc;
 pub use hadoop::{DataMover, Forwarded};
 
@@ -68,6 +69,7 @@ pub(crate) struct Context {
     rounds: catch_up::Rounds,
     disk_orders: disks::DiskOrders,
     tail_rewrites: tail_rewrites::TailRewrites,
+    inherited_stripes: InheritedStripes,
     /// The first block id that this run of the namenode allocates.
     pub(crate) first_block: BlockId,
 }
@@ -93,6 +95,7 @@ impl Context {
         // The error can be ignored, because a store failure already stops the process.
         let first_block = driver.peek(|tables| Ok(view::next_block(tables)?)).0.unwrap_or_default();
         Self {
+            inherited_stripes: InheritedStripes::new(&driver, first_block),
             driver,
             cluster_state,
             metrics: Arc::clone(&setup.metrics),

@@ -34,6 +34,11 @@ impl Context {
         rewritten.await.err().unwrap_or(FsError::BlockMismatch { block: 0, generation: 0, why })
     }
 
+    /// Whether the file is being rewritten for `user`. It is then open, and its last block is a new one.
+    pub(super) fn is_rewriting(&self, user: &str, path: &FsPath) -> bool {
+        self.tail_rewrites.0.lock().contains_key(&(user.to_owned(), path.to_string()))
+    }
+
     fn join_rewrite(&self, user: &str, path: &FsPath) -> Result<Outcome, FsError> {
         let (mover, key) = (Arc::clone(self.mover()?), (user.to_owned(), path.to_string()));
         let mut running = self.tail_rewrites.0.lock();

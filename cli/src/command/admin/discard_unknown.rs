@@ -14,7 +14,7 @@ use crate::session::Session;
 /// A restored namenode does not know the files that were written after the backup. Datanodes keep their replicas in
 /// case you restore a newer backup, and `admin report` counts them as `unknown`. This command deletes them. It also
 /// lets lease recovery close the files that were open during the backup, if their writers are gone. Requires a
-/// superuser.
+/// superuser. It is refused while blocks are missing and an offline datanode may have their parity.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:

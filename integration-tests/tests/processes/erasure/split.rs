@@ -1,6 +1,7 @@
 //! Tests files with too few blocks for a stripe, which are split into pieces.
 
 use std::fs;
+use std::process::Command;
 
 use doldam_client::{ConcatOptions, CopyOptions, Durability};
 use doldam_hadoop::wire;
@@ -20,6 +21,8 @@ use crate::security::add_user;
 const BLOCK: usize = 1 << 20;
 /// With `rs-3-2`, the second piece has bytes of both blocks.
 const LENGTH: usize = BLOCK + 700_001;
+/// Each parity block then has 9 groups, their hashes in three pieces, and a manifest.
+const SPLIT_BYTES: u64 = LENGTH as u64 + 2 * (9 * (65_536 + 3 * 32) + 1024);
 
 fn layout(datanodes: usize) -> Layout {
     Layout::new(datanodes).settings("default_block_bytes = \"1MiB\"")
@@ -37,8 +40,7 @@ async fn a_split_file_shrinks_and_every_protocol_reads_it_despite_losses() {
     let early = client.open("/cold/f").await.unwrap();
     early.read_at(0, 10).await.unwrap();
     convert(&cluster, "rs-3-2", "/cold");
-    // Each parity block has 9 groups, their hashes in three pieces, and a manifest.
-    wait_until_stored(&cluster, LENGTH as u64 + 2 * (9 * (65_536 + 3 * 32) + 1024)).await;
+    wait_until_stored(&cluster, SPLIT_BYTES).await;
     assert!(early.read_at(5, LENGTH - 5).await.unwrap() == content[5..]);
     assert_eq!(client.stat("/cold/f").await.unwrap().modified_ms, status.modified_ms);
     assert_eq!(checksum(&cluster), before);
@@ -197,6 +199,35 @@ async fn a_file_that_was_converted_back_after_a_backup_survives_the_restore() {
     wait_until_stored(&cluster, 3 * LENGTH as u64).await;
     cluster.namenode.kill();
     restore(&mut cluster, "/cold/f", &content).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copy_of_the_namenode_from_the_middle_of_a_conversion_keeps_the_file() {
+    let settings = "suspect_after = \"1m\"\ndead_after = \"1h\"\ndefault_block_bytes = \"1MiB\"";
+    let mut cluster =
+        Cluster::start_as(Layout::new(5).with_default_settings().settings(settings)).await;
+    let (client, content) = (cluster.client().await, bytes(1, LENGTH));
+    client.write("/f", &content).await.unwrap();
+    // The stripe needs every datanode, so it cannot be sealed.
+    cluster.datanodes[0].server.freeze();
+    expect(&cluster, "ec set rs-3-2 / --after 0 --ignore-topology", 0, &[]);
+    let has_begun = || async {
+        client.cluster_summary().await.ok()?.erasure.filter(|it| it.encoding_stripes == 1)
+    };
+    cluster.until("the stripe has begun", has_begun).await;
+    let (dir, copy) = (cluster.namenodes[0].dir.clone(), cluster.folder().join("copy"));
+    cluster.namenode.freeze();
+    assert!(Command::new("cp").arg("-a").args([&dir, &copy]).status().unwrap().success());
+    cluster.namenode.thaw();
+    cluster.datanodes[0].server.thaw();
+    wait_until_stored(&cluster, SPLIT_BYTES).await;
+
+    cluster.namenode.kill();
+    fs::remove_dir_all(&dir).unwrap();
+    fs::rename(&copy, &dir).unwrap();
+    cluster.namenode.restart();
+    let read = || async { client.read("/f").await.ok() };
+    assert!(cluster.until("the file is readable", read).await == content);
 }
 
 /// The files of the fixture, each with the seed and the length of its content. Each ends in a split stripe.

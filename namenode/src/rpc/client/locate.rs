@@ -14,6 +14,7 @@ use crate::engine::cluster::topology::normal_rack;
 use crate::engine::namespace::access::{self, Operation, Protocol};
 use crate::engine::namespace::view::{self, Block};
 use crate::engine::placement::SeededRng;
+use crate::engine::records::inodes;
 use crate::engine::tables::Tables;
 use crate::rpc::{Context, check_text};
 
@@ -81,8 +82,8 @@ impl Context {
     }
 }
 
-/// Locates the split last block of a file that is being appended to, if `caller` may append. Like any append, that
-/// needs the block's bytes but no permission to read. Its pieces also hold other blocks, so they are not disclosed.
+/// Locates the block in a stripe that an append or a truncation must rewrite, if `caller` may append. That needs no
+/// permission to read. The pieces of a split block also hold other blocks, so they are not disclosed.
 fn tail_to_rewrite(
     tables: &dyn Tables,
     caller: &wire::Caller,
@@ -90,10 +91,11 @@ fn tail_to_rewrite(
     expected: InodeId,
 ) -> Option<view::Located> {
     access::check(tables, caller, Protocol::Native, Operation::Append, path).ok()?;
-    let last = view::locate(tables, path, 0, 1, expected).ok()?.status.length.checked_sub(1)?;
-    let located = view::locate(tables, path, last, 1, expected).ok()?;
-    let is_split = |block: &Block| block.stripe.is_some() && block.length < block.block_bytes;
-    (located.status.being_written && located.blocks.iter().all(is_split)).then_some(located)
+    let inode = view::locate(tables, path, 0, 1, expected).ok()?.status.inode;
+    let end = inodes::get(tables, inode).ok()??.file?.pending?.least_length;
+    let located = view::locate(tables, path, end.checked_sub(1)?, 1, expected).ok()?;
+    let is_kept = |block: &Block| block.stripe.is_some() && !end.is_multiple_of(block.block_bytes);
+    (located.status.being_written && located.blocks.iter().all(is_kept)).then_some(located)
 }
 
 /// Converts a block and its replica locations to the message that is sent to readers.

@@ -210,7 +210,9 @@ impl Context {
             request.version,
         );
         self.cluster_state.set_external_address(id, external);
+        self.inherited_stripes.asked(id, 0); // In case the ids change during the read.
         let orphans = self.orphan_ids().await?;
+        self.inherited_stripes.asked(id, orphans.start);
         Ok(wire::RegisterResponse {
             first_orphan: orphans.start,
             orphans_end: orphans.end,
@@ -331,7 +333,7 @@ impl Link {
         }
         let took = context.seams.clock.now().saturating_sub(started);
         context.metrics.call(Method::Heartbeat, CallOutcome::Done, took);
-        Ok(())
+        context.watch_inherited_stripes(node).await
     }
 
     /// Returns this stream's session. The first heartbeat opens the session.

@@ -109,14 +109,10 @@ impl Context {
         let replicas = self.unknown_replicas().await?;
         let state = &self.cluster_state;
         let offline = state.cluster().nodes().filter(|node| !node.standing().is_live()).count();
-        if replicas > 0
-            && offline > 0
-            && state.uses_erasure_coding()
-            && state.repair().counts.missing > 0
-        {
+        if replicas > 0 && offline > 0 && state.repair().counts.missing > 0 {
             let why = format!(
                 "the missing blocks may be in stripes whose parity is on offline datanodes ({offline}); start those, \
-                 or use `doldam admin forget` if they are gone for good"
+                 or use `doldam admin forget --force` if they are permanently lost"
             );
             return Err(FsError::NotAllowed { path: "unknown replicas".to_owned(), why });
         }

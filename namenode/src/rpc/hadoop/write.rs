@@ -146,7 +146,7 @@ impl Invocation<'_> {
                 "appending in a new block after a partial one",
             ));
         }
-        if tail.is_in_stripe {
+        if tail.is_in_stripe || self.context.is_rewriting(&self.caller.user, path) {
             return Err(or_not_found(self.context.rewrite_tail(&self.caller.user, path).await));
         }
         let command = self.context.append_command(request, path, &tail).await?;

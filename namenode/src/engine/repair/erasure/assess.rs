@@ -122,7 +122,7 @@ impl StripeAssessment {
                 && is_first_lost
                 && live_margin.is_none()
                 // After a restore, the datanodes may have the split blocks themselves.
-                && (stripe.layout.is_split
+                && ((stripe.layout.is_split && margin(cluster, stripe, |_| true).is_none())
                     || stripe.members[..stripe.data_blocks()].iter().any(is_online))
                 && margin(cluster, stripe, may_return).is_none(),
             counts_misplaced: position + 1 == stripe.members.len()

@@ -241,7 +241,7 @@ impl RepairPlanner {
         rng: &mut SeededRng,
     ) -> Result<(), StoreError> {
         match stripe.state {
-            _ if stripe.must_dissolve && has_only_pieces(stripe, around.cluster) => {}
+            _ if stripe.must_dissolve && may_be_last_copy(stripe, around.cluster) => {}
             _ if stripe.must_dissolve => {
                 let attempt =
                     self.try_to_dissolve(now, stripe, kept_free_if_marked(stripe), around)?;
@@ -261,7 +261,7 @@ impl RepairPlanner {
 
     /// Starts the next job for a stripe that is not sealed, or discards its parity.
     fn encode(&mut self, now: Uptime, stripe: &Stripe, cluster: &Cluster, rng: &mut SeededRng) {
-        if has_only_pieces(stripe, cluster) {
+        if may_be_last_copy(stripe, cluster) {
             self.conversions.seen_at.remove(&stripe.id);
             if stripe.state != StripeState::Encoded || !is_whole(cluster, stripe) {
                 return;
@@ -486,12 +486,12 @@ impl RepairPlanner {
     }
 }
 
-/// Whether the pieces of a stripe that is not sealed may be all that is left of one of its blocks. They must then stay.
-fn has_only_pieces(stripe: &Stripe, cluster: &Cluster) -> bool {
+/// Whether a stripe that is not sealed may be all that is left of one of its blocks. It must then stay.
+fn may_be_last_copy(stripe: &Stripe, cluster: &Cluster) -> bool {
     let has_replica = |node: &NodeId| {
         cluster.node(*node).is_some_and(|node| node.confirmed && node.standing().is_live())
     };
-    stripe.layout.is_split
+    stripe.layout.has_manifest
         && !stripe.is_protected()
         && stripe.in_files().any(|block| !block.good.iter().any(has_replica))
 }

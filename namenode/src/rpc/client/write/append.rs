@@ -39,7 +39,8 @@ impl Context {
                 view::tail(tables, &path, cut)
             });
             let tail = tail.await?;
-            if tail.is_in_stripe && !request.truncate && !request.syncs_again {
+            let is_split = tail.is_in_stripe || self.is_rewriting(&asked.caller.user, &path);
+            if is_split && !request.truncate && !request.syncs_again {
                 match self.rewrite_tail(&asked.caller.user, &path).await {
                     refusal if attempts == ATTEMPTS_MAX || !is_outdated(&refusal) => {
                         return Err(refusal);
