@@ -23,6 +23,8 @@ use crate::simulation::world::World;
 /// The name under which a violation of this invariant is reported.
 pub const PROMISE: &str = "a deposed leader registers no datanode";
 const MACHINE: &str = "reg";
+/// The address under which the probe registers as a datanode.
+pub const ADDRESS: &str = "reg:8030";
 /// How often the probe looks for a deposed leader.
 const INTERVAL: Duration = Duration::from_millis(100);
 /// How often the probe registers with the current leader, so that it stays known and connected.
@@ -71,7 +73,7 @@ fn request() -> RegisterRequest {
     RegisterRequest {
         protocol_version: PROTOCOL_VERSION,
         node_uuid: vec![0xfe; 16].into(),
-        address: format!("{MACHINE}:8030"),
+        address: ADDRESS.to_owned(),
         rack: "/r0".to_owned(),
         incarnation: 1,
         ..RegisterRequest::default()

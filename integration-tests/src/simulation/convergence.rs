@@ -15,7 +15,7 @@ use super::workload::Actor;
 use super::world::{World, home};
 use super::{Violation, audit, hadoop, held_files, mixed, outage};
 use crate::invariant::reports_are_true::Conditions;
-use crate::invariant::{self, replicas_converge};
+use crate::invariant::{self, deposed_leaders_are_fenced, replicas_converge};
 use crate::simulation::oracle::content::ContentId;
 use crate::simulation::oracle::history::Answer;
 use crate::simulation::oracle::tree::{Change, Node, SNAPSHOT_DIR, snapshot_of, snapshot_path};
@@ -169,7 +169,7 @@ pub(super) async fn until_healthy(
         invariant::check(world)?;
         let converged = world.until_group_converges(deadline).await;
         // After the deadline, the group has no time to catch up. That must not hide why the cluster was late.
-        match is_healthy(world, client).await.and(converged) {
+        match is_healthy(world, client, Instant::now() >= deadline).await.and(converged) {
             Ok(()) => return Ok(()),
             Err(why) if Instant::now() >= deadline => return Err(unhealthy(&why)),
             Err(_) => sleep(Duration::from_secs(1)).await,
@@ -177,7 +177,7 @@ pub(super) async fn until_healthy(
     }
 }
 
-async fn is_healthy(world: &World, client: &Client) -> Result<(), String> {
+async fn is_healthy(world: &World, client: &Client, is_late: bool) -> Result<(), String> {
     if !world.all_up() {
         return Err("a server is down".to_owned());
     }
@@ -192,7 +192,10 @@ async fn is_healthy(world: &World, client: &Client) -> Result<(), String> {
         || sick + report.repairs_running + report.repairs_waiting > 0
     {
         let found: Result<Vec<FsckFile>, _> = client.fsck("/", true).try_collect().await;
-        return Err(format!("{live} datanodes are live, found is {found:?}: {report:?}"));
+        let waiting = if is_late { Some(client.repair(8, 0).await) } else { None };
+        return Err(format!(
+            "{live} datanodes are live, found is {found:?}: {waiting:?}, {report:?}"
+        ));
     }
     let mut files = Vec::new();
     let mut snapshots = snapshots(world);
@@ -201,6 +204,10 @@ async fn is_healthy(world: &World, client: &Client) -> Result<(), String> {
     for path in std::iter::once("/").chain(snapshots.iter().map(String::as_str)) {
         let found: Result<Vec<_>, _> = client.fsck_with_placement(path, false).try_collect().await;
         files.extend(found.map_err(|error| with_causes(&error))?);
+    }
+    if files.iter().flat_map(|it| &it.erasure).any(|it| it.misplaced_stripes > 0) {
+        // The probe's host counts as a possible home until it is forgotten.
+        _ = client.forget_datanode(deposed_leaders_are_fenced::ADDRESS, true).await;
     }
     files.iter().try_for_each(erasure::check_settled)?;
     replicas_converge::check(world, &files)

@@ -241,6 +241,16 @@ fn decommissioning_copies_a_member_to_a_node_without_another() {
 }
 
 #[test]
+fn a_member_leaves_a_draining_node_although_its_other_replica_is_beside_another_member() {
+    let (mut world, block) = converted(&["/a"; 5]);
+    let homes = world.homes(block);
+    world.set_mode(homes[0], Mode::Draining { accept_fewer: false });
+    world.report_stored(NodeId(homes[1]), block, BLOCK_BYTES);
+    world.run(OrderEnd::Done);
+    assert!(!world.homes(block).contains(&homes[0]));
+}
+
+#[test]
 fn maintenance_needs_copies_only_if_no_margin_would_remain() {
     let (mut world, block) = converted(&["/a"; 8]);
     let homes = world.homes(block);

@@ -77,7 +77,8 @@ impl RepairPlanner {
         others
     }
 
-    /// Rates every datanode as the home of a member. Also returns the crowding at its best live replica.
+    /// Rates every datanode as the home of a member. Also returns the crowding at its best live replica. One on a
+    /// draining datanode counts only if there is no other.
     fn rate(&self, block: &Block, stripe: &Stripe, cluster: &Cluster) -> (Vec<Rated>, Crowding) {
         let gauge = Gauge::for_repair(cluster, stripe.scheme, stripe.members.len());
         let others = gauge.arrange(&self.others(block, stripe, |node| stays(cluster, node)));
@@ -90,7 +91,8 @@ impl RepairPlanner {
             Rated { node, rank: (crowding, in_rack.count()) }
         };
         let live = block.good.iter().filter(|node| cluster.standing(**node).is_live());
-        let now = live.map(|node| rated(*node).rank.0).min().unwrap_or_default();
+        let best = live.map(|node| (!stays(cluster, *node), rated(*node).rank.0)).min();
+        let now = best.map(|(_, crowding)| crowding).unwrap_or_default();
         (cluster.nodes().map(|node| rated(node.identity.id)).collect(), now)
     }
 
