@@ -293,7 +293,7 @@ def test_a_reader_of_an_erasure_coded_file_survives_the_only_holder_of_a_block(s
     java.check(cluster, "/cold/file", len(data))
 
 
-def test_a_split_file_is_read_without_a_piece_and_appended_to(start, hadoop):
+def test_a_split_file_is_read_without_one_of_its_pieces(start, hadoop):
     cluster, java = start(hadoop, racks=FOUR_NODES, namenode_settings='dead_after = "1h"')
     data = CONTENT[: 3 * MIB + 5]
     cluster.run("put", "-p", "--block-size", "4MiB", "-", "/cold/file", stdin=data)
