@@ -447,9 +447,11 @@ impl RepairPlanner {
             return Ok(());
         }
         self.job_answered(now, node, order, end, around)?;
-        let verification = self.verifications.answered(node, order);
-        if let Some(verification) = verification.filter(|_| end == OrderEnd::Done) {
-            return self.verified(now, node, verification, around);
+        if let Some(verification) = self.verifications.answered(node, order) {
+            if end == OrderEnd::Done {
+                return self.verified(now, node, verification, around);
+            }
+            self.pending_removals.verification_failed(now, node, verification.replica.block);
         }
         if end == OrderEnd::Done {
             return Ok(()); // A copy is complete only when its target reports the replica.

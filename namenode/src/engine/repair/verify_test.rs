@@ -79,6 +79,19 @@ fn a_decommissioned_replica_stays_until_its_copy_was_verified() {
 }
 
 #[test]
+fn a_verification_that_a_busy_datanode_refused_is_repeated_after_a_second() {
+    let (mut world, block) = world_with_file(1, &[1, 2]);
+    let (keeper, order) = only_verification(&mut world);
+    world.event(Event::Answered(keeper, order, OrderEnd::Failed));
+    assert_eq!(world.poll(), []);
+    world.advance_to(world.now + Duration::from_secs(1));
+    let (keeper, order) = only_verification(&mut world);
+    world.event(Event::Answered(keeper, order, OrderEnd::Done));
+    world.settle();
+    assert_eq!(world.good(block), BTreeSet::from([keeper.0]));
+}
+
+#[test]
 fn a_verification_from_before_the_removal_is_repeated() {
     let (mut world, block) = world_with_file(2, &[1, 2]);
     world.event(Event::Suspected(NodeId(1), block, Generation(1)));

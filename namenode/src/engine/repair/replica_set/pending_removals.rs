@@ -33,6 +33,8 @@ const KEEPER_SHARES: usize = 4;
 /// A block whose removal has been pending this long is assessed again: it may have been deleted, or its other locations
 /// may have changed.
 const REASSESS_AFTER: Duration = Duration::from_mins(1);
+/// The shortest pause before a failed verification is requested again.
+const RETRY_AFTER_MIN: Duration = Duration::from_secs(1);
 
 /// A replica to remove, and the nodes that must first confirm their replicas.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -126,6 +128,17 @@ impl PendingRemovals {
             (entry.since, entry.look_at) = (now, now);
             self.look_at.insert((now, block));
         }
+    }
+
+    /// Records that a keeper has refused or failed a verification, so that it is requested again soon. The pause grows
+    /// with the time that the removal has waited.
+    pub fn verification_failed(&mut self, now: Uptime, node: NodeId, block: BlockId) {
+        let waits = |entry: &&mut PendingEntry| entry.unverified.contains(&node);
+        let Some(entry) = self.under_way.get_mut(&block).filter(waits) else { return };
+        let pause = (now.saturating_sub(entry.began) / 4).max(RETRY_AFTER_MIN);
+        self.look_at.remove(&(entry.look_at, block));
+        entry.look_at = entry.look_at.min(now + pause);
+        self.look_at.insert((entry.look_at, block));
     }
 
     /// Cancels the removals that rely on a node that has registered again, because its disks may have been changed.
