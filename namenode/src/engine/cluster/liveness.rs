@@ -66,6 +66,9 @@ impl Cluster {
         if node.stream == Stream::Open {
             transitions.push(Transition::CloseStream(id, node.session));
         }
+        if node.standing == Liveness::Dead {
+            node.revived_at = Some(now);
+        }
         node.identity = identity;
         node.version = version;
         node.confirmed = false;

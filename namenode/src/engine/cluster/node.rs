@@ -143,6 +143,8 @@ pub struct Node {
     pub(super) standing: Liveness,
     pub(super) heard_at: Uptime,
     pub(super) lost_at: Option<Uptime>,
+    /// When the node last registered after it had been declared dead.
+    pub revived_at: Option<Uptime>,
     pub(super) session: Session,
     pub(super) stream: Stream,
     /// Identifies the datanode process that registered last; 0 if that process sent no incarnation number.
@@ -182,6 +184,7 @@ impl Node {
             standing: Liveness::Awaited,
             heard_at: now,
             lost_at: None,
+            revived_at: None,
             session: Session(0),
             stream: Stream::Closed,
             incarnation: 0,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use doldam_proto::erasure::Scheme;
-use doldam_proto::id::BlockId;
+use doldam_proto::id::{BlockId, NodeId};
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::derive_order::Kind;
 use doldam_proto::wire::{CollectGarbageCommand, CreateCommand, StripeState};
@@ -133,6 +133,27 @@ fn the_surviving_block_of_an_unrecoverable_stripe_is_replicated_again() {
     assert_eq!(world.good(block).len(), 3);
     assert_eq!(world.stripe_of(block).state, StripeState::Dissolving, "the others may return");
     assert_eq!(world.planner.stats().counts.missing, 1);
+}
+
+#[test]
+fn a_stripe_outlasts_an_outage_from_which_its_datanodes_return_one_by_one() {
+    for (returning, state) in [(4, StripeState::Sealed), (1, StripeState::Dissolving)] {
+        let mut world = World::without_pause(&["/a"; 4]);
+        let block = world.cold_file("/f");
+        world.run(OrderEnd::Done);
+        let homes = world.homes(block);
+        world.kill(&homes);
+        for home in &homes[..returning] {
+            world.come_back(*home);
+            world.confirm(NodeId(*home));
+            let actions = world.poll();
+            world.obey(&actions, OrderEnd::Done);
+            assert_eq!(world.stripe_of(block).state, StripeState::Sealed);
+        }
+        world.advance_to(world.now + world.cluster.dead_after());
+        world.run(OrderEnd::Done);
+        assert_eq!(world.stripe_of(block).state, state);
+    }
 }
 
 #[test]

@@ -78,7 +78,7 @@ impl RepairPlanner {
         if is_leaving {
             self.queue.run(id, health);
         } else if let Some(stripe) = block.stripe.as_ref().filter(|_| assessment.needs_rescue()) {
-            let wait = self.rescue(stripe);
+            let wait = self.rescue(now, stripe, around.cluster);
             self.queue.park(id, health, now + wait);
         } else if needed > 0 {
             let has_target = self.start_copies(now, &block, &assessment, needed, around, rng);

@@ -119,7 +119,23 @@ impl RepairPlanner {
     }
 
     /// Proposes to replicate what is left of a stripe that cannot be decoded. Returns when to look at it again.
-    pub(in crate::engine::repair) fn rescue(&mut self, stripe: &Stripe) -> Duration {
+    ///
+    /// After an outage, the datanodes return one by one. Once a holder is back, the others get `dead_after` to follow.
+    pub(in crate::engine::repair) fn rescue(
+        &mut self,
+        now: Uptime,
+        stripe: &Stripe,
+        cluster: &Cluster,
+    ) -> Duration {
+        let holders =
+            stripe.members.iter().flat_map(|it| &it.good).filter_map(|it| cluster.node(*it));
+        let revived_at =
+            holders.filter(|it| it.standing().is_present()).filter_map(|it| it.revived_at).max();
+        if let Some(until) =
+            revived_at.map(|at| at + cluster.dead_after()).filter(|until| now < *until)
+        {
+            return until - now;
+        }
         let proposed = &self.conversions.proposed;
         if proposed.len() >= RESCUES_MAX || proposed.contains(&stripe.id) {
             return Duration::from_millis(100);
