@@ -212,7 +212,7 @@ impl Context {
         self.cluster_state.set_external_address(id, external);
         self.inherited_stripes.asked(id, 0); // In case the ids change during the read.
         let orphans = self.orphan_ids().await?;
-        self.inherited_stripes.asked(id, orphans.start);
+        self.inherited_stripes.asked(id, orphans.end);
         Ok(wire::RegisterResponse {
             first_orphan: orphans.start,
             orphans_end: orphans.end,

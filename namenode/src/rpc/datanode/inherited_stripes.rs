@@ -29,7 +29,7 @@ pub(in crate::rpc) struct InheritedStripes(Mutex<State>);
 struct State {
     /// When to look at the stripes again; `None` if none is left.
     check_at: Option<Uptime>,
-    /// The first block id for which each datanode was asked to offer its parity, or 0.
+    /// The block id up to which each datanode was asked to offer its parity, or 0. It grows with every restore.
     asked: BTreeMap<NodeId, u64>,
     /// The datanodes that must register again.
     outdated: BTreeSet<NodeId>,
@@ -43,9 +43,9 @@ impl InheritedStripes {
         Self(Mutex::new(State { check_at, ..State::default() }))
     }
 
-    /// Records from which block id on a registering datanode offers its parity.
-    pub(super) fn asked(&self, node: NodeId, first_orphan: u64) {
-        self.0.lock().asked.insert(node, first_orphan);
+    /// Records up to which block id a registering datanode offers its parity.
+    pub(super) fn asked(&self, node: NodeId, orphans_end: u64) {
+        self.0.lock().asked.insert(node, orphans_end);
     }
 }
 
@@ -61,11 +61,10 @@ impl Context {
             .map(|at| *at = now + CHECK_EVERY);
         if is_due.is_some() {
             let are_left = self.forget_if_lost().await?;
-            let first_orphan = self.orphan_ids().await?.start;
+            let orphans_end = self.orphan_ids().await?.end;
             let mut state = state.lock();
-            let outdated = state.asked.iter().filter(|(_, asked)| **asked != first_orphan);
-            state.outdated =
-                outdated.filter(|_| first_orphan != 0).map(|(node, _)| *node).collect();
+            let outdated = state.asked.iter().filter(|(_, asked)| **asked != orphans_end);
+            state.outdated = outdated.filter(|_| orphans_end != 0).map(|(node, _)| *node).collect();
             state.check_at = state.check_at.filter(|_| are_left);
         }
         if state.lock().outdated.remove(&node) {
@@ -84,9 +83,11 @@ impl Context {
             Ok((stripes, view::next_block(tables)?))
         });
         let (stripes, next) = found.await?;
+        // Holders that are only offline are no sign: they may just start later than the namenode.
         let is_lost = |block: &Member| {
             let cluster = self.cluster_state.cluster();
-            block.good.iter().all(|node| cluster.standing(*node).is_lost())
+            block.good.len() < block.wanted.max(1) as usize
+                && block.good.iter().all(|node| cluster.standing(*node).is_lost())
         };
         if !stripes.iter().any(|stripe| stripe.in_files().any(is_lost)) {
             return Ok(!stripes.is_empty());
@@ -95,7 +96,8 @@ impl Context {
         self.driver.propose(None, Change::SkipBlocks(command)).await?;
         warn!(
             "blocks that were being converted have lost their replicas, so this may be an old copy of the namenode's \
-             directory: they are rebuilt from their stripes if possible"
+             directory: they are rebuilt from their stripes if possible, and orphaned replicas are kept until \
+             `doldam admin discard-unknown`"
         );
         Ok(false)
     }

@@ -100,24 +100,32 @@ impl Context {
 
     /// Stops protecting the orphaned replicas. They are deleted when each datanode's block report is next compared.
     pub(in crate::rpc) async fn discard_unknown(&self) -> Result<DiscardUnknownResponse, FsError> {
-        let is_offering = |node: &Node| node.standing().is_live() && node.load.offers_parity;
-        if self.cluster_state.cluster().nodes().any(is_offering) {
-            let why =
-                "datanodes are still reporting the parity that restored files may need".to_owned();
-            return Err(FsError::Unavailable { why });
+        if !self.orphan_ids().await?.is_empty() {
+            self.check_no_parity_is_awaited()?;
         }
         let replicas = self.unknown_replicas().await?;
-        let state = &self.cluster_state;
-        let offline = state.cluster().nodes().filter(|node| !node.standing().is_live()).count();
-        if replicas > 0 && offline > 0 && state.repair().counts.missing > 0 {
-            let why = format!(
-                "the missing blocks may be in stripes whose parity is on offline datanodes ({offline}); start those, \
-                 or use `doldam admin forget --force` if they are permanently lost"
-            );
-            return Err(FsError::NotAllowed { path: "unknown replicas".to_owned(), why });
-        }
         self.driver.propose(None, Change::DiscardUnknown(DiscardUnknownCommand {})).await?;
         info!(replicas, "an administrator discarded unknown replicas");
         Ok(DiscardUnknownResponse { replicas })
+    }
+
+    /// Fails if the orphaned replicas may include members of a stripe that a restored file needs.
+    fn check_no_parity_is_awaited(&self) -> Result<(), FsError> {
+        let state = &self.cluster_state;
+        let offline = state.cluster().nodes().filter(|node| !node.standing().is_live()).count();
+        if offline > 0 && state.repair().counts.missing > 0 {
+            let why = format!(
+                "the missing blocks may be in stripes whose parity is on offline datanodes ({offline})"
+            );
+            return Err(FsError::NotAllowed { path: "unknown replicas".to_owned(), why });
+        }
+        let is_offering = |node: &Node| node.standing().is_live() && node.load.offers_parity;
+        let are_offering = state.cluster().nodes().any(is_offering);
+        if are_offering || !state.is_complete() {
+            let why =
+                "datanodes are still reporting the blocks that restored files may need".to_owned();
+            return Err(FsError::Unavailable { why });
+        }
+        Ok(())
     }
 }
