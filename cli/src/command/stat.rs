@@ -19,6 +19,7 @@ use crate::session::Session;
 use crate::tree::expansion::expand;
 use crate::tree::remote_tree::RemoteEntry;
 use crate::tree::sources::Outcomes;
+use crate::tree::usage::erasure_usage;
 
 /// Show the metadata of files and directories.
 #[derive(Debug, clap::Args)]
@@ -102,9 +103,8 @@ async fn look_at(
         }
         blocks = Some(found);
     }
-    // The line is optional, because an older namenode does not know this call.
-    let may_be_coded = !entry.status.is_dir() && entry.status.length > 0;
-    let usage = if may_be_coded { client.erasure_usage(&entry.path).await.ok() } else { None };
+    let usage =
+        if entry.status.is_dir() { None } else { erasure_usage(client, "stat", entry).await? };
     let usage = usage.filter(|usage| usage.coded_bytes > 0);
     let (coded_bytes, saved_bytes) = usage.map(|it| (it.coded_bytes, it.saved_bytes)).unzip();
     Ok(StatRecord { entry: EntryRecord::from(entry), coded_bytes, saved_bytes, blocks })

@@ -4,7 +4,8 @@
 use std::fmt::Display;
 use std::pin::pin;
 
-use doldam_client::{Client, DirectoryTotals, PolicyChange};
+use doldam_client::{Client, DirectoryTotals, ErasureUsage, PolicyChange};
+use doldam_proto::limits::GROUP_BYTES;
 use doldam_proto::trash::TRASH_NAME;
 use futures::StreamExt;
 use serde::Serialize;
@@ -44,12 +45,23 @@ pub(crate) async fn usage_of(
 /// # Errors
 /// Fails if the cluster does not respond.
 pub(crate) async fn saved_bytes(client: &Client, entry: &RemoteEntry) -> Result<u64, CommandError> {
-    let status = &entry.status;
-    if !status.is_dir() && status.length / 2 < status.block_bytes {
-        return Ok(0); // A stripe has at least two full blocks.
+    Ok(erasure_usage(client, "summarize", entry).await?.map_or(0, |usage| usage.saved_bytes))
+}
+
+/// Returns what is erasure-coded at and below the entry, or `None` for a file that is too short for a stripe.
+///
+/// # Errors
+/// Fails if the cluster does not respond.
+pub(crate) async fn erasure_usage(
+    client: &Client,
+    action: &'static str,
+    entry: &RemoteEntry,
+) -> Result<Option<ErasureUsage>, CommandError> {
+    if !entry.status.is_dir() && entry.status.length <= GROUP_BYTES {
+        return Ok(None);
     }
     let usage = client.erasure_usage(&entry.path).await;
-    Ok(usage.map_err(CommandError::cluster("summarize", &entry.path))?.saved_bytes)
+    usage.map(Some).map_err(CommandError::cluster(action, &entry.path))
 }
 
 /// Returns the usage of a directory's subtree, excluding the directory itself.

@@ -46,6 +46,9 @@ async fn a_split_file_shrinks_and_every_protocol_reads_it_despite_losses() {
     assert_eq!(checksum(&cluster), before);
     assert_all_clients_read(&cluster, &content).await;
     expect(&cluster, "stat /cold/f", 0, &["converted"]);
+    // Each block's share of the parity is rounded down, so the last digit differs.
+    let saved = format!("\"saved_bytes\":{}", (3 * LENGTH as u64 - SPLIT_BYTES) / 10);
+    expect(&cluster, "du --saved --json /cold/f", 0, &[&saved]);
     expect(&cluster, "fsck /cold", 0, &[]);
 
     let frozen = holder(&cluster, &whole_stripes(&cluster, "/cold/f").await[0], 0);
@@ -158,12 +161,17 @@ fn back_up(cluster: &Cluster) {
     expect(cluster, &format!("admin backup {}", cluster.folder().join("backup").display()), 0, &[]);
 }
 
-/// Restores the backup into the directory of the stopped namenode, and waits until `path` is whole again.
-async fn restore(cluster: &mut Cluster, path: &str, content: &[u8]) {
+/// Restores the backup into the directory of the stopped namenode, and starts it.
+fn start_from_backup(cluster: &mut Cluster) {
     let (backup, dir) = (cluster.folder().join("backup"), cluster.namenodes[0].dir.clone());
     fs::remove_dir_all(&dir).unwrap();
     expect(cluster, &format!("admin restore {} --dir {}", backup.display(), dir.display()), 0, &[]);
     cluster.namenode.restart();
+}
+
+/// Restores the backup, and waits until `path` is whole again.
+async fn restore(cluster: &mut Cluster, path: &str, content: &[u8]) {
+    start_from_backup(cluster);
     let client = cluster.client().await;
     let read = || async { client.read(path).await.ok() };
     assert!(cluster.until("the file is readable", read).await == content);
@@ -188,6 +196,36 @@ async fn a_file_that_was_converted_after_a_backup_survives_the_restore_and_a_los
     cluster.namenode.kill();
     cluster.datanodes[lost].server.kill();
     restore(&mut cluster, "/f", &content).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pieces_are_not_discarded_while_their_parity_is_offline() {
+    let mut cluster = Cluster::start_as(layout(5)).await;
+    let (client, content) = (cluster.client().await, bytes(1, LENGTH));
+    client.write("/f", &content).await.unwrap();
+    back_up(&cluster);
+    convert(&cluster, "rs-3-2", "/");
+    let stripe = whole_stripes(&cluster, "/f").await.remove(0);
+    let parity = [3, 4].map(|position| holder(&cluster, &stripe, position));
+    wait_until_stored(&cluster, SPLIT_BYTES).await;
+    cluster.namenode.kill();
+    for node in parity {
+        cluster.datanodes[node].server.kill();
+    }
+    start_from_backup(&mut cluster);
+    let has_pieces = || async { client.report().await.ok().filter(|it| it.unknown_replicas == 3) };
+    cluster.until("the pieces are reported", has_pieces).await;
+    expect(&cluster, "admin discard-unknown", 2, &["on offline datanodes (2)", "start those"]);
+    // A namenode that no datanode has contacted has counted no unknown replica.
+    cluster.namenode.kill();
+    for node in (0..5).filter(|node| !parity.contains(node)) {
+        cluster.datanodes[node].server.kill();
+    }
+    cluster.namenode.restart();
+    expect(&cluster, "admin discard-unknown", 2, &["on offline datanodes (5)"]);
+    cluster.datanodes.iter_mut().for_each(|node| node.server.restart());
+    let read = || async { client.read("/f").await.ok() };
+    assert!(cluster.until("the file is readable", read).await == content);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -78,6 +78,7 @@ impl FileSurvey {
                     survey.summary.why_replicated = obstacle.unwrap_or_default();
                 }
                 Err(Exemption::NoPolicy) if file.coded_bytes > 0 => {}
+                Err(Exemption::TooNew(_)) if file.coded_bytes == file.length => {}
                 Err(exemption) => survey.summary.why_replicated = exemption.to_string(),
             }
         }
