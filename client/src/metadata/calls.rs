@@ -469,6 +469,7 @@ impl Metadata {
             request: guard.id(),
             path: path.to_string(),
             replication,
+            keeps_stripes: true,
         };
         let trace = self.new_trace();
         let answer =

@@ -48,7 +48,7 @@ pub(super) fn set_replication(
         inodes::put(&mut txn.set, inode, &record);
         want(txn, inode, command.replication)?;
     }
-    exempt_for_replication(txn, inode, previous != command.replication)?;
+    exempt_for_replication(txn, inode, previous != command.replication, command.needs_replicas)?;
     Ok(Kind::SetReplication(SetReplicationOutcome { previous }))
 }
 

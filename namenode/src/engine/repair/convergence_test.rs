@@ -150,7 +150,8 @@ impl Simulation {
             Trouble::SetReplication(file, replication) => {
                 if !self.files.is_empty() {
                     let path = self.files[file % self.files.len()].0.clone();
-                    let command = wire::SetReplicationCommand { path, replication };
+                    let command =
+                        wire::SetReplicationCommand { path, replication, needs_replicas: false };
                     self.world.apply(Change::SetReplication(command));
                 }
             }
@@ -526,7 +527,7 @@ fn an_excess_replica_is_kept_if_another_replica_was_lost_unreported() {
             // All block reports are done. One replica is lost unnoticed, and then the replication factor is lowered.
             simulation.disks.get_mut(&NodeId(*lost)).unwrap().remove(&block);
             let (path, replication) = ("/f".to_owned(), wanted);
-            let command = wire::SetReplicationCommand { path, replication };
+            let command = wire::SetReplicationCommand { path, replication, needs_replicas: false };
             simulation.world.apply(Change::SetReplication(command));
             (0..10).for_each(|_| simulation.second());
             let left: BTreeSet<u32> = nodes.iter().copied().filter(|node| node != lost).collect();

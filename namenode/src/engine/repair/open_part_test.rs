@@ -166,7 +166,11 @@ fn a_node_becomes_a_copy_target_only_after_deleting_its_stale_replica() {
     world.event(Event::OrphanReplicas(vec![(NodeId(1), block, Generation(7))]));
     assert_eq!(drops(&world.poll()), [(block.0, 1)]);
     let path = "/f".to_owned();
-    world.apply(Change::SetReplication(wire::SetReplicationCommand { path, replication: 3 }));
+    world.apply(Change::SetReplication(wire::SetReplicationCommand {
+        path,
+        replication: 3,
+        needs_replicas: false,
+    }));
     assert_eq!(
         world.poll(),
         [],

@@ -230,7 +230,8 @@ impl RaceModel {
             Step::Obey(node) => _ = self.obey(node),
             Step::SetReplication(replication) => {
                 let path = "/f".to_owned();
-                let command = wire::SetReplicationCommand { path, replication };
+                let command =
+                    wire::SetReplicationCommand { path, replication, needs_replicas: false };
                 self.world.apply(Change::SetReplication(command));
             }
             Step::Wait(secs) => self.world.advance_to(self.world.now + Duration::from_secs(secs)),

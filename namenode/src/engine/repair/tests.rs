@@ -558,7 +558,7 @@ fn a_lower_replication_is_trimmed_and_a_higher_one_copied() {
     let block = world.file("/f", 2, &[1, 2]);
     let replication = |world: &mut World, replication| {
         let path = "/f".to_owned();
-        let command = wire::SetReplicationCommand { path, replication };
+        let command = wire::SetReplicationCommand { path, replication, needs_replicas: false };
         world.apply(Change::SetReplication(command));
         world.settle();
         world.good(block).len()

@@ -98,7 +98,11 @@ fn a_verification_from_before_the_removal_is_repeated() {
     let (node, order) = only_verification(&mut world);
     world.advance_to(Duration::from_secs(1));
     let (path, replication) = ("/f".to_owned(), 1);
-    world.apply(Change::SetReplication(SetReplicationCommand { path, replication }));
+    world.apply(Change::SetReplication(SetReplicationCommand {
+        path,
+        replication,
+        needs_replicas: false,
+    }));
     assert_eq!(world.poll(), []);
     world.event(Event::Answered(node, order, OrderEnd::Done));
     assert_eq!(only_verification(&mut world).0, node);

@@ -179,9 +179,11 @@ impl Context {
         request: wire::SetReplicationRequest,
     ) -> Result<wire::SetReplicationResponse, FsError> {
         let (asked, _) = request_of(caller, request.request)?;
-        let wire::SetReplicationRequest { path, replication, .. } = request;
+        let wire::SetReplicationRequest { path, replication, keeps_stripes, .. } = request;
         self.check_replication(replication)?;
-        let change = Change::SetReplication(wire::SetReplicationCommand { path, replication });
+        let command =
+            wire::SetReplicationCommand { path, replication, needs_replicas: !keeps_stripes };
+        let change = Change::SetReplication(command);
         match self.driver.propose(Some(asked), change).await?.kind {
             Some(outcome::Kind::SetReplication(set)) => {
                 Ok(wire::SetReplicationResponse { previous: set.previous })

@@ -16,8 +16,8 @@ use crate::engine::namespace::view::{self, Block, Member, Stripe};
 use crate::engine::repair::erasure::{live_sources, located_member, located_stripe, understands};
 use crate::rpc::Context;
 
-/// The most rebuilders of a member. With its own replica, it has as many locations as a replicated block.
-const REBUILDERS_MAX: usize = 2;
+/// The most locations of a converted block: its own replica, if it has one, and its rebuilders.
+pub(in crate::rpc) const CODED_LOCATIONS_MAX: usize = 3;
 
 /// Returns the live datanodes with other members of a stripe, from the member at `first` on.
 fn candidates(cluster: &Cluster, stripe: &Stripe, first: usize, holders: &[NodeId]) -> Vec<NodeId> {
@@ -53,7 +53,7 @@ fn rebuilders(cluster: &Cluster, stripe: &Stripe, position: usize) -> Vec<NodeId
     }
     let first = pieces.as_ref().map_or(position + 1, |pieces| pieces.start);
     let mut chosen = candidates(cluster, stripe, first, &block.good);
-    chosen.truncate(REBUILDERS_MAX + usize::from(pieces.is_some()));
+    chosen.truncate(CODED_LOCATIONS_MAX - usize::from(pieces.is_none()));
     chosen
 }
 

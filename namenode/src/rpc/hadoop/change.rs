@@ -20,6 +20,7 @@ use super::{
 use crate::engine::features::Level;
 use crate::engine::namespace::access::Operation;
 use crate::engine::namespace::view;
+use crate::rpc::client::rebuilders::CODED_LOCATIONS_MAX;
 
 const TRUE: wire::BoolResponse = wire::BoolResponse { result: true };
 const FALSE: wire::BoolResponse = wire::BoolResponse { result: false };
@@ -194,8 +195,10 @@ impl Invocation<'_> {
         parse_path(&path)?;
         let set = async {
             self.context.check_replication(replication)?;
-            self.propose_common(Change::SetReplication(SetReplicationCommand { path, replication }))
-                .await
+            // `-setrep -w` waits until every block has that many locations.
+            let needs_replicas = replication as usize > CODED_LOCATIONS_MAX;
+            let command = SetReplicationCommand { path, replication, needs_replicas };
+            self.propose_common(Change::SetReplication(command)).await
         };
         match set.await {
             Ok(_) => Ok(TRUE),

@@ -256,6 +256,7 @@ async fn the_repair_report_shows_waiting_blocks_with_their_file_and_per_node_rea
         request: Some(server.request(1)),
         path: "/f".to_owned(),
         replication: 3,
+        keeps_stripes: true,
     };
     answer(server.client().set_replication(set).await).unwrap();
     server.until("it waits", |report| report.repairs_waiting == 1).await;

@@ -75,6 +75,7 @@ async fn a_replica_that_a_reader_reports_is_checked_replaced_and_then_dropped() 
         request: Some(server.request(1)),
         path: "/f".to_owned(),
         replication: 2,
+        keeps_stripes: true,
     };
     answer(server.client().set_replication(set).await).unwrap();
 
@@ -150,6 +151,7 @@ async fn after_a_restart_re_replication_waits_for_known_datanodes_until_the_dead
         request: Some(server.request(1)),
         path: "/f".to_owned(),
         replication: 2,
+        keeps_stripes: true,
     };
     answer(server.client().set_replication(set).await).unwrap();
     drop((first, second));

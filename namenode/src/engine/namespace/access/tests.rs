@@ -183,7 +183,7 @@ fn changing_the_metadata_of_a_file_or_directory_needs_write_permission() {
     ask(&mut world, &ann, chmod("/d", 0o775)).unwrap();
     ask(&mut world, &ann, chmod("/d/f", 0o664)).unwrap();
     let (file, name) = (|| "/d/f".to_owned(), || "user.a".to_owned());
-    let replication = SetReplicationCommand { path: file(), replication: 1 };
+    let replication = SetReplicationCommand { path: file(), replication: 1, needs_replicas: false };
     let xattr = SetXattrCommand { path: file(), name: name(), ..Default::default() };
     let path = "/d".to_owned();
     let defaults = SetPolicyCommand { path, replication: Some(1), ..Default::default() };

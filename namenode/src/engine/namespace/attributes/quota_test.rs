@@ -77,7 +77,11 @@ fn a_quota_below_current_usage_refuses_growth_but_allows_reductions() {
     world.request(1, delete("/q/a", false)).unwrap();
     assert_eq!(world.request(1, mkdir("/q/c", false)), Err(no_names("/q", 1, 1, 1)));
     let set = |replication| {
-        Change::SetReplication(SetReplicationCommand { path: "/q/f".to_owned(), replication })
+        Change::SetReplication(SetReplicationCommand {
+            path: "/q/f".to_owned(),
+            replication,
+            needs_replicas: false,
+        })
     };
     assert_eq!(world.request(1, set(3)), Err(no_space("/q", 1, 20, 10)));
     world.request(1, set(1)).unwrap();

@@ -14,7 +14,11 @@ use crate::engine::namespace::testing::world::{BLOCK, World, without_why};
 use crate::engine::namespace::view;
 
 fn set_replication(path: &str, replication: u32) -> Change {
-    Change::SetReplication(SetReplicationCommand { path: path.to_owned(), replication })
+    Change::SetReplication(SetReplicationCommand {
+        path: path.to_owned(),
+        replication,
+        needs_replicas: false,
+    })
 }
 
 #[test]

@@ -235,18 +235,19 @@ pub(crate) fn collect(txn: &mut Transaction<'_>, directory: InodeId) -> Result<(
 /// Handles `setrep`: whoever asks for another number of replicas gets them. A file that has stripes or a policy is
 /// exempted and converted back. It is charged for its replicas at once, so that a quota can refuse them.
 ///
-/// Until the store is upgraded, a file with stripes is also exempted if its factor stays the same, and is charged only
-/// when they are dissolved.
+/// A file with stripes is also exempted if its factor stays the same, when the caller `needs_replicas`. Until the store
+/// is upgraded, it always is, and is charged only when they are dissolved.
 pub(crate) fn exempt_for_replication(
     txn: &mut Transaction<'_>,
     id: InodeId,
     has_changed: bool,
+    needs_replicas: bool,
 ) -> Result<(), NamespaceError> {
     if !txn.counters.erasure_coding {
         return Ok(());
     }
     let is_upgraded = stripes::is_upgraded(&txn.set)?;
-    if is_upgraded && !has_changed {
+    if is_upgraded && !has_changed && !needs_replicas {
         return Ok(());
     }
     let mut record = inodes::require(&txn.set, id)?;

@@ -35,7 +35,11 @@ pub(crate) fn set_policy(path: &str, scheme: Option<Scheme>, policy: ErasurePoli
 }
 
 fn set_replication(path: &str, replication: u32) -> Change {
-    Change::SetReplication(SetReplicationCommand { path: path.to_owned(), replication })
+    Change::SetReplication(SetReplicationCommand {
+        path: path.to_owned(),
+        replication,
+        needs_replicas: false,
+    })
 }
 
 impl World {
@@ -286,6 +290,17 @@ fn a_new_replication_factor_is_charged_at_once_and_the_same_one_changes_nothing(
     assert!(matches!(refusal, FsError::SpaceQuotaExceeded { .. }), "{refusal}");
     world.request(1, set_replication("/d/f", 2)).unwrap();
     assert_eq!(world.stripes(), [stripe]);
+}
+
+#[test]
+fn a_client_that_needs_replicas_gets_them_with_an_unchanged_factor() {
+    let mut world = World::with_policy();
+    world.converted("/d/f");
+    world.own(step(Step::Upgrade(UpgradeStripes {}))).unwrap();
+    let command =
+        SetReplicationCommand { path: "/d/f".to_owned(), replication: 2, needs_replicas: true };
+    world.request(1, Change::SetReplication(command)).unwrap();
+    assert!(world.stripes()[0].must_dissolve);
 }
 
 #[test]

@@ -171,7 +171,11 @@ fn changes_that_a_diff_does_not_report_are_not_tracked() {
     let path = || "/d/a/b/f".to_owned();
     let (owner, name) = ("ann".to_owned(), "user.x".to_owned());
     for change in [
-        Change::SetReplication(SetReplicationCommand { path: path(), replication: 1 }),
+        Change::SetReplication(SetReplicationCommand {
+            path: path(),
+            replication: 1,
+            needs_replicas: false,
+        }),
         Change::SetTimes(SetTimesCommand { path: path(), modified_ms: 5 }),
         Change::SetAttributes(SetAttributesCommand { path: path(), owner, ..Default::default() }),
         Change::SetXattr(SetXattrCommand { path: path(), name, ..Default::default() }),

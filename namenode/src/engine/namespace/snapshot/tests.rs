@@ -55,7 +55,11 @@ fn a_snapshot_is_unaffected_by_later_changes() {
     world.request(1, snapshot("/d", "s")).unwrap();
     world.write_over("/d/g", &[9], true);
     world.write_file("/d/new", &[1]);
-    let set = SetReplicationCommand { path: "/d/sub/f".to_owned(), replication: 1 };
+    let set = SetReplicationCommand {
+        path: "/d/sub/f".to_owned(),
+        replication: 1,
+        needs_replicas: false,
+    };
     world.request(1, Change::SetReplication(set)).unwrap();
     world.request(1, rename("/d/sub", "/elsewhere", false)).unwrap();
     world.request(1, delete("/elsewhere/f", false)).unwrap();
@@ -339,7 +343,11 @@ fn garbage_collection_in_one_batch_keeps_the_blocks_that_a_snapshot_references()
         world.write_file(path, &[BLOCK]);
     }
     world.request(1, snapshot("/d", "s")).unwrap();
-    let command = SetReplicationCommand { path: "/d/a/changed".to_owned(), replication: 2 };
+    let command = SetReplicationCommand {
+        path: "/d/a/changed".to_owned(),
+        replication: 2,
+        needs_replicas: false,
+    };
     world.request(1, Change::SetReplication(command)).unwrap();
     world.request(1, delete("/d/a", true)).unwrap();
     world.collect_all(ITEMS_MAX);

@@ -231,7 +231,7 @@ impl History {
             Op::Delete { name } => _ = self.world.request(1, delete(&file(*name), false)),
             Op::SetReplication { name, replication } => {
                 let (path, replication) = (file(*name), *replication);
-                let command = SetReplicationCommand { path, replication };
+                let command = SetReplicationCommand { path, replication, needs_replicas: false };
                 _ = self.world.request(1, Change::SetReplication(command));
             }
             Op::Collect => _ = self.world.collect(3),

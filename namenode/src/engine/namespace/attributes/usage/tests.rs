@@ -34,7 +34,8 @@ fn directory_totals_cover_the_whole_subtree() {
     assert_eq!(below(&world, "/a/b"), files(1, BLOCK + 7, 2));
     let all = DirectoryTotals { directories: 1, ..files(2, BLOCK + 12, 2) };
     assert_eq!(below(&world, "/a"), all);
-    let set = SetReplicationCommand { path: "/a/g".to_owned(), replication: 3 };
+    let set =
+        SetReplicationCommand { path: "/a/g".to_owned(), replication: 3, needs_replicas: false };
     world.request(1, Change::SetReplication(set)).unwrap();
     assert_eq!(below(&world, "/a").space, all.space + 5);
     world.request(1, rename("/a/b", "/c/b", false)).unwrap();

@@ -27,7 +27,7 @@ const NONE: u64 = 77_777;
 pub(super) fn change() -> impl Strategy<Value = Change> {
     prop_oneof![
         2 => (any_path(), 0..4_u32).prop_map(|(path, replication)| {
-            Change::SetReplication(SetReplicationCommand { path, replication })
+            Change::SetReplication(SetReplicationCommand { path, replication, needs_replicas: false })
         }),
         2 => owner_and_permissions(),
         1 => (any_path(), 0..9_u64).prop_map(|(path, modified_ms)| {

@@ -128,7 +128,8 @@ fn a_visible_open_file_can_be_renamed_and_have_its_replication_changed() {
     world.request(1, flush(write.inode_id, 9, Some(commit(1, 0, 9, &[1])))).unwrap();
     world.mkdir("/d");
     world.request(2, rename("/f", "/d/g", false)).unwrap();
-    let command = SetReplicationCommand { path: "/d/g".to_owned(), replication: 1 };
+    let command =
+        SetReplicationCommand { path: "/d/g".to_owned(), replication: 1, needs_replicas: false };
     world.request(2, Change::SetReplication(command)).unwrap();
     let another = world.create(2, "/f");
     world.request(1, flush(write.inode_id, 10, Some(commit(1, 0, 10, &[1])))).unwrap();
