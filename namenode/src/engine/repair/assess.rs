@@ -120,10 +120,21 @@ impl Assessment {
     }
 
     /// Returns the datanodes whose good replica still counts: those that are not draining, and not dead outside
-    /// maintenance.
+    /// maintenance. Those in maintenance are left out if the others reach the goal, because the block then passes for
+    /// healthy without them.
     fn staying(&self) -> Vec<NodeId> {
         let present = [&self.live, &self.awaited, &self.suspect, &self.excused];
-        present.into_iter().flatten().copied().filter(|id| !self.draining.contains(id)).collect()
+        let mut staying: Vec<NodeId> = present
+            .into_iter()
+            .flatten()
+            .copied()
+            .filter(|id| !self.draining.contains(id))
+            .collect();
+        let is_in_service = |id: &NodeId| !self.leaving.contains(id) && !self.excused.contains(id);
+        if staying.iter().filter(|id| is_in_service(id)).count() >= self.goal {
+            staying.retain(is_in_service);
+        }
+        staying
     }
 
     /// Returns the host or rack that has all the replicas, if the block is mis-replicated for that reason.

@@ -208,6 +208,18 @@ fn maintenance_copies_sole_replicas_first_and_trims_the_excess_afterwards() {
 }
 
 #[test]
+fn the_replicas_that_stand_in_for_maintenance_are_in_two_racks() {
+    for holders in [&[1, 3][..], &[1, 3, 4]] {
+        let mut world = World::new(&["/a", "/a", "/b", "/b", "/b", "/b"]);
+        world.cluster = world.cluster.with_maintenance_live_min(2);
+        let block = world.file("/f", 2, holders);
+        world.set_mode(1, MAINTENANCE);
+        settle(&mut world);
+        assert_eq!(world.good(block), &set(holders) | &set(&[2]));
+    }
+}
+
+#[test]
 fn when_a_second_rack_joins_each_block_with_several_replicas_moves_one_there() {
     let mut world = World::new(&["/a", "/a", "/a"]);
     let blocks: Vec<BlockId> =

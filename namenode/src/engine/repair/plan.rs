@@ -19,7 +19,6 @@ use super::{
     Action, DELETIONS_PER_POLL, PlannerContext, ProposedRemoval, RepairPlanner,
     SHORT_ORDER_TIMEOUT, SuspectedFault,
 };
-use crate::engine::cluster::topology::SharedDomain;
 use crate::engine::cluster::{Cluster, Node, Uptime};
 use crate::engine::namespace::view::{self, Block};
 use crate::engine::placement::{PlacementRequest, RackAware, SeededRng, place};
@@ -235,9 +234,8 @@ impl RepairPlanner {
         rng: &mut SeededRng,
     ) -> Pair {
         let (failed_source, failed_target) = self.failed.get(&block.id).copied().unzip();
-        let avoided =
-            assessment.crowded_domain(around.cluster).filter(|_| assessment.only_spreads());
-        let choose = |unfit| self.choose_target(block, avoided, unfit, failed_target, around, rng);
+        let choose =
+            |unfit| self.choose_target(block, assessment, unfit, failed_target, around, rng);
         let target =
             self.exclusions(block, assessment, around.cluster).into_iter().find_map(choose);
         let Some(target) = target else {
@@ -268,14 +266,20 @@ impl RepairPlanner {
     fn choose_target(
         &self,
         block: &Block,
-        avoided: Option<SharedDomain<'_>>,
+        assessment: &Assessment,
         mut unfit: Vec<NodeId>,
         failed: Option<NodeId>,
         around: &PlannerContext<'_>,
         rng: &mut SeededRng,
     ) -> Option<Target> {
         let coming = self.tasks.of_block(block.id).map(|task| task.target);
-        let holders: Vec<NodeId> = block.good.iter().copied().chain(coming).collect();
+        let mut holders: Vec<NodeId> = block.good.iter().copied().chain(coming).collect();
+        if assessment.reason() == CopyReason::Maintenance {
+            // The copy stands in for such a replica, so it may need to be in the same rack.
+            holders.retain(|node| !around.cluster.mode(*node).is_maintenance());
+        }
+        let avoided =
+            assessment.crowded_domain(around.cluster).filter(|_| assessment.only_spreads());
         let dropping = |node: &&Node| {
             let id = node.identity.id;
             self.drops.is_ordered(id, block.id)
