@@ -44,7 +44,16 @@ pub async fn check(world: &Rc<World>) -> Result<(), Violation> {
     // A forged replica of a new block, on a datanode that has not met the leader, looks like a restore from a backup.
     // The leader then keeps the leases of dead writers until an administrator follows its warning.
     if world.mixed.has_forged() {
-        retry(async || actors[0].1.discard_unknown().await).await?;
+        let client = &actors[0].1;
+        let discard = async || {
+            let discarded = client.discard_unknown().await;
+            if discarded.is_err() {
+                // The probe is offline, so it could have the parity of a lost block.
+                _ = client.forget_datanode(deposed_leaders_are_fenced::ADDRESS, true).await;
+            }
+            discarded
+        };
+        retry(discard).await?;
     }
     for (actor, client) in &actors {
         actor.settle(client, deadline).await?;
