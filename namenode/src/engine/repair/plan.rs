@@ -372,7 +372,11 @@ impl RepairPlanner {
         remember(&mut self.failed, task.block, (task.source, task.target));
         self.consider(task.block, around)?;
         let failures = self.queue.count_failure(task.block).min(6);
-        let wait = Duration::from_secs(1 << failures.saturating_sub(1)).min(RETRY_MAX);
+        let mut wait = Duration::from_secs(1 << failures.saturating_sub(1)).min(RETRY_MAX);
+        if failures > 2 {
+            // Copies that a busy datanode has refused together must not keep returning together.
+            wait -= wait / 32 * (order % 16) as u32;
+        }
         self.queue.park_ready(task.block, now + wait);
         Ok(())
     }

@@ -167,6 +167,24 @@ fn a_copy_that_its_source_reports_as_failed_is_retried_from_another_source() {
 }
 
 #[test]
+fn copies_that_keep_failing_together_are_retried_at_different_times() {
+    let mut world = World::new(&["/a", "/a"]);
+    world.file("/f", 2, &[1]);
+    world.file("/g", 2, &[1]);
+    let mut batches = Vec::new();
+    for _ in 0..75 {
+        let actions = world.poll();
+        batches.extend(Some(actions.len()).filter(|count| *count > 0));
+        for action in actions {
+            let Action::Order(source, order) = action else { panic!("{action:?}") };
+            world.event(Event::Answered(source, order.order_id, OrderEnd::Failed));
+        }
+        world.advance_to(world.now + Duration::from_millis(100));
+    }
+    assert_eq!(batches, [2, 2, 2, 1, 1]);
+}
+
+#[test]
 fn an_interrupted_copy_resumes_on_its_target_once_and_then_uses_another() {
     let mut world = World::new(&["/a", "/a", "/a", "/a", "/a", "/a"]);
     let block = world.file("/f", 3, &[1, 2]);
