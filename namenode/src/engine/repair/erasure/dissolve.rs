@@ -134,7 +134,7 @@ impl RepairPlanner {
         if let Some(until) =
             revived_at.map(|at| at + cluster.dead_after()).filter(|until| now < *until)
         {
-            return until - now;
+            return until.saturating_sub(now);
         }
         let proposed = &self.conversions.proposed;
         if proposed.len() >= RESCUES_MAX || proposed.contains(&stripe.id) {
