@@ -28,18 +28,21 @@ DATANODES = 10
 BLOCK_BYTES = 16 << 20
 WARM, COLD = "/warm/file", ["/cold/healthy", "/cold/degraded"]
 """Each read has its own file, because a datanode caches only what it reads again. HDFS's client appends `.0`."""
+SHORT = "/short/file"
+"""It has too few blocks for a stripe, so it is split."""
 LOAD_SECONDS = 12
 WAIT_SECONDS = 900
 
 SPACE = Row("Disk used", "bytes per byte")
 CONVERSION = Row("Conversion", "MB/s")
 REPLICATED, HEALTHY, DEGRADED = (Row(f"Read, {it}", "MB/s") for it in ("replicated", "healthy", "one node down"))
+UNSPLIT, SPLIT = (Row(f"Read of four blocks, {it}", "MB/s") for it in ("replicated", "split"))
 REBUILD = Row("Rebuild of a lost node, from the verdict", "MB/s")
 YIELDING = Row("Conversion beside clients", "MB/s")
 STATES = ("idle", "during conversion")
 LATENCY = {(call, state): Row(f"`{call}`, {state}", "p99 ms") for call in ("stat", "read", "write") for state in STATES}
 MEMORY = Row("Datanode memory, peak", "MiB")
-ROWS = [SPACE, REPLICATED, HEALTHY, DEGRADED, REBUILD, MEMORY, CONVERSION, YIELDING, *LATENCY.values()]
+ROWS = [SPACE, REPLICATED, HEALTHY, DEGRADED, UNSPLIT, SPLIT, REBUILD, MEMORY, CONVERSION, YIELDING, *LATENCY.values()]
 
 
 class CodedDoldam(Doldam):
@@ -66,13 +69,19 @@ class CodedDoldam(Doldam):
         """The state of each datanode."""
         return [node["state"] for node in self.report()["datanodes"]]
 
-    def put(self, path: str) -> None:
+    def put(self, path: str, block_bytes: int = BLOCK_BYTES) -> None:
         """Uploads the large file with replicas."""
-        self.run("put", "--parents", "--block-size", BLOCK_BYTES, self.bench.source, path)
+        self.run("put", "--parents", "--block-size", block_bytes, self.bench.source, path)
 
     def convert(self, directory: str, *options: str) -> float:
         """Sets the policy, and returns how long the command took."""
         return float(self.run("ec", "set", "rs-6-3", directory, "--after", 0, "--ignore-topology", *options).seconds)
+
+    def wait_for_deletions(self, directory: str, empty_bytes: int) -> None:
+        """Waits until the disks hold no more than the converted files of the only directory."""
+        charged = json.loads(self.run("--json", "du", "-s", directory).output)["replicated_bytes"]
+        limit = empty_bytes + charged + BLOCK_BYTES
+        machine.wait_until("the replicas are deleted", lambda: machine.disk_bytes(self.data_folders()) < limit)
 
     def pid_of(self, index: int) -> int:
         """The process of a datanode."""
@@ -138,6 +147,7 @@ class Erasure(Rounds):
         kinds = [CodedDoldam, *([CodedHdfs] if "hdfs" in self.options.systems else [])]
         for number in self.numbered_rounds("erasure coding", warm_ups=0):
             self.replicated()
+            self.split()
             for kind in kinds if number % 2 else reversed(kinds):
                 cluster: Coded = self.start(kind(self.bench))
                 empty = [machine.disk_bytes([it]) for it in cluster.data_folders()]
@@ -164,15 +174,25 @@ class Erasure(Rounds):
         cluster.stop()
         shutil.rmtree(cluster.home)
 
+    def split(self) -> None:
+        """Reads a file of four blocks before and after its conversion."""
+        cluster: CodedDoldam = self.start(CodedDoldam(self.bench))
+        empty_bytes = machine.disk_bytes(cluster.data_folders())
+        cluster.put(SHORT, 1 << ((self.options.bytes // 4).bit_length() - 1))
+        self.add(cluster.name, UNSPLIT, self.read(cluster, SHORT))
+        cluster.convert("/short", "--wait")
+        cluster.wait_for_deletions("/short", empty_bytes)
+        self.add(cluster.name, SPLIT, self.read(cluster, SHORT))
+        cluster.stop()
+        shutil.rmtree(cluster.home)
+
     def write_and_convert(self, cluster: CodedDoldam, empty_bytes: int) -> None:
         """Writes the files with replicas, and converts them on an idle cluster."""
         for path in COLD:
             cluster.put(path)
         self.rest()
         self.add(cluster.name, CONVERSION, len(COLD) * self.options.bytes / MB / cluster.convert("/cold", "--wait"))
-        charged = json.loads(cluster.run("--json", "du", "-s", "/cold").output)["replicated_bytes"]
-        limit = empty_bytes + charged + BLOCK_BYTES
-        machine.wait_until("the replicas are deleted", lambda: machine.disk_bytes(cluster.data_folders()) < limit)
+        cluster.wait_for_deletions("/cold", empty_bytes)
 
     def read(self, cluster: Coded, path: str) -> float:
         """Returns the rate of a read from the disks. HDFS's client has read the file once before."""
