@@ -1,8 +1,5 @@
 //! Tests files with too few blocks for a stripe, which are split into pieces.
 
-use std::fs;
-use std::process::Command;
-
 use doldam_client::{ConcatOptions, CopyOptions, Durability};
 use doldam_hadoop::wire;
 use doldam_integration_tests::cluster::Cluster;
@@ -18,13 +15,13 @@ use super::{assert_reads, cold_file, convert, expect, holder, wait_until_stored,
 use crate::hadoop::hadoop_client;
 use crate::security::add_user;
 
-const BLOCK: usize = 1 << 20;
+pub(super) const BLOCK: usize = 1 << 20;
 /// With `rs-3-2`, the second piece has bytes of both blocks.
-const LENGTH: usize = BLOCK + 700_001;
+pub(super) const LENGTH: usize = BLOCK + 700_001;
 /// Each parity block then has 9 groups, their hashes in three pieces, and a manifest.
-const SPLIT_BYTES: u64 = LENGTH as u64 + 2 * (9 * (65_536 + 3 * 32) + 1024);
+pub(super) const SPLIT_BYTES: u64 = LENGTH as u64 + 2 * (9 * (65_536 + 3 * 32) + 1024);
 
-fn layout(datanodes: usize) -> Layout {
+pub(super) fn layout(datanodes: usize) -> Layout {
     Layout::new(datanodes).settings("default_block_bytes = \"1MiB\"")
 }
 
@@ -155,117 +152,6 @@ async fn an_append_to_a_split_file_needs_no_more_than_any_other_and_reports_only
     let report = writer.close().await.unwrap();
     assert_eq!((report.bytes, report.under_replicated_blocks), (4, 0));
     assert_reads(&admin, "/f", &[&content[..], b"more"].concat()).await;
-}
-
-fn back_up(cluster: &Cluster) {
-    expect(cluster, &format!("admin backup {}", cluster.folder().join("backup").display()), 0, &[]);
-}
-
-/// Restores the backup into the directory of the stopped namenode, and starts it.
-fn start_from_backup(cluster: &mut Cluster) {
-    let (backup, dir) = (cluster.folder().join("backup"), cluster.namenodes[0].dir.clone());
-    fs::remove_dir_all(&dir).unwrap();
-    expect(cluster, &format!("admin restore {} --dir {}", backup.display(), dir.display()), 0, &[]);
-    cluster.namenode.restart();
-}
-
-/// Restores the backup, and waits until `path` is whole again.
-async fn restore(cluster: &mut Cluster, path: &str, content: &[u8]) {
-    start_from_backup(cluster);
-    let client = cluster.client().await;
-    let read = || async { client.read(path).await.ok() };
-    assert!(cluster.until("the file is readable", read).await == content);
-    expect(cluster, "admin safe-mode leave", 0, &[]);
-    let is_healthy = || async { cluster.doldam(&["fsck", path]).status.success().then_some(()) };
-    cluster.until("the file is replicated again", is_healthy).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_file_that_was_converted_after_a_backup_survives_the_restore_and_a_lost_datanode() {
-    let mut cluster = Cluster::start_as(layout(6)).await;
-    // One stripe of blocks, and one of pieces.
-    let (client, content) = (cluster.client().await, bytes(1, 3 * BLOCK + LENGTH));
-    client.write("/f", &content).await.unwrap();
-    expect(&cluster, "admin safe-mode enter", 0, &[]);
-    back_up(&cluster);
-    expect(&cluster, "admin safe-mode leave", 0, &[]);
-    convert(&cluster, "rs-3-2", "/");
-    let lost = holder(&cluster, &whole_stripes(&cluster, "/f").await[0], 0);
-    let parity = (16 + 9) * (65_536 + 3 * 32) + 2 * 1024;
-    wait_until_stored(&cluster, content.len() as u64 + 2 * parity).await;
-    cluster.namenode.kill();
-    cluster.datanodes[lost].server.kill();
-    restore(&mut cluster, "/f", &content).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn pieces_are_not_discarded_while_their_parity_is_offline() {
-    let mut cluster = Cluster::start_as(layout(5)).await;
-    let (client, content) = (cluster.client().await, bytes(1, LENGTH));
-    client.write("/f", &content).await.unwrap();
-    back_up(&cluster);
-    convert(&cluster, "rs-3-2", "/");
-    let stripe = whole_stripes(&cluster, "/f").await.remove(0);
-    let parity = [3, 4].map(|position| holder(&cluster, &stripe, position));
-    wait_until_stored(&cluster, SPLIT_BYTES).await;
-    cluster.namenode.kill();
-    for node in parity {
-        cluster.datanodes[node].server.kill();
-    }
-    start_from_backup(&mut cluster);
-    let has_pieces = || async { client.report().await.ok().filter(|it| it.unknown_replicas == 3) };
-    cluster.until("the pieces are reported", has_pieces).await;
-    expect(&cluster, "admin discard-unknown", 2, &["on offline datanodes (2)", "start those"]);
-    // A namenode that no datanode has contacted has counted no unknown replica.
-    cluster.namenode.kill();
-    for node in (0..5).filter(|node| !parity.contains(node)) {
-        cluster.datanodes[node].server.kill();
-    }
-    cluster.namenode.restart();
-    expect(&cluster, "admin discard-unknown", 2, &["on offline datanodes (5)"]);
-    cluster.datanodes.iter_mut().for_each(|node| node.server.restart());
-    let read = || async { client.read("/f").await.ok() };
-    assert!(cluster.until("the file is readable", read).await == content);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_file_that_was_converted_back_after_a_backup_survives_the_restore() {
-    let mut cluster = Cluster::start_as(layout(5)).await;
-    let content = cold_file(&cluster, "rs-3-2", LENGTH).await;
-    back_up(&cluster);
-    expect(&cluster, "ec unset /cold --wait --wait-max 90s", 0, &[]);
-    wait_until_stored(&cluster, 3 * LENGTH as u64).await;
-    cluster.namenode.kill();
-    restore(&mut cluster, "/cold/f", &content).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_copy_of_the_namenode_from_the_middle_of_a_conversion_keeps_the_file() {
-    let settings = "suspect_after = \"1m\"\ndead_after = \"1h\"\ndefault_block_bytes = \"1MiB\"";
-    let mut cluster =
-        Cluster::start_as(Layout::new(5).with_default_settings().settings(settings)).await;
-    let (client, content) = (cluster.client().await, bytes(1, LENGTH));
-    client.write("/f", &content).await.unwrap();
-    // The stripe needs every datanode, so it cannot be sealed.
-    cluster.datanodes[0].server.freeze();
-    expect(&cluster, "ec set rs-3-2 / --after 0 --ignore-topology", 0, &[]);
-    let has_begun = || async {
-        client.cluster_summary().await.ok()?.erasure.filter(|it| it.encoding_stripes == 1)
-    };
-    cluster.until("the stripe has begun", has_begun).await;
-    let (dir, copy) = (cluster.namenodes[0].dir.clone(), cluster.folder().join("copy"));
-    cluster.namenode.freeze();
-    assert!(Command::new("cp").arg("-a").args([&dir, &copy]).status().unwrap().success());
-    cluster.namenode.thaw();
-    cluster.datanodes[0].server.thaw();
-    wait_until_stored(&cluster, SPLIT_BYTES).await;
-
-    cluster.namenode.kill();
-    fs::remove_dir_all(&dir).unwrap();
-    fs::rename(&copy, &dir).unwrap();
-    cluster.namenode.restart();
-    let read = || async { client.read("/f").await.ok() };
-    assert!(cluster.until("the file is readable", read).await == content);
 }
 
 /// The files of the fixture, each with the seed and the length of its content. Each ends in a split stripe.
