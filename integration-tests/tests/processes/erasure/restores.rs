@@ -92,31 +92,84 @@ async fn a_file_that_was_converted_back_after_a_backup_survives_the_restore() {
     restore(&mut cluster, "/cold/f", &content).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_copy_of_the_namenode_from_the_middle_of_a_conversion_keeps_the_file() {
-    let settings = "suspect_after = \"1m\"\ndead_after = \"1h\"\ndefault_block_bytes = \"1MiB\"";
-    let mut cluster =
-        Cluster::start_as(Layout::new(5).with_default_settings().settings(settings)).await;
+/// With these, a frozen datanode stays live.
+const PATIENT: &str = "suspect_after = \"1m\"\ndead_after = \"1h\"";
+
+async fn patient_cluster() -> Cluster {
+    let layout = Layout::new(5).with_default_settings().settings(PATIENT);
+    Cluster::start_as(layout.settings("default_block_bytes = \"1MiB\"")).await
+}
+
+/// Writes `/f`, and begins its stripe. That needs every datanode, so it is not sealed until the first one is thawed.
+async fn begin_conversion(cluster: &Cluster) -> Vec<u8> {
     let (client, content) = (cluster.client().await, bytes(1, LENGTH));
     client.write("/f", &content).await.unwrap();
-    // The stripe needs every datanode, so it cannot be sealed.
     cluster.datanodes[0].server.freeze();
-    expect(&cluster, "ec set rs-3-2 / --after 0 --ignore-topology", 0, &[]);
+    expect(cluster, "ec set rs-3-2 / --after 0 --ignore-topology", 0, &[]);
     let has_begun = || async {
         client.cluster_summary().await.ok()?.erasure.filter(|it| it.encoding_stripes == 1)
     };
     cluster.until("the stripe has begun", has_begun).await;
+    content
+}
+
+/// Starts the namenode from a copy of its directory that was made during a conversion. The datanodes also store
+/// `other_bytes`.
+async fn assert_a_copy_keeps_the_file(cluster: &mut Cluster, other_bytes: u64) {
+    let content = begin_conversion(cluster).await;
     let (dir, copy) = (cluster.namenodes[0].dir.clone(), cluster.folder().join("copy"));
     cluster.namenode.freeze();
     assert!(Command::new("cp").arg("-a").args([&dir, &copy]).status().unwrap().success());
     cluster.namenode.thaw();
     cluster.datanodes[0].server.thaw();
-    wait_until_stored(&cluster, SPLIT_BYTES).await;
+    wait_until_stored(cluster, SPLIT_BYTES + other_bytes).await;
 
     cluster.namenode.kill();
     fs::remove_dir_all(&dir).unwrap();
     fs::rename(&copy, &dir).unwrap();
     cluster.namenode.restart();
+    let client = cluster.client().await;
     let read = || async { client.read("/f").await.ok() };
     assert!(cluster.until("the file is readable", read).await == content);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copy_of_the_namenode_from_the_middle_of_a_conversion_keeps_the_file() {
+    assert_a_copy_keeps_the_file(&mut patient_cluster().await, 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copy_from_the_middle_of_a_conversion_keeps_the_file_after_an_earlier_restore() {
+    let mut cluster = patient_cluster().await;
+    back_up(&cluster);
+    let client = cluster.client().await;
+    client.write("/newer", &bytes(2, BLOCK)).await.unwrap();
+    cluster.namenode.kill();
+    start_from_backup(&mut cluster);
+    cluster.wait_until_live(5).await;
+    let has_orphans = || async { client.report().await.ok().filter(|it| it.unknown_replicas == 3) };
+    cluster.until("the newer replicas are reported", has_orphans).await;
+    assert_a_copy_keeps_the_file(&mut cluster, 3 * BLOCK as u64).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn datanodes_that_start_late_after_a_power_cut_in_a_conversion_are_no_sign_of_a_restore() {
+    let mut cluster = patient_cluster().await;
+    let content = begin_conversion(&cluster).await;
+    cluster.namenode.kill();
+    cluster.datanodes.iter_mut().for_each(|node| node.server.kill());
+    let config = cluster.folder().join("config.toml");
+    let hasty = "heartbeat = \"250ms\"\nsuspect_after = \"2s\"\ndead_after = \"4s\"";
+    fs::write(&config, fs::read_to_string(&config).unwrap().replace(PATIENT, hasty)).unwrap();
+    cluster.namenode.restart();
+    let client = cluster.client().await;
+    let are_dead = || async { client.report().await.ok().filter(|it| it.missing > 0) };
+    cluster.until("the datanodes are dead", are_dead).await;
+    // The namenode looks at the stripes when a datanode is in contact, and this one has no replica.
+    cluster.add_datanode("/r1");
+    cluster.wait_until_live(1).await;
+    cluster.datanodes[..5].iter_mut().for_each(|node| node.server.restart());
+    wait_until_stored(&cluster, SPLIT_BYTES).await;
+    assert!(client.read("/f").await.unwrap() == content);
+    assert!(!cluster.namenode.log_since_start().contains("old copy"));
 }
