@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use doldam_client::{Client, ClientError, Durability, FsckFile, NodeState};
+use doldam_proto::FsError;
 use doldam_runtime::tasks::with_causes;
 use futures::TryStreamExt;
 use tokio::time::{Instant, sleep, timeout};
@@ -47,7 +48,9 @@ pub async fn check(world: &Rc<World>) -> Result<(), Violation> {
         let client = &actors[0].1;
         let discard = async || {
             let discarded = client.discard_unknown().await;
-            if discarded.is_err() {
+            if let Err(Some(FsError::NotAllowed { .. })) =
+                discarded.as_ref().map_err(ClientError::refusal)
+            {
                 // The probe is offline, so it could have the parity of a lost block.
                 _ = client.forget_datanode(deposed_leaders_are_fenced::ADDRESS, true).await;
             }

@@ -66,7 +66,7 @@ impl Cluster {
         if node.stream == Stream::Open {
             transitions.push(Transition::CloseStream(id, node.session));
         }
-        if node.standing == Liveness::Dead {
+        if matches!(node.standing, Liveness::Dead | Liveness::Awaited) {
             node.revived_at = Some(now);
         }
         node.identity = identity;

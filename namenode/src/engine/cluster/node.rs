@@ -143,7 +143,7 @@ pub struct Node {
     pub(super) standing: Liveness,
     pub(super) heard_at: Uptime,
     pub(super) lost_at: Option<Uptime>,
-    /// When the node last registered after it had been declared dead.
+    /// When the node first registered with this namenode, or last did so after it had been declared dead.
     pub revived_at: Option<Uptime>,
     pub(super) session: Session,
     pub(super) stream: Stream,

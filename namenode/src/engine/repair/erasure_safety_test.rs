@@ -12,7 +12,7 @@ use super::erasure_test::{converted, derivations};
 use super::policy::pause::PauseLimits;
 use super::test_world::{LIMITS, LIVENESS, World, drops};
 use super::{OrderEnd, RepairLimits};
-use crate::engine::cluster::Mode;
+use crate::engine::cluster::{Cluster, Mode};
 use crate::engine::namespace::testing::world::{commit, complete, create_command, created, delete};
 use crate::engine::records::meta;
 
@@ -154,6 +154,29 @@ fn a_stripe_outlasts_an_outage_from_which_its_datanodes_return_one_by_one() {
         world.run(OrderEnd::Done);
         assert_eq!(world.stripe_of(block).state, state);
     }
+}
+
+#[test]
+fn a_stripe_outlasts_a_power_cut_after_which_its_datanodes_start_later_than_the_namenode() {
+    let mut world = World::without_pause(&["/a"; 4]);
+    let block = world.cold_file("/f");
+    world.run(OrderEnd::Done);
+    let (homes, start) = (world.homes(block), world.now);
+    let known: Vec<_> = world.cluster.nodes().map(|node| node.identity.clone()).collect();
+    world.cluster = Cluster::new(LIVENESS, known, start);
+    world.sessions.clear();
+    world.advance_to(start + LIVENESS.dead_after / 2);
+    world.come_back(homes[0]);
+    world.confirm(NodeId(homes[0]));
+    world.advance_to(start + LIVENESS.dead_after);
+    let actions = world.poll();
+    assert_eq!(world.planner.stats().counts.missing, 1);
+    world.obey(&actions, OrderEnd::Done);
+    assert_eq!(world.stripe_of(block).state, StripeState::Sealed);
+
+    world.advance_to(start + LIVENESS.dead_after * 3 / 2);
+    world.run(OrderEnd::Done);
+    assert_eq!(world.stripe_of(block).state, StripeState::Dissolving);
 }
 
 #[test]

@@ -114,10 +114,8 @@ impl Context {
         let state = &self.cluster_state;
         let offline = state.cluster().nodes().filter(|node| !node.standing().is_live()).count();
         if offline > 0 && state.repair().counts.missing > 0 {
-            let why = format!(
-                "the missing blocks may be in stripes whose parity is on offline datanodes ({offline})"
-            );
-            return Err(FsError::NotAllowed { path: "unknown replicas".to_owned(), why });
+            let why = format!("their parity may be on offline datanodes ({offline})");
+            return Err(FsError::NotAllowed { path: "missing blocks".to_owned(), why });
         }
         let is_offering = |node: &Node| node.standing().is_live() && node.load.offers_parity;
         let are_offering = state.cluster().nodes().any(is_offering);

@@ -223,8 +223,8 @@ impl PendingRemovals {
         PARTINGS_MAX.get().saturating_sub(self.under_way.len())
     }
 
-    /// Returns how many more removals may rely on `keeper`. Their verifications must fit in its queue, because a
-    /// refused one is requested again only after `REASSESS_AFTER`.
+    /// Returns how many more removals may rely on `keeper`. Their verifications must fit in its queue, because one
+    /// that does not fit is requested again only after `REASSESS_AFTER`.
     pub fn room_for(&self, keeper: NodeId) -> usize {
         let share =
             PARTINGS_MAX.get().div_ceil(KEEPER_SHARES).min(verifications::WAITING_MAX.get());
