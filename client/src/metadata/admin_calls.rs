@@ -8,9 +8,10 @@ use doldam_proto::path::FsPath;
 use doldam_proto::wire::backup_service_client::BackupServiceClient;
 use doldam_proto::wire::{self, admin_service_client::AdminServiceClient};
 use doldam_runtime::grpc::Channel;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, ready};
 use futures::stream::BoxStream;
-use futures::{FutureExt, StreamExt};
+use futures::{FutureExt, StreamExt, TryStreamExt};
+use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
 use super::method::{self, Method};
@@ -152,18 +153,20 @@ impl Metadata {
         self.call(&mut retry, &self.new_trace(), method, request).await
     }
 
-    /// Starts an `fsck` walk. Each file's result must arrive within `operation_timeout`.
+    /// Starts an `fsck` walk. Each file's result or sign of progress must arrive within `operation_timeout`.
     pub(crate) async fn fsck(
         &self,
         path: &FsPath,
         options: wire::FsckRequest,
     ) -> Result<Messages<wire::FsckFile>, ClientError> {
-        let request = wire::FsckRequest { path: path.to_string(), ..options };
+        let request =
+            wire::FsckRequest { path: path.to_string(), report_progress: true, ..options };
         let call = |endpoint: &Endpoint, request| {
             let mut service = service(endpoint);
             async move { service.fsck(request).await }.boxed()
         };
-        self.stream("fsck", request, call).await
+        let messages = self.stream("fsck", request, call).await?;
+        Ok(messages.try_filter(|file| ready(!file.path.is_empty())).boxed())
     }
 
     pub(crate) fn backup(&self) -> BoxFuture<'_, Result<Messages<wire::BackupPart>, ClientError>> {
@@ -193,21 +196,22 @@ impl Metadata {
             }
         };
         let (address, limit) = (endpoint.address.clone(), self.config.operation_timeout);
-        let broken = move |status: &Status| match FsError::from_status(status) {
+        let broken = move |status: &Status, waited| match FsError::from_status(status) {
             Some(refusal) => ClientError::Refused(refusal),
             None => ClientError::Unreachable {
                 operation,
                 tried: vec![NamenodeFailure { address: address.clone(), cause: cause_of(status) }],
-                waited: limit,
+                waited,
             },
         };
         let messages = futures::stream::unfold(Some(messages), move |messages| {
             let broken = broken.clone();
             async move {
                 let mut messages = messages?;
+                let began = Instant::now();
                 match within_deadline(limit, next_message(&mut messages)).await {
                     Ok(message) => Some((Ok(message?), Some(messages))),
-                    Err(status) => Some((Err(broken(&status)), None)),
+                    Err(status) => Some((Err(broken(&status, began.elapsed())), None)),
                 }
             }
         });

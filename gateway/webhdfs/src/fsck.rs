@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::fmt::Write;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::{Request, State};
@@ -17,13 +18,17 @@ use doldam_client::{
 };
 use doldam_hadoop::exception::class;
 use doldam_hadoop::wire;
-use futures::stream::{self, BoxStream, StreamExt};
+use futures::stream::{self, BoxStream, Stream, StreamExt};
+use tokio::time::timeout;
 
 use self::summary::Summary;
 use crate::error::Error;
 use crate::namenode::invoke;
 use crate::parameters::Parameters;
 use crate::{Server, authentication};
+
+/// `hdfs fsck` gives up after a minute of silence.
+const KEEP_ALIVE: Duration = Duration::from_secs(20);
 
 /// The options that Doldam does not have, with the next step for each.
 const UNSUPPORTED: [(&str, &str); 2] = [
@@ -80,7 +85,16 @@ async fn start(server: &Server, parts: &mut Parts) -> Result<Body, Error> {
             Err(error) => (failed(&check.path, &Error::from(error).exception.message), None),
         })
     });
-    Ok(Body::from_stream(stream::iter([first]).chain(rest).map(Ok::<_, Infallible>)))
+    let lines = with_keep_alive(stream::iter([first]).chain(rest).boxed());
+    Ok(Body::from_stream(lines.map(Ok::<_, Infallible>)))
+}
+
+/// Adds an empty line after each [`KEEP_ALIVE`] without output, as in a long run of healthy files.
+fn with_keep_alive(lines: BoxStream<'static, String>) -> impl Stream<Item = String> {
+    stream::unfold(lines, |mut lines| async {
+        let next = timeout(KEEP_ALIVE, lines.next()).await;
+        Some((next.unwrap_or_else(|_| Some("\n".to_owned()))?, lines))
+    })
 }
 
 fn failed(path: &str, why: &str) -> String {
@@ -226,5 +240,19 @@ impl Check {
         let directories = content.map(|content| content.summary.directories);
         let datanodes = nodes.as_ref().map(|nodes| nodes.datanodes.as_slice());
         self.summary.text(path, directories, datanodes, self.client.default_replication())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_long_silence_is_filled_with_empty_lines_and_loses_no_output() {
+        let lines = stream::iter([(0, "first\n"), (50, "last\n")]).then(async |(secs, line)| {
+            tokio::time::sleep(Duration::from_secs(secs)).await;
+            line.to_owned()
+        });
+        assert_eq!(with_keep_alive(lines.boxed()).collect::<String>().await, "first\n\n\nlast\n");
     }
 }

@@ -185,12 +185,8 @@ impl Server {
     }
 
     async fn fsck(&self, only_findings: bool) -> Vec<wire::FsckFile> {
-        let request = wire::FsckRequest {
-            path: "/".to_owned(),
-            only_findings,
-            check_placement: false,
-            only_erasure: false,
-        };
+        let request =
+            wire::FsckRequest { path: "/".to_owned(), only_findings, ..Default::default() };
         let files = self.admin().fsck(request).await.unwrap().into_inner();
         files.map(Result::unwrap).collect().await
     }

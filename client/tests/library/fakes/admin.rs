@@ -11,7 +11,7 @@ use tonic::{Request, Response, Status};
 use super::CLUSTER;
 
 /// Scripted responses to administration calls. `findings` are the results of `fsck`, and an error among them ends the
-/// walk.
+/// walk. A sign of progress precedes each.
 #[derive(Clone, Default)]
 pub(crate) struct FakeAdmin {
     pub(crate) findings: Arc<Mutex<Vec<Result<wire::FsckFile, FsError>>>>,
@@ -151,10 +151,12 @@ impl AdminService for FakeAdmin {
 
     async fn fsck(
         &self,
-        _request: Request<wire::FsckRequest>,
+        request: Request<wire::FsckRequest>,
     ) -> Result<Response<Self::FsckStream>, Status> {
-        let findings = self.findings.lock().clone();
-        let findings = findings.into_iter().map(|finding| finding.map_err(Status::from));
+        assert!(request.get_ref().report_progress, "a long walk would time out");
+        let findings = self.findings.lock().clone().into_iter();
+        let findings = findings.flat_map(|finding| [Ok(wire::FsckFile::default()), finding]);
+        let findings = findings.map(|finding| finding.map_err(Status::from));
         Ok(Response::new(stream::iter(findings).boxed()))
     }
 }

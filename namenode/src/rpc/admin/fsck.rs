@@ -10,6 +10,7 @@ use doldam_proto::wire::BlockHealth;
 use doldam_proto::{FsError, wire};
 use doldam_runtime::limit::Limit;
 use futures::{Stream, stream};
+use tokio::task::yield_now;
 
 use super::file_survey::FileSurvey;
 use crate::engine::cluster::Cluster;
@@ -49,6 +50,9 @@ enum Next {
 }
 
 /// Streams the fsck result for every file under `path`, or only for files with problems if `only_findings` is set.
+///
+/// A walk without findings can outlast a client's timeout. With `report_progress`, an empty result therefore follows
+/// each batch of directory entries and each large file that is left out.
 pub(in crate::rpc) fn files(
     context: Arc<Context>,
     caller: Option<wire::Caller>,
@@ -73,6 +77,11 @@ impl Walk {
                 if !self.request.only_findings || has_finding {
                     return Ok(Some(file));
                 }
+                if self.request.report_progress
+                    && file.block_count as usize >= BLOCKS_PER_LOCK.get()
+                {
+                    return Ok(Some(wire::FsckFile::default()));
+                }
             }
             let cursor = match std::mem::replace(&mut self.next, Next::End) {
                 Next::Start => None,
@@ -88,6 +97,11 @@ impl Walk {
             self.ahead.extend(slice.files);
             if let Some(cursor) = slice.next {
                 self.next = Next::From(cursor);
+            }
+            // Reads rarely wait, so the walk would otherwise keep its connection from answering keepalive pings.
+            yield_now().await;
+            if self.request.report_progress {
+                return Ok(Some(wire::FsckFile::default()));
             }
         }
     }
@@ -137,6 +151,9 @@ impl Walk {
         let wire::FsckRequest { only_findings, only_erasure, .. } = self.request;
         let mut first = Some(0);
         while let Some(from) = first {
+            if from > 0 {
+                yield_now().await;
+            }
             let (path, inode) = (&self.path, status.inode);
             let read = self.context.driver.read(|tables| {
                 Ok(view::file_blocks_below(tables, path, inode, from, BLOCKS_PER_LOCK.get())?)

@@ -62,6 +62,9 @@ impl Context {
                 Ok(next)
             });
             next = reading.await?;
+            if next.is_some() {
+                tokio::task::yield_now().await;
+            }
         }
         Ok(())
     }

@@ -187,6 +187,9 @@ impl Context {
             let behind;
             (behind, next) = reading.await?;
             self.catch_up_with_all(behind, IfUnknown::UseRecorded).await?;
+            if next.is_some() {
+                tokio::task::yield_now().await;
+            }
         }
         Ok(())
     }

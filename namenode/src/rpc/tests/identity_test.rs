@@ -191,7 +191,7 @@ async fn fsck_finds_replicas_on_one_host_only_if_there_is_another() {
         let only_findings = true;
         let check_placement = true;
         let request =
-            wire::FsckRequest { path, only_findings, check_placement, only_erasure: false };
+            wire::FsckRequest { path, only_findings, check_placement, ..Default::default() };
         server.admin().fsck(request).await.unwrap().into_inner().try_collect().await.unwrap()
     };
     assert_eq!(findings().await, []);

@@ -6,6 +6,7 @@ use std::time::Duration;
 use doldam_proto::wire;
 use doldam_proto::wire::order::Kind;
 use doldam_proto::wire::{BlockHealth, replica_event};
+use futures::TryStreamExt;
 use tokio::time::timeout;
 
 use super::fake_datanode::{FakeDatanode, LENGTH, VALUE};
@@ -168,5 +169,26 @@ async fn after_a_restart_re_replication_waits_for_known_datanodes_until_the_dead
     server.clock.advance(Duration::from_secs(1));
     let Kind::Copy(copy) = first.next_order().await else { panic!("not a copy") };
     assert_eq!((copy.block_id, copy.targets[0].node_id), (block, third.id));
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn an_fsck_without_findings_shows_its_progress_only_to_clients_that_ask() {
+    let server = Server::start().await;
+    for number in 0..130 {
+        let (request, path) = (Some(server.request(1)), format!("/d{number}"));
+        let mkdir = wire::MkdirRequest { request, path, ..Default::default() };
+        answer(server.client().mkdir(mkdir).await).unwrap();
+    }
+    let request = wire::FsckRequest {
+        path: "/".to_owned(),
+        only_findings: true,
+        report_progress: true,
+        ..Default::default()
+    };
+    let results = server.admin().fsck(request).await.unwrap().into_inner();
+    let results: Vec<_> = results.try_collect().await.unwrap();
+    assert_eq!(results, vec![wire::FsckFile::default(); 2], "one for each batch of 128 entries");
+    assert_eq!(server.fsck(true).await, []);
     server.stop().await;
 }
