@@ -27,7 +27,7 @@ use crate::namenode::invoke;
 use crate::parameters::Parameters;
 use crate::{Server, authentication};
 
-/// `hdfs fsck` gives up after a minute of silence.
+/// `hdfs fsck` times out after a minute without output.
 const KEEP_ALIVE: Duration = Duration::from_secs(20);
 
 /// The options that Doldam does not have, with the next step for each.
@@ -89,7 +89,8 @@ async fn start(server: &Server, parts: &mut Parts) -> Result<Body, Error> {
     Ok(Body::from_stream(lines.map(Ok::<_, Infallible>)))
 }
 
-/// Adds an empty line after each [`KEEP_ALIVE`] without output, as in a long run of healthy files.
+/// Adds an empty line after each [`KEEP_ALIVE`] without output, as in a long run of healthy files. Each item must end
+/// a line, and the stream must end immediately after its last item.
 fn with_keep_alive(lines: BoxStream<'static, String>) -> impl Stream<Item = String> {
     stream::unfold(lines, |mut lines| async {
         let next = timeout(KEEP_ALIVE, lines.next()).await;
