@@ -31,6 +31,10 @@ use super::{
 use crate::net::{BoxFuture, Net};
 use crate::tasks::spawn_detached;
 
+/// h2 charges up to 256 bytes for each small unread frame, and closes a connection that exceeds this budget. It allows
+/// a paused reader to fill its window with gRPC's smallest messages, of five bytes.
+const SMALL_FRAMES_BUDGET: usize = STREAM_WINDOW_BYTES as usize / 5 * 256;
+
 /// A channel to one server, for tonic's generated clients. It connects on the first call, and reconnects on the next
 /// call after the connection is lost. Clones are cheap and share the connection, which closes when the last clone is
 /// dropped.
@@ -135,6 +139,7 @@ impl Shared {
             .max_header_list_size(HEADERS_BYTES_MAX)
             .initial_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+            .data_frame_budget(SMALL_FRAMES_BUDGET)
             .handshake(CoalescingStream::new(stream));
         let (requests, connection) = made.await.map_err(io::Error::other)?;
         drop(spawn_detached("grpc connection", keep(connection)));

@@ -2,13 +2,12 @@
 
 use std::convert::Infallible;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use bytes::Bytes;
-use hyper::body::{Frame, Incoming, SizeHint};
+use hyper::body::Incoming;
 use hyper::rt::Executor;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -17,18 +16,20 @@ use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
 use tracing::{Instrument, Span, debug, error, warn};
 
+use self::response_body::ResponseBody;
 use super::coalescing::CoalescingStream;
 use super::{
     CONNECTION_WINDOW_BYTES, HEADERS_BYTES_MAX, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT,
     STREAM_WINDOW_BYTES,
 };
-use crate::admission::{Admitted, ConnectionLimit, RequestGuard};
+use crate::admission::{Admitted, ConnectionLimit};
 use crate::descriptors::Budget;
 use crate::net::{self, BoxFuture, BoxStream, Listener};
 use crate::security::Session;
 use crate::tasks::{BackgroundTasks, inline, spawn_detached};
 use crate::telemetry;
 
+mod response_body;
 #[cfg(test)]
 mod tests;
 
@@ -218,7 +219,7 @@ async fn serve_connection(
         let guard = activity.begin_request();
         let respond = async move {
             let response = stamp(record_failure(service.call(request).await?));
-            Ok::<_, Infallible>(response.map(|body| GuardedBody { body, _guard: guard }))
+            Ok::<_, Infallible>(response.map(|body| ResponseBody::new(body, guard)))
         };
         respond.instrument(span)
     });
@@ -262,33 +263,6 @@ async fn evicted_or_unused(admitted: &Admitted) {
     let evicted = tokio::time::timeout(HANDSHAKE_TIMEOUT, admitted.evicted()).await.is_ok();
     if !evicted && admitted.activity().was_used() {
         admitted.evicted().await;
-    }
-}
-
-/// A response body that makes its request count as in progress until the body is dropped. A connection with a streaming
-/// call therefore never counts as idle.
-struct GuardedBody {
-    body: Body,
-    _guard: RequestGuard,
-}
-
-impl hyper::body::Body for GuardedBody {
-    type Data = Bytes;
-    type Error = tonic::Status;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, tonic::Status>>> {
-        Pin::new(&mut self.body).poll_frame(context)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
     }
 }
 

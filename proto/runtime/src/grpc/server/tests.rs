@@ -1,10 +1,13 @@
 //! Tests of servers and channels over loopback sockets, with a plain HTTP/2 route in place of a service.
 
 use std::convert::Infallible;
+use std::pin::Pin;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use axum::Router;
 use axum::extract::Extension;
 use axum::routing::get;
+use bytes::Bytes;
 use http::{HeaderMap, Request, StatusCode};
 use tokio::io::AsyncReadExt;
 use tonic::Status;
@@ -21,11 +24,29 @@ use crate::tasks::BackgroundTasks;
 use crate::telemetry::{TRACE_KEY, TraceId};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
+/// The number of empty messages that `GET /busy` streams without ever waiting. They fit into the window.
+const BUSY_MESSAGES: usize = 20_000;
+
+/// Counts its messages. Unlike `tokio_stream::iter`, it does not yield by itself.
+struct Busy(Arc<AtomicUsize>);
+
+impl tokio_stream::Stream for Busy {
+    type Item = Result<Bytes, Infallible>;
+
+    fn poll_next(self: Pin<&mut Self>, _context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        Poll::Ready((self.0.load(Ordering::Relaxed) < BUSY_MESSAGES).then(|| {
+            self.0.fetch_add(1, Ordering::Relaxed);
+            Ok(Bytes::from_static(&[0; 5]))
+        }))
+    }
+}
 
 struct TestServer {
     net: Arc<dyn Net>,
     address: String,
     tasks: BackgroundTasks,
+    /// The messages that `GET /busy` has produced.
+    produced: Arc<AtomicUsize>,
 }
 
 impl TestServer {
@@ -40,14 +61,18 @@ impl TestServer {
         let endless = get(|| async {
             axum::body::Body::from_stream(tokio_stream::pending::<Result<Bytes, Infallible>>())
         });
-        let routes = Routes::from(Router::new().route("/echo", echo).route("/stream", endless));
+        let produced = Arc::new(AtomicUsize::new(0));
+        let counter = Arc::clone(&produced);
+        let busy = get(|| async { axum::body::Body::from_stream(Busy(counter)) });
+        let router = Router::new().route("/echo", echo).route("/stream", endless);
+        let routes = Routes::from(router.route("/busy", busy));
         let tasks = BackgroundTasks::default();
         let connections = tasks.clone();
         tasks.spawn_critical("grpc", async move {
             serve_bounded(routes, listener, connections_max, TIMEOUT, &connections).await;
             Ok::<_, Infallible>(())
         });
-        Self { net, address, tasks }
+        Self { net, address, tasks, produced }
     }
 
     /// Stops the server and waits until its port is released.
@@ -114,6 +139,32 @@ async fn a_connection_beyond_the_limit_waits_while_a_call_is_streaming() {
     let answer = echo(&second, &trace).await.unwrap();
     assert_eq!(answer.status(), StatusCode::OK);
     drop(second);
+    server.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stream_that_never_waits_lets_its_connection_serve_other_calls() {
+    let server = TestServer::start(Arc::new(MemoryNet::default()), "server:1", 1).await;
+    let channel = server.channel();
+    let request = Request::get("/busy").body(Body::empty()).unwrap();
+    let stream = channel.clone().oneshot(request).await.unwrap();
+    echo(&channel, &TraceId::default()).await.unwrap();
+    let produced = server.produced.load(Ordering::Relaxed);
+    assert!(produced < BUSY_MESSAGES / 10, "the call waited for {produced} messages");
+    drop((stream, channel));
+    server.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_paused_reader_of_many_small_messages_keeps_its_connection() {
+    let server = TestServer::start(Arc::new(MemoryNet::default()), "server:1", 1).await;
+    let request = Request::get("/busy").body(Body::empty()).unwrap();
+    let stream = server.channel().oneshot(request).await.unwrap();
+    // Virtual time advances only when all messages have arrived.
+    tokio::time::sleep(3 * KEEPALIVE_INTERVAL).await;
+    assert_eq!(server.produced.load(Ordering::Relaxed), BUSY_MESSAGES);
+    let body = axum::body::Body::new(stream.into_body());
+    assert_eq!(axum::body::to_bytes(body, usize::MAX).await.unwrap().len(), 5 * BUSY_MESSAGES);
     server.stop().await;
 }
 
