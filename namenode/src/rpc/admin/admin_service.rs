@@ -51,8 +51,6 @@ service!(
                     access::check(tables, caller, Protocol::Native, Operation::Read, &path)
                 };
                 self.0.driver.read(check).await?;
-                // Fail for every private directory. Otherwise the result would reveal which ones contain files.
-                self.0.summarize(caller, &path).await?;
             }
             let metrics = Arc::clone(&self.0.metrics);
             let clock = Arc::clone(&self.0.seams.clock);

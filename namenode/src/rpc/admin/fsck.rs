@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Duration;
 
 use doldam_proto::file::FileStatus;
 use doldam_proto::id::NodeId;
@@ -9,8 +10,10 @@ use doldam_proto::path::FsPath;
 use doldam_proto::wire::BlockHealth;
 use doldam_proto::{FsError, wire};
 use doldam_runtime::limit::Limit;
-use futures::{Stream, stream};
+use futures::future::BoxFuture;
+use futures::{FutureExt, Stream, stream};
 use tokio::task::yield_now;
+use tokio::time::timeout;
 
 use super::file_survey::FileSurvey;
 use crate::engine::cluster::Cluster;
@@ -29,12 +32,16 @@ const BLOCKS_PER_LOCK: Limit = Limit::new("namenode.fsck_blocks", 256);
 const BLOCKS_LISTED_MAX: usize = 10_000;
 /// The maximum number of inaccessible data directories that are named for one file.
 const DENIALS_MAX: usize = 8;
+/// The time between signs of progress while the caller's permissions are checked.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The state of a running fsck traversal.
 struct Walk {
     context: Arc<Context>,
     /// The user who must have permission to list each directory, or `None` to skip permission checks.
     caller: Option<wire::Caller>,
+    /// The check of the whole tree's permissions, until it has passed.
+    tree_check: Option<BoxFuture<'static, Result<(), FsError>>>,
     /// The parent directory of the last file that passed the permission check.
     listed: String,
     path: FsPath,
@@ -52,15 +59,30 @@ enum Next {
 /// Streams the fsck result for every file under `path`, or only for files with problems if `only_findings` is set.
 ///
 /// A walk without findings can outlast a client's timeout. With `report_progress`, an empty result therefore follows
-/// each batch of directory entries and each large file that is left out.
+/// each batch of directory entries and each large file that is left out. It is also sent during a long permission
+/// check.
 pub(in crate::rpc) fn files(
     context: Arc<Context>,
     caller: Option<wire::Caller>,
     path: FsPath,
     request: wire::FsckRequest,
 ) -> impl Stream<Item = Result<wire::FsckFile, FsError>> + Send {
-    let (ahead, next) = (VecDeque::new(), Next::Start);
-    let walk = Walk { context, caller, listed: "-".to_owned(), path, request, ahead, next };
+    // Fail for every private directory. Otherwise the result would reveal which ones contain files.
+    let tree_check = caller.clone().map(|caller| {
+        let context = Arc::clone(&context);
+        let path = path.clone();
+        async move { context.summarize(&caller, &path).await.map(drop) }.boxed()
+    });
+    let walk = Walk {
+        context,
+        caller,
+        tree_check,
+        listed: "-".to_owned(),
+        path,
+        request,
+        ahead: VecDeque::new(),
+        next: Next::Start,
+    };
     stream::try_unfold(walk, |mut walk| async {
         let file = walk.next_file().await?;
         Ok(file.map(|file| (file, walk)))
@@ -69,6 +91,14 @@ pub(in crate::rpc) fn files(
 
 impl Walk {
     async fn next_file(&mut self) -> Result<Option<wire::FsckFile>, FsError> {
+        while let Some(check) = &mut self.tree_check {
+            if let Ok(checked) = timeout(PROGRESS_INTERVAL, check).await {
+                checked?;
+                self.tree_check = None;
+            } else if self.request.report_progress {
+                return Ok(Some(wire::FsckFile::default()));
+            }
+        }
         loop {
             while let Some(status) = self.ahead.pop_front() {
                 self.check_listing(&status.path).await?;
@@ -131,7 +161,7 @@ impl Walk {
         Ok(())
     }
 
-    async fn check(&self, status: FileStatus) -> Result<wire::FsckFile, FsError> {
+    async fn check(&mut self, status: FileStatus) -> Result<wire::FsckFile, FsError> {
         let mut file = wire::FsckFile {
             path: status.path,
             length: status.length,

@@ -135,6 +135,7 @@ impl Context {
                 Some(last) => after = Some(last),
                 None => return Ok(()),
             }
+            tokio::task::yield_now().await;
         }
         Ok(())
     }

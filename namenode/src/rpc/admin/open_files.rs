@@ -110,6 +110,9 @@ impl Context {
             let blocks;
             (blocks, next) = reading.await?;
             found.add(blocks);
+            if next.is_some() {
+                tokio::task::yield_now().await;
+            }
         }
         Ok(OpenBlocks { may_have_more: next.is_some() && !returns, ..found })
     }
