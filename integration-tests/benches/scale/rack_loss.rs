@@ -44,6 +44,8 @@ pub(crate) struct Point {
     /// The time until no block had a single replica.
     one_replica_secs: f64,
     repaired_secs: f64,
+    /// The duration of the final `fsck`, during which the `stat` calls continue.
+    fsck_secs: f64,
     reports: u64,
     /// The largest excess of a complete report over the true number of under-replicated blocks.
     overcount_max: u64,
@@ -96,17 +98,23 @@ async fn point(dir: &Path, log: &Path, blocks: u64) -> Outcome<Point> {
             sleep(STAT_EVERY).await;
         }
     };
-    let watched: Outcome<()> = tokio::select! {
-        failed = stat => failed,
-        watched = watch(&client, &datanodes, &mut point) => watched,
+    let repair_and_check = async {
+        watch(&client, &datanodes, &mut point).await?;
+        point.namenode_peak_mib = round(namenode.memory()?.peak_mib);
+        let began = Instant::now();
+        if let Some(finding) = client.fsck_with_placement("/", true).try_next().await? {
+            return Err(format!("fsck has a finding: {finding:?}").into());
+        }
+        point.fsck_secs = round(began.elapsed().as_secs_f64());
+        Ok(())
     };
-    watched?;
-    let namenode_peak_mib = round(namenode.memory()?.peak_mib);
-    if let Some(finding) = client.fsck_with_placement("/", true).try_next().await? {
-        return Err(format!("fsck has a finding: {finding:?}").into());
-    }
+    let checked: Outcome<()> = tokio::select! {
+        failed = stat => failed,
+        checked = repair_and_check => checked,
+    };
+    checked.inspect_err(|_| say(&point))?;
     let stat_ms_max = round(slowest.as_secs_f64() * 1000.0);
-    Ok(Point { copies: datanodes.copies(), stats, stat_ms_max, namenode_peak_mib, ..point })
+    Ok(Point { copies: datanodes.copies(), stats, stat_ms_max, ..point })
 }
 
 /// Compares the reports with the datanodes' replicas until both show no under-replicated block.
