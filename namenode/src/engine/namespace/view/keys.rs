@@ -35,7 +35,8 @@ pub(crate) type KeyPage = (ListKeysResponse, Vec<InodeId>);
 
 /// Returns one page of the keys of the bucket `bucket_path` that start with `prefix`.
 ///
-/// A subdirectory that `caller` may not list appears as if it were empty.
+/// Fails at a subdirectory that `caller` may not list, unless one common prefix stands for all its keys. A client that
+/// synchronizes would take omitted keys for deleted ones.
 pub(crate) fn keys(
     tables: &dyn Tables,
     caller: &Caller,
@@ -72,8 +73,9 @@ pub(crate) fn keys(
     }
     access::check_access(tables, caller, &top, &[Access::Read, Access::Enter])?;
     let top = Entry { name: String::new(), id, record };
-    let mut walk = Walk { tables: view, caller, prefix, base, top, levels: Vec::new(), reads: 0 };
-    let (page, open) = walk.page(request)?;
+    let levels = Vec::new();
+    let mut walk = Walk { tables: view, caller, bucket_path, prefix, base, top, levels, reads: 0 };
+    let (page, open) = walk.page(tables, request)?;
     Ok((page, if matches!(place, Place::Now(_)) { open } else { Vec::new() }))
 }
 
@@ -91,7 +93,7 @@ struct Level {
     base: String,
     /// The lowest wanted key, relative to `base`.
     from: String,
-    /// The directory itself, if it is a key that has not been returned yet.
+    /// The directory itself, until it is returned: as a key, or in place of the keys that cannot be listed.
     own: Option<Entry>,
     /// Entries that were read but not visited yet.
     ahead: VecDeque<Entry>,
@@ -103,6 +105,7 @@ struct Level {
 struct Walk<'a> {
     tables: &'a dyn Tables,
     caller: &'a Caller,
+    bucket_path: &'a FsPath,
     prefix: &'a str,
     /// The part of `prefix` that names the directory `top`.
     base: &'a str,
@@ -112,7 +115,12 @@ struct Walk<'a> {
 }
 
 impl Walk<'_> {
-    fn page(&mut self, request: &ListKeysRequest) -> Result<KeyPage, StoreError> {
+    /// Returns the requested page. `current` is the present state, also if the walk is in a snapshot.
+    fn page(
+        &mut self,
+        current: &dyn Tables,
+        request: &ListKeysRequest,
+    ) -> Result<KeyPage, NamespaceError> {
         let prefix = self.prefix;
         let delimiter = &request.delimiter;
         let after = &request.start_after;
@@ -132,6 +140,9 @@ impl Walk<'_> {
                 return Ok((ListKeysResponse { entries, more: true }, open));
             }
             let Some(group) = group_of(&key) else {
+                if entry.record.file.is_none() && !self.is_open(&key, &entry) {
+                    return Err(self.refusal(current, &key));
+                }
                 open.extend(
                     entry.record.file.as_ref().and_then(|it| it.pending.as_ref()).map(|_| entry.id),
                 );
@@ -148,6 +159,24 @@ impl Walk<'_> {
         Ok((ListKeysResponse { entries, more: false }, open))
     }
 
+    /// Whether the walk may enter `directory`, whose keys start with `base`.
+    fn is_open(&self, base: &str, directory: &Entry) -> bool {
+        may_browse(&directory.record, self.caller) && base.len() <= PATH_BYTES_MAX
+    }
+
+    /// Explains why the walk may not enter the directory whose keys start with `base`.
+    fn refusal(&self, current: &dyn Tables, base: &str) -> NamespaceError {
+        let denial = ObjectPath::new(self.bucket_path.as_str(), base).ok().and_then(|it| {
+            access::check_access(current, self.caller, &it.path, &[Access::Read, Access::Enter])
+                .err()
+        });
+        denial.unwrap_or_else(|| {
+            let top = base.split('/').next().unwrap_or_default();
+            let why = "a path below it is too long to be listed; shorten that path".to_owned();
+            FsError::NotAllowed { path: format!("{}/{top}", self.bucket_path), why }.into()
+        })
+    }
+
     /// Continues with the first key that is at least `from`, or ends the walk.
     fn seek(&mut self, from: Option<&str>) -> Result<(), StoreError> {
         self.levels.clear();
@@ -159,16 +188,17 @@ impl Walk<'_> {
 
     /// Adds the level for `directory`, whose keys start with `base`. `from` is relative to that.
     fn enter(&mut self, base: String, directory: Entry, from: &str) -> Result<(), StoreError> {
-        let is_open = may_browse(&directory.record, self.caller) && base.len() <= PATH_BYTES_MAX;
-        let is_key = from.is_empty()
+        let is_open = self.is_open(&base, &directory);
+        let is_key = is_open
+            && from.is_empty()
             && !base.is_empty()
-            && (!is_open || directory::is_key(self.tables, directory.id, &directory.record)?);
+            && directory::is_key(self.tables, directory.id, &directory.record)?;
         let start = from[..from.floor_char_boundary(NAME_BYTES_MAX)].to_owned();
         let mut level = Level {
             id: directory.id,
             base,
             from: from.to_owned(),
-            own: is_key.then_some(directory),
+            own: (is_key || !is_open).then_some(directory),
             ahead: VecDeque::new(),
             scan: is_open.then_some((start, SCAN_ENTRIES.0)),
             deferred: Vec::new(),

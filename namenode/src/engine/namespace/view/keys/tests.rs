@@ -104,14 +104,35 @@ fn every_listing_equals_that_of_a_sorted_set() {
 }
 
 #[test]
-fn an_empty_or_unreadable_directory_is_one_key() {
+fn a_listing_fails_if_it_would_omit_the_keys_of_an_unreadable_directory() {
     let mut world = bucket();
     world.mkdir("/b/made/empty");
     put(&mut world, "private/secret");
+    put(&mut world, "z");
     world.own(chmod("/b/private", 0o700)).unwrap();
     let ann = caller("ann", &[]);
-    assert_eq!(list(&world, &ann, "", "", "", 9), ["made/empty/", "private/"]);
-    assert_eq!(list(&world, &ann, "", "", "private/s", 9), [""; 0]);
-    let inside = keys(&world.tables, &ann, &path("/b"), "private/s", &ListKeysRequest::default());
-    assert!(matches!(inside, Err(NamespaceError::Refused(FsError::AccessDenied { .. }))));
+    assert_eq!(list(&world, &ann, "m", "", "", 9), ["made/empty/"]);
+    assert_eq!(list(&world, &ann, "", "/", "", 1), ["made/", "private/", "z"]);
+    assert_eq!(list(&world, &ann, "", "v", "", 1), ["made/empty/", "priv", "z"]);
+    assert_eq!(list(&world, &ann, "", "", "private0", 9), ["z"]);
+    for [prefix, delimiter, after] in [
+        ["", "", ""],
+        ["p", "", ""],
+        ["", "c", ""],
+        ["", "", "private/"],
+        ["", "", "private/s"],
+        ["private/s", "/", ""],
+    ] {
+        let request = ListKeysRequest {
+            delimiter: delimiter.to_owned(),
+            start_after: after.to_owned(),
+            ..ListKeysRequest::default()
+        };
+        match keys(&world.tables, &ann, &path("/b"), prefix, &request) {
+            Err(NamespaceError::Refused(FsError::AccessDenied { path, .. })) => {
+                assert_eq!(path, "/b/private");
+            }
+            other => panic!("{prefix:?}, {request:?}: {other:?}"),
+        }
+    }
 }
