@@ -216,8 +216,12 @@ impl Authenticator {
         let (Some(id), Some(secret)) =
             (S3KeyId::parse(&name.0), Secret::from_slice(&granted.session_secret))
         else {
-            return Err(Code::SignatureDoesNotMatch
-                .because("the signature is wrong; check the secret access key"));
+            let host = parts.headers.get(header::HOST).and_then(|host| host.to_str().ok());
+            return Err(Code::SignatureDoesNotMatch.because(format!(
+                "the signature is wrong; check the secret access key, and that no proxy changes the request: the \
+                 gateway received the Host header {:?}",
+                host.unwrap_or_default()
+            )));
         };
         let session = Session {
             key: AccessKey { user: id.user, secret },

@@ -13,7 +13,7 @@ use ring::digest::{self, Context};
 use twox_hash::{XxHash3_64, XxHash3_128, XxHash64};
 
 use crate::error::{Code, S3Error};
-use crate::request::text;
+use crate::request::{Query, text};
 
 const HEADER_PREFIX: &str = "x-amz-checksum-";
 pub(crate) const TYPE_HEADER: &str = "x-amz-checksum-type";
@@ -196,6 +196,18 @@ impl Requested {
                 .transpose()?;
         }
         Ok(requested)
+    }
+
+    /// Returns whether the expected value comes from the URL's `query`, and is the CRC32 of an empty body. The AWS SDK
+    /// for JavaScript puts it into presigned URLs, because it has no body when it signs them.
+    pub(crate) fn is_placeholder(&self, query: &Query) -> bool {
+        let (Some(algorithm), Some(value)) = (self.algorithm, &self.value) else { return false };
+        let of_nothing = algorithm.hasher().finish();
+        let name = header_name(&of_nothing);
+        !self.is_in_trailer
+            && algorithm.0 == "CRC32"
+            && *value == value_text(&of_nothing, 0)
+            && query.0.keys().any(|parameter| parameter.eq_ignore_ascii_case(&name))
     }
 
     /// Sets the algorithm, unless the request has another one.

@@ -74,6 +74,23 @@ pub(crate) fn decode_headers(attribute: &[u8]) -> impl Iterator<Item = (HeaderNa
     })
 }
 
+/// Returns a stored attribute without the user metadata in which clients record the MD5 of an object.
+pub(crate) fn without_md5(attribute: &[u8]) -> Bytes {
+    let mut lines = Vec::new();
+    for (name, value) in decode_headers(attribute) {
+        let value = match name.as_str().strip_prefix(USER_PREFIX) {
+            Some("md5" | "md5chksum" | "md5sum" | "content-md5") => continue,
+            Some("s3cmd-attrs") => {
+                let fields = value.as_bytes().split(|byte| *byte == b'/');
+                fields.filter(|field| !field.starts_with(b"md5:")).collect::<Vec<_>>().join(&b'/')
+            }
+            Some(_) | None => value.as_bytes().to_vec(),
+        };
+        lines.extend([name.as_str().as_bytes(), b": ", &value, b"\n"].concat());
+    }
+    lines.into()
+}
+
 /// The tags of an object or a bucket, sorted by key.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Tags(pub(crate) BTreeMap<String, String>);

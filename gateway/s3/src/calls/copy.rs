@@ -149,7 +149,9 @@ impl Call<'_> {
             .split_once("?versionId=")
             .map_or((header, ""), |(path, _)| (path, &header[path.len() + 1..]));
         check_version(Query::parse(query)?.get("versionId"))?;
-        let path = decode(path)?;
+        // Unlike in a request's own path, a plus stands for a space.
+        let path = path.replace('+', " ");
+        let path = decode(&path)?;
         let name = path
             .strip_prefix('/')
             .unwrap_or(&path)

@@ -12,7 +12,7 @@ use super::{Call, Reply, empty, set};
 use crate::checksum;
 use crate::conditions;
 use crate::error::{Code, S3Error};
-use crate::metadata::{STORED, Tags, decode_headers};
+use crate::metadata::{STORED, Tags, decode_headers, without_md5};
 use crate::request::number_header;
 use crate::xml::Document;
 
@@ -27,13 +27,18 @@ pub(super) struct Opened {
 }
 
 impl Opened {
-    fn new(reader: Option<FileReader>, info: ObjectInfo) -> Self {
+    fn new(name: &ObjectName, reader: Option<FileReader>, info: ObjectInfo) -> Self {
         let ObjectInfo { status, tag, attributes } = info;
+        let mut attributes = attributes.unwrap_or_default();
+        // A file loses its tag when its bytes change, but keeps its attributes.
+        if tag.is_none() && !name.key.ends_with('/') {
+            attributes.headers = without_md5(&attributes.headers);
+        }
         Self {
             reader,
             status: status.unwrap_or_default(),
             tag: tag.unwrap_or_default(),
-            attributes: attributes.unwrap_or_default(),
+            attributes,
         }
     }
 
@@ -75,6 +80,7 @@ impl Call<'_> {
         self.check_readable(name).await?;
         if !with_data || name.key.ends_with('/') {
             return Ok(Opened::new(
+                name,
                 None,
                 self.client().stat_object(name.clone(), with_parts).await?,
             ));
@@ -87,7 +93,7 @@ impl Call<'_> {
             }
             info = whole;
         }
-        Ok(Opened::new(Some(reader), info))
+        Ok(Opened::new(name, Some(reader), info))
     }
 
     pub(super) async fn get_object(&self, with_data: bool) -> Reply {

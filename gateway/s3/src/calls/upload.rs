@@ -13,7 +13,8 @@ use doldam_proto::wire::{ContentTag, CreatePart, ObjectAttributes, ObjectEnd, Pu
 
 use super::buckets::for_directory;
 use super::{Call, Reply, empty, set};
-use crate::checksum::{self, Algorithm};
+use crate::auth::Presigned;
+use crate::checksum::{self, Algorithm, Requested};
 use crate::conditions;
 use crate::error::{Code, S3Error, not_implemented};
 use crate::metadata::{Tags, encode_headers};
@@ -53,7 +54,14 @@ impl Call<'_> {
         {
             return Err(Code::MissingContentLength.because("an upload needs a Content-Length"));
         }
-        self.expected(body)
+        let mut expected = self.expected(body)?;
+        if self.parts.extensions.get::<Presigned>().is_some()
+            && expected.checksum.is_placeholder(&self.query)
+        {
+            // Its algorithm is only the SDK's default, and may differ from that of a multipart upload.
+            expected.checksum = Requested::default();
+        }
+        Ok(expected)
     }
 
     /// Starts the part that the request names, and adds the checksum of its upload to `expected`.
