@@ -5,6 +5,8 @@
 //!
 //! The file is opened for each batch, so other programs can move, truncate or delete it at any time.
 
+pub(crate) mod streamed;
+
 use std::borrow::Cow;
 use std::io;
 use std::net::SocketAddr;

@@ -10,6 +10,7 @@ use futures::{Stream, StreamExt};
 use tonic::{Request, Response, Status};
 
 use super::fsck;
+use crate::audit::streamed::StreamedCall;
 use crate::callers::User;
 use crate::engine::namespace::access::{self, Operation, Protocol};
 use crate::engine::namespace::view;
@@ -55,13 +56,19 @@ service!(
             let metrics = Arc::clone(&self.0.metrics);
             let clock = Arc::clone(&self.0.seams.clock);
             let files = fsck::files(Arc::clone(&self.0), caller, path, request);
-            let files = files.map(|file| file.map_err(Status::from));
+            let audited = Arc::new(StreamedCall::default());
+            let call = Arc::clone(&audited);
+            let files = files.map(move |file| {
+                file.map_err(Status::from).inspect_err(|status| call.end(Some(status)))
+            });
             let counted = files.chain(futures::stream::poll_fn(move |_| {
                 let took = clock.now().saturating_sub(started);
                 metrics.call(Method::Fsck, CallOutcome::Done, took);
                 std::task::Poll::Ready(None)
             }));
-            Ok(Response::new(Box::pin(counted)))
+            let mut response = Response::<FsckStream>::new(Box::pin(counted));
+            response.extensions_mut().insert(audited);
+            Ok(response)
         }
 
         async fn repair(

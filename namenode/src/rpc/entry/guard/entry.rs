@@ -13,6 +13,7 @@ use tonic::codegen::http::request::Parts;
 use tonic::metadata::MetadataMap;
 
 use super::{Guard, Refusal, rule_of};
+use crate::audit::streamed::StreamedCall;
 use crate::audit::{AuditLog, AuditedCall, Origin};
 use crate::callers::User;
 use crate::rpc::Gate;
@@ -86,7 +87,11 @@ impl Entry {
         };
         let answer = serve(Request::from_parts(head, body));
         Box::pin(async move {
-            let response = answer.await?;
+            let mut response = answer.await?;
+            if let Some(streamed) = response.extensions_mut().remove::<Arc<StreamedCall>>() {
+                streamed.adopt(audit, begun);
+                return Ok(response);
+            }
             let status = Status::from_header_map(response.headers());
             audit.end(begun, status.filter(|status| status.code() != tonic::Code::Ok).as_ref());
             Ok(response)
