@@ -15,6 +15,8 @@ use crate::exit_code::ExitCode;
 use crate::output::size::counted;
 use crate::session::Session;
 use crate::transfer::destination::remote_path;
+use crate::tree::remote_tree::joined;
+use crate::tree::sources::Outcomes;
 
 /// Permanently delete the contents of your trash, including what you deleted with Hadoop clients.
 #[derive(Debug, clap::Args)]
@@ -55,48 +57,76 @@ pub(crate) async fn run(session: &mut Session, args: EmptyArgs) -> CommandResult
     let home = remote_path(&trash_of(&user))?;
     let now_ms = session.seams.clock.wall_ms();
     let oldest_ms = args.older_than.map(|age| now_ms.saturating_sub(age.as_millis() as u64));
-    let mut folders = delete_directories(&client, &home, oldest_ms).await?;
-    if let Some(oldest_ms) = oldest_ms {
-        // A directory in Hadoop's trash collects deletions for a long time, so each entry has its own age.
+    let mut emptied = Emptied::default();
+    delete_directories(&client, &home, oldest_ms, &mut emptied).await?;
+    if oldest_ms.is_none() {
+        delete_directories(&client, &remote_path(&hadoop_trash_of(&user))?, None, &mut emptied)
+            .await?;
+    }
+    let Emptied { folders, denial } = emptied;
+    let mut outcomes = Outcomes::default();
+    if folders > 0 {
+        outcomes.done_unless_failed_since(0);
+    }
+    // A directory in Hadoop's trash collects deletions for a long time, so each entry has its own age. And a directory
+    // that the user may not delete as a whole can still have entries that the user may delete.
+    if oldest_ms.is_some() || denial.is_some() {
         let mut entries = client.list_trash();
         while let Some(entry) = entries.next().await {
             let entry = entry.map_err(CommandError::cluster("list", "the trash"))?;
-            if hadoop_trash_user(&entry.path).is_some() && entry.deleted_ms < oldest_ms {
-                delete(&client, &entry.path).await?;
+            if (denial.is_some() || hadoop_trash_user(&entry.path).is_some())
+                && oldest_ms.is_none_or(|oldest_ms| entry.deleted_ms < oldest_ms)
+            {
+                match delete(&client, &entry.path).await {
+                    Err(error) if error.exit_code() != ExitCode::Denied => return Err(error),
+                    deleted => _ = outcomes.take(session, deleted)?,
+                }
             }
         }
-    } else {
-        folders +=
-            delete_directories(&client, &remote_path(&hadoop_trash_of(&user))?, None).await?;
+    }
+    if let Some(denial) = denial.filter(|_| outcomes.tally().failed() == 0) {
+        outcomes.fail(session, &denial);
     }
     session.changed(&EmptiedRecord { path: home.to_string(), folders })?;
-    Ok(ExitCode::Done)
+    Ok(outcomes.exit_code())
 }
 
-/// Deletes the entries of `trash` that were created before `oldest_ms`, or all. Returns their number.
+/// The result of deleting whole trash directories.
+#[derive(Default)]
+struct Emptied {
+    folders: u64,
+    /// The error for the last directory that the user may not delete.
+    denial: Option<CommandError>,
+}
+
+/// Deletes the entries of `trash` that were created before `oldest_ms`, or all.
 async fn delete_directories(
     client: &Client,
     trash: &FsPath,
     oldest_ms: Option<u64>,
-) -> Result<u64, CommandError> {
+    emptied: &mut Emptied,
+) -> Result<(), CommandError> {
     // Without a trash directory, or a way to it, the user has deleted nothing there.
     match client.try_stat(trash).await {
         Ok(Some(_)) => {}
-        Ok(None) => return Ok(0),
+        Ok(None) => return Ok(()),
         Err(error) if error.kind() == ErrorKind::Denied && hadoop_trash_user(trash).is_some() => {
-            return Ok(0);
+            return Ok(());
         }
         Err(error) => return Err(CommandError::cluster("list", trash)(error)),
     }
-    let (mut entries, mut folders) = (client.list(trash), 0);
+    let mut entries = client.list(trash);
     while let Some(entry) = entries.next().await {
         let folder = entry.map_err(CommandError::cluster("list", trash))?;
         if oldest_ms.is_none_or(|oldest_ms| folder.created_ms < oldest_ms) {
-            delete(client, &crate::tree::remote_tree::joined(trash, &folder.path)?).await?;
-            folders += 1;
+            match delete(client, &joined(trash, &folder.path)?).await {
+                Ok(()) => emptied.folders += 1,
+                Err(error) if error.exit_code() == ExitCode::Denied => emptied.denial = Some(error),
+                Err(error) => return Err(error),
+            }
         }
     }
-    Ok(folders)
+    Ok(())
 }
 
 async fn delete(client: &Client, path: &FsPath) -> Result<(), CommandError> {

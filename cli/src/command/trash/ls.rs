@@ -12,6 +12,7 @@ use crate::output::size::{counted, human_bytes};
 use crate::output::time::utc;
 use crate::session::Session;
 use crate::tree::remote_tree::RemoteEntry;
+use crate::tree::sources::Outcomes;
 use crate::tree::usage::usage_of;
 
 /// List your trash, oldest first, with deletion time, size and original path.
@@ -35,7 +36,7 @@ struct TrashRecord {
     deleted_ms: u64,
     /// `file` or `directory`.
     kind: FileKind,
-    /// Size in bytes, including the whole subtree of a directory.
+    /// Size in bytes, including the whole subtree of a directory; 0 if you may not read that subtree.
     bytes: u64,
 }
 
@@ -55,9 +56,13 @@ pub(crate) async fn run(session: &mut Session, _args: LsArgs) -> CommandResult {
     let client = session.connect().await?;
     let mut entries = client.list_trash();
     let (mut count, mut sum) = (0, 0_u64);
+    let mut outcomes = Outcomes::default();
     while let Some(entry) = entries.next().await {
         let entry = entry.map_err(CommandError::cluster("list", "the trash"))?;
-        let bytes = bytes_below(&client, &entry).await?;
+        let bytes = match bytes_below(&client, &entry).await {
+            Err(error) if error.exit_code() != ExitCode::Denied => return Err(error),
+            bytes => outcomes.take(session, bytes)?.unwrap_or(0),
+        };
         (count, sum) = (count + 1, sum.saturating_add(bytes));
         session.output.record(&TrashRecord {
             path: entry.original.to_string(),
@@ -68,8 +73,9 @@ pub(crate) async fn run(session: &mut Session, _args: LsArgs) -> CommandResult {
         })?;
     }
     let deletions = counted(count, "deletion", "deletions");
-    session.messages.note(&format!("{deletions}, {}", human_bytes(sum)));
-    Ok(ExitCode::Done)
+    let bound = if outcomes.tally().failed() > 0 { "at least " } else { "" };
+    session.messages.note(&format!("{deletions}, {bound}{}", human_bytes(sum)));
+    Ok(outcomes.exit_code())
 }
 
 /// Returns the size of a trash entry. A directory needs an extra request, because the trash listing does not include

@@ -166,3 +166,43 @@ async fn the_audit_log_names_users_and_refusals_and_no_file_reveals_a_secret() {
         }
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_inaccessible_entry_does_not_stop_the_trash_commands() {
+    let cluster = start(1, "").await;
+    let (credentials, bob) = add_user(&cluster, "bob").await;
+    let file = cluster.folder().join("bob.credentials");
+    fs::write(&file, credentials.expose()).unwrap();
+    bob.mkdir("/bob/a-team/inner", true).await.unwrap();
+    bob.write("/bob/own", b"own").await.unwrap();
+    let locked = bob.trash("/bob/a-team", true).await.unwrap();
+    bob.trash("/bob/own", false).await.unwrap();
+    cluster.doldam_ok(&["chown", "admin", locked.as_str()]);
+    cluster.doldam_ok(&["chmod", "700", locked.as_str()]);
+
+    for (command, code, entries) in [("ls", 4, 2), ("empty", 4, 0), ("ls", 5, 1), ("empty", 5, 0)] {
+        let output = cluster.doldam(&["--credentials", file.to_str().unwrap(), "trash", command]);
+        assert_eq!(output.status.code(), Some(code), "{command}: {output:?}");
+        assert_eq!(String::from_utf8_lossy(&output.stdout).lines().count(), entries, "{output:?}");
+        assert_contains(&String::from_utf8_lossy(&output.stderr), locked.as_str());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn fsck_is_denied_for_an_empty_private_subdirectory_and_audited_with_its_result() {
+    let directory = tempfile::tempdir().unwrap();
+    let audit = directory.path().join("audit.log");
+    let mut cluster = start(1, &format!("audit_log = \"{}\"", audit.display())).await;
+    let (_, ann) = add_user(&cluster, "ann").await;
+    cluster.doldam_ok(&["mkdir", "/ann/private"]);
+    ann.fsck("/ann", false).try_collect::<Vec<_>>().await.unwrap();
+    cluster.doldam_ok(&["chmod", "700", "/ann/private"]);
+    assert_denied(ann.fsck("/ann", false).try_collect::<Vec<_>>().await);
+    assert!(cluster.namenode.stop());
+
+    let text = fs::read_to_string(&audit).unwrap();
+    let lines = text.lines().filter(|line| line.contains("Fsck"));
+    let results: Vec<Value> =
+        lines.map(|line| serde_json::from_str::<Value>(line).unwrap()["result"].take()).collect();
+    assert_eq!(results, ["ok", "ACCESS_DENIED"], "{text}");
+}
