@@ -146,7 +146,7 @@ class Erasure(Rounds):
         self.bench.write_source()
         kinds = [CodedDoldam, *([CodedHdfs] if "hdfs" in self.options.systems else [])]
         for number in self.numbered_rounds("erasure coding", warm_ups=0):
-            self.replicated()
+            self.healthy(number)
             self.split()
             for kind in kinds if number % 2 else reversed(kinds):
                 cluster: Coded = self.start(kind(self.bench))
@@ -156,7 +156,7 @@ class Erasure(Rounds):
                 else:
                     for path in COLD:
                         machine.run(cluster.cli("-put", self.bench.source, f"{path}.0"), cluster.env)
-                self.add(cluster.name, HEALTHY, self.read(cluster, COLD[0]))
+                    self.add(cluster.name, HEALTHY, self.read(cluster, COLD[0]))
                 used = [machine.disk_bytes([it]) - was for it, was in zip(cluster.data_folders(), empty, strict=True)]
                 self.add(cluster.name, SPACE, sum(used) / len(COLD) / self.options.bytes)
                 if "failure" in self.options.only:
@@ -164,11 +164,17 @@ class Erasure(Rounds):
                 cluster.stop()
                 shutil.rmtree(cluster.home)
 
-    def replicated(self) -> None:
-        """Reads a replicated file, and converts it beside clients."""
+    def healthy(self, number: int) -> None:
+        """Reads a converted and a replicated file in alternating order, and converts the latter beside clients."""
         cluster: CodedDoldam = self.start(CodedDoldam(self.bench))
+        empty_bytes = machine.disk_bytes(cluster.data_folders())
+        cluster.put(COLD[0])
+        cluster.convert("/cold", "--wait")
+        cluster.wait_for_deletions("/cold", empty_bytes)
         cluster.put(WARM)
-        self.add(cluster.name, REPLICATED, self.read(cluster, WARM))
+        reads = [(HEALTHY, COLD[0]), (REPLICATED, WARM)]
+        for row, path in reads if number % 2 else reversed(reads):
+            self.add(cluster.name, row, self.read(cluster, path))
         if "load" in self.options.only:
             self.load(cluster)
         cluster.stop()
