@@ -78,6 +78,7 @@ mod client;
 mod compose;
 mod config;
 #[doc(hidden)]
+#[cfg(feature = "data-mover")]
 pub mod data_mover;
 mod engine;
 mod erasure;
