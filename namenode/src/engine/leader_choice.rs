@@ -22,6 +22,11 @@ pub(crate) const HOST_REPORT_VALID: Duration = Duration::from_secs(1);
 pub(crate) const HOST_REPORT_KEPT: Duration = Duration::from_mins(10);
 /// A handover must gain one in this many datanodes, so that one bad link cannot move a large cluster's leadership.
 const DATANODE_SHARE: usize = 10;
+/// How long a new leader waits for the first calls of clients, at first and after repeated handovers.
+const CLIENT_WAIT_MIN: Duration = Duration::from_secs(1);
+const CLIENT_WAIT_MAX: Duration = Duration::from_secs(16);
+/// A handover no longer lengthens that wait after this time.
+const CLIENT_BACKOFF_KEPT: Duration = Duration::from_mins(1);
 
 /// The members that callers have reported as unreachable.
 #[derive(Debug, Default)]
@@ -102,6 +107,27 @@ pub(crate) fn advantage(
     }
 }
 
+/// Slows down repeated handovers for clients. On overloaded machines a client gives up on every leader in turn, and
+/// would otherwise keep the leadership moving without ever being served.
+#[derive(Debug, Default)]
+pub(crate) struct ClientBackoff {
+    /// The time of this member's last such handover, and the wait that follows from it.
+    last: Option<(Uptime, Duration)>,
+}
+
+impl ClientBackoff {
+    /// Returns how long this member must have led before it hands over for clients.
+    pub(crate) fn wait(&self, now: Uptime) -> Duration {
+        let recent = self.last.filter(|(at, _)| now <= *at + CLIENT_BACKOFF_KEPT);
+        recent.map_or(CLIENT_WAIT_MIN, |(_, wait)| wait)
+    }
+
+    /// Records a handover for clients.
+    pub(crate) fn note_handover(&mut self, now: Uptime) {
+        self.last = Some((now, (2 * self.wait(now)).min(CLIENT_WAIT_MAX)));
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -139,6 +165,19 @@ mod tests {
                 assert!(!(is_better(&one, &other) && is_better(&other, &one)), "{one:?} {other:?}");
             }
         }
+    }
+
+    #[test]
+    fn a_leader_waits_longer_after_each_handover_that_did_not_help() {
+        let mut backoff = ClientBackoff::default();
+        let secs = Duration::from_secs;
+        let mut waits = Vec::new();
+        for now in (0..6).map(|round| secs(round * 40)) {
+            waits.push(backoff.wait(now).as_secs());
+            backoff.note_handover(now);
+        }
+        assert_eq!(waits, [1, 2, 4, 8, 16, 16]);
+        assert_eq!(backoff.wait(secs(261)), secs(1));
     }
 
     #[test]

@@ -9,12 +9,12 @@ use doldam_runtime::planted::{Safeguard, is_off};
 use tracing::warn;
 
 use super::Runner;
-use crate::engine::leader_choice::{Advantage, HOST_REPORT_KEPT, advantage};
+use crate::engine::leader_choice::{Advantage, ClientBackoff, HOST_REPORT_KEPT, advantage};
 use crate::engine::member_health::Evidence;
 
 /// The minimum time between two automatic handovers by one member.
 const HANDOVER_GAP: Duration = Duration::from_secs(5);
-/// A host counts as served for this long after a call. A new leader also waits this long for the first calls.
+/// A host counts as served for this long after a call.
 const SERVED_FOR: Duration = Duration::from_secs(1);
 /// Datanodes need up to this long to report that they cannot reach a follower. A small gain can wait for that.
 const LOSSES_KNOWN_AFTER: Duration = Duration::from_secs(2);
@@ -24,6 +24,7 @@ pub(super) struct Yielding {
     /// Since when some follower has been better placed without interruption.
     outplaced_since: Option<Uptime>,
     handed_over_at: Option<Uptime>,
+    clients: ClientBackoff,
 }
 
 impl Runner {
@@ -48,6 +49,8 @@ impl Runner {
         let since = outplaced.map(|_| self.yielding.outplaced_since.unwrap_or(self.now));
         self.yielding.outplaced_since = since;
         let lasted = since.map_or(Duration::ZERO, |since| self.now.saturating_sub(since));
+        let has_waited =
+            self.now >= self.health.leader_since + self.yielding.clients.wait(self.now);
         let why = match outplaced {
             _ if own.is_disk_stalled || is_behind => "the disk of the leader has stalled",
             _ if own.is_disk_full => "the disk of the leader is full",
@@ -57,7 +60,7 @@ impl Runner {
             Some(Advantage::SomeDatanodes) if lasted >= LOSSES_KNOWN_AFTER => {
                 "more datanodes reach a follower than the leader"
             }
-            Some(Advantage::Clients) if self.now >= self.health.leader_since + SERVED_FOR => {
+            Some(Advantage::Clients) if has_waited => {
                 "clients reach a follower, but not the leader"
             }
             Some(_) | None => return,
@@ -66,7 +69,11 @@ impl Runner {
             self.yielding.handed_over_at.is_none_or(|at| self.now >= at + HANDOVER_GAP);
         if let Some((.., to)) = best.filter(|_| is_allowed) {
             warn!("{why}");
-            self.yielding = Yielding { outplaced_since: None, handed_over_at: Some(self.now) };
+            self.yielding.outplaced_since = None;
+            self.yielding.handed_over_at = Some(self.now);
+            if outplaced == Some(Advantage::Clients) {
+                self.yielding.clients.note_handover(self.now);
+            }
             self.request_handover(Some(to), None);
         }
     }
