@@ -222,6 +222,11 @@ impl Client {
         })
     }
 
+    /// Returns the mode that keeps a copy of `source` as private as it is.
+    pub fn permissions_of_copy(&self, source: &FileReader) -> Option<Permissions> {
+        permissions_of_copy(source.status(), self.config().umask)
+    }
+
     /// Returns the settings of the directory `bucket`. They include the lifecycle rules only if the user may read it.
     pub fn bucket_settings(&self, bucket: &str) -> Call<'_, wire::BucketSettings> {
         let name = Some(ObjectName { bucket: bucket.to_owned(), key: String::new() });
@@ -246,7 +251,12 @@ impl Client {
     }
 
     /// Returns the S3 credentials that belong to this client's access key.
-    pub fn s3_key(&self, request: wire::S3KeyRequest) -> Call<'_, wire::S3KeyResponse> {
+    pub fn s3_key(&self) -> Call<'_, wire::S3KeyResponse> {
+        self.s3_key_with(wire::S3KeyRequest::default())
+    }
+
+    /// Returns S3 credentials derived from this client's access key. They are temporary if `request` has limits.
+    pub fn s3_key_with(&self, request: wire::S3KeyRequest) -> Call<'_, wire::S3KeyResponse> {
         Box::pin(async move {
             let is_temporary = request != wire::S3KeyRequest::default();
             let key =

@@ -192,7 +192,7 @@ async fn a_superusers_session_revokes_keys_but_creates_no_credentials() {
     let client = cluster.client_with(session).await.unwrap();
     for error in [
         client.derive_key(SESSION_LIFETIME).await.unwrap_err(),
-        client.s3_key(S3KeyRequest::default()).await.unwrap_err(),
+        client.s3_key_with(S3KeyRequest::default()).await.unwrap_err(),
         client.create_access_key("ann", None).await.unwrap_err(),
         client.create_join_token(ServerRole::Namenode, SESSION_LIFETIME, 1).await.unwrap_err(),
         client.set_user("ann", UserChange::default()).await.unwrap_err(),

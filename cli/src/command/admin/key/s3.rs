@@ -79,7 +79,7 @@ pub(crate) async fn run(session: &mut Session, client: &Client, args: S3KeyArgs)
             expires_in.unwrap_or(LIFETIME_DEFAULT).as_millis().try_into().unwrap_or(u64::MAX);
     }
     let S3KeyResponse { access_key_id, secret_access_key, session_token, expires_ms } =
-        client.s3_key(request).await.map_err(explain("derive", "the S3 credentials"))?;
+        client.s3_key_with(request).await.map_err(explain("derive", "the S3 credentials"))?;
     // The output is meant for `eval`.
     let is_plain =
         |text: &String| text.chars().all(|it| it.is_ascii_alphanumeric() || "-_".contains(it));
