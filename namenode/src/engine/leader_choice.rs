@@ -26,7 +26,7 @@ const DATANODE_SHARE: usize = 10;
 const CLIENT_WAIT_MIN: Duration = Duration::from_secs(1);
 const CLIENT_WAIT_MAX: Duration = Duration::from_secs(16);
 /// A handover no longer lengthens that wait after this time.
-const CLIENT_BACKOFF_KEPT: Duration = Duration::from_mins(1);
+const CLIENT_BACKOFF_KEPT: Duration = Duration::from_mins(3);
 
 /// The members that callers have reported as unreachable.
 #[derive(Debug, Default)]
@@ -177,7 +177,7 @@ mod tests {
             backoff.note_handover(now);
         }
         assert_eq!(waits, [1, 2, 4, 8, 16, 16]);
-        assert_eq!(backoff.wait(secs(261)), secs(1));
+        assert_eq!(backoff.wait(secs(381)), secs(1));
     }
 
     #[test]
