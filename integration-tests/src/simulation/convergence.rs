@@ -97,6 +97,9 @@ pub async fn check(world: &Rc<World>) -> Result<(), Violation> {
     for step in erasure::STEPS.into_iter().filter(|_| world.settings.is_mixed) {
         Box::pin(erasure::check_step(world, &actors[0].1, step)).await?;
     }
+    if world.settings.is_mixed {
+        Box::pin(mixed::expiry::check(world, &actors[0].1)).await?;
+    }
     check_reports(world, &actors[0].1).await?;
     invariant::check(world)
 }

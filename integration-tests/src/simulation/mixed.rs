@@ -7,12 +7,14 @@
 //!   The administrator also changes `acls`, creates names in `bursts`, writes S3 `objects`, and enters safe mode
 //!   for a moment.
 //! - [`erasure`] coding of the files of all clients.
+//! - The `expiry` of a file during its download.
 //! - Final checks of reserved space and of the replicas that a concatenation gets.
 
 mod acls;
 mod administrator;
 mod bursts;
 pub mod erasure;
+pub(super) mod expiry;
 mod objects;
 
 use std::cell::{Cell, RefCell};

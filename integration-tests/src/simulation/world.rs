@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use doldam_client::{Client, ClientConfig, ClientError};
-use doldam_namenode::{NamenodeConfig, NamenodeHandle};
+use doldam_namenode::{NamenodeConfig, NamenodeHandle, NamenodeOptions, run_with_options};
 use doldam_runtime::Seams;
 use doldam_runtime::config::HumanDuration;
 use doldam_runtime::random::SeededRandom;
@@ -154,6 +154,8 @@ pub struct World {
     pub trash: RefCell<Vec<Trash>>,
     /// The trash retention that a namenode gets at its next start.
     pub trash_keep: Cell<Duration>,
+    /// The interval of lifecycle sweeps with which namenodes start, if it is not the default.
+    pub lifecycle_interval: Cell<Option<Duration>>,
     /// The possible values of the tracked extended attribute on each client's home directory.
     pub notes: RefCell<Vec<Note>>,
     /// Whether the directory of the streamed files exists and is writable by all clients.
@@ -243,6 +245,7 @@ impl World {
             features,
             trash: RefCell::new((0..settings.clients).map(|_| Trash::default()).collect()),
             trash_keep: Cell::new(TRASH_KEEP),
+            lifecycle_interval: Cell::new(None),
             notes: RefCell::new((0..settings.clients).map(|_| Note::default()).collect()),
             has_streams: Cell::new(false),
             kept: RefCell::new(vec![false; settings.clients]),
@@ -458,7 +461,11 @@ impl World {
                     join: self.join_addresses(number),
                     ..namenode_config(number, &self.settings)
                 };
-                let started = doldam_namenode::run(config, seams.clone(), tasks).await;
+                let mut options = NamenodeOptions::default();
+                if let Some(interval) = self.lifecycle_interval.get() {
+                    options.lifecycle_interval = HumanDuration(interval);
+                }
+                let started = run_with_options(config, options, seams.clone(), tasks, None).await;
                 let namenode = started.map_err(|cause| with_causes(&cause))?;
                 super::hadoop::moving::attach(&namenode, seams);
                 Ok(Some(namenode))
