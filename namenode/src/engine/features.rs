@@ -43,7 +43,7 @@ pub(crate) enum Level {
     /// Split stripes, manifests, and the host and rack rules of each stripe.
     SplitStripes = 11,
     /// The permissions of replacements and copies, held files, and the settings and upload indexes of buckets.
-    /// Also the deletion of users.
+    /// Also salvaged stripes and the deletion of users.
     Applications = 12,
 }
 
@@ -215,6 +215,7 @@ const fn of_erasure(change: Option<&ErasureChange>) -> Requirement {
             | ErasureChange::SetRules(_)
             | ErasureChange::Adopt(_),
         ) => SPLIT_STRIPES,
+        Some(ErasureChange::Salvage(_)) => (Level::Applications, "salvaging stripes"),
         None
         | Some(
             ErasureChange::SetPolicy(_)

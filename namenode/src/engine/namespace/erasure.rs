@@ -47,6 +47,7 @@ pub(super) fn apply(
         Some(Change::Rescue(id)) => stripe::rescue(txn, InodeId(*id)),
         Some(Change::SetRules(command)) => stripe::set_rules(txn, *command),
         Some(Change::Adopt(command)) => adopt::adopt(txn, command),
+        Some(Change::Salvage(id)) => adopt::salvage(txn, InodeId(*id)),
         None => Err(FsError::Internal { what: "a command without a change".to_owned() }.into()),
     }?;
     Ok(Kind::Done(Done {}))

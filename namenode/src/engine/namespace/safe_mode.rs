@@ -41,7 +41,12 @@ pub(super) fn check(txn: &Transaction<'_>, change: &Change) -> Result<(), Namesp
             )
         ),
         Change::Erasure(command) => {
-            matches!(command.change, Some(ErasureChange::Adopt(_) | ErasureChange::Rescue(_)))
+            matches!(
+                command.change,
+                Some(
+                    ErasureChange::Adopt(_) | ErasureChange::Rescue(_) | ErasureChange::Salvage(_)
+                )
+            )
         }
         Change::CommitBlocks(_)
         | Change::RecoverBlock(_)

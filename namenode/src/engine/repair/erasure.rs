@@ -6,6 +6,7 @@
 //! - [`scan`] walks the directories with a policy, and [`examine`] finds the blocks to convert in either direction.
 //! - [`convert`] takes each stripe through its states.
 //! - [`dissolve`] converts stripes back, a few at a time and only while there is space.
+//! - [`inherited`] judges the stripes that an earlier leader left unsealed.
 //!
 //! Guarantees:
 //!
@@ -20,6 +21,7 @@ pub(super) mod convert;
 pub(crate) mod dissolve;
 mod examine;
 pub mod homes;
+pub(crate) mod inherited;
 mod repair;
 pub(super) mod scan;
 

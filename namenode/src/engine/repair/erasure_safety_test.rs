@@ -6,14 +6,20 @@ use doldam_proto::erasure::Scheme;
 use doldam_proto::id::{BlockId, NodeId};
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::derive_order::Kind;
-use doldam_proto::wire::{CollectGarbageCommand, CreateCommand, StripeState};
+use doldam_proto::wire::erasure_command::Change as Step;
+use doldam_proto::wire::{
+    CollectGarbageCommand, CreateCommand, MarkBadReplicaCommand, StripeState,
+};
 
+use super::erasure::inherited::{Reported, Verdict, judge};
 use super::erasure_test::{converted, derivations};
 use super::policy::pause::PauseLimits;
 use super::test_world::{LIMITS, LIVENESS, World, drops};
 use super::{OrderEnd, RepairLimits};
 use crate::engine::cluster::{Cluster, Mode};
+use crate::engine::namespace::erasure::tests::step;
 use crate::engine::namespace::testing::world::{commit, complete, create_command, created, delete};
+use crate::engine::namespace::view::{ReservedIdRanges, Stripe};
 use crate::engine::records::meta;
 
 const SHORT: u64 = (1 << 20) + 5;
@@ -39,6 +45,19 @@ impl World {
             self.lose(*node);
         }
         self.advance_to(self.now + LIVENESS.dead_after);
+    }
+
+    /// Runs until the stripe of `block` is in `state`, and returns it.
+    fn convert_until(&mut self, block: BlockId, state: StripeState) -> Stripe {
+        for _ in 0..100 {
+            self.advance_to(self.now + Duration::from_millis(30));
+            let actions = self.poll();
+            self.obey(&actions, OrderEnd::Done);
+            if self.block(block).stripe.is_some_and(|it| it.state == state) {
+                return self.stripe_of(block);
+            }
+        }
+        panic!("the stripe is never {state:?}");
     }
 
     fn misplaced(&self) -> u64 {
@@ -231,4 +250,55 @@ fn converting_back_stops_short_of_filling_the_cluster_and_says_so() {
     (1..=4).for_each(|node| world.set_room(node, 100 * SHORT));
     world.run(OrderEnd::Done);
     assert_eq!((world.good(block).len(), world.planner.stats().lacks_space), (3, false));
+}
+
+#[test]
+fn lost_replicas_are_a_sign_of_a_restore_only_if_uncommitted_parity_is_reported() {
+    let mut world = World::without_pause(&["/a"; 5]);
+    let block = world.cold_file("/f");
+    let mut stripe = world.convert_until(block, StripeState::Encoding);
+    stripe.encoder = NodeId(4);
+    world.kill(&[1, 2, 3]);
+    let mut verdict = |good: &[u32], parity: &[u32]| {
+        stripe.members[0].good = good.iter().copied().map(NodeId).collect();
+        stripe.members[1].good = vec![NodeId(5)];
+        let found = stripe.members[2..].iter().zip(parity);
+        let reported: Reported = found.map(|(it, node)| (it.id, [NodeId(*node)].into())).collect();
+        judge(&stripe, &world.cluster, &reported)
+    };
+    assert_eq!(verdict(&[1], &[]), Verdict::Wait, "the last holder is offline");
+    assert_eq!(verdict(&[], &[]), Verdict::Wait, "no parity exists");
+    assert_eq!(verdict(&[1], &[4, 4]), Verdict::Wait, "a failover prevented the commit");
+    assert_eq!(verdict(&[1, 2, 3], &[4, 5]), Verdict::Wait, "the holders may start late");
+    assert_eq!(verdict(&[5], &[4, 5]), Verdict::Wait, "the block is readable");
+    assert_eq!(verdict(&[1], &[4, 5]), Verdict::Forget, "the parity was copied");
+    assert_eq!(verdict(&[1], &[4]), Verdict::Forget, "a seal left one member on the encoder");
+    assert_eq!(verdict(&[], &[4, 4]), Verdict::Forget, "only the parity has the bytes");
+}
+
+#[test]
+fn committed_parity_rebuilds_a_lost_block_without_assuming_a_restore() {
+    for is_split in [false, true] {
+        let mut world = World::without_pause(&["/a"; 8]);
+        let block = if is_split { world.short_file("/f") } else { world.cold_file("/f") };
+        let stripe = world.convert_until(block, StripeState::Encoded);
+        let holders = world.good(block);
+        let offline = *holders.iter().find(|node| **node != stripe.encoder.0).unwrap();
+        for node_id in holders.into_iter().filter(|node| *node != offline) {
+            let corrupt = MarkBadReplicaCommand { block_id: block.0, generation: 1, node_id };
+            world.apply(Change::MarkBadReplica(corrupt));
+        }
+        world.kill(&[offline]);
+        let verdict = judge(&world.stripe_of(block), &world.cluster, &Reported::new());
+        assert_eq!(verdict, Verdict::Salvage);
+        assert_eq!(world.apply(step(Step::Salvage(stripe.id.0))).dropped, []);
+        assert!(world.stripe_of(block).is_adopted);
+
+        world.set_scheme(None);
+        let jobs = derivations(&world.run(OrderEnd::Done));
+        assert!(jobs.iter().any(|(.., job)| job.kind() == Kind::Rebuild));
+        assert_eq!(world.good(block).iter().filter(|node| **node != offline).count(), 3);
+        assert_eq!(world.block(block).stripe, None);
+        assert!(!ReservedIdRanges::of(&world.tables).unwrap().keeps_any());
+    }
 }

@@ -319,6 +319,7 @@ impl Link {
         let registered = context.cluster_state.heartbeat(node, session, report.load);
         registered.map_err(|_| FsError::NotRegistered { node: node.0 })?;
         context.disk_orders.deliver(node, disk_results);
+        context.inherited_stripes.listed(node, &report.listings);
         let message = NodeMessage {
             node,
             session,

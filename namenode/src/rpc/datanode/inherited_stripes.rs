@@ -1,23 +1,26 @@
 //! Watches the stripes that were not sealed when this namenode began to serve.
 //!
 //! If its directory is an old copy, they may have been sealed since, and the replicas that the metadata lists are gone.
-//! No datanode need have a newer block that reveals this. So the loss of those replicas counts as a sign of a restore:
-//! the stripes are forgotten, and the datanodes register again to offer their parity.
+//! No datanode need have a newer block that reveals this. So each stripe is [judged](judge) until it is sealed or gone.
+//! If the stripes are forgotten, the datanodes register again to offer their parity.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use doldam_proto::FsError;
+use doldam_proto::fingerprint::ReplicaId;
 use doldam_proto::id::{BlockId, NodeId};
-use doldam_proto::wire::SkipBlocksCommand;
 use doldam_proto::wire::command::Change;
+use doldam_proto::wire::{ErasureCommand, SkipBlocksCommand, erasure_command};
 use doldam_runtime::clock::Uptime;
 use parking_lot::Mutex;
 use tracing::warn;
 
 use crate::driver::Driver;
+use crate::engine::features::Level;
 use crate::engine::namespace::erasure::adopt::unsealed;
-use crate::engine::namespace::view::{self, Member};
+use crate::engine::namespace::view;
+use crate::engine::repair::erasure::inherited::{Reported, Verdict, judge};
 use crate::rpc::Context;
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
@@ -33,14 +36,31 @@ struct State {
     asked: BTreeMap<NodeId, u64>,
     /// The datanodes that must register again.
     outdated: BTreeSet<NodeId>,
+    /// Has an entry for each member of the stripes, and for no other block.
+    reported: Reported,
 }
 
 impl InheritedStripes {
     /// Begins to watch the stripes whose blocks are older than `first_block`.
     pub(in crate::rpc) fn new(driver: &Driver, first_block: BlockId) -> Self {
         let (found, _) = driver.peek(|tables| Ok(unsealed(tables, first_block)?));
-        let check_at = found.is_ok_and(|it| !it.is_empty()).then_some(Uptime::ZERO);
-        Self(Mutex::new(State { check_at, ..State::default() }))
+        let members = found.unwrap_or_default().into_iter().flat_map(|(_, stripe)| stripe.blocks);
+        let reported: Reported = members.map(|id| (BlockId(id), BTreeSet::new())).collect();
+        let check_at = (!reported.is_empty()).then_some(Uptime::ZERO);
+        Self(Mutex::new(State { check_at, reported, ..State::default() }))
+    }
+
+    /// Records which members of the stripes are in a part of a datanode's block report.
+    pub(super) fn listed(&self, node: NodeId, listings: &[(u32, Vec<ReplicaId>)]) {
+        let mut state = self.0.lock();
+        if state.check_at.is_none() {
+            return;
+        }
+        for replica in listings.iter().flat_map(|(_, replicas)| replicas) {
+            if let Some(holders) = state.reported.get_mut(&replica.block) {
+                holders.insert(node);
+            }
+        }
     }
 
     /// Records up to which block id a registering datanode offers its parity.
@@ -60,7 +80,7 @@ impl Context {
             .filter(|at| **at <= now)
             .map(|at| *at = now + CHECK_EVERY);
         if is_due.is_some() {
-            let are_left = self.forget_if_lost().await?;
+            let are_left = self.recover_lost_blocks().await?;
             let orphans_end = self.orphan_ids().await?.end;
             let mut state = state.lock();
             let outdated = state.asked.iter().filter(|(_, asked)| **asked != orphans_end);
@@ -73,8 +93,10 @@ impl Context {
         Ok(())
     }
 
-    /// Forgets the stripes if one of their blocks has lost its replicas. Returns whether any stripe is left.
-    async fn forget_if_lost(&self) -> Result<bool, FsError> {
+    /// Salvages or forgets the stripes whose blocks have lost their replicas. Returns whether any stripe may be left.
+    async fn recover_lost_blocks(&self) -> Result<bool, FsError> {
+        // Read the reports first. Later ones could show parity that was committed after the stripes were read.
+        let reported = self.inherited_stripes.0.lock().reported.clone();
         let found = self.driver.read(|tables| {
             let mut stripes = Vec::new();
             for (id, _) in unsealed(tables, self.first_block)? {
@@ -83,13 +105,24 @@ impl Context {
             Ok((stripes, view::next_block(tables)?))
         });
         let (stripes, next) = found.await?;
-        // Holders that are only offline are no sign: they may just start later than the namenode.
-        let is_lost = |block: &Member| {
-            let cluster = self.cluster_state.cluster();
-            block.good.len() < block.wanted.max(1) as usize
-                && block.good.iter().all(|node| cluster.standing(*node).is_lost())
-        };
-        if !stripes.iter().any(|stripe| stripe.in_files().any(is_lost)) {
+        let can_salvage = self.driver.supports(Level::Applications)?;
+        let mut must_forget = false;
+        for stripe in &stripes {
+            let verdict = judge(stripe, &self.cluster_state.cluster(), &reported);
+            match verdict {
+                Verdict::Wait => {}
+                Verdict::Salvage if can_salvage => {
+                    let change = Some(erasure_command::Change::Salvage(stripe.id.0));
+                    self.driver.propose(None, Change::Erasure(ErasureCommand { change })).await?;
+                    warn!(
+                        stripe = %stripe.id,
+                        "a block that was being converted has lost its replicas; it is rebuilt from parity if possible"
+                    );
+                }
+                Verdict::Salvage | Verdict::Forget => must_forget = true,
+            }
+        }
+        if !must_forget {
             return Ok(!stripes.is_empty());
         }
         let command = SkipBlocksCommand { first_block: self.first_block.0, last_block: next.0 };

@@ -73,6 +73,25 @@ pub(super) fn adopt(
     Ok(store(txn, id, Some(&stripe))?)
 }
 
+/// Adopts an encoded stripe in place, so that its unchecked parity can rebuild its blocks. Does nothing in any other
+/// state.
+pub(super) fn salvage(txn: &mut Transaction<'_>, id: InodeId) -> Result<(), NamespaceError> {
+    let stripe = stripes::get(&txn.set, id)?.filter(|it| it.state() == StripeState::Encoded);
+    let Some(stripe) = stripe else { return Ok(()) };
+    let members = Members::of(&txn.set, id, &stripe)?;
+    for block in members.all() {
+        txn.committed_late(BlockId(block.record.block_id));
+    }
+    let adopted = StripeRecord {
+        state: StripeState::Dissolving.into(),
+        encoder: 0,
+        must_dissolve: false,
+        adopted_id: members.parity()[0].record.block_id,
+        ..stripe
+    };
+    Ok(store(txn, id, Some(&adopted))?)
+}
+
 /// Returns the stripes with a manifest that are not sealed, and whose blocks have ids below `end`.
 pub(crate) fn unsealed(
     tables: &dyn Tables,

@@ -6,7 +6,8 @@
 //!             └────────────────┴─── dissolve: only the parity is discarded ───────►
 //! ```
 //!
-//! A split stripe has two commits: one for its pieces, and then one for its parity.
+//! A split stripe has two commits: one for its pieces, and then one for its parity. An encoded stripe that is
+//! [salvaged](super::adopt::salvage) begins to dissolve without a seal.
 //!
 //! Only `seal` removes replicas of data, and only `release` removes parity that protects data. A client's command
 //! never changes the other members of a stripe: it marks the stripe, and the namenode dissolves it later. So no quota
@@ -53,7 +54,7 @@ fn may_follow(before: StripeState, after: StripeState) -> bool {
         StripeState::Encoding => true,
         StripeState::Encoded => matches!(before, StripeState::Encoding | StripeState::Encoded),
         StripeState::Sealed => matches!(before, StripeState::Encoded | StripeState::Sealed),
-        StripeState::Dissolving => matches!(before, StripeState::Sealed | StripeState::Dissolving),
+        StripeState::Dissolving => before != StripeState::Encoding,
     }
 }
 

@@ -279,6 +279,21 @@ fn a_restored_namenode_keeps_the_members_of_a_stripe_that_may_have_been_sealed_s
 }
 
 #[test]
+fn only_an_encoded_stripe_is_salvaged() {
+    for steps in 0..4 {
+        let mut world = World::with_policy();
+        world.write_file("/d/f", &[BLOCK, 7]);
+        world.begin_split("/d/f", 0).unwrap();
+        (0..steps).for_each(|_| world.advance(&world.stripes()[0]));
+        let before = world.stripes().remove(0);
+        world.own(step(Step::Salvage(before.id.0))).unwrap();
+        let after = world.stripes().remove(0);
+        assert_eq!(after.is_adopted, before.state == StripeState::Encoded);
+        assert_eq!(after.members, before.members);
+    }
+}
+
+#[test]
 fn a_new_replication_factor_is_charged_at_once_and_the_same_one_changes_nothing() {
     let mut world = World::with_policy();
     let stripe = world.converted("/d/f");

@@ -480,7 +480,8 @@ impl RepairPlanner {
                 | Step::Dissolve(stripe_id)
                 | Step::Rescue(stripe_id),
             ) => *stripe_id,
-            Some(Step::SetPolicy(_) | Step::EndUnset(_) | Step::Adopt(_)) | None => return,
+            Some(Step::SetPolicy(_) | Step::EndUnset(_) | Step::Adopt(_) | Step::Salvage(_))
+            | None => return,
         };
         conversions.proposed.remove(&InodeId(stripe));
     }
