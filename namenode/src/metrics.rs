@@ -8,8 +8,9 @@ use std::fmt::Write;
 use std::time::Duration;
 
 use doldam_proto::error::ErrorKind;
+use doldam_runtime::clock::Uptime;
 use doldam_runtime::disk::Space;
-use doldam_runtime::recent::RecentTime;
+use doldam_runtime::recent::SyncLatency;
 use parking_lot::Mutex;
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue, LabelValueEncoder};
 use prometheus_client::metrics::counter::Counter;
@@ -127,7 +128,7 @@ pub struct Metrics {
     unsupported_hadoop_calls: Family<[(&'static str, String); 1], Counter>,
     unsupported_hadoop_names: Mutex<BTreeSet<String>>,
     journal_seconds: Histogram,
-    recent_journal: RecentTime,
+    recent_journal: SyncLatency,
     journal_records: Counter,
     journal_bytes: Counter,
     checkpoint_seconds: Histogram,
@@ -201,7 +202,7 @@ impl Metrics {
             unsupported_hadoop_calls: Family::default(),
             unsupported_hadoop_names: Mutex::default(),
             journal_seconds: latencies(),
-            recent_journal: RecentTime::default(),
+            recent_journal: SyncLatency::default(),
             journal_records: Counter::default(),
             journal_bytes: Counter::default(),
             checkpoint_seconds: Histogram::new(exponential_buckets(0.001, 4.0, 9)),
@@ -269,16 +270,16 @@ impl Metrics {
     }
 
     /// Records a journal batch that was written and synced.
-    pub fn journal_batch(&self, batch: WrittenBatch) {
+    pub fn journal_batch(&self, now: Uptime, batch: WrittenBatch) {
         self.journal_seconds.observe(batch.took.as_secs_f64());
-        self.recent_journal.note(batch.took);
+        self.recent_journal.note(now, batch.took);
         self.journal_records.inc_by(batch.records as u64);
         self.journal_bytes.inc_by(batch.bytes as u64);
     }
 
-    /// Returns the recent duration of a journal batch in microseconds, or 0 if none was written.
-    pub(crate) fn recent_journal_us(&self) -> u64 {
-        self.recent_journal.micros()
+    /// Returns the recent duration of a journal batch in microseconds, or 0 if it is unknown.
+    pub(crate) fn recent_journal_us(&self, now: Uptime) -> u64 {
+        self.recent_journal.micros(now)
     }
 
     /// Records the duration of a finished checkpoint.

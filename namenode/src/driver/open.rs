@@ -250,7 +250,8 @@ fn start_threads(
     let Opened { lock, cluster, store, end } = opened;
     let epoch = Epoch(end.last_epoch().0 + 1 + seams.random.below(EPOCH_GAP_MAX));
     let (applied, journal_metrics) = (store.applied_index(), Arc::clone(&metrics));
-    let on_batch = Box::new(move |batch| journal_metrics.journal_batch(batch));
+    let batch_clock = Arc::clone(&seams.clock);
+    let on_batch = Box::new(move |batch| journal_metrics.journal_batch(batch_clock.now(), batch));
     let clock = Arc::clone(&seams.clock);
     let (journal, commit_loop, keeper) =
         journal::start(end, epoch, options.journal, clock, on_batch)?;

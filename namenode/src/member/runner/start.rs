@@ -95,7 +95,8 @@ async fn start_journal(
     let options = setup.options.journal;
     let clock = Arc::clone(&setup.seams.clock);
     let metrics = Arc::clone(&setup.metrics);
-    let on_batch = Box::new(move |batch| metrics.journal_batch(batch));
+    let batch_clock = Arc::clone(&clock);
+    let on_batch = Box::new(move |batch| metrics.journal_batch(batch_clock.now(), batch));
     let start =
         move || journal::start(end, term, options, clock, on_batch).map_err(StartError::from);
     let (writer, commit_loop, keeper) = blocking(start).await?;

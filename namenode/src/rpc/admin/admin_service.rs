@@ -262,7 +262,7 @@ impl Context {
             used: sum(|node| node.used),
             available: sum(|node| node.available),
             repair_paused: repair.paused,
-            journal_sync_us: self.metrics.recent_journal_us(),
+            journal_sync_us: self.metrics.recent_journal_us(self.seams.clock.now()),
             calls: self.metrics.calls_of_clients(),
             unknown_replicas,
             namenode_capacity: disk.total,
