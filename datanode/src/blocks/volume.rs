@@ -16,7 +16,7 @@ use doldam_runtime::disk::{
     DirLock, Disk, OpenMode, Space, Usage, create_dir_durably, make_private, read_file_bounded,
     write_file_durably,
 };
-use doldam_runtime::recent::RecentTime;
+use doldam_runtime::recent::SyncLatency;
 use parking_lot::Mutex;
 use tracing::error;
 
@@ -122,7 +122,7 @@ pub(crate) struct Volume {
     /// Space that writers have reserved but not written yet.
     writers_reserved_bytes: Mutex<u64>,
     writers: AtomicU64,
-    recent_publish: RecentTime,
+    recent_publish: SyncLatency,
     /// The position of this directory's block scanner.
     scrub: Mutex<ScrubPosition>,
     /// The number of health checks so far. Each check writes it to the `CHECK` file.
@@ -215,7 +215,7 @@ impl Volume {
             file_system_id: None,
             writers_reserved_bytes: Mutex::new(0),
             writers: AtomicU64::new(0),
-            recent_publish: RecentTime::default(),
+            recent_publish: SyncLatency::default(),
             scrub: Mutex::default(),
             checks: AtomicU64::new(0),
             seen_usage: Mutex::new(unknown),
@@ -369,7 +369,7 @@ impl Volume {
     }
 
     /// Returns the recent latency of syncing and finalizing a block in this directory.
-    pub(crate) fn recent_publish(&self) -> &RecentTime {
+    pub(crate) fn recent_publish(&self) -> &SyncLatency {
         &self.recent_publish
     }
 

@@ -122,7 +122,7 @@ pub(super) fn status_of(node: &Node, volume: &Volume) -> wire::VolumeStatus {
         failure,
         scrub_passes: scrub.passes,
         scrub_oldest_secs: scrub.oldest_ms(node.seams.clock.wall_ms()) / 1000,
-        sync_us: volume.recent_publish().micros(),
+        sync_us: volume.recent_publish().micros(node.seams.clock.now()),
         denied_replicas,
         denial: shortened(denial),
     }

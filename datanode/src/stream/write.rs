@@ -389,7 +389,7 @@ impl<'a> Incoming<'a> {
             published.ok_or_else(|| Failure::here(Code::Disk, "publishing the block failed"))??;
         let took = self.node.seams.clock.now().saturating_sub(started);
         self.node.metrics.published(took);
-        volume.recent_publish().note(took);
+        volume.recent_publish().note(started + took, took);
         Ok(Stored { length, value: digest.chaining_value, durable })
     }
 
