@@ -29,9 +29,9 @@ const HOLD_EXPIRED: Duration = Duration::from_secs(40);
 
 /// Runs the scenario in a healthy cluster, and leaves it healthy.
 pub(in crate::simulation) async fn check(world: &World, client: &Client) -> Result<(), Violation> {
-    let bytes = bytes_of(ContentId(1 << 59), FILE_BYTES);
-    world.contents.borrow_mut().knows(&bytes, BLOCK_BYTES);
     for key in DUE.into_iter().chain(KEPT) {
+        let bytes = content(key);
+        world.contents.borrow_mut().knows(&bytes, BLOCK_BYTES);
         retry(async || write(client, key, &bytes).await).await?;
     }
     let open = async |key: &str| {
@@ -63,6 +63,7 @@ pub(in crate::simulation) async fn check(world: &World, client: &Client) -> Resu
 
     // Once the other file is gone, this one would be gone too without its hold.
     sleep(HOLD_EXPIRED).await;
+    let bytes = content(DUE[0]);
     until(HELD, DUE[1], async || abandoned.read_at(0, bytes.len()).await.is_err()).await?;
     let read = retry(async || downloaded.read_at(0, bytes.len()).await).await;
     if read.map_err(|failure| Violation::new(HELD, failure.what))? != bytes {
@@ -73,9 +74,18 @@ pub(in crate::simulation) async fn check(world: &World, client: &Client) -> Resu
         if retry(async || client.try_stat(path(key)).await).await?.is_none() {
             return Err(Violation::new(EXPIRED, format!("{key} is gone")));
         }
+        if retry(async || client.read(path(key)).await).await? != content(key) {
+            return Err(Violation::new(EXPIRED, format!("{key} has other bytes")));
+        }
     }
     retry(async || client.delete(BUCKET, true).await).await?;
     until_healthy(world, client, Instant::now() + HEALING_MAX).await
+}
+
+/// Returns the bytes of the file `key`. No other file in the simulation has them.
+fn content(key: &str) -> Vec<u8> {
+    let number = DUE.into_iter().chain(KEPT).take_while(|it| *it != key).count();
+    bytes_of(ContentId((1 << 56) + number as u64), FILE_BYTES)
 }
 
 fn path(key: &str) -> String {
