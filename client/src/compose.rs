@@ -10,6 +10,7 @@ pub(crate) mod concat;
 pub(crate) mod copy;
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::pin::pin;
 use std::sync::Arc;
 
@@ -59,8 +60,8 @@ pub(crate) struct Plan {
 pub(crate) enum Source {
     /// All of a file.
     File(FsPath),
-    /// A part of the multipart upload of `path`, whose data begins at the offset `start`.
-    Part { path: FsPath, inode: InodeId, start: u64 },
+    /// A `range` of a part of the multipart upload of `path`. The part's offsets begin at `start`.
+    Part { path: FsPath, inode: InodeId, start: u64, range: Range<u64> },
     /// This many bytes whose blocks need not be built. They start at a block boundary, and end at one or with the file.
     Present(u64),
 }
@@ -69,8 +70,8 @@ pub(crate) enum Source {
 pub(crate) struct Planner {
     inner: Arc<Inner>,
     waiting: VecDeque<Source>,
-    /// The current source file, and how many of its bytes have been assigned to blocks.
-    current: Option<(Arc<OpenFile>, u64)>,
+    /// The current source file, and the range of it that is not assigned to blocks yet.
+    current: Option<(Arc<OpenFile>, Range<u64>)>,
     opened: Vec<FileStatus>,
     block_bytes: u64,
     /// The length of the new file that has been planned so far.
@@ -89,7 +90,8 @@ impl Planner {
     ) -> Self {
         let start = u64::from(first) * block_bytes;
         let behind = behind.into_iter().map(Source::File).collect();
-        Self { current: Some((file, start)), length: start, ..Self::of(inner, behind, block_bytes) }
+        let rest = start..file.status.length;
+        Self { current: Some((file, rest)), length: start, ..Self::of(inner, behind, block_bytes) }
     }
 
     /// Starts planning a file that consists of `sources`.
@@ -117,16 +119,17 @@ impl Planner {
     async fn next(&mut self) -> Result<Option<Plan>, ClientError> {
         let (mut room, mut parts) = (self.block_bytes, Vec::new());
         while room > 0 {
-            let Some((file, done)) = &mut self.current else {
+            let Some((file, rest)) = &mut self.current else {
                 match self.waiting.pop_front() {
                     Some(Source::File(path)) => {
                         let file = OpenFile::open(&self.inner, path).await?;
                         self.opened.push(file.status.clone());
-                        self.current = Some((file, 0));
+                        let all = 0..file.status.length;
+                        self.current = Some((file, all));
                     }
-                    Some(Source::Part { path, inode, start }) => {
-                        self.current =
-                            Some((OpenFile::open_part(&self.inner, path, inode).await?, start));
+                    Some(Source::Part { path, inode, start, range }) => {
+                        let part = OpenFile::open_part(&self.inner, path, inode, start).await?;
+                        self.current = Some((part, range));
                     }
                     Some(Source::Present(length)) => {
                         assert!(parts.is_empty(), "present blocks start at a block boundary");
@@ -136,16 +139,17 @@ impl Planner {
                 }
                 continue;
             };
-            let (left, size) = (file.status.length - *done, file.status.block_bytes);
+            let left = rest.end - rest.start;
             if left == 0 {
                 self.current = None;
                 continue;
             }
-            let start = *done % size;
-            let length = left.min(size - start).min(room);
-            let index = (*done / size) as u32;
+            let size = file.status.block_bytes;
+            let index = (rest.start / size) as u32;
+            let start = rest.start - file.block_start(index);
+            let length = left.min(size - rest.start % size).min(room);
             parts.push(Part { file: Arc::clone(file), index, start, length });
-            *done += length;
+            rest.start += length;
             room -= length;
         }
         let index = (self.length / self.block_bytes) as u32;

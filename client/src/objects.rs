@@ -136,12 +136,14 @@ impl Client {
         part: wire::CreatePart,
     ) -> Call<'a, (ObjectWriter, Option<wire::Checksum>)> {
         Box::pin(async move {
+            let part = wire::CreatePart { may_skip: true, ..part };
             let (mut write, created) = OpenWrite::create_part(self.inner(), name, part).await?;
             let end = Arc::clone(write.object_end.insert(Arc::default()));
             let bound = self.config().retained_bytes_max;
-            let file = match u64::from(created.first_block) * write.block_bytes.get() {
+            let boundary = u64::from(created.first_block) * write.block_bytes.get();
+            let file = match boundary + created.skipped_bytes {
                 0 => FileWriter::create(write, None, bound),
-                offset => FileWriter::append(write, offset, None, bound),
+                offset => FileWriter::part(write, offset, bound),
             };
             Ok((ObjectWriter { file, end }, created.checksum))
         })

@@ -5,6 +5,7 @@ import io
 import json
 import urllib.error
 import urllib.request
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -37,6 +38,10 @@ class Upload:
         {1: 16 * MIB, 2: 8 * MIB, 3: 16 * MIB, 4: 0},
         {1: 8 * MIB, 2: 5 * MIB + 1, 3: 8 * MIB},
         {1: 24 * MIB, 2: 9 * MIB},
+        {2: 5 * MIB + 1, 3: 100, 1: 5 * MIB + 1},
+        {3: 4 * MIB + 3, 1: 6_000_000, 2: 6_000_000},
+        {1: 7_000_000, 2: 6_000_000, 3: 7_000_000, 4: 0},
+        {1: 6_000_000, 2: 6_000_000, 4: 6_000_000},
         {5: 0},
     ],
     ids=str,
@@ -56,16 +61,34 @@ def test_parts_of_any_size_and_order(s3, bucket, cluster, lengths):
     cluster.run("fsck", f"/{bucket}")
 
 
+def written(cluster: Cluster) -> int:
+    counters = (Path(f"/proc/{it.process.pid}/io").read_text().split() for it in cluster.datanodes)
+    return sum(int(it[it.index("write_bytes:") + 1]) for it in counters)
+
+
+@pytest.mark.parametrize("part_bytes", [50 * MIB, 15 * MIB, 5 * MIB, 5 * MIB + 1, 10_000_000])
+def test_equal_parts_of_any_size_are_written_about_once(s3, bucket, cluster: Cluster, part_bytes: int) -> None:
+    data = content(part_bytes * 29 // 10)
+    upload = Upload(s3, bucket, "key")
+    before = written(cluster)
+
+    def add(number: int) -> None:
+        upload.add(number, data[(number - 1) * part_bytes : number * part_bytes])
+
+    add(2)
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(add, (3, 1)))
+    upload.complete()
+    assert 1 <= (written(cluster) - before) / (3 * len(data)) <= 1.2
+    assert read(s3, bucket, "key") == data
+
+
 @pytest.mark.parametrize("options, copies", [((), 1), (("--copy-parts",), 2)])
 def test_aligned_parts_are_written_once(cluster, ann, bucket, options, copies):
-    def written():
-        counters = (Path(f"/proc/{it.process.pid}/io").read_text().split() for it in cluster.datanodes)
-        return sum(int(it[it.index("write_bytes:") + 1]) for it in counters)
-
     with Gateway(cluster, *options) as gateway:
-        before, data = written(), content(128 * MIB)
+        before, data = written(cluster), content(128 * MIB)
         gateway.client(ann).upload_fileobj(io.BytesIO(data), bucket, "key")
-        assert copies <= (written() - before) / (3 * len(data)) <= 1.05 * copies
+        assert copies <= (written(cluster) - before) / (3 * len(data)) <= 1.05 * copies
 
 
 @pytest.mark.parametrize("algorithm", ["CRC32", "SHA1", "SHA256"])
@@ -106,13 +129,15 @@ def test_snapshots_keep_objects(s3, bucket, cluster):
     assert code_of(s3.delete_bucket, Bucket=bucket) == "AccessDenied"
 
 
-@pytest.mark.parametrize("part_bytes", [8 * MIB, 7 * MIB + 1], ids=["moved", "copied"])
-def test_a_quota_counts_an_upload_once(s3, bucket, cluster, part_bytes):
+@pytest.mark.parametrize(
+    "part_bytes, first", [(8 * MIB, 1), (7 * MIB + 1, 1), (7 * MIB + 1, 40)], ids=["moved", "joined", "copied"]
+)
+def test_a_quota_counts_an_upload_once(s3, bucket, cluster, part_bytes, first):
     # A copy of the parts is charged whenever it commits a batch of blocks, so it needs many.
     cluster.run("defaults", "set", "--block-size", "256KiB", f"/{bucket}")
     cluster.run("quota", "set", "--space", f"{3 * 20}MiB", f"/{bucket}")
     upload = Upload(s3, bucket, "key")
-    for number in (1, 2):
+    for number in (first, first + 1):
         upload.add(number, content(part_bytes))
     assert code_of(upload.add, number=3, data=content(part_bytes)) == "QuotaExceeded"
     upload.complete()

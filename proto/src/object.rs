@@ -6,7 +6,7 @@
 use crate::FsError;
 use crate::digest::hex;
 use crate::path::FsPath;
-use crate::wire::{ContentTag, ObjectName};
+use crate::wire::{ContentTag, ObjectName, Part};
 
 /// The extended attribute with an object's headers and user metadata.
 pub const HEADERS_XATTR: &str = "user.s3.headers";
@@ -78,6 +78,11 @@ pub fn etag(digest: &[u8], tag: Option<&ContentTag>) -> String {
         Some(ContentTag { md5, parts, .. }) => format!("{}-{parts}", hex(md5)),
         None => hex(&digest[..digest.len().min(ETAG_BYTES)]) + "-1",
     }
+}
+
+/// Returns the offset in its object that was predicted for `part`, whose block size is `block_bytes`.
+pub fn part_offset(part: &Part, block_bytes: u64) -> u64 {
+    u64::from(part.first_block) * block_bytes + part.skipped_bytes()
 }
 
 /// Returns the error for a multipart upload that does not exist.

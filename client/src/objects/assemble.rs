@@ -1,10 +1,13 @@
 //! Creates objects from data that is already in the cluster: copies, and the results of multipart uploads.
 
+use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use doldam_proto::file::FileStatus;
 use doldam_proto::id::InodeId;
+use doldam_proto::object::part_offset;
 use doldam_proto::wire::{ObjectEnd, PartStatus, UploadStatus};
 use tokio::sync::Mutex;
 
@@ -62,18 +65,24 @@ impl Client {
             let (mut write, _) = self
                 .start_object(object, options, upload.upload_id.clone(), FirstBlock::Later)
                 .await?;
-            let source = |(part, is_adopted): (&PartStatus, bool)| {
-                if is_adopted {
-                    end.adopted_parts.push(part.inode_id);
-                    return Source::Present(extent(part).1);
+            let mut sources = VecDeque::new();
+            for (part, adopted) in adoptable(parts, block_bytes) {
+                let (start, length) = extent(part);
+                let inode = InodeId(part.inode_id);
+                let copy = |range| Source::Part { path: write.path.clone(), inode, start, range };
+                let Some(adopted) = adopted else {
+                    sources.push_back(copy(start..start + length));
+                    continue;
+                };
+                end.adopted_parts.push(part.inode_id);
+                if start < adopted.start {
+                    sources.push_back(copy(start..adopted.start));
                 }
-                Source::Part {
-                    path: write.path.clone(),
-                    inode: InodeId(part.inode_id),
-                    start: extent(part).0,
+                sources.push_back(Source::Present(adopted.end - adopted.start));
+                if adopted.end < start + length {
+                    sources.push_back(copy(adopted.end..start + length));
                 }
-            };
-            let sources = adoptable(parts, block_bytes).map(source).collect();
+            }
             write.object_end = Some(Arc::new(OnceLock::from(end)));
             let planner = Arc::new(Mutex::new(Planner::of(self.inner(), sources, block_bytes)));
             let completed = async {
@@ -91,28 +100,33 @@ impl Client {
 
 /// Returns the offset at which a part was written, and its length.
 fn extent(status: &PartStatus) -> (u64, u64) {
-    status
-        .part
-        .as_ref()
-        .map_or((0, 0), |part| (u64::from(part.first_block) * status.block_bytes, part.length))
+    status.part.as_ref().map_or((0, 0), |part| (part_offset(part, status.block_bytes), part.length))
 }
 
-/// Pairs each part with whether its blocks are those that an object with this block size needs.
-fn adoptable(parts: &[PartStatus], block_bytes: u64) -> impl Iterator<Item = (&PartStatus, bool)> {
-    let mut offset = 0;
-    parts.iter().enumerate().map(move |(index, part)| {
-        let (start, length) = extent(part);
-        let is_in_place = part.block_bytes == block_bytes && start == offset;
+/// Pairs each part with the range in which its blocks are those that an object with this block size needs.
+fn adoptable(
+    parts: &[PartStatus],
+    block_bytes: u64,
+) -> impl Iterator<Item = (&PartStatus, Option<Range<u64>>)> {
+    let mut offset = 0_u64;
+    parts.iter().enumerate().map(move |(index, status)| {
+        let (start, length) = extent(status);
+        let is_in_place = status.block_bytes == block_bytes && start == offset;
         offset += length;
-        (part, is_in_place && (length.is_multiple_of(block_bytes) || index + 1 == parts.len()))
+        let from = start.next_multiple_of(block_bytes);
+        let to = if index + 1 == parts.len() { offset } else { offset - offset % block_bytes };
+        let is_divisible = status.part.as_ref().is_some_and(|it| it.skipped_bytes.is_some());
+        let is_adopted = is_in_place && from < to && (is_divisible || to - from == length);
+        (status, is_adopted.then_some(from..to))
     })
 }
 
-/// Chooses the first part's block size if that saves copying at least half of the bytes, and otherwise `default`.
+/// Chooses the first part's block size if the adopted parts then have half of the bytes, and otherwise `default`.
 fn block_bytes_for(parts: &[PartStatus], default: u64) -> u64 {
     let Some(first) = parts.first().filter(|first| first.block_bytes > 0) else { return default };
-    let bytes = |is_adopted| -> u64 {
-        let chosen = adoptable(parts, first.block_bytes).filter(|(_, is)| *is == is_adopted);
+    let bytes = |is_adopted: bool| -> u64 {
+        let chosen =
+            adoptable(parts, first.block_bytes).filter(|(_, range)| range.is_some() == is_adopted);
         chosen.map(|(part, _)| extent(part).1).sum()
     };
     if bytes(true) >= bytes(false) { first.block_bytes } else { default }
@@ -135,7 +149,28 @@ mod tests {
 
     fn plan(parts: &[PartStatus]) -> (u64, Vec<bool>) {
         let block_bytes = block_bytes_for(parts, 128);
-        (block_bytes, adoptable(parts, block_bytes).map(|(_, is)| is).collect())
+        (block_bytes, adoptable(parts, block_bytes).map(|(_, range)| range.is_some()).collect())
+    }
+
+    #[test]
+    fn only_the_blocks_that_two_parts_share_are_copied() {
+        let adopted = |extents: &[(u64, u64)]| -> Vec<Option<Range<u64>>> {
+            let mut all = Vec::new();
+            for &(start, length) in extents {
+                let first_block = (start / 8) as u32;
+                let skipped_bytes = Some(start % 8);
+                let part = Some(Part { first_block, length, skipped_bytes, ..Part::default() });
+                all.push(PartStatus { part, block_bytes: 8, ..PartStatus::default() });
+            }
+            adoptable(&all, block_bytes_for(&all, 128)).map(|(_, range)| range).collect()
+        };
+        assert_eq!(
+            adopted(&[(0, 50), (50, 50), (100, 9)]),
+            [Some(0..48), Some(56..96), Some(104..109)]
+        );
+        assert_eq!(adopted(&[(0, 50), (50, 6)]), [Some(0..48), None], "only a head");
+        assert_eq!(adopted(&[(0, 50), (49, 49)]), [Some(0..48), None], "the last arrived first");
+        assert_eq!(adopted(&[(0, 50), (50, 49), (100, 50)]), [Some(0..48), Some(56..96), None]);
     }
 
     #[test]

@@ -48,6 +48,8 @@ pub(crate) struct OpenFile {
     pub(crate) trace: TraceId,
     path: FsPath,
     is_part: bool,
+    /// The offset of the first byte, which is 0 except in a part.
+    start: u64,
     /// Whether the namenode is asked to keep the file readable after it is replaced or deleted.
     pub(crate) is_held: bool,
     blocks: Mutex<BTreeMap<u32, Locations>>,
@@ -65,7 +67,9 @@ impl OpenFile {
         inner: &Arc<Inner>,
         path: FsPath,
     ) -> BoxFuture<'_, Result<Arc<Self>, ClientError>> {
-        Box::pin(async move { Ok(Self::open_with(inner, path, LocateRequest::default()).await?.0) })
+        Box::pin(
+            async move { Ok(Self::open_with(inner, path, LocateRequest::default(), 0).await?.0) },
+        )
     }
 
     /// Opens and holds the file at `path`.
@@ -74,7 +78,7 @@ impl OpenFile {
         path: FsPath,
     ) -> BoxFuture<'_, Result<Arc<Self>, ClientError>> {
         let request = LocateRequest { hold: true, ..Default::default() };
-        Box::pin(async move { Ok(Self::open_with(inner, path, request).await?.0) })
+        Box::pin(async move { Ok(Self::open_with(inner, path, request, 0).await?.0) })
     }
 
     /// Opens and holds the file of an S3 object, and returns the object's description.
@@ -86,25 +90,28 @@ impl OpenFile {
             inner,
             object.path,
             LocateRequest { bucket: object.bucket.to_string(), hold: true, ..Default::default() },
+            0,
         )
         .await
     }
 
-    /// Opens a part of the multipart upload of `path`. Its blocks start at the offset that was predicted for it.
+    /// Opens a part of the multipart upload of `path`. It begins at `start`, the offset that was predicted for it.
     pub(crate) async fn open_part(
         inner: &Arc<Inner>,
         path: FsPath,
         part: InodeId,
+        start: u64,
     ) -> Result<Arc<Self>, ClientError> {
         let request =
             LocateRequest { expected_inode_id: part.0, of_part: true, ..Default::default() };
-        Ok(Self::open_with(inner, path, request).await?.0)
+        Ok(Self::open_with(inner, path, request, start).await?.0)
     }
 
     async fn open_with(
         inner: &Arc<Inner>,
         path: FsPath,
         request: LocateRequest,
+        start: u64,
     ) -> Result<Opened, ClientError> {
         let (trace, is_part) = (inner.metadata.new_trace(), request.of_part);
         let is_held = request.hold;
@@ -121,6 +128,7 @@ impl OpenFile {
             trace,
             path,
             is_part,
+            start,
             is_held,
             blocks: Mutex::new(BTreeMap::new()),
             grown: AtomicBool::new(false),
@@ -141,10 +149,15 @@ impl OpenFile {
         self.status.length.div_ceil(self.status.block_bytes.max(1)) as u32
     }
 
+    /// Returns the offset in the file of the first byte of the block at `index`.
+    pub(crate) fn block_start(&self, index: u32) -> u64 {
+        (u64::from(index) * self.status.block_bytes).max(self.start)
+    }
+
     /// Returns the length of the block at `index`, as of when the file was opened.
     pub(crate) fn block_length(&self, index: u32) -> u64 {
-        let start = u64::from(index) * self.status.block_bytes;
-        self.status.length.saturating_sub(start).min(self.status.block_bytes)
+        let end = (u64::from(index) + 1) * self.status.block_bytes;
+        end.min(self.status.length).saturating_sub(self.block_start(index))
     }
 
     /// Returns the locations of the block at `index`, from the cache if possible.

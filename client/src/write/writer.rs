@@ -76,6 +76,13 @@ impl FileWriter {
         Self::start(write, WriteStart::Behind { length, tail: open }, tree, end, bound)
     }
 
+    /// Starts writing a part at `offset` in its object, retaining at most `bound` bytes.
+    pub(crate) fn part(write: OpenWrite, offset: u64, bound: u64) -> Self {
+        let mut writer = Self::append(write, offset, None, bound);
+        writer.filling.skip_to(offset);
+        writer
+    }
+
     /// Has [`sync`](Self::sync) obey the durability of the file, which may be lower than that of this write.
     pub(crate) fn limit_durability(&mut self, durability: Durability) {
         self.durability = durability;

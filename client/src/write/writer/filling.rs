@@ -22,6 +22,8 @@ pub(crate) struct TailEnd {
 pub(super) struct Filling {
     feed: Arc<WriteBuffer>,
     block_bytes: u64,
+    /// The length at which the current block ends.
+    limit: u64,
     /// The current block. It is created and added to the write buffer (`feed`) once it has its first piece of data.
     block: Option<Arc<RetainedBlock>>,
     /// The number of bytes that the block had before this write.
@@ -45,6 +47,7 @@ impl Filling {
         Self {
             feed,
             block_bytes,
+            limit: block_bytes,
             block: None,
             behind,
             offset: behind - last_group.len() as u64,
@@ -54,6 +57,11 @@ impl Filling {
             handed_over: behind,
             large: behind > 0,
         }
+    }
+
+    /// Shortens the first block, so that it ends at a block boundary although it begins at `offset` in the file.
+    pub(super) fn skip_to(&mut self, offset: u64) {
+        self.limit = self.block_bytes - offset % self.block_bytes;
     }
 
     /// Returns whether a memory permit is needed before more bytes can be accepted.
@@ -74,13 +82,13 @@ impl Filling {
             }
         }
         let piece_room = FRAME_PAYLOAD_BYTES - self.piece.len();
-        let room = (self.block_bytes - self.filled).min(piece_room as u64) as usize;
+        let room = (self.limit - self.filled).min(piece_room as u64) as usize;
         let taken = bytes.len().min(room);
         self.piece.extend_from_slice(&bytes[..taken]);
         self.filled += taken as u64;
         self.large = true;
         if taken == room {
-            let whole = self.filled == self.block_bytes;
+            let whole = self.filled == self.limit;
             self.hand_over(whole.then_some(Then::End));
         }
         taken
@@ -150,6 +158,7 @@ impl Filling {
     fn ended(&mut self) {
         self.feed.whole();
         self.block = None;
+        self.limit = self.block_bytes;
         self.piece.clear();
         (self.behind, self.offset, self.filled, self.handed_over) = (0, 0, 0, 0);
     }

@@ -1,6 +1,7 @@
 //! Starts, lists and aborts multipart uploads. The namenode stores them, so any gateway can continue one.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use axum::http::StatusCode;
 use bytes::Bytes;
@@ -12,6 +13,7 @@ use doldam_proto::wire::{
     AbortUpload, Checksum, CreateUpload, ListPartsRequest, ListPartsResponse, ListUploadsRequest,
     ObjectName, UploadStatus, UploadWindow,
 };
+use tokio::time::{sleep, timeout};
 
 use super::listing::Listing;
 use super::upload::not_empty;
@@ -19,6 +21,13 @@ use super::{Call, Reply, empty, set};
 use crate::checksum::{self, Requested};
 use crate::error::{Code, S3Error};
 use crate::xml::Document;
+
+/// How long a part waits for the first one, and how often it checks.
+const FIRST_PART_TIMEOUT: Duration = Duration::from_secs(1);
+const FIRST_PART_INTERVAL: Duration = Duration::from_millis(20);
+/// A part with a higher number or fewer bytes does not wait, because it is a small share of its object.
+const WAITING_NUMBER_MAX: u32 = 32;
+const WAITING_BYTES_MIN: u64 = 128 << 10;
 
 /// The entries of a listing of uploads, by key and id. A common prefix has no id and no status.
 type Uploads = BTreeMap<(String, String), Option<UploadStatus>>;
@@ -97,6 +106,22 @@ impl Call<'_> {
             max_entries,
         };
         Ok(self.client().list_parts(request).await?)
+    }
+
+    /// Briefly delays a part that has overtaken all others. It may be the short last one, whose offset follows only
+    /// from the length of another part.
+    pub(super) async fn await_first_part(&self, number: u32, length: u64) {
+        if !(2..=WAITING_NUMBER_MAX).contains(&number) || length < WAITING_BYTES_MIN {
+            return;
+        }
+        let is_early = |page: ListPartsResponse| page.upload.is_some_and(|it| it.awaits_part_bytes);
+        let waiting = async {
+            // An error is left for the creation of the part to report.
+            while self.parts_after(PARTS_MAX, 1).await.is_ok_and(is_early) {
+                sleep(FIRST_PART_INTERVAL).await;
+            }
+        };
+        _ = timeout(FIRST_PART_TIMEOUT, waiting).await;
     }
 
     pub(super) async fn list_parts(&self) -> Reply {

@@ -86,12 +86,13 @@ impl Call<'_> {
             .part_number()?
             .ok_or_else(|| Code::InvalidArgument.because("a part needs a partNumber"))?;
         let length = expected.length.filter(|_| !self.gateway.options.copy_parts).unwrap_or(0);
+        self.await_first_part(number, length).await;
         let part = CreatePart {
             upload_id: self.upload_id(),
             number,
             length,
-            holder: String::new(),
             source,
+            ..CreatePart::default()
         };
         let (writer, checksum) = self.client().create_part(&self.name, part).await?;
         checksum

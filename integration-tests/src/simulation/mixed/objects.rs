@@ -17,11 +17,16 @@ use crate::simulation::Violation;
 use crate::simulation::oracle::content::{ContentId, bytes_of};
 
 const BUCKET: &str = "/objects";
+const UNALIGNED_KEY: &str = "unaligned";
 const PROMISE: &str =
     "an object is whole, and is the last one that was acknowledged or a later one";
 const BLOCK_BYTES: u64 = 64 << 10;
-/// The lengths of an object's parts. Some can be adopted, and some must be copied.
-const SHAPES: [&[u64]; 4] = [
+/// Equal parts that begin and end inside blocks. Each also has a block to adopt.
+const UNALIGNED: &[u64] = &[100_001, 100_001, 70_000];
+/// The lengths of an object's parts. Some can be adopted, wholly or partly, and some must be copied.
+const SHAPES: [&[u64]; 6] = [
+    UNALIGNED,
+    &[70_000, 70_000, 9],
     &[BLOCK_BYTES, BLOCK_BYTES, 100],
     &[2 * BLOCK_BYTES, 5],
     &[BLOCK_BYTES, 70_000, 9],
@@ -161,6 +166,7 @@ impl Objects {
             .await?;
         let all = bytes(version);
         let mut rest = &all[..];
+        let mut parts = Vec::new();
         for (number, length) in (1..).zip(lengths) {
             let part = CreatePart {
                 upload_id: upload_id.clone(),
@@ -170,6 +176,10 @@ impl Objects {
             };
             let data;
             (data, rest) = rest.split_at(*length as usize);
+            parts.push((part, data));
+        }
+        parts.rotate_left(version.0 as usize % lengths.len());
+        for (part, data) in parts {
             store(client.create_part(&name, part).await?.0, data, version).await?;
         }
         let listed = client
@@ -179,6 +189,10 @@ impl Objects {
                 ..ListPartsRequest::default()
             })
             .await?;
+        let mut stored = listed.parts.iter().filter_map(|status| status.part.as_ref());
+        if key == UNALIGNED_KEY && stored.all(|part| part.skipped_bytes() == 0) {
+            self.wrong.replace(Some(format!("{key}: no part begins inside a block")));
+        }
         self.attempt(key, Some(version));
         let object = NewObject { name, ..NewObject::default() };
         let upload = listed.upload.unwrap_or_default();
@@ -217,6 +231,9 @@ impl Objects {
             self.compete(client, "last").await?;
         }
         Box::pin(self.check_replacement(client)).await?;
+        let blocks = PolicyChange { block_bytes: Some(BLOCK_BYTES), ..PolicyChange::default() };
+        client.set_policy(BUCKET, blocks).await?;
+        Box::pin(self.upload_parts(client, UNALIGNED_KEY, UNALIGNED)).await?;
         let listed = client
             .list_keys(ListKeysRequest { name: Some(name("")), ..ListKeysRequest::default() })
             .await?

@@ -38,9 +38,11 @@ pub(super) fn check(
             Some(Kind::Part(part)) if part.tag.is_some() => {
                 *summed.entry(InodeId(part.upload_inode)).or_insert(0) += part.length;
                 let blocks = state.blocks.range((*id, 0)..=(*id, u32::MAX));
-                let mut length = 0;
+                let mut length = 0_u64;
                 for (next, ((_, index), block)) in (part.first_block..).zip(blocks) {
-                    if *index != next || !block.committed || length % file.block_bytes != 0 {
+                    let is_aligned = length == 0
+                        || (part.skipped_bytes() + length).is_multiple_of(file.block_bytes);
+                    if *index != next || !block.committed || !is_aligned {
                         found.add(
                             Table::Blocks,
                             format!("block {index} of the part {id} is misplaced"),

@@ -21,6 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use doldam_proto::FsError;
 use doldam_proto::id::InodeId;
+use doldam_proto::object::part_offset;
 use doldam_proto::wire::pending_object::Kind as ObjectState;
 use doldam_proto::wire::{CountersRecord, DirectoryTotals, FileRecord, InodeRecord, TotalsRecord};
 
@@ -41,7 +42,7 @@ pub(in crate::engine) fn own(record: &InodeRecord) -> DirectoryTotals {
     let is_visible = is_visible(file);
     // A multipart upload counts as one name, and each of its bytes once.
     let (is_part, uncounted) = match file.pending.as_ref().and_then(object::state) {
-        Some(ObjectState::Part(part)) => (true, u64::from(part.first_block) * file.block_bytes),
+        Some(ObjectState::Part(part)) => (true, part_offset(part, file.block_bytes)),
         Some(ObjectState::Object(object)) => (false, object.charged_bytes),
         Some(ObjectState::Upload(_)) | None => (false, 0),
     };

@@ -4,7 +4,8 @@ use doldam_proto::FsError;
 use doldam_proto::id::InodeId;
 use doldam_proto::limits::{LIST_ENTRIES_MAX, LOCATE_BLOCKS_MAX};
 use doldam_proto::object::{
-    EMPTY_ETAG, HEADERS_XATTR, ObjectPath, PARTS_XATTR, TAGS_XATTR, etag, replaced_part,
+    EMPTY_ETAG, HEADERS_XATTR, ObjectPath, PARTS_XATTR, TAGS_XATTR, etag, part_offset,
+    replaced_part,
 };
 use doldam_proto::path::FsPath;
 use doldam_proto::permissions::Access;
@@ -161,7 +162,7 @@ pub(crate) fn parts(
 }
 
 /// Like [`locate`](super::locate), for the part `id` of one of the caller's uploads. The part appears as a file whose
-/// blocks before its own are missing.
+/// bytes before its own are missing.
 pub(crate) fn locate_part(
     tables: &dyn Tables,
     caller: &Caller,
@@ -172,7 +173,7 @@ pub(crate) fn locate_part(
     let found = part::find(tables, id)?.filter(|(write, _)| owns(Some(caller), &write.inode));
     let (write, part) = found.ok_or_else(replaced_part)?;
     let block_bytes = write.file.block_bytes;
-    let length = u64::from(part.first_block) * block_bytes + part.length;
+    let length = part_offset(&part, block_bytes) + part.length;
     let block_count = length.div_ceil(block_bytes) as u32;
     let digest = vec![0; doldam_proto::digest::VALUE_BYTES].into();
     let file = FileRecord { length, block_count, digest, pending: None, ..write.file };

@@ -41,6 +41,7 @@ pub(super) fn upload_status(upload: Found) -> UploadStatus {
         block_bytes: write.file.block_bytes,
         bucket: String::new(),
         stored_bytes: state.stored_bytes,
+        awaits_part_bytes: state.bucket_id != 0 && state.part_bytes == 0,
     }
 }
 

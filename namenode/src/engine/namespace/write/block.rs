@@ -18,6 +18,7 @@ use super::truncated_blocks::is_aside;
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::block_map::replica_index;
 use crate::engine::namespace::erasure::stripe;
+use crate::engine::namespace::object::part::start_of;
 use crate::engine::namespace::resolve::ascend;
 use crate::engine::namespace::transaction::Transaction;
 use crate::engine::records::{block_owners, blocks, damaged, inodes};
@@ -117,7 +118,7 @@ pub(crate) fn commit_all(
     for commit in commits {
         let commit = BlockCommit::try_from(commit.clone()).map_err(FsError::from)?;
         let index = commit_one(txn, write, &commit)?;
-        let end = u64::from(index) * write.file.block_bytes + commit.length;
+        let end = (u64::from(index) * write.file.block_bytes).max(start_of(write)) + commit.length;
         write.inode.reach = write.inode.reach.max(end);
     }
     Ok(())

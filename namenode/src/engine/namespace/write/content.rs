@@ -17,7 +17,7 @@ use super::truncated_blocks::is_aside;
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::block_map::replica_index;
 use crate::engine::namespace::block_map::replica_index::is_under_replicated;
-use crate::engine::namespace::object::part::first_block;
+use crate::engine::namespace::object::part::start_of;
 use crate::engine::namespace::snapshot::copy_on_write;
 use crate::engine::namespace::transaction::Transaction;
 use crate::engine::records::{BREAK, CONTINUE, blocks, damaged, stripes};
@@ -96,6 +96,8 @@ enum Step {
 /// Scans the blocks of a write once, in order, to validate and hash them.
 struct Reader {
     purpose: Purpose,
+    /// The offset of the first byte, which is 0 except in a part of an object.
+    start: u64,
     length: u64,
     block_bytes: u64,
     block_count: u32,
@@ -121,13 +123,14 @@ fn read(
         .ok()
         .filter(|count| *count <= FILE_BLOCKS_MAX)
         .ok_or_else(too_long)?;
-    let first = first_block(&write.pending);
+    let start = start_of(write);
     let mut reader = Reader {
         purpose,
+        start,
         length,
         block_bytes,
         block_count,
-        next: first,
+        next: (start / block_bytes) as u32,
         tree: FileTree::new(),
         under_replicated: 0,
         steps: Vec::new(),
@@ -145,7 +148,7 @@ fn read(
     if reader.next < block_count {
         return Err(reader.missing().into());
     }
-    if first > 0 {
+    if start > 0 {
         return Ok((reader, FileDigest::empty())); // A part of an object has no digest of its own.
     }
     let no_root = || damaged(Table::Blocks, format!("block 0 of inode {} has no root", write.id));
@@ -172,7 +175,7 @@ impl Reader {
             return Ok(Err(self.missing()));
         }
         let start = u64::from(index) * self.block_bytes;
-        let expected = self.block_bytes.min(self.length - start);
+        let expected = self.length.min(start + self.block_bytes) - start.max(self.start);
         let (step, length) = match self.part(&block, index + 1 == self.block_count) {
             Ok((content, step)) => {
                 self.tree.push(&content.digest(block.block_id)?);

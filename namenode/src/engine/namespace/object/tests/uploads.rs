@@ -152,3 +152,46 @@ fn a_page_reads_no_more_records_with_more_uploads() {
 fn a_page_reads_no_more_records_with_a_hundred_times_the_uploads() {
     assert_page_cost_is_constant(100_000);
 }
+
+/// Uploads a part of `d/k` that may begin inside a block, and returns its inode.
+fn unaligned_part(world: &mut World, id: &Bytes, number: u32, lengths: &[u64]) -> u64 {
+    let create = CreatePart {
+        upload_id: id.clone(),
+        number,
+        length: lengths.iter().sum(),
+        may_skip: true,
+        ..CreatePart::default()
+    };
+    let placed = upload_outcome(world.request(1, command("d/k", ObjectChange::CreatePart(create))));
+    let mut finish = fill(world, placed.inode_id, placed.first_block, lengths);
+    finish.length += placed.skipped_bytes;
+    world.request(1, Change::Complete(finish)).unwrap();
+    placed.inode_id
+}
+
+#[test]
+fn an_object_adopts_the_blocks_between_the_heads_and_tails_of_its_parts() {
+    let mut world = bucket();
+    let id = upload(&mut world, "d/k");
+    let parts = [
+        unaligned_part(&mut world, &id, 2, &[BLOCK - 7, BLOCK, 14]),
+        unaligned_part(&mut world, &id, 3, &[5]),
+        unaligned_part(&mut world, &id, 1, &[BLOCK, BLOCK, 7]),
+    ];
+    let length = 4 * BLOCK + 19;
+    assert_eq!(space(&world, "/b"), 2 * length);
+    let unjoined = completion(&mut world, &id, &parts, length);
+    assert!(matches!(world.request(1, unjoined), Err(FsError::BlockMismatch { .. })));
+
+    let Change::Complete(mut finish) = completion(&mut world, &id, &parts, length) else {
+        panic!("not a completion")
+    };
+    for (index, bytes) in [(2, BLOCK), (4, 19)] {
+        let built = fill(&mut world, finish.inode_id, index, &[bytes]);
+        finish.commits.extend(built.commits);
+    }
+    world.request(1, Change::Complete(finish)).unwrap();
+    world.collect_all(1);
+    assert_eq!((world.shown("/b/d/k").len(), world.on_disk.len()), (5, 10));
+    assert_eq!(space(&world, "/b"), 2 * length);
+}
