@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 
-use doldam_proto::wire::{ListUploadsRequest, UploadWindow};
+use doldam_proto::wire::{ListPartsRequest, ListUploadsRequest, UploadWindow};
 
 use super::*;
 use crate::engine::features::FEATURE_LEVEL;
@@ -194,4 +194,20 @@ fn an_object_adopts_the_blocks_between_the_heads_and_tails_of_its_parts() {
     world.collect_all(1);
     assert_eq!((world.shown("/b/d/k").len(), world.on_disk.len()), (5, 10));
     assert_eq!(space(&world, "/b"), 2 * length);
+}
+
+#[test]
+fn a_short_part_is_placed_once_another_has_stated_its_length() {
+    let mut world = bucket();
+    let id = upload(&mut world, "d/k");
+    let name = Some(ObjectName { bucket: "/b".to_owned(), key: "d/k".to_owned() });
+    let request = ListPartsRequest { name, upload_id: id.clone(), ..ListPartsRequest::default() };
+    let admin = Caller { superuser: true, ..caller("root", &[]) };
+    let list = |world: &World| view::parts(&world.tables, &admin, &request).unwrap();
+    assert!(list(&world).upload.unwrap().awaits_part_bytes);
+    unaligned_part(&mut world, &id, 1, &[BLOCK, 7]);
+    assert!(!list(&world).upload.unwrap().awaits_part_bytes);
+    unaligned_part(&mut world, &id, 3, &[5]);
+    let last = list(&world).parts.pop().unwrap().part.unwrap();
+    assert_eq!((last.first_block, last.skipped_bytes), (2, Some(14)));
 }
