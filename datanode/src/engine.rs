@@ -16,6 +16,7 @@
 //! - [`outbox`]: replica events, kept until the namenode can be assumed to have received them.
 //! - [`reed_solomon`]: the erasure code.
 //! - [`repair_throttle`]: how much re-replication slows down for clients.
+//! - [`bulk_pacing`]: how much bulk I/O may be ahead of a small synced write.
 //! - [`scrub_plan`]: which replica to verify next, and how fast.
 //! - [`volume_choice`]: which data directory receives a new block.
 //! - [`read_history`]: which reads fill the page cache.
@@ -23,6 +24,7 @@
 
 #![cfg_attr(not(test), deny(clippy::wildcard_enum_match_arm))]
 
+pub(crate) mod bulk_pacing;
 pub(crate) mod failed_volume_grace;
 pub(crate) mod inventory;
 pub(crate) mod namenode_choice;

@@ -3,6 +3,7 @@
 mod denial;
 pub(crate) mod failure;
 mod file_system;
+pub(crate) mod pacing;
 pub(crate) mod service;
 
 use std::io;
@@ -22,6 +23,7 @@ use tracing::error;
 
 use self::denial::{Denied, explained};
 use self::file_system::fits_replica;
+use self::pacing::DiskPacer;
 use self::service::Service;
 use super::format::layout::Layout;
 use super::format::sidecar::sidecar_bytes;
@@ -130,6 +132,7 @@ pub(crate) struct Volume {
     /// The file system's usage at the last query.
     seen_usage: Mutex<Usage>,
     packs: Packs,
+    pub(crate) pacer: DiskPacer,
     /// Held while a large file is deleted, so that such deletions run one at a time.
     removing: Mutex<()>,
     failure: Mutex<Option<Failure>>,
@@ -220,6 +223,7 @@ impl Volume {
             checks: AtomicU64::new(0),
             seen_usage: Mutex::new(unknown),
             packs: Packs::default(),
+            pacer: DiskPacer::default(),
             removing: Mutex::default(),
             failure: Mutex::new(None),
             denied: Mutex::default(),

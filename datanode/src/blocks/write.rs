@@ -7,6 +7,7 @@ pub(crate) mod hashes_file;
 pub(crate) mod lease_recovery;
 mod measure;
 pub(crate) mod open;
+mod paced;
 pub(crate) mod partial;
 pub(crate) mod partial_copies;
 pub(crate) mod publish;

@@ -46,6 +46,12 @@ impl Frame {
     }
 }
 
+impl AsRef<[u8]> for Frame {
+    fn as_ref(&self) -> &[u8] {
+        &self.0[self.1.clone()]
+    }
+}
+
 /// A member or a split block that is being written.
 pub(super) struct Output {
     /// `None` while a write is in progress, and after one has failed.
@@ -66,8 +72,13 @@ impl Output {
         let (offset, count) = (self.length, frame.bytes().len() as u64);
         let is_large = count >= LARGE_FRAME_BYTES && count.is_multiple_of(GROUP_BYTES);
         let (direct, mut partial) = (node.config.direct_io && is_large, self.take()?);
-        let write = move || partial.write_bulk(offset, &[frame.bytes()], direct).map(|()| partial);
-        self.partial = Some(run_blocking(write).await.map_err(|_panicked| write_failed())??);
+        self.partial = Some(if direct && partial.volume.pacer.step_bytes().is_some() {
+            partial.write_paced(offset, frame, direct).await?.0
+        } else {
+            let write =
+                move || partial.write_bulk(offset, &[frame.bytes()], direct).map(|()| partial);
+            run_blocking(write).await.map_err(|_panicked| write_failed())??
+        });
         self.length += count;
         Ok(())
     }

@@ -30,7 +30,7 @@ use crate::failure::Failure;
 use crate::node::Node;
 use crate::slots::Slot;
 use crate::stream::write::disk_queue::{DiskQueue, Payload};
-use crate::stream::write::{Incoming, Stored, sync_open};
+use crate::stream::write::{Incoming, Stored};
 
 const GROUP: usize = GROUP_BYTES as usize;
 /// The space for the header and the hashes before a frame's payload.
@@ -377,7 +377,7 @@ impl<'a> Framer<'a> {
             .await?;
         self.node.metrics.received(end - before);
         if sync {
-            sync_open(Arc::clone(self.queue.drain().await?.file())).await?;
+            self.queue.sync().await?;
             self.incoming.tracker.synced(end);
         }
         self.last_frame = Instant::now();

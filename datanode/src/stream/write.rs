@@ -43,11 +43,11 @@ use self::forward::Timeouts;
 use self::pipeline_recovery::{BegunWrite, begin, open_next};
 use super::{After, refuse};
 use crate::blocks::StoreError;
-use crate::blocks::write::open::OpenFile;
 use crate::blocks::write::partial::PartialReplica;
 use crate::engine::outbox::ReplicaEvent;
 use crate::engine::receive::{BlockReceiver, ExpectedReplica};
 use crate::engine::replica::ReplicaKey;
+use crate::engine::write_route::LARGE_FRAME_BYTES;
 use crate::failure::{Code, Failure};
 use crate::metrics::Operation;
 use crate::node::Node;
@@ -367,6 +367,9 @@ impl<'a> Incoming<'a> {
         let partial = queue.finish().await?;
         let length = receiver.length();
         let (started, volume) = (self.node.seams.clock.now(), Arc::clone(&partial.volume));
+        let is_small_file =
+            !receiver.is_ordered() && partial.file().file_offset == 0 && length < LARGE_FRAME_BYTES;
+        let _small = (sync && is_small_file).then(|| volume.pacer.small_sync());
         let published = if sync && !receiver.is_ordered() && partial.fits_pack(length) {
             let published = partial.publish_in_batch(receiver.into_tree(), digest).await;
             published.map(|result| result.map(|()| true))
@@ -435,7 +438,7 @@ impl<'a> Incoming<'a> {
         queue.push(payload, receiver.tree(), slot).await?;
         self.node.metrics.received(end - before);
         if header.sync {
-            sync_open(Arc::clone(queue.drain().await?.file())).await?;
+            queue.sync().await?;
             self.tracker.synced(end);
         }
         if finished.is_none() && receiver.is_ordered() && self.node.has_clients() {
@@ -502,12 +505,6 @@ async fn throttle_repair(node: &Node, bytes: u64, took: Duration) {
     }
 }
 
-/// Syncs the bytes written so far to an open block. The next datanode syncs its copy concurrently.
-pub(crate) async fn sync_open(file: Arc<OpenFile>) -> Result<(), Failure> {
-    let synced = run_blocking(move || file.sync()).await;
-    Ok(synced.map_err(|_panicked| Failure::here(Code::Disk, "syncing the block failed"))??)
-}
-
 /// Verifies the replica and reports it again, if a re-replication failed because it already exists. The namenode
 /// apparently does not know of it.
 async fn report_again_if_stored(
@@ -527,5 +524,7 @@ async fn report_again_if_stored(
 
 #[cfg(test)]
 mod disk_queue_test;
+#[cfg(test)]
+mod pacing_test;
 #[cfg(test)]
 mod tests;

@@ -114,7 +114,7 @@ impl AckTracker {
         self.work.moved.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// Records time spent waiting for a memory slot.
+    /// Records time spent waiting for a memory slot, or for other writers on a contended disk.
     pub(crate) fn queued(&self, waited: Duration) {
         self.work.queued_us.fetch_add(waited.as_micros() as u64, Ordering::Relaxed);
     }

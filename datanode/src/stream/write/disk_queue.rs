@@ -2,7 +2,8 @@
 //! write.
 //!
 //! One *job* at a time takes all waiting frames to a blocking thread and writes them with one system call. A frame
-//! becomes readable and is acknowledged only after it is written.
+//! becomes readable and is acknowledged only after it is written. While small writers use the same disk, large frames
+//! are [paced](PartialReplica::write_paced) instead.
 //!
 //! The job owns the [`PartialReplica`] while it runs. If the stream is dropped meanwhile, the block stays claimed until
 //! the write has ended. So a writer with a newer generation stamp cannot start while an old write is in progress.
@@ -14,18 +15,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use doldam_proto::digest::{BlockTree, ChainingValue};
-use doldam_proto::limits::GROUP_BYTES;
+use doldam_proto::limits::{FRAME_PAYLOAD_BYTES, GROUP_BYTES};
 use doldam_runtime::disk::direct::is_aligned;
 use doldam_runtime::net::BoxFuture;
 use doldam_runtime::tasks::run_blocking;
-use tokio::task::JoinError;
+use tokio::time::Instant;
 
 use super::ack::AckTracker;
 use super::forward::Timeouts;
 use crate::blocks::StoreError;
+use crate::blocks::volume::Volume;
 use crate::blocks::write::partial::{PartialReplica, Purpose};
 use crate::buffers::FrameBuffer;
-use crate::engine::write_route::{Route, WriteRouter};
+use crate::engine::write_route::{LARGE_FRAME_BYTES, Route, WriteRouter};
 use crate::failure::{Code, Failure};
 use crate::node::Node;
 use crate::slots::Slot;
@@ -33,6 +35,8 @@ use crate::slots::Slot;
 /// Maximum number of frames that one stream buffers. It is below the client's window, so that a slow disk causes
 /// backpressure.
 const FRAMES_MAX: usize = 6;
+/// The same while writes are paced. A job then has one frame, so that acknowledgements stay frequent.
+const PACED_FRAMES_MAX: usize = 2;
 
 /// The part of a verified frame that is not stored yet.
 pub(crate) struct Payload {
@@ -56,6 +60,12 @@ impl Payload {
     }
 }
 
+impl AsRef<[u8]> for Payload {
+    fn as_ref(&self) -> &[u8] {
+        self.bytes()
+    }
+}
+
 /// Consecutive frame payloads that are written together, and the hashes of their 64 KiB checksum groups.
 #[derive(Default)]
 struct Batch {
@@ -64,33 +74,67 @@ struct Batch {
 }
 
 impl Batch {
-    /// Writes the batch to `partial`, and returns the range of the block that was written.
-    fn write(self, partial: &mut PartialReplica, direct: bool) -> Result<Range<u64>, StoreError> {
+    /// Returns the range of the block that the batch appends to `partial`.
+    fn range(&self, partial: &PartialReplica) -> Range<u64> {
         let offset = partial.file().length();
         assert_eq!(
             Some(offset),
             self.payloads.first().map(|first| first.offset),
             "a gap in a block"
         );
+        offset..self.payloads.last().map_or(offset, Payload::end)
+    }
+
+    /// Performs blocking I/O.
+    fn write(self, mut partial: PartialReplica, node: &Node) -> Result<Written, StoreError> {
+        let begun = node.seams.clock.now();
+        let range = self.range(&partial);
         let parts: Vec<&[u8]> = self.payloads.iter().map(Payload::bytes).collect();
-        partial.write_bulk(offset, &parts, direct)?;
-        let end = self.payloads.last().map_or(offset, Payload::end);
-        partial.extend(offset..end, &self.groups)?;
-        Ok(offset..end)
+        partial.write_bulk(range.start, &parts, node.config.direct_io)?;
+        partial.extend(range.clone(), &self.groups)?;
+        let worked = node.seams.clock.now().saturating_sub(begun);
+        Ok(Written { partial, range, worked, waited: Duration::ZERO })
+    }
+
+    async fn write_paced(
+        self,
+        mut partial: PartialReplica,
+        direct: bool,
+    ) -> Result<Written, Failure> {
+        let begun = Instant::now();
+        let range = self.range(&partial);
+        let mut worked = Duration::ZERO;
+        for payload in self.payloads {
+            let (returned, took) = partial.write_paced(payload.offset, payload, direct).await?;
+            partial = returned;
+            worked += took;
+        }
+        partial.extend(range.clone(), &self.groups)?;
+        Ok(Written { partial, range, worked, waited: begun.elapsed().saturating_sub(worked) })
     }
 }
 
-/// The result of a background write: the replica, the range that was written, and how long that took.
-type Written = (PartialReplica, Result<Range<u64>, StoreError>, Duration);
+/// The result of a background write.
+struct Written {
+    partial: PartialReplica,
+    range: Range<u64>,
+    worked: Duration,
+    /// The time left to other writers, which is no sign of a slow disk.
+    waited: Duration,
+}
 
 /// The frames of one block on their way to the disk.
 pub(crate) struct DiskQueue<'a> {
     node: &'a Arc<Node>,
     tracker: &'a AckTracker,
     router: WriteRouter,
+    /// The replica's data directory.
+    volume: Arc<Volume>,
+    /// The block's length at the writer's last sync, or at the start of the stream.
+    synced_length: u64,
     /// The replica being written, or `None` while a background write job owns it.
     partial: Option<PartialReplica>,
-    job: Option<BoxFuture<'static, Result<Written, JoinError>>>,
+    job: Option<BoxFuture<'static, Result<Written, Failure>>>,
     job_slots: Vec<Slot<'a>>,
     waiting: Batch,
     waiting_slots: Vec<Slot<'a>>,
@@ -113,6 +157,8 @@ impl<'a> DiskQueue<'a> {
             node,
             tracker,
             router: WriteRouter::new(node.config.direct_io_after.0, earlier),
+            volume: Arc::clone(&partial.volume),
+            synced_length: partial.file().length(),
             partial: Some(partial),
             job: None,
             job_slots: Vec::new(),
@@ -142,6 +188,15 @@ impl<'a> DiskQueue<'a> {
         }
         let is_aligned = is_aligned(bytes, offset) && offset.is_multiple_of(GROUP_BYTES);
         if bytes.is_empty() || self.router.route(bytes.len() as u64, is_aligned) == Route::Inline {
+            if bytes.len() >= FRAME_PAYLOAD_BYTES && self.is_paced() {
+                // Otherwise the start of a large file would reach the disk in one burst, at its first sync.
+                self.drain().await?;
+                let partial = self.partial.take().ok_or_else(job_failed)?;
+                let groups = tree.groups()[(offset / GROUP_BYTES) as usize..].to_vec();
+                let batch = Batch { payloads: vec![payload], groups };
+                self.job = Some(Box::pin(batch.write_paced(partial, false)));
+                return self.finish_job().await;
+            }
             let (clock, tracker) = (&self.node.seams.clock, self.tracker);
             let partial = self.drain().await?;
             let begun = clock.now();
@@ -197,6 +252,20 @@ impl<'a> DiskQueue<'a> {
         self.partial.as_mut().ok_or_else(job_failed)
     }
 
+    /// Writes all frames, and syncs the open block. The next datanode syncs its copy concurrently.
+    ///
+    /// # Errors
+    /// Fails if the disk is full or has an I/O error, or an earlier sync has failed.
+    pub(crate) async fn sync(&mut self) -> Result<(), Failure> {
+        let file = Arc::clone(self.drain().await?.file());
+        let length = file.length();
+        let new = length.saturating_sub(std::mem::replace(&mut self.synced_length, length));
+        // A sync without new bytes is a keep-alive.
+        let _small = (1..LARGE_FRAME_BYTES).contains(&new).then(|| self.volume.pacer.small_sync());
+        let synced = run_blocking(move || file.sync()).await;
+        Ok(synced.map_err(|_panicked| Failure::here(Code::Disk, "syncing the block failed"))??)
+    }
+
     /// Waits until all frames are written, and returns the replica.
     ///
     /// # Errors
@@ -208,19 +277,26 @@ impl<'a> DiskQueue<'a> {
 
     fn has_room(&self) -> bool {
         let frames = self.job_slots.len() + self.waiting_slots.len();
-        frames < FRAMES_MAX && self.node.streams.has_spare()
+        let limit = if self.is_paced() { PACED_FRAMES_MAX } else { FRAMES_MAX };
+        frames < limit && self.node.streams.has_spare()
+    }
+
+    fn is_paced(&self) -> bool {
+        self.node.config.direct_io && self.volume.pacer.step_bytes().is_some()
     }
 
     fn start_job(&mut self) {
         let is_waiting = !self.waiting.payloads.is_empty();
-        let Some(mut partial) = self.partial.take_if(|_| is_waiting) else { return };
+        let Some(partial) = self.partial.take_if(|_| is_waiting) else { return };
         let (batch, node) = (std::mem::take(&mut self.waiting), Arc::clone(self.node));
         std::mem::swap(&mut self.job_slots, &mut self.waiting_slots);
-        self.job = Some(Box::pin(run_blocking(move || {
-            let begun = node.seams.clock.now();
-            let written = batch.write(&mut partial, node.config.direct_io);
-            (partial, written, node.seams.clock.now().saturating_sub(begun))
-        })));
+        if self.is_paced() {
+            self.job = Some(Box::pin(batch.write_paced(partial, true)));
+            return;
+        }
+        let writing = run_blocking(move || batch.write(partial, &node).map_err(Failure::from));
+        self.job =
+            Some(Box::pin(async { writing.await.unwrap_or_else(|_panicked| Err(job_failed())) }));
     }
 
     /// Waits for the running job, and starts the next one. Cancel-safe.
@@ -229,11 +305,11 @@ impl<'a> DiskQueue<'a> {
         let ended = job.await;
         self.job = None;
         self.job_slots.clear();
-        // After a failure the replica is dropped here, so nothing is ever written after a gap.
-        let (partial, written, took) = ended.map_err(|_panicked| job_failed())?;
-        let written = written?;
-        self.tracker.worked(written.end - written.start, took, Duration::ZERO);
-        self.tracker.written(written.end);
+        // After a failure the job has dropped the replica, so nothing is ever written after a gap.
+        let Written { partial, range, worked, waited } = ended?;
+        self.tracker.worked(range.end - range.start, worked, Duration::ZERO);
+        self.tracker.queued(waited);
+        self.tracker.written(range.end);
         self.partial = Some(partial);
         self.start_job();
         Ok(())
