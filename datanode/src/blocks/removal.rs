@@ -32,7 +32,7 @@ use crate::engine::startup_plan::Place;
 pub(super) const KINDS: [FileKind; 3] = [FileKind::Data, FileKind::UnsyncedSide, FileKind::Side];
 
 /// Data files above this size are deleted by `remove_large_file`, which frees their space gradually. Smaller files are
-/// simply unlinked.
+/// simply unlinked. On a contended disk, the size of a step replaces this limit.
 const LARGE_BYTES: u64 = 8 << 20;
 
 impl BlockStore {
@@ -347,8 +347,8 @@ fn unlink_in_place(volume: &Volume, name: &ReplicaName, place: Place) {
 pub(super) fn empty_trash(volume: &Volume, name: &ReplicaName) {
     for kind in KINDS {
         let path = volume.layout().file(Place::Trash, name, kind);
-        let is_large =
-            kind == FileKind::Data && name.length.is_none_or(|bytes| bytes > LARGE_BYTES);
+        let limit = || volume.pacer.step_bytes().unwrap_or(LARGE_BYTES);
+        let is_large = kind == FileKind::Data && name.length.is_none_or(|bytes| bytes > limit());
         let removed = if is_large {
             volume.remove_large_file(&path)
         } else {

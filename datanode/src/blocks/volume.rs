@@ -290,13 +290,6 @@ impl Volume {
         &*self.disk
     }
 
-    /// Deletes a file that may be large. Such deletions run one at a time, because every sync on the disk waits until
-    /// all deletions in progress have freed their space.
-    pub(super) fn remove_large_file(&self, path: &Path) -> io::Result<()> {
-        let _alone = self.removing.lock();
-        self.disk.remove_large_file(path)
-    }
-
     /// Queries the disk, and returns its size and the space available for new blocks. A failed directory has no
     /// available space.
     pub(crate) fn space(&self) -> Space {

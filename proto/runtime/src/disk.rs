@@ -112,6 +112,16 @@ pub trait Disk: Send + Sync + 'static {
         self.remove_file(path)
     }
 
+    /// Like [`remove_large_file`](Self::remove_large_file). Before each step, `step_bytes` may choose how much space it
+    /// frees.
+    fn remove_in_steps(
+        &self,
+        path: &Path,
+        _step_bytes: &dyn Fn() -> Option<u64>,
+    ) -> io::Result<()> {
+        self.remove_large_file(path)
+    }
+
     /// Creates a directory and any missing parents. Succeeds if it already exists. See also [`create_dir_durably`].
     fn create_dir_all(&self, path: &Path) -> io::Result<()>;
 

@@ -12,7 +12,7 @@ use super::{DirEntry, DirLock, Disk, DiskFile, Inodes, OpenMode, Space, Usage, d
 
 /// The name of the lock file that [`Disk::lock_dir`] creates in a directory.
 const LOCK_NAME: &str = "LOCK";
-/// How many bytes each truncation step frees when a large file is deleted.
+/// How many bytes each truncation step frees by default when a large file is deleted.
 const REMOVAL_STEP_BYTES: u64 = 8 << 20;
 
 /// The operating system's file system.
@@ -64,10 +64,14 @@ impl Disk for RealDisk {
     }
 
     fn remove_large_file(&self, path: &Path) -> io::Result<()> {
+        self.remove_in_steps(path, &|| None)
+    }
+
+    fn remove_in_steps(&self, path: &Path, step_bytes: &dyn Fn() -> Option<u64>) -> io::Result<()> {
         let file = OpenOptions::new().write(true).open(path);
         fs::remove_file(path)?;
         if let Ok(file) = file {
-            give_back_gradually(&file);
+            give_back_gradually(&file, step_bytes);
         }
         Ok(())
     }
@@ -180,16 +184,17 @@ impl Drop for Locked {
 /// Frees an unlinked file's space by truncating it in steps, unless it is open elsewhere. With the `discard` mount
 /// option, a plain delete discards all of the space in one go, and every sync waits until the device is done. That
 /// takes about 100 ms for one block, and seconds for several.
-fn give_back_gradually(file: &File) {
+fn give_back_gradually(file: &File, step_bytes: &dyn Fn() -> Option<u64>) {
     let Ok(found) = file.metadata() else { return };
     // Each `RealFile` holds a shared lock, so getting the exclusive lock proves that none has this file open.
     if found.nlink() > 0 || file.try_lock().is_err() {
         return;
     }
     let mut left = found.len();
-    while left > REMOVAL_STEP_BYTES {
-        left -= REMOVAL_STEP_BYTES;
-        if file.set_len(left).is_err() {
+    loop {
+        left =
+            left.saturating_sub(step_bytes().unwrap_or(REMOVAL_STEP_BYTES).max(ALIGNMENT as u64));
+        if left == 0 || file.set_len(left).is_err() {
             return; // The rest is freed when the last descriptor is closed.
         }
     }
@@ -310,6 +315,22 @@ mod tests {
         assert!(RealDisk.lock_dir(dir.path()).is_err());
         drop(Locked(file));
         assert!(RealDisk.lock_dir(dir.path()).is_ok());
+    }
+
+    #[test]
+    fn the_caller_chooses_each_step_of_a_removal() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("file");
+        let file = File::create(&path).unwrap();
+        file.set_len(11 << 20).unwrap();
+        let seen = std::cell::RefCell::new(Vec::new());
+        let step_bytes = || {
+            let mib = file.metadata().unwrap().len() >> 20;
+            seen.borrow_mut().push(mib);
+            (mib < 11).then_some(1_u64 << 20)
+        };
+        RealDisk.remove_in_steps(&path, &step_bytes).unwrap();
+        assert_eq!(seen.into_inner(), [11, 3, 2, 1]);
     }
 
     #[test]
