@@ -20,11 +20,13 @@
 //! - [`scrub_plan`]: which replica to verify next, and how fast.
 //! - [`volume_choice`]: which data directory receives a new block.
 //! - [`read_history`]: which reads fill the page cache.
+//! - [`crc_cache`]: the CRCs of groups that were verified for Hadoop readers.
 //! - [`write_route`]: which frames are written with direct I/O.
 
 #![cfg_attr(not(test), deny(clippy::wildcard_enum_match_arm))]
 
 pub(crate) mod bulk_pacing;
+pub(crate) mod crc_cache;
 pub(crate) mod failed_volume_grace;
 pub(crate) mod inventory;
 pub(crate) mod namenode_choice;

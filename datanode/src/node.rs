@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use doldam_runtime::Seams;
 use doldam_runtime::shares::Shares;
 use futures::stream::{FuturesUnordered, StreamExt};
+use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use self::security::Security;
@@ -16,6 +17,7 @@ use crate::blocks::volume::Volume;
 use crate::buffers::BufferPool;
 use crate::config::DatanodeConfig;
 use crate::degraded_reads::DegradedReads;
+use crate::engine::crc_cache::CrcCache;
 use crate::descriptor_limits::DescriptorLimits;
 use crate::membership::Membership;
 use crate::metrics::Metrics;
@@ -45,6 +47,8 @@ pub(crate) struct Node {
     pub(crate) user_connections: Shares,
     /// The limits and the cache of the reads that are served by rebuilding a block.
     pub(crate) degraded_reads: DegradedReads,
+    /// The CRCs of groups that were verified for Hadoop readers.
+    pub(crate) crcs: Mutex<CrcCache>,
     /// Counts the block streams that are re-replication copies.
     pub(crate) repairs: Repairs,
     /// The uptime, in milliseconds, until which the most recent client counts as active.

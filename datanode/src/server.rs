@@ -241,6 +241,7 @@ async fn start(
         metrics,
         buffers: BufferPool::default(),
         degraded_reads: DegradedReads::new(limits.connections),
+        crcs: parking_lot::Mutex::default(),
         repairs: Repairs::default(),
         clients_until_ms: 0.into(),
         membership,

@@ -3,6 +3,10 @@
 //! These clients cannot check BLAKE3 hashes. So this datanode verifies each 64 KiB checksum group against the block
 //! hash in the block token, which comes from the namenode.
 //!
+//! There is one exception. A long read of the Java client gets groups that were verified before directly from the page
+//! cache, with the CRCs that they had then. That client checks each CRC, and reports a replica that has changed since.
+//! No other client may be trusted with this: see `docs/development/decisions/0051-long-reads-of-the-java-client.md`.
+//!
 //! The Java client requests the rest of a block and may then pause for minutes. A stalled read therefore keeps only the
 //! rest of one packet, and releases its memory slot, frame buffer and open replica.
 
@@ -28,6 +32,8 @@ use tracing::{debug, warn};
 use super::socket::{Output, Socket, client_gone};
 use super::{OPERATION_TIMEOUT, Peer, refuse, respond, status_of};
 use crate::blocks::format::sidecar::groups_of;
+use crate::blocks::read::readable::Readable;
+use crate::engine::crc_cache::Crc;
 use crate::engine::replica::ReplicaKey;
 use crate::failure::{Code, Failure};
 use crate::metrics::Operation;
@@ -40,6 +46,10 @@ use crate::stream::After;
 use crate::stream::read::{Frames, prepare_for};
 
 const PACKET_BYTES: usize = 2 * GROUP_BYTES as usize;
+/// A multiple of four groups.
+const LARGE_PACKET_BYTES: usize = 4 * GROUP_BYTES as usize;
+/// A shorter read would grow too much if it were widened to whole groups.
+const LONG_READ_BYTES: u64 = 1 << 20;
 /// A read releases its buffers and files if the client accepts no data for this long.
 const STALL_AFTER: Duration = Duration::from_millis(250);
 /// How long a stalled read is kept. Afterwards the client reconnects.
@@ -100,6 +110,14 @@ impl Verifier {
         }
         Ok(start..self.offset)
     }
+
+    /// Skips the groups in the next `bytes`.
+    fn skip(&mut self, bytes: u64) {
+        self.offset += bytes;
+        if let Some(hashes) = &mut self.hashes {
+            hashes.nth(groups_of(bytes) - 1);
+        }
+    }
 }
 
 /// Reads and verifies the checksum groups that cover a range of a block.
@@ -115,6 +133,7 @@ impl<'a> Source<'a> {
         block: Expected,
         relay: &Relay,
         range: Range<u64>,
+        cached_frame_bytes: usize,
     ) -> Result<Self, Failure> {
         let request = ReadBlock {
             id: block.key.block,
@@ -136,7 +155,7 @@ impl<'a> Source<'a> {
         let frames = prepared.into_frames(node, slot.is_some(), ReadPurpose::Unspecified);
         let (frames, hashes) = match frames {
             Frames::Stored(frames) => (
-                Frames::Stored(frames.with_cached_frames_of(PACKET_BYTES)),
+                Frames::Stored(frames.with_cached_frames_of(cached_frame_bytes)),
                 Some(hashes.into_iter()),
             ),
             rebuilt @ Frames::Rebuilt(..) => (rebuilt, None),
@@ -144,16 +163,64 @@ impl<'a> Source<'a> {
         let verifier = Verifier { file_offset, offset, hashes, mismatch };
         Ok(Self { frames, verifier, _resources: (slot, active) })
     }
+
+    /// Returns the replica, if it is finalized and has the requested generation stamp.
+    fn replica(&self) -> Option<Readable> {
+        let Frames::Stored(frames) = &self.frames else { return None };
+        let is_whole = matches!(frames.readable(), Readable::Whole(_));
+        (is_whole && self.verifier.mismatch == Code::Checksum).then(|| frames.readable().clone())
+    }
 }
 
-/// Widens a requested range to Hadoop's checksum chunks, of which the block's last may be short.
-fn chunk_range(offset: u64, length: u64, block_length: u64) -> Result<Range<u64>, ProtocolError> {
-    let end = offset.checked_add(length).filter(|end| *end <= block_length);
-    let end = end.ok_or(ProtocolError::Invalid("the range is beyond the end of the block"))?;
-    let chunk = CHUNK_BYTES as u64;
-    let start = offset / chunk * chunk;
-    let end = if length == 0 { start } else { end.next_multiple_of(chunk).min(block_length) };
-    Ok(start..end)
+/// How the packets of a read are protected.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Checksums {
+    Off,
+    /// One CRC for each chunk of HDFS's default size.
+    PerChunk,
+    /// One CRC for each 64 KiB group, in large packets. The client is known to reject a packet with a wrong CRC.
+    PerGroup,
+}
+
+impl Checksums {
+    fn of(request: &wire::ReadBlock) -> Self {
+        match request.with_checksums {
+            Some(false) => Self::Off,
+            Some(true) if request.length >= LONG_READ_BYTES && is_java(&request.header.client) => {
+                Self::PerGroup
+            }
+            _ => Self::PerChunk,
+        }
+    }
+
+    fn chunk_bytes(self) -> usize {
+        if self == Self::PerGroup { GROUP_BYTES as usize } else { CHUNK_BYTES }
+    }
+
+    fn packet_bytes_max(self) -> usize {
+        if self == Self::PerGroup { LARGE_PACKET_BYTES } else { PACKET_BYTES }
+    }
+
+    /// Widens a requested range to whole chunks, of which the block's last may be short.
+    fn chunk_range(
+        self,
+        offset: u64,
+        length: u64,
+        block_length: u64,
+    ) -> Result<Range<u64>, ProtocolError> {
+        let end = offset.checked_add(length).filter(|end| *end <= block_length);
+        let end = end.ok_or(ProtocolError::Invalid("the range is beyond the end of the block"))?;
+        let chunk = self.chunk_bytes() as u64;
+        let start = offset / chunk * chunk;
+        let end = if length == 0 { start } else { end.next_multiple_of(chunk).min(block_length) };
+        Ok(start..end)
+    }
+}
+
+/// Whether `client` is a name of the Java client: `DFSClient_TASK_RANDOM_THREAD`. Other clients also use that prefix.
+fn is_java(client: &str) -> bool {
+    (client.starts_with("DFSClient_NONMAPREDUCE_") || client.starts_with("DFSClient_attempt_"))
+        && client.rsplit('_').take(2).all(|number| number.parse::<i128>().is_ok())
 }
 
 /// A read in progress.
@@ -162,7 +229,7 @@ struct Reading {
     relay: Relay,
     /// The byte range that is not queued for sending yet. It starts at a boundary of Hadoop's checksum chunks.
     range: Range<u64>,
-    with_checksums: bool,
+    checksums: Checksums,
     /// The next packet's sequence number. While it is 0, no response was sent, so a failure can be reported normally.
     sequence: i64,
     /// Whether the empty packet that ends the read is queued.
@@ -172,53 +239,107 @@ struct Reading {
 impl Reading {
     async fn new(node: &Node, peer: Peer<'_>, request: &wire::ReadBlock) -> Result<Self, Failure> {
         let (block, relay) = Expected::of(node, peer, &request.header.base).await?;
-        let range = chunk_range(request.offset, request.length, block.length)?;
-        Ok(Self {
-            block,
-            relay,
-            range,
-            with_checksums: request.with_checksums(),
-            sequence: 0,
-            has_ended: false,
-        })
+        let checksums = Checksums::of(request);
+        let range = checksums.chunk_range(request.offset, request.length, block.length)?;
+        Ok(Self { block, relay, range, checksums, sequence: 0, has_ended: false })
     }
 
-    /// Queues the packet header and checksums for `data`. A packet without data is the last one.
-    fn put_head(&mut self, data: &[u8], output: &mut Output) {
+    /// Returns the length of the groups in the next packet. Large packets start small, because a client that seeks
+    /// requests the rest of the block even if it wants only a few bytes.
+    fn packet_bytes(&self) -> usize {
+        match (self.checksums, self.sequence) {
+            (Checksums::PerGroup, 0 | 1) => LARGE_PACKET_BYTES / 4,
+            (Checksums::PerGroup, 2) => LARGE_PACKET_BYTES / 2,
+            _ => self.checksums.packet_bytes_max(),
+        }
+    }
+
+    /// Queues the header of a packet. A packet without data is the last one.
+    fn put_header(&mut self, data_bytes: usize, output: &mut Output) {
+        let has_crcs = self.checksums != Checksums::Off;
+        let chunk_bytes = self.checksums.chunk_bytes();
         if self.sequence == 0 {
-            let kind = if self.with_checksums { ChecksumType::Crc32c } else { ChecksumType::None };
-            let checksum = wire::Checksum { kind: kind.into(), chunk_bytes: CHUNK_BYTES as u32 };
+            let kind = if has_crcs { ChecksumType::Crc32c } else { ChecksumType::None };
+            let checksum = wire::Checksum { kind: kind.into(), chunk_bytes: chunk_bytes as u32 };
             let read = Some(operation_response::ReadStart { checksum, offset: self.range.start });
             output.put(&OperationResponse { read, ..OperationResponse::default() });
         }
-        let checked = if self.with_checksums { data } else { &[] };
         let head = PacketHead {
             offset: self.range.start,
             sequence: self.sequence,
-            last: data.is_empty(),
+            last: data_bytes == 0,
             sync: false,
-            checksum_bytes: checked.len().div_ceil(CHUNK_BYTES) * CRC_BYTES,
-            data_bytes: data.len(),
+            checksum_bytes: if has_crcs { data_bytes.div_ceil(chunk_bytes) * CRC_BYTES } else { 0 },
+            data_bytes,
         };
         head.put(&mut output.bytes);
-        checksum::put_crcs(checked, &mut output.bytes);
         self.sequence += 1;
-        self.has_ended = data.is_empty();
-        self.range.start += data.len() as u64;
+        self.has_ended = head.last;
+        self.range.start += data_bytes as u64;
+    }
+
+    /// Queues the packet header and the CRCs for `data`, and returns those CRCs.
+    fn put_head<'o>(&mut self, data: &[u8], output: &'o mut Output) -> &'o [Crc] {
+        self.put_header(data.len(), output);
+        let start = output.bytes.len();
+        if self.checksums != Checksums::Off {
+            checksum::put_crcs_of_chunks(data, self.checksums.chunk_bytes(), &mut output.bytes);
+        }
+        output.bytes[start..].as_chunks().0
+    }
+
+    /// Queues the next packet's header and CRCs, if those are known and its data is in the page cache. Returns the
+    /// range of that data, which `source` has then skipped.
+    fn put_cached_head(
+        &mut self,
+        node: &Node,
+        source: &mut Source<'_>,
+        output: &mut Output,
+    ) -> Option<Range<u64>> {
+        let Frames::Stored(frames) = &mut source.frames else { return None };
+        let bytes = self.packet_bytes().min(frames.next_frame_bytes());
+        let range = self.range.start..self.range.start + bytes as u64;
+        let groups = groups_of(range.start)..groups_of(range.end);
+        let crcs = node.crcs.lock().get(self.block.value, groups)?;
+        if !frames.skip_if_cached(range.clone()) {
+            return None;
+        }
+        source.verifier.skip(bytes as u64);
+        self.put_header(bytes, output);
+        output.bytes.extend_from_slice(crcs.as_flattened());
+        Some(range)
     }
 
     /// Sends packets until the range ends or the client stalls.
     async fn send_some(&mut self, node: &Arc<Node>, output: &mut Output) -> Result<(), Failure> {
-        let mut source = Source::open(node, self.block, &self.relay, self.range.clone()).await?;
+        let frame_bytes = self.checksums.packet_bytes_max();
+        let mut source =
+            Source::open(node, self.block, &self.relay, self.range.clone(), frame_bytes).await?;
+        let sendable = source.replica().filter(|replica| {
+            self.checksums == Checksums::PerGroup && output.can_send(replica.data())
+        });
         let mut trailer = Vec::new();
         while !self.range.is_empty() {
-            let frame = source.frames.next().await?;
+            if let Some(replica) = &sendable
+                && let Some(range) = self.put_cached_head(node, &mut source, output)
+            {
+                if !send_cached(node, replica, range, output).await? {
+                    return Ok(());
+                }
+                continue;
+            }
+            let mut frame = source.frames.next().await?;
             assert!(!frame.is_empty(), "the frames cover the range");
-            for groups in frame.chunks(PACKET_BYTES) {
+            while !frame.is_empty() {
+                let (groups, rest) = frame.split_at(self.packet_bytes().min(frame.len()));
+                frame = rest;
                 let at = source.verifier.verify(groups)?;
                 let data = &groups[(self.range.start - at.start) as usize
                     ..(self.range.end.min(at.end) - at.start) as usize];
-                self.put_head(data, output);
+                let crcs = self.put_head(data, output);
+                if sendable.is_some() {
+                    node.crcs.lock().insert(self.block.value, groups_of(at.start), crcs);
+                }
                 node.metrics.sent(data.len() as u64);
                 if self.range.is_empty() {
                     // One write for both packets wakes the client only once.
@@ -264,6 +385,26 @@ impl Reading {
             }
         }
     }
+}
+
+/// Sends the queued bytes, and then `range` of `replica` from the page cache. If the client stalls, queues the rest and
+/// returns false.
+async fn send_cached(
+    node: &Node,
+    replica: &Readable,
+    range: Range<u64>,
+    output: &mut Output,
+) -> Result<bool, Failure> {
+    node.metrics.sent(range.end - range.start);
+    let unsent = output.send_file(replica.data(), range, STALL_AFTER).await?;
+    if unsent.is_empty() {
+        return Ok(true);
+    }
+    // Reading and writing separately also tells a failed disk from a failed connection.
+    let mut rest = vec![0; (unsent.end - unsent.start) as usize];
+    let read = replica.data().read_exact_at(&mut rest, unsent.start);
+    read.map_err(|cause| node.store.judge(replica, replica.failed("reading a block", cause)))?;
+    output.send([rest.as_slice(), &[]], STALL_AFTER).await
 }
 
 /// Sends a range of a block. After a failure the client moves to another replica.
@@ -339,7 +480,7 @@ async fn compute(
         Combination::CompositeCrc => BlockChecksum::composite(),
     };
     if length > 0 {
-        let mut source = Source::open(node, block, relay, 0..length).await?;
+        let mut source = Source::open(node, block, relay, 0..length, PACKET_BYTES).await?;
         while source.verifier.offset < length {
             let frame = source.frames.next().await?;
             assert!(!frame.is_empty(), "the frames cover the range");
@@ -382,89 +523,4 @@ async fn fail(
 }
 
 #[cfg(test)]
-mod tests {
-    use bytes::Buf;
-
-    use super::*;
-
-    #[test]
-    fn a_read_covers_whole_chunks_up_to_the_end_of_the_block() {
-        assert_eq!(chunk_range(512, 512, 2000), Ok(512..1024));
-        assert_eq!(chunk_range(511, 2, 2000), Ok(0..1024));
-        assert_eq!(chunk_range(1999, 1, 2000), Ok(1536..2000));
-        assert_eq!(chunk_range(700, 0, 2000), Ok(512..512));
-    }
-
-    #[test]
-    fn a_read_beyond_the_end_of_the_block_is_refused() {
-        for (offset, length) in [(0, 2001), (2000, 1), (2001, 0), (1, u64::MAX), (u64::MAX, 1)] {
-            assert!(chunk_range(offset, length, 2000).is_err(), "{length} bytes at {offset}");
-        }
-    }
-
-    #[test]
-    fn a_group_is_valid_only_with_its_own_bytes_at_its_own_file_offset() {
-        let data = vec![7; GROUP_BYTES as usize + 10];
-        let (full, short) = data.split_at(GROUP_BYTES as usize);
-        let hashes = vec![
-            group_chaining_value(5 * GROUP_BYTES, full),
-            group_chaining_value(6 * GROUP_BYTES, short),
-        ];
-        let verify = |file_offset, bytes: &[u8]| {
-            let hashes = Some(hashes.clone().into_iter());
-            let mut verifier = Verifier {
-                file_offset,
-                offset: GROUP_BYTES,
-                hashes,
-                mismatch: Code::StaleGeneration,
-            };
-            verifier.verify(bytes).map_err(|failure| failure.code)
-        };
-        assert_eq!(verify(4 * GROUP_BYTES, &data), Ok(GROUP_BYTES..2 * GROUP_BYTES + 10));
-        assert_eq!(verify(0, &data), Err(Code::StaleGeneration));
-        assert_eq!(verify(4 * GROUP_BYTES, &data[1..]), Err(Code::StaleGeneration));
-        assert_eq!(verify(4 * GROUP_BYTES, &[full, &[8; 10]].concat()), Err(Code::StaleGeneration));
-    }
-
-    #[test]
-    fn a_read_sends_one_response_then_numbered_packets_and_an_empty_last_one() {
-        let crc_of_digits: &[u8] = &[0xe3, 0x06, 0x92, 0x83];
-        for (kind, crc) in [(ChecksumType::Crc32c, crc_of_digits), (ChecksumType::None, &[][..])] {
-            let mut reading = Reading {
-                block: Expected {
-                    key: ReplicaKey::new(1, 1),
-                    length: 521,
-                    value: ChainingValue([0; 32]),
-                },
-                relay: Relay::default(),
-                range: 512..521,
-                with_checksums: !crc.is_empty(),
-                sequence: 0,
-                has_ended: false,
-            };
-            let mut output = Socket::new(Box::new(tokio::io::duplex(1).0), Duration::ZERO).output;
-            reading.put_head(b"123456789", &mut output);
-            reading.put_head(&[], &mut output);
-
-            let mut sent = &output.bytes[..];
-            let (response, used) =
-                transfer::decode_message::<OperationResponse>(sent).unwrap().unwrap();
-            let checksum = wire::Checksum { kind: kind.into(), chunk_bytes: 512 };
-            assert_eq!(
-                response.read,
-                Some(operation_response::ReadStart { checksum, offset: 512 })
-            );
-            sent.advance(used);
-            let (head, used) = PacketHead::decode(sent).unwrap().unwrap();
-            let empty = PacketHead::default();
-            assert_eq!(
-                head,
-                PacketHead { offset: 512, checksum_bytes: crc.len(), data_bytes: 9, ..empty }
-            );
-            // The caller sends the data, so the next packet follows the checksums here.
-            let rest = sent[used..].strip_prefix(crc).unwrap();
-            let last = PacketHead { offset: 521, sequence: 1, last: true, ..empty };
-            assert_eq!(PacketHead::decode(rest), Ok(Some((last, rest.len()))));
-        }
-    }
-}
+mod tests;

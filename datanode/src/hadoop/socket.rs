@@ -1,13 +1,15 @@
 //! The two buffered directions of a connection to a Hadoop client. After a login, both are encrypted.
 
 use std::io::{self, IoSlice};
+use std::ops::Range;
 use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
 use doldam_hadoop::handshake::Keystream;
 use doldam_hadoop::transfer::Decoded;
 use doldam_runtime::admission::Admitted;
-use doldam_runtime::net::{BoxReadHalf, BoxStream, BoxWriteHalf};
+use doldam_runtime::disk::DiskFile;
+use doldam_runtime::net::{BoxReadHalf, BoxStream, Sender};
 use prost::Message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
@@ -30,7 +32,7 @@ pub(super) struct Socket {
 impl Socket {
     /// Wraps `stream`. `stall_timeout` limits how long the client may go without accepting output.
     pub(super) fn new(stream: BoxStream, stall_timeout: Duration) -> Self {
-        let (reader, writer) = stream.into_halves();
+        let (reader, writer) = stream.into_reader_and_sender();
         let input = Input { reader, bytes: BytesMut::new(), cipher: None };
         Self {
             input,
@@ -48,7 +50,7 @@ impl Socket {
     /// Closes the connection after the client has had time to read a failure.
     pub(super) async fn linger(mut self) {
         let draining = async {
-            self.output.writer.shutdown().await?;
+            self.output.writer.stream().shutdown().await?;
             tokio::io::copy(&mut self.input.reader, &mut tokio::io::sink()).await
         };
         _ = timeout(LINGER, draining).await; // The connection closes whether or not this succeeds.
@@ -121,7 +123,7 @@ impl Input {
 }
 
 pub(super) struct Output {
-    writer: BoxWriteHalf,
+    writer: Sender,
     /// Bytes that are queued and not sent yet.
     pub(super) bytes: BytesMut,
     stall_timeout: Duration,
@@ -140,6 +142,36 @@ impl Output {
             return Ok(());
         }
         Err(client_gone(format_args!("it has taken nothing for {:?}", self.stall_timeout)))
+    }
+
+    /// Returns whether `file` can be sent without copying it.
+    pub(super) fn can_send(&self, file: &dyn DiskFile) -> bool {
+        self.cipher.is_none() && self.writer.can_send(file)
+    }
+
+    /// Sends the queued bytes, and then `range` of `file`. Stops early if the client accepts nothing for `limit`, or
+    /// after an error that may be the file's. Returns the part of the range that is not sent.
+    pub(super) async fn send_file(
+        &mut self,
+        file: &dyn DiskFile,
+        mut range: Range<u64>,
+        limit: Duration,
+    ) -> Result<Range<u64>, Failure> {
+        const CLOSED: [io::ErrorKind; 2] =
+            [io::ErrorKind::BrokenPipe, io::ErrorKind::ConnectionReset];
+        assert!(self.cipher.is_none(), "a file would be sent unencrypted");
+        while !range.is_empty() {
+            let sending = self.writer.send_file(&self.bytes, file, range.clone());
+            let sent = match timeout(limit, sending).await {
+                Ok(Ok(sent)) if sent > 0 => sent,
+                Ok(Err(cause)) if CLOSED.contains(&cause.kind()) => return Err(client_gone(cause)),
+                _ => break,
+            };
+            let queued = sent.min(self.bytes.len());
+            self.bytes.advance(queued);
+            range.start += (sent - queued) as u64;
+        }
+        Ok(range)
     }
 
     /// Sends the queued bytes, and then `data`. If the client accepts nothing for `limit`, queues the rest and returns
@@ -161,7 +193,8 @@ impl Output {
         while !(self.bytes.is_empty() && is_empty(data)) {
             let parts = [&self.bytes, data[0], data[1]].map(IoSlice::new);
             let parts = &parts[parts.iter().take_while(|part| part.is_empty()).count()..];
-            let Ok(written) = timeout(limit, self.writer.write_vectored(parts)).await else {
+            let Ok(written) = timeout(limit, self.writer.stream().write_vectored(parts)).await
+            else {
                 self.bytes = BytesMut::from(&[&self.bytes[..], data[0], data[1]].concat()[..]);
                 return Ok(false);
             };

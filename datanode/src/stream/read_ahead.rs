@@ -111,6 +111,24 @@ impl<'a> ReadAhead<'a> {
         Self { cached_frame_bytes: bytes, ..self }
     }
 
+    /// Returns what is being read.
+    pub(crate) fn readable(&self) -> &Readable {
+        &self.readable
+    }
+
+    /// Skips `range`, the next bytes to be returned, if it is in the page cache and is not being read already. Only its
+    /// ends are probed.
+    pub(crate) fn skip_if_cached(&mut self, range: Range<u64>) -> bool {
+        let data = self.readable.data();
+        let is_cached = |offset| data.read_cached_at(&mut [0], offset).unwrap_or(false);
+        let is_next = range.start == self.unread.start && !range.is_empty();
+        let is_skipped = is_next && is_cached(range.start) && is_cached(range.end - 1);
+        if is_skipped {
+            self.unread.start = range.end;
+        }
+        is_skipped
+    }
+
     /// Returns the next frame, or an empty slice after the end of the range. Not cancel-safe.
     ///
     /// # Errors
@@ -168,7 +186,8 @@ impl<'a> ReadAhead<'a> {
         }
     }
 
-    fn next_frame_bytes(&self) -> usize {
+    /// Returns the size of the next frame that is not being read yet.
+    pub(crate) fn next_frame_bytes(&self) -> usize {
         (self.unread.end - self.unread.start).min(self.frame_bytes) as usize
     }
 

@@ -105,6 +105,7 @@ impl TestNode {
             security,
             stopping: tasks.stopping(),
             degraded_reads: DegradedReads::new(1024),
+            crcs: parking_lot::Mutex::default(),
         });
         Self { node, store, disk, dir, tasks }
     }

@@ -63,8 +63,13 @@ impl PacketChecksum {
 
 /// Appends the CRC32C of each chunk of `data`.
 pub fn put_crcs(data: &[u8], out: &mut BytesMut) {
-    out.reserve(data.len().div_ceil(CHUNK_BYTES) * CRC_BYTES);
-    for chunk in data.chunks(CHUNK_BYTES) {
+    put_crcs_of_chunks(data, CHUNK_BYTES, out);
+}
+
+/// Like [`put_crcs`], with chunks of `chunk_bytes`.
+pub fn put_crcs_of_chunks(data: &[u8], chunk_bytes: usize, out: &mut BytesMut) {
+    out.reserve(data.len().div_ceil(chunk_bytes) * CRC_BYTES);
+    for chunk in data.chunks(chunk_bytes) {
         out.put_u32(crc_fast::crc32_iscsi(chunk));
     }
 }

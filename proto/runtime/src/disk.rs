@@ -15,6 +15,7 @@ mod real;
 pub mod unreliable;
 
 use std::io;
+use std::os::fd::BorrowedFd;
 use std::path::Path;
 
 pub use publish::{
@@ -200,6 +201,11 @@ pub trait DiskFile: Send + Sync {
     /// that cannot check the cache always reads.
     fn read_cached_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<bool> {
         self.read_exact_at(buffer, offset).map(|()| true)
+    }
+
+    /// Returns the file's descriptor, if the system can [send](crate::net::Sender) its contents directly.
+    fn descriptor(&self) -> Option<BorrowedFd<'_>> {
+        None
     }
 
     /// Starts to read `bytes` bytes from `offset` into the page cache. It is only a hint, and may wait for the disk.

@@ -8,6 +8,7 @@
 pub(crate) mod held_port;
 #[cfg(any(test, feature = "conformance"))]
 pub mod memory;
+mod sender;
 mod staggered;
 
 use std::future::Future;
@@ -21,6 +22,9 @@ use doldam_proto::id::NodeId;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
+
+use self::sender::Half;
+pub use self::sender::Sender;
 
 /// A boxed future that may move between threads.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -37,6 +41,12 @@ pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin + 'static {
     /// as TCP does.
     fn into_halves(self: Box<Self>) -> (BoxReadHalf, BoxWriteHalf);
 
+    /// Like [`into_halves`](Self::into_halves), with a write half that may be able to send files.
+    fn into_reader_and_sender(self: Box<Self>) -> (BoxReadHalf, Sender) {
+        let (read, write) = self.into_halves();
+        (read, Sender(Half::Other(write)))
+    }
+
     /// Returns whether the stream runs in virtual time. Protocols on such a stream must not depend on the real clock.
     fn is_simulated(&self) -> bool {
         false
@@ -47,6 +57,11 @@ impl ByteStream for TcpStream {
     fn into_halves(self: Box<Self>) -> (BoxReadHalf, BoxWriteHalf) {
         let (read, write) = (*self).into_split();
         (Box::new(read), Box::new(write))
+    }
+
+    fn into_reader_and_sender(self: Box<Self>) -> (BoxReadHalf, Sender) {
+        let (read, write) = (*self).into_split();
+        (Box::new(read), Sender(Half::Tcp(write)))
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io;
+use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
@@ -235,6 +236,10 @@ impl DiskFile for RealFile {
             let length = std::num::NonZero::new(STEP_BYTES.min(offset + bytes - start));
             _ = rustix::fs::fadvise(&self.file, start, length, rustix::fs::Advice::WillNeed);
         }
+    }
+
+    fn descriptor(&self) -> Option<BorrowedFd<'_>> {
+        cfg!(target_os = "linux").then(|| self.file.as_fd())
     }
 
     fn read_direct_at(&self, buffer: &mut [u8], count: usize, offset: u64) -> io::Result<()> {
