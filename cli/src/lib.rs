@@ -151,11 +151,9 @@ async fn run(command: Command, global: &GlobalArgs, progress: &Progress) -> Comm
             None
         }
     };
-    if !matches!(result, Some(Ok(ExitCode::Done))) {
-        // Wait until the cluster has been told about aborted writes. An interrupted command aborts its writes when its
-        // future is dropped, and a failed command may have aborted them itself.
-        session.wait_for_cleanup().await;
-    }
+    // Wait until the cluster has been told about aborted writes and unused spare blocks. An interrupted command aborts
+    // its writes when its future is dropped, and a failed command may have aborted them itself.
+    session.wait_for_cleanup().await;
     let Some(result) = result else { return Ok(ExitCode::Interrupted) };
     // A closed pipe during the final flush does not change the exit code.
     session.output.ignore_closed_pipe();

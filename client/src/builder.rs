@@ -106,7 +106,8 @@ impl ClientBuilder {
             metadata: Arc::clone(&metadata),
         };
         let (config, unfinished) = (self.config, TaskTracker::new());
-        let inner = Inner { config, metadata, streams, choice, hello, unfinished };
+        let inner =
+            Inner { config, metadata, streams, choice, hello, unfinished, spares: Arc::default() };
         Ok(Client { inner: Arc::new(inner) })
     }
 

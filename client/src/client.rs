@@ -29,6 +29,7 @@ use crate::read::replica_choice::ReplicaChoice;
 use crate::write::append::AppendOptions;
 use crate::write::create::CreateOptions;
 use crate::write::put::PutOptions;
+use crate::write::small::Spares;
 use crate::write::writer::WriteReport;
 
 /// A connection to a cluster. Cloning is cheap, and clones share all state.
@@ -52,6 +53,8 @@ pub(crate) struct Inner {
     pub(crate) hello: Hello,
     /// Tracks the writes and downloads that would need cleanup if the process exited at this point.
     pub(crate) unfinished: TaskTracker,
+    /// The spare blocks of this user and lease.
+    pub(crate) spares: Arc<Spares>,
 }
 
 impl Client {
@@ -74,6 +77,7 @@ impl Client {
     /// Cleanup aborts unfinished writes at the namenode and removes temporary local files. Call this before the program
     /// exits. Otherwise, the path of an unfinished write stays reserved until the lease expires.
     pub async fn wait_for_cleanup(&self, within: Duration) -> bool {
+        self.inner.spares.release();
         let unfinished = &self.inner.unfinished;
         unfinished.close();
         let settled = tokio::time::timeout(within, unfinished.wait()).await.is_ok();

@@ -113,6 +113,8 @@ impl Client {
     fn with(&self, metadata: Metadata, config: ClientConfig) -> Self {
         let metadata = Arc::new(metadata);
         let streams = Streams { metadata: Arc::clone(&metadata), ..self.inner.streams.clone() };
-        Self { inner: Arc::new(Inner { config, metadata, streams, ..Inner::clone(&self.inner) }) }
+        let spares = Arc::default();
+        let inner = Inner { config, metadata, streams, spares, ..Inner::clone(&self.inner) };
+        Self { inner: Arc::new(inner) }
     }
 }

@@ -4,7 +4,6 @@ use bytes::Bytes;
 
 use crate::client::Client;
 use crate::error::ClientError;
-use crate::write::create::WriteOptions;
 use crate::write::writer::WriteReport;
 
 impl Client {
@@ -33,13 +32,6 @@ impl Client {
         path: impl AsRef<str>,
         content: impl AsRef<[u8]>,
     ) -> Result<WriteReport, ClientError> {
-        let content = content.as_ref();
-        let options = WriteOptions { overwrite: true, ..WriteOptions::default() };
-        if content.is_empty() {
-            return self.create_empty(path, options).await;
-        }
-        let mut file = self.create(path).options(options).open().await?;
-        file.write_chunk(content).await?;
-        file.close().await
+        self.create(path).overwrite(true).write(content).await
     }
 }

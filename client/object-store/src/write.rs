@@ -33,6 +33,12 @@ pub(crate) async fn put(
         let report = store.client.create_empty(path_of(location)?, options).await;
         return report.map(result).map_err(|error| refused(location, &mode, error));
     }
+    let chunks: &[_] = payload.as_ref();
+    if let [content] = chunks {
+        let create = store.client.create(path_of(location)?);
+        let report = create.options(options(store, location, &mode)?).write(content).await;
+        return report.map(result).map_err(|error| refused(location, &mode, error));
+    }
     let mut file = start(store, location, &mode).await?;
     for bytes in &payload {
         file.write_chunk(bytes).await.map_err(|error| refused(location, &mode, error))?;

@@ -43,6 +43,10 @@ pub(crate) struct Created {
     pub(crate) first: Option<AllocatedBlock>,
     /// Whether the namenode treats the file as an S3 object.
     pub(crate) is_object: bool,
+    /// Whether the write holds a spare block, instead of being that of the file.
+    pub(crate) is_spare: bool,
+    /// The file's status, if it was completed with a spare block.
+    pub(crate) completed: Option<Box<FileStatus>>,
 }
 
 /// One page of a directory listing.
@@ -146,6 +150,7 @@ impl Metadata {
             expected_digest: options.replaces.map(FileDigest::to_bytes).unwrap_or_default(),
             object: object.cloned(),
             access: Some(file.access(self.config.umask)),
+            spare: file.spare.cloned().map(Box::new),
         };
         let timeouts = self.timeouts_excluding(excluded);
         let answer = change!(self.CREATE("create", timeouts, trace, request)).await?;
@@ -164,6 +169,8 @@ impl Metadata {
             durability,
             first,
             is_object: answer.is_object,
+            is_spare: answer.is_spare,
+            completed: answer.completed.map(|it| status(it.status).map(Box::new)).transpose()?,
         })
     }
 

@@ -1,17 +1,23 @@
 //! The options for creating a file.
 
+use std::sync::Arc;
+
+use bytes::Bytes;
 use doldam_proto::block::BlockBytes;
 use doldam_proto::digest::FileDigest;
 use doldam_proto::file::Durability;
 use doldam_proto::limits::REPLICATION_MAX;
 use doldam_proto::permissions::Permissions;
-use doldam_proto::wire::{CannedAcl, CopySource, NewAccess, ObjectStart};
+use doldam_proto::wire::{CannedAcl, CopySource, NewAccess, ObjectStart, SpareBlock};
+use doldam_runtime::net::BoxFuture;
 
 use crate::client::{Client, parse};
 use crate::error::ClientError;
 use crate::metadata::FirstBlock;
 use crate::write::driver::OpenWrite;
-use crate::write::writer::FileWriter;
+use crate::write::small::{self, Begun};
+use crate::write::source::{BlockSource, RetainedBlock, Then};
+use crate::write::writer::{FileWriter, WriteReport};
 
 /// The settings of a new file.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -56,11 +62,19 @@ pub(crate) struct NewFile<'a> {
     /// The file that it copies. With this or `canned`, `options.permissions` is only for older namenodes.
     pub(crate) source: Option<&'a CopySource>,
     pub(crate) canned: CannedAcl,
+    pub(crate) spare: Option<&'a SpareBlock>,
 }
 
 impl<'a> NewFile<'a> {
     pub(crate) fn new(options: &'a WriteOptions, replaced_name: &'a str) -> Self {
-        Self { options, replaced_name, object: None, source: None, canned: CannedAcl::Unspecified }
+        Self {
+            options,
+            replaced_name,
+            object: None,
+            source: None,
+            canned: CannedAcl::Unspecified,
+            spare: None,
+        }
     }
 
     /// Returns the facts from which the namenode decides the file's permissions.
@@ -78,7 +92,7 @@ impl<'a> NewFile<'a> {
 
 /// A builder for a new file. See [`Client::create`].
 #[derive(Debug, Clone)]
-#[must_use = "nothing is created before `open`"]
+#[must_use = "nothing is created before `open` or `write`"]
 pub struct CreateOptions {
     client: Client,
     path: String,
@@ -168,6 +182,45 @@ impl CreateOptions {
         let inner = self.client.inner();
         let (write, first) = OpenWrite::create(inner, path, &self.options, FirstBlock::Now).await?;
         Ok(FileWriter::create(write, first, inner.config.retained_bytes_max))
+    }
+
+    /// Writes `content` as the whole file, and closes it. For many files of up to 64 KiB, this needs half as many
+    /// namenode calls as [`open`](Self::open).
+    ///
+    /// If the future is dropped, the write is aborted in the background. Only if the file was already being completed
+    /// may it still become visible, with its whole content.
+    ///
+    /// # Errors
+    /// Fails in the same cases as [`open`](Self::open) and [`FileWriter::close`].
+    pub async fn write(self, content: impl AsRef<[u8]>) -> Result<WriteReport, ClientError> {
+        let content = content.as_ref();
+        self.write_slice(content).await
+    }
+
+    fn write_slice(self, content: &[u8]) -> BoxFuture<'_, Result<WriteReport, ClientError>> {
+        Box::pin(async move {
+            if content.is_empty() {
+                return self.client.create_empty(&self.path, self.options).await;
+            }
+            let path = parse(&self.path)?;
+            check_options(&self.options)?;
+            let inner = self.client.inner();
+            let source = || {
+                let block = RetainedBlock::default();
+                block.push(0, Bytes::copy_from_slice(content), None, Some(Then::End));
+                BlockSource::Retained(Arc::new(block))
+            };
+            let length = content.len() as u64;
+            match small::write_or_open(inner, path, &self.options, length, &source).await? {
+                Begun::Written(report) => Ok(*report),
+                Begun::Open(write, first) => {
+                    let mut file =
+                        FileWriter::create(*write, first, inner.config.retained_bytes_max);
+                    file.write_chunk(content).await?;
+                    file.close().await
+                }
+            }
+        })
     }
 }
 

@@ -77,6 +77,8 @@ pub(crate) struct OpenWrite {
     pub(crate) object_end: Option<Arc<OnceLock<ObjectEnd>>>,
     /// The number of existing bytes that the write begins with, and does not count.
     pub(crate) rewritten: u64,
+    /// Whether the write only holds a [spare block](crate::write::small).
+    pub(crate) is_spare: bool,
     settled: bool,
     unfinished: TaskTrackerToken,
     _lease: Lease,

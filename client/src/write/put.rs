@@ -15,10 +15,10 @@ use crate::Progress;
 use crate::client::Inner;
 use crate::engine::write_pipeline::{WriteEvent, WriteStart};
 use crate::error::ClientError;
-use crate::metadata::FirstBlock;
 use crate::resume::Resume;
 use crate::write::create::{WriteOptions, check_options};
 use crate::write::driver::{BlockProvider, OpenWrite, WriteDriver};
+use crate::write::small::{Begun, write_or_open};
 use crate::write::source::{BlockSource, LocalFile};
 use crate::write::writer::WriteReport;
 pub use prefix::SourcePrefix;
@@ -110,9 +110,18 @@ async fn put_directly(
     target: FsPath,
     options: PutOptions,
 ) -> Result<WriteReport, ClientError> {
-    let created =
-        OpenWrite::create(inner, target, &options.create, FirstBlock::ForLength(file.bytes()));
-    let (write, first) = created.await?;
+    let bytes = file.bytes();
+    let source = || BlockSource::File { file: Arc::clone(&file), start: 0, bytes };
+    let begun = write_or_open(inner, target, &options.create, bytes, &source).await?;
+    let (write, first) = match begun {
+        Begun::Open(write, first) => (*write, first),
+        Begun::Written(report) => {
+            if let Some(progress) = &options.progress {
+                progress(bytes);
+            }
+            return Ok(*report);
+        }
+    };
     let supply = FileBlockProvider {
         file,
         block_bytes: write.block_bytes.get(),

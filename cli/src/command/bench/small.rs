@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use doldam_client::{Client, WriteOptions};
 use serde::Serialize;
-use tokio::io::AsyncWriteExt;
 
 use super::workers::{LatencySummary, whole_rate, work};
 use super::{ScratchDirectory, pattern};
@@ -173,11 +172,8 @@ pub(super) async fn put_small(
     options: WriteOptions,
     content: &[u8],
 ) -> Result<(), CommandError> {
-    let error = || CommandError::cluster("store", path);
-    let mut writer = client.create(path).options(options).open().await.map_err(error())?;
-    let written = writer.write_all(content).await;
-    written.map_err(CommandError::local("write", path))?;
-    writer.close().await.map(drop).map_err(error())
+    let written = client.create(path).options(options).write(content).await;
+    written.map(drop).map_err(CommandError::cluster("store", path))
 }
 
 /// Reads the first `bytes` bytes of a small file and discards them.

@@ -56,8 +56,10 @@ impl OpenWrite {
                 }
                 created => created?,
             };
-            let Created { inode, block_bytes, durability, first, is_object } = created;
-            let write = Self::new(inner, path, inode, block_bytes, durability, trace, lease);
+            let Created { inode, block_bytes, durability, first, is_object, is_spare, .. } =
+                created;
+            let mut write = Self::new(inner, path, inode, block_bytes, durability, trace, lease);
+            write.is_spare = is_spare;
             if is_object != file.object.is_some() {
                 return Err(bad_answer("it does not support S3; upgrade the namenodes"));
             }
@@ -127,6 +129,7 @@ impl OpenWrite {
             trace,
             object_end: None,
             rewritten: 0,
+            is_spare: false,
             settled,
             unfinished,
             _lease: lease,

@@ -261,8 +261,7 @@ impl Shared {
             replication: pending.replication,
             block_bytes: pending.block_bytes,
             durability: request.durability,
-            first: None,
-            is_object: false,
+            ..wire::CreateResponse::default()
         };
         tables.pending.insert(inode, pending);
         let first = if request.allocate_first {

@@ -12,6 +12,7 @@ pub(crate) mod lease_recovery;
 pub(crate) mod open_block;
 pub(crate) mod permissions;
 pub(crate) mod pipeline_recovery;
+mod spare;
 pub(crate) mod truncated_blocks;
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ pub(in crate::rpc) mod placement;
 use doldam_proto::FsError;
 use doldam_proto::block::BlockBytes;
 use doldam_proto::id::{BlockId, ClientId, InodeId};
-use doldam_proto::limits::REPLICATION_MAX;
+use doldam_proto::limits::{BLOCK_BYTES_MIN, REPLICATION_MAX};
 use doldam_proto::path::FsPath;
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::{self, Caller, Outcome, outcome};
@@ -21,6 +21,7 @@ use super::tokens::token_user;
 use crate::callers::own_client_id;
 use crate::driver::RequestContext;
 use crate::engine::cluster::capacity::Writer;
+use crate::engine::features::Level;
 use crate::engine::namespace::view;
 use crate::engine::placement::SMALL_BYTES;
 use crate::rpc::{Context, check_text, request_of, wrong_outcome};
@@ -59,34 +60,54 @@ impl Context {
             }
         }
         self.cluster_state.leases().renew(client, self.cluster_state.now());
-        let (durability, replication) = (command.durability, command.replication);
+        let commit = command.spare.as_ref().and_then(|spare| spare.commit.as_ref());
         let propose =
             |take_over| Change::Create(wire::CreateCommand { take_over, ..command.clone() });
-        let outcome = match nobody {
+        // A file that is already written needs no targets.
+        let outcome = match nobody.filter(|_| commit.is_none()) {
             None => self.propose_or_take_over(asked, client, &path, propose).await?,
             Some(nobody) => self.propose_without_targets(asked, propose(false), nobody).await?,
         };
         let Some(outcome::Kind::Create(created)) = outcome.kind else {
             return Err(wrong_outcome());
         };
+        if let Some(commit) = commit {
+            self.note_commits(std::slice::from_ref(commit));
+        }
+        Ok(self.create_response(user.as_deref(), &command, created))
+    }
+
+    fn create_response(
+        &self,
+        user: Option<&str>,
+        command: &wire::CreateCommand,
+        created: wire::CreateOutcome,
+    ) -> wire::CreateResponse {
+        let block_bytes = if created.is_spare { BLOCK_BYTES_MIN } else { command.block_bytes };
         let first = (created.block_id != 0).then(|| {
             self.allocated(
-                user.as_deref(),
+                user,
                 BlockId(created.block_id),
                 created.generation,
                 0,
                 &created.targets,
-                command.block_bytes,
+                block_bytes,
             )
         });
-        Ok(wire::CreateResponse {
+        let completed = created.completed.map(|completed| {
+            let wire::CompleteOutcome { status, under_replicated_blocks } = *completed;
+            Box::new(wire::CompleteResponse { status, under_replicated_blocks })
+        });
+        wire::CreateResponse {
             inode_id: created.inode_id,
-            replication,
-            block_bytes: command.block_bytes,
-            durability,
+            replication: command.replication,
+            block_bytes,
+            durability: command.durability,
             first,
-            is_object: request.object.is_some(),
-        })
+            is_object: command.object.is_some(),
+            is_spare: created.is_spare,
+            completed,
+        }
     }
 
     /// Validates a create request and builds its command. Unset fields get the defaults of the directory or the
@@ -114,6 +135,7 @@ impl Context {
             wire::Durability::Unspecified => wire::Durability::All,
             known => known,
         };
+        let has_spares = request.object.is_none() && self.driver.supports(Level::Applications)?;
         Ok(wire::CreateCommand {
             path: request.path.clone(),
             replication,
@@ -133,6 +155,7 @@ impl Context {
             expected_bytes: request.expected_bytes,
             object: request.object.clone().map(Box::new),
             access: request.access.clone().map(Box::new),
+            spare: request.spare.clone().filter(|_| has_spares),
         })
     }
 

@@ -9,13 +9,13 @@ use doldam_proto::path::FsPath;
 use doldam_proto::permissions::Permissions;
 use doldam_proto::wire::outcome::Kind;
 use doldam_proto::wire::{
-    Conditions, CreateCommand, CreateOutcome, Durability, FileRecord, PendingWrite,
+    Conditions, CreateCommand, CreateOutcome, Durability, FileRecord, PendingWrite, SpareBlock,
 };
 
 use super::block::{check_targets, put_new_block};
 use super::complete::check_expected;
 use super::lease::abort_write;
-use super::permissions;
+use super::{permissions, spare};
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::attributes::new_permissions;
 use crate::engine::namespace::object;
@@ -58,6 +58,9 @@ pub(crate) fn create(
     {
         take_over_reservation(txn, &path, other, command.take_over)?;
     }
+    if spare::is_granted(txn, command, place.parent)? {
+        return spare::begin(txn, command, place.parent).map(Kind::Create);
+    }
 
     let inode = txn.next_inode();
     let write = PendingWrite {
@@ -84,6 +87,9 @@ pub(crate) fn create(
     let record = permissions::initial(txn, record, command)?;
     inodes::put(&mut txn.set, inode, &record);
     leases::put(&mut txn.set, client, inode);
+    if let Some(SpareBlock { inode_id, commit: Some(commit) }) = command.spare.as_deref() {
+        return spare::complete_from(txn, command, inode, *inode_id, commit).map(Kind::Create);
+    }
     let mut outcome = CreateOutcome { inode_id: inode.0, ..CreateOutcome::default() };
     if command.allocate_first {
         if command.first_targets.is_empty() {

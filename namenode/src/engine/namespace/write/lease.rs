@@ -31,6 +31,13 @@ pub(crate) struct Write {
 
 /// Returns the write of `inode`, or fails with `LeaseLost` unless this command's client holds its lease.
 pub(crate) fn require_write(txn: &Transaction<'_>, inode: u64) -> Result<Write, NamespaceError> {
+    let write = require_lease(txn, inode)?;
+    // Its client need not have the permission to create a file where a spare block is held.
+    if write.pending.is_spare { Err(FsError::LeaseLost { inode }.into()) } else { Ok(write) }
+}
+
+/// Like [`require_write`], but also accepts a write that holds a spare block.
+pub(super) fn require_lease(txn: &Transaction<'_>, inode: u64) -> Result<Write, NamespaceError> {
     let client = txn.client()?;
     match find_write(&txn.set, InodeId(inode))? {
         Some(write) if write.pending.client_id == client.0.as_slice() => Ok(write),
@@ -54,7 +61,7 @@ pub(crate) fn abandon(
     txn: &mut Transaction<'_>,
     command: AbandonCommand,
 ) -> Result<Kind, NamespaceError> {
-    let write = require_write(txn, command.inode_id)?;
+    let write = require_lease(txn, command.inode_id)?;
     end(txn, write)?;
     Ok(Kind::Done(Done {}))
 }

@@ -64,7 +64,13 @@ fn a_not_a_directory_error_names_the_file_in_the_path() {
 fn a_new_file_is_invisible_and_reserves_its_path() {
     let mut world = World::new();
     let write = world.create(1, "/f");
-    let expected = CreateOutcome { inode_id: 2, block_id: 1, generation: 1, targets: vec![1, 2] };
+    let expected = CreateOutcome {
+        inode_id: 2,
+        block_id: 1,
+        generation: 1,
+        targets: vec![1, 2],
+        ..CreateOutcome::default()
+    };
     assert_eq!(write, expected);
     assert!(!world.exists("/f"));
     assert_eq!(world.request(1, delete("/f", false)), Err(not_found("/f")));
