@@ -107,7 +107,7 @@ fn bench_load_runs_the_operations_of_its_mix_and_counts_the_calls() {
     cluster
         .run(&["bench", "load", "--mix", "fly=1"])
         .expect(2)
-        .says(&["expected stat, list, read or write"]);
+        .says(&["expected stat, list, read, write or sync"]);
 }
 
 #[test]

@@ -29,6 +29,7 @@ SYSTEMS = ["doldam", "limit", "hdfs", "hdfs-client", "seaweedfs", "baseline"]
 CACHED_ATTEMPTS = 3
 RANDOM_READ_FILE_BYTES = 128 << 20
 LOAD = ["--rate", 300, "--mix", "stat=2,write=1", "--size", "4KiB", "--files", 10, "--seconds", 4]
+LOG_LOAD = ["--rate", 50, "--mix", "sync=1", "--size", "4KiB", "--files", 10, "--seconds", 4]
 
 Cluster = Doldam | Hdfs | Seaweedfs
 
@@ -255,20 +256,31 @@ class LargeFiles(Rounds):
                 self.warn(f'A run of "{row.name}" by {build.name} was discarded, because its data came from disk.')
 
     def latency(self, build: Doldam) -> None:
-        """Runs small operations at a fixed rate, and uploads the file repeatedly until they end."""
+        """Measures the latency of small files, and that of a log."""
+        files = build.command("--json", "bench", "load", *LOAD)
+        self.add(build.name, rows.LOADED_PUT, self.upload_during(build, files))
+        # The baseline's command may lack this operation.
+        self.upload_during(build, [self.bench.programs.doldam, "--json", "bench", "load", *map(str, LOG_LOAD)])
+
+    def upload_during(self, build: Doldam, command: list[str]) -> float:
+        """Runs a load alone, and then while the file is uploaded repeatedly. Returns the rate of the uploads."""
         self.prepare_upload()
+        for operation in json.loads(machine.run(command, build.env).output)["operations"]:
+            if row := rows.IDLE_LATENCIES.get(operation["operation"]):
+                self.add(build.name, row, operation["p99_ms"])
+        memory.cache([self.bench.source])
         machine.run(build.command("mkdir", "/uploads"), build.env)
         rates: list[float] = []
         with ThreadPoolExecutor(1) as pool:
-            load = pool.submit(machine.run, build.command("--json", "bench", "load", *LOAD), build.env)
+            load = pool.submit(machine.run, command, build.env)
             while not rates or not load.done():
                 ran = machine.run(build.command("put", self.bench.source, f"/uploads/{len(rates)}"), build.env)
                 rates.append(self.size / MB / ran.seconds)
         for operation in json.loads(load.result().output)["operations"]:
             self.add(build.name, rows.LATENCIES[operation["operation"]], operation["p99_ms"])
-        self.add(build.name, rows.LOADED_PUT, statistics.harmonic_mean(rates))
         with self.deleting([build], 3 * self.size * len(rates)):
             machine.run(build.command("rm", "-r", "--skip-trash", "/uploads"), build.env)
+        return statistics.harmonic_mean(rates)
 
     def small_operations(self, build: Doldam) -> None:
         """Random reads, small files and metadata, in shorter runs than the full comparison's."""

@@ -33,6 +33,11 @@ LOADED_PUT = Row("Upload during small operations", "MB/s")
 LATENCIES = {
     "stat": Row("`stat` during an upload", "p99 ms"),
     "write": Row("4 KiB write during an upload", "p99 ms"),
+    "sync": Row("4 KiB `hsync` during an upload", "p99 ms"),
+}
+IDLE_LATENCIES = {
+    "write": Row("4 KiB write without an upload", "p99 ms"),
+    "sync": Row("4 KiB `hsync` without an upload", "p99 ms"),
 }
 RANDOM_READS = Row("Cached random reads of 64 KiB, one reader", "/s")
 SMALL_FILES = {
@@ -60,6 +65,7 @@ PUBLISHED = [
     CACHED_TO_FILE,
     LOADED_PUT,
     *LATENCIES.values(),
+    *IDLE_LATENCIES.values(),
     IDLE_MEMORY,
     WARM_MEMORY,
     STREAM_MEMORY,

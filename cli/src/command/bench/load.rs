@@ -10,13 +10,13 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use doldam_client::{Client, WriteOptions};
+use doldam_client::{Client, FileWriter, WriteOptions};
 use doldam_runtime::clock::{Clock, Uptime};
 use doldam_runtime::random::Random;
 use doldam_runtime::tasks::spawn_detached;
 use futures::TryStreamExt;
 use serde::Serialize;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::{Mutex, Semaphore, mpsc};
 
 use super::small::{put_small, read_small};
 use super::workers::{Latencies, LatencySummary, stopped, whole_rate};
@@ -55,7 +55,7 @@ pub(crate) struct LoadArgs {
     #[arg(value_parser = clap::value_parser!(u32).range(1..=86_400))]
     seconds: u32,
 
-    /// Set the relative weights of the operations stat, list, read and write.
+    /// Set the relative weights of the operations stat, list, read, write and sync (a synced append to a log).
     #[arg(long, default_value = "stat=40,list=10,read=40,write=10", value_name = "MIX")]
     mix: Mix,
 
@@ -88,10 +88,11 @@ enum Operation {
     List,
     Read,
     Write,
+    Sync,
 }
 
 impl Operation {
-    const ALL: [Self; 4] = [Self::Stat, Self::List, Self::Read, Self::Write];
+    const ALL: [Self; 5] = [Self::Stat, Self::List, Self::Read, Self::Write, Self::Sync];
 
     fn name(self) -> &'static str {
         match self {
@@ -99,6 +100,7 @@ impl Operation {
             Self::List => "list",
             Self::Read => "read",
             Self::Write => "write",
+            Self::Sync => "sync",
         }
     }
 }
@@ -117,8 +119,9 @@ impl FromStr for Mix {
                 .split_once('=')
                 .ok_or(format!("invalid entry {part:?}: expected NAME=SHARE"))?;
             let operation = Operation::ALL.into_iter().find(|operation| operation.name() == name);
-            let operation = operation
-                .ok_or(format!("unknown operation {name:?}: expected stat, list, read or write"))?;
+            let operation = operation.ok_or(format!(
+                "unknown operation {name:?}: expected stat, list, read, write or sync"
+            ))?;
             let share: u16 = share.parse().map_err(|_| format!("invalid share: {share:?}"))?;
             if mix.insert(operation, u32::from(share)).is_some() {
                 return Err(format!("{name} is specified twice"));
@@ -204,7 +207,15 @@ pub(crate) async fn run(session: &mut Session, args: LoadArgs) -> CommandResult 
     let workplace = ScratchDirectory::make(session, &client, &args.path).await?;
     let target = prepare(session, &client, &workplace, &args, write_options(&settings)).await;
     let outcome = match target {
-        Ok(target) => load(session, &Arc::new(target), &args).await,
+        Ok(target) => {
+            let target = Arc::new(target);
+            let outcome = load(session, &target, &args).await;
+            let log = target.log.lock().await.take();
+            if let Some(log) = log {
+                _ = log.close().await; // Each append has reported its own result.
+            }
+            outcome
+        }
         Err(error) => Err(error),
     };
     let removed = workplace.remove(&client).await;
@@ -220,6 +231,8 @@ struct Target {
     base: String,
     content: Vec<u8>,
     options: WriteOptions,
+    /// The file to which `sync` appends. The first such call creates it.
+    log: Mutex<Option<FileWriter>>,
 }
 
 async fn prepare(
@@ -232,7 +245,7 @@ async fn prepare(
     let mut content = pattern(session);
     content.truncate(args.size as usize);
     let (client, base) = (client.clone(), workplace.path.to_string());
-    let target = Target { client, base, content, options };
+    let target = Target { client, base, content, options, log: Mutex::default() };
     for number in 0..args.files {
         put_small(&target.client, &target.read(number), target.options.clone(), &target.content)
             .await?;
@@ -264,7 +277,22 @@ impl Target {
                 let path = format!("{}/w{number}", self.base);
                 put_small(&self.client, &path, self.options.clone(), &self.content).await
             }
+            Operation::Sync => Box::pin(self.append_to_log()).await,
         }
+    }
+
+    async fn append_to_log(&self) -> Result<(), CommandError> {
+        let path = format!("{}/log", self.base);
+        let error = || CommandError::cluster("store", &path);
+        let mut log = self.log.lock().await;
+        let writer = if let Some(writer) = log.take() {
+            writer
+        } else {
+            self.client.create(&path).options(self.options.clone()).open().await.map_err(error())?
+        };
+        let writer = log.insert(writer);
+        writer.write_chunk(&self.content).await.map_err(error())?;
+        writer.sync().await.map_err(error())
     }
 }
 
