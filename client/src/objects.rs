@@ -125,6 +125,7 @@ impl Client {
             object: Some(&start),
             source: source.map(|it| &it.name),
             canned: object.canned,
+            spare: None,
         };
         OpenWrite::create_with(self.inner(), path, file, first).await
     }

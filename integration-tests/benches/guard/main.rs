@@ -180,9 +180,7 @@ async fn read(client: &Client, mib: usize) -> Outcome<()> {
 async fn small(client: &Client, count: usize) -> Outcome<()> {
     let write_and_read = async |index: usize| -> Outcome<()> {
         let path = format!("/file-{index}");
-        let mut file = client.create(&path).block_bytes(BLOCK_BYTES).open().await?;
-        file.write_all(&[7; 4096]).await?;
-        file.close().await?;
+        client.create(&path).block_bytes(BLOCK_BYTES).write([7_u8; 4096].as_slice()).await?;
         client.open(&path).await?.read_chunk().await?;
         Ok(())
     };

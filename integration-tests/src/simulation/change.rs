@@ -149,6 +149,10 @@ async fn put(
     bytes: &[u8],
     options: WriteOptions,
 ) -> Result<(), ClientError> {
+    // These may use a spare block.
+    if (1..=64 << 10).contains(&bytes.len()) {
+        return client.create(path).options(options).write(bytes).await.map(drop);
+    }
     let mut writer = client.create(path).options(options).open().await?;
     // A write error is returned again by `close`, with its cause.
     let _ = writer.write_all(bytes).await;

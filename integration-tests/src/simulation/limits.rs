@@ -9,6 +9,7 @@ use doldam_runtime::limit;
 use super::world::derive;
 
 const SPLIT: &str = "namenode.split_groups";
+const SERIES: &str = "client.series_files";
 
 /// Which of the [`Limit`](limit::Limit)s a run shrinks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,8 +37,13 @@ impl Limits {
             Self::Only(only) => only == name,
             Self::Split => name == SPLIT,
         };
-        // Few simulated files have more than two checksum groups.
-        is_shrunk.then(|| if name == SPLIT { 2 } else { 1 + (derive(seed, name, 3) % 9) as usize })
+        is_shrunk.then(|| match name {
+            // Few simulated files have more than two checksum groups.
+            SPLIT => 2,
+            // Few simulated clients write small files in quick succession.
+            SERIES => 1,
+            _ => 1 + (derive(seed, name, 3) % 9) as usize,
+        })
     }
 }
 

@@ -144,6 +144,35 @@ fn a_power_cut_of_a_lazy_file_system_loses_nothing_that_was_acknowledged() {
     });
 }
 
+/// Cuts the power twice during a series of small files that is long enough to use spare blocks.
+async fn cut_small_files() {
+    let folder = tempfile::Builder::new().prefix("doldam-test-disks-").tempdir().unwrap();
+    let mut machines = Machines::start(&folder, "data=writeback,commit=900,noauto_da_alloc").await;
+    let client = patient_client(&machines.cluster).await;
+    let all: Vec<usize> = (0..=DATANODES).collect();
+    let paths: Vec<String> = (0..80).map(|number| format!("/f{number}")).collect();
+    for series in paths.chunks(40) {
+        for path in series {
+            client.create(path).write(path).await.unwrap();
+        }
+        machines.cut_power(&all);
+        machines.power_on(&all);
+        machines.cluster.wait_until_live(DATANODES).await;
+    }
+    for path in paths {
+        assert_eq!(client.read(&path).await.unwrap(), path);
+    }
+    // Stop the servers before their disks are dropped.
+    let Machines { cluster, disks, .. } = machines;
+    drop(cluster);
+    drop(disks);
+}
+
+#[test]
+fn a_power_cut_loses_no_file_that_was_written_to_a_spare_block() {
+    sandbox::run(sandbox::DISKS, cut_small_files);
+}
+
 /// Cuts the power while three files are open for writing, and checks how much of each survives, also in a snapshot.
 async fn cut_flushed_files(options: &'static str) {
     let folder = tempfile::Builder::new().prefix("doldam-test-disks-").tempdir().unwrap();

@@ -104,3 +104,52 @@ async fn a_file_is_re_replicated_after_a_datanode_dies_and_is_read_from_the_new_
     spare_tasks.shutdown(TIMEOUT).await.unwrap();
     tasks.shutdown(TIMEOUT).await.unwrap();
 }
+
+/// Writes files that contain their paths, until one has used a spare block and left another.
+async fn write_series(client: &Client, paths: &mut Vec<String>) {
+    let mut last_inode = 0;
+    for _ in 0..1000 {
+        let path = format!("/f{}", paths.len());
+        let inode = client.create(&path).replication(1).write(&path).await.unwrap().status.inode.0;
+        paths.push(path);
+        // A new spare block would have taken an inode id.
+        if inode == last_inode + 1 && reserved_bytes(client).await > 0 {
+            return;
+        }
+        last_inode = inode;
+    }
+    panic!("no spare block was used");
+}
+
+async fn reserved_bytes(client: &Client) -> u64 {
+    client.cluster_status().await.unwrap().open_files.reserved
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn small_files_use_spare_blocks_give_them_back_and_survive_their_failure() {
+    let dir = tempfile::tempdir().unwrap();
+    let tasks = BackgroundTasks::default();
+    let namenode = start_namenode(dir.path(), &tasks).await;
+    let (_, first) = start_datanode(dir.path(), 0, &namenode).await;
+    let client = Client::connect(&namenode).await.unwrap();
+    let mut paths = Vec::new();
+    write_series(&client, &mut paths).await;
+    until("the idle block is given back", async || reserved_bytes(&client).await == 0).await;
+    for path in &paths {
+        assert_eq!(client.read(path).await.unwrap(), *path);
+    }
+
+    write_series(&client, &mut paths).await;
+    first.shutdown(TIMEOUT).await.unwrap();
+    let create = client.create(PATH).replication(1);
+    let (written, (_, second)) =
+        tokio::join!(create.write(PATH), start_datanode(dir.path(), 1, &namenode));
+    written.unwrap();
+    assert_eq!(client.read(PATH).await.unwrap(), PATH);
+
+    write_series(&client, &mut paths).await;
+    assert!(client.wait_for_cleanup(TIMEOUT).await);
+    assert_eq!(reserved_bytes(&client).await, 0);
+    second.shutdown(TIMEOUT).await.unwrap();
+    tasks.shutdown(TIMEOUT).await.unwrap();
+}
