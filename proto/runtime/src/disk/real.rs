@@ -201,6 +201,18 @@ fn give_back_gradually(file: &File, step_bytes: &dyn Fn() -> Option<u64>) {
     }
 }
 
+/// Returns the identity and length of `path` in the directory `base`, or of `base` itself if the path is empty.
+///
+/// Once a file's times were queried, Linux gives its next write an exact time. That dirties the inode, which the next
+/// sync may have to write too.
+#[cfg(target_os = "linux")]
+fn stat_without_times(base: impl std::os::fd::AsFd, path: &Path) -> Option<rustix::fs::Statx> {
+    use rustix::fs::{AtFlags, StatxFlags, statx};
+    let wanted = StatxFlags::INO | StatxFlags::SIZE;
+    let found = statx(base, path, AtFlags::EMPTY_PATH, wanted).ok()?;
+    StatxFlags::from_bits_retain(found.stx_mask).contains(wanted).then_some(found)
+}
+
 /// An open file. It holds a shared lock, which tells [`give_back_gradually`] not to truncate it.
 struct RealFile {
     file: File,
@@ -282,6 +294,13 @@ impl DiskFile for RealFile {
     }
 
     fn is_at(&self, path: &Path) -> io::Result<bool> {
+        #[cfg(target_os = "linux")]
+        if let Some((open, named)) = stat_without_times(&self.file, Path::new(""))
+            .zip(stat_without_times(rustix::fs::CWD, path))
+        {
+            let identity = |it: rustix::fs::Statx| (it.stx_dev_major, it.stx_dev_minor, it.stx_ino);
+            return Ok(identity(open) == identity(named));
+        }
         let open = self.file.metadata()?;
         match fs::metadata(path) {
             Ok(named) => Ok((named.dev(), named.ino()) == (open.dev(), open.ino())),
@@ -295,6 +314,10 @@ impl DiskFile for RealFile {
     }
 
     fn len(&self) -> io::Result<u64> {
+        #[cfg(target_os = "linux")]
+        if let Some(found) = stat_without_times(&self.file, Path::new("")) {
+            return Ok(found.stx_size);
+        }
         Ok(self.file.metadata()?.len())
     }
 
