@@ -2,10 +2,12 @@
 
 import re
 import socket
+import subprocess
 from pathlib import Path
 
+import hdfs_native
 import pytest
-from clients import HADOOP_33, HADOOP_35
+from clients import CACHE, HADOOP_33, HADOOP_35
 from cluster import TIMEOUT, Cluster, wait_until
 from java import results
 from java.agent import CONTENT, KIB, MIB, Agent, JavaError, fingerprint
@@ -253,6 +255,43 @@ def test_a_reader_fails_over_from_a_corrupt_replica_which_is_then_repaired(start
     wait_until("the replica is repaired", is_repaired)
     wait_for_replicas(cluster, "/file")
     java.check(cluster, "/file", len(data))
+
+
+def test_no_client_gets_a_bit_that_flipped_after_a_read_of_the_java_client(start) -> None:
+    cluster, java = start(HADOOP_35, datanode_settings='scrub_bytes_per_sec = "1B"')
+    # All readers of a block of this size start at the same replica.
+    data = CONTENT[: 16 * MIB]
+    cluster.run("put", "-", "/file", stdin=data)
+    java("open", "reader", "/file")
+    java("read", "reader", 1)
+    victim = cluster.datanode(java("source", "reader"))
+    java("rest", "reader")
+
+    def go() -> str:
+        command = [CACHE / "go" / "hdfs", "cat", f"{cluster.url}/file"]
+        return fingerprint(subprocess.check_output(command, timeout=TIMEOUT))
+
+    def rust() -> str:
+        return fingerprint(hdfs_native.Client(cluster.url).read("/file").read())
+
+    def java_without_checksums() -> str:
+        java("trust")
+        return java("cat", "/file")
+
+    def is_repaired() -> bool:
+        try:
+            return [it.read_bytes() == data for it in replica_files(victim)] == [True]
+        except FileNotFoundError:
+            return False
+
+    for read in (lambda: java("cat", "/file"), go, rust, java_without_checksums):
+        with replica_files(victim)[0].open("r+b") as file:
+            file.read()  # Fills the page cache.
+            file.seek(5 * MIB)
+            file.write(bytes([data[5 * MIB] ^ 1]))
+        assert read() == fingerprint(data), read.__name__
+        wait_until("the replica is repaired", is_repaired)
+        wait_for_replicas(cluster, "/file")
 
 
 def test_a_reader_gets_an_error_if_every_replica_is_corrupt(start):

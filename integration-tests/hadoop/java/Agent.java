@@ -74,6 +74,7 @@ public final class Agent {
             case "hsync" -> writers.get(a[1]).hsync();
             case "close" -> writers.remove(a[1]).close();
             case "open" -> readers.put(a[1], fs.open(new Path(a[2])));
+            case "trust" -> fs.setVerifyChecksum(false);
             case "drop" -> readers.remove(a[1]).close();
             case "log" -> log(writers.get(a[1]), a[2], Integer.parseInt(a[3]));
             case "churn" -> churn(new Path(a[1]), Integer.parseInt(a[2]));

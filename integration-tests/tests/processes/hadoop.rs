@@ -2,11 +2,13 @@
 //!
 //! - [`deferred`]: flushes that the namenode learns of later.
 //! - [`fan_out`]: the writer of HBase's log.
+//! - [`long_reads`]: reads with remembered CRCs.
 //! - [`rpc`]: the namenode's RPC protocol.
 //! - [`transfer`]: the datanode's data transfer protocol.
 
 mod deferred;
 mod fan_out;
+mod long_reads;
 mod rpc;
 mod transfer;
 

@@ -256,9 +256,14 @@ async fn stalled_readers_release_their_streams_and_continue_later() {
     let client = hadoop_client(&cluster);
     let block = client.open("/f").await.unwrap().unwrap().located().blocks[0].clone();
     let header = client.header(&block.block, &block.token);
-    let read = wire::ReadBlock { header, offset: 0, length: LENGTH, with_checksums: None };
+    let mut read = wire::ReadBlock { header, offset: 0, length: LENGTH, with_checksums: None };
+    // After these reads, one that requests checksums explicitly is sent from the page cache.
+    for _ in 0..2 {
+        client.open("/f").await.unwrap().unwrap().read_all().await.unwrap();
+    }
     let mut stalled = Vec::new();
-    for _ in 0..24 {
+    for with_checksums in [Some(true), None].repeat(12) {
+        read.with_checksums = with_checksums;
         let mut connection = connect(&address_of(&block.locations[0])).await;
         connection.send(&encode::operation(READ_BLOCK, &read)).await.unwrap();
         let response: wire::OperationResponse = connection.message().await.unwrap();
@@ -276,13 +281,14 @@ async fn stalled_readers_release_their_streams_and_continue_later() {
     cluster.until("the stalled reads hold no streams", is_idle).await;
     assert_stored(&cluster, "/f", &content).await;
 
-    let (mut oldest, mut received) = stalled.swap_remove(0);
-    while received.len() < content.len() {
-        let (head, _, data) = oldest.packet().await.unwrap();
-        assert!(!head.last, "the read ends after {} bytes", received.len());
-        received.extend(data);
+    for (mut oldest, mut received) in stalled.drain(..2) {
+        while received.len() < content.len() {
+            let (head, _, data) = oldest.packet().await.unwrap();
+            assert!(!head.last, "the read ends after {} bytes", received.len());
+            received.extend_from_slice(&data);
+        }
+        assert!(received == content);
     }
-    assert!(received == content);
 }
 
 #[tokio::test(flavor = "multi_thread")]
