@@ -29,7 +29,7 @@ pub use blocks::{
 pub use deferred::DeferredBlock;
 pub(crate) use deferred::deferred_block;
 pub(crate) use directories::{
-    DirectoryDetails, acl, directory_details, entries_after, snapshottable,
+    DirectoryDetails, acl, directory_details, entries_after, list_with_details, snapshottable,
 };
 pub(crate) use held::locate_held;
 pub(crate) use keys::keys;
@@ -178,7 +178,7 @@ pub fn list(
     start_after: &str,
     max_entries: u32,
 ) -> Result<ListPage, NamespaceError> {
-    list_as(tables, Viewer::default(), path, start_after, max_entries)
+    Ok(list_as(tables, Viewer::default(), path, start_after, max_entries)?.0)
 }
 
 /// Like [`list`], but withholds what `caller` may not learn about the entries.
@@ -192,16 +192,17 @@ pub fn list_for(
     start_after: &str,
     max_entries: u32,
 ) -> Result<ListPage, NamespaceError> {
-    list_as(tables, viewer(tables, caller)?, path, start_after, max_entries)
+    Ok(list_as(tables, viewer(tables, caller)?, path, start_after, max_entries)?.0)
 }
 
+/// Outside snapshots, also returns the totals of the page's directories.
 fn list_as(
     tables: &dyn Tables,
     viewer: Viewer<'_>,
     path: &FsPath,
     start_after: &str,
     max_entries: u32,
-) -> Result<ListPage, NamespaceError> {
+) -> Result<(ListPage, Vec<TotalsRecord>), NamespaceError> {
     if start_after.len() > NAME_BYTES_MAX {
         let why = format!("{} bytes exceed the maximum name length", start_after.len());
         return Err(FsError::InvalidArgument { field: "start_after".to_owned(), why }.into());
@@ -212,21 +213,21 @@ fn list_as(
         Place::Now(inode) => (tables, *inode),
         Place::Then(past, inode) => (past, *inode),
         Place::Snapshots(inode) => {
-            return Ok(snapshots::list(tables, viewer, *inode, start_after, max)?);
+            return Ok((snapshots::list(tables, viewer, *inode, start_after, max)?, Vec::new()));
         }
     };
     if inodes::require(tables, inode)?.file.is_some() {
         return Err(FsError::NotADirectory { path: path.as_str().to_owned() }.into());
     }
     let (names, more) = child_names(tables, inode, start_after, max)?;
-    let entries = match &place {
+    let (entries, totals) = match &place {
         Place::Then(past, _) => {
             let status = |(name, child)| snapshot_status(past, viewer, name, child);
-            names.into_iter().map(status).collect::<Result<_, StoreError>>()?
+            (names.into_iter().map(status).collect::<Result<Vec<_>, StoreError>>()?, Vec::new())
         }
         Place::Now(_) | Place::Snapshots(_) => full_statuses(tables, viewer, names)?,
     };
-    Ok(ListPage { inode, entries, more })
+    Ok((ListPage { inode, entries, more }, totals))
 }
 
 /// A file and some of its blocks.
@@ -309,36 +310,38 @@ fn full_status(
     if !status.is_dir() {
         return Ok(viewer.redact(status, &record));
     }
-    Ok(with_totals(viewer, status, &record, totals_records::require(tables, inode)?))
+    Ok(with_totals(viewer, status, &record, &totals_records::require(tables, inode)?))
 }
 
-/// Returns the full status of several inodes, and reads their records in one batch.
+/// Returns the full status of several inodes, and the totals of the directories among them. Reads them in batches.
 fn full_statuses(
     tables: &dyn Tables,
     viewer: Viewer<'_>,
     names: Vec<(String, InodeId)>,
-) -> Result<Vec<FileStatus>, StoreError> {
+) -> Result<(Vec<FileStatus>, Vec<TotalsRecord>), StoreError> {
     let ids: Vec<InodeId> = names.iter().map(|(_, id)| *id).collect();
     let records = inodes::require_all(tables, &ids)?;
     let directories = ids.into_iter().zip(&records).filter(|(_, record)| record.file.is_none());
     let directories: Vec<InodeId> = directories.map(|(id, _)| id).collect();
-    let mut totals = totals_records::require_all(tables, &directories)?.into_iter();
-    let whole = |((name, id), record): ((String, InodeId), InodeRecord)| {
-        let status = status_of(name, id, &record)?;
+    let all_totals = totals_records::require_all(tables, &directories)?;
+    let mut totals = all_totals.iter();
+    let mut statuses = Vec::with_capacity(names.len());
+    for ((name, id), record) in names.into_iter().zip(&records) {
+        let status = status_of(name, id, record)?;
         let totals = if record.file.is_none() { totals.next() } else { None };
-        Ok(match totals {
-            Some(totals) => with_totals(viewer, status, &record, totals),
-            None => viewer.redact(status, &record),
-        })
-    };
-    names.into_iter().zip(records).map(whole).collect()
+        statuses.push(match totals {
+            Some(totals) => with_totals(viewer, status, record, totals),
+            None => viewer.redact(status, record),
+        });
+    }
+    Ok((statuses, all_totals))
 }
 
 fn with_totals(
     viewer: Viewer<'_>,
     status: FileStatus,
     record: &InodeRecord,
-    totals: TotalsRecord,
+    totals: &TotalsRecord,
 ) -> FileStatus {
     let below = Some(totals.below.unwrap_or_default()).filter(|below| viewer.sees(record, below));
     FileStatus {

@@ -4,7 +4,7 @@ use doldam_hadoop::{convert, wire};
 use doldam_proto::FsError;
 use doldam_proto::file::FileStatus;
 use doldam_proto::id::InodeId;
-use doldam_proto::limits::{LIST_ENTRIES_MAX, LOCATE_BLOCKS_MAX};
+use doldam_proto::limits::LOCATE_BLOCKS_MAX;
 use doldam_proto::path::FsPath;
 use doldam_proto::permissions::Access;
 use doldam_proto::wire::ReportBadReplicaRequest;
@@ -60,9 +60,12 @@ fn file_blocks(
     Ok(FileBlocks { status, blocks, last })
 }
 
-/// One page of a listing. Entries have their blocks if the client asked for locations.
+/// One page of a listing. Its lists are in the same order.
 struct Page {
-    entries: Vec<(FileStatus, Option<FileBlocks>)>,
+    statuses: Vec<FileStatus>,
+    details: Vec<DirectoryDetails>,
+    /// Filled only if the client asked for locations.
+    blocks: Vec<Option<FileBlocks>>,
     more: bool,
 }
 
@@ -143,7 +146,7 @@ impl Invocation<'_> {
         path: &FsPath,
         status: &FileStatus,
     ) -> Result<wire::FileStatus, NamespaceError> {
-        let details = view::directory_details(tables, &self.caller, path, [status])?;
+        let details = view::directory_details(tables, &self.caller, path, [status], Vec::new())?;
         Ok(with_details(convert::file_status(status, ""), details[0]))
     }
 
@@ -156,7 +159,7 @@ impl Invocation<'_> {
             self.check(tables, Operation::Read, &path)?;
             let status = view::stat_for(tables, &self.caller, &path)?;
             open.note(&status);
-            Ok((self.described(tables, &path, &status)?, with_blocks(tables, &path, status)?.1))
+            Ok((self.described(tables, &path, &status)?, all_blocks(tables, &path, &status)?))
         });
         let (status, blocks) = read.await.map_err(or_empty)?;
         let locations = blocks.map(|blocks| self.locations(&self.position(), &blocks, true));
@@ -212,38 +215,30 @@ impl Invocation<'_> {
             .map_err(|_| invalid("startAfter", "is not valid UTF-8"))?;
         let after = self.real_name(&path, after).await?;
         let read = |tables: &dyn Tables, open: &mut OpenFiles| {
-            let Page { entries, more } =
-                self.page(tables, &path, &after, request.with_locations)?;
-            for (status, _) in &entries {
+            let page = self.page(tables, &path, &after, request.with_locations)?;
+            for status in &page.statuses {
                 open.note(status);
             }
-            let details = view::directory_details(
-                tables,
-                &self.caller,
-                &path,
-                entries.iter().map(|it| &it.0),
-            )?;
-            let last = entries.last().filter(|_| more);
+            let last = page.statuses.last().filter(|_| page.more);
             let rest = last
-                .map(|last| view::entries_after(tables, &path, &last.0.path, REMAINING_MAX))
+                .map(|last| view::entries_after(tables, &path, &last.path, REMAINING_MAX))
                 .transpose()?;
-            Ok((entries, details, rest.map_or(0, |rest| rest.max(1) as u32)))
+            Ok((page, rest.map_or(0, |rest| rest.max(1) as u32)))
         };
-        let (entries, details, remaining) =
+        let (page, remaining) =
             self.context.read_current(IfUnknown::UseRecorded, read).await.map_err(or_empty)?;
-        let position = request.with_locations.then(|| self.position());
-        // A listing does not check that the files may be read, and a token would reveal a block's hash or its data.
-        let may_read = !self.caller.authenticated;
-        let entry = |((status, blocks), details): (&(FileStatus, Option<FileBlocks>), _)| {
-            wire::FileStatus {
-                locations: position
-                    .as_ref()
-                    .zip(blocks.as_ref())
-                    .map(|(at, it)| self.locations(at, it, may_read)),
-                ..with_details(convert::file_status(status, &status.path), details)
+        let mut entries = Vec::with_capacity(page.statuses.len());
+        for (status, details) in page.statuses.iter().zip(page.details) {
+            entries.push(with_details(convert::file_status(status, &status.path), details));
+        }
+        if request.with_locations {
+            let position = self.position();
+            // A listing does not check that the files may be read, and a token would reveal a block's hash or its data.
+            let may_read = !self.caller.authenticated;
+            for (entry, blocks) in entries.iter_mut().zip(page.blocks) {
+                entry.locations = blocks.map(|it| self.locations(&position, &it, may_read));
             }
-        };
-        let mut entries: Vec<_> = entries.iter().zip(details).map(entry).collect();
+        }
         self.escape_names(&path, &mut entries).await?;
         Ok(wire::ListingResponse {
             page: Some(wire::listing_response::Page { entries, remaining }),
@@ -257,31 +252,42 @@ impl Invocation<'_> {
         after: &str,
         with_locations: bool,
     ) -> Result<Page, NamespaceError> {
-        self.check(tables, Operation::Stat, path)?;
-        let status = view::stat_for(tables, &self.caller, path)?;
-        if !status.is_dir() {
-            let status = FileStatus { path: String::new(), ..status };
-            let entry =
-                if with_locations { with_blocks(tables, path, status)? } else { (status, None) };
-            return Ok(Page { entries: vec![entry], more: false });
-        }
-        self.check(tables, Operation::List, path)?;
-        let listed = view::list_for(tables, &self.caller, path, after, LIST_ENTRIES_MAX)?;
-        let (mut page, mut blocks) = (Page { entries: Vec::new(), more: listed.more }, 0);
-        for status in listed.entries {
-            if blocks >= LOCATE_BLOCKS_MAX as usize {
-                page.more = true;
-                break;
+        // Most paths are directories, and the right to list one includes the right to its status.
+        let listed = self
+            .check(tables, Operation::List, path)
+            .and_then(|()| view::list_with_details(tables, &self.caller, path, after));
+        if matches!(listed, Err(NamespaceError::Refused(_))) || path.has_snapshot() {
+            self.check(tables, Operation::Stat, path)?;
+            let status = view::stat_for(tables, &self.caller, path)?;
+            if !status.is_dir() {
+                let blocks = if with_locations { all_blocks(tables, path, &status)? } else { None };
+                return Ok(Page {
+                    statuses: vec![FileStatus { path: String::new(), ..status }],
+                    details: vec![DirectoryDetails::default()],
+                    blocks: vec![blocks],
+                    more: false,
+                });
             }
-            let child = with_locations.then(|| path.join(&status.path).ok()).flatten();
-            let entry = match child {
-                Some(child) => with_blocks(tables, &child, status)?,
-                None => (status, None),
-            };
-            blocks += entry.1.as_ref().map_or(0, |file| file.blocks.len());
-            page.entries.push(entry);
         }
-        Ok(page)
+        let (view::ListPage { entries: mut statuses, mut more, .. }, details) = listed?;
+        let mut blocks = Vec::new();
+        if with_locations {
+            let mut count = 0;
+            for status in &statuses {
+                if count >= LOCATE_BLOCKS_MAX as usize {
+                    more = true;
+                    break;
+                }
+                let file = match path.join(&status.path) {
+                    Ok(child) => all_blocks(tables, &child, status)?,
+                    Err(_) => None,
+                };
+                count += file.as_ref().map_or(0, |file| file.blocks.len());
+                blocks.push(file);
+            }
+            statuses.truncate(blocks.len());
+        }
+        Ok(Page { statuses, details, blocks, more })
     }
 
     pub(super) async fn content_summary(
@@ -390,15 +396,14 @@ fn with_details(status: wire::FileStatus, details: DirectoryDetails) -> wire::Fi
     }
 }
 
-/// Adds a file's blocks, unless its digest is withheld: their tokens contain the blocks' hashes.
-fn with_blocks(
+/// Returns the blocks of a file, or `None` for a directory.
+fn all_blocks(
     tables: &dyn Tables,
     path: &FsPath,
-    status: FileStatus,
-) -> Result<(FileStatus, Option<FileBlocks>), NamespaceError> {
+    status: &FileStatus,
+) -> Result<Option<FileBlocks>, NamespaceError> {
     // The Java client fails on a file without locations, even if its user may not read that file.
-    let blocks = (!status.is_dir()).then(|| file_blocks(tables, path, 0, u64::MAX)).transpose()?;
-    Ok((status, blocks))
+    (!status.is_dir()).then(|| file_blocks(tables, path, 0, u64::MAX)).transpose()
 }
 
 /// Converts a missing-path error into an empty response.

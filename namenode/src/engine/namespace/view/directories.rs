@@ -8,10 +8,10 @@ use doldam_proto::file::FileStatus;
 use doldam_proto::id::InodeId;
 use doldam_proto::path::FsPath;
 use doldam_proto::permissions::Access;
-use doldam_proto::wire::Caller;
+use doldam_proto::wire::{Caller, TotalsRecord};
 
 use super::place::{self, Place};
-use super::{Viewer, parse_path, path_of, stat_for};
+use super::{ListPage, Viewer, list_as, parse_path, path_of, stat_for, viewer};
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::attributes::acl::acl_of;
 use crate::engine::records::{BREAK, CONTINUE, children, inodes, meta, snapshots, totals};
@@ -36,15 +36,30 @@ pub(crate) struct DirectoryDetails {
     pub(crate) is_snapshottable: bool,
 }
 
-/// Returns the details for each of `statuses`, which are those of `path` or of its entries. Files have none.
+/// Returns a full page of the directory at `path`, as [`list_for`](super::list_for) does, and each entry's details.
+pub(crate) fn list_with_details(
+    tables: &dyn Tables,
+    caller: &Caller,
+    path: &FsPath,
+    after: &str,
+) -> Result<(ListPage, Vec<DirectoryDetails>), NamespaceError> {
+    let (page, known) = list_as(tables, viewer(tables, caller)?, path, after, 0)?;
+    let details = directory_details(tables, caller, path, &page.entries, known)?;
+    Ok((page, details))
+}
+
+/// Returns the details for each of `statuses`, which are those of `path` or of its entries. Files have none. `known`
+/// has the totals of the directories among them, or is empty.
 pub(crate) fn directory_details<'s>(
     tables: &dyn Tables,
     caller: &Caller,
     path: &FsPath,
     statuses: impl IntoIterator<Item = &'s FileStatus>,
+    known: Vec<TotalsRecord>,
 ) -> Result<Vec<DirectoryDetails>, NamespaceError> {
     let place = path.has_snapshot().then(|| place::find(tables, path)).transpose()?;
     let (viewer, mut budget) = (Viewer::of(caller), COUNTED_MAX);
+    let mut known = known.into_iter();
     let details = |status: &FileStatus| {
         let tables: &dyn Tables = match &place {
             _ if !status.is_dir() => return Ok(DirectoryDetails::default()),
@@ -52,7 +67,7 @@ pub(crate) fn directory_details<'s>(
             Some(Place::Then(past, _)) => past,
             Some(Place::Now(_)) | None => tables,
         };
-        let totals = totals::require(tables, status.inode)?;
+        let totals = known.next().map_or_else(|| totals::require(tables, status.inode), Ok)?;
         let below = totals.below.unwrap_or_default();
         let may_list = status.below.is_some()
             || viewer.may(&inodes::require(tables, status.inode)?, &[Access::Read]);
