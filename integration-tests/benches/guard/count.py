@@ -29,6 +29,7 @@ WORKS = [
     ("hflush", 200, 1200, "flush"),
     ("hadoop-read", 16, 80, "MiB"),
     ("hadoop-names", 100, 400, "name"),
+    ("hadoop-list", 100, 600, "listing"),
 ]
 SHOWN = {
     "write": "Write 1 MiB with three replicas, not synced",
@@ -36,8 +37,9 @@ SHOWN = {
     "names": "Create, close, stat and delete an empty file",
     "small": "Write and read 4 KiB with three synced replicas, 16 files at a time",
     "hflush": "Hadoop client: write 1,000 bytes and `hflush`",
-    "hadoop-read": "Hadoop client: read 1 MiB",
+    "hadoop-read": "Hadoop client: read 1 MiB again",
     "hadoop-names": "Hadoop client: create, stat and delete a directory",
+    "hadoop-list": "Hadoop client: list ten directories",
 }
 STRACES = 7
 # How much more than expected is taken for a change: in parts of one. Threads meet differently in each run.

@@ -32,16 +32,29 @@ pub(super) async fn read(client: &Client, mib: usize) -> Outcome<()> {
     Ok(())
 }
 
+async fn mkdirs(client: &Client, path: String) -> Outcome<()> {
+    let permission = wire::Permission { bits: 0o755 };
+    let request = wire::MkdirsRequest { path, parents: true, permission, ..Default::default() };
+    client.call::<wire::BoolResponse>("mkdirs", &request).await?;
+    Ok(())
+}
+
+pub(super) async fn list(client: &Client, count: usize) -> Outcome<()> {
+    for index in 0..10 {
+        mkdirs(client, format!("/a/b/c/directory-{index}")).await?;
+    }
+    let request = wire::ListingRequest { path: "/a/b/c".to_owned(), ..Default::default() };
+    for _ in 0..count {
+        let response: wire::ListingResponse = client.call("getListing", &request).await?;
+        response.page.ok_or("the directory is missing")?;
+    }
+    Ok(())
+}
+
 pub(super) async fn names(client: &Client, count: usize) -> Outcome<()> {
     for index in 0..count {
         let path = format!("/a/b/c/directory-{index}");
-        let mkdirs = wire::MkdirsRequest {
-            path: path.clone(),
-            parents: true,
-            permission: wire::Permission { bits: 0o755 },
-            ..Default::default()
-        };
-        client.call::<wire::BoolResponse>("mkdirs", &mkdirs).await?;
+        mkdirs(client, path.clone()).await?;
         client.status(&path).await?.ok_or("the directory is missing")?;
         client.delete(&path).await?;
     }

@@ -57,6 +57,8 @@ enum Work {
     HadoopRead,
     /// Create, stat and delete directories as a Hadoop client.
     HadoopNames,
+    /// List a directory with ten subdirectories as a Hadoop client.
+    HadoopList,
 }
 
 struct Cluster {
@@ -107,6 +109,7 @@ async fn main() -> Outcome<()> {
             write(client, 8, 1).await?;
             hadoop::read(&java, arguments.amount).await?;
         }
+        Work::HadoopList => hadoop::list(&java, arguments.amount).await?,
         Work::HadoopNames => hadoop::names(&java, arguments.amount).await?,
     }
     drop((paused, java, cluster));
