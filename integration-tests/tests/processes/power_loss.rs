@@ -145,9 +145,9 @@ fn a_power_cut_of_a_lazy_file_system_loses_nothing_that_was_acknowledged() {
 }
 
 /// Cuts the power twice during a series of small files that is long enough to use spare blocks.
-async fn cut_small_files() {
+async fn cut_small_files(options: &'static str) {
     let folder = tempfile::Builder::new().prefix("doldam-test-disks-").tempdir().unwrap();
-    let mut machines = Machines::start(&folder, "data=writeback,commit=900,noauto_da_alloc").await;
+    let mut machines = Machines::start(&folder, options).await;
     let client = patient_client(&machines.cluster).await;
     let all: Vec<usize> = (0..=DATANODES).collect();
     let paths: Vec<String> = (0..80).map(|number| format!("/f{number}")).collect();
@@ -170,7 +170,7 @@ async fn cut_small_files() {
 
 #[test]
 fn a_power_cut_loses_no_file_that_was_written_to_a_spare_block() {
-    sandbox::run(sandbox::DISKS, cut_small_files);
+    sandbox::run(sandbox::DISKS, || cut_small_files("data=writeback,commit=900,noauto_da_alloc"));
 }
 
 /// Cuts the power while three files are open for writing, and checks how much of each survives, also in a snapshot.
