@@ -22,6 +22,8 @@ use crate::write::create::NewFile;
 /// Whether the call that creates a file also allocates its first block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FirstBlock {
+    /// The file is empty, and the call also completes it, unless the namenode is too old.
+    Never,
     Later,
     Now,
     /// Now, unless the file will be empty. The namenode reserves no more space than this length needs.
@@ -30,7 +32,7 @@ pub(crate) enum FirstBlock {
 
 impl FirstBlock {
     pub(crate) fn is_allocated(self) -> bool {
-        !matches!(self, Self::Later | Self::ForLength(0))
+        !matches!(self, Self::Never | Self::Later | Self::ForLength(0))
     }
 }
 
@@ -45,7 +47,7 @@ pub(crate) struct Created {
     pub(crate) is_object: bool,
     /// Whether the write holds a spare block, instead of being that of the file.
     pub(crate) is_spare: bool,
-    /// The file's status, if it was completed with a spare block.
+    /// The file's status, if the call has also completed it.
     pub(crate) completed: Option<Box<FileStatus>>,
 }
 
@@ -151,6 +153,7 @@ impl Metadata {
             object: object.cloned(),
             access: Some(file.access(self.config.umask)),
             spare: file.spare.cloned().map(Box::new),
+            complete_empty: first == FirstBlock::Never,
         };
         let timeouts = self.timeouts_excluding(excluded);
         let answer = change!(self.CREATE("create", timeouts, trace, request)).await?;

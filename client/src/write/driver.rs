@@ -13,7 +13,7 @@ use std::time::Duration;
 use doldam_proto::FsError;
 use doldam_proto::block::{AllocatedBlock, BlockBytes, BlockCommit};
 use doldam_proto::digest::BlockTree;
-use doldam_proto::file::Durability;
+use doldam_proto::file::{Durability, FileStatus};
 use doldam_proto::id::{InodeId, NodeId};
 use doldam_proto::path::FsPath;
 use doldam_proto::wire::ObjectEnd;
@@ -79,6 +79,8 @@ pub(crate) struct OpenWrite {
     pub(crate) rewritten: u64,
     /// Whether the write only holds a [spare block](crate::write::small).
     pub(crate) is_spare: bool,
+    /// The file's status, if the call that created it has also completed it.
+    pub(crate) completed: Option<Box<FileStatus>>,
     settled: bool,
     unfinished: TaskTrackerToken,
     _lease: Lease,

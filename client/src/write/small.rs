@@ -1,4 +1,4 @@
-//! Writes a small file with one namenode call, if it is one of a series.
+//! Writes a small file with one namenode call, if it is empty or one of a series.
 //!
 //! The data goes to a *spare block*, which the previous call has allocated. The call then creates and completes the
 //! file, and returns the next spare block. A block is sent only once: after any failure its [`Spare`] is dropped, which
@@ -133,7 +133,7 @@ impl Drop for Sweeper {
     }
 }
 
-/// Writes a file of `length` bytes through a spare block if possible, and otherwise opens it. `source` returns the
+/// Writes a file of `length` bytes with one namenode call if possible, and otherwise opens it. `source` returns the
 /// whole content, and is called only for a small file.
 pub(crate) fn write_or_open<'a>(
     inner: &'a Arc<Inner>,
@@ -143,7 +143,7 @@ pub(crate) fn write_or_open<'a>(
     source: &'a (dyn Fn() -> BlockSource + Sync),
 ) -> BoxFuture<'a, Result<Begun, ClientError>> {
     Box::pin(async move {
-        let first = FirstBlock::ForLength(length);
+        let first = if length == 0 { FirstBlock::Never } else { FirstBlock::ForLength(length) };
         let file = NewFile::new(options, options.replaced_name(&path));
         if (1..=BLOCK_BYTES_MIN).contains(&length)
             && inner.spares.count_file()
@@ -171,8 +171,11 @@ pub(crate) fn write_or_open<'a>(
                 None => inner.spares.release(),
             }
         }
-        let (write, first) = OpenWrite::create_with(inner, path.clone(), file, first).await?;
-        Ok(Begun::Open(Box::new(write), first))
+        let (mut write, first) = OpenWrite::create_with(inner, path.clone(), file, first).await?;
+        let Some(status) = write.completed.take().filter(|_| length == 0) else {
+            return Ok(Begun::Open(Box::new(write), first));
+        };
+        checked_report(&path, *status, &BlockTree::new(0)).map(Box::new).map(Begun::Written)
     })
 }
 

@@ -56,10 +56,12 @@ impl OpenWrite {
                 }
                 created => created?,
             };
-            let Created { inode, block_bytes, durability, first, is_object, is_spare, .. } =
+            let Created { inode, block_bytes, durability, first, is_object, is_spare, completed } =
                 created;
             let mut write = Self::new(inner, path, inode, block_bytes, durability, trace, lease);
             write.is_spare = is_spare;
+            write.settled = completed.is_some();
+            write.completed = completed;
             if is_object != file.object.is_some() {
                 return Err(bad_answer("it does not support S3; upgrade the namenodes"));
             }
@@ -130,6 +132,7 @@ impl OpenWrite {
             object_end: None,
             rewritten: 0,
             is_spare: false,
+            completed: None,
             settled,
             unfinished,
             _lease: lease,

@@ -135,7 +135,7 @@ impl Context {
             wire::Durability::Unspecified => wire::Durability::All,
             known => known,
         };
-        let has_spares = request.object.is_none() && self.driver.supports(Level::Applications)?;
+        let may_complete = request.object.is_none() && self.driver.supports(Level::Applications)?;
         Ok(wire::CreateCommand {
             path: request.path.clone(),
             replication,
@@ -155,7 +155,8 @@ impl Context {
             expected_bytes: request.expected_bytes,
             object: request.object.clone().map(Box::new),
             access: request.access.clone().map(Box::new),
-            spare: request.spare.clone().filter(|_| has_spares),
+            spare: request.spare.clone().filter(|_| may_complete),
+            complete_empty: request.complete_empty && may_complete,
         })
     }
 

@@ -4,7 +4,9 @@ use doldam_proto::FsError;
 use doldam_proto::id::InodeId;
 use doldam_proto::wire::outcome::Kind;
 use doldam_proto::wire::pending_object::Kind as ObjectState;
-use doldam_proto::wire::{CompleteCommand, CompleteOutcome, FileRecord, InodeRecord, PendingWrite};
+use doldam_proto::wire::{
+    BlockCommit, CompleteCommand, CompleteOutcome, FileRecord, InodeRecord, PendingWrite,
+};
 
 use super::block::commit_all;
 use super::content::{Content, Purpose, settle};
@@ -48,6 +50,25 @@ pub(crate) fn complete(
         };
     let status = status_of(path, InodeId(command.inode_id), &record)?;
     Ok(Kind::Complete(CompleteOutcome { status: Some(status.into()), under_replicated_blocks }))
+}
+
+/// Completes a `file` that this command has created, and that has at most one block.
+pub(super) fn complete_new(
+    txn: &mut Transaction<'_>,
+    file: InodeId,
+    block: Option<&BlockCommit>,
+) -> Result<CompleteOutcome, NamespaceError> {
+    let command = CompleteCommand {
+        inode_id: file.0,
+        length: block.map_or(0, |block| block.length),
+        commits: block.into_iter().cloned().collect(),
+        object: None,
+    };
+    let Kind::Complete(completed) = complete(txn, &command)? else {
+        let what = "completing a file returned an unexpected outcome".to_owned();
+        return Err(FsError::Internal { what }.into());
+    };
+    Ok(completed)
 }
 
 /// Releases the lease and stores the file as closed, with `length` and `content`. Returns its new record.

@@ -13,7 +13,7 @@ use doldam_proto::wire::{
 };
 
 use super::block::{check_targets, put_new_block};
-use super::complete::check_expected;
+use super::complete::{check_expected, complete_new};
 use super::lease::abort_write;
 use super::{permissions, spare};
 use crate::engine::namespace::NamespaceError;
@@ -87,23 +87,36 @@ pub(crate) fn create(
     let record = permissions::initial(txn, record, command)?;
     inodes::put(&mut txn.set, inode, &record);
     leases::put(&mut txn.set, client, inode);
+    add_content(txn, command, &path, place.parent, inode).map(Kind::Create)
+}
+
+/// Completes the new file `inode` if its content is known, and otherwise allocates its first block if asked to.
+fn add_content(
+    txn: &mut Transaction<'_>,
+    command: &CreateCommand,
+    path: &FsPath,
+    parent: InodeId,
+    inode: InodeId,
+) -> Result<CreateOutcome, NamespaceError> {
     if let Some(SpareBlock { inode_id, commit: Some(commit) }) = command.spare.as_deref() {
-        return spare::complete_from(txn, command, inode, *inode_id, commit).map(Kind::Create);
+        return spare::complete_from(txn, command, inode, *inode_id, commit);
     }
     let mut outcome = CreateOutcome { inode_id: inode.0, ..CreateOutcome::default() };
-    if command.allocate_first {
+    if command.complete_empty {
+        outcome.completed = Some(Box::new(complete_new(txn, inode, None)?));
+    } else if command.allocate_first {
         if command.first_targets.is_empty() {
-            return Err(no_datanodes(&path).into());
+            return Err(no_datanodes(path).into());
         }
         check_targets(txn, "first_targets", &command.first_targets)?;
-        txn.space_needed = Some((place.parent, u64::from(command.replication)));
+        txn.space_needed = Some((parent, u64::from(command.replication)));
         let targets = command.first_targets.clone();
         let (block, generation) = put_new_block(txn, inode, 0, command.replication, targets);
         outcome.block_id = block.0;
         outcome.generation = generation.0;
         outcome.targets.clone_from(&command.first_targets);
     }
-    Ok(Kind::Create(outcome))
+    Ok(outcome)
 }
 
 /// Checks that the new file may take `path`. Returns whether it will replace a file.

@@ -8,14 +8,12 @@ use doldam_proto::FsError;
 use doldam_proto::id::{BlockId, Generation, InodeId, ROOT_INODE};
 use doldam_proto::limits::BLOCK_BYTES_MIN;
 use doldam_proto::permissions::Permissions;
-use doldam_proto::wire::outcome::Kind;
 use doldam_proto::wire::{
-    BlockCommit, CompleteCommand, CreateCommand, CreateOutcome, Durability, FileRecord,
-    PendingWrite,
+    BlockCommit, CreateCommand, CreateOutcome, Durability, FileRecord, PendingWrite,
 };
 
 use super::block::{check_targets, mismatch, move_to, own_block, put_new_block};
-use super::complete::complete;
+use super::complete::complete_new;
 use super::lease::{require_lease, require_write};
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::transaction::Transaction;
@@ -96,16 +94,7 @@ pub(super) fn complete_from(
     }
     let write = require_write(txn, file.0)?;
     move_to(txn, holder.id, index, &block, &write)?;
-    let end = CompleteCommand {
-        inode_id: file.0,
-        length: commit.length,
-        commits: vec![commit.clone()],
-        object: None,
-    };
-    let Kind::Complete(completed) = complete(txn, &end)? else {
-        let what = "completing a file returned an unexpected outcome".to_owned();
-        return Err(FsError::Internal { what }.into());
-    };
+    let completed = complete_new(txn, file, Some(commit))?;
     let next = allocate(txn, command, holder.id)?;
     Ok(CreateOutcome { completed: Some(Box::new(completed)), ..next })
 }

@@ -233,3 +233,13 @@ fn a_namespace_is_formatted_once_and_a_command_must_change_something() {
     let nothing = world.run(Command { time_ms: 1, ..Command::default() });
     assert!(matches!(nothing, Err(FsError::Internal { .. })));
 }
+
+#[test]
+fn one_command_creates_and_completes_an_empty_file() {
+    let mut world = World::new();
+    let ordinary = world.write_file("/ordinary", &[]);
+    let command = CreateCommand { complete_empty: true, ..create_command("/f") };
+    let outcome = created(world.request(1, Change::Create(command)).unwrap());
+    assert_eq!(outcome.completed.unwrap().status.unwrap().digest, ordinary.digest);
+    assert!(!world.stat("/f").being_written);
+}
