@@ -27,6 +27,8 @@ const BUFFERS_MIB: usize = 320;
 pub(crate) const UPLOAD_MIB: usize = 18;
 /// The same for a download.
 pub(crate) const DOWNLOAD_MIB: usize = 4;
+/// The MiB of frames that connections send without copying them. A paused download cannot release these.
+const LENT_FRAMES_MIB: usize = 32;
 /// The maximum number of concurrent reads for downloads without large buffers.
 const SMALL_READS_MAX: usize = 32;
 /// The maximum number of sorted or filtered listings that are computed concurrently. Each reads a whole directory from
@@ -42,6 +44,7 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
 pub(crate) struct Limits {
     requests: Shares,
     pub(crate) buffers: Shares,
+    pub(crate) lent_frames: Shares,
     pub(crate) small_reads: Shares,
     scans: Shares,
     jobs: Shares,
@@ -57,6 +60,7 @@ impl Default for Limits {
         Self {
             requests: Shares::new(connections - reserve),
             buffers: Shares::new(BUFFERS_MIB),
+            lent_frames: Shares::new(LENT_FRAMES_MIB),
             small_reads: Shares::new(SMALL_READS_MAX),
             scans: Shares::new(SCANS_MAX),
             jobs: Shares::new(JOBS_MAX),

@@ -1,7 +1,8 @@
 //! A range of a file as the body of a response.
 //!
-//! The HTTP connection gets copies of small pieces, because a slice would keep a whole frame in memory while the client
-//! pauses. The stream from the datanode is closed during a pause, and opened again afterwards.
+//! The HTTP connection keeps the bytes that it was given while its client pauses. So only a fast client's connection
+//! gets whole frames, within a budget, and the others get copies of small pieces. The stream from the datanode is
+//! closed during a pause, and opened again afterwards.
 
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -10,7 +11,7 @@ use std::time::Duration;
 use axum::body::Body;
 use bytes::{Buf, Bytes};
 use doldam_client::{ByteStream, ClientError, FileReader, FsError};
-use doldam_runtime::shares::Share;
+use doldam_runtime::shares::{Holder, Share, Shares};
 use doldam_runtime::tasks::spawn_detached;
 use futures::{StreamExt, TryStreamExt, future, stream};
 use tokio::time::{Instant, sleep};
@@ -24,6 +25,8 @@ use crate::admission::DOWNLOAD_MIB;
 const PIECE_BYTES: usize = 128 << 10;
 /// A download releases its large buffers when its client has taken nothing for between one and two times this long.
 const PAUSE: Duration = Duration::from_millis(500);
+/// A client is fast if it took the previous frame within this time. A slower one would soon appear to pause.
+const FAST_FRAME_TIME: Duration = Duration::from_millis(100);
 
 impl Web {
     /// Returns a response body that streams the verified bytes of `range`, which must be within the file. A later read
@@ -64,9 +67,55 @@ struct Download {
 /// A stream of the remaining bytes, with large buffers.
 struct Source {
     stream: ByteStream,
-    /// The unsent part of the stream's latest chunk.
-    chunk: Bytes,
+    frame: Frame,
     _buffers: Share,
+}
+
+/// The latest frame of a stream.
+#[derive(Default)]
+struct Frame {
+    unsent: Bytes,
+    arrived: Option<Instant>,
+    is_client_fast: bool,
+}
+
+impl Frame {
+    /// Replaces a frame that was sent with the next one, which is empty at the end of the stream.
+    async fn refill(
+        &mut self,
+        next: impl Future<Output = Result<Option<Bytes>, ClientError>>,
+    ) -> Result<(), ClientError> {
+        self.is_client_fast = self.arrived.is_some_and(|at| at.elapsed() < FAST_FRAME_TIME);
+        self.unsent = Bytes::new(); // This lets the stream reuse the buffer.
+        self.unsent = next.await?.unwrap_or_default();
+        self.arrived = Some(Instant::now());
+        Ok(())
+    }
+
+    /// Returns the next bytes for the connection. A whole frame counts towards `budget` until it is sent.
+    fn take(&mut self, budget: &Shares, holder: &Holder) -> Bytes {
+        if self.is_client_fast
+            && let Some(share) = budget.try_take(holder, self.unsent.len().div_ceil(1 << 20))
+        {
+            let bytes = std::mem::take(&mut self.unsent);
+            return Bytes::from_owner(LentFrame { bytes, _share: share });
+        }
+        let piece = Bytes::copy_from_slice(&self.unsent[..self.unsent.len().min(PIECE_BYTES)]);
+        self.unsent.advance(piece.len());
+        piece
+    }
+}
+
+/// A frame that the connection is sending.
+struct LentFrame {
+    bytes: Bytes,
+    _share: Share,
+}
+
+impl AsRef<[u8]> for LentFrame {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
 }
 
 /// A download's source while the download waits for its client, and the time at which the wait began.
@@ -98,12 +147,11 @@ impl Download {
         }
         let parked = self.source.lock().take().map(|(source, _)| source);
         let bytes = if let Some(mut source) = parked.or_else(|| self.open_source()) {
-            if source.chunk.is_empty() {
-                source.chunk = Bytes::new(); // This lets the stream reuse the buffer.
-                source.chunk = source.stream.try_next().await?.unwrap_or_default();
+            if source.frame.unsent.is_empty() {
+                source.frame.refill(source.stream.try_next()).await?;
             }
-            let bytes = Bytes::copy_from_slice(&source.chunk[..wanted.min(source.chunk.len())]);
-            source.chunk.advance(bytes.len());
+            let budget = &self.web.shared.limits.lent_frames;
+            let bytes = source.frame.take(budget, &self.transfer.holder);
             *self.source.lock() = Some((source, Instant::now()));
             bytes
         } else {
@@ -131,7 +179,7 @@ impl Download {
         ));
         Some(Source {
             stream: self.reader.stream(self.range.clone()),
-            chunk: Bytes::new(),
+            frame: Frame::default(),
             _buffers: buffers,
         })
     }
@@ -146,5 +194,36 @@ impl Download {
                 Err(error)
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the pieces in which the connection gets a frame of 1 MiB.
+    async fn pieces(frame: &mut Frame, budget: &Shares) -> Vec<Bytes> {
+        let bytes = Bytes::from(b"abc".repeat(1 << 19)).slice(..1 << 20);
+        frame.refill(future::ready(Ok(Some(bytes.clone())))).await.unwrap();
+        let pieces: Vec<Bytes> = std::iter::repeat_with(|| frame.take(budget, &Holder::Privileged))
+            .take_while(|piece| !piece.is_empty())
+            .collect();
+        assert!(pieces.concat() == bytes);
+        assert_eq!(pieces[0].as_ptr() == bytes.as_ptr(), pieces.len() == 1);
+        pieces
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_fast_client_gets_whole_frames_and_only_within_the_budget() {
+        let mut frame = Frame::default();
+        let budget = Shares::new(1);
+        assert_eq!(pieces(&mut frame, &budget).await.len(), 8, "its speed is unknown");
+        let unsent = pieces(&mut frame, &budget).await;
+        assert_eq!(unsent.len(), 1);
+        assert_eq!(pieces(&mut frame, &budget).await.len(), 8, "the budget is used up");
+        drop(unsent);
+        assert_eq!(pieces(&mut frame, &budget).await.len(), 1);
+        tokio::time::advance(FAST_FRAME_TIME).await;
+        assert_eq!(pieces(&mut frame, &budget).await.len(), 8, "it has slowed down");
     }
 }
