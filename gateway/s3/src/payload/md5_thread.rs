@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use doldam_runtime::tasks::run_blocking;
+use fast_md5::Md5;
 use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
-use md5::{Digest, Md5};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::error::{Code, S3Error};
@@ -65,10 +65,36 @@ impl Md5Job {
     }
 }
 
-fn updated(state: Md5, batch: &[Bytes]) -> Md5 {
-    batch.iter().fold(state, Md5::chain_update)
+fn updated(mut state: Md5, batch: &[Bytes]) -> Md5 {
+    for bytes in batch {
+        state.update(bytes);
+    }
+    state
 }
 
 fn failed() -> S3Error {
     Code::InternalError.because("computing the MD5 failed")
+}
+
+#[cfg(test)]
+mod tests {
+    use md5::Digest as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn the_md5_matches_another_implementation_on_either_thread() {
+        let all: Bytes = (0..=u8::MAX).cycle().take(5000).collect();
+        for threads in [0, 1] {
+            let threads = Arc::new(Semaphore::new(threads));
+            for length in (0..130).chain([all.len()]) {
+                let mut job = Md5Job::new(&threads, None);
+                for piece in all[..length].chunks(101) {
+                    job.update(&all.slice_ref(piece)).await.unwrap();
+                }
+                let expected = md5::Md5::digest(&all[..length]).to_vec();
+                assert_eq!(job.finish().await.unwrap(), expected, "{length} bytes");
+            }
+        }
+    }
 }
