@@ -96,10 +96,11 @@ fn benchmarks_of_small_operations_measure_and_clean_up() {
 fn bench_load_runs_the_operations_of_its_mix_and_counts_the_calls() {
     let cluster = Cluster::start();
     let load = ["--json", "bench", "load", "--rate", "100", "--seconds", "1", "--files", "3"];
-    let record = &cluster.run(&[&load[..], &["--mix", "stat=1,read=1,write=1"]].concat()).ok();
+    let record =
+        &cluster.run(&[&load[..], &["--mix", "stat=1,read=1,write=1,sync=1"]].concat()).ok();
     let operations = record.json()[0]["operations"].as_array().unwrap().clone();
     let names: Vec<_> = operations.iter().map(|operation| &operation["operation"]).collect();
-    assert_eq!(names, ["stat", "read", "write"]);
+    assert_eq!(names, ["stat", "read", "write", "sync"]);
     let calls: u64 = operations.iter().map(|operation| operation["calls"].as_u64().unwrap()).sum();
     assert!((50..200).contains(&calls), "{calls}");
     assert!(operations.iter().all(|operation| operation["failures"] == 0));
