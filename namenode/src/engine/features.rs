@@ -100,9 +100,7 @@ pub(crate) fn required_level(change: &Change) -> Requirement {
         | Change::Concat(_)
         | Change::SkipBlocks(_)
         | Change::DiscardUnknown(_) => NONE,
-        Change::Create(command) if command.spare.is_some() || command.complete_empty => {
-            (Level::Applications, "writes in one call")
-        }
+        Change::CreateWhole(_) => (Level::Applications, "writes in one call"),
         Change::Create(command) => when(command.object.is_some(), S3),
         Change::Complete(command) => when(command.object.is_some(), S3),
         Change::CollectGarbage(command) => {

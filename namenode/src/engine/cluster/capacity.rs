@@ -145,7 +145,11 @@ impl Reservations {
             }
         }
         let bytes_max = match &command.change {
-            Some(Change::Create(create)) if create.expected_bytes > 0 => create.expected_bytes,
+            Some(Change::Create(create) | Change::CreateWhole(create))
+                if create.expected_bytes > 0 =>
+            {
+                create.expected_bytes
+            }
             _ => u64::MAX,
         };
         let look_up = |inode| {

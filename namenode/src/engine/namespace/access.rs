@@ -125,7 +125,7 @@ impl ChangeCheck<'_> {
         let delete = |recursive| if recursive { Operation::DeleteTree } else { Operation::Delete };
         match change {
             Change::Mkdir(command) => self.operation(add(command.parents), &command.path),
-            Change::Create(command) => self.create(add(command.parents), command),
+            Change::Create(command) | Change::CreateWhole(command) => self.create(add(command.parents), command),
             Change::Object(command) => self.object(command),
             Change::Rename(command) => self.rename(command),
             Change::Delete(command) => self.operation(delete(command.recursive), &command.path),

@@ -106,7 +106,7 @@ fn outcome_and_changes(
 pub(super) fn dispatch(txn: &mut Transaction<'_>, change: &Change) -> Result<Kind, NamespaceError> {
     match change {
         Change::Mkdir(command) => mkdir::mkdir(txn, command),
-        Change::Create(command) => create::create(txn, command),
+        Change::Create(command) | Change::CreateWhole(command) => create::create(txn, command),
         Change::AllocateBlock(command) => block::allocate(txn, command),
         Change::CommitBlocks(command) => block::commit_blocks(txn, command),
         Change::Complete(command) => complete::complete(txn, command),

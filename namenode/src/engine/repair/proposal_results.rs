@@ -38,6 +38,7 @@ impl RepairPlanner {
             }
             Change::Mkdir(_)
             | Change::Create(_)
+            | Change::CreateWhole(_)
             | Change::Trash(_)
             | Change::ExpireTrash(_)
             | Change::Concat(_)

@@ -23,6 +23,7 @@ use crate::driver::RequestContext;
 use crate::engine::cluster::capacity::Writer;
 use crate::engine::features::Level;
 use crate::engine::namespace::view;
+use crate::engine::namespace::write::create::change_of;
 use crate::engine::placement::SMALL_BYTES;
 use crate::rpc::{Context, check_text, request_of, wrong_outcome};
 
@@ -61,8 +62,7 @@ impl Context {
         }
         self.cluster_state.leases().renew(client, self.cluster_state.now());
         let commit = command.spare.as_ref().and_then(|spare| spare.commit.as_ref());
-        let propose =
-            |take_over| Change::Create(wire::CreateCommand { take_over, ..command.clone() });
+        let propose = |take_over| change_of(wire::CreateCommand { take_over, ..command.clone() });
         // A file that is already written needs no targets.
         let outcome = match nobody.filter(|_| commit.is_none()) {
             None => self.propose_or_take_over(asked, client, &path, propose).await?,

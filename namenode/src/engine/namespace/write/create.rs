@@ -7,6 +7,7 @@ use doldam_proto::id::InodeId;
 use doldam_proto::limits::{BLOCK_BYTES_MAX, BLOCK_BYTES_MIN, REPLICATION_MAX, TEXT_BYTES_MAX};
 use doldam_proto::path::FsPath;
 use doldam_proto::permissions::Permissions;
+use doldam_proto::wire::command::Change;
 use doldam_proto::wire::outcome::Kind;
 use doldam_proto::wire::{
     Conditions, CreateCommand, CreateOutcome, Durability, FileRecord, PendingWrite, SpareBlock,
@@ -27,6 +28,15 @@ use crate::engine::namespace::transaction::Transaction;
 use crate::engine::namespace::tree::mkdir::make_missing;
 use crate::engine::records::{children, damaged, inodes, leases, pending};
 use crate::engine::tables::Table;
+
+/// Returns the change for `command`, which an older release either applies correctly or refuses.
+pub(crate) fn change_of(command: CreateCommand) -> Change {
+    if command.spare.is_some() || command.complete_empty {
+        Change::CreateWhole(command)
+    } else {
+        Change::Create(command)
+    }
+}
 
 /// Reserves the path and creates the write's inode, and with `allocate_first` its first block.
 ///

@@ -9,9 +9,10 @@ use doldam_proto::wire::{
 use crate::engine::namespace::testing::world::{
     World, allocate, commit, commit_blocks, complete, create_command, created, delete, flush,
 };
+use crate::engine::namespace::write::create::change_of;
 
 fn run(world: &mut World, command: CreateCommand) -> Result<CreateOutcome, FsError> {
-    world.request(1, Change::Create(command)).map(created)
+    world.request(1, change_of(command)).map(created)
 }
 
 fn ask(path: &str) -> CreateCommand {
@@ -55,7 +56,7 @@ fn a_spare_block_serves_only_a_matching_create_of_its_client() {
         (1, flush(inode, 7, Some(block.clone()))),
         (1, commit_blocks(inode, vec![block])),
         (1, allocate(inode, 1)),
-        (2, Change::Create(put("/f", &spare))),
+        (2, change_of(put("/f", &spare))),
     ] {
         assert_eq!(world.request(client, change), Err(FsError::LeaseLost { inode }));
     }
@@ -84,4 +85,12 @@ fn spare_blocks_evade_no_quota() {
     assert!(!run(&mut world, ask("/q/d/f")).unwrap().is_spare);
     let refused = run(&mut world, put("/q/f", &spare));
     assert!(matches!(refused, Err(FsError::NamesQuotaExceeded { .. })));
+}
+
+#[test]
+fn only_an_ordinary_create_is_journaled_as_a_change_that_older_releases_know() {
+    assert!(matches!(change_of(create_command("/f")), Change::Create(_)));
+    for command in [ask("/f"), CreateCommand { complete_empty: true, ..create_command("/f") }] {
+        assert!(matches!(change_of(command), Change::CreateWhole(_)));
+    }
 }
