@@ -55,8 +55,8 @@ pub use writes::{
     writing_block,
 };
 pub(crate) use writes::{
-    LeaseCursor, abandoned_blocks_on, is_writing_to, leased_after, leased_page, open_blocks_on,
-    unheard_replica,
+    LeaseCursor, abandoned_blocks_on, holds_spare, is_writing_to, leased_after, leased_page,
+    open_blocks_on, unheard_replica,
 };
 
 use doldam_proto::FsError;

@@ -147,6 +147,7 @@ fn open_files(
         *after = inode;
         if let Some(write) = view::unfinished_write(tables, inode)?
             && FsPath::parse(&write.path).is_ok_and(|path| path.starts_with(prefix))
+            && !view::holds_spare(tables, inode)?
             && leaving.map_or(Ok(true), |nodes| view::is_writing_to(tables, inode, nodes))?
         {
             let id = inode.0.cast_signed();

@@ -484,7 +484,8 @@ pub(crate) fn leased_page(
     Ok((found, Some(next)))
 }
 
-/// Returns the blocks of the file `inode` that are being written to `node`.
+/// Returns the blocks of the file `inode` that are being written to `node`. Omits a spare block, which cannot be
+/// committed on a datanode that is leaving.
 pub(crate) fn open_blocks_on(
     tables: &dyn Tables,
     inode: InodeId,
@@ -495,6 +496,9 @@ pub(crate) fn open_blocks_on(
         found.extend(is_open_on(&block, node.0).then_some(BlockId(block.block_id)));
         CONTINUE
     })?;
+    if !found.is_empty() && holds_spare(tables, inode)? {
+        found.clear();
+    }
     Ok(found)
 }
 
@@ -555,6 +559,11 @@ pub(crate) fn is_writing_to(
         if found { BREAK } else { CONTINUE }
     })?;
     Ok(found)
+}
+
+/// Whether `inode` only holds a spare block.
+pub(crate) fn holds_spare(tables: &dyn Tables, inode: InodeId) -> Result<bool, StoreError> {
+    Ok(inodes::get(tables, inode)?.and_then(|it| it.file?.pending).is_some_and(|it| it.is_spare))
 }
 
 /// Whether `node` has or is receiving uncommitted data of this block.

@@ -5,11 +5,11 @@
 //! it to the new file, and gives the holder another. See `docs/development/decisions/0054-spare-blocks.md`.
 
 use doldam_proto::FsError;
-use doldam_proto::id::{BlockId, Generation, InodeId, ROOT_INODE};
+use doldam_proto::id::{BlockId, Generation, InodeId, NodeId, ROOT_INODE};
 use doldam_proto::limits::BLOCK_BYTES_MIN;
 use doldam_proto::permissions::Permissions;
 use doldam_proto::wire::{
-    BlockCommit, CreateCommand, CreateOutcome, Durability, FileRecord, PendingWrite,
+    BlockCommit, CreateCommand, CreateOutcome, Durability, FileRecord, NodeMode, PendingWrite,
 };
 
 use super::block::{check_targets, mismatch, move_to, own_block, put_new_block};
@@ -17,7 +17,7 @@ use super::complete::complete_new;
 use super::lease::{require_lease, require_write};
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::transaction::Transaction;
-use crate::engine::records::{inodes, leases, owners, pending, totals};
+use crate::engine::records::{inodes, leases, nodes, owners, pending, totals};
 use crate::engine::tables::StoreError;
 
 /// The name of a holder in reports of open files. It is not reserved.
@@ -91,6 +91,13 @@ pub(super) fn complete_from(
     }
     if holder.file.replication != command.replication || commit.node_ids != block.replicas {
         return Err(mismatch(&block, "does not have the replicas that the file needs").into());
+    }
+    for node in &block.replicas {
+        // Such a datanode may already have been reported as safe to stop.
+        let record = nodes::get(&txn.set, NodeId(*node))?;
+        if record.is_none_or(|it| it.forgotten || it.mode() != NodeMode::Unspecified) {
+            return Err(mismatch(&block, "is on a datanode that is not in service").into());
+        }
     }
     let write = require_write(txn, file.0)?;
     move_to(txn, holder.id, index, &block, &write)?;

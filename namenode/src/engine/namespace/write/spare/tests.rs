@@ -1,14 +1,19 @@
 //! Tests of spare blocks. [`World`] also checks the invariants and a retry after each command.
 
 use doldam_proto::FsError;
+use doldam_proto::id::{InodeId, NodeId};
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::{
-    AbandonCommand, CreateCommand, CreateOutcome, SetPolicyCommand, SpareBlock,
+    AbandonCommand, CensusCommand, CreateCommand, CreateOutcome, NodeMode, SetNodeModeCommand,
+    SetPolicyCommand, SetUserQuotaCommand, SpareBlock,
 };
 
+use crate::engine::namespace::access::tests::caller;
+use crate::engine::namespace::snapshot::tests::snapshot;
 use crate::engine::namespace::testing::world::{
     World, allocate, commit, commit_blocks, complete, create_command, created, delete, flush,
 };
+use crate::engine::namespace::view;
 use crate::engine::namespace::write::create::change_of;
 
 fn run(world: &mut World, command: CreateCommand) -> Result<CreateOutcome, FsError> {
@@ -92,5 +97,51 @@ fn only_an_ordinary_create_is_journaled_as_a_change_that_older_releases_know() {
     assert!(matches!(change_of(create_command("/f")), Change::Create(_)));
     for command in [ask("/f"), CreateCommand { complete_empty: true, ..create_command("/f") }] {
         assert!(matches!(change_of(command), Change::CreateWhole(_)));
+    }
+}
+
+#[test]
+fn a_file_may_fill_the_quota_of_its_user_exactly() {
+    let mut world = World::new();
+    world.caller = Some(caller("ann", &[]));
+    world.own(Change::Census(CensusCommand { max_items: 1000 })).unwrap();
+    let quota =
+        SetUserQuotaCommand { user: "ann".to_owned(), names_quota: None, space_quota: Some(14) };
+    world.own(Change::SetUserQuota(quota)).unwrap();
+    let first = run(&mut world, ask("/f")).unwrap();
+    let second = run(&mut world, put("/f", &first)).unwrap();
+    for command in [put("/g", &second), ask("/g")] {
+        assert!(matches!(run(&mut world, command), Err(FsError::SpaceQuotaExceeded { .. })));
+    }
+}
+
+#[test]
+fn a_snapshot_of_the_root_keeps_the_replaced_file_and_no_spare_block() {
+    let mut world = World::new();
+    let first = run(&mut world, ask("/f")).unwrap();
+    let second = run(&mut world, put("/f", &first)).unwrap();
+    world.request(1, snapshot("/", "s")).unwrap();
+    run(&mut world, CreateCommand { overwrite: true, ..put("/f", &second) }).unwrap();
+    world.request(1, Change::Abandon(AbandonCommand { inode_id: first.inode_id })).unwrap();
+    world.request(1, delete("/f", false)).unwrap();
+    world.collect_all(100);
+    assert_eq!(world.on_disk, [(1, first.block_id), (2, first.block_id)].into());
+}
+
+#[test]
+fn a_leaving_datanode_does_not_wait_for_a_spare_block_and_gets_no_file_from_it() {
+    for mode in [NodeMode::Draining, NodeMode::Maintenance] {
+        let mut world = World::new();
+        let spare = run(&mut world, ask("/f")).unwrap();
+        let leave = SetNodeModeCommand {
+            node_id: 2,
+            mode: mode.into(),
+            duration_ms: 1,
+            ..SetNodeModeCommand::default()
+        };
+        world.own(Change::SetNodeMode(leave)).unwrap();
+        let open = view::open_blocks_on(&world.tables, InodeId(spare.inode_id), NodeId(2));
+        assert!(open.unwrap().is_empty());
+        assert!(matches!(run(&mut world, put("/f", &spare)), Err(FsError::BlockMismatch { .. })));
     }
 }
