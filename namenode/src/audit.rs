@@ -7,6 +7,7 @@
 
 pub(crate) mod streamed;
 
+use std::any::Any;
 use std::borrow::Cow;
 use std::io;
 use std::net::SocketAddr;
@@ -18,7 +19,7 @@ use doldam_proto::FsError;
 use doldam_proto::account::{FORWARDED_FOR_KEY, NOBODY, USER_KEY, decode_account};
 use doldam_proto::limits::PATH_BYTES_MAX;
 use doldam_proto::security::short_id;
-use doldam_proto::wire::{Caller, ConcatFile};
+use doldam_proto::wire::{Caller, ConcatFile, CreateResponse};
 use doldam_runtime::Seams;
 use doldam_runtime::clock::{Clock, Uptime};
 use doldam_runtime::disk::{Disk, DiskFile, OpenMode, make_private};
@@ -44,7 +45,7 @@ const BATCH_LINES_MAX: usize = 512;
 const PATHS_LOGGED_MAX: usize = 4;
 
 /// The log entry for one call. The field names are part of the log format and must not change.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Clone, Serialize)]
 struct Line {
     /// The call's arrival time, in milliseconds since the Unix epoch.
     time_ms: u64,
@@ -263,6 +264,23 @@ impl AuditLog {
             trace,
         };
         AuditedCall { line, started: self.clock.now() }
+    }
+
+    /// Ends a successful call. A `Create` that has completed its file is also logged as a `Complete`, so that the log
+    /// shows the end of every write.
+    pub(crate) fn end_with(&self, begun: AuditedCall, response: &dyn Any) {
+        let created = response.downcast_ref::<CreateResponse>();
+        let file = created.and_then(|created| created.completed.as_ref()?.status.as_ref());
+        let complete = file.map(|file| {
+            let mut paths = Vec::new();
+            file.inode_id.append_paths(&mut paths);
+            let line = Line { call: Method::Complete.name().into(), paths, ..begun.line.clone() };
+            AuditedCall { line, started: begun.started }
+        });
+        self.end(begun, None);
+        if let Some(complete) = complete {
+            self.end(complete, None);
+        }
     }
 
     /// Adds the call's result and duration to its line, and queues the line. Never blocks.

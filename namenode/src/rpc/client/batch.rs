@@ -130,7 +130,13 @@ impl Batch<'_> {
             None => answer.await,
         };
         if let Some((audit, begun)) = audited {
-            audit.end(begun, answered.as_ref().err());
+            if let (Method::Create, Ok(response)) = (method, &answered)
+                && let Ok(created) = wire::CreateResponse::decode(Bytes::clone(response.get_ref()))
+            {
+                audit.end_with(begun, &created);
+            } else {
+                audit.end(begun, answered.as_ref().err());
+            }
         }
         answered.map(Response::into_inner)
     }

@@ -285,7 +285,10 @@ macro_rules! calls {
                     };
                     let answered = self.0.answer(Method::$method, answer).await;
                     if let Some((audit, begun)) = begun {
-                        audit.end(begun, answered.as_ref().err());
+                        match &answered {
+                            Ok(response) => audit.end_with(begun, response.get_ref()),
+                            Err(refusal) => audit.end(begun, Some(refusal)),
+                        }
                     }
                     answered
                 }

@@ -130,3 +130,24 @@ async fn requests_with_countless_entries_are_refused_before_they_are_decoded() {
     assert!(response.results[0].message.contains("message"), "{:?}", response.results);
     server.stop().await;
 }
+
+#[tokio::test]
+async fn a_create_that_completes_its_file_is_also_audited_as_a_complete() {
+    let server = Server::start().await;
+    let empty = |path: &str| wire::CreateRequest {
+        allocate_first: false,
+        complete_empty: true,
+        ..server.create_request(1, path)
+    };
+    answer(server.client().create(empty("/f")).await).unwrap();
+    let calls = vec![call(BatchedMethod::Create, &empty("/g"), "")];
+    assert_eq!(server.batch("ann", calls).await.unwrap(), ["ok"]);
+    let dir = Arc::clone(&server.dir);
+    server.stop().await;
+    let log = std::fs::read_to_string(dir.path().join("audit.log")).unwrap();
+    let name = |line: &str| serde_json::from_str::<serde_json::Value>(line).unwrap()["call"].take();
+    assert_eq!(
+        log.lines().map(name).collect::<Vec<_>>(),
+        ["Create", "Complete", "Create", "Complete"]
+    );
+}
