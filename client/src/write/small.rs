@@ -99,6 +99,8 @@ impl Spares {
 
     fn keep(self: &Arc<Self>, spare: Spare) {
         let mut state = self.0.lock();
+        // A slow write is no pause. Ending the series would waste this block.
+        state.last_file = Some(spare.allocated);
         state.idle.push(spare);
         if !std::mem::replace(&mut state.has_sweeper, true) {
             drop(state);
