@@ -7,6 +7,7 @@ mod client_test;
 mod datanode_test;
 mod fake_datanode;
 mod identity_test;
+mod inherited_stripes_test;
 mod limits_test;
 mod operations_test;
 mod repair_test;
