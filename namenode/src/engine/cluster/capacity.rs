@@ -39,6 +39,7 @@ pub struct Reservations {
 struct OpenFile {
     owner: String,
     block_bytes: u64,
+    is_spare: bool,
     /// By index. It is never empty.
     blocks: BTreeMap<u32, OpenBlock>,
     /// When the reservations expire, or `None` if they have.
@@ -193,8 +194,10 @@ impl Reservations {
         let mut file = if let Some(file) = self.take(inode) {
             file
         } else {
-            let Some(LeasedFile { owner, block_bytes }) = look_up(inode)? else { return Ok(()) };
-            OpenFile { owner, block_bytes, blocks: BTreeMap::new(), until: None }
+            let Some(LeasedFile { owner, block_bytes, is_spare }) = look_up(inode)? else {
+                return Ok(());
+            };
+            OpenFile { owner, block_bytes, is_spare, blocks: BTreeMap::new(), until: None }
         };
         if file.blocks.get(&index).is_none_or(|before| before.pipeline != block.pipeline) {
             file.until = Some(now + RESERVATION_MAX);
@@ -326,7 +329,10 @@ impl Reservations {
             let live = block.replicas.iter().filter(|node| cluster.standing(**node).is_live());
             live.count() < block.wanted as usize
         };
-        let files = self.files.iter().filter(move |(_, file)| file.blocks.values().any(is_short));
+        let files = self
+            .files
+            .iter()
+            .filter(move |(_, file)| !file.is_spare && file.blocks.values().any(is_short));
         files.map(|(inode, _)| *inode)
     }
 }

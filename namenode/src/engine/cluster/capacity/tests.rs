@@ -4,6 +4,7 @@ use doldam_proto::wire::command::Change;
 use doldam_proto::wire::{self, Command, outcome};
 
 use super::*;
+use crate::engine::cluster::LivenessLimits;
 use crate::engine::namespace::apply;
 use crate::engine::tables::MemoryTables;
 
@@ -200,4 +201,26 @@ fn a_new_leader_inherits_the_reservations_and_they_expire_on_time() {
     assert_eq!(inherited.total(), 2 * BLOCK);
     inherited.expire(RESERVATION_MAX, &world.tables).unwrap();
     assert_eq!((inherited.total(), inherited.open_blocks(InodeId(inode))), (0, 2));
+}
+
+#[test]
+fn a_spare_block_on_a_lost_datanode_is_not_under_replicated() {
+    let mut world = World::new();
+    let (file, _) = world.create("ann", "/f", 1);
+    let ask = wire::CreateCommand {
+        path: "/g".to_owned(),
+        replication: 1,
+        block_bytes: BLOCK,
+        allocate_first: true,
+        first_targets: vec![NODE.0],
+        spare: Some(Box::default()),
+        ..Default::default()
+    };
+    world.apply(Some("ann"), Change::CreateWhole(ask));
+    let limits = LivenessLimits {
+        suspect_after: Duration::from_secs(1),
+        dead_after: Duration::from_secs(2),
+    };
+    let cluster = Cluster::new(limits, [], Duration::ZERO);
+    assert_eq!(world.reservations.under_replicated(&cluster).collect::<Vec<_>>(), [InodeId(file)]);
 }

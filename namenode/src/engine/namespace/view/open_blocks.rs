@@ -32,6 +32,8 @@ pub struct LeasedFile {
     pub owner: String,
     /// The file's block size in bytes.
     pub block_bytes: u64,
+    /// Whether it only holds a spare block.
+    pub is_spare: bool,
 }
 
 /// Receives a block with its file and its index in that file.
@@ -106,6 +108,11 @@ pub fn leased_file(
 ) -> Result<Option<LeasedFile>, StoreError> {
     let Some(record) = inodes::get_after(tables, changes, inode)? else { return Ok(None) };
     let Some(file) = record.file else { return Ok(None) };
+    let is_spare = file.pending.as_ref().is_some_and(|write| write.is_spare);
     let is_leased = file.pending.is_some_and(|write| write.client_id != NAMENODE.0.as_slice());
-    Ok(is_leased.then_some(LeasedFile { owner: record.owner, block_bytes: file.block_bytes }))
+    Ok(is_leased.then_some(LeasedFile {
+        owner: record.owner,
+        block_bytes: file.block_bytes,
+        is_spare,
+    }))
 }
