@@ -28,18 +28,30 @@ const UUID_PREFIX: &str = "datanode-";
 
 /// Converts the status of a file or directory to Hadoop's message, with `name` as its name.
 pub fn file_status(status: &FileStatus, name: &str) -> wire::FileStatus {
+    with_names(status, name.to_owned(), status.owner.clone(), status.group.clone())
+}
+
+/// Like [`file_status`], for an entry of a listing, whose path is its name. Copies no strings.
+pub fn listed_status(mut status: FileStatus) -> wire::FileStatus {
+    let name = std::mem::take(&mut status.path);
+    let owner = std::mem::take(&mut status.owner);
+    let group = std::mem::take(&mut status.group);
+    with_names(&status, name, owner, group)
+}
+
+fn with_names(status: &FileStatus, name: String, owner: String, group: String) -> wire::FileStatus {
     // Files that predate permissions have no owner, but tools expect a name.
-    let account = |name: &str| if name.is_empty() { NOBODY } else { name }.to_owned();
+    let account = |name: String| if name.is_empty() { NOBODY.to_owned() } else { name };
     let is_file = status.kind == FileKind::File;
     let is_empty = status.below.is_some_and(|below| below.files + below.directories == 0);
     let has_acl = u32::from(status.permissions.has_acl());
     wire::FileStatus {
         kind: if is_file { Kind::File } else { Kind::Directory }.into(),
-        name: Bytes::copy_from_slice(name.as_bytes()),
+        name: Bytes::from(name),
         length: status.length,
         permission: wire::Permission { bits: status.permissions.bits() | (has_acl * ACL_BIT) },
-        owner: account(&status.owner),
-        group: account(&status.group),
+        owner: account(owner),
+        group: account(group),
         modified_ms: status.modified_ms,
         accessed_ms: match status.accessed_ms {
             0 if is_file => status.created_ms,

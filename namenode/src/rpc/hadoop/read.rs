@@ -228,8 +228,8 @@ impl Invocation<'_> {
         let (page, remaining) =
             self.context.read_current(IfUnknown::UseRecorded, read).await.map_err(or_empty)?;
         let mut entries = Vec::with_capacity(page.statuses.len());
-        for (status, details) in page.statuses.iter().zip(page.details) {
-            entries.push(with_details(convert::file_status(status, &status.path), details));
+        for (status, details) in page.statuses.into_iter().zip(page.details) {
+            entries.push(with_details(convert::listed_status(status), details));
         }
         if request.with_locations {
             let position = self.position();
