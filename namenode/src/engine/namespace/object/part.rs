@@ -36,7 +36,7 @@ const BLOCK_BYTES_MIN: u64 = 512 << 10;
 /// A part has at least this many blocks if their size does not divide it. One block per part is written twice.
 const PART_BLOCKS_MIN: u64 = 6;
 /// A shorter part can only be the last one, so it does not justify blocks below the default size.
-const PART_BYTES_MIN: u64 = 4 << 20;
+const PART_BYTES_MIN: u64 = 5 << 20;
 /// No part is placed beyond this block index, which bounds the work of a completion.
 const ADOPTED_BLOCKS_MAX: u64 = 1 << 16;
 
@@ -277,11 +277,12 @@ mod tests {
         assert_eq!(sizes.map(|mib| block_mib(mib, true)), [0, 1, 8, 2, 8, 64, 16, 8, 8]);
         assert_eq!(sizes.map(|mib| block_mib(mib, false)), [0, 0, 8, 0, 0, 64, 0, 8, 8]);
         assert_eq!(place(128 * MIB, u64::MAX, 2, true), None);
+        assert_eq!(place(128 * MIB, 5 * MIB - 1, 1, true), None, "no part can follow it");
     }
 
     #[test]
     fn at_most_a_sixth_of_equal_parts_is_copied() {
-        for length in (5_000_000_u64..1 << 30).step_by(999_983).chain([5 * MIB + 1]) {
+        for length in (5 * MIB + 1..1024 * MIB).step_by(999_983) {
             let (block_bytes, offset) = place(128 * MIB, length, 3, true).unwrap();
             assert_eq!(offset, 2 * length);
             assert!(length.is_multiple_of(block_bytes) || 6 * block_bytes <= length, "{length}");
