@@ -26,7 +26,7 @@ def group(binary, tmp_path, request):
 
 def test_an_upload_outlives_every_server(group):
     cluster, one, other = group
-    ann, parts = User.of(cluster, "ann"), [content(8 * MIB, "1"), content(8 * MIB, "2"), b"end"]
+    ann, parts = User.of(cluster, "ann"), [content(6_000_000, "1"), content(6_000_000, "2"), content(MIB, "3")]
     upload = Upload(one.client(ann), "bucket", "key")
     upload.add(1, parts[0])
     one.kill()
