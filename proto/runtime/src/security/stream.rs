@@ -2,6 +2,7 @@
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
+use std::sync::Once;
 use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadBuf};
@@ -22,6 +23,9 @@ pub(super) enum Traffic {
 
 impl Traffic {
     pub(super) fn socket(self, stream: BoxStream) -> Socket {
+        if self == Self::Blocks {
+            raise_trim_threshold();
+        }
         BufReader::with_capacity(self.buffer_bytes() / 2, stream)
     }
 
@@ -33,6 +37,15 @@ impl Traffic {
             Self::Blocks => 256 << 10,
         }
     }
+}
+
+/// Stops glibc from returning the memory of sent records to the system, from which the next write would fault it in.
+///
+/// rustls allocates each record, and one write frees more than the 128 KiB at which glibc trims its heap. Freeing a
+/// large allocation raises that threshold to twice its size: see `M_MMAP_THRESHOLD` in mallopt(3).
+fn raise_trim_threshold() {
+    static ONCE: Once = Once::new();
+    ONCE.call_once(|| drop(std::hint::black_box(Vec::<u8>::with_capacity(1 << 20))));
 }
 
 pub(super) struct TlsStream(pub(super) tokio_rustls::TlsStream<Socket>);
