@@ -73,7 +73,8 @@ impl Output {
         let is_large = count >= LARGE_FRAME_BYTES && count.is_multiple_of(GROUP_BYTES);
         let (direct, mut partial) = (node.config.direct_io && is_large, self.take()?);
         self.partial = Some(if direct && partial.volume.pacer.step_bytes().is_some() {
-            partial.write_paced(offset, frame, direct).await?.0
+            let repair_rate = node.config.repair_bytes_per_sec_min;
+            partial.write_paced(offset, frame, direct, repair_rate).await?.0
         } else {
             let write =
                 move || partial.write_bulk(offset, &[frame.bytes()], direct).map(|()| partial);

@@ -38,9 +38,9 @@ impl DiskPacer {
         self.pacing.lock().step_bytes(self.now())
     }
 
-    /// Waits until the next step may start.
-    pub(in crate::blocks) async fn yield_to_syncs(&self) {
-        while self.must_yield() {
+    /// Waits until the next step may start, or until `deadline`. Other writers may keep earning time to yield.
+    pub(in crate::blocks) async fn yield_to_syncs(&self, deadline: Instant) {
+        while self.must_yield() && Instant::now() < deadline {
             let began = Instant::now();
             sleep(YIELD_INTERVAL).await;
             self.pacing.lock().yielded(began.elapsed());
@@ -79,5 +79,30 @@ pub(crate) struct SmallSync<'a> {
 impl Drop for SmallSync<'_> {
     fn drop(&mut self) {
         self.pacer.pacing.lock().sync_ended(self.began, self.pacer.now());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_steps_of_other_writers_do_not_extend_a_yield_past_its_deadline() {
+        let pacer = DiskPacer::default();
+        let _endless = pacer.small_sync();
+        let step = Duration::from_millis(10);
+        let other_writers = async {
+            for _ in 0..100 {
+                pacer.stepped(step);
+                sleep(step).await;
+            }
+        };
+        let deadline = Instant::now() + step * 20;
+        let has_resumed = tokio::select! {
+            biased;
+            () = other_writers => false,
+            () = pacer.yield_to_syncs(deadline) => true,
+        };
+        assert!(has_resumed && Instant::now() >= deadline);
     }
 }

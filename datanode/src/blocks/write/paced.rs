@@ -8,10 +8,11 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use doldam_runtime::config::ByteSize;
 use doldam_runtime::tasks::run_blocking;
 use tokio::time::{Instant, timeout_at};
 
-use super::partial::PartialReplica;
+use super::partial::{PartialReplica, Purpose};
 use crate::blocks::StoreError;
 
 /// After this time the rest of a frame is written without pacing, so that pacing causes no timeouts.
@@ -19,7 +20,8 @@ const FRAME_DELAY_MAX: Duration = Duration::from_millis(500);
 
 impl PartialReplica {
     /// Like [`write_bulk`](Self::write_bulk), but on blocking threads, and in steps while the disk is contended.
-    /// Returns the replica, and the time spent on the disk rather than waiting for other writers.
+    /// Returns the replica, and the time spent on the disk rather than waiting for other writers. Background work
+    /// is allowed `repair_rate` per second, because the namenode aborts it if it is too slow.
     ///
     /// Keep polling the future, because other writers wait for it. If it is dropped, the block stays claimed until the
     /// current step has ended.
@@ -32,18 +34,20 @@ impl PartialReplica {
         offset: u64,
         mut frame: impl AsRef<[u8]> + Send + 'static,
         direct: bool,
+        repair_rate: ByteSize,
     ) -> Result<(Self, Duration), StoreError> {
         let volume = Arc::clone(&self.volume);
         let pacer = &volume.pacer;
-        let deadline = Instant::now() + FRAME_DELAY_MAX;
-        let _turn = timeout_at(deadline, pacer.turn.lock()).await;
         let length = frame.as_ref().len();
+        let rate_min = (self.purpose != Purpose::Write).then_some(repair_rate);
+        let deadline = Instant::now() + delay_max(length, rate_min);
+        let _turn = timeout_at(deadline, pacer.turn.lock()).await;
         let mut start = 0;
         let mut worked = Duration::ZERO;
         while start < length {
             let step = pacer.step_bytes().filter(|_| Instant::now() < deadline);
             if step.is_some() {
-                pacer.yield_to_syncs().await;
+                pacer.yield_to_syncs(deadline).await;
             }
             let end = step.map_or(length, |bytes| length.min(start + bytes as usize));
             let began = Instant::now();
@@ -64,5 +68,23 @@ impl PartialReplica {
             start = end;
         }
         Ok((self, worked))
+    }
+}
+
+/// Returns how long a frame of `bytes` may be paced, if its writer is allowed `rate_min` per second.
+fn delay_max(bytes: usize, rate_min: Option<ByteSize>) -> Duration {
+    let Some(rate) = rate_min else { return FRAME_DELAY_MAX };
+    Duration::from_micros(bytes as u64 * 1_000_000 / rate.0.max(1)).min(FRAME_DELAY_MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pacing_leaves_a_repair_its_minimum_rate() {
+        assert_eq!(delay_max(1 << 20, Some(ByteSize(8 << 20))), Duration::from_millis(125));
+        assert_eq!(delay_max(1 << 20, Some(ByteSize(1))), FRAME_DELAY_MAX);
+        assert_eq!(delay_max(1 << 20, None), FRAME_DELAY_MAX);
     }
 }

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use doldam_proto::digest::{BlockTree, ChainingValue};
 use doldam_proto::limits::{FRAME_PAYLOAD_BYTES, GROUP_BYTES};
+use doldam_runtime::config::ByteSize;
 use doldam_runtime::disk::direct::is_aligned;
 use doldam_runtime::net::BoxFuture;
 use doldam_runtime::tasks::run_blocking;
@@ -100,12 +101,14 @@ impl Batch {
         self,
         mut partial: PartialReplica,
         direct: bool,
+        repair_rate: ByteSize,
     ) -> Result<Written, Failure> {
         let begun = Instant::now();
         let range = self.range(&partial);
         let mut worked = Duration::ZERO;
         for payload in self.payloads {
-            let (returned, took) = partial.write_paced(payload.offset, payload, direct).await?;
+            let (returned, took) =
+                partial.write_paced(payload.offset, payload, direct, repair_rate).await?;
             partial = returned;
             worked += took;
         }
@@ -194,7 +197,8 @@ impl<'a> DiskQueue<'a> {
                 let partial = self.partial.take().ok_or_else(job_failed)?;
                 let groups = tree.groups()[(offset / GROUP_BYTES) as usize..].to_vec();
                 let batch = Batch { payloads: vec![payload], groups };
-                self.job = Some(Box::pin(batch.write_paced(partial, false)));
+                let repair_rate = self.node.config.repair_bytes_per_sec_min;
+                self.job = Some(Box::pin(batch.write_paced(partial, false, repair_rate)));
                 return self.finish_job().await;
             }
             let (clock, tracker) = (&self.node.seams.clock, self.tracker);
@@ -291,7 +295,8 @@ impl<'a> DiskQueue<'a> {
         let (batch, node) = (std::mem::take(&mut self.waiting), Arc::clone(self.node));
         std::mem::swap(&mut self.job_slots, &mut self.waiting_slots);
         if self.is_paced() {
-            self.job = Some(Box::pin(batch.write_paced(partial, true)));
+            let repair_rate = self.node.config.repair_bytes_per_sec_min;
+            self.job = Some(Box::pin(batch.write_paced(partial, true, repair_rate)));
             return;
         }
         let writing = run_blocking(move || batch.write(partial, &node).map_err(Failure::from));
