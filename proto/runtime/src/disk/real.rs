@@ -193,8 +193,10 @@ fn give_back_gradually(file: &File, step_bytes: &dyn Fn() -> Option<u64>) {
     }
     let mut left = found.len();
     loop {
-        left =
-            left.saturating_sub(step_bytes().unwrap_or(REMOVAL_STEP_BYTES).max(ALIGNMENT as u64));
+        // A cut inside a disk block rewrites that block. A cut inside a cached folio zeroes its rest, which `sendfile`
+        // may have left in a socket. So cut at multiples of the step.
+        let step = step_bytes().unwrap_or(REMOVAL_STEP_BYTES).max(ALIGNMENT as u64);
+        left = left.saturating_sub(1) / step * step;
         if left == 0 || file.set_len(left).is_err() {
             return; // The rest is freed when the last descriptor is closed.
         }
@@ -358,7 +360,23 @@ mod tests {
             (mib < 11).then_some(1_u64 << 20)
         };
         RealDisk.remove_in_steps(&path, &step_bytes).unwrap();
-        assert_eq!(seen.into_inner(), [11, 3, 2, 1]);
+        assert_eq!(seen.into_inner(), [11, 8, 7, 6, 5, 4, 3, 2, 1]);
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn a_removal_does_not_change_the_bytes_in_a_socket() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("file");
+        let file = File::create_new(&path).unwrap();
+        file.write_all_at(&[7; 2000], 0).unwrap();
+        file.set_len(REMOVAL_STEP_BYTES + 1000).unwrap();
+        let (sender, mut receiver) = std::os::unix::net::UnixStream::pair().unwrap();
+        assert_eq!(rustix::fs::sendfile(&sender, &file, None, 2000), Ok(2000));
+        RealDisk.remove_large_file(&path).unwrap();
+        let mut bytes = [0; 2000];
+        io::Read::read_exact(&mut receiver, &mut bytes).unwrap();
+        assert_eq!(bytes, [7; 2000]);
     }
 
     #[test]
