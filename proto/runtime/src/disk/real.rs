@@ -208,7 +208,7 @@ fn give_back_gradually(file: &File, step_bytes: &dyn Fn() -> Option<u64>) {
 /// Once a file's times were queried, Linux gives its next write an exact time. That dirties the inode, which the next
 /// sync may have to write too.
 #[cfg(target_os = "linux")]
-fn stat_without_times(base: impl std::os::fd::AsFd, path: &Path) -> Option<rustix::fs::Statx> {
+fn stat_without_times(base: impl AsFd, path: &Path) -> Option<rustix::fs::Statx> {
     use rustix::fs::{AtFlags, StatxFlags, statx};
     let wanted = StatxFlags::INO | StatxFlags::SIZE;
     let found = statx(base, path, AtFlags::EMPTY_PATH, wanted).ok()?;
