@@ -25,6 +25,8 @@ use crate::slots::Slot;
 const JOB_FRAMES_MAX: usize = 2;
 /// How many bytes the kernel is asked to prefetch beyond the frames being read.
 const PREFETCH_BYTES: u64 = 8 << 20;
+/// The largest block for which reading the first frame through the page cache is a noticeable cost.
+const SMALL_BLOCK_BYTES_MAX: u64 = 8 << 20;
 
 /// Whether a read uses the page cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -101,6 +103,9 @@ impl<'a> ReadAhead<'a> {
             job: None,
             slots,
         };
+        if caching == Caching::IfRepeated && this.continues_scan() && !this.is_end_cached() {
+            this.caching = this.choose_caching(true);
+        }
         this.buffer = this.take_buffer();
         this
     }
@@ -159,7 +164,8 @@ impl<'a> ReadAhead<'a> {
             // the cache, even if later ones bypass it.
             self.start_job(1);
             if matches!(self.caching, Caching::IfRepeated | Caching::IfShort) {
-                self.caching = self.choose_caching();
+                let left = self.unread.end - self.unread.start;
+                self.caching = self.choose_caching(left > self.node.config.direct_io_after.0);
             }
         }
         if let Some(job) = self.job.take_if(|_| self.ready.is_empty()) {
@@ -173,10 +179,24 @@ impl<'a> ReadAhead<'a> {
         frame
     }
 
-    fn choose_caching(&self) -> Caching {
+    /// Returns whether the range is a whole small block beyond the start of its file. That counts as a long read.
+    fn continues_scan(&self) -> bool {
+        let config = &self.node.config;
+        config.direct_io
+            && (LARGE_FRAME_BYTES..=SMALL_BLOCK_BYTES_MAX).contains(&self.unread.end)
+            && self.unread == (0..self.readable.length())
+            && self.readable.file_offset() >= config.direct_io_after.0
+    }
+
+    /// Probes the last byte, because a miss at the start of a file makes the kernel read ahead into the cache. An error
+    /// is left for the read itself to find.
+    fn is_end_cached(&self) -> bool {
+        self.readable.data().read_cached_at(&mut [0], self.unread.end - 1).unwrap_or(true)
+    }
+
+    fn choose_caching(&self, is_long: bool) -> Caching {
         let (config, store) = (&self.node.config, &self.node.store);
         let Readable::Whole(replica) = &self.readable else { return Caching::Cached };
-        let is_long = self.unread.end - self.unread.start > config.direct_io_after.0;
         let may_bypass = config.direct_io && is_long && store.is_synced(replica.key);
         let is_repeated = || store.state().read_history.admits(replica.key.block, self.unread.end);
         if may_bypass && (self.caching == Caching::IfShort || !is_repeated()) {

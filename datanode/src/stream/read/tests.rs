@@ -265,3 +265,25 @@ async fn a_rebuild_for_a_reader_is_no_repetition_of_its_scan() {
         assert!(node.disk.direct_read_bytes() - before >= 4 << 20, "{purpose:?}");
     }
 }
+
+#[tokio::test]
+async fn the_first_scan_of_a_large_file_with_small_blocks_bypasses_the_cache() {
+    const MIB: u64 = 1 << 20;
+    let node = TestNode::start(1).await;
+    let block = bytes(1 << 20);
+    for (id, file_offset) in [(1, 3 * MIB), (2, 4 * MIB)] {
+        let (tree, digest) = tree_of(file_offset, &block);
+        let mut partial = node.store.begin_write(key(id), file_offset, MIB).unwrap();
+        partial.write(0, &block).unwrap();
+        partial.publish(&tree, &digest, true).unwrap();
+    }
+    node.disk.drop_cache();
+    // The cases are a block near the start of its file, part of a later block, all of it, and the repetition.
+    for (id, count, direct) in [(1, MIB, 0), (2, MIB / 2, 0), (2, MIB, MIB), (2, MIB, 0)] {
+        let before = node.disk.direct_read_bytes();
+        let prepared = prepare_stored(&node.node, read_request(key(id), 0, count)).await.unwrap();
+        let mut frames = prepared.into_frames(&node.node, true, Purpose::Unspecified);
+        assert_eq!(frames.next().await.unwrap(), &block[..count as usize]);
+        assert_eq!(node.disk.direct_read_bytes() - before, direct, "{id}, {count}");
+    }
+}
