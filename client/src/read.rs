@@ -6,5 +6,6 @@ pub(crate) mod byte_stream;
 pub(crate) mod get;
 pub(crate) mod hold;
 pub(crate) mod open_file;
+pub(crate) mod prefetch;
 pub(crate) mod reader;
 pub(crate) mod replica_choice;

@@ -17,7 +17,7 @@ use futures::{StreamExt, TryStreamExt};
 use parking_lot::Mutex;
 use tokio::io::{AsyncBufRead, AsyncRead, AsyncSeek, ReadBuf};
 
-use crate::engine::ranges::{join, segments};
+use crate::engine::ranges::{Segment, join, segments};
 use crate::engine::read_plan::ReadAhead;
 use crate::error::ClientError;
 use crate::read::block_reader::BlockReader;
@@ -25,6 +25,7 @@ use crate::read::buffer_pool::BufferPool;
 use crate::read::byte_stream::ByteStream;
 use crate::read::hold::Renewal;
 use crate::read::open_file::OpenFile;
+use crate::read::prefetch::Prefetcher;
 
 /// Ranges at most this far apart are fetched together, because datanodes send whole 64 KiB groups (checksum chunks)
 /// anyway.
@@ -66,6 +67,8 @@ pub struct Verification {
 /// and [`read_chunk`](Self::read_chunk) use. They read ahead as much as the connection buffers, but only a little after
 /// a seek. [`read_at`](Self::read_at), [`read_ranges`](Self::read_ranges) and [`stream`](Self::stream) do not use the
 /// position, and any number of them may run concurrently.
+///
+/// If blocks are at most 8 MiB, a long sequential read also requests the next two blocks early.
 ///
 /// The reader sees the file as it was when it was opened. If the file is replaced meanwhile, a read fails with
 /// [`FsError::FileChanged`](crate::FsError::FileChanged) when it reaches a deleted block, and never mixes old and new
@@ -320,6 +323,7 @@ struct Stream {
     file: Arc<OpenFile>,
     position: u64,
     ahead: ReadAhead,
+    prefetcher: Prefetcher,
     block: Option<(u32, BlockReader)>,
     buffer_pool: BufferPool,
 }
@@ -328,7 +332,8 @@ impl Stream {
     fn at(file: &Arc<OpenFile>, position: u64) -> Box<Self> {
         let (file, buffer_pool) = (Arc::clone(file), BufferPool::default());
         let ahead = ReadAhead::starting_at(position);
-        Box::new(Self { file, position, ahead, block: None, buffer_pool })
+        let prefetcher = Prefetcher::new(Arc::clone(&file), position..file.status.length);
+        Box::new(Self { file, position, ahead, prefetcher, block: None, buffer_pool })
     }
 
     async fn next(&mut self) -> Result<Option<Bytes>, ClientError> {
@@ -340,8 +345,15 @@ impl Stream {
             let reader = match &mut self.block {
                 Some((at, reader)) if *at == index => reader,
                 block => {
-                    let reader = BlockReader::open(&self.file, index, start..end).await?;
-                    &mut block.insert((index, reader)).1
+                    let segment = Segment { index, range: start..end };
+                    let (reader, first) =
+                        self.prefetcher.open(segment, &mut self.buffer_pool).await?;
+                    let (_, reader) = block.insert((index, reader));
+                    if let Some(bytes) = first {
+                        self.position += bytes.len() as u64;
+                        return Ok(Some(bytes));
+                    }
+                    reader
                 }
             };
             if let Some(bytes) = reader.next_in(&mut self.buffer_pool).await? {

@@ -1,6 +1,7 @@
 //! Tests reads without failures: streams, seeks and ranges.
 
 use std::io::SeekFrom;
+use std::time::Duration;
 
 use doldam_client::FsError;
 use futures::TryStreamExt;
@@ -238,4 +239,36 @@ async fn a_reader_detects_a_file_truncated_and_rewritten_to_the_same_length() {
     let error = file.read_at(last, 10).await.unwrap_err();
     assert_eq!(error.refusal(), Some(&FsError::FileChanged { path: PATH.into() }));
     assert_eq!(client.open(PATH).await.unwrap().read_at(last, 10).await.unwrap().len(), 10);
+}
+
+/// Counts the reads of datanode 1 once all tasks are idle, which is when virtual time advances.
+async fn settled_reads(cluster: &FakeCluster) -> usize {
+    tokio::time::sleep(Duration::from_millis(1)).await;
+    cluster.datanode(1).requests().1
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_sequential_read_requests_two_blocks_early_and_only_within_its_range() {
+    let content = bytes(10 << 20);
+    let cluster = FakeCluster::start_virtual(1).await;
+    cluster.add_file(PATH, &content, 1 << 20, &[1]);
+    let client = cluster.client().await;
+    let mut file = client.open(PATH).await.unwrap();
+    for (block, reads) in content.chunks(1 << 20).zip([1, 2, 3, 4, 7, 8, 9, 10, 10, 10]) {
+        assert_eq!(file.read_chunk().await.unwrap().unwrap(), block);
+        assert_eq!(settled_reads(&cluster).await, reads);
+    }
+
+    file.seek(SeekFrom::Start(5 << 20)).await.unwrap();
+    assert_eq!(file.read_u8().await.unwrap(), content[5 << 20]);
+    assert_eq!(settled_reads(&cluster).await, 11, "a random read");
+
+    let end: usize = (6 << 20) + 9;
+    let mut stream = file.stream(..end as u64);
+    for (block, reads) in content[..end].chunks(1 << 20).zip([1, 2, 3, 4, 7, 7, 7]) {
+        assert_eq!(stream.try_next().await.unwrap().unwrap(), block);
+        assert_eq!(settled_reads(&cluster).await, 11 + reads);
+    }
+    assert_eq!(stream.try_next().await.unwrap(), None);
+    assert!(cluster.datanode(1).connections() <= 3);
 }

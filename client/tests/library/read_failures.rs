@@ -211,3 +211,21 @@ async fn a_file_that_is_replaced_during_the_last_try_is_not_called_damaged() {
     assert_eq!(file.read_at(0, 3).await.unwrap_err().refusal(), Some(&changed));
     assert_eq!(cluster.datanode(1).requests().1, 2);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_block_that_is_requested_early_fails_the_read_only_when_it_is_reached() {
+    let content = bytes(9 << 20);
+    let cluster = FakeCluster::start_virtual(1).await;
+    cluster.add_file("/f", &content, 2 << 20, &[1]);
+    // Only the last block is this short.
+    cluster.state.tables.lock().replicas.retain(|_, replica| replica.content.len() != 1 << 20);
+    let client = cluster.client().await;
+    let mut file = client.open("/f").await.unwrap();
+    for frame in content[..8 << 20].chunks(1 << 20) {
+        assert_eq!(file.read_chunk().await.unwrap().unwrap(), frame);
+    }
+    for _ in 0..2 {
+        let error = file.read_chunk().await.unwrap_err();
+        assert!(matches!(error, ClientError::BlockUnreadable { .. }), "{error}");
+    }
+}
