@@ -16,7 +16,7 @@ use crate::blocks::StoreError;
 use crate::blocks::format::sidecar::groups_of;
 use crate::blocks::write::open::groups_match_hash;
 use crate::engine::replica::ReplicaKey;
-use crate::failure::Failure;
+use crate::failure::{Code, Failure};
 use crate::node::Node;
 use crate::node::security::access::PieceAccess;
 use crate::relay::Relay;
@@ -43,6 +43,18 @@ struct Wanted<'a> {
     end: u64,
 }
 
+/// Removes the padding with which the namenode shows a part's head to release 0.1.1 (decision 52). Returns `None` if
+/// the range begins in the padding.
+fn without_padding(mut piece: BlockPiece) -> Option<BlockPiece> {
+    if let Some(stamp) = piece.source.generation.0.checked_sub(1 << 63) {
+        let padding = stamp >> 32;
+        piece.start = piece.start.checked_sub(padding)?;
+        piece.source.length = piece.source.length.checked_sub(padding)?;
+        piece.source.generation.0 = stamp & u64::from(u32::MAX);
+    }
+    Some(piece)
+}
+
 /// Passes the verified bytes of `piece` to `take`, in order. Not cancel-safe: bytes already passed to `take` stay
 /// consumed.
 ///
@@ -54,6 +66,8 @@ pub(crate) async fn read_piece(
     access: &PieceAccess,
     mut take: impl FnMut(&[u8]) -> Result<(), StoreError>,
 ) -> Result<(), Failure> {
+    let piece = without_padding(piece.clone())
+        .ok_or_else(|| Failure::here(Code::BadRequest, "the range begins before its block"))?;
     let (at, end) = (piece.start, piece.start + piece.length);
     let mut wanted = Wanted { source: &piece.source, at, end };
     let local = if access.is_local {

@@ -37,7 +37,11 @@ impl Context {
             (!request.bucket.is_empty()).then(|| view::parse_path(&request.bucket)).transpose()?;
         let located = self.read_current(IfUnknown::Fail, |tables, open| {
             if request.of_part {
-                let located = view::locate_part(tables, &caller, expected, offset, max)?;
+                let mut located = view::locate_part(tables, &caller, expected, offset, max)?;
+                // Clients understand pieces and heads from the same release on.
+                if !request.with_pieces {
+                    view::pad_head(&mut located);
+                }
                 return Ok((located, None, false));
             }
             let object = bucket.as_ref().map(|bucket| {

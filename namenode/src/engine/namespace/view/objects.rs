@@ -133,7 +133,8 @@ fn attributes(
     })
 }
 
-/// Returns a multipart upload, with one page of its finished parts.
+/// Returns a multipart upload, with one page of its finished parts. Clients that understand `skipped_bytes` request
+/// `u32::MAX` entries.
 pub(crate) fn parts(
     tables: &dyn Tables,
     caller: &Caller,
@@ -152,6 +153,9 @@ pub(crate) fn parts(
             modified_ms: write.inode.modified_ms,
         }));
     }
+    if request.max_entries != u32::MAX {
+        parts.iter_mut().for_each(fold_offset);
+    }
     let attributes = Some(attributes(tables, upload.write.id, &upload.write.inode, false)?);
     Ok(ListPartsResponse {
         upload: Some(upload_status(upload)),
@@ -159,6 +163,27 @@ pub(crate) fn parts(
         parts,
         more: ids.len() > max,
     })
+}
+
+/// Makes `first_block * block_bytes` the offset of a part with a head, as release 0.1.1 assumes. No object has such a
+/// block size, so the client copies the part.
+fn fold_offset(status: &mut PartStatus) {
+    if let Some(part) = status.part.as_mut().filter(|part| part.skipped_bytes() > 0) {
+        status.block_bytes = part_offset(part, status.block_bytes);
+        part.first_block = 1;
+        part.skipped_bytes = None;
+    }
+}
+
+/// Extends the head of a located part back to the block boundary, as release 0.1.1 requires. The client passes the
+/// generation stamp on to the datanodes, so that carries the padding's length (decision 52).
+pub(crate) fn pad_head(part: &mut Located) {
+    let Some(head) = part.blocks.first_mut() else { return };
+    let padded = part.status.length.saturating_sub(head.offset).min(head.block_bytes);
+    if head.length < padded {
+        head.generation.0 |= (1 << 63) | ((padded - head.length) << 32);
+        head.length = padded;
+    }
 }
 
 /// Like [`locate`](super::locate), for the part `id` of one of the caller's uploads. The part appears as a file whose
