@@ -40,6 +40,7 @@ HERE = os.path.dirname(os.path.abspath(__file__))
 sys.path.append(os.path.dirname(HERE))
 
 import availability  # noqa: E402
+import baseline  # noqa: E402
 import document  # noqa: E402
 import elsewhere  # noqa: E402
 import erasure  # noqa: E402
@@ -64,7 +65,7 @@ from seaweedfs import Seaweedfs  # noqa: E402
 PARTS = ["large", "prototypes", "long-lived", "pread", "meta", "small", "memory"]
 PARTS_IN_MEMORY = PARTS[:3]
 """Those that a disk can hold up."""
-S3_SYSTEMS = ["doldam", "seaweedfs", "minio"]
+S3_SYSTEMS = ["doldam", "seaweedfs", "minio", "baseline"]
 FULL_BYTES = 1 << 30
 COPIES_MAX = 16
 """Copies of the large file that lie about at once, those included that were deleted and are not gone yet."""
@@ -177,7 +178,7 @@ class Step:
     """Whether it does itself what it measures once before; else the round that is not counted does."""
 
 
-def steps(limits, doldam, hdfs, seaweedfs):
+def steps(limits, doldam, old, hdfs, seaweedfs):
     """What is done in each round, in this order.
 
     A system that deleted many files waits before it creates many again (see `system.Fallow`). So its small files come
@@ -197,9 +198,13 @@ def steps(limits, doldam, hdfs, seaweedfs):
     if hdfs:
         yield Step("long-lived", "HDFS, long-lived client", hdfs.long_lived)
     yield Step("pread", "Doldam, random reads", doldam.pread)
+    if old:
+        yield Step("pread", "baseline, random reads", old.pread)
     if hdfs:
         yield Step("pread", "HDFS, random reads", hdfs.pread)
     yield Step("meta", "Doldam, metadata", doldam.meta, warms_up=False)
+    if old:
+        yield Step("meta", "baseline, metadata", old.meta, warms_up=False)
     if hdfs:
         yield Step("meta", "HDFS, metadata", hdfs.meta)
     if seaweedfs:
@@ -232,9 +237,13 @@ def measure(bench, started):
     limits, doldam = Limits(bench), Doldam(bench)
     started.append(doldam)
     doldam.start()
+    old = Doldam(bench, large_rows.BASELINE, options.baseline) if options.baseline else None
+    if old:
+        started.append(old)
+        old.start()
     peers = [started_peer(kind, bench, started) for kind in (Hdfs, Seaweedfs)]
     bench.write_source()
-    wanted = [step for step in steps(limits, doldam, *peers) if step.part in place.parts]
+    wanted = [step for step in steps(limits, doldam, old, *peers) if step.part in place.parts]
     for number in (0, *range(bench.figures.rounds + 1, options.runs + 1)):
         bench.figures.recording = number > 0
         for step in wanted:
@@ -250,7 +259,8 @@ def measure(bench, started):
     if "memory" in place.parts:
         doldam.memory()
         for system in started:
-            system.peaks()
+            if system is not old:
+                system.peaks()
 
 
 def measure_large_files(bench: Bench, started: list) -> None:
@@ -347,7 +357,7 @@ def available_systems(options: argparse.Namespace) -> dict[str, str | None]:
     """Each system of the large-file or Hadoop mode, with the option that it still needs, if any."""
     needs = dict.fromkeys(hadoop.SYSTEMS if options.hadoop else S3_SYSTEMS if options.s3 else large.SYSTEMS)
     if options.erasure:
-        needs = dict.fromkeys(("doldam", "hdfs"))
+        needs = dict.fromkeys(("doldam", "hdfs", "baseline"))
     for system, peer in {"hdfs": "hdfs", "hdfs-client": "hdfs", "hdfs-sync": "hdfs", "seaweedfs": "seaweedfs"}.items():
         if system in needs and not (options.peers and os.path.isdir(os.path.join(options.peers, peer))):
             needs[system] = f"--peers with a directory `{peer}`"
@@ -372,7 +382,7 @@ def check_mode(parser: argparse.ArgumentParser, options: argparse.Namespace) -> 
             if getattr(options, name):
                 parser.error(f"--{name.replace('_', '-')} conflicts with {mode}")
     else:
-        for name in ("systems", "baseline", "baseline_name", "namespace"):
+        for name in ("systems", "namespace"):
             if getattr(options, name):
                 mode = "--high-availability" if name == "namespace" else "--large-files"
                 parser.error(f"--{name.replace('_', '-')} needs {mode}")
@@ -476,7 +486,7 @@ def arguments():
     )
     group = parser.add_argument_group("options of the high-availability mode")
     group.add_argument("--namespace", metavar="DIR", help="let new members catch up on a copy of this namenode")
-    group = parser.add_argument_group("options of the large-file, high-availability, Hadoop and security modes")
+    group = parser.add_argument_group("comparison with another build, in any mode")
     group.add_argument("--baseline", metavar="FILE", help="compare with this other Doldam binary")
     group.add_argument("--baseline-name", metavar="TEXT", help="describe the baseline so (default: its version)")
     group = parser.add_argument_group("options of the full comparison")
@@ -535,7 +545,8 @@ def tables(options, programs, place):
         bench.figures.about = report.about(bench)
         if place.json:
             bench.figures.save(place.json)
-        return place.in_full(bench.figures) if place.in_full else report.markdown(bench)
+        text = place.in_full(bench.figures) if place.in_full else report.markdown(bench)
+        return text + baseline.comparison(place.name, bench.figures)
     finally:
         end(bench, started)
 
@@ -548,7 +559,8 @@ def publish(options: argparse.Namespace, place: Place) -> Figures:
         if has_figures != (name == place.name):
             raise machine.Failed(f"{place.json} is from a run {'with' if has_figures else 'without'} --{name}")
     if options.docs:
-        document.renew(options.docs, place.name, excerpt.for_docs(place.name, figures, place.table(figures)))
+        current = baseline.removed(figures)
+        document.renew(options.docs, place.name, excerpt.for_docs(place.name, current, place.table(current)))
     return figures
 
 
@@ -559,7 +571,8 @@ def main():
     if options.from_json:
         place = wanted[0]
         figures = publish(options, place)
-        print(place.in_full(figures) if place.in_full else published.write(figures, place.table(figures)))
+        text = place.in_full(figures) if place.in_full else published.write(figures, place.table(figures))
+        print(text + baseline.comparison(place.name, figures))
         return
     for place in wanted:
         check_room(place, options)

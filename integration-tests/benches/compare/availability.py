@@ -11,6 +11,7 @@ from functools import partial
 from typing import Any
 
 import availability_tables as rows
+import baseline
 import machine
 from doldam import META_OPS
 from group import Cluster, Server
@@ -42,6 +43,7 @@ def metadata(bench: Any, cleanup: ExitStack, start_hdfs: Callable[[], Hdfs | Non
     kinds = [(rows.GROUP, bench.programs.doldam, MEMBERS), (rows.LONE, bench.programs.doldam, 1)]
     if bench.options.baseline:
         kinds.append((rows.BASELINE, bench.options.baseline, 1))
+        kinds.append((baseline.PREFIX + rows.GROUP, bench.options.baseline, MEMBERS))
     clusters: list[tuple[str, Cluster]] = []
     for name, program, members in kinds:
         cluster = Cluster(program, bench.path(f"meta{len(clusters)}"))

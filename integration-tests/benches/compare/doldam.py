@@ -141,7 +141,7 @@ class Doldam(System):
             how += ["--bytes", "1MiB", "--bytes", "4KiB", "--bytes", "64KiB"]
             report = self.bench_json("pread", *how, "--replication", 3, "--ops", self.bench.count(PREAD_OPS))
             for size in report["sizes"][1:]:
-                row = f"Doldam random reads of {size['read_bytes'] >> 10} KiB, {readers} concurrent"
+                row = f"{self.name} random reads of {size['read_bytes'] >> 10} KiB, {readers} concurrent"
                 self.figures.add(row, "/s", size["per_second"])
                 self.figures.add(row, "p50 µs", size["p50_ms"] * 1000)
                 self.figures.add(row, "p99 µs", size["p99_ms"] * 1000)
@@ -152,7 +152,7 @@ class Doldam(System):
         how = ["--clients", 32, "--entries", 10, "--threads", 1]
         report = self.bench_json("meta", *how, "--ops", self.bench.count(META_OPS))
         for operation in report["operations"]:
-            self.figures.add(f"Doldam {operation['operation']}", "/s", operation["per_second"])
+            self.figures.add(f"{self.name} {operation['operation']}", "/s", operation["per_second"])
 
     def small(self, clients):
         """Files of 4 KiB in and out, every replica synced."""

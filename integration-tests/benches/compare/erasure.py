@@ -9,6 +9,8 @@ import shutil
 import signal
 import time
 import urllib.request
+from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import machine
@@ -16,13 +18,13 @@ from doldam import Doldam
 from figures import Figures
 from hadoop_tables import Row, all_runs
 from hdfs import Hdfs
-from large_rows import DOLDAM, HDFS
+from large_rows import BASELINE, DOLDAM, HDFS
 from rounds import Rounds
 from system import MB
 from tables import Table, comparison
 
 PARTS = ["failure", "load"]
-SYSTEMS = [DOLDAM, HDFS]
+SYSTEMS = [DOLDAM, HDFS, BASELINE]
 DATANODES = 10
 """A stripe takes nine. HDFS rebuilds a lost node only if there is a tenth."""
 BLOCK_BYTES = 16 << 20
@@ -144,9 +146,13 @@ class Erasure(Rounds):
     def measure(self) -> None:
         """Runs the rounds."""
         self.bench.write_source()
-        kinds = [CodedDoldam, *([CodedHdfs] if "hdfs" in self.options.systems else [])]
+        builds = [partial(CodedDoldam)]
+        if "baseline" in self.options.systems:
+            builds.append(partial(CodedDoldam, name=BASELINE, program=self.options.baseline))
+        kinds: list[Callable[[Any], Coded]] = [*builds, *([CodedHdfs] if "hdfs" in self.options.systems else [])]
         for number in self.numbered_rounds("erasure coding", warm_ups=0):
-            self.healthy(number)
+            for build in builds if number % 2 else reversed(builds):
+                self.healthy(self.start(build(self.bench)), number)
             self.split()
             for kind in kinds if number % 2 else reversed(kinds):
                 cluster: Coded = self.start(kind(self.bench))
@@ -164,9 +170,8 @@ class Erasure(Rounds):
                 cluster.stop()
                 shutil.rmtree(cluster.home)
 
-    def healthy(self, number: int) -> None:
+    def healthy(self, cluster: CodedDoldam, number: int) -> None:
         """Reads a converted and a replicated file in alternating order, and converts the latter beside clients."""
-        cluster: CodedDoldam = self.start(CodedDoldam(self.bench))
         empty_bytes = machine.disk_bytes(cluster.data_folders())
         cluster.put(COLD[0])
         cluster.convert("/cold", "--wait")

@@ -8,13 +8,13 @@ from figures import Figures
 from tables import Table, write
 
 ROWS = {
-    "large-files": r"^Upload, |^Cold download(,| to)|^Cached download,|during an upload|whole run",
+    "large-files": r"^Upload, |^Cold download(,| to)|^Cached download,|(during|without) an upload|whole run",
     "small-files": r".",
     "compare": r"^Cached random.*\(/s\)|32 clients",
     "failover": r"No fault|handover|SIG|from the (network|clients)|datanode killed",
     "high-availability": r".",
-    "hadoop": r"one (stream|thread|writer)|(close|FileStatus|rename)`, one|4 KiB files|Spark",
-    "s3": r"MB/s|4 KiB|^List",
+    "hadoop": r"one (stream|thread|writer)|^Cached read|(close|Status|rename)`, one|4 KiB files|Spark",
+    "s3": r"MB/s|s5cmd|4 KiB|^List",
     "erasure": r"^Disk|^Read,|^Rebuild|^Conversion|^`(read|write)",
     "security": r"/s\)",
 }
@@ -25,8 +25,8 @@ RATIOS_ONLY = ("high-availability", "security")
 
 HIDDEN_COLUMNS = {
     "hadoop": r"CPU s, .*",
-    "high-availability": r"Three members|Lone namenode|Baseline|HDFS",
-    "security": r"(Secured|Open)( `hdfs://`)?|Baseline|`swebhdfs://`",
+    "high-availability": r"Three members|Lone namenode|HDFS",
+    "security": r"(Secured|Open)( `hdfs://`)?|`swebhdfs://`",
 }
 
 COMMON_CONDITIONS = [

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from typing import Any, NamedTuple
 
+import baseline
 import failover_tables as rows
 import hadoop_clients
 import machine
@@ -33,9 +34,16 @@ class Outcome(NamedTuple):
 
 
 def measure(bench: Any) -> None:
+    """Measures Doldam, and then the baseline."""
+    measure_build(bench, bench.programs.doldam, "")
+    if bench.options.baseline:
+        measure_build(bench, bench.options.baseline, baseline.PREFIX)
+
+
+def measure_build(bench: Any, program: str, prefix: str) -> None:
     """Runs each event under the load of each client, and lets the group recover in between."""
     with ExitStack() as cleanup:
-        stage = Stage(bench.programs.doldam, bench.path("failover"), cleanup)
+        stage = Stage(program, bench.path(f"{prefix}failover"), cleanup)
         java = None
         if "java" in bench.options.only:
             java = hadoop_clients.Client.java(hadoop_clients.install(), stage.home, "FailoverClient", stage.clients)
@@ -51,9 +59,9 @@ def measure(bench: Any) -> None:
                         else:
                             outcome = native_load(bench, cluster, inject, 2 if name == rows.HOST_KILLED else 3)
                     stage.cluster.wait_until_healthy()
-                    print(f"{name}, {client}: {outcome}", file=sys.stderr, flush=True)
+                    print(f"{prefix}{name}, {client}: {outcome}", file=sys.stderr, flush=True)
                     for unit, value in zip((rows.PAUSE, rows.CALLS, rows.FAILURES), outcome, strict=True):
-                        bench.figures.add(f"{name}, {client}", unit, value)
+                        bench.figures.add(f"{prefix}{name}, {client}", unit, value)
 
 
 def java_load(java: hadoop_clients.Client, cluster: Cluster, inject: Callable[[], object]) -> Outcome:

@@ -1,4 +1,4 @@
-"""The Hadoop mode: one Java client against Doldam and HDFS, and Doldam's native client against a baseline."""
+"""The Hadoop mode: one Java client against Doldam, HDFS and a baseline, and each build's native client."""
 
 # The modules shared with the full comparison have no annotations.
 # mypy: allow-untyped-calls
@@ -50,11 +50,7 @@ class Hadoop(Rounds):
         builds = self.start_builds()
         if "native" in self.parts and builds:
             self.native(builds)
-        for build in builds:
-            if build.name == rows.BASELINE:
-                build.stop()
-            else:
-                self.clusters.append(build)
+        self.clusters.extend(builds)
         if self.parts == {"native"}:
             return
         environment = install()
@@ -84,7 +80,7 @@ class Hadoop(Rounds):
     def start_builds(self) -> list[Doldam]:
         """Starts the selected Doldam clusters."""
         builds = [Doldam(self.bench)] if "doldam" in self.options.systems else []
-        if "baseline" in self.options.systems and "native" in self.parts:
+        if "baseline" in self.options.systems:
             builds.append(Doldam(self.bench, rows.BASELINE, self.options.baseline))
         return [self.start(build) for build in builds]
 

@@ -97,7 +97,7 @@ class LargeFiles(Rounds):
     def transfers(self) -> None:
         """Uploads and cold downloads: by command in each round, and by HDFS's long-lived client halfway through."""
         candidates: list[Cluster] = [*self.builds, *self.peers]
-        clusters = [it for it in candidates if it.name != rows.BASELINE and it.name.lower() in self.options.systems]
+        clusters = [it for it in candidates if it.name.lower() in self.options.systems]
         hdfs = next((peer for peer in self.peers if isinstance(peer, Hdfs)), None)
         with timed("warm-up"):
             self.warm_up(clusters)
@@ -112,6 +112,7 @@ class LargeFiles(Rounds):
                 for cluster in clusters:
                     cluster.delete_large()
                 self.check_downloads()
+            clusters[: len(self.builds)] = reversed(clusters[: len(self.builds)])
             if hdfs and "hdfs-client" in self.options.systems and number == (self.options.runs + 1) // 2:
                 with timed(rows.HDFS_CLIENT):
                     self.hdfs_client(hdfs)
@@ -300,7 +301,7 @@ class LargeFiles(Rounds):
 
     def stream(self) -> None:
         """Pipes copies of the source into one file with one replica, and reads it back."""
-        for build in (build for build in self.builds if build.name == rows.DOLDAM):
+        for build in self.builds:
             copies = max(1, min(self.options.stream_bytes, shutil.disk_usage(self.bench.work).free // 2) // self.size)
             self.bench.streamed = copies * self.size
             put = build.command("put", "--replication", 1, "-", "/large")

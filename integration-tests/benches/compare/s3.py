@@ -19,14 +19,14 @@ import machine
 import memory
 from figures import Figures
 from hadoop_tables import Row, all_runs
-from large_rows import DOLDAM, SEAWEEDFS
+from large_rows import BASELINE, DOLDAM, SEAWEEDFS
 from rounds import Rounds, timed
 from s3_servers import BUCKET, DoldamS3, Minio, SeaweedfsS3, Server, client_environment
 from system import GIB, MB
 from tables import Table, comparison
 
 PARTS = ["large", "small", "list"]
-SYSTEMS = [DOLDAM, SEAWEEDFS, Minio.name]
+SYSTEMS = [DOLDAM, SEAWEEDFS, Minio.name, BASELINE]
 INSTALL = Path(__file__).resolve().parents[2] / "hadoop/install"
 REPLICAS = {1: "one replica", 3: "three replicas"}
 CLIENTS = {"aws": "AWS CLI", "s5cmd": "s5cmd"}
@@ -39,12 +39,13 @@ def _rows(name: str, unit: str) -> dict[int, Row]:
 
 
 UPLOAD = {client: _rows(f"Upload, {label}", "MB/s") for client, label in CLIENTS.items()}
-UPLOAD_CPU, WRITTEN = (_rows("Upload, AWS CLI", unit) for unit in ("server CPU s/GiB", "GiB written/GiB"))
+UPLOAD_CPU = _rows("Upload, AWS CLI", "server CPU s/GiB")
+WRITTEN = {client: _rows(f"Upload, {label}", "GiB written/GiB") for client, label in CLIENTS.items()}
 DOWNLOAD = {client: _rows(f"Download, {label}", "MB/s") for client, label in CLIENTS.items()}
 SMALL = {method: _rows(f"{method.capitalize()} 4 KiB, 16 clients", "/s") for method in CALLS}
 LIST = Row("List 100,000 keys", "keys/s")
 PAGES = {share: Row(f"Page of 1,000 keys among {KEYS // share:,}", "ms") for share in (10, 1)}
-GROUPS = [*UPLOAD.values(), UPLOAD_CPU, WRITTEN, *DOWNLOAD.values(), *SMALL.values()]
+GROUPS = [*UPLOAD.values(), UPLOAD_CPU, *WRITTEN.values(), *DOWNLOAD.values(), *SMALL.values()]
 ROWS = [*(rows[replicas] for replicas in REPLICAS for rows in GROUPS), LIST, *PAGES.values()]
 
 
@@ -58,6 +59,8 @@ class S3(Rounds):
         self.bench.write_source()
         for replicas in REPLICAS:
             servers: list[Server] = [DoldamS3(self.bench, replicas)]
+            if "baseline" in self.options.systems:
+                servers.append(DoldamS3(self.bench, replicas, BASELINE, self.options.baseline))
             aws = self.programs % ("s3-programs", "aws")
             if "seaweedfs" in self.options.systems:
                 servers.append(SeaweedfsS3(self.bench, replicas, aws))
@@ -95,7 +98,7 @@ class S3(Rounds):
         self.add(server.name, UPLOAD[client][replicas], self.copy(server, client, self.bench.source, f"s3://{key}"))
         if client == "aws":
             self.add(server.name, UPLOAD_CPU[replicas], (machine.cpu_seconds(server.pids()) - cpu) * GIB / size)
-            self.add(server.name, WRITTEN[replicas], (memory.written_to_disk(server.pids()) - written) / size)
+        self.add(server.name, WRITTEN[client][replicas], (memory.written_to_disk(server.pids()) - written) / size)
         if replicas == 1:
             self.evict([server])
             self.rest()

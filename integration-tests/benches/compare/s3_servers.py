@@ -28,8 +28,8 @@ def client_environment(address: str, home: str) -> dict[str, str]:
 class DoldamS3(Doldam):
     """A cluster with one gateway."""
 
-    def __init__(self, bench: Any, replicas: int) -> None:
-        super().__init__(bench)
+    def __init__(self, bench: Any, replicas: int, name: str = Doldam.name, program: str | None = None) -> None:
+        super().__init__(bench, name, program)
         self.home += str(replicas)
         self.replicas, self.address = replicas, f"127.0.0.1:{machine.free_port()}"
 

@@ -1,4 +1,4 @@
-"""The security mode: a secured cluster against an open one, and the open one against a baseline."""
+"""The security mode: a secured cluster against an open one, and both against a baseline."""
 
 # The modules shared with the full comparison have no annotations.
 # mypy: allow-untyped-calls
@@ -8,6 +8,7 @@ import statistics
 from collections.abc import Callable, Sequence
 from functools import partial
 
+import baseline
 import machine
 import memory
 import security_hadoop
@@ -63,17 +64,21 @@ class Security(Rounds):
 
     def measure(self) -> None:
         """Runs the selected parts."""
-        secured = Secured(self.bench, rows.SECURED)
-        clusters: list[Doldam] = [secured, Open(self.bench, rows.OPEN)]
-        if self.options.baseline:
-            clusters.append(Open(self.bench, rows.BASELINE, self.options.baseline))
+        pairs = [(Secured(self.bench, rows.SECURED), Open(self.bench, rows.OPEN))]
+        if program := self.options.baseline:
+            secured = Secured(self.bench, baseline.PREFIX + rows.SECURED, program)
+            pairs.append((secured, Open(self.bench, rows.BASELINE, program)))
+        clusters = [cluster for pair in pairs for cluster in pair]
         for cluster in clusters:
             self.start(cluster)
         for part, work in (("start", self.command_start), ("meta", self.metadata), ("large", self.large_files)):
             if part in self.options.only:
                 work(clusters)
         if "hadoop" in self.options.only:
-            security_hadoop.measure(self, secured, secured.http, clusters[1])
+            routes = []
+            for secured, opened in pairs:
+                routes += security_hadoop.start_routes(self, secured, secured.http, opened)
+            security_hadoop.measure(self, routes)
 
     def transfer(self, row: rows.Row, cluster: Doldam, work: Callable[[], machine.Ran]) -> None:
         """Records the rate of a command that moves the large file, and the CPU time of it and the servers."""

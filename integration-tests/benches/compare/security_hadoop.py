@@ -45,19 +45,24 @@ def _log_in(cluster: Doldam, http: str) -> str:
     return sites
 
 
-def measure(rounds: Rounds, secured: Doldam, http: str, opened: Doldam) -> None:
-    """Runs the rounds, in which the three routes take turns."""
+def start_routes(rounds: Rounds, secured: Doldam, http: str, opened: Doldam) -> list[Route]:
+    """Starts the three clients of one build."""
     bench, environment, sites = rounds.bench, install(), _log_in(secured, http)
     routes = []
     for name, cluster, url in (
-        (rows.SECURED, secured, f"hdfs://{secured.env['DOLDAM_NAMENODE']}/bench/hdfs"),
-        (rows.OPEN, opened, f"hdfs://{opened.env['DOLDAM_NAMENODE']}/bench/hdfs"),
-        (rows.WEB, secured, f"swebhdfs://{http}/bench/web"),
+        (secured.name, secured, f"hdfs://{secured.env['DOLDAM_NAMENODE']}/bench/hdfs"),
+        (opened.name, opened, f"hdfs://{opened.env['DOLDAM_NAMENODE']}/bench/hdfs"),
+        (secured.name.replace(rows.SECURED, rows.WEB), secured, f"swebhdfs://{http}/bench/web"),
     ):
         java = Client.java(environment, bench.work, sites=sites if cluster is secured else "")
         rounds.started.append(java)
         routes.append(Route(name, cluster, java, url))
         routes[-1].run("mkdirs", "wide", 1, LARGE_ENTRIES)
+    return routes
+
+
+def measure(rounds: Rounds, routes: list[Route]) -> None:
+    """Runs the rounds, in which the routes take turns."""
     for number in rounds.numbered_rounds("Hadoop's client", warm_ups=1):
         for route in routes if number % 2 else routes[::-1]:
             _transfers(rounds, route)
