@@ -66,7 +66,7 @@ pub struct DatanodeConfig {
     /// file system without direct I/O falls back to the page cache automatically.
     pub direct_io: bool,
     /// Bytes at the start of each file, and after each flush or append, that are written through the page cache. Reads
-    /// up to this length always use it too. Small files therefore stay cached.
+    /// up to this length use it too, except those of whole blocks later in a file. Small files therefore stay cached.
     pub direct_io_after: ByteSize,
     /// Scrub rate of each data directory. A quarter of it applies while blocks are written, read or copied.
     pub scrub_bytes_per_sec: ByteSize,
