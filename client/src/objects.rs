@@ -192,9 +192,7 @@ impl Client {
 
     /// Returns a multipart upload with one page of its parts.
     pub fn list_parts(&self, request: wire::ListPartsRequest) -> Call<'_, wire::ListPartsResponse> {
-        // Both values select a full page. The second also states that this client understands `skipped_bytes`.
-        let max_entries = if request.max_entries == 0 { u32::MAX } else { request.max_entries };
-        let request = wire::ListPartsRequest { max_entries, ..request };
+        let request = wire::ListPartsRequest { with_heads: true, ..request };
         Box::pin(self.metadata().query("list parts", &method::LIST_PARTS, request))
     }
 

@@ -8,6 +8,7 @@ use doldam_proto::block::LocatedBlock;
 use doldam_proto::convert::compose::BlockPiece;
 use doldam_proto::limits::{FRAME_PAYLOAD_BYTES, GROUP_BYTES};
 use doldam_proto::node::NodeAddress;
+use doldam_proto::object::split_padding;
 use doldam_proto::security::block_token::TokenError;
 use doldam_proto::wire::read_block::Purpose;
 use tracing::debug;
@@ -46,11 +47,10 @@ struct Wanted<'a> {
 /// Removes the padding with which the namenode shows a part's head to release 0.1.1 (decision 52). Returns `None` if
 /// the range begins in the padding.
 fn without_padding(mut piece: BlockPiece) -> Option<BlockPiece> {
-    if let Some(stamp) = piece.source.generation.0.checked_sub(1 << 63) {
-        let padding = stamp >> 32;
+    if let Some((generation, padding)) = split_padding(piece.source.generation) {
         piece.start = piece.start.checked_sub(padding)?;
         piece.source.length = piece.source.length.checked_sub(padding)?;
-        piece.source.generation.0 = stamp & u64::from(u32::MAX);
+        piece.source.generation = generation;
     }
     Some(piece)
 }

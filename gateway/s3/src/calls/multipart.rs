@@ -104,6 +104,7 @@ impl Call<'_> {
             upload_id: self.upload_id(),
             start_after,
             max_entries,
+            ..ListPartsRequest::default()
         };
         Ok(self.client().list_parts(request).await?)
     }

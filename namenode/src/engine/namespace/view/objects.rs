@@ -5,7 +5,7 @@ use doldam_proto::id::InodeId;
 use doldam_proto::limits::{LIST_ENTRIES_MAX, LOCATE_BLOCKS_MAX};
 use doldam_proto::object::{
     EMPTY_ETAG, HEADERS_XATTR, ObjectPath, PARTS_XATTR, TAGS_XATTR, etag, part_offset,
-    replaced_part,
+    replaced_part, with_padding,
 };
 use doldam_proto::path::FsPath;
 use doldam_proto::permissions::Access;
@@ -133,8 +133,7 @@ fn attributes(
     })
 }
 
-/// Returns a multipart upload, with one page of its finished parts. Clients that understand `skipped_bytes` request
-/// `u32::MAX` entries.
+/// Returns a multipart upload, with one page of its finished parts.
 pub(crate) fn parts(
     tables: &dyn Tables,
     caller: &Caller,
@@ -153,7 +152,7 @@ pub(crate) fn parts(
             modified_ms: write.inode.modified_ms,
         }));
     }
-    if request.max_entries != u32::MAX {
+    if !request.with_heads {
         parts.iter_mut().for_each(fold_offset);
     }
     let attributes = Some(attributes(tables, upload.write.id, &upload.write.inode, false)?);
@@ -175,13 +174,12 @@ fn fold_offset(status: &mut PartStatus) {
     }
 }
 
-/// Extends the head of a located part back to the block boundary, as release 0.1.1 requires. The client passes the
-/// generation stamp on to the datanodes, so that carries the padding's length (decision 52).
+/// Extends the head of a located part back to the block boundary, as release 0.1.1 requires.
 pub(crate) fn pad_head(part: &mut Located) {
     let Some(head) = part.blocks.first_mut() else { return };
     let padded = part.status.length.saturating_sub(head.offset).min(head.block_bytes);
     if head.length < padded {
-        head.generation.0 |= (1 << 63) | ((padded - head.length) << 32);
+        head.generation = with_padding(head.generation, padded - head.length);
         head.length = padded;
     }
 }

@@ -201,8 +201,12 @@ fn a_short_part_is_placed_once_another_has_stated_its_length() {
     let mut world = bucket();
     let id = upload(&mut world, "d/k");
     let name = Some(ObjectName { bucket: "/b".to_owned(), key: "d/k".to_owned() });
-    let request =
-        ListPartsRequest { name, upload_id: id.clone(), start_after: 0, max_entries: u32::MAX };
+    let request = ListPartsRequest {
+        name,
+        upload_id: id.clone(),
+        with_heads: true,
+        ..ListPartsRequest::default()
+    };
     let admin = Caller { superuser: true, ..caller("root", &[]) };
     let list = |world: &World| view::parts(&world.tables, &admin, &request).unwrap();
     assert!(list(&world).upload.unwrap().awaits_part_bytes);
