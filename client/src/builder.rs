@@ -8,6 +8,7 @@ use doldam_runtime::address::namenode_address;
 use doldam_runtime::connection::Deadlines;
 use doldam_runtime::pool::{ConnectionPool, PoolLimits};
 use doldam_runtime::security::{Credentials, Tls};
+use tokio::sync::Semaphore;
 use tokio_util::task::TaskTracker;
 
 use crate::admin::{Group, NamenodeIdentity};
@@ -17,6 +18,7 @@ use crate::config::ClientConfig;
 use crate::engine::slow_node::SlowNodeLimits;
 use crate::error::ClientError;
 use crate::metadata::Metadata;
+use crate::read::prefetch::EARLY_REQUESTS_MAX;
 use crate::read::replica_choice::ReplicaChoice;
 
 /// Configures and connects a [`Client`].
@@ -106,8 +108,10 @@ impl ClientBuilder {
             metadata: Arc::clone(&metadata),
         };
         let (config, unfinished) = (self.config, TaskTracker::new());
+        let spares = Arc::default();
+        let early_requests = Arc::new(Semaphore::new(EARLY_REQUESTS_MAX));
         let inner =
-            Inner { config, metadata, streams, choice, hello, unfinished, spares: Arc::default() };
+            Inner { config, metadata, streams, choice, hello, unfinished, spares, early_requests };
         Ok(Client { inner: Arc::new(inner) })
     }
 

@@ -10,6 +10,7 @@ use doldam_proto::file::FileStatus;
 use doldam_proto::id::ClusterId;
 use doldam_proto::path::FsPath;
 use doldam_proto::permissions::{Access, Permissions};
+use tokio::sync::Semaphore;
 use tokio_util::task::TaskTracker;
 
 use crate::admin::{ClusterReport, FsckStream};
@@ -55,6 +56,8 @@ pub(crate) struct Inner {
     pub(crate) unfinished: TaskTracker,
     /// The spare blocks of this user and lease.
     pub(crate) spares: Arc<Spares>,
+    /// Limits the blocks that sequential reads request early.
+    pub(crate) early_requests: Arc<Semaphore>,
 }
 
 impl Client {

@@ -272,3 +272,38 @@ async fn only_a_sequential_read_requests_two_blocks_early_and_only_within_its_ra
     assert_eq!(stream.try_next().await.unwrap(), None);
     assert!(cluster.datanode(1).connections() <= 3);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_paused_reader_does_not_see_an_outage_that_has_ended() {
+    let content = bytes(7 << 20);
+    let cluster = FakeCluster::start_virtual(1).await;
+    cluster.add_file(PATH, &content, 2 << 20, &[1]);
+    let replicas = cluster.state.tables.lock().replicas.clone();
+    cluster.state.tables.lock().replicas.retain(|_, replica| replica.file_offset < 6 << 20);
+    let client = cluster.client().await;
+    let mut file = client.open(PATH).await.unwrap();
+    let mut found = vec![0; 6 << 20];
+    file.read_exact(&mut found).await.unwrap();
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    cluster.state.tables.lock().replicas = replicas;
+    file.read_to_end(&mut found).await.unwrap();
+    assert_eq!(found, content);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_early_requests_of_a_client_are_limited_and_expire() {
+    let cluster = FakeCluster::start_virtual(1).await;
+    cluster.add_file(PATH, &bytes(10 << 20), 2 << 20, &[1]);
+    let client = cluster.client().await;
+    let mut paused = Vec::new();
+    for early in [2, 2, 2, 2, 2, 2, 2, 2, 0, 2] {
+        let before = settled_reads(&cluster).await;
+        let mut file = client.open(PATH).await.unwrap();
+        file.read_exact(&mut vec![0; 5 << 20]).await.unwrap();
+        assert_eq!(settled_reads(&cluster).await - before, 3 + early, "reader {}", paused.len());
+        paused.push(file);
+        if early == 0 {
+            tokio::time::sleep(Duration::from_secs(2)).await;
+        }
+    }
+}
