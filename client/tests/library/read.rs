@@ -241,33 +241,32 @@ async fn a_reader_detects_a_file_truncated_and_rewritten_to_the_same_length() {
     assert_eq!(client.open(PATH).await.unwrap().read_at(last, 10).await.unwrap().len(), 10);
 }
 
-/// Counts the reads of datanode 1 once all tasks are idle, which is when virtual time advances.
-async fn settled_reads(cluster: &FakeCluster) -> usize {
-    tokio::time::sleep(Duration::from_millis(1)).await;
-    cluster.datanode(1).requests().1
-}
-
 #[tokio::test(start_paused = true)]
 async fn only_a_sequential_read_requests_two_blocks_early_and_only_within_its_range() {
     let content = bytes(10 << 20);
     let cluster = FakeCluster::start_virtual(1).await;
     cluster.add_file(PATH, &content, 1 << 20, &[1]);
+    // Virtual time advances only when all tasks are idle.
+    let settled_reads = async || {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+        cluster.datanode(1).requests().1
+    };
     let client = cluster.client().await;
     let mut file = client.open(PATH).await.unwrap();
     for (block, reads) in content.chunks(1 << 20).zip([1, 2, 3, 4, 7, 8, 9, 10, 10, 10]) {
         assert_eq!(file.read_chunk().await.unwrap().unwrap(), block);
-        assert_eq!(settled_reads(&cluster).await, reads);
+        assert_eq!(settled_reads().await, reads);
     }
 
     file.seek(SeekFrom::Start(5 << 20)).await.unwrap();
     assert_eq!(file.read_u8().await.unwrap(), content[5 << 20]);
-    assert_eq!(settled_reads(&cluster).await, 11, "a random read");
+    assert_eq!(settled_reads().await, 11, "a random read");
 
     let end: usize = (6 << 20) + 9;
     let mut stream = file.stream(..end as u64);
     for (block, reads) in content[..end].chunks(1 << 20).zip([1, 2, 3, 4, 7, 7, 7]) {
         assert_eq!(stream.try_next().await.unwrap().unwrap(), block);
-        assert_eq!(settled_reads(&cluster).await, 11 + reads);
+        assert_eq!(settled_reads().await, 11 + reads);
     }
     assert_eq!(stream.try_next().await.unwrap(), None);
     assert!(cluster.datanode(1).connections() <= 3);
@@ -294,13 +293,18 @@ async fn a_paused_reader_does_not_see_an_outage_that_has_ended() {
 async fn the_early_requests_of_a_client_are_limited_and_expire() {
     let cluster = FakeCluster::start_virtual(1).await;
     cluster.add_file(PATH, &bytes(10 << 20), 2 << 20, &[1]);
+    // Virtual time advances only when all tasks are idle.
+    let settled_reads = async || {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+        cluster.datanode(1).requests().1
+    };
     let client = cluster.client().await;
     let mut paused = Vec::new();
     for early in [2, 2, 2, 2, 2, 2, 2, 2, 0, 2] {
-        let before = settled_reads(&cluster).await;
+        let before = settled_reads().await;
         let mut file = client.open(PATH).await.unwrap();
         file.read_exact(&mut vec![0; 5 << 20]).await.unwrap();
-        assert_eq!(settled_reads(&cluster).await - before, 3 + early, "reader {}", paused.len());
+        assert_eq!(settled_reads().await - before, 3 + early, "reader {}", paused.len());
         paused.push(file);
         if early == 0 {
             tokio::time::sleep(Duration::from_secs(2)).await;
