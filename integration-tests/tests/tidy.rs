@@ -219,7 +219,7 @@ fn tests_wait_for_conditions_instead_of_sleeping() {
 #[test]
 fn engines_name_every_variant_they_match() {
     let mut findings = Vec::new();
-    for package in ["namenode", "datanode", "client"] {
+    for package in ["namenode", "datanode", "client", "client/mount"] {
         let text = fs::read_to_string(root().join(package).join("src/engine.rs")).unwrap();
         if !text.contains("clippy::wildcard_enum_match_arm") {
             findings.push(format!("{package}/src/engine.rs"));

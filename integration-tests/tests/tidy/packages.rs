@@ -25,6 +25,11 @@ pub(super) const PACKAGES: &[(&str, &str, &[&str])] = &[
         &["doldam-proto", "doldam-runtime", "doldam-test-support", "doldam-hadoop"],
     ),
     ("client", "doldam-client", &["doldam-proto", "doldam-runtime", "doldam-test-support"]),
+    (
+        "client/mount",
+        "doldam-mount",
+        &["doldam-proto", "doldam-runtime", "doldam-test-support", "doldam-client"],
+    ),
     ("gateway/web", "doldam-web", &["doldam-proto", "doldam-runtime", "doldam-client"]),
     (
         "gateway/webhdfs",
@@ -46,6 +51,7 @@ pub(super) const PACKAGES: &[(&str, &str, &[&str])] = &[
             "doldam-hadoop",
             "doldam-webhdfs",
             "doldam-s3",
+            "doldam-mount",
         ],
     ),
     (
@@ -62,6 +68,7 @@ pub(super) const PACKAGES: &[(&str, &str, &[&str])] = &[
             "doldam-hadoop",
             "doldam-webhdfs",
             "doldam-s3",
+            "doldam-mount",
         ],
     ),
     (
@@ -145,7 +152,7 @@ fn the_client_library_has_few_dependencies() {
     let crates: BTreeSet<&str> = text.lines().filter_map(|line| line.split(' ').next()).collect();
     assert!(crates.contains("doldam-client") && crates.contains("tokio"), "{text}");
     let unwanted = ["axum", "clap", "prometheus-client", "redb", "toml", "tracing-subscriber"];
-    let ours = ["doldam", "doldam-datanode", "doldam-namenode"];
+    let ours = ["doldam", "doldam-datanode", "doldam-mount", "doldam-namenode"];
     let found: Vec<String> = unwanted
         .iter()
         .chain(&ours)
