@@ -36,6 +36,7 @@ pub(crate) mod getfattr;
 pub(crate) mod getmerge;
 pub(crate) mod head;
 pub(crate) mod lifecycle;
+pub(crate) mod ln;
 pub(crate) mod local;
 pub(crate) mod ls;
 pub(crate) mod man;
@@ -87,6 +88,7 @@ pub(crate) enum Command {
     Trash(trash::TrashCommand),
     Mv(mv::MvArgs),
     Cp(cp::CpArgs),
+    Ln(ln::LnArgs),
     Concat(concat::ConcatArgs),
     Stat(stat::StatArgs),
     Du(du::DuArgs),
@@ -160,6 +162,7 @@ impl Command {
             Self::Trash(_) => "trash",
             Self::Mv(_) => "mv",
             Self::Cp(_) => "cp",
+            Self::Ln(_) => "ln",
             Self::Concat(_) => "concat",
             Self::Stat(_) => "stat",
             Self::Du(_) => "du",
@@ -298,6 +301,7 @@ impl Command {
             Self::Trash(command) => Box::pin(trash::run(session, command)),
             Self::Mv(args) => Box::pin(mv::run(session, args)),
             Self::Cp(args) => Box::pin(cp::run(session, args)),
+            Self::Ln(args) => Box::pin(ln::run(session, args)),
             Self::Concat(args) => Box::pin(concat::run(session, args)),
             Self::Stat(args) => Box::pin(stat::run(session, args)),
             Self::Du(args) => Box::pin(du::run(session, args)),

@@ -5,12 +5,14 @@
 
 pub(crate) mod destination;
 pub(crate) mod growth;
+pub(crate) mod links;
 pub(crate) mod preserve;
 pub(crate) mod resume;
 pub(crate) mod shortfalls;
 pub(crate) mod streaming;
 pub(crate) mod traversal;
 
+use std::collections::VecDeque;
 use std::future::Future;
 
 use futures::stream::{FuturesUnordered, Stream, StreamExt};
@@ -28,6 +30,8 @@ const LARGE_BYTES_MIN: u64 = 8 << 20;
 /// After this many consecutive files have failed because the cluster is unavailable, the remaining files are not
 /// attempted.
 const FAILURES_IN_A_ROW_MAX: u64 = 32;
+/// The maximum number of [deferred](Job::is_deferred) jobs in memory. When there are so many, they run early.
+const DEFERRED_MAX: usize = 10_000;
 
 /// One file to transfer.
 pub(crate) trait Job {
@@ -36,6 +40,12 @@ pub(crate) trait Job {
 
     /// Returns whether the job mostly waits for syncs and needs few resources, so that it can share a slot.
     fn is_tiny(&self) -> bool {
+        false
+    }
+
+    /// Returns whether the job runs after the others, and never at the same time as one of them. This keeps a new
+    /// symbolic link from redirecting a write whose path was already checked.
+    fn is_deferred(&self) -> bool {
         false
     }
 
@@ -69,10 +79,28 @@ where
     let mut failures = Failures::new(messages);
     let mut free = slots * TINY_PER_SLOT;
     let mut waiting: Option<(J, usize)> = None;
+    let mut deferred = VecDeque::new();
+    let mut runs_deferred = false;
+    let begin = |job: J, weight: usize| {
+        let transfer = start(job);
+        async move { (transfer.await, weight) }
+    };
     while !failures.should_abort() {
-        let wants_job = waiting.is_none() && !jobs.is_done();
+        let is_due = jobs.is_done() || deferred.len() == DEFERRED_MAX;
+        if running.is_empty() {
+            runs_deferred = !deferred.is_empty() && (runs_deferred || is_due);
+        }
+        while runs_deferred
+            && free >= TINY_PER_SLOT
+            && let Some(job) = deferred.pop_front()
+        {
+            free -= TINY_PER_SLOT;
+            running.push(begin(job, TINY_PER_SLOT));
+        }
+        let wants_job = waiting.is_none() && !is_due && !runs_deferred;
         tokio::select! {
             job = jobs.next(), if wants_job => match job {
+                Some(Ok(job)) if job.is_deferred() => deferred.push_back(job),
                 Some(Ok(job)) => {
                     let weight = if job.is_tiny() { 1 } else { weight(&job, slots) * TINY_PER_SLOT };
                     waiting = Some((job, weight));
@@ -95,8 +123,7 @@ where
         }
         if let Some((job, weight)) = waiting.take_if(|(_, weight)| *weight <= free) {
             free -= weight;
-            let transfer = start(job);
-            running.push(async move { (transfer.await, weight) });
+            running.push(begin(job, weight));
         }
     }
     Ok(failures.tally)

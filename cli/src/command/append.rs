@@ -138,7 +138,7 @@ fn check_sources(sources: &[PathBuf]) -> Result<Option<u64>, CommandError> {
                     "list its files in the order in which to append them",
                 ));
             }
-            LocalKind::Stream => bytes = None,
+            LocalKind::Stream | LocalKind::Link => bytes = None,
         }
     }
     Ok(bytes)

@@ -39,7 +39,7 @@ pub(crate) struct ChecksumArgs {
     #[arg(required_unless_present = "check", value_name = "PATH", value_parser = parse_remote)]
     pub(crate) paths: Vec<String>,
 
-    /// Process all files in directories recursively.
+    /// Process all files in directories recursively, skipping symbolic links.
     #[arg(long, short = 'r', visible_short_alias = 'R')]
     recursive: bool,
 
@@ -133,7 +133,11 @@ async fn print_tree(
     let mut walk = RemoteWalk::new(client, root);
     while let Some(found) = walk.next().await {
         let found = match found {
-            Ok((entry, _)) if entry.status.is_dir() => continue,
+            Ok((entry, level))
+                if entry.status.is_dir() || (level > 0 && entry.status.is_link()) =>
+            {
+                continue;
+            }
             Ok((entry, _)) => record(client, &entry).await,
             Err(error) => Err(error),
         };
@@ -152,13 +156,14 @@ async fn record(client: &Client, entry: &RemoteEntry) -> Result<ChecksumRecord, 
     Ok(ChecksumRecord { digest: digest.to_string(), path: entry.path.to_string() })
 }
 
-/// Returns the digest in a file's `status`. If the namenode has withheld it, opening the file gives the reason.
+/// Returns the digest in a file's `status`. If the namenode has withheld it, or the file is a symbolic link, opening
+/// the file gives the reason.
 pub(crate) async fn digest_of(
     client: &Client,
     path: &FsPath,
     status: &FileStatus,
 ) -> Result<FileDigest, ClientError> {
-    let digest = match status.digest {
+    let digest = match status.digest.filter(|_| !status.is_link()) {
         None => client.open(path).await?.status().digest,
         digest => digest,
     };

@@ -18,7 +18,7 @@ use crate::session::Session;
 use crate::transfer::destination::{Names, place, remote_path};
 use crate::transfer::preserve::{finish_beside, way};
 use crate::transfer::shortfalls::Shortfalls;
-use crate::transfer::{self, SLOTS_DEFAULT, traversal};
+use crate::transfer::{self, SLOTS_DEFAULT, links, traversal};
 use crate::tree::expansion::{expand_files, for_target};
 use crate::tree::remote_tree::RemoteEntry;
 use crate::tree::sources::Outcomes;
@@ -27,7 +27,7 @@ use tree::{CopyJob, CopyTree};
 /// Copy files and directories within the cluster.
 ///
 /// The datanodes make the copy, so no file data passes through this machine. Full blocks initially share disk space
-/// with the source. Each copied file appears atomically. Directories require -r.
+/// with the source. Each copied file appears atomically. Directories require -r. Symbolic links are copied as links.
 ///
 /// A copy keeps the replication, block size and durability of its source, instead of the defaults shown below. Options
 /// and the configuration file override all three.
@@ -81,6 +81,22 @@ pub(crate) struct CopiedRecord {
     pub(crate) bytes: u64,
     /// BLAKE3 digest, as `b3sum` prints it.
     pub(crate) digest: Option<String>,
+    /// Target of a symbolic link; otherwise absent.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) link_target: Option<String>,
+}
+
+impl CopiedRecord {
+    /// Returns the record for a copy of a symbolic link to `target`.
+    pub(crate) fn of_link(from: &FsPath, to: &FsPath, target: String) -> Self {
+        Self {
+            from: from.to_string(),
+            to: to.to_string(),
+            bytes: 0,
+            digest: None,
+            link_target: Some(target),
+        }
+    }
 }
 
 impl fmt::Display for CopiedRecord {
@@ -219,13 +235,26 @@ impl Copy {
             ));
         }
         let progress = self.progress.start_file(target.as_str(), Some(source.status.length));
+        let what = format!("{} to {target}", source.path);
+        if source.status.is_link() {
+            let text = links::read_in_cluster(&self.client, &source.path).await?;
+            let created =
+                links::create_in_cluster(&self.client, &text, &target, self.options.overwrite)
+                    .await;
+            created.map_err(CommandError::cluster("copy", what))?;
+            if self.preserve {
+                self.keep_attributes(&source, &target).await?;
+            }
+            progress.advance()(source.status.length);
+            progress.done();
+            return Ok(CopiedRecord::of_link(&source.path, &target, text));
+        }
         let options = CopyOptions { progress: Some(progress.advance()), ..self.options.clone() };
         let copied = if self.as_new {
             self.client.copy_as_new(&source.path, &target, options).await
         } else {
             self.client.copy(&source.path, &target, options).await
         };
-        let what = format!("{} to {target}", source.path);
         let report = copied.map_err(CommandError::cluster("copy", what))?;
         if self.preserve {
             self.keep_attributes(&source, &target).await?;
@@ -237,6 +266,7 @@ impl Copy {
             to: target.to_string(),
             bytes: report.bytes,
             digest: report.status.digest.map(|digest| digest.to_string()),
+            link_target: None,
         })
     }
 }

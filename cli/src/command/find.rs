@@ -49,7 +49,7 @@ pub(crate) struct FindArgs {
     #[arg(long = "path", value_name = "PATTERN")]
     whole_path: Option<String>,
 
-    /// Match files (f) or directories (d).
+    /// Match files (f), directories (d) or symbolic links (l).
     #[arg(long = "type", value_name = "TYPE")]
     kind: Option<Kind>,
 
@@ -120,6 +120,18 @@ enum Kind {
     F,
     /// A directory.
     D,
+    /// A symbolic link.
+    L,
+}
+
+impl Kind {
+    fn of(status: &FileStatus) -> Self {
+        match (status.is_dir(), status.is_link()) {
+            (true, _) => Self::D,
+            (false, true) => Self::L,
+            (false, false) => Self::F,
+        }
+    }
 }
 
 /// A numeric comparison, written as `N` (exactly), `+N` (more) or `-N` (less).
@@ -256,7 +268,13 @@ pub(crate) async fn run(session: &mut Session, args: FindArgs) -> CommandResult 
                     || outcomes.take(session, is_empty(&client, &path, &status).await)?
                         == Some(true))
             {
-                if args.print0 && !session.output.is_json() {
+                if session.output.is_json() {
+                    let record = EntryRecord::new(&path, &status).with_link_target(&client).await;
+                    match record {
+                        Ok(record) => session.output.record(&record)?,
+                        Err(error) => outcomes.fail(session, &error),
+                    }
+                } else if args.print0 {
                     session.output.bytes(format!("{path}\0").as_bytes())?;
                 } else {
                     session.output.record(&EntryRecord::new(&path, &status))?;
@@ -308,7 +326,7 @@ impl Tests {
         self.name.as_ref().is_none_or(|matcher| matcher.matches(name))
             && self.iname.as_ref().is_none_or(|matcher| matcher.matches(&name.to_lowercase()))
             && self.whole_path.as_ref().is_none_or(|matcher| matcher.matches(path.as_str()))
-            && self.kind.is_none_or(|kind| (kind == Kind::D) == status.is_dir())
+            && self.kind.is_none_or(|kind| kind == Kind::of(status))
             && self
                 .size
                 .iter()

@@ -4,10 +4,12 @@ mod operands;
 pub(crate) mod tree;
 
 use std::fmt;
+use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
-use doldam_client::{Client, GetOptions, ReadReport};
+use doldam_client::{Client, ClientError, FsPath, GetOptions, ReadReport};
 use doldam_runtime::Seams;
+use doldam_runtime::printable::escape;
 use serde::Serialize;
 
 use crate::args::{ParallelArgs, RecursiveFlag};
@@ -20,7 +22,7 @@ use crate::session::Session;
 use crate::transfer::destination::{Existing, Names, Placement, place};
 use crate::transfer::preserve::{self, PreservedAttributes};
 use crate::transfer::resume::{self, earlier_copy};
-use crate::transfer::{self, SLOTS_DEFAULT, traversal};
+use crate::transfer::{self, SLOTS_DEFAULT, links, traversal};
 use crate::tree::expansion::expand_files;
 use crate::tree::remote_tree::RemoteEntry;
 use crate::tree::sources::Outcomes;
@@ -31,6 +33,8 @@ use tree::{GetJob, GetTree};
 ///
 /// Every byte is verified against the namenode's checksums before it is written, and each local file appears
 /// atomically. As with `cp`, if LOCAL is an existing directory, the sources are copied into it.
+///
+/// Symbolic links are recreated after the files. Local links below LOCAL are never followed.
 #[derive(Debug, clap::Args)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag of its own")]
 #[command(override_usage = "doldam get [OPTIONS] <REMOTE>... [LOCAL]")]
@@ -45,7 +49,7 @@ pub(crate) struct GetArgs {
     #[command(flatten)]
     pub(crate) operands: Operands,
 
-    /// Replace existing local files.
+    /// Replace existing local files and links.
     #[arg(long, short = 'f')]
     pub(crate) overwrite: bool,
 
@@ -81,7 +85,7 @@ impl GetArgs {
 }
 
 /// A downloaded file.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize)]
 pub(crate) struct FetchedRecord {
     /// Path in the cluster.
     path: String,
@@ -93,6 +97,9 @@ pub(crate) struct FetchedRecord {
     saved_bytes: u64,
     /// BLAKE3 digest, as `b3sum` prints it.
     digest: Option<String>,
+    /// Target of a symbolic link; otherwise absent.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    link_target: Option<String>,
     /// Verification and failover statistics.
     #[serde(flatten)]
     verification: VerificationRecord,
@@ -102,6 +109,14 @@ pub(crate) struct FetchedRecord {
 
 impl fmt::Display for FetchedRecord {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(target) = &self.link_target {
+            return write!(
+                formatter,
+                "fetched {}: a symbolic link to {}",
+                self.path,
+                escape(target)
+            );
+        }
         write!(
             formatter,
             "fetched {}: {} in {} ({}), verified{}",
@@ -219,7 +234,7 @@ async fn find_place(
 }
 
 fn existing(target: &Path) -> Existing {
-    match std::fs::metadata(target) {
+    match fs::metadata(target) {
         Ok(metadata) if metadata.is_dir() => Existing::Directory,
         Ok(_) => Existing::File,
         Err(_) => Existing::Nothing,
@@ -249,8 +264,22 @@ impl Fetch {
         let start = self.seams.clock.now();
         // Hold the `_inside` guard during the download: the parent directory's attributes are set only after it is
         // dropped.
-        let GetJob { entry: RemoteEntry { path, status }, target, inside: _inside } = job;
+        let GetJob { entry: RemoteEntry { path, status }, target, is_typed, inside: _inside } = job;
         let progress = self.progress.start_file(path.as_str(), Some(status.length));
+        if status.is_link() {
+            let record = self.link(&path, &target, is_typed).await?;
+            progress.advance()(status.length);
+            progress.done();
+            return Ok(record);
+        }
+        if !is_typed && target.is_symlink() {
+            if !self.options.overwrite {
+                return Err(CommandError::cluster("get", &path)(ClientError::LocalExists {
+                    path: target,
+                }));
+            }
+            fs::remove_file(&target).map_err(CommandError::local("replace the link", &target))?;
+        }
         let mut options = self.options.clone();
         options.progress = Some(progress.advance());
         options.resume = resume::choose(self.resumes, status.length);
@@ -264,8 +293,39 @@ impl Fetch {
             bytes: status.length,
             saved_bytes: kept_bytes,
             digest: status.digest.map(|digest| digest.to_string()),
+            link_target: None,
             verification: VerificationRecord::from(&verification),
             seconds: self.seams.clock.now().saturating_sub(start).as_secs_f64(),
+        })
+    }
+
+    /// Recreates the link at the cluster `path` as the local `target`.
+    async fn link(
+        &self,
+        path: &FsPath,
+        target: &Path,
+        is_typed: bool,
+    ) -> Result<FetchedRecord, CommandError> {
+        let text = links::read_in_cluster(&self.client, path).await?;
+        // The next run of the same command would follow such a link.
+        if is_typed {
+            return Err(CommandError::request(
+                format!("cannot get {path}: it is a symbolic link to {text:?}"),
+                "name the link's target, or download the link into an existing directory",
+            ));
+        }
+        if !(self.resumes && links::is_local_link(&text, target)) {
+            links::create_local(&text, target, self.options.overwrite)?;
+        }
+        if let Some(parent) = target.parent().filter(|_| self.options.sync) {
+            let synced = File::open(parent).and_then(|directory| directory.sync_all());
+            synced.map_err(CommandError::local("sync", parent))?;
+        }
+        Ok(FetchedRecord {
+            path: path.to_string(),
+            target: target.display().to_string(),
+            link_target: Some(text),
+            ..FetchedRecord::default()
         })
     }
 }

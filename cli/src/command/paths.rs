@@ -64,6 +64,7 @@ fn arguments(command: &mut Command) -> Vec<PathArgument<'_>> {
         Command::Getfattr(args) => all(Read, &mut args.tree.paths),
         Command::Checksum(args) => all(Read, args.paths.iter_mut().chain(&mut args.base)),
         Command::Mkdir(args) => all(Write, &mut args.paths),
+        Command::Ln(args) => one(Destination, &mut args.path),
         Command::Rm(args) => all(Remove, &mut args.paths),
         Command::Rmdir(args) => all(Remove, &mut args.paths),
         Command::Mv(args) => {

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use doldam_client::{Client, Durability, PutOptions, WriteOptions, WriteReport};
 use doldam_proto::path::FsPath;
+use doldam_runtime::printable::escape;
 use futures::stream::{self, StreamExt};
 use serde::Serialize;
 
@@ -24,7 +25,7 @@ use crate::transfer::preserve::{self, PreservedAttributes};
 use crate::transfer::resume::{self, LeaseWait, earlier_copy};
 use crate::transfer::shortfalls::Shortfalls;
 use crate::transfer::streaming::{self, StreamFailure};
-use crate::transfer::{self, Job, SLOTS_DEFAULT, growth, traversal};
+use crate::transfer::{self, Job, SLOTS_DEFAULT, growth, links, traversal};
 use crate::tree::local_tree::{self, FoundPaths, LocalKind};
 use crate::tree::sources::Outcomes;
 use tree::{PutJob, PutTree};
@@ -32,7 +33,7 @@ use tree::{PutJob, PutTree};
 /// Upload local files and directories to the cluster.
 ///
 /// Each file appears atomically, even when it replaces another. As with `cp`, if REMOTE is an existing directory, the
-/// sources are copied into it. Symbolic links are followed.
+/// sources are copied into it. Symbolic links are followed, unless you pass --links.
 ///
 /// If a file grows during the upload, the bytes that existed at the start are stored, with a warning.
 #[derive(Debug, clap::Args)]
@@ -69,6 +70,10 @@ pub(crate) struct PutArgs {
     #[arg(long)]
     preserve: bool,
 
+    /// Store symbolic links as links, instead of following them.
+    #[arg(long)]
+    links: bool,
+
     /// Resume an interrupted upload, skipping the leading blocks whose hashes match the local file.
     ///
     /// Files larger than 128 MiB can be resumed after any interruption. Smaller files can be resumed only if the first
@@ -87,6 +92,11 @@ pub(crate) struct PutArgs {
 }
 
 impl PutArgs {
+    /// Whether `source` is uploaded as a directory.
+    fn is_directory(&self, source: &Path) -> bool {
+        source.is_dir() && !(self.links && source.is_symlink())
+    }
+
     /// Whether the upload can be resumed, which is the case unless it reads standard input.
     pub(crate) fn is_resumable(&self) -> bool {
         !self.sources.iter().any(|source| is_stdin(source))
@@ -94,7 +104,7 @@ impl PutArgs {
 }
 
 /// An uploaded file.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize)]
 pub(crate) struct StoredRecord {
     /// Local path, or `-` for standard input.
     source: String,
@@ -106,6 +116,9 @@ pub(crate) struct StoredRecord {
     saved_bytes: u64,
     /// BLAKE3 digest, as `b3sum` prints it.
     digest: Option<String>,
+    /// Target of a symbolic link; otherwise absent.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    link_target: Option<String>,
     /// Replication factor.
     replication: u32,
     /// Lowest number of replicas that any written block reached; null if a block is under-replicated and its replicas
@@ -127,6 +140,14 @@ pub(crate) struct StoredRecord {
 
 impl fmt::Display for StoredRecord {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(target) = &self.link_target {
+            return write!(
+                formatter,
+                "stored {}: a symbolic link to {}",
+                self.path,
+                escape(target)
+            );
+        }
         write!(
             formatter,
             "stored {}: {} in {} ({}), replication {}",
@@ -184,13 +205,13 @@ pub(crate) async fn run(session: &mut Session, args: PutArgs) -> CommandResult {
     session.progress.start("put");
     session.output.ignore_closed_pipe();
     let (way, filling) = preserve::way();
-    let way = args.preserve.then_some(way);
     let tree = PutTree {
         client: store.client.clone(),
         target,
         placement,
         parents: args.parents,
-        way,
+        keeps_links: args.links,
+        way: args.preserve.then_some(way),
         creates_ahead: std::sync::Arc::default(),
         // Each upload needs a local file and a connection.
         shares_slots: settings.parallel.is_none() && doldam_runtime::descriptors::limit() >= 512,
@@ -253,7 +274,7 @@ async fn find_place(
 ) -> Result<Placement, CommandError> {
     let existing = existing(client, target).await?;
     // If the source is a directory, a target that ends with a slash can still be its new name, so ignore the slash.
-    let is_dir = sources.first().is_some_and(|source| source.is_dir());
+    let is_dir = sources.first().is_some_and(|source| args.is_directory(source));
     let typed = if is_dir { target.as_str() } else { &args.target };
     let needs_directory = count > 1 || typed.ends_with('/');
     let is_created = args.parents && needs_directory && existing == Existing::Nothing;
@@ -269,7 +290,7 @@ async fn find_place(
     if let [source] = sources
         && count == 1
         && may_be_copy
-        && source.is_dir()
+        && is_dir
         && let Some(name) = tree::source_name(source)?
         && earlier_copy::in_cluster(client, source, &name, target).await?
     {
@@ -360,6 +381,11 @@ impl Store {
     async fn store(&self, job: PutJob) -> Result<StoredRecord, CommandError> {
         let start = self.clock.clock.now();
         let progress = self.progress.start_file(job.target.as_str(), job.bytes());
+        if job.kind == LocalKind::Link {
+            let stored = self.link(&job).await?;
+            progress.done();
+            return Ok(stored);
+        }
         let mut options = self.options.clone();
         options.progress = Some(progress.advance());
         let is_kept = self.preserve && !is_stdin(&job.source);
@@ -391,6 +417,30 @@ impl Store {
         // Releasing the guard allows the parent directory's attributes to be set.
         drop(job.inside);
         Ok(stored)
+    }
+
+    /// Stores a local symbolic link as a link.
+    async fn link(&self, job: &PutJob) -> Result<StoredRecord, CommandError> {
+        let text = links::read_local(&job.source)?;
+        let path = &job.target;
+        let is_stored = self.resumes
+            && links::read_in_cluster(&self.client, path).await.is_ok_and(|found| found == text);
+        if !is_stored {
+            let WriteOptions { overwrite, parents, .. } = self.options.create;
+            let created = if parents {
+                links::create_with_parents(&self.client, &text, path, overwrite).await
+            } else {
+                links::create_in_cluster(&self.client, &text, path, overwrite).await
+            };
+            created.map_err(CommandError::cluster("store", path))?;
+        }
+        Ok(StoredRecord {
+            source: job.source.display().to_string(),
+            path: path.to_string(),
+            link_target: Some(text),
+            replicas: Some(0),
+            ..StoredRecord::default()
+        })
     }
 
     /// Sets a directory's preserved attributes, after all its contents are uploaded.
@@ -433,6 +483,7 @@ fn record(job: &PutJob, report: &WriteReport, replicas: Option<u32>, seconds: f6
         bytes: report.status.length,
         saved_bytes: report.status.length - report.bytes,
         digest: report.status.digest.map(|digest| digest.to_string()),
+        link_target: None,
         replication: report.status.replication,
         replicas,
         block_bytes: report.status.block_bytes,

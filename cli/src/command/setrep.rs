@@ -100,14 +100,20 @@ pub(crate) async fn run(session: &mut Session, args: SetrepArgs) -> CommandResul
     Ok(outcomes.exit_code())
 }
 
-/// Sets the replication factor of a file. Returns `None` for a directory if `-R` is given.
+/// Sets the replication factor of a file. Returns `None` for a directory or a link if `-R` is given.
 async fn set(
     client: &Client,
     entry: &RemoteEntry,
     args: &SetrepArgs,
 ) -> Result<Option<SetrepRecord>, CommandError> {
-    if entry.status.is_dir() && args.recursive {
+    if (entry.status.is_dir() || entry.status.is_link()) && args.recursive {
         return Ok(None);
+    }
+    if entry.status.is_link() {
+        return Err(CommandError::request(
+            format!("cannot change the replication of {}: it is a symbolic link", entry.path),
+            "name the link's target instead",
+        ));
     }
     if entry.status.is_dir() {
         return Err(CommandError::request(
@@ -136,7 +142,7 @@ async fn wait_for_all(
     while let Some(RemoteEntry { path, status }) = outcomes.next(session, &mut found).await {
         // Skip files with another replication factor: either changing them failed, which was reported, or they were
         // created since.
-        if !status.is_dir() && status.replication == args.replication {
+        if !status.is_dir() && !status.is_link() && status.replication == args.replication {
             let waited = loop {
                 match wait(session, client, path.as_str(), args, deadline).await {
                     Err(error) if failovers.should_restart(&error) => {

@@ -5,6 +5,7 @@ mod format;
 use std::fmt;
 
 use doldam_client::{Client, FileKind, FsckBlock};
+use doldam_runtime::printable::escape;
 use futures::StreamExt;
 use serde::Serialize;
 
@@ -95,7 +96,8 @@ async fn look_at(
     with_blocks: bool,
 ) -> Result<StatRecord, CommandError> {
     let mut blocks = None;
-    if with_blocks && !entry.status.is_dir() {
+    let has_data = !entry.status.is_dir() && !entry.status.is_link();
+    if with_blocks && has_data {
         let mut found = Vec::new();
         let mut files = client.fsck(&entry.path, false);
         while let Some(file) = files.next().await {
@@ -103,11 +105,11 @@ async fn look_at(
         }
         blocks = Some(found);
     }
-    let usage =
-        if entry.status.is_dir() { None } else { erasure_usage(client, "stat", entry).await? };
+    let usage = if has_data { erasure_usage(client, "stat", entry).await? } else { None };
     let usage = usage.filter(|usage| usage.coded_bytes > 0);
     let (coded_bytes, saved_bytes) = usage.map(|it| (it.coded_bytes, it.saved_bytes)).unzip();
-    Ok(StatRecord { entry: EntryRecord::from(entry), coded_bytes, saved_bytes, blocks })
+    let entry = EntryRecord::from(entry).with_link_target(client).await?;
+    Ok(StatRecord { entry, coded_bytes, saved_bytes, blocks })
 }
 
 impl fmt::Display for StatRecord {
@@ -115,10 +117,13 @@ impl fmt::Display for StatRecord {
         let entry = &self.entry;
         let kind = match entry.kind {
             FileKind::Directory => "directory",
+            FileKind::File if entry.is_link => "symbolic link",
             FileKind::File => "file",
         };
         write!(formatter, "{}\n  kind         {kind}", entry.path)?;
-        if entry.kind == FileKind::File {
+        if let Some(target) = &entry.link_target {
+            write!(formatter, "\n  target       {}", escape(target))?;
+        } else if entry.kind == FileKind::File {
             let human = human_bytes(entry.bytes);
             write!(formatter, "\n  size         {} bytes ({human})", grouped(entry.bytes))?;
             if entry.being_written {

@@ -46,7 +46,8 @@ use route::Connected;
 ///
 /// Files with the same size and modification time are assumed to be identical. If only the times differ, the digests
 /// are compared, and the file is copied only if they differ. Copies get the modification time of their source, and
-/// interrupted copies are resumed. Local symbolic links are followed in SOURCE, but never in TARGET.
+/// interrupted copies are resumed. Symbolic links in the cluster are copied as links. Local links are followed in
+/// SOURCE unless you pass --links, and never in TARGET.
 ///
 /// If SOURCE is an `hdfs://` URI and TARGET is a cluster path, SOURCE is read through Hadoop's protocols, as
 /// `HADOOP_USER_NAME` and with the nameservices in `HADOOP_CONF_DIR`. Owners, groups, permissions and times are then
@@ -76,7 +77,7 @@ pub(crate) struct SyncArgs {
     #[arg(long)]
     checksum: bool,
 
-    /// Delete entries that exist only in TARGET, or that are a file on one side and a directory on the other. Deletion
+    /// Delete entries that exist only in TARGET, or that have another type (file, directory or link) there. Deletion
     /// stops as soon as any part of SOURCE cannot be read.
     ///
     /// Entries deleted in the cluster move to the trash, as with `doldam rm`.
@@ -97,6 +98,10 @@ pub(crate) struct SyncArgs {
     /// preserved only from HDFS.
     #[arg(long)]
     preserve: bool,
+
+    /// Copy local symbolic links as links, instead of following them.
+    #[arg(long, short = 'l')]
+    links: bool,
 
     /// Show what would be done, without changing anything.
     #[arg(long, short = 'n')]

@@ -50,6 +50,10 @@ struct Question {
     #[arg(long, short = 'd')]
     directory: bool,
 
+    /// Test whether the path is a symbolic link.
+    #[arg(long, short = 'L')]
+    link: bool,
+
     /// Test whether the path is a non-empty file.
     #[arg(long, short = 's')]
     size: bool,
@@ -129,10 +133,11 @@ async fn ask(client: &Client, path: &FsPath, question: &Question) -> Result<bool
 
 impl Question {
     fn answer(&self, status: &FileStatus) -> bool {
-        let is_file = !status.is_dir();
+        let is_file = !status.is_dir() && !status.is_link();
         self.exists
             || (self.file && is_file)
             || (self.directory && status.is_dir())
+            || (self.link && status.is_link())
             || (self.size && is_file && status.length > 0)
             || (self.zero && is_file && status.length == 0)
     }

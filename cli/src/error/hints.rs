@@ -14,6 +14,9 @@ pub(super) fn for_cluster(command: &str, action: &str, path: &str, error: &Clien
         ClientError::SourceChanged { .. } if command == "sync" => {
             Some("try again when no program is modifying it, or skip it with --exclude")
         }
+        _ if error.is_link() => {
+            Some("name the link's target instead; the cluster does not follow links")
+        }
         _ if error.refusal().is_some_and(FsError::is_safe_mode) => {
             Some("try again when safe mode has ended")
         }
@@ -38,6 +41,7 @@ fn for_command(command: &str, action: &str, refusal: &FsError) -> Option<&'stati
             "wait for the other writer; if it is an interrupted upload, --resume waits for its lease to expire"
         }
         ("put", "store", FsError::AlreadyExists { .. })
+        | ("ln", _, FsError::AlreadyExists { .. })
         | ("cp", "copy", FsError::AlreadyExists { .. }) => {
             "choose another name, or add -f to replace the existing file"
         }
@@ -77,7 +81,7 @@ fn for_command(command: &str, action: &str, refusal: &FsError) -> Option<&'stati
 /// Returns a next step that depends only on the action, not on the command.
 fn for_action(action: &str, subject: &str, refusal: &FsError) -> Option<&'static str> {
     Some(match (action, refusal) {
-        ("store" | "create the directory", FsError::NotFound { .. }) => {
+        ("store" | "create the directory" | "create the link", FsError::NotFound { .. }) => {
             "create the parent directory first with `doldam mkdir -p`"
         }
         ("copy" | "move", FsError::NotFound { path }) if is_destination(subject, path) => {

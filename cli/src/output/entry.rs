@@ -2,9 +2,11 @@
 
 use std::fmt;
 
-use doldam_client::{Durability, FileKind, FileStatus, Permissions};
+use doldam_client::{Client, Durability, FileKind, FileStatus, Permissions};
+use doldam_runtime::printable::escape;
 use serde::Serialize;
 
+use crate::error::CommandError;
 use crate::output::size::human_bytes;
 use crate::output::time::utc;
 use crate::output::{DIRECTORY_COLOR, NO_COLOR};
@@ -17,6 +19,12 @@ pub(crate) struct EntryRecord {
     pub(crate) path: String,
     /// `file` or `directory`.
     pub(crate) kind: FileKind,
+    /// `true` for a symbolic link, whose kind is `file`; otherwise absent.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_link: bool,
+    /// Target of a symbolic link; otherwise absent.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) link_target: Option<String>,
     /// Length in bytes; 0 for a directory.
     pub(crate) bytes: u64,
     /// Replication factor; 0 for a directory.
@@ -41,7 +49,7 @@ pub(crate) struct EntryRecord {
     /// Access time in milliseconds since the Unix epoch; absent if the cluster does not record it.
     #[serde(skip_serializing_if = "is_zero")]
     pub(crate) accessed_ms: u64,
-    /// BLAKE3 digest, as `b3sum` prints it; absent for a directory.
+    /// BLAKE3 digest, as `b3sum` prints it; absent for a directory or a link.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) digest: Option<String>,
     /// How many replicas are synced to disk before a write is acknowledged: `all`, `one` or `memory`; absent for a
@@ -78,6 +86,8 @@ impl EntryRecord {
         Self {
             path: path.to_string(),
             kind: status.kind,
+            is_link: status.is_link(),
+            link_target: None,
             bytes: status.length,
             replication: status.replication,
             block_bytes: status.block_bytes,
@@ -89,12 +99,22 @@ impl EntryRecord {
             permissions: octal(status.permissions),
             has_acl: status.permissions.has_acl(),
             accessed_ms: status.accessed_ms,
-            digest: status.digest.map(|digest| digest.to_string()),
+            digest: status.digest.filter(|_| !status.is_link()).map(|digest| digest.to_string()),
             durability: status.durability,
             being_written: status.being_written,
             live_replicas: None,
             style: EntryStyle::default(),
         }
+    }
+
+    /// Adds the target, if the entry is a symbolic link.
+    pub(crate) async fn with_link_target(mut self, client: &Client) -> Result<Self, CommandError> {
+        if self.is_link {
+            let target = Box::pin(client.read_link(&self.path)).await;
+            self.link_target =
+                Some(target.map_err(CommandError::cluster("read the link", &self.path))?);
+        }
+        Ok(self)
     }
 
     /// Sets the style in which the record is printed.
@@ -148,6 +168,8 @@ impl fmt::Display for EntryRecord {
         if self.style.long {
             let (letter, replication, size) = if self.is_dir() {
                 ('d', "-".to_owned(), "-".to_owned())
+            } else if self.is_link {
+                ('l', "-".to_owned(), self.bytes.to_string())
             } else if self.style.human {
                 ('-', self.replicas(), human_bytes(self.bytes))
             } else {
@@ -168,6 +190,10 @@ impl fmt::Display for EntryRecord {
             write!(formatter, "{DIRECTORY_COLOR}{name}{NO_COLOR}{slash}")?;
         } else {
             write!(formatter, "{name}{slash}")?;
+        }
+        if let Some(target) = self.link_target.as_ref().filter(|_| self.style.long) {
+            // Unlike a name, a target may contain line breaks, so it is escaped in a pipe too.
+            write!(formatter, " -> {}", escape(target))?;
         }
         if self.style.long && self.being_written {
             formatter.write_str("  (being written)")?;
@@ -215,6 +241,8 @@ mod tests {
         EntryRecord {
             path: "/a/b".into(),
             kind,
+            is_link: false,
+            link_target: None,
             bytes: 1536,
             replication: 3,
             block_bytes: 1 << 20,

@@ -22,8 +22,9 @@ const GROUPS: [(&str, &[&str]); 7] = [
     (
         "Manage files",
         &[
-            "mkdir", "cp", "mv", "rm", "rmdir", "trash", "touch", "truncate", "concat", "setrep",
-            "chmod", "chown", "chgrp", "setfacl", "setfattr", "quota", "defaults", "ec", "dfs",
+            "mkdir", "cp", "mv", "ln", "rm", "rmdir", "trash", "touch", "truncate", "concat",
+            "setrep", "chmod", "chown", "chgrp", "setfacl", "setfattr", "quota", "defaults", "ec",
+            "dfs",
         ],
     ),
     ("Manage S3 buckets", &["uploads", "lifecycle", "public"]),

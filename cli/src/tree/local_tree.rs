@@ -1,7 +1,7 @@
 //! Expands local patterns and walks local directory trees.
 //!
-//! Symbolic links are followed, because the cluster has none. A link to one of its own ancestors is an error. All I/O
-//! here runs on a blocking thread.
+//! Symbolic links are followed, unless a walk keeps them. A followed link to one of its own ancestors is an error. All
+//! I/O here runs on a blocking thread.
 
 mod search;
 
@@ -31,6 +31,8 @@ pub(crate) enum LocalKind {
     File(u64),
     /// A pipe or device, which is read until it ends.
     Stream,
+    /// A symbolic link, in a walk that keeps links.
+    Link,
 }
 
 /// An entry of a local tree.
@@ -58,6 +60,8 @@ fn kind_of(metadata: &Metadata) -> LocalKind {
         LocalKind::Directory
     } else if metadata.is_file() {
         LocalKind::File(metadata.len())
+    } else if metadata.is_symlink() {
+        LocalKind::Link
     } else {
         LocalKind::Stream
     }
@@ -95,11 +99,14 @@ fn shown(folder: &Path) -> &Path {
 
 /// Walks `root` recursively, each directory before its contents. Names are sorted, except in very large directories.
 ///
-/// An unreadable entry yields an error, and the walk continues.
-pub(crate) fn walk(root: PathBuf) -> ReceiverStream<Result<LocalEntry, CommandError>> {
+/// An unreadable entry yields an error, and the walk continues. With `keeps_links`, symbolic links are not followed.
+pub(crate) fn walk(
+    root: PathBuf,
+    keeps_links: bool,
+) -> ReceiverStream<Result<LocalEntry, CommandError>> {
     let (found, receiver) = mpsc::channel(FOUND_AHEAD_MAX);
     tokio::task::spawn_blocking(move || {
-        let mut walk = Walk { found, above: Vec::new() };
+        let mut walk = Walk { found, keeps_links, above: Vec::new() };
         // Ends early if the receiver is dropped.
         walk.visit(root, String::new());
     });
@@ -108,6 +115,7 @@ pub(crate) fn walk(root: PathBuf) -> ReceiverStream<Result<LocalEntry, CommandEr
 
 struct Walk {
     found: mpsc::Sender<Result<LocalEntry, CommandError>>,
+    keeps_links: bool,
     /// The device and inode numbers of the directories on the current path, used to detect a loop of symbolic links.
     above: Vec<(u64, u64)>,
 }
@@ -115,7 +123,9 @@ struct Walk {
 impl Walk {
     /// Sends the entry at `path` and its descendants. Returns false if the receiver was dropped.
     fn visit(&mut self, path: PathBuf, relative: String) -> bool {
-        let metadata = match fs::metadata(&path) {
+        let found =
+            if self.keeps_links { fs::symlink_metadata(&path) } else { fs::metadata(&path) };
+        let metadata = match found {
             Ok(metadata) => metadata,
             Err(error) => return self.fail(CommandError::local("read", path)(error)),
         };
@@ -180,7 +190,7 @@ mod tests {
     use super::*;
 
     async fn walked(root: &Path) -> Vec<String> {
-        let mut entries = walk(root.to_owned());
+        let mut entries = walk(root.to_owned(), false);
         let mut seen = Vec::new();
         while let Some(entry) = entries.next().await {
             seen.push(match entry {
@@ -191,6 +201,7 @@ mod tests {
                     format!("{relative}={bytes}")
                 }
                 Ok(LocalEntry { relative, kind: LocalKind::Stream, .. }) => format!("{relative}|"),
+                Ok(LocalEntry { relative, kind: LocalKind::Link, .. }) => format!("{relative}@"),
                 Err(error) => format!("error: {}", error.one_line()),
             });
         }

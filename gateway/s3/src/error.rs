@@ -33,7 +33,8 @@ codes! {
         InvalidToken InvalidURI KeyTooLongError MalformedXML MaxMessageLengthExceeded MetadataTooLarge
         RequestHeaderSectionTooLarge RequestTimeout XAmzContentSHA256Mismatch BadRequest EntityTooLarge
         ExpiredToken InvalidPolicyDocument MalformedPOSTRequest MalformedPolicyDocument;
-    403: AccessDenied AccessForbidden InvalidAccessKeyId QuotaExceeded RequestTimeTooSkewed SignatureDoesNotMatch;
+    403: AccessDenied AccessForbidden InvalidAccessKeyId InvalidObjectState QuotaExceeded RequestTimeTooSkewed
+        SignatureDoesNotMatch;
     404: NoSuchBucket NoSuchKey NoSuchTagSet NoSuchUpload NoSuchCORSConfiguration NoSuchLifecycleConfiguration;
     405: MethodNotAllowed;
     409: BucketAlreadyExists BucketNotEmpty InvalidBucketState OperationAborted;
@@ -135,6 +136,7 @@ impl From<ClientError> for S3Error {
                 );
             }
             Some(refusal) if *refusal == replaced_part() => Code::InvalidPart,
+            Some(refusal) if refusal.is_link() => Code::InvalidObjectState,
             // The path of a write starts like this once a directory above it has been deleted.
             Some(FsError::NotFound { path }) if path.starts_with('…') => Code::OperationAborted,
             Some(FsError::NotFound { path }) => {

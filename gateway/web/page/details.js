@@ -24,22 +24,29 @@ export function showDetails(main, path) {
       if (inTrash(path)) open(to);
     },
   };
+  const download = h("a", { class: "button main", href: fileUrl(path), download: lastName(path) }, "Download");
   const buttons = [
     server.writable && actionsFor(path).map((label) => h("button", { onclick: () => messages.attempt(actions[label]) }, label)),
-    h("a", { class: "button main", href: fileUrl(path), download: lastName(path) }, "Download"),
+    download,
   ];
   main.append(crumbs(path), h("header", { class: "title" }, h("h1", {}, lastName(path)), h("div", { class: "buttons" }, buttons)), messages.element, body);
-  load(path, body).catch((refusal) => body.replaceChildren(refusalText(refusal)));
+  load(path, body, download).catch((refusal) => body.replaceChildren(refusalText(refusal)));
 }
 
-async function load(path, body) {
+async function load(path, body, download) {
   const file = await ask(fileUrl(path, { show: "status" }));
   if (file.kind === "directory") {
     location.replace(viewUrl(`${path}/`));
     return;
   }
-  const health = await ask(fileUrl(path, { show: "blocks" }));
   const fact = (name, ...value) => h("div", { class: name.startsWith("Digest") && "whole" }, h("dt", {}, name), h("dd", {}, ...value));
+  if (file.is_link) {
+    download.remove();
+    const target = fact("Symbolic link to", h("code", {}, file.link_target));
+    body.append(h("dl", { class: "facts" }, target, fact("Owner", owner(file)), fact("Modified", moment(file.modified_ms))));
+    return;
+  }
+  const health = await ask(fileUrl(path, { show: "blocks" }));
   const copy = async () => {
     await navigator.clipboard?.writeText(file.digest);
     say("Copied the digest");

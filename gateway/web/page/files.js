@@ -91,6 +91,7 @@ export const entryLink = (path, kind, text) => h("a", { href: viewUrl(kind === "
 export const entrySize = (entry) => (entry.kind === "file" ? size(entry.bytes) : entry.total_bytes === undefined ? "" : size(entry.total_bytes));
 
 const marks = (entry) => [
+  entry.is_link && badge("link"),
   entry.has_acl && badge("ACL"),
   entry.coded_bytes > 0 && badge(entry.coded_bytes < entry.bytes ? "partly erasure-coded" : "erasure-coded", "accent"),
 ];
@@ -102,7 +103,7 @@ function row(directory, entry) {
     {},
     h("td", {}, entryLink(path, entry.kind, entry.path), marks(entry), entry.being_written && h("span", { class: "tag" }, "being written")),
     h("td", { class: "right" }, entrySize(entry)),
-    h("td", { class: "right aside" }, entry.kind === "file" && (entry.coded_bytes >= entry.bytes ? "–" : `${entry.replication}`)),
+    h("td", { class: "right aside" }, entry.kind === "file" && (entry.is_link || entry.coded_bytes >= entry.bytes ? "–" : `${entry.replication}`)),
     h("td", { class: "aside" }, owner(entry)),
     h("td", { class: "aside" }, h("code", { title: entry.permissions }, permissions(entry))),
     h("td", { class: "aside" }, moment(entry.modified_ms)),

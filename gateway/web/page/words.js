@@ -33,7 +33,7 @@ export function permissions(entry) {
   const bits = parseInt(entry.permissions, 8);
   const letters = [..."rwxrwxrwx"].map((letter, index) => (bits & (0o400 >> index) ? letter : "-"));
   if (bits & 0o1000) letters[8] = bits & 1 ? "t" : "T";
-  return (entry.kind === "file" ? "-" : "d") + letters.join("") + (entry.has_acl ? "+" : "");
+  return (entry.is_link ? "l" : entry.kind === "file" ? "-" : "d") + letters.join("") + (entry.has_acl ? "+" : "");
 }
 
 /** Characters that are invisible, break the line or change the direction of text. */

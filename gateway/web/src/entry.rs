@@ -9,6 +9,12 @@ pub(crate) struct Entry {
     /// The absolute path, or only the name in a directory listing.
     pub(crate) path: String,
     pub(crate) kind: FileKind,
+    /// Whether the entry is a symbolic link. Omitted if false.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_link: bool,
+    /// The target of a symbolic link. Omitted in a listing.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    link_target: Option<String>,
     /// Length in bytes; 0 for a directory.
     pub(crate) bytes: u64,
     replication: u32,
@@ -29,7 +35,7 @@ pub(crate) struct Entry {
     /// The access time. Omitted if the cluster does not record it.
     #[serde(skip_serializing_if = "Option::is_none")]
     accessed_ms: Option<u64>,
-    /// The file's BLAKE3 digest, as `b3sum` prints it. Omitted for a directory.
+    /// The file's BLAKE3 digest, as `b3sum` prints it. Omitted for a directory or a link.
     #[serde(skip_serializing_if = "Option::is_none")]
     digest: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -45,11 +51,20 @@ pub(crate) struct Entry {
     total_bytes: Option<u64>,
 }
 
+impl From<doldam_client::Entry> for Entry {
+    fn from(entry: doldam_client::Entry) -> Self {
+        Self { link_target: entry.link_target, ..Self::from(entry.status) }
+    }
+}
+
 impl From<FileStatus> for Entry {
     fn from(status: FileStatus) -> Self {
+        let is_link = status.is_link();
         Self {
             path: status.path,
             kind: status.kind,
+            is_link,
+            link_target: None,
             bytes: status.length,
             replication: status.replication,
             block_bytes: status.block_bytes,
@@ -62,7 +77,7 @@ impl From<FileStatus> for Entry {
             has_acl: status.permissions.has_acl(),
             coded_bytes: None,
             accessed_ms: Some(status.accessed_ms).filter(|accessed_ms| *accessed_ms != 0),
-            digest: status.digest.map(|digest| digest.to_string()),
+            digest: status.digest.filter(|_| !is_link).map(|digest| digest.to_string()),
             durability: status.durability,
             being_written: status.being_written,
             total_files: status.below.map(|below| below.files),

@@ -75,7 +75,7 @@ pub(crate) async fn mark_converted(client: &Client, directory: &str, entries: &m
 }
 
 fn has_data(entry: &Entry) -> bool {
-    entry.kind == FileKind::File && entry.bytes > 0
+    entry.kind == FileKind::File && !entry.is_link && entry.bytes > 0
 }
 
 async fn mark_all(

@@ -16,7 +16,10 @@ pub(crate) async fn status(call: &Call<'_>) -> Result<Value, Error> {
 
 pub(crate) async fn link_target(call: &Call<'_>) -> Result<Value, Error> {
     call.status().await?;
-    Err(Error::new(class::IO, format!("Path {} is not a symbolic link", call.path)))
+    match call.client.entry(&call.path).await?.link_target {
+        Some(target) => Ok(json!({"Path": target})),
+        None => Err(Error::new(class::IO, format!("Path {} is not a symbolic link", call.path))),
+    }
 }
 
 pub(crate) async fn check_access(call: &Call<'_>) -> Result<Response, Error> {

@@ -108,7 +108,7 @@ async fn put(call: &Call<'_>, op: &str) -> Result<Response, Error> {
         "REMOVEACLENTRIES" => return change::acl(call, "removeAclEntries").await,
         "REMOVEACL" => "removeAcl",
         "REMOVEDEFAULTACL" => "removeDefaultAcl",
-        "CREATESYMLINK" => return Err(Error::unsupported(op, "Doldam has no symbolic links")),
+        "CREATESYMLINK" => return Err(Error::unsupported(op, "use `doldam ln -s`")),
         "ENABLEECPOLICY" | "DISABLEECPOLICY" | "SETECPOLICY" => {
             return Err(Error::unsupported(op, NO_STRIPED_FILES));
         }

@@ -69,19 +69,19 @@ impl Preserved {
 /// Deletes the local `source` after it was uploaded to `target`. Keeps it if any of its files is missing from `target`
 /// or has a different length there, which happens if the file was created or grew during the upload.
 pub(super) async fn remove_uploaded(client: &Client, source: &Path, target: &FsPath) -> Outcome {
-    let mut entries = local_tree::walk(source.to_owned());
+    let mut entries = local_tree::walk(source.to_owned(), false);
     while let Some(entry) = entries.try_next().await? {
         let length = match entry.kind {
             LocalKind::File(length) => length,
             LocalKind::Directory => continue,
-            LocalKind::Stream => {
+            LocalKind::Stream | LocalKind::Link => {
                 let why = "Not deleted, because it is not a regular file";
                 return Err(Failure::at(&entry.path.to_string_lossy(), why));
             }
         };
         let path = show_below(target.as_str(), &entry.relative);
         let copy = client.try_stat(&path).await.map_err(Failure::of(&path))?;
-        if copy.is_none_or(|copy| copy.length != length) {
+        if copy.is_none_or(|copy| copy.is_link() || copy.length != length) {
             let why =
                 format!("Not deleted, because {path} is not a complete copy of the local file");
             return Err(Failure::at(&source.to_string_lossy(), why));

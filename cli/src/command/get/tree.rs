@@ -21,6 +21,8 @@ pub(crate) struct GetJob {
     pub(crate) entry: RemoteEntry,
     /// The local destination.
     pub(crate) target: PathBuf,
+    /// Whether `target` is the path that the user typed. Only there is a local symbolic link followed.
+    pub(crate) is_typed: bool,
     /// With `--preserve`, a guard that delays setting the parent directory's attributes until this file is downloaded.
     pub(crate) inside: Option<DirectoryGuard>,
 }
@@ -28,6 +30,10 @@ pub(crate) struct GetJob {
 impl Job for GetJob {
     fn bytes(&self) -> Option<u64> {
         Some(self.entry.status.length)
+    }
+
+    fn is_deferred(&self) -> bool {
+        self.entry.status.is_link()
     }
 }
 
@@ -62,11 +68,17 @@ impl Tree for GetTree {
         }
         let target = if at.relative.is_empty() { root.clone() } else { root.join(&at.relative) };
         let inside = self.way.as_mut().and_then(|way| way.go_to(&at.relative));
-        Ok(Some(GetJob { entry, target, inside }))
+        Ok(Some(GetJob { entry, is_typed: target == self.target, target, inside }))
     }
 
     async fn create_directory(&mut self, at: &Position, job: GetJob) -> Result<(), CommandError> {
         let GetJob { entry, target, .. } = &job;
+        if !job.is_typed && target.is_symlink() {
+            return Err(CommandError::request(
+                format!("{} is a link, and links in the target are not followed", target.display()),
+                "remove the link, or download into another directory",
+            ));
+        }
         let Some(way) = &mut self.way else { return make_directory(target, 0o777).await };
         let kept =
             PreservedAttributes::for_download(&self.client, &entry.path, &entry.status).await?;

@@ -32,7 +32,7 @@ pub(crate) struct PutJob {
     pub(crate) source: PathBuf,
     /// The destination in the cluster.
     pub(crate) target: FsPath,
-    /// Whether the source is a regular file or a stream.
+    /// Whether the source is a regular file, a stream or a link.
     pub(crate) kind: LocalKind,
     /// With `--preserve`, a guard that delays setting the parent directory's attributes until this file is uploaded.
     pub(crate) inside: Option<DirectoryGuard>,
@@ -46,6 +46,7 @@ impl Job for PutJob {
     fn bytes(&self) -> Option<u64> {
         match self.kind {
             LocalKind::File(bytes) => Some(bytes),
+            LocalKind::Link => Some(0),
             LocalKind::Stream | LocalKind::Directory => None,
         }
     }
@@ -58,6 +59,8 @@ pub(super) struct PutTree {
     pub(super) placement: Placement,
     /// Whether to create missing parents of the target.
     pub(super) parents: bool,
+    /// Whether symbolic links are stored as links.
+    pub(super) keeps_links: bool,
     /// With `--preserve`, queues directories to have their attributes set.
     pub(super) way: Option<DirectoryStack<(FsPath, PreservedAttributes)>>,
     /// Whether the current source's subdirectories may be created concurrently, with their parents. That needs its own
@@ -122,9 +125,11 @@ impl Tree for PutTree {
                 "rename it, or specify the full target path",
             )
         })?;
-        let walk = local_tree::walk(source).map_ok(|LocalEntry { path, relative, kind }| {
-            (Position { relative, is_dir: kind == LocalKind::Directory }, (path, kind))
-        });
+        let walk = local_tree::walk(source, self.keeps_links).map_ok(
+            |LocalEntry { path, relative, kind }| {
+                (Position { relative, is_dir: kind == LocalKind::Directory }, (path, kind))
+            },
+        );
         Ok((root.clone(), self.create_ahead(root, walk.boxed())))
     }
 

@@ -21,7 +21,7 @@ use crate::transfer::destination::remote_path;
 use crate::transfer::preserve::{DirectoryStack, finish_beside, finish_restore, way};
 use crate::transfer::shortfalls::Shortfalls;
 use crate::transfer::traversal::{self, Position, Tree, Walk, walk_cluster};
-use crate::transfer::{self, SLOTS_DEFAULT};
+use crate::transfer::{self, SLOTS_DEFAULT, links};
 use crate::tree::expansion::expand;
 use crate::tree::remote_tree::{RemoteEntry, joined};
 use crate::tree::sources::Outcomes;
@@ -180,8 +180,13 @@ impl Restore {
         let (failed, wanted) = (|| CommandError::cluster("restore", &target), &source.status);
         let progress = self.progress.start_file(target.as_str(), Some(wanted.length));
         let current = self.client.try_stat(&target).await.map_err(failed())?;
-        match &current {
-            Some(current)
+        let link_target = if wanted.is_link() {
+            Some(links::read_in_cluster(&self.client, &source.path).await?)
+        } else {
+            None
+        };
+        match (&current, &link_target) {
+            (Some(current), _)
                 if wanted.digest.is_some()
                     && (current.digest, current.length) == (wanted.digest, wanted.length) =>
             {
@@ -191,8 +196,14 @@ impl Restore {
                     return Ok(None);
                 }
             }
-            Some(_) if !self.overwrite => return Err(changed(&target, "content")),
-            Some(_) | None => {
+            (Some(_), _) if !self.overwrite => return Err(changed(&target, "content")),
+            (_, Some(text)) => {
+                let created =
+                    links::create_in_cluster(&self.client, text, &target, current.is_some()).await;
+                created.map_err(failed())?;
+                progress.advance()(wanted.length);
+            }
+            (_, None) => {
                 let options = CopyOptions {
                     overwrite: current.is_some(),
                     replication: Some(wanted.replication),
@@ -215,12 +226,16 @@ impl Restore {
         }
         self.set_attributes(&source, &target).await?;
         progress.done();
+        if let Some(text) = link_target {
+            return Ok(Some(CopiedRecord::of_link(&source.path, &target, text)));
+        }
         let digest = wanted.digest.map(|digest| digest.to_string());
         Ok(Some(CopiedRecord {
             from: source.path.to_string(),
             to: target.to_string(),
             bytes: wanted.length,
             digest,
+            link_target: None,
         }))
     }
 

@@ -18,6 +18,7 @@ pub(super) fn fill(format: &str, entry: &EntryRecord) -> String {
             Some('n') => entry.path.rsplit('/').next().unwrap_or_default().to_owned(),
             Some('b') => entry.bytes.to_string(),
             Some('F') => match entry.kind {
+                FileKind::File if entry.is_link => "symbolic link".to_owned(),
                 FileKind::File => "regular file".to_owned(),
                 FileKind::Directory => "directory".to_owned(),
             },

@@ -19,7 +19,9 @@ const LARGE_IMPORT_SLOTS: usize = 4;
 pub(super) enum Kind {
     Directory,
     File,
-    /// A symbolic link, pipe or device in the target.
+    /// A symbolic link that is not followed. Its length counts as 0.
+    Link,
+    /// A pipe or device in the target.
     Other,
 }
 
@@ -93,6 +95,10 @@ impl Job for Step {
             Change::Copy { source, .. } => Some(source.bytes),
             Change::Deleted(_) => Some(0),
         }
+    }
+
+    fn is_deferred(&self) -> bool {
+        matches!(&self.change, Change::Copy { source, .. } if source.kind == Kind::Link)
     }
 
     fn large_weight(&self, slots: usize) -> usize {

@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::{Duration, UNIX_EPOCH};
 
 use doldam_client::{
@@ -10,21 +10,21 @@ use doldam_client::{
 };
 
 use super::SyncArgs;
-use super::change::{Action, ChangeRecord, Entry};
+use super::change::{Action, ChangeRecord, Entry, Kind};
 use super::endpoints::{TargetSide, cluster_path};
-use super::local_side::below;
+use super::local_side::{below, refuse_links};
 use crate::command::put::write_options;
 use crate::config::Settings;
 use crate::error::CommandError;
 use crate::output::messages::Messages;
 use crate::output::progress::{Advance, Progress};
 use crate::session::Session;
-use crate::transfer::growth;
 use crate::transfer::preserve::{
     PreservedAttributes, without_cluster_acl, without_local_acl, writable,
 };
 use crate::transfer::resume::{LeaseWait, choose};
 use crate::transfer::shortfalls::Shortfalls;
+use crate::transfer::{growth, links};
 
 /// The two directories of a sync.
 #[derive(Clone)]
@@ -42,19 +42,6 @@ impl Roots {
 
     pub(super) fn remote_path(&self, relative: &str) -> Result<FsPath, CommandError> {
         cluster_path(&self.remote, relative)
-    }
-
-    /// Fails if the local directory `relative` is reached through a symbolic link, which could lead out of the target.
-    /// The walk of the target does not report such a link if `--exclude` matches it.
-    pub(super) fn refuse_links(&self, relative: &Path) -> Result<(), CommandError> {
-        let ancestors = relative.ancestors().take_while(|path| !path.as_os_str().is_empty());
-        match ancestors.map(|path| self.local.join(path)).find(|path| path.is_symlink()) {
-            None => Ok(()),
-            Some(link) => Err(CommandError::request(
-                format!("{} is a link, and links in the target are not followed", link.display()),
-                "replace it with a directory, or do not --include its contents",
-            )),
-        }
     }
 }
 
@@ -111,7 +98,7 @@ impl Copier {
         source: &Entry,
     ) -> Result<Permissions, CommandError> {
         match self.roots.towards {
-            TargetSide::Cluster if self.preserve => {
+            TargetSide::Cluster if self.preserve && source.kind != Kind::Link => {
                 without_local_acl(&self.roots.local_path(&source.relative), source.permissions)
             }
             TargetSide::ThisMachine if self.preserve && source.has_acl => {
@@ -140,6 +127,9 @@ impl Copier {
         }
         let progress = self.progress.start_file(&source.relative, Some(source.bytes));
         let done = match &target {
+            _ if source.kind == Kind::Link => {
+                record(self.link(&source.relative, target.is_some()).await?, (0, 0))
+            }
             Some(target) if self.has_same_content(&source, target).await? => {
                 progress.advance()(source.bytes);
                 record(self.update_attributes(&source, target).await?, (source.bytes, 0))
@@ -151,6 +141,35 @@ impl Copier {
         };
         progress.done();
         Ok(done)
+    }
+
+    /// Copies the symbolic link at `relative`, unless a link `exists` there and has the same target.
+    async fn link(&self, relative: &str, exists: bool) -> Result<Action, CommandError> {
+        let client = &self.roots.client;
+        let local = self.roots.local_path(relative);
+        let remote = self.roots.remote_path(relative)?;
+        if exists && links::is_local_link(&links::read_in_cluster(client, &remote).await?, &local) {
+            return Ok(Action::None);
+        }
+        match self.roots.towards {
+            _ if self.dry_run => {}
+            TargetSide::Cluster => {
+                let text = links::read_local(&local)?;
+                let created = links::create_with_parents(client, &text, &remote, exists).await;
+                created.map_err(CommandError::cluster("store", &remote))?;
+            }
+            TargetSide::ThisMachine => {
+                let text = links::read_in_cluster(client, &remote).await?;
+                // Nothing is awaited from here on, so no other job can create a link after the check.
+                let parent = relative.rsplit_once('/').map_or("", |(parent, _)| parent);
+                refuse_links(&self.roots.local, parent)?;
+                let parent = self.roots.local_path(parent);
+                fs::create_dir_all(&parent)
+                    .map_err(CommandError::local("create the directory", &parent))?;
+                links::create_local(&text, &local, exists)?;
+            }
+        }
+        Ok(Action::Copy)
     }
 
     async fn has_same_content(&self, source: &Entry, target: &Entry) -> Result<bool, CommandError> {
@@ -267,7 +286,7 @@ impl Copier {
     ) -> Result<(u64, u64), CommandError> {
         let local = self.roots.local_path(&source.relative);
         let remote = self.roots.remote_path(&source.relative)?;
-        self.roots.refuse_links(Path::new(&source.relative).parent().unwrap_or(Path::new("")))?;
+        refuse_links(&self.roots.local, &source.relative)?;
         if let Some(directory) = local.parent() {
             let made = tokio::fs::create_dir_all(directory).await;
             made.map_err(CommandError::local("create the directory", directory))?;

@@ -5,13 +5,13 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
 use std::rc::Rc;
 
 use doldam_client::Permissions;
 
 use super::copier::Roots;
 use super::endpoints::TargetSide;
+use super::local_side::refuse_links;
 use super::route::{Pending, Route};
 use crate::error::CommandError;
 use crate::transfer::preserve::{DirectoryGuard, DirectoryStack, PreservedAttributes};
@@ -82,7 +82,7 @@ pub(super) async fn open(
             let source =
                 client.stat(&remote).await.map_err(CommandError::cluster("stat", &remote))?;
             let kept = PreservedAttributes::for_download(client, &remote, &source).await?;
-            roots.refuse_links(Path::new(relative))?;
+            refuse_links(&roots.local, relative)?;
             fs::create_dir_all(&local)
                 .map_err(CommandError::local("create the directory", &local))?;
             if PreservedAttributes::of_local(&local)?.permissions != opened(kept) {

@@ -8,7 +8,7 @@ use doldam_client::{Client, FsError, FsPath};
 use doldam_proto::trash::is_in_trash;
 
 use super::change::{Entry, Kind};
-use super::local_side::{Links, LocalSide, below};
+use super::local_side::{Links, LocalSide, below, refuse_links};
 use super::merge::Side;
 use crate::config::Settings;
 use crate::error::CommandError;
@@ -66,8 +66,13 @@ impl Root {
     }
 
     /// Starts a walk of the directory as the source, which must exist.
-    pub(super) async fn source_side(&self, client: &Client) -> Result<Side, CommandError> {
-        self.side(client, Links::Follow).await?.ok_or_else(|| {
+    pub(super) async fn source_side(
+        &self,
+        client: &Client,
+        keeps_links: bool,
+    ) -> Result<Side, CommandError> {
+        let links = if keeps_links { Links::Keep } else { Links::Follow };
+        self.side(client, links).await?.ok_or_else(|| {
             let missing = match self {
                 Self::ThisMachine(root) => root.display().to_string(),
                 Self::Cluster(root) => format!("{root} in the cluster"),
@@ -143,6 +148,7 @@ impl Target {
             }
             Root::ThisMachine(root) => {
                 let path = below(root, relative);
+                refuse_links(root, relative)?;
                 let made = tokio::fs::create_dir_all(&path).await;
                 made.map_err(CommandError::local("create the directory", &path))
             }
@@ -166,7 +172,7 @@ impl Target {
                 let path = below(root, &entry.relative);
                 let deleted = match entry.kind {
                     Kind::Directory => tokio::fs::remove_dir_all(&path).await,
-                    Kind::File | Kind::Other => tokio::fs::remove_file(&path).await,
+                    Kind::File | Kind::Link | Kind::Other => tokio::fs::remove_file(&path).await,
                 };
                 deleted.map_err(CommandError::local("delete", &path))
             }

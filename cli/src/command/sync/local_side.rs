@@ -22,8 +22,10 @@ const ENTRIES_MAX: usize = 100_000;
 /// How the walk treats symbolic links.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Links {
-    /// Follow links, because the cluster cannot store them. Used for a source.
+    /// Follow links. Used for a source.
     Follow,
+    /// Report links as entries. Used for a source with `--links`.
+    Keep,
     /// Report links as entries, so that nothing outside the directory is changed through them. Used for a target.
     Show,
 }
@@ -135,6 +137,19 @@ pub(super) fn below(root: &Path, relative: &str) -> PathBuf {
     if relative.is_empty() { root.to_owned() } else { root.join(relative) }
 }
 
+/// Fails if `relative` under `root` is a symbolic link or is reached through one, which could lead out of the target.
+/// The walk of the target does not report such a link if `--exclude` matches it.
+pub(super) fn refuse_links(root: &Path, relative: &str) -> Result<(), CommandError> {
+    let ancestors = Path::new(relative).ancestors().take_while(|path| !path.as_os_str().is_empty());
+    match ancestors.map(|path| root.join(path)).find(|path| path.is_symlink()) {
+        None => Ok(()),
+        Some(link) => Err(CommandError::request(
+            format!("{} is a link, and links in the target are not followed", link.display()),
+            "replace it with a directory, or do not --include its contents",
+        )),
+    }
+}
+
 fn read_directory(
     folder: &Path,
     relative: String,
@@ -165,11 +180,11 @@ fn read_directory(
         };
         let found = match links {
             Links::Follow => fs::metadata(&path),
-            Links::Show => fs::symlink_metadata(&path),
+            Links::Keep | Links::Show => fs::symlink_metadata(&path),
         };
         let metadata = found.map_err(CommandError::local("read", &path))?;
         let entry = entry_of(&relative, name, &metadata);
-        if entry.kind == Kind::Other && links == Links::Follow {
+        if entry.kind == Kind::Other && links != Links::Show {
             return Err(CommandError::request(
                 format!("{} is neither a file nor a directory", path.display()),
                 "skip it with --exclude",
@@ -198,6 +213,8 @@ fn entry_of(folder: &str, name: &str, metadata: &Metadata) -> Entry {
         Kind::Directory
     } else if metadata.is_file() {
         Kind::File
+    } else if metadata.is_symlink() {
+        Kind::Link
     } else {
         Kind::Other
     };
@@ -248,7 +265,7 @@ mod tests {
         }
         std::os::unix::fs::symlink("..", root.join("a/up")).unwrap();
         let shown =
-            ["a=Directory", "a/deep=Directory", "a/up=Other", "a/x=File", "a.txt=File", "b=File"];
+            ["a=Directory", "a/deep=Directory", "a/up=Link", "a/x=File", "a.txt=File", "b=File"];
         assert_eq!(seen(root, Links::Show, "").await, shown);
         let followed = seen(root, Links::Follow, "").await;
         assert_eq!(followed[2], "a/up=Directory");

@@ -80,10 +80,15 @@ impl Side {
                 };
                 if level > 0 {
                     let status = &entry.status;
+                    let (kind, bytes) = match (status.is_dir(), status.is_link()) {
+                        (true, _) => (Kind::Directory, 0),
+                        (false, true) => (Kind::Link, 0),
+                        (false, false) => (Kind::File, status.length),
+                    };
                     return Some(Ok(Entry {
                         relative: entry.relative_to(root).to_owned(),
-                        kind: if status.is_dir() { Kind::Directory } else { Kind::File },
-                        bytes: status.length,
+                        kind,
+                        bytes,
                         modified_ms: status.modified_ms,
                         permissions: portable(status.permissions.bits(), status.is_dir()),
                         has_acl: status.permissions.has_acl(),

@@ -319,6 +319,10 @@ impl Plan {
         }
         let next = if self.delete {
             self.delete(target).await
+        } else if target.kind == Kind::Link && target.digest.is_some() && source.origin.is_none() {
+            // The link is in the cluster, and the local source may be a link that was followed.
+            let next_step = "add --links to copy local links as links, or --delete to replace it";
+            Some(Err(other_kind(&source, &target, next_step)))
         } else {
             Some(Err(other_kind(&source, &target, "add --delete to replace it")))
         };
@@ -341,7 +345,8 @@ fn other_kind(source: &Entry, target: &Entry, next_step: &str) -> CommandError {
     let name = |kind| match kind {
         Kind::Directory => "a directory",
         Kind::File => "a file",
-        Kind::Other => "a link or device",
+        Kind::Link => "a link",
+        Kind::Other => "a pipe or device",
     };
     let path = &source.relative;
     let here = name(source.kind);

@@ -79,7 +79,7 @@ pub(super) async fn connect(
     let (here, there) = (Root::ThisMachine(local.clone()), Root::Cluster(remote.clone()));
     let (source, target) =
         if towards == TargetSide::Cluster { (here, there) } else { (there, here) };
-    let source = source.source_side(&client).await?;
+    let source = source.source_side(&client, args.links).await?;
     let target = Target::new(settings, client.clone(), target);
     let copier = Copier::new(session, settings, Roots { client, local, remote, towards }, args);
     Ok(Connected { route: Route::Local(Box::new(copier)), source, target })

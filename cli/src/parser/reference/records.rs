@@ -39,6 +39,7 @@ const RECORDS: &[(&str, &str, &str)] = &[
     ("trash empty", ONE, "EmptiedRecord"),
     ("mv", LINES, "MovedRecord"),
     ("cp, snapshot restore", LINES, "CopiedRecord"),
+    ("ln", ONE, "LinkedRecord"),
     ("concat", ONE, "JoinedRecord"),
     ("truncate", LINES, "TruncatedRecord"),
     ("du", LINES, "UsageRecord"),

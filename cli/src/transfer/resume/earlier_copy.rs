@@ -5,7 +5,7 @@
 //! counts as the earlier copy if all its entries also exist in the source, and none of them is named like the source
 //! directory itself.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use doldam_client::{Client, FsPath, is_partial};
 use futures::StreamExt;
@@ -31,6 +31,7 @@ pub(crate) async fn in_cluster(
     while let Some(entry) = entries.next().await {
         let entry = entry.map_err(CommandError::cluster("list", target))?;
         let is_known = is_partial(&entry.path)
+            || (entry.is_link() && source.join(&entry.path).is_symlink())
             || std::fs::metadata(source.join(&entry.path))
                 .is_ok_and(|found| found.is_dir() == entry.is_dir());
         if entry.path == name || !is_known {
@@ -53,7 +54,7 @@ pub(crate) async fn on_this_machine(
     let Some(name) = source.path.name() else { return Ok(false) };
     let entries = std::fs::read_dir(target).map_err(CommandError::local("list", target))?;
     let mut paths = Vec::new();
-    let mut kinds = Vec::new();
+    let mut locals = Vec::new();
     let mut any = false;
     for entry in entries.take(ENTRIES_MAX) {
         let entry = entry.map_err(CommandError::local("list", target))?;
@@ -65,12 +66,14 @@ pub(crate) async fn on_this_machine(
         }
         let Ok(path) = source.path.join(&found) else { return Ok(false) };
         paths.push(path);
-        kinds.push(entry.path().is_dir());
+        locals.push(entry.path());
     }
     let statuses = client.stat_many(&paths).await;
     let statuses = statuses.map_err(CommandError::cluster("stat", &source.path))?;
-    let same = |(status, is_dir): (&Option<doldam_client::FileStatus>, &bool)| {
-        status.as_ref().is_some_and(|status| status.is_dir() == *is_dir)
+    let same = |(status, local): (&Option<doldam_client::FileStatus>, &PathBuf)| {
+        status.as_ref().is_some_and(|status| {
+            if status.is_link() { local.is_symlink() } else { status.is_dir() == local.is_dir() }
+        })
     };
-    Ok(any && statuses.iter().zip(&kinds).all(same))
+    Ok(any && statuses.iter().zip(&locals).all(same))
 }

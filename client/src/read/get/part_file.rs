@@ -235,6 +235,10 @@ fn options(mode: u32) -> OpenOptions {
 /// Opens and exclusively locks the file at `path`, creating it with `mode` if necessary. Returns `None` if another
 /// transfer holds the lock.
 fn lock(path: &Path, mode: u32) -> io::Result<Option<File>> {
+    if path.is_symlink() {
+        let why = format!("its partial file {} is a symbolic link", path.display());
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
+    }
     for _ in 0..LOCK_ATTEMPTS_MAX {
         let file = options(mode).create(true).truncate(false).open(path)?;
         if file.try_lock().is_err() {

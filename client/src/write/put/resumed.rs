@@ -91,7 +91,8 @@ async fn same_at_target(
         Err(error) if error.is_not_found() => return Ok(None),
         status => status?,
     };
-    if status.is_dir() || status.length != file.bytes() || status.being_written {
+    if status.is_dir() || status.is_link() || status.length != file.bytes() || status.being_written
+    {
         return Ok(None);
     }
     let there = OpenFile::open(inner, target.clone()).await?;
@@ -128,9 +129,9 @@ async fn put_partial_file(
     };
     // Another user could change such a file after its blocks were compared, and would own the result.
     let user = inner.config.user_name()?;
-    let is_own = existing
-        .as_ref()
-        .is_some_and(|it| !it.is_dir() && (it.owner.is_empty() || user == it.owner));
+    let is_own = existing.as_ref().is_some_and(|it| {
+        !it.is_dir() && !it.is_link() && (it.owner.is_empty() || user == it.owner)
+    });
     let left = match options.resume {
         Resume::Now if is_own => {
             find_resumable_partial(inner, &file, partial, &options.create).await?
@@ -196,6 +197,9 @@ async fn is_wider(
         Err(error) if error.is_not_found() => return Ok(false),
         status => status?,
     };
+    if target.is_link() {
+        return Ok(false); // A file that replaces a link gets nothing from it.
+    }
     let added = partial.permissions.bits() & !target.permissions.bits();
     if added & 0o077 != 0 || partial.group != target.group {
         return Ok(true);

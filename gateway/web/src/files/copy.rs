@@ -119,7 +119,12 @@ impl Copier {
     }
 
     async fn file(&mut self, source: &FileStatus, from: &str, to: &str) -> Result<(), ClientError> {
-        self.client.copy(from, to, CopyOptions::default()).await?;
+        if source.is_link() {
+            let target = self.client.read_link(from).await?;
+            self.client.symlink(target, to).await?;
+        } else {
+            self.client.copy(from, to, CopyOptions::default()).await?;
+        }
         self.copied.files += 1;
         self.keep_attributes(source, from, to).await
     }

@@ -26,7 +26,7 @@ impl Obstacle {
         let what = |why: &str| format!("cannot copy {uri}: {why}");
         match self {
             Self::Symlink => CommandError::request(
-                what("symbolic links are not supported"),
+                what("symbolic links are not copied from HDFS"),
                 "skip it with --exclude",
             ),
             Self::Encrypted => CommandError::request(
