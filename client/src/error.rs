@@ -293,6 +293,11 @@ impl ClientError {
         }
     }
 
+    /// Returns whether the error means that the path is a symbolic link, which has no contents to read or change.
+    pub fn is_link(&self) -> bool {
+        self.refusal().is_some_and(FsError::is_link)
+    }
+
     /// Returns whether the error means that the path does not exist.
     pub fn is_not_found(&self) -> bool {
         matches!(self.refusal(), Some(FsError::NotFound { .. }))

@@ -56,6 +56,7 @@
 //! | `read_dir` | [`Client::list`], or [`Client::walk`] to list recursively |
 //! | `create_dir`, `create_dir_all` | [`Client::mkdir`] |
 //! | `rename`, `remove_file`, `remove_dir_all` | [`Client::rename`], [`Client::delete`] |
+//! | `symlink`, `read_link` | [`Client::symlink`], [`Client::read_link`]. No call follows a link. |
 //!
 //! Unlike a local file, a new file becomes visible when it is **closed**, so end each write with [`FileWriter::close`]
 //! or `shutdown`. Dropping the writer aborts the write. Existing bytes cannot be overwritten in place.
@@ -115,7 +116,9 @@ pub use doldam_proto::acl::{Acl, AclChange, AclEntry, AclKind, AclScope, BadAcl}
 pub use doldam_proto::digest::FileDigest;
 pub use doldam_proto::erasure::Scheme;
 pub use doldam_proto::error::ErrorKind;
-pub use doldam_proto::file::{DirectoryPolicy, DirectoryTotals, Durability, FileKind, FileStatus};
+pub use doldam_proto::file::{
+    DirectoryPolicy, DirectoryTotals, Durability, Entry, FileKind, FileStatus,
+};
 pub use doldam_proto::id::{BlockId, ClusterId, Generation, InodeId, NodeId};
 pub use doldam_proto::node::{NodeAddress, NodeState};
 pub use doldam_proto::path::{FsPath, PathError};
@@ -127,6 +130,7 @@ pub use erasure::{ErasureOptions, ErasurePolicy, ErasureUsage};
 pub use error::{ClientError, NamenodeFailure, NodeFailure};
 pub use forwarded::{HadoopCallKind, HadoopResponse};
 pub use namespace::attributes::Preserve;
+pub use namespace::entry::{EntryChange, EntryPage};
 pub use namespace::listing::{ListPage, ListStream};
 pub use namespace::managed::ManagedDirectory;
 pub use namespace::policy::PolicyChange;

@@ -17,6 +17,7 @@ mod attribute_calls;
 mod batch;
 mod calls;
 mod endpoints;
+mod entry_calls;
 mod erasure_calls;
 mod failover;
 mod hadoop_call;

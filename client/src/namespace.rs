@@ -1,7 +1,8 @@
-//! Metadata operations: listings, snapshots, the trash, ACLs, extended attributes and quotas.
+//! Metadata operations: listings, links, snapshots, the trash, ACLs, extended attributes and quotas.
 
 mod acl;
 pub(crate) mod attributes;
+pub(crate) mod entry;
 pub(crate) mod listing;
 pub(crate) mod managed;
 pub(crate) mod policy;

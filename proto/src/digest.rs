@@ -53,6 +53,11 @@ impl FileDigest {
         Self(*blake3::hash(b"").as_bytes())
     }
 
+    /// Returns the digest of a symbolic link. No file has it, not even one that contains the text of `target`.
+    pub fn of_link(target: &str) -> Self {
+        Self(blake3::derive_key("doldam symbolic link", target.as_bytes()))
+    }
+
     /// Reads a digest from `bytes`. Returns `None` unless there are exactly 32 bytes.
     pub fn from_slice(bytes: &[u8]) -> Option<Self> {
         bytes.try_into().ok().map(Self)

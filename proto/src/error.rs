@@ -257,8 +257,27 @@ pub enum FsError {
 
 const SAFE_MODE: &str =
     "it is in safe mode and accepts no changes; a superuser can run `doldam admin safe-mode leave`";
+const LINK: &str = "is a symbolic link to ";
+/// The number of characters of a link's target that an error repeats. The whole error must fit in HTTP/2 headers.
+const TARGET_CHARS_MAX: usize = 200;
 
 impl FsError {
+    /// Returns the error for using the symbolic link at `path` as a file. Every release shows it, and none retries.
+    pub fn link(path: &str, target: &str) -> Self {
+        let mut shown: String = target.chars().take(TARGET_CHARS_MAX).collect();
+        if shown.len() < target.len() {
+            shown.push('…');
+        }
+        let why =
+            format!("{LINK}{shown:?}, and only a mount follows links; use the path of its target");
+        Self::NotAllowed { path: path.to_owned(), why }
+    }
+
+    /// Returns whether a request was refused because its path is a symbolic link.
+    pub fn is_link(&self) -> bool {
+        matches!(self, Self::NotAllowed { why, .. } if why.starts_with(LINK))
+    }
+
     /// Returns the error for a change that is refused because the cluster is in safe mode.
     pub fn safe_mode() -> Self {
         Self::NotAllowed { path: "cluster".to_owned(), why: SAFE_MODE.to_owned() }

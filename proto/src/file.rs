@@ -12,7 +12,7 @@ use crate::permissions::Permissions;
 pub enum FileKind {
     /// A directory.
     Directory,
-    /// A regular file.
+    /// A regular file, or a [symbolic link](FileStatus::is_link).
     File,
 }
 
@@ -96,6 +96,24 @@ pub struct FileStatus {
     pub changed_below: Option<u64>,
 }
 
+/// The status of a file, directory or symbolic link, with the link's target.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Entry {
+    /// The status of the entry itself, never that of a link's target.
+    pub status: FileStatus,
+    /// The target, if the entry is a symbolic link.
+    pub link_target: Option<String>,
+}
+
+impl Entry {
+    /// Returns the entry with `status`, which is a symbolic link exactly if it has a `link_target`.
+    pub fn new(mut status: FileStatus, link_target: Option<String>) -> Self {
+        status.permissions = status.permissions.with_link(link_target.is_some());
+        Self { status, link_target }
+    }
+}
+
 /// A directory's content summary: recursive totals that exclude the directory itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct DirectoryTotals {
@@ -141,6 +159,12 @@ impl FileStatus {
     /// Returns whether this is a directory.
     pub fn is_dir(&self) -> bool {
         self.kind == FileKind::Directory
+    }
+
+    /// Returns whether this is a symbolic link. A link has the kind of a file, the length of its target's text, and the
+    /// digest [`FileDigest::of_link`]. It cannot be read or appended to.
+    pub fn is_link(&self) -> bool {
+        self.permissions.is_link()
     }
 
     /// Returns whether this directory's subtree is known to be unchanged in `other`, with the same names, lengths and

@@ -39,6 +39,8 @@ pub const SNAPSHOTS_MAX: u32 = 1000;
 pub const PATH_BYTES_MAX: usize = 4096;
 /// The maximum length of a path component, in bytes of UTF-8.
 pub const NAME_BYTES_MAX: usize = 255;
+/// The maximum length of a symbolic link's target, in bytes of UTF-8.
+pub const LINK_TARGET_BYTES_MAX: usize = 4095;
 /// The maximum number of components in a path.
 pub const PATH_DEPTH_MAX: usize = 256;
 /// The maximum number of files whose access times one journal command updates.

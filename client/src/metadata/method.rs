@@ -130,6 +130,7 @@ methods! {
         LIST = List(ListRequest) -> ListResponse;
         RENAME = Rename(RenameRequest) -> RenameResponse;
         DELETE = Delete(DeleteRequest) -> DeleteResponse;
+        CHANGE_ENTRY = ChangeEntry(ChangeEntryRequest) -> ChangeEntryResponse;
         TRASH = Trash(TrashRequest) -> TrashResponse;
         LIST_TRASH = ListTrash(ListTrashRequest) -> ListTrashResponse;
         SET_REPLICATION = SetReplication(SetReplicationRequest) -> SetReplicationResponse;

@@ -18,11 +18,13 @@ use doldam_proto::id::{ClusterId, JournalIndex};
 use doldam_runtime::disk::{Disk, DiskFile, OpenMode};
 
 use super::BackupError;
-use crate::engine::records::stripes;
+use crate::engine::records::{meta, stripes};
 use crate::engine::tables::{StoreError, Table, Tables};
 
-/// The newest format that this release reads. It adds split stripes.
-pub const VERSION: u32 = 3;
+/// The newest format that this release reads. It adds symbolic links.
+pub const VERSION: u32 = 4;
+/// The format that adds split stripes.
+const SPLIT_VERSION: u32 = 3;
 /// The format of a backup with the table of stripes as version 0.1.1 knows it.
 const STRIPES_VERSION: u32 = 2;
 /// The format of a backup without that table, which older releases can restore.
@@ -59,8 +61,10 @@ pub(super) struct Encoder {
 
 /// Returns the oldest format that can hold `tables`.
 pub(super) fn version_for(tables: &dyn Tables) -> Result<u32, StoreError> {
-    Ok(if stripes::is_upgraded(tables)? {
+    Ok(if meta::has_links(tables)? {
         VERSION
+    } else if stripes::is_upgraded(tables)? {
+        SPLIT_VERSION
     } else if stripes::is_empty(tables)? {
         PLAIN_VERSION
     } else {

@@ -43,7 +43,7 @@ pub(crate) enum Level {
     /// Split stripes, manifests, and the host and rack rules of each stripe.
     SplitStripes = 11,
     /// The permissions of replacements and copies, held files, and the settings and upload indexes of buckets.
-    /// Also salvaged stripes and the deletion of users.
+    /// Also salvaged stripes, the deletion of users, symbolic links, and times set by an owner who may not write.
     Applications = 12,
 }
 
@@ -101,6 +101,7 @@ pub(crate) fn required_level(change: &Change) -> Requirement {
         | Change::SkipBlocks(_)
         | Change::DiscardUnknown(_) => NONE,
         Change::CreateWhole(_) => (Level::Applications, "writes in one call"),
+        Change::Entry(_) => (Level::Applications, "symbolic links and writable mounts"),
         Change::Create(command) => when(command.object.is_some(), S3),
         Change::Complete(command) => when(command.object.is_some(), S3),
         Change::CollectGarbage(command) => {

@@ -25,6 +25,7 @@
 //!   that increase usage, never those that reduce it. The same holds for each user's usage ([`attributes::owners`]).
 //! - Renaming a directory may push its descendants past the limits on path length and depth. Renaming it back makes
 //!   them reachable again. Deletion and garbage collection use inode ids and are not affected.
+//! - A symbolic link is a file without blocks, and no command follows it ([`tree::link`]).
 //! - Moving to the trash is a rename, and expiry from the trash is an ordinary delete.
 //! - A block that is a member of a stripe never changes, and outlives its place in the file ([`erasure`]).
 //! - The last replica of a block is never removed, whether it is good or corrupt.
@@ -44,7 +45,7 @@ mod safe_mode;
 mod security;
 pub(crate) mod snapshot;
 mod transaction;
-mod tree;
+pub(crate) mod tree;
 pub mod view;
 pub(crate) mod write;
 

@@ -4,6 +4,7 @@ pub(super) mod attributes;
 pub(super) mod batch;
 pub(super) mod catch_up;
 pub(super) mod client_service;
+pub(super) mod entries;
 pub(super) mod erasure;
 pub(super) mod locate;
 pub(super) mod objects;

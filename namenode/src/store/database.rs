@@ -26,6 +26,7 @@ use super::file::{self, CHECKSUMS_NAME, Monitor, StoreFile, TABLES_NAME};
 use super::overlay::Overlay;
 use super::view::View;
 use super::{StoreOptions, migration};
+use crate::engine::records::meta::LINKS;
 use crate::engine::records::stripes::UPGRADED;
 use crate::engine::tables::{Change, StoreError, Table, Visit};
 
@@ -41,6 +42,8 @@ const FORMAT_VERSION: u64 = 1;
 const STRIPES_FORMAT_VERSION: u64 = 2;
 /// The version once that table has the key [`UPGRADED`]. An older release would take split blocks for lost ones.
 const SPLIT_FORMAT_VERSION: u64 = 3;
+/// The version once [`Table::Meta`] has the key [`LINKS`]. An older release would take symbolic links for files.
+const LINKS_FORMAT_VERSION: u64 = 4;
 
 const OPENING: &str = "opening the database";
 
@@ -210,8 +213,8 @@ impl Database {
             value.ok_or_else(|| monitor.damaged(&format!("the bookkeeping table has no {key}")))
         };
         let found = number(KEY_FORMAT_VERSION)?;
-        if !(FORMAT_VERSION..=SPLIT_FORMAT_VERSION).contains(&found) {
-            return Err(StoreError::UnknownVersion { found, known: SPLIT_FORMAT_VERSION });
+        if !(FORMAT_VERSION..=LINKS_FORMAT_VERSION).contains(&found) {
+            return Err(StoreError::UnknownVersion { found, known: LINKS_FORMAT_VERSION });
         }
         let mut tables = Vec::with_capacity(Table::COUNT);
         for table in Table::ALL {
@@ -325,7 +328,13 @@ fn set_numbers(
 ) -> Result<(), redb::Error> {
     let stripes = definition(Table::Stripes);
     let has_stripes = transaction.list_tables()?.any(|table| table.name() == stripes.name());
-    let version = if !has_stripes {
+    let meta = definition(Table::Meta);
+    let has_meta = transaction.list_tables()?.any(|table| table.name() == meta.name());
+    let has_links =
+        has_meta && redb::ReadableTable::get(&transaction.open_table(meta)?, LINKS)?.is_some();
+    let version = if has_links {
+        LINKS_FORMAT_VERSION
+    } else if !has_stripes {
         FORMAT_VERSION
     } else if redb::ReadableTable::get(&transaction.open_table(stripes)?, UPGRADED)?.is_some() {
         SPLIT_FORMAT_VERSION

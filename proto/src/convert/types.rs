@@ -3,9 +3,9 @@
 use super::BadMessage;
 use crate::block::{AllocatedBlock, BlockBytes, BlockCommit, LocatedBlock};
 use crate::digest::{ChainingValue, FileDigest};
-use crate::file::{DirectoryPolicy, DirectoryTotals, Durability, FileKind, FileStatus};
+use crate::file::{DirectoryPolicy, DirectoryTotals, Durability, Entry, FileKind, FileStatus};
 use crate::id::{BlockId, Generation, InodeId, NodeId};
-use crate::limits::{BLOCK_BYTES_MAX, REPLICATION_MAX, TEXT_BYTES_MAX};
+use crate::limits::{BLOCK_BYTES_MAX, LINK_TARGET_BYTES_MAX, REPLICATION_MAX, TEXT_BYTES_MAX};
 use crate::node::{NodeAddress, NodeState};
 use crate::permissions::Permissions;
 use crate::wire;
@@ -290,6 +290,8 @@ impl From<FileStatus> for wire::FileStatus {
             group: status.group,
             permissions: status.permissions.bits(),
             has_acl: status.permissions.has_acl(),
+            is_link: status.permissions.is_link(),
+            link_target: String::new(),
             accessed_ms: status.accessed_ms,
             below: status.below.map(Into::into),
             policy: (status.policy != DirectoryPolicy::default()).then(|| status.policy.into()),
@@ -336,12 +338,32 @@ impl TryFrom<wire::FileStatus> for FileStatus {
             group: short_text("group", status.group)?,
             permissions: Permissions::try_from(status.permissions)
                 .map_err(|why| BadMessage::new("permissions", why))?
-                .with_acl(status.has_acl),
+                .with_acl(status.has_acl)
+                .with_link(is_file && status.is_link),
             accessed_ms: status.accessed_ms,
             below: status.below.map(Into::into),
             policy: status.policy.unwrap_or_default().into(),
             changed_below: status.changed_below,
         })
+    }
+}
+
+impl From<Entry> for wire::FileStatus {
+    fn from(entry: Entry) -> Self {
+        Self { link_target: entry.link_target.unwrap_or_default(), ..Self::from(entry.status) }
+    }
+}
+
+impl TryFrom<wire::FileStatus> for Entry {
+    type Error = BadMessage;
+
+    fn try_from(mut status: wire::FileStatus) -> Result<Self, BadMessage> {
+        let target = std::mem::take(&mut status.link_target);
+        let status = FileStatus::try_from(status)?;
+        if status.is_link() && !(1..=LINK_TARGET_BYTES_MAX).contains(&target.len()) {
+            return Err(BadMessage::new("link_target", format!("has {} bytes", target.len())));
+        }
+        Ok(Self { link_target: status.is_link().then_some(target), status })
     }
 }
 

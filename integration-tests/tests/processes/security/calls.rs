@@ -26,7 +26,7 @@ const RULES: &[(&str, &str, &[&str])] = &[
         "ClientService",
         "Mkdir Create AllocateBlock CommitBlocks Complete Concat RecoverBlock Flush Append Abandon RenewLease Locate \
          Stat StatBatch List Rename Delete Trash ListTrash SetReplication SetTimes SetAttributes SetXattr RemoveXattr \
-         GetXattrs GetAcl ChangeAcl SetPolicy CreateSnapshot DeleteSnapshot RenameSnapshot Batch \
+         GetXattrs GetAcl ChangeAcl SetPolicy CreateSnapshot DeleteSnapshot RenameSnapshot Batch ChangeEntry \
          ChangeObject StatObject ListKeys ListUploads ListParts SetErasurePolicy GetErasurePolicy ListErasurePolicies",
         USERS,
     ),

@@ -68,6 +68,7 @@ fn meets(need: Need, user: usize, entry: Entry, modes: (u32, u32)) -> bool {
         Need::Write => has(mode, 2),
         Need::Browse => !is_directory || has(mode, 5),
         Need::Own => is_owner,
+        Need::WriteOrOwn => is_owner || has(mode, 2),
         Need::OwnIfSticky => is_owner || !is_directory || mode & 0o1000 == 0,
         Need::Unlink => has(parent, 2) && (is_owner || parent & 0o1000 == 0),
         Need::BrowseOrOwn | Need::EmptyTree | Need::EmptyTreeOrOwn => {

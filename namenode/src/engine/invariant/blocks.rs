@@ -5,13 +5,14 @@ use std::collections::BTreeMap;
 use doldam_proto::digest::FileDigest;
 use doldam_proto::digest::file::FileTree;
 use doldam_proto::id::{BlockId, InodeId};
-use doldam_proto::wire::{BlockRecord, FileRecord, StripeState};
+use doldam_proto::wire::{BlockRecord, FileRecord, InodeRecord, StripeState};
 
 use super::{Findings, Snapshot};
 use crate::engine::namespace::erasure::members::{PARITY_INDEX, PIECE_INDEX};
+use crate::engine::namespace::tree::link;
 use crate::engine::namespace::write::open_block::{newest, seen};
 use crate::engine::namespace::write::truncated_blocks::{index_for_readers, is_aside};
-use crate::engine::records::{CONTINUE, block_owners};
+use crate::engine::records::{CONTINUE, block_owners, meta};
 use crate::engine::tables::{StoreError, Table, Tables};
 
 pub(super) fn check(
@@ -33,8 +34,11 @@ pub(super) fn check(
     })?;
     found.compare(Table::BlockOwners, &owners, &stored);
 
+    let has_links = meta::has_links(tables)?;
     for (id, record) in &state.inodes {
-        if let Some(file) = &record.file
+        if link::is_link(record) {
+            check_link(state, *id, record, has_links, found);
+        } else if let Some(file) = &record.file
             && file.pending.as_ref().is_none_or(|write| write.visible)
             && (file.pending.is_some() || !Snapshot::is_unlinked(*id, record))
         {
@@ -42,6 +46,32 @@ pub(super) fn check(
         }
     }
     Ok(())
+}
+
+fn check_link(
+    state: &Snapshot,
+    id: InodeId,
+    record: &InodeRecord,
+    has_links: bool,
+    found: &mut Findings,
+) {
+    let mut wrong = |what: &str| found.add(Table::Inodes, format!("link {id} {what}"));
+    let target = &record.link_target;
+    let describes_target = |file: &FileRecord| {
+        file.length == target.len() as u64
+            && FileDigest::from_slice(&file.digest) == Some(FileDigest::of_link(target))
+    };
+    if !record.file.as_ref().is_some_and(describes_target) {
+        wrong("lacks the length and the digest of its target");
+    }
+    if record.file.as_ref().is_some_and(|file| file.pending.is_some() || file.block_count > 0)
+        || state.blocks.range((id, 0)..=(id, u32::MAX)).next().is_some()
+    {
+        wrong("has blocks or a writer");
+    }
+    if !has_links {
+        wrong("is newer than the store's format");
+    }
 }
 
 fn check_block(

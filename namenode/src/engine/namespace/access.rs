@@ -23,11 +23,12 @@ use doldam_proto::object::ObjectPath;
 use doldam_proto::path::FsPath;
 use doldam_proto::permissions::Access;
 use doldam_proto::wire::command::Change;
+use doldam_proto::wire::entry_command::Change as EntryChange;
 use doldam_proto::wire::erasure_command::Change as ErasureChange;
 use doldam_proto::wire::object_command::Change as ObjectChange;
 use doldam_proto::wire::{
-    BucketSettings, Caller, CopySource, CreateCommand, InodeRecord, ObjectCommand, RenameCommand,
-    SetAttributesCommand,
+    BucketSettings, Caller, CopySource, CreateCommand, EntryCommand, InodeRecord, ObjectCommand,
+    RenameCommand, SetAttributesCommand,
 };
 
 pub(crate) use self::entry::permissions_of;
@@ -38,6 +39,7 @@ use super::NamespaceError;
 use super::attributes::xattr;
 use super::object;
 use super::resolve::{AncestorPath, ascend, parse};
+use super::tree::entry::attributes_of;
 use super::write::lease::find_write;
 use crate::engine::records::children;
 use crate::engine::tables::{StoreError, Tables};
@@ -112,7 +114,8 @@ pub(super) struct ChangeCheck<'a> {
     pub(super) protocol: Protocol,
     /// The client whose leases the change may use.
     pub(super) client: Option<ClientId>,
-    /// Whether the fields for the [permissions of new files](super::write::permissions) have an effect.
+    /// Whether the fields for the [permissions of new files](super::write::permissions) have an effect, and owners may
+    /// always set times.
     pub(super) has_access_rule: bool,
 }
 
@@ -127,6 +130,7 @@ impl ChangeCheck<'_> {
             Change::Mkdir(command) => self.operation(add(command.parents), &command.path),
             Change::Create(command) | Change::CreateWhole(command) => self.create(add(command.parents), command),
             Change::Object(command) => self.object(command),
+            Change::Entry(command) => self.entry(command),
             Change::Rename(command) => self.rename(command),
             Change::Delete(command) => self.operation(delete(command.recursive), &command.path),
             Change::Trash(command) => self.operation(delete(command.recursive), &command.path),
@@ -139,7 +143,7 @@ impl ChangeCheck<'_> {
             }
             Change::Append(command) => self.operation(Operation::Append, &command.path),
             Change::SetReplication(command) => self.operation(Operation::Modify, &command.path),
-            Change::SetTimes(command) => self.operation(Operation::Modify, &command.path),
+            Change::SetTimes(command) => self.set_times(&command.path),
             Change::SetXattr(command) => self.set_xattr(&command.path, &command.name),
             Change::RemoveXattr(command) => self.set_xattr(&command.path, &command.name),
             Change::ChangeAcl(command) => self.operation(Operation::SetAttributes, &command.path),
@@ -182,7 +186,7 @@ impl ChangeCheck<'_> {
             | Change::ForgetRequests(_)
             | Change::CountTotals(_)
             | Change::Census(_)
-| Change::AdoptOpenBlocks(_)
+            | Change::AdoptOpenBlocks(_)
             | Change::SetNodeMode(_)
             | Change::SkipBlocks(_)
             | Change::DiscardUnknown(_)
@@ -259,6 +263,36 @@ impl ChangeCheck<'_> {
         };
         let target = self.target(path)?;
         operations.iter().try_for_each(|operation| self.meets(*operation, &target))
+    }
+
+    fn entry(&self, command: &EntryCommand) -> Result<(), NamespaceError> {
+        let path = parse(&command.path)?;
+        let target = self.target(&path)?;
+        let operations: &[Operation] = match &command.change {
+            Some(EntryChange::Link(link)) if link.replace => {
+                &[Operation::Add, Operation::Write, Operation::Delete]
+            }
+            Some(EntryChange::Link(_)) => &[Operation::Add, Operation::Write],
+            Some(EntryChange::Directory(_)) => &[Operation::Add],
+            Some(EntryChange::Remove(_)) => &[Operation::Delete],
+            Some(EntryChange::Update(change)) => {
+                if let Some(attributes) = attributes_of(&command.path, change) {
+                    self.set_attributes(&attributes)?;
+                }
+                let has_times = change.modified_ms.or(change.accessed_ms).is_some();
+                if has_times { &[Operation::SetTimes] } else { &[Operation::Stat] }
+            }
+            None => &[],
+        };
+        operations.iter().try_for_each(|operation| self.meets(*operation, &target))
+    }
+
+    /// An older member of the group would refuse an owner who may not write.
+    fn set_times(&self, path: &str) -> Result<(), NamespaceError> {
+        self.operation(
+            if self.has_access_rule { Operation::SetTimes } else { Operation::Modify },
+            path,
+        )
     }
 
     fn set_xattr(&self, path: &str, name: &str) -> Result<(), NamespaceError> {

@@ -11,7 +11,7 @@ use super::block_map::{node, replica, restore_guard};
 use super::retry_cache::{Lookup, StaleRequests};
 use super::snapshot::{self, copy_on_write, deleted_open_files, lost_bytes};
 use super::transaction::{Finished, Transaction};
-use super::tree::{delete, mkdir, rename, trash};
+use super::tree::{delete, entry, mkdir, rename, trash};
 use super::write::{
     append, block, complete, concat, create, flush, lease, lease_recovery, pipeline_recovery,
 };
@@ -85,7 +85,8 @@ fn outcome_and_changes(
     // Abandoning a write and deleting are exempt from quotas.
     let gives_up =
         matches!(hadoop::common(change), Change::Abandon(_) | Change::Delete(_) | Change::Trash(_))
-            || object::only_frees(change);
+            || object::only_frees(change)
+            || entry::adds_nothing(change);
     let of_hadoop = if let Change::Hadoop(command) = change { Some(command) } else { None };
     let is_limited = (request.is_some() || of_hadoop.is_some()) && !gives_up;
     erasure::settle(&mut txn)?;
@@ -121,6 +122,7 @@ pub(super) fn dispatch(txn: &mut Transaction<'_>, change: &Change) -> Result<Kin
         Change::FinishRecovery(command) => lease_recovery::finish(txn, command),
         Change::Rename(command) => rename::rename(txn, command),
         Change::Delete(command) => delete::delete(txn, command),
+        Change::Entry(command) => entry::apply(txn, command),
         Change::Trash(command) => trash::trash(txn, command),
         Change::ExpireTrash(command) => trash::expire(txn, command),
         Change::SetReplication(command) => attributes::set_replication(txn, command),

@@ -24,6 +24,7 @@ use super::block_map::replica_index;
 use super::erasure::policy::exempt_for_replication;
 use super::resolve::{lookup, parse};
 use super::transaction::Transaction;
+use super::tree::link;
 use super::write::create::check_replication;
 use crate::engine::records::{BREAK, CONTINUE, blocks, inodes};
 
@@ -39,10 +40,14 @@ pub(super) fn set_replication(
     check_replication(command.replication)?;
     let inode = lookup(&txn.set, &path)?;
     let mut record = inodes::require(&txn.set, inode)?;
+    let is_link = link::is_link(&record);
     let Some(file) = &mut record.file else {
         return Err(FsError::IsADirectory { path: path.as_str().to_owned() }.into());
     };
     let previous = file.replication;
+    if is_link {
+        return Ok(Kind::SetReplication(SetReplicationOutcome { previous }));
+    }
     if previous != command.replication {
         file.replication = command.replication;
         inodes::put(&mut txn.set, inode, &record);
@@ -82,7 +87,7 @@ pub(super) fn set_attributes(
     // S3 must not remove a directory that has chosen permissions, because the next upload would recreate it without.
     let before = inodes::require(&txn.set, inode)?;
     let mut record = InodeRecord { is_implicit: false, ..before.clone() };
-    if let Some(permissions) = permissions {
+    if let Some(permissions) = permissions.filter(|_| !link::is_link(&before)) {
         record.permissions = Some(permissions.bits());
     }
     if command.accessed_ms != 0 {

@@ -1,7 +1,9 @@
-//! Commands that change the directory tree: mkdir, rename, delete and the trash.
+//! Commands that change the directory tree: mkdir, rename, delete, symbolic links and the trash.
 
 pub(crate) mod delete;
+pub(crate) mod entry;
 pub(crate) mod hadoop_trash;
+pub(crate) mod link;
 pub(crate) mod mkdir;
 pub(crate) mod rename;
 pub(crate) mod trash;

@@ -63,7 +63,7 @@ pub(crate) use writes::{
 
 use doldam_proto::FsError;
 use doldam_proto::digest::FileDigest;
-use doldam_proto::file::{DirectoryPolicy, FileKind, FileStatus};
+use doldam_proto::file::{DirectoryPolicy, Entry, FileKind, FileStatus};
 use doldam_proto::id::{InodeId, ROOT_INODE};
 use doldam_proto::limits::{LIST_ENTRIES_MAX, LOCATE_BLOCKS_MAX, NAME_BYTES_MAX};
 use doldam_proto::path::FsPath;
@@ -80,6 +80,7 @@ use super::resolve::{self, AncestorPath};
 pub use super::retry_cache::was_applied;
 pub(crate) use super::snapshot::HAS_SNAPSHOTS;
 use super::snapshot::snapshot_view::SnapshotView;
+use super::tree::link;
 pub use crate::engine::records::fingerprints::ReplicaSum;
 use crate::engine::records::{
     BREAK, CONTINUE, children, damaged, inodes, meta, totals as totals_records,
@@ -155,6 +156,23 @@ pub(crate) fn if_exists(
         Err(NamespaceError::Refused(_)) => Ok(None),
         Err(NamespaceError::Store(error)) => Err(error),
     }
+}
+
+/// Adds the target to the `status` of a symbolic link, which is at `path` or in the directory `path`.
+pub(crate) fn entry_of(
+    tables: &dyn Tables,
+    path: &FsPath,
+    status: FileStatus,
+) -> Result<Entry, StoreError> {
+    if !status.is_link() {
+        return Ok(Entry::new(status, None));
+    }
+    let entered = if path.has_snapshot() { place::enter(tables, path)? } else { None };
+    let record = match entered {
+        Some(entered) => inodes::require(&entered.past, status.inode)?,
+        None => inodes::require(tables, status.inode)?,
+    };
+    Ok(Entry::new(status, Some(record.link_target)))
 }
 
 /// One page of a listing.
@@ -269,6 +287,7 @@ pub fn locate(
     let Some(file) = &record.file else {
         return Err(FsError::IsADirectory { path: text() }.into());
     };
+    link::refuse(path.as_str(), &record)?;
     let mut status = status_of(text(), inode, &record)?;
     status.being_written &= matches!(place, Place::Now(_));
     if offset >= file.length {
@@ -407,7 +426,7 @@ pub(super) fn status_of(
         being_written: false,
         owner: record.owner.clone(),
         group: record.group.clone(),
-        permissions: permissions_of(record),
+        permissions: permissions_of(record).with_link(link::is_link(record)),
         accessed_ms: record.accessed_ms,
         below: None,
         policy: DirectoryPolicy::default(),

@@ -12,6 +12,7 @@
 //! - `upload_ms`: the clock by which multipart uploads age, u64. Absent until one starts to age.
 //! - `upload/` and an inode id (8 bytes): the value of `upload_ms` when that multipart upload began.
 //! - `lifecycle/` and an inode id (8 bytes): no value. It indexes the directories that have lifecycle rules.
+//! - `links`: no value. The first symbolic link sets it, which raises the format version of the store and its backups.
 
 use std::ops::Bound;
 
@@ -33,6 +34,7 @@ const SNAPSHOTTABLE: &[u8] = b"snapshottable/";
 const LIFECYCLE: &[u8] = b"lifecycle/";
 const UPLOAD_MS: &[u8] = b"upload_ms";
 const UPLOAD: &[u8] = b"upload/";
+pub(crate) const LINKS: &[u8] = b"links";
 
 /// Returns the cluster id, or `None` if the namespace is not formatted yet.
 pub(crate) fn cluster_id(tables: &dyn Tables) -> Result<Option<ClusterId>, StoreError> {
@@ -195,4 +197,14 @@ pub(crate) fn next_lifecycle(
         super::BREAK
     })?;
     Ok(found)
+}
+
+/// Returns whether a symbolic link was ever created.
+pub(crate) fn has_links(tables: &dyn Tables) -> Result<bool, StoreError> {
+    Ok(tables.get(Table::Meta, LINKS)?.is_some())
+}
+
+/// Records that the first symbolic link was created.
+pub(crate) fn put_links(set: &mut WriteSet<'_>) {
+    set.put(Table::Meta, LINKS, Bytes::new());
 }

@@ -39,6 +39,7 @@ impl RepairPlanner {
             Change::Mkdir(_)
             | Change::Create(_)
             | Change::CreateWhole(_)
+            | Change::Entry(_)
             | Change::Trash(_)
             | Change::ExpireTrash(_)
             | Change::Concat(_)

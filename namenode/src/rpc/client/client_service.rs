@@ -13,13 +13,14 @@ use doldam_proto::wire::command::Change;
 use doldam_proto::wire::{self, Caller, outcome};
 use tonic::{Request, Response, Status};
 
-use super::catch_up::IfUnknown;
+use super::catch_up::{IfUnknown, OpenFiles};
 use crate::audit::{AuditLog, AuditPaths};
 use crate::callers::User;
 use crate::config::address::is_loopback;
 use crate::engine::namespace::access::{self, Operation, Protocol};
-use crate::engine::namespace::view;
+use crate::engine::namespace::{NamespaceError, view};
 use crate::engine::repair::Event;
+use crate::engine::tables::Tables;
 use crate::metrics::Method;
 use crate::rpc::service::service;
 use crate::rpc::{Context, check_text, request_of, wrong_outcome};
@@ -74,17 +75,20 @@ impl Context {
         let wanted = [(request.to_read, Access::Read), (request.to_write, Access::Write)];
         let wanted: Vec<Access> =
             wanted.into_iter().filter_map(|(is, access)| is.then_some(access)).collect();
-        let status = self.read_current(IfUnknown::UseRecorded, |tables, open| {
+        let entry = self.read_current(IfUnknown::UseRecorded, |tables, open| {
             access::check_access(tables, &caller, &path, &wanted)?;
-            view::stat_for(tables, &caller, &path).inspect(|status| open.note(status))
+            let status = view::stat_for(tables, &caller, &path)?;
+            open.note(&status);
+            Ok(view::entry_of(tables, &path, status)?)
         });
-        let mut status = status.await?;
+        let mut entry = entry.await?;
+        let status = &mut entry.status;
         if request.summarize && status.is_dir() && status.below.is_none() {
             status.below = Some(Box::pin(self.summarize(&caller, &path)).await?);
         } else if !request.summary_optional {
-            self.add_summaries(&caller, None, [&mut status]).await?;
+            self.add_summaries(&caller, None, [status]).await?;
         }
-        Ok(wire::StatResponse { status: Some(status.into()) })
+        Ok(wire::StatResponse { status: Some(entry.into()) })
     }
 
     async fn stat_batch(
@@ -124,12 +128,8 @@ impl Context {
         request: wire::ListRequest,
     ) -> Result<view::ListPage, FsError> {
         let path = view::parse_path(&request.path)?;
-        let (after, max) = (request.start_after, request.max_entries);
         let page = self.read_current(IfUnknown::UseRecorded, |tables, open| {
-            access::check(tables, caller, Protocol::Native, Operation::List, &path)?;
-            let page = view::list_for(tables, caller, &path, &after, max)?;
-            page.entries.iter().for_each(|status| open.note(status));
-            Ok(page)
+            read_page(tables, open, caller, &path, &request)
         });
         page.await
     }
@@ -139,15 +139,24 @@ impl Context {
         caller: Caller,
         request: wire::ListRequest,
     ) -> Result<wire::ListResponse, FsError> {
-        let summarized = (!request.summary_optional).then(|| request.path.clone());
-        let mut page = self.list_page(&caller, request).await?;
-        if let Some(parent) = summarized {
-            self.add_summaries(&caller, Some(&parent), &mut page.entries).await?;
+        let path = view::parse_path(&request.path)?;
+        let read = self.read_current(IfUnknown::UseRecorded, |tables, open| {
+            let page = read_page(tables, open, &caller, &path, &request)?;
+            let mut entries = Vec::with_capacity(page.entries.len());
+            for status in page.entries {
+                entries.push(view::entry_of(tables, &path, status)?);
+            }
+            Ok((entries, page.more, page.inode.0))
+        });
+        let (mut entries, more, inode_id) = read.await?;
+        if !request.summary_optional {
+            let statuses: Vec<_> = entries.iter_mut().map(|entry| &mut entry.status).collect();
+            self.add_summaries(&caller, Some(&request.path), statuses).await?;
         }
         Ok(wire::ListResponse {
-            entries: page.entries.into_iter().map(Into::into).collect(),
-            more: page.more,
-            inode_id: page.inode.0,
+            entries: entries.into_iter().map(Into::into).collect(),
+            more,
+            inode_id,
         })
     }
 
@@ -223,6 +232,21 @@ impl Context {
     }
 }
 
+fn read_page(
+    tables: &dyn Tables,
+    open: &mut OpenFiles,
+    caller: &Caller,
+    path: &FsPath,
+    request: &wire::ListRequest,
+) -> Result<view::ListPage, NamespaceError> {
+    access::check(tables, caller, Protocol::Native, Operation::List, path)?;
+    let page = view::list_for(tables, caller, path, &request.start_after, request.max_entries)?;
+    for status in &page.entries {
+        open.note(status);
+    }
+    Ok(page)
+}
+
 /// Rejects a peer with a different protocol version.
 pub(super) fn check_version(found: u32) -> Result<(), FsError> {
     if found == PROTOCOL_VERSION {
@@ -261,6 +285,24 @@ macro_rules! calls {
                     let has_token = extensions.get::<User>().is_some_and(|user| user.has_token);
                     let caller = self.0.callers.of_call(&metadata, &extensions).await?;
                     self.0.change_object(caller, has_token, message).await
+                };
+                let answered = self.0.answer(method, answer).await;
+                if let Some((audit, begun)) = begun {
+                    audit.end(begun, answered.as_ref().err());
+                }
+                answered
+            }
+
+            async fn change_entry(
+                &self,
+                request: Request<wire::ChangeEntryRequest>,
+            ) -> Result<Response<wire::ChangeEntryResponse>, Status> {
+                let (metadata, extensions, message) = request.into_parts();
+                let method = super::entries::method_of(&message);
+                let begin = |audit: &AuditLog| audit.begin(method, &metadata, &extensions, &[&message.command]);
+                let begun = self.0.audit.as_ref().map(|audit| (audit, begin(audit)));
+                let answer = async {
+                    self.0.change_entry(self.0.callers.of_call(&metadata, &extensions).await?, message).await
                 };
                 let answered = self.0.answer(method, answer).await;
                 if let Some((audit, begun)) = begun {

@@ -267,7 +267,7 @@ impl Invocation<'_> {
     ) -> Reply<wire::BoolResponse> {
         check_writable(&request.path)?;
         let status = self.file_for(&request.path, Operation::Append).await?;
-        if status.length != request.length || status.being_written {
+        if status.length != request.length || status.being_written || status.is_link() {
             self.move_data(|mover| {
                 mover.truncate(&self.caller.user, &request.path, request.length)
             })

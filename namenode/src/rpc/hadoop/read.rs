@@ -260,7 +260,8 @@ impl Invocation<'_> {
             self.check(tables, Operation::Stat, path)?;
             let status = view::stat_for(tables, &self.caller, path)?;
             if !status.is_dir() {
-                let blocks = if with_locations { all_blocks(tables, path, &status)? } else { None };
+                let blocks =
+                    if with_locations { listed_blocks(tables, path, &status)? } else { None };
                 return Ok(Page {
                     statuses: vec![FileStatus { path: String::new(), ..status }],
                     details: vec![DirectoryDetails::default()],
@@ -279,7 +280,7 @@ impl Invocation<'_> {
                     break;
                 }
                 let file = match path.join(&status.path) {
-                    Ok(child) => all_blocks(tables, &child, status)?,
+                    Ok(child) => listed_blocks(tables, &child, status)?,
                     Err(_) => None,
                 };
                 count += file.as_ref().map_or(0, |file| file.blocks.len());
@@ -404,6 +405,18 @@ fn all_blocks(
 ) -> Result<Option<FileBlocks>, NamespaceError> {
     // The Java client fails on a file without locations, even if its user may not read that file.
     (!status.is_dir()).then(|| file_blocks(tables, path, 0, u64::MAX)).transpose()
+}
+
+/// Like [`all_blocks`], but a symbolic link has no blocks instead of failing the whole listing.
+fn listed_blocks(
+    tables: &dyn Tables,
+    path: &FsPath,
+    status: &FileStatus,
+) -> Result<Option<FileBlocks>, NamespaceError> {
+    if status.is_link() {
+        return Ok(Some(FileBlocks { status: status.clone(), blocks: Vec::new(), last: None }));
+    }
+    all_blocks(tables, path, status)
 }
 
 /// Converts a missing-path error into an empty response.

@@ -417,6 +417,13 @@ impl ClientService for Shared {
         self.answer(call, || Ok(wire::CreateSnapshotResponse {})).await
     }
 
+    async fn change_entry(
+        &self,
+        _: Request<wire::ChangeEntryRequest>,
+    ) -> Answered<wire::ChangeEntryResponse> {
+        Err(Status::unimplemented("tested against a real namenode"))
+    }
+
     async fn change_object(
         &self,
         _: Request<wire::ChangeObjectRequest>,

@@ -49,7 +49,7 @@ const ROWS: &[Row] = &[
     ("setPermission", File, &[SetAttributes]),
     ("setOwner", File, &[SetAttributes]),
     ("setAcl", File, &[SetAttributes]),
-    ("setTimes", File, &[Modify]),
+    ("setTimes", File, &[SetTimes]),
     ("setReplication", File, &[Modify]),
     ("setQuota", Directory, &[SetQuota]),
     ("concat", File, &[Delete, CompareDigest]),

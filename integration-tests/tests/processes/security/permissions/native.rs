@@ -1,7 +1,7 @@
 //! The rows of Doldam's gRPC calls.
 
 use doldam_client::{
-    AclChange, Client, ConcatOptions, FileDigest, Permissions, PolicyChange, XattrMode,
+    AclChange, Client, ConcatOptions, EntryChange, FileDigest, Permissions, PolicyChange, XattrMode,
 };
 use doldam_namenode::engine::namespace::access::Operation::*;
 use doldam_proto::object::etag;
@@ -40,7 +40,14 @@ const ROWS: &[Row] = &[
     ("Delete/tree", Directory, &[DeleteTree]),
     ("Trash", Directory, &[DeleteTree]),
     ("SetReplication", File, &[Modify]),
-    ("SetTimes", File, &[Modify]),
+    ("SetTimes", File, &[SetTimes]),
+    ("ChangeEntry/link", Missing, &[Add]),
+    ("ChangeEntry/link over", File, &[Delete]),
+    ("ChangeEntry/mkdir", Missing, &[Add]),
+    ("ChangeEntry/unlink", File, &[Delete]),
+    ("ChangeEntry/nothing", File, &[Stat]),
+    ("ChangeEntry/times", File, &[SetTimes]),
+    ("ChangeEntry/mode", File, &[SetAttributes]),
     ("SetAttributes", File, &[SetAttributes]),
     ("GetAcl", File, &[Stat]),
     ("ChangeAcl", File, &[SetAttributes]),
@@ -118,8 +125,23 @@ async fn call(name: &str, Trial { client, path, other, .. }: &Trial<'_>) -> Outc
         "CreateSnapshot" => outcome(client.create_snapshot(path, "new").await),
         "DeleteSnapshot" => outcome(client.delete_snapshot(path, "s").await),
         "RenameSnapshot" => outcome(client.rename_snapshot(path, "s", "t").await),
+        _ if name.starts_with("ChangeEntry/") => Box::pin(call_on_entry(name, client, path)).await,
         _ => call_on_object(name, client, path).await,
     }
+}
+
+async fn call_on_entry(name: &str, client: &Client, path: &str) -> Outcome {
+    let mut change = EntryChange::default();
+    match name {
+        "ChangeEntry/link" => return outcome(client.symlink("t", path).await),
+        "ChangeEntry/link over" => return outcome(client.symlink_replacing("t", path).await),
+        "ChangeEntry/mkdir" => return outcome(client.create_dir(path, Permissions::PRIVATE).await),
+        "ChangeEntry/unlink" => return outcome(client.remove_file(path).await),
+        "ChangeEntry/times" => change.accessed_ms = Some(1),
+        "ChangeEntry/mode" => change.permissions = Some(Permissions::FILE),
+        _ => {}
+    }
+    outcome(client.change_entry(path, change).await)
 }
 
 async fn call_on_object(name: &str, client: &Client, path: &str) -> Outcome {

@@ -11,6 +11,7 @@ use super::rules::Need;
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::resolve::{AncestorPath, ascend};
 use crate::engine::namespace::tree::delete::is_empty;
+use crate::engine::namespace::tree::link::is_link;
 use crate::engine::records::{BREAK, CONTINUE, children, totals};
 use crate::engine::tables::Tables;
 
@@ -32,13 +33,24 @@ impl Target<'_> {
         match need {
             Need::Read => self.check_entry(Access::Read),
             Need::Write => self.check_entry(Access::Write),
-            Need::Own | Need::OwnIfSticky | Need::BrowseOrOwn | Need::EmptyTreeOrOwn if is_own => {
+            Need::Own
+            | Need::OwnIfSticky
+            | Need::BrowseOrOwn
+            | Need::EmptyTreeOrOwn
+            | Need::WriteOrOwn
+                if is_own =>
+            {
                 Ok(())
             }
             Need::Browse | Need::BrowseOrOwn => self
                 .directory()
                 .map_or(Ok(()), |directory| self.browse(directory, || self.path.to_string())),
             Need::Own => self.refuse(self.way.entry.as_ref(), Access::Change),
+            Need::WriteOrOwn => {
+                let link = self.way.entry.as_ref().filter(|entry| is_link(&entry.record));
+                self.refuse(link, Access::Change)?;
+                self.check_entry(Access::Write)
+            }
             Need::OwnIfSticky => {
                 self.refuse(self.directory().filter(|it| it.is_sticky()), Access::Remove)
             }

@@ -37,8 +37,10 @@ pub enum Operation {
     Move,
     /// Is the target of a rename that may replace it.
     RenameOver,
-    /// Sets the times or the replication factor, or recovers the lease.
+    /// Sets the replication factor, or recovers the lease. Below feature level 12, also sets the times.
     Modify,
+    /// Sets the times.
+    SetTimes,
     /// Sets or removes an extended attribute.
     SetXattr,
     /// Sets the permissions, the ACL, the owner or the group.
@@ -64,6 +66,8 @@ pub enum Need {
     Write,
     /// Read and execute permission on the entry, if it is a directory.
     Browse,
+    /// Ownership of the entry, or write permission on it unless it is a symbolic link.
+    WriteOrOwn,
     /// Ownership of the entry.
     Own,
     /// Ownership of the entry, if it is a sticky directory.
@@ -119,7 +123,7 @@ impl Operation {
     const fn row(self) -> [&'static [Need]; 3] {
         use Need::{
             Browse, BrowseOrOwn, EmptyTree, EmptyTreeOrOwn, NotTrashRoot, OutsideHadoopTrash, OutsideTrash, Own,
-            OwnIfSticky, Read, Superuser, Unlink, Write, WriteAncestor, WriteIfNotEmpty, WriteParent,
+            OwnIfSticky, Read, Superuser, Unlink, Write, WriteAncestor, WriteIfNotEmpty, WriteOrOwn, WriteParent,
         };
         match self {
             Self::Stat =>           [&[],                        &[],            &[]],
@@ -140,6 +144,7 @@ impl Operation {
             Self::Move =>           [&[Unlink],                  &[],            &[NotTrashRoot, EmptyTreeOrOwn]],
             Self::RenameOver =>     [&[Unlink],                  &[],            &[EmptyTree]],
             Self::Modify =>         [&[Write],                   &[],            &[OutsideTrash]],
+            Self::SetTimes =>       [&[WriteOrOwn],              &[],            &[OutsideTrash]],
             Self::SetXattr =>       [&[Write],                   &[OwnIfSticky], &[OutsideTrash]],
             Self::SetAttributes =>  [&[Own],                     &[],            &[NotTrashRoot]],
             Self::SetDefaults =>    [&[Write],                   &[],            &[Own, OutsideTrash]],

@@ -9,6 +9,7 @@ use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::access::permissions_of;
 use crate::engine::namespace::resolve::{lookup, parse};
 use crate::engine::namespace::transaction::Transaction;
+use crate::engine::namespace::tree::link;
 use crate::engine::records::{damaged, inodes};
 use crate::engine::tables::{StoreError, Table};
 
@@ -36,7 +37,7 @@ pub(crate) fn change(
         has_default_mode: false,
         ..with_acl(before.clone(), &acl)
     };
-    if after != before {
+    if after != before && !link::is_link(&before) {
         inodes::put(&mut txn.set, inode, &after);
     }
     Ok(Kind::Done(Done {}))

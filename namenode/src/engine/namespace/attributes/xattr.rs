@@ -15,6 +15,7 @@ use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::object::lifecycle;
 use crate::engine::namespace::resolve::{lookup, parse};
 use crate::engine::namespace::transaction::Transaction;
+use crate::engine::namespace::tree::link;
 use crate::engine::namespace::view::place::{self, Place};
 use crate::engine::records::{CONTINUE, inodes, meta, xattrs};
 use crate::engine::tables::{StoreError, Tables};
@@ -60,6 +61,7 @@ pub(crate) fn set(
         (_, true) => {}
         (_, false) => {
             let mut record = inodes::require(&txn.set, inode)?;
+            link::refuse(path.as_str(), &record)?;
             if record.xattr_count >= XATTRS_MAX {
                 let why = format!("exceeds the limit of {XATTRS_MAX} attributes");
                 return Err(refused(&path, &command.name, &why).into());

@@ -18,6 +18,7 @@ use crate::engine::namespace::access::permissions_of;
 use crate::engine::namespace::attributes::xattr;
 use crate::engine::namespace::resolve::{lookup_if_exists, not_found};
 use crate::engine::namespace::transaction::Transaction;
+use crate::engine::namespace::tree::link;
 use crate::engine::namespace::write::permissions::with_canned;
 use crate::engine::records::{children, inodes, meta, xattrs};
 use crate::engine::tables::{StoreError, Tables};
@@ -94,6 +95,9 @@ pub(super) fn set_acl(
     let mut record = inodes::require(&txn.set, id)?;
     if record.file.is_none() != target.paths.is_directory {
         return Err(not_found(path).into());
+    }
+    if link::is_link(&record) {
+        return Ok(Kind::Done(Done {}));
     }
     if record.file.is_some() {
         let private = Permissions::OLD_FILE.with_umask(0o077);

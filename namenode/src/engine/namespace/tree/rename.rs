@@ -7,6 +7,7 @@ use doldam_proto::wire::outcome::Kind;
 use doldam_proto::wire::{Done, InodeRecord, NewAccess, RenameCommand};
 
 use super::delete::{is_empty, unlink};
+use super::link;
 use crate::engine::features::Level;
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::resolve::{Place, already_exists, not_found, parse, place};
@@ -54,6 +55,7 @@ pub(crate) fn rename(
     }
     if let Some(access) = &command.access
         && record.file.is_some()
+        && !link::is_link(&record)
         && txn.follows(Level::Applications)
     {
         let access = NewAccess {

@@ -12,6 +12,7 @@ use crate::engine::cluster::capacity::Writer;
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::resolve::{ascend, lookup, place};
 use crate::engine::namespace::snapshot::deleted_open_files::abandoned_block;
+use crate::engine::namespace::tree::link;
 use crate::engine::namespace::write::append::tail_of;
 use crate::engine::namespace::write::lease::{Write, find_write};
 use crate::engine::namespace::write::lease_recovery::NAMENODE;
@@ -194,6 +195,7 @@ pub fn tail(tables: &dyn Tables, path: &FsPath, cut: Option<u64>) -> Result<Tail
         let path = path.as_str().to_owned();
         return Err(doldam_proto::FsError::IsADirectory { path }.into());
     };
+    link::refuse(path.as_str(), &record)?;
     let length = cut.map_or(file.length, |cut| cut.min(file.length));
     let found = match &file.pending {
         Some(_) => None,

@@ -17,6 +17,7 @@ use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::resolve::{not_found, parse, place};
 use crate::engine::namespace::snapshot::visibility;
 use crate::engine::namespace::transaction::Transaction;
+use crate::engine::namespace::tree::link;
 use crate::engine::namespace::view::status_of;
 use crate::engine::records::{blocks, children, damaged, inodes, leases, pending};
 use crate::engine::tables::{StoreError, Table, Tables};
@@ -112,6 +113,7 @@ fn closed_file(
         return Err(FsError::FileChanged { path: path.as_str().to_owned() }.into());
     }
     let record = inodes::require(&txn.set, id)?;
+    link::refuse(path.as_str(), &record)?;
     let file = record.file.as_ref().ok_or_else(is_directory)?;
     if let Some(write) = &file.pending {
         return Err(lease_held(path, write).into());

@@ -25,6 +25,7 @@ use crate::engine::namespace::resolve::{not_found, parse, place};
 use crate::engine::namespace::snapshot::copy_on_write;
 use crate::engine::namespace::transaction::Transaction;
 use crate::engine::namespace::tree::delete::unlink;
+use crate::engine::namespace::tree::link;
 use crate::engine::namespace::view::status_of;
 use crate::engine::records::{CONTINUE, blocks, children, inodes};
 
@@ -83,6 +84,7 @@ fn unchanged(
     let found = children::get(&txn.set, place.parent, place.name)?;
     let id = found.ok_or_else(|| not_found(&path))?;
     let inode = inodes::require(&txn.set, id)?;
+    link::refuse(path.as_str(), &inode)?;
     let Some(file) = inode.file.clone() else {
         return Err(FsError::IsADirectory { path: text() }.into());
     };

@@ -1,6 +1,7 @@
 //! The one rule for the owner, group, mode and ACL of a new file. It applies when the file becomes visible.
 //!
-//! 1. A replacement keeps all four of the replaced file, unless its request names a mode or a canned ACL.
+//! 1. A replacement keeps all four of the replaced file, unless its request names a mode or a canned ACL. A
+//!    replaced symbolic link passes nothing on.
 //! 2. Any other file belongs to its writer. It gets the named mode, that of its source, or 0666, under its directory's
 //!    default ACL or else the umask.
 //! 3. A copy then loses each entry that could let a user read it who cannot read its source. What a default ACL or
@@ -23,6 +24,7 @@ use crate::engine::namespace::attributes::new_permissions;
 use crate::engine::namespace::object::upload::Found;
 use crate::engine::namespace::resolve::parse;
 use crate::engine::namespace::transaction::Transaction;
+use crate::engine::namespace::tree::link;
 use crate::engine::namespace::view::place::{self, Place};
 use crate::engine::records::{children, inodes};
 use crate::engine::tables::{StoreError, Tables};
@@ -78,6 +80,9 @@ pub(crate) fn initial(
         return Ok(record);
     };
     let replaced = inodes::require(&txn.set, replaced)?;
+    if link::is_link(&replaced) {
+        return Ok(record);
+    }
     let (Some(bits), Some(allowed), Some(_)) =
         (record.permissions, replaced.permissions, &replaced.file)
     else {
@@ -112,8 +117,10 @@ pub(crate) fn decide(
         with_canned(&txn.set, private, access.canned(), bucket)?
     } else if let Some(mode) = access.mode {
         fresh(new_permissions(Some(mode), mode & access.umask, Permissions::FILE)?)?
-    } else if let Some(replaced) = replaced.filter(|_| access.keeps_replaced) {
-        let old = inodes::require(&txn.set, replaced)?;
+    } else if let Some(replaced) = replaced.filter(|_| access.keeps_replaced)
+        && let old = inodes::require(&txn.set, replaced)?
+        && !link::is_link(&old)
+    {
         match readers.filter(|readers| readers.inode_id != replaced.0) {
             Some(readers) => {
                 let mut copy = restricted(txn, old.clone(), &readers)?;
@@ -237,13 +244,13 @@ pub(crate) fn readers_at(
     tables: &dyn Tables,
     source: &CopySource,
 ) -> Result<Readers, NamespaceError> {
+    let of_file = |record: InodeRecord, inode_id: u64| -> Result<Readers, NamespaceError> {
+        link::refuse(&source.path, &record)?;
+        Ok(readers_of(&record, inode_id)?)
+    };
     match place::find(tables, &parse(&source.path)?)? {
-        Place::Now(id) if id.0 == source.inode_id => {
-            Ok(readers_of(&inodes::require(tables, id)?, id.0)?)
-        }
-        Place::Then(past, id) if id.0 == source.inode_id => {
-            Ok(readers_of(&inodes::require(&past, id)?, 0)?)
-        }
+        Place::Now(id) if id.0 == source.inode_id => of_file(inodes::require(tables, id)?, id.0),
+        Place::Then(past, id) if id.0 == source.inode_id => of_file(inodes::require(&past, id)?, 0),
         Place::Now(_) | Place::Then(..) | Place::Snapshots(_) => {
             Err(FsError::FileChanged { path: source.path.clone() }.into())
         }

@@ -1,0 +1,88 @@
+//! The namenode calls that return an [`Entry`].
+
+use doldam_proto::file::Entry;
+use doldam_proto::id::InodeId;
+use doldam_proto::path::FsPath;
+use doldam_proto::wire::entry_command::Change;
+use doldam_proto::{FsError, wire};
+
+use super::calls::{call, change};
+use super::retry::is_unimplemented;
+use super::{Metadata, bad_answer};
+use crate::error::ClientError;
+use crate::namespace::entry::EntryPage;
+
+fn entry_of(status: Option<wire::FileStatus>) -> Result<Entry, ClientError> {
+    Ok(status.ok_or_else(|| bad_answer("a response without a status"))?.try_into()?)
+}
+
+impl Metadata {
+    pub(crate) async fn entry(&self, path: &FsPath) -> Result<Entry, ClientError> {
+        let request = wire::StatRequest {
+            path: path.to_string(),
+            summary_optional: true,
+            ..Default::default()
+        };
+        let trace = self.new_trace();
+        entry_of(call!(self.STAT("stat", self.timeouts(), &trace, request)).await?.status)
+    }
+
+    pub(crate) async fn entry_page(
+        &self,
+        path: &FsPath,
+        start_after: String,
+        max_entries: u32,
+    ) -> Result<EntryPage, ClientError> {
+        let request = wire::ListRequest {
+            path: path.to_string(),
+            start_after,
+            max_entries,
+            summary_optional: true,
+        };
+        let trace = self.new_trace();
+        let answer = call!(self.LIST("list", self.timeouts(), &trace, request)).await?;
+        if answer.more && answer.entries.is_empty() {
+            return Err(bad_answer("an empty page that is not the last"));
+        }
+        let entries: Vec<Entry> =
+            answer.entries.into_iter().map(Entry::try_from).collect::<Result<_, _>>()?;
+        Ok(EntryPage { entries, more: answer.more, directory: InodeId(answer.inode_id) })
+    }
+
+    /// Creates or updates the entry at `path`.
+    pub(crate) async fn change_entry(
+        &self,
+        path: &FsPath,
+        change: Change,
+    ) -> Result<Entry, ClientError> {
+        entry_of(self.send_entry_change(path, change).await?.status)
+    }
+
+    pub(crate) async fn remove_entry(
+        &self,
+        path: &FsPath,
+        is_directory: bool,
+    ) -> Result<(), ClientError> {
+        self.send_entry_change(path, Change::Remove(wire::EntryRemoval { is_directory })).await?;
+        Ok(())
+    }
+
+    async fn send_entry_change(
+        &self,
+        path: &FsPath,
+        change: Change,
+    ) -> Result<wire::ChangeEntryResponse, ClientError> {
+        let guard = self.requests.begin();
+        let command = Some(wire::EntryCommand { path: path.to_string(), change: Some(change) });
+        let request = wire::ChangeEntryRequest { request: guard.id(), command };
+        let trace = self.new_trace();
+        match change!(self.CHANGE_ENTRY("change entry", self.timeouts(), &trace, request)).await {
+            Err(error) if is_unimplemented(&error) => {
+                let path = "symbolic links and writable mounts".to_owned();
+                let why = "available only after all namenodes are upgraded".to_owned();
+                Err(FsError::NotAllowed { path, why }.into())
+            }
+            answer => answer,
+        }
+    }
+}

@@ -1,0 +1,156 @@
+//! Symbolic links, and calls with the rules of POSIX. Each takes one round trip, and none follows a link.
+
+use doldam_proto::wire::entry_command::Change;
+use doldam_proto::wire::{EntryUpdate, NewDirectory, NewLink};
+
+use crate::client::parse;
+use crate::{Client, ClientError, Entry, FsError, InodeId, Permissions};
+
+/// One page of a directory listing, with the targets of its symbolic links.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct EntryPage {
+    /// The entries, in byte order of their names. The `path` of each status contains only the name.
+    pub entries: Vec<Entry>,
+    /// Whether more entries follow this page.
+    pub more: bool,
+    /// The inode of the directory. It differs between two pages if the directory was replaced.
+    pub directory: InodeId,
+}
+
+/// The attributes that [`Client::change_entry`] sets. Start from the default, which changes nothing.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct EntryChange {
+    /// The permission bits. Those of a symbolic link never change.
+    pub permissions: Option<Permissions>,
+    /// The owner, which only a superuser may change.
+    pub owner: Option<String>,
+    /// The group. The owner may choose one of their own groups.
+    pub group: Option<String>,
+    /// The modification time, in milliseconds since the Unix epoch.
+    pub modified_ms: Option<u64>,
+    /// The access time, in milliseconds since the Unix epoch. 0 is stored as 1.
+    pub accessed_ms: Option<u64>,
+    /// The inode that must be at the path. Otherwise the change fails with [`FsError::FileChanged`].
+    pub expected_inode: Option<InodeId>,
+}
+
+impl Client {
+    /// Like [`stat`](Self::stat), and also returns the target of a symbolic link. Cancel-safe.
+    ///
+    /// # Errors
+    /// Fails in the same cases as [`stat`](Self::stat).
+    pub async fn entry(&self, path: impl AsRef<str>) -> Result<Entry, ClientError> {
+        self.metadata().entry(&parse(path.as_ref())?).await
+    }
+
+    /// Like [`list_page`](Self::list_page), and also returns the targets of symbolic links. Cancel-safe.
+    ///
+    /// # Errors
+    /// Fails if the path does not exist or is not a directory.
+    pub async fn entry_page(
+        &self,
+        path: impl AsRef<str>,
+        start_after: &str,
+        entries_max: u32,
+    ) -> Result<EntryPage, ClientError> {
+        let path = parse(path.as_ref())?;
+        self.metadata().entry_page(&path, start_after.to_owned(), entries_max).await
+    }
+
+    /// Returns the target of the symbolic link at `path`. Cancel-safe.
+    ///
+    /// # Errors
+    /// Fails if the path does not exist, and with [`FsError::InvalidArgument`] if it is not a link.
+    pub async fn read_link(&self, path: impl AsRef<str>) -> Result<String, ClientError> {
+        let Entry { status, link_target, .. } = self.entry(path).await?;
+        link_target.ok_or_else(|| {
+            let why = "is not a symbolic link".to_owned();
+            FsError::InvalidArgument { field: status.path, why }.into()
+        })
+    }
+
+    /// Creates a symbolic link at `path`. Its `target` is any text of 1 to 4,095 bytes without NUL, and need not exist.
+    ///
+    /// Only a mount follows links. Reading, copying or appending to one fails with an error for which
+    /// [`ClientError::is_link`] is true, and a path through one fails with [`FsError::NotADirectory`].
+    ///
+    /// # Errors
+    /// Fails if the path exists, its parent does not, the target is invalid, or a namenode is older than 0.1.2.
+    pub async fn symlink(
+        &self,
+        target: impl AsRef<str>,
+        path: impl AsRef<str>,
+    ) -> Result<Entry, ClientError> {
+        let link = NewLink { target: target.as_ref().to_owned(), replace: false };
+        self.metadata().change_entry(&parse(path.as_ref())?, Change::Link(link)).await
+    }
+
+    /// Like [`symlink`](Self::symlink), but atomically replaces a file or link at `path`.
+    ///
+    /// # Errors
+    /// As [`symlink`](Self::symlink), but an existing path fails only if it is a directory or is being written.
+    pub async fn symlink_replacing(
+        &self,
+        target: impl AsRef<str>,
+        path: impl AsRef<str>,
+    ) -> Result<Entry, ClientError> {
+        let link = NewLink { target: target.as_ref().to_owned(), replace: true };
+        self.metadata().change_entry(&parse(path.as_ref())?, Change::Link(link)).await
+    }
+
+    /// Creates a directory with `permissions`. The client's umask does not apply: see [`Permissions::with_umask`]. The
+    /// returned status has no content summary.
+    ///
+    /// # Errors
+    /// Fails if the path exists, its parent does not, or a namenode is older than 0.1.2.
+    pub async fn create_dir(
+        &self,
+        path: impl AsRef<str>,
+        permissions: Permissions,
+    ) -> Result<Entry, ClientError> {
+        let new = NewDirectory {
+            permissions: permissions.bits(),
+            masked_bits: permissions.masked_bits(),
+        };
+        self.metadata().change_entry(&parse(path.as_ref())?, Change::Directory(new)).await
+    }
+
+    /// Permanently deletes a file or a symbolic link.
+    ///
+    /// # Errors
+    /// Fails if the path does not exist or is a directory, or if a namenode is older than 0.1.2.
+    pub async fn remove_file(&self, path: impl AsRef<str>) -> Result<(), ClientError> {
+        self.metadata().remove_entry(&parse(path.as_ref())?, false).await
+    }
+
+    /// Deletes an empty directory.
+    ///
+    /// # Errors
+    /// Fails if the path is not an empty directory, or if a namenode is older than 0.1.2.
+    pub async fn remove_dir(&self, path: impl AsRef<str>) -> Result<(), ClientError> {
+        self.metadata().remove_entry(&parse(path.as_ref())?, true).await
+    }
+
+    /// Atomically sets several attributes. The times need ownership or write permission, and the others need ownership.
+    /// The returned status has no content summary or policy.
+    ///
+    /// # Errors
+    /// Fails if the path does not exist, the caller may not make every change, or a namenode is older than 0.1.2.
+    pub async fn change_entry(
+        &self,
+        path: impl AsRef<str>,
+        change: EntryChange,
+    ) -> Result<Entry, ClientError> {
+        let update = EntryUpdate {
+            permissions: change.permissions.map(Permissions::bits),
+            owner: change.owner.unwrap_or_default(),
+            group: change.group.unwrap_or_default(),
+            modified_ms: change.modified_ms,
+            accessed_ms: change.accessed_ms,
+            expected_inode_id: change.expected_inode.map_or(0, |inode| inode.0),
+        };
+        self.metadata().change_entry(&parse(path.as_ref())?, Change::Update(update)).await
+    }
+}
