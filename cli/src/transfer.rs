@@ -229,6 +229,35 @@ mod tests {
         assert_eq!(tally.exit_code(), ExitCode::Partial);
     }
 
+    struct MaybeLink(bool);
+
+    impl Job for MaybeLink {
+        fn bytes(&self) -> Option<u64> {
+            Some(0)
+        }
+
+        fn is_deferred(&self) -> bool {
+            self.0
+        }
+    }
+
+    #[tokio::test]
+    async fn deferred_jobs_run_in_bounded_batches_and_never_beside_others() {
+        let jobs = (0..2 * DEFERRED_MAX + 6).map(|index| Ok(MaybeLink(index % 2 == 1)));
+        let events = std::cell::RefCell::new(Vec::new());
+        let start = async |job: MaybeLink| {
+            events.borrow_mut().push(job.0);
+            tokio::task::yield_now().await;
+            events.borrow_mut().push(job.0);
+            Ok(())
+        };
+        run_all(&silent(), 16, stream::iter(jobs), start, |()| Ok(())).await.unwrap();
+        let events: Vec<bool> = events.into_inner();
+        let phases: Vec<_> =
+            events.chunk_by(|a, b| a == b).map(|phase| (phase[0], phase.len() / 2)).collect();
+        assert_eq!(phases, [(false, DEFERRED_MAX), (true, DEFERRED_MAX), (false, 3), (true, 3)]);
+    }
+
     /// Returns how many of 1000 files are attempted if each fails with `failure`.
     async fn tried(failure: impl Fn() -> CommandError) -> usize {
         let asked = AtomicUsize::new(0);

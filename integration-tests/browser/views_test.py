@@ -93,6 +93,15 @@ class Views(page_test.Page):
         self.see("too many entries")
         self.assertEqual(self.rows(), [])
 
+    def test_a_link_shows_its_target_as_text_and_has_no_download(self) -> None:
+        self.cluster.run("mkdir", "/links")
+        self.cluster.run("ln", "-s", "<b>a\u202e</b>", "/links/latest")
+        self.show("/files/links/")
+        self.element(".badge", "link")
+        self.click("a.file", "latest")
+        self.see("<b>a\\u{202e}</b>")
+        self.assertEqual(self.browser.find_elements(By.CSS_SELECTOR, "a[download]"), [])
+
     def test_rename_moves_and_never_replaces(self) -> None:
         self.store("/rename/a", b"first")
         self.store("/rename/b", b"second")

@@ -2,6 +2,7 @@
 
 import gzip
 import subprocess
+from pathlib import Path
 
 import pytest
 from clients import HADOOP_33, content
@@ -328,3 +329,20 @@ def test_append_in_a_new_block_needs_a_full_last_block(worker, hadoop, place, cl
     fs("-appendToFile", "-n", "-", "@/file", stdin=b"accepted")
     assert "block" in fs.fails("-appendToFile", "-n", "-", "@/file", stdin=b"refused")
     fs.check("file", DATA[:MIB] + b"accepted")
+
+
+def test_a_link_is_listed_and_deleted_but_not_read(fs: Shell, tmp_path: Path) -> None:
+    if fs.place.cluster is None:
+        pytest.skip("needs Doldam")
+    fs("-mkdir", "@/tree")
+    fs.put("@/kept", b"kept")
+    fs.place.cluster.run("ln", "-s", "../kept", f"{fs.place.path}/tree/link")
+    assert fs.names("-R", "@/tree") == ["@/tree/link"]
+    for verb, *rest in (["-cat"], ["-checksum"], ["-cp", "@/copy"], ["-get", str(tmp_path / "out")]):
+        assert "../kept" in fs.fails(verb, "@/tree/link", *rest)
+    assert "../kept" in fs.fails("-appendToFile", "-", "@/tree/link", stdin=b"more")
+    assert not (tmp_path / "out").exists()
+    fs("-mv", "@/tree/link", "@/tree/moved")
+    fs("-rm", "-r", "-skipTrash", "@/tree")
+    assert fs.names("@") == ["@/kept"]
+    fs.check("kept", b"kept")

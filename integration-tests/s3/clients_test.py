@@ -3,9 +3,12 @@
 import base64
 import json
 import subprocess
+from collections.abc import Callable
+from pathlib import Path
 
 import pytest
 from clients import CACHE, HADOOP_35, HERE, JVM_OPTIONS, content
+from cluster import Cluster
 from quick_test import MIB, b3sum, keys_of
 
 PROGRAMS, PYTHON = CACHE / "s3-programs/bin", CACHE / "s3-python/bin"
@@ -61,6 +64,21 @@ def test_aws_cli(run, bucket, round_trip):
 
     round_trip(upload, lambda: aws("sync", f"s3://{bucket}", "out"), lambda: aws("rm", "--recursive", f"s3://{bucket}"))
     aws("rb", f"s3://{bucket}")
+
+
+def test_the_aws_cli_lists_and_deletes_a_link_but_cannot_read_it(
+    run: Callable[..., str], cluster: Cluster, bucket: str, tmp_path: Path
+) -> None:
+    aws = (PROGRAMS / "aws", "s3")
+    url = f"s3://{bucket}"
+    cluster.run("ln", "-s", "elsewhere", f"/{bucket}/link")
+    assert run(*aws, "ls", "--recursive", url).split()[2:] == ["9", "link"]
+    for command in (("cp", f"{url}/link", "out/link"), ("sync", url, "out"), ("mv", f"{url}/link", f"{url}/moved")):
+        with pytest.raises(AssertionError, match="InvalidObjectState"):
+            run(*aws, *command)
+    assert not (tmp_path / "out/link").exists()
+    run(*aws, "rm", "--recursive", url)
+    assert cluster.records("ls", f"/{bucket}") == []
 
 
 @pytest.mark.parametrize("name", ["a b+c.txt", "d/e/large"])

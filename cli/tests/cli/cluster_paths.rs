@@ -13,6 +13,8 @@ cp @d/a @d/b
 mv @d/b @d/c
 concat @d/a @d/c
 touch @d/t
+ln -s a @d/l
+rm @d/l
 truncate 2 @d/a
 ls @d
 cat @d/a

@@ -28,6 +28,7 @@ mod growing;
 mod hadoop_conf;
 mod hints;
 mod incomplete;
+mod links;
 mod literal;
 mod local;
 mod local_paths;

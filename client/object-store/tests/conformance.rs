@@ -148,3 +148,21 @@ async fn listings_omit_the_trash_and_partial_uploads() {
     let top = store.list_with_delimiter(None).await.unwrap();
     assert_eq!(top.common_prefixes, [Path::from("data")]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_link_is_an_object_that_cannot_be_read_or_copied() {
+    let cluster = Cluster::start(1).await;
+    let store = store(&cluster).await;
+    cluster.client().await.symlink("elsewhere", "/link").await.unwrap();
+    let [link, other] = ["link", "other"].map(Path::from);
+    assert_eq!(store.list_with_delimiter(None).await.unwrap().objects[0].location, link);
+    for error in [store.get(&link).await.unwrap_err(), store.copy(&link, &other).await.unwrap_err()]
+    {
+        assert!(
+            matches!(error, Error::Generic { .. }) && error.to_string().contains("elsewhere"),
+            "{error}"
+        );
+    }
+    store.rename(&link, &other).await.unwrap();
+    store.delete(&other).await.unwrap();
+}

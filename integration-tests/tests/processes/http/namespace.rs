@@ -180,3 +180,18 @@ async fn all_snapshots_and_quotas_are_listed_except_in_forbidden_directories() {
             .unwrap();
     assert_eq!(seen.iter().map(|it| &it.path).collect::<Vec<_>>(), ["/open"]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_link_is_shown_and_copied_but_not_downloaded() {
+    let cluster = Cluster::start(1).await;
+    let server = Server::start(&cluster).await;
+    let client = cluster.client().await;
+    client.mkdir("/d", false).await.unwrap();
+    client.symlink("elsewhere", "/d/link").await.unwrap();
+    assert_eq!(server.get("/files/d").await.json()["entries"][0]["is_link"], true);
+    assert_eq!(server.status("GET /files/d/link", "").await, 409);
+    assert_eq!(server.status("COPY /files/d?to=/copy&recursive=true", "").await, 201);
+    let copy = server.get("/files/copy/link?show=status").await.json();
+    assert_eq!(copy["link_target"], "elsewhere");
+    assert!(copy["digest"].is_null());
+}

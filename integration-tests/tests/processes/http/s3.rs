@@ -250,3 +250,27 @@ async fn write_the_objects_fixture() {
     }
     fixture.pack(cluster.folder());
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_link_is_a_key_that_cannot_be_read_or_copied() {
+    let cluster = Cluster::start(1).await;
+    let server = gateway(&cluster).await;
+    server.ok("PUT /bucket", "", b"").await;
+    server.ok("PUT /bucket/file", "", b"file").await;
+    cluster.client().await.symlink("file", "/bucket/link").await.unwrap();
+    assert_eq!(server.ok("HEAD /bucket/link", "", b"").await.header("content-length"), Some("4"));
+    let part =
+        format!("PUT /bucket/copy?partNumber=1&uploadId={}", server.begin_upload("copy").await);
+    let source = "x-amz-copy-source: bucket/link\r\n";
+    for (line, headers) in
+        [("GET /bucket/link", ""), ("PUT /bucket/copy", source), (part.as_str(), source)]
+    {
+        let refused = server.ask(line, headers, b"").await;
+        assert_eq!(refused.status, 403, "{line}");
+        assert_eq!(refused.elements("Code"), ["InvalidObjectState"]);
+    }
+    assert_eq!(server.keys().await, ["file", "link"]);
+    server.ok("PUT /bucket/link", "", b"new").await;
+    assert_eq!(server.get("/bucket/link").await.body, b"new");
+    assert_eq!(server.get("/bucket/file").await.body, b"file");
+}

@@ -120,3 +120,19 @@ async fn idle_uploads_delay_no_others_and_uploads_beyond_the_limit_queue() {
     });
     assert_eq!(join_all(finished).await, [201; 56]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_link_is_listed_as_a_file_and_refused_before_the_redirect() {
+    let server = Server::start("").await;
+    server.cluster.client().await.symlink("elsewhere", "/link").await.unwrap();
+    assert_eq!(server.ok("GET /link?op=GETFILESTATUS").await["FileStatus"]["type"], "FILE");
+    assert_eq!(server.ok("GET /link?op=GETLINKTARGET").await["Path"], "elsewhere");
+    for refused in [
+        server.send("GET /link?op=OPEN", b"").await,
+        server.send("GET /link?op=GETFILECHECKSUM", b"").await,
+        server.call("POST /link?op=APPEND", b"").await,
+    ] {
+        assert_eq!(refused.status, 403);
+        assert!(refused.json().to_string().contains("elsewhere"), "{}", refused.json());
+    }
+}
