@@ -24,22 +24,26 @@ DOCS = os.path.normpath(os.path.join(HERE, "..", "..", "..", "docs", "developmen
 WORKS = [
     ("write", 32, 160, "MiB"),
     ("read", 32, 160, "MiB"),
+    ("secured-read", 32, 160, "MiB"),
     ("names", 100, 400, "name"),
     ("small", 160, 800, "file"),
     ("hflush", 200, 1200, "flush"),
     ("hadoop-read", 16, 80, "MiB"),
     ("hadoop-names", 100, 400, "name"),
     ("hadoop-list", 100, 600, "listing"),
+    ("s3-upload", 10, 50, "MiB"),
 ]
 SHOWN = {
     "write": "Write 1 MiB with three replicas, not synced",
     "read": "Read and verify 1 MiB",
+    "secured-read": "Read and verify 1 MiB on a secured cluster",
     "names": "Create, close, stat and delete an empty file",
     "small": "Write and read 4 KiB with three synced replicas, 16 files at a time",
     "hflush": "Hadoop client: write 1,000 bytes and `hflush`",
     "hadoop-read": "Hadoop client: read 1 MiB again",
     "hadoop-names": "Hadoop client: create, stat and delete a directory",
     "hadoop-list": "Hadoop client: list ten directories",
+    "s3-upload": "S3: upload 1 MiB in parts of 5 MiB, with three synced replicas",
 }
 STRACES = 7
 # How much more than expected is taken for a change: in parts of one. Threads meet differently in each run.

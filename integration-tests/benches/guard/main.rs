@@ -9,14 +9,16 @@
 //! such tools slow everything down about fifty times, which must not be mistaken for a node failure.
 
 mod hadoop;
+mod s3;
 
 use std::sync::mpsc;
 use std::time::Duration;
 
 use clap::{Parser, ValueEnum};
-use doldam_client::{Client, ClientConfig};
+use doldam_client::security::ServerRole;
+use doldam_client::{Client, ClientConfig, Credentials};
 use doldam_datanode::{DatanodeConfig, DatanodeHandle};
-use doldam_namenode::{NamenodeConfig, NamenodeHandle};
+use doldam_namenode::{ADMIN_CREDENTIALS, NamenodeConfig, NamenodeHandle, SecureMode};
 use doldam_proto::file::Durability;
 use doldam_runtime::Seams;
 use doldam_runtime::config::{ByteSize, HumanDuration};
@@ -47,9 +49,11 @@ enum Work {
     Write,
     /// Read and verify data.
     Read,
+    /// Read and verify data on a secured cluster.
+    SecuredRead,
     /// Create, stat and delete empty files.
     Names,
-    /// Write and read files of 4 KiB with three synced replicas, 16 at a time.
+    /// Write and read files of 4 KiB with three synced replicas, 16 at a time. All but the first ones use spare blocks.
     Small,
     /// Write records of 1,000 bytes as a Hadoop client, each with `hflush`.
     Hflush,
@@ -59,6 +63,8 @@ enum Work {
     HadoopNames,
     /// List a directory with ten subdirectories as a Hadoop client.
     HadoopList,
+    /// Upload an S3 object in parts of 5 MiB, with three synced replicas.
+    S3Upload,
 }
 
 struct Cluster {
@@ -93,8 +99,16 @@ impl Drop for PausedTimers {
 async fn main() -> Outcome<()> {
     let arguments = Arguments::parse();
     let (tasks, dir) = (BackgroundTasks::default(), tempfile::tempdir()?);
-    let cluster = start(&tasks, dir.path()).await?;
+    let secure = matches!(arguments.work, Work::SecuredRead).then_some(SecureMode::Required);
+    let cluster = start(&tasks, dir.path(), secure).await?;
     let (client, java) = (&cluster.client, hadoop::connect(cluster.namenode.local_addr()));
+    // This setup may wait for timers, for example until a datanode has its block keys.
+    let mut gateway = String::new();
+    match arguments.work {
+        Work::SecuredRead => write(client, 8, 1).await?,
+        Work::S3Upload => gateway = s3::start(&tasks, cluster.namenode.local_addr()).await?,
+        _ => {}
+    }
     let paused = PausedTimers::new();
     match arguments.work {
         Work::Write => write(client, arguments.amount, 3).await?,
@@ -102,6 +116,7 @@ async fn main() -> Outcome<()> {
             write(client, 8, 1).await?;
             read(client, arguments.amount).await?;
         }
+        Work::SecuredRead => read(client, arguments.amount).await?,
         Work::Names => names(client, arguments.amount).await?,
         Work::Small => small(client, arguments.amount).await?,
         Work::Hflush => hadoop::flush(&java, arguments.amount).await?,
@@ -111,13 +126,18 @@ async fn main() -> Outcome<()> {
         }
         Work::HadoopList => hadoop::list(&java, arguments.amount).await?,
         Work::HadoopNames => hadoop::names(&java, arguments.amount).await?,
+        Work::S3Upload => s3::upload(&gateway, arguments.amount).await?,
     }
     drop((paused, java, cluster));
     tasks.shutdown(LONG).await?;
     Ok(())
 }
 
-async fn start(tasks: &BackgroundTasks, dir: &std::path::Path) -> Outcome<Cluster> {
+async fn start(
+    tasks: &BackgroundTasks,
+    dir: &std::path::Path,
+    secure: Option<SecureMode>,
+) -> Outcome<Cluster> {
     let long = HumanDuration(LONG);
     let config = NamenodeConfig {
         dir: dir.join("namenode"),
@@ -125,9 +145,19 @@ async fn start(tasks: &BackgroundTasks, dir: &std::path::Path) -> Outcome<Cluste
         heartbeat: HumanDuration(Duration::from_secs(10)),
         suspect_after: long,
         dead_after: HumanDuration(LONG * 2),
+        secure,
         ..NamenodeConfig::default()
     };
     let namenode = doldam_namenode::run(config, Seams::system(), tasks).await?;
+    let builder = Client::builder().namenodes([namenode.local_addr()]).config(client_config());
+    let (client, join_token) = if secure.is_some() {
+        let credentials = Credentials::read(dir.join("namenode").join(ADMIN_CREDENTIALS))?;
+        let client = builder.credentials(credentials).connect().await?;
+        let token = client.create_join_token(ServerRole::Datanode, LONG, 3).await?;
+        (client, Some(token))
+    } else {
+        (builder.connect().await?, None)
+    };
     let mut datanodes = Vec::new();
     for index in 0..3 {
         let config = DatanodeConfig {
@@ -136,13 +166,18 @@ async fn start(tasks: &BackgroundTasks, dir: &std::path::Path) -> Outcome<Cluste
             namenodes: vec![namenode.local_addr().to_owned()],
             reserve_bytes: ByteSize(0),
             data_threads: 1,
+            join_token: join_token.clone(),
             ..DatanodeConfig::default()
         };
         let datanode = doldam_datanode::run(config, Seams::system(), tasks).await?;
         datanode.registered().await;
         datanodes.push(datanode);
     }
-    let config = ClientConfig {
+    Ok(Cluster { client, namenode, _datanodes: datanodes })
+}
+
+fn client_config() -> ClientConfig {
+    ClientConfig {
         connect_timeout: LONG,
         operation_timeout: LONG,
         attempt_timeout: LONG,
@@ -153,16 +188,16 @@ async fn start(tasks: &BackgroundTasks, dir: &std::path::Path) -> Outcome<Cluste
         slow_node_factor: 0,
         hedged_reads: false,
         ..ClientConfig::default()
-    };
-    let namenodes = [namenode.local_addr().to_owned()];
-    let client = Client::builder().namenodes(namenodes).config(config).connect().await?;
-    Ok(Cluster { client, namenode, _datanodes: datanodes })
+    }
+}
+
+/// Returns data that is identical in every run, and is not trivially compressible.
+fn one_mib() -> Vec<u8> {
+    (0..MIB as u32).map(|i| (i.wrapping_mul(2_654_435_761) >> 13) as u8).collect()
 }
 
 async fn write(client: &Client, mib: usize, replication: u32) -> Outcome<()> {
-    // The data is identical in every run, and is not trivially compressible.
-    let piece: Vec<u8> =
-        (0..MIB as u32).map(|i| (i.wrapping_mul(2_654_435_761) >> 13) as u8).collect();
+    let piece = one_mib();
     let create = client.create("/file").replication(replication).block_bytes(BLOCK_BYTES);
     let mut file = create.durability(Durability::Memory).open().await?;
     for _ in 0..mib {
