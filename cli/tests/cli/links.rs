@@ -50,6 +50,7 @@ fn links_are_created_and_shown_with_escaped_targets() {
         assert!(records[0]["digest"].is_null());
     }
     assert_eq!(cluster.line("find /t -type f").ok().text(), "/t/file\n");
+    assert_eq!(cluster.line("--json du /t/link").ok().json()[0]["bytes"], 0);
     cluster.line("test -L /t/link").ok();
     cluster.line("test -f /t/link").expect(1);
 }
