@@ -4,8 +4,8 @@
 //!
 //! - Writers that leave unflushed bytes and die, followed by a power failure that damages all datanodes alike.
 //! - An `administrator`, who decommissions, balances, lowers replication factors, and botches copies of disks.
-//!   The administrator also changes `acls`, creates names in `bursts`, writes S3 `objects`, and enters safe mode
-//!   for a moment.
+//!   The administrator also changes `acls` and `links`, creates names in `bursts`, writes S3 `objects`, and enters
+//!   safe mode for a moment.
 //! - [`erasure`] coding of the files of all clients.
 //! - The `expiry` of a file during its download.
 //! - Final checks of reserved space and of the replicas that a concatenation gets.
@@ -15,6 +15,7 @@ mod administrator;
 mod bursts;
 pub mod erasure;
 pub(super) mod expiry;
+mod links;
 mod objects;
 
 use std::cell::{Cell, RefCell};
@@ -59,6 +60,7 @@ pub struct Mixed {
     pub archive: erasure::Archive,
     grants: acls::Grants,
     bursts: bursts::Bursts,
+    links: links::Links,
     objects: objects::Objects,
     writer_died: Notify,
     /// The ids of the replica files that a botched copy has created.

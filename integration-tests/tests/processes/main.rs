@@ -23,6 +23,7 @@ mod high_availability;
 mod http;
 mod identity;
 mod kill_storm;
+mod links;
 mod lost_folder;
 mod metadata_damage;
 mod min_replication;

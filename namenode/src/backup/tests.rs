@@ -146,3 +146,20 @@ fn retention_keeps_the_newest_by_sequence_and_never_deletes_for_a_bad_backup_or_
     assert_eq!(ours.list().unwrap(), [(2, paths[1].clone()), (3, paths[2].clone())]);
     assert!(other.exists());
 }
+
+#[test]
+fn the_first_link_raises_the_formats_of_the_store_and_its_backups() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut store = open(dir.path());
+    for (key, version) in [("term", 1_u8), ("links", 4)] {
+        let mut changes = Changes::new();
+        changes.insert(Table::Meta, Bytes::from(key), Change::Put(Bytes::new()));
+        store.commit(changes, store.applied_index().next());
+        assert_eq!(store.load().raises_format, version == 4);
+        assert_eq!(export(&store, INFO)[0][4], version);
+    }
+    store.checkpoint(store.applied_index()).unwrap();
+    assert!(!store.load().raises_format);
+    drop(store);
+    assert_eq!(dump(&open(dir.path())).len(), 2);
+}

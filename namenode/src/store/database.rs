@@ -441,3 +441,25 @@ impl Snapshot {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use doldam_runtime::disk::RealDisk;
+
+    use super::*;
+    use crate::store::Store;
+
+    #[test]
+    fn a_store_with_links_has_a_version_that_older_releases_refuse() {
+        let dir = tempfile::tempdir().unwrap();
+        let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+        let store = Store::open(&disk, dir.path(), StoreOptions::default()).unwrap();
+        for (key, version) in [("term", 1), ("links", 4)] {
+            let record = (Table::Meta, Bytes::from(key), Bytes::new());
+            store.database.import(&[record], JournalIndex(1)).unwrap();
+            let transaction = store.database.engine().begin_read().unwrap();
+            let numbers = transaction.open_table(BOOKKEEPING).unwrap();
+            assert_eq!(numbers.get(KEY_FORMAT_VERSION).unwrap().unwrap().value(), version);
+        }
+    }
+}

@@ -77,6 +77,9 @@ impl<'a> Administrator<'a> {
         if objects.is_some() {
             return Ok(objects);
         }
+        if let Some(violation) = Box::pin(self.world.mixed.links.check(&client)).await? {
+            return Ok(Some(violation));
+        }
         match self.world.mixed.bursts.check(&client).await? {
             None => self.world.mixed.grants.check(&client).await,
             violation => Ok(violation),
@@ -109,6 +112,9 @@ impl<'a> Administrator<'a> {
         Box::pin(self.world.mixed.bursts.add(&client)).await?;
         self.world.mixed.grants.add(&client).await?;
         if let Err(error) = Box::pin(self.world.mixed.objects.add(&client, &self.chance)).await {
+            self.tell(&with_causes(&error));
+        }
+        if let Err(error) = Box::pin(self.world.mixed.links.add(&client)).await {
             self.tell(&with_causes(&error));
         }
         if self.world.settings.folders > 1 && self.chance.below(2) == 0 {

@@ -6,6 +6,7 @@
 
 mod attributes;
 mod concat;
+mod links;
 mod trash;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -270,8 +271,7 @@ impl Model {
         Ok(Answer::Handle { inode, block })
     }
 
-    /// Checks a conditional overwrite by comparing blocks: files with the same blocks, or with none, have the same
-    /// digest.
+    /// Checks a conditional overwrite by comparing [`File::contents`].
     fn check_expected(
         &self,
         path: &str,
@@ -281,7 +281,7 @@ impl Model {
         match (expected, there) {
             (None, _) => Ok(()),
             (Some(_), None) => Err(not_found(path)),
-            (Some(blocks), Some(there)) if self.files[there].blocks == *blocks => Ok(()),
+            (Some(blocks), Some(there)) if self.files[there].contents() == *blocks => Ok(()),
             (Some(_), Some(_)) => Err(FsError::FileChanged { path: path.to_owned() }),
         }
     }
@@ -482,7 +482,9 @@ impl Model {
         let inode = self.find(path, &names(path))?;
         let file = self.files.get_mut(&inode).ok_or_else(|| is_directory(path))?;
         let previous = file.replication;
-        file.replication = replication;
+        if file.target().is_none() {
+            file.replication = replication;
+        }
         Ok(Answer::Previous(previous))
     }
 

@@ -4,7 +4,9 @@
 
 mod attributes;
 mod concat;
+mod links;
 mod restore_guard;
+mod snapshots;
 mod store;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,7 +24,7 @@ use proptest::sample::Index;
 
 use self::attributes::{XATTRS, remove_xattr};
 use super::model::snapshots::snapshot_path;
-use super::model::{Answer, Attributes, Model, NewFile, Others};
+use super::model::{Answer, Attributes, File, Model, NewFile, Others};
 use super::world::{
     BLOCK, World, client_id, commit, commit_blocks, complete, create_command, delete, expire_trash,
     mkdir, path, rename, trash, without_why,
@@ -62,6 +64,8 @@ enum Op {
     DeleteSnapshot { path: String, name: String },
     Concat { files: [Index; 2], length: u64 },
     Store { path: String },
+    Link { path: String, length: u64, replace: bool },
+    Remove { path: String, is_directory: bool },
     AddReplica { block: Index, node: u32, replaces: u32 },
     RemoveReplica { block: Index, node: u32 },
     MarkBad { block: Index, node: u32 },
@@ -145,6 +149,10 @@ fn op() -> impl Strategy<Value = Op> {
         3 => (any::<[Index; 2]>(), prop_oneof![Just(9), Just(BLOCK)])
             .prop_map(|(files, length)| Op::Concat { files, length }),
         4 => any_path().prop_map(|path| Op::Store { path }),
+        3 => (any_path(), 1..3_u64, any::<bool>())
+            .prop_map(|(path, length, replace)| Op::Link { path, length, replace }),
+        2 => (any_path(), any::<bool>())
+            .prop_map(|(path, is_directory)| Op::Remove { path, is_directory }),
         2 => (of_block(), 0..5_u32)
             .prop_map(|((block, node), replaces)| Op::AddReplica { block, node, replaces }),
         2 => of_block().prop_map(|(block, node)| Op::RemoveReplica { block, node }),
@@ -205,6 +213,8 @@ impl Pair {
             }
             Op::Concat { files, length } => self.concat(files, length),
             Op::Store { path } => self.store(&path),
+            Op::Link { path, length, replace } => self.symlink(&path, length, replace),
+            Op::Remove { path, is_directory } => self.remove(&path, is_directory),
             Op::Expire { client } => {
                 let client_id = client_id(client).to_bytes();
                 self.world.own(Change::ExpireLease(ExpireLeaseCommand { client_id })).unwrap();
@@ -232,36 +242,6 @@ impl Pair {
         self.compare_attributes(&before, commands);
     }
 
-    /// Compares the contents of every snapshot with the model.
-    fn compare_snapshots(&self) {
-        let tables = &self.world.tables;
-        for ((directory, name), copy) in &self.model.snapshots {
-            let top = snapshot_path(&self.model.path_of(*directory).unwrap(), name);
-            let (mut waiting, mut seen) = (vec![top.clone()], 0);
-            while let Some(at) = waiting.pop() {
-                for entry in view::list(tables, &path(&at), "", 0).unwrap().entries {
-                    let text = format!("{at}/{}", entry.path);
-                    let (inode, file) = &copy[&text[top.len()..]];
-                    assert_eq!(entry.inode.0, *inode, "{text}");
-                    seen += 1;
-                    let Some(file) = file else {
-                        waiting.push(text);
-                        continue;
-                    };
-                    let found = view::locate(tables, &path(&text), 0, 9, entry.inode).unwrap();
-                    let ids: Vec<u64> = found.blocks.iter().map(|block| block.id.0).collect();
-                    assert_eq!(ids, file.blocks, "{text}");
-                    assert!(found.blocks.iter().all(|block| !block.unlinked), "{text}");
-                    let is_there = |id| view::block(tables, BlockId(id)).unwrap().is_some();
-                    assert!(ids.into_iter().all(is_there), "{text}");
-                    let status = (entry.length, entry.replication);
-                    assert_eq!(status, (file.length, file.replication), "{text}");
-                }
-            }
-            assert_eq!(seen, copy.len(), "{top}");
-        }
-    }
-
     fn trash(&mut self, path: &str, recursive: bool) {
         let found = self.world.request(1, trash(path, recursive));
         let folder = match &found {
@@ -278,7 +258,7 @@ impl Pair {
         let mut digest = Vec::new();
         if new.overwrite && expect != Expect::Anything {
             let there = self.model.file_at(path).filter(|_| expect == Expect::WhatIsThere);
-            new.expected = Some(there.map_or(vec![0], |file| file.blocks.clone()));
+            new.expected = Some(there.map_or(vec![0], File::contents));
             digest = there.map_or(vec![7; 32], |_| {
                 let status = view::stat(&self.world.tables, &self::path(path)).unwrap();
                 status.digest.unwrap().to_bytes().to_vec()
@@ -459,6 +439,7 @@ impl Pair {
                     waiting.push(path.clone());
                 } else {
                     let file = &self.model.files[&entry.inode.0];
+                    self.compare_link(&path, &entry, file);
                     let expected = (file.length, file.replication);
                     assert_eq!((entry.length, entry.replication), expected, "{path}");
                     let blocks = view::file_blocks(tables, entry.inode, 0, 9).unwrap();
@@ -524,6 +505,7 @@ fn compare(found: Result<Outcome, FsError>, expected: Result<Answer, FsError>) {
                 | Kind::Garbage(_)
                 | Kind::Snapshot(_)
                 | Kind::Upload(_)
+                | Kind::Entry(_)
                 | Kind::ExpireTrash(_) => Answer::Done,
             };
             assert_eq!(answer, expected);

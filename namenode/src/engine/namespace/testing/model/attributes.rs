@@ -11,7 +11,7 @@ use doldam_proto::wire::{
     Command, SetAttributesCommand, SetPolicyCommand, SetXattrCommand, Xattr, XattrMode,
 };
 
-use super::{Answer, Model, Refusable, names};
+use super::{Answer, Model, Refusable, names, not_allowed};
 
 /// The earliest and latest value that a timestamp may have, because some test steps run several commands.
 type Times = (u64, u64);
@@ -23,6 +23,7 @@ pub(crate) struct Inode {
     group: String,
     /// `None` if the creator is unknown, in which case all users have access.
     permissions: Option<u32>,
+    is_link: bool,
     created: Times,
     modified: Times,
     accessed: Times,
@@ -51,7 +52,7 @@ impl Inode {
     }
 
     fn change(&mut self, command: &SetAttributesCommand) {
-        self.permissions = command.permissions.or(self.permissions);
+        self.permissions = command.permissions.filter(|_| !self.is_link).or(self.permissions);
         if command.accessed_ms != 0 {
             self.accessed = (command.accessed_ms, command.accessed_ms);
         }
@@ -68,6 +69,7 @@ impl Inode {
         match (command.mode(), self.xattrs.contains_key(name)) {
             (XattrMode::Create, true) => return Err(refused(path, name, "already exists")),
             (XattrMode::Replace, false) => return Err(refused(path, name, "does not exist")),
+            _ if self.is_link => return Err(not_allowed(path)),
             _ => _ = self.xattrs.insert(name.clone(), value.clone()),
         }
         Ok(())
@@ -112,6 +114,10 @@ impl Attributes {
                 made.owner.clone_from(&maker.user);
                 let is_directory = after.directories.contains_key(&inode);
                 made.permissions = Some(if is_directory { 0o755 } else { 0o644 });
+            }
+            made.is_link = after.files.get(&inode).is_some_and(|file| file.target().is_some());
+            if made.is_link {
+                made.permissions = Some(0o777);
             }
             self.now.insert(inode, made);
         }

@@ -13,8 +13,11 @@ use crate::engine::namespace::write::concat::tests::as_it_is;
 impl Pair {
     pub(super) fn concat(&mut self, files: [Index; 2], length: u64) {
         let tree = self.model.tree().into_iter();
-        let paths: Vec<_> =
-            tree.filter(|(_, inode)| self.model.files.contains_key(inode)).collect();
+        let paths: Vec<_> = tree
+            .filter(|(_, inode)| {
+                self.model.files.get(inode).is_some_and(|it| it.target().is_none())
+            })
+            .collect();
         if paths.len() < 2 {
             return;
         }
