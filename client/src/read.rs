@@ -9,3 +9,4 @@ pub(crate) mod open_file;
 pub(crate) mod prefetch;
 pub(crate) mod reader;
 pub(crate) mod replica_choice;
+pub(crate) mod tracked;

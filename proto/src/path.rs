@@ -55,6 +55,11 @@ impl FsPath {
         Self("/".to_owned())
     }
 
+    /// Returns the path by which a `Locate` call names a file wherever it is. Other calls treat it as an ordinary path.
+    pub fn of_inode(inode: crate::id::InodeId) -> Self {
+        Self(format!("/.reserved/.inodes/{}", inode.0))
+    }
+
     /// Validates and normalizes `text`.
     ///
     /// # Errors

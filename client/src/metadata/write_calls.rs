@@ -157,6 +157,7 @@ impl Metadata {
         &self,
         path: &FsPath,
         truncate_to: Option<u64>,
+        expected: Option<InodeId>,
         trace: &TraceId,
     ) -> Result<Appended, ClientError> {
         let guard = self.requests.begin();
@@ -168,7 +169,7 @@ impl Metadata {
             excluded_nodes: Vec::new(),
             truncate: truncate_to.is_some(),
             truncate_to: truncate_to.unwrap_or(0),
-            expected_inode_id: 0,
+            expected_inode_id: expected.map_or(0, |inode| inode.0),
             syncs_again: true,
         };
         let answer =

@@ -22,6 +22,7 @@ use crate::client::Inner;
 use crate::error::ClientError;
 use crate::metadata::{Located, bad_answer};
 use crate::read::reader::{BadReplica, Verification};
+use crate::read::tracked;
 
 /// The number of block locations that are fetched in one namenode call.
 const PAGE_BLOCKS: u32 = 256;
@@ -48,6 +49,8 @@ pub(crate) struct OpenFile {
     pub(crate) trace: TraceId,
     path: FsPath,
     is_part: bool,
+    /// Whether the file is located by its inode once it has left `path`.
+    is_tracked: bool,
     /// The offset of the first byte, which is 0 except in a part.
     start: u64,
     /// Whether the namenode is asked to keep the file readable after it is replaced or deleted.
@@ -67,9 +70,20 @@ impl OpenFile {
         inner: &Arc<Inner>,
         path: FsPath,
     ) -> BoxFuture<'_, Result<Arc<Self>, ClientError>> {
-        Box::pin(
-            async move { Ok(Self::open_with(inner, path, LocateRequest::default(), 0).await?.0) },
-        )
+        Box::pin(async move {
+            Ok(Self::open_with(inner, path, LocateRequest::default(), 0, false).await?.0)
+        })
+    }
+
+    /// Opens the file at `path`, or the file `inode` that was there, and follows its renames.
+    pub(crate) fn open_tracked(
+        inner: &Arc<Inner>,
+        path: FsPath,
+        inode: Option<InodeId>,
+    ) -> BoxFuture<'_, Result<Arc<Self>, ClientError>> {
+        let expected_inode_id = inode.map_or(0, |inode| inode.0);
+        let request = LocateRequest { expected_inode_id, ..Default::default() };
+        Box::pin(async move { Ok(Self::open_with(inner, path, request, 0, true).await?.0) })
     }
 
     /// Opens and holds the file at `path`.
@@ -78,7 +92,7 @@ impl OpenFile {
         path: FsPath,
     ) -> BoxFuture<'_, Result<Arc<Self>, ClientError>> {
         let request = LocateRequest { hold: true, ..Default::default() };
-        Box::pin(async move { Ok(Self::open_with(inner, path, request, 0).await?.0) })
+        Box::pin(async move { Ok(Self::open_with(inner, path, request, 0, false).await?.0) })
     }
 
     /// Opens and holds the file of an S3 object, and returns the object's description.
@@ -91,6 +105,7 @@ impl OpenFile {
             object.path,
             LocateRequest { bucket: object.bucket.to_string(), hold: true, ..Default::default() },
             0,
+            false,
         )
         .await
     }
@@ -104,7 +119,7 @@ impl OpenFile {
     ) -> Result<Arc<Self>, ClientError> {
         let request =
             LocateRequest { expected_inode_id: part.0, of_part: true, ..Default::default() };
-        Ok(Self::open_with(inner, path, request, start).await?.0)
+        Ok(Self::open_with(inner, path, request, start, false).await?.0)
     }
 
     async fn open_with(
@@ -112,12 +127,13 @@ impl OpenFile {
         path: FsPath,
         request: LocateRequest,
         start: u64,
+        is_tracked: bool,
     ) -> Result<Opened, ClientError> {
         let (trace, is_part) = (inner.metadata.new_trace(), request.of_part);
         let is_held = request.hold;
         let request = LocateRequest { max_blocks: PAGE_BLOCKS, with_pieces: true, ..request };
         let Located { status, blocks, pieces, cuts, object } =
-            inner.metadata.locate_with(&path, request, &trace).await?;
+            tracked::locate(inner, &path, request, is_tracked, &trace).await?;
         if status.is_dir() {
             return Err(FsError::IsADirectory { path: path.to_string() }.into());
         }
@@ -128,6 +144,7 @@ impl OpenFile {
             trace,
             path,
             is_part,
+            is_tracked,
             start,
             is_held,
             blocks: Mutex::new(BTreeMap::new()),
@@ -206,7 +223,7 @@ impl OpenFile {
             ..Default::default()
         };
         let Located { status, blocks, pieces, cuts, .. } =
-            self.inner.metadata.locate_with(&self.path, request, &self.trace).await?;
+            tracked::locate(&self.inner, &self.path, request, self.is_tracked, &self.trace).await?;
         // An append is harmless, because it leaves the bytes that existed when the file was opened unchanged. After a
         // truncation they may differ, even if the file has grown back to its old length.
         let is_another = status.inode != self.status.inode || cuts != self.cuts;

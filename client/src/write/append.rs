@@ -1,10 +1,13 @@
-//! Appending to a file, and truncating a file.
+//! Appending to a file, truncating it, and rewriting it from an offset.
 
 mod tail;
 
 use std::sync::Arc;
 
 use doldam_proto::FsError;
+use doldam_proto::digest::FileDigest;
+use doldam_proto::file::{Durability, FileStatus};
+use doldam_proto::id::InodeId;
 use doldam_proto::limits::FRAME_PAYLOAD_BYTES;
 use doldam_proto::path::FsPath;
 use futures::future::BoxFuture;
@@ -26,11 +29,60 @@ use tail::read_tail;
 pub struct AppendOptions {
     client: Client,
     path: String,
+    settings: Settings,
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+struct Settings {
+    truncate_to: Option<u64>,
+    inode: Option<InodeId>,
+    digest: Option<FileDigest>,
+    durable: bool,
+}
+
+impl Settings {
+    fn expects(&self, status: &FileStatus) -> bool {
+        self.inode.is_none_or(|inode| inode == status.inode)
+            && self.digest.is_none_or(|digest| Some(digest) == status.digest)
+    }
 }
 
 impl AppendOptions {
     pub(crate) fn new(client: Client, path: String) -> Self {
-        Self { client, path }
+        Self { client, path, settings: Settings::default() }
+    }
+
+    /// Keeps only the first `length` bytes, and replaces all others with what is written. The file keeps its inode and
+    /// its attributes. `length` must not exceed the file's length.
+    ///
+    /// The change is atomic: the file is unchanged until the first [`FileWriter::flush`] or [`FileWriter::close`]. That
+    /// call syncs the new bytes, because it releases the old ones. A flush may be refused until something is written.
+    ///
+    /// If a snapshot of the file is created meanwhile, that call may fail with [`FsError::BlockMismatch`]. The file is
+    /// then unchanged, and the write can be repeated.
+    pub fn truncate_to(mut self, length: u64) -> Self {
+        self.settings.truncate_to = Some(length);
+        self
+    }
+
+    /// Makes [`open`](Self::open) fail with [`FsError::FileChanged`] if another file is at the path.
+    pub fn expected_inode(mut self, inode: InodeId) -> Self {
+        self.settings.inode = Some(inode);
+        self
+    }
+
+    /// Makes [`open`](Self::open) fail with [`FsError::FileChanged`] if the file has other contents. If another client
+    /// changes them later, the write fails.
+    pub fn expected_digest(mut self, digest: FileDigest) -> Self {
+        self.settings.digest = Some(digest);
+        self
+    }
+
+    /// Sets whether to write with [`Durability::All`] even if the file has a lower durability, which also permits
+    /// [`FileWriter::sync`]. Earlier blocks and the file's recorded durability are unaffected. Default false.
+    pub fn durable(mut self, durable: bool) -> Self {
+        self.settings.durable = durable;
+        self
     }
 
     /// Opens the file for appending. Readers see the old content until [`FileWriter::flush`] or [`FileWriter::close`].
@@ -44,17 +96,22 @@ impl AppendOptions {
     /// client is writing the file, it fails with [`FsError::LeaseHeld`](crate::FsError::LeaseHeld), which states the
     /// maximum time until that lease expires.
     pub async fn open(self) -> Result<FileWriter, ClientError> {
-        open(self.client.inner(), parse(&self.path)?, None).await.map(|(writer, _)| writer)
+        open(self.client.inner(), parse(&self.path)?, self.settings).await
     }
 }
 
 fn open(
     inner: &Arc<Inner>,
     path: FsPath,
-    truncate_to: Option<u64>,
-) -> BoxFuture<'_, Result<(FileWriter, Appended), ClientError>> {
+    settings: Settings,
+) -> BoxFuture<'_, Result<FileWriter, ClientError>> {
     Box::pin(async move {
-        let (write, appended) = OpenWrite::append(inner, path, truncate_to).await?;
+        let (mut write, appended) = take_lease(inner, path.clone(), settings).await?;
+        // Bytes that are released may be on stable storage, whatever the file's durability.
+        let releases_bytes = appended.length < appended.status.length;
+        if releases_bytes || settings.durable {
+            write.durability = Durability::All;
+        }
         let tail = match &appended.tail {
             Some((open, before)) => {
                 Some(read_tail(&write, &appended.status, open.clone(), before.clone()).await?)
@@ -62,18 +119,49 @@ fn open(
             None => None,
         };
         let bound = inner.config.retained_bytes_max;
-        let (source, first) = (write.path.clone(), appended.length);
-        let mut writer = FileWriter::append(write, first, tail, bound);
+        let mut writer = FileWriter::append(write, appended.length, tail, bound);
+        if releases_bytes {
+            writer.truncate_here();
+        }
         if appended.again > 0 {
-            rewrite_tail(inner, source, &mut writer, &appended).await?;
-            if truncate_to.is_none() {
+            rewrite_tail(inner, path, &mut writer, &appended).await?;
+            if settings.truncate_to.is_none() {
                 // The first flush releases the old block, whose bytes must still survive a power failure.
                 writer.sync().await?;
             }
+        }
+        if !settings.durable {
             writer.limit_durability(appended.durability);
         }
-        Ok((writer, appended))
+        Ok(writer)
     })
+}
+
+/// Opens the file on the namenode, if it is the expected one.
+///
+/// The command that grants the lease also returns the status, and only the lease holder can change the contents. So the
+/// comparison is atomic with the write, although the namenode knows nothing of the expected digest.
+async fn take_lease(
+    inner: &Arc<Inner>,
+    path: FsPath,
+    settings: Settings,
+) -> Result<(OpenWrite, Appended), ClientError> {
+    let changed = FsError::FileChanged { path: path.to_string() };
+    match OpenWrite::append(inner, path.clone(), settings.truncate_to, settings.inode).await {
+        Ok((write, appended)) if settings.expects(&appended.status) => Ok((write, appended)),
+        Ok((write, _)) => {
+            write.give_up().await;
+            Err(changed.into())
+        }
+        // Another client may have shortened the file below `truncate_to`.
+        Err(error @ ClientError::Refused(FsError::InvalidArgument { .. }))
+            if settings.digest.is_some() || settings.inode.is_some() =>
+        {
+            let status = inner.metadata.stat(&path, None).await?;
+            Err(if settings.expects(&status) { error } else { changed.into() })
+        }
+        Err(error) => Err(error),
+    }
 }
 
 /// Copies the bytes that remain in the last block into a new block, because a snapshot or a stripe still needs the
@@ -106,9 +194,6 @@ pub(crate) async fn truncate(
     path: FsPath,
     length: u64,
 ) -> Result<WriteReport, ClientError> {
-    let (mut writer, appended) = open(inner, path, Some(length)).await?;
-    if length < appended.status.length {
-        writer.cut();
-    }
-    writer.close().await
+    let settings = Settings { truncate_to: Some(length), ..Settings::default() };
+    open(inner, path, settings).await?.close().await
 }

@@ -13,6 +13,7 @@ use doldam_proto::FsError;
 use doldam_proto::block::AllocatedBlock;
 use doldam_proto::digest::BlockTree;
 use doldam_proto::file::{Durability, FileStatus};
+use doldam_proto::id::InodeId;
 use doldam_proto::limits::FRAME_PAYLOAD_BYTES;
 use doldam_proto::path::FsPath;
 use doldam_runtime::tasks::spawn_detached;
@@ -45,11 +46,15 @@ pub(crate) use filling::TailEnd;
 ///   beyond it.
 pub struct FileWriter {
     path: FsPath,
+    inode: InodeId,
+    retained_bytes_max: u64,
     durability: Durability,
     feed: Arc<WriteBuffer>,
     permits: PollSemaphore,
     filling: Filling,
     length: u64,
+    /// The offset from which this write replaces existing bytes, until its first flush.
+    truncated_at: Option<u64>,
     state: State,
 }
 
@@ -96,6 +101,7 @@ impl FileWriter {
         bound: u64,
     ) -> Self {
         let (path, durability) = (write.path.clone(), write.durability);
+        let inode = write.inode;
         let block_bytes = write.block_bytes.get();
         let (length, visible) = match &start {
             WriteStart::New { .. } => (0, None),
@@ -115,12 +121,33 @@ impl FileWriter {
         let task = spawn_detached("write", run);
         let filling = Filling::new(Arc::clone(&feed), block_bytes, end);
         let (permits, state) = (PollSemaphore::new(permits), State::Open(task));
-        Self { path, durability, feed, permits, filling, length, state }
+        Self {
+            path,
+            inode,
+            retained_bytes_max: bound,
+            durability,
+            feed,
+            permits,
+            filling,
+            length,
+            truncated_at: None,
+            state,
+        }
     }
 
     /// Returns the path of the file.
     pub fn path(&self) -> &FsPath {
         &self.path
+    }
+
+    /// Returns the id that the file has, or will have once it is visible.
+    pub fn inode(&self) -> InodeId {
+        self.inode
+    }
+
+    /// Returns the most bytes that this writer keeps in memory.
+    pub fn retained_bytes_max(&self) -> u64 {
+        self.retained_bytes_max
     }
 
     /// Returns the length of the file so far, including any bytes that existed before an append.
@@ -212,15 +239,26 @@ impl FileWriter {
     ) -> Poll<Result<(), Arc<ClientError>>> {
         match &self.state {
             State::Open(_) if self.feed.is_closed() => self.poll_closed_early(context),
+            State::Open(_) if self.truncated_at == Some(self.length) => {
+                let why = format!(
+                    "{} was truncated, and nothing was written since: close it instead",
+                    self.path
+                );
+                Poll::Ready(Err(Arc::new(ClientError::InvalidOption { option: "flush", why })))
+            }
             State::Open(_) => {
                 let length = self.length;
+                // This flush releases the old bytes, so a power failure must not lose the new ones.
+                let sync = sync || self.truncated_at.is_some();
                 if self.feed.is_flushed(length, sync) {
+                    self.truncated_at = None;
                     return Poll::Ready(Ok(()));
                 }
                 self.filling.flush(sync);
                 self.feed.want_flush(length, sync);
                 ready!(self.feed.poll_flushed(context, length, sync));
                 if self.feed.is_flushed(length, sync) {
+                    self.truncated_at = None;
                     return Poll::Ready(Ok(()));
                 }
                 self.poll_closed_early(context)
@@ -311,10 +349,9 @@ impl FileWriter {
         Poll::Ready(Ok(taken))
     }
 
-    /// Marks the last block as ending where this write started, although nothing was written. A truncate uses this to
-    /// drop the bytes after that point.
-    pub(crate) fn cut(&mut self) {
-        self.filling.cut();
+    /// Records that this write replaces the file's bytes after its start. Call this before anything is written.
+    pub(crate) fn truncate_here(&mut self) {
+        self.truncated_at = Some(self.length);
     }
 
     /// Returns the error of a driver that ended before the file was closed.
@@ -328,6 +365,9 @@ impl FileWriter {
     fn poll_close(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Arc<ClientError>>> {
         match &self.state {
             State::Open(_) => {
+                if self.truncated_at == Some(self.length) {
+                    self.filling.cut();
+                }
                 self.filling.end();
                 self.feed.end(self.length);
                 let state = std::mem::replace(&mut self.state, State::Failed(stopped()));

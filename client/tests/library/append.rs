@@ -198,3 +198,40 @@ async fn truncating_beyond_the_file_length_fails() {
     assert!(matches!(error.refusal(), Some(FsError::InvalidArgument { .. })), "{error:?}");
     assert!(content_of(&client, "/f").await == b"hello");
 }
+
+#[tokio::test]
+async fn a_changed_file_is_not_written_even_if_the_namenode_checks_nothing() {
+    let cluster = FakeCluster::start(1).await;
+    let client = cluster.client().await;
+    cluster.add_file("/f", b"hello", BLOCK, &[1]);
+    cluster.add_file("/other", b"a longer file", BLOCK, &[1]);
+    let other = client.stat("/other").await.unwrap();
+    for append in [
+        client.append("/f").expected_inode(other.inode),
+        client.append("/f").expected_digest(other.digest.unwrap()).truncate_to(2),
+        client.append("/f").expected_digest(other.digest.unwrap()).truncate_to(9),
+    ] {
+        let error = append.open().await.unwrap_err();
+        assert!(matches!(error.refusal(), Some(FsError::FileChanged { .. })), "{error:?}");
+        assert!(!client.stat("/f").await.unwrap().being_written);
+    }
+    assert!(content_of(&client, "/f").await == b"hello");
+}
+
+#[tokio::test]
+async fn the_flush_that_releases_rewritten_bytes_syncs_the_new_ones() {
+    let cluster = FakeCluster::start(1).await;
+    let client = cluster.client().await;
+    cluster.add_file("/f", b"hello", BLOCK, &[1]);
+    let mut file = client.append("/f").truncate_to(2).open().await.unwrap();
+    assert_eq!(file.flush().await.unwrap_err().kind(), ErrorKind::Request);
+    for (more, is_synced) in [("avy rain", true), ("fall", false)] {
+        file.write_all(more.as_bytes()).await.unwrap();
+        file.flush().await.unwrap();
+        let calls = cluster.namenode.calls();
+        let last = calls.iter().rfind(|call| matches!(call, Call::Flush(_)));
+        assert!(matches!(last, Some(Call::Flush(flush)) if flush.synced == is_synced), "{calls:?}");
+    }
+    file.close().await.unwrap();
+    assert!(content_of(&client, "/f").await == b"heavy rainfall");
+}

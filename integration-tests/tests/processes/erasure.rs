@@ -3,12 +3,14 @@
 //! - [`losses`]: reads and repairs while blocks of a stripe are lost, frozen or corrupt.
 //! - [`operations`]: changes of converted files, and what the commands show.
 //! - [`restores`]: namenodes that start from an older state than that of the stripes.
+//! - [`rewrites`]: atomic rewrites from an offset, of converted and other files.
 //! - [`servers`]: security, failover, decommissioning, backups and stored data.
 //! - [`split`]: files with too few blocks for a stripe.
 
 mod losses;
 mod operations;
 mod restores;
+mod rewrites;
 mod servers;
 mod split;
 

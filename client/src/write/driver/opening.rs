@@ -99,10 +99,11 @@ impl OpenWrite {
         inner: &Arc<Inner>,
         path: FsPath,
         truncate_to: Option<u64>,
+        expected: Option<InodeId>,
     ) -> Result<(Self, Appended), ClientError> {
         let trace = inner.metadata.new_trace();
         let lease = Lease::hold(&inner.metadata);
-        let appended = inner.metadata.append(&path, truncate_to, &trace).await?;
+        let appended = inner.metadata.append(&path, truncate_to, expected, &trace).await?;
         let Appended { inode, block_bytes, durability, again, .. } = appended;
         // The block that is rewritten may be on stable storage, whatever the file's durability.
         let durability = if again > 0 { Durability::All } else { durability };

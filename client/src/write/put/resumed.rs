@@ -172,7 +172,7 @@ async fn put_partial_file(
     if proven == file.bytes() && proven == status.length {
         return Ok(Some(nothing_sent(status, &file, &options)));
     }
-    let (write, appended) = OpenWrite::append(inner, partial.clone(), Some(proven)).await?;
+    let (write, appended) = OpenWrite::append(inner, partial.clone(), Some(proven), None).await?;
     let now = &appended.status;
     if (now.inode, now.length, now.digest) != (status.inode, status.length, status.digest) {
         write.abandon().await?;
@@ -254,7 +254,7 @@ async fn find_resumable_partial(
     };
     if there.status.being_written {
         // Opening for append recovers the lease of a dead writer. The file then contains all finished blocks.
-        let (write, _) = OpenWrite::append(inner, partial.clone(), None).await?;
+        let (write, _) = OpenWrite::append(inner, partial.clone(), None, None).await?;
         write.abandon().await?;
         there = OpenFile::open(inner, partial.clone()).await?;
     }

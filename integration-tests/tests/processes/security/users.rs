@@ -206,3 +206,27 @@ async fn fsck_is_denied_for_an_empty_private_subdirectory_and_audited_with_its_r
         lines.map(|line| serde_json::from_str::<Value>(line).unwrap()["result"].take()).collect();
     assert_eq!(results, ["ok", "ACCESS_DENIED"], "{text}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tracked_reader_follows_renames_only_to_where_its_user_could_find_the_file() {
+    let cluster = start(1, "").await;
+    let (_, ann) = add_user(&cluster, "ann").await;
+    let (_, bob) = add_user(&cluster, "bob").await;
+    let mode = |bits| Permissions::new(bits).unwrap();
+    let inode = Some(ann.write("/ann/f", b"first").await.unwrap().status.inode);
+    ann.set_permissions("/ann", mode(0o755)).await.unwrap();
+    ann.mkdir("/ann/d", false).await.unwrap();
+    ann.rename("/ann/f", "/ann/d/secret", false).await.unwrap();
+    for (directory, file) in [(0o700, 0o644), (0o755, 0o600), (0o711, 0o644)] {
+        ann.set_permissions("/ann/d", mode(directory)).await.unwrap();
+        ann.set_permissions("/ann/d/secret", mode(file)).await.unwrap();
+        let error = bob.open_tracked("/ann/f", inode).await.unwrap_err();
+        assert!(error.is_not_found() && !error.to_string().contains("/ann/d"), "{error}");
+    }
+    ann.set_permissions("/ann/d", mode(0o755)).await.unwrap();
+    ann.write("/ann/f", b"second").await.unwrap();
+    let reader = bob.open_tracked("/ann/f", inode).await.unwrap();
+    assert_eq!(reader.read_at(0, 10).await.unwrap(), "first");
+    ann.delete("/ann/d", true).await.unwrap();
+    assert_eq!(ann.open_tracked("/ann/f", inode).await.unwrap_err().kind(), ErrorKind::Stale);
+}

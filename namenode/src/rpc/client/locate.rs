@@ -44,6 +44,11 @@ impl Context {
                 }
                 return Ok((located, None, false));
             }
+            if expected.0 != 0 && path == FsPath::of_inode(expected) {
+                let located = locate_inode(tables, &caller, &request)?;
+                open.note(&located.status);
+                return Ok((located, None, request.with_pieces));
+            }
             let object = bucket.as_ref().map(|bucket| {
                 access::check(tables, &caller, Protocol::Native, Operation::Stat, &path)?;
                 view::object(tables, &path, false, false)
@@ -70,12 +75,24 @@ impl Context {
         });
         let (located, object, with_pieces) = located.await?;
         self.cluster_state.reads.note(&located.status, self.seams.clock.wall_ms());
+        let rack = wanted_rack.as_deref();
+        let response =
+            self.locations_for(&caller, &request.client_host, rack, located, with_pieces);
+        Ok(wire::LocateResponse { object, ..response })
+    }
+
+    /// Orders the replicas of each block for a reader on `hosts`, and adds its block tokens.
+    fn locations_for(
+        &self,
+        caller: &wire::Caller,
+        hosts: &str,
+        rack: Option<&str>,
+        located: view::Located,
+        with_pieces: bool,
+    ) -> wire::LocateResponse {
         let mut rng = self.rng();
         let cluster = self.cluster_state.cluster();
-        let (hosts, rack) = match &wanted_rack {
-            Some(rack) => (&*request.client_host, rack.as_str()),
-            None => (&*request.client_host, cluster.rack_of_host(&request.client_host)),
-        };
+        let rack = rack.unwrap_or_else(|| cluster.rack_of_host(hosts));
         let blocks = located.blocks.into_iter().map(|block| {
             let mut replicas = best_first(&cluster, &block, hosts, rack, &mut rng);
             add_rebuilders(&cluster, &block, &mut replicas);
@@ -85,12 +102,12 @@ impl Context {
         let mut blocks: Vec<_> = blocks.collect();
         let (status, client_rack) = (Some(located.status.into()), rack.to_owned());
         drop(cluster);
-        let user = token_user(&caller);
+        let user = token_user(caller);
         for block in &mut blocks {
             self.allow_reading(user.as_deref(), block);
             block.pieces.iter_mut().for_each(|piece| self.allow_reading(user.as_deref(), piece));
         }
-        Ok(wire::LocateResponse { status, blocks, client_rack, cuts: located.cuts, object })
+        wire::LocateResponse { status, blocks, client_rack, cuts: located.cuts, object: None }
     }
 
     /// Holds the file that was located by its path. If that was refused, locates the file that `caller` already holds.
@@ -115,6 +132,32 @@ impl Context {
             Err(error) => Err(error),
         }
     }
+}
+
+/// Locates the file that `request` expects at its current path, which neither the result nor an error discloses.
+fn locate_inode(
+    tables: &dyn Tables,
+    caller: &wire::Caller,
+    request: &wire::LocateRequest,
+) -> Result<view::Located, NamespaceError> {
+    let inode = InodeId(request.expected_inode_id);
+    let missing = || NamespaceError::from(FsError::NotFound { path: request.path.clone() });
+    let conceal = |error: NamespaceError| {
+        if matches!(error, NamespaceError::Refused(_)) { missing() } else { error }
+    };
+    let path = view::parse_path(&view::path_of(tables, inode)?.ok_or_else(missing)?)?;
+    access::check(tables, caller, Protocol::Native, Operation::Read, &path).map_err(conceal)?;
+    let mut located =
+        view::locate(tables, &path, request.offset, request.max_blocks, inode).map_err(conceal)?;
+    // Ids can be guessed, unlike the names in a directory that may be searched but not listed.
+    if inodes::require(tables, inode)?.owner != caller.user {
+        for ancestor in std::iter::successors(path.parent(), FsPath::parent) {
+            access::check(tables, caller, Protocol::Native, Operation::List, &ancestor)
+                .map_err(conceal)?;
+        }
+    }
+    located.status.path.clone_from(&request.path);
+    Ok(located)
 }
 
 /// Locates the block in a stripe that an append or a truncation must rewrite, if `caller` may append. That needs no
