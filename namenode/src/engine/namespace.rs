@@ -45,7 +45,7 @@ mod safe_mode;
 mod security;
 pub(crate) mod snapshot;
 mod transaction;
-pub(crate) mod tree;
+mod tree;
 pub mod view;
 pub(crate) mod write;
 

@@ -9,7 +9,6 @@ use doldam_proto::wire::{BlockRecord, FileRecord, InodeRecord, StripeState};
 
 use super::{Findings, Snapshot};
 use crate::engine::namespace::erasure::members::{PARITY_INDEX, PIECE_INDEX};
-use crate::engine::namespace::tree::link;
 use crate::engine::namespace::write::open_block::{newest, seen};
 use crate::engine::namespace::write::truncated_blocks::{index_for_readers, is_aside};
 use crate::engine::records::{CONTINUE, block_owners, meta};
@@ -36,7 +35,7 @@ pub(super) fn check(
 
     let has_links = meta::has_links(tables)?;
     for (id, record) in &state.inodes {
-        if link::is_link(record) {
+        if !record.link_target.is_empty() {
             check_link(state, *id, record, has_links, found);
         } else if let Some(file) = &record.file
             && file.pending.as_ref().is_none_or(|write| write.visible)
