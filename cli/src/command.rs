@@ -41,6 +41,7 @@ pub(crate) mod local;
 pub(crate) mod ls;
 pub(crate) mod man;
 pub(crate) mod mkdir;
+pub(crate) mod mount;
 pub(crate) mod mv;
 pub(crate) mod namenode;
 mod paths;
@@ -81,6 +82,7 @@ pub(crate) enum Command {
     Tail(tail::TailArgs),
     Text(text::TextArgs),
     Getmerge(getmerge::GetmergeArgs),
+    Mount(mount::MountArgs),
     Mkdir(mkdir::MkdirArgs),
     Rm(rm::RmArgs),
     Rmdir(rmdir::RmdirArgs),
@@ -156,6 +158,7 @@ impl Command {
             Self::Tail(_) => "tail",
             Self::Text(_) => "text",
             Self::Getmerge(_) => "getmerge",
+            Self::Mount(_) => "mount",
             Self::Mkdir(_) => "mkdir",
             Self::Rm(_) => "rm",
             Self::Rmdir(_) => "rmdir",
@@ -224,7 +227,7 @@ impl Command {
                 | Self::Man(_)
                 | Self::Admin(Restore(_) | Verify(_))
         );
-        !is_offline && !self.is_server()
+        matches!(self, Self::Mount(_)) || (!is_offline && !self.is_server())
     }
 
     /// Whether the command runs a whole cluster in this process (`doldam local`).
@@ -254,6 +257,7 @@ impl Command {
             Self::Datanode(args) => Some(args.server.log_format),
             Self::Web(args) => Some(args.server.log_format),
             Self::S3(args) => Some(args.server.log_format),
+            Self::Mount(args) => Some(args.server.log_format),
             _ => None,
         }
     }
@@ -295,6 +299,7 @@ impl Command {
             Self::Tail(args) => Box::pin(tail::run(session, args)),
             Self::Text(args) => Box::pin(text::run(session, args)),
             Self::Getmerge(args) => Box::pin(getmerge::run(session, args)),
+            Self::Mount(args) => Box::pin(mount::run(session, args)),
             Self::Mkdir(args) => Box::pin(mkdir::run(session, args)),
             Self::Rm(args) => Box::pin(rm::run(session, args)),
             Self::Rmdir(args) => Box::pin(rmdir::run(session, args)),

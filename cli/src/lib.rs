@@ -43,6 +43,9 @@ const CLIENT_THREADS_MAX: usize = 4;
 
 /// Runs the command line of this process and returns its exit code.
 pub fn main() -> std::process::ExitCode {
+    if let Some(code) = command::mount::helper::run_if_invoked() {
+        return code.into();
+    }
     if let Err(cause) = args::environment::normalize() {
         eprintln!("doldam: {cause}");
         return ExitCode::BadRequest.into();
@@ -89,8 +92,9 @@ fn init_logging(global: &GlobalArgs, command: &Command) -> Result<Tracing, Comma
         0 if command.is_cluster() => {
             options.filter += ",doldam_namenode::member::runner::admin=error";
         }
-        // `sync` reports a failed read itself; these warnings are dumps of internal state.
-        0 => options.filter += ",hdfs_native=error",
+        // `sync` reports a failed read itself; these warnings are dumps of internal state. fuser warns about optional
+        // requests for which the kernel has a fallback.
+        0 => options.filter += ",hdfs_native=error,fuser=error",
         1 => options.filter = LogOptions::server().filter,
         _ => {
             options.filter = String::from(
@@ -124,6 +128,10 @@ fn exit(messages: &Messages, result: CommandResult) -> ExitCode {
 }
 
 async fn run(command: Command, global: &GlobalArgs, progress: &Progress) -> CommandResult {
+    if let Command::Mount(args) = &command {
+        // A dead mount may hide the configuration file and the credentials.
+        args.prepare()?;
+    }
     let mut session = Session::open(command.name(), global, progress)?;
     if command.is_server() {
         session.output.treat_as_log()?;

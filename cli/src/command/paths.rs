@@ -63,6 +63,7 @@ fn arguments(command: &mut Command) -> Vec<PathArgument<'_>> {
         Command::Setfacl(args) => all(Change, &mut args.tree.paths),
         Command::Getfattr(args) => all(Read, &mut args.tree.paths),
         Command::Checksum(args) => all(Read, args.paths.iter_mut().chain(&mut args.base)),
+        Command::Mount(args) => one(Write, args.path()),
         Command::Mkdir(args) => all(Write, &mut args.paths),
         Command::Ln(args) => one(Destination, &mut args.path),
         Command::Rm(args) => all(Remove, &mut args.paths),

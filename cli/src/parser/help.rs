@@ -10,7 +10,7 @@ use crate::parser::Cli;
 const GROUPS: [(&str, &[&str]); 7] = [
     (
         "Transfer and read files",
-        &["put", "get", "sync", "append", "cat", "text", "head", "tail", "getmerge"],
+        &["put", "get", "sync", "append", "cat", "text", "head", "tail", "getmerge", "mount"],
     ),
     (
         "Inspect files",

@@ -7,9 +7,9 @@ use serde::Serialize;
 /// A server that is ready.
 #[derive(Debug, Serialize)]
 pub(crate) struct ReadyRecord {
-    /// `namenode`, `datanode`, `web` or `s3`.
+    /// `namenode`, `datanode`, `web`, `s3` or `mount`.
     pub(crate) ready: &'static str,
-    /// `HOST:PORT` on which it listens.
+    /// `HOST:PORT` on which it listens, or the mount point.
     pub(crate) address: String,
     /// `HOST:PORT` of its web UI or status page.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -40,15 +40,20 @@ fn reopen(path: &Path) -> io::Result<()> {
     Ok(rustix::stdio::dup2_stderr(file)?)
 }
 
+/// Reopens the `log`, if there is one, and warns about a failure.
+pub(crate) fn reopen_log(session: &Session, log: Option<&Path>) {
+    if let Some(log) = log
+        && let Err(cause) = reopen(log)
+    {
+        session.messages.warn(&format!("cannot reopen {}: {cause}", log.display()));
+    }
+}
+
 impl Servers {
     /// Handles one SIGHUP. A failure is logged, and the server keeps running.
     pub(super) async fn reload(&mut self, session: &Session, log: Option<&Path>) {
         let messages = &session.messages;
-        if let Some(log) = log
-            && let Err(cause) = reopen(log)
-        {
-            messages.warn(&format!("cannot reopen {}: {cause}", log.display()));
-        }
+        reopen_log(session, log);
         match self.apply(session).await {
             Ok(left) if left.is_empty() => messages.note("reloaded the configuration"),
             Ok(left) => messages.warn(&format!(

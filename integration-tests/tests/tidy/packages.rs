@@ -68,7 +68,6 @@ pub(super) const PACKAGES: &[(&str, &str, &[&str])] = &[
             "doldam-hadoop",
             "doldam-webhdfs",
             "doldam-s3",
-            "doldam-mount",
         ],
     ),
     (
@@ -90,9 +89,12 @@ pub(super) const PACKAGES: &[(&str, &str, &[&str])] = &[
 ];
 
 /// Further dependencies of tests. The namenode's run a whole cluster, so that `cargo test-core` compiles the largest
-/// package only once.
-const FOR_TESTS: &[(&str, &str)] =
-    &[("doldam-namenode", "doldam-client"), ("doldam-namenode", "doldam-datanode")];
+/// package only once. The mount's tests need a cluster too.
+const FOR_TESTS: &[(&str, &str)] = &[
+    ("doldam-namenode", "doldam-client"),
+    ("doldam-namenode", "doldam-datanode"),
+    ("doldam-mount", "doldam-integration-tests"),
+];
 
 /// Returns the output of `cargo tree`, one crate per line.
 fn tree(arguments: &[&str]) -> String {

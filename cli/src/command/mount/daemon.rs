@@ -1,0 +1,128 @@
+//! Runs a mount in the background, and reports its readiness to systemd.
+//!
+//! `--background` starts the same command line as a child process, and waits for its ready line. Until then, the child
+//! reports errors on the same standard error, and Ctrl-C stops both.
+
+use std::env;
+use std::fs::File;
+use std::io::{self, BufRead, BufReader};
+use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use rustix::fs::FileType;
+use tracing::warn;
+
+use crate::error::{CommandError, CommandResult};
+use crate::exit_code::ExitCode;
+use crate::server::not_started;
+use crate::session::Session;
+
+/// Marks the child. It is not a setting.
+const CHILD_VARIABLE: &str = "_MOUNT_IS_DETACHED";
+
+pub(super) fn is_child() -> bool {
+    env::var_os(CHILD_VARIABLE).is_some()
+}
+
+/// Starts the child, and blocks until it has mounted. If it reports an error instead, exits with its code.
+pub(super) fn start(session: &mut Session) -> CommandResult {
+    let failed = |cause: io::Error| not_started("the mount", cause);
+    let mut command = Command::new(env::current_exe().map_err(failed)?);
+    command.args(env::args_os().skip(1)).env(CHILD_VARIABLE, "1");
+    let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().map_err(failed)?;
+    let mut ready = Vec::new();
+    if let Some(output) = child.stdout.take() {
+        BufReader::new(output).read_until(b'\n', &mut ready).map_err(failed)?;
+    }
+    if ready.is_empty() {
+        let status = child.wait().map_err(failed)?;
+        if let Some(code) = status.code().filter(|code| *code != 0) {
+            std::process::exit(code);
+        }
+        return Err(failed(io::Error::other(format!("its process ended with {status}"))));
+    }
+    session.output.bytes(&ready)?;
+    session.output.flush()?;
+    Ok(ExitCode::Done)
+}
+
+/// Detaches the child from the terminal's signals.
+pub(super) fn leave_session() {
+    if let Err(cause) = rustix::process::setsid() {
+        warn!(%cause, "cannot detach from the terminal");
+    }
+}
+
+pub(super) fn open_log(path: &Path) -> Result<File, CommandError> {
+    let file = File::options().append(true).create(true).mode(0o600).open(path);
+    file.map_err(CommandError::local("open", path))
+}
+
+/// Continues the log in `file`. Without one, a background mount releases a pipe or a terminal, because its caller may
+/// wait for the end of the output.
+pub(super) fn redirect_log(file: Option<File>, is_background: bool) -> Result<(), CommandError> {
+    let kind = rustix::fs::fstat(io::stderr()).map(|stat| FileType::from_raw_mode(stat.st_mode));
+    let is_journal = kind == Ok(FileType::Socket) && env::var_os("JOURNAL_STREAM").is_some();
+    let file = match file {
+        Some(file) => file,
+        None if !is_background || is_journal || kind == Ok(FileType::RegularFile) => return Ok(()),
+        None => open_log(Path::new("/dev/null"))?,
+    };
+    rustix::stdio::dup2_stderr(file).map_err(|cause| not_started("the log", io::Error::from(cause)))
+}
+
+/// The connection to systemd, if it started this process with `Type=notify`.
+pub(super) struct Notifier(Option<UnixDatagram>);
+
+impl Notifier {
+    pub(super) fn connect() -> Self {
+        let Ok(name) = env::var("NOTIFY_SOCKET") else { return Self(None) };
+        Self::to(&name).unwrap_or_else(|cause| {
+            warn!(%cause, "cannot connect to NOTIFY_SOCKET");
+            Self(None)
+        })
+    }
+
+    fn to(name: &str) -> io::Result<Self> {
+        let socket = UnixDatagram::unbound()?;
+        socket.connect_addr(&address(name)?)?;
+        socket.set_write_timeout(Some(crate::server::STOP_GRACE))?;
+        Ok(Self(Some(socket)))
+    }
+
+    pub(super) fn send(&self, state: &str) {
+        if let Some(socket) = &self.0
+            && let Err(cause) = socket.send(state.as_bytes())
+        {
+            warn!(%cause, "cannot notify systemd");
+        }
+    }
+}
+
+fn address(name: &str) -> io::Result<SocketAddr> {
+    #[cfg(target_os = "linux")]
+    if let Some(name) = name.strip_prefix('@') {
+        use std::os::linux::net::SocketAddrExt;
+        return SocketAddr::from_abstract_name(name);
+    }
+    SocketAddr::from_pathname(name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn readiness_is_one_datagram() {
+        let scratch = tempfile::tempdir().unwrap();
+        let path = scratch.path().join("notify");
+        let manager = UnixDatagram::bind(&path).unwrap();
+        manager.set_nonblocking(true).unwrap();
+        Notifier::to(path.to_str().unwrap()).unwrap().send("READY=1");
+        let mut received = [0; 16];
+        let length = manager.recv(&mut received).unwrap();
+        assert_eq!(&received[..length], b"READY=1");
+    }
+}
