@@ -10,10 +10,11 @@ use clap::builder::FalseyValueParser;
 use doldam_client::Client;
 use doldam_mount::fuse::{Mount, MountError, MountOptions, MountPoint, check_requirements};
 use doldam_mount::{FileSystem, Settings};
+use doldam_proto::limits::REPLICATION_MAX;
 use doldam_runtime::http::{Listeners, Pages, serve_on};
 use doldam_runtime::tasks::{BackgroundTasks, run_blocking};
 
-use crate::args::{parse_address, parse_bytes, parse_remote};
+use crate::args::{parse_address, parse_block_bytes, parse_bytes, parse_remote};
 use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
 use crate::output::time::utc;
@@ -65,6 +66,15 @@ pub(crate) struct MountArgs {
     #[arg(long, env = "DOLDAM_MOUNT_NO_EXEC", value_parser = FalseyValueParser::new())]
     no_exec: bool,
 
+    /// Store this many replicas of each block of a new file [default: the directory's or the cluster's setting].
+    #[arg(long, env = "DOLDAM_REPLICATION", value_name = "COUNT")]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(REPLICATION_MAX)))]
+    replication: Option<u32>,
+
+    /// Use this block size for new files [default: the directory's or the cluster's setting].
+    #[arg(long, env = "DOLDAM_BLOCK_SIZE", value_name = "SIZE", value_parser = parse_block_bytes)]
+    block_size: Option<u64>,
+
     /// Limit the buffers of all open files to this size, at least 32MiB.
     #[arg(long, env = "DOLDAM_MOUNT_MEMORY", value_name = "SIZE", default_value = "512MiB")]
     #[arg(value_parser = parse_memory)]
@@ -74,7 +84,7 @@ pub(crate) struct MountArgs {
     #[arg(long, env = "DOLDAM_MOUNT_STAGING_DIR", value_name = "DIR", default_value = "/var/tmp")]
     staging_dir: PathBuf,
 
-    /// Refuse random writes that need more staging space than this for one file.
+    /// Refuse random writes to files that are larger than this.
     #[arg(long, env = "DOLDAM_MOUNT_STAGING_LIMIT", value_name = "SIZE", default_value = "1GiB")]
     #[arg(value_parser = parse_bytes)]
     staging_limit: u64,
@@ -152,7 +162,11 @@ pub(crate) async fn run(session: &mut Session, args: MountArgs) -> CommandResult
         return daemon::start(session);
     }
     let point = args.prepare()?;
-    let settings = args.settings(&point)?;
+    let settings = Settings {
+        replication: args.replication.or(session.settings.replication),
+        block_bytes: args.block_size.or(session.settings.block_bytes),
+        ..args.settings(&point)?
+    };
     check_requirements().map_err(refused)?;
     let log = args.log_file.as_deref().map(daemon::open_log).transpose()?;
     let (listener, metrics) = match &args.metrics_listen {

@@ -98,6 +98,7 @@ fn every_command_shown_is_one_that_the_binary_knows() {
         "docs/erasure-coding.md",
         "docs/high-availability.md",
         "docs/monitoring.md",
+        "docs/mount.md",
         "docs/operations.md",
         "docs/development/benchmarking.md",
         "docs/development/testing.md",

@@ -111,7 +111,7 @@ const RECORDS: &[(&str, &str, &str)] = &[
     ("admin restore", ONE, "RestoredDirectoryRecord"),
     ("local", ONE, "ClusterRecord"),
     ("setup init, setup invite, setup join", LINES, "MachineRecord"),
-    ("namenode, datanode, web, s3", ONE, "ReadyRecord"),
+    ("namenode, datanode, web, s3, mount", ONE, "ReadyRecord"),
     ("namenode --format", ONE, "FormattedRecord"),
     ("namenode recover", ONE, "RecoveredRecord"),
     ("bench io", ONE, "IoRecord"),

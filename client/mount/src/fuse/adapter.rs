@@ -37,7 +37,6 @@ const FREE_INODES: u64 = 1 << 30;
 /// The write-back cache stays off: it reorders writes, and ignores size changes by other clients.
 const CAPABILITIES: &[InitFlags] = &[
     InitFlags::FUSE_ATOMIC_O_TRUNC,
-    // A default ACL overrides the umask.
     InitFlags::FUSE_DONT_MASK,
     #[cfg(target_os = "linux")]
     InitFlags::FUSE_AUTO_INVAL_DATA,
