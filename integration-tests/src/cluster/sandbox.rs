@@ -22,6 +22,8 @@ pub const NETWORK: &[(&str, &str)] = &[("ip", "iproute2"), ("nft", "nftables")];
 /// The commands needed to create disks and inject disk faults, each with the Debian package that provides it.
 pub const DISKS: &[(&str, &str)] =
     &[("mkfs.ext4", "e2fsprogs"), ("mount", "mount"), ("perl", "perl-base")];
+/// The same for tests of `doldam mount`, which also need access to `/dev/fuse`.
+pub const FUSE: &[(&str, &str)] = &[("umount", "mount")];
 
 /// Runs the calling test in a sandbox. `needs` lists the system commands that the test requires.
 pub fn run<F: Future<Output = ()>>(needs: &[(&str, &str)], test: impl FnOnce() -> F) {
@@ -77,6 +79,11 @@ fn missing(needs: &[(&str, &str)]) -> Option<String> {
         if !found.is_ok_and(|found| found.status.success()) {
             return Some(format!("`{command}` is missing: install {package}"));
         }
+    }
+    if needs == FUSE
+        && let Err(error) = std::fs::File::options().read(true).write(true).open("/dev/fuse")
+    {
+        return Some(format!("FUSE is unavailable: cannot open /dev/fuse: {error}"));
     }
     match unshare(needs).arg("true").output() {
         Ok(probe) if probe.status.success() => None,

@@ -28,6 +28,7 @@ mod lost_folder;
 mod metadata_damage;
 mod min_replication;
 mod monitoring;
+mod mount;
 mod open_files;
 mod packs;
 mod partition;
