@@ -7,6 +7,7 @@
     python3 integration-tests/benches/compare --failover [--docs docs/benchmarks.md]
     python3 integration-tests/benches/compare --hadoop [--peers DIR] [--baseline FILE] [--docs docs/benchmarks.md]
     python3 integration-tests/benches/compare --s3 [--peers DIR] [--docs docs/benchmarks.md]
+    python3 integration-tests/benches/compare --mount [--peers DIR] [--baseline FILE] [--docs docs/benchmarks.md]
     python3 integration-tests/benches/compare --erasure [--peers DIR] [--docs docs/benchmarks.md]
     python3 integration-tests/benches/compare --security [--baseline FILE] [--docs docs/benchmarks.md]
 
@@ -50,6 +51,7 @@ import hadoop  # noqa: E402
 import large  # noqa: E402
 import large_rows  # noqa: E402
 import machine  # noqa: E402
+import mount  # noqa: E402
 import report  # noqa: E402
 import s3  # noqa: E402
 import security  # noqa: E402
@@ -155,7 +157,7 @@ def room_to_stream(folder, options):
 def check_room(place, options):
     """Fails if large files do not fit, and tells if fewer bytes do than memory is to be measured with."""
     copies = COPIES_MAX // 2 if options.high_availability or options.failover or options.security else COPIES_MAX
-    if options.erasure:
+    if options.erasure or options.mount:
         copies = 8
     free, needed = machine.free_bytes(place.folder), copies * options.bytes
     if free < needed:
@@ -287,6 +289,7 @@ def measure_mode(bench: Bench, started: list) -> None:
         "failover": lambda: failover.measure(bench),
         "hadoop": lambda: hadoop.Hadoop(bench, started).measure(),
         "s3": lambda: s3.S3(bench, started).measure(),
+        "mount": lambda: mount.Mounts(bench, started).measure(),
         "erasure": lambda: erasure.Erasure(bench, started).measure(),
         "security": lambda: security.Security(bench, started).measure(),
     }
@@ -358,7 +361,10 @@ def available_systems(options: argparse.Namespace) -> dict[str, str | None]:
     needs = dict.fromkeys(hadoop.SYSTEMS if options.hadoop else S3_SYSTEMS if options.s3 else large.SYSTEMS)
     if options.erasure:
         needs = dict.fromkeys(("doldam", "hdfs", "baseline"))
-    for system, peer in {"hdfs": "hdfs", "hdfs-client": "hdfs", "hdfs-sync": "hdfs", "seaweedfs": "seaweedfs"}.items():
+    peers = {"hdfs": "hdfs", "hdfs-client": "hdfs", "hdfs-sync": "hdfs", "seaweedfs": "seaweedfs"}
+    if options.mount:
+        needs, peers = dict.fromkeys(mount.SYSTEMS), mount.PEERS
+    for system, peer in peers.items():
         if system in needs and not (options.peers and os.path.isdir(os.path.join(options.peers, peer))):
             needs[system] = f"--peers with a directory `{peer}`"
     if not options.baseline:
@@ -396,16 +402,9 @@ def check_mode(parser: argparse.ArgumentParser, options: argparse.Namespace) -> 
     if options.hadoop:
         parts = hadoop.PARTS
         options.only = options.only or [part for part in parts if part != "native" or options.baseline]
-    if options.security:
-        parts = security.PARTS
-    if options.small_files:
-        parts = small.PARTS
-    if options.s3:
-        parts = s3.PARTS
-    if options.erasure:
-        parts = erasure.PARTS
-    if options.failover:
-        parts = failover.PARTS
+    modules = {"small-files": small} | {it.__name__: it for it in (security, s3, mount, erasure, failover)}
+    if module := modules.get(mode_name(options)):
+        parts = module.PARTS
     options.only = options.only or parts
     if "catch-up" in options.only and is_group and not options.from_json:
         if not options.namespace or not os.path.isfile(os.path.join(options.namespace, "VERSION")):
@@ -438,9 +437,10 @@ def arguments():
     modes.add_argument("--failover", action="store_true", help="measure the pauses that faults cause, as root")
     modes.add_argument("--hadoop", action="store_true", help="run Hadoop's Java client against Doldam and HDFS")
     modes.add_argument("--s3", action="store_true", help="compare the S3 gateway with SeaweedFS and MinIO")
+    modes.add_argument("--mount", action="store_true", help="compare the mount with the CLI and with other mounts")
     modes.add_argument("--erasure", action="store_true", help="compare erasure coding with that of HDFS")
     modes.add_argument("--security", action="store_true", help="compare a secured cluster with an open one")
-    parser.add_argument("--peers", metavar="DIR", help="find the scripts of HDFS and SeaweedFS in this directory")
+    parser.add_argument("--peers", metavar="DIR", help="find the scripts of the peers in this directory")
     parser.add_argument("--runs", type=int, metavar="COUNT", help="run this many rounds (default: 5; other modes: 3)")
     parser.add_argument(
         "--bytes", type=byte_count, default="1GiB", metavar="SIZE", help="use a file of this size (default: 1GiB)"
@@ -460,6 +460,7 @@ def arguments():
         help=f"run only these parts, separated by commas: {', '.join(PARTS)}; large files: {', '.join(large.PARTS)}; "
         f"high availability: {', '.join(availability.PARTS)}; Hadoop: {', '.join(hadoop.PARTS)}; "
         f"failover: {', '.join(failover.PARTS)}; security: {', '.join(security.PARTS)}; "
+        f"mount: {', '.join(mount.PARTS)}; "
         f"small files: {', '.join(small.PARTS)}; S3: {', '.join(s3.PARTS)}; erasure: {', '.join(erasure.PARTS)}",
     )
     parser.add_argument(
@@ -475,14 +476,14 @@ def arguments():
     parser.add_argument("--from-json", action="store_true", help="format the saved figures instead of measuring")
     parser.add_argument("--doldam", metavar="FILE", help="use this binary instead of building it")
     parser.add_argument("--limits", metavar="FILE", help="use this build of the benchmark `limits`")
-    group = parser.add_argument_group("options of the large-file, Hadoop and S3 modes")
+    group = parser.add_argument_group("options of the large-file, Hadoop, S3 and mount modes")
     group.add_argument(
         "--systems",
         action="extend",
         type=names,
         metavar="NAMES",
         help=f"measure only these systems, separated by commas: {', '.join(large.SYSTEMS)}; "
-        f"Hadoop: {', '.join(hadoop.SYSTEMS)}; S3: {', '.join(S3_SYSTEMS)}",
+        f"Hadoop: {', '.join(hadoop.SYSTEMS)}; S3: {', '.join(S3_SYSTEMS)}; mount: {', '.join(mount.SYSTEMS)}",
     )
     group = parser.add_argument_group("options of the high-availability mode")
     group.add_argument("--namespace", metavar="DIR", help="let new members catch up on a copy of this namenode")

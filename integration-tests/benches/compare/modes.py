@@ -7,6 +7,7 @@ import availability_tables as availability
 import erasure
 import failover_tables as failover
 import hadoop_tables as hadoop
+import mount
 import s3
 import security_tables as security
 import small
@@ -34,6 +35,7 @@ MODES = {
     "failover": Mode(failover.has_figures, failover.published, availability.details),
     "hadoop": Mode(hadoop.has_figures, hadoop.published, hadoop.details),
     "s3": Mode(s3.has_figures, s3.published, s3.details),
+    "mount": Mode(mount.has_figures, mount.published, mount.details),
     "erasure": Mode(erasure.has_figures, erasure.published, erasure.details),
     "security": Mode(security.has_figures, security.published, security.details),
 }

@@ -81,7 +81,7 @@ class Seaweedfs(System):
     def put_large(self, source: str) -> machine.Ran:
         """Uploads the large file with three replicas, into volumes that are created before the clock starts."""
         path, collection = self.stored = f"/large/{os.path.basename(source)}", f"large{time.monotonic_ns()}"
-        self._grow(collection, 3)
+        self.grow(collection, 3)
         env = {**self.env, "REPL": CODES[3], "COLL": collection}
         return machine.run([os.path.join(self.folder, "put"), source, path], env)
 
@@ -91,7 +91,7 @@ class Seaweedfs(System):
 
     def delete_large(self) -> None:
         """Deletes the large file and its volumes."""
-        self._delete(*self.stored)
+        self.delete(*self.stored)
 
     def large(self):
         """One large file in and out, straight to and from the volume servers: its fastest way."""
@@ -100,24 +100,24 @@ class Seaweedfs(System):
             collection = f"large{time.monotonic_ns()}"
             env = {**self.env, "REPL": CODES[replicas], "COLL": collection}
             put = [os.path.join(self.folder, "put"), self.bench.source, path]
-            renew = lambda: (self._delete(path, collection), self._grow(collection, replicas))
-            self._grow(collection, replicas)
+            renew = lambda: (self.delete(path, collection), self.grow(collection, replicas))
+            self.grow(collection, replicas)
             row = f"SeaweedFS filer.copy, {replicas_of(replicas)}"
             self.measure_put(row, put, renew, replicas * self.bench.options.bytes, env)
             if replicas == 1:
-                self._delete(path, collection)
+                self.delete(path, collection)
         cat = lambda out: [os.path.join(self.folder, "get"), path, out]
         env = {**self.env, "VIA": "cat"}
         self.measure_get("SeaweedFS filer.cat to a file", cat, env)
         self.measure("SeaweedFS filer.cat, discarded", cat("/dev/null"), env)
-        self._delete(path, collection)
+        self.delete(path, collection)
 
-    def _grow(self, collection, replicas):
+    def grow(self, collection, replicas):
         """Makes volumes beforehand, so that no put has to."""
         code = CODES[replicas]
         self._request("POST", f"http://{MASTER}/vol/grow?collection={collection}&replication={code}&count=3")
 
-    def _delete(self, path, collection):
+    def delete(self, path, collection):
         """Deletes a file, and its collection: only with the volumes do its bytes leave the disk."""
         self._request("DELETE", f"http://{FILER}{path}?skipChunkDeletion=true")
         self._request("POST", f"http://{MASTER}/col/delete?collection={collection}")
