@@ -125,12 +125,6 @@ impl<W: Sink> BudgetedWriter<W> {
 }
 
 impl BudgetedWriter {
-    /// See [`FileWriter::sync`].
-    pub(crate) async fn sync(&mut self) -> Result<(), ClientError> {
-        let mut guard = self.state.lock().await;
-        guard.as_mut().ok_or_else(ended)?.sink.sync().await
-    }
-
     /// See [`FileWriter::close`].
     pub(crate) async fn close(self) -> Result<WriteReport, ClientError> {
         let state = self.into_state().await?; // Its reservations last until this returns.
