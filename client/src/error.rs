@@ -302,6 +302,18 @@ impl ClientError {
     pub fn is_not_found(&self) -> bool {
         matches!(self.refusal(), Some(FsError::NotFound { .. }))
     }
+
+    /// Returns whether a write failed because a datanode is full. An exceeded quota does not count.
+    pub fn is_out_of_space(&self) -> bool {
+        match self {
+            Self::Refused(FsError::NoDatanodes { refusals, .. }) => {
+                refusals.iter().any(|refusal| refusal.reason.contains("full"))
+            }
+            Self::BlockUnwritable { tried, .. } => tried.iter().any(NodeFailure::is_full),
+            Self::Earlier(cause) => cause.is_out_of_space(),
+            _ => false,
+        }
+    }
 }
 
 impl From<ClientError> for io::Error {

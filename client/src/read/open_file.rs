@@ -45,7 +45,7 @@ pub(crate) struct OpenFile {
     pub(crate) status: FileStatus,
     /// The file's truncation count when it was opened. While the count is unchanged, the file has only been appended
     /// to.
-    cuts: u32,
+    pub(crate) cuts: u32,
     pub(crate) trace: TraceId,
     path: FsPath,
     is_part: bool,

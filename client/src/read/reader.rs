@@ -116,6 +116,12 @@ impl FileReader {
         &self.file.status
     }
 
+    /// Returns how often the file had been truncated or rewritten when it was opened. If a later reader of the same
+    /// inode has the same count, the file was at most appended to.
+    pub fn truncations(&self) -> u32 {
+        self.file.cuts
+    }
+
     /// Returns this reader's verification and failover statistics so far.
     pub fn verification(&self) -> Verification {
         self.file.verification()

@@ -162,7 +162,7 @@ impl fuser::Filesystem for Adapter {
 
     fn readlink(&self, request: &Request, ino: INodeNo, reply: ReplyData) {
         self.run(request, "readlink", reply, |call| async move {
-            let target = call.files.readlink(ino.0).await?;
+            let target = call.files.readlink(ino.0)?;
             call.send(|reply| reply.data(target.as_bytes()));
             Ok(())
         });

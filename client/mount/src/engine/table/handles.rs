@@ -1,0 +1,177 @@
+//! File handles, and the life of a draft from its first write to its commit or loss.
+
+use rustix::io::Errno;
+
+use super::Table;
+use crate::engine::draft::Draft;
+use crate::engine::errno::Outcome;
+use crate::engine::inode::{Moment, Presence, Stored};
+
+/// The flags of `open`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "a set")]
+pub struct OpenMode {
+    /// `O_RDONLY` or `O_RDWR`.
+    pub read: bool,
+    /// `O_WRONLY` or `O_RDWR`.
+    pub write: bool,
+    /// `O_TRUNC`.
+    pub truncate: bool,
+    /// `O_EXCL`.
+    pub exclusive: bool,
+}
+
+/// The result of `open`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Opened {
+    /// Names the open file until it is released.
+    pub handle: u64,
+    /// Whether the kernel's pages of the file are still valid.
+    pub keep_cache: bool,
+    /// Whether the kernel's attributes of the file must be invalidated.
+    pub changed: bool,
+}
+
+/// An open file.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Handle {
+    pub(crate) ino: u64,
+    pub(crate) is_writable: bool,
+    /// Whether another client has changed the file since it was opened.
+    pub(super) is_outdated: bool,
+    /// The first failure, which every later operation repeats.
+    pub(crate) health: Outcome,
+}
+
+impl Table {
+    pub(crate) fn handle_count(&self) -> u64 {
+        self.handles.len() as u64
+    }
+
+    pub(crate) fn handle(&self, handle: u64) -> Outcome<Handle> {
+        self.handles.get(&handle).copied().ok_or(Errno::BADF)
+    }
+
+    /// Adds and opens a file whose path this mount has just reserved. Counts a lookup.
+    pub(crate) fn create(
+        &mut self,
+        parent: u64,
+        name: &str,
+        stored: Stored,
+        at: Moment,
+    ) -> Outcome<Opened> {
+        if let Some(outdated) = self.child(parent, name) {
+            self.set_place(outdated, None);
+        }
+        let ino = self.found(parent, name, stored, at)?;
+        self.touch(parent, at);
+        self.get_mut(ino)?.presence = Presence::New;
+        self.edit(ino, Draft::new(0), at)?;
+        self.open(ino, true)
+    }
+
+    pub(crate) fn open(&mut self, ino: u64, is_writable: bool) -> Outcome<Opened> {
+        let handle = self.next_number();
+        let inode = self.get_mut(ino)?;
+        inode.handles.push(handle);
+        let changed = std::mem::take(&mut inode.is_cache_outdated);
+        self.handles
+            .insert(handle, Handle { ino, is_writable, is_outdated: false, health: Ok(()) });
+        Ok(Opened { handle, keep_cache: !changed, changed })
+    }
+
+    /// Returns whether `ino` has exactly one handle.
+    pub(crate) fn has_one_handle(&self, ino: u64) -> bool {
+        self.get(ino).is_ok_and(|inode| inode.handles.len() == 1)
+    }
+
+    pub(crate) fn release(&mut self, handle: u64) {
+        if let Some(Handle { ino, .. }) = self.handles.remove(&handle)
+            && let Some(inode) = self.inodes.get_mut(&ino)
+        {
+            inode.handles.retain(|it| *it != handle);
+            if !inode.is_open() {
+                // Only a deleted file can still have one.
+                inode.draft = None;
+            }
+            self.forget(ino, 0);
+        }
+    }
+
+    /// Makes a handle fail from now on.
+    pub(crate) fn fail(&mut self, handle: u64, errno: Errno) {
+        if let Some(handle) = self.handles.get_mut(&handle) {
+            handle.health = handle.health.and(Err(errno));
+        }
+    }
+
+    /// Fails the handles that were opened before another client rewrote the file.
+    pub(crate) fn rewritten(&mut self, ino: u64) {
+        for handle in self.handles.values_mut().filter(|it| it.ino == ino && it.is_outdated) {
+            handle.health = handle.health.and(Err(Errno::STALE));
+        }
+    }
+
+    /// Returns the file's extent, if `handle` may change it.
+    pub(crate) fn may_edit(&self, handle: u64) -> Outcome<Draft> {
+        let handle = self.handle(handle)?;
+        handle.health?;
+        if !handle.is_writable {
+            return Err(Errno::BADF);
+        }
+        if handle.is_outdated {
+            return Err(Errno::STALE);
+        }
+        Ok(self.get(handle.ino)?.extent())
+    }
+
+    /// Starts a change, which fixes the version that its commit expects.
+    pub(crate) fn begin_edit(&mut self, handle: u64) -> Outcome<Draft> {
+        let draft = self.may_edit(handle)?;
+        let ino = self.handle(handle)?.ino;
+        self.get_mut(ino)?.draft = Some(draft);
+        Ok(draft)
+    }
+
+    pub(crate) fn edit(&mut self, ino: u64, draft: Draft, at: Moment) -> Outcome {
+        let inode = self.get_mut(ino)?;
+        inode.draft = Some(draft);
+        inode.stored.modified_ms = at.wall_ms;
+        inode.touch(at);
+        Ok(())
+    }
+
+    /// Makes the next `open` drop the kernel's pages.
+    pub(crate) fn outdate_cache(&mut self, ino: u64) {
+        self.inodes.entry(ino).and_modify(|inode| inode.is_cache_outdated = true);
+    }
+
+    /// Records the result of a commit.
+    pub(crate) fn committed(&mut self, ino: u64, stored: Stored, at: Moment) -> Outcome {
+        let inode = self.get_mut(ino)?;
+        inode.draft = inode.extent().committed(stored.version.size);
+        inode.stored.clone_from(&stored);
+        inode.touch(at);
+        if inode.presence == Presence::New {
+            inode.presence = Presence::Listed;
+            if let Some(parent) = self.parent(ino) {
+                self.touch(parent, at);
+            }
+        }
+        self.refresh(ino, stored, at)
+    }
+
+    /// Drops the draft. All writable handles fail, because the kernel writes mapped pages through any of them.
+    pub(crate) fn discard(&mut self, ino: u64, errno: Errno, at: Moment) {
+        let Some(inode) = self.inodes.get_mut(&ino) else { return };
+        inode.draft = None;
+        inode.is_cache_outdated = true;
+        inode.touch(at);
+        if inode.presence == Presence::New {
+            self.moved(ino, None, Presence::Listed, at);
+        }
+        for handle in self.handles.values_mut().filter(|it| it.ino == ino && it.is_writable) {
+            handle.health = handle.health.and(Err(errno));
+        }
+    }
+}
