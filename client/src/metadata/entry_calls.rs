@@ -46,7 +46,12 @@ impl Metadata {
         }
         let entries: Vec<Entry> =
             answer.entries.into_iter().map(Entry::try_from).collect::<Result<_, _>>()?;
-        Ok(EntryPage { entries, more: answer.more, directory: InodeId(answer.inode_id) })
+        Ok(EntryPage {
+            entries,
+            more: answer.more,
+            directory: InodeId(answer.inode_id),
+            has_no_user_xattrs: answer.has_no_user_xattrs,
+        })
     }
 
     /// Creates or updates the entry at `path`.

@@ -16,6 +16,8 @@ pub struct EntryPage {
     pub more: bool,
     /// The inode of the directory. It differs between two pages if the directory was replaced.
     pub directory: InodeId,
+    /// Whether it is known that none of the entries has a `user.*` extended attribute.
+    pub has_no_user_xattrs: bool,
 }
 
 /// The attributes that [`Client::change_entry`] sets. Start from the default, which changes nothing.

@@ -74,6 +74,7 @@ use super::NamespaceError;
 use super::access::permissions_of;
 use super::access::visibility::Viewer;
 use super::attributes::census;
+pub(crate) use super::attributes::xattr::any_has_user_xattr;
 pub use super::attributes::xattr::xattrs;
 pub use super::block_map::restore_guard::ReservedIdRanges;
 use super::resolve::{self, AncestorPath};

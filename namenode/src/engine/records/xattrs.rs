@@ -8,7 +8,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 use doldam_proto::id::InodeId;
 
-use super::{Flow, damaged, split};
+use super::{BREAK, Flow, damaged, split};
 use crate::engine::tables::{StoreError, Table, Tables, WriteSet};
 
 fn key(inode: InodeId, name: &str) -> Vec<u8> {
@@ -44,6 +44,22 @@ pub(crate) fn scan(
     super::scan(tables, Table::Xattrs, &prefix, Bound::Included(&prefix), &mut |name, value| {
         visit(decode_name(name)?, value)
     })
+}
+
+/// Returns the inode and the name of the first attribute at or after `name` of `inode`.
+pub(crate) fn first_from(
+    tables: &dyn Tables,
+    inode: InodeId,
+    name: &str,
+) -> Result<Option<(InodeId, String)>, StoreError> {
+    let from = key(inode, name);
+    let mut first = None;
+    super::scan(tables, Table::Xattrs, &[], Bound::Included(from.as_slice()), &mut |key, _| {
+        let (inode, name) = split(Table::Xattrs, key)?;
+        first = Some((InodeId(u64::from_be_bytes(inode)), decode_name(name)?.to_owned()));
+        BREAK
+    })?;
+    Ok(first)
 }
 
 /// Visits every attribute of every inode.

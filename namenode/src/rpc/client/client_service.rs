@@ -142,13 +142,15 @@ impl Context {
         let path = view::parse_path(&request.path)?;
         let read = self.read_current(IfUnknown::UseRecorded, |tables, open| {
             let page = read_page(tables, open, &caller, &path, &request)?;
+            let inodes = page.entries.iter().map(|status| status.inode).collect();
+            let is_plain = !path.has_snapshot() && !view::any_has_user_xattr(tables, inodes)?;
             let mut entries = Vec::with_capacity(page.entries.len());
             for status in page.entries {
                 entries.push(view::entry_of(tables, &path, status)?);
             }
-            Ok((entries, page.more, page.inode.0))
+            Ok((entries, page.more, page.inode.0, is_plain))
         });
-        let (mut entries, more, inode_id) = read.await?;
+        let (mut entries, more, inode_id, has_no_user_xattrs) = read.await?;
         if !request.summary_optional {
             let statuses: Vec<_> = entries.iter_mut().map(|entry| &mut entry.status).collect();
             self.add_summaries(&caller, Some(&request.path), statuses).await?;
@@ -157,6 +159,7 @@ impl Context {
             entries: entries.into_iter().map(Into::into).collect(),
             more,
             inode_id,
+            has_no_user_xattrs,
         })
     }
 

@@ -166,6 +166,26 @@ pub fn xattrs(
     Ok(found)
 }
 
+/// Whether any of these inodes has a `user.*` attribute. One read covers each run of ids without attributes.
+pub(crate) fn any_has_user_xattr(
+    tables: &dyn Tables,
+    mut ids: Vec<InodeId>,
+) -> Result<bool, StoreError> {
+    ids.sort_unstable();
+    let mut skip_below = InodeId(0);
+    for inode in ids {
+        if inode < skip_below {
+            continue;
+        }
+        let Some((found, name)) = xattrs::first_from(tables, inode, USER)? else { break };
+        if found == inode && name.starts_with(USER) {
+            return Ok(true);
+        }
+        skip_below = found;
+    }
+    Ok(false)
+}
+
 fn check_name(name: &str) -> Result<(), FsError> {
     let refuse = |why| Err(FsError::InvalidArgument { field: "name".to_owned(), why });
     if name.len() > XATTR_NAME_BYTES_MAX {
