@@ -40,8 +40,10 @@ pub(super) async fn locate(
     trace: &TraceId,
 ) -> Result<Located, ClientError> {
     let inode = InodeId(request.expected_inode_id);
+    // The files of a snapshot have the ids of the live ones, whose contents may differ.
+    let follows = is_tracked && inode.0 != 0 && !path.has_snapshot();
     let refusal = match inner.metadata.locate_with(path, request.clone(), trace).await {
-        Err(ClientError::Refused(refusal)) if is_tracked && inode.0 != 0 => refusal,
+        Err(ClientError::Refused(refusal)) if follows => refusal,
         by_path => return by_path,
     };
     match inner.metadata.locate_with(&FsPath::of_inode(inode), request, trace).await {

@@ -170,6 +170,11 @@ impl Window {
         self.held.clone()
     }
 
+    /// Returns how far the file has been read.
+    pub(crate) fn served(&self) -> u64 {
+        self.served
+    }
+
     /// Returns whether an admitted request lacks bytes.
     pub(crate) fn is_awaited(&self) -> bool {
         self.held.end < self.requested

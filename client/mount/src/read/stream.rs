@@ -66,13 +66,23 @@ impl Stream {
         self.window.lock().has_ended()
     }
 
+    /// Wakes the task only if it has work, because a frame lasts for several requests.
+    fn serve(&self, request: &Range<u64>) -> Lookup {
+        let mut window = self.window.lock();
+        let found = window.serve(request);
+        let has_work = window.wants_more() || window.has_ended();
+        drop(window);
+        if has_work {
+            self.used.notify_one();
+        }
+        found
+    }
+
     /// Waits for the bytes of an admitted request. Returns `None` if they must be read directly. Cancel-safe.
     pub(super) async fn read(&self, request: &Range<u64>) -> Option<Bytes> {
         loop {
             let filled = self.filled.notified();
-            let found = self.window.lock().serve(request);
-            self.used.notify_one();
-            match found {
+            match self.serve(request) {
                 Lookup::Ready(mut pieces) if pieces.len() == 1 => return pieces.pop(),
                 Lookup::Ready(pieces) => return Some(Bytes::from(pieces.concat())),
                 Lookup::Missed => return None,
@@ -144,7 +154,9 @@ impl Filler {
                 Step::End => return false,
                 Step::Wait => {}
             }
-            if timeout(IDLE_MAX, self.stream.used.notified()).await.is_err() {
+            let served = self.stream.window.lock().served();
+            let woken = timeout(IDLE_MAX, self.stream.used.notified()).await;
+            if woken.is_err() && self.stream.window.lock().served() == served {
                 return false;
             }
         }

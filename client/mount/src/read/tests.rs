@@ -135,3 +135,13 @@ async fn read_ahead_yields_to_writers_and_expires() {
     sleep(Duration::from_secs(30)).await;
     assert_eq!(budget.used(), 0);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_reader_keeps_its_stream() {
+    let reader = open(MIB, &Budget::new(0));
+    for index in 0..8 {
+        check(&reader, index * REQUEST, REQUEST).await;
+        sleep(Duration::from_secs(2)).await;
+    }
+    assert_eq!(reader.source.requests.lock().len(), 1);
+}
