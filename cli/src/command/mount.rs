@@ -94,8 +94,8 @@ pub(crate) struct MountArgs {
     #[arg(value_parser = parse_address)]
     metrics_listen: Option<String>,
 
-    /// Return once the directory is mounted, and serve it in the background. The log is then discarded, unless it goes
-    /// to a file or to systemd's journal.
+    /// Return once the directory is mounted, and serve it in the background. Unless it goes to a file or to systemd's
+    /// journal, the log continues in ~/.local/state/doldam/mount.log, or for root in /var/log/doldam-mount.log.
     #[arg(long)]
     background: bool,
 
@@ -168,7 +168,11 @@ pub(crate) async fn run(session: &mut Session, args: MountArgs) -> CommandResult
         ..args.settings(&point)?
     };
     check_requirements().map_err(refused)?;
-    let log = args.log_file.as_deref().map(daemon::open_log).transpose()?;
+    let log_file = match &args.log_file {
+        None if args.background => daemon::default_log(session),
+        given => given.clone(),
+    };
+    let log = log_file.as_deref().map(daemon::open_log).transpose()?;
     let (listener, metrics) = match &args.metrics_listen {
         Some(address) => Some(gateway::bind(session, address, "--metrics-listen").await?).unzip(),
         None => (None, None),
@@ -182,14 +186,14 @@ pub(crate) async fn run(session: &mut Session, args: MountArgs) -> CommandResult
         daemon::leave_session();
     }
     let mut signals = Signals::for_server()?;
-    let log_path = match &args.log_file {
+    let log_path = match &log_file {
         Some(path) => path.canonicalize().ok(),
         None => reload::log_file(),
     };
     // A working directory would keep its own file system busy.
     std::env::set_current_dir("/").map_err(CommandError::local("enter", "/"))?;
     let notifier = daemon::Notifier::connect();
-    let MountArgs { source, read_only, allow_other, no_exec, background, .. } = args;
+    let MountArgs { source, read_only, allow_other, no_exec, .. } = args;
     let options = MountOptions { source, read_only, allow_other, no_exec };
     let mount = Mount::start(Arc::clone(&files), &point, &options).map_err(refused)?;
 
@@ -199,7 +203,7 @@ pub(crate) async fn run(session: &mut Session, args: MountArgs) -> CommandResult
     let address = point.path().display().to_string();
     let ready = ReadyRecord { ready: "mount", address, http: None, https: false, metrics };
     let serving = async {
-        daemon::redirect_log(log, background)?;
+        log.map(daemon::redirect_log).transpose()?;
         session.output.record(&ready)?;
         session.output.flush()?;
         notifier.send("READY=1");

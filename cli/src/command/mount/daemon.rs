@@ -8,7 +8,7 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader};
 use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use rustix::fs::FileType;
@@ -60,16 +60,35 @@ pub(super) fn open_log(path: &Path) -> Result<File, CommandError> {
     file.map_err(CommandError::local("open", path))
 }
 
-/// Continues the log in `file`. Without one, a background mount releases a pipe or a terminal, because its caller may
-/// wait for the end of the output.
-pub(super) fn redirect_log(file: Option<File>, is_background: bool) -> Result<(), CommandError> {
+/// Chooses the log of a background mount, or `None` to keep standard error. It must release a pipe or a terminal,
+/// because its caller may wait for the end of the output.
+pub(super) fn default_log(session: &Session) -> Option<PathBuf> {
     let kind = rustix::fs::fstat(io::stderr()).map(|stat| FileType::from_raw_mode(stat.st_mode));
     let is_journal = kind == Ok(FileType::Socket) && env::var_os("JOURNAL_STREAM").is_some();
-    let file = match file {
-        Some(file) => file,
-        None if !is_background || is_journal || kind == Ok(FileType::RegularFile) => return Ok(()),
-        None => open_log(Path::new("/dev/null"))?,
+    if is_journal || kind == Ok(FileType::RegularFile) {
+        return None;
+    }
+    let Some(path) = standard_log().filter(|path| open_log(path).is_ok()) else {
+        session.messages.warn("cannot create a log file, so the log is discarded; pass --log-file");
+        return Some(PathBuf::from("/dev/null"));
     };
+    session.messages.note(&format!("mount: logging to {}", path.display()));
+    Some(path)
+}
+
+/// Returns the path of this user's log, and creates its directory. Under `sudo`, `HOME` may belong to another user.
+fn standard_log() -> Option<PathBuf> {
+    if rustix::process::geteuid().is_root() {
+        return Some(PathBuf::from("/var/log/doldam-mount.log"));
+    }
+    let dir = |name: &str| env::var_os(name).map(PathBuf::from).filter(|dir| dir.is_absolute());
+    let state = dir("XDG_STATE_HOME").or_else(|| Some(dir("HOME")?.join(".local/state")))?;
+    std::fs::create_dir_all(state.join("doldam")).ok()?;
+    Some(state.join("doldam/mount.log"))
+}
+
+/// Continues the log in `file`.
+pub(super) fn redirect_log(file: File) -> Result<(), CommandError> {
     rustix::stdio::dup2_stderr(file).map_err(|cause| not_started("the log", io::Error::from(cause)))
 }
 

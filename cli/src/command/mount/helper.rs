@@ -51,7 +51,7 @@ pub(super) fn translate(
         match argument.to_str().and_then(|text| text.strip_prefix('-')) {
             None => paths.push(argument),
             Some("o") => {
-                options.push(given.next().and_then(|it| it.into_string().ok()).ok_or(USAGE)?)
+                options.push(given.next().and_then(|it| it.into_string().ok()).ok_or(USAGE)?);
             }
             Some("t") => drop(given.next()),
             Some(letters) if letters.chars().all(|letter| "sfnv".contains(letter)) => {
