@@ -2,8 +2,11 @@
 
 import configparser
 import os
+import re
 import socket
+import time
 from errno import EACCES, ENOTCONN, EROFS
+from http.client import HTTPConnection
 from pathlib import Path
 from string import Template
 
@@ -64,6 +67,36 @@ def test_a_live_mount_is_not_replaced_and_ends_with_fusermount3(mount):
     mount.sh("echo text >file; cd; fusermount3 -u mnt")
     assert mount.process.wait() == 0
     assert mount.stored("file") == b"text\n"
+
+
+def test_a_background_mount_keeps_its_log(cluster, new_mount):
+    mount = new_mount(cluster)
+    mount.sh('cd; "$@"', *mount.command("--background", "--staging-limit", "1KiB"))
+    mount.put("file", DATA)
+    with pytest.raises(OSError, match="not supported"):
+        mount.program().patch("file", 0, b"x")
+    assert f"{mount.remote}/file" in (mount.home / ".local/state/doldam/mount.log").read_text()
+
+
+@pytest.mark.skipif([int(it) for it in re.findall(r"\d+", os.uname().release)] < [6, 18], reason="needs Linux 6.18")
+def test_cached_names_are_limited(cluster, new_mount):
+    with socket.create_server(("127.0.0.1", 0)) as probe:
+        address = f"127.0.0.1:{probe.getsockname()[1]}"
+    mount = new_mount(cluster).start("--memory", "32MiB", "--metrics-listen", address)
+    mount.sh("mkdir {1..1000}")
+    program = mount.program()
+    program(os.chdir, "1")
+    for index in range(20):
+        cluster.run("snapshot", "create", mount.remote, f"s{index}")
+    assert int(mount.sh("ls -l .snapshot/* | grep -c ^d")) == 20_000
+    connection = HTTPConnection(address)
+    while True:
+        connection.request("GET", "/metrics")
+        if int(re.findall(rb"\ndoldam_mount_inodes (\d+)", connection.getresponse().read())[0]) <= 16_384:
+            break
+        time.sleep(0.1)
+    connection.close()
+    assert program(os.getcwd) == f"{mount.point}/1"
 
 
 def test_read_only(cluster, new_mount):
