@@ -77,6 +77,17 @@ def test_a_reader_never_gets_a_mixture_of_two_versions(mount, program):
     assert read == old
 
 
+def test_a_reader_gets_no_pages_that_another_reader_cached_after_a_rewrite(mount, program):
+    mount.put("file", DATA)
+    file = program(os.open, "file", os.O_RDONLY)
+    assert program(os.read, file, 4096) == DATA[:4096]
+    mount.cluster.run("truncate", "0", f"{mount.remote}/file")
+    mount.cluster.run("append", "-", f"{mount.remote}/file", stdin=DATA[::-1])
+    assert program.load("file") == DATA[::-1]
+    with fails(ESTALE):
+        program(os.read, file, 4096)
+
+
 def test_a_reader_survives_a_rename_by_another_client(mount, program):
     mount.put("file", DATA)
     file = program(os.open, "file", os.O_RDONLY)

@@ -108,6 +108,9 @@ pub struct FileSystem {
     has_lost_data: AtomicBool,
     /// A rename holds this exclusively, and every other call that names a path holds it shared.
     renames: RwLock<()>,
+    /// Clients whose leases cover no write. A lease is renewed as a whole, so each writer has its own. That of a failed
+    /// write is not used again, and expires even if the namenode never received the abort.
+    idle_leases: Mutex<Vec<Client>>,
     table: Mutex<Table>,
     files: Mutex<BTreeMap<u64, Arc<File>>>,
     directories: Mutex<BTreeMap<u64, Arc<Directory>>>,
@@ -156,6 +159,7 @@ impl FileSystem {
             has_lost_data: AtomicBool::new(false),
             renames: RwLock::new(()),
             table: Mutex::new(Table::new(root, stored, Moment::default())),
+            idle_leases: Mutex::default(),
             files: Mutex::default(),
             directories: Mutex::default(),
             client,
@@ -185,6 +189,17 @@ impl FileSystem {
 
     fn is(&self, ino: u64, presence: Presence) -> bool {
         self.table.lock().is(ino, presence)
+    }
+
+    fn take_lease(&self) -> Client {
+        self.idle_leases.lock().pop().unwrap_or_else(|| self.client.with_own_lease())
+    }
+
+    /// Keeps a lease for reuse, if `errno` shows that its write never began.
+    fn return_unused_lease(&self, lease: &Client, errno: Errno) {
+        if [Errno::EXIST, Errno::NOENT, Errno::ACCESS, Errno::BUSY].contains(&errno) {
+            self.idle_leases.lock().push(lease.clone());
+        }
     }
 
     /// Returns the path of `ino` for the log.

@@ -38,6 +38,7 @@ struct Settings {
     inode: Option<InodeId>,
     digest: Option<FileDigest>,
     durable: bool,
+    low_memory: bool,
 }
 
 impl Settings {
@@ -85,11 +86,19 @@ impl AppendOptions {
         self
     }
 
+    /// Sets whether [`open`](Self::open) calls [`FileWriter::release_memory`] after each MiB that it copies. Default
+    /// false.
+    pub fn low_memory(mut self, low_memory: bool) -> Self {
+        self.settings.low_memory = low_memory;
+        self
+    }
+
     /// Opens the file for appending. Readers see the old content until [`FileWriter::flush`] or [`FileWriter::close`].
     /// If the writer is dropped before either, the file is unchanged.
     ///
-    /// This reads at most 64 KiB of the file and copies no existing data. If the future is dropped, the file may stay
-    /// reserved, as with [`CreateOptions::open`](crate::CreateOptions::open).
+    /// This reads at most 64 KiB of the file, unless a stripe or a snapshot needs the block in which the write starts.
+    /// The start of that block is then copied. If the future is dropped, the file may stay reserved, as with
+    /// [`CreateOptions::open`](crate::CreateOptions::open).
     ///
     /// # Errors
     /// Fails if the path does not exist or is a directory, or if no replica of its last block can be read. If another
@@ -114,7 +123,14 @@ fn open(
         }
         let tail = match &appended.tail {
             Some((open, before)) => {
-                Some(read_tail(&write, &appended.status, open.clone(), before.clone()).await?)
+                let read = read_tail(&write, &appended.status, open.clone(), before.clone()).await;
+                match read {
+                    Ok(tail) => Some(tail),
+                    Err(error) => {
+                        write.give_up().await;
+                        return Err(error);
+                    }
+                }
             }
             None => None,
         };
@@ -124,7 +140,12 @@ fn open(
             writer.truncate_here();
         }
         if appended.again > 0 {
-            rewrite_tail(inner, path, &mut writer, &appended).await?;
+            let copied = rewrite_tail(inner, path, &mut writer, &appended, settings).await;
+            if let Err(error) = copied {
+                // An abort in the background would make the caller's next attempt find the lease.
+                writer.abandon().await.ok();
+                return Err(error);
+            }
             if settings.truncate_to.is_none() {
                 // The first flush releases the old block, whose bytes must still survive a power failure.
                 writer.sync().await?;
@@ -171,6 +192,7 @@ async fn rewrite_tail(
     path: FsPath,
     writer: &mut FileWriter,
     appended: &Appended,
+    settings: Settings,
 ) -> Result<(), ClientError> {
     let file = FileReader::new(OpenFile::open(inner, path).await?);
     if file.status().inode != appended.inode {
@@ -181,7 +203,9 @@ async fn rewrite_tail(
         let length = (end - at).min(FRAME_PAYLOAD_BYTES as u64) as usize;
         let bytes = file.read_at(at, length).await?;
         at += bytes.len() as u64;
-        if writer.write_all(&bytes).await.is_err() {
+        if writer.write_all(&bytes).await.is_err()
+            || (settings.low_memory && writer.release_memory().await.is_err())
+        {
             break; // The error is returned later, when the file is closed.
         }
     }

@@ -6,6 +6,7 @@
 //! - An `administrator`, who decommissions, balances, lowers replication factors, and botches copies of disks.
 //!   The administrator also changes `acls` and `links`, creates names in `bursts`, writes S3 `objects`, and enters
 //!   safe mode for a moment.
+//! - The guarded `rewrites` with which a mount commits.
 //! - [`erasure`] coding of the files of all clients.
 //! - The `expiry` of a file during its download.
 //! - Final checks of reserved space and of the replicas that a concatenation gets.
@@ -17,6 +18,7 @@ pub mod erasure;
 pub(super) mod expiry;
 mod links;
 mod objects;
+mod rewrites;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -62,6 +64,7 @@ pub struct Mixed {
     bursts: bursts::Bursts,
     links: links::Links,
     objects: objects::Objects,
+    rewrites: rewrites::Rewrites,
     writer_died: Notify,
     /// The ids of the replica files that a botched copy has created.
     forged: RefCell<BTreeSet<u64>>,

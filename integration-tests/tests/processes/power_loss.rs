@@ -173,6 +173,52 @@ fn a_power_cut_loses_no_file_that_was_written_to_a_spare_block() {
     sandbox::run(sandbox::DISKS, || cut_small_files("data=writeback,commit=900,noauto_da_alloc"));
 }
 
+/// Cuts the power after rewrites from several offsets, of which every second one was closed.
+async fn cut_rewrites(options: &'static str) {
+    let folder = tempfile::Builder::new().prefix("doldam-test-disks-").tempdir().unwrap();
+    let mut machines = Machines::start(&folder, options).await;
+    let client = patient_client(&machines.cluster).await;
+    let new = bytes(2, 200_000);
+    let mut expected = Vec::new();
+    let mut writers = Vec::new();
+    for (length, kept) in [(1000, 10), (300_000, 0), (300_000, 70_001)] {
+        for is_closed in [false, true] {
+            let path = format!("/f{}", expected.len());
+            let old = bytes(1, length);
+            let status = client.write(&path, &old).await.unwrap().status;
+            let append = client.append(&path).expected_digest(status.digest.unwrap());
+            let mut writer = append.truncate_to(kept as u64).open().await.unwrap();
+            writer.write_chunk(&new).await.unwrap();
+            writer.release_memory().await.unwrap();
+            if is_closed {
+                writer.close().await.unwrap();
+                expected.push((path, [&old[..kept], &new[..]].concat()));
+            } else {
+                writers.push(writer);
+                expected.push((path, old));
+            }
+        }
+    }
+    let all: Vec<usize> = (0..=DATANODES).collect();
+    machines.cut_power(&all);
+    drop(writers);
+    machines.power_on(&all);
+    machines.cluster.wait_until_live(DATANODES).await;
+    for (path, content) in expected {
+        let is_closed = || async { client.stat(&path).await.ok().filter(|it| !it.being_written) };
+        machines.cluster.until(&format!("{path} is closed"), is_closed).await;
+        assert!(client.read(&path).await.unwrap() == content, "{path}");
+    }
+    let Machines { cluster, disks, .. } = machines;
+    drop(cluster);
+    drop(disks);
+}
+
+#[test]
+fn a_power_cut_keeps_closed_rewrites_and_undoes_the_others() {
+    sandbox::run(sandbox::DISKS, || cut_rewrites("data=writeback,commit=900,noauto_da_alloc"));
+}
+
 /// Cuts the power while three files are open for writing, and checks how much of each survives, also in a snapshot.
 async fn cut_flushed_files(options: &'static str) {
     let folder = tempfile::Builder::new().prefix("doldam-test-disks-").tempdir().unwrap();

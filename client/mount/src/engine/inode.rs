@@ -115,6 +115,8 @@ pub(crate) struct Inode {
     /// The kernel's references.
     pub(super) lookups: u64,
     pub(super) handles: Vec<u64>,
+    /// The file's truncation count at its last comparison, plus this mount's truncations since.
+    pub(super) truncations: u32,
     pub(super) changed_ms: u64,
     /// The sequence number of this mount's last change.
     pub(super) changed: u64,
@@ -142,6 +144,11 @@ impl Inode {
     /// Returns the draft, or an empty one.
     pub(crate) fn extent(&self) -> Draft {
         self.draft.unwrap_or(Draft::new(self.stored.version.size))
+    }
+
+    /// Returns whether the draft replaces committed bytes.
+    pub(super) fn is_being_rewritten(&self) -> bool {
+        self.extent().unchanged < self.stored.version.size
     }
 
     /// Returns whether `stat` needs no namenode.

@@ -5,6 +5,7 @@
 pub(crate) mod handles;
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use doldam_client::FsPath;
 use doldam_proto::limits::PATH_DEPTH_MAX;
@@ -13,7 +14,7 @@ use rustix::io::Errno;
 
 use super::errno::{self, Outcome};
 use super::inode::{Attr, Inode, Moment, Presence, ROOT, Stored, TTL};
-use handles::Handle;
+use handles::{Handle, View};
 
 /// The first number for inodes in snapshots, where the cluster's ids repeat.
 const SNAPSHOT_INOS: u64 = 1 << 62;
@@ -54,7 +55,12 @@ impl Table {
     }
 
     pub(crate) fn attr(&self, ino: u64, now: Moment) -> Outcome<Attr> {
-        Ok(self.get(ino)?.attr(ino, now))
+        let mut attr = self.get(ino)?.attr(ino, now);
+        // All handles share the kernel's pages. Without cached attributes, it asks before each read of them.
+        if self.has_view(ino, View::Changed) || self.has_view(ino, View::Rewritten) {
+            attr.ttl = Duration::ZERO;
+        }
+        Ok(attr)
     }
 
     pub(crate) fn is(&self, ino: u64, presence: Presence) -> bool {
@@ -157,7 +163,7 @@ impl Table {
         if old.version != stored.version {
             inode.is_cache_outdated = true;
             for handle in &inode.handles {
-                self.handles.entry(*handle).and_modify(|handle| handle.is_outdated = true);
+                self.handles.entry(*handle).and_modify(Handle::outdate);
             }
         }
         let key = |it: &Stored| (it.version, it.mode, it.uid, it.gid, it.modified_ms);

@@ -119,3 +119,14 @@ fn only_full_datanodes_mean_no_space() {
         assert_eq!(errno::of(&ClientError::Earlier(error.into())), expected);
     }
 }
+
+#[test]
+fn a_discarded_rewrite_fails_the_readers_that_may_have_seen_it() {
+    for (start, expected) in [(10, Ok(())), (9, Err(Errno::STALE))] {
+        let mut table = table();
+        let reader = table.open(6, false).unwrap().handle;
+        table.edit(6, Draft::new(10).written(start, 20), at(3)).unwrap();
+        table.discard(6, Errno::DQUOT, at(4));
+        assert_eq!(table.handle(reader).unwrap().may_read(), expected);
+    }
+}

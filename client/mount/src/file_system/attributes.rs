@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use doldam_client::{EntryChange, FsPath, XattrMode};
 use rustix::io::Errno;
+use tracing::warn;
 
 use super::writing::Save;
 use super::{FileSystem, Located, Step, failed, permissions, refused};
@@ -145,17 +146,29 @@ impl FileSystem {
         })
     }
 
-    /// Lets the owner read and write an open file, and returns the mode to restore. A handle keeps its rights whatever
+    /// Lets the owner read and write an open file, and returns the added bits. A handle keeps its rights whatever
     /// the mode becomes, but the namenode checks the mode whenever a reader or writer is reopened.
     pub(super) async fn unlock_mode(&self, ino: u64, path: &FsPath) -> Outcome<u32> {
         let mode = self.client.entry(path).await.map_err(failed)?.status.permissions.bits();
         if mode & 0o600 == 0o600 {
             return Err(Errno::ACCESS);
         }
-        self.set_mode(ino, path, mode | 0o600).await.map(|()| mode)
+        self.set_mode(ino, path, mode | 0o600).await.map(|()| !mode & 0o600)
     }
 
-    pub(super) fn set_mode<'a>(&'a self, ino: u64, path: &'a FsPath, mode: u32) -> Step<'a> {
+    /// Removes the `added` bits from the current mode, which another client may have changed meanwhile.
+    pub(super) async fn restore_mode(&self, ino: u64, path: &FsPath, added: u32) -> Outcome {
+        let restored = match self.client.entry(path).await.map_err(failed) {
+            Ok(entry) => self.set_mode(ino, path, entry.status.permissions.bits() & !added).await,
+            Err(errno) => Err(errno),
+        };
+        if restored.is_err() {
+            warn!(%path, "cannot restore the mode of a reopened file, so it may keep u+rw");
+        }
+        restored
+    }
+
+    fn set_mode<'a>(&'a self, ino: u64, path: &'a FsPath, mode: u32) -> Step<'a> {
         let mut change = EntryChange::default();
         change.permissions = Some(permissions(mode));
         self.change(ino, path, change)

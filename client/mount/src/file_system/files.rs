@@ -15,9 +15,10 @@ use super::attributes::{READ, WRITE};
 use super::writing::{Content, Save};
 use super::{FileSystem, Step, failed, permissions, refused};
 use crate::budget::BudgetedWriter;
+use crate::engine::draft::Draft;
 use crate::engine::errno::{Outcome, for_inode};
 use crate::engine::inode::{Attr, Kind, Moment, Presence, Stored, Version};
-use crate::engine::table::handles::{OpenMode, Opened};
+use crate::engine::table::handles::{OpenMode, Opened, View};
 use crate::read::Reader;
 
 /// The number of files that are committed concurrently at shutdown.
@@ -116,8 +117,9 @@ impl FileSystem {
                 ..WriteOptions::default()
             };
             let located = self.locate_new(parent, name).await?;
-            let writer =
-                self.client.create(&located.path).options(options).open().await.map_err(refused)?;
+            let lease = self.take_lease();
+            let opened = lease.create(&located.path).options(options).open().await.map_err(refused);
+            let writer = opened.inspect_err(|errno| self.return_unused_lease(&lease, *errno))?;
             let now = self.now();
             let stored = Stored {
                 id: writer.inode(),
@@ -130,7 +132,8 @@ impl FileSystem {
             };
             // The lock order does not matter for a file that no other operation knows yet.
             let file = self.file(stored.id.0);
-            file.content.write().await.writer = Some(BudgetedWriter::new(writer, &self.budget));
+            let writer = Some(BudgetedWriter::new(writer, &self.budget));
+            *file.content.write().await = Content { writer, lease: Some(lease), stage: None };
             self.table.lock().create(parent, name, stored, now)
         })
     }
@@ -178,14 +181,12 @@ impl FileSystem {
         self.table.lock().refresh(file.ino, stored, at)?;
         let truncations = reader.truncations();
         let mut kept = file.reader.lock();
-        if let Some((old, before)) = &*kept {
-            if Version::of(old.status()) != version {
-                if truncations > *before {
-                    self.table.lock().rewritten(file.ino);
-                }
-            } else if truncations == *before {
-                return Ok(Arc::clone(old));
-            }
+        self.table.lock().compare(file.ino, version, truncations);
+        if let Some((old, before)) = &*kept
+            && Version::of(old.status()) == version
+            && truncations == *before
+        {
+            return Ok(Arc::clone(old));
         }
         let reader = Arc::new(Reader::new(reader, &self.budget));
         *kept = Some((Arc::clone(&reader), truncations));
@@ -195,7 +196,8 @@ impl FileSystem {
     fn current_reader(&self, file: &File) -> Option<Arc<Reader>> {
         let version = self.table.lock().get(file.ino).ok()?.stored.version;
         let (reader, _) = file.reader.lock().clone()?;
-        (Version::of(reader.status()) == version).then_some(reader)
+        let is_compared = !self.table.lock().has_view(file.ino, View::Changed);
+        (is_compared && Version::of(reader.status()) == version).then_some(reader)
     }
 
     /// Returns a reader of the committed file. The caller holds its content exclusively.
@@ -209,9 +211,9 @@ impl FileSystem {
             let open = || self.client.open_tracked(&located.path, Some(id));
             let mut opened = open().await.map_err(failed);
             if matches!(opened, Err(Errno::ACCESS)) {
-                let mode = self.unlock_mode(file.ino, &located.path).await?;
+                let added = self.unlock_mode(file.ino, &located.path).await?;
                 opened = open().await.map_err(failed);
-                self.set_mode(file.ino, &located.path, mode).await?;
+                self.restore_mode(file.ino, &located.path, added).await?;
             }
             let reader = self.keep_reader(file, opened?, located.at)?;
             let has_draft = self.table.lock().get(file.ino)?.draft.is_some();
@@ -219,14 +221,32 @@ impl FileSystem {
         })
     }
 
+    /// Like [`getattr`](Self::getattr), but fails if `handle` may not read on. The kernel asks this before it serves a
+    /// read from its own pages.
+    pub async fn getattr_for(&self, handle: u64) -> Outcome<Attr> {
+        let file = self.file_of(handle)?;
+        let attr = self.getattr(file.ino).await?;
+        self.check_view(&file, handle).await.map(|()| attr)
+    }
+
+    async fn check_view(&self, file: &File, handle: u64) -> Outcome {
+        let view = self.table.lock().handle(handle)?.view;
+        if view == View::Changed {
+            let _content = file.content.write().await;
+            self.reader(file).await?;
+        }
+        self.table.lock().handle(handle)?.may_read()
+    }
+
     /// Reads verified bytes, including uncommitted ones. The result is short only at the end of the file.
     pub async fn read(&self, handle: u64, offset: u64, length: u32) -> Outcome<Bytes> {
         let file = self.file_of(handle)?;
+        self.check_view(&file, handle).await?;
         let mut content = file.content.read().await;
+        let mut extent = self.table.lock().get(file.ino)?.extent();
         let mut reader = self.current_reader(&file).filter(|_| content.writer.is_none());
         let mut is_staged = self.is_staged(&file, &content);
-        let mut extent = self.table.lock().get(file.ino)?.extent();
-        if reader.is_none() && !is_staged && offset < extent.end {
+        if reader.is_none() && !is_staged && (offset < extent.end || content.writer.is_none()) {
             drop(content);
             let mut exclusive = file.content.write().await;
             self.table.lock().handle(handle)?.health?;
@@ -236,9 +256,13 @@ impl FileSystem {
                 reader = Some(self.reader(&file).await?);
             }
             content = exclusive.downgrade();
-            extent = self.table.lock().get(file.ino)?.extent();
         }
-        self.table.lock().handle(handle)?.health?;
+        self.table.lock().handle(handle)?.may_read()?;
+        // A concurrent lookup may have found another version than the one that is read.
+        let staged = content.stage.as_ref().filter(|_| is_staged).map(|it| it.version.size);
+        let committed = staged.or(reader.as_ref().map(|it| it.status().length));
+        extent =
+            self.table.lock().get(file.ino)?.draft.or(committed.map(Draft::new)).unwrap_or(extent);
         let wanted = extent.size.saturating_sub(offset).min(u64::from(length)) as usize;
         if let Some(stage) = content.stage.as_ref().filter(|_| is_staged) {
             return stage.read(offset, wanted).await;

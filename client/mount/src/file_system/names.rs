@@ -67,7 +67,7 @@ impl FileSystem {
     /// Returns the path for a new entry.
     pub(super) async fn locate_new(&self, parent: u64, name: &str) -> Outcome<Located<'_>> {
         self.check_writable(parent)?;
-        // The namenode would let this client take over its own reservation.
+        // The namenode would report a lease.
         if self.child(parent, name).is_some_and(|ino| self.is(ino, Presence::New)) {
             return Err(Errno::EXIST);
         }
@@ -110,10 +110,24 @@ impl FileSystem {
         self.attr(attr.ino)
     }
 
+    /// Looks up the name of an open file again before it is deleted. If another client has renamed that file, it must
+    /// not count as deleted, because its writes would be dropped.
+    async fn confirm_open_file(&self, place: Place<'_>) -> Outcome {
+        if self.child(place.parent, place.name).is_some_and(|ino| self.is_open(ino)) {
+            match Box::pin(self.lookup(place.parent, place.name)).await {
+                Ok(attr) => self.forget(attr.ino, 1),
+                Err(Errno::NOENT) => {}
+                Err(errno) => return Err(errno),
+            }
+        }
+        Ok(())
+    }
+
     /// Deletes a file or link permanently. An open file is hidden until its last handle is released.
     pub async fn unlink(&self, parent: u64, name: &str) -> Outcome {
         self.check_writable(parent)?;
         let place = Place { parent, name };
+        self.confirm_open_file(place).await?;
         let Some(ino) = self.child(parent, name) else { return self.remove(place, false).await };
         let file = self.file(ino);
         let mut content = file.content.write().await;
@@ -159,10 +173,13 @@ impl FileSystem {
 
     /// Deletes a hidden file. If that fails, it is listed again, so that a user can delete it.
     pub(super) async fn remove_hidden(&self, ino: u64, content: &mut Content) {
+        let lease = content.lease.take();
         self.discard(ino, content, Errno::STALE).await;
         let Ok(located) = self.locate(ino, None).await else { return };
         let removed = Box::pin(self.client.remove_file(&located.path)).await.map_err(refused);
-        if removed.is_err_and(|errno| errno != Errno::NOENT) {
+        if removed.is_ok() {
+            self.idle_leases.lock().extend(lease);
+        } else if removed != Err(Errno::NOENT) {
             warn!(path = %located.path, "cannot delete a file that was unlinked while open: delete it manually");
         }
         self.table.lock().moved(ino, None, Presence::Deleted, self.now());
@@ -212,6 +229,7 @@ impl FileSystem {
             let mut content = file.content.write().await;
             self.commit(&file, &mut content, Save::All).await?;
         }
+        self.confirm_open_file(to).await?;
         let Some(target) = self.child(new_parent, new_name).filter(|it| Some(*it) != source) else {
             let _renames = self.renames.write().await;
             return self.relink(from, to, replace, Presence::Listed).await;

@@ -4,6 +4,7 @@
 //! and the digest on which the draft is based. If any step fails, the whole draft is discarded.
 
 use bytes::Bytes;
+use doldam_client::Client;
 use rustix::io::Errno;
 use tracing::warn;
 
@@ -21,12 +22,24 @@ const PIECE: u64 = 1 << 20;
 const UNCHECKED_HOLE_MAX: u64 = 1 << 30;
 const FALLOC_FL_KEEP_SIZE: u32 = 1;
 
-/// Where the data of a draft is. At most one field is set.
+/// Where the data of a draft is. It never has both a writer and a stage.
 #[derive(Default)]
 pub(super) struct Content {
     pub(super) writer: Option<BudgetedWriter>,
+    /// The client that opened the writer.
+    pub(super) lease: Option<Client>,
     /// It outlives a commit, so that the next random write needs no download.
     pub(super) stage: Option<Stage>,
+}
+
+impl Content {
+    async fn abandon(&mut self) {
+        self.lease = None;
+        if let Some(writer) = self.writer.take() {
+            // If the abort fails too, the lease expires.
+            Box::pin(writer.abandon()).await.ok();
+        }
+    }
 }
 
 /// How much of a draft to commit.
@@ -41,7 +54,16 @@ impl FileSystem {
     /// Writes all of `data`, with `append` at the end of the file. After a failure, the handle keeps failing.
     pub async fn write(&self, handle: u64, offset: u64, data: &[u8], append: bool) -> Outcome {
         let written = self.try_write(handle, offset, data, append).await;
-        written.inspect_err(|errno| self.table.lock().fail(handle, *errno))
+        if let Err(errno) = written {
+            let before = self.table.lock().handle(handle)?;
+            self.table.lock().fail(handle, errno);
+            // No program may be left to receive the error of a mapped page.
+            if before.health.is_ok() {
+                let path = self.describe(before.ino);
+                warn!(%path, error = %errno, "a write was refused");
+            }
+        }
+        written
     }
 
     async fn try_write(&self, handle: u64, offset: u64, data: &[u8], append: bool) -> Outcome {
@@ -110,7 +132,12 @@ impl FileSystem {
                 };
                 self.discard_on_failure(file.ino, &mut content, truncated).await?;
             }
-            self.table.lock().edit(file.ino, draft.resized(size), self.now())
+            self.table.lock().edit(file.ino, draft.resized(size), self.now())?;
+            if (1..draft.end).contains(&size) && content.writer.is_some() {
+                // A new snapshot fails a truncation inside a block, and streamed bytes could not be sent again.
+                self.commit(&file, &mut content, Save::Data).await?;
+            }
+            Ok(())
         })
     }
 
@@ -191,7 +218,7 @@ impl FileSystem {
     async fn stream(&self, ino: u64, content: &mut Content, offset: u64, data: &[u8]) -> Outcome {
         let writer = match content.writer.take() {
             Some(writer) => writer,
-            None => self.open_writer(ino, offset).await?,
+            None => self.open_writer(ino, content, offset).await?,
         };
         let writer = content.writer.insert(writer);
         assert!(writer.length() <= offset, "a writer only moves forward");
@@ -203,28 +230,36 @@ impl FileSystem {
     }
 
     /// Opens a writer that keeps at most `kept` bytes of the version that the draft is based on.
-    fn open_writer(&self, ino: u64, kept: u64) -> Step<'_, BudgetedWriter> {
+    fn open_writer<'a>(
+        &'a self,
+        ino: u64,
+        content: &'a mut Content,
+        kept: u64,
+    ) -> Step<'a, BudgetedWriter> {
         Box::pin(async move {
             let located = self.locate(ino, None).await?;
             let base = self.table.lock().get(ino)?.stored.clone();
             // Only a file that another client is writing can lack a digest.
             let digest = base.version.digest.ok_or(Errno::BUSY)?;
-            let mut append = self
-                .client
+            let lease = self.take_lease();
+            let mut append = lease
                 .append(&located.path)
                 .expected_inode(base.id)
                 .expected_digest(digest)
+                .low_memory(true)
                 .durable(true);
             if kept < base.version.size {
                 append = append.truncate_to(kept);
             }
             let mut opened = append.clone().open().await.map_err(failed);
             if matches!(opened, Err(Errno::ACCESS)) {
-                let mode = self.unlock_mode(ino, &located.path).await?;
+                let added = self.unlock_mode(ino, &located.path).await?;
                 opened = append.open().await.map_err(failed);
-                self.set_mode(ino, &located.path, mode).await?;
+                self.restore_mode(ino, &located.path, added).await?;
             }
-            Ok(BudgetedWriter::new(opened?, &self.budget))
+            let writer = opened.inspect_err(|errno| self.return_unused_lease(&lease, *errno))?;
+            content.lease = Some(lease);
+            Ok(BudgetedWriter::new(writer, &self.budget))
         })
     }
 
@@ -254,7 +289,8 @@ impl FileSystem {
             let draft = if save == Save::All { draft } else { draft.resized(draft.end) };
             let mut stage = content.stage.take();
             let mut uploaded = self.upload(file, content, stage.as_mut(), draft).await;
-            if uploaded == Err(Errno::STALE) && stage.is_some() && content.writer.is_none() {
+            if uploaded == Err(Errno::STALE) && (stage.is_some() || draft.unchanged == draft.end) {
+                content.abandon().await;
                 // A new snapshot also fails a rewrite. A real conflict fails again, before any data is sent.
                 uploaded = self.upload(file, content, stage.as_mut(), draft).await.or(uploaded);
             }
@@ -270,8 +306,14 @@ impl FileSystem {
         stage: Option<&mut Stage>,
         draft: Draft,
     ) -> Outcome {
-        if let Some(stage) = &stage {
+        if content.writer.is_none() {
+            assert!(
+                stage.is_some() || draft.unchanged == draft.end,
+                "the data of {draft:?} exists"
+            );
             self.stream(file.ino, content, draft.unchanged, &[]).await?;
+        }
+        if let Some(stage) = &stage {
             for offset in (draft.unchanged..draft.end).step_by(PIECE as usize) {
                 let bytes = stage.read(offset, (draft.end - offset).min(PIECE) as usize).await?;
                 self.stream(file.ino, content, offset, &bytes).await?;
@@ -281,6 +323,7 @@ impl FileSystem {
         *file.reader.lock() = None;
         let writer = content.writer.take().ok_or(Errno::IO)?;
         let status = writer.close().await.map_err(failed)?.status;
+        self.idle_leases.lock().extend(content.lease.take());
         if status.length != draft.size {
             return Err(Errno::IO);
         }
@@ -306,10 +349,7 @@ impl FileSystem {
 
     pub(super) async fn discard(&self, ino: u64, content: &mut Content, errno: Errno) {
         content.stage = None;
-        if let Some(writer) = content.writer.take() {
-            // If the abort fails too, the lease expires.
-            Box::pin(writer.abandon()).await.ok();
-        }
+        content.abandon().await;
         self.table.lock().discard(ino, errno, self.now());
     }
 }

@@ -119,9 +119,19 @@ impl fuser::Filesystem for Adapter {
         self.files.forget(ino.0, count);
     }
 
-    fn getattr(&self, request: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
+    fn getattr(
+        &self,
+        request: &Request,
+        ino: INodeNo,
+        handle: Option<FileHandle>,
+        reply: ReplyAttr,
+    ) {
         self.run(request, "getattr", reply, |call| async move {
-            call.files.getattr(ino.0).await.map(|attr| call.attr(&attr))
+            let attr = match handle {
+                Some(handle) => call.files.getattr_for(handle.0).await,
+                None => call.files.getattr(ino.0).await,
+            };
+            attr.map(|attr| call.attr(&attr))
         });
     }
 

@@ -4,6 +4,7 @@
 
 mod cases;
 mod model;
+mod races;
 
 use std::sync::Arc;
 
@@ -31,7 +32,11 @@ struct Mount {
 impl Mount {
     async fn start(datanodes: u32) -> Self {
         let cluster = Box::pin(Cluster::start(datanodes as usize)).await;
-        let config = ClientConfig { user: Some("mounter".to_owned()), ..ClientConfig::default() };
+        Box::pin(Self::on(cluster, ClientConfig::default())).await
+    }
+
+    async fn on(cluster: Cluster, config: ClientConfig) -> Self {
+        let config = ClientConfig { user: Some("mounter".to_owned()), ..config };
         let client = Client::builder()
             .namenodes([cluster.address()])
             .config(config)
@@ -43,7 +48,7 @@ impl Mount {
             root: "/m".to_owned(),
             staging_dir: cluster.folder().to_owned(),
             staging_limit: STAGING_LIMIT,
-            replication: Some(datanodes),
+            replication: Some(cluster.datanodes.len() as u32),
             block_bytes: Some(128 << 10),
             ..Settings::default()
         };

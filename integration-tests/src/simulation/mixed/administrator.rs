@@ -80,6 +80,9 @@ impl<'a> Administrator<'a> {
         if let Some(violation) = Box::pin(self.world.mixed.links.check(&client)).await? {
             return Ok(Some(violation));
         }
+        if let Some(violation) = Box::pin(self.world.mixed.rewrites.check(&client)).await? {
+            return Ok(Some(violation));
+        }
         match self.world.mixed.bursts.check(&client).await? {
             None => self.world.mixed.grants.check(&client).await,
             violation => Ok(violation),
@@ -115,6 +118,9 @@ impl<'a> Administrator<'a> {
             self.tell(&with_causes(&error));
         }
         if let Err(error) = Box::pin(self.world.mixed.links.add(&client)).await {
+            self.tell(&with_causes(&error));
+        }
+        if let Err(error) = Box::pin(self.world.mixed.rewrites.add(&client, &self.chance)).await {
             self.tell(&with_causes(&error));
         }
         if self.world.settings.folders > 1 && self.chance.below(2) == 0 {

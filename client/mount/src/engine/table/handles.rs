@@ -5,7 +5,7 @@ use rustix::io::Errno;
 use super::Table;
 use crate::engine::draft::Draft;
 use crate::engine::errno::Outcome;
-use crate::engine::inode::{Moment, Presence, Stored};
+use crate::engine::inode::{Moment, Presence, Stored, Version};
 
 /// The flags of `open`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -32,6 +32,17 @@ pub struct Opened {
     pub changed: bool,
 }
 
+/// Whether the file still has the bytes that a handle has read, apart from this mount's own writes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum View {
+    /// It has.
+    Current,
+    /// Another client has changed the file, perhaps only by appending.
+    Changed,
+    /// More reads would mix two versions.
+    Rewritten,
+}
+
 /// An open file.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Handle {
@@ -41,6 +52,21 @@ pub(crate) struct Handle {
     pub(super) is_outdated: bool,
     /// The first failure, which every later operation repeats.
     pub(crate) health: Outcome,
+    pub(crate) view: View,
+}
+
+impl Handle {
+    pub(super) fn outdate(&mut self) {
+        self.is_outdated = true;
+        if self.view == View::Current {
+            self.view = View::Changed;
+        }
+    }
+
+    pub(crate) fn may_read(self) -> Outcome {
+        self.health?;
+        if self.view == View::Rewritten { Err(Errno::STALE) } else { Ok(()) }
+    }
 }
 
 impl Table {
@@ -75,8 +101,10 @@ impl Table {
         let inode = self.get_mut(ino)?;
         inode.handles.push(handle);
         let changed = std::mem::take(&mut inode.is_cache_outdated);
-        self.handles
-            .insert(handle, Handle { ino, is_writable, is_outdated: false, health: Ok(()) });
+        self.handles.insert(
+            handle,
+            Handle { ino, is_writable, is_outdated: false, health: Ok(()), view: View::Current },
+        );
         Ok(Opened { handle, keep_cache: !changed, changed })
     }
 
@@ -105,10 +133,28 @@ impl Table {
         }
     }
 
-    /// Fails the handles that were opened before another client rewrote the file.
-    pub(crate) fn rewritten(&mut self, ino: u64) {
-        for handle in self.handles.values_mut().filter(|it| it.ino == ino && it.is_outdated) {
-            handle.health = handle.health.and(Err(Errno::STALE));
+    pub(crate) fn has_view(&self, ino: u64, view: View) -> bool {
+        let has_it = |handle: &u64| self.handles.get(handle).is_some_and(|it| it.view == view);
+        self.get(ino).is_ok_and(|inode| inode.handles.iter().any(has_it))
+    }
+
+    /// Tells other clients' appends from their rewrites, by the truncation count that the file has at `version`.
+    pub(crate) fn compare(&mut self, ino: u64, version: Version, truncations: u32) {
+        let Some(inode) = self.inodes.get_mut(&ino) else { return };
+        let is_latest = inode.stored.version == version;
+        for handle in &inode.handles {
+            if let Some(handle) = self.handles.get_mut(handle)
+                && handle.view == View::Changed
+            {
+                if truncations != inode.truncations {
+                    handle.view = View::Rewritten;
+                } else if is_latest {
+                    handle.view = View::Current;
+                }
+            }
+        }
+        if is_latest {
+            inode.truncations = truncations;
         }
     }
 
@@ -149,6 +195,7 @@ impl Table {
     /// Records the result of a commit.
     pub(crate) fn committed(&mut self, ino: u64, stored: Stored, at: Moment) -> Outcome {
         let inode = self.get_mut(ino)?;
+        inode.truncations = inode.truncations.saturating_add(u32::from(inode.is_being_rewritten()));
         inode.draft = inode.extent().committed(stored.version.size);
         inode.stored.clone_from(&stored);
         inode.touch(at);
@@ -164,14 +211,20 @@ impl Table {
     /// Drops the draft. All writable handles fail, because the kernel writes mapped pages through any of them.
     pub(crate) fn discard(&mut self, ino: u64, errno: Errno, at: Moment) {
         let Some(inode) = self.inodes.get_mut(&ino) else { return };
+        let is_reverted = inode.is_being_rewritten();
         inode.draft = None;
         inode.is_cache_outdated = true;
         inode.touch(at);
         if inode.presence == Presence::New {
             self.moved(ino, None, Presence::Listed, at);
         }
-        for handle in self.handles.values_mut().filter(|it| it.ino == ino && it.is_writable) {
-            handle.health = handle.health.and(Err(errno));
+        for handle in self.handles.values_mut().filter(|it| it.ino == ino) {
+            if handle.is_writable {
+                handle.health = handle.health.and(Err(errno));
+            }
+            if is_reverted {
+                handle.view = View::Rewritten;
+            }
         }
     }
 }
