@@ -31,12 +31,15 @@ use crate::engine::accounts::Accounts;
 use crate::engine::errno::{self, Outcome};
 use crate::engine::inode::{Attr, Kind, Moment, Presence, Stored, Version};
 use crate::engine::table::Table;
+use crate::engine::table::handles::Opened;
 use crate::stage::Stage;
 use directories::Directory;
 use files::File;
 
 /// The id of an owner without a local account.
 const NOBODY: u32 = 65534;
+/// One inode is cached for this many bytes of [`Settings::memory_bytes`].
+const BYTES_PER_INODE: u64 = 2048;
 
 type Step<'a, T = ()> = BoxFuture<'a, Outcome<T>>;
 
@@ -176,6 +179,24 @@ impl FileSystem {
             handles: table.handle_count() + directories,
             memory_bytes: self.budget.used(),
         }
+    }
+
+    /// Returns how many inodes the kernel should forget.
+    pub(crate) fn surplus_inodes(&self) -> u64 {
+        self.table.lock().inode_count().saturating_sub(self.settings.memory_bytes / BYTES_PER_INODE)
+    }
+
+    /// See [`Table::inodes_after`].
+    pub(crate) fn inodes_after(&self, after: u64, count: usize) -> Vec<u64> {
+        self.table.lock().inodes_after(after, count)
+    }
+
+    /// Releases a handle that never reached the kernel, which has therefore kept any outdated pages.
+    pub async fn undo_open(&self, ino: u64, opened: Opened) -> Outcome {
+        if opened.changed {
+            self.table.lock().outdate_cache(ino);
+        }
+        self.release(opened.handle).await
     }
 
     fn now(&self) -> Moment {

@@ -10,17 +10,20 @@ mod interrupt;
 mod metrics;
 mod mount_point;
 mod mount_table;
+mod prune;
 mod reply;
 
+use std::os::fd::AsFd;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::{fs, io};
 
-use doldam_runtime::tasks::run_blocking;
+use doldam_runtime::tasks::{run_blocking, spawn_detached};
 use fuser::{Config, MountOption, Session, SessionACL, SessionUnmounter};
 use prometheus_client::registry::Registry;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 use tracing::debug;
 
 use self::adapter::Adapter;
@@ -61,7 +64,8 @@ impl MountOptions {
         config.acl = if self.allow_other { SessionACL::All } else { SessionACL::Owner };
         config.mount_options = vec![
             MountOption::FSName(self.source.clone()),
-            // fuser passes `MountOption::Subtype` only to fusermount3, which root does not use.
+            // fuser passes `MountOption::Subtype` only to fusermount3, which root does not use. The kernel
+            // accepts this option from Linux 5.4 on.
             MountOption::CUSTOM("subtype=doldam".to_owned()),
             MountOption::NoAtime,
             if self.read_only { MountOption::RO } else { MountOption::RW },
@@ -98,10 +102,14 @@ impl Mount {
         let registry = Arc::new(metrics.registry(Arc::clone(&files)));
         let notifier = Arc::new(OnceLock::new());
         let dispatcher = Arc::new(Dispatcher::new(Handle::current(), metrics));
-        let adapter = Adapter { files, dispatcher, notifier: Arc::clone(&notifier) };
+        let adapter =
+            Adapter { files: Arc::clone(&files), dispatcher, notifier: Arc::clone(&notifier) };
         let mut session = Session::new(adapter, &path, &options.config())
             .map_err(|cause| point.refusal(&cause))?;
         notifier.get_or_init(|| session.notifier());
+        let device = session.as_fd().try_clone_to_owned().map_err(|cause| point.refusal(&cause))?;
+        let pruning = prune::run(files, Arc::new(fs::File::from(device)));
+        let pruning = AbortOnDropHandle::new(spawn_detached("prune inodes", pruning));
         let mount = Self {
             device: mount_table::device_at(&path),
             path,
@@ -116,6 +124,7 @@ impl Mount {
             if let Err(cause) = session.run() {
                 failure.get_or_init(|| cause);
             }
+            drop(pruning);
             drop(ended);
         }));
         mount.raise_read_ahead();

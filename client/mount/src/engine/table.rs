@@ -40,6 +40,12 @@ impl Table {
         self.inodes.len() as u64
     }
 
+    /// Returns up to `count` inode numbers that follow `after`, and continues with the lowest at the end.
+    pub(crate) fn inodes_after(&self, after: u64, count: usize) -> Vec<u64> {
+        let rotated = self.inodes.range(after + 1..).chain(self.inodes.range(..=after));
+        rotated.take(count).map(|(ino, _)| *ino).collect()
+    }
+
     /// Returns a number that was never returned before.
     pub(crate) fn next_number(&mut self) -> u64 {
         self.last_number += 1;

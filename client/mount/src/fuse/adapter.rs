@@ -275,7 +275,7 @@ impl fuser::Filesystem for Adapter {
             }
             let flags = handle_flags(opened, how.write || how.truncate);
             if !call.send(|reply| reply.opened(FileHandle(opened.handle), flags)) {
-                call.files.release(opened.handle).await?;
+                call.files.undo_open(ino.0, opened).await?;
             }
             Ok(())
         });
@@ -306,7 +306,7 @@ impl fuser::Filesystem for Adapter {
             if is_sent {
                 return Ok(());
             }
-            let released = call.files.release(opened.handle).await;
+            let released = call.files.undo_open(attr.ino, opened).await;
             call.files.forget(attr.ino, 1);
             released
         });
@@ -459,13 +459,13 @@ impl fuser::Filesystem for Adapter {
                 }
                 is_full
             };
-            call.files.readdir(handle.0, offset, true, &mut add).await?;
-            if !call.send(ReplyDirectoryPlus::ok) {
+            let listed = call.files.readdir(handle.0, offset, true, &mut add).await;
+            if listed.is_err() || !call.send(ReplyDirectoryPlus::ok) {
                 for ino in looked_up {
                     call.files.forget(ino, 1);
                 }
             }
-            Ok(())
+            listed
         });
     }
 
