@@ -263,6 +263,7 @@ impl FileSystem {
             modified_ms: status.modified_ms,
             created_ms: status.created_ms,
             link_target,
+            has_no_user_xattrs: false,
         }
     }
 }

@@ -78,6 +78,8 @@ pub(crate) struct Stored {
     pub(crate) modified_ms: u64,
     pub(crate) created_ms: u64,
     pub(crate) link_target: Option<String>,
+    /// Only a listing reports this.
+    pub(crate) has_no_user_xattrs: bool,
 }
 
 /// When a query was sent, or a change was confirmed.
@@ -154,6 +156,11 @@ impl Inode {
     /// Returns whether `stat` needs no namenode.
     pub(crate) fn is_fresh(&self, now: Moment) -> bool {
         self.draft.is_some() || self.is_unlinked() || now.uptime < self.fresh_until
+    }
+
+    /// Returns whether `listxattr` needs no namenode. Recent versions of `ls -l` call it for every entry.
+    pub(crate) fn lacks_xattrs(&self, now: Moment) -> bool {
+        self.stored.has_no_user_xattrs && now.uptime < self.fresh_until
     }
 
     /// Returns whether this mount has changed the inode, or its entries, after `moment`.

@@ -203,6 +203,9 @@ impl FileSystem {
 
     /// Returns the names of the `user.*` attributes that the user may read, each followed by NUL.
     pub async fn listxattr(&self, ino: u64) -> Outcome<Vec<u8>> {
+        if self.table.lock().get(ino)?.lacks_xattrs(self.now()) {
+            return Ok(Vec::new());
+        }
         let xattrs = match self.xattrs(ino).await {
             Err(Errno::ACCESS) => BTreeMap::new(),
             xattrs => xattrs?,

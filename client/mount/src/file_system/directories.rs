@@ -102,7 +102,8 @@ impl FileSystem {
             let mut rows = BTreeMap::new();
             for entry in page.entries {
                 if !hidden.contains_key(&entry.status.path) {
-                    let stored = self.stored(&entry.status, entry.link_target);
+                    let mut stored = self.stored(&entry.status, entry.link_target);
+                    stored.has_no_user_xattrs = page.has_no_user_xattrs;
                     rows.insert(entry.status.path, stored);
                 }
             }
