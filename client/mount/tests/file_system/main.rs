@@ -5,6 +5,7 @@
 mod cases;
 mod model;
 mod races;
+mod reading;
 
 use std::sync::Arc;
 
