@@ -5,7 +5,7 @@
 //!
 //! | Record | Counts as | For |
 //! |---|---|---|
-//! | Inode | One name | Its owner |
+//! | Inode | One name, and the length of a link's target | Its owner |
 //! | Block | Its committed or flushed length, times its replicas, plus its share of parity | The owner of its file |
 //! | Extended attribute | The length of its name and value | The owner of its inode |
 //! | Snapshot | One name | The owner of its directory when it was created |
@@ -88,8 +88,10 @@ pub(crate) fn settle(txn: &mut Transaction<'_>, is_limited: bool) -> Result<(), 
             (Some(was), Some(is)) if was.parent_id != 0 && is.parent_id == 0 => {
                 ledger.add(&is.owner, 0, 0);
             }
-            (None, Some(is)) => ledger.add(&is.owner, 1, 0),
-            (Some(was), None) => ledger.add(&was.owner, REMOVED, 0),
+            (None, Some(is)) => ledger.add(&is.owner, 1, is.link_target.len() as u64),
+            (Some(was), None) => {
+                ledger.add(&was.owner, REMOVED, (was.link_target.len() as u64).wrapping_neg());
+            }
             (Some(_), Some(_)) | (None, None) => {}
         }
     }
@@ -161,7 +163,7 @@ impl Ledger {
         record: &InodeRecord,
         factor: u64,
     ) -> Result<(), StoreError> {
-        let mut space = 0_u64;
+        let mut space = record.link_target.len() as u64;
         if record.file.is_some() {
             blocks::scan(tables, id, 0, &mut |_, block| {
                 space = space.wrapping_add(space_of_block(&block));

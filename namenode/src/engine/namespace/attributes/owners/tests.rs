@@ -10,6 +10,7 @@ use crate::engine::namespace::snapshot::tests::{delete_snapshot, snapshot};
 use crate::engine::namespace::testing::world::{
     BLOCK, World, append_command, complete, create, create_command, delete, mkdir, trash,
 };
+use crate::engine::namespace::tree::entry::tests::symlink;
 
 fn census(max_items: u32) -> Change {
     Change::Census(CensusCommand { max_items })
@@ -147,4 +148,17 @@ proptest! {
         }
         world.own(census(1000)).unwrap();
     }
+}
+
+#[test]
+fn the_target_of_a_link_counts_until_it_is_collected() {
+    let mut world = world(0, 5);
+    world.request(1, symlink("four", "/d/a", false)).unwrap();
+    assert_eq!(usage(&world, "ann").1, 4);
+    assert!(is_exceeded(world.request(1, symlink("four", "/d/b", false))));
+    world.own(chown("/d/a", "bob", "")).unwrap();
+    assert_eq!(usage(&world, "bob"), (1, 4));
+    world.request(1, delete("/d/a", false)).unwrap();
+    world.collect_all(10);
+    assert_eq!(usage(&world, "bob"), (0, 0));
 }
