@@ -464,7 +464,7 @@ impl Client {
     }
 
     /// Downloads `source` to the local file `target`. The target appears completely or not at all, because the data
-    /// goes to a temporary file next to it.
+    /// goes to a temporary file next to it. Local links are followed, unless `doldam get` or `sync` created them.
     ///
     /// If the future is dropped, the temporary file is removed, unless [`resume`](GetOptions::resume) keeps it.
     ///

@@ -7,7 +7,7 @@ use std::fmt;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
-use doldam_client::{Client, ClientError, FsPath, GetOptions, ReadReport};
+use doldam_client::{Client, FsPath, GetOptions, ReadReport};
 use doldam_runtime::Seams;
 use doldam_runtime::printable::escape;
 use serde::Serialize;
@@ -34,7 +34,7 @@ use tree::{GetJob, GetTree};
 /// Every byte is verified against the namenode's checksums before it is written, and each local file appears
 /// atomically. As with `cp`, if LOCAL is an existing directory, the sources are copied into it.
 ///
-/// Symbolic links are recreated after the files. Local links below LOCAL are never followed.
+/// Symbolic links are recreated after the files. No later download writes through them.
 #[derive(Debug, clap::Args)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag of its own")]
 #[command(override_usage = "doldam get [OPTIONS] <REMOTE>... [LOCAL]")]
@@ -272,14 +272,6 @@ impl Fetch {
             progress.done();
             return Ok(record);
         }
-        if !is_typed && target.is_symlink() {
-            if !self.options.overwrite {
-                return Err(CommandError::cluster("get", &path)(ClientError::LocalExists {
-                    path: target,
-                }));
-            }
-            fs::remove_file(&target).map_err(CommandError::local("replace the link", &target))?;
-        }
         let mut options = self.options.clone();
         options.progress = Some(progress.advance());
         options.resume = resume::choose(self.resumes, status.length);
@@ -307,7 +299,7 @@ impl Fetch {
         is_typed: bool,
     ) -> Result<FetchedRecord, CommandError> {
         let text = links::read_in_cluster(&self.client, path).await?;
-        // The next run of the same command would follow such a link.
+        // A script that names the local file expects contents there.
         if is_typed {
             return Err(CommandError::request(
                 format!("cannot get {path}: it is a symbolic link to {text:?}"),

@@ -17,6 +17,7 @@ use crate::exit_code::ExitCode;
 use crate::output::sink::Sink;
 use crate::output::size::{counted, human_bytes};
 use crate::session::Session;
+use crate::transfer::links::refuse_downloaded;
 use crate::tree::expansion::expand_files;
 use crate::tree::remote_tree::{RemoteEntry, joined};
 use crate::tree::sources::Outcomes;
@@ -132,9 +133,10 @@ pub(crate) async fn run(session: &mut Session, args: GetmergeArgs) -> CommandRes
     Ok(ExitCode::Done)
 }
 
-/// Resolves the path of the file to write. As with `get`, symbolic links are followed, and only a regular file can be
-/// replaced.
+/// Resolves the path of the file to write. As with `get`, the user's own links are followed, and only a regular file
+/// can be replaced.
 fn resolve(target: &Path) -> Result<PathBuf, CommandError> {
+    refuse_downloaded(target)?;
     match target.metadata() {
         Ok(found) if found.is_file() => {
             target.canonicalize().map_err(CommandError::local("write to", target))

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use doldam_client::{Client, Durability, PutOptions, WriteOptions, WriteReport};
 use doldam_proto::path::FsPath;
+use doldam_runtime::downloaded_link;
 use doldam_runtime::printable::escape;
 use futures::stream::{self, StreamExt};
 use serde::Serialize;
@@ -33,7 +34,7 @@ use tree::{PutJob, PutTree};
 /// Upload local files and directories to the cluster.
 ///
 /// Each file appears atomically, even when it replaces another. As with `cp`, if REMOTE is an existing directory, the
-/// sources are copied into it. Symbolic links are followed, unless you pass --links.
+/// sources are copied into it. Symbolic links are followed, unless you pass --links or a download created them.
 ///
 /// If a file grows during the upload, the bytes that existed at the start are stored, with a warning.
 #[derive(Debug, clap::Args)]
@@ -94,7 +95,8 @@ pub(crate) struct PutArgs {
 impl PutArgs {
     /// Whether `source` is uploaded as a directory.
     fn is_directory(&self, source: &Path) -> bool {
-        source.is_dir() && !(self.links && source.is_symlink())
+        let is_link = if self.links { source.is_symlink() } else { downloaded_link::is_at(source) };
+        source.is_dir() && !is_link
     }
 
     /// Whether the upload can be resumed, which is the case unless it reads standard input.

@@ -47,7 +47,7 @@ use route::Connected;
 /// Files with the same size and modification time are assumed to be identical. If only the times differ, the digests
 /// are compared, and the file is copied only if they differ. Copies get the modification time of their source, and
 /// interrupted copies are resumed. Symbolic links in the cluster are copied as links. Local links are followed in
-/// SOURCE unless you pass --links, and never in TARGET.
+/// SOURCE unless you pass --links or a download created them, and never in TARGET.
 ///
 /// If SOURCE is an `hdfs://` URI and TARGET is a cluster path, SOURCE is read through Hadoop's protocols, as
 /// `HADOOP_USER_NAME` and with the nameservices in `HADOOP_CONF_DIR`. Owners, groups, permissions and times are then

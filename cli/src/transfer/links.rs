@@ -1,13 +1,11 @@
 //! Reads and creates symbolic links, in the cluster and on this machine.
-//!
-//! Any user who may write to a source chooses the targets of its links. So a download follows only the local path that
-//! its own user typed, and creates links only below that path.
 
 use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::{fs, io};
 
 use doldam_client::{Client, ClientError, FileStatus, FsPath};
+use doldam_runtime::downloaded_link;
 
 use crate::error::CommandError;
 
@@ -66,27 +64,32 @@ pub(crate) fn is_local_link(target: &str, path: &Path) -> bool {
     fs::read_link(path).is_ok_and(|found| found.as_os_str() == target)
 }
 
-/// Creates a link to `target` at the local `path`. With `overwrite`, it atomically replaces a regular file or a link.
-pub(crate) fn create_local(target: &str, path: &Path, overwrite: bool) -> Result<(), CommandError> {
-    let created = match symlink(target, path) {
-        Err(error) if overwrite && error.kind() == io::ErrorKind::AlreadyExists => {
-            replace_local(target, path)
-        }
-        created => created,
-    };
-    created.map_err(CommandError::local("create the link", path))
+/// Fails if a write to the local `path` would lead through a link that a download created.
+pub(crate) fn refuse_downloaded(path: &Path) -> Result<(), CommandError> {
+    downloaded_link::refuse(path).map_err(|why| {
+        CommandError::request(
+            format!("cannot write to {}: {why}", path.display()),
+            "remove the link, or choose another target",
+        )
+    })
 }
 
-fn replace_local(target: &str, path: &Path) -> io::Result<()> {
-    if !path.is_symlink() && !path.is_file() {
-        return Err(io::Error::new(
-            io::ErrorKind::InvalidInput,
-            "a link can replace only a file or a link",
-        ));
+/// Creates a link to `target` at the local `path`. With `overwrite`, it atomically replaces a regular file or a link.
+pub(crate) fn create_local(target: &str, path: &Path, overwrite: bool) -> Result<(), CommandError> {
+    let failed = || CommandError::local("create the link", path);
+    let directory = path.parent().unwrap_or(Path::new("."));
+    refuse_downloaded(directory)?;
+    if path.symlink_metadata().is_ok_and(|found| !found.is_symlink() && !found.is_file()) {
+        let why = "a link can replace only a file or a link";
+        return Err(failed()(io::Error::new(io::ErrorKind::InvalidInput, why)));
     }
+    // The link must never have its name without its mark.
     let link = tempfile::Builder::new()
         .prefix(".")
         .suffix(".doldam-part")
-        .make_in(path.parent().unwrap_or(Path::new(".")), |temporary| symlink(target, temporary))?;
-    link.persist(path).map_err(|failure| failure.error)
+        .make_in(directory, |temporary| symlink(target, temporary))
+        .map_err(failed())?;
+    downloaded_link::mark(link.path()).map_err(failed())?;
+    let named = if overwrite { link.persist(path) } else { link.persist_noclobber(path) };
+    named.map_err(|failure| failed()(failure.error))
 }

@@ -12,6 +12,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use doldam_client::{Client, ClientError, FileStatus, FsPath, Permissions, RecreatedParents};
 use doldam_proto::permissions::Who;
+use doldam_runtime::downloaded_link;
 use doldam_runtime::local_acl::LocalAcl;
 
 use crate::error::CommandError;
@@ -103,7 +104,9 @@ impl PreservedAttributes {
     /// # Errors
     /// Fails if the directory cannot be opened or changed.
     pub(crate) fn set_on_this_machine(self, path: &Path) -> Result<(), CommandError> {
-        let set = File::open(path).and_then(|directory| {
+        // The download may have replaced a link on the way to this directory.
+        let set = downloaded_link::refuse(path).and_then(|()| {
+            let directory = File::open(path)?;
             directory.set_modified(UNIX_EPOCH + Duration::from_millis(self.modified_ms))?;
             directory.set_permissions(fs::Permissions::from_mode(self.permissions.bits()))
         });

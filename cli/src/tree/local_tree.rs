@@ -1,7 +1,7 @@
 //! Expands local patterns and walks local directory trees.
 //!
-//! Symbolic links are followed, unless a walk keeps them. A followed link to one of its own ancestors is an error. All
-//! I/O here runs on a blocking thread.
+//! Symbolic links are followed, unless a walk keeps them or they were downloaded. A followed link to one of its own
+//! ancestors is an error. All I/O here runs on a blocking thread.
 
 mod search;
 
@@ -11,6 +11,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use doldam_runtime::downloaded_link;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -31,7 +32,7 @@ pub(crate) enum LocalKind {
     File(u64),
     /// A pipe or device, which is read until it ends.
     Stream,
-    /// A symbolic link, in a walk that keeps links.
+    /// A symbolic link that is not followed.
     Link,
 }
 
@@ -123,8 +124,11 @@ struct Walk {
 impl Walk {
     /// Sends the entry at `path` and its descendants. Returns false if the receiver was dropped.
     fn visit(&mut self, path: PathBuf, relative: String) -> bool {
-        let found =
-            if self.keeps_links { fs::symlink_metadata(&path) } else { fs::metadata(&path) };
+        let found = if self.keeps_links {
+            fs::symlink_metadata(&path)
+        } else {
+            downloaded_link::metadata(&path)
+        };
         let metadata = match found {
             Ok(metadata) => metadata,
             Err(error) => return self.fail(CommandError::local("read", path)(error)),

@@ -26,9 +26,6 @@ pub(crate) async fn usage_of(
     entry: &RemoteEntry,
 ) -> Result<DirectoryTotals, CommandError> {
     let status = &entry.status;
-    if status.is_link() {
-        return Ok(DirectoryTotals { files: 1, ..DirectoryTotals::default() });
-    }
     if !status.is_dir() {
         let replicas = status.length.saturating_mul(u64::from(status.replication));
         let space = replicas.saturating_sub(saved_bytes(client, entry).await?);

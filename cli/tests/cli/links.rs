@@ -50,7 +50,8 @@ fn links_are_created_and_shown_with_escaped_targets() {
         assert!(records[0]["digest"].is_null());
     }
     assert_eq!(cluster.line("find /t -type f").ok().text(), "/t/file\n");
-    assert_eq!(cluster.line("--json du /t/link").ok().json()[0]["bytes"], 0);
+    assert_eq!(cluster.line("--json du /t/link").ok().json()[0]["bytes"], 6);
+    assert_eq!(cluster.line("--json du -s /t").ok().json()[0]["bytes"], 4 + 6);
     cluster.line("test -L /t/link").ok();
     cluster.line("test -f /t/link").expect(1);
 }
@@ -119,7 +120,8 @@ fn transfers_recreate_links() {
         let found = cluster.line("find /up -type l").ok();
         assert_eq!(found.text(), "/up/dangling\n/up/link\n/up/loop\n");
     }
-    cluster.line("put out/link /followed").ok();
+    symlink("out/file", home.path("own")).unwrap();
+    cluster.line("put own /followed").ok();
     assert_eq!(cluster.content("/followed"), b"file");
 
     // The new target has the length of the old one.
@@ -142,6 +144,7 @@ fn a_second_download_does_not_write_through_the_links_of_the_first() {
     cluster.line("ln -s ../outside /t/directory").ok();
     cluster.line("ln -sf ../outside/kept /t/link").ok();
     cluster.line("get /t .").ok();
+    cluster.line("put t/*/kept /").expect(2).says(&["no local file matches"]);
     cluster.line("sync :/t mirror").ok();
     cluster.line("rm /t/directory").ok();
     cluster.store("/t/directory/sub/new", "new");
@@ -149,6 +152,17 @@ fn a_second_download_does_not_write_through_the_links_of_the_first() {
     cluster.line("get --resume --preserve /t/link t").expect(2);
     cluster.store("/t/link", "new");
 
+    symlink("t/directory", home.path("own")).unwrap();
+    for line in [
+        "get -f /t/file t/directory/kept",
+        "get -f /t/file own/kept",
+        "get /t/directory/sub own/",
+        "getmerge -f /t/file t/link",
+        "dfs -getmerge /t/file own/sub/new",
+        "sync --delete :/t/directory t/directory/",
+    ] {
+        assert_ne!(cluster.line(line).says(&["is a link from the cluster"]).code, Some(0));
+    }
     cluster.line("get -f /t .").expect(4).says(&["t/directory is a link"]);
     cluster.line("sync :/t mirror").expect(4).says(&["a link in the target"]);
     cluster.line("sync --exclude * --include sub :/t mirror").expect(2).says(&["not followed"]);
@@ -161,4 +175,37 @@ fn a_second_download_does_not_write_through_the_links_of_the_first() {
     symlink("outside/created", home.path(".large.doldam-part")).unwrap();
     cluster.line("get --resume /large .").says(&["is a symbolic link"]);
     assert_eq!(tree(&home.path("outside")), [("kept".to_owned(), b"kept".to_vec())]);
+}
+
+#[test]
+fn a_download_follows_the_users_own_links() {
+    let cluster = start();
+    let home = cluster.home();
+    home.write("disk/real", "old");
+    symlink("disk", home.path("t")).unwrap();
+    symlink("real", home.path("disk/file")).unwrap();
+    cluster.line("get -f --preserve /t .").ok();
+    assert_eq!(fs::read(home.path("disk/real")).unwrap(), b"file");
+    assert_eq!(local_target(&cluster, "disk/file"), "real");
+    assert_eq!(local_target(&cluster, "disk/link"), "file");
+}
+
+#[test]
+fn a_downloaded_link_survives_a_failed_download_and_is_uploaded_as_a_link() {
+    let cluster = start();
+    let home = cluster.home();
+    home.write("private", "private");
+    cluster.line("ln -sf ../private /t/link").ok();
+    cluster.line("get /t .").ok();
+    for (line, path) in
+        [("put t /a", "/a/link"), ("put t/link /b", "/b"), ("sync t :/c", "/c/link")]
+    {
+        cluster.line(line).ok();
+        assert_eq!(target(&cluster, path), "../private");
+    }
+
+    cluster.run_with(&["put", "--block-size", "64KiB", "-", "/link"], &noise(1, 70_000)).ok();
+    fs::create_dir(home.path("t/.link.doldam-part")).unwrap();
+    assert_ne!(cluster.line("get -f --resume /link t").code, Some(0));
+    assert_eq!(local_target(&cluster, "t/link"), "../private");
 }

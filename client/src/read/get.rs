@@ -18,6 +18,7 @@ use doldam_proto::digest::{BlockDigest, ChainingValue};
 use doldam_proto::file::FileStatus;
 use doldam_proto::limits::GROUP_BYTES;
 use doldam_proto::path::FsPath;
+use doldam_runtime::downloaded_link;
 use doldam_runtime::replacement::ReplacedFile;
 use doldam_runtime::tasks::spawn_detached;
 use doldam_runtime::telemetry::request_span;
@@ -107,8 +108,9 @@ pub(crate) fn get_file<'a>(
 ) -> BoxFuture<'a, Result<ReadReport, ClientError>> {
     Box::pin(async move {
         check_parallel(options.parallel)?;
-        let compares = options.resume == Resume::Now;
-        let target = resolve_target(target, options.overwrite || compares)?;
+        let is_link = downloaded_link::is_at(target);
+        let compares = options.resume == Resume::Now && !is_link;
+        let target = resolve_target(target, options.overwrite || compares, is_link)?;
         let file = OpenFile::open(inner, source.clone()).await?;
         let mut preserved_mode = file.status.permissions.bits() & 0o777;
         if options.preserve && file.status.permissions.has_acl() {
@@ -127,7 +129,8 @@ pub(crate) fn get_file<'a>(
             }
         }
         let resume = if file.block_count() > 1 { options.resume } else { Resume::Never };
-        let replaced = if options.preserve { Ok(None) } else { ReplacedFile::read(&target) };
+        let replaced =
+            if options.preserve || is_link { Ok(None) } else { ReplacedFile::read(&target) };
         let replaced = replaced.map_err(|source| ClientError::Local {
             action: "read the ACL of",
             path: target.clone(),
@@ -224,12 +227,16 @@ async fn fetch_blocks(
     Ok(values)
 }
 
-/// Returns the real path of the target, following symbolic links. Only a regular file may be replaced.
-fn resolve_target(target: &Path, overwrite: bool) -> Result<PathBuf, ClientError> {
+/// Returns the real path of the target, following the user's own symbolic links. Only a regular file may be replaced,
+/// or a downloaded link if the target `is_link`.
+fn resolve_target(target: &Path, overwrite: bool, is_link: bool) -> Result<PathBuf, ClientError> {
     let failed =
         |source| ClientError::Local { action: "write to", path: target.to_owned(), source };
-    match target.metadata() {
+    let followed = target.parent().filter(|_| is_link).unwrap_or(target);
+    downloaded_link::refuse(followed).map_err(failed)?;
+    match downloaded_link::metadata(target) {
         Ok(_) if !overwrite => Err(ClientError::LocalExists { path: target.to_owned() }),
+        Ok(_) if is_link => Ok(target.to_owned()),
         Ok(found) if found.is_file() => target.canonicalize().map_err(failed),
         Ok(found) if found.is_dir() => Err(failed(io::ErrorKind::IsADirectory.into())),
         Ok(_) => Err(failed(io::Error::new(

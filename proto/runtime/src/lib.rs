@@ -28,6 +28,7 @@
 //! - [`recent`]: a moving average of recent durations.
 //! - `pacing`: how many writers share one sync.
 //! - `printable`: escaping control characters in terminal output and logs.
+//! - `downloaded_link`: the mark of local symbolic links that came from the cluster.
 //! - `local_acl`: the POSIX ACLs of local files.
 //! - `replacement`: giving a new local file the access rights of the file that it replaces.
 
@@ -40,6 +41,7 @@ pub mod config;
 pub mod connection;
 pub mod descriptors;
 pub mod disk;
+pub mod downloaded_link;
 pub mod external_address;
 pub mod grpc;
 #[cfg(feature = "server")]

@@ -11,6 +11,7 @@ use super::shell::{Found, Purpose, Shell, only};
 use super::verbs::Call;
 use crate::command::put::write_options;
 use crate::error::CommandError;
+use crate::transfer::links::refuse_downloaded;
 
 /// Maximum number of matches for a native command that needs all of them in one call.
 const OPERANDS_MAX: usize = 100_000;
@@ -42,6 +43,7 @@ pub(super) async fn getmerge(shell: &mut Shell<'_>, call: &Call) -> Outcome {
     let found = shell.locate(sources).await?.find(Purpose::Content);
     let Some(mut operands) = all(shell, found).await? else { return Ok(()) };
     if let Some(parent) = target.parent() {
+        refuse_downloaded(parent)?;
         fs::create_dir_all(parent).map_err(CommandError::local("create", parent))?;
     }
     operands.push(if target.as_os_str() == "/dev/stdout" { "-".into() } else { target.into() });

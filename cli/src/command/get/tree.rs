@@ -8,10 +8,10 @@ use doldam_client::Client;
 use tokio::fs::{self, DirBuilder};
 
 use crate::error::CommandError;
-use crate::transfer::Job;
 use crate::transfer::destination::Placement;
 use crate::transfer::preserve::{DirectoryGuard, DirectoryStack, PreservedAttributes};
 use crate::transfer::traversal::{Position, Tree, Walk, walk_cluster};
+use crate::transfer::{Job, links};
 use crate::tree::remote_tree::RemoteEntry;
 
 /// One file to download.
@@ -21,7 +21,7 @@ pub(crate) struct GetJob {
     pub(crate) entry: RemoteEntry,
     /// The local destination.
     pub(crate) target: PathBuf,
-    /// Whether `target` is the path that the user typed. Only there is a local symbolic link followed.
+    /// Whether `target` is the path that the user typed. No link is created there.
     pub(crate) is_typed: bool,
     /// With `--preserve`, a guard that delays setting the parent directory's attributes until this file is downloaded.
     pub(crate) inside: Option<DirectoryGuard>,
@@ -73,12 +73,7 @@ impl Tree for GetTree {
 
     async fn create_directory(&mut self, at: &Position, job: GetJob) -> Result<(), CommandError> {
         let GetJob { entry, target, .. } = &job;
-        if !job.is_typed && target.is_symlink() {
-            return Err(CommandError::request(
-                format!("{} is a link, and links in the target are not followed", target.display()),
-                "remove the link, or download into another directory",
-            ));
-        }
+        links::refuse_downloaded(target)?;
         let Some(way) = &mut self.way else { return make_directory(target, 0o777).await };
         let kept =
             PreservedAttributes::for_download(&self.client, &entry.path, &entry.status).await?;

@@ -6,7 +6,8 @@ use std::path::PathBuf;
 use std::time::{Duration, UNIX_EPOCH};
 
 use doldam_client::{
-    Client, FsPath, GetOptions, Permissions, PutOptions, Resume, WriteOptions, local_digest,
+    Client, FileDigest, FsPath, GetOptions, Permissions, PutOptions, Resume, WriteOptions,
+    local_digest,
 };
 
 use super::SyncArgs;
@@ -128,7 +129,7 @@ impl Copier {
         let progress = self.progress.start_file(&source.relative, Some(source.bytes));
         let done = match &target {
             _ if source.kind == Kind::Link => {
-                record(self.link(&source.relative, target.is_some()).await?, (0, 0))
+                record(self.link(&source, target.as_ref()).await?, (0, 0))
             }
             Some(target) if self.has_same_content(&source, target).await? => {
                 progress.advance()(source.bytes);
@@ -143,12 +144,16 @@ impl Copier {
         Ok(done)
     }
 
-    /// Copies the symbolic link at `relative`, unless a link `exists` there and has the same target.
-    async fn link(&self, relative: &str, exists: bool) -> Result<Action, CommandError> {
+    /// Copies the symbolic link `source`, unless the link `target` is equal to it.
+    async fn link(&self, source: &Entry, target: Option<&Entry>) -> Result<Action, CommandError> {
+        let relative = source.relative.as_str();
+        let exists = target.is_some();
         let client = &self.roots.client;
         let local = self.roots.local_path(relative);
         let remote = self.roots.remote_path(relative)?;
-        if exists && links::is_local_link(&links::read_in_cluster(client, &remote).await?, &local) {
+        if let Some(listed) = target.and_then(|target| target.digest.or(source.digest))
+            && links::read_local(&local).is_ok_and(|text| FileDigest::of_link(&text) == listed)
+        {
             return Ok(Action::None);
         }
         match self.roots.towards {

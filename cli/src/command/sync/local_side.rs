@@ -11,6 +11,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
+use doldam_runtime::downloaded_link;
+
 use super::change::{Entry, Kind, Ownership};
 use crate::error::CommandError;
 use crate::transfer::preserve::portable;
@@ -22,7 +24,7 @@ const ENTRIES_MAX: usize = 100_000;
 /// How the walk treats symbolic links.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Links {
-    /// Follow links. Used for a source.
+    /// Follow links, except downloaded ones. Used for a source.
     Follow,
     /// Report links as entries. Used for a source with `--links`.
     Keep,
@@ -179,7 +181,7 @@ fn read_directory(
             ));
         };
         let found = match links {
-            Links::Follow => fs::metadata(&path),
+            Links::Follow => downloaded_link::metadata(&path),
             Links::Keep | Links::Show => fs::symlink_metadata(&path),
         };
         let metadata = found.map_err(CommandError::local("read", &path))?;

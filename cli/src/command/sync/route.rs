@@ -11,6 +11,7 @@ use crate::error::CommandError;
 use crate::exit_code::Tally;
 use crate::session::Session;
 use crate::transfer::destination::remote_path;
+use crate::transfer::links::refuse_downloaded;
 use crate::transfer::preserve::PreservedAttributes;
 
 /// Applies the planner's changes, either between this machine and the cluster or from HDFS.
@@ -76,6 +77,9 @@ pub(super) async fn connect(
         .bandwidth()
         .into_iter()
         .fold(client, |client, limit| client.with_bandwidth_limit(limit));
+    if towards == TargetSide::ThisMachine {
+        refuse_downloaded(&local)?;
+    }
     let (here, there) = (Root::ThisMachine(local.clone()), Root::Cluster(remote.clone()));
     let (source, target) =
         if towards == TargetSide::Cluster { (here, there) } else { (there, here) };

@@ -10,6 +10,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use doldam_client::is_partial;
+use doldam_runtime::downloaded_link;
 use futures::stream::{LocalBoxStream, StreamExt};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -115,11 +116,14 @@ impl<'a> Search<'a> {
         let text = name.to_string_lossy();
         let (ways, is_match) = glob::advance(&self.steps, &directory.ways, &text);
         let path = directory.path.join(name);
+        let is_typed =
+            matches!(directory.ways[..], [way] if matches!(self.steps[way], Step::Name(_)));
         let is_match = is_match && (self.takes_partial || !is_partial(&text) || path.is_dir());
         if is_match && !self.tell(Ok(path.clone())) {
             return false;
         }
-        ways.is_empty() || self.enter(path, ways)
+        // No wildcard leads through a downloaded link.
+        ways.is_empty() || (!is_typed && downloaded_link::is_at(&path)) || self.enter(path, ways)
     }
 
     /// Continues the search in `path` at the positions `ways`, if it is a directory.
