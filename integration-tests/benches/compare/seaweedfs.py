@@ -125,6 +125,8 @@ class Seaweedfs(System):
     def load(self, method, calls, clients, path, *more):
         """Calls a second over so many connections to the filer."""
         command = [self.bench.programs.http_load, "--server", FILER, "--path", path, *more]
+        if method == "put":
+            command += ["--seconds", "850"]  # The reads that follow need every file.
         self.bench.quiet.settle()
         ran = machine.run([*command, "--clients", str(clients), "--calls", str(calls), method])
         return json.loads(ran.output)["per_second"]
