@@ -66,7 +66,7 @@ PARTS = ["large", "prototypes", "long-lived", "pread", "meta", "small", "memory"
 PARTS_IN_MEMORY = PARTS[:3]
 """Those that a disk can hold up."""
 S3_SYSTEMS = ["doldam", "seaweedfs", "minio", "baseline"]
-FULL_BYTES = 1 << 30
+FULL_BYTES = 512 << 20
 COPIES_MAX = 16
 """Copies of the large file that lie about at once, those included that were deleted and are not gone yet."""
 REPOSITORY = os.path.dirname(os.path.dirname(os.path.dirname(HERE)))
