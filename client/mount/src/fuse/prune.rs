@@ -39,7 +39,6 @@ pub(super) async fn run(files: Arc<FileSystem>, device: Arc<File>) {
 }
 
 /// Encodes `fuse_out_header`, `fuse_notify_prune_out` and the inodes. fuser lacks this notification.
-#[expect(clippy::host_endian_bytes, reason = "the kernel's byte order")]
 fn notification(inodes: &[u64]) -> Vec<u8> {
     let count = inodes.len() as u32;
     let header = [32 + 8 * count, NOTIFY_PRUNE, 0, 0, count, 0, 0, 0];
