@@ -62,7 +62,7 @@ pub(crate) struct Security {
     /// The TLS network, which verifies the role of every peer.
     pub(crate) secure_net: Arc<dyn Net>,
     /// Whether the datanode has a certificate or a join token. If so, it never connects to a namenode without TLS.
-    pub(crate) is_secured: bool,
+    is_secured: bool,
     keys: Mutex<Option<Arc<Keys>>>,
     granted: Notify,
     key_wanted: Notify,

@@ -32,10 +32,6 @@ use crate::node::Node;
 use crate::relay::Relay;
 use doldam_runtime::tasks::{run_blocking, with_causes};
 
-/// The size of a cached frame on a secured cluster. TLS passes over each frame several times at both ends, which is
-/// faster if it stays in the processor's cache.
-const SECURED_FRAME_BYTES: usize = 256 << 10;
-
 /// Why a read did not finish.
 enum ReadAbort {
     /// It failed before anything was sent, so the connection stays usable.
@@ -260,12 +256,7 @@ async fn send(
             .await
             .map_err(ReadAbort::ReaderGone);
     }
-    let mut frames = match prepared.into_frames(node, has_slot, purpose) {
-        Frames::Stored(frames) if purpose == Purpose::Unspecified && node.security.is_secured => {
-            Frames::Stored(frames.with_cached_frames_of(SECURED_FRAME_BYTES))
-        }
-        frames => frames,
-    };
+    let mut frames = prepared.into_frames(node, has_slot, purpose);
     let first = frames.next().await.map_err(ReadAbort::Refused)?;
     let header = FrameHeader::data(range.start, first.len(), false).encode();
     writer.queue_message(&start).map_err(ReadAbort::ReaderGone)?;
