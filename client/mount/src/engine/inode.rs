@@ -125,6 +125,8 @@ pub(crate) struct Inode {
     /// The sequence number from which responses are news.
     pub(super) known: u64,
     pub(super) fresh_until: Duration,
+    /// Until when it is assumed to be at its path. Unlike `fresh_until`, this mount's own changes do not reset it.
+    pub(crate) in_place_until: Duration,
     /// Whether the kernel may have the pages or the size of another version.
     pub(super) is_cache_outdated: bool,
 }

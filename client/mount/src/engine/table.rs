@@ -159,6 +159,7 @@ impl Table {
         if old.kind != stored.kind || (old.id != stored.id && ino != ROOT) {
             return Err(Errno::STALE);
         }
+        inode.in_place_until = inode.in_place_until.max(at.uptime + TTL);
         if inode.known > at.sequence {
             return Ok(());
         }

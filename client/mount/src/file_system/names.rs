@@ -9,7 +9,7 @@ use super::files::File;
 use super::writing::{Content, Save};
 use super::{FileSystem, Located, Step, permissions, refused};
 use crate::engine::errno::Outcome;
-use crate::engine::inode::{Attr, Kind, Moment, Presence};
+use crate::engine::inode::{Attr, Kind, Moment, Presence, ROOT};
 use crate::engine::table::handles::OpenMode;
 
 /// An open file up to this size is staged before a rename replaces it. Hiding it leaves its path empty for a moment.
@@ -32,6 +32,11 @@ fn hidden_name(ino: u64) -> String {
 impl FileSystem {
     /// Finds an entry, and counts a lookup.
     pub async fn lookup(&self, parent: u64, name: &str) -> Outcome<Attr> {
+        // The kernel never looks up a working directory again, and another directory may have taken its path.
+        let in_place_until = self.table.lock().get(parent)?.in_place_until;
+        if parent != ROOT && self.now().uptime >= in_place_until {
+            self.revalidate(parent).await?;
+        }
         let located = self.locate(parent, Some(name)).await?;
         match self.child(parent, name) {
             Some(ino) if self.is(ino, Presence::Hidden) => Err(Errno::NOENT),

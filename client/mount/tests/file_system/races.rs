@@ -116,3 +116,17 @@ async fn the_lease_of_a_failed_write_expires_while_another_file_is_written() {
     let append = || async { mount.other.append("/m/f").open().await.ok() };
     assert_eq!(mount.cluster.until("the file can be written", append).await.length(), 3);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_directory_is_not_confused_with_another_that_takes_its_path() {
+    let mount = Mount::start(1).await;
+    let directory = mount.fs.mkdir(ROOT, "current", 0o777, 0).await.unwrap().ino;
+    let file = mount.fs.mknod(directory, "f", 0o644, 0).await.unwrap().ino;
+    mount.other.rename("/m/current", "/m/previous", false).await.unwrap();
+    mount.other.mkdir("/m/current", false).await.unwrap();
+    mount.other.write("/m/current/f", b"").await.unwrap();
+    let lookup = || async { mount.fs.lookup(directory, "f").await.err() };
+    assert_eq!(mount.cluster.until("the rename is noticed", lookup).await, Errno::STALE);
+    mount.fs.lookup(ROOT, "previous").await.unwrap();
+    assert_eq!(mount.fs.lookup(directory, "f").await.unwrap().ino, file);
+}
