@@ -88,6 +88,17 @@ def test_a_reader_gets_no_pages_that_another_reader_cached_after_a_rewrite(mount
         program(os.read, file, 4096)
 
 
+def test_an_outdated_mapping_cannot_write_through_a_newer_one(mount, program):
+    mount.put("file", b"old")
+    program(exec, "import mmap; a = open('file', 'r+b'); old = mmap.mmap(a.fileno(), 0)")
+    mount.cluster.run("truncate", "0", f"{mount.remote}/file")
+    mount.cluster.run("append", "-", f"{mount.remote}/file", stdin=b"new")
+    program(exec, "b = open('file', 'r+b'); new = mmap.mmap(b.fileno(), 0); old[:1] = b'O'")
+    with fails(ESTALE):
+        program(exec, "old.flush()")
+    assert mount.stored("file") == b"new"
+
+
 def test_a_reader_survives_a_rename_by_another_client(mount, program):
     mount.put("file", DATA)
     file = program(os.open, "file", os.O_RDONLY)

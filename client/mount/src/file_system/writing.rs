@@ -66,6 +66,19 @@ impl FileSystem {
         written
     }
 
+    /// Fails `handle` if a mapped page may contain a change to an outdated version. The kernel writes the pages of all
+    /// mappings through any one handle.
+    pub fn check_mapped_write(&self, handle: u64) -> Outcome {
+        let before = self.table.lock().handle(handle)?;
+        if before.health.is_err() || !self.table.lock().has_outdated_writer(before.ino) {
+            return before.health;
+        }
+        self.table.lock().fail(handle, Errno::STALE);
+        let path = self.describe(before.ino);
+        warn!(%path, "refused a write through mmap: close the descriptors that predate another client's change");
+        Err(Errno::STALE)
+    }
+
     async fn try_write(&self, handle: u64, offset: u64, data: &[u8], append: bool) -> Outcome {
         let file = self.file_of(handle)?;
         let mut content = file.content.write().await;

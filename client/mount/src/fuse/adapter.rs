@@ -351,6 +351,9 @@ impl fuser::Filesystem for Adapter {
         let counter = self.dispatcher.metrics.written_bytes.clone();
         let on_interrupt = OnInterrupt::FailHandle(handle.0);
         self.run_with(request, "write", reply, on_interrupt, |call| async move {
+            if is_mapped {
+                call.files.check_mapped_write(handle.0)?;
+            }
             call.files.write(handle.0, offset, &data, appends).await?;
             counter.inc_by(data.len() as u64);
             call.send(|reply| reply.written(data.len() as u32));

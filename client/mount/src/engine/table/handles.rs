@@ -138,6 +138,14 @@ impl Table {
         self.get(ino).is_ok_and(|inode| inode.handles.iter().any(has_it))
     }
 
+    /// Returns whether a writable handle of `ino` predates another client's change.
+    pub(crate) fn has_outdated_writer(&self, ino: u64) -> bool {
+        let is_one = |handle: &u64| {
+            self.handles.get(handle).is_some_and(|it| it.is_writable && it.is_outdated)
+        };
+        self.get(ino).is_ok_and(|inode| inode.handles.iter().any(is_one))
+    }
+
     /// Tells other clients' appends from their rewrites, by the truncation count that the file has at `version`.
     pub(crate) fn compare(&mut self, ino: u64, version: Version, truncations: u32) {
         let Some(inode) = self.inodes.get_mut(&ino) else { return };
