@@ -14,6 +14,12 @@ DATA = content(12 * MIB)
 FOUR_RACKS = ("/r1", "/r2", "/r3", "/r4")
 
 
+def has_unread_request(server):
+    port = f":{int(server.address.split(':')[1]):04X}"
+    sockets = map(str.split, Path("/proc/net/tcp").read_text().splitlines())
+    return any(it[1].endswith(port) and int(it[4].split(":")[1], 16) for it in sockets)
+
+
 def replica_files(datanode):
     return list(datanode.directory.glob("blocks/*/*.data"))
 
@@ -63,19 +69,28 @@ def test_a_waiting_program_can_be_interrupted(new_cluster, new_mount, role, numb
     server.freeze()
     reader = mount.spawn(["cksum", mount.point / "file"])
 
-    def has_unread_request():
-        port = f":{int(server.address.split(':')[1]):04X}"
-        sockets = map(str.split, Path("/proc/net/tcp").read_text().splitlines())
-        return any(it[1].endswith(port) and int(it[4].split(":")[1], 16) for it in sockets)
-
     def is_waiting():
         return Path(f"/proc/{reader.pid}/stat").read_text().split()[2] in "SD"
 
-    wait_until("the reader waits for the server", lambda: has_unread_request() and is_waiting())
+    wait_until("the reader waits for the server", lambda: has_unread_request(server) and is_waiting())
     reader.send_signal(number)
     assert reader.wait() == -number
     server.thaw()
     assert mount.program().load("file") == DATA[:MIB]
+
+
+def test_a_rename_does_not_wait_for_a_stalled_append(new_cluster, new_mount):
+    cluster = new_cluster(racks=["/r1"])
+    mount = new_mount(cluster).start("--timeout", "10m")
+    mount.sh("mkdir before; echo a >before/file")
+    (datanode,) = cluster.datanodes
+    datanode.freeze()
+    writer = mount.spawn(["sh", "-c", "/bin/echo b >>mnt/before/file"])
+    wait_until("the writer waits for the datanode", lambda: has_unread_request(datanode))
+    assert mount.sh("mv before after; ls") == "after\n"
+    datanode.thaw()
+    assert writer.wait() == 0
+    assert mount.stored("after/file") == b"a\nb\n"
 
 
 def test_a_flipped_bit_never_reaches_a_program(new_cluster, new_mount):

@@ -109,7 +109,7 @@ pub struct FileSystem {
     is_stopping: AtomicBool,
     /// Whether a commit failed when no program was left to receive the error.
     has_lost_data: AtomicBool,
-    /// A rename holds this exclusively, and every other call that names a path holds it shared.
+    /// A rename holds this exclusively, and other calls that name a path hold it shared.
     renames: RwLock<()>,
     /// Clients whose leases cover no write. A lease is renewed as a whole, so each writer has its own. That of a failed
     /// write is not used again, and expires even if the namenode never received the abort.

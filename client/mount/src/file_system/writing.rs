@@ -4,7 +4,7 @@
 //! and the digest on which the draft is based. If any step fails, the whole draft is discarded.
 
 use bytes::Bytes;
-use doldam_client::Client;
+use doldam_client::{Client, FsPath};
 use rustix::io::Errno;
 use tracing::warn;
 
@@ -250,13 +250,39 @@ impl FileSystem {
         kept: u64,
     ) -> Step<'a, BudgetedWriter> {
         Box::pin(async move {
+            // Opening reads from datanodes. A rename that waited for that would stall every other call by path.
+            let path = self.locate(ino, None).await?.path;
+            let mut opened = self.open_writer_at(ino, &path, content, kept).await;
+            let Err(errno) = opened else { return opened };
             let located = self.locate(ino, None).await?;
+            // Two renames may have restored the path.
+            if located.path != path || errno == Errno::STALE {
+                opened = self.open_writer_at(ino, &located.path, content, kept).await;
+            }
+            if matches!(opened, Err(Errno::ACCESS)) {
+                let added = self.unlock_mode(ino, &located.path).await?;
+                opened = self.open_writer_at(ino, &located.path, content, kept).await;
+                self.restore_mode(ino, &located.path, added).await?;
+            }
+            opened
+        })
+    }
+
+    /// Fails unless `ino` is at `path`.
+    fn open_writer_at<'a>(
+        &'a self,
+        ino: u64,
+        path: &'a FsPath,
+        content: &'a mut Content,
+        kept: u64,
+    ) -> Step<'a, BudgetedWriter> {
+        Box::pin(async move {
             let base = self.table.lock().get(ino)?.stored.clone();
             // Only a file that another client is writing can lack a digest.
             let digest = base.version.digest.ok_or(Errno::BUSY)?;
             let lease = self.take_lease();
             let mut append = lease
-                .append(&located.path)
+                .append(path)
                 .expected_inode(base.id)
                 .expected_digest(digest)
                 .low_memory(true)
@@ -264,12 +290,7 @@ impl FileSystem {
             if kept < base.version.size {
                 append = append.truncate_to(kept);
             }
-            let mut opened = append.clone().open().await.map_err(failed);
-            if matches!(opened, Err(Errno::ACCESS)) {
-                let added = self.unlock_mode(ino, &located.path).await?;
-                opened = append.open().await.map_err(failed);
-                self.restore_mode(ino, &located.path, added).await?;
-            }
+            let opened = append.open().await.map_err(failed);
             let writer = opened.inspect_err(|errno| self.return_unused_lease(&lease, *errno))?;
             content.lease = Some(lease);
             Ok(BudgetedWriter::new(writer, &self.budget))
