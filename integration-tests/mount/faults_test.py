@@ -93,6 +93,15 @@ def test_a_rename_does_not_wait_for_a_stalled_append(new_cluster, new_mount):
     assert mount.stored("after/file") == b"a\nb\n"
 
 
+def test_too_few_replicas_are_logged_or_refused(cluster, new_mount):
+    with fails(EIO, ENOSPC):
+        new_mount(cluster).start("--replication", "4", "--min-replication", "4").program().save("file", b"x")
+    mount = new_mount(cluster).start("--replication", "4")
+    mount.program().save("file", b"x")
+    mount.stop()
+    assert "fewer replicas than requested" in mount.log.read_text()
+
+
 def test_a_flipped_bit_never_reaches_a_program(new_cluster, new_mount):
     cluster = new_cluster(datanode_settings='scrub_bytes_per_sec = "1B"')
     mount = new_mount(cluster).start()

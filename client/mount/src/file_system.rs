@@ -109,6 +109,8 @@ pub struct FileSystem {
     is_stopping: AtomicBool,
     /// Whether a commit failed when no program was left to receive the error.
     has_lost_data: AtomicBool,
+    /// The minute, counted from the Unix epoch, of the last warning about too few replicas.
+    shortfall_minute: AtomicU64,
     /// A rename holds this exclusively, and other calls that name a path hold it shared.
     renames: RwLock<()>,
     /// Clients whose leases cover no write. A lease is renewed as a whole, so each writer has its own. That of a failed
@@ -160,6 +162,7 @@ impl FileSystem {
             sequence: AtomicU64::new(1),
             is_stopping: AtomicBool::new(false),
             has_lost_data: AtomicBool::new(false),
+            shortfall_minute: AtomicU64::new(0),
             renames: RwLock::new(()),
             table: Mutex::new(Table::new(root, stored, Moment::default())),
             idle_leases: Mutex::default(),

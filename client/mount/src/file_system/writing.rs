@@ -3,6 +3,8 @@
 //! The data of a draft is either in an open writer or in a stage. Every commit closes a writer that expected the inode
 //! and the digest on which the draft is based. If any step fails, the whole draft is discarded.
 
+use std::sync::atomic::Ordering;
+
 use bytes::Bytes;
 use doldam_client::{Client, FsPath};
 use rustix::io::Errno;
@@ -356,7 +358,11 @@ impl FileSystem {
         self.stream(file.ino, content, draft.size, &[]).await?;
         *file.reader.lock() = None;
         let writer = content.writer.take().ok_or(Errno::IO)?;
-        let status = writer.close().await.map_err(failed)?.status;
+        let report = writer.close().await.map_err(failed)?;
+        if report.under_replicated_blocks > 0 {
+            self.warn_of_shortfall(file.ino);
+        }
+        let status = report.status;
         self.idle_leases.lock().extend(content.lease.take());
         if status.length != draft.size {
             return Err(Errno::IO);
@@ -365,6 +371,15 @@ impl FileSystem {
             stage.version = Version::of(&status);
         }
         self.table.lock().committed(file.ino, self.stored(&status, None), self.now())
+    }
+
+    /// Logs at most one line per minute, because an outage affects every commit.
+    fn warn_of_shortfall(&self, ino: u64) {
+        let minute = self.now().wall_ms / 60_000;
+        if self.shortfall_minute.swap(minute, Ordering::Relaxed) != minute {
+            let path = self.describe(ino);
+            warn!(%path, "files are stored with fewer replicas than requested; --min-replication makes that fail");
+        }
     }
 
     async fn discard_on_failure(
