@@ -93,7 +93,7 @@ def test_an_outdated_mapping_cannot_write_through_a_newer_one(mount, program):
     program(exec, "import mmap; a = open('file', 'r+b'); old = mmap.mmap(a.fileno(), 0)")
     mount.cluster.run("truncate", "0", f"{mount.remote}/file")
     mount.cluster.run("append", "-", f"{mount.remote}/file", stdin=b"new")
-    program(exec, "b = open('file', 'r+b'); new = mmap.mmap(b.fileno(), 0); old[:1] = b'O'")
+    program(exec, "b = open('file', 'r+b'); new = mmap.mmap(b.fileno(), 0); old[:1] = new[:1].upper()")
     with fails(ESTALE):
         program(exec, "old.flush()")
     assert mount.stored("file") == b"new"
