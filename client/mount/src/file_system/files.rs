@@ -98,6 +98,14 @@ impl FileSystem {
             opened => opened?,
         };
         let ino = self.table.lock().handle(opened.handle)?.ino;
+        // No write will follow, so the path need not stay reserved, and `close` must not change the times.
+        if !how.write
+            && let Err(errno) = self.flush(opened.handle).await
+        {
+            self.close(opened.handle).await.ok();
+            self.forget(ino, 1);
+            return Err(errno);
+        }
         Ok((self.attr(ino)?, opened))
     }
 
