@@ -3,11 +3,11 @@
 //! A direct transfer reaches the disk as one segment for each physically contiguous piece of its buffer. With ordinary
 //! pages, a frame has up to 256 segments, which can halve the throughput of a virtual disk.
 //!
-//! The pool is one mapping that is never freed. A page of it becomes resident when it is first used, and recently
-//! returned buffers are reused first, so the pool occupies only as much memory as was needed concurrently.
+//! The pool is never freed. A page of it becomes resident when it is first used, and recently returned buffers are
+//! reused first, so the pool occupies only as much memory as was needed concurrently. It is mapped in parts, because
+//! `ulimit -d` also counts the pages that are not resident.
 
 use std::ops::{Deref, DerefMut};
-use std::sync::LazyLock;
 
 use doldam_proto::limits::FRAME_PAYLOAD_BYTES;
 use memmap2::MmapMut;
@@ -16,9 +16,31 @@ use parking_lot::Mutex;
 use super::direct::ALIGNMENT;
 
 const HUGE_PAGE_BYTES: usize = 2 << 20;
-const POOL_BYTES: usize = 40 << 20;
+const PART_BYTES: usize = 14 << 20;
+const PARTS: usize = 3;
+const PART_BUFFERS: usize = PART_BYTES / HugeBuffer::BYTES;
+const BUFFERS: usize = PARTS * PART_BUFFERS;
 
-static FREE: LazyLock<Mutex<Vec<&'static mut [u8]>>> = LazyLock::new(|| Mutex::new(map_pool()));
+static POOL: Mutex<Pool> = Mutex::new(Pool { free: Vec::new(), unmapped_parts: PARTS });
+
+struct Pool {
+    free: Vec<&'static mut [u8]>,
+    unmapped_parts: usize,
+}
+
+impl Pool {
+    /// Takes a buffer if more than `reserve` are available.
+    fn take(&mut self, reserve: usize) -> Option<HugeBuffer> {
+        if self.free.len() + self.unmapped_parts * PART_BUFFERS <= reserve {
+            return None;
+        }
+        if self.free.is_empty() {
+            self.unmapped_parts -= 1;
+            self.free = map_part();
+        }
+        self.free.pop().map(HugeBuffer)
+    }
+}
 
 /// An aligned buffer from the huge page pool. Its initial contents are arbitrary.
 pub struct HugeBuffer(&'static mut [u8]);
@@ -29,13 +51,12 @@ impl HugeBuffer {
 
     /// Takes a buffer from the pool. Returns `None` if all buffers are in use.
     pub fn take() -> Option<Self> {
-        FREE.lock().pop().map(Self)
+        POOL.lock().take(0)
     }
 
     /// Takes a buffer only if more than half of the pool is free. For callers that may hold the buffer for a long time.
     pub fn take_spare() -> Option<Self> {
-        let mut free = FREE.lock();
-        (free.len() > POOL_BYTES / Self::BYTES / 2).then(|| free.pop().map(Self))?
+        POOL.lock().take(BUFFERS / 2)
     }
 }
 
@@ -55,13 +76,13 @@ impl DerefMut for HugeBuffer {
 
 impl Drop for HugeBuffer {
     fn drop(&mut self) {
-        FREE.lock().push(std::mem::take(&mut self.0));
+        POOL.lock().free.push(std::mem::take(&mut self.0));
     }
 }
 
-/// Maps the pool and returns its buffers in descending address order. The list is empty if the mapping fails.
-fn map_pool() -> Vec<&'static mut [u8]> {
-    let mapping = match MmapMut::map_anon(POOL_BYTES + HUGE_PAGE_BYTES) {
+/// Maps one part and returns its buffers in descending address order. The list is empty if the mapping fails.
+fn map_part() -> Vec<&'static mut [u8]> {
+    let mapping = match MmapMut::map_anon(PART_BYTES + HUGE_PAGE_BYTES) {
         Ok(mapping) => Box::leak(Box::new(mapping)),
         Err(cause) => {
             tracing::warn!(%cause, "cannot allocate buffers for direct I/O");
@@ -73,7 +94,7 @@ fn map_pool() -> Vec<&'static mut [u8]> {
         tracing::debug!(%cause, "transparent huge pages are unavailable");
     }
     let start = mapping.as_ptr().addr().wrapping_neg() % HUGE_PAGE_BYTES;
-    mapping[start..start + POOL_BYTES].chunks_exact_mut(HugeBuffer::BYTES).rev().collect()
+    mapping[start..start + PART_BYTES].chunks_exact_mut(HugeBuffer::BYTES).rev().collect()
 }
 
 #[cfg(test)]
@@ -83,10 +104,12 @@ mod tests {
 
     #[test]
     fn the_pool_is_bounded_and_reuses_the_last_buffer_first() {
-        let mut all: Vec<HugeBuffer> = std::iter::from_fn(HugeBuffer::take_spare).collect();
-        assert_eq!(all.len(), (POOL_BYTES / HugeBuffer::BYTES).div_ceil(2));
+        let mut all: Vec<_> = std::iter::from_fn(HugeBuffer::take).take(PART_BUFFERS).collect();
+        assert_eq!(POOL.lock().unmapped_parts, PARTS - 1);
+        all.extend(std::iter::from_fn(HugeBuffer::take_spare));
+        assert_eq!(all.len(), BUFFERS.div_ceil(2));
         all.extend(std::iter::from_fn(HugeBuffer::take));
-        assert_eq!(all.len(), POOL_BYTES / HugeBuffer::BYTES);
+        assert_eq!(all.len(), BUFFERS);
         assert!(all.iter().all(|buffer| is_aligned(buffer, 0)));
         let address = all.swap_remove(3).as_ptr();
         assert_eq!(HugeBuffer::take().unwrap().as_ptr(), address);
