@@ -342,8 +342,8 @@ impl Metadata {
             path: path.to_string(),
             to_read: wanted == Some(Access::Read),
             to_write: wanted == Some(Access::Write),
-            summarize: false,
             summary_optional: true,
+            ..Default::default()
         };
         let trace = self.new_trace();
         status(call!(self.STAT("stat", self.timeouts(), &trace, request)).await?.status)

@@ -17,8 +17,13 @@ fn entry_of(status: Option<wire::FileStatus>) -> Result<Entry, ClientError> {
 }
 
 impl Metadata {
-    pub(crate) async fn entry(&self, path: &FsPath) -> Result<Entry, ClientError> {
+    pub(crate) async fn entry(
+        &self,
+        path: &FsPath,
+        expected: Option<wire::ExpectedInodes>,
+    ) -> Result<Entry, ClientError> {
         let request = wire::StatRequest {
+            expected,
             path: path.to_string(),
             summary_optional: true,
             ..Default::default()
@@ -63,16 +68,7 @@ impl Metadata {
         entry_of(self.send_entry_change(path, change).await?.status)
     }
 
-    pub(crate) async fn remove_entry(
-        &self,
-        path: &FsPath,
-        is_directory: bool,
-    ) -> Result<(), ClientError> {
-        self.send_entry_change(path, Change::Remove(wire::EntryRemoval { is_directory })).await?;
-        Ok(())
-    }
-
-    async fn send_entry_change(
+    pub(crate) async fn send_entry_change(
         &self,
         path: &FsPath,
         change: Change,

@@ -1,7 +1,9 @@
 //! Symbolic links, and calls with the rules of POSIX. Each takes one round trip, and none follows a link.
 
 use doldam_proto::wire::entry_command::Change;
-use doldam_proto::wire::{EntryUpdate, NewDirectory, NewLink};
+use doldam_proto::wire::{
+    EntryRemoval, EntryRename, EntryUpdate, ExpectedInodes, NewDirectory, NewLink,
+};
 
 use crate::client::parse;
 use crate::{Client, ClientError, Entry, FsError, InodeId, Permissions};
@@ -38,13 +40,46 @@ pub struct EntryChange {
     pub expected_inode: Option<InodeId>,
 }
 
+/// A path, and the inodes to which it must lead. A call that finds another inode, or none, fails with
+/// [`FsError::FileChanged`] and changes nothing. No inode in a snapshot matches.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PinnedPath {
+    /// The absolute path.
+    pub path: String,
+    /// The directory that contains the entry.
+    pub parent: Option<InodeId>,
+    /// The entry itself.
+    pub inode: Option<InodeId>,
+}
+
+impl PinnedPath {
+    /// Returns `path` without conditions.
+    pub fn new(path: impl AsRef<str>) -> Self {
+        Self { path: path.as_ref().to_owned(), parent: None, inode: None }
+    }
+
+    fn expected(&self) -> Option<ExpectedInodes> {
+        let [parent_id, inode_id] = [self.parent, self.inode].map(|id| id.map_or(0, |id| id.0));
+        self.parent.or(self.inode).map(|_| ExpectedInodes { parent_id, inode_id })
+    }
+}
+
 impl Client {
     /// Like [`stat`](Self::stat), and also returns the target of a symbolic link. Cancel-safe.
     ///
     /// # Errors
     /// Fails in the same cases as [`stat`](Self::stat).
     pub async fn entry(&self, path: impl AsRef<str>) -> Result<Entry, ClientError> {
-        self.metadata().entry(&parse(path.as_ref())?).await
+        self.metadata().entry(&parse(path.as_ref())?, None).await
+    }
+
+    /// Like [`entry`](Self::entry). A namenode older than 0.1.2 ignores the conditions. Cancel-safe.
+    ///
+    /// # Errors
+    /// Fails if a condition is not met, and in the same cases as [`stat`](Self::stat).
+    pub async fn pinned_entry(&self, pinned: &PinnedPath) -> Result<Entry, ClientError> {
+        self.metadata().entry(&parse(&pinned.path)?, pinned.expected()).await
     }
 
     /// Like [`list_page`](Self::list_page), and also returns the targets of symbolic links. Cancel-safe.
@@ -122,17 +157,45 @@ impl Client {
     /// Permanently deletes a file or a symbolic link.
     ///
     /// # Errors
-    /// Fails if the path does not exist or is a directory, or if a namenode is older than 0.1.2.
-    pub async fn remove_file(&self, path: impl AsRef<str>) -> Result<(), ClientError> {
-        self.metadata().remove_entry(&parse(path.as_ref())?, false).await
+    /// Fails if the path does not exist or is a directory, a condition is not met, or a namenode is older than 0.1.2.
+    pub async fn remove_file(&self, pinned: &PinnedPath) -> Result<(), ClientError> {
+        self.remove_entry(pinned, false).await
     }
 
     /// Deletes an empty directory.
     ///
     /// # Errors
-    /// Fails if the path is not an empty directory, or if a namenode is older than 0.1.2.
-    pub async fn remove_dir(&self, path: impl AsRef<str>) -> Result<(), ClientError> {
-        self.metadata().remove_entry(&parse(path.as_ref())?, true).await
+    /// Fails if the path is not an empty directory, a condition is not met, or a namenode is older than 0.1.2.
+    pub async fn remove_dir(&self, pinned: &PinnedPath) -> Result<(), ClientError> {
+        self.remove_entry(pinned, true).await
+    }
+
+    async fn remove_entry(
+        &self,
+        pinned: &PinnedPath,
+        is_directory: bool,
+    ) -> Result<(), ClientError> {
+        let change = Change::Remove(EntryRemoval { is_directory, expected: pinned.expected() });
+        self.metadata().send_entry_change(&parse(&pinned.path)?, change).await.map(drop)
+    }
+
+    /// Like [`rename`](Self::rename), with conditions for both paths.
+    ///
+    /// # Errors
+    /// Also fails if a condition is not met, or a namenode is older than 0.1.2.
+    pub async fn rename_pinned(
+        &self,
+        from: &PinnedPath,
+        to: &PinnedPath,
+        replace: bool,
+    ) -> Result<(), ClientError> {
+        let change = Change::Rename(EntryRename {
+            to: parse(&to.path)?.to_string(),
+            replace,
+            source: from.expected(),
+            target: to.expected(),
+        });
+        self.metadata().send_entry_change(&parse(&from.path)?, change).await.map(drop)
     }
 
     /// Atomically sets several attributes. The times need ownership or write permission, and the others need ownership.

@@ -3,7 +3,9 @@
 use std::fs;
 use std::path::Path;
 
-use doldam_client::{Client, ConcatOptions, CopyOptions, EntryChange, Permissions, PutOptions};
+use doldam_client::{
+    Client, ConcatOptions, CopyOptions, EntryChange, Permissions, PinnedPath, PutOptions,
+};
 use doldam_hadoop::wire;
 use doldam_integration_tests::cluster::Cluster;
 use doldam_integration_tests::cluster::fixture::Fixture;
@@ -115,7 +117,7 @@ async fn the_links_of_all_fixtures_open_and_restore() {
 /// Journals every kind of `entry` and `create_whole`.
 async fn fill_journal(client: &Client) {
     client.symlink_replacing("/돌담", "/d/replaced").await.unwrap();
-    client.remove_file("/d/removed").await.unwrap();
+    client.remove_file(&PinnedPath::new("/d/removed")).await.unwrap();
     let mut change = EntryChange::default();
     change.modified_ms = Some(7);
     client.change_entry("/d/kept", change).await.unwrap();

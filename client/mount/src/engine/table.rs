@@ -7,7 +7,7 @@ pub(crate) mod handles;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use doldam_client::FsPath;
+use doldam_client::{FsPath, PinnedPath};
 use doldam_proto::limits::PATH_DEPTH_MAX;
 use doldam_proto::path::SNAPSHOT_DIR;
 use rustix::io::Errno;
@@ -104,6 +104,21 @@ impl Table {
         names.reverse();
         let root = self.root.as_str().trim_end_matches('/');
         FsPath::parse(&format!("{root}/{}", names.join("/"))).map_err(errno::of_path)
+    }
+
+    /// Returns the path of an entry, pinned to its directory, which another client may have replaced.
+    ///
+    /// An open file is pinned too: if it wrongly counted as deleted, its writes would be dropped. Any other entry is
+    /// not, so that clients can replace the same file concurrently.
+    pub(crate) fn pinned(&self, parent: u64, name: &str) -> Outcome<PinnedPath> {
+        let path = self.path(parent, Some(name))?;
+        let mut pinned = PinnedPath::new(&path);
+        if !path.has_snapshot() {
+            pinned.parent = (parent != ROOT).then_some(self.get(parent)?.stored.id);
+            let entry = self.child(parent, name).and_then(|ino| self.inodes.get(&ino));
+            pinned.inode = entry.filter(|it| it.is_open()).map(|it| it.stored.id);
+        }
+        Ok(pinned)
     }
 
     /// Records the entry that a query, sent `at` that moment, has found. Counts a lookup, and returns the inode.

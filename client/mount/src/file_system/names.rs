@@ -1,6 +1,6 @@
 //! Looks up, creates, deletes and renames directory entries.
 
-use doldam_client::Entry;
+use doldam_client::{Entry, PinnedPath};
 use doldam_proto::limits::LINK_TARGET_BYTES_MAX;
 use rustix::io::Errno;
 use tracing::warn;
@@ -32,7 +32,8 @@ fn hidden_name(ino: u64) -> String {
 impl FileSystem {
     /// Finds an entry, and counts a lookup.
     pub async fn lookup(&self, parent: u64, name: &str) -> Outcome<Attr> {
-        // The kernel never looks up a working directory again, and another directory may have taken its path.
+        // The kernel never looks up a working directory again, and another directory may have taken its path. An
+        // older namenode would ignore the pin that detects this.
         let in_place_until = self.table.lock().get(parent)?.in_place_until;
         if parent != ROOT && self.now().uptime >= in_place_until {
             self.revalidate(parent).await?;
@@ -45,7 +46,9 @@ impl FileSystem {
                 self.attr(ino)
             }
             _ => {
-                let entry = self.client.entry(&located.path).await.map_err(refused);
+                let mut pinned = self.pinned(Place { parent, name })?;
+                pinned.inode = None;
+                let entry = self.client.pinned_entry(&pinned).await.map_err(refused);
                 if matches!(entry, Err(Errno::NOENT)) {
                     self.table.lock().not_found(parent, name, located.at);
                 }
@@ -61,6 +64,10 @@ impl FileSystem {
 
     fn child(&self, parent: u64, name: &str) -> Option<u64> {
         self.table.lock().child(parent, name)
+    }
+
+    fn pinned(&self, place: Place<'_>) -> Outcome<PinnedPath> {
+        self.table.lock().pinned(place.parent, place.name)
     }
 
     fn found(&self, parent: u64, name: &str, entry: Entry, at: Moment) -> Outcome<Attr> {
@@ -115,8 +122,8 @@ impl FileSystem {
         self.attr(attr.ino)
     }
 
-    /// Looks up the name of an open file again before it is deleted. If another client has renamed that file, it must
-    /// not count as deleted, because its writes would be dropped.
+    /// Looks up the name of an open file again before it is deleted. If another client has renamed that file, the
+    /// deletion would fail, and needlessly end the file's stream.
     async fn confirm_open_file(&self, place: Place<'_>) -> Outcome {
         if self.child(place.parent, place.name).is_some_and(|ino| self.is_open(ino)) {
             match Box::pin(self.lookup(place.parent, place.name)).await {
@@ -139,7 +146,7 @@ impl FileSystem {
         if self.publish(&file, &mut content).await.is_err() {
             // The new file was discarded, unless only the response was lost.
             return match self.remove(place, false).await {
-                Err(Errno::NOENT) => Ok(()),
+                Err(Errno::NOENT | Errno::STALE) => Ok(()),
                 removed => removed,
             };
         }
@@ -160,12 +167,13 @@ impl FileSystem {
 
     fn remove<'a>(&'a self, place: Place<'a>, is_directory: bool) -> Step<'a> {
         Box::pin(async move {
-            let located = self.locate(place.parent, Some(place.name)).await?;
+            let _renames = self.renames.read().await;
+            let pinned = self.pinned(place)?;
             let known = self.child(place.parent, place.name);
             if is_directory {
-                self.client.remove_dir(&located.path).await.map_err(refused)?;
+                self.client.remove_dir(&pinned).await.map_err(refused)?;
             } else {
-                self.client.remove_file(&located.path).await.map_err(refused)?;
+                self.client.remove_file(&pinned).await.map_err(refused)?;
             }
             let mut table = self.table.lock();
             table.touch(place.parent, self.now());
@@ -181,7 +189,8 @@ impl FileSystem {
         let lease = content.lease.take();
         self.discard(ino, content, Errno::STALE).await;
         let Ok(located) = self.locate(ino, None).await else { return };
-        let removed = Box::pin(self.client.remove_file(&located.path)).await.map_err(refused);
+        let pinned = PinnedPath::new(&located.path);
+        let removed = Box::pin(self.client.remove_file(&pinned)).await.map_err(refused);
         if removed.is_ok() {
             self.idle_leases.lock().extend(lease);
         } else if removed != Err(Errno::NOENT) {
@@ -204,7 +213,8 @@ impl FileSystem {
                 .relink(from, Place { parent: place.parent, ..from }, false, Presence::Hidden)
                 .await
             {
-                Err(Errno::NOENT) => {}
+                // Another client has removed it.
+                Err(Errno::NOENT | Errno::STALE) => {}
                 moved => moved?,
             }
         }
@@ -267,10 +277,7 @@ impl FileSystem {
     async fn hide_and_relink(&self, from: Place<'_>, to: Place<'_>, target: u64) -> Outcome {
         let name = hidden_name(target);
         let hidden = Place { parent: to.parent, name: &name };
-        match self.relink(to, hidden, false, Presence::Hidden).await {
-            Err(Errno::NOENT) => return self.relink(from, to, true, Presence::Listed).await,
-            moved => moved?,
-        }
+        self.relink(to, hidden, false, Presence::Hidden).await?;
         let renamed = self.relink(from, to, true, Presence::Listed).await;
         if renamed.is_err() && self.relink(hidden, to, false, Presence::Listed).await.is_err() {
             // It was never replaced, so its release must not delete it.
@@ -300,7 +307,9 @@ impl FileSystem {
             if target != source && target.starts_with(&source) {
                 return Err(Errno::INVAL);
             }
-            self.client.rename(&source, &target, replace).await.map_err(refused)?;
+            let source = self.pinned(from)?;
+            let target = self.pinned(to)?;
+            self.client.rename_pinned(&source, &target, replace).await.map_err(refused)?;
             let mut table = self.table.lock();
             let now = self.now();
             table.touch(from.parent, now);

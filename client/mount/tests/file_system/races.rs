@@ -125,8 +125,11 @@ async fn a_directory_is_not_confused_with_another_that_takes_its_path() {
     mount.other.rename("/m/current", "/m/previous", false).await.unwrap();
     mount.other.mkdir("/m/current", false).await.unwrap();
     mount.other.write("/m/current/f", b"").await.unwrap();
-    let lookup = || async { mount.fs.lookup(directory, "f").await.err() };
-    assert_eq!(mount.cluster.until("the rename is noticed", lookup).await, Errno::STALE);
+    mount.fs.mknod(ROOT, "g", 0o644, 0).await.unwrap();
+    assert_eq!(mount.fs.unlink(directory, "f").await, Err(Errno::STALE));
+    assert_eq!(mount.fs.rename(directory, "f", ROOT, "h", 0).await, Err(Errno::STALE));
+    assert_eq!(mount.fs.rename(ROOT, "g", directory, "f", 0).await, Err(Errno::STALE));
+    assert_eq!(mount.fs.lookup(directory, "f").await.err(), Some(Errno::STALE));
     mount.fs.lookup(ROOT, "previous").await.unwrap();
     assert_eq!(mount.fs.lookup(directory, "f").await.unwrap().ino, file);
 }

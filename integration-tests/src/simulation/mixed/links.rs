@@ -5,7 +5,7 @@
 
 use std::cell::RefCell;
 
-use doldam_client::{Client, ClientError, FsError};
+use doldam_client::{Client, ClientError, FsError, PinnedPath};
 
 use crate::simulation::Violation;
 
@@ -47,18 +47,24 @@ impl Links {
         }
         client.mkdir(DIRECTORY, true).await?;
         self.rounds.borrow_mut().push(Round::default());
-        let [old, new] = names(round).map(|name| format!("{DIRECTORY}/{name}"));
+        let [mut old, mut new] =
+            names(round).map(|name| PinnedPath::new(format!("{DIRECTORY}/{name}")));
         for step in 0..=round % 4 {
             self.rounds.borrow_mut()[round].requested += 1;
             let result = match step {
-                0 => client.symlink("first", &old).await.map(drop),
-                1 => client.symlink_replacing("../second", &old).await.map(drop),
-                2 => client.rename(&old, &new, false).await,
+                0 => client.symlink("first", &old.path).await.map(drop),
+                1 => client
+                    .symlink_replacing("../second", &old.path)
+                    .await
+                    .map(|link| old.inode = Some(link.status.inode)),
+                2 => client.rename_pinned(&old, &new, false).await.map(|()| new.inode = old.inode),
                 _ => client.remove_file(&new).await,
             };
             // Only a lost step, or one that is applied twice, explains these.
             if let Err(ClientError::Refused(
-                FsError::AlreadyExists { .. } | FsError::NotFound { .. },
+                FsError::AlreadyExists { .. }
+                | FsError::NotFound { .. }
+                | FsError::FileChanged { .. },
             )) = &result
             {
                 self.wrong.replace(Some(format!("step {step} of round {round}: {result:?}")));

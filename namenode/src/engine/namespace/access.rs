@@ -39,7 +39,7 @@ use super::NamespaceError;
 use super::attributes::xattr;
 use super::object;
 use super::resolve::{AncestorPath, ascend, parse};
-use super::tree::entry::attributes_of;
+use super::tree::entry::{attributes_of, rename_of};
 use super::write::lease::find_write;
 use crate::engine::records::children;
 use crate::engine::tables::{StoreError, Tables};
@@ -275,6 +275,9 @@ impl ChangeCheck<'_> {
             Some(EntryChange::Link(_)) => &[Operation::Add, Operation::Write],
             Some(EntryChange::Directory(_)) => &[Operation::Add],
             Some(EntryChange::Remove(_)) => &[Operation::Delete],
+            Some(EntryChange::Rename(change)) => {
+                return self.rename(&rename_of(&command.path, change));
+            }
             Some(EntryChange::Update(change)) => {
                 if let Some(attributes) = attributes_of(&command.path, change) {
                     self.set_attributes(&attributes)?;

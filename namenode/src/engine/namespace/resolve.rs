@@ -7,7 +7,7 @@ use doldam_proto::FsError;
 use doldam_proto::id::{InodeId, ROOT_INODE};
 use doldam_proto::limits::{PATH_BYTES_MAX, PATH_DEPTH_MAX};
 use doldam_proto::path::FsPath;
-use doldam_proto::wire::InodeRecord;
+use doldam_proto::wire::{ExpectedInodes, InodeRecord};
 
 use super::NamespaceError;
 use crate::engine::records::{children, inodes};
@@ -52,6 +52,22 @@ pub(super) fn lookup_if_exists(
         }
     }
     Ok(Some(inode))
+}
+
+/// Fails with `FileChanged` unless `path` and its parent are the `expected` inodes.
+pub(crate) fn check_inodes(
+    tables: &dyn Tables,
+    path: &FsPath,
+    expected: Option<ExpectedInodes>,
+) -> Result<(), NamespaceError> {
+    let Some(ExpectedInodes { parent_id, inode_id }) = expected else { return Ok(()) };
+    let parent = path.parent();
+    for (path, id) in [(parent.as_ref().unwrap_or(path), parent_id), (path, inode_id)] {
+        if id != 0 && lookup_if_exists(tables, path)? != Some(InodeId(id)) {
+            return Err(FsError::FileChanged { path: path.to_string() }.into());
+        }
+    }
+    Ok(())
 }
 
 /// Returns the parent directory and last component of `path`, or `None` for the root. The parent must exist.

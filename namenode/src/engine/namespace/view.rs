@@ -77,6 +77,7 @@ use super::attributes::census;
 pub(crate) use super::attributes::xattr::any_has_user_xattr;
 pub use super::attributes::xattr::xattrs;
 pub use super::block_map::restore_guard::ReservedIdRanges;
+pub(crate) use super::resolve::check_inodes;
 use super::resolve::{self, AncestorPath};
 pub use super::retry_cache::was_applied;
 pub(crate) use super::snapshot::HAS_SNAPSHOTS;

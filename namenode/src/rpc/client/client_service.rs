@@ -77,6 +77,7 @@ impl Context {
             wanted.into_iter().filter_map(|(is, access)| is.then_some(access)).collect();
         let entry = self.read_current(IfUnknown::UseRecorded, |tables, open| {
             access::check_access(tables, &caller, &path, &wanted)?;
+            view::check_inodes(tables, &path, request.expected)?;
             let status = view::stat_for(tables, &caller, &path)?;
             open.note(&status);
             Ok(view::entry_of(tables, &path, status)?)

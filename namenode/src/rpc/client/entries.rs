@@ -15,6 +15,7 @@ pub(super) fn method_of(request: &wire::ChangeEntryRequest) -> Method {
         Some(EntryChange::Link(_)) => Method::Symlink,
         Some(EntryChange::Directory(_)) => Method::Mkdir,
         Some(EntryChange::Remove(_)) => Method::Delete,
+        Some(EntryChange::Rename(_)) => Method::Rename,
         Some(EntryChange::Update(_)) | None => Method::SetAttributes,
     }
 }
@@ -25,6 +26,8 @@ impl AuditPaths for Option<wire::EntryCommand> {
         paths.push(command.path.clone());
         if let Some(EntryChange::Link(link)) = &command.change {
             paths.push(link.target.clone());
+        } else if let Some(EntryChange::Rename(rename)) = &command.change {
+            paths.push(rename.to.clone());
         }
     }
 }

@@ -1,7 +1,8 @@
 //! The rows of Doldam's gRPC calls.
 
 use doldam_client::{
-    AclChange, Client, ConcatOptions, EntryChange, FileDigest, Permissions, PolicyChange, XattrMode,
+    AclChange, Client, ConcatOptions, EntryChange, FileDigest, Permissions, PinnedPath,
+    PolicyChange, XattrMode,
 };
 use doldam_namenode::engine::namespace::access::Operation::*;
 use doldam_proto::object::etag;
@@ -45,6 +46,8 @@ const ROWS: &[Row] = &[
     ("ChangeEntry/link over", File, &[Delete]),
     ("ChangeEntry/mkdir", Missing, &[Add]),
     ("ChangeEntry/unlink", File, &[Delete]),
+    ("ChangeEntry/move", Directory, &[Move]),
+    ("ChangeEntry/rename over", File, &[RenameOver]),
     ("ChangeEntry/nothing", File, &[Stat]),
     ("ChangeEntry/times", File, &[SetTimes]),
     ("ChangeEntry/mode", File, &[SetAttributes]),
@@ -125,18 +128,25 @@ async fn call(name: &str, Trial { client, path, other, .. }: &Trial<'_>) -> Outc
         "CreateSnapshot" => outcome(client.create_snapshot(path, "new").await),
         "DeleteSnapshot" => outcome(client.delete_snapshot(path, "s").await),
         "RenameSnapshot" => outcome(client.rename_snapshot(path, "s", "t").await),
-        _ if name.starts_with("ChangeEntry/") => Box::pin(call_on_entry(name, client, path)).await,
+        _ if name.starts_with("ChangeEntry/") => {
+            Box::pin(call_on_entry(name, client, path, other)).await
+        }
         _ => call_on_object(name, client, path).await,
     }
 }
 
-async fn call_on_entry(name: &str, client: &Client, path: &str) -> Outcome {
+async fn call_on_entry(name: &str, client: &Client, path: &str, other: &str) -> Outcome {
     let mut change = EntryChange::default();
+    let [ours, theirs, unused] = [path, other, &format!("{other}2")].map(PinnedPath::new);
     match name {
+        "ChangeEntry/move" => return outcome(client.rename_pinned(&ours, &unused, false).await),
+        "ChangeEntry/rename over" => {
+            return outcome(client.rename_pinned(&theirs, &ours, true).await);
+        }
         "ChangeEntry/link" => return outcome(client.symlink("t", path).await),
         "ChangeEntry/link over" => return outcome(client.symlink_replacing("t", path).await),
         "ChangeEntry/mkdir" => return outcome(client.create_dir(path, Permissions::PRIVATE).await),
-        "ChangeEntry/unlink" => return outcome(client.remove_file(path).await),
+        "ChangeEntry/unlink" => return outcome(client.remove_file(&ours).await),
         "ChangeEntry/times" => change.accessed_ms = Some(1),
         "ChangeEntry/mode" => change.permissions = Some(Permissions::FILE),
         _ => {}

@@ -6,14 +6,15 @@ use doldam_proto::wire::command::Change;
 use doldam_proto::wire::entry_command::Change as EntryChange;
 use doldam_proto::wire::outcome::Kind;
 use doldam_proto::wire::{
-    DeleteCommand, EntryCommand, EntryUpdate, FileStatus, MkdirCommand, SetAttributesCommand,
+    DeleteCommand, EntryCommand, EntryRename, EntryUpdate, FileStatus, MkdirCommand, RenameCommand,
+    SetAttributesCommand,
 };
 
-use super::{delete, link, mkdir};
+use super::{delete, link, mkdir, rename};
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::access::visibility::Viewer;
 use crate::engine::namespace::attributes::set_attributes;
-use crate::engine::namespace::resolve::{lookup, parse};
+use crate::engine::namespace::resolve::{check_inodes, lookup, parse};
 use crate::engine::namespace::transaction::Transaction;
 use crate::engine::namespace::view::status_of;
 use crate::engine::records::inodes;
@@ -35,7 +36,15 @@ pub(crate) fn apply(
             mkdir::mkdir(txn, &command)?;
         }
         Some(EntryChange::Update(change)) => update(txn, &path, change)?,
-        Some(EntryChange::Remove(removal)) => return remove(txn, &path, removal.is_directory),
+        Some(EntryChange::Remove(removal)) => {
+            check_inodes(&txn.set, &path, removal.expected)?;
+            return remove(txn, &path, removal.is_directory);
+        }
+        Some(EntryChange::Rename(change)) => {
+            check_inodes(&txn.set, &path, change.source)?;
+            check_inodes(&txn.set, &parse(&change.to)?, change.target)?;
+            return rename::rename(txn, &rename_of(&command.path, change));
+        }
         None => {
             let why = "is missing or unknown".to_owned();
             return Err(FsError::InvalidArgument { field: "change".to_owned(), why }.into());
@@ -66,6 +75,16 @@ pub(crate) fn attributes_of(path: &str, change: &EntryUpdate) -> Option<SetAttri
             accessed_ms: 0,
         }
     })
+}
+
+/// Returns `change` without its conditions.
+pub(crate) fn rename_of(path: &str, change: &EntryRename) -> RenameCommand {
+    RenameCommand {
+        from: path.to_owned(),
+        to: change.to.clone(),
+        replace: change.replace,
+        access: None,
+    }
 }
 
 fn update(

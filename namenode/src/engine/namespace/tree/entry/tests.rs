@@ -7,8 +7,8 @@ use doldam_proto::permissions::{Access, Permissions};
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::entry_command::Change as EntryChange;
 use doldam_proto::wire::{
-    AppendCommand, ConcatCommand, CreateCommand, EntryCommand, EntryRemoval, EntryUpdate,
-    NewAccess, NewLink, SetTimesCommand,
+    AppendCommand, ConcatCommand, CreateCommand, EntryCommand, EntryRemoval, EntryRename,
+    EntryUpdate, ExpectedInodes, NewAccess, NewLink, SetTimesCommand,
 };
 
 use crate::engine::namespace::access::tests::{ask, chmod, denied, is, users, write};
@@ -27,7 +27,7 @@ pub(crate) fn symlink(target: &str, path: &str, replace: bool) -> Change {
 }
 
 pub(crate) fn remove(path: &str, is_directory: bool) -> Change {
-    entry(path, EntryChange::Remove(EntryRemoval { is_directory }))
+    entry(path, EntryChange::Remove(EntryRemoval { is_directory, expected: None }))
 }
 
 #[test]
@@ -140,4 +140,41 @@ fn an_update_changes_all_attributes_of_the_expected_inode_or_none() {
     world.request(1, update(inode)).unwrap();
     let status = world.stat("/f");
     assert_eq!((status.permissions.bits(), status.modified_ms, status.accessed_ms), (0o400, 0, 1));
+}
+
+#[test]
+fn a_removal_or_rename_affects_only_the_expected_inodes() {
+    let mut world = World::new();
+    world.mkdir("/d");
+    world.write_file("/d/a", &[1]);
+    world.write_file("/d/b", &[2]);
+    let [root, directory, first, second] =
+        ["/", "/d", "/d/a", "/d/b"].map(|path| world.stat(path).inode.0);
+    let ids = |parent_id, inode_id| Some(ExpectedInodes { parent_id, inode_id });
+    let unlink = |expected| {
+        entry("/d/b", EntryChange::Remove(EntryRemoval { is_directory: false, expected }))
+    };
+    let rename = |to: &str, source, target| {
+        entry(
+            "/d/a",
+            EntryChange::Rename(EntryRename { to: to.to_owned(), replace: true, source, target }),
+        )
+    };
+    for (change, changed) in [
+        (unlink(ids(root, 0)), "/d"),
+        (unlink(ids(directory, first)), "/d/b"),
+        (rename("/d/b", ids(root, first), None), "/d"),
+        (rename("/d/b", ids(0, second), None), "/d/a"),
+        (rename("/d/b", None, ids(0, first)), "/d/b"),
+        (rename("/d/missing", None, ids(0, second)), "/d/missing"),
+        (rename("/missing/b", None, ids(directory, 0)), "/missing"),
+    ] {
+        assert_eq!(
+            world.request(1, change).unwrap_err(),
+            FsError::FileChanged { path: changed.to_owned() }
+        );
+    }
+    world.request(1, rename("/d/b", ids(directory, first), ids(directory, second))).unwrap();
+    world.request(1, unlink(ids(directory, first))).unwrap();
+    world.request(1, remove("/d", true)).unwrap();
 }
