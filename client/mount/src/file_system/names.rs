@@ -8,7 +8,7 @@ use tracing::warn;
 use super::files::File;
 use super::writing::{Content, Save};
 use super::{FileSystem, Located, Step, permissions, refused};
-use crate::engine::errno::Outcome;
+use crate::engine::errno::{self, Outcome};
 use crate::engine::inode::{Attr, Kind, Moment, Presence, ROOT};
 use crate::engine::table::handles::OpenMode;
 
@@ -122,8 +122,8 @@ impl FileSystem {
         self.attr(attr.ino)
     }
 
-    /// Looks up the name of an open file again before it is deleted. If another client has renamed that file, the
-    /// deletion would fail, and needlessly end the file's stream.
+    /// Looks up the name of an open file again before it is deleted. If another client has renamed that file, its
+    /// stream must continue, because the file cannot be reopened at its old path.
     async fn confirm_open_file(&self, place: Place<'_>) -> Outcome {
         if self.child(place.parent, place.name).is_some_and(|ino| self.is_open(ino)) {
             match Box::pin(self.lookup(place.parent, place.name)).await {
@@ -150,12 +150,17 @@ impl FileSystem {
                 removed => removed,
             };
         }
-        if !self.is_open(ino) {
-            return self.remove(place, false).await;
+        if self.is_open(ino) {
+            let _renames = self.renames.write().await;
+            let hidden = hidden_name(ino);
+            match self.relink(place, Place { parent, name: &hidden }, false, Presence::Hidden).await
+            {
+                // Another client has moved or replaced the open file.
+                Err(Errno::STALE) => self.table.lock().not_found(parent, name, self.now()),
+                moved => return moved,
+            }
         }
-        let _renames = self.renames.write().await;
-        let hidden = hidden_name(ino);
-        self.relink(place, Place { parent, name: &hidden }, false, Presence::Hidden).await
+        self.remove(place, false).await
     }
 
     /// Deletes an empty directory.
@@ -242,7 +247,9 @@ impl FileSystem {
         if let Some(ino) = source {
             let file = self.file(ino);
             let mut content = file.content.write().await;
-            self.commit(&file, &mut content, Save::All).await?;
+            // After `ESTALE`, the kernel would repeat the rename, which would succeed without the writes.
+            let committed = self.commit(&file, &mut content, Save::All).await;
+            committed.map_err(|errno| if errno == Errno::STALE { Errno::IO } else { errno })?;
         }
         self.confirm_open_file(to).await?;
         let Some(target) = self.child(new_parent, new_name).filter(|it| Some(*it) != source) else {
@@ -277,7 +284,10 @@ impl FileSystem {
     async fn hide_and_relink(&self, from: Place<'_>, to: Place<'_>, target: u64) -> Outcome {
         let name = hidden_name(target);
         let hidden = Place { parent: to.parent, name: &name };
-        self.relink(to, hidden, false, Presence::Hidden).await?;
+        match self.relink(to, hidden, false, Presence::Hidden).await {
+            Err(Errno::STALE) => return self.relink(from, to, true, Presence::Listed).await,
+            moved => moved?,
+        }
         let renamed = self.relink(from, to, true, Presence::Listed).await;
         if renamed.is_err() && self.relink(hidden, to, false, Presence::Listed).await.is_err() {
             // It was never replaced, so its release must not delete it.
@@ -308,14 +318,22 @@ impl FileSystem {
                 return Err(Errno::INVAL);
             }
             let source = self.pinned(from)?;
-            let target = self.pinned(to)?;
-            self.client.rename_pinned(&source, &target, replace).await.map_err(refused)?;
+            let mut target = self.pinned(to)?;
+            let mut deletes_known = true;
+            while let Err(error) = self.client.rename_pinned(&source, &target, replace).await {
+                if errno::of(&error) != Errno::STALE || target.inode.take().is_none() {
+                    return Err(refused(error));
+                }
+                // Another client has moved or replaced the open target.
+                deletes_known = false;
+            }
             let mut table = self.table.lock();
             let now = self.now();
             table.touch(from.parent, now);
             table.touch(to.parent, now);
             let moved = table.child(from.parent, from.name);
-            let replaced = table.child(to.parent, to.name).filter(|it| Some(*it) != moved);
+            let replaced =
+                table.child(to.parent, to.name).filter(|it| deletes_known && Some(*it) != moved);
             if let Some(ino) = moved {
                 table.moved(ino, Some((to.parent, to.name.to_owned())), presence, now);
             }

@@ -133,3 +133,15 @@ async fn a_directory_is_not_confused_with_another_that_takes_its_path() {
     mount.fs.lookup(ROOT, "previous").await.unwrap();
     assert_eq!(mount.fs.lookup(directory, "f").await.unwrap().ino, file);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rename_whose_commit_fails_gives_an_error_that_the_kernel_does_not_retry() {
+    let mount = Mount::start(1).await;
+    let file = committed(&mount, "new", b"ab").await;
+    mount.write(file, 0, b"A").await.unwrap();
+    let mut writer = mount.other.append("/m/new").open().await.unwrap();
+    writer.write_chunk(b"c").await.unwrap();
+    writer.close().await.unwrap();
+    assert_eq!(mount.fs.rename(ROOT, "new", ROOT, "f", 0).await, Err(Errno::IO));
+    assert_eq!(mount.list(ROOT).await, ["new"]);
+}
