@@ -152,9 +152,7 @@ impl FileSystem {
         }
         if self.is_open(ino) {
             let _renames = self.renames.write().await;
-            let hidden = hidden_name(ino);
-            match self.relink(place, Place { parent, name: &hidden }, false, Presence::Hidden).await
-            {
+            match self.hide(place, ino).await {
                 // Another client has moved or replaced the open file.
                 Err(Errno::STALE) => self.table.lock().not_found(parent, name, self.now()),
                 moved => return moved,
@@ -281,10 +279,20 @@ impl FileSystem {
             && self.stage(file, content).await.is_ok()
     }
 
+    /// Gives the open file `ino` its hidden name. The caller holds `renames` exclusively.
+    async fn hide(&self, place: Place<'_>, ino: u64) -> Outcome {
+        // A lookup may have found another client's file there, which no release would delete.
+        if self.child(place.parent, place.name) != Some(ino) {
+            return Err(Errno::STALE);
+        }
+        self.relink(place, Place { name: &hidden_name(ino), ..place }, false, Presence::Hidden)
+            .await
+    }
+
     async fn hide_and_relink(&self, from: Place<'_>, to: Place<'_>, target: u64) -> Outcome {
         let name = hidden_name(target);
         let hidden = Place { parent: to.parent, name: &name };
-        match self.relink(to, hidden, false, Presence::Hidden).await {
+        match self.hide(to, target).await {
             Err(Errno::STALE) => return self.relink(from, to, true, Presence::Listed).await,
             moved => moved?,
         }

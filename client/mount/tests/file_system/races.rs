@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use doldam_client::ClientConfig;
+use doldam_client::{ClientConfig, Permissions};
 use doldam_integration_tests::cluster::Cluster;
 use doldam_integration_tests::cluster::layout::Layout;
 use doldam_mount::{Errno, ROOT};
@@ -123,7 +123,7 @@ async fn a_directory_is_not_confused_with_another_that_takes_its_path() {
     let directory = mount.fs.mkdir(ROOT, "current", 0o777, 0).await.unwrap().ino;
     let file = mount.fs.mknod(directory, "f", 0o644, 0).await.unwrap().ino;
     mount.other.rename("/m/current", "/m/previous", false).await.unwrap();
-    mount.other.mkdir("/m/current", false).await.unwrap();
+    mount.other.create_dir("/m/current", Permissions::new(0o777).unwrap()).await.unwrap();
     mount.other.write("/m/current/f", b"").await.unwrap();
     mount.fs.mknod(ROOT, "g", 0o644, 0).await.unwrap();
     assert_eq!(mount.fs.unlink(directory, "f").await, Err(Errno::STALE));
