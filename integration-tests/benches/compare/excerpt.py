@@ -8,7 +8,7 @@ from figures import Figures
 from tables import Table, write
 
 ROWS = {
-    "large-files": r"^Upload, |^Cold download(,| to)|^Cached download,|(during|without) an upload|whole run",
+    "large-files": r"^Upload|^Cold download(,| to)|^Cached download,|(during|without) an upload|whole run",
     "small-files": r".",
     "compare": r"^Cached random.*\(/s\)|32 clients",
     "failover": r"No fault|handover|SIG|from the (network|clients)|datanode killed",
