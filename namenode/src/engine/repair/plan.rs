@@ -431,6 +431,8 @@ impl RepairPlanner {
         if !task.is_stored {
             self.release_budget(&task);
         }
+        // The block may be parked because this copy took its only possible target.
+        self.queue.unpark(task.block);
         Some(task)
     }
 

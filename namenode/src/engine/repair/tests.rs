@@ -221,6 +221,18 @@ fn a_block_without_a_possible_target_is_parked_until_a_node_joins() {
 }
 
 #[test]
+fn a_failed_copy_to_the_only_target_is_retried_after_the_backoff() {
+    let mut world = World::new(&["/a", "/a"]);
+    let block = world.file("/f", 3, &[1]);
+    let actions = world.poll();
+    let [Action::Order(source, order)] = actions.as_slice() else { panic!("{actions:?}") };
+    world.event(Event::Answered(*source, order.order_id, OrderEnd::Failed));
+    assert_eq!(world.poll(), []);
+    world.advance_to(Duration::from_secs(1));
+    assert_eq!(copies(&world.poll()), [(block.0, 1, 2)]);
+}
+
+#[test]
 fn a_block_without_a_live_replica_is_counted_and_not_planned() {
     let mut world = World::new(&["/a", "/a"]);
     world.file("/f", 1, &[1]);
