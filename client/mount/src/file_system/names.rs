@@ -143,10 +143,12 @@ impl FileSystem {
         let Some(ino) = self.child(parent, name) else { return self.remove(place, false).await };
         let file = self.file(ino);
         let mut content = file.content.write().await;
-        if self.publish(&file, &mut content).await.is_err() {
-            // The new file was discarded, unless only the response was lost.
+        if let Err(cause) = self.publish(&file, &mut content).await {
+            // The new file was discarded, unless only the response was lost. Then it may have moved with its directory.
+            let was_rejected = matches!(cause, Errno::NOENT | Errno::STALE);
             return match self.remove(place, false).await {
-                Err(Errno::NOENT | Errno::STALE) => Ok(()),
+                Err(Errno::NOENT) => Ok(()),
+                Err(Errno::STALE) if was_rejected => Ok(()),
                 removed => removed,
             };
         }
