@@ -280,6 +280,12 @@ impl fmt::Debug for FileSystem {
     }
 }
 
+/// Returns the error number of a call that names a path and has lost a file's writes. After `ESTALE`, the kernel would
+/// repeat the call, which would succeed without them.
+fn lost_writes(errno: Errno) -> Errno {
+    if errno == Errno::STALE { Errno::IO } else { errno }
+}
+
 /// Returns the bits of `mode` that the cluster stores.
 fn permissions(mode: u32) -> Permissions {
     Permissions::new(mode & 0o1777).unwrap_or(Permissions::PRIVATE)

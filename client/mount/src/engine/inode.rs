@@ -113,7 +113,7 @@ pub(crate) struct Inode {
     /// While there is a draft, `stored.version` remains the version that it changes.
     pub(crate) draft: Option<Draft>,
     /// The parent and the name, if they are known.
-    pub(super) place: Option<(u64, String)>,
+    pub(crate) place: Option<(u64, String)>,
     /// The kernel's references.
     pub(super) lookups: u64,
     pub(super) handles: Vec<u64>,

@@ -8,7 +8,7 @@ use rustix::io::Errno;
 use tracing::warn;
 
 use super::writing::Save;
-use super::{FileSystem, Located, Step, failed, permissions, refused};
+use super::{FileSystem, Located, Step, failed, lost_writes, permissions, refused};
 use crate::engine::errno::Outcome;
 use crate::engine::inode::{Attr, Kind, Presence, ROOT};
 
@@ -116,9 +116,9 @@ impl FileSystem {
             let mut content = file.content.write().await;
             if wanted.modified_ms.is_some() {
                 // A later commit would overwrite the time.
-                self.commit(&file, &mut content, Save::All).await?;
+                self.commit(&file, &mut content, Save::All).await.map_err(lost_writes)?;
             }
-            self.publish(&file, &mut content).await?;
+            self.publish(&file, &mut content).await.map_err(lost_writes)?;
             let located = self.locate(ino, None).await?;
             self.change(ino, &located.path, wanted).await?;
         }
@@ -130,8 +130,10 @@ impl FileSystem {
         if opened.changed {
             self.table.lock().outdate_cache(ino);
         }
+        let has_draft = self.table.lock().get(ino).is_ok_and(|inode| inode.draft.is_some());
         let resized = self.resize(opened.handle, size, true).await;
-        resized.and(self.close(opened.handle).await)
+        let closed = resized.and(self.close(opened.handle).await);
+        if has_draft { closed.map_err(lost_writes) } else { closed }
     }
 
     fn change<'a>(&'a self, ino: u64, path: &'a FsPath, mut change: EntryChange) -> Step<'a> {
@@ -249,7 +251,7 @@ impl FileSystem {
     async fn locate_xattr(&self, ino: u64, name: &str) -> Outcome<Located<'_>> {
         check_xattr_name(name)?;
         self.check_writable(ino)?;
-        self.publish_inode(ino).await?;
+        self.publish_inode(ino).await.map_err(lost_writes)?;
         self.revalidate(ino).await?;
         self.locate(ino, None).await
     }

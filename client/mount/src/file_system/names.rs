@@ -7,7 +7,7 @@ use tracing::warn;
 
 use super::files::File;
 use super::writing::{Content, Save};
-use super::{FileSystem, Located, Step, permissions, refused};
+use super::{FileSystem, Located, Step, lost_writes, permissions, refused};
 use crate::engine::errno::{self, Outcome};
 use crate::engine::inode::{Attr, Kind, Moment, Presence, ROOT};
 use crate::engine::table::handles::OpenMode;
@@ -153,12 +153,16 @@ impl FileSystem {
             };
         }
         if self.is_open(ino) {
-            let _renames = self.renames.write().await;
+            let renames = self.renames.write().await;
             match self.hide(place, ino).await {
-                // Another client has moved or replaced the open file.
-                Err(Errno::STALE) => self.table.lock().not_found(parent, name, self.now()),
+                Err(Errno::STALE) => drop(renames),
                 moved => return moved,
             }
+            // Another client has moved or replaced the directory, or else the open file.
+            if parent != ROOT {
+                self.revalidate(parent).await?;
+            }
+            self.table.lock().not_found(parent, name, self.now());
         }
         self.remove(place, false).await
     }
@@ -193,13 +197,27 @@ impl FileSystem {
     pub(super) async fn remove_hidden(&self, ino: u64, content: &mut Content) {
         let lease = content.lease.take();
         self.discard(ino, content, Errno::STALE).await;
-        let Ok(located) = self.locate(ino, None).await else { return };
-        let pinned = PinnedPath::new(&located.path);
-        let removed = Box::pin(self.client.remove_file(&pinned)).await.map_err(refused);
+        let _renames = self.renames.read().await;
+        let place = self.table.lock().get(ino).ok().and_then(|inode| inode.place.clone());
+        let Some((parent, name)) = place else { return };
+        let removed = match self.pinned(Place { parent, name: &name }) {
+            Ok(mut pinned) => {
+                // Then `ENOENT` means that the file is gone, and `ESTALE` that its directory has moved.
+                pinned.inode = None;
+                Box::pin(self.client.remove_file(&pinned)).await.map_err(refused)
+            }
+            Err(errno) => Err(errno),
+        };
         if removed.is_ok() {
             self.idle_leases.lock().extend(lease);
+        } else if removed == Err(Errno::STALE) {
+            warn!(
+                name,
+                "the directory of a file that was unlinked while open is gone: if it moved, delete the file"
+            );
         } else if removed != Err(Errno::NOENT) {
-            warn!(path = %located.path, "cannot delete a file that was unlinked while open: delete it manually");
+            let path = self.describe(ino);
+            warn!(%path, "cannot delete a file that was unlinked while open: delete it manually");
         }
         self.table.lock().moved(ino, None, Presence::Deleted, self.now());
     }
@@ -247,9 +265,7 @@ impl FileSystem {
         if let Some(ino) = source {
             let file = self.file(ino);
             let mut content = file.content.write().await;
-            // After `ESTALE`, the kernel would repeat the rename, which would succeed without the writes.
-            let committed = self.commit(&file, &mut content, Save::All).await;
-            committed.map_err(|errno| if errno == Errno::STALE { Errno::IO } else { errno })?;
+            self.commit(&file, &mut content, Save::All).await.map_err(lost_writes)?;
         }
         self.confirm_open_file(to).await?;
         let Some(target) = self.child(new_parent, new_name).filter(|it| Some(*it) != source) else {
@@ -259,7 +275,7 @@ impl FileSystem {
         self.move_hidden_out(to).await?;
         let file = self.file(target);
         let mut content = file.content.write().await;
-        self.publish(&file, &mut content).await?;
+        self.publish(&file, &mut content).await.map_err(lost_writes)?;
         let is_directory =
             source.is_some_and(|ino| self.attr(ino).is_ok_and(|it| it.kind == Kind::Directory));
         let must_hide = replace

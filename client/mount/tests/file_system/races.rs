@@ -5,7 +5,7 @@ use std::time::Duration;
 use doldam_client::{ClientConfig, Permissions};
 use doldam_integration_tests::cluster::Cluster;
 use doldam_integration_tests::cluster::layout::Layout;
-use doldam_mount::{Errno, ROOT};
+use doldam_mount::{Errno, ROOT, SetAttr, Time};
 use futures::future::{join, join_all};
 
 use super::{Mount, Open, READ_WRITE};
@@ -135,13 +135,36 @@ async fn a_directory_is_not_confused_with_another_that_takes_its_path() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rename_whose_commit_fails_gives_an_error_that_the_kernel_does_not_retry() {
+async fn a_call_by_path_whose_commit_fails_gives_an_error_that_the_kernel_does_not_retry() {
     let mount = Mount::start(1).await;
-    let file = committed(&mount, "new", b"ab").await;
-    mount.write(file, 0, b"A").await.unwrap();
-    let mut writer = mount.other.append("/m/new").open().await.unwrap();
-    writer.write_chunk(b"c").await.unwrap();
-    writer.close().await.unwrap();
-    assert_eq!(mount.fs.rename(ROOT, "new", ROOT, "f", 0).await, Err(Errno::IO));
-    assert_eq!(mount.list(ROOT).await, ["new"]);
+    let truncate = SetAttr { size: Some(1), ..SetAttr::default() };
+    let utime = SetAttr { modified: Some(Time::Now), ..SetAttr::default() };
+    for (name, change) in [("rename", None), ("truncate", Some(truncate)), ("utime", Some(utime))] {
+        let file = committed(&mount, name, b"ab").await;
+        mount.write(file, 0, b"A").await.unwrap();
+        let path = format!("/m/{name}");
+        let mut writer = mount.other.append(&path).open().await.unwrap();
+        writer.write_chunk(b"c").await.unwrap();
+        writer.close().await.unwrap();
+        let outcome = match change {
+            Some(change) => mount.fs.setattr(file.ino, change).await.map(drop),
+            None => mount.fs.rename(ROOT, name, ROOT, "f", 0).await,
+        };
+        assert_eq!(outcome, Err(Errno::IO), "{name}");
+        assert_eq!(mount.other.read(&path).await.unwrap(), "abc");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_unlink_that_fails_in_a_moved_directory_leaves_the_file_writable() {
+    let mount = Mount::start(1).await;
+    let directory = mount.fs.mkdir(ROOT, "d", 0o777, 0).await.unwrap().ino;
+    let file = mount.open(directory, "f", false).await;
+    mount.write(file, 0, b"a").await.unwrap();
+    mount.other.rename("/m/d", "/m/e", false).await.unwrap();
+    assert_eq!(mount.fs.unlink(directory, "f").await, Err(Errno::STALE));
+    mount.fs.lookup(ROOT, "e").await.unwrap();
+    mount.write(file, 1, b"b").await.unwrap();
+    mount.close(file).await.unwrap();
+    assert_eq!(mount.other.read("/m/e/f").await.unwrap(), "ab");
 }
