@@ -37,6 +37,18 @@ impl RepairThrottle {
         let longest = Duration::from_secs_f64(bytes as f64 / self.bytes_per_sec_min.max(1) as f64);
         period.min(longest).saturating_sub(took)
     }
+
+    /// Like [`pause_after`](Self::pause_after) beside clients, if [pacing](super::bulk_pacing) caused the part `paced`
+    /// of `took`. That delay already serves the clients, so it counts as a pause instead of work.
+    pub(crate) fn pause_after_pacing(
+        &self,
+        bytes: u64,
+        took: Duration,
+        paced: Duration,
+        copies: usize,
+    ) -> Duration {
+        self.pause_after(bytes, took.saturating_sub(paced), true, copies).saturating_sub(paced)
+    }
 }
 
 #[cfg(test)]
@@ -84,6 +96,14 @@ mod tests {
             let share = RepairThrottle { percent, ..SHARE };
             let pause = share.pause_after(MIB, ms(took_ms), has_clients, copies);
             prop_assert!(ms(took_ms) + pause <= ms(took_ms).max(ms(250)));
+        }
+    }
+
+    #[test]
+    fn the_delay_of_pacing_shortens_the_pause_instead_of_extending_it() {
+        let throttle = RepairThrottle { percent: 25, bytes_per_sec_min: 1000 };
+        for (took, paced, pause) in [(10, 0, 30), (30, 20, 10), (60, 50, 0), (900, 400, 100)] {
+            assert_eq!(throttle.pause_after_pacing(1000, ms(took), ms(paced), 1), ms(pause));
         }
     }
 }

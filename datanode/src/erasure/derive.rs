@@ -2,6 +2,7 @@
 //! its blocks.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use doldam_proto::digest::BlockTree;
 use doldam_proto::digest::group::group_value;
@@ -68,12 +69,12 @@ fn step_of(reader: &StripeReader) -> Option<usize> {
     (!unread.is_empty()).then(|| ((unread.end - unread.start) as usize).min(FRAME_PAYLOAD_BYTES))
 }
 
-/// Yields to clients after a step that `began` then, and read these `bytes`.
-async fn pause(node: &Node, began: Uptime, bytes: usize) {
+/// Yields to clients after a step that `began` then, read these `bytes`, and lost the time `paced` to pacing.
+async fn pause(node: &Node, began: Uptime, bytes: usize, paced: Duration) {
     let took = node.seams.clock.now().saturating_sub(began);
     let share = node.config.repair_share();
-    let pause = share.pause_after(bytes as u64, took, node.has_clients(), node.repairs.receiving());
-    if pause.is_zero() {
+    let pause = share.pause_after_pacing(bytes as u64, took, paced, node.repairs.receiving());
+    if !node.has_clients() || pause.is_zero() {
         tokio::task::yield_now().await;
     } else {
         tokio::time::sleep(pause).await;
@@ -98,8 +99,8 @@ async fn split(node: &Node, stripe: &Arc<Stripe>) -> Result<(), Failure> {
             while let Some(count) = step_of(&reader) {
                 let began = node.seams.clock.now();
                 let frame = Frame::copied(node, &reader.take(node, count).await?);
-                output.write(node, frame.hashed_into(&mut tree)).await?;
-                pause(node, began, count).await;
+                let paced = output.write(node, frame.hashed_into(&mut tree)).await?;
+                pause(node, began, count, paced).await;
             }
         }
         output.publish(tree, None).await?;
@@ -125,10 +126,11 @@ async fn encode(node: &Node, stripe: &Arc<Stripe>, lost: Option<usize>) -> Resul
             parity[positions.len() - 1][count / 2] ^= 1;
         }
         reader.advance(count);
+        let mut paced = Duration::ZERO;
         for ((output, tree), frame) in outputs.iter_mut().zip(frames) {
-            output.write(node, frame.hashed_into(tree)).await?;
+            paced += output.write(node, frame.hashed_into(tree)).await?;
         }
-        pause(node, began, count * stripe.data_blocks).await;
+        pause(node, began, count * stripe.data_blocks, paced).await;
     }
     let mut trailer = Vec::new();
     for position in 0..stripe.data_blocks {
@@ -168,8 +170,8 @@ async fn rebuild(node: &Node, stripe: &Arc<Stripe>, position: usize) -> Result<(
         if block.offset == 0 && first_root.is_none() {
             first_root = groups.next().and_then(|group| group_value(0, group).root_value);
         }
-        output.write(node, Frame::copied(node, bytes)).await?;
-        pause(node, began, bytes.len() * sources).await;
+        let paced = output.write(node, Frame::copied(node, bytes)).await?;
+        pause(node, began, bytes.len() * sources, paced).await;
     }
     let mut tree = BlockTree::from_full_groups(block.offset, full_groups, first_root);
     if !short_group.is_empty() {
@@ -201,7 +203,7 @@ async fn check(node: &Node, stripe: &Arc<Stripe>) -> Result<(), Failure> {
         }
         reader.advance(count);
         drop(frames);
-        pause(node, began, count * stripe.data_blocks).await;
+        pause(node, began, count * stripe.data_blocks, Duration::ZERO).await;
     }
     check_trailers(node, stripe).await
 }

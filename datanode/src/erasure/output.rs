@@ -4,6 +4,7 @@
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use doldam_proto::digest::{BlockTree, ChainingValue};
 use doldam_proto::limits::GROUP_BYTES;
@@ -68,20 +69,26 @@ impl Output {
         Ok(Self { partial: Some(partial), length: 0 })
     }
 
-    pub(super) async fn write(&mut self, node: &Node, mut frame: Frame) -> Result<(), Failure> {
+    /// Appends a frame, and returns the delay that pacing added.
+    pub(super) async fn write(
+        &mut self,
+        node: &Node,
+        mut frame: Frame,
+    ) -> Result<Duration, Failure> {
         let (offset, count) = (self.length, frame.bytes().len() as u64);
         let is_large = count >= LARGE_FRAME_BYTES && count.is_multiple_of(GROUP_BYTES);
         let (direct, mut partial) = (node.config.direct_io && is_large, self.take()?);
-        self.partial = Some(if direct && partial.volume.pacer.step_bytes().is_some() {
-            let repair_rate = node.config.repair_bytes_per_sec_min;
-            partial.write_paced(offset, frame, direct, repair_rate).await?.0
-        } else {
-            let write =
-                move || partial.write_bulk(offset, &[frame.bytes()], direct).map(|()| partial);
-            run_blocking(write).await.map_err(|_panicked| write_failed())??
-        });
+        let partial =
+            self.partial.insert(if direct && partial.volume.pacer.step_bytes().is_some() {
+                let repair_rate = node.config.repair_bytes_per_sec_min;
+                partial.write_paced(offset, frame, direct, repair_rate).await?.0
+            } else {
+                let write =
+                    move || partial.write_bulk(offset, &[frame.bytes()], direct).map(|()| partial);
+                run_blocking(write).await.map_err(|_panicked| write_failed())??
+            });
         self.length += count;
-        Ok(())
+        Ok(partial.take_pacing_delay())
     }
 
     /// Syncs, finalizes and reports the block, if it has the `expected` hash.

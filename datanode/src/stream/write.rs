@@ -442,9 +442,10 @@ impl<'a> Incoming<'a> {
             self.tracker.synced(end);
         }
         if finished.is_none() && receiver.is_ordered() && self.node.has_clients() {
-            queue.drain().await?; // The throttle counts the disk write as the copy's busy time.
+            // The throttle counts the disk write as the copy's busy time.
+            let paced = queue.drain().await?.take_pacing_delay();
             let took = self.node.seams.clock.now().saturating_sub(begun);
-            throttle_repair(self.node, end - before, took).await;
+            throttle_repair(self.node, end - before, took, paced).await;
         }
         Ok(finished)
     }
@@ -497,10 +498,10 @@ impl<'a> Incoming<'a> {
 }
 
 /// Throttles an incoming re-replication copy while clients are active, as its source also does.
-async fn throttle_repair(node: &Node, bytes: u64, took: Duration) {
-    let (has_clients, copies) = (node.has_clients(), node.repairs.receiving());
-    let pause = node.config.repair_share().pause_after(bytes, took, has_clients, copies);
-    if !pause.is_zero() {
+async fn throttle_repair(node: &Node, bytes: u64, took: Duration, paced: Duration) {
+    let copies = node.repairs.receiving();
+    let pause = node.config.repair_share().pause_after_pacing(bytes, took, paced, copies);
+    if node.has_clients() && !pause.is_zero() {
         tokio::time::sleep(pause).await;
     }
 }

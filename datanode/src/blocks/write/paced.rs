@@ -40,10 +40,12 @@ impl PartialReplica {
         let pacer = &volume.pacer;
         let length = frame.as_ref().len();
         let rate_min = (self.purpose != Purpose::Write).then_some(repair_rate);
-        let deadline = Instant::now() + delay_max(length, rate_min);
+        let called = Instant::now();
+        let deadline = called + delay_max(length, rate_min);
         let _turn = timeout_at(deadline, pacer.turn.lock()).await;
         let mut start = 0;
         let mut worked = Duration::ZERO;
+        let mut in_writes = Duration::ZERO;
         while start < length {
             let step = pacer.step_bytes().filter(|_| Instant::now() < deadline);
             if step.is_some() {
@@ -53,21 +55,28 @@ impl PartialReplica {
             let began = Instant::now();
             let writing = run_blocking(move || {
                 self.write_bulk(offset + start as u64, &[&frame.as_ref()[start..end]], direct)?;
+                let in_writes = in_writes + began.elapsed();
                 if step.is_some() {
                     self.file.sync_data()?;
                     self.has_cached_bytes = false;
                 }
-                Ok::<_, StoreError>((self, frame))
+                Ok::<_, StoreError>((self, frame, in_writes))
             });
             let written = writing.await.map_err(io::Error::other);
-            (self, frame) =
+            (self, frame, in_writes) =
                 written.map_err(StoreError::disk(volume.layout().root(), "writing a block"))??;
             let took = began.elapsed();
             pacer.stepped(took);
             worked += took;
             start = end;
         }
+        self.pacing_delay = called.elapsed().saturating_sub(in_writes);
         Ok((self, worked))
+    }
+
+    /// Returns and clears the time that waits and syncs added to the last paced frame.
+    pub(crate) fn take_pacing_delay(&mut self) -> Duration {
+        std::mem::take(&mut self.pacing_delay)
     }
 }
 

@@ -13,6 +13,7 @@ use std::io;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use doldam_proto::digest::{BlockTree, ChainingValue};
 use doldam_proto::limits::GROUP_BYTES;
@@ -79,6 +80,8 @@ pub(crate) struct PartialReplica {
     preallocated_to: Option<u64>,
     /// Whether the file may have bytes that are only in the page cache.
     pub(super) has_cached_bytes: bool,
+    /// See [`take_pacing_delay`](Self::take_pacing_delay).
+    pub(super) pacing_delay: Duration,
     pub(super) content: Content,
     hashes: Mutex<Handle>,
     fenced: CancellationToken,
@@ -167,6 +170,7 @@ impl BlockStore {
             volume: Arc::clone(&file.volume),
             key,
             has_cached_bytes: file.length() > 0,
+            pacing_delay: Duration::ZERO,
             preallocated_to: None,
             content: Content::InFile,
             hashes: Mutex::default(),
