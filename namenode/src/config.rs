@@ -169,7 +169,8 @@ pub struct NamenodeConfig {
     pub https_certificate: Option<PathBuf>,
     /// PEM file with the private key of `https_certificate`.
     pub https_key: Option<PathBuf>,
-    /// The join token itself. `doldam` reads it from `join_token_file` or the environment.
+    /// The join token itself. `doldam` reads it from `join_token_file` or the environment. If only that file is
+    /// set, the server waits until it has a valid token.
     #[serde(skip)]
     pub join_token: Option<JoinToken>,
     /// Whether a lone namenode without its cluster key replaces the CA and revokes all credentials.

@@ -24,7 +24,7 @@ use doldam_proto::security::block_token::MasterKey;
 use doldam_proto::wire::{ExposedKey, PlainCaller, SecurityRecord};
 use doldam_runtime::Seams;
 use doldam_runtime::security::secret_file::FileError;
-use doldam_runtime::security::{EnrollError, Identity};
+use doldam_runtime::security::{EnrollError, Identity, TokenSource};
 use doldam_runtime::tasks::with_causes;
 use parking_lot::{Mutex, RwLock};
 use prometheus_client::metrics::counter::Counter;
@@ -106,6 +106,7 @@ impl From<SecurityError> for FsError {
 pub(crate) struct Security {
     pub(crate) identity: Arc<Identity>,
     pub(crate) keyring: Keyring,
+    pub(crate) tokens: TokenSource,
     /// The runtime interfaces, with the plain network instead of TLS.
     pub(crate) seams: Seams,
     pub(crate) config: NamenodeConfig,
@@ -136,11 +137,17 @@ impl Security {
     ) -> Result<Self, SecurityError> {
         let identity = Identity::open(Arc::clone(&seams.disk), std::slice::from_ref(&config.dir))?;
         let is_required = identity.is_required() || config.secure == Some(SecureMode::Required);
+        let tokens = TokenSource::new(
+            &seams.disk,
+            config.join_token.as_ref(),
+            config.join_token_file.as_deref(),
+        );
         let is_secured =
-            identity.cluster().is_some() || config.secure.is_some() || config.join_token.is_some();
+            identity.cluster().is_some() || config.secure.is_some() || tokens.is_given();
         let security = Self {
             identity: Arc::new(identity),
             keyring: Keyring::open(seams, &config.dir)?,
+            tokens,
             seams: seams.clone(),
             config: config.clone(),
             refusals: Counter::default(),

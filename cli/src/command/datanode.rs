@@ -155,7 +155,8 @@ fn configured(session: &Session, args: &DatanodeArgs) -> Result<DatanodeConfig, 
     config.advertise_external = args.advertise_external.clone().or(config.advertise_external);
     config.http = args.http.clone().or(config.http);
     config.metrics_listen = args.metrics_listen.clone().or(config.metrics_listen);
-    config.join_token = args.join_token.read(config.join_token_file.as_deref(), &config.dirs)?;
+    config.join_token =
+        args.join_token.resolve(&mut config.join_token_file, &config.dirs, false)?;
     match config.check() {
         Ok(()) => Ok(config),
         Err(bad) if bad.setting == "dirs" => Err(CommandError::request(

@@ -274,6 +274,7 @@ async fn start(
     settings::expand_namenode(&mut namenode)?;
     warn_of_overrides(session, datanodes);
     namenode.listen = listen;
+    namenode.join_token_file = None;
     namenode.http = args.http.clone().or(namenode.http);
     if args.secure {
         if folder.has_member(0) && !has_identity(&folder.namenode(0)) {

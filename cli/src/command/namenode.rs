@@ -305,9 +305,12 @@ fn configured(
         None => config.secure,
     };
     config.reset_security = args.reset_security;
-    config.join_token = args
-        .join_token
-        .read(config.join_token_file.as_deref(), std::slice::from_ref(&config.dir))?;
+    let is_listed = config.lists_itself();
+    config.join_token = args.join_token.resolve(
+        &mut config.join_token_file,
+        std::slice::from_ref(&config.dir),
+        is_listed,
+    )?;
     config.http_read_only |= args.http_read_only;
     config.metrics_listen = args.metrics_listen.clone().or(config.metrics_listen);
     if let Some(suspect_after) = args.suspect_after {

@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use doldam_client::security::{JoinToken, ServerRole};
+use doldam_client::security::ServerRole;
 use doldam_runtime::disk::create_dir_durably;
 use doldam_runtime::http::{Health, Https, Listeners, Mode, OperatorCertificate, Pages};
 use doldam_runtime::net::Listener;
-use doldam_runtime::security::{EnrollError, Enrollment, Identity, ServerDescription};
+use doldam_runtime::security::{EnrollError, Enrollment, Identity, ServerDescription, TokenSource};
 use doldam_runtime::tasks::{BackgroundTasks, with_causes};
 use tracing::warn;
 
@@ -58,18 +58,20 @@ impl Gateway<'_> {
             self.names.https_certificate.as_ref().zip(self.names.https_key.as_ref()),
             tasks,
         )?;
-        let token = self.join_token.read(self.join_token_file, self.dir.cloned().as_slice())?;
-        let identity = match (self.dir, token) {
-            (Some(dir), token) => Some(
-                enroll(session, dir, token, &address, &self.names.certificate_names(), tasks)
+        let mut file = self.join_token_file.map(Path::to_owned);
+        let token = self.join_token.resolve(&mut file, self.dir.cloned().as_slice(), false)?;
+        let tokens = TokenSource::new(&session.seams.disk, token.as_ref(), file.as_deref());
+        let identity = match self.dir {
+            Some(dir) => Some(
+                enroll(session, dir, tokens, &address, &self.names.certificate_names(), tasks)
                     .await?,
             ),
-            (None, Some(_)) => {
+            None if tokens.is_given() => {
                 let what = "a join token was given, but no directory for the certificate";
                 let next_step = format!("pass --dir, or set `dir` in [{}]", self.name);
                 return Err(CommandError::request(what, next_step));
             }
-            (None, None) => None,
+            None => None,
         };
         let ready = ReadyRecord {
             ready: self.name,
@@ -181,16 +183,16 @@ pub(crate) async fn bind(
     Ok((listener, bound))
 }
 
-/// Loads the gateway's identity from `dir`, and enrolls with the join `token` if necessary. If there is no certificate
+/// Loads the gateway's identity from `dir`, and enrolls with a join token if necessary. If there is no certificate
 /// yet, waits for the leading namenode to issue one. The certificate is then renewed until `tasks` stop. The gateway
-/// stops if the cluster revokes it.
+/// stops if the cluster revokes it, unless its token file is watched.
 ///
 /// # Errors
 /// Fails if `dir` cannot be used, or the cluster refuses this server.
 async fn enroll(
     session: &Session,
     dir: &Path,
-    token: Option<JoinToken>,
+    tokens: TokenSource,
     address: &str,
     names: &[String],
     tasks: &BackgroundTasks,
@@ -200,7 +202,7 @@ async fn enroll(
     let lock = lock.map_err(|error| not_started(NAME, error))?;
     let identity = Identity::open(Arc::clone(disk), &[dir.to_owned()]);
     let identity = Arc::new(identity.map_err(|error| not_started(NAME, error))?);
-    if identity.certificate().is_none() && token.is_none() {
+    if identity.certificate().is_none() && !tokens.is_given() {
         return Err(CommandError::request(
             format!("{} has no certificate, and no join token was given", dir.display()),
             "create one with `doldam admin join-token --role gateway`, and pass it in DOLDAM_JOIN_TOKEN",
@@ -212,7 +214,7 @@ async fn enroll(
     let server = ServerDescription { role, address, host_names, ..ServerDescription::default() };
     let enrollment = Enrollment::new(Arc::clone(&identity), Arc::clone(net), server, namenodes);
 
-    let mut renewal = Renewal { enrollment, token, is_failing: false };
+    let mut renewal = Renewal { enrollment, tokens, is_failing: false };
     loop {
         renewal.refresh().await.map_err(|error| not_started(NAME, error))?;
         if identity.certificate().is_some() {
@@ -224,7 +226,7 @@ async fn enroll(
     tasks.spawn_critical("certificate renewal", async move {
         let _lock = lock;
         while stopping.run_until_cancelled(tokio::time::sleep(SYNC_INTERVAL)).await.is_some() {
-            renewal.refresh().await?;
+            stopping.run_until_cancelled(renewal.refresh()).await.transpose()?;
         }
         Ok::<_, EnrollError>(())
     });
@@ -233,17 +235,19 @@ async fn enroll(
 
 struct Renewal {
     enrollment: Enrollment,
-    token: Option<JoinToken>,
+    tokens: TokenSource,
     /// Whether the last renewal attempt failed. Only the first failure in a series is logged.
     is_failing: bool,
 }
 
 impl Renewal {
-    /// Obtains or renews the certificate if necessary. Fails only if the cluster refuses; transient errors are logged.
+    /// Obtains or renews the certificate if necessary. Fails only on a final refusal; other errors are logged.
     async fn refresh(&mut self) -> Result<(), EnrollError> {
-        let result = self.enrollment.refresh(self.token.as_ref()).await;
+        let result = self.enrollment.refresh_from(&self.tokens, None).await;
         match (std::mem::replace(&mut self.is_failing, result.is_err()), result) {
-            (_, Err(refusal @ EnrollError::Refused(_))) => return Err(refusal),
+            (_, Err(refusal @ EnrollError::Refused(_))) if !self.tokens.is_watched() => {
+                return Err(refusal);
+            }
             (false, Err(error)) => {
                 warn!(cause = %with_causes(&error), "cannot update the certificate; retrying");
             }

@@ -4,6 +4,7 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use clap::builder::FalseyValueParser;
 use doldam_client::security::JoinToken;
 use doldam_client::{Client, ClientError};
 use doldam_proto::security::NAMENODE_USER;
@@ -25,16 +26,48 @@ pub(crate) struct JoinTokenArgs {
     /// Create it with `doldam admin join-token`. The server needs it only until it has its certificate.
     #[arg(long, env = "DOLDAM_JOIN_TOKEN_FILE", value_name = "FILE", hide_env_values = true)]
     join_token_file: Option<PathBuf>,
+
+    /// Wait until the token file has a valid token, instead of exiting if it is missing, malformed or refused.
+    ///
+    /// The file is read every second. A datanode or gateway that is revoked can enroll again with it.
+    #[arg(long, env = "DOLDAM_WAIT_FOR_JOIN_TOKEN", value_parser = FalseyValueParser::new())]
+    wait_for_join_token: bool,
 }
 
 impl JoinTokenArgs {
+    /// Either returns the token and clears `file`, the setting `join_token_file`, or sets that to the file which the
+    /// server must watch. `always_waits` implies `--wait-for-join-token` if the token comes from a file.
+    ///
+    /// # Errors
+    /// Fails like [`read`](Self::read), or if there is no file to wait for.
+    pub(crate) fn resolve(
+        &self,
+        file: &mut Option<PathBuf>,
+        dirs: &[PathBuf],
+        always_waits: bool,
+    ) -> Result<Option<JoinToken>, CommandError> {
+        let configured = file.take().filter(|_| std::env::var_os(TOKEN_VARIABLE).is_none());
+        match self.join_token_file.as_ref().or(configured.as_ref()) {
+            Some(path) if self.wait_for_join_token || always_waits => {
+                check_path(path)?;
+                *file = Some(path.clone());
+                Ok(None)
+            }
+            None if self.wait_for_join_token => Err(CommandError::request(
+                "--wait-for-join-token needs a token file",
+                "pass --join-token-file",
+            )),
+            _ => self.read(configured.as_deref(), dirs),
+        }
+    }
+
     /// Reads the join token from `--join-token-file`, `DOLDAM_JOIN_TOKEN` or the `configured` file, in that order of
     /// precedence. `dirs` are the server's directories.
     ///
     /// # Errors
     /// Fails if the token is invalid or its file is unreadable. A missing file is ignored if the server has already
     /// enrolled.
-    pub(crate) fn read(
+    fn read(
         &self,
         configured: Option<&Path>,
         dirs: &[PathBuf],
@@ -55,14 +88,7 @@ impl JoinTokenArgs {
                 .map_err(|bad| invalid(TOKEN_VARIABLE, &bad));
         }
         let Some(path) = self.join_token_file.as_deref().or(configured) else { return Ok(None) };
-        if path.to_string_lossy().contains("doldam-join-") && !path.exists() {
-            return Err(CommandError::request(
-                "expected the path of a file with the join token, but got the token itself",
-                format!(
-                    "pass the token in {TOKEN_VARIABLE}, because other users can read a process's arguments"
-                ),
-            ));
-        }
+        check_path(path)?;
         let mut bytes = Vec::new();
         match std::fs::File::open(path)
             .and_then(|file| file.take(TOKEN_FILE_BYTES_MAX).read_to_end(&mut bytes))
@@ -75,6 +101,19 @@ impl JoinTokenArgs {
             Err(cause) => Err(CommandError::local("read the join token in", path)(cause)),
         }
     }
+}
+
+/// Refuses a token in place of its path, which messages would show.
+fn check_path(path: &Path) -> Result<(), CommandError> {
+    if path.to_string_lossy().contains("doldam-join-") && !path.exists() {
+        return Err(CommandError::request(
+            "expected the path of a file with the join token, but got the token itself",
+            format!(
+                "pass the token in {TOKEN_VARIABLE}, because other users can read a process's arguments"
+            ),
+        ));
+    }
+    Ok(())
 }
 
 /// Whether the server in `dir` has begun to enroll.

@@ -18,7 +18,7 @@ use doldam_runtime::clock::Uptime;
 use doldam_runtime::limit::Limit;
 use doldam_runtime::net::Net;
 use doldam_runtime::security::secret_file::FileError;
-use doldam_runtime::security::{EnrollError, Enrollment, Identity, ServerDescription};
+use doldam_runtime::security::{EnrollError, Enrollment, Identity, ServerDescription, TokenSource};
 use doldam_runtime::tasks::with_causes;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -63,6 +63,7 @@ pub(crate) struct Security {
     pub(crate) secure_net: Arc<dyn Net>,
     /// Whether the datanode has a certificate or a join token. If so, it never connects to a namenode without TLS.
     is_secured: bool,
+    tokens: TokenSource,
     keys: Mutex<Option<Arc<Keys>>>,
     granted: Notify,
     key_wanted: Notify,
@@ -77,9 +78,15 @@ impl Security {
         dirs: &[PathBuf],
     ) -> Result<Self, FileError> {
         let identity = Arc::new(Identity::open(Arc::clone(&seams.disk), dirs)?);
+        let tokens = TokenSource::new(
+            &seams.disk,
+            config.join_token.as_ref(),
+            config.join_token_file.as_deref(),
+        );
         Ok(Self {
             secure_net: identity.tls().secure(Arc::clone(&seams.net)),
-            is_secured: identity.cluster().is_some() || config.join_token.is_some(),
+            is_secured: identity.cluster().is_some() || tokens.is_given(),
+            tokens,
             identity,
             keys: Mutex::default(),
             granted: Notify::new(),
@@ -136,7 +143,7 @@ impl Node {
 ///
 /// It returns only if the datanode has no certificate and cannot get one.
 pub(crate) async fn keep_current(node: &Node) -> EnrollError {
-    let (security, token) = (&node.security, node.config.join_token.as_ref());
+    let security = &node.security;
     if !security.is_secured {
         return std::future::pending().await;
     }
@@ -155,7 +162,7 @@ pub(crate) async fn keep_current(node: &Node) -> EnrollError {
             return EnrollError::Refused(why);
         }
         let reported = security.identity.report();
-        let refreshed = enrollment.refresh(token).await;
+        let refreshed = enrollment.refresh_from(&security.tokens, node.membership.cluster()).await;
         let now = node.seams.clock.now();
         let has_keys = security.keys.lock().is_some();
         match refreshed {
@@ -204,6 +211,9 @@ pub(crate) async fn keep_current(node: &Node) -> EnrollError {
 }
 
 fn cannot_enroll(node: &Node) -> Option<String> {
+    if node.security.tokens.is_watched() {
+        return None;
+    }
     let Some(token) =
         node.config.join_token.as_ref().filter(|it| !node.security.identity.has_used(it))
     else {

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use doldam_proto::id::ClusterId;
 use doldam_proto::security::{JoinToken, ServerRole};
 use doldam_proto::wire::security_command::Change;
 use doldam_proto::wire::{EnrollRequest, Grant, SecurityRecord};
@@ -78,11 +79,12 @@ impl Keeper {
 
     /// Checks the options against the directory, and uses the join token if this namenode has no certificate.
     pub(crate) async fn prepare(&self) -> Result<(), SecurityError> {
-        let Security { config, seams, identity: own, .. } = &self.gate.role.security;
+        let Security { config, seams, identity: own, tokens, .. } = &self.gate.role.security;
         // Ignore an unreadable directory here; it is reported later during startup.
         let Ok(found) = identity::read(seams.disk.as_ref(), &config.dir) else { return Ok(()) };
         let is_member =
             found.map_or(!config.join.is_empty(), |it| it.format == identity::MEMBER_FORMAT);
+        let is_waiting = tokens.is_watched() && own.certificate().is_none();
         match &config.join_token {
             Some(_) if own.certificate().is_some() => {}
             Some(_) if config.join.is_empty() || !is_member => {
@@ -95,7 +97,16 @@ impl Keeper {
                     "the join token is for another cluster than this directory",
                 ));
             }
-            Some(token) => self.enroll(token).await?,
+            Some(_) => self.enroll(None).await?,
+            None if is_waiting && is_member && !config.join.is_empty() => {
+                self.enroll(found.map(|it| it.cluster)).await?;
+            }
+            None if is_waiting && config.secure.is_none() => {
+                return Err(SecurityError::Options(
+                    "this namenode has a join token file, but joins no other; pass --secure, or --join with the \
+                     address of a secured one",
+                ));
+            }
             None if found.is_none() && is_member && own.certificate().is_none() => {
                 return Err(SecurityError::Options(
                     "joining a secured cluster needs a join token; create one with `doldam admin join-token --role \
@@ -113,21 +124,25 @@ impl Keeper {
         Ok(())
     }
 
-    async fn enroll(&self, token: &JoinToken) -> Result<(), SecurityError> {
-        let Security { config, seams, .. } = &self.gate.role.security;
+    /// Enrolls with the join token, or else waits until its file has a valid one for the cluster `ours`. Cancel-safe.
+    async fn enroll(&self, ours: Option<ClusterId>) -> Result<(), SecurityError> {
+        let Security { config, seams, tokens, .. } = &self.gate.role.security;
         create_dir_durably(seams.disk.as_ref(), &config.dir)
             .map_err(FileError::of("create", &config.dir))?;
-        let (mut enrollment, deadline) =
-            (self.enrollment.lock().await, seams.clock.now() + ENROLL_TIMEOUT);
-        let grant = loop {
-            match enrollment.enroll(token).await {
-                Err(EnrollError::Unreachable(_)) if seams.clock.now() < deadline => {
-                    sleep(INTERVAL).await;
+        let mut enrollment = self.enrollment.lock().await;
+        let deadline = seams.clock.now() + ENROLL_TIMEOUT;
+        let (grant, token) = match &config.join_token {
+            Some(token) => loop {
+                match enrollment.enroll(token).await {
+                    Err(EnrollError::Unreachable(_)) if seams.clock.now() < deadline => {
+                        sleep(INTERVAL).await;
+                    }
+                    ended => break (ended.map_err(SecurityError::Enroll)?, token.clone()),
                 }
-                ended => break ended.map_err(SecurityError::Enroll)?,
-            }
+            },
+            None => enrollment.enroll_when_valid(tokens, ours).await?,
         };
-        self.adopt(grant, Some(token)).await?;
+        self.adopt(grant, Some(&token)).await?;
         info!("enrolled with the join token");
         Ok(())
     }

@@ -17,6 +17,8 @@ pub mod secret_file;
 pub mod signature;
 mod stream;
 mod tls;
+#[cfg(feature = "server")]
+mod token_source;
 mod verify;
 
 use std::time::Duration;
@@ -27,6 +29,8 @@ pub use self::enrollment::{EnrollError, Enrollment, ServerDescription};
 #[cfg(feature = "server")]
 pub use self::identity::Identity;
 pub use self::tls::{HttpsCertificate, Session, Tls};
+#[cfg(feature = "server")]
+pub use self::token_source::TokenSource;
 pub use self::verify::{PeerCertificate, key_id, pin_of};
 
 /// The first byte of a TLS connection. No other protocol on Doldam's ports starts with it.

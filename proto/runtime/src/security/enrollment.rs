@@ -1,20 +1,25 @@
 //! A server's calls to the leader: enrolling with a join token, and keeping its certificate and keys current.
 
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use doldam_proto::FsError;
 use doldam_proto::group::MEMBERS_MAX;
+use doldam_proto::id::ClusterId;
 use doldam_proto::security::{AUTHORIZATION_KEY, JoinToken, ServerRole, is_host_name};
 use doldam_proto::wire::security_service_client::SecurityServiceClient;
 use doldam_proto::wire::{EnrollRequest, Grant, ServerReport, SyncRequest};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tonic::{Code, Request, Response, Status};
+use tracing::warn;
 
 use super::identity::Identity;
 use super::secret_file::FileError;
 use super::tls::Tls;
+use super::token_source::TokenSource;
+use super::verify::pin_of;
 use crate::address::namenode_address;
 use crate::grpc::{self, Channel};
 use crate::net::Net;
@@ -22,6 +27,8 @@ use crate::tasks::with_causes;
 
 /// How long one namenode may take to respond.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+/// The pause between two attempts to enroll with a watched token.
+const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
 type Service = SecurityServiceClient<Channel>;
 
@@ -86,6 +93,8 @@ pub struct Enrollment {
     learned: Vec<String>,
     /// The namenode that responded last.
     leader: Option<(String, Service)>,
+    /// Whether the last refusal was of the credentials, rather than of the request.
+    is_unauthenticated: bool,
 }
 
 impl Enrollment {
@@ -98,7 +107,15 @@ impl Enrollment {
         namenodes: &[String],
     ) -> Self {
         let configured = namenodes.iter().map(|address| namenode_address(address)).collect();
-        Self { identity, plain, server, configured, learned: Vec::new(), leader: None }
+        Self {
+            identity,
+            plain,
+            server,
+            configured,
+            learned: Vec::new(),
+            leader: None,
+            is_unauthenticated: false,
+        }
     }
 
     /// Sets additional namenodes to try before the configured ones.
@@ -154,6 +171,34 @@ impl Enrollment {
         grant
     }
 
+    /// Like [`enroll`](Self::enroll), but retries until the leader accepts a token from `tokens`, and also returns that
+    /// token. `ours` is the cluster that the server's data belongs to, if any. Cancel-safe.
+    ///
+    /// # Errors
+    /// Fails if the server's key cannot be stored.
+    pub async fn enroll_when_valid(
+        &mut self,
+        tokens: &TokenSource,
+        ours: Option<ClusterId>,
+    ) -> Result<(Grant, JoinToken), FileError> {
+        let mut logged = String::new();
+        loop {
+            let cause = match tokens.read(ours).await {
+                Ok(token) => match self.enroll(&token).await {
+                    Ok(grant) => return Ok((grant, token)),
+                    Err(EnrollError::File(error)) => return Err(error),
+                    Err(EnrollError::Refused(why) | EnrollError::Unreachable(why)) => why,
+                },
+                Err(why) => why,
+            };
+            if cause != logged {
+                warn!(%cause, "waiting to enroll with a join token");
+                logged = cause;
+            }
+            sleep(WATCH_INTERVAL).await;
+        }
+    }
+
     /// Builds the periodic `Sync` request for a server that holds the cluster keys with these ids.
     pub fn sync_request(&self, cluster_keys: Vec<u64>) -> SyncRequest {
         let ServerDescription { address, host_names, .. } = self.server.clone();
@@ -194,15 +239,50 @@ impl Enrollment {
     /// Fails in the same cases as [`enroll`](Self::enroll) and [`sync`](Self::sync).
     pub async fn refresh(&mut self, token: Option<&JoinToken>) -> Result<Grant, EnrollError> {
         let token = token.filter(|token| !self.identity.has_used(token));
+        self.sync_or_enroll(token).await
+    }
+
+    /// Like [`refresh`](Self::refresh), with the current token of `tokens`. If that is watched, a server without a
+    /// certificate waits as in [`enroll_when_valid`](Self::enroll_when_valid).
+    ///
+    /// # Errors
+    /// Fails in the same cases as those two.
+    pub fn refresh_from<'a>(
+        &'a mut self,
+        tokens: &'a TokenSource,
+        ours: Option<ClusterId>,
+    ) -> Pin<Box<dyn Future<Output = Result<Grant, EnrollError>> + Send + 'a>> {
+        Box::pin(async move {
+            if tokens.is_watched() && self.identity.certificate().is_none() {
+                let (grant, token) = self.enroll_when_valid(tokens, ours).await?;
+                self.identity.adopt(&grant, Some(&token)).await?;
+                return Ok(grant);
+            }
+            // The leader forgets a gateway that stays offline, which may be before its token is replaced.
+            let may_reuse = tokens.is_watched() && self.server.role == ServerRole::Gateway;
+            let token = tokens.read(ours.or(self.identity.cluster())).await.ok();
+            let token = token.filter(|token| may_reuse || !self.identity.has_used(token));
+            self.sync_or_enroll(token.as_ref()).await
+        })
+    }
+
+    fn trusts_ca_of(&self, token: &JoinToken) -> bool {
+        self.identity.roots().iter().any(|root| pin_of(root) == Some(token.pin))
+    }
+
+    async fn sync_or_enroll(&mut self, token: Option<&JoinToken>) -> Result<Grant, EnrollError> {
         let (grant, used) = match (self.identity.certificate(), token) {
             (None, Some(token)) => (self.enroll(token).await?, Some(token)),
             (Some(_), Some(token)) => match self.sync(Vec::new()).await {
                 Ok(grant) => (grant, None),
-                Err(EnrollError::Refused(_)) => {
+                Err(EnrollError::Refused(_)) if self.is_unauthenticated => {
                     // A revoked key cannot enroll again, so generate a new one.
                     self.identity.replace_key().await?;
                     (self.enroll(token).await?, Some(token))
                 }
+                // The key is still valid after an outage or another refusal, such as for a full disk. A datanode that
+                // discarded it could not enroll again.
+                Err(failure) if self.trusts_ca_of(token) => return Err(failure),
                 // The sync may have failed because a security reset gave the namenodes a new CA. This server can verify
                 // that CA only through the join token, so try to enroll again.
                 Err(failure) => (self.enroll(token).await.map_err(|_| failure)?, Some(token)),
@@ -252,6 +332,7 @@ impl Enrollment {
             match FsError::from_status(&status) {
                 Some(FsError::NotLeader { leader }) if !leader.is_empty() => waiting.push(leader),
                 Some(_) if !matches!(status.code(), Code::Unavailable | Code::Internal) => {
+                    self.is_unauthenticated = status.code() == Code::Unauthenticated;
                     return Err(EnrollError::Refused(status.message().to_owned()));
                 }
                 Some(_) | None => {}
