@@ -26,7 +26,9 @@ use crate::signals::Signals;
 
 /// The default address of the S3 gateway.
 pub(crate) const S3_DEFAULT: &str = "127.0.0.1:8022";
-/// How long a stopping server may take to finish its requests and persist its state.
+/// How long running HTTP requests may continue after a signal.
+const DRAIN_LIMIT: Duration = Duration::from_secs(25);
+/// How long a server may then take to stop its tasks and persist its state.
 pub(crate) const STOP_GRACE: Duration = Duration::from_secs(10);
 /// The maximum number of configured host names in a certificate. It leaves space for the names that a server adds
 /// itself.
@@ -142,7 +144,7 @@ pub(crate) async fn serve(
     stop_after_failure(name, tasks, signals).await
 }
 
-/// Stops `tasks` because a signal has arrived.
+/// Stops `tasks` because a signal has arrived. HTTP requests finish first, unless another signal arrives.
 ///
 /// # Errors
 /// Fails if a task failed, or the tasks did not stop in time.
@@ -153,6 +155,14 @@ pub(crate) async fn stop_after_signal(
     signals: &mut Signals,
 ) -> CommandResult {
     session.messages.note(&format!("{name}: stopping"));
+    let is_drained = tokio::select! {
+        biased;
+        is_drained = tasks.drain(DRAIN_LIMIT) => is_drained,
+        _ = signals.next() => false,
+    };
+    if !is_drained {
+        session.messages.warn("aborting the HTTP requests that are still running");
+    }
     let stopped = stop(tasks, signals).await;
     outcome(name, true, tasks.first_failure(), stopped)
 }

@@ -129,13 +129,23 @@ impl Activity {
         self.started.load(Ordering::Relaxed) > 0
     }
 
-    /// Returns when the connection became idle, or `None` if it cannot be evicted at `now`.
-    fn evictable_since(&self, now: Instant) -> Option<Instant> {
+    /// Resolves once the connection has been idle for `period`. Cancel-safe.
+    pub(crate) async fn idle_for(&self, period: Duration) {
+        while self.idle_since().is_none_or(|since| since.elapsed() < period) {
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    fn idle_since(&self) -> Option<Instant> {
         if self.in_progress.load(Ordering::Acquire) > 0 {
             return None;
         }
-        let since = self.accepted + Duration::from_millis(self.last_end_ms.load(Ordering::Relaxed));
-        (since + IDLE_MIN <= now && !self.evicted.is_cancelled()).then_some(since)
+        Some(self.accepted + Duration::from_millis(self.last_end_ms.load(Ordering::Relaxed)))
+    }
+
+    /// Returns when the connection became idle, or `None` if it cannot be evicted at `now`.
+    fn evictable_since(&self, now: Instant) -> Option<Instant> {
+        self.idle_since().filter(|since| *since + IDLE_MIN <= now && !self.evicted.is_cancelled())
     }
 }
 

@@ -13,9 +13,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::State;
-use axum::http::{StatusCode, header};
+use axum::http::{StatusCode, Uri, header};
 use axum::response::{Html, IntoResponse, Response};
 use axum::routing::get;
+use parking_lot::Mutex;
 use prometheus_client::encoding::text::{encode_eof, encode_registry};
 use prometheus_client::registry::Registry;
 use serde_json::{Map, Value};
@@ -23,13 +24,13 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 pub use self::connection::{Hangup, RemoteAddress};
-use self::connection::{IDLE_TIMEOUT, listen};
+use self::connection::{IDLE_TIMEOUT, Policy, listen};
 pub use self::https::{Https, Mode, OperatorCertificate, Transport};
 pub use self::permit::{hold_until_sent, keep_place};
 pub use self::write_timeout::SendTimeout;
 use crate::descriptors::{Budget, HTTP_CONNECTIONS_MAX};
 use crate::net::Listener;
-use crate::tasks::BackgroundTasks;
+use crate::tasks::{BackgroundTasks, Drain};
 
 #[cfg(test)]
 mod tests;
@@ -152,55 +153,7 @@ pub fn serve_on(
     readiness: Option<Readiness>,
     tasks: &BackgroundTasks,
 ) -> CancellationToken {
-    let expiry = https::publish_expiry(listeners.https.as_ref());
-    serve_all(listeners, pages, routes, readiness, expiry, tasks)
-}
-
-fn serve_all(
-    listeners: Listeners,
-    pages: Pages,
-    routes: Option<Router>,
-    readiness: Option<Readiness>,
-    expiry: Arc<Registry>,
-    tasks: &BackgroundTasks,
-) -> CancellationToken {
-    let (pages, stopping) = (Arc::new(pages), tasks.stopping().child_token());
-    if listeners.http.is_none() && listeners.metrics.is_none() {
-        return stopping;
-    }
-    let mut registries = vec![process::registry(), expiry, Arc::clone(&pages.registry)];
-    registries.extend(routes.as_ref().map(|routes| Arc::clone(&routes.registry)));
-    let monitoring = monitoring_routes(&pages, registries, readiness);
-    if let Some(listener) = listeners.metrics {
-        listen(
-            listener,
-            monitoring.clone(),
-            None,
-            METRICS_CONNECTIONS_MAX,
-            IDLE_TIMEOUT,
-            stopping.clone(),
-            tasks,
-        );
-    }
-    if let Some(listener) = listeners.http {
-        let budget = Budget::of_server();
-        let (router, connections) = match routes {
-            Some(routes) => (monitoring.merge(routes.paths), budget.gateway_connections()),
-            None => {
-                (monitoring.route("/", get(front).with_state(pages)), budget.http_connections())
-            }
-        };
-        listen(
-            listener,
-            router,
-            listeners.https,
-            connections,
-            IDLE_TIMEOUT,
-            stopping.clone(),
-            tasks,
-        );
-    }
-    stopping
+    Endpoints::new(pages, readiness, None, tasks).serve(listeners, routes)
 }
 
 /// Serves only `routes` on the main listener, whose connections may be idle for `idle_timeout`. The `pages` and the
@@ -212,48 +165,105 @@ pub fn serve_gateway(
     idle_timeout: Duration,
     tasks: &BackgroundTasks,
 ) {
-    let (Listeners { http, metrics, https }, Router { paths, registry }) = (listeners, routes);
-    let monitored = Router { paths: axum::Router::new(), registry };
-    let stopping = serve_all(
-        Listeners { metrics, ..Listeners::default() },
-        pages,
-        Some(monitored),
-        None,
-        https::publish_expiry(https.as_ref()),
-        tasks,
-    );
-    if let Some(listener) = http {
-        listen(
-            listener,
-            paths,
-            https,
-            Budget::of_server().gateway_connections(),
-            idle_timeout,
-            stopping,
-            tasks,
-        );
+    Endpoints::new(pages, None, None, tasks).serve_gateway(listeners, routes, idle_timeout);
+}
+
+/// The HTTP endpoints of one server. Its metrics listener can start before the other routes exist.
+pub struct Endpoints {
+    monitor: Arc<Monitor>,
+    stopping: CancellationToken,
+    tasks: BackgroundTasks,
+}
+
+/// The sources of the built-in pages.
+struct Monitor {
+    pages: Pages,
+    readiness: Option<Readiness>,
+    synced: Option<Readiness>,
+    registries: Mutex<Vec<Arc<Registry>>>,
+    draining: CancellationToken,
+}
+
+impl Endpoints {
+    /// Creates the endpoints without serving them. `readiness` decides `/readyz`, and defaults to the health check.
+    /// `synced` decides `/readyz?synced`, and defaults to `readiness`.
+    pub fn new(
+        pages: Pages,
+        readiness: Option<Readiness>,
+        synced: Option<Readiness>,
+        tasks: &BackgroundTasks,
+    ) -> Self {
+        let registries = Mutex::new(vec![process::registry(), Arc::clone(&pages.registry)]);
+        let draining = tasks.drain_phase().begun;
+        Self {
+            monitor: Arc::new(Monitor { pages, readiness, synced, registries, draining }),
+            stopping: tasks.stopping().child_token(),
+            tasks: tasks.clone(),
+        }
+    }
+
+    /// Serves only `/metrics` and the health checks at `listener`, also while the server drains.
+    pub fn serve_metrics(&self, listener: Box<dyn Listener>) {
+        let policy = Policy {
+            connections_max: METRICS_CONNECTIONS_MAX,
+            idle_timeout: IDLE_TIMEOUT,
+            drain: Drain::default(),
+        };
+        listen(listener, self.monitoring(), None, policy, self.stopping.clone(), &self.tasks);
+    }
+
+    /// Serves as [`serve_on`] does. Cancel the returned token to stop serving early.
+    pub fn serve(self, listeners: Listeners, routes: Option<Router>) -> CancellationToken {
+        let budget = Budget::of_server();
+        if let Some(Router { paths, registry }) = routes {
+            self.monitor.registries.lock().push(registry);
+            let router = self.monitoring().merge(paths);
+            self.open(listeners, router, budget.gateway_connections(), IDLE_TIMEOUT);
+        } else {
+            let router =
+                self.monitoring().route("/", get(front).with_state(Arc::clone(&self.monitor)));
+            self.open(listeners, router, budget.http_connections(), IDLE_TIMEOUT);
+        }
+        self.stopping
+    }
+
+    /// Serves as [`serve_gateway`] does.
+    pub fn serve_gateway(self, listeners: Listeners, routes: Router, idle_timeout: Duration) {
+        self.monitor.registries.lock().push(routes.registry);
+        self.open(listeners, routes.paths, Budget::of_server().gateway_connections(), idle_timeout);
+    }
+
+    fn open(
+        &self,
+        listeners: Listeners,
+        router: axum::Router,
+        connections_max: usize,
+        idle_timeout: Duration,
+    ) {
+        let expiry = https::publish_expiry(listeners.https.as_ref());
+        self.monitor.registries.lock().push(expiry);
+        if let Some(listener) = listeners.metrics {
+            self.serve_metrics(listener);
+        }
+        if let Some(listener) = listeners.http {
+            let policy = Policy { connections_max, idle_timeout, drain: self.tasks.drain_phase() };
+            listen(listener, router, listeners.https, policy, self.stopping.clone(), &self.tasks);
+        }
+    }
+
+    fn monitoring(&self) -> axum::Router {
+        axum::Router::new()
+            .route("/health", get(health))
+            .route("/healthz", get(health))
+            .route("/livez", get(live))
+            .route("/readyz", get(ready))
+            .route("/metrics", get(metrics))
+            .with_state(Arc::clone(&self.monitor))
     }
 }
 
-fn monitoring_routes(
-    pages: &Arc<Pages>,
-    registries: Vec<Arc<Registry>>,
-    readiness: Option<Readiness>,
-) -> axum::Router {
-    let readiness = readiness.unwrap_or_else(|| {
-        let pages = Arc::clone(pages);
-        Box::new(move || (pages.health)())
-    });
-    axum::Router::new()
-        .route("/health", get(health))
-        .route("/healthz", get(health))
-        .route("/livez", get(live))
-        .route("/readyz", get(ready).with_state(Arc::new(readiness)))
-        .route("/metrics", get(metrics).with_state(registries))
-        .with_state(Arc::clone(pages))
-}
-
-async fn metrics(State(registries): State<Vec<Arc<Registry>>>) -> Response {
+async fn metrics(State(monitor): State<Arc<Monitor>>) -> Response {
+    let registries = monitor.registries.lock().clone();
     let mut text = String::new();
     let encoded = registries.iter().try_for_each(|registry| encode_registry(&mut text, registry));
     match encoded.and_then(|()| encode_eof(&mut text)) {
@@ -268,8 +278,8 @@ async fn metrics(State(registries): State<Vec<Arc<Registry>>>) -> Response {
     }
 }
 
-async fn health(State(pages): State<Arc<Pages>>) -> Response {
-    respond((pages.health)(), "unhealthy")
+async fn health(State(monitor): State<Arc<Monitor>>) -> Response {
+    respond((monitor.pages.health)(), "unhealthy")
 }
 
 /// Handles `/livez`, which always succeeds. A server that cannot continue exits, so one that responds needs no restart.
@@ -277,8 +287,16 @@ async fn live() -> Response {
     respond(Health::new(true), "")
 }
 
-async fn ready(State(readiness): State<Arc<Readiness>>) -> Response {
-    respond(readiness(), "not ready")
+async fn ready(State(monitor): State<Arc<Monitor>>, uri: Uri) -> Response {
+    if monitor.draining.is_cancelled() {
+        return respond(Health::new(false).with("state", "stopping"), "not ready");
+    }
+    // Some probes rewrite `?synced` as `?synced=`.
+    let mut parameters = uri.query().unwrap_or_default().split('&');
+    let wants_synced = parameters.any(|it| it.split('=').next() == Some("synced"));
+    let synced = monitor.synced.as_ref().filter(|_| wants_synced);
+    let check = synced.or(monitor.readiness.as_ref()).unwrap_or(&monitor.pages.health);
+    respond(check(), "not ready")
 }
 
 fn respond(Health { healthy, details }: Health, failure: &str) -> Response {
@@ -290,7 +308,8 @@ fn respond(Health { healthy, details }: Health, failure: &str) -> Response {
     (status, axum::Json(Value::Object(object))).into_response()
 }
 
-async fn front(State(pages): State<Arc<Pages>>) -> Html<String> {
+async fn front(State(monitor): State<Arc<Monitor>>) -> Html<String> {
+    let pages = &monitor.pages;
     let title = escape_html(&pages.title);
     let page = pages.page.as_ref().map(|page| page()).unwrap_or_default();
     Html(format!(

@@ -48,9 +48,19 @@ struct Shared {
     /// Cancelled when the shutdown grace period is over. Threads that own a runtime then drop its remaining tasks.
     abandoned: CancellationToken,
     running: Arc<Mutex<Running>>,
+    drain: Drain,
     first_failure: Mutex<Option<TaskFailure>>,
     /// The parent set, which also fails when this set fails.
     parent: Option<Arc<Shared>>,
+}
+
+/// The phase before a stop in which HTTP requests finish. A set shares it with its parts.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Drain {
+    /// Cancelled when the phase begins.
+    pub(crate) begun: CancellationToken,
+    /// The listeners and connections that the phase waits for.
+    pub(crate) open: TaskTracker,
 }
 
 impl Shared {
@@ -116,7 +126,21 @@ impl BackgroundTasks {
     fn part(&self, parent: Option<Arc<Shared>>) -> Self {
         let abandoned = self.shared.abandoned.clone();
         let running = Arc::clone(&self.shared.running);
-        Self { shared: Arc::new(Shared { abandoned, running, parent, ..Shared::default() }) }
+        let drain = self.drain_phase();
+        Self { shared: Arc::new(Shared { abandoned, running, drain, parent, ..Shared::default() }) }
+    }
+
+    pub(crate) fn drain_phase(&self) -> Drain {
+        self.shared.drain.clone()
+    }
+
+    /// Closes the server's HTTP ports, except that for metrics, and waits up to `limit` for the running requests.
+    /// Returns whether all have finished. Other tasks keep running, because the requests may need them.
+    pub async fn drain(&self, limit: Duration) -> bool {
+        let Drain { begun, open } = &self.shared.drain;
+        begun.cancel();
+        open.close();
+        tokio::time::timeout(limit, open.wait()).await.is_ok()
     }
 
     /// Signals all tasks to stop, and waits for them without a timeout.

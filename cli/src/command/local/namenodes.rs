@@ -222,7 +222,7 @@ impl Launcher<'_> {
     /// Creates the task set for member `index`, which stops when the cluster stops. If the member fails, the whole
     /// cluster stops, unless the member was removed from the group.
     fn supervised(&self, index: usize) -> BackgroundTasks {
-        let tasks = BackgroundTasks::default();
+        let tasks = self.tasks.isolated();
         let (member, cluster) = (tasks.clone(), self.tasks.clone());
         let (messages, dir) = (self.session.messages.clone(), self.folder.namenode(index));
         self.tasks.spawn(name(index), async move {

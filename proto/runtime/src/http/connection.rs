@@ -7,6 +7,8 @@
 //!   close after their current response, so that neither kind can lock out a monitor.
 //! * A response is sent before the request's body was read to its end. The rest of that body must never be parsed as
 //!   the next request.
+//! * The server [drains](BackgroundTasks::drain). The next response then announces the close. Without a request, the
+//!   connection closes once it has been idle for [`DRAIN_IDLE`].
 
 use std::convert::Infallible;
 use std::io;
@@ -34,11 +36,14 @@ use super::permit::hold_until_sent;
 use super::write_timeout::{SendTimeout, UNSENT_BYTES_MAX, WriteTimeout};
 use crate::admission::{Admitted, ConnectionLimit};
 use crate::net::{Incoming, Listener};
-use crate::tasks::BackgroundTasks;
+use crate::tasks::{BackgroundTasks, Drain};
 
 /// The time in which a request line and its headers must arrive, counted from the connection's start or its previous
 /// response.
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a connection must have been idle before a draining server closes it. A busy client's next request may be in
+/// transit, and would fail.
+const DRAIN_IDLE: Duration = Duration::from_secs(1);
 /// The maximum size of a request line with its headers, which also limits the buffered part of a body.
 pub(super) const REQUEST_BYTES_MAX: usize = 128 << 10;
 /// Pause after `accept` failed, for example because no file descriptor is free.
@@ -67,24 +72,34 @@ struct Server {
     limit: ConnectionLimit,
     /// Whether an accepted connection is waiting for another to close.
     is_crowded: AtomicBool,
+    drain: Drain,
 }
 
-/// Serves `router` on at most `connections_max` connections, until `stopping` is cancelled.
+/// How a listener treats its connections.
+pub(super) struct Policy {
+    pub(super) connections_max: usize,
+    pub(super) idle_timeout: Duration,
+    pub(super) drain: Drain,
+}
+
+/// Serves `router` until the server has drained, or `stopping` is cancelled.
 pub(super) fn listen(
     listener: Box<dyn Listener>,
     router: axum::Router,
     https: Option<Https>,
-    connections_max: usize,
-    idle_timeout: Duration,
+    policy: Policy,
     stopping: CancellationToken,
     tasks: &BackgroundTasks,
 ) {
+    let Policy { connections_max, idle_timeout, drain } = policy;
+    let listening = drain.open.token();
     let server = Arc::new(Server {
         router: TowerToHyperService::new(router),
         https,
         idle_timeout,
         limit: ConnectionLimit::new(connections_max),
         is_crowded: AtomicBool::new(false),
+        drain,
     });
     let connections = tasks.clone();
     tasks.spawn("http", async move {
@@ -92,14 +107,17 @@ pub(super) fn listen(
             let accept =
                 async { Ok::<_, io::Error>((listener.accept().await?, server.admit().await)) };
             let accepted = tokio::select! {
-                biased;
+                biased; // Empty the accept queue first, because closing the listener resets the connections in it.
                 accepted = accept => accepted,
+                () = server.drain.begun.cancelled() => break,
                 () = stopping.cancelled() => break,
             };
             match accepted {
                 Ok((incoming, admitted)) => {
                     let (server, stopping) = (Arc::clone(&server), stopping.child_token());
+                    let open = server.drain.open.token();
                     connections.spawn("http connection", async move {
+                        let _open = open;
                         let peer = incoming.peer();
                         let served = server.serve(incoming, &admitted, Hangup(stopping.clone()));
                         if let Some(Err(cause)) = stopping.run_until_cancelled(served).await {
@@ -113,10 +131,25 @@ pub(super) fn listen(
                 }
             }
         }
+        drop(listener);
+        drop(listening);
     });
 }
 
 impl Server {
+    /// Resolves when an idle connection must close. Cancel-safe.
+    async fn must_close(&self, admitted: &Admitted) {
+        let drained = async {
+            self.drain.begun.cancelled().await;
+            admitted.activity().idle_for(DRAIN_IDLE).await;
+        };
+        tokio::select! {
+            biased;
+            () = admitted.evicted() => {}
+            () = drained => {}
+        }
+    }
+
     async fn admit(&self) -> Admitted {
         if let Some(admitted) = self.limit.try_admit() {
             return admitted;
@@ -140,7 +173,7 @@ impl Server {
             Some(https) => tokio::select! {
                 biased;
                 accepted = https.accept(incoming) => accepted?,
-                () = admitted.evicted() => return Ok(()),
+                () = self.must_close(admitted) => return Ok(()),
             },
             None => (incoming.register()?, false),
         };
@@ -152,9 +185,11 @@ impl Server {
             .header_read_timeout(self.idle_timeout)
             .max_buf_size(REQUEST_BYTES_MAX);
         let activity = Arc::clone(admitted.activity());
+        let server = Arc::clone(&self);
         let service = service_fn(move |mut request: Request<IncomingBody>| {
             request.extensions_mut().insert(hangup.clone());
-            let (server, guard) = (Arc::clone(&self), activity.begin_request());
+            let server = Arc::clone(&server);
+            let guard = activity.begin_request();
             let timeout = Arc::clone(&timeout);
             async move {
                 let response = server.respond(request, remote, is_encrypted).await;
@@ -166,7 +201,7 @@ impl Server {
         tokio::select! {
             biased;
             served = connection.as_mut() => return served.map_err(io::Error::other),
-            () = admitted.evicted() => {}
+            () = self.must_close(admitted) => {}
         }
         if !admitted.activity().was_used() {
             return Ok(());
@@ -192,7 +227,10 @@ impl Server {
         let was_read = Arc::new(AtomicBool::new(request.body().is_end_stream()));
         let request = request.map(|body| TrackedBody { body, was_read: Arc::clone(&was_read) });
         let Ok(mut response) = self.router.call(request).await;
-        if !was_read.load(Ordering::Relaxed) || self.is_crowded.load(Ordering::Relaxed) {
+        if !was_read.load(Ordering::Relaxed)
+            || self.is_crowded.load(Ordering::Relaxed)
+            || self.drain.begun.is_cancelled()
+        {
             response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
         response

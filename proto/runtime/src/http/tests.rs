@@ -10,7 +10,7 @@ use super::connection::{IDLE_TIMEOUT, REQUEST_BYTES_MAX};
 use super::*;
 use crate::net::held_port::HeldPort;
 use crate::net::memory::MemoryNet;
-use crate::net::{Net, RealNet};
+use crate::net::{BoxStream, Net, RealNet};
 
 async fn ask(net: &dyn Net, address: &str, request: &str) -> String {
     let mut stream = net.connect(address).await.unwrap();
@@ -108,4 +108,83 @@ async fn idle_connections_do_not_lock_out_a_monitor() {
     let closed = tokio::time::timeout(2 * IDLE_TIMEOUT, newest.read_to_end(&mut received));
     closed.await.expect("the connection stays open").unwrap();
     assert_eq!(tasks.shutdown(Duration::from_secs(5)).await, Ok(()));
+}
+
+/// Starts a server that echoes request bodies at `server:1`, and has its metrics at `server:2`. It is never synced.
+async fn start_echo(net: &MemoryNet) -> BackgroundTasks {
+    let tasks = BackgroundTasks::default();
+    let health = Box::new(|| Health::new(true));
+    let pages = Pages { title: String::new(), registry: Arc::default(), health, page: None };
+    let endpoints = Endpoints::new(pages, None, Some(Box::new(Health::default)), &tasks.child());
+    endpoints.serve_metrics(net.bind("server:2").await.unwrap());
+    let paths = axum::Router::new().fallback(|body: String| async move { body });
+    let listeners =
+        Listeners { http: Some(net.bind("server:1").await.unwrap()), ..Listeners::default() };
+    endpoints.serve_gateway(
+        listeners,
+        Router { paths, registry: Arc::default() },
+        Duration::from_hours(1),
+    );
+    tasks
+}
+
+async fn passes(net: &MemoryNet, path: &str) -> bool {
+    let request = format!("GET {path} HTTP/1.1\r\nConnection: close\r\n\r\n");
+    ask(net, "server:2", &request).await.starts_with("HTTP/1.1 200 ")
+}
+
+/// A request that lacks the only byte of its body.
+const UNFINISHED: &[u8] = b"PUT / HTTP/1.1\r\nContent-Length: 1\r\n\r\n";
+
+/// Sends the body of [`UNFINISHED`], and returns whether the response announces the end of the connection.
+async fn finish(stream: &mut BoxStream) -> bool {
+    stream.write_all(b"!").await.unwrap();
+    let mut response = String::new();
+    while !response.ends_with('!') {
+        response.push(stream.read_u8().await.unwrap().into());
+    }
+    response.contains("connection: close")
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_synced_parameter_selects_the_stricter_check() {
+    let net = MemoryNet::default();
+    let _tasks = start_echo(&net).await;
+    for (query, expected) in
+        [("", true), ("?unsynced", true), ("?synced", false), ("?a&synced=", false)]
+    {
+        assert_eq!(passes(&net, &format!("/readyz{query}")).await, expected, "{query}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_draining_server_finishes_its_requests_and_stays_live() {
+    let net = MemoryNet::default();
+    let tasks = start_echo(&net).await;
+    let mut upload = net.connect("server:1").await.unwrap();
+    upload.write_all(UNFINISHED).await.unwrap();
+    assert!(!tasks.drain(Duration::from_secs(20)).await);
+    assert!(net.connect("server:1").await.is_err());
+    assert!(passes(&net, "/livez").await);
+    assert!(!passes(&net, "/readyz").await);
+    assert!(finish(&mut upload).await);
+    assert!(tasks.drain(Duration::from_millis(1)).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_draining_server_closes_idle_connections_but_serves_a_busy_client_once_more() {
+    let net = MemoryNet::default();
+    let tasks = start_echo(&net).await;
+    let _unused = net.connect("server:1").await.unwrap();
+    let mut idle = net.connect("server:1").await.unwrap();
+    let mut busy = net.connect("server:1").await.unwrap();
+    for stream in [&mut idle, &mut busy] {
+        tokio::time::advance(Duration::from_secs(2)).await;
+        stream.write_all(UNFINISHED).await.unwrap();
+        assert!(!finish(stream).await);
+    }
+    assert!(!tasks.drain(Duration::from_millis(100)).await);
+    busy.write_all(UNFINISHED).await.unwrap();
+    assert!(finish(&mut busy).await);
+    assert!(tasks.drain(Duration::from_millis(1)).await);
 }
