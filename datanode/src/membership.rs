@@ -24,6 +24,7 @@ pub(crate) struct Membership {
     joined: OnceLock<Joined>,
     node_id: AtomicU32,
     connected: AtomicBool,
+    confirmed: AtomicBool,
     /// The number of the latest session with a namenode, and its connection while it lasts.
     session: Mutex<(u64, Option<Channel>)>,
     changed: Notify,
@@ -44,6 +45,7 @@ impl Membership {
             joined: OnceLock::new(),
             node_id: AtomicU32::new(0),
             connected: AtomicBool::new(false),
+            confirmed: AtomicBool::new(false),
             session: Mutex::default(),
             changed: Notify::new(),
         }
@@ -80,6 +82,16 @@ impl Membership {
     /// Returns whether the heartbeat stream to the namenode is up.
     pub(crate) fn is_connected(&self) -> bool {
         self.connected.load(Ordering::Acquire)
+    }
+
+    /// Records that a namenode has counted this datanode's replicas.
+    pub(crate) fn confirm(&self) {
+        self.confirmed.store(true, Ordering::Release);
+    }
+
+    /// Returns whether a namenode has counted the replicas since the datanode started.
+    pub(crate) fn was_confirmed(&self) -> bool {
+        self.confirmed.load(Ordering::Acquire)
     }
 
     /// Starts or ends a session with the leader.

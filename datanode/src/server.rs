@@ -209,9 +209,10 @@ async fn start(
     let address = config.advertise.clone().unwrap_or_else(|| reachable(&local_addr));
     let started = Started::default();
     let listeners = http::Listeners { http, metrics: monitoring, https: None };
-    let (pages, readiness) = pages(&address, &started, registry);
+    let (pages, readiness, synced) = pages(&address, &started, registry);
+    let endpoints = http::Endpoints::new(pages, Some(readiness), Some(synced), tasks);
     // If the start fails, dropping the guard frees the ports.
-    let http_guard = http::serve_on(listeners, pages, None, Some(readiness), tasks).drop_guard();
+    let http_guard = endpoints.serve(listeners, None).drop_guard();
     let (store, identity) = open_store(&config, &seams).await?;
     let working = store.volumes().into_iter().filter(|volume| !volume.has_failed());
     let dirs: Vec<PathBuf> = working.map(|volume| volume.layout().root().to_owned()).collect();

@@ -4,11 +4,13 @@
 use std::fmt::Write;
 use std::ops::Deref;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use doldam_proto::id::ClusterId;
 use doldam_proto::node::NodeState;
 use doldam_proto::wire::{Member, MemberHealth, MemberRole};
-use doldam_runtime::http::{Health, Pages, escape_html};
+use doldam_runtime::http::{Endpoints, Health, Pages, escape_html};
+use doldam_runtime::tasks::BackgroundTasks;
 use prometheus_client::registry::Registry;
 
 use crate::engine::cluster::Mode;
@@ -51,6 +53,19 @@ impl<G: Deref<Target = Role>> Status<G> {
             .with("role", role)
             .with("leader", leader)
             .with("failures_tolerated", view.failures_tolerated())
+    }
+
+    /// Returns whether a rollout may stop the next member. The restart of another member does not change this.
+    fn synced(&self) -> Health {
+        let view = self.0.view();
+        let own = view.members.iter().find(|member| member.id == view.responder_id);
+        let is_synced = match own.map(Member::health) {
+            None | Some(MemberHealth::Lagging | MemberHealth::DiskFull) => false,
+            Some(_) => view.group_id.is_empty() || self.0.has_caught_up.load(Ordering::Relaxed),
+        };
+        let mut health = self.health(|leader| Health::new(!leader.driver.has_failed()));
+        health.healthy &= is_synced;
+        health.with("synced", is_synced)
     }
 
     fn page(&self) -> String {
@@ -120,12 +135,17 @@ pub(crate) fn is_healthy(role: &Role) -> bool {
 }
 
 /// Returns the namenode's metrics, health and status pages.
-pub(crate) fn pages(registry: Arc<Registry>, role: Arc<Role>) -> Pages {
-    let (status, shown) = (Status(Arc::clone(&role)), Status(role));
-    Pages {
+pub(crate) fn endpoints(
+    registry: Arc<Registry>,
+    role: &Arc<Role>,
+    tasks: &BackgroundTasks,
+) -> Endpoints {
+    let [status, shown, rollout] = [(); 3].map(|()| Status(Arc::clone(role)));
+    let pages = Pages {
         title: "Doldam namenode".to_owned(),
         registry,
         health: Box::new(move || status.health(health_of_leader)),
         page: Some(Box::new(move || shown.page())),
-    }
+    };
+    Endpoints::new(pages, None, Some(Box::new(move || rollout.synced())), tasks)
 }

@@ -5,7 +5,7 @@ pub(crate) mod sightings;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use doldam_proto::FsError;
@@ -64,6 +64,8 @@ pub(crate) struct Role {
     callers: Mutex<VecDeque<PeerStatus>>,
     /// What the most recent leader found; `None` until this namenode has known a leader.
     pub(crate) findings: Mutex<Option<Findings>>,
+    /// Whether the running member has caught up with its group at some time.
+    pub(crate) has_caught_up: AtomicBool,
     pub(crate) reach: Reach,
     pub(crate) sightings: Sightings,
     /// Set to request that this lone namenode become the first member of a group, at the given address.
@@ -93,6 +95,7 @@ impl Role {
             metrics,
             callers: Mutex::default(),
             findings: Mutex::default(),
+            has_caught_up: AtomicBool::new(false),
             reach: Reach::new(Arc::clone(&security.seams.clock)),
             sightings: Sightings::default(),
             conversion: watch::Sender::new(None),
@@ -133,6 +136,7 @@ impl Role {
 
     /// Clears the recorded leader and group state after this namenode has stopped running, alone or as a group member.
     pub(crate) fn leave(&self) {
+        self.has_caught_up.store(false, Ordering::Relaxed);
         self.publish(GroupView::default(), None);
         self.update(std::mem::take);
     }

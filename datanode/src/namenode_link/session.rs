@@ -171,6 +171,9 @@ impl Session<'_> {
         to_change: &mpsc::Sender<(u64, wire::DiskOrder)>,
         message: wire::NamenodeMessage,
     ) -> Result<(), mpsc::error::SendError<LinkEvent>> {
+        if message.confirmed {
+            self.node.membership.confirm();
+        }
         if message.erasure_coding {
             self.node.degraded_reads.enable();
         }

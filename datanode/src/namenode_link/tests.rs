@@ -151,7 +151,7 @@ impl Conversation {
             .into_iter()
             .map(|(order_id, kind)| wire::Order { order_id, deadline_ms: 20_000, kind: Some(kind) })
             .collect();
-        self.say.send(Ok(NamenodeMessage { epoch, orders, erasure_coding: false })).await.unwrap();
+        self.say.send(Ok(NamenodeMessage { epoch, orders, ..Default::default() })).await.unwrap();
     }
 
     async fn result_of(&mut self, order: u64) -> wire::OrderResult {

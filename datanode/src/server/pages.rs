@@ -15,8 +15,12 @@ use crate::node::Node;
 /// does not restart a datanode that takes long to start.
 pub(crate) type Started = Arc<OnceLock<Arc<Node>>>;
 
-/// The pages and the readiness check of the datanode at `address`.
-pub(crate) fn pages(address: &str, node: &Started, registry: Arc<Registry>) -> (Pages, Readiness) {
+/// The pages of the datanode at `address`, and its checks for `/readyz` and `/readyz?synced`.
+pub(crate) fn pages(
+    address: &str,
+    node: &Started,
+    registry: Arc<Registry>,
+) -> (Pages, Readiness, Readiness) {
     let once_started = |check: fn(&Node) -> Health| {
         let node = Arc::clone(node);
         let starting = || Health::new(false).with("state", "starting");
@@ -26,7 +30,7 @@ pub(crate) fn pages(address: &str, node: &Started, registry: Arc<Registry>) -> (
     let page = move || shown.get().map_or_else(|| "<p>starting</p>".to_owned(), |node| page(node));
     let title = format!("Doldam datanode {address}");
     let pages = Pages { title, registry, health: once_started(health), page: Some(Box::new(page)) };
-    (pages, once_started(readiness))
+    (pages, once_started(readiness), once_started(synced))
 }
 
 /// A datanode is ready once it has registered, as long as a data directory works. It stays ready while the namenode is
@@ -37,6 +41,14 @@ fn readiness(node: &Node) -> Health {
     Health::new(registered && working > 0)
         .with("registered", registered)
         .with("working_directories", working)
+}
+
+/// A rollout may stop the next datanode once this one's replicas count again.
+fn synced(node: &Node) -> Health {
+    let is_synced = node.membership.was_confirmed();
+    let mut health = readiness(node);
+    health.healthy &= is_synced;
+    health.with("synced", is_synced)
 }
 
 /// Reports the datanode as healthy while it is connected to the namenode and at least one data directory works.
@@ -168,12 +180,15 @@ mod tests {
     #[tokio::test]
     async fn readiness_needs_a_finished_start_and_a_directory_but_no_namenode() {
         let (node, started) = (TestNode::start(1).await, Started::default());
-        let (pages, ready) = pages("a:1", &started, Arc::default());
+        let (pages, ready, synced) = pages("a:1", &started, Arc::default());
         assert!(!ready().healthy);
         assert!(started.set(Arc::clone(&node.node)).is_ok());
         assert_eq!((ready().healthy, (pages.health)().healthy), (true, false));
+        assert!(!synced().healthy);
+        node.node.membership.confirm();
+        assert!(synced().healthy);
         node.store.volumes()[0].mark_unresponsive(Duration::from_secs(30));
-        assert!(!ready().healthy);
+        assert!(!ready().healthy && !synced().healthy);
     }
 
     #[test]

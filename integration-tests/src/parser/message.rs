@@ -220,7 +220,7 @@ fn requests() -> Vec<Vec<u8>> {
     let finish = of_kind(wire::order::Kind::Finish(finish));
     let cancel = of_kind(wire::order::Kind::Cancel(wire::CancelOrder { copy_order_id: 1 }));
     let orders = vec![order.clone(), recover, finish, cancel];
-    let orders = wire::NamenodeMessage { epoch: 1, orders, erasure_coding: false };
+    let orders = wire::NamenodeMessage { epoch: 1, orders, ..Default::default() };
     let (id, generation) = (BlockId(7), Generation(1));
     let read = ReadBlock {
         id,

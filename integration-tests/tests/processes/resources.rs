@@ -142,24 +142,25 @@ async fn servers_with_an_unwritable_log_serve_and_probes_outlast_the_namenode() 
         clean_environment(&mut command).args(["admin", "health", &datanode_http]).args(flag);
         command.output().unwrap().status.code().unwrap()
     };
-    let probes = || [Some("--live"), Some("--ready"), None].map(probe);
+    let probes = || [Some("--live"), Some("--ready"), Some("--synced"), None].map(probe);
 
     let options = format!("--listen 127.0.0.1:0 --namenode {rpc} --http {datanode_http}");
     let _datanode = serve("datanode", options);
     until_page(&datanode_http, "/readyz", "\"registered\":false").await;
-    assert_eq!(probes(), [0, 1, 1]);
+    assert_eq!(probes(), [0, 1, 1, 1]);
 
     let mut namenode = serve("namenode", format!("--listen {rpc} --http {namenode_http}"));
     until_page(&datanode_http, "/health", "200 OK").await;
     until_page(&namenode_http, "/readyz", "200 OK").await;
     Client::connect(&rpc).await.unwrap().mkdir("/d", false).await.unwrap();
     for http in [&namenode_http, &datanode_http] {
+        until_page(http, "/readyz?synced", "200 OK").await;
         assert!(metric(http, "doldam_log_dropped_lines_total").await > 0);
     }
 
     namenode.kill();
     until_page(&datanode_http, "/health", "503 Service").await;
-    assert_eq!(probes(), [0, 0, 1]);
+    assert_eq!(probes(), [0, 0, 0, 1]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

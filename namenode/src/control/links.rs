@@ -82,7 +82,7 @@ impl LinkEnd {
         let mut orders = Vec::new();
         match self.orders.recv_many(&mut orders, ORDERS_PER_MESSAGE.get()).await {
             0 => None,
-            _ => Some(NamenodeMessage { epoch: self.epoch.0, orders, erasure_coding: false }),
+            _ => Some(NamenodeMessage { epoch: self.epoch.0, orders, ..Default::default() }),
         }
     }
 }

@@ -59,6 +59,14 @@ impl Evidence<'_> {
             || self.condition.is_none_or(|condition| condition.hears.contains(&other.record.id))
     }
 
+    /// Returns whether this member has links in both directions to each running voter of the group `all`. A voter is
+    /// running if this member hears it, or hears a member that does.
+    pub(crate) fn is_linked(&self, all: &[Self]) -> bool {
+        let is_running = |voter: &Self| all.iter().any(|it| self.hears(it) && it.hears(voter));
+        let mut running = all.iter().filter(|it| it.record.voter && is_running(it));
+        running.all(|it| self.hears(it) && it.hears(self))
+    }
+
     /// Returns the member's fault, apart from broken links and lag.
     fn fault(&self) -> Option<(MemberHealth, &'static str)> {
         let reports = |is_set: fn(&MemberCondition) -> bool| self.condition.is_some_and(is_set);
@@ -135,6 +143,16 @@ mod tests {
 
     /// Assesses a healthy group of `voters` with ids from 0, after `change`.
     fn assess(voters: u64, change: impl FnOnce(&mut [Member])) -> (Vec<MemberHealth>, u32) {
+        judge(voters, change, |all| {
+            (all.iter().map(|member| member.health(all).0).collect(), failures_tolerated(all))
+        })
+    }
+
+    fn judge<T>(
+        voters: u64,
+        change: impl FnOnce(&mut [Member]),
+        verdict: fn(&[Evidence<'_>]) -> T,
+    ) -> T {
         let member = |id| {
             let condition = MemberCondition { hears: (0..voters).collect(), ..Default::default() };
             let record = MemberRecord { id, address: format!("nn{id}:1"), voter: true };
@@ -150,7 +168,23 @@ mod tests {
             is_behind: *is_behind,
         });
         let all: Vec<_> = all.collect();
-        (all.iter().map(|member| member.health(&all).0).collect(), failures_tolerated(&all))
+        verdict(&all)
+    }
+
+    #[test]
+    fn a_restarted_member_needs_links_to_all_running_voters() {
+        let is_linked = |cuts: &[(u64, usize)]| {
+            let cut = |all: &mut [Member]| {
+                for (from, to) in cuts {
+                    all[*to].2.hears.retain(|id| id != from);
+                }
+            };
+            judge(3, cut, |all| all[0].is_linked(all))
+        };
+        assert!(is_linked(&[]));
+        assert!(!is_linked(&[(2, 0)]), "member 2 still resolves the old address");
+        assert!(!is_linked(&[(0, 2)]));
+        assert!(is_linked(&[(2, 0), (2, 1)]), "member 2 is down");
     }
 
     #[test]

@@ -42,6 +42,10 @@ pub(crate) struct HealthArgs {
     /// Check readiness (/readyz): whether the server can serve requests.
     #[arg(long)]
     ready: bool,
+
+    /// Check /readyz?synced: whether the server has caught up after its start, so that the next one may be restarted.
+    #[arg(long, conflicts_with_all = ["live", "ready"])]
+    synced: bool,
 }
 
 /// The result of a health check.
@@ -71,6 +75,7 @@ pub(crate) async fn run(session: &mut Session, args: HealthArgs) -> CommandResul
     let path = match (args.live, args.ready) {
         (true, _) => "/livez",
         (false, true) => "/readyz",
+        (false, false) if args.synced => "/readyz?synced",
         (false, false) => "/health",
     };
     let answer = match timeout(limit, ask(session, &args.http, path)).await {

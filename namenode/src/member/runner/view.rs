@@ -1,9 +1,12 @@
 //! Publishes a member's status, and the group's members and leader as it sees them, to peers, clients and monitoring.
 
+use std::sync::atomic::Ordering;
+
 use doldam_proto::wire::{self, GroupView, MemberRole};
 use tracing::{info, warn};
 
 use super::Runner;
+use super::admin::CAUGHT_UP_ENTRIES;
 use crate::control::findings::Findings;
 use crate::engine::member_health::{Evidence, failures_tolerated};
 
@@ -85,6 +88,18 @@ impl Runner {
             failures_tolerated: Some(failures_tolerated(&all)),
         };
         self.role.publish(view, peer);
+        self.role.has_caught_up.fetch_or(self.is_caught_up(&all), Ordering::Relaxed);
+    }
+
+    /// Whether this member is a voter that could take the place of any other in a quorum.
+    fn is_caught_up(&self, all: &[Evidence<'_>]) -> bool {
+        let committed = self.consensus.committed();
+        let has_entries =
+            self.consensus.is_leader() || (1..=committed).contains(&self.leaders_index());
+        let own = all.iter().find(|it| it.record.id == self.id);
+        has_entries
+            && self.applied() + CAUGHT_UP_ENTRIES >= committed
+            && own.is_some_and(|own| own.record.voter && own.is_linked(all))
     }
 
     /// On a follower, the last committed entry that the leader's status names. Otherwise 0.

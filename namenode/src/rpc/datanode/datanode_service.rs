@@ -90,6 +90,7 @@ service!(
                 inbound: request.into_inner(),
                 open: None,
                 knows_of_stripes: false,
+                knows_of_confirmation: false,
             };
             let orders = stream::unfold(Some(link), |link| async {
                 let mut link = link?;
@@ -250,6 +251,8 @@ struct Link {
     open: Option<OpenLink>,
     /// Whether the datanode was told that the cluster uses erasure coding.
     knows_of_stripes: bool,
+    /// Whether it was told that its replicas count.
+    knows_of_confirmation: bool,
 }
 
 struct OpenLink {
@@ -257,6 +260,13 @@ struct OpenLink {
     session: Session,
     orders: LinkEnd,
     cluster_state: Arc<ClusterState>,
+}
+
+impl OpenLink {
+    fn is_confirmed(&self) -> bool {
+        let cluster = self.cluster_state.cluster();
+        cluster.node(self.node).is_some_and(|node| node.confirmed && node.session() == self.session)
+    }
 }
 
 impl Drop for OpenLink {
@@ -296,13 +306,19 @@ impl Link {
                     return Ok(None);
                 }
             }
-            if !self.knows_of_stripes && self.context.cluster_state.uses_erasure_coding() {
-                self.knows_of_stripes = true;
+            let erasure_coding =
+                !self.knows_of_stripes && self.context.cluster_state.uses_erasure_coding();
+            let confirmed = !self.knows_of_confirmation
+                && self.open.as_ref().is_some_and(OpenLink::is_confirmed);
+            if erasure_coding || confirmed {
+                self.knows_of_stripes |= erasure_coding;
+                self.knows_of_confirmation |= confirmed;
                 let epoch = self.context.driver.epoch().0;
                 return Ok(Some(NamenodeMessage {
                     epoch,
                     orders: Vec::new(),
-                    erasure_coding: true,
+                    erasure_coding,
+                    confirmed,
                 }));
             }
         }
