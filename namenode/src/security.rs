@@ -5,6 +5,7 @@
 //! `server::keeper` keeps this namenode's own identity current, and `server::port` secures its connections. Each call
 //! is checked in `rpc::entry::guard`.
 
+mod absences;
 pub(crate) mod authority;
 mod expiry;
 pub(crate) mod grants;
@@ -32,6 +33,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use tokio::sync::Notify;
 
+use self::absences::Absences;
 use self::expiry::Expiries;
 use self::keyring::Keyring;
 pub use self::setup::ADMIN_CREDENTIALS;
@@ -113,6 +115,7 @@ pub(crate) struct Security {
     pub(crate) refusals: Counter,
     pub(crate) share_refusals: Counter,
     pub(crate) expiries: Expiries,
+    pub(crate) absences: Absences,
     certificate_expiry: Gauge,
     required_gauge: Gauge,
     is_secured: AtomicBool,
@@ -153,6 +156,7 @@ impl Security {
             refusals: Counter::default(),
             share_refusals: Counter::default(),
             expiries: Expiries::default(),
+            absences: Absences::default(),
             certificate_expiry: Gauge::default(),
             required_gauge: Gauge::default(),
             is_secured: is_secured.into(),

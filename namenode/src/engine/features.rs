@@ -62,6 +62,7 @@ const NONE: Requirement = (Level::First, "");
 const HADOOP: Requirement = (Level::Hadoop, "Hadoop clients");
 const HADOOP_TRASH: Requirement = (Level::Acl, "Hadoop's trash");
 const SECURITY: Requirement = (Level::Security, "security");
+const FORGETTING: Requirement = (Level::Applications, "forgetting gateways");
 const S3: Requirement = (Level::Object, "S3");
 const SNAPSHOT_RECOVERY: Requirement = (Level::SnapshotRecovery, "lease recovery in snapshots");
 
@@ -179,12 +180,15 @@ fn of_security(change: &SecurityChange) -> Requirement {
             (Level::Applications, "deleting users")
         }
         SecurityChange::SetSession(_) => (Level::Applications, "shared sessions"),
+        SecurityChange::UpdateServer(server) => {
+            when(server.report.as_ref().is_some_and(|it| it.reenrolls), FORGETTING)
+        }
+        SecurityChange::ForgetGateway(_) => FORGETTING,
         SecurityChange::Require(_)
         | SecurityChange::RevokeKey(_)
         | SecurityChange::AddJoinToken(_)
         | SecurityChange::RevokeJoinTokens(_)
         | SecurityChange::Enroll(_)
-        | SecurityChange::UpdateServer(_)
         | SecurityChange::RevokeServer(_) => SECURITY,
     }
 }

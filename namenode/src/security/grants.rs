@@ -13,6 +13,7 @@ use doldam_proto::wire::{
 use super::authority::{self, Authority};
 use super::{Security, SecurityError, keyring};
 use crate::driver::{Driver, RequestContext};
+use crate::engine::features::{Level, is_reached};
 use crate::engine::records::security;
 
 /// The limit on a server's address, which keeps the list of all servers within one message.
@@ -96,13 +97,19 @@ impl Security {
         &self,
         driver: &Driver,
         key_id: &[u8],
-        request: SyncRequest,
+        mut request: SyncRequest,
     ) -> Result<Grant, SecurityError> {
         check_description(&request.address, &request.host_names)?;
         if request.report.as_ref().is_none_or(|it| it.cluster_keys.len() > 2 * keyring::KEYS_MAX) {
             return Err(invalid("report", "it is missing or too large"));
         }
         let server = self.server(driver, key_id).await?;
+        self.absences.note_call(key_id);
+        if let Some(report) = request.report.as_mut().filter(|it| it.reenrolls) {
+            // An older member would store the report without this field.
+            report.reenrolls =
+                driver.read(|tables| Ok(is_reached(tables, Level::Applications)?)).await?;
+        }
         self.expiries.note_https(&server.key_id, request.https_expires_ms);
         if (&server.address, &server.report) != (&request.address, &request.report) {
             let key_id = server.key_id.clone();

@@ -36,7 +36,7 @@ const BLOCK_KEY_LIFETIME: Duration = Duration::from_hours(24);
 /// How often the leader looks for namenodes that are no longer members. A namenode is revoked only when it is missing
 /// twice in a row, so that it has time to learn of its removal.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
-/// How often the metrics of expiring credentials are updated.
+/// How often the metrics of expiring credentials are updated, and offline gateways are looked for.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a failure must last before it is logged, and the interval between repeated warnings.
 const WARN_INTERVAL: Duration = Duration::from_secs(20);
@@ -168,6 +168,7 @@ impl Keeper {
             if clock.now() >= measured + EXPIRY_INTERVAL {
                 measured = clock.now();
                 result = result.and(self.measure_expiries().await);
+                result = result.and(self.forget_gateways().await);
             }
             match result {
                 Err(cause) if clock.now() >= quiet_since + WARN_INTERVAL => {
@@ -182,6 +183,15 @@ impl Keeper {
             }
             sleep(INTERVAL).await;
         }
+    }
+
+    async fn forget_gateways(&self) -> Result<(), SecurityError> {
+        let this = &self.gate.role.security;
+        let Some(serving) = self.gate.serving() else {
+            this.absences.clear();
+            return Ok(());
+        };
+        Ok(this.forget_absent_gateways(&serving.context.driver).await?)
     }
 
     async fn measure_expiries(&self) -> Result<(), SecurityError> {

@@ -43,6 +43,7 @@ pub(super) fn apply(
         Change::Enroll(command) => servers::enroll(txn, &mut record, command)?,
         Change::UpdateServer(server) => servers::update(txn, &mut record, server)?,
         Change::RevokeServer(key_id) => servers::revoke(txn, &mut record, key_id)?,
+        Change::ForgetGateway(key_id) => servers::forget(txn, key_id)?,
         Change::ReplaceSecrets(secrets) => {
             if Some(secrets.version) != record.secrets.as_ref().map(|it| it.version + 1) {
                 let why = "another change of the cluster's keys is in progress".to_owned();

@@ -7,7 +7,7 @@
 use std::ops::Bound;
 
 use bytes::Bytes;
-use doldam_proto::wire::{SecurityRecord, ServerRecord, UserRecord};
+use doldam_proto::wire::{SecurityRecord, ServerRecord, ServerRole, UserRecord};
 use prost::Message;
 
 use super::{BREAK, CONTINUE, decode, encode};
@@ -84,6 +84,13 @@ pub(crate) fn server(
 
 pub(crate) fn put_server(set: &mut WriteSet<'_>, server: &ServerRecord) {
     set.put(Table::Meta, &[SERVER, &server.key_id].concat(), encode(server));
+}
+
+/// Returns whether deleting the record neither locks its server out nor ends a revocation.
+pub(crate) fn is_forgettable(server: &ServerRecord) -> bool {
+    server.role() == ServerRole::Gateway
+        && !server.revoked
+        && server.report.as_ref().is_some_and(|it| it.reenrolls)
 }
 
 pub(crate) fn delete_server(set: &mut WriteSet<'_>, key_id: &[u8]) {

@@ -95,6 +95,8 @@ pub struct Enrollment {
     leader: Option<(String, Service)>,
     /// Whether the last refusal was of the credentials, rather than of the request.
     is_unauthenticated: bool,
+    /// Whether this server enrolls again by itself, so that the leader may forget it.
+    reenrolls: bool,
 }
 
 impl Enrollment {
@@ -115,6 +117,7 @@ impl Enrollment {
             learned: Vec::new(),
             leader: None,
             is_unauthenticated: false,
+            reenrolls: false,
         }
     }
 
@@ -204,7 +207,11 @@ impl Enrollment {
         let ServerDescription { address, host_names, .. } = self.server.clone();
         let renew = self.identity.certificate().is_none_or(|it| it.host_names != host_names)
             || self.identity.tls().is_premature();
-        let report = Some(ServerReport { cluster_keys, ..self.identity.report() });
+        let report = Some(ServerReport {
+            cluster_keys,
+            reenrolls: self.reenrolls,
+            ..self.identity.report()
+        });
         SyncRequest {
             https_expires_ms: self.identity.https_expires_ms(),
             report,
@@ -259,9 +266,9 @@ impl Enrollment {
                 return Ok(grant);
             }
             // The leader forgets a gateway that stays offline, which may be before its token is replaced.
-            let may_reuse = tokens.is_watched() && self.server.role == ServerRole::Gateway;
+            self.reenrolls = tokens.is_watched() && self.server.role == ServerRole::Gateway;
             let token = tokens.read(ours.or(self.identity.cluster())).await.ok();
-            let token = token.filter(|token| may_reuse || !self.identity.has_used(token));
+            let token = token.filter(|token| self.reenrolls || !self.identity.has_used(token));
             self.sync_or_enroll(token.as_ref()).await
         })
     }

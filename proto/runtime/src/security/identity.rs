@@ -115,7 +115,7 @@ impl Identity {
         let (authority, expires_ms) =
             certificate.map_or((0, 0), |it| (it.authority, it.expires_ms));
         let (roots, required) = (record.roots.len() as u32, record.required);
-        ServerReport { authority, expires_ms, roots, required, cluster_keys: Vec::new() }
+        ServerReport { authority, expires_ms, roots, required, ..ServerReport::default() }
     }
 
     /// Returns the server's public key as an uncompressed P-256 point. The first call generates and stores the key

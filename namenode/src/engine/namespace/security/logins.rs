@@ -54,6 +54,7 @@ impl<'a> Before<'a> {
             | Change::Enroll(_)
             | Change::UpdateServer(_)
             | Change::RevokeServer(_)
+            | Change::ForgetGateway(_)
             | Change::ReplaceSecrets(_) => None,
         };
         let user = user.map(|name| usable_keys(txn, name).map(|keys| (name, keys))).transpose()?;

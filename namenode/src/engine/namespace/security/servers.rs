@@ -136,3 +136,11 @@ pub(super) fn revoke(
     }
     Ok(())
 }
+
+/// Deletes a gateway's record, unless it was revoked or changed after the leader chose it.
+pub(super) fn forget(txn: &mut Transaction<'_>, key_id: &[u8]) -> Result<(), NamespaceError> {
+    if security::server(&txn.set, key_id)?.as_ref().is_some_and(security::is_forgettable) {
+        security::delete_server(&mut txn.set, key_id);
+    }
+    Ok(())
+}

@@ -5,7 +5,7 @@ use doldam_proto::security::short_id;
 use doldam_proto::wire::command::Change as Command;
 use doldam_proto::wire::{
     AddJoinToken, AddKey, Caller, EnrollServer, MasterKeyRecord, MkdirCommand, Outcome, RevokeKey,
-    Secrets, ServerRecord, ServerRole, SetUser,
+    Secrets, ServerRecord, ServerReport, ServerRole, SetUser,
 };
 
 use super::logins::REVOCATIONS_MAX;
@@ -100,6 +100,32 @@ fn a_datanode_keeps_its_id_and_has_one_key_until_that_is_revoked() {
     assert_refused(enroll(&mut world, 10, 3, 1), "revoked");
     enroll(&mut world, 11, 3, 1).unwrap();
     assert_eq!(security::server(&world.tables, &hash(11)).unwrap().unwrap().node_id, 3);
+}
+
+#[test]
+fn only_an_unrevoked_gateway_that_enrolls_again_by_itself_is_forgotten() {
+    for (role, reenrolls, is_revoked, remains) in [
+        (ServerRole::Gateway, true, false, false),
+        (ServerRole::Gateway, true, true, true),
+        (ServerRole::Gateway, false, false, true),
+        (ServerRole::Namenode, true, false, true),
+    ] {
+        let mut world = secured();
+        let report = Some(ServerReport { reenrolls, ..ServerReport::default() });
+        let server = Some(ServerRecord {
+            key_id: hash(1),
+            role: role.into(),
+            report,
+            ..ServerRecord::default()
+        });
+        change(&mut world, Change::Enroll(EnrollServer { server, ..EnrollServer::default() }))
+            .unwrap();
+        if is_revoked {
+            change(&mut world, Change::RevokeServer(hash(1))).unwrap();
+        }
+        change(&mut world, Change::ForgetGateway(hash(1))).unwrap();
+        assert_eq!(security::server(&world.tables, &hash(1)).unwrap().is_some(), remains);
+    }
 }
 
 #[test]
