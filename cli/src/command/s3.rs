@@ -4,7 +4,6 @@ use std::path::PathBuf;
 
 use clap::builder::FalseyValueParser;
 use doldam_client::FsPath;
-use doldam_runtime::http::serve_gateway;
 use doldam_runtime::tasks::BackgroundTasks;
 use doldam_s3::{IDLE_TIMEOUT, Options, S3};
 
@@ -114,7 +113,7 @@ pub(crate) async fn run(session: &mut Session, mut args: S3Args) -> CommandResul
         join_token_file: join_token_file.as_deref(),
         names: &args.names,
     };
-    let (listeners, ready) = tokio::select! {
+    let (endpoints, listeners, ready) = tokio::select! {
         biased;
         opened = gateway.open(session, &tasks) => opened?,
         _ = signals.next() => return server::stop_after_signal(session, "s3", &tasks, &mut signals).await,
@@ -129,7 +128,7 @@ pub(crate) async fn run(session: &mut Session, mut args: S3Args) -> CommandResul
         options,
         session.seams.clone(),
     );
-    serve_gateway(listeners, server::gateway::pages(), s3.router(), IDLE_TIMEOUT, &tasks);
+    endpoints.serve_gateway(listeners, s3.router(), IDLE_TIMEOUT);
     session.output.record(&ready)?;
     session.output.flush()?;
     let result =

@@ -3,7 +3,6 @@
 use std::path::PathBuf;
 
 use clap::builder::FalseyValueParser;
-use doldam_runtime::http::serve_on;
 use doldam_runtime::tasks::BackgroundTasks;
 use doldam_web::Web;
 
@@ -99,7 +98,7 @@ pub(crate) async fn run(session: &mut Session, mut args: WebArgs) -> CommandResu
         join_token_file: join_token_file.as_deref(),
         names: &args.names,
     };
-    let (listeners, ready) = tokio::select! {
+    let (endpoints, listeners, ready) = tokio::select! {
         biased;
         opened = gateway.open(session, &tasks) => opened?,
         _ = signals.next() => return server::stop_after_signal(session, "web", &tasks, &mut signals).await,
@@ -107,7 +106,7 @@ pub(crate) async fn run(session: &mut Session, mut args: WebArgs) -> CommandResu
     let web = Web::new(args.names.http_names, session.client_config());
     web.serve(session.settings.namenodes.clone());
     let routes = server::http_routes(&web, args.read_only);
-    serve_on(listeners, server::gateway::pages(), Some(routes), None, &tasks);
+    endpoints.serve(listeners, Some(routes));
     session.output.record(&ready)?;
     session.output.flush()?;
     let result =

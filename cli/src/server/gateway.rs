@@ -4,11 +4,13 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use doldam_client::Client;
 use doldam_client::security::ServerRole;
 use doldam_runtime::disk::create_dir_durably;
-use doldam_runtime::http::{Health, Https, Listeners, Mode, OperatorCertificate, Pages};
+use doldam_runtime::http::{Endpoints, Health, Https, Listeners, Mode, OperatorCertificate, Pages};
 use doldam_runtime::net::Listener;
 use doldam_runtime::security::{EnrollError, Enrollment, Identity, ServerDescription, TokenSource};
 use doldam_runtime::tasks::{BackgroundTasks, with_causes};
@@ -39,8 +41,62 @@ pub(crate) struct Gateway<'a> {
     pub(crate) names: &'a HttpArgs,
 }
 
+/// How far a gateway's start has come.
+#[derive(Default)]
+struct Progress {
+    has_started: AtomicBool,
+    /// Stays set during an outage, which would otherwise remove all gateways from their load balancer.
+    has_reached_cluster: AtomicBool,
+}
+
+impl Progress {
+    fn health(&self) -> Health {
+        if self.has_started.load(Ordering::Relaxed) {
+            Health::new(true)
+        } else {
+            Health::new(false).with("state", "starting")
+        }
+    }
+
+    fn readiness(&self) -> Health {
+        let has_reached = self.has_reached_cluster.load(Ordering::Relaxed);
+        let mut health = self.health();
+        health.healthy &= has_reached;
+        health.with("reached_cluster", has_reached)
+    }
+
+    fn endpoints(self: &Arc<Self>, tasks: &BackgroundTasks) -> Endpoints {
+        let for_health = Arc::clone(self);
+        let for_readiness = Arc::clone(self);
+        let pages = Pages { health: Box::new(move || for_health.health()), ..pages() };
+        Endpoints::new(pages, Some(Box::new(move || for_readiness.readiness())), None, tasks)
+    }
+}
+
+/// Connects to an open cluster in the background, until that has succeeded once.
+fn reach_open_cluster(session: &Session, progress: Arc<Progress>, tasks: &BackgroundTasks) {
+    let namenodes = session.settings.namenodes.clone();
+    let mut config = session.client_config();
+    config.credentials = None; // The gateway's requests do not use them either.
+    let reach = Box::pin(async move {
+        let mut has_warned = false;
+        loop {
+            let builder = Client::builder().namenodes(namenodes.clone()).config(config.clone());
+            let Err(error) = builder.connect().await else { break };
+            if !std::mem::replace(&mut has_warned, true) {
+                warn!(cause = %with_causes(&error), "cannot reach the cluster; retrying");
+            }
+            tokio::time::sleep(SYNC_INTERVAL).await;
+        }
+        progress.has_reached_cluster.store(true, Ordering::Relaxed);
+    });
+    let stopping = tasks.stopping();
+    tasks.spawn("first contact", async move { _ = stopping.run_until_cancelled(reach).await });
+}
+
 impl Gateway<'_> {
     /// Binds the addresses, and loads or obtains the certificates. Also returns the line to print once they are served.
+    /// The metrics address is served immediately, because obtaining a certificate can take any time.
     ///
     /// # Errors
     /// Fails if an address cannot be bound, or the server cannot get its certificate.
@@ -48,12 +104,17 @@ impl Gateway<'_> {
         &self,
         session: &Session,
         tasks: &BackgroundTasks,
-    ) -> Result<(Listeners, ReadyRecord), CommandError> {
+    ) -> Result<(Endpoints, Listeners, ReadyRecord), CommandError> {
         let (listener, address) = bind(session, self.listen, "--listen").await?;
         let (monitoring, metrics) = match self.metrics_listen {
             Some(address) => Some(bind(session, address, "--metrics-listen").await?).unzip(),
             None => (None, None),
         };
+        let progress = Arc::new(Progress::default());
+        let endpoints = progress.endpoints(tasks);
+        if let Some(listener) = monitoring {
+            endpoints.serve_metrics(listener);
+        }
         let operator = operator_certificate(
             self.names.https_certificate.as_ref().zip(self.names.https_key.as_ref()),
             tasks,
@@ -62,16 +123,19 @@ impl Gateway<'_> {
         let token = self.join_token.resolve(&mut file, self.dir.cloned().as_slice(), false)?;
         let tokens = TokenSource::new(&session.seams.disk, token.as_ref(), file.as_deref());
         let identity = match self.dir {
-            Some(dir) => Some(
-                enroll(session, dir, tokens, &address, &self.names.certificate_names(), tasks)
-                    .await?,
-            ),
+            Some(dir) => {
+                let names = self.names.certificate_names();
+                Some(enroll(session, dir, tokens, &address, &names, &progress, tasks).await?)
+            }
             None if tokens.is_given() => {
                 let what = "a join token was given, but no directory for the certificate";
                 let next_step = format!("pass --dir, or set `dir` in [{}]", self.name);
                 return Err(CommandError::request(what, next_step));
             }
-            None => None,
+            None => {
+                reach_open_cluster(session, Arc::clone(&progress), tasks);
+                None
+            }
         };
         let ready = ReadyRecord {
             ready: self.name,
@@ -82,7 +146,8 @@ impl Gateway<'_> {
         };
         let mode = if identity.is_some() { Mode::Required } else { Mode::Open };
         let https = Some(Https { identity, operator, mode: Box::new(move || mode) });
-        Ok((Listeners { http: Some(listener), metrics: monitoring, https }, ready))
+        progress.has_started.store(true, Ordering::Relaxed);
+        Ok((endpoints, Listeners { http: Some(listener), metrics: None, https }, ready))
     }
 }
 
@@ -195,6 +260,7 @@ async fn enroll(
     tokens: TokenSource,
     address: &str,
     names: &[String],
+    progress: &Arc<Progress>,
     tasks: &BackgroundTasks,
 ) -> Result<Arc<Identity>, CommandError> {
     let (disk, net) = (&session.seams.disk, &session.seams.net);
@@ -214,7 +280,8 @@ async fn enroll(
     let server = ServerDescription { role, address, host_names, ..ServerDescription::default() };
     let enrollment = Enrollment::new(Arc::clone(&identity), Arc::clone(net), server, namenodes);
 
-    let mut renewal = Renewal { enrollment, tokens, is_failing: false };
+    let mut renewal =
+        Renewal { enrollment, tokens, progress: Arc::clone(progress), is_failing: false };
     loop {
         renewal.refresh().await.map_err(|error| not_started(NAME, error))?;
         if identity.certificate().is_some() {
@@ -236,6 +303,7 @@ async fn enroll(
 struct Renewal {
     enrollment: Enrollment,
     tokens: TokenSource,
+    progress: Arc<Progress>,
     /// Whether the last renewal attempt failed. Only the first failure in a series is logged.
     is_failing: bool,
 }
@@ -244,6 +312,7 @@ impl Renewal {
     /// Obtains or renews the certificate if necessary. Fails only on a final refusal; other errors are logged.
     async fn refresh(&mut self) -> Result<(), EnrollError> {
         let result = self.enrollment.refresh_from(&self.tokens, None).await;
+        self.progress.has_reached_cluster.fetch_or(result.is_ok(), Ordering::Relaxed);
         match (std::mem::replace(&mut self.is_failing, result.is_err()), result) {
             (_, Err(refusal @ EnrollError::Refused(_))) if !self.tokens.is_watched() => {
                 return Err(refusal);

@@ -8,6 +8,7 @@ use doldam_integration_tests::cluster::port::ReservedPort;
 use doldam_integration_tests::cluster::process::{self, binary, clean_environment};
 use doldam_runtime::tasks::BackgroundTasks;
 use serde_json::Value;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::{Answer, Server};
@@ -18,12 +19,16 @@ fn address(port: &ReservedPort) -> String {
 
 /// Waits until the server on `port` is healthy.
 async fn reach(cluster: &Cluster, port: &ReservedPort) -> Server {
+    await_probe(cluster, port, "/health").await
+}
+
+async fn await_probe(cluster: &Cluster, port: &ReservedPort, path: &'static str) -> Server {
     let server = Server { address: address(port), tasks: BackgroundTasks::default() };
-    let is_healthy = || async {
+    let passes = || async {
         TcpStream::connect(&server.address).await.ok()?;
-        (server.get("/health").await.status == 200).then_some(())
+        (server.get(path).await.status == 200).then_some(())
     };
-    cluster.until("the server is healthy", is_healthy).await;
+    cluster.until(path, passes).await;
     server
 }
 
@@ -47,6 +52,7 @@ async fn metrics_listeners_serve_no_files_and_read_only_servers_change_nothing()
     let client = cluster.client().await;
     client.write("/f", "text").await.unwrap();
 
+    await_probe(&cluster, &web, "/readyz").await;
     for (port, name) in [(&namenode, "namenode"), (&datanode, "datanode"), (&web_metrics, "web")] {
         let server = reach(&cluster, port).await;
         let metrics = String::from_utf8(server.get("/metrics").await.body).unwrap();
@@ -122,4 +128,54 @@ async fn a_server_with_its_own_user_confines_webhdfs_callers_to_it() {
         let response = server.get(&format!("/webhdfs/v1/?op=LISTSTATUS{user}")).await;
         assert_eq!(response.status, status, "{user}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_gateway_is_live_from_the_start_and_ready_once_it_has_reached_the_cluster() {
+    let [open, secured, metrics] = [(); 3].map(|()| ReservedPort::take());
+    let mut cluster = Cluster::start(0).await;
+    cluster.namenodes[0].server.kill();
+    let dir = cluster.folder().join("gateway").display().to_string();
+    let token = format!("{dir}.token");
+    let probed = address(&metrics);
+    let options = [
+        "--dir",
+        &dir,
+        "--join-token-file",
+        &token,
+        "--wait-for-join-token",
+        "--metrics-listen",
+        &probed,
+    ];
+    let _gateways = [start_web(&cluster, &open, &[]), start_web(&cluster, &secured, &options)];
+    for port in [&open, &metrics] {
+        let server = await_probe(&cluster, port, "/livez").await;
+        assert_eq!(server.get("/readyz").await.status, 503);
+    }
+    cluster.namenodes[0].server.restart();
+    await_probe(&cluster, &open, "/readyz").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_gateway_and_a_namenode_finish_an_upload_after_sigterm() {
+    let [web, http] = [(); 2].map(|()| ReservedPort::take());
+    let settings = format!("http = '{}'", address(&http));
+    let mut cluster = Cluster::start_as(Layout::new(1).settings(&settings)).await;
+    let mut gateway = start_web(&cluster, &web, &[]);
+    for (port, process) in [(&web, &gateway), (&http, &cluster.namenodes[0].server)] {
+        let server = reach(&cluster, port).await;
+        let request = format!("PUT /files/{}", port.number());
+        let mut upload = server.begin(&request, "Expect: 100-continue\r\n", 4, b"").await;
+        let mut interim = [0; 25];
+        upload.read_exact(&mut interim).await.unwrap();
+        assert_eq!(&interim, b"HTTP/1.1 100 Continue\r\n\r\n");
+        process.terminate();
+        let is_closed =
+            || async { TcpStream::connect(&server.address).await.is_err().then_some(()) };
+        cluster.until("the port is closed", is_closed).await;
+        upload.write_all(b"data").await.unwrap();
+        assert_eq!(Answer::read(upload).await.status, 201);
+    }
+    assert_eq!(gateway.wait_for_exit().await, 0);
+    assert_eq!(cluster.namenodes[0].server.wait_for_exit().await, 0);
 }
