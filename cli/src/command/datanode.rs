@@ -82,6 +82,7 @@ pub(crate) async fn run(session: &mut Session, args: DatanodeArgs) -> CommandRes
     }
     let mut signals = Signals::for_server()?;
     let config = configured(session, &args)?;
+    server::memory::check(session, server::memory::of_datanode(&config), Some("`streams_max`"));
     let dirs = args.dirs.is_empty().then(|| config.dirs.clone());
     let tasks = BackgroundTasks::default();
     let started = doldam_datanode::run(config, session.seams.clone(), &tasks).await;

@@ -104,6 +104,7 @@ pub(crate) async fn run(session: &mut Session, mut args: S3Args) -> CommandResul
     let join_token_file = args.apply_file(session)?;
     let (mut signals, tasks) = (Signals::for_server()?, BackgroundTasks::default());
     args.names.http_names.extend_from_slice(&args.domain);
+    server::memory::check(session, server::memory::S3_BYTES, None);
     let gateway = Gateway {
         name: "s3",
         listen: &args.listen,

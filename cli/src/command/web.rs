@@ -89,6 +89,7 @@ pub(crate) async fn run(session: &mut Session, mut args: WebArgs) -> CommandResu
     let join_token_file = args.apply_file(session)?;
     let mut signals = Signals::for_server()?;
     let tasks = BackgroundTasks::default();
+    server::memory::check(session, server::memory::WEB_BYTES, None);
     let gateway = Gateway {
         name: "web",
         listen: &args.listen,

@@ -1,0 +1,124 @@
+//! Warns if a server's memory budgets exceed the limit of its cgroup. The budgets are those of the sizing table in
+//! `docs/operations.md`.
+
+use std::fs;
+use std::path::Path;
+
+use doldam_datanode::DatanodeConfig;
+use doldam_namenode::NamenodeConfig;
+
+use crate::session::Session;
+
+const MIB: u64 = 1 << 20;
+/// The large buffers and the queued downloads of a server that transfers files over HTTP.
+const TRANSFER_BYTES: u64 = 352 * MIB;
+/// The budget of `doldam web`.
+pub(crate) const WEB_BYTES: u64 = 64 * MIB + TRANSFER_BYTES;
+/// The budget of `doldam s3`, which also parses XML documents.
+pub(crate) const S3_BYTES: u64 = WEB_BYTES + 64 * MIB;
+
+pub(crate) fn of_namenode(config: &NamenodeConfig) -> u64 {
+    let transfers = if config.http.is_some() { TRANSFER_BYTES } else { 0 };
+    let overlays = config.overlay_bytes.0.saturating_mul(2);
+    (256 * MIB + transfers).saturating_add(config.cache_bytes.0).saturating_add(overlays)
+}
+
+/// Returns the budget of a datanode without replicas.
+pub(crate) fn of_datanode(config: &DatanodeConfig) -> u64 {
+    (config.streams_max as u64).saturating_mul(MIB * 6 / 5).saturating_add(106 * MIB)
+}
+
+/// Warns if this process may use less than `budget` bytes. `settings` names those that lower the budget.
+pub(crate) fn check(session: &Session, budget: u64, settings: Option<&str>) {
+    let limit = cgroup_limit(&|path| fs::read_to_string(path).ok());
+    if let Some(limit) = limit.filter(|limit| *limit < budget) {
+        let alternative = settings.map(|it| format!(", or lower {it}")).unwrap_or_default();
+        session.messages.warn(&format!(
+            "the memory budgets exceed the cgroup's limit of {} MiB, so the kernel may kill this server under load; \
+             raise the limit to at least {} MiB{alternative}",
+            limit / MIB,
+            budget.div_ceil(MIB)
+        ));
+    }
+}
+
+/// Returns the lowest memory limit of this process's cgroup and its ancestors. `read` returns a file's text.
+fn cgroup_limit(read: &dyn Fn(&Path) -> Option<String>) -> Option<u64> {
+    let groups = read(Path::new("/proc/self/cgroup"))?;
+    let mounts = read(Path::new("/proc/self/mountinfo"))?;
+    mounts.lines().filter_map(|mount| limit_in(mount, &groups, read)).min()
+}
+
+/// Returns the limit that one line of `mountinfo` leads to.
+fn limit_in(mount: &str, groups: &str, read: &dyn Fn(&Path) -> Option<String>) -> Option<u64> {
+    let (place, file_system) = mount.split_once(" - ")?;
+    let controller = match file_system.split(' ').next()? {
+        "cgroup" => "memory",
+        "cgroup2" => "",
+        _ => return None,
+    };
+    let group = groups.lines().find_map(|line| {
+        let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
+        controllers.split(',').any(|it| it == controller).then_some(path)
+    })?;
+    // A container's mount may show only the subtree at `root`.
+    let mut paths =
+        place.split(' ').skip(3).map(|it| it.replace(r"\040", " ").replace(r"\134", r"\"));
+    let root = paths.next()?;
+    let mount_point = paths.next()?;
+    let below = Path::new(group).strip_prefix(root).ok().filter(|it| !it.starts_with(".."))?;
+    let file = |group: &Path, name: &str| read(&Path::new(&mount_point).join(group).join(name));
+    if controller.is_empty() {
+        // A group without a limit has the word `max`.
+        return below
+            .ancestors()
+            .filter_map(|it| file(it, "memory.max")?.trim().parse::<u64>().ok())
+            .min();
+    }
+    // Version 1 reports the minimum itself, including ancestors outside the mount.
+    let statistics = file(below, "memory.stat")?;
+    statistics
+        .lines()
+        .find_map(|line| line.strip_prefix("hierarchical_memory_limit ")?.parse().ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const UNIFIED: &str = "1 0 0:1 / /cg rw shared:4 - cgroup2 cgroup2 rw";
+
+    fn limit(groups: &str, mounts: &str, files: &[(&str, &str)]) -> Option<u64> {
+        let own = [("/proc/self/cgroup", groups), ("/proc/self/mountinfo", mounts)];
+        cgroup_limit(&|path| {
+            own.iter().chain(files).find(|it| Path::new(it.0) == path).map(|it| it.1.to_owned())
+        })
+    }
+
+    #[test]
+    fn version_2_has_the_lowest_limit_of_all_ancestors() {
+        let files = [
+            ("/cg/memory.max", "900\n"),
+            ("/cg/a/memory.max", "500\n"),
+            ("/cg/a/b/memory.max", "max\n"),
+        ];
+        assert_eq!(limit("0::/a/b", UNIFIED, &files), Some(500));
+        assert_eq!(limit("0::/", UNIFIED, &files), Some(900));
+        assert_eq!(limit("0::/a/b", UNIFIED, &files[2..]), None);
+        assert_eq!(limit("0::/../other", UNIFIED, &files), None);
+    }
+
+    #[test]
+    fn version_1_is_found_below_the_mount_of_a_container() {
+        let mounts =
+            format!("{UNIFIED}\n2 0 0:2 /pod\\134x2d1 /memory rw - cgroup cgroup rw,memory");
+        let files = [("/memory/a/memory.stat", "cache 1\nhierarchical_memory_limit 700\n")];
+        assert_eq!(limit("5:cpu:/\n4:memory:/pod\\x2d1/a\n0::/", &mounts, &files), Some(700));
+    }
+
+    #[test]
+    fn the_default_budgets_are_those_of_the_manual() {
+        assert_eq!(of_namenode(&NamenodeConfig::default()), 512 * MIB);
+        assert_eq!(of_datanode(&DatanodeConfig::default()).div_ceil(MIB), 260);
+    }
+}
