@@ -253,7 +253,7 @@ impl Command {
     pub(crate) fn log_format(&self) -> Option<LogFormatChoice> {
         match self {
             Self::Local(args) => Some(args.server.log_format),
-            Self::Namenode(args) if args.is_server() => Some(args.server.log_format),
+            Self::Namenode(args) => args.log_format(),
             Self::Datanode(args) => Some(args.server.log_format),
             Self::Web(args) => Some(args.server.log_format),
             Self::S3(args) => Some(args.server.log_format),

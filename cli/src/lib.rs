@@ -10,6 +10,7 @@ mod error;
 mod exit_code;
 mod failover;
 mod hadoop;
+mod kubernetes;
 mod outliers;
 mod output;
 mod parser;

@@ -1,5 +1,6 @@
 //! `namenode`: runs a namenode.
 
+mod publish_secrets;
 mod recover;
 mod recover_admin;
 
@@ -19,7 +20,7 @@ use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
 use crate::server::ready::ReadyRecord;
 use crate::server::security::JoinTokenArgs;
-use crate::server::{self, HttpArgs, ServerArgs, settings};
+use crate::server::{self, HttpArgs, LogFormatChoice, ServerArgs, settings};
 use crate::session::Session;
 use crate::signals::Signals;
 
@@ -135,17 +136,22 @@ enum SecureChoice {
     Permissive,
 }
 
-/// A recovery operation that needs access to a namenode's directory.
+/// An operation that needs access to a namenode's directory.
 #[derive(Debug, clap::Subcommand)]
 enum NamenodeCommand {
     Recover(recover::RecoverArgs),
     RecoverAdmin(recover_admin::RecoverAdminArgs),
+    PublishSecrets(publish_secrets::PublishSecretsArgs),
 }
 
 impl NamenodeArgs {
-    /// Whether these arguments start a server.
-    pub(crate) fn is_server(&self) -> bool {
-        self.command.is_none()
+    /// The log format, if these arguments start a server.
+    pub(crate) fn log_format(&self) -> Option<LogFormatChoice> {
+        match &self.command {
+            None => Some(self.server.log_format),
+            Some(NamenodeCommand::PublishSecrets(args)) => Some(args.server.log_format),
+            Some(NamenodeCommand::Recover(_) | NamenodeCommand::RecoverAdmin(_)) => None,
+        }
     }
 }
 
@@ -158,6 +164,9 @@ pub(crate) async fn run(session: &mut Session, args: NamenodeArgs) -> CommandRes
         Some(NamenodeCommand::Recover(args)) => return recover::run(session, args).await,
         Some(NamenodeCommand::RecoverAdmin(args)) => {
             return recover_admin::run(session, args).await;
+        }
+        Some(NamenodeCommand::PublishSecrets(args)) => {
+            return publish_secrets::run(session, args).await;
         }
         None => {}
     }

@@ -76,6 +76,14 @@ pub struct SecurityStatus {
     pub allows_hadoop_tokens: bool,
     /// The valid access keys that the current leader has seen in URLs.
     pub exposed_keys: Vec<ExposedKey>,
+    /// The id of the newest CA.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub ca_id: u64,
+    /// The valid join tokens, without their secrets. Earlier releases list none.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub valid_join_tokens: Vec<wire::JoinTokenStatus>,
 }
 
 /// An access key that was sent in a URL, from a token file of release a0d672ed.
@@ -190,6 +198,8 @@ impl From<wire::SecurityStatusResponse> for SecurityStatus {
             plain_callers: plain_callers.collect(),
             allows_hadoop_tokens: status.allows_hadoop_tokens,
             exposed_keys: exposed_keys.collect(),
+            ca_id: newest.id,
+            valid_join_tokens: status.valid_join_tokens,
         }
     }
 }

@@ -9,6 +9,8 @@ mod credentials;
 #[cfg(feature = "server")]
 mod enrollment;
 #[cfg(feature = "server")]
+mod https_client;
+#[cfg(feature = "server")]
 mod identity;
 mod net;
 #[cfg(feature = "server")]
@@ -26,6 +28,9 @@ use std::time::Duration;
 pub use self::credentials::{Credentials, CredentialsError};
 #[cfg(feature = "server")]
 pub use self::enrollment::{EnrollError, Enrollment, ServerDescription};
+#[cfg(feature = "server")]
+#[doc(hidden)]
+pub use self::https_client::https_request;
 #[cfg(feature = "server")]
 pub use self::identity::Identity;
 pub use self::tls::{HttpsCertificate, Session, Tls};

@@ -114,6 +114,7 @@ const RECORDS: &[(&str, &str, &str)] = &[
     ("namenode, datanode, web, s3, mount", ONE, "ReadyRecord"),
     ("namenode --format", ONE, "FormattedRecord"),
     ("namenode recover", ONE, "RecoveredRecord"),
+    ("namenode publish-secrets", LINES, "PublishedSecretRecord"),
     ("bench io", ONE, "IoRecord"),
     ("bench pread", ONE, "PreadRecord"),
     ("bench meta", ONE, "MetaRecord"),

@@ -279,6 +279,13 @@ impl Context {
         }
         let trusted = secrets.authorities.iter().filter(|it| !it.retired);
         let valid = record.join_tokens.iter().filter(|it| it.expires_ms > wall_ms && it.uses > 0);
+        let valid_join_tokens: Vec<_> = valid
+            .map(|it| wire::JoinTokenStatus {
+                id: short_id(&it.hash),
+                expires_ms: it.expires_ms,
+                uses: it.uses,
+            })
+            .collect();
         Ok(wire::SecurityStatusResponse {
             required: record.required,
             wall_ms,
@@ -292,7 +299,8 @@ impl Context {
                 self.gate.role.security.plain_callers()
             },
             servers,
-            join_tokens: valid.count() as u32,
+            join_tokens: valid_join_tokens.len() as u32,
+            valid_join_tokens,
             block_key_created_ms: secrets.block_keys.last().map_or(0, |newest| newest.created_ms),
             cluster_key: secrets.cluster_key,
             certificate_lifetime_ms: self.config.certificate_lifetime.0.as_millis() as u64,

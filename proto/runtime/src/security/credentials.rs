@@ -77,16 +77,22 @@ impl Credentials {
 
     /// Returns the text of a credentials file, including the secret key.
     pub fn expose(&self) -> String {
-        let Self { cluster, namenodes, key, roots } = self;
-        let mut text = format!(
+        let Self { cluster, namenodes, key, .. } = self;
+        format!(
             "# Doldam credentials of {} (key {}). Keep this file private.\n\
-             cluster = {cluster}\nnamenodes = {}\nkey = {}\n",
+             cluster = {cluster}\nnamenodes = {}\nkey = {}\n{}",
             key.user,
             key.id(),
             namenodes.join(","),
-            key.expose()
-        );
-        for root in roots {
+            key.expose(),
+            self.roots_pem()
+        )
+    }
+
+    /// Returns the CA certificates in PEM format. They are not secret.
+    pub fn roots_pem(&self) -> String {
+        let mut text = String::new();
+        for root in &self.roots {
             text.push_str("-----BEGIN CERTIFICATE-----\n");
             for line in root.chunks(48) {
                 _ = writeln!(text, "{}", STANDARD.encode(line)); // Writing to a string cannot fail.

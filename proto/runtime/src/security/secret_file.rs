@@ -30,6 +30,21 @@ impl FileError {
     }
 }
 
+/// Returns the contents of a key file with `message`.
+pub fn encode(message: &impl Message) -> Vec<u8> {
+    let mut bytes = message.encode_to_vec();
+    bytes.extend_from_slice(blake3::hash(&bytes).as_bytes());
+    bytes
+}
+
+/// Parses the contents of a key file. Returns `None` if they are damaged.
+pub fn decode<M: Message + Default>(bytes: &[u8]) -> Option<M> {
+    bytes
+        .split_last_chunk::<32>()
+        .filter(|(content, checksum)| blake3::hash(content) == **checksum)
+        .and_then(|(content, _)| M::decode(content).ok())
+}
+
 /// Reads a key file and verifies its checksum. Returns `None` if the file does not exist.
 ///
 /// # Errors
@@ -39,10 +54,7 @@ pub fn read<M: Message + Default>(disk: &dyn Disk, path: &Path) -> Result<Option
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         read => read.map_err(FileError::of("read", path))?,
     };
-    let message = bytes
-        .split_last_chunk::<32>()
-        .filter(|(content, checksum)| blake3::hash(content) == **checksum)
-        .and_then(|(content, _)| M::decode(content).ok());
+    let message = decode::<M>(&bytes);
     let damaged = io::Error::new(io::ErrorKind::InvalidData, "checksum mismatch: it is damaged");
     message.map(Some).ok_or_else(|| FileError::of("read", path)(damaged))
 }
@@ -52,8 +64,7 @@ pub fn read<M: Message + Default>(disk: &dyn Disk, path: &Path) -> Result<Option
 /// # Errors
 /// Fails if a disk operation fails.
 pub fn write(disk: &dyn Disk, path: &Path, message: &impl Message) -> Result<(), FileError> {
-    let mut bytes = message.encode_to_vec();
-    bytes.extend_from_slice(blake3::hash(&bytes).as_bytes());
+    let bytes = encode(message);
     let directory = path.parent().map_or(Ok(()), |parent| create_dir_durably(disk, parent));
     directory
         .and_then(|()| write_private_file(disk, path, &bytes))

@@ -273,7 +273,7 @@ fn certified(
     Ok(Arc::new(certified.into()))
 }
 
-fn client_config(
+pub(super) fn client_config(
     trust: Trust,
     own: Option<Arc<SingleCertAndKey>>,
 ) -> io::Result<Arc<ClientConfig>> {

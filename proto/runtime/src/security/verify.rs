@@ -137,18 +137,21 @@ pub(super) enum Trust {
     Roots(RootCertStore),
     /// Trust only the CA with this pin (hash). The server must include that CA's certificate in its chain.
     Pin([u8; 32]),
+    /// Trust these CAs, and also a server that presents one of them as its own certificate, as Kubernetes' clients do.
+    #[cfg(feature = "server")]
+    Bundle(Vec<CertificateDer<'static>>),
 }
 
 impl ServerCertVerifier for Trust {
     fn verify_server_cert(
         &self,
-        own: &CertificateDer<'_>,
+        presented: &CertificateDer<'_>,
         links: &[CertificateDer<'_>],
         name: &ServerName<'_>,
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let own = ParsedCertificate::try_from(own)?;
+        let own = ParsedCertificate::try_from(presented)?;
         match self {
             Self::Roots(roots) => verify_chain(&own, links, roots, now)?,
             Self::Pin(pin) => {
@@ -156,6 +159,14 @@ impl ServerCertVerifier for Trust {
                 let pinned = links.iter().filter(|link| pin_of(link) == Some(*pin));
                 roots.add_parsable_certificates(pinned.cloned());
                 verify_chain(&own, links, &roots, now)?;
+            }
+            #[cfg(feature = "server")]
+            Self::Bundle(trusted) => {
+                if trusted.iter().all(|it| it[..] != presented[..]) {
+                    let mut roots = RootCertStore::empty();
+                    roots.add_parsable_certificates(trusted.iter().cloned());
+                    verify_chain(&own, links, &roots, now)?;
+                }
             }
         }
         verify_server_name(&own, name)?;
