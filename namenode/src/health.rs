@@ -135,17 +135,27 @@ pub(crate) fn is_healthy(role: &Role) -> bool {
 }
 
 /// Returns the namenode's metrics, health and status pages.
+pub(crate) fn pages(registry: Arc<Registry>, role: Arc<Role>) -> Pages {
+    let (status, shown) = (Status(Arc::clone(&role)), Status(role));
+    Pages {
+        title: "Doldam namenode".to_owned(),
+        registry,
+        health: Box::new(move || status.health(health_of_leader)),
+        page: Some(Box::new(move || shown.page())),
+    }
+}
+
+/// Returns the [`pages`] together with the check behind `/readyz?synced`.
 pub(crate) fn endpoints(
     registry: Arc<Registry>,
     role: &Arc<Role>,
     tasks: &BackgroundTasks,
 ) -> Endpoints {
-    let [status, shown, rollout] = [(); 3].map(|()| Status(Arc::clone(role)));
-    let pages = Pages {
-        title: "Doldam namenode".to_owned(),
-        registry,
-        health: Box::new(move || status.health(health_of_leader)),
-        page: Some(Box::new(move || shown.page())),
-    };
-    Endpoints::new(pages, None, Some(Box::new(move || rollout.synced())), tasks)
+    let status = Status(Arc::clone(role));
+    Endpoints::new(
+        pages(registry, Arc::clone(role)),
+        None,
+        Some(Box::new(move || status.synced())),
+        tasks,
+    )
 }

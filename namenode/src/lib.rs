@@ -142,7 +142,7 @@ impl NamenodeHandle {
     /// Returns the sources of `/metrics` and `/health`. The simulator cannot use HTTP for them, because the metrics of
     /// the real process would make its runs differ.
     #[cfg(feature = "simulation")]
-    pub fn pages(&self) -> http::Pages {
+    pub fn pages(&self) -> doldam_runtime::http::Pages {
         health::pages(Arc::clone(&self.registry), Arc::clone(&self.gate.role))
     }
 }

@@ -28,8 +28,12 @@ async fn handovers_and_a_rolling_restart_fail_no_operation() {
         assert_eq!(cluster.server(member).wait_for_exit().await, 0);
         writers.assert_progress(&cluster).await;
         cluster.server(member).restart();
-        cluster.wait_for_group(&ALL).await;
+        let probe =
+            ["admin", "health", "--synced", cluster.namenodes[member].http.as_deref().unwrap()];
+        let is_synced = || async { cluster.doldam(&probe).status.success().then_some(()) };
+        cluster.until("the member is synced", is_synced).await;
     }
+    cluster.wait_for_group(&ALL).await;
     assert_eq!(members(&cluster), before, "a restart changed the membership");
     writers.finish(&cluster).await;
 }

@@ -134,7 +134,7 @@ async fn a_server_with_its_own_user_confines_webhdfs_callers_to_it() {
 async fn a_gateway_is_live_from_the_start_and_ready_once_it_has_reached_the_cluster() {
     let [open, secured, metrics] = [(); 3].map(|()| ReservedPort::take());
     let mut cluster = Cluster::start(0).await;
-    cluster.namenodes[0].server.kill();
+    cluster.namenode.kill();
     let dir = cluster.folder().join("gateway").display().to_string();
     let token = format!("{dir}.token");
     let probed = address(&metrics);
@@ -152,7 +152,7 @@ async fn a_gateway_is_live_from_the_start_and_ready_once_it_has_reached_the_clus
         let server = await_probe(&cluster, port, "/livez").await;
         assert_eq!(server.get("/readyz").await.status, 503);
     }
-    cluster.namenodes[0].server.restart();
+    cluster.namenode.restart();
     await_probe(&cluster, &open, "/readyz").await;
 }
 
@@ -162,7 +162,7 @@ async fn a_gateway_and_a_namenode_finish_an_upload_after_sigterm() {
     let settings = format!("http = '{}'", address(&http));
     let mut cluster = Cluster::start_as(Layout::new(1).settings(&settings)).await;
     let mut gateway = start_web(&cluster, &web, &[]);
-    for (port, process) in [(&web, &gateway), (&http, &cluster.namenodes[0].server)] {
+    for (port, process) in [(&web, &gateway), (&http, &cluster.namenode)] {
         let server = reach(&cluster, port).await;
         let request = format!("PUT /files/{}", port.number());
         let mut upload = server.begin(&request, "Expect: 100-continue\r\n", 4, b"").await;
@@ -177,5 +177,5 @@ async fn a_gateway_and_a_namenode_finish_an_upload_after_sigterm() {
         assert_eq!(Answer::read(upload).await.status, 201);
     }
     assert_eq!(gateway.wait_for_exit().await, 0);
-    assert_eq!(cluster.namenodes[0].server.wait_for_exit().await, 0);
+    assert_eq!(cluster.namenode.wait_for_exit().await, 0);
 }
