@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use doldam_client::Durability;
-use doldam_datanode::DatanodeConfig;
+use doldam_datanode::{DatanodeConfig, DatanodeOptions};
 use doldam_namenode::{NamenodeConfig, NamenodeOptions};
 use doldam_runtime::config::{
     ByteSize, CONFIG_VARIABLE, ConfigError, HumanDuration, find_config, load_toml_with,
@@ -48,6 +48,8 @@ pub(crate) struct ConfigFile {
     pub(crate) namenode_options: NamenodeOptions,
     /// Settings of `doldam datanode` and `doldam local`.
     pub(crate) datanode: DatanodeConfig,
+    /// The newer settings in `[datanode]`, which [`normalize`] moves here.
+    pub(crate) datanode_options: DatanodeOptions,
     /// Settings of `doldam s3`.
     pub(crate) s3: S3Section,
     /// Settings of `doldam web`.

@@ -10,6 +10,7 @@ mod operations;
 mod placement;
 mod probe;
 mod repair;
+mod scaling;
 
 use std::fmt;
 use std::pin::Pin;
@@ -30,7 +31,7 @@ pub use self::group::{
     Group, Handover, Member, MemberHealth, MemberRole, NamenodeIdentity, RemovedMember,
 };
 pub use self::membership::{
-    ClusterStatus, ForgottenDatanode, RefusalCause, RefusedDatanode, ReplacedDatanode,
+    ClusterStatus, DatanodeName, ForgottenDatanode, RefusalCause, RefusedDatanode, ReplacedDatanode,
 };
 pub use self::open_files::{BlockingFile, OpenFiles, SpaceHolder, StuckRecovery};
 pub use self::placement::{CheckedFile, MisreplicatedBlock};
@@ -39,6 +40,7 @@ pub use self::repair::{
     AtRisk, BalanceReport, CopyReason, NodeMode, NodeReason, RepairReport, RunningCopy, StuckFile,
     WaitingBlock,
 };
+pub use self::scaling::{DatanodeCounts, ScaleReport};
 use crate::error::ClientError;
 use crate::metadata::{Metadata, bad_answer};
 pub use backup::BackupPart;

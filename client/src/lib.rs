@@ -98,12 +98,12 @@ mod write;
 
 pub use admin::{
     AtRisk, BackupPart, BalanceReport, BlockHealth, BlockingFile, CheckedFile, ClusterReport,
-    ClusterStatus, CopyReason, DatanodeReport, DiskReport, DiskState, ExplainedBlock,
-    ExplainedFile, ForgottenDatanode, FsckBlock, FsckFile, FsckStream, Group, Handover, Member,
-    MemberHealth, MemberRole, MisreplicatedBlock, NamenodeIdentity, NodeMode, NodeReason,
-    OpenFiles, Probe, ProbeFailure, ProbeStep, RefusalCause, RefusedDatanode, RemovedMember,
-    RepairReport, ReplacedDatanode, RunningCopy, SpaceHolder, StuckFile, StuckRecovery,
-    VolumeReport, WaitingBlock,
+    ClusterStatus, CopyReason, DatanodeCounts, DatanodeName, DatanodeReport, DiskReport, DiskState,
+    ExplainedBlock, ExplainedFile, ForgottenDatanode, FsckBlock, FsckFile, FsckStream, Group,
+    Handover, Member, MemberHealth, MemberRole, MisreplicatedBlock, NamenodeIdentity, NodeMode,
+    NodeReason, OpenFiles, Probe, ProbeFailure, ProbeStep, RefusalCause, RefusedDatanode,
+    RemovedMember, RepairReport, ReplacedDatanode, RunningCopy, ScaleReport, SpaceHolder,
+    StuckFile, StuckRecovery, VolumeReport, WaitingBlock,
 };
 pub use bandwidth::BandwidthLimit;
 pub use builder::ClientBuilder;

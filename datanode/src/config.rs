@@ -1,6 +1,8 @@
 //! Settings of a datanode and their defaults. The CLI fills them in from the configuration file, the environment and
 //! the flags.
 
+pub(crate) mod options;
+
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;

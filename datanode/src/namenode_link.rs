@@ -329,6 +329,8 @@ impl Link<'_> {
             cluster_id: node.membership.cluster().map(ClusterId::to_bytes).unwrap_or_default(),
             address: node.membership.address.clone(),
             rack: node.config.rack.clone(),
+            name: node.membership.options.name.clone().unwrap_or_default(),
+            host: node.membership.options.host.clone().unwrap_or_default(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             last_block: node.store.last_block().map_or(0, |block| block.0),
             incarnation: self.incarnation,

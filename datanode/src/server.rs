@@ -26,6 +26,7 @@ use crate::blocks::startup::{
 use crate::blocks::store::BlockStore;
 use crate::blocks::volume::{FolderError, Volume};
 use crate::buffers::BufferPool;
+use crate::config::options::DatanodeOptions;
 use crate::config::{BadSetting, DatanodeConfig};
 use crate::degraded_reads::DegradedReads;
 use crate::descriptor_limits::DescriptorLimits;
@@ -181,21 +182,37 @@ pub async fn run(
     seams: Seams,
     tasks: &BackgroundTasks,
 ) -> Result<DatanodeHandle, DatanodeError> {
-    start_boxed(config, seams, tasks).await
+    run_with_options(config, DatanodeOptions::default(), seams, tasks).await
+}
+
+/// Like [`run`], with further settings.
+///
+/// # Errors
+/// Fails in the same cases as [`run`].
+pub async fn run_with_options(
+    config: DatanodeConfig,
+    options: DatanodeOptions,
+    seams: Seams,
+    tasks: &BackgroundTasks,
+) -> Result<DatanodeHandle, DatanodeError> {
+    options.check()?;
+    start_boxed(config, options, seams, tasks).await
 }
 
 /// Starts the datanode, as a boxed future. An `async fn` would be compiled in each crate that awaits it, with all tasks
 /// that it spawns. Boxing keeps the datanode's code in this crate.
 fn start_boxed(
     config: DatanodeConfig,
+    options: DatanodeOptions,
     seams: Seams,
     tasks: &BackgroundTasks,
 ) -> BoxFuture<'_, Result<DatanodeHandle, DatanodeError>> {
-    Box::pin(start(config, seams, tasks))
+    Box::pin(start(config, options, seams, tasks))
 }
 
 async fn start(
     config: DatanodeConfig,
+    options: DatanodeOptions,
     seams: Seams,
     tasks: &BackgroundTasks,
 ) -> Result<DatanodeHandle, DatanodeError> {
@@ -217,7 +234,7 @@ async fn start(
     let working = store.volumes().into_iter().filter(|volume| !volume.has_failed());
     let dirs: Vec<PathBuf> = working.map(|volume| volume.layout().root().to_owned()).collect();
     let security = Security::open(&config, &seams, &dirs).map_err(DatanodeError::Identity)?;
-    let membership = Membership::new(identity.node, address);
+    let membership = Membership::new(identity.node, address).with_options(options);
     if let Some(cluster) = identity.cluster {
         membership.join(cluster, &seams.net, &security.secure_net, config.forwarding_deadlines());
     }

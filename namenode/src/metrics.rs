@@ -59,7 +59,7 @@ methods! {
     Enroll, Sync, WhoAmI, DeriveKey, RenewToken, SecurityStatus, ListUsers, Manage, ChangeDisk, ListManaged,
     S3Key, SignIn, StatObject, ListKeys, ListUploads, ListParts, PutMarker, DeleteObject, DeleteBucket, CreateUpload,
     CreatePart, AbortUpload, SetErasurePolicy, GetErasurePolicy, ListErasurePolicies, LocateStripe,
-    OfferParity, ConfigureBucket, Activity, StartSession, EndSession, Symlink,
+    OfferParity, ConfigureBucket, Activity, StartSession, EndSession, Symlink, ScaleNodes,
 }
 
 /// How a call ended.

@@ -97,6 +97,37 @@ pub fn normal_rack(text: &str) -> Result<String, &'static str> {
     }
 }
 
+/// The maximum length of a datanode's name or host, in bytes. It is that of a DNS name.
+const LABEL_BYTES_MAX: usize = 253;
+
+/// Checks the name of the machine that a datanode runs on.
+///
+/// # Errors
+/// Returns the naming rule that `text` violates.
+pub fn check_host(text: &str) -> Result<(), &'static str> {
+    if !text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte)) {
+        Err("only ASCII letters, digits, `-`, `_` and `.` are allowed")
+    } else if !text.starts_with(|first: char| first.is_ascii_alphanumeric()) {
+        Err("must start with a letter or a digit")
+    } else if text.len() > LABEL_BYTES_MAX {
+        Err("longer than 253 bytes")
+    } else {
+        Ok(())
+    }
+}
+
+/// Checks a datanode's name. It follows the rules of [`check_host`], and cannot be mistaken for an id.
+///
+/// # Errors
+/// Returns the naming rule that `text` violates.
+pub fn check_name(text: &str) -> Result<(), &'static str> {
+    check_host(text)?;
+    if text.bytes().all(|byte| byte.is_ascii_digit()) {
+        return Err("must not be a number, which would mean a datanode's id");
+    }
+    Ok(())
+}
+
 impl std::fmt::Display for NodeAddress {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(formatter, "datanode {} ({})", self.id, self.address)
@@ -111,6 +142,16 @@ pub use self::Locality as Nearness;
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn names_are_plain_bounded_and_unlike_ids_and_addresses() {
+        for good in ["dn-0", "0a", "Node_1.example", &"a".repeat(253)] {
+            assert_eq!(check_name(good), Ok(()), "{good}");
+        }
+        for bad in ["", "7", "-a", "a:1", "a b", "a,b", "<b>", "a\n", "é", &"a".repeat(254)] {
+            assert!(check_name(bad).is_err(), "{bad:?}");
+        }
+    }
 
     #[test]
     fn hosts_are_read_from_addresses_of_both_families() {

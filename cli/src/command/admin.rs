@@ -25,6 +25,7 @@ pub(crate) mod report;
 pub(crate) mod restore;
 pub(crate) mod resume_repair;
 pub(crate) mod safe_mode;
+pub(crate) mod scale;
 pub(crate) mod security;
 pub(crate) mod user;
 pub(crate) mod verify;
@@ -46,6 +47,7 @@ pub(crate) enum AdminCommand {
     Recommission(recommission::RecommissionArgs),
     Maintenance(maintenance::MaintenanceArgs),
     Forget(forget::ForgetArgs),
+    Scale(scale::ScaleArgs),
     #[command(subcommand)]
     Disk(disk::DiskCommand),
     #[command(alias = "recoverLease")]
@@ -87,6 +89,7 @@ pub(crate) async fn run(session: &mut Session, command: AdminCommand) -> Command
         AdminCommand::Recommission(args) => recommission::run(session, args).await,
         AdminCommand::Maintenance(args) => maintenance::run(session, args).await,
         AdminCommand::Forget(args) => forget::run(session, args).await,
+        AdminCommand::Scale(args) => Box::pin(scale::run(session, args)).await,
         AdminCommand::Disk(command) => Box::pin(disk::run(session, command)).await,
         AdminCommand::RecoverLease(args) => recover_lease::run(session, args).await,
         AdminCommand::Balance(args) => balance::run(session, args).await,

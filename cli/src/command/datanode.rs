@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use doldam_datanode::{DatanodeConfig, prepare_directory};
+use doldam_datanode::{DatanodeConfig, DatanodeOptions, prepare_directory};
 use doldam_runtime::tasks::BackgroundTasks;
 
 use crate::args::parse_address;
@@ -13,6 +13,9 @@ use crate::server::security::JoinTokenArgs;
 use crate::server::{self, ServerArgs, settings};
 use crate::session::Session;
 use crate::signals::Signals;
+
+const CORRECT_SETTING: &str =
+    "correct the option, or the [datanode] section of the configuration file";
 
 /// Run a datanode in the foreground.
 ///
@@ -55,6 +58,14 @@ pub(crate) struct DatanodeArgs {
     #[arg(long, env = "DOLDAM_RACK", value_name = "RACK")]
     rack: Option<String>,
 
+    /// Name this datanode in reports and `admin` commands, for example after its pod.
+    #[arg(long, env = "DOLDAM_DATANODE_NAME", value_name = "NAME")]
+    name: Option<String>,
+
+    /// Name the machine that this datanode runs on. Replicas are spread across hosts [default: the advertised host].
+    #[arg(long, env = "DOLDAM_DATANODE_HOST", value_name = "HOST")]
+    host: Option<String>,
+
     /// Serve a status page, metrics and health checks on this address [default: disabled].
     #[arg(long, env = "DOLDAM_DATANODE_HTTP", value_name = "HOST:PORT")]
     #[arg(value_parser = parse_address)]
@@ -83,9 +94,11 @@ pub(crate) async fn run(session: &mut Session, args: DatanodeArgs) -> CommandRes
     let mut signals = Signals::for_server()?;
     let config = configured(session, &args)?;
     server::memory::check(session, server::memory::of_datanode(&config), Some("`streams_max`"));
+    let options = options(session, &args)?;
     let dirs = args.dirs.is_empty().then(|| config.dirs.clone());
     let tasks = BackgroundTasks::default();
-    let started = doldam_datanode::run(config, session.seams.clone(), &tasks).await;
+    let started =
+        doldam_datanode::run_with_options(config, options, session.seams.clone(), &tasks).await;
     let datanode = match started {
         Ok(datanode) => datanode,
         Err(error) => {
@@ -130,6 +143,14 @@ fn prepare(session: &Session, dir: &Path) -> CommandResult {
     Ok(ExitCode::Done)
 }
 
+fn options(session: &Session, args: &DatanodeArgs) -> Result<DatanodeOptions, CommandError> {
+    let mut options = session.file.datanode_options.clone();
+    options.name = args.name.clone().or(options.name);
+    options.host = args.host.clone().or(options.host);
+    options.check().map_err(|bad| CommandError::request(bad.to_string(), CORRECT_SETTING))?;
+    Ok(options)
+}
+
 fn configured(session: &Session, args: &DatanodeArgs) -> Result<DatanodeConfig, CommandError> {
     let mut config = session.file.datanode.clone();
     // `--namenode` and `DOLDAM_NAMENODE` override the `[datanode]` section of the configuration file.
@@ -164,9 +185,6 @@ fn configured(session: &Session, args: &DatanodeArgs) -> Result<DatanodeConfig, 
             format!("invalid data directories: {}", bad.why),
             "give each data directory once, with --dir or `dirs` in the [datanode] section",
         )),
-        Err(bad) => Err(CommandError::request(
-            bad.to_string(),
-            "correct the option, or the [datanode] section of the configuration file",
-        )),
+        Err(bad) => Err(CommandError::request(bad.to_string(), CORRECT_SETTING)),
     }
 }

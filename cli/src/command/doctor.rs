@@ -297,7 +297,7 @@ fn datanodes(status: &ClusterStatus, probes: &[Probe]) -> String {
         };
         [
             node.node.id.to_string(),
-            node.node.address.clone(),
+            status.name_of(node.node.id).unwrap_or(&node.node.address).to_owned(),
             state.to_owned(),
             reached(probe),
             time(probe.connect_us),

@@ -3,6 +3,7 @@
 //!
 //! It works on the parsed TOML document, so that an error names the line and the key that the user wrote.
 
+use doldam_datanode::DatanodeOptions;
 use doldam_namenode::NamenodeOptions;
 use doldam_proto::limits::REPLICATION_MAX;
 use doldam_runtime::address::NAMENODE_PORT_DEFAULT;
@@ -37,7 +38,8 @@ pub(super) fn document(root: &mut DeTable<'_>) -> Result<(), Spanned<String>> {
             }
         }
     }
-    move_options(root);
+    move_options(root, "namenode", NamenodeOptions::KEYS);
+    move_options(root, "datanode", DatanodeOptions::KEYS);
     for (name, section) in root.iter_mut() {
         let DeValue::Table(section) = section.get_mut() else { continue };
         let name: &str = name.get_ref();
@@ -61,15 +63,14 @@ pub(super) fn document(root: &mut DeTable<'_>) -> Result<(), Spanned<String>> {
     Ok(())
 }
 
-/// Moves the settings of [`NamenodeOptions`] from `[namenode]` to a section of their own.
-fn move_options(root: &mut DeTable<'_>) {
-    let Some(namenode) = root.get_mut("namenode") else { return };
-    let span = namenode.span();
-    let DeValue::Table(section) = namenode.get_mut() else { return };
-    let options =
-        NamenodeOptions::KEYS.iter().filter_map(|key| section.remove_entry(*key)).collect();
+/// Moves the settings `keys` from the section of `server` to a section of their own.
+fn move_options(root: &mut DeTable<'_>, server: &str, keys: &[&str]) {
+    let Some(settings) = root.get_mut(server) else { return };
+    let span = settings.span();
+    let DeValue::Table(section) = settings.get_mut() else { return };
+    let options = keys.iter().filter_map(|key| section.remove_entry(*key)).collect();
     root.insert(
-        Spanned::new(span.clone(), "namenode_options".into()),
+        Spanned::new(span.clone(), format!("{server}_options").into()),
         Spanned::new(span, DeValue::Table(options)),
     );
 }
@@ -229,6 +230,12 @@ mod tests {
         std::fs::write(file.path(), text).unwrap();
         let loaded = load_toml_with::<ConfigFile>(file.path(), document);
         loaded.map(|it| format!("{it:?}")).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn a_datanodes_name_and_host_are_read_from_its_section() {
+        let loaded = load("[datanode]\nname = 'dn-0'\nhost = 'm1'").unwrap();
+        assert!(loaded.contains(r#"name: Some("dn-0"), host: Some("m1")"#), "{loaded}");
     }
 
     #[test]

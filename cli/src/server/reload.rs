@@ -75,6 +75,7 @@ impl Servers {
         of_namenode.retain(|name| !USER_SETTINGS.contains(&name.as_str()));
         of_namenode.extend(differences(&old.namenode_options, &new.namenode_options));
         let mut of_datanode = differences(&old.datanode, &new.datanode);
+        of_datanode.extend(differences(&old.datanode_options, &new.datanode_options));
         let of_client = Vec::from_iter((old.client != new.client).then(|| "[client]".to_owned()));
         let reload_users = |namenode: &NamenodeHandle| {
             namenode.reload_users(&new.namenode).map_err(|bad| bad.to_string())

@@ -20,7 +20,7 @@ pub struct ClusterStatus {
     pub report: ClusterReport,
     /// Datanode processes that recently tried to register and were refused.
     pub refused_datanodes: Vec<RefusedDatanode>,
-    /// Offline datanodes whose address another datanode has taken, usually after a disk replacement.
+    /// Offline datanodes whose name or address another datanode has taken, usually after a disk replacement.
     pub replaced_datanodes: Vec<ReplacedDatanode>,
     /// The namenode group. Its member list is empty if the namenode's release does not support groups.
     pub group: Group,
@@ -40,6 +40,54 @@ pub struct ClusterStatus {
     pub audit_failure: Option<String>,
     /// The state of erasure coding; `None` if no policy was ever set.
     pub erasure: Option<ErasureReport>,
+    /// The datanodes that have a name or a configured host.
+    pub datanode_names: Vec<DatanodeName>,
+}
+
+/// The name and host that a datanode was started with.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct DatanodeName {
+    /// The datanode's id.
+    pub id: NodeId,
+    /// The datanode's name, if it has one.
+    pub name: Option<String>,
+    /// The machine that the datanode runs on; `None` means the host of its address.
+    pub host: Option<String>,
+    /// The datanode's configured rack, if it is ignored because an older datanode of its host is in another.
+    pub ignored_rack: Option<String>,
+}
+
+impl DatanodeName {
+    fn of(report: &wire::DatanodeReport) -> Option<Self> {
+        let id = NodeId(report.node.as_ref()?.node_id);
+        let [name, host, ignored_rack] = [&report.name, &report.host, &report.ignored_rack]
+            .map(|text| (!text.is_empty()).then(|| text.clone()));
+        (name.is_some() || host.is_some()).then_some(Self { id, name, host, ignored_rack })
+    }
+}
+
+impl ClusterStatus {
+    /// Returns the name of the datanode `id`, if it has one.
+    pub fn name_of(&self, id: NodeId) -> Option<&str> {
+        self.datanode_names.iter().find(|it| it.id == id)?.name.as_deref()
+    }
+
+    /// Returns the configured host of the datanode `id`, if it has one.
+    pub fn host_of(&self, id: NodeId) -> Option<&str> {
+        self.datanode_names.iter().find(|it| it.id == id)?.host.as_deref()
+    }
+
+    /// Returns a copy of the report for use in messages: each named datanode has its name in place of its address.
+    pub fn report_by_name(&self) -> ClusterReport {
+        let mut report = self.report.clone();
+        for datanode in &mut report.datanodes {
+            if let Some(name) = self.name_of(datanode.node.id) {
+                name.clone_into(&mut datanode.node.address);
+            }
+        }
+        report
+    }
 }
 
 /// A datanode process whose registration the namenode refuses.
@@ -75,7 +123,7 @@ pub enum RefusalCause {
     Other,
 }
 
-/// An offline datanode whose address another datanode has taken.
+/// An offline datanode whose name or address another datanode has taken.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct ReplacedDatanode {
@@ -83,7 +131,7 @@ pub struct ReplacedDatanode {
     pub id: NodeId,
     /// The last `HOST:PORT` of the replaced datanode.
     pub address: String,
-    /// The id of the datanode that has since registered at `address`.
+    /// The id of the datanode that has since registered with its name, or at `address` if it has none.
     pub replaced_by: NodeId,
     /// Number of the replaced datanode's replicas that are not yet re-replicated.
     pub replicas: u64,
@@ -111,7 +159,7 @@ impl Client {
         self.metadata().cluster_status().await
     }
 
-    /// Removes an offline datanode, named by id, address or host, from reports, metrics and alarms.
+    /// Removes an offline datanode, given by id, name, address or host, from reports, metrics and alarms.
     ///
     /// No data is deleted. If the datanode starts again, it rejoins in service with its id and its replicas. The call
     /// is idempotent: repeat it if the future was dropped.
@@ -167,6 +215,7 @@ impl From<ClusterReport> for ClusterStatus {
             blocking_files: Vec::new(),
             audit_failure: None,
             erasure: None,
+            datanode_names: Vec::new(),
         }
     }
 }
@@ -189,6 +238,7 @@ impl TryFrom<wire::ReportResponse> for ClusterStatus {
             blocking_files: report.blocking_files.drain(..).map(Into::into).collect(),
             audit_failure: Some(report.audit_failure.clone()).filter(|why| !why.is_empty()),
             erasure: report.erasure.take().map(TryInto::try_into).transpose()?,
+            datanode_names: report.datanodes.iter().filter_map(DatanodeName::of).collect(),
             report: report.try_into()?,
             refused_datanodes: refused.collect::<Result<_, _>>()?,
             replaced_datanodes: replaced.collect(),

@@ -26,7 +26,7 @@ impl Client {
     /// Starts decommissioning a datanode. It keeps serving reads while its replicas move elsewhere, and can be stopped
     /// once [`DatanodeReport::safe_to_stop`] is set.
     ///
-    /// `node` is the datanode's id, its address, or its host if no other datanode runs there. With `force`,
+    /// `node` is the datanode's id, name or address, or its host if no other datanode runs there. With `force`,
     /// decommissioning starts even if it leaves some blocks under-replicated.
     ///
     /// The call is idempotent: repeat it if the future was dropped.

@@ -97,6 +97,13 @@ impl Metadata {
         self.call_admin(self.changing("forget node"), &method::FORGET_NODE, request).await
     }
 
+    pub(crate) async fn scale_nodes(
+        &self,
+        request: wire::ScaleNodesRequest,
+    ) -> Result<wire::ScaleNodesResponse, ClientError> {
+        self.call_admin(self.changing("scale nodes"), &method::SCALE_NODES, request).await
+    }
+
     pub(crate) async fn resume_repair(&self) -> Result<wire::ResumeRepairResponse, ClientError> {
         let request = wire::ResumeRepairRequest {};
         self.call_admin(self.changing("resume repair"), &method::RESUME_REPAIR, request).await

@@ -166,6 +166,7 @@ methods! {
         SET_NODE_MODE = SetNodeMode(SetNodeModeRequest) -> SetNodeModeResponse;
         BALANCE = Balance(BalanceRequest) -> BalanceResponse;
         DISCARD_UNKNOWN = DiscardUnknown(DiscardUnknownRequest) -> DiscardUnknownResponse;
+        SCALE_NODES = ScaleNodes(ScaleNodesRequest) -> ScaleNodesResponse;
         FORGET_NODE = ForgetNode(ForgetNodeRequest) -> ForgetNodeResponse;
         RESUME_REPAIR = ResumeRepair(ResumeRepairRequest) -> ResumeRepairResponse;
         SET_SAFE_MODE = SetSafeMode(SetSafeModeRequest) -> SetSafeModeResponse;

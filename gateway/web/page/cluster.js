@@ -30,7 +30,7 @@ export function showCluster(main) {
     patch(status, headline(state.report, state.alarms));
     patch(problems, h("div", {}, alarmList(state.alarms)));
     patch(members, namenodes(state.report.group));
-    datanodes.update(state.report.datanodes, state.report.disks);
+    datanodes.update(state.report.datanodes, state.report.disks, state.report.datanode_names);
     patch(rest, h("div", {}, repair(state.repair, state.report), facts(state.report)));
   };
   const ends = [watch(() => ask("api/cluster"), REFRESH_MS, show, REFRESH_MS_MAX), showActivity(activity)];

@@ -7,7 +7,7 @@ import { count, number, size, span } from "./words.js";
 const PAGE = 50;
 const MODES = { draining: "decommissioning", maintenance: "in maintenance" };
 const COLUMNS = [
-  { label: "Address", sort: "address" },
+  { label: "Datanode", sort: "label" },
   { label: "Rack", sort: "rack" },
   { label: "State", sort: "state" },
   { label: "Used", sort: "used", first: "desc" },
@@ -55,15 +55,19 @@ export class DatanodeTable {
     "section",
     { hidden: true },
     h("h2", {}, "Datanodes"),
-    h("div", { class: "fields" }, filterField("Filter by address, rack or state", (filter) => this.#draw({ filter, page: 0 })), this.#summary),
+    h("div", { class: "fields" }, filterField("Filter by name, host, rack or state", (filter) => this.#draw({ filter, page: 0 })), this.#summary),
     scrollingTable("Datanodes", "nodes", tableHead(COLUMNS, this.#view, (sort, order) => this.#draw({ sort, order, page: 0 })), this.#body),
     this.#footer,
   );
 
-  update(nodes, disks) {
+  update(nodes, disks, names) {
+    const namesOf = new Map(names.map((entry) => [entry.id, entry]));
     const disksOf = Map.groupBy(disks, (disk) => disk.node);
     const now = performance.now();
-    this.#nodes = nodes.map((node) => ({ ...node, disks: disksOf.get(node.id) ?? [], rates: this.#rates.of(node, now) }));
+    this.#nodes = nodes.map((node) => {
+      const { name, host } = namesOf.get(node.id) ?? {};
+      return { ...node, name, host, label: name ?? node.address, disks: disksOf.get(node.id) ?? [], rates: this.#rates.of(node, now) };
+    });
     const states = ["live", "suspect", "dead"].map((state) => [state, nodes.filter((node) => node.state === state).length]);
     const counts = states.filter(([state, total]) => total > 0 || state === "live").map(([state, total]) => `${number(total)} ${state}`);
     patch(this.#summary, h("p", { class: "quiet" }, `${counts.join(", ")} in ${count(new Set(nodes.map((node) => node.rack)).size, "rack")}`));
@@ -75,12 +79,12 @@ export class DatanodeTable {
     const view = Object.assign(this.#view, change);
     const words = view.filter.toLowerCase().split(/\s+/);
     const matches = this.#nodes.filter((node) => {
-      const text = [node.address, node.rack, node.state, node.version, ...notes(node)].join(" ").toLowerCase();
+      const text = [node.name, node.host, node.address, node.rack, node.state, node.version, ...notes(node)].join(" ").toLowerCase();
       return words.every((word) => text.includes(word));
     });
     const key = NUMBERS[view.sort];
     const compare = key ? (one, other) => key(one) - key(other) : (one, other) => collator.compare(one[view.sort], other[view.sort]);
-    matches.sort((one, other) => compare(one, other) * (view.order === "asc" ? 1 : -1) || collator.compare(one.address, other.address));
+    matches.sort((one, other) => compare(one, other) * (view.order === "asc" ? 1 : -1) || collator.compare(one.label, other.label));
     view.page = Math.max(0, Math.min(view.page, Math.ceil(matches.length / PAGE) - 1));
     const first = view.page * PAGE;
     const shown = matches.slice(first, first + PAGE);
@@ -104,13 +108,15 @@ function diskItem({ path, state, used, capacity, available, problem }) {
   return h("li", {}, h("code", {}, path), h("p", { class: "quiet" }, text, problem && `: ${problem}`));
 }
 
+const detail = (text) => (text ? [h("p", { class: "quiet" }, text)] : []);
+
 function row(node) {
   const share = NUMBERS.used(node);
   return h(
     "tr",
     { class: `node ${node.state}`, "data-key": node.id },
-    h("th", { scope: "row" }, node.address),
-    h("td", {}, node.rack),
+    h("th", { scope: "row" }, node.label, detail(node.name && node.address)),
+    h("td", {}, node.rack, detail(node.host)),
     h("td", {}, h("span", { class: "state" }, node.state), notes(node).map((text) => h("p", { class: "mode" }, text))),
     h(
       "td",

@@ -209,6 +209,7 @@ pub(crate) fn registration(number: u32) -> RegisterNodeCommand {
         // Use a single rack. A second rack would make the namenode scan all blocks once, which would distort the
         // heartbeat figures.
         rack: "/scale".to_owned(),
+        ..Default::default()
     }
 }
 

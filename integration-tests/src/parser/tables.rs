@@ -100,6 +100,7 @@ fn state(deleted: bool) -> MemoryTables {
             node_uuid: vec![node; 16].into(),
             address: format!("h{node}:1"),
             rack: "/r".into(),
+            ..Default::default()
         };
         run(Order::RegisterNode(register), None);
     }

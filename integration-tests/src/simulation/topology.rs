@@ -2,12 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use doldam_datanode::DatanodeOptions;
 use doldam_runtime::random::{Random, SeededRandom};
 
 use super::Options;
 use super::outage::Outages;
 use super::settings::pick;
 use super::world::derive;
+
+/// The common part of the datanodes' names.
+pub(super) const SET: &str = "pod";
 
 /// A set of datanodes, by their numbers.
 pub type Datanodes = BTreeSet<usize>;
@@ -32,6 +36,8 @@ pub struct Topology {
     pub hosts: usize,
     /// The number of racks.
     pub racks: usize,
+    /// Whether the datanodes have names and configured hosts. Their addresses then do not show which share a host.
+    pub has_names: bool,
 }
 
 impl Topology {
@@ -41,17 +47,35 @@ impl Topology {
             // With three racks, repair after the loss of one must still spread the replicas.
             let is_plain = options.mixed || options.outages == Outages::None;
             let racks = if is_plain { 2 } else { pick(&chance, &[2, 3]) };
-            return Self { datanodes, hosts: datanodes, racks };
+            return Self { datanodes, hosts: datanodes, racks, has_names: options.mixed };
         }
         // A stripe needs four hosts.
         let hosts = if options.mixed { 4 } else { 2 + chance.below(datanodes as u64 - 2) as usize };
         // With two racks, the rule for racks hides most mistakes in the rule for hosts.
-        Self { datanodes, hosts, racks: pick(&chance, &[1, 2]) }
+        Self { datanodes, hosts, racks: pick(&chance, &[1, 2]), has_names: options.mixed }
     }
 
     /// Returns the address of datanode `number`. A host has the name of its first datanode.
     pub fn address(&self, number: usize) -> String {
+        if self.has_names {
+            return format!("dn{number}:8030");
+        }
         format!("dn{}:{}", number % self.hosts, 8030 + number / self.hosts)
+    }
+
+    /// Returns the name of datanode `number`. The order is reversed, so that scaling down removes datanode 0 first.
+    pub(super) fn name(&self, number: usize) -> String {
+        format!("{SET}-{}", self.datanodes - 1 - number)
+    }
+
+    /// Returns the name and host with which datanode `number` starts.
+    pub(super) fn options(&self, number: usize) -> DatanodeOptions {
+        let mut options = DatanodeOptions::default();
+        if self.has_names {
+            options.name = Some(self.name(number));
+            options.host = Some(format!("machine{}", self.place(Domain::Host, number)));
+        }
+        options
     }
 
     /// Returns the number of the datanode at `address`.

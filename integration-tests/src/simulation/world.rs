@@ -472,7 +472,9 @@ impl World {
             }
             Role::Datanode(number) => {
                 let config = datanode_config(number, &self.settings);
-                let started = doldam_datanode::run(config, seams, tasks).await;
+                let options = self.settings.topology.options(number);
+                let started =
+                    doldam_datanode::run_with_options(config, options, seams, tasks).await;
                 started.map(|_| None).map_err(|cause| with_causes(&cause))
             }
         }

@@ -18,7 +18,7 @@ use super::{assert_keeps_promises, assert_replays};
 /// The seeds to try. Each safeguard that is turned off must be missed in at least one of them.
 const SEEDS: Range<u64> = 1..20;
 /// Datanodes 0 and 4 share a host. The even ones are in one rack, and the odd ones in the other.
-const TOPOLOGY: Topology = Topology { datanodes: 5, hosts: 4, racks: 2 };
+const TOPOLOGY: Topology = Topology { datanodes: 5, hosts: 4, racks: 2, has_names: false };
 
 fn directed(seed: u64, outage: Outage) -> Options {
     Options {

@@ -476,11 +476,7 @@ mod tests {
             let uuid = NodeUuid([1; 16]);
             let address = "h1:1".to_owned();
             let rack = "/r".to_owned();
-            cluster_state.register(
-                NodeIdentity { id: NODE, uuid, address, rack },
-                0,
-                String::new(),
-            );
+            cluster_state.register(NodeIdentity::new(NODE, uuid, address, rack), 0, String::new());
             cluster_state.open_stream(NODE).unwrap()
         };
         let (older, newer) = (register(), register());

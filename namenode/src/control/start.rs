@@ -41,6 +41,11 @@ pub(crate) struct Inputs<'a> {
     pub(crate) findings: &'a Mutex<Option<Findings>>,
 }
 
+fn identity(node: &view::Node) -> NodeIdentity {
+    let view::Node { id, uuid, address, rack, name, host, .. } = node.clone();
+    NodeIdentity { id, uuid, address, rack, name, host }
+}
+
 /// Starts the control loop with the datanodes and lease holders from the stored metadata.
 pub(crate) async fn start(
     inputs: Inputs<'_>,
@@ -50,12 +55,7 @@ pub(crate) async fn start(
     let Inputs { config, seams, metrics, upload_keep, findings } = inputs;
     let now = seams.clock.now();
     let known = driver.read(|tables| Ok(view::nodes(tables)?)).await?;
-    let identities = known.iter().map(|node| NodeIdentity {
-        id: node.id,
-        uuid: node.uuid,
-        address: node.address.clone(),
-        rack: node.rack.clone(),
-    });
+    let identities = known.iter().map(identity);
     let mut cluster = Cluster::new(config.liveness(), identities, now)
         .with_maintenance_live_min(config.maintenance_live_replicas)
         .with_rejoin_wait(config.rejoin_wait.0);

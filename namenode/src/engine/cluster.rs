@@ -11,6 +11,7 @@ pub mod liveness;
 pub mod mode;
 pub mod node;
 pub mod retirement;
+pub mod scaling;
 pub mod topology;
 
 use std::collections::BTreeMap;
@@ -53,7 +54,7 @@ impl Cluster {
     ) -> Self {
         let awaited = |identity: NodeIdentity| (identity.id, Node::awaited(identity, now));
         let nodes = known.into_iter().map(awaited).collect();
-        Self {
+        let mut cluster = Self {
             limits,
             nodes,
             sessions: 0,
@@ -63,7 +64,9 @@ impl Cluster {
             straggler_wait: None,
             last_returned: None,
             refusals: BTreeMap::new(),
-        }
+        };
+        cluster.unify_racks();
+        cluster
     }
 
     /// Returns the time without a heartbeat after which a node is declared dead and its stream is closed.

@@ -44,6 +44,7 @@ pub(crate) enum Level {
     SplitStripes = 11,
     /// The permissions of replacements and copies, held files, and the settings and upload indexes of buckets.
     /// Also salvaged stripes, the deletion of users, symbolic links, and times set by an owner who may not write.
+    /// Also the names and hosts of datanodes.
     Applications = 12,
 }
 
@@ -63,6 +64,7 @@ const HADOOP: Requirement = (Level::Hadoop, "Hadoop clients");
 const HADOOP_TRASH: Requirement = (Level::Acl, "Hadoop's trash");
 const SECURITY: Requirement = (Level::Security, "security");
 const FORGETTING: Requirement = (Level::Applications, "forgetting gateways");
+const NODE_NAMES: Requirement = (Level::Applications, "the names and hosts of datanodes");
 const S3: Requirement = (Level::Object, "S3");
 const SNAPSHOT_RECOVERY: Requirement = (Level::SnapshotRecovery, "lease recovery in snapshots");
 
@@ -86,13 +88,11 @@ pub(crate) fn required_level(change: &Change) -> Requirement {
         | Change::Append(_)
         | Change::BeginRecovery(_)
         | Change::FinishRecovery(_)
-        | Change::RegisterNode(_)
         | Change::AddReplica(_)
         | Change::RemoveReplica(_)
         | Change::MarkBadReplica(_)
         | Change::ForgetRequests(_)
         | Change::Format(_)
-        | Change::SetNodeMode(_)
         | Change::NoteReads(_)
         | Change::CountTotals(_)
         | Change::CreateSnapshot(_)
@@ -101,6 +101,8 @@ pub(crate) fn required_level(change: &Change) -> Requirement {
         | Change::Concat(_)
         | Change::SkipBlocks(_)
         | Change::DiscardUnknown(_) => NONE,
+        Change::RegisterNode(it) => when(!it.name.is_empty() || !it.host.is_empty(), NODE_NAMES),
+        Change::SetNodeMode(command) => when(command.scaled_down, NODE_NAMES),
         Change::CreateWhole(_) => (Level::Applications, "writes in one call"),
         Change::Entry(_) => (Level::Applications, "symbolic links and writable mounts"),
         Change::Create(command) => when(command.object.is_some(), S3),
@@ -270,6 +272,13 @@ mod tests {
             })
         };
         assert_eq!([quota("ann"), quota("ann lee")].map(level), [4, 5]);
+        let register = |host: &str| {
+            Change::RegisterNode(wire::RegisterNodeCommand {
+                host: host.to_owned(),
+                ..Default::default()
+            })
+        };
+        assert_eq!([register(""), register("m1")].map(level), [1, 12]);
         let catch_up =
             |unheard| Change::CatchUp(wire::CatchUpCommand { unheard, ..Default::default() });
         assert_eq!([catch_up(vec![]), catch_up(vec![1])].map(level), [7, 10]);

@@ -12,4 +12,5 @@ pub(super) mod node_mode;
 pub(super) mod open_files;
 pub(super) mod repair;
 pub(super) mod retirement;
+mod scaling;
 pub(super) mod security_service;

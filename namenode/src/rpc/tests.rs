@@ -9,6 +9,7 @@ mod fake_datanode;
 mod identity_test;
 mod inherited_stripes_test;
 mod limits_test;
+mod names_test;
 mod operations_test;
 mod repair_test;
 mod restore_guard_test;

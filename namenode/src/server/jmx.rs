@@ -216,7 +216,13 @@ fn datanode(node: &DatanodeReport) -> (String, Value) {
         "volfails": node.failed_volumes.len(),
         "xferaddr": address.address,
     });
-    (address.address, values)
+    // Named datanodes can share their last address, and a replaced one its name.
+    let key = if node.name.is_empty() {
+        address.address
+    } else {
+        format!("{}:{}", node.name, address.node_id)
+    };
+    (key, values)
 }
 
 #[cfg(test)]

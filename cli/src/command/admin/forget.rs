@@ -73,7 +73,7 @@ fn explain(node: &str, error: ClientError) -> CommandError {
         }
         Some(FsError::InvalidArgument { why, .. }) => CommandError::request(
             format!("cannot forget {node}: {why}"),
-            "specify a datanode by its id, HOST:PORT or host; `doldam admin report` lists them",
+            "specify a datanode by its id, name, HOST:PORT or host; `doldam admin report` lists them",
         ),
         _ => CommandError::cluster("forget", node)(error),
     }

@@ -24,7 +24,7 @@ pub(super) const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// The datanodes to operate on.
 #[derive(Debug, clap::Args)]
 pub(crate) struct NodesArgs {
-    /// Datanodes by ID, by HOST:PORT, or by host if it runs only one; `doldam admin report` lists them.
+    /// Datanodes by ID, name or HOST:PORT, or by host if it runs only one; `doldam admin report` lists them.
     #[arg(required = true, value_name = "NODE")]
     pub(crate) nodes: Vec<String>,
 }
@@ -112,7 +112,7 @@ where
 }
 
 /// Waits until the datanode can be stopped safely.
-async fn wait_for(
+pub(super) async fn wait_for(
     session: &Session,
     client: &Client,
     mut report: DatanodeReport,

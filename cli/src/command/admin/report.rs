@@ -10,7 +10,7 @@ use crate::command::ec::savings;
 use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
 use crate::output::size::{counted, grouped, human_bytes, human_seconds, percent};
-use crate::output::table::table;
+use crate::output::table::{table, table_without};
 use crate::output::time::human_age;
 use crate::session::Session;
 
@@ -189,7 +189,9 @@ pub(crate) fn members(group: &Group) -> String {
 fn datanodes(status: &ClusterStatus) -> String {
     let header = [
         "id",
+        "name",
         "address",
+        "host",
         "rack",
         "state",
         "last contact",
@@ -221,7 +223,9 @@ fn datanodes(status: &ClusterStatus) -> String {
         };
         [
             node.node.id.to_string(),
+            status.name_of(node.node.id).unwrap_or("-").to_owned(),
             node.node.address.clone(),
+            status.host_of(node.node.id).unwrap_or("-").to_owned(),
             node.node.rack.clone(),
             format!("{state}{replaced}{failed}{mode}"),
             human_seconds(node.silent_ms as f64 / 1000.0),
@@ -234,7 +238,8 @@ fn datanodes(status: &ClusterStatus) -> String {
             node.version.clone(),
         ]
     });
-    table(header, rows.collect(), &[0, 4, 5, 6, 7, 8, 9])
+    let hidden: &[usize] = if status.datanode_names.is_empty() { &[1, 3] } else { &[] };
+    table_without(header, rows.collect(), &[0, 6, 7, 8, 9, 10, 11], hidden)
 }
 
 /// Formats how long ago the block scanner verified a datanode's least recently verified replica, or "not yet" before

@@ -88,14 +88,17 @@ pub(super) fn of_cluster(
     repair: &RepairReport,
     probes: &[Probe],
 ) -> Vec<Alarm> {
-    let report = &status.report;
+    let report = &status.report_by_name();
     let mut found = Alarm::for_cluster(status, repair);
     let mut nodes: Vec<(&DatanodeReport, &Probe)> = report.datanodes.iter().zip(probes).collect();
     // Ignore an offline datanode whose address another process is using: the probe reached that process instead.
     nodes.retain(|(node, _)| {
+        let mut all = status.report.datanodes.iter().map(|it| &it.node);
+        let last = all.clone().find(|it| it.id == node.node.id).map_or("", |it| &it.address);
+        let is_reused = all.any(|it| it.state == NodeState::Live && it.address == last);
         let is_replaced = status.replaced_datanodes.iter().any(|former| former.id == node.node.id);
-        let is_contested = status.refused_datanodes.iter().any(|it| it.address == address(node));
-        node.node.state == NodeState::Live || !(is_replaced || is_contested)
+        let is_contested = status.refused_datanodes.iter().any(|it| it.address == last);
+        node.node.state == NodeState::Live || !(is_replaced || is_contested || is_reused)
     });
     ways(&nodes, &mut found);
     shared_addresses(&nodes, &mut found);

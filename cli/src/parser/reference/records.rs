@@ -80,6 +80,7 @@ const RECORDS: &[(&str, &str, &str)] = &[
     ("admin recover-lease", ONE, "ReleasedRecord"),
     ("admin decommission, admin recommission, admin maintenance", LINES, "DatanodeReport"),
     ("admin forget", LINES, "ForgottenDatanode"),
+    ("admin scale", ONE, "ScaleReport"),
     ("admin balance", ONE, "BalanceReport"),
     ("admin discard-unknown", ONE, "DiscardedRecord"),
     ("admin health", ONE, "HealthRecord"),

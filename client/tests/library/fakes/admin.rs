@@ -112,6 +112,13 @@ impl AdminService for FakeAdmin {
         Err(Status::unimplemented("tested against a real namenode"))
     }
 
+    async fn scale_nodes(
+        &self,
+        _request: Request<wire::ScaleNodesRequest>,
+    ) -> Result<Response<wire::ScaleNodesResponse>, Status> {
+        Err(Status::unimplemented("tested against a real namenode"))
+    }
+
     async fn resume_repair(
         &self,
         _request: Request<wire::ResumeRepairRequest>,

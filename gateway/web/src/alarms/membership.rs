@@ -1,5 +1,7 @@
 //! Alarms about datanodes that were refused, replaced or decommissioned.
 
+use std::collections::BTreeSet;
+
 use doldam_client::{ClusterStatus, NodeMode, NodeState, RefusalCause, RepairReport};
 
 use super::{Alarm, NAMES_MAX, NO_DATANODES, Severity, alarms, listed, open_files};
@@ -26,10 +28,10 @@ impl Alarm {
             }),
         );
         found.extend(foreign(status));
-        found.extend(conflicts(status));
+        found.extend(conflicts(status).chain(shared_names(status)).chain(ignored_racks(status)));
         // Exclude replaced datanodes. The alarm for a dead datanode advises restarting it, which is impossible for
         // them.
-        let mut report = status.report.clone();
+        let mut report = status.report_by_name();
         let replaced = &status.replaced_datanodes;
         report.datanodes.retain(|node| replaced.iter().all(|former| former.id != node.node.id));
         // Open files have their own alarm, because they are not re-replicated.
@@ -104,6 +106,32 @@ fn conflicts(status: &ClusterStatus) -> impl Iterator<Item = Alarm> {
     })
 }
 
+fn shared_names(status: &ClusterStatus) -> Option<Alarm> {
+    let live = status.report.datanodes.iter().filter(|it| it.node.state == NodeState::Live);
+    let mut seen = BTreeSet::new();
+    let shared: BTreeSet<&str> = live
+        .filter_map(|it| status.name_of(it.node.id))
+        .filter(|name| !seen.insert(*name))
+        .collect();
+    let names = listed(shared.into_iter().map(str::to_owned))?;
+    Some(Alarm {
+        severity: Severity::Warning,
+        what: format!("several live datanodes have the same name: {names}"),
+        next_step: "give each datanode a --name of its own".to_owned(),
+    })
+}
+
+fn ignored_racks(status: &ClusterStatus) -> Option<Alarm> {
+    let moved = status.datanode_names.iter().filter(|it| it.ignored_rack.is_some());
+    let hosts: BTreeSet<String> = moved.filter_map(|it| it.host.clone()).collect();
+    let hosts = listed(hosts.into_iter())?;
+    Some(Alarm {
+        severity: Severity::Warning,
+        what: format!("hosts have datanodes of several racks, which count as one rack: {hosts}"),
+        next_step: "give all datanodes with the same --host the same --rack".to_owned(),
+    })
+}
+
 fn replacements(status: &ClusterStatus) -> impl Iterator<Item = Alarm> {
     let groups = [
         (
@@ -122,7 +150,10 @@ fn replacements(status: &ClusterStatus) -> impl Iterator<Item = Alarm> {
     groups.into_iter().filter_map(|(has_replicas, severity, lead, next_step)| {
         let nodes = status.replaced_datanodes.iter();
         let names = nodes.filter(|node| (node.replicas > 0) == has_replicas).map(|node| {
-            format!("datanode {} (by datanode {} at {})", node.id, node.replaced_by, node.address)
+            let place = status
+                .name_of(node.id)
+                .map_or_else(|| format!("at {}", node.address), |name| format!("as {name}"));
+            format!("datanode {} (by datanode {} {place})", node.id, node.replaced_by)
         });
         let what = format!("{lead}: {}", listed(names)?);
         Some(Alarm { severity, what, next_step: next_step.to_owned() })

@@ -289,3 +289,21 @@ fn degraded_stripes_and_stalled_conversions_raise_alarms() {
         ]
     );
 }
+
+#[test]
+fn alarms_use_names_and_report_shared_names_and_hosts_in_two_racks() {
+    let named = |node_id, name: &str, ignored_rack: &str| wire::DatanodeReport {
+        node: Some(node(node_id, NodeState::Live).node.into()),
+        node_uuid: vec![1; 16].into(),
+        name: name.to_owned(),
+        host: "m1".to_owned(),
+        ignored_rack: ignored_rack.to_owned(),
+        ..Default::default()
+    };
+    let datanodes = vec![named(1, "pod-0", ""), named(2, "pod-1", ""), named(3, "pod-1", "/r2")];
+    let nodes = vec![node(1, NodeState::Dead), node(2, NodeState::Live), node(3, NodeState::Live)];
+    let found = with_membership(wire::ReportResponse { datanodes, ..Default::default() }, nodes);
+    for end in ["dead datanodes: pod-0", "the same name: pod-1", "one rack: m1"] {
+        assert!(found.iter().any(|alarm| alarm.what.ends_with(end)), "{end}: {found:?}");
+    }
+}

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use doldam_client::{Client, ClientError, FsckFile};
+use doldam_client::{Client, ClientError, DatanodeCounts, FsckFile};
 use doldam_runtime::disk::{Disk, OpenMode};
 use doldam_runtime::random::{Random, SeededRandom};
 use doldam_runtime::tasks::with_causes;
@@ -17,6 +17,7 @@ use crate::invariant::replica_copies;
 use crate::simulation::convergence::unhealthy;
 use crate::simulation::disk::Machine;
 use crate::simulation::process::Incarnation;
+use crate::simulation::topology::SET;
 use crate::simulation::world::World;
 use crate::simulation::{Violation, schedule};
 
@@ -106,7 +107,9 @@ impl<'a> Administrator<'a> {
     async fn run_command(&mut self) -> Result<(), ClientError> {
         let client = self.connect().await?;
         // Only one datanode is ever decommissioned, so that four remain in service.
-        let node = "dn0:8030";
+        let topology = self.world.settings.topology;
+        let node = &topology.name(0);
+        let counts = |count: usize| DatanodeCounts::default().set(SET, count as u32);
         match self.chance.below(6) {
             0 | 1 => erasure::change_policy(&client, &self.chance).await?,
             2 => Box::pin(self.world.mixed.archive.read(self.world, &client)).await?,
@@ -128,12 +131,20 @@ impl<'a> Administrator<'a> {
         }
         match self.chance.below(11) {
             10 => self.pause_changes(&client).await,
-            0 | 1 => {
+            0 => {
+                self.tell("decommissions dn0 by scaling down");
+                client.scale_datanodes(&counts(topology.datanodes - 1), false).await.map(drop)
+            }
+            1 => {
                 self.tell("decommissions dn0");
                 client.decommission(node, false).await.map(drop)
             }
             2 => {
                 self.tell("recommissions dn0");
+                let scaled = client.scale_datanodes(&counts(topology.datanodes), false).await?;
+                if !scaled.recommissioned.is_empty() {
+                    return Ok(());
+                }
                 client.recommission(node).await.map(drop)
             }
             3 | 4 => {
@@ -151,7 +162,7 @@ impl<'a> Administrator<'a> {
     /// Returns one data directory of a datanode to service, and drains the other.
     async fn swap_disks(&self, client: &Client) -> Result<(), ClientError> {
         let topology = self.world.settings.topology;
-        let node = topology.address(self.chance.below(topology.datanodes as u64) as usize);
+        let node = topology.name(self.chance.below(topology.datanodes as u64) as usize);
         let (from, to) = if self.chance.below(2) == 0 { ("/d0", "/d1") } else { ("/d1", "/d0") };
         client.add_disk(&node, to).await?;
         client.drain_disk(&node, from).await?;

@@ -43,7 +43,7 @@ const RULES: &[(&str, &str, &[&str])] = &[
         "Report Repair SetNodeMode Balance DiscardUnknown ForgetNode ResumeRepair SetSafeMode ChangeDisk RecoverLease",
         &["superuser"],
     ),
-    ("AdminService", "Activity", &["superuser"]),
+    ("AdminService", "Activity ScaleNodes", &["superuser"]),
     ("BackupService", "Backup", &["superuser"]),
     ("DatanodeService", "Register Heartbeat LocateStripe OfferParity", &["datanode"]),
     ("HadoopService", "Call", USERS),

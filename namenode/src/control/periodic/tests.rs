@@ -216,7 +216,7 @@ async fn the_dead_node_metric_excludes_decommissioned_and_maintenance_datanodes(
     for id in 1..=3_u8 {
         let (address, rack) = (format!("dn{id}:1"), "/r".to_owned());
         let (id, uuid) = (NodeId(u32::from(id)), NodeUuid([id; 16]));
-        world.cluster_state.register(NodeIdentity { id, uuid, address, rack }, 0, String::new());
+        world.cluster_state.register(NodeIdentity::new(id, uuid, address, rack), 0, String::new());
     }
     world.cluster_state.set_mode(NodeId(2), Mode::Draining { accept_fewer: false });
     let until = Duration::from_hours(1);

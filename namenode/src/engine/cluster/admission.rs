@@ -157,18 +157,31 @@ impl Cluster {
         refusal
     }
 
-    /// Gives the identity and address of the registered datanode `id` to the admitted process.
+    /// Gives the identity, name and address of the registered datanode `id` to the admitted process.
+    ///
+    /// A named datanode is replaced only by one with its name. Another that gets its address may just be a neighbour.
     pub fn assign(&mut self, id: NodeId, claim: &Claim) -> Vec<Transition> {
+        let name = self.node(id).map(|node| node.identity.name.clone()).unwrap_or_default();
         let mut transitions = Vec::new();
         for node in self.nodes.values_mut() {
             if node.identity.id == id {
                 node.incarnation = claim.incarnation;
-            } else if node.identity.address == claim.address {
-                // The previous owner of the address is unresponsive. A late heartbeat must not make it live again.
+                continue;
+            }
+            let loses_address = node.identity.address == claim.address;
+            let is_replaced = if node.identity.name.is_empty() {
+                loses_address
+            } else {
+                node.identity.name == name && !node.is_connected()
+            };
+            if loses_address || is_replaced {
+                // The previous owner is unresponsive. A late heartbeat must not make it live again.
                 if node.stream == Stream::Open {
                     transitions.push(Transition::CloseStream(node.identity.id, node.session));
                 }
                 node.stream = Stream::Closed;
+            }
+            if is_replaced {
                 node.replaced_by = Some(id);
                 node.expected_until = Uptime::ZERO;
             }

@@ -69,6 +69,7 @@ impl Cluster {
         if matches!(node.standing, Liveness::Dead | Liveness::Awaited) {
             node.revived_at = Some(now);
         }
+        node.configured_rack.clone_from(&identity.rack);
         node.identity = identity;
         node.version = version;
         node.confirmed = false;
@@ -78,6 +79,7 @@ impl Cluster {
         node.standing = Liveness::Joining;
         node.session = Session(self.sessions);
         node.stream = Stream::Admitted;
+        self.unify_racks();
         transitions.push(Transition::Registered(id));
         transitions
     }

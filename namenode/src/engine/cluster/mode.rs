@@ -133,7 +133,7 @@ mod tests {
             dead_after: Duration::from_hours(1),
         };
         let (address, rack) = ("a:1".to_owned(), "/r".to_owned());
-        let identity = NodeIdentity { id: NODE, uuid: NodeUuid([1; 16]), address, rack };
+        let identity = NodeIdentity::new(NODE, NodeUuid([1; 16]), address, rack);
         Cluster::new(limits, [identity], NOW)
     }
 

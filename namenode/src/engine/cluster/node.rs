@@ -25,6 +25,22 @@ pub struct NodeIdentity {
     pub address: String,
     /// The node's rack, such as `/r1`.
     pub rack: String,
+    /// The node's name; empty if it has none.
+    pub name: String,
+    /// The machine that the node runs on, in lower case; empty means the host of `address`.
+    pub host: String,
+}
+
+impl NodeIdentity {
+    /// Creates the identity of a datanode that has neither a name nor a configured host.
+    pub fn new(id: NodeId, uuid: NodeUuid, address: String, rack: String) -> Self {
+        Self { id, uuid, address, rack, name: String::new(), host: String::new() }
+    }
+
+    /// Returns the node's name, or else its address.
+    pub fn label(&self) -> &str {
+        if self.name.is_empty() { &self.address } else { &self.name }
+    }
 }
 
 /// Identifies one registration of a datanode. Each heartbeat stream belongs to exactly one session. Numbers start at 1
@@ -129,6 +145,8 @@ pub(crate) fn is_in_service(volume: &VolumeStatus) -> bool {
 pub struct Node {
     /// The node's ids, address and rack.
     pub identity: NodeIdentity,
+    /// The rack with which the node registered. `identity` has another if the node's host is in that one.
+    pub configured_rack: String,
     /// The node's software version; empty until it registers.
     pub version: String,
     /// The node's `HOST:PORT` for clients outside the cluster's network; empty if it has none or has not registered.
@@ -175,6 +193,7 @@ impl Node {
     /// Creates the state of a known node that has not contacted this namenode yet.
     pub(super) fn awaited(identity: NodeIdentity, now: Uptime) -> Self {
         Self {
+            configured_rack: identity.rack.clone(),
             identity,
             version: String::new(),
             external_address: String::new(),
@@ -231,7 +250,7 @@ impl Node {
         matches!(self.standing, Liveness::Joining | Liveness::Live)
     }
 
-    /// Returns the other datanode that has taken over this node's address, if any.
+    /// Returns the other datanode that has taken over this node's name, or else its address, if any.
     pub fn replaced_by(&self) -> Option<NodeId> {
         self.replaced_by
     }

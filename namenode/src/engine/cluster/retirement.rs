@@ -30,6 +30,7 @@ impl Cluster {
             transitions.push(Transition::ModeChanged(id));
             node.die(now, &mut transitions);
         }
+        self.unify_racks();
         transitions
     }
 

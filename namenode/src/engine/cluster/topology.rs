@@ -1,9 +1,10 @@
 //! Racks and hosts: the failure domains of a cluster, and locality.
 //!
-//! A host is the host part of a datanode's advertised address. It lies within a rack: datanodes in different racks are
-//! on different hosts, whatever their addresses say. So spreading over hosts never works against spreading over racks.
+//! A datanode's host is configured, or else the host part of its advertised address. A host lies within one rack, so
+//! spreading over hosts never works against spreading over racks. Datanodes with the same configured host all count for
+//! the rack of the oldest. Otherwise different racks mean different hosts, whatever the addresses say.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use doldam_proto::id::NodeId;
 use doldam_proto::node::is_on_host;
@@ -16,7 +17,7 @@ use super::{Cluster, Node, NodeIdentity};
 pub struct Location<'a> {
     /// The rack name, such as `/r1`.
     pub rack: &'a str,
-    /// The advertised address without its port.
+    /// The configured host, or else the advertised address without its port.
     pub host: &'a str,
 }
 
@@ -42,12 +43,33 @@ impl SharedDomain<'_> {
 impl NodeIdentity {
     /// Returns the node's rack and host.
     pub fn location(&self) -> Location<'_> {
+        if !self.host.is_empty() {
+            return Location { rack: &self.rack, host: &self.host };
+        }
         let host = self.address.rsplit_once(':').map_or(self.address.as_str(), |(host, _)| host);
         Location { rack: &self.rack, host }
+    }
+
+    /// Returns whether the comma-separated list `hosts` has the node's configured host, or that of its address.
+    pub fn is_on_host(&self, hosts: &str) -> bool {
+        is_on_host(&self.address, hosts)
+            || (!self.host.is_empty()
+                && hosts.split(',').any(|it| it.eq_ignore_ascii_case(&self.host)))
     }
 }
 
 impl Cluster {
+    /// Puts all datanodes of each configured host into one rack, so that the host never counts twice.
+    pub(super) fn unify_racks(&mut self) {
+        let mut racks = BTreeMap::<&str, &str>::new();
+        for node in
+            self.nodes.values_mut().filter(|it| !it.forgotten && !it.identity.host.is_empty())
+        {
+            let rack: &str = racks.entry(&node.identity.host).or_insert(&node.configured_rack);
+            rack.clone_into(&mut node.identity.rack);
+        }
+    }
+
     /// Returns a node's rack and host. An unknown node gets the default rack and an empty host name.
     pub fn location(&self, id: NodeId) -> Location<'_> {
         let unknown = Location { rack: DEFAULT_RACK, host: "" };
@@ -85,12 +107,12 @@ impl Cluster {
 
     /// Returns whether the node runs on the given host. `hosts` lists that host's names, separated by commas.
     pub fn is_on_host(&self, id: NodeId, hosts: &str) -> bool {
-        self.node(id).is_some_and(|node| is_on_host(&node.identity.address, hosts))
+        self.node(id).is_some_and(|node| node.identity.is_on_host(hosts))
     }
 
     /// Returns the rack of any datanode on the given host, or an empty string if none runs there.
     pub fn rack_of_host(&self, hosts: &str) -> &str {
-        let there = |node: &&Node| is_on_host(&node.identity.address, hosts);
+        let there = |node: &&Node| node.identity.is_on_host(hosts);
         let found = self.nodes().find(there).filter(|_| !hosts.is_empty());
         found.map_or("", |node| &node.identity.rack)
     }

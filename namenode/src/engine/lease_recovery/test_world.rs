@@ -207,6 +207,7 @@ impl World {
             node_uuid: vec![number; 16].into(),
             address: format!("h{number}:1"),
             rack: "/r".to_owned(),
+            ..Default::default()
         });
         self.apply(change, false);
         let id = NodeId(u32::from(number));
@@ -219,7 +220,7 @@ impl World {
     pub(super) fn come(&mut self, id: NodeId) {
         let number = id.0 as u8;
         let (address, rack) = (format!("h{number}:1"), "/r".to_owned());
-        let identity = NodeIdentity { id, uuid: NodeUuid([number; 16]), address, rack };
+        let identity = NodeIdentity::new(id, NodeUuid([number; 16]), address, rack);
         let transitions = self.cluster.register(self.now, identity, "1".to_owned());
         self.tell(transitions);
         let session = self.cluster.open_stream(id).unwrap();

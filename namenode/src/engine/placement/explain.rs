@@ -156,7 +156,7 @@ pub(super) fn refusals(
     let all = refused.len();
     let shown = if all > REFUSALS_MAX { REFUSALS_MAX - 1 } else { all };
     let refusal = |(node, reason): &(&Node, RefusalReason)| PlacementRejection {
-        node: node.identity.address.clone(),
+        node: node.identity.label().to_owned(),
         reason: reason.to_string(),
     };
     let mut refusals: Vec<PlacementRejection> = refused.iter().take(shown).map(refusal).collect();

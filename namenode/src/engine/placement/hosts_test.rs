@@ -17,7 +17,7 @@ fn restarted(locations: &[&str], live: usize) -> Cluster {
     let identity = |(id, location): (u32, &&str)| {
         let (rack, host) = location.rsplit_once('/').unwrap();
         let (uuid, address) = (NodeUuid([id as u8; 16]), format!("{host}:{id}"));
-        NodeIdentity { id: NodeId(id), uuid, address, rack: rack.to_owned() }
+        NodeIdentity::new(NodeId(id), uuid, address, rack.to_owned())
     };
     let known: Vec<NodeIdentity> = (1..).zip(locations).map(identity).collect();
     let mut cluster = Cluster::new(LIMITS, known.clone(), Duration::ZERO).with_rejoin_wait(WAIT);

@@ -28,7 +28,7 @@ fn cluster(racks: &[&str]) -> Cluster {
 fn join(cluster: &mut Cluster, id: u32, rack: &str, available: u64) {
     let uuid = NodeUuid([id as u8; 16]);
     let address = format!("h{id}:1");
-    let identity = NodeIdentity { id: NodeId(id), uuid, address, rack: rack.into() };
+    let identity = NodeIdentity::new(NodeId(id), uuid, address, rack.into());
     cluster.register(Duration::ZERO, identity, "1".into());
     let session = cluster.open_stream(NodeId(id)).unwrap();
     let load = Load { capacity: available, available, ..Load::default() };

@@ -285,7 +285,7 @@ pub(super) mod testing {
         let mut cluster = Cluster::new(limits, [], Duration::ZERO);
         for (id, rack) in (1..).map(NodeId).zip(racks) {
             let (uuid, address) = (NodeUuid([id.0 as u8; 16]), format!("h{id}:1"));
-            let identity = NodeIdentity { id, uuid, address, rack: (*rack).to_owned() };
+            let identity = NodeIdentity::new(id, uuid, address, (*rack).to_owned());
             cluster.register(Duration::ZERO, identity, String::new());
             let session = cluster.open_stream(id).unwrap();
             cluster.heartbeat(Duration::ZERO, id, session, Load::default()).unwrap();
@@ -330,11 +330,8 @@ mod tests {
 
     /// Returns a cluster in which nodes 1 to 4 are live, 5 and 6 suspect, 7 and 8 dead, and 9 awaited.
     fn cluster() -> Cluster {
-        let identity = |id: u32| NodeIdentity {
-            id: NodeId(id),
-            uuid: NodeUuid([id as u8; 16]),
-            address: format!("h{id}:1"),
-            rack: "/r".into(),
+        let identity = |id: u32| {
+            NodeIdentity::new(NodeId(id), NodeUuid([id as u8; 16]), format!("h{id}:1"), "/r".into())
         };
         let start = Duration::from_mins(1);
         let mut cluster = Cluster::new(LIMITS, [identity(9)], start);

@@ -95,3 +95,15 @@ fn balancing_does_not_move_two_replicas_onto_one_host() {
     let spreads: BTreeSet<_> = blocks.iter().map(|block| spread(&world, *block)).collect();
     assert_eq!(spreads, [(2, 2)].into());
 }
+
+#[test]
+fn a_block_is_spread_again_when_its_datanodes_move_to_one_machine() {
+    let mut world = world(&["a", "b", "c"]);
+    let block = world.file("/f", 2, &[1, 2]);
+    world.settle();
+    world.move_to(1, "machine");
+    world.move_to(2, "machine");
+    world.settle();
+    assert!(world.good(block).contains(&3));
+    assert_eq!(spread(&world, block), (2, 2));
+}

@@ -107,13 +107,14 @@ impl World {
             node_uuid: vec![number; 16].into(),
             address: address.clone(),
             rack: rack.to_owned(),
+            ..Default::default()
         });
         let Some(outcome::Kind::RegisterNode(registered)) = self.apply(change).kind else {
             panic!("no node")
         };
         let id = NodeId(registered.node_id);
         let uuid = NodeUuid([number; 16]);
-        let identity = NodeIdentity { id, uuid, address, rack: rack.to_owned() };
+        let identity = NodeIdentity::new(id, uuid, address, rack.to_owned());
         self.register(identity);
         self.confirm(id);
         id
@@ -126,6 +127,13 @@ impl World {
         let session = self.cluster.open_stream(id).unwrap();
         self.sessions.insert(id, session);
         self.beat(id);
+    }
+
+    /// Registers the node again at its address, with a configured host.
+    pub(super) fn move_to(&mut self, id: u32, host: &str) {
+        let identity = self.cluster.node(NodeId(id)).unwrap().identity.clone();
+        self.register(NodeIdentity { host: host.to_owned(), ..identity });
+        self.confirm(NodeId(id));
     }
 
     /// Registers the node again and sends one heartbeat.

@@ -149,6 +149,17 @@ service!(
             self.0.answer(Method::ForgetNode, answer).await
         }
 
+        async fn scale_nodes(
+            &self,
+            request: Request<wire::ScaleNodesRequest>,
+        ) -> Result<Response<wire::ScaleNodesResponse>, Status> {
+            let answer = async {
+                self.0.callers.check_superuser(&request, "scale datanodes").await?;
+                self.0.scale_nodes(request.into_inner()).await
+            };
+            self.0.answer(Method::ScaleNodes, answer).await
+        }
+
         async fn resume_repair(
             &self,
             request: Request<wire::ResumeRepairRequest>,

@@ -12,7 +12,6 @@ use tracing::info;
 
 use super::open_files::OpenBlocks;
 use crate::engine::cluster::node::is_in_service;
-use crate::engine::cluster::topology::host_of;
 use crate::engine::cluster::{Cluster, Mode, Node, Uptime};
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::view::{self, Decision, Stripe};
@@ -24,10 +23,28 @@ use crate::rpc::{Context, check_text};
 const MAINTENANCE_MAX: Duration = Duration::from_hours(24 * 365);
 /// The maximum number of a datanode's blocks that are checked before decommissioning starts. They are read in batches
 /// of `SLICE_BLOCKS`.
-const BLOCKS_CHECKED_MAX: usize = 100_000;
+pub(super) const BLOCKS_CHECKED_MAX: usize = 100_000;
 const SLICE_BLOCKS: usize = 1000;
 /// The maximum number of datanodes listed in an error message.
 const NODES_NAMED_MAX: usize = 20;
+
+/// The datanodes that remain when others are decommissioned.
+pub(super) struct Remaining {
+    /// How many of them can take a replica.
+    pub(super) count: usize,
+    /// Those that can hold a member of a stripe.
+    pub(super) homes: BTreeSet<NodeId>,
+}
+
+impl Remaining {
+    fn without(cluster: &Cluster, node: NodeId) -> Self {
+        let counts = cluster.mode(node).is_in_service() && cluster.standing(node).is_present();
+        Self {
+            count: cluster.nodes_in_service() - usize::from(counts),
+            homes: in_service(cluster).map(|it| it.identity.id).filter(|id| *id != node).collect(),
+        }
+    }
+}
 
 impl Context {
     /// Sets a datanode's admin state, and returns the datanode's updated report.
@@ -49,7 +66,8 @@ impl Context {
             NodeMode::Draining => {
                 let is_draining = self.cluster_state.cluster().mode(node).is_draining();
                 if !request.force && !is_draining {
-                    self.check_enough_nodes_remain(node).await?;
+                    let remaining = Remaining::without(&self.cluster_state.cluster(), node);
+                    self.check_enough_nodes_remain(node, &remaining, BLOCKS_CHECKED_MAX).await?;
                 }
                 command.accept_fewer = request.force || self.accepts_fewer(node);
             }
@@ -58,8 +76,16 @@ impl Context {
                 command.until_ms = self.seams.clock.wall_ms().saturating_add(command.duration_ms);
             }
         }
+        self.change_mode(command).await?;
+        let report = self.report_of(node).await?;
+        Ok(wire::SetNodeModeResponse { node: Some(report) })
+    }
+
+    /// Makes an admin state durable, and then applies it. The caller holds `deciding`.
+    pub(super) async fn change_mode(&self, command: SetNodeModeCommand) -> Result<(), FsError> {
+        let node = NodeId(command.node_id);
         self.driver.propose(None, Change::SetNodeMode(command)).await?;
-        let decision = match mode {
+        let decision = match command.mode() {
             NodeMode::Unspecified => Decision::InService,
             NodeMode::Draining => Decision::Drain { accept_fewer: command.accept_fewer },
             NodeMode::Maintenance => {
@@ -69,8 +95,7 @@ impl Context {
         let mode = Mode::of(decision, self.cluster_state.now(), self.seams.clock.wall_ms());
         info!(%node, ?mode, "an administrator changed the mode of a datanode");
         self.cluster_state.set_mode(node, mode);
-        let report = self.report_of(node).await?;
-        Ok(wire::SetNodeModeResponse { node: Some(report) })
+        Ok(())
     }
 
     fn accepts_fewer(&self, node: NodeId) -> bool {
@@ -78,17 +103,16 @@ impl Context {
     }
 
     /// Refuses to decommission a datanode if the remaining datanodes are too few for the replication factor of one of
-    /// its blocks.
-    async fn check_enough_nodes_remain(&self, node: NodeId) -> Result<(), FsError> {
-        let (stay, address) = {
-            let cluster = self.cluster_state.cluster();
-            let mode = cluster.mode(node);
-            let counts = mode.is_in_service() && cluster.standing(node).is_present();
-            let address = cluster.address(node).map(|node| node.address).unwrap_or_default();
-            (cluster.nodes_in_service() - usize::from(counts), address)
-        };
+    /// its first `blocks_max` blocks.
+    pub(super) async fn check_enough_nodes_remain(
+        &self,
+        node: NodeId,
+        remaining: &Remaining,
+        blocks_max: usize,
+    ) -> Result<(), FsError> {
+        let stay = remaining.count;
         let mut after: Option<BlockId> = None;
-        for _ in 0..BLOCKS_CHECKED_MAX / SLICE_BLOCKS {
+        for _ in 0..blocks_max.div_ceil(SLICE_BLOCKS) {
             let (last, wanted, file) = self
                 .driver
                 .read(|tables| {
@@ -101,7 +125,7 @@ impl Context {
                         if let Some(stripe) = block.as_ref().and_then(|it| it.stripe.as_ref())
                             && shapes.insert((stripe.scheme, stripe.members.len()))
                         {
-                            self.check_stripe_can_move(tables, node, *id, stripe)?;
+                            self.check_stripe_can_move(tables, node, *id, stripe, remaining)?;
                         }
                         (wanted, most) = (wanted, most)
                             .max((block.map_or(0, |block| block.wanted as usize), *id));
@@ -127,7 +151,7 @@ impl Context {
                      add datanodes, {remedy} of these files{example}, or force it to accept fewer replicas"
                 );
                 return Err(FsError::NotAllowed {
-                    path: format!("datanode {node} ({address})"),
+                    path: describe(&self.cluster_state.cluster(), node),
                     why,
                 });
             }
@@ -147,11 +171,11 @@ impl Context {
         node: NodeId,
         block: BlockId,
         stripe: &Stripe,
+        remaining: &Remaining,
     ) -> Result<(), NamespaceError> {
         let (cluster, width) = (self.cluster_state.cluster(), stripe.members.len());
         let rule = Rule::best(&cluster, stripe.scheme, width, in_service(&cluster));
-        let remaining =
-            rule.capacity(in_service(&cluster).filter(|other| other.identity.id != node));
+        let remaining = rule.capacity(remaining.homes.iter().filter_map(|id| cluster.node(*id)));
         if remaining >= width {
             return Ok(());
         }
@@ -168,8 +192,7 @@ impl Context {
              give these files{example} the policy `{instead}`, or force it to accept fewer tolerated failures",
             stripe.scheme
         );
-        let address = cluster.address(node).map(|node| node.address).unwrap_or_default();
-        Err(FsError::NotAllowed { path: format!("datanode {node} ({address})"), why }.into())
+        Err(FsError::NotAllowed { path: describe(&cluster, node), why }.into())
     }
 
     /// Returns the report of one datanode.
@@ -233,6 +256,10 @@ impl Context {
     }
 }
 
+fn describe(cluster: &Cluster, id: NodeId) -> String {
+    format!("datanode {id} ({})", cluster.node(id).map_or("", |node| node.identity.label()))
+}
+
 fn check_duration(duration_ms: u64) -> Result<u64, FsError> {
     let max = MAINTENANCE_MAX.as_millis() as u64;
     if (1..=max).contains(&duration_ms) {
@@ -242,14 +269,14 @@ fn check_duration(duration_ms: u64) -> Result<u64, FsError> {
     Err(FsError::InvalidArgument { field: "duration_ms".to_owned(), why })
 }
 
-/// Finds a datanode by its id, its address, or its host name if it is the only datanode on that host.
+/// Finds a datanode by its id, its name, its address, or its host if it is the only datanode there.
 ///
-/// An address or host name never matches a datanode that was replaced. An address is refused as ambiguous if several
-/// datanodes have used it and none of them has registered since the namenode started.
+/// Only its id matches a datanode that was replaced. A name or an address is refused as ambiguous if several datanodes
+/// have used it and none of them has registered since the namenode started.
 pub(in crate::rpc) fn find<'a>(cluster: &'a Cluster, text: &str) -> Result<&'a Node, FsError> {
     let refuse = |what: &str, nodes: &[&Node]| {
         let more = if nodes.len() > NODES_NAMED_MAX { ", ..." } else { "" };
-        let named = |node: &&Node| format!("{} ({})", node.identity.id, node.identity.address);
+        let named = |node: &&Node| format!("{} ({})", node.identity.id, node.identity.label());
         let nodes: Vec<String> = nodes.iter().take(NODES_NAMED_MAX).map(named).collect();
         let nodes = if nodes.is_empty() { "none".to_owned() } else { nodes.join(", ") };
         let why = format!("{text:?} {what}: {nodes}{more}");
@@ -258,20 +285,35 @@ pub(in crate::rpc) fn find<'a>(cluster: &'a Cluster, text: &str) -> Result<&'a N
     if let Some(node) = cluster.nodes().find(|node| text.parse() == Ok(node.identity.id.0)) {
         return Ok(node);
     }
-    let is_there = |node: &&Node| {
-        let address = &node.identity.address;
-        node.replaced_by().is_none() && (address == text || host_of(address) == Some(text))
-    };
-    let there: Vec<&Node> = cluster.nodes().filter(is_there).collect();
+    let current = || cluster.nodes().filter(|node| node.replaced_by().is_none());
+    let mut there: Vec<&Node> = current().filter(|node| has_name(node, text)).collect();
+    // The name of a forgotten datanode must not select another one on a host of that name.
+    if !cluster.with_forgotten().any(|node| has_name(node, text)) {
+        let is_on_host = |node: &Node| !text.contains(',') && node.identity.is_on_host(text);
+        there.extend(current().filter(|node| node.identity.address == text || is_on_host(node)));
+        // An offline datanode's last address may now be that of another.
+        if let Some(owner) =
+            there.iter().copied().find(|it| it.is_connected() && it.identity.address == text)
+        {
+            return Ok(owner);
+        }
+    }
     match there.as_slice() {
         [node] => Ok(node),
         [] => refuse("matches no datanode; known datanodes", &cluster.nodes().collect::<Vec<_>>()),
+        [first, ..] if first.identity.name == text => {
+            refuse("is the name of several datanodes; specify one by its id", &there)
+        }
         [first, ..] if first.identity.address == text => refuse(
             "was used by several datanodes, and all are offline; specify one by its id",
             &there,
         ),
         several => refuse("runs several datanodes; specify one", several),
     }
+}
+
+pub(super) fn has_name(node: &Node, name: &str) -> bool {
+    !name.is_empty() && node.identity.name == name
 }
 
 /// Builds a datanode's report, without its decommissioning or maintenance progress.
@@ -303,6 +345,13 @@ fn datanode(node: &Node, now: Uptime) -> wire::DatanodeReport {
         sent_bytes: node.load.sent_bytes,
         unconfirmed: node.standing().is_live() && !node.confirmed,
         volumes: volumes.collect(),
+        name: node.identity.name.clone(),
+        host: node.identity.host.clone(),
+        ignored_rack: if node.configured_rack == node.identity.rack {
+            String::new()
+        } else {
+            node.configured_rack.clone()
+        },
         disks: node.load.volumes.clone(),
         ..wire::DatanodeReport::default()
     }

@@ -6,7 +6,7 @@ use doldam_proto::id::NodeId;
 use doldam_proto::wire::{self, SetNodeModeCommand, command::Change};
 use tracing::info;
 
-use super::node_mode::find;
+use super::node_mode::{find, has_name};
 use crate::engine::cluster::{Cluster, Node};
 use crate::engine::namespace::view;
 use crate::engine::repair::Event;
@@ -60,7 +60,7 @@ impl Context {
         Ok(wire::ResumeRepairResponse { missing: self.addresses(&missing) })
     }
 
-    /// Returns the offline datanodes whose address another datanode has taken over, for the cluster report.
+    /// Returns the offline datanodes whose name or address another datanode has taken over, for the cluster report.
     pub(super) async fn replaced_datanodes(&self) -> Result<Vec<wire::ReplacedDatanode>, FsError> {
         let read = self.driver.read(|tables| {
             let mut replaced = Vec::new();
@@ -86,10 +86,11 @@ fn find_to_forget(cluster: &Cluster, text: &str) -> Result<(Node, bool), FsError
         Ok(node) => Ok((node.clone(), false)),
         Err(unknown) => {
             let is_named = |node: &&Node| text.parse() == Ok(node.identity.id.0);
-            // If current datanodes have this address, `find` failed because it is ambiguous. It must then not match a
-            // removed datanode either.
-            let is_listed = cluster.nodes().any(|node| node.identity.address == text);
-            let is_there = |node: &&Node| !is_listed && node.identity.address == text;
+            // If current datanodes have this name or address, `find` failed because it is ambiguous. It must then not
+            // match a removed datanode either.
+            let is_meant = |node: &Node| node.identity.address == text || has_name(node, text);
+            let is_listed = cluster.nodes().any(is_meant);
+            let is_there = |node: &&Node| !is_listed && is_meant(node);
             let found = cluster.forgotten().filter(|node| is_named(node) || is_there(node)).last();
             found.map(|node| (node.clone(), true)).ok_or(unknown)
         }
@@ -103,7 +104,7 @@ fn check_offline(cluster: &Cluster, id: NodeId) -> Result<(), String> {
     }
     Err(match cluster.nodes().find(|node| node.replaced_by() == Some(id)) {
         Some(former) => format!(
-            "it is running; to forget the former datanode at this address, run `doldam admin forget {}`",
+            "it is running; to forget the datanode that it replaced, run `doldam admin forget {}`",
             former.identity.id
         ),
         None => "it is still connected; decommission it and stop it first".to_owned(),

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use doldam_proto::convert::BadMessage;
 use doldam_proto::id::{BlockId, ClusterId, NodeId, NodeUuid};
 use doldam_proto::limits::PROTOCOL_VERSION;
+use doldam_proto::node::{check_host, check_name};
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::datanode_service_server::DatanodeService;
 use doldam_proto::wire::{
@@ -183,6 +184,7 @@ impl Context {
             let why = format!("invalid address {:?}: expected HOST:PORT", request.address);
             return Err(BadMessage::new("address", why).into());
         }
+        let (name, host) = parse_name_and_host(&request)?;
         let external = request.external_address;
         check_text("external_address", &external)?;
         if !external.is_empty() && host_of(&external).is_none() {
@@ -197,6 +199,8 @@ impl Context {
             node_uuid: uuid.to_bytes(),
             address: address.clone(),
             rack: rack.clone(),
+            name: name.clone(),
+            host: host.clone(),
         });
         let outcome = self.driver.propose(None, change).await?;
         let Some(outcome::Kind::RegisterNode(registered)) = outcome.kind else {
@@ -204,9 +208,9 @@ impl Context {
         };
         let id = NodeId(registered.node_id);
         self.skip_newer_block_ids(id, BlockId(request.last_block)).await?;
-        info!(node = %id, address, rack, %uuid, "a datanode registered");
+        info!(node = %id, address, rack, name, host, %uuid, "a datanode registered");
         self.cluster_state.register(
-            NodeIdentity { id, uuid, address, rack },
+            NodeIdentity { id, uuid, address, rack, name, host },
             incarnation,
             request.version,
         );
@@ -228,6 +232,17 @@ impl Context {
 
 fn stopping() -> FsError {
     FsError::Unavailable { why: "the namenode is stopping".to_owned() }
+}
+
+/// Returns a datanode's name and host, either of which may be empty. Letter case does not distinguish hosts.
+fn parse_name_and_host(request: &wire::RegisterRequest) -> Result<(String, String), BadMessage> {
+    if !request.name.is_empty() {
+        check_name(&request.name).map_err(|why| BadMessage::new("name", why))?;
+    }
+    if !request.host.is_empty() {
+        check_host(&request.host).map_err(|why| BadMessage::new("host", why))?;
+    }
+    Ok((request.name.clone(), request.host.to_ascii_lowercase()))
 }
 
 /// Parses a datanode's cluster id. The field is empty if the datanode has never joined a cluster.

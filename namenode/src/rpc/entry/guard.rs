@@ -97,6 +97,7 @@ pub(super) fn rule_of(service: &str, method: &str) -> Option<(Rule, bool)> {
         ("AdminService", "Balance") => administrative("control the balancer"),
         ("AdminService", "SetNodeMode") => administrative("change the service state of datanodes"),
         ("AdminService", "DiscardUnknown") => administrative("discard unknown replicas"),
+        ("AdminService", "ScaleNodes") => administrative("scale datanodes"),
         ("AdminService", "ForgetNode") => administrative("forget datanodes"),
         ("AdminService", "ResumeRepair") => administrative("end a repair pause"),
         ("AdminService", "SetSafeMode") => administrative("enter or leave safe mode"),

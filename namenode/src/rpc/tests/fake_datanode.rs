@@ -46,6 +46,8 @@ pub(super) fn registration(number: u8) -> wire::RegisterRequest {
         external_address: String::new(),
         retired_groups: Vec::new(),
         history: None,
+        name: String::new(),
+        host: String::new(),
     }
 }
 

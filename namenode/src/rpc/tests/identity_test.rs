@@ -11,12 +11,16 @@ use super::fake_datanode::{FakeDatanode, register, registration};
 use super::{Server, answer, in_time, report_of};
 
 impl Server {
-    async fn forget(&self, node: &str, force: bool) -> Result<wire::ForgetNodeResponse, FsError> {
+    pub(super) async fn forget(
+        &self,
+        node: &str,
+        force: bool,
+    ) -> Result<wire::ForgetNodeResponse, FsError> {
         let request = wire::ForgetNodeRequest { node: node.to_owned(), force };
         answer(self.admin().forget_node(request).await)
     }
 
-    async fn until_state(&self, id: u32, state: NodeState) {
+    pub(super) async fn until_state(&self, id: u32, state: NodeState) {
         let is_so = |report: &_| report_of(report, id).node.as_ref().unwrap().state() == state;
         self.until("the datanode changes its state", is_so).await;
     }

@@ -18,7 +18,7 @@ fn claim(uuid: u8, address: &str, incarnation: u64) -> Claim {
 
 fn identity(claim: &Claim) -> NodeIdentity {
     let (id, address) = (NodeId(claim.uuid.0[0].into()), claim.address.clone());
-    NodeIdentity { id, uuid: claim.uuid, address, rack: "/r".to_owned() }
+    NodeIdentity::new(id, claim.uuid, address, "/r".to_owned())
 }
 
 /// Registers the process and makes it live, if it is admitted.
@@ -171,11 +171,13 @@ fn after_a_failover_the_last_datanodes_are_expected_only_briefly_and_dead_ones_s
     use crate::engine::cluster::{LivenessLimits, NodeIdentity};
 
     let millis = Duration::from_millis;
-    let identity = |id: u8| NodeIdentity {
-        id: NodeId(id.into()),
-        uuid: NodeUuid([id; 16]),
-        address: format!("h{id}:1"),
-        rack: "/r".to_owned(),
+    let identity = |id: u8| {
+        NodeIdentity::new(
+            NodeId(id.into()),
+            NodeUuid([id; 16]),
+            format!("h{id}:1"),
+            "/r".to_owned(),
+        )
     };
     let limits = LivenessLimits { suspect_after: millis(3000), dead_after: millis(30_000) };
     let mut cluster = Cluster::new(limits, [1, 2, 3].map(identity), Duration::ZERO)

@@ -33,7 +33,12 @@ impl World {
         let rack = "/r".to_owned();
         world.apply(
             None,
-            Change::RegisterNode(wire::RegisterNodeCommand { node_uuid, address, rack }),
+            Change::RegisterNode(wire::RegisterNodeCommand {
+                node_uuid,
+                address,
+                rack,
+                ..Default::default()
+            }),
         );
         world
     }

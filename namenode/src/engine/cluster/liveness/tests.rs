@@ -15,7 +15,7 @@ const LIMITS: LivenessLimits =
 const NODE: NodeId = NodeId(7);
 
 fn identity() -> NodeIdentity {
-    NodeIdentity { id: NODE, uuid: NodeUuid([7; 16]), address: "h:1".into(), rack: "/r".into() }
+    NodeIdentity::new(NODE, NodeUuid([7; 16]), "h:1".into(), "/r".into())
 }
 
 fn just_before(time: Duration) -> Uptime {

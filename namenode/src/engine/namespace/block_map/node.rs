@@ -15,7 +15,7 @@ use crate::engine::namespace::transaction::Transaction;
 use crate::engine::records::{damaged, node_uuids, nodes};
 use crate::engine::tables::Table;
 
-/// Registers a new datanode, or updates the address and rack of a known one.
+/// Registers a new datanode, or updates the address, rack, name and host of a known one.
 pub(crate) fn register(
     txn: &mut Transaction<'_>,
     command: &RegisterNodeCommand,
@@ -26,23 +26,31 @@ pub(crate) fn register(
     if command.address.is_empty() {
         return Err(refuse("address", "is empty".to_owned()).into());
     }
-    for (field, text) in [("address", &command.address), ("rack", &command.rack)] {
+    let RegisterNodeCommand { address, rack, name, host, .. } = command.clone();
+    for (field, text) in [("address", &address), ("rack", &rack), ("name", &name), ("host", &host)]
+    {
         if text.len() > TEXT_BYTES_MAX {
             let why = format!("{} bytes exceed the limit of {TEXT_BYTES_MAX}", text.len());
             return Err(refuse(field, why).into());
         }
     }
-    let (address, rack) = (command.address.clone(), command.rack.clone());
     if let Some(node) = node_uuids::get(&txn.set, uuid)? {
         let missing = || damaged(Table::Nodes, format!("node {node} is missing"));
         let before = nodes::get(&txn.set, node)?.ok_or_else(missing)?;
-        let record = NodeRecord { address, rack, forgotten: false, ..before.clone() };
+        let record = NodeRecord { address, rack, name, host, forgotten: false, ..before.clone() };
         if before != record {
             nodes::put(&mut txn.set, node, &record);
         }
         return Ok(registered(node));
     }
-    let record = NodeRecord { node_uuid: uuid.to_bytes(), address, rack, ..NodeRecord::default() };
+    let record = NodeRecord {
+        node_uuid: uuid.to_bytes(),
+        address,
+        rack,
+        name,
+        host,
+        ..NodeRecord::default()
+    };
     let node = txn.next_node();
     node_uuids::put(&mut txn.set, uuid, node);
     nodes::put(&mut txn.set, node, &record);
@@ -99,6 +107,7 @@ pub(crate) fn set_mode(
         until_ms: of_maintenance(command.until_ms),
         duration_ms: of_maintenance(command.duration_ms),
         forgotten: command.forget,
+        scaled_down: command.scaled_down,
         ..before.clone()
     };
     if before != after {

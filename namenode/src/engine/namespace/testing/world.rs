@@ -293,6 +293,7 @@ pub(crate) fn register(node: u32) -> Change {
         node_uuid: Bytes::copy_from_slice(&[node as u8; 16]),
         address: format!("10.0.0.{node}:9000"),
         rack: "/r1".to_owned(),
+        ..Default::default()
     })
 }
 

@@ -19,6 +19,12 @@ pub struct Node {
     pub address: String,
     /// The datanode's rack, such as `/r1`.
     pub rack: String,
+    /// The datanode's name; empty if it has none.
+    pub name: String,
+    /// The datanode's configured host; empty if it has none.
+    pub host: String,
+    /// Whether the datanode is draining because its set was scaled down.
+    pub scaled_down: bool,
     /// The datanode's admin state.
     pub decision: Decision,
     /// Whether an administrator removed the datanode from the cluster, and it has not registered since.
@@ -149,6 +155,6 @@ fn from_record(id: NodeId, record: NodeRecord) -> Result<Node, StoreError> {
             Decision::Maintain { until_ms, duration_ms }
         }
     };
-    let NodeRecord { address, rack, forgotten, .. } = record;
-    Ok(Node { id, uuid, address, rack, decision, forgotten })
+    let NodeRecord { address, rack, name, host, scaled_down, forgotten, .. } = record;
+    Ok(Node { id, uuid, address, rack, name, host, scaled_down, decision, forgotten })
 }

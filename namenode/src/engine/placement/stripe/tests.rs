@@ -16,7 +16,7 @@ fn cluster(locations: &[(u8, u8)], old: &[u32]) -> Cluster {
     for (number, (rack, host)) in (0..).zip(locations) {
         let (id, uuid) = (NodeId(number), NodeUuid([number as u8; 16]));
         let (address, rack) = (format!("h{rack}-{host}:{number}"), format!("/r{rack}"));
-        cluster.register(Duration::ZERO, NodeIdentity { id, uuid, address, rack }, String::new());
+        cluster.register(Duration::ZERO, NodeIdentity::new(id, uuid, address, rack), String::new());
         let session = cluster.open_stream(id).unwrap();
         let load = Load { can_derive: !old.contains(&number), ..Load::default() };
         cluster.heartbeat(Duration::ZERO, id, session, load).unwrap();

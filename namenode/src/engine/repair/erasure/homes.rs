@@ -76,7 +76,7 @@ pub fn misplacement(cluster: &Cluster, stripe: &Stripe) -> Option<String> {
         )
     } else if crowding.node > 0 {
         let (count, (node, _)) = fullest(|one, other| one.0 == other.0)?;
-        format!("{count} of its blocks share the datanode {}", cluster.node(node)?.identity.address)
+        format!("{count} of its blocks share the datanode {}", cluster.node(node)?.identity.label())
     } else {
         let (count, (_, at)) = fullest(|one, other| one.1 == other.1)?;
         format!("{count} of its blocks share the host {}", at.host)

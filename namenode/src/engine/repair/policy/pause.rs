@@ -60,7 +60,7 @@ mod tests {
         for id in 1..=count {
             let id = NodeId(id);
             let uuid = NodeUuid([id.0 as u8; 16]);
-            let identity = NodeIdentity { id, uuid, address: String::new(), rack: String::new() };
+            let identity = NodeIdentity::new(id, uuid, String::new(), String::new());
             cluster.register(Duration::ZERO, identity, String::new());
             let session = cluster.open_stream(id).unwrap();
             if id.0 <= lost {

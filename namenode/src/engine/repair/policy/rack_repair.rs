@@ -78,7 +78,7 @@ pub struct TopologyWatch {
     had_several_hosts: bool,
     /// The last rack and host of each datanode.
     locations: BTreeMap<NodeId, (String, String)>,
-    /// The rack and address of each datanode that could hold a member of a stripe at the last check.
+    /// The rack and host of each datanode that could hold a member of a stripe at the last check.
     homes: BTreeMap<NodeId, (String, String)>,
 }
 
@@ -86,8 +86,10 @@ impl TopologyWatch {
     /// Returns whether a datanode has come into service or moved since the last call, so that the members of stripes
     /// may have better homes.
     pub fn has_grown(&mut self, cluster: &Cluster) -> bool {
-        let place =
-            |it: &Node| (it.identity.id, (it.identity.rack.clone(), it.identity.address.clone()));
+        let place = |it: &Node| {
+            let Location { rack, host } = it.identity.location();
+            (it.identity.id, (rack.to_owned(), host.to_owned()))
+        };
         let before = std::mem::replace(&mut self.homes, in_service(cluster).map(place).collect());
         self.homes.iter().any(|(node, place)| before.get(node) != Some(place))
     }

@@ -130,7 +130,7 @@ mod tests {
         for (id, (rack, available)) in (1..).map(NodeId).zip(nodes) {
             let uuid = NodeUuid([id.0 as u8; 16]);
             let rack = (*rack).to_owned();
-            let identity = NodeIdentity { id, uuid, address: format!("h{id}:1"), rack };
+            let identity = NodeIdentity::new(id, uuid, format!("h{id}:1"), rack);
             cluster.register(Duration::ZERO, identity, String::new());
             let session = cluster.open_stream(id).unwrap();
             let load = Load { available: *available, ..Load::default() };

@@ -18,6 +18,7 @@ fn a_node_keeps_its_id_and_may_change_its_address() {
         node_uuid: Bytes::from(vec![2; 16]),
         address: "elsewhere:1".to_owned(),
         rack: "/r2".to_owned(),
+        ..Default::default()
     };
     let outcome = world.own(Change::RegisterNode(moved)).unwrap();
     assert!(matches!(outcome.kind, Some(Kind::RegisterNode(node)) if node.node_id == 2));
@@ -95,6 +96,7 @@ fn a_node_without_an_identity_or_an_address_is_refused() {
         node_uuid: Bytes::from(vec![8; 16]),
         address: "a:1".to_owned(),
         rack: String::new(),
+        ..Default::default()
     };
     for (field, command) in [
         ("node_uuid", RegisterNodeCommand { node_uuid: "x".into(), ..good.clone() }),
