@@ -24,6 +24,7 @@ pub(crate) mod repair;
 pub(crate) mod report;
 pub(crate) mod restore;
 pub(crate) mod resume_repair;
+pub(crate) mod roll_pods;
 pub(crate) mod safe_mode;
 pub(crate) mod scale;
 pub(crate) mod security;
@@ -59,6 +60,7 @@ pub(crate) enum AdminCommand {
     Members(members::MembersArgs),
     Handover(handover::HandoverArgs),
     RemoveMember(remove_member::RemoveMemberArgs),
+    RollPods(roll_pods::RollPodsArgs),
     HadoopConf(hadoop_conf::HadoopConfArgs),
     HadoopToken(hadoop_token::HadoopTokenArgs),
     JoinToken(join_token::JoinTokenArgs),
@@ -98,6 +100,7 @@ pub(crate) async fn run(session: &mut Session, command: AdminCommand) -> Command
         AdminCommand::Members(args) => members::run(session, args).await,
         AdminCommand::Handover(args) => handover::run(session, args).await,
         AdminCommand::RemoveMember(args) => remove_member::run(session, args).await,
+        AdminCommand::RollPods(args) => Box::pin(roll_pods::run(session, args)).await,
         AdminCommand::HadoopConf(args) => Box::pin(hadoop_conf::run(session, args)).await,
         AdminCommand::HadoopToken(args) => hadoop_token::run(session, args).await,
         AdminCommand::JoinToken(args) => join_token::run(session, args).await,

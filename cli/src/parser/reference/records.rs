@@ -87,6 +87,7 @@ const RECORDS: &[(&str, &str, &str)] = &[
     ("admin members", LINES, "MemberRecord"),
     ("admin handover", ONE, "Handover"),
     ("admin remove-member", ONE, "RemovedMember"),
+    ("admin roll-pods", LINES, "EvictedRecord"),
     ("admin hadoop-conf", ONE, "HadoopConfRecord"),
     ("admin hadoop-token", ONE, "HadoopTokenRecord"),
     ("admin join-token", ONE, "JoinTokenRecord"),
