@@ -19,6 +19,19 @@ need() {
     DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "$2" >/dev/null
 }
 
+# Puts Helm on the path. Debian has no package of it.
+need_helm() {
+    command -v helm >/dev/null && return
+    local prefix=$DOLDAM_CI_CACHE/helm
+    if [ ! -x "$prefix/bin/helm" ]; then
+        command -v micromamba >/dev/null || { echo "install Helm, or micromamba to fetch it" >&2; exit 1; }
+        echo "installing Helm"
+        rm -rf "$prefix"
+        micromamba create --quiet --yes --prefix "$prefix" --channel conda-forge 'kubernetes-helm=4.*'
+    fi
+    export PATH=$PATH:$prefix/bin
+}
+
 need_test_tools() {
     need cc gcc
     need b3sum b3sum

@@ -1,0 +1,33 @@
+{{- if .Values.hooks.decommission }}
+{{- $prefix := printf "%s-datanode-" (include "doldam.name" .) }}
+{{- $limit := int .Values.hooks.timeoutSeconds }}
+{{- $args := list "admin" "scale" (printf "--prefix=%s" $prefix) "--wait" (printf "--wait-max=%ds" $limit) }}
+{{- range $name, $rack := .Values.datanodes.racks }}
+{{- $args = append $args (printf "%s%s=%d" $prefix $name (int $rack.replicas)) }}
+{{- end }}
+{{- $hooks := list
+  (dict "name" "decommission" "events" "pre-upgrade,pre-rollback" "args" $args)
+  (dict "name" "forget" "events" "post-upgrade,post-rollback" "args" (append $args "--forget"))
+}}
+{{- range $hooks }}
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  {{- include "doldam.metadata" (list $ "hook" .name) | nindent 2 }}
+  annotations:
+    helm.sh/hook: {{ .events }}
+    helm.sh/hook-weight: "1"
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-output-log-policy: hook-failed
+spec:
+  backoffLimit: 0
+  activeDeadlineSeconds: {{ add $limit 60 }}
+  template:
+    metadata:
+      labels:
+        {{- include "doldam.selector" (list $ "hook") | nindent 8 }}
+    spec:
+      {{- include "doldam.clientPod" (list $ .args) | nindent 6 }}
+{{- end }}
+{{- end }}

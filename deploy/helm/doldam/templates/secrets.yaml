@@ -1,0 +1,29 @@
+{{- if .Values.secure }}
+{{- $secrets := list "admin" "namenode-token" "datanode-token" "gateway-token" }}
+{{- range $secrets }}
+---
+# `publish-secrets` fills it. It has no `data` field, so that Helm never owns or resets the content.
+apiVersion: v1
+kind: Secret
+metadata:
+  {{- include "doldam.metadata" (list $ "secret" .) | nindent 2 }}
+  annotations:
+    helm.sh/resource-policy: keep
+type: Opaque
+{{- end }}
+---
+{{ include "doldam.account" (list . "namenode" "namenode") }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  {{- include "doldam.metadata" (list . "namenode" "namenode") | nindent 2 }}
+rules:
+  - apiGroups: [""]
+    resources: [secrets]
+    verbs: [get, patch]
+    resourceNames:
+      {{- range $secrets }}
+      - {{ include "doldam.name" $ }}-{{ . }}
+      {{- end }}
+{{- end }}
