@@ -47,6 +47,7 @@ mod resume;
 mod rm;
 mod run_as;
 mod safe_mode;
+mod scale;
 mod silent_mistakes;
 mod snapshot;
 mod stat;

@@ -96,13 +96,7 @@ fn state(deleted: bool) -> MemoryTables {
     };
     run(Order::Format(FormatCommand { cluster_id: vec![7; 16].into() }), None);
     for node in 1..=2_u8 {
-        let register = RegisterNodeCommand {
-            node_uuid: vec![node; 16].into(),
-            address: format!("h{node}:1"),
-            rack: "/r".into(),
-            ..Default::default()
-        };
-        run(Order::RegisterNode(register), None);
+        run(Order::RegisterNode(registration(node)), None);
     }
     run(
         Order::Mkdir(MkdirCommand {
@@ -152,6 +146,15 @@ fn state(deleted: bool) -> MemoryTables {
         run(Order::Delete(DeleteCommand { path: "/d".into(), recursive: true }), Some(31));
     }
     tables
+}
+
+fn registration(node: u8) -> RegisterNodeCommand {
+    RegisterNodeCommand {
+        node_uuid: vec![node; 16].into(),
+        address: format!("h{node}:1"),
+        rack: "/r".into(),
+        ..Default::default()
+    }
 }
 
 fn encode_entries(tables: &MemoryTables) -> Vec<u8> {

@@ -43,7 +43,7 @@ pub(crate) enum DiskCommand {
 /// One data directory.
 #[derive(Debug, clap::Args)]
 pub(crate) struct DiskArgs {
-    /// Datanode by ID, by HOST:PORT, or by host if it runs only one.
+    /// Datanode by ID, name or HOST:PORT, or by host if it runs only one.
     #[arg(value_name = "NODE")]
     node: String,
 

@@ -29,6 +29,7 @@ use crate::control::shared_state::{ClusterState, NodeMessage};
 use crate::engine::cluster::admission::Claim;
 use crate::engine::cluster::topology::{host_of, normal_rack};
 use crate::engine::cluster::{NodeIdentity, Session};
+use crate::engine::features::Level;
 use crate::engine::records::{node_uuids, security};
 use crate::metrics::{CallOutcome, Method};
 use crate::rpc::entry::guard::Server;
@@ -185,6 +186,11 @@ impl Context {
             return Err(BadMessage::new("address", why).into());
         }
         let (name, host) = parse_name_and_host(&request)?;
+        let is_plain = name.is_empty() && host.is_empty();
+        if !is_plain && !self.driver.supports(Level::Applications)? {
+            let why = "--name and --host are available only after all namenodes are upgraded";
+            return Err(FsError::NotAllowed { path: "datanode".to_owned(), why: why.to_owned() });
+        }
         let external = request.external_address;
         check_text("external_address", &external)?;
         if !external.is_empty() && host_of(&external).is_none() {

@@ -1,5 +1,8 @@
 //! RPC tests of the names and hosts of datanodes, and of scaling by name.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use doldam_proto::FsError;
 use doldam_proto::wire::{self, NodeMode, NodeState};
 use futures::TryStreamExt;
@@ -118,7 +121,9 @@ async fn scaling_up_reverses_scaling_down_but_not_an_administrators_decision() {
     assert_eq!(scale(&server, 4, true).await.unwrap().forgotten.len(), 1);
     server.forget("dn-5", false).await.unwrap();
 
-    let server = server.restart().await;
+    let dir = Arc::clone(&server.dir);
+    server.stop().await;
+    let server = Server::start_waiting(dir, Duration::from_hours(1)).await;
     assert_eq!(scale(&server, 4, true).await.unwrap().forgotten, [], "dn-4 may be running");
     assert_eq!(scale(&server, 6, false).await.unwrap().recommissioned.len(), 1);
     let retained = wire::RegisterRequest { address: "new:9000".to_owned(), ..pod(6) };

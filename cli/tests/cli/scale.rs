@@ -1,0 +1,43 @@
+//! Tests of named datanodes and `admin scale`.
+
+use crate::support::{Home, Server};
+
+#[test]
+fn named_datanodes_are_scaled_down_forgotten_and_return_to_service() {
+    let home = Home::of_servers("");
+    let namenode = Server::start(&home, &["namenode", "--dir", "nn", "--listen", "127.0.0.1:0"]);
+    let address = namenode.address.as_str();
+    let start = |name: &str| {
+        let line = format!(
+            "datanode --dir {name} --name {name} --host m1 --listen 127.0.0.1:0 --namenode {address}"
+        );
+        Server::start(&home, &line.split(' ').collect::<Vec<_>>())
+    };
+    let run =
+        |line: &str| home.run(&line.split(' ').chain(["--namenode", address]).collect::<Vec<_>>());
+    let _staying = ["dn-a-0", "dn-a-1", "dn-a-2"].map(start);
+    let surplus = start("dn-b-0");
+    home.wait_until_live(address, 4);
+
+    run("admin scale --prefix dn- dn-a=2").expect(2).says(&["nothing was changed"]);
+    let drained = run("admin scale --prefix dn- --wait dn-a=3").ok();
+    assert!(drained.text().contains("(dn-b-0): decommissioned"), "{}", drained.text());
+    run("admin scale --prefix dn- --forget dn-a=3").expect(1).says(&["may still be running"]);
+    surplus.stop();
+    for _ in 0..2 {
+        run("admin scale --prefix dn- --forget --wait --wait-max 1m dn-a=3").ok();
+    }
+    assert!(!run("admin report").ok().text().contains("dn-b-0"));
+
+    let _retained = start("dn-b-0");
+    home.wait_until_live(address, 4);
+    let report = run("admin report").ok();
+    assert!(report.text().contains("dn-b-0") && report.text().contains(" m1 "));
+    assert!(!report.text().contains("draining"), "{}", report.text());
+}
+
+#[test]
+fn a_name_that_looks_like_an_id_is_refused() {
+    let start = ["datanode", "--dir", "dn", "--name", "7"];
+    Home::new().run(&start).expect(2).says(&["name: must not be a number"]);
+}
