@@ -13,6 +13,7 @@ mod permissions;
 mod recovery;
 mod restrictions;
 mod routes;
+mod secrets;
 mod servers;
 mod shares;
 mod users;
