@@ -22,7 +22,7 @@ fn named_datanodes_are_scaled_down_forgotten_and_return_to_service() {
     run("admin scale --prefix dn- dn-a=2").expect(2).says(&["nothing was changed"]);
     let drained = run("admin scale --prefix dn- --wait dn-a=3").ok();
     assert!(drained.text().contains("(dn-b-0): decommissioned"), "{}", drained.text());
-    run("admin scale --prefix dn- --forget dn-a=3").expect(1).says(&["may still be running"]);
+    run("admin scale --prefix dn- --forget dn-a=3").expect(3).says(&["may still be running"]);
     surplus.stop();
     for _ in 0..2 {
         run("admin scale --prefix dn- --forget --wait --wait-max 1m dn-a=3").ok();
