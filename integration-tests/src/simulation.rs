@@ -9,6 +9,7 @@
 //! - [`schedule`]: decides which faults are injected when.
 //! - [`workload`], `streaming`, [`features`]: the operations that clients run during the faults.
 //! - [`group`]: faults and membership changes of a group of namenodes.
+//! - [`formation`]: separate runs in which namenodes with the same `join` list form a group.
 //! - [`shared_paths`]: clients that compete for the same paths.
 //! - [`hadoop`]: clients that use Hadoop's protocols.
 //! - [`mixed`]: runs that combine all features with an administrator's work and with faults that hit machines alike.
@@ -26,6 +27,7 @@ pub mod clock;
 pub mod convergence;
 pub mod disk;
 pub mod features;
+pub mod formation;
 pub mod group;
 pub mod hadoop;
 pub mod held_files;

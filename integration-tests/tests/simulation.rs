@@ -8,6 +8,8 @@
 
 #[path = "simulation/checkers.rs"]
 mod checkers;
+#[path = "simulation/formation.rs"]
+mod formation;
 #[path = "simulation/groups.rs"]
 mod groups;
 #[path = "simulation/hadoop.rs"]

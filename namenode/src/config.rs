@@ -23,6 +23,7 @@ use self::address::is_connectable;
 use crate::driver::ScrubOptions;
 use crate::engine::cluster::LivenessLimits;
 use crate::engine::cluster::block_report::{RECONCILE_EVERY, RECONCILE_PAUSE};
+use crate::engine::formation::Roster;
 use crate::engine::repair::RepairLimits;
 use crate::engine::repair::copy::budget::BudgetLimits;
 use crate::engine::repair::policy::pause::PauseLimits;
@@ -54,7 +55,8 @@ pub struct NamenodeConfig {
     pub advertise: Option<String>,
     /// Additional `HOST:PORT` for clients that cannot reach `advertise`, such as a published container port.
     pub advertise_external: Option<String>,
-    /// `HOST:PORT` of namenodes of the cluster to join, if `dir` is empty. A member ignores it.
+    /// `HOST:PORT` of namenodes of the cluster to join, if `dir` is empty. A member ignores it. If all namenodes have
+    /// the same list, which includes themselves, the first creates the cluster once all are running and empty.
     pub join: Vec<String>,
     /// Time without a leader after which a member starts an election, from 100ms to 1m. Each member waits up to twice
     /// as long, at random. Use the same value on all members.
@@ -364,6 +366,17 @@ impl NamenodeConfig {
             return refuse("https_certificate", "it and https_key must be given together");
         }
         check_host_names(&self.http_names).map_err(|why| BadSetting { setting: "http_names", why })
+    }
+
+    /// Returns the position of this namenode's address in `join`, if that lists other namenodes too.
+    pub fn join_position(&self) -> Option<usize> {
+        self.roster().map(|roster| roster.position)
+    }
+
+    /// Compares the addresses as text, because names may not resolve yet, or resolve wrongly.
+    pub(crate) fn roster(&self) -> Option<Roster> {
+        let own = self.advertise.as_ref().unwrap_or(&self.listen);
+        Roster::new(self.join.iter().map(|address| namenode_address(address)), own)
     }
 
     fn check_group(&self) -> Result<(), BadSetting> {

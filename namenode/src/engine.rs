@@ -12,6 +12,7 @@ pub mod cluster;
 pub mod deferred_flush;
 pub(crate) mod fan_out;
 pub(crate) mod features;
+pub(crate) mod formation;
 pub(crate) mod holds;
 pub mod invariant;
 pub(crate) mod leader_choice;

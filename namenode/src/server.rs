@@ -3,6 +3,7 @@
 #[cfg(test)]
 mod cluster_test;
 mod expiry;
+mod formation;
 pub(crate) mod jmx;
 mod keeper;
 pub(crate) mod port;
@@ -21,6 +22,7 @@ use tokio::sync::{OnceCell, oneshot};
 use tokio::time::{Instant, sleep_until};
 use tracing::error;
 
+use self::formation::Listed;
 use self::keeper::Keeper;
 use self::port::Port;
 use crate::backup::schedule::{BackupMetrics, Schedule};
@@ -71,12 +73,16 @@ impl Server {
         let entry = Arc::new(Entry::new(Arc::clone(&self.gate), self.who.audit.clone()));
         let (services, connections) = (Services::new(Arc::clone(&entry)), self.rpc.clone());
         let hadoop = Arc::new(HadoopRpc(entry));
-        let port = Arc::new(Port::new(Arc::clone(&self.setup.role)));
+        let listed = self.setup.config.roster().map(|roster| Arc::new(Listed::new(roster)));
+        let port = Arc::new(Port::new(Arc::clone(&self.setup.role), listed.clone()));
         self.rpc.spawn_critical("rpc", async move {
             grpc::serve_shared(services, hadoop, port, listener, STOP_GRACE, &connections).await;
             Ok::<_, Infallible>(())
         });
-        let ended = Box::pin(self.run_directory()).await;
+        let ended = match &listed {
+            Some(listed) => Box::pin(formation::run(&self, listed)).await,
+            None => Box::pin(self.run_directory()).await,
+        };
         self.rpc.finish().await;
         let (ready, stopping) = (self.ready.lock().take(), self.setup.tasks.stopping());
         drop(self);
@@ -91,14 +97,19 @@ impl Server {
         }
     }
 
-    async fn run_directory(&self) -> Result<(), NamenodeError> {
-        let dir = &self.setup.config.dir;
+    async fn prepare_security(&self) -> Result<(), NamenodeError> {
         if self.setup.role.security.is_secured() {
             let prepared = async { self.keeper().await.prepare().await };
             let prepared =
                 self.setup.tasks.stopping().run_until_cancelled(Box::pin(prepared)).await;
             prepared.ok_or(GroupError::Stopped)??;
         }
+        Ok(())
+    }
+
+    async fn run_directory(&self) -> Result<(), NamenodeError> {
+        let dir = &self.setup.config.dir;
+        self.prepare_security().await?;
         while !self.setup.tasks.stopping().is_cancelled() {
             if member::has_lost_identity(self.setup.seams.disk.as_ref(), dir) {
                 return lifecycle::run(&self.setup, self).await;

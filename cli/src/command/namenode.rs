@@ -29,15 +29,15 @@ use crate::signals::Signals;
 /// Prints one line when it is ready. Ctrl-C or SIGTERM stops it cleanly. Further settings are in the `[namenode]`
 /// section of the configuration file. SIGHUP reopens the log, and reloads `permissions`, `superusers` and `groups`.
 ///
-/// For high availability, start two or four more namenodes with --join. They form a group that replicates the metadata
-/// and elects a new leader when the current one fails.
+/// For high availability, start three or five namenodes with the same --join. They form a group that replicates the
+/// metadata and elects a new leader when the current one fails.
 #[derive(Debug, clap::Args)]
 #[command(args_conflicts_with_subcommands = true, disable_help_subcommand = true)]
 #[command(after_help = "\
 Examples:
   doldam namenode --dir /srv/doldam/namenode --format
   doldam namenode --dir /srv/doldam/namenode --listen 0.0.0.0:8020
-  doldam namenode --dir /srv/doldam/namenode --listen 10.0.0.2:8020 --join 10.0.0.1:8020
+  doldam namenode --dir nn --listen 10.0.0.2:8020 --join 10.0.0.1,10.0.0.2,10.0.0.3
   doldam namenode --dir /srv/doldam/namenode --listen 0.0.0.0:8020 --secure
   doldam namenode --dir nn --listen 127.0.0.1:8020 --http 127.0.0.1:8021
   doldam namenode --dir nn --http 10.0.0.1:8021 --http-read-only --metrics-listen 10.0.0.1:8024")]
@@ -56,8 +56,9 @@ pub(crate) struct NamenodeArgs {
 
     /// Join the cluster of the namenode at this address. Repeat the option, or separate several addresses with commas.
     ///
-    /// The directory must be empty. The namenode copies the metadata, joins as a learner, and is promoted
-    /// automatically. A namenode that is already a member ignores this option.
+    /// A namenode with an empty directory copies the metadata, joins as a learner, and is promoted automatically. A
+    /// member ignores this option. All namenodes can have the same list, with each one's --advertise or else --listen.
+    /// They then wait for each other, and the first creates the cluster if all are empty.
     #[arg(long, env = "DOLDAM_NAMENODE_JOIN", value_name = "HOST[:PORT]")]
     #[arg(value_delimiter = ',', value_parser = parse_namenode, conflicts_with = "format")]
     join: Vec<String>,
@@ -244,7 +245,7 @@ async fn format(
     config: NamenodeConfig,
     tasks: &BackgroundTasks,
 ) -> Result<FormattedRecord, CommandError> {
-    if !config.join.is_empty() {
+    if !config.join.is_empty() && config.join_position() != Some(0) {
         return Err(CommandError::request(
             "--format creates a new cluster, but `join` in the configuration file names an existing one",
             "start the namenode without --format to join that cluster, or remove `join`",
@@ -263,6 +264,7 @@ async fn format(
     let listen = "127.0.0.1:0".to_owned();
     let config = NamenodeConfig {
         auto_format: true,
+        join: Vec::new(),
         listen,
         advertise,
         http: None,
@@ -316,7 +318,7 @@ fn configured(
         None => config.secure,
     };
     config.reset_security = args.reset_security;
-    let is_listed = config.lists_itself();
+    let is_listed = config.join_position().is_some();
     config.join_token = args.join_token.resolve(
         &mut config.join_token_file,
         std::slice::from_ref(&config.dir),

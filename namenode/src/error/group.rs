@@ -23,7 +23,7 @@ pub enum GroupError {
     )]
     WrongCluster { dir: PathBuf, address: String, ours: ClusterId, theirs: ClusterId },
     #[error(
-        "--join names this namenode's own address, {address}; give the address of a running namenode"
+        "--join names only this namenode's own address, {address}; add the other namenodes, or omit --join"
     )]
     JoinsItself { address: String },
     #[error("cannot determine this namenode's address from {listen}; pass --advertise HOST:PORT")]
@@ -97,4 +97,9 @@ pub enum GroupError {
         dir = dir.display()
     )]
     IdentityLost { dir: PathBuf },
+    #[error(
+        "{dir} was empty when the namenode started, but now holds metadata; start the namenode again",
+        dir = dir.display()
+    )]
+    DirectoryChanged { dir: PathBuf },
 }

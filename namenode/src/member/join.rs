@@ -16,7 +16,7 @@ use tonic::{Code, Status};
 use tracing::warn;
 
 use super::identity::MemberIdentity;
-use super::link;
+use super::{inquiry, link};
 use crate::engine::features::FEATURE_LEVEL;
 use crate::error::GroupError;
 use crate::setup::Setup;
@@ -44,6 +44,37 @@ pub(crate) async fn running_leader(
     let views = join_all(addresses.iter().map(|address| view_of(seams, address))).await;
     let mut views = views.into_iter().flatten().filter(|view| view.group_id == group);
     views.find_map(|view| leader_in(&view).map(|leader| leader.address.clone()))
+}
+
+/// Asks each namenode in `join` once whether it knows a leader. If none does, returns their reasons.
+pub(crate) async fn find_leader(setup: &Setup) -> Result<(), String> {
+    let mut search = Search::new(setup);
+    let mut reasons = Vec::new();
+    for address in configured_addresses(setup) {
+        match search.ask(&address, None).await {
+            Ok(Some(_)) => return Ok(()),
+            Ok(None) => reasons.push(std::mem::take(&mut search.why)),
+            Err(error) => reasons.push(with_causes(&error)),
+        }
+    }
+    Err(reasons.join("; "))
+}
+
+fn configured_addresses(setup: &Setup) -> Vec<String> {
+    match setup.config.roster() {
+        Some(roster) => roster.others(),
+        None => setup.config.join.iter().map(|address| namenode_address(address)).collect(),
+    }
+}
+
+/// Whether a stale DNS entry has led a listed namenode to an unrelated cluster: `view` has no listed member, and its
+/// sender has a list too. A sender without a list may just be known under another name.
+async fn is_unrelated(setup: &Setup, address: &str, view: &GroupView) -> bool {
+    let Some(roster) = setup.config.roster() else { return false };
+    if view.members.iter().any(|member| roster.contains(&member.address)) {
+        return false;
+    }
+    inquiry::ask(setup, address).await.is_some()
 }
 
 fn leader_in(view: &GroupView) -> Option<&wire::Member> {
@@ -89,8 +120,7 @@ impl<'a> Search<'a> {
         loop {
             let mut addresses =
                 known.map(|known| self.setup.role.callers(known.group)).unwrap_or_default();
-            addresses
-                .extend(self.setup.config.join.iter().map(|address| namenode_address(address)));
+            addresses.extend(configured_addresses(self.setup));
             let is_only = addresses.len() == 1;
             for address in addresses {
                 match self.ask(&address, known).await {
@@ -139,6 +169,10 @@ impl<'a> Search<'a> {
             self.why = format!("the namenode at {address} knows no leader");
             return Ok(None);
         };
+        if known.is_none() && is_unrelated(self.setup, &address, &view).await {
+            self.why = format!("the cluster at {address} has no member in --join; check DNS");
+            return Ok(None);
+        }
         if let Some(ours) = known.map(|known| known.cluster).filter(|ours| *ours != theirs) {
             return Err(GroupError::WrongCluster {
                 dir: self.setup.config.dir.clone(),

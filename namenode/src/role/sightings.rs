@@ -59,6 +59,13 @@ impl Sightings {
         }
     }
 
+    /// Discards the queued sightings, whose group may be gone by now. Witnesses that still exist return.
+    pub(crate) async fn clear(&self) {
+        for receiver in &mut *self.receivers.lock().await {
+            while receiver.try_recv().is_ok() {}
+        }
+    }
+
     /// Waits until the history of a registering datanode has been judged. The caller must stop waiting when this
     /// namenode stops serving alone.
     pub(crate) async fn judge_registration(&self, history: &GroupHistory) {

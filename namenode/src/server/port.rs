@@ -16,8 +16,10 @@ use doldam_runtime::tasks::BackgroundTasks;
 use tokio::time::{sleep, timeout};
 use tracing::debug;
 
+use super::formation::Listed;
 use crate::engine::records::security;
 use crate::engine::succession::Witness;
+use crate::member::inquiry;
 use crate::role::Role;
 use crate::rpc::UserConnection;
 use crate::security::notice;
@@ -30,12 +32,13 @@ const REFUSAL_LINGER: Duration = Duration::from_millis(200);
 
 pub(crate) struct Port {
     role: Arc<Role>,
+    listed: Option<Arc<Listed>>,
     strangers: ConnectionLimit,
 }
 
 impl Port {
-    pub(crate) fn new(role: Arc<Role>) -> Self {
-        Self { role, strangers: ConnectionLimit::new(STRANGERS_MAX) }
+    pub(crate) fn new(role: Arc<Role>, listed: Option<Arc<Listed>>) -> Self {
+        Self { role, listed, strangers: ConnectionLimit::new(STRANGERS_MAX) }
     }
 
     async fn open_tls(&self, stream: BoxStream) -> Option<Guarded> {
@@ -79,6 +82,17 @@ impl Port {
         self.role.sightings.note(&history, Witness::Unverified);
         None
     }
+
+    /// Responds to an [`inquiry`] if this namenode is listed, and closes its connection. Always returns `None`.
+    async fn respond_to_inquiry(&self, stream: BoxStream) -> Option<Guarded> {
+        let listed = self.listed.as_ref()?;
+        let stranger = timeout(STRANGER_TIMEOUT, self.strangers.admit()).await.ok()?;
+        tokio::select! {
+            biased;
+            _ = inquiry::respond(stream, listed.report(&self.role)) => None,
+            _ = timeout(STRANGER_TIMEOUT, stranger.evicted()) => None,
+        }
+    }
 }
 
 impl PortGuard for Port {
@@ -86,6 +100,7 @@ impl PortGuard for Port {
         match first_byte {
             Some(TLS_FIRST_BYTE) => Box::pin(self.open_tls(stream)),
             Some(byte) if byte == notice::MAGIC[0] => Box::pin(self.read_notice(stream)),
+            Some(byte) if byte == inquiry::MAGIC[0] => Box::pin(self.respond_to_inquiry(stream)),
             Some(_) | None => Box::pin(self.open_plain(stream)),
         }
     }

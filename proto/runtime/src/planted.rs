@@ -108,6 +108,8 @@ pub enum Safeguard {
     RecoverDeletedFiles,
     /// A file that loses flushed bytes is also shortened in its snapshots.
     ShortenSnapshots,
+    /// The first listed namenode creates a cluster only after the others have reported twice that they are empty.
+    ConfirmEmptiness,
 }
 
 impl Safeguard {
@@ -138,6 +140,7 @@ impl Safeguard {
         Self::CountOutsideQueue,
         Self::RecoverDeletedFiles,
         Self::ShortenSnapshots,
+        Self::ConfirmEmptiness,
     ];
 }
 

@@ -157,6 +157,31 @@ async fn a_gateway_is_live_from_the_start_and_ready_once_it_has_reached_the_clus
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_listed_namenode_is_live_but_not_ready_until_the_others_start() {
+    let cluster = Cluster::start(0).await;
+    let ports = [(); 3].map(|()| ReservedPort::take());
+    let probes = [(); 3].map(|()| ReservedPort::take());
+    let list = ports.each_ref().map(address);
+    let start = |index: usize| {
+        let dir = cluster.folder().join(format!("listed-{index}"));
+        let mut command = Command::new(binary());
+        clean_environment(&mut command).args(["namenode", "--dir"]).arg(&dir);
+        command.args(["--listen", &list[index], "--join", &list.join(",")]);
+        command.args(["--metrics-listen", &address(&probes[index])]);
+        process::Server::start("listed", command, &dir.with_extension("log"))
+    };
+    let _early = [start(0), start(2)];
+    for probe in [&probes[0], &probes[2]] {
+        let server = await_probe(&cluster, probe, "/livez").await;
+        assert_eq!(server.get("/readyz").await.status, 503);
+    }
+    let _late = start(1);
+    for probe in &probes {
+        await_probe(&cluster, probe, "/readyz?synced").await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_gateway_and_a_namenode_finish_an_upload_after_sigterm() {
     let [web, http] = [(); 2].map(|()| ReservedPort::take());
     let settings = format!("http = '{}'", address(&http));
