@@ -22,7 +22,7 @@ use serde::Serialize;
 
 use self::invitation::Invitation;
 use self::plan::{
-    CREDENTIALS, NAMENODE_DIR, Plan, Server, parse_disk, parse_host, shared_settings,
+    CONFIG, CREDENTIALS, NAMENODE_DIR, Plan, Server, parse_disk, parse_host, shared_settings,
 };
 use super::admin::security::explain;
 use crate::config::NAMENODE_DEFAULT;
@@ -34,11 +34,13 @@ const TOKEN_LIFETIME: Duration = Duration::from_hours(1);
 
 /// Set up a secured cluster under systemd.
 ///
-/// Run `init` and `invite` on the first machine, and `join` on each other one. All are safe to repeat, and never
-/// replace existing data or settings. See docs/production.md.
+/// Run `init` on the first machine, and `join` on each other one. `invite` admits further machines. All are safe to
+/// repeat, and never replace existing data or settings. See docs/production.md.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum SetupCommand {
     /// Create a secured cluster, and start its first namenode, datanode and S3 gateway here. Requires root.
+    ///
+    /// Also writes the secret file HOST.join, as `invite` does, for each namenode that has yet to join.
     #[command(after_help = "\
 Examples:
   doldam setup init 10.0.0.1 10.0.0.2 10.0.0.3 --disk /disk1 --disk /disk2")]
@@ -52,7 +54,7 @@ Examples:
     /// Write the secret file HOST.join, which admits one machine within an hour. Requires a superuser.
     ///
     /// The machine gets a datanode and an S3 gateway. It also gets a namenode if it is among the configured namenodes.
-    #[command(after_help = "Examples:\n  doldam setup invite 10.0.0.2 10.0.0.3")]
+    #[command(after_help = "Examples:\n  doldam setup invite 10.0.0.4 10.0.0.5")]
     Invite {
         /// The IP address or host name of each new machine.
         #[arg(value_name = "HOST", required = true, value_delimiter = ',', value_parser = parse_host)]
@@ -63,7 +65,7 @@ Examples:
 Examples:
   doldam setup join 10.0.0.2.join --disk /disk1 --disk /disk2 --rack /r2")]
     Join {
-        /// The file that `doldam setup invite` wrote for this machine.
+        /// The file that `doldam setup init` or `doldam setup invite` wrote for this machine.
         #[arg(value_name = "FILE")]
         file: PathBuf,
         #[command(flatten)]
@@ -95,7 +97,7 @@ struct MachineRecord {
     host: String,
     /// Its servers: `namenode`, `datanode` and `s3`.
     servers: Vec<String>,
-    /// The file for `setup join`; present only for `setup invite`.
+    /// The file for `setup join`; present only for an invited machine.
     #[serde(skip_serializing_if = "Option::is_none")]
     file: Option<String>,
 }
@@ -121,11 +123,14 @@ pub(crate) async fn run(session: &mut Session, command: SetupCommand) -> Command
         SetupCommand::Init { hosts, hardware } => {
             let plan = Plan::first(&hosts, hardware.disks, hardware.rack)?;
             Box::pin(init(session, &plan, hardware.allow_root_disk)).await?;
+            Box::pin(invite_namenodes(session, &plan, hosts)).await?;
         }
         SetupCommand::Invite { hosts } => {
             session.authenticate()?;
+            let settings = read_shared_settings(session)?;
             for host in hosts {
-                Box::pin(invite(session, host)).await?;
+                let namenodes = session.file.client.namenodes.clone();
+                Box::pin(invite(session, host, namenodes, settings.clone())).await?;
             }
         }
         SetupCommand::Join { file, hardware } => join(session, &file, hardware).await?,
@@ -177,9 +182,30 @@ async fn init(
     report(session, &plan.host, plan.servers(), None)
 }
 
-async fn invite(session: &mut Session, host: String) -> Result<(), CommandError> {
-    let settings = read_shared_settings(session)?;
-    let namenodes = session.file.client.namenodes.clone();
+/// Invites those of the plan's `hosts` whose namenodes are not members yet.
+async fn invite_namenodes(
+    session: &mut Session,
+    plan: &Plan,
+    hosts: Vec<String>,
+) -> Result<(), CommandError> {
+    let settings = load_toml(Path::new(CONFIG))
+        .map(shared_settings)
+        .map_err(|error| CommandError::request(with_causes(&error), "correct that file"))?;
+    let missing = missing_members(session, &plan.namenodes).await?;
+    for (host, address) in hosts.into_iter().zip(&plan.namenodes).skip(1) {
+        if missing.contains(address) {
+            Box::pin(invite(session, host, plan.namenodes.clone(), settings.clone())).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn invite(
+    session: &mut Session,
+    host: String,
+    namenodes: Vec<String>,
+    settings: toml::Table,
+) -> Result<(), CommandError> {
     let servers = Server::all_on(&host, &namenodes);
     if !servers.contains(&Server::Namenode) {
         warn_of_missing_members(session, &host).await?;
@@ -207,12 +233,20 @@ fn read_shared_settings(session: &Session) -> Result<toml::Table, CommandError> 
         .map_err(|error| CommandError::request(with_causes(&error), next_step))
 }
 
-/// Warns that the unlisted `host` may be another spelling of a namenode that has yet to join.
-async fn warn_of_missing_members(session: &Session, host: &str) -> Result<(), CommandError> {
+async fn missing_members(
+    session: &Session,
+    namenodes: &[String],
+) -> Result<Vec<String>, CommandError> {
     let group = session.connect().await?.members().await;
     let group = group.map_err(CommandError::cluster("list", "the namenodes"))?;
-    let mut missing = session.file.client.namenodes.clone();
+    let mut missing = namenodes.to_vec();
     missing.retain(|address| group.members.iter().all(|member| member.address != *address));
+    Ok(missing)
+}
+
+/// Warns that the unlisted `host` may be another spelling of a namenode that has yet to join.
+async fn warn_of_missing_members(session: &Session, host: &str) -> Result<(), CommandError> {
+    let missing = missing_members(session, &session.file.client.namenodes).await?;
     if !missing.is_empty() {
         session.messages.warn(&format!(
             "{host} gets no namenode, and these namenodes have not joined: {}; if it is one of them, invite it \

@@ -243,16 +243,15 @@ impl Plan {
         if server != Server::Datanode && self.host.parse::<IpAddr>().is_err() {
             lines.push(setting("http_names", vec![self.host.clone()]));
         }
-        let token = setting("join_token_file", server.token_file());
-        match (server, &self.joins) {
+        if server == Server::Namenode {
             // Even after an interrupted format, the cluster never starts open.
-            (Server::Namenode, None) => lines.push(setting("secure", "required")),
-            (Server::Namenode, Some(_)) => {
-                let others = self.namenodes.iter().filter(|other| **other != own);
-                lines.extend([setting("join", others.cloned().collect::<Vec<_>>()), token]);
+            lines.push(setting("secure", "required"));
+            if self.namenodes.len() == 1 {
+                return lines;
             }
-            (Server::Datanode | Server::S3, _) => lines.push(token),
+            lines.push(setting("join", self.namenodes.clone()));
         }
+        lines.push(setting("join_token_file", server.token_file()));
         lines
     }
 
@@ -360,6 +359,7 @@ mod tests {
                 std::fs::write(file.path(), plan.configuration()).unwrap();
                 let loaded = ConfigFile::load(Some(file.path())).unwrap();
                 assert_eq!(loaded.namenode.listen, loaded.client.namenodes[0]);
+                assert_eq!(loaded.namenode.join_position(), hosts.contains(' ').then_some(0));
                 assert!(!loaded.namenode.auto_format && !loaded.datanode.auto_format);
                 let ports = plan.servers().iter().copied().flat_map(Server::ports);
                 assert_eq!(ports.map(|(_, port)| port).collect::<BTreeSet<_>>().len(), 8);
