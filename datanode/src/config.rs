@@ -109,8 +109,7 @@ pub struct DatanodeConfig {
     pub idle_timeout: HumanDuration,
     /// File with the join token for a secured cluster. It is needed only until this datanode has its certificate.
     pub join_token_file: Option<PathBuf>,
-    /// The join token itself. `doldam` reads it from `join_token_file` or the environment. If only that file is
-    /// set, the server waits until it has a valid token.
+    /// The join token itself. `doldam` reads it from `join_token_file` or the environment.
     #[serde(skip)]
     pub join_token: Option<JoinToken>,
 }

@@ -190,12 +190,15 @@ pub async fn run(
 /// # Errors
 /// Fails in the same cases as [`run`].
 pub async fn run_with_options(
-    config: DatanodeConfig,
+    mut config: DatanodeConfig,
     options: DatanodeOptions,
     seams: Seams,
     tasks: &BackgroundTasks,
 ) -> Result<DatanodeHandle, DatanodeError> {
     options.check()?;
+    if !options.wait_for_join_token {
+        config.join_token_file = None;
+    }
     start_boxed(config, options, seams, tasks).await
 }
 

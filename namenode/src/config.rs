@@ -171,8 +171,7 @@ pub struct NamenodeConfig {
     pub https_certificate: Option<PathBuf>,
     /// PEM file with the private key of `https_certificate`.
     pub https_key: Option<PathBuf>,
-    /// The join token itself. `doldam` reads it from `join_token_file` or the environment. If only that file is
-    /// set, the server waits until it has a valid token.
+    /// The join token itself. `doldam` reads it from `join_token_file` or the environment.
     #[serde(skip)]
     pub join_token: Option<JoinToken>,
     /// Whether a lone namenode without its cluster key replaces the CA and revokes all credentials.

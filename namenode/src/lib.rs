@@ -181,12 +181,15 @@ pub async fn run_with(
 /// # Errors
 /// As [`run`].
 pub async fn run_with_options(
-    config: NamenodeConfig,
+    mut config: NamenodeConfig,
     options: NamenodeOptions,
     seams: Seams,
     tasks: &BackgroundTasks,
     routes: Option<Router>,
 ) -> Result<NamenodeHandle, NamenodeError> {
+    if !options.wait_for_join_token && config.join_position().is_none() {
+        config.join_token_file = None;
+    }
     start_boxed(config, options, seams, tasks, routes).await
 }
 

@@ -25,6 +25,10 @@ pub struct NamenodeOptions {
     /// Whether `hadoop fs -rm` moves entries to the trash. If false, it deletes them permanently, unless the client
     /// sets `fs.trash.interval`.
     pub hadoop_trash: bool,
+    /// Whether a namenode without a `join_token` waits for one in `join_token_file`, which it otherwise ignores. A
+    /// namenode that is in its own `join` list always does.
+    #[serde(skip)]
+    pub wait_for_join_token: bool,
 }
 
 impl NamenodeOptions {
@@ -43,6 +47,7 @@ impl Default for NamenodeOptions {
         Self {
             system_groups: false,
             hadoop_trash: true,
+            wait_for_join_token: false,
             system_groups_cache: HumanDuration(Duration::from_mins(5)),
             upload_keep: HumanDuration(Duration::from_hours(7 * 24)),
             lifecycle_interval: HumanDuration(Duration::from_hours(1)),

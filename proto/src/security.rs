@@ -24,6 +24,8 @@ pub use crate::wire::ServerRole;
 
 /// The gRPC metadata key and HTTP header that carries `Bearer` followed by an access key or a join token.
 pub const AUTHORIZATION_KEY: &str = "authorization";
+/// The gRPC metadata key that a refusal carries if the calling server's key is revoked, rather than unknown.
+pub const REVOKED_KEY: &str = "doldam-revoked";
 /// The gRPC metadata key that names the user for whom a namenode acts when it copies file data as a client.
 pub const ACTING_AS_KEY: &str = "doldam-acting-as";
 /// The built-in superuser that a namenode uses on behalf of an operator with access to its directory. This user has no

@@ -94,7 +94,8 @@ pub(crate) async fn run(session: &mut Session, args: DatanodeArgs) -> CommandRes
     let mut signals = Signals::for_server()?;
     let config = configured(session, &args)?;
     server::memory::check(session, server::memory::of_datanode(&config), Some("`streams_max`"));
-    let options = options(session, &args)?;
+    let mut options = options(session, &args)?;
+    options.wait_for_join_token = config.join_token_file.is_some();
     let dirs = args.dirs.is_empty().then(|| config.dirs.clone());
     let tasks = BackgroundTasks::default();
     let started =

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use clap::builder::FalseyValueParser;
 use doldam_namenode::directory::identity;
-use doldam_namenode::{NamenodeConfig, SecureMode};
+use doldam_namenode::{NamenodeConfig, NamenodeOptions, SecureMode};
 use doldam_runtime::config::HumanDuration;
 use doldam_runtime::tasks::BackgroundTasks;
 use serde::Serialize;
@@ -186,7 +186,9 @@ pub(crate) async fn run(session: &mut Session, args: NamenodeArgs) -> CommandRes
     let web = args.names.web_of(&mut config, session);
     let has_certificate = config.https_certificate.is_some();
     let routes = Some(server::http_routes(&web, config.http_read_only));
-    let (options, seams) = (session.file.namenode_options.clone(), session.seams.clone());
+    let mut options = session.file.namenode_options.clone();
+    options.wait_for_join_token = config.join_token_file.is_some();
+    let seams = session.seams.clone();
     // Joining a large cluster takes minutes, so let a signal interrupt the start. The next start resumes the join.
     let started = tokio::select! {
         biased;
@@ -273,7 +275,11 @@ async fn format(
         audit_log: None,
         ..config
     };
-    let started = doldam_namenode::run(config, session.seams.clone(), tasks).await;
+    // With a token file, the namenode refuses to format an open cluster.
+    let mut options = NamenodeOptions::default();
+    options.wait_for_join_token = config.join_token_file.is_some();
+    let seams = session.seams.clone();
+    let started = doldam_namenode::run_with_options(config, options, seams, tasks, None).await;
     let namenode = started.map_err(|error| server::not_started("the namenode", error))?;
     Ok(FormattedRecord { dir, cluster_id: namenode.cluster_id().to_string() })
 }

@@ -250,7 +250,7 @@ pub(crate) async fn bind(
 
 /// Loads the gateway's identity from `dir`, and enrolls with a join token if necessary. If there is no certificate
 /// yet, waits for the leading namenode to issue one. The certificate is then renewed until `tasks` stop. The gateway
-/// stops if the cluster revokes it, unless its token file is watched.
+/// stops if the cluster revokes it.
 ///
 /// # Errors
 /// Fails if `dir` cannot be used, or the cluster refuses this server.
@@ -313,10 +313,9 @@ impl Renewal {
     async fn refresh(&mut self) -> Result<(), EnrollError> {
         let result = self.enrollment.refresh_from(&self.tokens, None).await;
         self.progress.has_reached_cluster.fetch_or(result.is_ok(), Ordering::Relaxed);
+        let is_final = !self.tokens.is_watched() || self.enrollment.is_revoked();
         match (std::mem::replace(&mut self.is_failing, result.is_err()), result) {
-            (_, Err(refusal @ EnrollError::Refused(_))) if !self.tokens.is_watched() => {
-                return Err(refusal);
-            }
+            (_, Err(refusal @ EnrollError::Refused(_))) if is_final => return Err(refusal),
             (false, Err(error)) => {
                 warn!(cause = %with_causes(&error), "cannot update the certificate; retrying");
             }

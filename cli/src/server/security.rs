@@ -29,7 +29,7 @@ pub(crate) struct JoinTokenArgs {
 
     /// Wait until the token file has a valid token, instead of exiting if it is missing, malformed or refused.
     ///
-    /// The file is read every second. A datanode or gateway that is revoked can enroll again with it.
+    /// The file is read every second. Its tokens do not readmit a revoked server.
     #[arg(long, env = "DOLDAM_WAIT_FOR_JOIN_TOKEN", value_parser = FalseyValueParser::new())]
     wait_for_join_token: bool,
 }

@@ -16,6 +16,9 @@ pub struct DatanodeOptions {
     /// Name of the machine that this datanode runs on. Replicas are spread across hosts. The default is the advertised
     /// address without its port.
     pub host: Option<String>,
+    /// Whether a datanode without a `join_token` waits for one in `join_token_file`, which it otherwise ignores.
+    #[serde(skip)]
+    pub wait_for_join_token: bool,
 }
 
 impl DatanodeOptions {

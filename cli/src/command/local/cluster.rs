@@ -84,7 +84,6 @@ impl Cluster {
                 data_threads: data_threads(session.file.datanode.data_threads, count),
                 auto_format: true,
                 join_token: join_token.clone(),
-                join_token_file: None,
                 advertise: None,
                 advertise_external: None,
                 http: None,

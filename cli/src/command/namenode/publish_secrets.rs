@@ -24,7 +24,7 @@ use serde::Serialize;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use self::plan::{CLUSTER_KEY, ClusterState, Data, TOKEN_LIFETIME, TOKEN_USES};
+use self::plan::{CLUSTER_KEY, CREDENTIALS, ClusterState, Data, TOKEN_LIFETIME, TOKEN_USES};
 use self::secret::Secret;
 use crate::error::CommandResult;
 use crate::exit_code::ExitCode;
@@ -158,7 +158,7 @@ impl Publisher<'_> {
 
         // Of two clusters that find empty Secrets, only one gets past this first update. A failure to create the
         // administrator's key must not hold back the cluster key or the tokens.
-        let key = self.admin_key(&client, &state, &admin.data).await;
+        let key = self.admin_key(&client, &state, &admin).await;
         let usable = key.as_ref().ok().and_then(Option::as_ref);
         self.update(&admin, state.admin_changes(&admin.data, usable)).await?;
         for (role, secret) in tokens {
@@ -168,7 +168,7 @@ impl Publisher<'_> {
             };
             self.update(&secret, state.token_changes(&secret.data, &token)).await?;
         }
-        key.map(drop).map_err(describe)
+        key.map(drop)
     }
 
     async fn observe(&self, client: &Client, identity: &Identity) -> Result<ClusterState, String> {
@@ -215,18 +215,20 @@ impl Publisher<'_> {
         &mut self,
         client: &Client,
         state: &ClusterState,
-        stored: &Data,
-    ) -> Result<Option<AccessKey>, ClientError> {
+        secret: &Secret,
+    ) -> Result<Option<AccessKey>, String> {
         self.own_key = self.own_key.take().filter(|key| state.accepts(key));
-        if let Some(published) = state.published_key(stored) {
+        if let Some(published) = state.published_key(&secret.data) {
             if let Some(own) = self.own_key.as_ref().filter(|own| **own != published) {
-                client.revoke_access_key(ADMIN, Some(&own.id())).await?;
+                client.revoke_access_key(ADMIN, Some(&own.id())).await.map_err(describe)?;
             }
             self.own_key = None;
             return Ok(Some(published));
         }
         if self.own_key.is_none() && !state.is_admin_disabled {
-            self.own_key = Some(client.create_access_key(ADMIN, None).await?.key);
+            // Each restart would otherwise leave a key behind, until even `recover-admin` could not create one.
+            secret.check_writable(&self.api, CREDENTIALS).await?;
+            self.own_key = Some(client.create_access_key(ADMIN, None).await.map_err(describe)?.key);
         }
         Ok(self.own_key.clone())
     }

@@ -4,19 +4,28 @@ mod api;
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
+use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use doldam_client::Credentials;
 use doldam_client::security::{JoinToken, ServerRole};
-use doldam_integration_tests::cluster::Cluster;
+use doldam_client::{Client, Credentials};
+use doldam_datanode::DatanodeConfig;
 use doldam_integration_tests::cluster::process::Server;
+use doldam_integration_tests::cluster::{Cluster, DEADLINE};
+use doldam_namenode::NamenodeConfig;
 use doldam_runtime::Seams;
-use doldam_runtime::security::{Enrollment, Identity, ServerDescription};
+use doldam_runtime::net::RealNet;
+use doldam_runtime::security::{
+    Enrollment, Identity, ServerDescription, TokenSource, https_request,
+};
+use doldam_runtime::tasks::BackgroundTasks;
+use rcgen::date_time_ymd;
+use tonic::codegen::http::Request;
 
-use self::api::{ACCOUNT_TOKEN, MockApi, Patches};
+use self::api::{ACCOUNT_TOKEN, Change, MockApi, Patches};
 use super::{assert_contains, curl, identity_in, launch, start, wait_for_log};
 
 const WAIT: &str = "--wait-for-join-token";
@@ -55,6 +64,33 @@ fn mount(cluster: &Cluster, command: &str, token: &str) {
     fs::rename(link, cluster.folder().join(format!("{command}-secret"))).unwrap();
 }
 
+async fn count_keys(client: &Client) -> usize {
+    client.list_users("").await.unwrap().iter().map(|user| user.keys.len()).sum()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_api_server_needs_the_right_name_and_dates_even_as_its_own_ca() {
+    let cases: [(Change, &str); 4] = [
+        (|_| {}, "401"),
+        (|it| it.not_after = date_time_ymd(2000, 1, 1), "expired"),
+        (|it| it.not_before = date_time_ymd(3000, 1, 1), "not valid yet"),
+        (|it| it.subject_alt_names.clear(), "not valid for name"),
+    ];
+    let account = tempfile::tempdir().unwrap();
+    for (change, expected) in cases {
+        for is_own_ca in [false, true] {
+            let api = MockApi::start_with(account.path(), is_own_ca, change).await;
+            let ca = fs::read(account.path().join("ca.crt")).unwrap();
+            let sent = https_request(&RealNet, &api.address, &ca, Request::default(), 100);
+            let outcome = match Box::pin(sent).await {
+                Ok(response) => response.status().to_string(),
+                Err(error) => error.to_string(),
+            };
+            assert_contains(&outcome, expected);
+        }
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn three_publishers_agree_and_follow_rotations() {
     let cluster = start(0, "").await;
@@ -66,6 +102,13 @@ async fn three_publishers_agree_and_follow_rotations() {
     for publisher in &publishers {
         wait_for_log(&cluster, publisher, "cannot patch the Secret test-admin: 422").await;
     }
+    assert_eq!(count_keys(&admin).await, 1, "a refused publisher creates no key");
+    api.state.lock().patches = Patches::Lost;
+    let each_has_one = || async { (count_keys(&admin).await == 4).then_some(()) };
+    cluster.until("each publisher has created a key", each_has_one).await;
+    for publisher in &publishers {
+        wait_for_log(&cluster, publisher, "cannot patch the Secret test-admin: 503").await;
+    }
     api.state.lock().patches = Patches::AppliedButReportedAsFailed;
     for publisher in &mut publishers {
         assert_eq!(publisher.wait_for_exit().await, 0);
@@ -73,8 +116,7 @@ async fn three_publishers_agree_and_follow_rotations() {
     assert_eq!(api.state.lock().applied, 4);
     let text = api.text("admin", "admin.credentials");
     let first: Credentials = text.parse().unwrap();
-    let users = cluster.client_with(first.clone()).await.unwrap().list_users("").await.unwrap();
-    let keys: usize = users.iter().map(|user| user.keys.len()).sum();
+    let keys = count_keys(&cluster.client_with(first.clone()).await.unwrap()).await;
     assert_eq!(keys, 2, "only the founder's key and the published one remain");
     let key_file = cluster.namenodes[0].dir.join("security/cluster.key");
     let cluster_key = STANDARD.encode(fs::read(&key_file).unwrap());
@@ -172,6 +214,70 @@ async fn servers_wait_for_a_valid_token_only_if_told_to() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_libraries_ignore_a_token_file_by_default() {
+    let dir = tempfile::tempdir().unwrap();
+    let tasks = BackgroundTasks::default();
+    let config = NamenodeConfig {
+        dir: dir.path().join("namenode"),
+        listen: "127.0.0.1:0".to_owned(),
+        join_token_file: Some(dir.path().join("missing")),
+        ..NamenodeConfig::default()
+    };
+    let namenode = doldam_namenode::run(config, Seams::system(), &tasks).await.unwrap();
+    let namenodes = vec![namenode.local_addr().to_owned()];
+    let config = DatanodeConfig {
+        dirs: vec![dir.path().join("datanode")],
+        listen: "127.0.0.1:0".to_owned(),
+        namenodes,
+        join_token_file: Some(dir.path().join("missing")),
+        ..DatanodeConfig::default()
+    };
+    let datanode = doldam_datanode::run(config, Seams::system(), &tasks).await.unwrap();
+    tokio::time::timeout(DEADLINE, datanode.registered()).await.unwrap();
+    tasks.shutdown(DEADLINE).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watched_token_readmits_a_forgotten_key_but_not_a_revoked_one() {
+    let mut cluster = start(0, "").await;
+    mount(&cluster, "datanode", &cluster.join_token("datanode"));
+    let metadata = cluster.namenodes[0].dir.clone();
+    let copy = cluster.folder().join("copy");
+    assert!(cluster.namenodes[0].server.stop());
+    assert!(Command::new("cp").arg("-a").args([&metadata, &copy]).status().unwrap().success());
+    cluster.namenodes[0].server.restart();
+
+    let dir = cluster.folder().to_owned();
+    let seams = Seams::system();
+    let tokens = TokenSource::new(&seams.disk, None, Some(&dir.join("datanode-secret/token")));
+    let identity = Arc::new(Identity::open(seams.disk, std::slice::from_ref(&dir)).unwrap());
+    let description = ServerDescription {
+        role: ServerRole::Datanode,
+        address: "pod:8030".to_owned(),
+        node_uuid: vec![7_u8; 16].into(),
+        host_names: Vec::new(),
+    };
+    let mut enrollment =
+        Enrollment::new(identity, seams.net, description, &[cluster.address().to_owned()]);
+    tokio::time::timeout(DEADLINE, enrollment.refresh_from(&tokens, None)).await.unwrap().unwrap();
+    let key = identity_in(&dir).private_key;
+
+    // The copy knows the token, but not the key that enrolled with it.
+    cluster.namenodes[0].server.kill();
+    fs::remove_dir_all(&metadata).unwrap();
+    fs::rename(copy, metadata).unwrap();
+    cluster.namenodes[0].server.restart();
+    let admin = cluster.client().await;
+    enrollment.refresh_from(&tokens, None).await.unwrap();
+
+    admin.revoke_server("pod:8030").await.unwrap();
+    mount(&cluster, "datanode", &cluster.join_token("datanode"));
+    let refusal = enrollment.refresh_from(&tokens, None).await.unwrap_err();
+    assert_contains(&refusal.to_string(), "this server was revoked");
+    assert_eq!(identity_in(&dir).private_key, key);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_refused_request_does_not_cost_a_datanode_its_key() {
     let mut cluster = start(1, "").await;
     cluster.datanodes[0].server.kill();
@@ -210,16 +316,21 @@ async fn replaced_pods_keep_working_with_new_addresses_and_modes() {
     let read = || async { client.read("/file").await.ok() };
     assert!(cluster.until("the file is readable", read).await == contents);
     assert_eq!(identity_in(&volume).private_key, key);
+    assert_eq!(fs::metadata(&volume).unwrap().permissions().mode() & 0o777, 0o700);
 
     // Each gateway starts with an empty directory, and a token from before the CA's rotation.
     cluster.doldam_ok(&["admin", "security", "rotate", "ca"]);
     for pod in ["first", "second"] {
-        let gateway = server(&cluster, "web", pod, &format!("{WAIT} --http-name files.lake.svc"));
+        let mut gateway =
+            server(&cluster, "web", pod, &format!("{WAIT} --http-name files.lake.svc"));
         let log = wait_for_log(&cluster, &gateway, "web ready at ").await;
         let address = log.split_once("web ready at ").unwrap().1.split_whitespace().next().unwrap();
         let route = format!("::{address}");
         let (status, output) =
             curl(&cluster, &["--connect-to", &route, "https://files.lake.svc/livez"]);
         assert_eq!(status, 200, "{output}");
+        client.revoke_server(address).await.unwrap();
+        assert_ne!(gateway.wait_for_exit().await, 0);
+        assert_contains(&gateway.log(), "this server was revoked");
     }
 }

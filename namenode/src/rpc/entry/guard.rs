@@ -13,13 +13,15 @@ use doldam_proto::FsError;
 use doldam_proto::account::{NOBODY, USER_KEY, decode_account};
 use doldam_proto::error::status::unauthenticated;
 use doldam_proto::security::{
-    ACTING_AS_KEY, AUTHORIZATION_KEY, AccessKey, JoinToken, NAMENODE_USER, ServerRole, bearer,
+    ACTING_AS_KEY, AUTHORIZATION_KEY, AccessKey, JoinToken, NAMENODE_USER, REVOKED_KEY, ServerRole,
+    bearer,
 };
 use doldam_proto::wire::{Caller, ServerRecord, UserRecord};
 use doldam_runtime::grpc::Peer;
 use doldam_runtime::security::Session;
 use tonic::Status;
 use tonic::codegen::http::request::Parts;
+use tonic::metadata::AsciiMetadataValue;
 
 pub(crate) use self::entry::Entry;
 pub(in crate::rpc) use self::keys::{KnownKey, anonymous_key};
@@ -46,6 +48,9 @@ const ANONYMOUS_CALLS: &[&str] = &[
 /// The calls that a session may make among those that need an access key. In `Manage`, it may only revoke keys.
 const SESSION_CALLS: &[&str] =
     &["EndSession", "Report", "Activity", "Repair", "ListUsers", "Manage"];
+
+const INVALID_SERVER_KEY: &str =
+    "this server's key is unknown or was revoked; restart it with a new join token";
 
 /// The callers that are allowed to make a call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -319,10 +324,12 @@ impl Guard<'_> {
         let certificate =
             session.certificate.ok_or_else(|| certain("the caller has no server certificate"))?;
         let server = self.peek(|tables| security::server(tables, &certificate.key_id))?;
-        let is_valid = |it: &ServerRecord| {
-            !it.revoked && certificate.role.is_none_or(|role| role == it.role())
-        };
-        self.request.extensions.insert(Server(server.filter(is_valid).ok_or_else(revoked)?));
+        let server = server.filter(|it| certificate.role.is_none_or(|role| role == it.role()));
+        let server = server.ok_or_else(|| by_state(INVALID_SERVER_KEY))?;
+        if server.revoked {
+            return Err(revoked());
+        }
+        self.request.extensions.insert(Server(server));
         Ok(())
     }
 
@@ -357,5 +364,7 @@ pub(in crate::rpc) fn token_cannot(what: &str) -> String {
 }
 
 fn revoked() -> Refusal {
-    by_state("this server's key is unknown or was revoked; restart it with a new join token")
+    let mut status = unauthenticated(INVALID_SERVER_KEY);
+    status.metadata_mut().insert(REVOKED_KEY, AsciiMetadataValue::from_static("true"));
+    Refusal::ByState(status)
 }

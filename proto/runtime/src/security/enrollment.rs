@@ -8,7 +8,7 @@ use bytes::Bytes;
 use doldam_proto::FsError;
 use doldam_proto::group::MEMBERS_MAX;
 use doldam_proto::id::ClusterId;
-use doldam_proto::security::{AUTHORIZATION_KEY, JoinToken, ServerRole, is_host_name};
+use doldam_proto::security::{AUTHORIZATION_KEY, JoinToken, REVOKED_KEY, ServerRole, is_host_name};
 use doldam_proto::wire::security_service_client::SecurityServiceClient;
 use doldam_proto::wire::{EnrollRequest, Grant, ServerReport, SyncRequest};
 use tokio::time::{sleep, timeout};
@@ -29,6 +29,8 @@ use crate::tasks::with_causes;
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// The pause between two attempts to enroll with a watched token.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
+const STAYS_REVOKED: &str = "this server was revoked; to readmit it, replace it with an empty one, or restart it with \
+                             a new join token and without --wait-for-join-token";
 
 type Service = SecurityServiceClient<Channel>;
 
@@ -95,6 +97,7 @@ pub struct Enrollment {
     leader: Option<(String, Service)>,
     /// Whether the last refusal was of the credentials, rather than of the request.
     is_unauthenticated: bool,
+    is_revoked: bool,
     /// Whether this server enrolls again by itself, so that the leader may forget it.
     reenrolls: bool,
 }
@@ -117,6 +120,7 @@ impl Enrollment {
             learned: Vec::new(),
             leader: None,
             is_unauthenticated: false,
+            is_revoked: false,
             reenrolls: false,
         }
     }
@@ -125,6 +129,11 @@ impl Enrollment {
     pub fn learn(&mut self, mut namenodes: Vec<String>) {
         namenodes.truncate(2 * MEMBERS_MAX);
         self.learned = namenodes;
+    }
+
+    /// Returns whether the leader refused the last call because this server is revoked.
+    pub fn is_revoked(&self) -> bool {
+        self.is_revoked
     }
 
     /// Sets the address that later requests report for this server.
@@ -246,11 +255,12 @@ impl Enrollment {
     /// Fails in the same cases as [`enroll`](Self::enroll) and [`sync`](Self::sync).
     pub async fn refresh(&mut self, token: Option<&JoinToken>) -> Result<Grant, EnrollError> {
         let token = token.filter(|token| !self.identity.has_used(token));
-        self.sync_or_enroll(token).await
+        self.sync_or_enroll(token, false).await
     }
 
     /// Like [`refresh`](Self::refresh), with the current token of `tokens`. If that is watched, a server without a
-    /// certificate waits as in [`enroll_when_valid`](Self::enroll_when_valid).
+    /// certificate waits as in [`enroll_when_valid`](Self::enroll_when_valid). A watched token readmits a server
+    /// that the leader does not know, but never a revoked one, because it arrives without an operator's decision.
     ///
     /// # Errors
     /// Fails in the same cases as those two.
@@ -265,11 +275,16 @@ impl Enrollment {
                 self.identity.adopt(&grant, Some(&token)).await?;
                 return Ok(grant);
             }
-            // The leader forgets a gateway that stays offline, which may be before its token is replaced.
             self.reenrolls = tokens.is_watched() && self.server.role == ServerRole::Gateway;
             let token = tokens.read(ours.or(self.identity.cluster())).await.ok();
-            let token = token.filter(|token| self.reenrolls || !self.identity.has_used(token));
-            self.sync_or_enroll(token.as_ref()).await
+            if !tokens.is_watched() {
+                return self.refresh(token.as_ref()).await;
+            }
+            // Even a used token counts: a restore, or a gateway's absence, can make the leader forget the key first.
+            match self.sync_or_enroll(token.as_ref(), true).await {
+                Err(_) if self.is_revoked => Err(EnrollError::Refused(STAYS_REVOKED.to_owned())),
+                result => result,
+            }
         })
     }
 
@@ -277,14 +292,21 @@ impl Enrollment {
         self.identity.roots().iter().any(|root| pin_of(root) == Some(token.pin))
     }
 
-    async fn sync_or_enroll(&mut self, token: Option<&JoinToken>) -> Result<Grant, EnrollError> {
+    async fn sync_or_enroll(
+        &mut self,
+        token: Option<&JoinToken>,
+        keeps_key: bool,
+    ) -> Result<Grant, EnrollError> {
         let (grant, used) = match (self.identity.certificate(), token) {
             (None, Some(token)) => (self.enroll(token).await?, Some(token)),
             (Some(_), Some(token)) => match self.sync(Vec::new()).await {
                 Ok(grant) => (grant, None),
+                Err(refusal) if keeps_key && self.is_revoked => return Err(refusal),
                 Err(EnrollError::Refused(_)) if self.is_unauthenticated => {
-                    // A revoked key cannot enroll again, so generate a new one.
-                    self.identity.replace_key().await?;
+                    if !keeps_key {
+                        // A revoked key cannot enroll again, so generate a new one.
+                        self.identity.replace_key().await?;
+                    }
                     (self.enroll(token).await?, Some(token))
                 }
                 // The key is still valid after an outage or another refusal, such as for a full disk. A datanode that
@@ -307,6 +329,7 @@ impl Enrollment {
         net: &Arc<dyn Net>,
         send: impl Fn(Service) -> F,
     ) -> Result<Grant, EnrollError> {
+        self.is_revoked = false;
         let mut known = self.leader.take();
         let last = known.as_ref().map(|(address, _)| address);
         let mut waiting: Vec<String> =
@@ -340,6 +363,7 @@ impl Enrollment {
                 Some(FsError::NotLeader { leader }) if !leader.is_empty() => waiting.push(leader),
                 Some(_) if !matches!(status.code(), Code::Unavailable | Code::Internal) => {
                     self.is_unauthenticated = status.code() == Code::Unauthenticated;
+                    self.is_revoked = status.metadata().contains_key(REVOKED_KEY);
                     return Err(EnrollError::Refused(status.message().to_owned()));
                 }
                 Some(_) | None => {}

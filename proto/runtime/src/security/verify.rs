@@ -161,12 +161,20 @@ impl ServerCertVerifier for Trust {
                 verify_chain(&own, links, &roots, now)?;
             }
             #[cfg(feature = "server")]
-            Self::Bundle(trusted) => {
-                if trusted.iter().all(|it| it[..] != presented[..]) {
-                    let mut roots = RootCertStore::empty();
-                    roots.add_parsable_certificates(trusted.iter().cloned());
-                    verify_chain(&own, links, &roots, now)?;
+            Self::Bundle(trusted) if trusted.iter().any(|it| it[..] == presented[..]) => {
+                // It needs no issuer and may be a CA. webpki checks the dates before it objects to either.
+                match verify_chain(&own, &[], &RootCertStore::empty(), now) {
+                    Err(Error::InvalidCertificate(
+                        CertificateError::UnknownIssuer | CertificateError::Other(_),
+                    )) => {}
+                    verified => verified?,
                 }
+            }
+            #[cfg(feature = "server")]
+            Self::Bundle(trusted) => {
+                let mut roots = RootCertStore::empty();
+                roots.add_parsable_certificates(trusted.iter().cloned());
+                verify_chain(&own, links, &roots, now)?;
             }
         }
         verify_server_name(&own, name)?;

@@ -18,7 +18,7 @@ pub(super) const TOKEN_USES: u32 = 1000;
 
 pub(super) const CLUSTER_KEY: &str = "cluster.key";
 const CLUSTER_ID: &str = "cluster-id";
-const CREDENTIALS: &str = "admin.credentials";
+pub(super) const CREDENTIALS: &str = "admin.credentials";
 const CA: &str = "ca.crt";
 const TOKEN: &str = "token";
 

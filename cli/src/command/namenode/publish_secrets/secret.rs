@@ -20,7 +20,7 @@ pub(super) struct Secret {
 impl Secret {
     /// Reads the Secret, which must be empty or belong to `cluster`.
     pub(super) async fn get(api: &Api, name: String, cluster: ClusterId) -> Result<Self, String> {
-        let object = call(api, Method::GET, &name, None).await?;
+        let object = call(api, Method::GET, &name, "", None).await?;
         let malformed = || format!("the API server sent a malformed Secret {name}");
         // An empty version would make the update unconditional.
         let version = object["metadata"]["resourceVersion"].as_str().filter(|it| !it.is_empty());
@@ -44,10 +44,19 @@ impl Secret {
 
     /// Sets the entries `changes`, unless the Secret has changed since it was read.
     pub(super) async fn patch(&self, api: &Api, changes: &Data) -> Result<(), String> {
+        self.send(api, changes, "").await
+    }
+
+    /// Fails if the API server would refuse to change the entry `key`. It changes nothing.
+    pub(super) async fn check_writable(&self, api: &Api, key: &str) -> Result<(), String> {
+        self.send(api, &Data::from([(key.to_owned(), b"dry run".to_vec())]), "?dryRun=All").await
+    }
+
+    async fn send(&self, api: &Api, changes: &Data, query: &str) -> Result<(), String> {
         let data: BTreeMap<&String, String> =
             changes.iter().map(|(key, value)| (key, BASE64.encode(value))).collect();
         let patch = json!({ "metadata": { "resourceVersion": self.version }, "data": data });
-        call(api, Method::PATCH, &self.name, Some(&patch)).await.map(drop)
+        call(api, Method::PATCH, &self.name, query, Some(&patch)).await.map(drop)
     }
 }
 
@@ -55,10 +64,11 @@ async fn call(
     api: &Api,
     method: Method,
     name: &str,
+    query: &str,
     body: Option<&Value>,
 ) -> Result<Value, String> {
     let failed = format!("cannot {} the Secret {name}", method.as_str().to_lowercase());
-    let path = format!("/api/v1/namespaces/{}/secrets/{name}", api.namespace());
+    let path = format!("/api/v1/namespaces/{}/secrets/{name}{query}", api.namespace());
     let (status, object) =
         api.request(method, &path, body).await.map_err(|cause| format!("{failed}: {cause}"))?;
     let advice = match status {

@@ -17,6 +17,8 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 
 pub(super) const ACCOUNT_TOKEN: &str = "current-account-token";
 
+pub(super) type Change = fn(&mut CertificateParams);
+
 /// What happens to each patch.
 #[derive(Default, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Patches {
@@ -24,6 +26,8 @@ pub(super) enum Patches {
     Applied,
     /// The error repeats the patch, as real ones can.
     Refused,
+    /// Only dry runs succeed.
+    Lost,
     AppliedButReportedAsFailed,
     OvertakenByAnotherCluster,
 }
@@ -48,8 +52,14 @@ fn pem(kind: &str, der: &[u8]) -> Vec<u8> {
 impl MockApi {
     /// Starts the server, and writes a service account to `account`. If `is_own_ca`, it presents the CA's certificate.
     pub(super) async fn start(account: &Path, is_own_ca: bool) -> Self {
+        Self::start_with(account, is_own_ca, |_| {}).await
+    }
+
+    /// Like [`start`](Self::start), with a `change` to the certificates.
+    pub(super) async fn start_with(account: &Path, is_own_ca: bool, change: Change) -> Self {
         let key = KeyPair::generate().unwrap();
-        let server = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+        let mut server = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+        change(&mut server);
         let mut ca = server.clone();
         ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         ca.distinguished_name.push(DnType::CommonName, "mock CA");
@@ -114,7 +124,8 @@ impl State {
         if !head.contains(&format!("authorization: Bearer {ACCOUNT_TOKEN}\r\n")) {
             return (401, Value::Null);
         }
-        let path = head.split(' ').nth(1).unwrap();
+        let target = head.split(' ').nth(1).unwrap();
+        let (path, query) = target.split_once('?').unwrap_or((target, ""));
         let name = path.strip_prefix("/api/v1/namespaces/lake/secrets/test-");
         let Some(secret) = name.and_then(|name| self.secrets.get_mut(name)) else {
             return (404, Value::Null);
@@ -128,6 +139,12 @@ impl State {
         let change: Value = serde_json::from_slice(body).unwrap();
         if self.patches == Patches::Refused {
             return (422, json!({ "message": change.to_string() }));
+        }
+        if query == "dryRun=All" {
+            return (200, secret.clone());
+        }
+        if self.patches == Patches::Lost {
+            return (503, json!({ "message": change.to_string() }));
         }
         if self.patches == Patches::OvertakenByAnotherCluster {
             secret["data"]["cluster-id"] = STANDARD.encode("ab".repeat(16)).into();
