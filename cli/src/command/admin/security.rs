@@ -69,7 +69,7 @@ Examples:
   doldam admin security revoke 10.0.0.7:8030
   doldam admin security revoke 7")]
     Revoke {
-        /// The server's address or key id, or a datanode's id, as listed by `doldam admin security status`.
+        /// The server's address or key id, or a datanode's id or name; see `doldam admin security status`.
         #[arg(value_name = "SERVER")]
         server: String,
     },
@@ -220,12 +220,15 @@ async fn await_servers(session: &Session, client: &Client) -> Result<SecuritySta
         let cluster = client.cluster_status().await.map_err(explain("query", "the cluster"))?;
         let members = cluster.group.members.iter().filter(|it| it.reachable).map(|it| &it.address);
         let nodes = cluster.report.datanodes.iter().filter(|it| it.node.state == NodeState::Live);
-        let running: Vec<&String> = members.chain(nodes.map(|it| &it.node.address)).collect();
+        let members: Vec<&String> = members.collect();
+        let nodes: Vec<u32> = nodes.map(|it| it.node.id.0).collect();
         let status = fetch(client).await?;
-        let behind = status
-            .servers
-            .iter()
-            .filter(|it| !it.revoked && !it.is_current && running.contains(&&it.address));
+        let behind = status.servers.iter().filter(|it| !it.revoked && !it.is_current);
+        // The last address of an offline datanode may now be that of a live one.
+        let behind = behind.filter(|it| match it.node_id {
+            Some(id) => nodes.contains(&id),
+            None => members.contains(&&it.address),
+        });
         let behind: Vec<&str> = behind.map(|server| server.address.as_str()).collect();
         if behind.is_empty() {
             return Ok(status);

@@ -117,6 +117,27 @@ async fn a_revoked_datanode_is_replaced_and_returns_with_a_new_token() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_datanode_at_a_reused_address_follows_a_rotation_and_is_revoked_by_name() {
+    let mut cluster = start(1, "").await;
+    let admin = cluster.client().await;
+    let token = cluster.join_token("datanode");
+    let node = &mut cluster.datanodes[0];
+    node.server.kill();
+    fs::remove_dir_all(&node.dir).unwrap();
+    node.server.command().env("DOLDAM_JOIN_TOKEN", token).args(["--name", "dn-0"]);
+    node.server.restart();
+    let replaced = || async {
+        admin.report().await.ok().filter(|it| it.datanodes.len() == 2 && live(it) == 1)
+    };
+    cluster.until("the second datanode is live", replaced).await;
+
+    cluster.doldam_ok(&["admin", "security", "rotate", "ca"]);
+    cluster.doldam_ok(&["admin", "security", "revoke", "dn-0"]);
+    let servers = admin.security_status().await.unwrap().servers.into_iter();
+    assert_eq!(servers.filter(|it| it.revoked).map(|it| it.node_id).collect::<Vec<_>>(), [Some(2)]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_namenode_that_leaves_the_group_is_revoked() {
     let mut cluster = Cluster::start_as(Layout::new(0).namenodes(3).secure()).await;
     let (admin, address) = (cluster.client().await, cluster.namenodes[2].address.clone());

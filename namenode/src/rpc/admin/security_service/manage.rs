@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use doldam_proto::FsError;
+use doldam_proto::id::NodeId;
 use doldam_proto::security::{ServerRole, short_id};
 use doldam_proto::wire::manage_request::{Action, Change};
 use doldam_proto::wire::security_command::Change as Command;
@@ -13,6 +14,7 @@ use doldam_runtime::security::pin_of;
 use tokio::time::sleep;
 
 use crate::engine::namespace::view::was_applied;
+use crate::rpc::admin::node_mode::has_name;
 use crate::rpc::{Context, request_of};
 use crate::security::authority::{self, Authority};
 use crate::security::keyring::KEYS_MAX;
@@ -175,10 +177,13 @@ impl Context {
         }
     }
 
-    /// Returns the key id of the server whose address, datanode id or short key id is `name`.
+    /// Returns the key id of the server whose address, datanode id, datanode name or short key id is `name`.
     async fn find_server(&self, name: &str) -> Result<Bytes, FsError> {
         let is_named = |it: &ServerRecord| {
-            let is_node = it.role() == ServerRole::Datanode && it.node_id.to_string() == name;
+            let cluster = self.cluster_state.cluster();
+            let is_node = it.role() == ServerRole::Datanode
+                && (it.node_id.to_string() == name
+                    || cluster.node(NodeId(it.node_id)).is_some_and(|node| has_name(node, name)));
             !it.revoked && (is_node || it.address == name || short_id(&it.key_id) == name)
         };
         let found: Vec<ServerRecord> =
@@ -187,7 +192,7 @@ impl Context {
         match &found[..] {
             [] => Err(refuse(
                 "server",
-                "no enrolled server has this address or id; see `doldam admin security status`",
+                "no enrolled server has this address, name or id; see `doldam admin security status`",
             )),
             [server] if own_key.as_ref() == Some(&server.public_key) => Err(refuse(
                 name,
@@ -196,7 +201,7 @@ impl Context {
             [server] => Ok(server.key_id.clone()),
             _ => Err(refuse(
                 name,
-                "several servers have this address; pass the key id from `doldam admin security status`",
+                "several servers have this address or name; pass the key id from `doldam admin security status`",
             )),
         }
     }
