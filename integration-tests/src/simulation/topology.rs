@@ -47,7 +47,7 @@ impl Topology {
             // With three racks, repair after the loss of one must still spread the replicas.
             let is_plain = options.mixed || options.outages == Outages::None;
             let racks = if is_plain { 2 } else { pick(&chance, &[2, 3]) };
-            return Self { datanodes, hosts: datanodes, racks, has_names: options.mixed };
+            return Self { datanodes, hosts: datanodes, racks, has_names: false };
         }
         // A stripe needs four hosts.
         let hosts = if options.mixed { 4 } else { 2 + chance.below(datanodes as u64 - 2) as usize };
@@ -63,8 +63,12 @@ impl Topology {
         format!("dn{}:{}", number % self.hosts, 8030 + number / self.hosts)
     }
 
-    /// Returns the name of datanode `number`. The order is reversed, so that scaling down removes datanode 0 first.
+    /// Returns the name of datanode `number`, or else its address. The names are in reverse order, so that scaling down
+    /// removes datanode 0 first.
     pub(super) fn name(&self, number: usize) -> String {
+        if !self.has_names {
+            return self.address(number);
+        }
         format!("{SET}-{}", self.datanodes - 1 - number)
     }
 

@@ -131,19 +131,21 @@ impl<'a> Administrator<'a> {
         }
         match self.chance.below(11) {
             10 => self.pause_changes(&client).await,
-            0 => {
+            0 if topology.has_names => {
                 self.tell("decommissions dn0 by scaling down");
                 client.scale_datanodes(&counts(topology.datanodes - 1), false).await.map(drop)
             }
-            1 => {
+            0 | 1 => {
                 self.tell("decommissions dn0");
                 client.decommission(node, false).await.map(drop)
             }
             2 => {
                 self.tell("recommissions dn0");
-                let scaled = client.scale_datanodes(&counts(topology.datanodes), false).await?;
-                if !scaled.recommissioned.is_empty() {
-                    return Ok(());
+                if topology.has_names {
+                    let scaled = client.scale_datanodes(&counts(topology.datanodes), false).await?;
+                    if !scaled.recommissioned.is_empty() {
+                        return Ok(());
+                    }
                 }
                 client.recommission(node).await.map(drop)
             }
