@@ -45,7 +45,7 @@ pub(crate) struct DfArgs {
 /// Disk space of the cluster or of one datanode.
 #[derive(Debug, Serialize)]
 struct RoomRecord {
-    /// `cluster`, or the address of a datanode.
+    /// `cluster`, or the name of a datanode, or its address if it has none.
     name: String,
     /// Capacity of the data directories in bytes.
     capacity: u64,
@@ -91,7 +91,7 @@ pub(crate) async fn run(session: &mut Session, args: DfArgs) -> CommandResult {
             "name", "capacity", "used", "available", "use"
         ))?;
     }
-    let mut records = rooms(&status.report, args.bytes);
+    let mut records = rooms(&status.report_by_name(), args.bytes);
     records[0].saved = status.erasure.as_ref().map(|erasure| erasure.saved_bytes);
     for record in records {
         session.output.record(&record)?;

@@ -101,7 +101,7 @@ fn for_action(action: &str, subject: &str, refusal: &FsError) -> Option<&'static
             FsError::NotFound { .. },
         ) => "list the directory's snapshots with `doldam snapshot ls`",
         (_, FsError::InvalidArgument { field, .. }) if field == "node" => {
-            "specify a datanode by its id, HOST:PORT or host; `doldam admin report` lists them"
+            "specify a datanode by its id, name, HOST:PORT or host; `doldam admin report` lists them"
         }
         (_, FsError::NotAllowed { why, .. }) if why.contains("snapshots; delete them first") => {
             "list them with `doldam snapshot ls -R`, and delete them with `doldam snapshot delete`"

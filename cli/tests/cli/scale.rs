@@ -1,10 +1,10 @@
 //! Tests of named datanodes and `admin scale`.
 
-use crate::support::{Home, Server};
+use crate::support::{Home, Server, noise, until};
 
 #[test]
 fn named_datanodes_are_scaled_down_forgotten_and_return_to_service() {
-    let home = Home::of_servers("");
+    let home = Home::of_servers("heartbeat = '100ms'");
     let namenode = Server::start(&home, &["namenode", "--dir", "nn", "--listen", "127.0.0.1:0"]);
     let address = namenode.address.as_str();
     let start = |name: &str| {
@@ -19,18 +19,31 @@ fn named_datanodes_are_scaled_down_forgotten_and_return_to_service() {
     let surplus = start("dn-b-0");
     home.wait_until_live(address, 4);
 
+    home.write("f", noise(1, 512 << 10));
+    run("put -p --block-size 128KiB f /cold/f").ok();
+    run("ec set rs-2-2 /cold --after 0 --ignore-topology --wait --wait-max 90s").ok();
+
+    run("admin scale --prefix nd- nd-a=3").expect(2).says(&["no set of datanodes starts with"]);
     run("admin scale --prefix dn- dn-a=2").expect(2).says(&["nothing was changed"]);
-    let drained = run("admin scale --prefix dn- --wait dn-a=3").ok();
+    run("admin scale --prefix dn- dn-a=3").expect(2).says(&["stripes that require 4 datanodes"]);
+    run("put --replication 4 f /hot").ok();
+    let _added = start("dn-a-3");
+    home.wait_until_live(address, 5);
+    let drained = run("admin scale --prefix dn- --wait --wait-max 90s dn-a=4").ok();
     assert!(drained.text().contains("(dn-b-0): decommissioned"), "{}", drained.text());
-    run("admin scale --prefix dn- --forget dn-a=3").expect(3).says(&["may still be running"]);
+    run("admin scale --prefix dn- --forget dn-a=4").expect(3).says(&["may still be running"]);
     surplus.stop();
     for _ in 0..2 {
-        run("admin scale --prefix dn- --forget --wait --wait-max 1m dn-a=3").ok();
+        run("admin scale --prefix dn- --forget --wait --wait-max 1m dn-a=4").ok();
     }
     assert!(!run("admin report").ok().text().contains("dn-b-0"));
+    until(|| (run("fsck /").code == Some(0)).then_some(()));
 
     let _retained = start("dn-b-0");
-    home.wait_until_live(address, 4);
+    home.wait_until_live(address, 5);
+    for line in ["df", "admin disk ls", "top --once --every 100ms"] {
+        assert!(run(line).ok().text().contains("dn-b-0"), "{line}");
+    }
     let report = run("admin report").ok();
     assert!(report.text().contains("dn-b-0") && report.text().contains(" m1 "));
     assert!(!report.text().contains("draining"), "{}", report.text());

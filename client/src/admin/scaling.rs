@@ -46,8 +46,8 @@ impl Client {
     /// decommissioned. The call is idempotent: repeat it if the future was dropped.
     ///
     /// # Errors
-    /// Fails if the caller is not a superuser. Without `force`, it also fails and changes nothing if the remaining live
-    /// datanodes cannot hold the data.
+    /// Fails if the caller is not a superuser, or if the prefix, or else one of the sets, matches no datanode. Without
+    /// `force`, it also fails and changes nothing if the remaining live datanodes cannot hold the data.
     pub async fn scale_datanodes(
         &self,
         counts: &DatanodeCounts,

@@ -125,7 +125,7 @@ fn list(session: &mut Session, status: ClusterStatus) -> CommandResult {
             [disk.capacity, disk.used, disk.available].map(human_bytes);
         [
             disk.node.to_string(),
-            disk.address.clone(),
+            status.name_of(disk.node).unwrap_or(&disk.address).to_owned(),
             disk.path.clone(),
             capacity,
             used,

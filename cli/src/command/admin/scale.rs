@@ -3,7 +3,7 @@
 use std::fmt;
 
 use doldam_client::{
-    Client, ClientError, ClusterStatus, DatanodeCounts, FsError, NodeAddress, NodeState,
+    Client, ClientError, ClusterStatus, DatanodeCounts, FsError, NodeAddress, NodeMode, NodeState,
     ScaleReport,
 };
 use serde::Serialize;
@@ -32,7 +32,7 @@ pub(crate) struct ScaleArgs {
     #[arg(required_unless_present = "prefix", value_name = "SET=COUNT", value_parser = parse_set)]
     sets: Vec<(String, u32)>,
 
-    /// Also remove the sets that start with this prefix and are not listed.
+    /// Also remove the sets that start with this prefix and are not listed. Listed sets may then be new.
     #[arg(long, value_name = "PREFIX")]
     prefix: Option<String>,
 
@@ -141,7 +141,10 @@ async fn scale(
         let pending = total.leaving.iter().find(|node| args.forget || !node.safe_to_stop);
         let Some(pending) = pending.filter(|_| args.wait.wait) else { return Ok(total) };
         if !args.forget {
-            wait_for(session, client, pending.clone(), deadline).await?;
+            // One that registered during the request is still in service, and needs the next request.
+            if pending.mode == NodeMode::Draining {
+                wait_for(session, client, pending.clone(), deadline).await?;
+            }
         } else if deadline.is_some_and(|deadline| session.now() >= deadline) {
             return Ok(total);
         } else {
@@ -155,6 +158,10 @@ fn explain(error: ClientError, is_first_request: bool) -> CommandError {
         Some(FsError::NotAllowed { path, why }) if is_first_request => CommandError::request(
             format!("cannot scale down: {path}: {why}; nothing was changed"),
             "keep more datanodes, or first start those that are new or offline; see `doldam admin report`",
+        ),
+        Some(FsError::InvalidArgument { why, .. }) => CommandError::request(
+            format!("cannot scale: {why}"),
+            "compare the sets and --prefix with the names in `doldam admin report`",
         ),
         _ => CommandError::cluster("scale", "the datanodes")(error),
     }

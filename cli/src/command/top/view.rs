@@ -70,6 +70,9 @@ struct NodeRecord {
     id: u32,
     /// `HOST:PORT` of its data transfer server.
     address: String,
+    /// Its name; absent if it has none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    name: Option<String>,
     /// Its liveness state.
     state: NodeState,
     /// Its admin state.
@@ -113,14 +116,15 @@ struct CopyRecord {
 
 impl TopRecord {
     pub(super) fn new(
-        ClusterStatus { report, group, incomplete, .. }: &ClusterStatus,
+        status: &ClusterStatus,
         repair: &RepairReport,
         rates: &Rates,
         answers: &ResponseTimes,
     ) -> Self {
+        let ClusterStatus { report, group, incomplete, .. } = status;
         let nodes = report.datanodes.iter();
         let mut datanodes: Vec<NodeRecord> =
-            nodes.map(|node| NodeRecord::new(node, rates, answers)).collect();
+            nodes.map(|node| NodeRecord::new(node, status, rates, answers)).collect();
         let sync_max = slow_above(datanodes.iter().map(|node| node.sync_us), SYNC_US_FLOOR);
         let known = datanodes.iter().filter_map(|node| node.answer_us);
         let answer_max = slow_above(known, RESPONSE_US_FLOOR);
@@ -222,7 +226,7 @@ impl TopRecord {
         let rows = self.datanodes.iter().map(|node| {
             [
                 node.id.to_string(),
-                node.address.clone(),
+                node.name.as_ref().unwrap_or(&node.address).clone(),
                 node.in_words(),
                 rate(node.received_per_sec),
                 rate(node.sent_per_sec),
@@ -252,12 +256,18 @@ impl TopRecord {
 
 impl NodeRecord {
     /// Builds the record of one datanode. The caller sets `slow` later, because it depends on the other datanodes.
-    fn new(node: &DatanodeReport, rates: &Rates, answers: &ResponseTimes) -> Self {
+    fn new(
+        node: &DatanodeReport,
+        status: &ClusterStatus,
+        rates: &Rates,
+        answers: &ResponseTimes,
+    ) -> Self {
         let rate = rates.of_node(node.node.id);
         let is_live = node.node.state == NodeState::Live;
         Self {
             id: node.node.id.0,
             address: node.node.address.clone(),
+            name: status.name_of(node.node.id).map(str::to_owned),
             state: node.node.state,
             mode: node.mode,
             received_per_sec: rate.map(|rate| rate.received),

@@ -8,7 +8,8 @@ pub(super) fn all(status: &ClusterStatus) -> impl Iterator<Item = Alarm> {
     let alarm = |severity, lead: &str, next_step: &str, applies: &dyn Fn(&DiskReport) -> bool| {
         let names = listed(status.disks.iter().filter(|disk| applies(disk)).map(|disk| {
             let problem = disk.problem.as_ref().map(|why| format!(" ({why})")).unwrap_or_default();
-            format!("{} on {}{problem}", disk.path, disk.address)
+            let node = status.name_of(disk.node).unwrap_or(&disk.address);
+            format!("{} on {node}{problem}", disk.path)
         }))?;
         Some(Alarm { severity, what: format!("{lead}: {names}"), next_step: next_step.to_owned() })
     };

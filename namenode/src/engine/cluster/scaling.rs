@@ -2,7 +2,7 @@
 //!
 //! A *set* consists of the datanodes named `SET-0`, `SET-1` and so on, like the pods of a Kubernetes stateful set.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use doldam_proto::FsError;
 use doldam_proto::node::check_host;
@@ -33,9 +33,11 @@ impl<'a> Counts<'a> {
     /// Reads the counts of `request`.
     ///
     /// # Errors
-    /// Fails if there are too many sets, or a name is invalid, is repeated or lacks the prefix.
+    /// Fails if there are no or too many sets, or a name is invalid, is repeated or lacks the prefix.
     pub fn new(request: &'a ScaleNodesRequest) -> Result<Self, FsError> {
-        let refuse = |why: String| FsError::InvalidArgument { field: "sets".to_owned(), why };
+        if request.sets.is_empty() && request.prefix.is_empty() {
+            return Err(refuse("neither a set nor a prefix is given".to_owned()));
+        }
         if request.sets.len() > SETS_MAX {
             return Err(refuse(format!("at most {SETS_MAX} are allowed")));
         }
@@ -56,10 +58,27 @@ impl<'a> Counts<'a> {
         Ok(Self { sets, prefix: &request.prefix })
     }
 
+    /// Compares the request with the `names` of all datanodes, so that a typing error does not pass for success.
+    ///
+    /// # Errors
+    /// Fails if the prefix matches no datanode. Without a prefix, fails if one of the sets matches none. With one, an
+    /// unknown set is a new one: were it mistyped, the intended set would leave, and so be safe to stop.
+    pub fn check_known(&self, names: &[&str]) -> Result<(), FsError> {
+        if self.prefix.is_empty() {
+            let known: BTreeSet<&str> =
+                names.iter().copied().filter_map(split).map(|(set, _)| set).collect();
+            if let Some(set) = self.sets.keys().find(|set| !known.contains(**set)) {
+                return Err(refuse(format!("no datanode is named {set}-NUMBER")));
+            }
+        } else if names.iter().all(|name| self.fate(name) == Fate::Unaffected) {
+            return Err(refuse(format!("no set of datanodes starts with {:?}", self.prefix)));
+        }
+        Ok(())
+    }
+
     /// Returns what happens to a datanode called `name`.
     pub fn fate(&self, name: &str) -> Fate {
-        let Some((set, number)) = name.rsplit_once('-') else { return Fate::Unaffected };
-        let Ok(number) = number.parse::<u32>() else { return Fate::Unaffected };
+        let Some((set, number)) = split(name) else { return Fate::Unaffected };
         let has_prefix = !self.prefix.is_empty() && name.starts_with(self.prefix);
         match self.sets.get(set).copied().or(has_prefix.then_some(0)) {
             Some(count) if number < count => Fate::Stays,
@@ -67,6 +86,16 @@ impl<'a> Counts<'a> {
             None => Fate::Unaffected,
         }
     }
+}
+
+/// Splits a datanode's name into its set and its number.
+fn split(name: &str) -> Option<(&str, u32)> {
+    let (set, number) = name.rsplit_once('-')?;
+    Some((set, number.parse().ok()?))
+}
+
+fn refuse(why: String) -> FsError {
+    FsError::InvalidArgument { field: "sets".to_owned(), why }
 }
 
 #[cfg(test)]
@@ -99,7 +128,20 @@ mod tests {
     }
 
     #[test]
+    fn an_unknown_set_needs_a_known_prefix() {
+        let is_accepted = |prefix: &str, sets: &[&str]| {
+            Counts::new(&request(prefix, sets)).unwrap().check_known(&["", "dn-a-0"]).is_ok()
+        };
+        assert!(is_accepted("", &["dn-a"]));
+        assert!(is_accepted("dn-", &["dn-a", "dn-b"]));
+        assert!(!is_accepted("", &["dn-a", "dn-b"]));
+        assert!(!is_accepted("", &["dn"]));
+        assert!(!is_accepted("nd-", &["nd-a"]));
+    }
+
+    #[test]
     fn mistyped_sets_are_refused() {
+        assert!(Counts::new(&request("", &[])).is_err());
         for second in ["dn-a", "dn-b-", "other", "dn-b c", ""] {
             assert!(Counts::new(&request("dn-", &["dn-a", second])).is_err(), "{second}");
         }

@@ -25,6 +25,7 @@ impl Context {
     ) -> Result<wire::ScaleNodesResponse, FsError> {
         check_text("prefix", &request.prefix)?;
         let counts = Counts::new(&request)?;
+        self.check_names(&counts)?;
         let mut response = wire::ScaleNodesResponse::default();
         if request.forget {
             response.forgotten = self.forget_surplus(&counts).await?;
@@ -37,6 +38,22 @@ impl Context {
             self.select_nodes(|node| fate(node) == Fate::Stays && node.replaced_by().is_none());
         response.staying = staying.len() as u32;
         Ok(response)
+    }
+
+    /// Fails if `counts` may miss the datanodes that it is meant for.
+    fn check_names(&self, counts: &Counts<'_>) -> Result<(), FsError> {
+        let cluster = self.cluster_state.cluster();
+        // A name is not stored if its datanode last registered below feature level 12.
+        if cluster.returning(self.cluster_state.now()).any(|(it, _)| it.identity.name.is_empty()) {
+            return Err(still_registering());
+        }
+        // The upgrade that fixes an installation whose datanodes never started must pass.
+        if cluster.nodes().next().is_none() {
+            return Ok(());
+        }
+        let names: Vec<&str> =
+            cluster.with_forgotten().map(|node| node.identity.name.as_str()).collect();
+        counts.check_known(&names)
     }
 
     fn select_nodes(&self, is_wanted: impl Fn(&Node) -> bool) -> BTreeSet<NodeId> {
@@ -58,11 +75,12 @@ impl Context {
     ) -> Result<Vec<wire::NodeAddress>, FsError> {
         let _deciding = self.deciding.lock().await;
         let mut stored = self.driver.read(|tables| Ok(view::nodes(tables)?)).await?;
+        let staying = self.select_nodes(|node| counts.fate(&node.identity.name) == Fate::Stays);
         stored.retain(|node| {
             // A cancelled call may have stored the new state without applying it.
             let is_half_done = node.decision == Decision::InService
                 && self.cluster_state.cluster().mode(node.id).is_draining();
-            counts.fate(&node.name) == Fate::Stays && (node.scaled_down || is_half_done)
+            staying.contains(&node.id) && (node.scaled_down || is_half_done)
         });
         let kept: Vec<u32> = stored.iter().map(|node| node.id.0).collect();
         let to_drain = self.select_nodes(|node| {
@@ -91,8 +109,7 @@ impl Context {
     /// Fails unless the live datanodes that remain can hold the data. Those in `kept` are about to return to service.
     async fn check_rest_suffices(&self, counts: &Counts<'_>, kept: &[u32]) -> Result<(), FsError> {
         if !self.returning_nodes().is_empty() {
-            let why = "the namenode is waiting for its datanodes to register".to_owned();
-            return Err(FsError::Unavailable { why });
+            return Err(still_registering());
         }
         let leaving = self.select_nodes(|node| counts.fate(&node.identity.name) == Fate::Leaves);
         let homes = self.select_nodes(|node| {
@@ -150,4 +167,9 @@ impl Context {
         }
         Ok(forgotten)
     }
+}
+
+fn still_registering() -> FsError {
+    let why = "the namenode is waiting for its datanodes to register".to_owned();
+    FsError::Unavailable { why }
 }

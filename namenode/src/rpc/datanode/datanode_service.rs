@@ -187,10 +187,8 @@ impl Context {
         }
         let (name, host) = parse_name_and_host(&request)?;
         let is_plain = name.is_empty() && host.is_empty();
-        if !is_plain && !self.driver.supports(Level::Applications)? {
-            let why = "--name and --host are available only after all namenodes are upgraded";
-            return Err(FsError::NotAllowed { path: "datanode".to_owned(), why: why.to_owned() });
-        }
+        // While older members cannot store them, only this leader knows the name and the host.
+        let is_stored = !is_plain && self.driver.supports(Level::Applications)?;
         let external = request.external_address;
         check_text("external_address", &external)?;
         if !external.is_empty() && host_of(&external).is_none() {
@@ -205,8 +203,8 @@ impl Context {
             node_uuid: uuid.to_bytes(),
             address: address.clone(),
             rack: rack.clone(),
-            name: name.clone(),
-            host: host.clone(),
+            name: if is_stored { name.clone() } else { String::new() },
+            host: if is_stored { host.clone() } else { String::new() },
         });
         let outcome = self.driver.propose(None, change).await?;
         let Some(outcome::Kind::RegisterNode(registered)) = outcome.kind else {

@@ -108,6 +108,25 @@ async fn a_refused_scale_down_changes_nothing_and_replicas_are_never_forgotten()
 }
 
 #[tokio::test]
+async fn the_datanodes_that_stay_need_free_space_for_the_bytes_of_those_that_leave() {
+    let server = Server::start().await;
+    assert_eq!(scale(&server, 3, false).await.unwrap().staying, 0, "none has started yet");
+    let mut nodes = join_pods(&server, 4).await;
+    let free = 3 * nodes[0].message().volumes[0].available;
+    for used in [free + 1, free] {
+        let mut message = nodes[3].message();
+        message.volumes[0].capacity = 2 * used;
+        message.volumes[0].used = used;
+        nodes[3].send(message).await;
+        server.until("the usage is reported", |report| report_of(report, 4).used == used).await;
+        let refusal = scale(&server, 3, false).await.err();
+        assert_eq!(refusal.is_some_and(|it| it.to_string().contains("free space")), used > free);
+        assert_eq!(draining(&server).await.is_empty(), used > free);
+    }
+    server.stop().await;
+}
+
+#[tokio::test]
 async fn scaling_up_reverses_scaling_down_but_not_an_administrators_decision() {
     let server = Server::start().await;
     let mut nodes = join_pods(&server, 6).await;
