@@ -243,9 +243,9 @@ async fn a_watched_token_readmits_a_forgotten_key_but_not_a_revoked_one() {
     mount(&cluster, "datanode", &cluster.join_token("datanode"));
     let metadata = cluster.namenodes[0].dir.clone();
     let copy = cluster.folder().join("copy");
-    assert!(cluster.namenodes[0].server.stop());
+    assert!(cluster.namenode.stop());
     assert!(Command::new("cp").arg("-a").args([&metadata, &copy]).status().unwrap().success());
-    cluster.namenodes[0].server.restart();
+    cluster.namenode.restart();
 
     let dir = cluster.folder().to_owned();
     let seams = Seams::system();
@@ -263,10 +263,10 @@ async fn a_watched_token_readmits_a_forgotten_key_but_not_a_revoked_one() {
     let key = identity_in(&dir).private_key;
 
     // The copy knows the token, but not the key that enrolled with it.
-    cluster.namenodes[0].server.kill();
+    cluster.namenode.kill();
     fs::remove_dir_all(&metadata).unwrap();
     fs::rename(copy, metadata).unwrap();
-    cluster.namenodes[0].server.restart();
+    cluster.namenode.restart();
     let admin = cluster.client().await;
     enrollment.refresh_from(&tokens, None).await.unwrap();
 
