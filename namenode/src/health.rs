@@ -59,13 +59,11 @@ impl<G: Deref<Target = Role>> Status<G> {
     fn synced(&self) -> Health {
         let view = self.0.view();
         let own = view.members.iter().find(|member| member.id == view.responder_id);
-        let is_synced = match own.map(Member::health) {
-            None | Some(MemberHealth::Lagging | MemberHealth::DiskFull) => false,
-            Some(_) => view.group_id.is_empty() || self.0.has_caught_up.load(Ordering::Relaxed),
-        };
+        let has_caught_up =
+            view.group_id.is_empty() || self.0.has_caught_up.load(Ordering::Relaxed);
         let mut health = self.health(|leader| Health::new(!leader.driver.has_failed()));
-        health.healthy &= is_synced;
-        health.with("synced", is_synced)
+        health.healthy &= has_caught_up && own.is_some_and(stays_synced);
+        health
     }
 
     fn page(&self) -> String {
@@ -104,6 +102,12 @@ impl<G: Deref<Target = Role>> Status<G> {
         page.push_str("</table>");
         page
     }
+}
+
+/// The members' disks fill together. The leader passes even then, so that a load balancer can still serve reads.
+fn stays_synced(member: &Member) -> bool {
+    member.role() == MemberRole::Leader
+        || !matches!(member.health(), MemberHealth::Lagging | MemberHealth::DiskFull)
 }
 
 fn health_of_leader(Leading { driver, cluster_state, .. }: &Leading) -> Health {
@@ -158,4 +162,19 @@ pub(crate) fn endpoints(
         Some(Box::new(move || status.synced())),
         tasks,
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn full_disks_stop_a_rollout_but_leave_the_leader_ready() {
+        let passes = |role: MemberRole| {
+            let health = MemberHealth::DiskFull.into();
+            stays_synced(&Member { role: role.into(), health, ..Member::default() })
+        };
+        assert!(passes(MemberRole::Leader));
+        assert!(!passes(MemberRole::Follower));
+    }
 }
