@@ -45,10 +45,9 @@ fn readiness(node: &Node) -> Health {
 
 /// A rollout may stop the next datanode once this one's replicas count again.
 fn synced(node: &Node) -> Health {
-    let is_synced = node.membership.was_confirmed();
     let mut health = readiness(node);
-    health.healthy &= is_synced;
-    health.with("synced", is_synced)
+    health.healthy &= node.membership.was_confirmed();
+    health
 }
 
 /// Reports the datanode as healthy while it is connected to the namenode and at least one data directory works.

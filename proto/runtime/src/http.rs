@@ -296,7 +296,12 @@ async fn ready(State(monitor): State<Arc<Monitor>>, uri: Uri) -> Response {
     let wants_synced = parameters.any(|it| it.split('=').next() == Some("synced"));
     let synced = monitor.synced.as_ref().filter(|_| wants_synced);
     let check = synced.or(monitor.readiness.as_ref()).unwrap_or(&monitor.pages.health);
-    respond(check(), "not ready")
+    let mut health = check();
+    if wants_synced {
+        // This field distinguishes the response from that of an older server, which ignores the parameter.
+        health.details.insert("synced".to_owned(), health.healthy.into());
+    }
+    respond(health, "not ready")
 }
 
 fn respond(Health { healthy, details }: Health, failure: &str) -> Response {

@@ -86,8 +86,23 @@ pub(crate) async fn run(session: &mut Session, args: HealthArgs) -> CommandResul
     let Some((healthy, details)) = parse(&answer) else {
         return Err(unmet(&args.http, "the response is not a health page"));
     };
+    if args.synced && healthy {
+        check_synced(&args.http, &details)?;
+    }
     session.output.record(&HealthRecord { address: args.http, healthy, details })?;
     Ok(if healthy { ExitCode::Done } else { ExitCode::AnswerIsNo })
+}
+
+/// Fails if the server has ignored `?synced`, and reported only that it is ready.
+fn check_synced(address: &str, details: &Value) -> Result<(), CommandError> {
+    if details.get("synced").is_some() {
+        return Ok(());
+    }
+    Err(CommandError::Unmet {
+        what: format!("the server at {address} is too old for --synced"),
+        next_step: "upgrade it, or check `doldam admin members` and `doldam admin report`"
+            .to_owned(),
+    })
 }
 
 fn unmet(address: &str, why: &str) -> CommandError {
@@ -124,6 +139,12 @@ fn parse(answer: &[u8]) -> Option<(bool, Value)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_readiness_of_an_older_server_does_not_count_as_synced() {
+        assert!(check_synced("a:1", &serde_json::json!({ "status": "ok" })).is_err());
+        assert!(check_synced("a:1", &serde_json::json!({ "synced": true })).is_ok());
+    }
 
     #[test]
     fn the_http_status_determines_health_and_invalid_responses_are_rejected() {
