@@ -21,7 +21,7 @@ use crate::args::{parse_address, parse_duration};
 use crate::config::NAMENODE_DEFAULT;
 use crate::error::{CommandError, CommandResult};
 use crate::server::security::{has_identity, operator_client};
-use crate::server::{self, HttpArgs, ServerArgs, settings};
+use crate::server::{self, HttpArgs, ServerArgs, memory, settings};
 use crate::session::Session;
 use crate::signals::Signals;
 use cluster::{Cluster, Counts};
@@ -273,6 +273,7 @@ async fn start(
     settings::warn_if_relative(&session.messages, &args.dir, false);
     settings::expand_namenode(&mut namenode)?;
     warn_of_overrides(session, datanodes);
+    memory::check(session, memory::of_local(session, counts.namenodes, datanodes), None);
     namenode.listen = listen;
     namenode.join_token_file = None;
     namenode.http = args.http.clone().or(namenode.http);

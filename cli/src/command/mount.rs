@@ -19,7 +19,7 @@ use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
 use crate::output::time::utc;
 use crate::server::ready::ReadyRecord;
-use crate::server::{ServerArgs, gateway, reload};
+use crate::server::{ServerArgs, gateway, memory, reload};
 use crate::session::Session;
 use crate::signals::Signals;
 use crate::transfer::destination::remote_path;
@@ -168,6 +168,7 @@ pub(crate) async fn run(session: &mut Session, args: MountArgs) -> CommandResult
         ..args.settings(&point)?
     };
     check_requirements().map_err(refused)?;
+    memory::check(session, args.memory, Some("--memory"));
     let log_file = match &args.log_file {
         None if args.background => daemon::default_log(session),
         given => given.clone(),

@@ -28,6 +28,14 @@ pub(crate) fn of_datanode(config: &DatanodeConfig) -> u64 {
     (config.streams_max as u64).saturating_mul(MIB * 6 / 5).saturating_add(106 * MIB)
 }
 
+/// Returns the budget of `doldam local`, whose servers share a process. It has one web UI and one S3 gateway.
+pub(crate) fn of_local(session: &Session, namenodes: usize, datanodes: usize) -> u64 {
+    let member = NamenodeConfig { http: None, ..session.file.namenode.clone() };
+    let members = of_namenode(&member).saturating_mul(namenodes as u64);
+    let storage = of_datanode(&session.file.datanode).saturating_mul(datanodes as u64);
+    members.saturating_add(storage).saturating_add(TRANSFER_BYTES + S3_BYTES)
+}
+
 /// Warns if this process may use less than `budget` bytes. `settings` names those that lower the budget.
 pub(crate) fn check(session: &Session, budget: u64, settings: Option<&str>) {
     let limit = cgroup_limit(&|path| fs::read_to_string(path).ok());
