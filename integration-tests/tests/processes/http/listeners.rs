@@ -182,12 +182,19 @@ async fn a_listed_namenode_is_live_but_not_ready_until_the_others_start() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_gateway_and_a_namenode_finish_an_upload_after_sigterm() {
-    let [web, http] = [(); 2].map(|()| ReservedPort::take());
+async fn each_http_server_finishes_an_upload_after_sigterm() {
+    let [web, http, local_http] = [(); 3].map(|()| ReservedPort::take());
     let settings = format!("http = '{}'", address(&http));
     let mut cluster = Cluster::start_as(Layout::new(1).settings(&settings)).await;
     let mut gateway = start_web(&cluster, &web, &[]);
-    for (port, process) in [(&web, &gateway), (&http, &cluster.namenode)] {
+    let mut command = Command::new(binary());
+    let line = "local --dir local --listen 127.0.0.1:0 --namenodes 3 --datanodes 1 --http";
+    clean_environment(&mut command).current_dir(cluster.folder());
+    command.args(line.split(' ')).arg(address(&local_http));
+    let mut local = process::Server::start("local", command, &cluster.folder().join("local.log"));
+    let is_running = || async { local.log().contains("Doldam is running").then_some(()) };
+    cluster.until("the local cluster runs", is_running).await;
+    for (port, process) in [(&local_http, &local), (&web, &gateway), (&http, &cluster.namenode)] {
         let server = reach(&cluster, port).await;
         let request = format!("PUT /files/{}", port.number());
         let mut upload = server.begin(&request, "Expect: 100-continue\r\n", 4, b"").await;
@@ -201,6 +208,7 @@ async fn a_gateway_and_a_namenode_finish_an_upload_after_sigterm() {
         upload.write_all(b"data").await.unwrap();
         assert_eq!(Answer::read(upload).await.status, 201);
     }
+    assert_eq!(local.wait_for_exit().await, 0);
     assert_eq!(gateway.wait_for_exit().await, 0);
     assert_eq!(cluster.namenode.wait_for_exit().await, 0);
 }
