@@ -170,7 +170,11 @@ impl Metadata {
         let trace = self.new_trace();
         let before = self.confirmed_view(&trace).await?;
         let mut retry = Retry::for_change(self, "remove member", self.timeouts());
-        let request = wire::RemoveMemberRequest { address: address.to_owned() };
+        // An internal address takes precedence over another member's external one, as on the leader.
+        let member = before.members.iter().find(|member| member.address == address);
+        let member = member.or_else(|| member_at(&before, address));
+        let member_id = member.map_or(0, |member| member.id);
+        let request = wire::RemoveMemberRequest { address: address.to_owned(), member_id };
         let error = match self.call(&mut retry, &trace, &method::REMOVE_MEMBER, request).await {
             Ok(response) => return Ok(response),
             Err(error) => error,
@@ -178,12 +182,10 @@ impl Metadata {
         // This request has no id, so the retry cache does not cover it. After a lost response, an "unknown address"
         // error may mean that the earlier attempt removed the member.
         let is_unknown = matches!(error.refusal(), Some(FsError::InvalidArgument { .. }));
-        let member =
-            member_at(&before, address).filter(|_| is_unknown && retry.is_outcome_unknown());
+        let member = member.filter(|_| is_unknown && retry.is_outcome_unknown());
         let Some(member) = member else { return Err(error) };
         let after = self.confirmed_view(&trace).await.map_err(|_| FsError::AnswerLost)?;
-        let remains =
-            |other: &wire::Member| other.id == member.id || other.address == member.address;
+        let remains = |other: &wire::Member| other.id == member.id;
         if after.group_id != before.group_id || after.members.iter().any(remains) {
             return Err(error);
         }

@@ -190,6 +190,7 @@ async fn a_lost_removal_succeeds_only_if_the_address_was_a_member() {
     group.script().loses_response = true;
     let removed = client.remove_member("n3:1").await.unwrap();
     assert_eq!((&*removed.address, removed.voters), ("n3:1", 2));
+    assert_eq!(group.script().removals, [3, 3], "a retry must name the same member");
     group.script().loses_response = true;
     let error = client.remove_member("n3:1").await.unwrap_err();
     assert!(matches!(error.refusal(), Some(FsError::InvalidArgument { .. })), "{error:?}");

@@ -61,6 +61,12 @@ pub(crate) fn successor(id: u64) -> u64 {
     u64::from_le_bytes(bytes).max(1)
 }
 
+/// Whether a request to remove the member `wanted` applies to the member `found` at its address. A retry must spare a
+/// namenode that has joined there since. Older clients send 0.
+pub(crate) fn is_removal_of(wanted: u64, found: u64) -> bool {
+    wanted == 0 || found == wanted || found == successor(wanted)
+}
+
 pub(crate) fn refusal(address: &str, why: impl Into<String>) -> FsError {
     FsError::NotAllowed { path: format!("namenode {address}"), why: why.into() }
 }
@@ -208,6 +214,12 @@ mod tests {
             let error = join(&current, &request).unwrap_err().to_string();
             assert!(error.contains(text), "{error}");
         }
+    }
+
+    #[test]
+    fn a_removal_follows_a_rebuilt_member_and_spares_a_new_one() {
+        assert!(is_removal_of(0, 7) && is_removal_of(7, 7) && is_removal_of(7, successor(7)));
+        assert!(!is_removal_of(7, 8));
     }
 
     #[test]

@@ -43,6 +43,8 @@ pub(crate) struct Script {
     pub(crate) foreign: BTreeSet<u64>,
     /// The response to the next `Handover` or `RemoveMember` is lost.
     pub(crate) loses_response: bool,
+    /// The `member_id` of each `RemoveMember`.
+    pub(crate) removals: Vec<u64>,
     /// The member, method and epoch of each call.
     pub(crate) received: Vec<(u64, String, Option<u64>)>,
 }
@@ -262,7 +264,9 @@ impl MemberService for FakeMember {
         &self,
         request: Request<wire::RemoveMemberRequest>,
     ) -> Result<Response<wire::RemoveMemberResponse>, Status> {
-        let (address, mut script) = (request.into_inner().address, self.script.lock());
+        let wire::RemoveMemberRequest { address, member_id } = request.into_inner();
+        let mut script = self.script.lock();
+        script.removals.push(member_id);
         let removed = match script.find(&address) {
             Ok(removed) => removed,
             Err(unknown) => return script.respond(()).and(Err(unknown.into())),

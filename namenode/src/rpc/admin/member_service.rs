@@ -16,7 +16,7 @@ use futures::stream::{self, BoxStream};
 use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
-use crate::engine::membership::{refusal, voters};
+use crate::engine::membership::{is_removal_of, refusal, voters};
 use crate::engine::succession::Witness;
 use crate::member::MembershipChange;
 use crate::metrics::Method;
@@ -78,8 +78,14 @@ impl MemberApi {
         self.member("so no follower can take over")?.hand_over(to.map(|member| member.id)).await
     }
 
-    async fn remove(&self, address: &str) -> Result<RemoveMemberResponse, FsError> {
-        let Member { id, address, .. } = self.find("address", address)?;
+    async fn remove(&self, request: &RemoveMemberRequest) -> Result<RemoveMemberResponse, FsError> {
+        let Member { id, address, .. } = self.find("address", &request.address)?;
+        if !is_removal_of(request.member_id, id) {
+            let why = format!(
+                "the member at {address} was already removed, and a new one has joined there"
+            );
+            return Err(FsError::InvalidArgument { field: "address".to_owned(), why });
+        }
         let remaining =
             self.member("so no quorum would remain")?.change(MembershipChange::Remove(id)).await?;
         Ok(RemoveMemberResponse { address, voters: voters(&remaining).count() as u32 })
@@ -145,7 +151,7 @@ service!(
             let context = Arc::clone(&self.0.leader().await?.context);
             let remove = async {
                 context.callers.check_superuser(&request, "remove members").await?;
-                self.remove(&request.get_ref().address).await
+                self.remove(request.get_ref()).await
             };
             context.answer(Method::RemoveMember, remove).await
         }
