@@ -25,7 +25,7 @@ const NAMENODE_PORT: u16 = 8020;
 /// The settings that `setup` chooses, or that describe one machine. An invitation carries all others.
 const OWN_SETTINGS: &str = "advertise advertise_external auto_format backup_dir credentials dir dirs host http \
                             http_names https_certificate https_key join join_token_file listen metrics_listen \
-                            namenode namenodes rack secure user";
+                            name namenode namenodes rack secure user";
 
 /// A server with a systemd unit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -340,6 +340,7 @@ mod tests {
         let first = plan("a b c").unwrap();
         let edits = "[namenode]\nhadoop_trash = false\ngroups.staff = ['ann']";
         let edited = first.configuration().replace("[namenode]", edits) + "root = '/buckets'";
+        let edited = edited.replace("[datanode]", "[datanode]\nname = 'first'");
         let shared = shared_settings(edited.parse().unwrap());
         let second = Plan { host: "b".to_owned(), rack: None, shared, ..first };
         let file: toml::Table = second.configuration().parse().unwrap();
@@ -347,6 +348,7 @@ mod tests {
         assert_eq!(file["namenode"]["groups"]["staff"][0].as_str(), Some("ann"));
         assert_eq!(file["namenode"]["listen"].as_str(), Some("b:8020"));
         assert!(file["datanode"].get("rack").is_none());
+        assert!(file["datanode"].get("name").is_none());
         assert!(!second.record().contains("hadoop_trash"));
     }
 
