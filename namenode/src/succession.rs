@@ -8,6 +8,7 @@
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use doldam_proto::FsError;
@@ -67,6 +68,10 @@ impl<'a> Succession<'a> {
         let is_restored = stored.is_restored;
         let succession = Self { setup, driver, stored, is_restored, view, warn_at: Uptime::ZERO };
         succession.check()?;
+        // Listed namenodes join without an operator, but only a lone namenode can retire the datanodes' group.
+        let awaits_datanode =
+            is_restored && setup.config.roster().is_some() && succession.contents()?.has_datanodes;
+        setup.role.sightings.awaits_datanode.store(awaits_datanode, Ordering::Relaxed);
         Ok(succession)
     }
 
@@ -241,6 +246,10 @@ impl<'a> Succession<'a> {
         let (disk, dir) = (Arc::clone(&self.setup.seams.disk), self.setup.config.dir.clone());
         let history = self.stored.clone();
         let written = run_blocking(move || history_file::write(disk.as_ref(), &dir, &history));
-        written.await.unwrap_or(Err(StartError::Panicked))
+        written.await.unwrap_or(Err(StartError::Panicked))?;
+        if !self.stored.is_restored {
+            self.setup.role.sightings.awaits_datanode.store(false, Ordering::Relaxed);
+        }
+        Ok(())
     }
 }

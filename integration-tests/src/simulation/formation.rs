@@ -12,7 +12,7 @@ use doldam_runtime::planted::{Safeguard, turn_off};
 use doldam_runtime::random::{Random, SeededRandom};
 use doldam_runtime::tasks::{inline, with_causes};
 use tokio::runtime::Builder;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use self::fleet::Fleet;
 use super::log::{self, Panics};
@@ -27,8 +27,8 @@ const FORMS: &str = "the listed namenodes form a group";
 const REJOINS: &str = "a wiped member waits for its removal, and then rejoins";
 
 const FORMING_MAX: Duration = Duration::from_mins(2);
-/// Long enough for several rounds of inquiries that time out.
-const SEVERAL_ROUNDS: Duration = Duration::from_secs(15);
+/// Long enough for several rounds of inquiries, and for the start of a new cluster.
+const SEVERAL_ROUNDS: Duration = Duration::from_secs(6);
 const FAULTS: usize = 12;
 
 /// What happens in a run.
@@ -42,8 +42,10 @@ pub enum Script {
     CrashWhileFormatting(u64),
     /// The first namenode is wiped as soon as this many disks hold the cluster.
     WipeFounder(usize),
-    /// A group loses the disk of each member in turn, and then several at once.
-    LostDisks,
+    /// A group loses the disk of this member. With an even seed, the member is then cut off for a long time.
+    LostDisk(usize),
+    /// A group loses all disks but one. A secured group then loses that one too.
+    LostQuorum,
     /// The last namenode has a lone namenode's directory.
     Grow,
     /// The cluster moves from one namenode to another during a round of inquiries. For three open namenodes.
@@ -111,7 +113,8 @@ async fn play(fleet: &Fleet) -> Result<(), Violation> {
                 start_over_if_stuck(fleet).await;
             }
         }
-        Script::LostDisks => return Box::pin(lose_disks(fleet)).await,
+        Script::LostDisk(number) => Box::pin(lose_disk(fleet, number)).await?,
+        Script::LostQuorum => return lose_quorum(fleet).await,
         Script::Grow => {
             let last = fleet.options.namenodes - 1;
             fleet.start_alone(last);
@@ -169,31 +172,39 @@ async fn inject_faults(fleet: &Fleet) {
     }
 }
 
-async fn lose_disks(fleet: &Fleet) -> Result<(), Violation> {
+async fn lose_disk(fleet: &Fleet, number: usize) -> Result<(), Violation> {
     let failed = |error: doldam_client::ClientError| Violation::new(REJOINS, with_causes(&error));
-    let last = fleet.options.namenodes - 1;
     fleet.start_all();
     require_group(fleet).await?;
     fleet.connect().await.map_err(failed)?.mkdir("/kept", false).await.map_err(failed)?;
-    for number in 0..=last {
-        let address = namenode_address(number);
-        fleet.wipe(number);
-        if number == 0 {
-            // The partition outlasts every timeout of a join.
-            (1..=last).for_each(|it| fleet.network.block(&namenode_name(0), &namenode_name(it)));
-            sleep(Duration::from_secs(40)).await;
-            fleet.heal();
+    fleet.wipe(number);
+    if fleet.options.seed.is_multiple_of(2) {
+        // The partition outlasts every timeout of a join.
+        for other in 0..fleet.options.namenodes {
+            fleet.network.block(&namenode_name(number), &namenode_name(other));
         }
+        sleep(Duration::from_secs(40)).await;
+        fleet.heal();
+    }
+    let address = namenode_address(number);
+    let advice = format!("doldam admin remove-member {address}");
+    let deadline = Instant::now() + FORMING_MAX;
+    while !fleet.trace.text().contains(&advice) {
         let has_started = fleet.until(SEVERAL_ROUNDS, || fleet.has_started(number)).await;
-        let advice = format!("doldam admin remove-member {address}");
-        if has_started || !fleet.trace.text().contains(&advice) {
+        if has_started || Instant::now() > deadline {
             return Err(Violation::new(REJOINS, format!("{address} did not ask for its removal")));
         }
-        fleet.connect().await.map_err(failed)?.remove_member(&address).await.map_err(failed)?;
-        require_group(fleet).await?;
     }
+    fleet.connect().await.map_err(failed)?.remove_member(&address).await.map_err(failed)?;
+    require_group(fleet).await?;
     fleet.connect().await.map_err(failed)?.stat("/kept").await.map_err(failed)?;
+    Ok(())
+}
 
+async fn lose_quorum(fleet: &Fleet) -> Result<(), Violation> {
+    let last = fleet.options.namenodes - 1;
+    fleet.start_all();
+    require_group(fleet).await?;
     // The only survivor is first mistaken for an empty namenode, and then reachable.
     fleet.misdirect(0, last, 1);
     (0..last).for_each(|number| fleet.wipe(number));
@@ -203,9 +214,12 @@ async fn lose_disks(fleet: &Fleet) -> Result<(), Violation> {
     if fleet.options.is_secured {
         (0..=last).for_each(|number| fleet.wipe(number));
         fleet.deliver_token(0);
-        sleep(SEVERAL_ROUNDS).await;
+        sleep(Duration::from_secs(35)).await;
         if fleet.holders() > 0 {
             return Err(Violation::new(ONE_CLUSTER, "a namenode with a token created a cluster"));
+        }
+        if !fleet.trace.text().contains("has a join token, so it creates no cluster") {
+            return Err(Violation::new(FORMS, "a namenode with a token waits without advice"));
         }
     }
     Ok(())

@@ -13,33 +13,41 @@ fn assert_passes(options: Options) {
     assert!(violation.is_none(), "{trace}\n{options:?}: {violation:?}");
 }
 
-fn assert_passes_open_and_secured(options: Options) {
+/// A full test runs `options` both open and secured.
+fn check(options: Options) {
     assert_passes(options);
-    assert_passes(Options { is_secured: true, ..options });
+    if test_size(false, true) {
+        assert_passes(Options { is_secured: !options.is_secured, ..options });
+    }
+}
+
+/// Secured runs do not replay exactly, so by default only those with a fixed script are secured.
+fn secured(seed: u64, script: Script) -> Options {
+    Options { is_secured: true, ..three(seed, script) }
 }
 
 #[test]
 fn listed_namenodes_form_one_cluster_amid_faults() {
-    for seed in test_size(1..4, 1..200) {
+    for seed in test_size(1..2, 1..200) {
         let namenodes = if seed % 3 == 2 { 5 } else { 3 };
         for script in [Script::Faults, Script::Wipes] {
-            assert_passes_open_and_secured(Options { namenodes, ..three(seed, script) });
+            check(Options { namenodes, ..three(seed, script) });
         }
     }
 }
 
 #[test]
 fn a_power_failure_while_formatting_needs_no_operator() {
-    for changes in (0..150).step_by(test_size(37, 1)) {
-        assert_passes_open_and_secured(three(changes, Script::CrashWhileFormatting(changes)));
+    for changes in test_size(37..38, 0..150) {
+        check(secured(changes, Script::CrashWhileFormatting(changes)));
     }
 }
 
 #[test]
 fn a_founder_that_is_wiped_while_others_join_creates_no_second_cluster() {
     for seed in test_size(1..2, 1..20) {
-        for holders in 1..=3 {
-            assert_passes_open_and_secured(three(seed, Script::WipeFounder(holders)));
+        for holders in test_size(2..3, 1..4) {
+            check(three(seed, Script::WipeFounder(holders)));
         }
     }
 }
@@ -47,13 +55,22 @@ fn a_founder_that_is_wiped_while_others_join_creates_no_second_cluster() {
 #[test]
 fn each_wiped_member_rejoins_after_its_removal_without_a_restart() {
     for seed in test_size(1..2, 1..10) {
-        assert_passes_open_and_secured(three(seed, Script::LostDisks));
+        for member in 0..test_size(1, 3) {
+            check(secured(seed, Script::LostDisk(member)));
+        }
+    }
+}
+
+#[test]
+fn one_survivor_or_one_token_prevents_a_second_cluster() {
+    for seed in test_size(1..2, 1..10) {
+        check(secured(seed, Script::LostQuorum));
     }
 }
 
 #[test]
 fn the_first_listed_namenode_joins_a_lone_one() {
-    assert_passes_open_and_secured(three(1, Script::Grow));
+    check(three(1, Script::Grow));
 }
 
 #[test]

@@ -15,7 +15,7 @@ pub(crate) type Period = [u8; 16];
 /// What a listed namenode has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Standing {
-    /// It has no metadata, keys or join token, and is not joining.
+    /// It has no metadata, keys, join token or datanodes, and is not joining.
     Empty(Period),
     /// It is starting or joining, and may have any of those.
     Occupied,
@@ -91,7 +91,7 @@ pub(crate) enum Obstacle {
     OtherList(String),
     #[error("another listed namenode responds at {0}; check DNS and --advertise")]
     WrongNamenode(String),
-    #[error("{0} has the metadata or a join token of an existing cluster")]
+    #[error("{0} has the metadata, a join token or the datanodes of an existing cluster")]
     NotEmpty(String),
     #[error("the other namenodes have yet to confirm that they are empty")]
     Unconfirmed,

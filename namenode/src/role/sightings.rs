@@ -1,5 +1,7 @@
 //! Passes the histories that members and datanodes present to a lone namenode, which a group may have superseded.
 
+use std::sync::atomic::AtomicBool;
+
 use bytes::Bytes;
 use doldam_proto::group::{MEMBERS_MAX, merge_retired};
 use doldam_proto::wire::GroupHistory;
@@ -25,13 +27,16 @@ pub(crate) struct Sightings {
     /// Notices have their own queue, so that forged ones cannot displace the sightings of authenticated servers.
     notices: mpsc::Sender<Sighting>,
     pub(crate) receivers: Mutex<[mpsc::Receiver<Sighting>; 2]>,
+    /// Whether this restored namenode must stay alone until a datanode has named the group that it replaces.
+    pub(crate) awaits_datanode: AtomicBool,
 }
 
 impl Default for Sightings {
     fn default() -> Self {
         let (sender, sighted) = mpsc::channel(SIGHTINGS_MAX.get());
         let (notices, noticed) = mpsc::channel(1);
-        Self { sender, notices, receivers: Mutex::new([sighted, noticed]) }
+        let receivers = Mutex::new([sighted, noticed]);
+        Self { sender, notices, receivers, awaits_datanode: AtomicBool::new(false) }
     }
 }
 
@@ -59,11 +64,18 @@ impl Sightings {
         }
     }
 
-    /// Discards the queued sightings, whose group may be gone by now. Witnesses that still exist return.
-    pub(crate) async fn clear(&self) {
+    /// Empties the queues, and returns the histories from datanodes. Unlike a member, a datanode that stays connected
+    /// does not present its history again.
+    pub(crate) async fn drain(&self) -> Vec<GroupHistory> {
+        let mut histories = Vec::new();
         for receiver in &mut *self.receivers.lock().await {
-            while receiver.try_recv().is_ok() {}
+            while let Ok(sighting) = receiver.try_recv() {
+                if sighting.witness == Witness::Watching {
+                    histories.push(sighting.history);
+                }
+            }
         }
+        histories
     }
 
     /// Waits until the history of a registering datanode has been judged. The caller must stop waiting when this

@@ -1,6 +1,7 @@
 //! The gRPC service between the members of a namenode group: joining, Raft messages and snapshots.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use doldam_proto::FsError;
@@ -108,6 +109,10 @@ impl PeerApi {
             let why = "it cannot form a group with this lone namenode; join with an empty directory, an address of \
                        its own and the same release";
             return Err(refusal(&request.address, why));
+        }
+        if self.gate.role.sightings.awaits_datanode.load(Ordering::Relaxed) {
+            let why = "restored metadata forms a group only after a datanode has returned; start or restart one";
+            return Err(FsError::Unavailable { why: why.to_owned() });
         }
         self.gate.role.conversion.send_replace(Some(own));
         Err(FsError::Unavailable { why: "the lone namenode is becoming a group".to_owned() })

@@ -1,6 +1,7 @@
 //! Runs a *listed* namenode, whose `join` setting contains its own address. It waits for the others without a time
 //! limit. [`engine::formation`](crate::engine::formation) decides whether it creates the cluster.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use doldam_proto::id::ClusterId;
@@ -8,12 +9,12 @@ use doldam_runtime::clock::Uptime;
 use doldam_runtime::security::EnrollError;
 use doldam_runtime::tasks::with_causes;
 use parking_lot::Mutex;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::{info, warn};
 
 use super::Server;
 use crate::directory::{LOCK_FILE, StartError, identity};
-use crate::engine::formation::{Founder, Report, Roster, Standing};
+use crate::engine::formation::{Founder, Obstacle, Report, Roster, Standing};
 use crate::error::{GroupError, NamenodeError};
 use crate::member::{self, inquiry, lifecycle};
 use crate::role::Role;
@@ -29,6 +30,10 @@ const REPEAT_AFTER: Duration = Duration::from_secs(30);
 
 const NO_TOKEN: &str = "it has no join token; once the cluster exists, create one with `doldam admin join-token \
                         --role namenode`, and pass it with --join-token-file";
+const HAS_DATANODES: &str = "datanodes still hold the data of an existing one";
+const IF_LOST: &str = "Check that all namenodes run, with their disks mounted. Only if the quorum is permanently \
+                       lost, run `doldam namenode recover` on a survivor, or restore a backup; see \
+                       docs/high-availability.md";
 
 /// What a listed namenode reports to the others.
 pub(crate) struct Listed {
@@ -58,7 +63,8 @@ enum Start {
 pub(super) async fn run(server: &Server, listed: &Listed) -> Result<(), NamenodeError> {
     let setup = &server.setup;
     let stopping = setup.tasks.stopping();
-    let mut wait = Wait { setup, listed, warned_at: setup.seams.clock.now(), why: String::new() };
+    let warned_at = setup.seams.clock.now();
+    let mut wait = Wait { setup, listed, has_datanodes: false, warned_at, why: String::new() };
     while !stopping.is_cancelled() {
         let start = stopping.run_until_cancelled(Box::pin(wait.until_decided())).await;
         // This must precede every request whose response is stored in the directory.
@@ -72,37 +78,52 @@ pub(super) async fn run(server: &Server, listed: &Listed) -> Result<(), Namenode
             continue;
         }
         let as_member = async {
-            server.prepare_security().await?;
+            enroll(server).await?;
             lifecycle::run(setup, server).await
         };
         let Err(error) = Box::pin(as_member).await else { break };
         let has_started = server.ready.lock().is_none();
-        if has_started || !depends_on_others(&error) {
-            return Err(error);
-        }
-        wait.explain(with_causes(&error));
+        let Some(why) = reason_to_wait(&error).filter(|_| !has_started) else { return Err(error) };
+        wait.explain(why);
         stopping.run_until_cancelled(sleep(JOIN_PAUSE)).await;
     }
     Ok(())
 }
 
-/// Whether a join that failed with `error` can succeed later, without a change to this namenode.
-fn depends_on_others(error: &NamenodeError) -> bool {
-    matches!(
-        error,
-        NamenodeError::Security(SecurityError::Enroll(EnrollError::Unreachable(_)))
-            | NamenodeError::Group(
-                GroupError::Unreachable { .. }
-                    | GroupError::Refused(_)
-                    | GroupError::WrongCluster { .. }
-                    | GroupError::OldRelease { .. }
-            )
-    )
+/// Gets a certificate if one is needed. That never ends if the token's cluster is lost, so this repeats a warning.
+async fn enroll(server: &Server) -> Result<(), NamenodeError> {
+    let mut prepared = pin!(server.prepare_security());
+    loop {
+        if let Ok(result) = timeout(REPEAT_AFTER, &mut prepared).await {
+            return result;
+        }
+        warn!(
+            "this namenode has a join token, so it creates no cluster, but no leader has accepted it. {IF_LOST}"
+        );
+    }
+}
+
+/// Describes `error` if the join can succeed later, without a change to this namenode.
+fn reason_to_wait(error: &NamenodeError) -> Option<String> {
+    match error {
+        NamenodeError::Security(SecurityError::Enroll(EnrollError::Unreachable(why)))
+        | NamenodeError::Group(GroupError::Unreachable { why }) => {
+            Some(format!("cannot join the cluster: {why}. {IF_LOST}"))
+        }
+        NamenodeError::Group(
+            GroupError::Refused(_)
+            | GroupError::WrongCluster { .. }
+            | GroupError::OldRelease { .. },
+        ) => Some(with_causes(error)),
+        _ => None,
+    }
 }
 
 struct Wait<'a> {
     setup: &'a Setup,
     listed: &'a Listed,
+    /// Whether a datanode has named a group with a listed member.
+    has_datanodes: bool,
     warned_at: Uptime,
     /// The cause in the last warning.
     why: String,
@@ -147,24 +168,33 @@ impl Wait<'_> {
         let may_format = setup.config.auto_format && (setup.config.secure.is_some() || !is_secured);
         let mut founder = Founder::new(roster).filter(|_| may_format);
         let period = setup.seams.random.next_id();
+        let creates_from = Instant::now() + setup.probation();
         let mut may_create = false;
         loop {
             check_empty(setup)?;
             if has_credentials(setup).await {
                 return Ok(Start::AsMember);
             }
-            if may_create {
+            for history in setup.role.sightings.drain().await {
+                self.has_datanodes |= history.addresses.iter().any(|it| roster.contains(it));
+            }
+            let mut exists = self.has_datanodes;
+            if may_create && !exists {
                 info!("all listed namenodes are empty; creating the cluster");
-                setup.role.sightings.clear().await;
                 return Ok(Start::Alone);
             }
-            *standing.lock() = Standing::Empty(period);
-            let obstacle = if let Some(founder) = &mut founder {
+            *standing.lock() = if exists { Standing::Occupied } else { Standing::Empty(period) };
+            let obstacle = if exists {
+                HAS_DATANODES.to_owned()
+            } else if let Some(founder) = &mut founder {
                 let round = inquiry::ask_others(setup, roster).await;
                 let Err(obstacle) = founder.judge(&round) else {
+                    // Give the datanodes of a lost cluster time to reconnect.
+                    sleep_until(creates_from).await;
                     may_create = true;
                     continue;
                 };
+                exists = matches!(obstacle, Obstacle::NotEmpty(_));
                 obstacle.to_string()
             } else if roster.position != 0 {
                 "only the first listed namenode does that".to_owned()
@@ -179,7 +209,8 @@ impl Wait<'_> {
                 member::find_leader(setup).await
             };
             let Err(why) = found else { return Ok(Start::AsMember) };
-            self.explain(format!("cannot create a cluster: {obstacle}. Cannot join one: {why}"));
+            let why = format!("cannot create a cluster: {obstacle}. Cannot join one: {why}");
+            self.explain(if exists { format!("{why}. {IF_LOST}") } else { why });
             sleep(ROUND_PAUSE).await;
         }
     }

@@ -2,12 +2,15 @@
 
 use std::fs;
 use std::path::PathBuf;
+use std::time::Duration;
 
-use doldam_integration_tests::cluster::Cluster;
 use doldam_integration_tests::cluster::layout::Layout;
+use doldam_integration_tests::cluster::{Cluster, DEADLINE};
+use tokio::time::{sleep, timeout};
 
 use super::{ALL, Files, copy_directory, expect, expect_exit, layout, members, recover};
 
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const OLD_COPY: &[&str] = &["is an old copy", "remove-member", "--join"];
 
 /// Returns a group that has grown from a lone namenode, a copy of that namenode's directory, and the file in that copy.
@@ -89,6 +92,52 @@ async fn a_backup_from_before_the_group_replaces_it_only_once_its_members_are_st
     cluster.server(1).kill();
     cluster.server(2).kill();
     cluster.restart_alone(0);
+    cluster.wait_until_live(1).await;
+    old.verify(&cluster.client().await).await;
+}
+
+/// Starts a stopped namenode with the addresses of all.
+fn restart_listed(cluster: &mut Cluster, member: usize) {
+    let mut command = cluster.namenode_command(member);
+    command.args(["--join", cluster.address()]);
+    cluster.server(member).restart_as(command);
+}
+
+async fn wait_for_log(cluster: &mut Cluster, member: usize, text: &str) {
+    let server = cluster.server(member);
+    let logged = async {
+        while !server.log_since_start().contains(text) {
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    let is_logged = timeout(DEADLINE, logged).await.is_ok();
+    assert!(is_logged, "{text:?} is not in:\n{}", server.log_since_start());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn listed_namenodes_that_lost_all_disks_wait_for_a_backup_and_then_for_a_datanode() {
+    let (mut cluster, image, old) = grown(Layout::new(1)).await;
+    for member in ALL {
+        cluster.server(member).kill();
+        fs::remove_dir_all(&cluster.namenodes[member].dir).unwrap();
+    }
+    restart_listed(&mut cluster, 1);
+    restart_listed(&mut cluster, 2);
+    wait_for_log(&mut cluster, 1, "datanodes still hold").await;
+    restart_listed(&mut cluster, 0);
+    wait_for_log(&mut cluster, 0, "restore a backup").await;
+    let dir = cluster.namenodes[0].dir.clone();
+    assert!(!dir.join("VERSION").exists());
+
+    // The backup does not know the datanode's group, so the datanode would refuse a group that formed without it.
+    cluster.namenode.kill();
+    cluster.datanodes[0].server.kill();
+    let backup = format!("{}.backup", image.display());
+    cluster.doldam_ok(&["admin", "restore", &backup, "--dir", dir.to_str().unwrap()]);
+    restart_listed(&mut cluster, 0);
+    wait_for_log(&mut cluster, 1, "after a datanode has returned").await;
+    cluster.datanodes[0].server.restart();
+    cluster.wait_for_group(&ALL).await;
     cluster.wait_until_live(1).await;
     old.verify(&cluster.client().await).await;
 }
