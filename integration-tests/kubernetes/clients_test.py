@@ -24,6 +24,12 @@ def test_the_manuals_user_reaches_s3_under_every_name_of_the_service(release: Re
     assert release.sh("doldam dfs -stat %u /reports/1") == "ann\n"
 
 
+def test_hadoop_starts_while_a_member_has_no_dns_entry(release: Release) -> None:
+    follower = min(name for name, it in release.members().items() if it["role"] != "leader")
+    release.sh(f"cp -r conf absent; sed -i s/{follower}/doldam-namenode-9/ absent/hdfs-site.xml")
+    release.sh("HADOOP_CONF_DIR=absent hadoop fs -cat hdfs://doldam/kept/19 | cmp - kept/19")
+
+
 @pytest.mark.modes("open")
 def test_webhdfs_works_through_its_service(release: Release) -> None:
     release.sh(f"hadoop fs -cat webhdfs://doldam-http.{release.namespace.name}.svc:8021/kept/19 | cmp - kept/19")

@@ -176,10 +176,7 @@ pub(crate) async fn run(session: &mut Session, args: HadoopConfArgs) -> CommandR
     }
     let mut token = None;
     if args.with_token {
-        for (name, value) in ENCRYPTION {
-            let site = if name.starts_with("dfs.") { &mut hdfs } else { &mut core };
-            site.insert(name.to_owned(), value.to_owned());
-        }
+        add_login(&namenodes, &mut core, &mut hdfs);
         let web: Vec<String> = namenodes.iter().map(|address| https(address)).collect();
         token = Some(
             token_file(session, &client, args.expires_in, nameservice, [&namenodes, &web]).await?,
@@ -198,6 +195,19 @@ pub(crate) async fn run(session: &mut Session, args: HadoopConfArgs) -> CommandR
         token_expires_ms,
     })?;
     Ok(ExitCode::Done)
+}
+
+/// Adds the settings for a login with a token.
+fn add_login(namenodes: &[String], core: &mut Properties, hdfs: &mut Properties) {
+    for (name, value) in ENCRYPTION {
+        let site = if name.starts_with("dfs.") { &mut *hdfs } else { &mut *core };
+        site.insert(name.to_owned(), value.to_owned());
+    }
+    // By default, Hadoop looks up a token by IP address, and fails at startup if any member's name does not resolve.
+    // A Kubernetes pod has no DNS entry while it is replaced, and a new address afterwards.
+    if namenodes.len() > 1 && namenodes.iter().any(|address| address.contains(".svc.")) {
+        core.insert("hadoop.security.token.service.use_ip".to_owned(), "false".to_owned());
+    }
 }
 
 /// Returns a token file for the namenodes' RPC and HTTP addresses, and its expiry.
