@@ -47,6 +47,12 @@ def test_datanodes_are_named_after_their_pods_and_machines(release: Release) -> 
     assert {it["name"]: it["host"] for it in release.report()["datanode_names"]} == machines
 
 
+def test_gateways_are_listed_under_the_names_of_their_pods(release: Release) -> None:
+    status = release.sh("doldam --json admin security status")
+    for pod in release.pods("s3"):
+        assert f"{pod}:8022" in status
+
+
 def test_the_default_memory_limits_cover_the_budgets(release: Release) -> None:
     for pod in release.pods():
         assert "memory budgets exceed" not in release.namespace.kubectl("logs", pod)

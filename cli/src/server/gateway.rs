@@ -276,7 +276,14 @@ async fn enroll(
     }
     let namenodes = &session.settings.namenodes;
     let host_names = ServerDescription::https_names(net.as_ref(), address, &[], names).await;
-    let (role, address) = (ServerRole::Gateway, address.to_owned());
+    let role = ServerRole::Gateway;
+    let address = match address.rsplit_once(':') {
+        // Pods all listen on the same address. Other gateways keep the one by which scripts may revoke them.
+        Some(("0.0.0.0" | "[::]", port)) if tokens.is_watched() => {
+            format!("{}:{port}", rustix::system::uname().nodename().to_string_lossy())
+        }
+        _ => address.to_owned(),
+    };
     let server = ServerDescription { role, address, host_names, ..ServerDescription::default() };
     let enrollment = Enrollment::new(Arc::clone(&identity), Arc::clone(net), server, namenodes);
 
