@@ -21,10 +21,10 @@ CHART = "deploy/helm/doldam"
 ROLES = ("namenode", "datanode", "s3")
 BACKUPS_KEPT = 3
 VALUES = f"singleNode=true,image.pullPolicy=Never,namenodes.backups.interval=10s,namenodes.backups.keep={BACKUPS_KEPT}"
-# The secured release keeps the defaults. The open one has two racks, and shorter pauses.
+# The secured release keeps the defaults. The open one has two racks, no backups, and shorter pauses for namenodes.
 OPEN_VALUES = (
     "secure=false,datanodes.racks.default.replicas=2,datanodes.racks.b.replicas=1,"
-    "datanodes.minReadySeconds=10,namenodes.minReadySeconds=10"
+    "namenodes.backups.enabled=false,namenodes.minReadySeconds=10"
 )
 
 
@@ -108,9 +108,9 @@ class Release:
         path = Path("deploy/helm", name)
         (self.directory / path).write_text(manual.replace((ROOT / path).read_text(), images | (replacements or {})))
 
-    def wait_until_healthy(self, datanodes: int = 3, timeout: float = TIMEOUT) -> Any:
+    def wait_until_healthy(self, datanodes: int = 3, namenodes: int = 3, timeout: float = TIMEOUT) -> Any:
         """Waits until all pods are ready, all members vote, and all blocks are replicated. Returns the report."""
-        expected = {"ready": [True] * (3 + datanodes + 2), "live": datanodes, "tolerated": 1}
+        expected = {"ready": [True] * (namenodes + datanodes + 2), "live": datanodes, "tolerated": namenodes // 2}
         no_problems = {"missing": 0, "corrupt": 0, "under_replicated": 0, "incomplete": False}
         seen: dict[str, object] = {}
 
@@ -133,6 +133,11 @@ class Release:
         """Checks that the original cluster has the same `directory` as the clients' pod."""
         assert self.report()["cluster_id"] == self.cluster_id
         self.sh(f"rm -rf copy; doldam get /{directory} copy; diff -qr {directory} copy; rm -r copy")
+
+    def upgrade(self, values: str) -> None:
+        """Changes these values, and waits for the rollout."""
+        options = f"--reset-then-reuse-values --set {values} --wait --timeout 10m"
+        self.run(f"helm upgrade doldam {CHART} {options}", timeout=620)
 
     def uninstall(self) -> None:
         """Saves the values, uninstalls the release, and waits until its servers have stopped."""

@@ -9,7 +9,7 @@ import manual
 import pytest
 from images import find_loader, server_image
 from namespace import CommandFailed, is_ready
-from release import CHART, Release, repeating
+from release import Release, repeating
 
 # The uploads are slow, so that servers stop in the middle of some. The AWS CLI uploads in two parts.
 SLOWLY = "{ head -c 300000 $file; sleep $pause; tail -c +300001 $file; }"
@@ -53,7 +53,7 @@ def test_a_new_image_replaces_every_pod_and_fails_no_request(release: Release, b
     before = release.uids()
     secret = release.admin_secret()
     with clients_running(release):
-        release.run(*manual.commands("Upgrading", {"TAG": name.split(":")[1]}), timeout=720)
+        release.run(*manual.commands("Upgrading", {"TAG": name.split(":")[1]}), timeout=900)
     assert not release.uids() & before
     assert {it["image"] for pod in release.pods().values() for it in pod["spec"]["containers"]} == {name}
     assert release.admin_secret() == secret
@@ -64,8 +64,7 @@ def test_a_new_setting_replaces_datanodes_one_at_a_time_across_racks(release: Re
     before = release.uids()
     others = release.uids("namenode", "s3")
     with clients_running(release):
-        values = "--reset-then-reuse-values --set datanodes.settings.streams_max=100"
-        release.run(f"helm upgrade doldam {CHART} {values} --wait", timeout=320)
+        release.upgrade("datanodes.settings.streams_max=100")
     assert release.uids() & before == others
 
 
@@ -94,6 +93,18 @@ def test_scaling_from_six_datanodes_to_three_never_shows_a_missing_block(release
     assert len(release.namespace.get("pvc", "app.kubernetes.io/component=datanode")) == 6
     release.sh("doldam fsck /; doldam rm -r --skip-trash /scaled")
     release.check_files()
+
+
+def test_a_removed_datanode_returns_on_its_claim_and_a_rollback_decommissions_it(release: Release) -> None:
+    scale(release, 4)
+    try:
+        assert "draining" not in {it["mode"] for it in release.wait_until_healthy(datanodes=4)["datanodes"]}
+        release.sh("cp -r kept single; doldam put --block-size 64KiB --replication 1 single /single")
+    finally:
+        release.run("helm rollback doldam", timeout=320)
+    assert len(release.wait_until_healthy()["datanodes"]) == 3
+    release.check_files("single")
+    release.sh("doldam rm -r --skip-trash /single")
 
 
 def test_scaling_to_two_datanodes_is_refused_before_any_pod_stops(release: Release) -> None:

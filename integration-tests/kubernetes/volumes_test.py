@@ -1,4 +1,4 @@
-"""Backups, lost volumes, and uninstalling."""
+"""Backups, lost volumes, more members, and uninstalling."""
 
 import json
 from collections.abc import Iterator
@@ -6,7 +6,7 @@ from contextlib import contextmanager
 
 import manual
 import pytest
-from namespace import is_ready
+from namespace import CommandFailed, is_ready
 from release import BACKUPS_KEPT, Release
 
 
@@ -81,6 +81,41 @@ def test_a_lost_volume_of_the_first_member_creates_no_second_cluster(release: Re
 @pytest.mark.parametrize("ordinal", [1, 2])
 def test_a_lost_volume_of_another_member_creates_no_second_cluster(release: Release, ordinal: int) -> None:
     lose_volume(release, ordinal)
+
+
+def test_a_datanode_with_a_lost_volume_is_refilled(release: Release) -> None:
+    pod = "doldam-datanode-default-0"
+    former = {it["id"] for it in release.report()["datanodes"]}
+    release.run(f"kubectl delete pvc disk0-{pod} --wait=false", f"kubectl delete pod {pod}")
+    release.check_files()
+
+    def is_refilled() -> bool:
+        live = {it["id"]: it["replicas"] for it in release.report()["datanodes"] if it["state"] == "live"}
+        return len(live) == 3 and live.keys() != former and all(live.values())
+
+    # Re-replication may wait for `dead_after`.
+    release.namespace.wait_until("the new datanode has replicas", is_refilled, timeout=300)
+    release.wait_until_healthy()
+    release.sh("doldam fsck /")
+    release.check_files()
+
+
+# This test leaves the open release with five members, so it must be the last on that release.
+@pytest.mark.modes("open")
+def test_the_group_grows_to_five_members_and_cannot_shrink(release: Release) -> None:
+    release.upgrade("namenodes.replicas=5")
+    release.wait_until_healthy(namenodes=5)
+    before = release.uids()
+    with pytest.raises(CommandFailed, match="cannot be reduced"):
+        release.upgrade("namenodes.replicas=3")
+    with pytest.raises(CommandFailed, match="doldam-check"):
+        release.run("helm rollback doldam")
+    assert "cannot be reduced" in release.namespace.kubectl("logs", "job/doldam-check")
+    # The previous revision is now the deployed one.
+    release.run("helm rollback doldam")
+    release.upgrade("namenodes.replicas=5")
+    assert release.uids() == before
+    release.check_files()
 
 
 def test_reinstalling_keeps_files_and_credentials(release: Release) -> None:

@@ -90,9 +90,9 @@ s3:
   replicas: 2
   # The section [s3].
   settings: {}
-  # 416 MiB, plus small buffers for each transfer.
+  # 480 MiB, plus small buffers for each transfer.
   resources:
-    requests: { cpu: 50m, memory: 416Mi }
+    requests: { cpu: 50m, memory: 480Mi }
     limits: { memory: 1Gi }
   # List external host names in the setting `http_names`.
   service:
@@ -104,7 +104,8 @@ s3:
 
 hooks:
   # Decommission surplus datanodes before an upgrade, and forget them afterwards. That needs a leader, so turn it off
-  # for an upgrade that repairs an unavailable cluster. Never scale down without it.
+  # for an upgrade that repairs an unavailable cluster, and for the installation if your deployment tool runs upgrade
+  # hooks then. Never scale down without it.
   decommission: true
   # A hook continues after Helm's own --timeout, up to this limit.
   timeoutSeconds: 86400

@@ -36,6 +36,10 @@ pub(crate) struct RollPodsArgs {
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "1d")]
     wait_max: Duration,
 
+    /// Replace nothing, and only check that no set has more than this many pods.
+    #[arg(long, value_name = "COUNT")]
+    check_max: Option<usize>,
+
     #[command(flatten)]
     api: ApiArgs,
 }
@@ -131,10 +135,19 @@ fn next_step(sets: &[StatefulSet]) -> RollStep {
     }
 }
 
+/// Fails if a change to `max` replicas would remove a pod.
+fn check_size(sets: &[StatefulSet], max: usize) -> CommandResult {
+    let Some(set) = sets.iter().find(|set| set.pods.len() > max) else { return Ok(ExitCode::Done) };
+    Err(CommandError::Unmet {
+        what: format!("{} cannot be reduced from {} to {max} pods", set.name, set.pods.len()),
+        next_step: "roll back to a revision with the current count; see `helm history`".to_owned(),
+    })
+}
+
 /// Runs `admin roll-pods`.
 ///
 /// # Errors
-/// Fails if a set does not exist, Kubernetes denies access, or `--wait-max` expires.
+/// Fails if a set does not exist or exceeds `--check-max`, Kubernetes denies access, or `--wait-max` expires.
 pub(crate) async fn run(session: &mut Session, args: RollPodsArgs) -> CommandResult {
     let api = Api::new(session, args.api)?;
     let started = Instant::now();
@@ -143,7 +156,10 @@ pub(crate) async fn run(session: &mut Session, args: RollPodsArgs) -> CommandRes
     let mut reported = String::new();
     loop {
         let step = match observe(&api, &args.sets).await {
-            Ok(sets) => next_step(&sets),
+            Ok(sets) => match args.check_max {
+                Some(max) => return check_size(&sets, max),
+                None => next_step(&sets),
+            },
             Err(error) => RollStep::Wait(reason_to_retry(&error)?),
         };
         if step != previous {
@@ -315,6 +331,13 @@ mod tests {
         assert_eq!(step("ON", &[("updatedReplicas", 0)], "O"), "wait");
         assert_eq!(step("ON", &[("replicas", 3)], "O"), "wait");
         assert_eq!(step("NN", &[("observedGeneration", 1)], "N"), "wait");
+    }
+
+    #[test]
+    fn the_size_check_also_counts_absent_pods() {
+        let sets = [set("a", "OOO--", &[])];
+        assert!(check_size(&sets, 3).is_err());
+        assert!(check_size(&sets, 5).is_ok());
     }
 
     #[test]

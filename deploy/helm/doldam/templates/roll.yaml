@@ -21,39 +21,48 @@ rules:
   - { apiGroups: [apps], resources: [statefulsets], verbs: [get], resourceNames: {{ toJson $sets }} }
   - { apiGroups: [""], resources: [pods], verbs: [get], resourceNames: {{ toJson $pods }} }
   - { apiGroups: [""], resources: [pods/eviction], verbs: [create], resourceNames: {{ toJson $pods }} }
+{{- /*
+`roll` replaces outdated pods one at a time. It also runs after the installation, because `helm --wait` does not wait
+for a StatefulSet with the strategy OnDelete.
+`check` refuses a rollback to fewer namenodes. A rollback renders no template, so _checks.tpl cannot do that.
+*/}}
+{{- $check := list (printf "--check-max=%d" (int .Values.namenodes.replicas)) (first $sets) }}
+{{- range list
+  (dict "name" "roll" "events" "post-install,post-upgrade,post-rollback" "retries" 3 "args" $sets)
+  (dict "name" "check" "events" "pre-rollback" "retries" 0 "args" $check)
+}}
 ---
-# Replaces outdated pods one at a time. It also runs after the installation, because `helm --wait` does not wait for a
-# StatefulSet with the strategy OnDelete.
 apiVersion: batch/v1
 kind: Job
 metadata:
-  {{- include "doldam.metadata" (list . "hook" "roll") | nindent 2 }}
+  {{- include "doldam.metadata" (list $ "hook" .name) | nindent 2 }}
   annotations:
-    helm.sh/hook: post-install,post-upgrade,post-rollback
+    helm.sh/hook: {{ .events }}
     helm.sh/hook-weight: "0"
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
     helm.sh/hook-output-log-policy: hook-failed
 spec:
-  backoffLimit: 3
-  activeDeadlineSeconds: {{ add .Values.hooks.timeoutSeconds 60 }}
+  backoffLimit: {{ .retries }}
+  activeDeadlineSeconds: {{ add $.Values.hooks.timeoutSeconds 60 }}
   template:
     metadata:
       labels:
-        {{- include "doldam.selector" (list . "hook") | nindent 8 }}
+        {{- include "doldam.selector" (list $ "hook") | nindent 8 }}
     spec:
-      {{- include "doldam.pod" . | nindent 6 }}
-      {{- include "doldam.placement" .Values.namenodes | nindent 6 }}
+      {{- include "doldam.pod" $ | nindent 6 }}
+      {{- include "doldam.placement" $.Values.namenodes | nindent 6 }}
       serviceAccountName: {{ $name }}-roll
       restartPolicy: Never
       containers:
         - name: doldam
-          {{- include "doldam.container" (list . .Values.hooks.resources) | nindent 10 }}
+          {{- include "doldam.container" (list $ $.Values.hooks.resources) | nindent 10 }}
           args:
             - admin
             - roll-pods
-            - --wait-max={{ int .Values.hooks.timeoutSeconds }}s
-            {{- toYaml $sets | nindent 12 }}
+            - --wait-max={{ int $.Values.hooks.timeoutSeconds }}s
+            {{- toYaml .args | nindent 12 }}
           volumeMounts:
             - { name: account, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true }
       volumes:
-        {{- include "doldam.accountVolume" . | nindent 8 }}
+        {{- include "doldam.accountVolume" $ | nindent 8 }}
+{{- end }}

@@ -1,4 +1,3 @@
-{{- if .Values.hooks.decommission }}
 {{- $prefix := printf "%s-datanode-" (include "doldam.name" .) }}
 {{- $limit := int .Values.hooks.timeoutSeconds }}
 {{- $args := list "admin" "scale" (printf "--prefix=%s" $prefix) "--wait" (printf "--wait-max=%ds" $limit) }}
@@ -6,8 +5,8 @@
 {{- $args = append $args (printf "%s%s=%d" $prefix $name (int $rack.replicas)) }}
 {{- end }}
 {{- $hooks := list
-  (dict "name" "decommission" "events" "pre-upgrade,pre-rollback" "args" $args)
-  (dict "name" "forget" "events" "post-upgrade,post-rollback" "args" (append $args "--forget"))
+  (dict "name" "decommission" "when" "pre" "args" $args)
+  (dict "name" "forget" "when" "post" "args" (append $args "--forget"))
 }}
 {{- range $hooks }}
 ---
@@ -16,7 +15,8 @@ kind: Job
 metadata:
   {{- include "doldam.metadata" (list $ "hook" .name) | nindent 2 }}
   annotations:
-    helm.sh/hook: {{ .events }}
+    # A later rollback to this revision may scale down, whatever this upgrade skips.
+    helm.sh/hook: {{ .when }}-rollback{{ if $.Values.hooks.decommission }},{{ .when }}-upgrade{{ end }}
     helm.sh/hook-weight: "1"
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
     helm.sh/hook-output-log-policy: hook-failed
@@ -29,5 +29,4 @@ spec:
         {{- include "doldam.selector" (list $ "hook") | nindent 8 }}
     spec:
       {{- include "doldam.clientPod" (list $ .args) | nindent 6 }}
-{{- end }}
 {{- end }}
