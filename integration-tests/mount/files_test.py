@@ -115,6 +115,24 @@ def test_an_unlinked_file_lasts_until_it_is_closed(mount, program):
     wait_until("the file is deleted", lambda: not mount.stored_names())
 
 
+def test_the_log_names_an_unlinked_file_that_remains_in_a_moved_directory(cluster, mount, program):
+    program(os.mkdir, "old")
+    mount.put("old/file", b"data")
+    file = program(os.open, "old/file", os.O_RDONLY)
+    program(os.unlink, "old/file")
+    cluster.run("mv", f"{mount.remote}/old", f"{mount.remote}/new")
+    [hidden] = cluster.records("ls", f"{mount.remote}/new")
+    program(os.close, file)
+    wait_until("the log names the file", lambda: Path(hidden["path"]).name in mount.log.read_text())
+
+
+def test_truncate_applies_to_a_file_that_another_client_has_replaced(mount, program):
+    program.save("file", b"old")
+    mount.put("file", b"new")
+    program(os.truncate, "file", 2)
+    assert mount.stored("file") == b"ne"
+
+
 def test_a_file_is_sized_written_and_renamed_while_open_without_staging(cluster, new_mount):
     mount = new_mount(cluster).start("--staging-limit", "1MiB")
     program = mount.program()

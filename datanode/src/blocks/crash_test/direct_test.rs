@@ -1,7 +1,9 @@
 //! Crashes and failures while a block is written with direct I/O and preallocation.
 
 use std::os::unix::fs::MetadataExt;
+use std::time::Duration;
 
+use doldam_runtime::config::ByteSize;
 use doldam_runtime::disk::direct::{ALIGNMENT, padding};
 use doldam_runtime::disk::unreliable::{Bytes, Names};
 
@@ -84,4 +86,21 @@ fn a_writer_that_leaves_frees_its_preallocated_space() {
     assert!(allocated_bytes(&path) >= LENGTH_MAX / 2);
     drop(partial);
     assert!(allocated_bytes(&path) < LENGTH_MAX / 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_paced_frame_reports_its_wait_for_another_writer_once() {
+    let (world, wait) = (world(1), Duration::from_millis(50));
+    let partial = world.store.begin_write(key(FULL), 0, LENGTH_MAX).unwrap();
+    let volume = Arc::clone(&partial.volume);
+    let turn = volume.pacer.turn.lock().await;
+    let other_writer = async move {
+        tokio::time::sleep(wait).await;
+        drop(turn);
+    };
+    let writing = partial.write_paced(0, content(FULL), false, ByteSize(1));
+    let (written, ()) = tokio::join!(writing, other_writer);
+    let (mut partial, _) = written.unwrap();
+    assert_eq!(partial.take_pacing_delay(), wait);
+    assert!(partial.take_pacing_delay().is_zero());
 }
