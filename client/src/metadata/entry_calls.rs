@@ -3,11 +3,11 @@
 use doldam_proto::file::Entry;
 use doldam_proto::id::InodeId;
 use doldam_proto::path::FsPath;
+use doldam_proto::wire;
 use doldam_proto::wire::entry_command::Change;
-use doldam_proto::{FsError, wire};
 
 use super::calls::{call, change};
-use super::retry::is_unimplemented;
+use super::retry::explain_unimplemented;
 use super::{Metadata, bad_answer};
 use crate::error::ClientError;
 use crate::namespace::entry::EntryPage;
@@ -77,13 +77,8 @@ impl Metadata {
         let command = Some(wire::EntryCommand { path: path.to_string(), change: Some(change) });
         let request = wire::ChangeEntryRequest { request: guard.id(), command };
         let trace = self.new_trace();
-        match change!(self.CHANGE_ENTRY("change entry", self.timeouts(), &trace, request)).await {
-            Err(error) if is_unimplemented(&error) => {
-                let path = "symbolic links and writable mounts".to_owned();
-                let why = "available only after all namenodes are upgraded".to_owned();
-                Err(FsError::NotAllowed { path, why }.into())
-            }
-            answer => answer,
-        }
+        let answer =
+            change!(self.CHANGE_ENTRY("change entry", self.timeouts(), &trace, request)).await;
+        answer.map_err(|error| explain_unimplemented(error, "symbolic links and writable mounts"))
     }
 }

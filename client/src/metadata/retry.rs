@@ -92,6 +92,15 @@ pub(super) fn is_unimplemented(error: &ClientError) -> bool {
     matches!(error, ClientError::BadAnswer { what, .. } if what.starts_with(&prefix))
 }
 
+/// Replaces the error of a namenode that is too old for `feature`.
+pub(super) fn explain_unimplemented(error: ClientError, feature: &str) -> ClientError {
+    if !is_unimplemented(&error) {
+        return error;
+    }
+    let why = "available only after all namenodes are upgraded".to_owned();
+    FsError::NotAllowed { path: feature.to_owned(), why }.into()
+}
+
 /// Returns the innermost cause of `status`, which is the most useful: "connection refused" rather than "transport
 /// error".
 pub(crate) fn cause_of(status: &Status) -> String {

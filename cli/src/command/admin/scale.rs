@@ -43,7 +43,7 @@ pub(crate) struct ScaleArgs {
     #[command(flatten)]
     wait: WaitArgs,
 
-    /// Proceed even if too few datanodes remain for the replication factors and stripes in use.
+    /// Proceed even if too few datanodes remain for the replication factors and stripes in use, or only one host.
     #[arg(long, short, conflicts_with = "forget")]
     force: bool,
 }

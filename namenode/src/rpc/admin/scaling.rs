@@ -76,6 +76,12 @@ impl Context {
         let _deciding = self.deciding.lock().await;
         let mut stored = self.driver.read(|tables| Ok(view::nodes(tables)?)).await?;
         let staying = self.select_nodes(|node| counts.fate(&node.identity.name) == Fate::Stays);
+        // Scaling up must not undo an administrator's decommissioning, even after `force` has changed it.
+        let by_hand: BTreeSet<NodeId> = stored
+            .iter()
+            .filter(|node| matches!(node.decision, Decision::Drain { .. }) && !node.scaled_down)
+            .map(|node| node.id)
+            .collect();
         stored.retain(|node| {
             // A cancelled call may have stored the new state without applying it.
             let is_half_done = node.decision == Decision::InService
@@ -98,7 +104,7 @@ impl Context {
                 node_id: id.0,
                 mode: NodeMode::Draining as i32,
                 accept_fewer: force,
-                scaled_down: true,
+                scaled_down: !by_hand.contains(&id),
                 ..Default::default()
             };
             self.change_mode(command).await?;
@@ -125,6 +131,12 @@ impl Context {
                 "only {count} would be live and in service, but the default replication factor is {wanted}"
             )));
         }
+        if wanted > 1 && self.count_hosts(&homes) == 1 && self.count_hosts(&(&homes | &leaving)) > 1
+        {
+            return Err(refuse(
+                "they are all on one host, which would have every replica".to_owned(),
+            ));
+        }
         let used = self.sum_of_nodes(&leaving, |node| node.load.used);
         let available = self.sum_of_nodes(&homes, |node| node.load.available);
         if used > available {
@@ -138,6 +150,10 @@ impl Context {
             self.check_enough_nodes_remain(*node, &remaining, blocks_max).await?;
         }
         Ok(())
+    }
+
+    fn count_hosts(&self, nodes: &BTreeSet<NodeId>) -> usize {
+        self.cluster_state.cluster().hosts(nodes).len()
     }
 
     /// Adds up a figure of those `nodes` that are not dead.
