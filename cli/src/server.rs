@@ -115,6 +115,7 @@ pub(crate) fn http_routes(web: &Web, read_only: bool) -> Router {
 }
 
 /// Waits for a signal or a failure, then stops `tasks`. Until then, SIGHUP reloads `servers`.
+/// `web` is a gateway whose namenode stops with `tasks`, so its aborted uploads must be released before that.
 ///
 /// # Errors
 /// Fails if an essential task failed, or the tasks did not stop in time.
@@ -124,6 +125,7 @@ pub(crate) async fn serve(
     tasks: &BackgroundTasks,
     signals: &mut Signals,
     mut servers: reload::Servers,
+    web: Option<&Web>,
 ) -> CommandResult {
     let (stopping, mut requests) = (tasks.stopping(), signals.reload.take());
     let reloading = async {
@@ -140,7 +142,7 @@ pub(crate) async fn serve(
         () = stopping.cancelled() => None,
     };
     if signalled.is_some() {
-        return stop_after_signal(session, name, tasks, signals).await;
+        return stop_after_signal(session, name, tasks, signals, web).await;
     }
     stop_after_failure(name, tasks, signals).await
 }
@@ -154,6 +156,7 @@ pub(crate) async fn stop_after_signal(
     name: &str,
     tasks: &BackgroundTasks,
     signals: &mut Signals,
+    web: Option<&Web>,
 ) -> CommandResult {
     session.messages.note(&format!("{name}: stopping"));
     let is_drained = tokio::select! {
@@ -163,6 +166,10 @@ pub(crate) async fn stop_after_signal(
     };
     if !is_drained {
         session.messages.warn("aborting the HTTP requests that are still running");
+        if let Some(web) = web {
+            tasks.abort_requests(gateway::CLEANUP_TIMEOUT).await;
+            web.settle(gateway::CLEANUP_TIMEOUT).await;
+        }
     }
     let stopped = stop(tasks, signals).await;
     outcome(name, true, tasks.first_failure(), stopped)

@@ -121,6 +121,7 @@ pub(crate) async fn run(session: &mut Session, args: DatanodeArgs) -> CommandRes
         &tasks,
         &mut signals,
         server::reload::Servers::Datanode(datanode, dirs),
+        None,
     )
     .await
 }

@@ -208,7 +208,7 @@ pub(crate) async fn run(session: &mut Session, args: LocalArgs) -> CommandResult
     let servers = server::reload::Servers::Local(
         cluster.members.iter().map(|it| it.handle.clone()).collect(),
     );
-    server::serve(session, "local", &tasks, &mut signals, servers).await
+    server::serve(session, "local", &tasks, &mut signals, servers, Some(&cluster.web)).await
 }
 
 /// Names the settings in the configuration file that a local cluster chooses itself.

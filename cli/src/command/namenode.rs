@@ -196,7 +196,7 @@ pub(crate) async fn run(session: &mut Session, args: NamenodeArgs) -> CommandRes
         _ = signals.next() => None,
     };
     let Some(started) = started else {
-        return server::stop_after_signal(session, "namenode", &tasks, &mut signals).await;
+        return server::stop_after_signal(session, "namenode", &tasks, &mut signals, None).await;
     };
     let namenode = match started {
         Ok(namenode) => namenode,
@@ -221,6 +221,7 @@ pub(crate) async fn run(session: &mut Session, args: NamenodeArgs) -> CommandRes
         &tasks,
         &mut signals,
         server::reload::Servers::Namenode(namenode),
+        Some(&web),
     )
     .await
 }

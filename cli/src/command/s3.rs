@@ -117,7 +117,7 @@ pub(crate) async fn run(session: &mut Session, mut args: S3Args) -> CommandResul
     let (endpoints, listeners, ready) = tokio::select! {
         biased;
         opened = gateway.open(session, &tasks) => opened?,
-        _ = signals.next() => return server::stop_after_signal(session, "s3", &tasks, &mut signals).await,
+        _ = signals.next() => return server::stop_after_signal(session, "s3", &tasks, &mut signals, None).await,
     };
     let mut options = Options::default();
     (options.root, options.names, options.domains) =
@@ -133,7 +133,7 @@ pub(crate) async fn run(session: &mut Session, mut args: S3Args) -> CommandResul
     session.output.record(&ready)?;
     session.output.flush()?;
     let result =
-        server::serve(session, "s3", &tasks, &mut signals, server::reload::Servers::S3).await;
+        server::serve(session, "s3", &tasks, &mut signals, server::reload::Servers::S3, None).await;
     s3.settle(CLEANUP_TIMEOUT).await;
     result
 }

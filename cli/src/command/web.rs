@@ -102,7 +102,7 @@ pub(crate) async fn run(session: &mut Session, mut args: WebArgs) -> CommandResu
     let (endpoints, listeners, ready) = tokio::select! {
         biased;
         opened = gateway.open(session, &tasks) => opened?,
-        _ = signals.next() => return server::stop_after_signal(session, "web", &tasks, &mut signals).await,
+        _ = signals.next() => return server::stop_after_signal(session, "web", &tasks, &mut signals, None).await,
     };
     let web = Web::new(args.names.http_names, session.client_config());
     web.serve(session.settings.namenodes.clone());
@@ -111,7 +111,8 @@ pub(crate) async fn run(session: &mut Session, mut args: WebArgs) -> CommandResu
     session.output.record(&ready)?;
     session.output.flush()?;
     let result =
-        server::serve(session, "web", &tasks, &mut signals, server::reload::Servers::Web).await;
+        server::serve(session, "web", &tasks, &mut signals, server::reload::Servers::Web, None)
+            .await;
     web.settle(CLEANUP_TIMEOUT).await;
     result
 }

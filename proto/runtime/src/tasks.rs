@@ -59,6 +59,8 @@ struct Shared {
 pub(crate) struct Drain {
     /// Cancelled when the phase begins.
     pub(crate) begun: CancellationToken,
+    /// Cancelled when the remaining requests must end.
+    pub(crate) aborted: CancellationToken,
     /// The listeners and connections that the phase waits for.
     pub(crate) open: TaskTracker,
 }
@@ -137,10 +139,16 @@ impl BackgroundTasks {
     /// Closes the server's HTTP ports, except that for metrics, and waits up to `limit` for the running requests.
     /// Returns whether all have finished. Other tasks keep running, because the requests may need them.
     pub async fn drain(&self, limit: Duration) -> bool {
-        let Drain { begun, open } = &self.shared.drain;
+        let Drain { begun, open, .. } = &self.shared.drain;
         begun.cancel();
         open.close();
         tokio::time::timeout(limit, open.wait()).await.is_ok()
+    }
+
+    /// Like [`drain`](Self::drain), but aborts the requests. Their cleanup can still use the other tasks.
+    pub async fn abort_requests(&self, limit: Duration) {
+        self.shared.drain.aborted.cancel();
+        self.drain(limit).await;
     }
 
     /// Signals all tasks to stop, and waits for them without a timeout.

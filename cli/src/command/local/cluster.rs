@@ -41,6 +41,7 @@ pub(crate) struct Cluster {
     pub(super) members: Vec<Namenode>,
     _datanodes: Vec<DatanodeHandle>,
     pub(crate) folder: Folder,
+    pub(super) web: Web,
     /// The security identity of the first namenode.
     pub(crate) identity: Arc<Identity>,
 }
@@ -107,6 +108,7 @@ impl Cluster {
             members: namenodes,
             _datanodes: handles,
             folder,
+            web: web.clone(),
             identity,
         })
     }

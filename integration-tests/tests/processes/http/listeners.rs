@@ -212,3 +212,24 @@ async fn each_http_server_finishes_an_upload_after_sigterm() {
     assert_eq!(gateway.wait_for_exit().await, 0);
     assert_eq!(cluster.namenode.wait_for_exit().await, 0);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_namenode_releases_the_upload_that_its_stop_aborts() {
+    let http = ReservedPort::take();
+    let settings = format!("http = '{}'", address(&http));
+    let mut cluster = Cluster::start_as(Layout::new(1).settings(&settings)).await;
+    let server = reach(&cluster, &http).await;
+    let request = "PUT /webhdfs/v1/f?op=CREATE&data=true";
+    let _upload = server.begin(request, "", 4, b"da").await;
+    let client = cluster.client().await;
+    cluster.until("the file is open", || async { client.stat("/f").await.ok() }).await;
+    cluster.namenode.terminate();
+    let is_closed = || async { TcpStream::connect(&server.address).await.is_err().then_some(()) };
+    cluster.until("the port is closed", is_closed).await;
+    cluster.namenode.terminate();
+    assert_eq!(cluster.namenode.wait_for_exit().await, 0);
+    cluster.namenode.restart();
+    let server = reach(&cluster, &http).await;
+    let retry = server.begin(&format!("{request}&overwrite=true"), "", 4, b"data").await;
+    assert_eq!(Answer::read(retry).await.status, 201);
+}

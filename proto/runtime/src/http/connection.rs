@@ -119,8 +119,12 @@ pub(super) fn listen(
                     connections.spawn("http connection", async move {
                         let _open = open;
                         let peer = incoming.peer();
-                        let served = server.serve(incoming, &admitted, Hangup(stopping.clone()));
-                        if let Some(Err(cause)) = stopping.run_until_cancelled(served).await {
+                        let aborted = server.drain.aborted.clone();
+                        let served =
+                            pin!(server.serve(incoming, &admitted, Hangup(stopping.clone())));
+                        let served =
+                            stopping.run_until_cancelled(aborted.run_until_cancelled(served));
+                        if let Some(Err(cause)) = served.await.flatten() {
                             debug!(peer, %cause, "an HTTP connection failed or timed out");
                         }
                     });
