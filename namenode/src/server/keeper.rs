@@ -288,8 +288,7 @@ impl Keeper {
             if !(is_starting && this.config.reset_security) {
                 return Err(this.keyring.missing());
             }
-            record =
-                this.enable(driver, self.gate.role.namenodes(), record.secrets.as_ref()).await?;
+            record = this.enable(driver, self.client_addresses(), record.secrets.as_ref()).await?;
         }
         if is_starting && this.is_required() && !record.required {
             record = this.commit(driver, None, Change::Require(true)).await?;
@@ -330,7 +329,16 @@ impl Keeper {
                 "the cluster can be secured only after all namenodes are upgraded",
             ));
         }
-        self.gate.role.security.enable(driver, self.gate.role.namenodes(), None).await
+        self.gate.role.security.enable(driver, self.client_addresses(), None).await
+    }
+
+    /// Returns the addresses for the administrator's credentials, including listed namenodes that have yet to join.
+    fn client_addresses(&self) -> Vec<String> {
+        let role = &self.gate.role;
+        let members = role.namenodes();
+        let mut listed = role.security.config.roster().map(|it| it.others()).unwrap_or_default();
+        listed.retain(|address| !members.contains(address));
+        [members, listed].concat()
     }
 
     /// Enrolls this namenode without a join token, and returns its key id. A founding or restored namenode needs no

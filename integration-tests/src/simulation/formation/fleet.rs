@@ -21,7 +21,7 @@ use futures::future::LocalBoxFuture;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::info_span;
 
-use super::{ONE_CLUSTER, Options};
+use super::{ONE_CLUSTER, Options, Script};
 use crate::simulation::Violation;
 use crate::simulation::clock::SimClock;
 use crate::simulation::disk::{Faults, Machine};
@@ -177,7 +177,11 @@ impl Fleet {
     async fn create_token(&self) -> Option<String> {
         let read = |node: &Node| node.handle().and_then(|_| node.read(ADMIN_CREDENTIALS));
         let text = self.nodes.borrow().iter().find_map(read)?;
-        self.credentials.replace(text.parse().ok());
+        let credentials: Credentials = text.parse().ok()?;
+        if matches!(self.options.script, Script::LostDisk(_)) {
+            assert_eq!(credentials.namenodes, self.list());
+        }
+        self.credentials.replace(Some(credentials));
         let client = self.connect().await.ok()?;
         let token = client.create_join_token(ServerRole::Namenode, Duration::from_hours(1), 100);
         Some(token.await.ok()?.expose())
