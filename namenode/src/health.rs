@@ -58,6 +58,9 @@ impl<G: Deref<Target = Role>> Status<G> {
     /// Returns whether a rollout may stop the next member. The restart of another member does not change this.
     fn synced(&self) -> Health {
         let view = self.0.view();
+        if view.group_id.is_empty() && self.0.has_rival.load(Ordering::Relaxed) {
+            return Health::new(false).with("state", "another cluster is listed");
+        }
         let own = view.members.iter().find(|member| member.id == view.responder_id);
         let has_caught_up =
             view.group_id.is_empty() || self.0.has_caught_up.load(Ordering::Relaxed);

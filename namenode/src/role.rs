@@ -66,6 +66,8 @@ pub(crate) struct Role {
     pub(crate) findings: Mutex<Option<Findings>>,
     /// Whether the running member has caught up with its group at some time.
     pub(crate) has_caught_up: AtomicBool,
+    /// Whether another cluster responds at a listed address. Only a lone namenode updates it.
+    pub(crate) has_rival: AtomicBool,
     pub(crate) reach: Reach,
     pub(crate) sightings: Sightings,
     /// Set to request that this lone namenode become the first member of a group, at the given address.
@@ -96,6 +98,7 @@ impl Role {
             callers: Mutex::default(),
             findings: Mutex::default(),
             has_caught_up: AtomicBool::new(false),
+            has_rival: AtomicBool::new(false),
             reach: Reach::new(Arc::clone(&security.seams.clock)),
             sightings: Sightings::default(),
             conversion: watch::Sender::new(None),

@@ -7,6 +7,7 @@ mod formation;
 pub(crate) mod jmx;
 mod keeper;
 pub(crate) mod port;
+mod rivals;
 
 use std::convert::Infallible;
 use std::sync::Arc;

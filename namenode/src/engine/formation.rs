@@ -19,7 +19,8 @@ pub(crate) enum Standing {
     Empty(Period),
     /// It is starting or joining, and may have any of those.
     Occupied,
-    Running(ClusterId),
+    /// It runs this cluster, or is about to run it alone.
+    Holds(ClusterId),
 }
 
 /// A listed namenode's description of itself.
@@ -72,13 +73,12 @@ impl Roster {
         report.list == self.hash
     }
 
-    /// Returns another cluster than `own` that runs on these namenodes. A lone namenode must not serve beside it.
-    pub(crate) fn rival(&self, own: ClusterId, round: &[Option<Report>]) -> Option<ClusterId> {
-        let mut reports = round.iter().flatten().filter(|report| self.is_shared_by(**report));
-        reports.find_map(|report| match report.standing {
-            Standing::Running(cluster) => (cluster != own).then_some(cluster),
+    /// Returns the cluster of a namenode that has this list.
+    pub(crate) fn cluster_in(&self, report: Report) -> Option<ClusterId> {
+        match report.standing {
+            Standing::Holds(cluster) => self.is_shared_by(report).then_some(cluster),
             Standing::Empty(_) | Standing::Occupied => None,
-        })
+        }
     }
 }
 
@@ -186,13 +186,11 @@ mod tests {
     }
 
     #[test]
-    fn only_another_cluster_with_the_same_list_is_a_rival() {
-        let [ours, theirs] = [1, 2].map(|id| ClusterId([id; 16]));
-        let rival = |list: &str, cluster| {
-            let round = [None, report(list, "c", Standing::Running(cluster))];
-            roster("a b c", "b").unwrap().rival(ours, &round)
+    fn a_cluster_with_another_list_is_ignored() {
+        let cluster = ClusterId([2; 16]);
+        let found = |list: &str| {
+            roster("a b c", "b")?.cluster_in(report(list, "c", Standing::Holds(cluster))?)
         };
-        assert_eq!(rival("a b c", theirs), Some(theirs));
-        assert_eq!([rival("a b c", ours), rival("x y c", theirs)], [None; 2]);
+        assert_eq!([found("a b c"), found("x y c")], [Some(cluster), None]);
     }
 }

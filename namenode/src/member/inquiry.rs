@@ -18,7 +18,7 @@ pub(crate) const MAGIC: [u8; 4] = *b"\x02DLQ";
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns the report of the namenode at `address`, or `None` if no listed namenode responds there.
-pub(super) async fn ask(setup: &Setup, address: &str) -> Option<Report> {
+pub(crate) async fn ask(setup: &Setup, address: &str) -> Option<Report> {
     let exchange = async {
         let mut stream = setup.role.security.seams.net.connect(address).await.ok()?;
         stream.write_all(&MAGIC).await.ok()?;
@@ -48,7 +48,7 @@ fn encode(report: Report) -> Vec<u8> {
     let (kind, id) = match report.standing {
         Standing::Occupied => (0_u8, [0; 16]),
         Standing::Empty(period) => (1, period),
-        Standing::Running(cluster) => (2, cluster.0),
+        Standing::Holds(cluster) => (2, cluster.0),
     };
     [&MAGIC[..], &report.list, &report.position.to_le_bytes(), &[kind], &id].concat()
 }
@@ -64,7 +64,7 @@ async fn read(mut stream: impl AsyncRead + Unpin) -> Option<Report> {
     stream.read_exact(&mut id).await.ok()?;
     let standing = match kind {
         1 => Standing::Empty(id),
-        2 => Standing::Running(ClusterId(id)),
+        2 => Standing::Holds(ClusterId(id)),
         _ => Standing::Occupied,
     };
     Some(Report { list, position, standing })
@@ -76,7 +76,7 @@ mod tests {
 
     #[tokio::test]
     async fn only_a_complete_report_is_read() {
-        let running = Standing::Running(ClusterId([4; 16]));
+        let running = Standing::Holds(ClusterId([4; 16]));
         for standing in [Standing::Occupied, Standing::Empty([3; 16]), running] {
             let report = Report { list: [1; 32], position: 2, standing };
             let bytes = encode(report);

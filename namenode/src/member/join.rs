@@ -27,7 +27,7 @@ const VIEW_TIMEOUT: Duration = Duration::from_secs(2);
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-pub(super) async fn view_of(seams: &Seams, address: &str) -> Result<GroupView, Status> {
+pub(crate) async fn view_of(seams: &Seams, address: &str) -> Result<GroupView, Status> {
     let channel = grpc::channel(std::sync::Arc::clone(&seams.net), address, VIEW_TIMEOUT);
     let mut client =
         MemberServiceClient::new(channel.map_err(|bad| Status::unavailable(bad.to_string()))?);

@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::{info, warn};
 
 use super::Server;
+use super::rivals::{self, Rivals};
 use crate::directory::{LOCK_FILE, StartError, identity};
 use crate::engine::formation::{Founder, Obstacle, Report, Roster, Standing};
 use crate::error::{GroupError, NamenodeError};
@@ -47,9 +48,16 @@ impl Listed {
         Self { roster, standing: Mutex::new(Standing::Occupied) }
     }
 
+    fn end_emptiness(&self) {
+        let mut standing = self.standing.lock();
+        if matches!(*standing, Standing::Empty(_)) {
+            *standing = Standing::Occupied;
+        }
+    }
+
     pub(super) fn report(&self, role: &Role) -> Report {
         let cluster = ClusterId::from_slice(&role.view().cluster_id);
-        self.roster.report(cluster.map_or(*self.standing.lock(), Standing::Running))
+        self.roster.report(cluster.map_or(*self.standing.lock(), Standing::Holds))
     }
 }
 
@@ -68,13 +76,17 @@ pub(super) async fn run(server: &Server, listed: &Listed) -> Result<(), Namenode
     while !stopping.is_cancelled() {
         let start = stopping.run_until_cancelled(Box::pin(wait.until_decided())).await;
         // This must precede every request whose response is stored in the directory.
-        *listed.standing.lock() = Standing::Occupied;
+        listed.end_emptiness();
         if start.ok_or(GroupError::Stopped)?? == Start::Alone {
             if setup.config.secure.is_none() {
                 // This refuses a join token that suggests security on an open cluster's directory.
                 server.prepare_security().await?;
             }
-            Box::pin(server.run_alone()).await?;
+            tokio::select! {
+                biased;
+                ended = Box::pin(server.run_alone()) => ended?,
+                never = Box::pin(rivals::watch(setup, &listed.roster)) => match never {},
+            }
             continue;
         }
         let as_member = async {
@@ -141,21 +153,18 @@ impl Wait<'_> {
             None => self.while_empty().await,
             Some(found) if found.format == identity::MEMBER_FORMAT => Ok(Start::AsMember),
             Some(found) => {
-                self.while_rival_runs(found.cluster).await;
+                self.while_rival_exists(found.cluster).await;
                 Ok(Start::Alone)
             }
         }
     }
 
-    async fn while_rival_runs(&mut self, own: ClusterId) {
-        let Listed { roster, .. } = self.listed;
-        loop {
-            let round = inquiry::ask_others(self.setup, roster).await;
-            let Some(rival) = roster.rival(own, &round) else { return };
-            self.explain(format!(
-                "its directory holds cluster {own}, but another listed namenode runs cluster {rival}; stop the \
-                 namenodes of the unwanted cluster, and move their directories aside"
-            ));
+    async fn while_rival_exists(&mut self, own: ClusterId) {
+        // Each namenode announces its cluster before it asks, so of two that start together, one sees the other.
+        *self.listed.standing.lock() = Standing::Holds(own);
+        let mut rivals = Rivals::new(self.setup, &self.listed.roster);
+        while let Some(why) = rivals.find(own).await {
+            self.explain(why);
             sleep(JOIN_PAUSE).await;
         }
     }

@@ -143,6 +143,33 @@ async fn listed_namenodes_that_lost_all_disks_wait_for_a_backup_and_then_for_a_d
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn listed_namenodes_with_different_clusters_wait_until_only_one_cluster_remains() {
+    let mut cluster = Cluster::start_as(layout(0)).await;
+    for member in ALL {
+        cluster.server(member).kill();
+        fs::remove_dir_all(&cluster.namenodes[member].dir).unwrap();
+    }
+    assert!(cluster.namenode_command(0).arg("--format").output().unwrap().status.success());
+    restart_listed(&mut cluster, 0);
+    wait_for_log(&mut cluster, 0, "namenode ready").await;
+    cluster.restart_alone(1);
+    wait_for_log(&mut cluster, 0, "names a second cluster").await;
+
+    // The first finds a rival without a list, and the second finds one that is waiting.
+    for member in [0, 1] {
+        cluster.server(member).kill();
+        restart_listed(&mut cluster, member);
+        wait_for_log(&mut cluster, member, "waiting for its cluster").await;
+    }
+    assert!(!cluster.namenode.log_since_start().contains("namenode ready"));
+    cluster.namenode.kill();
+    fs::remove_dir_all(&cluster.namenodes[0].dir).unwrap();
+    restart_listed(&mut cluster, 0);
+    restart_listed(&mut cluster, 2);
+    cluster.wait_for_group(&ALL).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_empty_cluster_that_has_accepted_changes_stops_and_keeps_them() {
     let mut cluster = Cluster::start_as(layout(0)).await;
     for member in ALL {
