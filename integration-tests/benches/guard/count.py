@@ -17,6 +17,7 @@ HERE = os.path.dirname(os.path.abspath(__file__))
 sys.path.append(os.path.dirname(HERE))
 
 import document  # noqa: E402
+import slow_paths  # noqa: E402
 
 EXPECTED = os.path.join(HERE, "expected.json")
 DOCS = os.path.normpath(os.path.join(HERE, "..", "..", "..", "docs", "development", "benchmarking.md"))
@@ -113,13 +114,16 @@ def main():
     parser.add_argument("--binary", help="use this build of the `guard` benchmark")
     parser.add_argument("--update", action="store_true", help="record the counts in expected.json and the docs")
     options = parser.parse_args()
-    found = counts(options.binary or built())
+    binary = options.binary or built()
+    with tempfile.TemporaryDirectory() as scratch:
+        dearer = slow_paths.overused(binary, scratch)
+    found = counts(binary)
     if options.update:
         with open(EXPECTED, "w") as out:
             json.dump(found, out, indent=2)
             out.write("\n")
         document.renew(DOCS, "guard", "\n".join(table(found)))
-    expected, dearer = json.load(open(EXPECTED)), []
+    expected = json.load(open(EXPECTED))
     print("| Measure | Counted | Expected | Ratio |\n|---|---:|---:|---:|")
     for what, value in found.items():
         tolerance = TOLERANCES[re.search(r": (.*) per ", what)[1]]
