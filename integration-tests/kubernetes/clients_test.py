@@ -81,5 +81,6 @@ def test_64_concurrent_s3_uploads_fit_the_memory_limits(release: Release) -> Non
 
 
 def test_64_concurrent_native_uploads_fit_the_memory_limits(release: Release) -> None:
-    start = 'for file in load/*; do doldam put --quiet $file /load/ & pids="$pids $!"; done'
+    # Starting 64 processes can occupy a small machine for longer than the default timeout.
+    start = 'for file in load/*; do doldam --timeout 2m put --quiet $file /load/ & pids="$pids $!"; done'
     upload_64_files(release, f"{start}; for pid in $pids; do wait $pid; done")
