@@ -49,9 +49,9 @@ namenodes:
   # The pause between two replacements, in which DNS caches drop the pod's old address.
   minReadySeconds: 30
   # 512 MiB for metadata, 352 MiB for HTTP transfers and 128 MiB during a backup, plus a margin.
-  # Raise the limit with `cache_bytes` and `overlay_bytes`.
+  # Raise the limit with `cache_bytes` and `overlay_bytes`. With too little CPU, members keep changing leaders.
   resources:
-    requests: { cpu: 50m, memory: 512Mi }
+    requests: { cpu: 200m, memory: 512Mi }
     limits: { memory: 1536Mi }
   # The Service for the web UI, the file API and WebHDFS. List external host names in the setting `http_names`.
   service:
