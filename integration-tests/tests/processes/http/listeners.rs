@@ -220,9 +220,11 @@ async fn a_namenode_releases_the_upload_that_its_stop_aborts() {
     let mut cluster = Cluster::start_as(Layout::new(1).settings(&settings)).await;
     let server = reach(&cluster, &http).await;
     let request = "PUT /webhdfs/v1/f?op=CREATE&data=true";
-    let _upload = server.begin(request, "", 4, b"da").await;
+    let _upload = server.begin(request, "", 4 << 20, &vec![1; 2 << 20]).await;
     let client = cluster.client().await;
-    cluster.until("the file is open", || async { client.stat("/f").await.ok() }).await;
+    let has_block =
+        || async { (client.cluster_status().await.ok()?.open_files.reserved > 0).then_some(()) };
+    cluster.until("the upload has a block", has_block).await;
     cluster.namenode.terminate();
     let is_closed = || async { TcpStream::connect(&server.address).await.is_err().then_some(()) };
     cluster.until("the port is closed", is_closed).await;
@@ -230,6 +232,7 @@ async fn a_namenode_releases_the_upload_that_its_stop_aborts() {
     assert_eq!(cluster.namenode.wait_for_exit().await, 0);
     cluster.namenode.restart();
     let server = reach(&cluster, &http).await;
-    let retry = server.begin(&format!("{request}&overwrite=true"), "", 4, b"data").await;
+    assert_eq!(client.cluster_status().await.unwrap().open_files.reserved, 0);
+    let retry = server.begin(request, "", 4, b"data").await;
     assert_eq!(Answer::read(retry).await.status, 201);
 }
