@@ -47,6 +47,8 @@ SHOWN = {
     "s3-upload": "S3: upload 1 MiB in parts of 5 MiB, with three synced replicas",
 }
 STRACES = 7
+# Some secured runs make additional TLS handshakes, which cost as much as tens of MiB. The least of these runs counts.
+SECURED_RUNS = 4
 # How much more than expected is taken for a change: in parts of one. Threads meet differently in each run.
 TOLERANCES = {"instructions": 0.10, "allocations": 0.15, "system calls": 0.35}
 # Valgrind counts `rep movsb` once per byte, so the few copies for which glibc chooses it would outweigh all others, and
@@ -65,8 +67,12 @@ def instructions(command, scratch):
     out = os.path.join(scratch, "callgrind")
     run = ["valgrind", "--tool=callgrind", f"--callgrind-out-file={out}", *command]
     env = {**os.environ, "GLIBC_TUNABLES": VECTOR_COPIES}
-    done = subprocess.run(run, check=True, env=env, stderr=subprocess.PIPE, text=True)
-    return int(re.search(r"Collected : (\d+)", done.stderr)[1])
+
+    def once() -> int:
+        done = subprocess.run(run, check=True, env=env, stderr=subprocess.PIPE, text=True)
+        return int(re.search(r"Collected : (\d+)", done.stderr)[1])
+
+    return min(once() for _ in range(SECURED_RUNS if "secured-read" in command else 1))
 
 
 def allocations(command, scratch):
