@@ -94,6 +94,7 @@ impl Machine {
         };
         // The root directory always exists.
         let _ = machine.state.lock().names.create_dirs(Path::new("/"));
+        machine.state.lock().names.make_durable();
         Arc::new(machine)
     }
 
