@@ -47,7 +47,7 @@ SHOWN = {
     "s3-upload": "S3: upload 1 MiB in parts of 5 MiB, with three synced replicas",
 }
 STRACES = 7
-# Some secured runs make additional TLS handshakes, which cost as much as tens of MiB. The least of these runs counts.
+# Some secured runs make additional TLS handshakes, which cost as much as reading tens of MiB. The least run counts.
 SECURED_RUNS = 4
 # How much more than expected is taken for a change: in parts of one. Threads meet differently in each run.
 TOLERANCES = {"instructions": 0.10, "allocations": 0.15, "system calls": 0.35}
@@ -72,7 +72,11 @@ def instructions(command, scratch):
         done = subprocess.run(run, check=True, env=env, stderr=subprocess.PIPE, text=True)
         return int(re.search(r"Collected : (\d+)", done.stderr)[1])
 
-    return min(once() for _ in range(SECURED_RUNS if "secured-read" in command else 1))
+    if "secured-read" not in command:
+        return once()
+    runs = [once() for _ in range(SECURED_RUNS)]
+    print(f"instructions in each run of {' '.join(command[1:])}: {runs}")
+    return min(runs)
 
 
 def allocations(command, scratch):

@@ -17,7 +17,11 @@ def portable_md5(command: list[str], scratch: str) -> tuple[int, int]:
         report = subprocess.run(run, check=True, stderr=subprocess.PIPE, text=True).stderr
         return int(re.findall(r"Collected : (\d+)", report)[0])
 
-    return within("md5::compress::*"), within("*fast_md5::Md5*::update")
+    portable = within("md5::compress::*")
+    # The ETag of the whole upload always hashes a few bytes with it.
+    if portable == 0:
+        sys.exit(f"cannot count the portable MD5: its function was renamed, or {command[0]} has no symbols")
+    return portable, within("*fast_md5::Md5*::update")
 
 
 def pack_time_queries(command: list[str], scratch: str) -> tuple[int, int]:
