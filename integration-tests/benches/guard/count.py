@@ -47,8 +47,6 @@ SHOWN = {
     "s3-upload": "S3: upload 1 MiB in parts of 5 MiB, with three synced replicas",
 }
 STRACES = 7
-# Some secured runs make additional TLS handshakes, which cost as much as reading tens of MiB. The least run counts.
-SECURED_RUNS = 4
 # How much more than expected is taken for a change: in parts of one. Threads meet differently in each run.
 TOLERANCES = {"instructions": 0.10, "allocations": 0.15, "system calls": 0.35}
 # Valgrind counts `rep movsb` once per byte, so the few copies for which glibc chooses it would outweigh all others, and
@@ -63,20 +61,22 @@ def built():
     return next(m["executable"] for m in messages if m.get("target", {}).get("name") == "guard" and m.get("executable"))
 
 
-def instructions(command, scratch):
-    out = os.path.join(scratch, "callgrind")
-    run = ["valgrind", "--tool=callgrind", f"--callgrind-out-file={out}", *command]
+def instructions(command: list[str], scratch: str) -> int:
+    out = os.path.join(tempfile.mkdtemp(dir=scratch), "callgrind")
+    run = ["valgrind", "--tool=callgrind", f"--callgrind-out-file={out}", "--dump-before=guard::workload_boundary*"]
     env = {**os.environ, "GLIBC_TUNABLES": VECTOR_COPIES}
+    subprocess.run([*run, *command], check=True, env=env, stderr=subprocess.PIPE)
+    if not os.path.exists(f"{out}.2"):
+        sys.exit(f"cannot find workload_boundary: it was renamed, or {command[0]} has no symbols")
+    startup, workload, shutdown = (total_of(out + part) for part in (".1", ".2", ""))
+    # A secured startup makes a varying number of TLS handshakes, which cost as much as reading tens of MiB.
+    # Other workloads leave some of their work to the shutdown.
+    return workload if "secured-read" in command else startup + workload + shutdown
 
-    def once() -> int:
-        done = subprocess.run(run, check=True, env=env, stderr=subprocess.PIPE, text=True)
-        return int(re.search(r"Collected : (\d+)", done.stderr)[1])
 
-    if "secured-read" not in command:
-        return once()
-    runs = [once() for _ in range(SECURED_RUNS)]
-    print(f"instructions in each run of {' '.join(command[1:])}: {runs}")
-    return min(runs)
+def total_of(profile: str) -> int:
+    with open(profile) as lines:
+        return next(int(line.split()[1]) for line in lines if line.startswith("totals:"))
 
 
 def allocations(command, scratch):

@@ -105,11 +105,15 @@ async fn main() -> Outcome<()> {
     // This setup may wait for timers, for example until a datanode has its block keys.
     let mut gateway = String::new();
     match arguments.work {
-        Work::SecuredRead => write(client, 8, 1).await?,
+        Work::SecuredRead => {
+            write(client, 8, 1).await?;
+            read(client, 8).await?; // Opens the connections.
+        }
         Work::S3Upload => gateway = s3::start(&tasks, cluster.namenode.local_addr()).await?,
         _ => {}
     }
     let paused = PausedTimers::new();
+    workload_boundary();
     match arguments.work {
         Work::Write => write(client, arguments.amount, 3).await?,
         Work::Read => {
@@ -128,9 +132,17 @@ async fn main() -> Outcome<()> {
         Work::HadoopNames => hadoop::names(&java, arguments.amount).await?,
         Work::S3Upload => s3::upload(&gateway, arguments.amount).await?,
     }
+    workload_boundary();
     drop((paused, java, cluster));
     tasks.shutdown(LONG).await?;
     Ok(())
+}
+
+/// Marks the start and the end of the workload. `count.py` finds this function by its name.
+#[inline(never)]
+fn workload_boundary() {
+    // A unique body keeps the compiler from removing the function, or merging it with another.
+    std::hint::black_box("workload boundary");
 }
 
 async fn start(
