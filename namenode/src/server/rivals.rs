@@ -44,18 +44,21 @@ impl<'a> Rivals<'a> {
             let rival = cluster.filter(|cluster| *cluster != own)?;
             Some(format!(
                 "its directory holds cluster {own}, but {address} has cluster {rival}; stop the namenodes of the \
-                 unwanted cluster, move their directories aside, and start them with the same --join"
+                 unwanted cluster, move their directories aside, and start them with the same --join (if they stay \
+                 stopped, restart this namenode)"
             ))
         })
     }
 }
 
-/// Reports rivals that were unreachable at the start. It stops nothing, because their responses are not authenticated.
+/// Reports rivals that were unreachable at the start, and fails `/readyz?synced` for them. The namenode keeps serving,
+/// because their responses are not authenticated.
 pub(super) async fn watch(setup: &Setup, roster: &Roster) -> Infallible {
+    let mut rivals = Rivals::new(setup, roster);
     loop {
         sleep(WATCH_INTERVAL).await;
         let Some(own) = ClusterId::from_slice(&setup.role.view().cluster_id) else { continue };
-        let found = Rivals::new(setup, roster).find(own).await;
+        let found = rivals.find(own).await;
         let was_known = setup.role.has_rival.swap(found.is_some(), Ordering::Relaxed);
         if let Some(why) = found.filter(|_| !was_known) {
             warn!(why, "this namenode's list names a second cluster");

@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use doldam_integration_tests::cluster::layout::Layout;
 use doldam_integration_tests::cluster::{Cluster, DEADLINE};
+use tokio::io::AsyncReadExt;
+use tokio::net::TcpListener;
 use tokio::time::{sleep, timeout};
 
 use super::{ALL, Files, copy_directory, expect, expect_exit, layout, members, recover};
@@ -114,6 +116,15 @@ async fn wait_for_log(cluster: &mut Cluster, member: usize, text: &str) {
     assert!(is_logged, "{text:?} is not in:\n{}", server.log_since_start());
 }
 
+/// Closes all connections to `address`, until `count` of them were inquiries of a listed namenode.
+async fn drop_inquiries(address: &str, mut count: usize) {
+    let listener = TcpListener::bind(address).await.unwrap();
+    while count > 0 {
+        let (mut stream, _) = listener.accept().await.unwrap();
+        count -= usize::from(stream.read_u8().await.is_ok_and(|first| first == 2));
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn listed_namenodes_that_lost_all_disks_wait_for_a_backup_and_then_for_a_datanode() {
     let (mut cluster, image, old) = grown(Layout::new(1)).await;
@@ -154,6 +165,14 @@ async fn listed_namenodes_with_different_clusters_wait_until_only_one_cluster_re
     wait_for_log(&mut cluster, 0, "namenode ready").await;
     cluster.restart_alone(1);
     wait_for_log(&mut cluster, 0, "names a second cluster").await;
+
+    // A silent rival still counts. The second inquiry shows that the first has been evaluated.
+    cluster.server(1).kill();
+    timeout(DEADLINE, drop_inquiries(&cluster.namenodes[1].address, 2)).await.unwrap();
+    let http = cluster.namenodes[0].http.as_deref().unwrap();
+    expect(&cluster, &["--json", "admin", "health", "--synced", http], 1, &["another cluster"]);
+    cluster.restart_alone(1);
+    wait_for_log(&mut cluster, 1, "namenode ready").await;
 
     // The first finds a rival without a list, and the second finds one that is waiting.
     for member in [0, 1] {
