@@ -57,21 +57,24 @@ fn a_name_that_looks_like_an_id_is_refused() {
 
 #[test]
 fn scaling_keeps_a_second_host_and_an_administrators_decommissioning() {
-    let home = Home::of_servers("heartbeat = '100ms'\ndefault_replication = 2");
+    let home = Home::of_servers("heartbeat = '100ms'\ndefault_replication = 1");
     let namenode = Server::start(&home, &["namenode", "--dir", "nn", "--listen", "127.0.0.1:0"]);
     let address = namenode.address.as_str();
-    let _datanodes = [0, 1, 2].map(|index| {
+    let _datanodes = [0, 1, 2, 3].map(|index| {
         let line = format!(
             "datanode --dir {index} --name dn-{index} --host m{} --listen 127.0.0.1:0 --namenode {address}",
-            index / 2
+            index / 3
         );
         Server::start(&home, &line.split(' ').collect::<Vec<_>>())
     });
     let run =
         |line: &str| home.run(&line.split(' ').chain(["--namenode", address]).collect::<Vec<_>>());
-    home.wait_until_live(address, 3);
+    home.wait_until_live(address, 4);
+    home.write("f", noise(1, 100));
+    run("put --replication 2 f /f").ok();
     run("admin scale dn=2").expect(2).says(&["all on one host"]);
-    for line in ["admin decommission dn-2", "admin scale --force dn=2", "admin scale dn=3"] {
+    run("admin decommission dn-3").ok();
+    for line in ["admin scale dn=2", "admin scale --force dn=2", "admin scale dn=4"] {
         run(line).ok();
     }
     assert!(run("--json admin report").ok().text().contains(r#""mode":"draining""#));

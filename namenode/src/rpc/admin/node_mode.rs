@@ -103,14 +103,15 @@ impl Context {
     }
 
     /// Refuses to decommission a datanode if the remaining datanodes are too few for the replication factor of one of
-    /// its first `blocks_max` blocks.
+    /// its first `blocks_max` blocks. Otherwise returns the highest of these factors.
     pub(super) async fn check_enough_nodes_remain(
         &self,
         node: NodeId,
         remaining: &Remaining,
         blocks_max: usize,
-    ) -> Result<(), FsError> {
+    ) -> Result<usize, FsError> {
         let stay = remaining.count;
+        let mut highest = 0;
         let mut after: Option<BlockId> = None;
         for _ in 0..blocks_max.div_ceil(SLICE_BLOCKS) {
             let (last, wanted, file) = self
@@ -155,13 +156,12 @@ impl Context {
                     why,
                 });
             }
-            match last {
-                Some(last) => after = Some(last),
-                None => return Ok(()),
-            }
+            highest = highest.max(wanted);
+            let Some(last) = last else { break };
+            after = Some(last);
             tokio::task::yield_now().await;
         }
-        Ok(())
+        Ok(highest)
     }
 
     /// Refuses to decommission a datanode with a member of `stripe` if the members would have to move closer together.

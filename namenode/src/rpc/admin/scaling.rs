@@ -131,12 +131,6 @@ impl Context {
                 "only {count} would be live and in service, but the default replication factor is {wanted}"
             )));
         }
-        if wanted > 1 && self.count_hosts(&homes) == 1 && self.count_hosts(&(&homes | &leaving)) > 1
-        {
-            return Err(refuse(
-                "they are all on one host, which would have every replica".to_owned(),
-            ));
-        }
         let used = self.sum_of_nodes(&leaving, |node| node.load.used);
         let available = self.sum_of_nodes(&homes, |node| node.load.available);
         if used > available {
@@ -144,16 +138,33 @@ impl Context {
                 "they have {available} bytes of free space, but must take over {used} bytes"
             )));
         }
+        let loses_second_host = self.loses_second_host(&homes, &leaving);
         let remaining = Remaining { count, homes };
+        let mut highest = wanted;
         for node in &leaving {
             let blocks_max = ALL_BLOCKS_CHECKED_MAX.div_ceil(leaving.len());
-            self.check_enough_nodes_remain(*node, &remaining, blocks_max).await?;
+            let factor = self.check_enough_nodes_remain(*node, &remaining, blocks_max).await?;
+            highest = highest.max(factor);
+        }
+        if loses_second_host && highest > 1 {
+            return Err(refuse(
+                "they are all on one host, which would have every replica".to_owned(),
+            ));
         }
         Ok(())
     }
 
-    fn count_hosts(&self, nodes: &BTreeSet<NodeId>) -> usize {
-        self.cluster_state.cluster().hosts(nodes).len()
+    /// Returns whether `homes` share a host, and a datanode on another one would newly leave. A dead datanode counts,
+    /// because its host may only be restarting.
+    fn loses_second_host(&self, homes: &BTreeSet<NodeId>, leaving: &BTreeSet<NodeId>) -> bool {
+        let cluster = self.cluster_state.cluster();
+        let newly_leaving = leaving.iter().filter(|id| {
+            cluster
+                .node(**id)
+                .is_some_and(|it| !it.mode.is_draining() && it.replaced_by().is_none())
+        });
+        cluster.hosts(homes).len() == 1
+            && cluster.hosts(homes.iter().chain(newly_leaving)).len() > 1
     }
 
     /// Adds up a figure of those `nodes` that are not dead.
