@@ -59,7 +59,7 @@ impl<G: Deref<Target = Role>> Status<G> {
     fn synced(&self) -> Health {
         let view = self.0.view();
         if view.group_id.is_empty() && self.0.has_rival.load(Ordering::Relaxed) {
-            return Health::new(false).with("state", "another cluster is listed");
+            return Health::new(false).with("state", "another cluster is listed; see the log");
         }
         let own = view.members.iter().find(|member| member.id == view.responder_id);
         let has_caught_up =

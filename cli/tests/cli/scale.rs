@@ -70,8 +70,6 @@ fn scaling_keeps_a_second_host_and_an_administrators_decommissioning() {
     let run =
         |line: &str| home.run(&line.split(' ').chain(["--namenode", address]).collect::<Vec<_>>());
     home.wait_until_live(address, 4);
-    home.write("f", noise(1, 100));
-    run("put --replication 2 f /f").ok();
     run("admin scale dn=2").expect(2).says(&["all on one host"]);
     run("admin decommission dn-3").ok();
     for line in ["admin scale dn=2", "admin scale --force dn=2", "admin scale dn=4"] {

@@ -49,7 +49,8 @@ namenodes:
   # The pause between two replacements, in which DNS caches drop the pod's old address.
   minReadySeconds: 30
   # 512 MiB for metadata, 352 MiB for HTTP transfers and 128 MiB during a backup, plus a margin.
-  # Raise the limit with `cache_bytes` and `overlay_bytes`. With too little CPU, members keep changing leaders.
+  # Raise the limit with `cache_bytes` and `overlay_bytes`.
+  # If starved members keep changing leaders, raise the CPU request or `election_timeout`.
   resources:
     requests: { cpu: 200m, memory: 512Mi }
     limits: { memory: 1536Mi }

@@ -13,6 +13,7 @@ use tokio::time::{sleep, timeout};
 use super::{ALL, Files, copy_directory, expect, expect_exit, layout, members, recover};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const INQUIRY_FIRST_BYTE: u8 = 2;
 const OLD_COPY: &[&str] = &["is an old copy", "remove-member", "--join"];
 
 /// Returns a group that has grown from a lone namenode, a copy of that namenode's directory, and the file in that copy.
@@ -121,7 +122,7 @@ async fn drop_inquiries(address: &str, mut count: usize) {
     let listener = TcpListener::bind(address).await.unwrap();
     while count > 0 {
         let (mut stream, _) = listener.accept().await.unwrap();
-        count -= usize::from(stream.read_u8().await.is_ok_and(|first| first == 2));
+        count -= usize::from(stream.read_u8().await.is_ok_and(|first| first == INQUIRY_FIRST_BYTE));
     }
 }
 
@@ -166,7 +167,7 @@ async fn listed_namenodes_with_different_clusters_wait_until_only_one_cluster_re
     cluster.restart_alone(1);
     wait_for_log(&mut cluster, 0, "names a second cluster").await;
 
-    // A silent rival still counts. The second inquiry shows that the first has been evaluated.
+    // An unresponsive rival still counts. The second inquiry shows that the first has been evaluated.
     cluster.server(1).kill();
     timeout(DEADLINE, drop_inquiries(&cluster.namenodes[1].address, 2)).await.unwrap();
     let http = cluster.namenodes[0].http.as_deref().unwrap();

@@ -103,15 +103,14 @@ impl Context {
     }
 
     /// Refuses to decommission a datanode if the remaining datanodes are too few for the replication factor of one of
-    /// its first `blocks_max` blocks. Otherwise returns the highest of these factors.
+    /// its first `blocks_max` blocks.
     pub(super) async fn check_enough_nodes_remain(
         &self,
         node: NodeId,
         remaining: &Remaining,
         blocks_max: usize,
-    ) -> Result<usize, FsError> {
+    ) -> Result<(), FsError> {
         let stay = remaining.count;
-        let mut highest = 0;
         let mut after: Option<BlockId> = None;
         for _ in 0..blocks_max.div_ceil(SLICE_BLOCKS) {
             let (last, wanted, file) = self
@@ -156,12 +155,13 @@ impl Context {
                     why,
                 });
             }
-            highest = highest.max(wanted);
-            let Some(last) = last else { break };
-            after = Some(last);
+            match last {
+                Some(last) => after = Some(last),
+                None => return Ok(()),
+            }
             tokio::task::yield_now().await;
         }
-        Ok(highest)
+        Ok(())
     }
 
     /// Refuses to decommission a datanode with a member of `stripe` if the members would have to move closer together.

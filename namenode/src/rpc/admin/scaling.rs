@@ -131,6 +131,12 @@ impl Context {
                 "only {count} would be live and in service, but the default replication factor is {wanted}"
             )));
         }
+        // Any file may have more replicas than the default, and repair may have moved them off an offline host.
+        if self.loses_second_host(&homes, &leaving) {
+            return Err(refuse(
+                "they are all on one host, which would have every replica".to_owned(),
+            ));
+        }
         let used = self.sum_of_nodes(&leaving, |node| node.load.used);
         let available = self.sum_of_nodes(&homes, |node| node.load.available);
         if used > available {
@@ -138,18 +144,10 @@ impl Context {
                 "they have {available} bytes of free space, but must take over {used} bytes"
             )));
         }
-        let loses_second_host = self.loses_second_host(&homes, &leaving);
         let remaining = Remaining { count, homes };
-        let mut highest = wanted;
         for node in &leaving {
             let blocks_max = ALL_BLOCKS_CHECKED_MAX.div_ceil(leaving.len());
-            let factor = self.check_enough_nodes_remain(*node, &remaining, blocks_max).await?;
-            highest = highest.max(factor);
-        }
-        if loses_second_host && highest > 1 {
-            return Err(refuse(
-                "they are all on one host, which would have every replica".to_owned(),
-            ));
+            self.check_enough_nodes_remain(*node, &remaining, blocks_max).await?;
         }
         Ok(())
     }
