@@ -47,6 +47,7 @@ SHOWN = {
     "s3-upload": "S3: upload 1 MiB in parts of 5 MiB, with three synced replicas",
 }
 STRACES = 7
+ALLOCATOR_CALLS = re.compile(r"^cfn=(?:malloc|calloc|realloc|posix_memalign)\ncalls=(\d+)", re.MULTILINE)
 # How much more than expected is taken for a change: in parts of one. Threads meet differently in each run.
 TOLERANCES = {"instructions": 0.10, "allocations": 0.15, "system calls": 0.35}
 # Valgrind counts `rep movsb` once per byte, so the few copies for which glibc chooses it would outweigh all others, and
@@ -61,25 +62,34 @@ def built():
     return next(m["executable"] for m in messages if m.get("target", {}).get("name") == "guard" and m.get("executable"))
 
 
-def instructions(command: list[str], scratch: str) -> int:
+def is_secured(command: list[str]) -> bool:
+    """A secured startup makes a varying number of TLS handshakes, which cost as much as reading tens of MiB."""
+    return "secured-read" in command
+
+
+def profile(command: list[str], scratch: str) -> str:
+    """Return callgrind's output. It includes the shutdown, which finishes some work, unless the cluster is secured."""
     out = os.path.join(tempfile.mkdtemp(dir=scratch), "callgrind")
-    run = ["valgrind", "--tool=callgrind", f"--callgrind-out-file={out}", "--dump-before=guard::workload_boundary*"]
+    run = ["valgrind", "--tool=callgrind", f"--callgrind-out-file={out}", "--compress-strings=no"]
+    if is_secured(command):
+        run.append("--dump-before=guard::workload_boundary*")
+        out += ".2"
     env = {**os.environ, "GLIBC_TUNABLES": VECTOR_COPIES}
     subprocess.run([*run, *command], check=True, env=env, stderr=subprocess.PIPE)
-    if not os.path.exists(f"{out}.2"):
+    if not os.path.exists(out):
         sys.exit(f"cannot find workload_boundary: it was renamed, or {command[0]} has no symbols")
-    startup, workload, shutdown = (total_of(out + part) for part in (".1", ".2", ""))
-    # A secured startup makes a varying number of TLS handshakes, which cost as much as reading tens of MiB.
-    # Other workloads leave some of their work to the shutdown.
-    return workload if "secured-read" in command else startup + workload + shutdown
+    with open(out) as text:
+        return text.read()
 
 
-def total_of(profile: str) -> int:
-    with open(profile) as lines:
-        return next(int(line.split()[1]) for line in lines if line.startswith("totals:"))
+def instructions(command: list[str], scratch: str) -> int:
+    return int(re.findall(r"^totals: (\d+)", profile(command, scratch), re.MULTILINE)[0])
 
 
 def allocations(command, scratch):
+    if is_secured(command):  # memcheck cannot leave out the startup.
+        calls = ALLOCATOR_CALLS.findall(profile(command, scratch))
+        return sum(map(int, calls)) or sys.exit("cannot count allocations: callgrind names no call of malloc")
     run = ["valgrind", "--tool=memcheck", "--leak-check=no", "--undef-value-errors=no", *command]
     done = subprocess.run(run, check=True, stderr=subprocess.PIPE, text=True)
     return int(re.search(r"total heap usage: ([\d,]+) allocs", done.stderr)[1].replace(",", ""))
