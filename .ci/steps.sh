@@ -19,15 +19,15 @@ need() {
     DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "$2" >/dev/null
 }
 
-# Puts Helm on the path. Debian has no package of it.
-need_helm() {
-    command -v helm >/dev/null && return
-    local prefix=$DOLDAM_CI_CACHE/helm
-    if [ ! -x "$prefix/bin/helm" ]; then
-        command -v micromamba >/dev/null || { echo "install Helm, or micromamba to fetch it" >&2; exit 1; }
-        echo "installing Helm"
+# need_conda COMMAND PACKAGE...: puts the conda-forge packages on the path if the command is missing.
+need_conda() {
+    command -v "$1" >/dev/null && return
+    local prefix=$DOLDAM_CI_CACHE/$1
+    if [ ! -x "$prefix/bin/$1" ]; then
+        command -v micromamba >/dev/null || { echo "install $1, or micromamba to fetch it" >&2; exit 1; }
+        echo "installing $1"
         rm -rf "$prefix"
-        micromamba create --quiet --yes --prefix "$prefix" --channel conda-forge 'kubernetes-helm=4.*'
+        micromamba create --quiet --yes --prefix "$prefix" --channel conda-forge "${@:2}"
     fi
     export PATH=$PATH:$prefix/bin
 }

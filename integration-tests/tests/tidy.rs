@@ -318,6 +318,7 @@ fn the_korean_readme_has_the_commands_links_and_figures_of_the_english_one() {
     let (english, korean) = (read("README.md"), read("README.ko.md"));
     assert!(blocks(&english, "sh").len() > 4, "the blocks are found");
     assert_eq!(blocks(&korean, "sh"), blocks(&english, "sh"));
+    assert_eq!(blocks(&korean, "python"), blocks(&english, "python"));
     assert_eq!(figures(&korean), figures(&english));
     let sorted = |mut links: Vec<String>| {
         links.sort_unstable();

@@ -80,10 +80,17 @@ pub(super) const PACKAGES: &[(&str, &str, &[&str])] = &[
         "doldam-datafusion",
         &["doldam-client", "doldam-object-store"],
     ),
+    ("client/python", "doldam-python", &["doldam-proto", "doldam-runtime", "doldam-client"]),
     (
         "test-support/features",
         "doldam-test-features",
-        &["doldam", "doldam-integration-tests", "doldam-object-store", "doldam-runtime"],
+        &[
+            "doldam",
+            "doldam-integration-tests",
+            "doldam-object-store",
+            "doldam-python",
+            "doldam-runtime",
+        ],
     ),
     ("integration-tests/fuzz", "doldam-fuzz", &["doldam-integration-tests"]),
 ];
