@@ -1,0 +1,131 @@
+"""Files that are open for reading."""
+
+from __future__ import annotations
+
+import errno
+import io
+import operator
+from typing import TYPE_CHECKING, Any
+
+from . import _native
+
+if TYPE_CHECKING:
+    from _typeshed import WriteableBuffer
+
+    from ._filesystem import DoldamFileSystem
+
+# The extension clears a new `bytes` object while it holds the GIL, which takes too long above this size.
+_DIRECT_BYTES_MAX = 16 << 20
+
+
+class DoldamReader(io.RawIOBase):
+    """A file as it was when it was opened. Reads are verified, and are short only at its end.
+
+    After `fork` or pickling, it continues at its own position, or fails with `ESTALE` if the file was replaced.
+    """
+
+    mode = "rb"
+    _reader: _native.Reader | None = None
+
+    def __init__(self, fs: DoldamFileSystem, path: str) -> None:
+        self.fs = fs
+        self.path = path
+        self._reader = fs._client().open(path, None)
+        self.details = self._reader.info
+        self.size: int = self.details["size"]
+        self._truncations = self._reader.truncations
+        self._position = 0
+
+    def __repr__(self) -> str:
+        return f"<DoldamReader {self.path!r}>"
+
+    def __getstate__(self) -> dict[str, Any]:
+        self._check_open()
+        return {**self.__dict__, "_reader": None}
+
+    def _check_open(self) -> None:
+        if self.closed:
+            raise ValueError(f"{self.path}: I/O operation on closed file")
+
+    def _opened(self) -> _native.Reader:
+        if self._reader is None or self._reader.is_inherited():
+            reader = self.fs._client().open(self.path, self.details["ino"])
+            info = reader.info
+            is_same = all(info[key] == self.details[key] for key in ("ino", "created"))
+            if not is_same or reader.truncations != self._truncations or info["size"] < self.size:
+                raise OSError(errno.ESTALE, "changed since it was opened; open it again", self.path)
+            self._reader = reader
+        return self._reader
+
+    def _span(self, size: int | None) -> tuple[int, int]:
+        """Return the position, and how many of the next `size` bytes exist."""
+        start = self.tell()
+        left = max(self.size - start, 0)
+        return start, left if size is None or size < 0 else min(operator.index(size), left)
+
+    def readable(self) -> bool:
+        return True
+
+    def seekable(self) -> bool:
+        return True
+
+    def tell(self) -> int:
+        self._check_open()
+        return self._position
+
+    def seek(self, offset: int, whence: int = io.SEEK_SET, /) -> int:
+        if whence not in (io.SEEK_SET, io.SEEK_CUR, io.SEEK_END):
+            raise ValueError(f"invalid whence {whence!r}: expected 0, 1 or 2")
+        position = (0, self.tell(), self.size)[whence] + operator.index(offset)
+        if position < 0:
+            raise OSError(errno.EINVAL, "cannot seek before the start of the file", self.path)
+        self._position = position
+        return position
+
+    def read(self, size: int | None = -1, /) -> bytes:
+        start, count = self._span(size)
+        if count > _DIRECT_BYTES_MAX:
+            # As the only owner of these untouched pages, BytesIO lends and returns them without a copy.
+            result = io.BytesIO(bytes(count))
+            self._opened().read_into(start, result.getbuffer())
+            data = result.getvalue()
+        else:
+            data = self._opened().read(start, count) if count else b""
+        self._position = start + count
+        return data
+
+    def read1(self, size: int = -1, /) -> bytes:
+        return self.read(io.DEFAULT_BUFFER_SIZE if size < 0 else size)
+
+    def readall(self) -> bytes:
+        return self.read()
+
+    def readinto(self, buffer: WriteableBuffer, /) -> int:
+        with memoryview(buffer) as view:
+            if view.readonly:
+                raise TypeError("readinto() needs a writable buffer")
+            start, count = self._span(view.nbytes)
+            if count:
+                self._opened().read_into(start, view.cast("B")[:count])
+        self._position = start + count
+        return count
+
+    def readline(self, size: int | None = -1, /) -> bytes:
+        position, count = self._span(size)
+        end = position + count
+        parts = []
+        while position < end:
+            part = self._opened().read_line(position, end - position)
+            parts.append(part)
+            position += len(part)
+            if part.endswith(b"\n"):
+                break
+        self._position = position
+        return b"".join(parts)
+
+    def write(self, data: object, /) -> int:
+        raise io.UnsupportedOperation(f"{self.path} is not open for writing")
+
+    def close(self) -> None:
+        self._reader = None
+        super().close()
