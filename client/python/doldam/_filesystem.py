@@ -4,13 +4,12 @@ import errno
 import io
 import os
 import posixpath
-import shutil
 import stat
 import time
 from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime
 from pathlib import PurePosixPath
-from typing import TYPE_CHECKING, Any, Literal, overload
+from typing import TYPE_CHECKING, Any, BinaryIO, Literal, cast, overload
 
 from fsspec.callbacks import DEFAULT_CALLBACK, Callback  # type: ignore[import-untyped]
 from fsspec.core import compr, get_compression  # type: ignore[import-untyped]
@@ -326,7 +325,7 @@ class DoldamFileSystem(StrictFileSystem):
                 if isinstance(raw, DoldamWriter):
                     file = CompressedWriter(file, raw)
             if "b" not in mode:
-                file = io.TextIOWrapper(file, kwargs.get("encoding"), kwargs.get("errors"), kwargs.get("newline"))
+                file = _as_text(file, kwargs)
         except BaseException:
             if isinstance(raw, DoldamWriter):
                 raw.discard()
@@ -399,13 +398,9 @@ class DoldamFileSystem(StrictFileSystem):
     # Transfers
 
     def cp_file(self, path1: Path, path2: Path, **kwargs: Any) -> None:
-        """Copy a file on the datanodes. Only in a transaction does the data pass through this process."""
+        """Copy a file on the datanodes. A transaction does not defer it: a write would not keep the copy private."""
         try:
-            if self._is_deferring():
-                with self.open(path1) as source, self.open(path2, "wb", **kwargs) as target:
-                    shutil.copyfileobj(source, target, self.blocksize)
-            else:
-                self._client().copy(self._path(path1), self._path(path2), self._replicas(kwargs))
+            self._client().copy(self._path(path1), self._path(path2), self._replicas(kwargs))
         except IsADirectoryError:
             if not self.isdir(path1):
                 raise
@@ -440,7 +435,10 @@ class DoldamFileSystem(StrictFileSystem):
         if os.path.isdir(lpath):
             self.makedirs(rpath, exist_ok=True)
             return
-        callback.set_size(os.path.getsize(lpath))
+        status = os.stat(lpath)
+        if not stat.S_ISREG(status.st_mode):  # Opening a named pipe would wait for a writer, and ignore Ctrl-C.
+            raise OSError(errno.EINVAL, "not a regular file; copy it to a file from fs.open", os.fspath(lpath))
+        callback.set_size(status.st_size)
         if self._is_deferring() or kwargs.get("compression"):
             with open(lpath, "rb") as source, self.open(rpath, "wb" if overwrite else "xb", **kwargs) as target:
                 while data := source.read(self.blocksize):
@@ -501,6 +499,18 @@ class DoldamFileSystem(StrictFileSystem):
         for step in callback.wrap(steps):
             with callback.branched(step.source, step.target) as child:
                 self.get_file(step.source, step.target, callback=child, **kwargs)
+
+
+def _as_text(file: Any, options: dict[str, Any]) -> io.TextIOWrapper:
+    arguments = (options.get("encoding"), options.get("errors"), options.get("newline"))
+    if not isinstance(file, DoldamWriter | CompressedWriter):
+        return io.TextIOWrapper(file, *arguments)
+    # Python asks only a seekable file whether it is at its start, and so needs a byte order mark.
+    vars(file)["seekable"] = lambda: True
+    try:
+        return io.TextIOWrapper(cast(BinaryIO, file), *arguments)
+    finally:
+        del vars(file)["seekable"]
 
 
 def _write_all(file: Any, data: bytes) -> None:

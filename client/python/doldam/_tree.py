@@ -66,12 +66,26 @@ class StrictFileSystem(AbstractFileSystem):  # type: ignore[misc]
         """An existing name is never a pattern. Otherwise, deleting `a[1]` would delete `a1`."""
         return glob.has_magic(path) and not self.exists(path)
 
+    def _split_pattern(self, pattern: str) -> tuple[str, str]:
+        """Return the leading directories that are not a pattern, with a final slash, and the rest."""
+        base = posixpath.dirname(pattern)
+        while self._is_pattern(base):
+            base = posixpath.dirname(base)
+        base = base.rstrip("/") + "/"
+        return base, pattern.removeprefix(base)
+
+    def _expand(self, url: str, maxdepth: int | None = None) -> dict[str, Info]:
+        """Like `glob`, but `run[1]/*` means the entries of `run[1]` if that exists."""
+        base, rest = self._split_pattern(self._strip_protocol(url))
+        pattern = glob.escape(base) + rest + ("/" if url.endswith("/") else "")
+        return dict(self.glob(pattern, maxdepth=maxdepth, detail=True))
+
     def _matches(self, paths: Paths) -> list[str]:
         """Expand patterns. One without a match is kept, so that using it fails."""
         found: list[str] = []
         for url in as_list(paths):
             path = self._strip_protocol(url)
-            found += (self._is_pattern(path) and self.glob(url)) or [path]
+            found += (self._is_pattern(path) and list(self._expand(url))) or [path]
         return list(dict.fromkeys(found))
 
     def _select(self, path: str, is_pattern: bool, recursive: bool, maxdepth: int | None) -> dict[str, Info]:
@@ -79,7 +93,7 @@ class StrictFileSystem(AbstractFileSystem):  # type: ignore[misc]
             raise ValueError("maxdepth must be at least 1")
         found: dict[str, Info]
         if is_pattern:
-            found = self.glob(path, maxdepth=maxdepth, detail=True)
+            found = self._expand(path, maxdepth)
             if not found:
                 raise FileNotFoundError(errno.ENOENT, "no file or directory matches", path)
             maxdepth = None if maxdepth is None else maxdepth - 1
@@ -121,7 +135,7 @@ def plan(
     moving: bool = False,
 ) -> list[Step]:
     """Pair sources with targets by fsspec's rules for copying, and refuse to write one target twice."""
-    names = as_list(sources)
+    names = [name[:-1] if name.endswith("/.") else name for name in as_list(sources)]
     is_single = isinstance(sources, str | os.PathLike)
     if isinstance(targets, str | os.PathLike):
         into = not is_single or os.fspath(targets).endswith("/") or destination.isdir(targets)
@@ -138,10 +152,16 @@ def plan(
         path = origin._strip_protocol(name)
         is_pattern = origin._is_pattern(path)
         found = origin._select(name, is_pattern, recursive, maxdepth)
+        base, rest = origin._split_pattern(path) if is_pattern else ("", "")
+        if moving and rest == "**":
+            found.pop(base[:-1], None)  # The directory itself would replace the target.
         directories = {item for item, info in found.items() if info["type"] == "directory"}
         if not (paths := sorted(found if has_directories else found.keys() - directories)):
             continue
-        if is_pattern:
+        if rest in ("*", "**", "**/*"):
+            # fsspec would drop the name of a subdirectory that is the only entry.
+            mapped = [root.rstrip("/") + item[len(base) - 1 :] for item in paths]
+        elif is_pattern:
             mapped = other_paths(paths, root, exists=len(paths) == 1)
         else:
             # `directory/` stands for its contents, except in a move.
