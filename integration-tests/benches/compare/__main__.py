@@ -1,15 +1,8 @@
 """Doldam, the limits of this machine, and the peers that are installed, measured in one run.
 
-    python3 integration-tests/benches/compare --large-files [--peers DIR] [--baseline FILE] [--docs docs/benchmarks.md]
-    python3 integration-tests/benches/compare --small-files [--peers DIR] [--baseline FILE] [--docs docs/benchmarks.md]
-    python3 integration-tests/benches/compare [--peers DIR] [--also-in-memory DIR] [--docs docs/benchmarks.md]
-    python3 integration-tests/benches/compare --high-availability --namespace DIR [--peers DIR] [--baseline FILE]
-    python3 integration-tests/benches/compare --failover [--docs docs/benchmarks.md]
-    python3 integration-tests/benches/compare --hadoop [--peers DIR] [--baseline FILE] [--docs docs/benchmarks.md]
-    python3 integration-tests/benches/compare --s3 [--peers DIR] [--docs docs/benchmarks.md]
-    python3 integration-tests/benches/compare --mount [--peers DIR] [--baseline FILE] [--docs docs/benchmarks.md]
-    python3 integration-tests/benches/compare --erasure [--peers DIR] [--docs docs/benchmarks.md]
-    python3 integration-tests/benches/compare --security [--baseline FILE] [--docs docs/benchmarks.md]
+    python3 integration-tests/benches/compare [MODE] [--peers DIR] [--baseline FILE] [--docs docs/benchmarks.md]
+
+MODE is an option such as --large-files. docs/development/benchmarking.md has the command for each.
 
 The large-file, high-availability, failover and Hadoop modes take about ten minutes each, the security mode five, and
 the full comparison more than an hour. All print their figures as Markdown tables, and build any program that is not
@@ -52,6 +45,7 @@ import large  # noqa: E402
 import large_rows  # noqa: E402
 import machine  # noqa: E402
 import mount  # noqa: E402
+import python  # noqa: E402
 import report  # noqa: E402
 import s3  # noqa: E402
 import security  # noqa: E402
@@ -157,7 +151,7 @@ def room_to_stream(folder, options):
 def check_room(place, options):
     """Fails if large files do not fit, and tells if fewer bytes do than memory is to be measured with."""
     copies = COPIES_MAX // 2 if options.high_availability or options.failover or options.security else COPIES_MAX
-    if options.erasure or options.mount:
+    if options.erasure or options.mount or options.python:
         copies = 8
     free, needed = machine.free_bytes(place.folder), copies * options.bytes
     if free < needed:
@@ -290,6 +284,7 @@ def measure_mode(bench: Bench, started: list) -> None:
         "hadoop": lambda: hadoop.Hadoop(bench, started).measure(),
         "s3": lambda: s3.S3(bench, started).measure(),
         "mount": lambda: mount.Mounts(bench, started).measure(),
+        "python": lambda: python.Python(bench, started).measure(),
         "erasure": lambda: erasure.Erasure(bench, started).measure(),
         "security": lambda: security.Security(bench, started).measure(),
     }
@@ -315,7 +310,8 @@ def built(options):
         return [path for path in made if path][-1]
 
     tests = ["-p", "doldam-integration-tests", "--no-default-features"]
-    doldam = os.path.abspath(options.doldam or cargo("build", "--release", "--bin", "doldam"))
+    library = ["-p", "doldam", "-p", "doldam-python", "--lib"] if options.python and not options.library else []
+    doldam = os.path.abspath(options.doldam or cargo("build", "--release", *library, "--bin", "doldam"))
     commit = None if options.doldam else built_commit()
     limits = http_load = None
     is_full_comparison = mode_name(options) == "compare"
@@ -383,6 +379,7 @@ def check_mode(parser: argparse.ArgumentParser, options: argparse.Namespace) -> 
     if mode_name(options) in MODES:
         mode = f"--{mode_name(options)}"
         unused = ("systems", "peers") if options.security or options.failover else ()
+        unused += ("systems", "peers", "baseline") if options.python else ("library",)
         unused += () if options.small_files or options.s3 else ("http_load",)
         for name in ("also_in_memory", "resume", "systems" if is_group else "namespace", *unused):
             if getattr(options, name):
@@ -402,7 +399,7 @@ def check_mode(parser: argparse.ArgumentParser, options: argparse.Namespace) -> 
     if options.hadoop:
         parts = hadoop.PARTS
         options.only = options.only or [part for part in parts if part != "native" or options.baseline]
-    modules = {"small-files": small} | {it.__name__: it for it in (security, s3, mount, erasure, failover)}
+    modules = {"small-files": small} | {it.__name__: it for it in (security, s3, mount, python, erasure, failover)}
     if module := modules.get(mode_name(options)):
         parts = module.PARTS
     options.only = options.only or parts
@@ -438,6 +435,7 @@ def arguments():
     modes.add_argument("--hadoop", action="store_true", help="run Hadoop's Java client against Doldam and HDFS")
     modes.add_argument("--s3", action="store_true", help="compare the S3 gateway with SeaweedFS and MinIO")
     modes.add_argument("--mount", action="store_true", help="compare the mount with the CLI and with other mounts")
+    modes.add_argument("--python", action="store_true", help="compare the Python package with s3fs and hdfs-native")
     modes.add_argument("--erasure", action="store_true", help="compare erasure coding with that of HDFS")
     modes.add_argument("--security", action="store_true", help="compare a secured cluster with an open one")
     parser.add_argument("--peers", metavar="DIR", help="find the scripts of the peers in this directory")
@@ -460,7 +458,7 @@ def arguments():
         help=f"run only these parts, separated by commas: {', '.join(PARTS)}; large files: {', '.join(large.PARTS)}; "
         f"high availability: {', '.join(availability.PARTS)}; Hadoop: {', '.join(hadoop.PARTS)}; "
         f"failover: {', '.join(failover.PARTS)}; security: {', '.join(security.PARTS)}; "
-        f"mount: {', '.join(mount.PARTS)}; "
+        f"mount: {', '.join(mount.PARTS)}; Python: {', '.join(python.PARTS)}; "
         f"small files: {', '.join(small.PARTS)}; S3: {', '.join(s3.PARTS)}; erasure: {', '.join(erasure.PARTS)}",
     )
     parser.add_argument(
@@ -475,6 +473,7 @@ def arguments():
     )
     parser.add_argument("--from-json", action="store_true", help="format the saved figures instead of measuring")
     parser.add_argument("--doldam", metavar="FILE", help="use this binary instead of building it")
+    parser.add_argument("--library", metavar="FILE", help="use this libdoldam_python.so (default: beside the binary)")
     parser.add_argument("--limits", metavar="FILE", help="use this build of the benchmark `limits`")
     group = parser.add_argument_group("options of the large-file, Hadoop, S3 and mount modes")
     group.add_argument(
@@ -487,7 +486,7 @@ def arguments():
     )
     group = parser.add_argument_group("options of the high-availability mode")
     group.add_argument("--namespace", metavar="DIR", help="let new members catch up on a copy of this namenode")
-    group = parser.add_argument_group("comparison with another build, in any mode")
+    group = parser.add_argument_group("comparison with another build, in any mode but --python")
     group.add_argument("--baseline", metavar="FILE", help="compare with this other Doldam binary")
     group.add_argument("--baseline-name", metavar="TEXT", help="describe the baseline so (default: its version)")
     group = parser.add_argument_group("options of the full comparison")

@@ -16,6 +16,7 @@ ROWS = {
     "hadoop": r"one (stream|thread|writer)|^Cached read|(close|Status|rename)`, one|4 KiB files|Spark",
     "s3": r"MB/s|s5cmd|4 KiB|^List",
     "mount": r".",
+    "python": r".",
     "erasure": r"^Disk|^Read,|^Rebuild|^Conversion|^`(read|write)",
     "security": r"/s\)",
 }

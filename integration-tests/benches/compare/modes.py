@@ -8,6 +8,7 @@ import erasure
 import failover_tables as failover
 import hadoop_tables as hadoop
 import mount
+import python
 import s3
 import security_tables as security
 import small
@@ -36,6 +37,7 @@ MODES = {
     "hadoop": Mode(hadoop.has_figures, hadoop.published, hadoop.details),
     "s3": Mode(s3.has_figures, s3.published, s3.details),
     "mount": Mode(mount.has_figures, mount.published, mount.details),
+    "python": Mode(python.has_figures, python.published, python.details),
     "erasure": Mode(erasure.has_figures, erasure.published, erasure.details),
     "security": Mode(security.has_figures, security.published, security.details),
 }

@@ -144,12 +144,16 @@ def published(figures: Figures) -> list[Table]:
 
 def details(figures: Figures) -> list[Table]:
     """Every run, and the goals."""
+    return [all_runs(figures, ((row, row.unit) for row in ROWS), COLUMNS), goals(figures, GOALS)]
+
+
+def goals(figures: Figures, lowest_ratios: dict[Row, dict[str, float]]) -> Table:
+    """Whether Doldam's median, divided by that of each other system, reaches its goal."""
     lines = []
-    for row, bounds in GOALS.items():
+    for row, bounds in lowest_ratios.items():
         for other, bound in bounds.items():
             ours, theirs = (figures.median(*row.key(it)) for it in (DOLDAM, other))
             ratio = ours / theirs if ours and theirs else None
             status = "" if ratio is None else "met" if ratio >= bound else "**missed**"
             lines.append([row.name, other, shown(ratio), f"≥ {bound:g}", status])
-    goals = Table(["Workload", "Compared with", "Result", "Goal", "Status"], lines, 2, "Goals")
-    return [all_runs(figures, ((row, row.unit) for row in ROWS), COLUMNS), goals]
+    return Table(["Workload", "Compared with", "Result", "Goal", "Status"], lines, 2, "Goals")
