@@ -7,7 +7,7 @@
 //!
 //! - A Python thread runs the library only while it holds the GIL or is inside the [`Gate`]. A thread that forks holds
 //!   the GIL and has closed the gate.
-//! - A child starts its own [`Process`]. It neither uses nor drops what it has inherited: see [`Local`].
+//! - A child starts its own [`Process`]. It neither uses nor drops inherited objects: see [`Local`].
 
 use std::io;
 use std::pin::Pin;
