@@ -13,8 +13,8 @@ use doldam_namenode::metrics::Metrics;
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::outcome::Kind;
 use doldam_proto::wire::{
-    BlockCommit, Caller, CompleteCommand, CreateCommand, MkdirCommand, RegisterNodeCommand,
-    RequestId,
+    BlockCommit, Caller, CompleteCommand, CreateCommand, FailureDomains, IndexCrowdedCommand,
+    MkdirCommand, RegisterNodeCommand, RequestId,
 };
 use doldam_runtime::Seams;
 use doldam_runtime::tasks::BackgroundTasks;
@@ -33,6 +33,8 @@ const IN_FLIGHT: usize = 1024;
 /// The limit on uncheckpointed changes in memory. It exceeds the namenode's default, so that there are fewer
 /// checkpoints.
 const OVERLAY_BYTES: usize = 256 << 20;
+/// The same for replicas that are scattered over racks. Each checkpoint then rewrites most of their table.
+const SCATTERED_OVERLAY_BYTES: usize = 1 << 30;
 /// The time allowed for the final checkpoint at shutdown.
 pub(crate) const STOP_GRACE: Duration = Duration::from_mins(5);
 /// How often to poll whether the child process has exited.
@@ -95,8 +97,9 @@ impl Filling {
     pub(crate) async fn run(&self) -> Outcome<()> {
         let tasks = BackgroundTasks::default();
         let metrics = Arc::new(Metrics::register(&mut Registry::default()));
-        let options =
-            DriverOptions { overlay_bytes: OVERLAY_BYTES, ..DriverOptions::new(&self.dir) };
+        let overlay_bytes =
+            if self.racks.is_some() { SCATTERED_OVERLAY_BYTES } else { OVERLAY_BYTES };
+        let options = DriverOptions { overlay_bytes, ..DriverOptions::new(&self.dir) };
         let driver = Driver::start(options, Seams::system(), &tasks, metrics).await?;
         let filled = self.fill(&driver).await;
         drop(driver);
@@ -148,6 +151,9 @@ impl Filling {
         while let Some(file) = written.next().await {
             file?;
         }
+        if let Some(racks) = self.racks {
+            record_topology(driver, racks).await?;
+        }
         Ok(())
     }
 
@@ -186,6 +192,23 @@ impl Filling {
         driver.propose(Some(asked(number * 2 + 1)), Change::Complete(complete)).await?;
         Ok(())
     }
+}
+
+/// Records that no block is within one rack, as the namenode of a cluster that grew to this size would have.
+async fn record_topology(driver: &Driver, racks: Racks) -> Outcome<()> {
+    let mut nodes = vec![0_u8; 8];
+    for node in 1..=racks.datanodes() {
+        nodes.extend((node - (node - 1) % racks.size).to_be_bytes());
+        nodes.extend(node.to_be_bytes());
+    }
+    let domains = FailureDomains { nodes: nodes.into(), has_racks: true, shares_hosts: false };
+    for command in [
+        IndexCrowdedCommand { domains: Some(domains), ..Default::default() },
+        IndexCrowdedCommand { last: u64::MAX, ..Default::default() },
+    ] {
+        driver.propose(None, Change::IndexCrowded(command)).await?;
+    }
+    Ok(())
 }
 
 pub(crate) async fn register(

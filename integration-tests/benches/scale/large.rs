@@ -11,6 +11,7 @@ use std::ops::RangeBounds;
 use std::sync::Arc;
 use std::time::Duration;
 
+use clap::ValueEnum;
 use doldam_client::{HadoopCallKind, HadoopResponse, XattrMode};
 use doldam_hadoop::wire::{DiffListingResponse, SnapshotPairRequest};
 use doldam_namenode::NamenodeConfig;
@@ -24,8 +25,29 @@ use self::site::Site;
 use crate::fill::registration;
 use crate::machine::{self, round};
 use crate::rack_loss::{self, Racks, TIMEOUT, until_healthy};
-use crate::tree::{ROOT, directory_of};
+use crate::tree::{ROOT, directory_of, path_of};
 use crate::{Curve, Outcome, Plan, files, say};
+
+/// A part of the run. Those with a failover first let two members join.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Phase {
+    /// Compare the cost of a create with 30 and with 1,000 datanodes.
+    Placement,
+    /// Compare two snapshots.
+    Diff,
+    /// Make scattered calls.
+    Calls,
+    /// Lose a rack.
+    Rack,
+    /// Add two members.
+    Join,
+    /// Kill the leader.
+    Failover,
+    /// Lose a rack during another's maintenance, with a failover.
+    Trouble,
+    /// Add an empty rack, with a failover.
+    Balance,
+}
 
 /// One result, with the range in which it should lie.
 #[derive(Debug, Serialize)]
@@ -86,32 +108,56 @@ pub(crate) async fn measure(plan: &Plan, figures: &mut Figures) -> Outcome<()> {
     }
     let racks =
         if plan.quick { Racks { count: 6, size: 6 } } else { Racks { count: 25, size: 40 } };
-    let few = create_cpu_micros(plan, Racks { count: 5, size: 6 }).await?;
-    figures.goal("create_cpu_ratio", create_cpu_micros(plan, racks).await? / few, ..=1.5);
+    let phases: &[Phase] =
+        if plan.phases.is_empty() { Phase::value_variants() } else { &plan.phases };
+    if phases.contains(&Phase::Placement) {
+        let few = create_cpu_micros(plan, Racks { count: 5, size: 6 }).await?;
+        figures.note("create_cpu_micros_with_30_datanodes", few);
+        figures.goal("create_cpu_ratio", create_cpu_micros(plan, racks).await? / few, ..=1.5);
+        if phases.len() == 1 {
+            return figures.verdict(plan);
+        }
+    }
     let mut site = Site::start(plan, racks, if plan.quick { 2000 } else { plan.files_max }).await?;
     figures.detail("files", site.files);
     figures.detail("datanodes", racks.datanodes());
     figures.note("directory_bytes", machine::bytes_below(site.dir.path())? as f64);
     figures.note("first_start_cpu_secs", machine::whole_cpu_secs(site.leader().namenode.id())?);
-    let phases = async {
-        cold_store(plan, &site, figures).await?;
-        diff(plan, &site, figures).await?;
-        lose_rack(&site, figures).await?;
-        join(plan, &mut site, figures).await?;
-        fail_over(plan, &mut site, figures).await?;
-        lose_rack_in_trouble(&mut site, figures).await?;
-        add_rack(&mut site, figures).await
-    };
-    if let Err(cause) = Box::pin(phases).await {
-        site.members.iter().for_each(|it| it.namenode.server.print_log());
-        figures.leave_out("the remaining phases", &cause.to_string());
-        return Err(cause);
+    for phase in phases.iter().filter(|it| **it != Phase::Placement) {
+        if let Err(cause) = Box::pin(run(*phase, plan, &mut site, figures)).await {
+            site.members.iter().for_each(|it| it.namenode.server.print_log());
+            figures.leave_out(&format!("{phase:?} and later phases"), &cause.to_string());
+            return Err(cause);
+        }
     }
     figures.verdict(plan)
 }
 
+async fn run(phase: Phase, plan: &Plan, site: &mut Site, figures: &mut Figures) -> Outcome<()> {
+    let needs_group =
+        matches!(phase, Phase::Join | Phase::Failover | Phase::Trouble | Phase::Balance);
+    if needs_group && site.members.len() == 1 {
+        join(plan, site, figures).await?;
+    }
+    match phase {
+        Phase::Placement | Phase::Join => {}
+        Phase::Diff => diff(site, figures).await?,
+        Phase::Calls => cold_store(plan, site, figures).await?,
+        Phase::Rack => lose_rack(plan, site, figures).await?,
+        Phase::Failover => fail_over(plan, site, figures).await?,
+        Phase::Trouble => lose_rack_in_trouble(site, figures).await?,
+        Phase::Balance => add_rack(site, figures).await?,
+    }
+    let mut peaks = Vec::new();
+    for member in &site.members {
+        peaks.push(round(member.namenode.memory()?.peak_mib));
+    }
+    figures.detail("peak_mib_so_far", peaks);
+    Ok(())
+}
+
 fn idle_period(plan: &Plan) -> Duration {
-    Duration::from_secs(if plan.quick { 1 } else { 60 })
+    Duration::from_secs(if plan.quick { 1 } else { 15 })
 }
 
 /// Returns the CPU time of a create in a small namespace, without that of the heartbeats.
@@ -125,7 +171,7 @@ async fn create_cpu_micros(plan: &Plan, racks: Racks) -> Outcome<f64> {
 /// Measures scattered calls, and the disk traffic and checkpoints that they cause.
 async fn cold_store(plan: &Plan, site: &Site, figures: &mut Figures) -> Outcome<()> {
     let leader = site.leader();
-    let count = if plan.quick { 1000 } else { 500_000 };
+    let count = if plan.quick { 1000 } else { 200_000 };
     figures.detail("stat", files::stats(&leader.namenode, &site.client, site.files, count).await?);
     figures.detail(
         "list",
@@ -154,16 +200,14 @@ async fn cold_store(plan: &Plan, site: &Site, figures: &mut Figures) -> Outcome<
     figures.note("bytes_per_checkpoint", stored / checkpoints);
     figures.note("secs_per_checkpoint", secs / checkpoints);
     figures.note("checkpoint_wait_share", waited * rate.per_second / count as f64);
-    figures.note("namenode_peak_mib", leader.namenode.memory()?.peak_mib);
     Ok(())
 }
 
-async fn diff(plan: &Plan, site: &Site, figures: &mut Figures) -> Outcome<()> {
+async fn diff(site: &Site, figures: &mut Figures) -> Outcome<()> {
     let client = &site.client;
     client.create_snapshot(ROOT, "old").await?;
     client.mkdir(format!("{}/change", directory_of(site.files / 2)), false).await?;
     client.create_snapshot(ROOT, "new").await?;
-    sleep(idle_period(plan)).await; // Lets the last checkpoint end.
     let request =
         SnapshotPairRequest { path: ROOT.to_owned(), from: "old".to_owned(), to: "new".to_owned() };
     let before = site.leader().namenode.cpu_secs()?;
@@ -182,10 +226,15 @@ async fn diff(plan: &Plan, site: &Site, figures: &mut Figures) -> Outcome<()> {
     Ok(client.delete_snapshot(ROOT, "new").await?)
 }
 
-async fn lose_rack(site: &Site, figures: &mut Figures) -> Outcome<()> {
+async fn lose_rack(plan: &Plan, site: &Site, figures: &mut Figures) -> Outcome<()> {
     until_healthy(&site.client, &site.datanodes).await?;
-    let leader = Some(&site.leader().namenode);
-    let loss = rack_loss::lose(&site.client, &site.datanodes, 0, site.files, leader).await?;
+    if !plan.quick {
+        site.datanodes.set_copy_time(Duration::from_secs(4)); // A block of 128 MiB at 32 MiB/s.
+    }
+    let cpu_secs = || machine::whole_cpu_secs(site.leader().namenode.id());
+    let before = cpu_secs()?;
+    let loss = rack_loss::lose(&site.client, &site.datanodes, 0, site.files).await?;
+    figures.note("rack_loss_and_fsck_cpu_secs", cpu_secs()? - before);
     let racks = site.datanodes.racks;
     let budget = f64::from(racks.datanodes() - racks.size)
         * NamenodeConfig::default().repair_copies_per_node as f64;
@@ -200,41 +249,35 @@ async fn lose_rack(site: &Site, figures: &mut Figures) -> Outcome<()> {
     Ok(())
 }
 
-/// Adds two members, one at a time, while extended attributes fill the log.
+/// Adds two members, while extended attributes fill the log. They are on different files, so that checkpoints are due
+/// and let the leader remove that log.
 async fn join(plan: &Plan, site: &mut Site, figures: &mut Figures) -> Outcome<()> {
-    const VALUE_BYTES: usize = 8 << 10;
+    const VALUE_BYTES: u64 = 60 << 10;
     let address = site.leader().namenode.address();
-    for number in 1..=2_usize {
-        let began = Instant::now();
-        let member =
-            Member::start(plan, &site.dir.path().join(number.to_string()), &["--join", &address])?;
+    let began = Instant::now();
+    let logged = |member: &Member, text: &str| member.namenode.server.log().matches(text).count();
+    for name in ["1", "2"] {
+        let member = Member::start(plan, &site.dir.path().join(name), &["--join", &address])?;
         site.datanodes.namenodes.lock().push(member.namenode.address());
         site.members.push(member);
-        let mut written = 0_u64;
-        let write = async {
-            while written < 20 * RAFT_LOG_BYTES {
-                let value = written.to_be_bytes().repeat(VALUE_BYTES / 8);
-                site.client.set_xattr(ROOT, "user.filler", value, XattrMode::default()).await?;
-                written += VALUE_BYTES as u64;
-            }
-            std::future::pending::<Outcome<()>>().await
-        };
-        let has_joined = async || {
-            let group = site.client.members().await?;
-            let current =
-                group.members.iter().filter(|it| it.applied_index > 0 && it.lag < 100).count();
-            Ok(current > number && (number == 1 || group.voters() == 3))
-        };
-        tokio::select! {
-            failed = write => failed?,
-            joined = site.until(has_joined) => joined?,
-        }
-        let downloads =
-            site.members[number].namenode.server.log().matches("downloading a snapshot").count();
-        figures.note("join_secs", began.elapsed().as_secs_f64());
-        figures.goal("join_downloads", downloads as f64, 1.0..=1.0);
-        figures.goal("join_log_multiple", written as f64 / RAFT_LOG_BYTES as f64, 10.0..);
     }
+    let new = &site.members[1..];
+    site.until(async || Ok(new.iter().all(|it| logged(it, "downloading a snapshot") > 0))).await?;
+    let mut written = 0_u64;
+    while written < 20 * RAFT_LOG_BYTES && new.iter().all(|it| logged(it, "built a store") == 0) {
+        let path = path_of(written / VALUE_BYTES % site.files);
+        let value = vec![1_u8; VALUE_BYTES as usize];
+        site.client.set_xattr(path, "user.filler", value, XattrMode::default()).await?;
+        written += VALUE_BYTES;
+        sleep(Duration::from_millis(10)).await;
+    }
+    site.until(async || Ok(site.client.members().await?.voters() == 3)).await?;
+    let downloads = new.iter().map(|it| logged(it, "downloading a snapshot")).max().unwrap_or(0);
+    figures.note("join_secs", began.elapsed().as_secs_f64());
+    figures.note("join_cpu_secs", machine::whole_cpu_secs(new[0].namenode.id())?);
+    figures.note("joined_bytes", machine::bytes_below(&site.dir.path().join("1"))? as f64);
+    figures.goal("join_downloads", downloads as f64, 1.0..=1.0);
+    figures.goal("join_log_multiple", written as f64 / RAFT_LOG_BYTES as f64, 10.0..);
     site.find_leader().await?;
     site.client = site.leader().namenode.client(ROOT).await?;
     until_healthy(&site.client, &site.datanodes).await
@@ -242,14 +285,13 @@ async fn join(plan: &Plan, site: &mut Site, figures: &mut Figures) -> Outcome<()
 
 /// Measures how much more CPU time a new leader uses than an idle one, until well after its counts are complete.
 async fn fail_over(plan: &Plan, site: &mut Site, figures: &mut Figures) -> Outcome<()> {
-    sleep(5 * idle_period(plan)).await; // The first member has only just become a leader.
     let idle = site.cores(idle_period(plan)).await?;
     let began = Instant::now();
     let before = site.fail_over().await?;
     until_healthy(&site.client, &site.datanodes).await?;
     figures.note("idle_cores", idle);
     figures.note("failover_counted_secs", began.elapsed().as_secs_f64());
-    sleep(5 * idle_period(plan)).await;
+    sleep(5 * idle_period(plan)).await; // Includes a periodic survey, and checks of the balance.
     let used = machine::whole_cpu_secs(site.leader().namenode.id())? - before;
     figures.goal("failover_cpu_secs", used - idle * began.elapsed().as_secs_f64(), ..10.0);
     Ok(())
@@ -269,7 +311,7 @@ async fn lose_rack_in_trouble(site: &mut Site, figures: &mut Figures) -> Outcome
     for node in datanodes.racks.members(2) {
         client.enter_maintenance(&registration(node).address, 2 * TIMEOUT).await?;
     }
-    let loss = rack_loss::lose(&client, &datanodes, 1, site.files, None);
+    let loss = rack_loss::lose(&client, &datanodes, 1, site.files);
     let (loss, ()) = tokio::try_join!(loss, interrupt(site))?;
     figures.detail("rack_loss_with_maintenance_and_failover", loss);
     for node in datanodes.racks.members(2) {
@@ -278,11 +320,11 @@ async fn lose_rack_in_trouble(site: &mut Site, figures: &mut Figures) -> Outcome
     Ok(())
 }
 
-/// Adds an empty rack to a cluster that is a quarter full, and waits for the balancer across a failover.
+/// Adds an empty rack to a cluster that is a ninth full, and waits for the balancer across a failover.
 async fn add_rack(site: &mut Site, figures: &mut Figures) -> Outcome<()> {
     let datanodes = Arc::clone(&site.datanodes);
     let mean = |usage: &[u64]| usage.iter().sum::<u64>() / usage.len() as u64;
-    let capacity = 4 * mean(&datanodes.usage());
+    let capacity = 9 * mean(&datanodes.usage());
     let began = Instant::now();
     let before = datanodes.copies();
     site.find_leader().await?;

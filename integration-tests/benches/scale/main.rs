@@ -12,7 +12,6 @@
 //! - [`heartbeats`]: 1 to 1,000 datanodes that together hold ten million blocks.
 //! - [`streams`]: transfers with 1 to 64 concurrent streams.
 //! - [`stripes`]: the metadata and the scan of one and ten million erasure-coded blocks.
-//! - [`rack_loss`]: re-replication after the loss of a rack, with a million blocks.
 //! - [`large`]: the goals for ten million files and 1,000 datanodes, with a store that is larger than memory.
 //! - [`slow_datanode`]: the latency of writes while one of 30 datanodes has a slow link.
 
@@ -67,6 +66,12 @@ struct Arguments {
     /// A writable memory cgroup, below which `large` limits each namenode to 1 GiB.
     #[arg(long, global = true)]
     cgroup: Option<PathBuf>,
+    /// Keep the namespace of `large` in this directory, and run on a copy. Later runs of the same size reuse it.
+    #[arg(long, global = true)]
+    filled: Option<PathBuf>,
+    /// Run only these phases of `large`, in this order [default: all].
+    #[arg(long, global = true, value_enum, value_delimiter = ',')]
+    phases: Vec<large::Phase>,
     /// Passed by `cargo bench`, and ignored.
     #[arg(long, hide = true, global = true)]
     bench: bool,
@@ -85,8 +90,6 @@ enum Part {
     Streams,
     /// Measure the cost of erasure-coded blocks for the namenode.
     Stripes,
-    /// Measure re-replication after the loss of a rack.
-    RackLoss,
     /// Check the goals for a large cluster whose store exceeds the memory.
     Large,
     /// Measure writes while one datanode is slow.
@@ -106,6 +109,8 @@ struct Plan {
     dir: tempfile::TempDir,
     out: PathBuf,
     cgroup: Option<PathBuf>,
+    filled: Option<PathBuf>,
+    phases: Vec<large::Phase>,
 }
 
 /// The results of one benchmark part, with one point per size.
@@ -141,6 +146,8 @@ impl Plan {
             dir,
             out,
             cgroup: arguments.cgroup.clone(),
+            filled: arguments.filled.clone(),
+            phases: arguments.phases.clone(),
         })
     }
 
@@ -203,7 +210,6 @@ async fn run(arguments: &Arguments) -> Outcome<()> {
             Part::Files,
             Part::Heartbeats,
             Part::Stripes,
-            Part::RackLoss,
             Part::SlowDatanode,
             Part::Large,
         ],
@@ -219,9 +225,6 @@ async fn run(arguments: &Arguments) -> Outcome<()> {
             }
             Part::Streams => plan.write("streams", &before, &streams::measure(&plan).await?)?,
             Part::Stripes => plan.write("stripes", &before, &stripes::measure(&plan).await?)?,
-            Part::RackLoss => {
-                plan.write("rack-loss", &before, &rack_loss::measure(&plan).await?)?;
-            }
             Part::Large => {
                 let mut figures = Curve::new();
                 let ended = Box::pin(large::measure(&plan, &mut figures)).await;

@@ -39,15 +39,11 @@ impl Namenode {
     /// Starts a namenode on `dir`. Its heartbeat timeouts are very long, so registered datanodes that send no
     /// heartbeats do not become stale or dead during the measurement.
     pub(crate) fn start(dir: &Path, log: &Path) -> Self {
-        Self::start_with(dir, log, &["--suspect-after", "1h", "--dead-after", "2h"])
+        let options = ["--suspect-after", "1h", "--dead-after", "2h"];
+        Self::start_as(Command::new(process::binary()), dir, log, &options)
     }
 
-    /// Starts a namenode on `dir` with these options.
-    pub(crate) fn start_with(dir: &Path, log: &Path, options: &[&str]) -> Self {
-        Self::start_as(Command::new(process::binary()), dir, log, options)
-    }
-
-    /// The same with a `command` that runs the binary.
+    /// Starts a namenode with these options, and a `command` that runs the binary.
     pub(crate) fn start_as(mut command: Command, dir: &Path, log: &Path, options: &[&str]) -> Self {
         let port = ReservedPort::take();
         command.arg("namenode").arg("--dir").arg(dir);

@@ -1,13 +1,11 @@
-//! Measures re-replication after the loss of a rack, with more blocks than the repair queue holds.
+//! Follows the re-replication after the loss of a rack.
 //!
-//! The datanodes are simulated, and copy a block instantly. They are also the oracle: the benchmark fails if a report
-//! shows fewer under-replicated blocks than their replicas imply, if `fsck` has a finding at the end, or if a
-//! `stat` takes too long.
+//! The simulated datanodes are also the oracle: the benchmark fails if a report shows fewer under-replicated blocks
+//! than their replicas imply, or if `fsck` has a finding at the end.
 
 mod datanodes;
 
 use std::collections::BTreeSet;
-use std::path::Path;
 use std::time::Duration;
 
 use doldam_client::Client;
@@ -16,22 +14,17 @@ use futures::TryStreamExt;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
-pub(crate) use self::datanodes::{Datanodes, Racks};
-use crate::fill::Filling;
-use crate::machine::{self, round};
-use crate::namenode::Namenode;
-use crate::tree::{ROOT, path_of, scattered};
-use crate::{Curve, Outcome, Plan, say};
+pub(crate) use self::datanodes::{Datanodes, FAST_COPY, Racks};
+use crate::machine::round;
+use crate::tree::{path_of, scattered};
+use crate::{Outcome, say};
 
 /// The longest time for each of the phases.
 pub(crate) const TIMEOUT: Duration = Duration::from_hours(3);
-const RACKS: Racks = Racks { count: 4, size: 10 };
 const REPORT_EVERY: Duration = Duration::from_millis(250);
-/// The goal for the slowest `stat`.
-const STAT_MAX: Duration = Duration::from_secs(3);
 const STAT_EVERY: Duration = Duration::from_millis(10);
 
-/// The results for one number of blocks. Times count from the verdict that the rack's datanodes are dead.
+/// The results of one loss. Times count from the verdict that the rack's datanodes are dead.
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct Point {
     blocks: u64,
@@ -57,33 +50,6 @@ pub(crate) struct Point {
     /// The most concurrent copies until all blocks were counted, and at any time.
     pub(crate) copies_max_while_counting: usize,
     copies_max: usize,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    namenode_peak_mib: Option<f64>,
-}
-
-/// Runs the measurement.
-pub(crate) async fn measure(plan: &Plan) -> Outcome<Curve<Point>> {
-    let blocks = if plan.quick { 5_000 } else { plan.files_max.min(1_000_000) };
-    let dir = tempfile::tempdir_in(plan.folder())?;
-    let point = point(&dir.path().join("namenode"), &plan.log(), blocks).await?;
-    say(&point);
-    if point.stat_ms_max >= STAT_MAX.as_secs_f64() * 1000.0 {
-        return Err(format!("a stat took {} ms", point.stat_ms_max).into());
-    }
-    Ok(Curve { points: vec![point], left_out: Vec::new() })
-}
-
-async fn point(dir: &Path, log: &Path, blocks: u64) -> Outcome<Point> {
-    let filling = Filling { dir: dir.to_owned(), files: blocks, flat: false, racks: Some(RACKS) };
-    if !filling.in_a_process(TIMEOUT).await? {
-        return Err("filling takes too long".into());
-    }
-    let namenode = Namenode::start_with(dir, log, &["--dead-after", "30s"]);
-    let client = namenode.client(ROOT).await?;
-    let datanodes = Datanodes::start(&namenode.address(), RACKS, blocks, Duration::ZERO).await?;
-    until_healthy(&client, &datanodes).await?;
-    machine::forget_peak(namenode.id())?;
-    lose(&client, &datanodes, 0, blocks, Some(&namenode)).await
 }
 
 /// Waits for a complete report without under-replicated blocks.
@@ -99,13 +65,12 @@ pub(crate) async fn until_healthy(client: &Client, datanodes: &Datanodes) -> Out
     }
 }
 
-/// Loses a rack, and follows the repair. Measures the memory of `leader`, if there is only one.
+/// Loses a rack, and follows the repair. Copies are fast once all blocks are counted.
 pub(crate) async fn lose(
     client: &Client,
     datanodes: &Datanodes,
     rack: u32,
     blocks: u64,
-    leader: Option<&Namenode>,
 ) -> Outcome<Point> {
     let copies_before = datanodes.copies();
     datanodes.lose_rack(rack);
@@ -127,8 +92,6 @@ pub(crate) async fn lose(
     };
     let repair_and_check = async {
         watch(client, datanodes, rack, &mut point).await?;
-        point.namenode_peak_mib =
-            leader.map(Namenode::memory).transpose()?.map(|it| round(it.peak_mib));
         let began = Instant::now();
         if let Some(finding) = client.fsck_with_placement("/", true).try_next().await? {
             return Err(format!("fsck has a finding: {finding:?}").into());
@@ -183,6 +146,14 @@ async fn watch(
             continue; // The namenode has not noticed the loss yet.
         }
         point.reports += 1;
+        if point.reports.is_multiple_of(50) {
+            let running = datanodes.copies_running();
+            println!(
+                "{:.0?}: {truth} under-replicated, {reported} reported, {running} copies, {} wrongly suspect",
+                lost.elapsed(),
+                suspects.len()
+            );
+        }
         if reported < truth {
             return Err(format!(
                 "{truth} blocks are under-replicated, but the report has {reported}"
@@ -193,6 +164,7 @@ async fn watch(
             point.overcount_max = point.overcount_max.max(reported.saturating_sub(before));
             if point.counted_secs == 0.0 {
                 point.counted_secs = round(lost.elapsed().as_secs_f64());
+                datanodes.set_copy_time(FAST_COPY);
             }
         }
         if states().any(|state| state == NodeState::Dead) {

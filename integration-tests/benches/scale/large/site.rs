@@ -1,5 +1,8 @@
 //! A filled cluster of real namenodes and simulated datanodes.
 
+use std::fs;
+use std::path::Path;
+use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,25 +31,47 @@ pub(super) struct Site {
     pub(super) dir: TempDir,
 }
 
+async fn fill(dir: &Path, racks: Racks, files: u64) -> Outcome<()> {
+    let filling = Filling { dir: dir.to_owned(), files, flat: false, racks: Some(racks) };
+    if filling.in_a_process(TIMEOUT).await? { Ok(()) } else { Err("filling takes too long".into()) }
+}
+
+/// Copies a namespace of this size from below `kept` to `dir`. Fills it first if it does not exist.
+async fn reuse(kept: &Path, dir: &Path, racks: Racks, files: u64) -> Outcome<()> {
+    let source = kept.join(format!("{files}-{}x{}", racks.count, racks.size));
+    if !source.exists() {
+        fs::create_dir_all(kept)?;
+        let scratch = tempfile::tempdir_in(kept)?;
+        let unfinished = scratch.path().join("namenode");
+        fill(&unfinished, racks, files).await?;
+        fs::rename(unfinished, &source)?;
+    }
+    let status = Command::new("cp").arg("-a").arg(source).arg(dir).status()?;
+    if status.success() { Ok(()) } else { Err(format!("copying: {status}").into()) }
+}
+
 impl Site {
-    /// Starts a lone namenode, and waits until it has indexed the blocks.
+    /// Starts a lone namenode with nothing in the page cache, and waits until it is idle.
     pub(super) async fn start(plan: &Plan, racks: Racks, files: u64) -> Outcome<Self> {
         let dir = tempfile::tempdir_in(plan.folder())?;
-        let filling = Filling { dir: dir.path().join("0"), files, flat: false, racks: Some(racks) };
-        if !filling.in_a_process(TIMEOUT).await? {
-            return Err("filling takes too long".into());
+        let first = dir.path().join("0");
+        match &plan.filled {
+            Some(kept) => reuse(kept, &first, racks, files).await?,
+            None => fill(&first, racks, files).await?,
         }
-        evict(&filling.dir)?;
-        let member = Member::start(plan, &filling.dir, &[])?;
+        let datanodes = Datanodes::new(racks, files);
+        evict(&first)?;
+        let member = Member::start(plan, &first, &[])?;
         let client = member
             .namenode
             .client(ROOT)
             .await
             .inspect_err(|_| member.namenode.server.print_log())?;
-        // As long as a block of 128 MiB takes at 32 MiB/s.
-        let copy_time = Duration::from_millis(if plan.quick { 200 } else { 4000 });
-        let datanodes =
-            Datanodes::start(&member.namenode.address(), racks, files, copy_time).await?;
+        let address = member.namenode.address();
+        for rack in 0..racks.count {
+            datanodes.start_rack(rack, &address).await?;
+        }
+        datanodes.namenodes.lock().push(address);
         let site = Self { members: vec![member], client, datanodes, files, dir };
         until_healthy(&site.client, &site.datanodes).await?;
         let records = || site.leader().metric("journal_records_total");

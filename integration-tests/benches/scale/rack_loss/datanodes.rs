@@ -29,6 +29,8 @@ use crate::tree::{BLOCK_LENGTH, GENERATION};
 
 /// The pause before a datanode tries the next namenode.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
+/// The usual time of a copy. It is so short that the namenode limits the repair.
+pub(crate) const FAST_COPY: Duration = Duration::from_millis(100);
 
 /// The number of racks, and of datanodes in each.
 #[derive(Debug, Clone, Copy)]
@@ -83,7 +85,6 @@ pub(crate) struct Datanodes {
     pub(crate) racks: Racks,
     /// With several namenodes, a datanode whose stream ends looks for the leader.
     pub(crate) namenodes: Mutex<Vec<String>>,
-    copy_time: Duration,
     state: Mutex<State>,
     /// Wakes a datanode that has something to report, or was lost.
     wakers: Vec<Notify>,
@@ -96,6 +97,7 @@ struct State {
     /// The number of blocks with no replica, with one, and with two.
     short: [u64; 3],
     copies: u64,
+    copy_time: Duration,
     /// The bytes that each datanode has space for; `None` for plenty.
     capacity: Option<u64>,
     failure: Option<String>,
@@ -133,8 +135,10 @@ impl State {
         let disk = self.disk(node);
         if is_stored {
             disk.buckets[bucket].insert(block);
-            disk.sums[bucket].add(&replica);
-            disk.sum.add(&replica);
+            let mut one = Fingerprint::default();
+            one.add(&replica);
+            disk.sums[bucket].merge(&one);
+            disk.sum.merge(&one);
             disk.count += 1;
         } else {
             disk.buckets[bucket].remove(&block);
@@ -154,13 +158,8 @@ impl State {
 }
 
 impl Datanodes {
-    /// Starts the datanodes, with the initial replicas of the blocks 1 to `blocks`.
-    pub(crate) async fn start(
-        namenode: &str,
-        racks: Racks,
-        blocks: u64,
-        copy_time: Duration,
-    ) -> Outcome<Arc<Self>> {
+    /// Creates the datanodes, with the initial replicas of the blocks 1 to `blocks`. None is started yet.
+    pub(crate) fn new(racks: Racks, blocks: u64) -> Arc<Self> {
         let count = racks.datanodes() + racks.size;
         let disk = |_| Disk {
             buckets: vec![BTreeSet::new(); REPORT_BUCKETS as usize],
@@ -176,21 +175,24 @@ impl Datanodes {
             replicas: vec![0; blocks as usize],
             short: [blocks, 0, 0],
             copies: 0,
+            copy_time: FAST_COPY,
             capacity: None,
             failure: None,
         };
-        for block in 1..=blocks {
-            for node in racks.nodes_of(block) {
-                state.set(node, block, true);
+        // Filling one bucket at a time stays within the processor's caches.
+        for first in 1..=u64::from(REPORT_BUCKETS) {
+            for block in (first..=blocks).step_by(REPORT_BUCKETS as usize) {
+                for node in racks.nodes_of(block) {
+                    state.set(node, block, true);
+                }
             }
         }
         let wakers = (0..count).map(|_| Notify::new()).collect();
-        let namenodes = Mutex::new(vec![namenode.to_owned()]);
-        let all = Arc::new(Self { racks, namenodes, copy_time, state: Mutex::new(state), wakers });
-        for rack in 0..racks.count {
-            all.start_rack(rack, namenode).await?;
-        }
-        Ok(all)
+        Arc::new(Self { racks, namenodes: Mutex::default(), state: Mutex::new(state), wakers })
+    }
+
+    pub(crate) fn set_copy_time(&self, time: Duration) {
+        self.state.lock().copy_time = time;
     }
 
     pub(crate) async fn start_rack(self: &Arc<Self>, rack: u32, leader: &str) -> Outcome<()> {
@@ -318,7 +320,9 @@ impl Datanodes {
         let now = Instant::now();
         for order in orders {
             if matches!(order.kind, Some(Kind::Copy(_))) {
-                self.state.lock().disk(node).copying.push_back((now + self.copy_time, order));
+                let mut state = self.state.lock();
+                let end = now + state.copy_time;
+                state.disk(node).copying.push_back((end, order));
             } else {
                 self.obey(node, order)?;
             }
