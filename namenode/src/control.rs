@@ -157,6 +157,9 @@ impl Control {
                 self.take_messages(first, &mut events);
             }
             self.take_block_changes(&mut events);
+            let (upcoming, _) =
+                self.driver.peek(|tables| Ok(self.planner.upcoming(&events, tables)?));
+            self.driver.read_ahead(upcoming.unwrap_or_default()).await;
             self.work(events);
             if let Some(question) = question {
                 self.answer(question);

@@ -22,6 +22,7 @@ mod durable_index;
 mod open;
 mod queue;
 mod quorum;
+mod read_ahead;
 mod scrub;
 mod term;
 #[cfg(test)]

@@ -225,7 +225,7 @@ impl Database {
             })?);
         }
         Ok(Snapshot {
-            tables,
+            tables: tables.into(),
             monitor: Arc::clone(monitor),
             checkpointed: JournalIndex(number(KEY_APPLIED_INDEX)?),
             previous: JournalIndex(number(KEY_PREVIOUS_INDEX)?),
@@ -379,10 +379,13 @@ const fn definition(table: Table) -> TableDefinition<'static, &'static [u8], &'s
     })
 }
 
+type OpenTable = ReadOnlyTable<&'static [u8], &'static [u8]>;
+
 /// A read-only view of the database at one checkpoint, which later checkpoints do not affect.
+#[derive(Clone)]
 pub(super) struct Snapshot {
     /// The tables in the order of [`Table::ALL`]; `None` for a table that was never written.
-    tables: Vec<Option<ReadOnlyTable<&'static [u8], &'static [u8]>>>,
+    tables: Arc<[Option<OpenTable>]>,
     monitor: Arc<Monitor>,
     /// The index of the last command in this checkpoint.
     pub(super) checkpointed: JournalIndex,

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use doldam_proto::id::JournalIndex;
 
 use super::Store;
+use super::database::{Database, Snapshot};
 use super::overlay::Overlay;
 use crate::engine::tables::{StoreError, Table, Tables, Visit};
 
@@ -15,7 +16,19 @@ use crate::engine::tables::{StoreError, Table, Tables, Visit};
 #[derive(Debug)]
 pub struct PinnedState(Store);
 
+/// The last checkpoint, which is read without the store's lock and shares its page cache.
+#[derive(Debug, Clone)]
+pub(crate) struct LastCheckpoint {
+    snapshot: Snapshot,
+    /// Keeps the files open.
+    _database: Arc<Database>,
+}
+
 impl Store {
+    pub(crate) fn last_checkpoint(&self) -> LastCheckpoint {
+        LastCheckpoint { snapshot: self.snapshot.clone(), _database: Arc::clone(&self.database) }
+    }
+
     /// Returns a point-in-time view of the current state. This copies the changes made since the last checkpoint
     /// started, so it takes time and memory up to their size limit.
     ///
@@ -87,5 +100,20 @@ impl Tables for PinnedState {
         visit: &mut Visit<'_>,
     ) -> Result<(), StoreError> {
         self.0.scan(table, from, visit)
+    }
+}
+
+impl Tables for LastCheckpoint {
+    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        self.snapshot.get(table, key)
+    }
+
+    fn scan(
+        &self,
+        table: Table,
+        from: Bound<&[u8]>,
+        visit: &mut Visit<'_>,
+    ) -> Result<(), StoreError> {
+        self.snapshot.scan(table, from, visit)
     }
 }

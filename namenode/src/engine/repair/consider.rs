@@ -24,8 +24,7 @@ impl RepairPlanner {
         now: Uptime,
         around: &PlannerContext<'_>,
     ) -> Result<(), StoreError> {
-        // The queue must be able to take a batch, or it would refuse work before any of it was tried.
-        let count = SLICE_BLOCKS.get().min(self.limits.tracked_max.div_ceil(4));
+        let count = self.slice_blocks();
         self.queue.unpark_due(now, count);
         self.survey(now, count, around)?;
         if self.queue.overflow_mut().take_misplaced() {
@@ -58,6 +57,11 @@ impl RepairPlanner {
             self.scans.passed(now, &pass, needy);
         }
         Ok(())
+    }
+
+    /// Returns the size of a batch. The queue must be able to take one, or it would refuse work before any was tried.
+    pub(super) fn slice_blocks(&self) -> usize {
+        SLICE_BLOCKS.get().min(self.limits.tracked_max.div_ceil(4))
     }
 
     fn survey(

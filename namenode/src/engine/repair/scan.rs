@@ -272,6 +272,26 @@ impl Scans {
         !self.nodes.is_empty() || self.tracked.is_some() || self.has_more
     }
 
+    /// Returns the scattered blocks that the next slice will probably have.
+    pub(super) fn upcoming(
+        &self,
+        count: usize,
+        queue: &RepairQueue,
+        tables: &dyn Tables,
+    ) -> Result<Vec<BlockId>, StoreError> {
+        let mut blocks =
+            self.tracked.map_or_else(Vec::new, |after| queue.tracked_after(after, count));
+        if let Some((node, after)) = self.nodes.first_key_value() {
+            blocks.extend(view::blocks_of_node(tables, *node, *after, count)?);
+        }
+        if let Some((node, pass)) = self.passes.iter().find(|(_, pass)| pass.is_running)
+            && queue.has_fewer_to_copy(WAITING_MAX)
+        {
+            blocks.extend(view::blocks_of_node(tables, *node, pass.after, count)?);
+        }
+        Ok(blocks)
+    }
+
     /// Returns the next blocks to assess: up to `count` from each running scan.
     ///
     /// # Errors

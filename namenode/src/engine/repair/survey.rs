@@ -188,6 +188,15 @@ impl Surveys {
         Ok(None)
     }
 
+    /// Returns the blocks that the next batch will probably have.
+    pub(super) fn upcoming(
+        &self,
+        count: usize,
+        tables: &dyn Tables,
+    ) -> Result<Vec<BlockId>, StoreError> {
+        self.segments.front().map_or(Ok(Vec::new()), |it| it.source.read(tables, it.after, count))
+    }
+
     /// Returns whether the survey counts `block` when it finds it in `source`.
     pub fn belongs_to(&self, block: &Block, source: Source) -> bool {
         let first = block.good.iter().copied().filter(|node| self.nodes.contains(node)).min();
