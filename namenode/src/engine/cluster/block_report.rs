@@ -51,6 +51,8 @@ const PAUSE_FACTOR: u32 = 10;
 /// The approximate maximum number of replicas that one request covers. It bounds both the response and the namenode's
 /// memory.
 const LISTED_REPLICAS_MAX: Limit = Limit::new("namenode.block_report_page", 50_000);
+/// The same for all unanswered requests together. Beyond it, a request covers one bucket.
+const LISTED_TOTAL_MAX: Limit = Limit::new("namenode.block_report_total", 200_000);
 
 /// The state of the block report comparison with each datanode.
 #[derive(Debug)]
@@ -117,6 +119,8 @@ enum Phase {
 struct Lists {
     /// The buckets that were requested and not yet received, each with the replicas that it must contain.
     asked: BTreeMap<u32, BTreeMap<BlockId, (Generation, u64)>>,
+    /// The approximate number of replicas that the last request covers.
+    requested: u64,
     /// The differing buckets that have not been requested yet.
     waiting: VecDeque<u32>,
     /// Whether this comparison has found a missing replica.
@@ -258,9 +262,9 @@ impl BlockReports {
         }
         missing.extend(differing.into_keys());
         let (asked, waiting) = (BTreeMap::new(), missing.into_iter().collect());
-        let lists = Lists { asked, waiting, has_lost: false, until: now };
+        let lists = Lists { asked, requested: 0, waiting, has_lost: false, until: now };
         progress.phase = Phase::AwaitLists(lists);
-        progress.request_next_buckets(now, node, tables)
+        self.request_next_buckets(now, node, tables)
     }
 
     /// Handles a node's list of the replicas in one bucket. Returns the differences from the metadata, and the next
@@ -311,9 +315,26 @@ impl BlockReports {
         findings
             .extend(missing.map(|(block, (generation, _))| Finding::Missing(block, generation)));
         let is_answered = lists.asked.is_empty();
-        let step =
-            if is_answered { progress.request_next_buckets(now, node, tables)? } else { None };
+        let step = if is_answered { self.request_next_buckets(now, node, tables)? } else { None };
         Ok((findings, step))
+    }
+
+    fn request_next_buckets(
+        &mut self,
+        now: Uptime,
+        node: NodeId,
+        tables: &dyn Tables,
+    ) -> Result<Option<Step>, StoreError> {
+        let unanswered = self.nodes.values().map(|progress| match &progress.phase {
+            Phase::AwaitLists(lists) if !lists.asked.is_empty() && now < lists.until => {
+                lists.requested
+            }
+            Phase::Idle | Phase::AwaitBuckets { .. } | Phase::AwaitLists(_) => 0,
+        });
+        let left = unanswered.fold(LISTED_TOTAL_MAX.get() as u64, u64::saturating_sub);
+        let room = left.min(LISTED_REPLICAS_MAX.get() as u64);
+        let Some(progress) = self.nodes.get_mut(&node) else { return Ok(None) };
+        progress.request_buckets(now, node, room, tables)
     }
 }
 
@@ -327,11 +348,12 @@ impl Progress {
         self.asked_at.is_none_or(|at| now >= at + pause)
     }
 
-    /// Requests as many of the remaining buckets as fit in one response, or ends the comparison if none remain.
-    fn request_next_buckets(
+    /// Requests further buckets until they have `room` replicas, or ends the comparison if none remain.
+    fn request_buckets(
         &mut self,
         now: Uptime,
         node: NodeId,
+        room: u64,
         tables: &dyn Tables,
     ) -> Result<Option<Step>, StoreError> {
         let Phase::AwaitLists(lists) = &mut self.phase else { return Ok(None) };
@@ -344,14 +366,14 @@ impl Progress {
             return Ok(is_whole.then_some(Step::Shown(asked_at)));
         }
         let per_bucket = self.replicas / u64::from(doldam_proto::limits::REPORT_BUCKETS) + 1;
-        let mut room = LISTED_REPLICAS_MAX.get() as u64;
+        lists.requested = 0;
         let mut buckets = Vec::new();
         while let Some(bucket) = lists.waiting.pop_front() {
             let expected = current_replicas(tables, node, bucket)?;
-            room = room.saturating_sub(per_bucket.max(expected.len() as u64));
+            lists.requested += per_bucket.max(expected.len() as u64);
             lists.asked.insert(bucket, expected);
             buckets.push(bucket);
-            if room == 0 {
+            if lists.requested >= room {
                 break;
             }
         }

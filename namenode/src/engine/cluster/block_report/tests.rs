@@ -335,3 +335,21 @@ fn a_replica_with_an_ambiguous_id_is_kept_as_unknown_unless_its_block_exists() {
         assert_eq!((findings, inventory.unknown_replicas()), (expected, u64::from(!is_known)));
     }
 }
+
+#[test]
+fn concurrent_block_reports_share_one_limit() {
+    let theirs: Vec<u64> = (1..=20).collect();
+    let tables = state(&[]);
+    let asked_of = |inventory: &mut BlockReports, node, now| {
+        inventory.heartbeat(now, NodeId(node), sum(&theirs), 1024 * 9999, false, &tables).unwrap();
+        let step = inventory.buckets(now, NodeId(node), &buckets(&theirs), &tables).unwrap();
+        let Some(Step::ListBuckets(asked)) = step else { panic!("{step:?}") };
+        asked.len()
+    };
+    let mut inventory = BlockReports::default();
+    assert_eq!([1, 2, 3, 4, 5].map(|node| asked_of(&mut inventory, node, ZERO)), [5, 5, 5, 5, 1]);
+    let steps = [1, 2, 3, 4, 5]
+        .map(|bucket| inventory.listing(ZERO, NODE, bucket, &[], &tables).unwrap().1);
+    assert_eq!(steps[4], Some(Step::ListBuckets(vec![6, 7, 8, 9])), "an answer frees its share");
+    assert_eq!(asked_of(&mut inventory, 6, ANSWER_MAX), 5, "so does a timeout");
+}
