@@ -76,6 +76,9 @@ impl Runner {
             let changes = changes_of(&store, &entry)?;
             store.commit(changes, JournalIndex(entry.index));
             probe::applied(self.id, entry.term, &store);
+            if self.parts.seams.clock.now() >= self.tick_at {
+                break; // With cache misses, a whole batch could outlast the election timeout.
+            }
         }
         Ok(self.applied() < committed)
     }
