@@ -118,13 +118,14 @@ impl Control {
     /// Publishes, for each node in maintenance, how many of its blocks still have too few live replicas elsewhere.
     pub(super) fn note_maintenance(&self) {
         let cluster = self.cluster_state.cluster();
-        let nodes = cluster.nodes().filter(|node| node.mode.is_maintenance());
+        let nodes = cluster.summary().in_maintenance.iter().copied();
+        let unknown: Vec<NodeId> = uncounted(&cluster, self.planner.counted()).take(2).collect();
         // Until the blocks of another offline datanode are assessed, any of them may need this one.
         let left = |id: NodeId| {
-            let is_known = uncounted(&cluster, self.planner.counted()).all(|other| other == id);
+            let is_known = unknown.iter().all(|other| *other == id);
             Some((id, self.planner.left_on(id)?.max((!is_known).into())))
         };
-        let left = nodes.filter_map(|node| left(node.identity.id)).collect();
+        let left = nodes.filter_map(left).collect();
         drop(cluster);
         self.cluster_state.set_maintenance_left(left);
     }

@@ -16,9 +16,11 @@ pub mod reboot;
 pub mod retirement;
 pub mod scaling;
 pub mod slow;
+pub mod summary;
 pub mod topology;
 
 use std::collections::BTreeMap;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use doldam_proto::id::{NodeId, NodeUuid};
@@ -50,6 +52,7 @@ pub struct Cluster {
     automation: Automation,
     delays: slow::Delays,
     index: index::Index,
+    summary: OnceLock<summary::Summary>,
 }
 
 impl Cluster {
@@ -75,6 +78,7 @@ impl Cluster {
             automation: Automation::default(),
             delays: slow::Delays::default(),
             index: index::Index::default(),
+            summary: OnceLock::new(),
         };
         cluster.unify_racks();
         cluster.rebuild_index();
@@ -88,6 +92,7 @@ impl Cluster {
 
     /// Returns the node with this id, even if an administrator removed (forgot) it, because blocks may still list it.
     pub fn node(&self, id: NodeId) -> Option<&Node> {
+        count_visit();
         self.nodes.get(&id)
     }
 
@@ -98,7 +103,7 @@ impl Cluster {
 
     /// Returns all nodes in order of id, except those that an administrator removed (forgot).
     pub fn nodes(&self) -> impl Iterator<Item = &Node> {
-        self.nodes.values().filter(|node| !node.forgotten)
+        self.with_forgotten().filter(|node| !node.forgotten)
     }
 
     /// Returns a node's liveness. An unknown node counts as dead.
@@ -139,3 +144,12 @@ impl Cluster {
         })
     }
 }
+
+/// Lets tests measure how many datanodes an operation examines.
+fn count_visit() {
+    #[cfg(test)]
+    VISITS.set(VISITS.get() + 1);
+}
+
+#[cfg(test)]
+thread_local!(pub(crate) static VISITS: std::cell::Cell<usize> = const { std::cell::Cell::new(0) });

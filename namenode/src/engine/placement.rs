@@ -12,7 +12,7 @@ pub mod policy;
 pub mod rack_aware;
 pub mod rejoin;
 pub mod rng;
-mod sample;
+pub(crate) mod sample;
 pub mod stripe;
 
 use doldam_proto::error::PlacementRejection;

@@ -38,7 +38,9 @@ pub mod replica_set;
 pub mod scan;
 pub mod survey;
 pub mod tally;
+mod target;
 pub mod under_replicated;
+mod upcoming;
 mod verify;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -47,7 +49,6 @@ use std::time::Duration;
 use doldam_proto::digest::ChainingValue;
 use doldam_proto::fingerprint::ReplicaId;
 use doldam_proto::id::{BlockId, Generation, NodeId};
-use doldam_proto::node::NodeState;
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::{Order, order};
 use doldam_runtime::limit::Limit;
@@ -395,7 +396,7 @@ impl RepairPlanner {
         self.convert(now, around, rng)?;
         self.issue_verifications(now, around)?;
         self.issue_deletions(now, around)?;
-        self.drops_backlog = self.drops.waiting_without(around.cluster.count(NodeState::Live) / 3);
+        self.drops_backlog = self.drops.waiting_without(around.cluster.summary().live / 3);
         self.balance(now, around)?;
         Ok(std::mem::take(&mut self.actions))
     }
@@ -433,12 +434,15 @@ impl RepairPlanner {
     /// divided among the datanodes that have blocks waiting for a removal. Otherwise many blocks would be planned only
     /// to wait again.
     fn unblock(&mut self, now: Uptime) {
-        let hands = self.queue.hands();
+        let hands = self.queue.hands(self.budget.take_freed());
         let losing = hands.iter().filter(|hand| matches!(hand, Resource::Deletions(_))).count();
         let left = self.pending_removals.room().saturating_sub(self.queue.ready());
         let share = left.div_ceil(losing.max(1));
         for hand in hands {
             let room = self.room(now, hand);
+            if room == 0 && matches!(hand, Resource::Sends(_) | Resource::Receives(_)) {
+                self.queue.set_aside(hand);
+            }
             let is_shared = matches!(hand, Resource::Deletions(_));
             self.queue.unblock(hand, if is_shared { room.min(share) } else { room });
         }
@@ -474,7 +478,7 @@ impl RepairPlanner {
             todo_bytes: inside.todo_bytes.saturating_add(outside.todo_bytes),
             copied: self.progress.total(),
             failures: self.failures,
-            moves_running: self.moves_running(),
+            moves_running: self.tasks.moves(),
             disputed: self.disputed_blocks().len(),
             failed_conversions: self.conversions.failures,
             lacks_space: self.lacks_space(),
@@ -539,7 +543,7 @@ pub fn uncounted<'a>(
     cluster: &'a Cluster,
     counted: &'a BTreeSet<NodeId>,
 ) -> impl Iterator<Item = NodeId> {
-    let offline = cluster.with_forgotten().filter(|node| node.standing().is_lost());
+    let offline = cluster.absent().filter(|node| node.standing().is_lost());
     offline.map(|node| node.identity.id).filter(|node| !counted.contains(node))
 }
 
@@ -553,6 +557,8 @@ mod erasure_safety_test;
 mod erasure_test;
 #[cfg(test)]
 mod hosts_test;
+#[cfg(test)]
+mod large_test;
 #[cfg(test)]
 mod open_part_test;
 #[cfg(test)]

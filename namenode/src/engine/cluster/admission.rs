@@ -183,6 +183,7 @@ impl Cluster {
             }
             if is_replaced {
                 node.replaced_by = Some(id);
+                self.summary.take();
                 node.expected_until = Uptime::ZERO;
             }
         }

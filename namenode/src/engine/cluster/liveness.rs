@@ -81,6 +81,7 @@ impl Cluster {
         node.standing = Liveness::Joining;
         node.session = Session(self.sessions);
         node.stream = Stream::Admitted;
+        self.summary.take();
         self.unify_racks();
         if has_moved {
             self.rebuild_index();
@@ -115,6 +116,13 @@ impl Cluster {
         let node = self.nodes.get_mut(&id);
         let node = node.filter(|node| node.stream == Stream::Open && node.session == session);
         let node = node.ok_or(NotRegistered(id))?;
+        let release = |load: &Load| (load.can_derive, load.can_split);
+        if !node.standing.is_live() || node.written_off || release(&node.load) != release(&load) {
+            self.summary.take();
+        } else if let Some(summary) = self.summary.get_mut().filter(|_| node.is_taker()) {
+            summary.yielding += usize::from(load.yields_to_clients);
+            summary.yielding -= usize::from(node.load.yields_to_clients);
+        }
         node.heard_at = now;
         node.load = load;
         node.listed_replicas = None;
@@ -143,6 +151,7 @@ impl Cluster {
         if node.stream == Stream::Open {
             node.stream = Stream::Closed;
         }
+        self.summary.take();
         node.lose(now)
     }
 
@@ -169,6 +178,10 @@ impl Cluster {
         self.review_delays(now);
         self.end_maintenances(now, &mut transitions);
         self.expire_refusals(now);
+        if !transitions.is_empty() {
+            self.summary.take();
+        }
+        debug_assert!(self.is_summary_current(), "a datanode changed, but the summary was kept");
         transitions
     }
 }

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use doldam_proto::id::NodeId;
 
-use super::{Cluster, Liveness, Node, Transition, Uptime};
+use super::{Cluster, Node, Transition, Uptime};
 use crate::engine::namespace::view::Decision;
 
 /// A datanode's admin state.
@@ -68,6 +68,18 @@ impl Mode {
     }
 }
 
+impl Node {
+    /// Returns whether the node can receive new replicas.
+    pub fn is_taker(&self) -> bool {
+        self.standing.is_live() && self.mode.is_in_service()
+    }
+
+    /// Returns whether the node keeps its replicas in the long run.
+    pub fn stays(&self) -> bool {
+        !self.mode.is_draining() && (self.standing.is_present() || self.mode.is_maintenance())
+    }
+}
+
 impl Cluster {
     /// Returns a node's admin state. An unknown node counts as in service.
     pub fn mode(&self, id: NodeId) -> Mode {
@@ -78,19 +90,19 @@ impl Cluster {
     pub fn set_mode(&mut self, id: NodeId, mode: Mode) -> Option<Transition> {
         let node = self.nodes.get_mut(&id)?;
         node.mode = mode;
+        self.summary.take();
         Some(Transition::ModeChanged(id))
     }
 
     /// Returns the nodes that can receive new replicas: those that are live and in service.
     pub fn takers(&self) -> impl Iterator<Item = &Node> {
-        self.nodes().filter(|node| node.standing() == Liveness::Live && node.mode.is_in_service())
+        self.nodes().filter(|node| node.is_taker())
     }
 
     /// Returns the number of nodes that are in service and not dead. This bounds the replicas that a block can keep in
     /// the long run.
     pub fn nodes_in_service(&self) -> usize {
-        let counts = |node: &&Node| node.mode.is_in_service() && node.standing().is_present();
-        self.nodes().filter(counts).count()
+        self.summary().in_service
     }
 
     /// Returns how many live replicas a block needs elsewhere while one of its nodes is in maintenance.

@@ -27,7 +27,7 @@ impl Cluster {
     /// Begins the waits of the datanodes that `transitions` declare dead. Declares a datanode dead again when its wait
     /// ends, so that its blocks are assessed again.
     pub(super) fn update_reboot_waits(&mut self, now: Uptime, transitions: &mut Vec<Transition>) {
-        let holds = |node: &Node, end: Uptime| now < end && node.is_expected() && !node.forgotten;
+        let holds = |node: &Node, end: Uptime| now < end && node.is_expected();
         for transition in &*transitions {
             let Transition::Dead(id) = *transition else { continue };
             let node = &self.nodes[&id];

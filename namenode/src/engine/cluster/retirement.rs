@@ -5,13 +5,16 @@
 
 use doldam_proto::id::NodeId;
 
-use super::{Cluster, Mode, Node, Transition, Uptime};
+use super::{Cluster, Mode, Node, Transition, Uptime, count_visit};
 
 impl Node {
     /// Returns whether the node should be online. Only such nodes count when deciding whether a mass outage pauses
     /// repair.
     pub fn is_expected(&self) -> bool {
-        self.mode.is_in_service() && !self.written_off && self.replaced_by.is_none()
+        self.mode.is_in_service()
+            && !self.written_off
+            && !self.forgotten
+            && self.replaced_by.is_none()
     }
 }
 
@@ -19,6 +22,7 @@ impl Cluster {
     /// Stops expecting a datanode back, so that its absence does not pause repair. Its next heartbeat undoes this.
     pub fn write_off(&mut self, id: NodeId) {
         self.nodes.entry(id).and_modify(|node| node.written_off = true);
+        self.summary.take();
     }
 
     /// Declares a datanode dead and removes it from [`nodes`](Self::nodes) until it registers again.
@@ -30,6 +34,7 @@ impl Cluster {
             transitions.push(Transition::ModeChanged(id));
             node.die(now, &mut transitions);
         }
+        self.summary.take();
         self.unify_racks();
         self.rebuild_index();
         transitions
@@ -37,7 +42,7 @@ impl Cluster {
 
     /// Returns all datanodes that blocks may list, including the forgotten ones.
     pub fn with_forgotten(&self) -> impl Iterator<Item = &Node> {
-        self.nodes.values()
+        self.nodes.values().inspect(|_| count_visit())
     }
 
     /// Returns the datanodes that an administrator removed (forgot), in order of id.

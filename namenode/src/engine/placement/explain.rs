@@ -126,7 +126,7 @@ pub(crate) fn judge(
 }
 
 /// Returns those of `nodes` that can take the block.
-pub(super) fn candidates<'a>(
+pub(crate) fn candidates<'a>(
     nodes: impl Iterator<Item = &'a Node>,
     reserved: &dyn ReservedSpace,
     request: &PlacementRequest<'_>,

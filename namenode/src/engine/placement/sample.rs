@@ -7,8 +7,8 @@ use doldam_proto::id::NodeId;
 
 use super::stripe::stays;
 use super::{PlacementPolicy, PlacementRequest, SeededRng, explain};
-use crate::engine::cluster::Cluster;
 use crate::engine::cluster::capacity::ReservedSpace;
+use crate::engine::cluster::{Cluster, Node};
 
 /// A cluster of up to this many datanodes is not sampled.
 const UNSAMPLED_MAX: usize = 32;
@@ -18,6 +18,31 @@ const RACKS: usize = 6;
 const NODES_PER_RACK: usize = 4;
 /// With fewer eligible datanodes in the sample, their weights would hardly matter.
 const CANDIDATES_MIN: usize = 6;
+/// How many datanodes are drawn for a single target.
+const SCATTERED: usize = 32;
+/// The fewest suitable ones among them. A stripe may leave only one rack in three.
+pub(crate) const TARGETS_MIN: usize = 4;
+
+/// Draws the datanodes among which a single target is sought, and adds `also`. Returns `None` in a small cluster.
+pub(crate) fn scattered<'a>(
+    cluster: &'a Cluster,
+    also: Option<NodeId>,
+    rng: &mut SeededRng,
+) -> Option<Vec<&'a Node>> {
+    if cluster.size() <= UNSAMPLED_MAX {
+        return None;
+    }
+    let index = cluster.index();
+    let mut below = |end: usize| rng.below(end as u64) as usize;
+    let draws = (0..SCATTERED).map(|_| {
+        let rack = &index.racks[index.rack_of_each[below(cluster.size())]];
+        rack[below(rack.len())]
+    });
+    let mut sample: Vec<NodeId> = draws.chain(also).collect();
+    sample.sort_unstable();
+    sample.dedup();
+    Some(sample.into_iter().filter_map(|id| cluster.node(id)).collect())
+}
 
 /// Returns the block's datanodes, or `None` if all datanodes must be examined.
 pub(super) fn place(
@@ -44,7 +69,7 @@ pub(super) fn place(
     let chosen = policy.choose(cluster, candidates, request, rng);
     let holders = request.holders.iter().filter(|id| stays(cluster, **id));
     let all: Vec<NodeId> = holders.chain(&chosen).copied().collect();
-    let racks = all.len().min(cluster.index().racks.len()).min(2);
+    let racks = all.len().min(cluster.summary().takers.racks()).min(2);
     (cluster.hosts(&all).len() == all.len() && cluster.racks(&all).len() >= racks).then_some(chosen)
 }
 

@@ -8,11 +8,12 @@
 
 pub mod crowding;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use doldam_proto::erasure::Scheme;
 use doldam_proto::id::NodeId;
 
+use crate::engine::cluster::summary::{Domains, Summary};
 use crate::engine::cluster::topology::Location;
 use crate::engine::cluster::{Cluster, Node};
 
@@ -45,14 +46,8 @@ impl<'a> Rule<'a> {
     }
 
     /// Returns the strictest rule under which `nodes` can hold `width` members.
-    pub fn best<'n>(
-        cluster: &'a Cluster,
-        scheme: Scheme,
-        width: usize,
-        nodes: impl Iterator<Item = &'n Node>,
-    ) -> Self {
-        let nodes: Vec<&Node> = nodes.collect();
-        let holds = |rule: &Self| rule.capacity(nodes.iter().copied()) >= width;
+    pub fn best(cluster: &'a Cluster, scheme: Scheme, width: usize, nodes: &Domains) -> Self {
+        let holds = |rule: &Self| rule.capacity(nodes) >= width;
         let rules = [Spread::Racks, Spread::Hosts].map(|spread| Self::new(cluster, scheme, spread));
         rules.into_iter().find(holds).unwrap_or(Self::new(cluster, scheme, Spread::Nodes))
     }
@@ -80,12 +75,12 @@ impl<'a> Rule<'a> {
     }
 
     /// Returns how many members of one stripe `nodes` can hold.
-    pub fn capacity<'n>(&self, nodes: impl Iterator<Item = &'n Node>) -> usize {
-        let mut racks: BTreeMap<&str, BTreeSet<Slot<'_>>> = BTreeMap::new();
-        for slot in nodes.map(|node| self.slot(node.identity.id)) {
-            racks.entry(slot.0.rack).or_default().insert(slot);
+    pub fn capacity(&self, nodes: &Domains) -> usize {
+        match self.spread {
+            Spread::Nodes => nodes.nodes,
+            Spread::Hosts => nodes.hosts,
+            Spread::Racks => nodes.hosts_up_to(self.parity_blocks),
         }
-        racks.values().map(|slots| slots.len().min(self.rack_max())).sum()
     }
 
     /// Chooses homes for as many members as possible. `replicas` lists the candidates of each member. If members
@@ -161,32 +156,24 @@ impl<'a> Homes<'a> {
     }
 }
 
-/// Returns the datanodes that make up the topology. An offline one counts until an administrator forgets it.
-pub fn known(cluster: &Cluster) -> impl Iterator<Item = &Node> {
-    cluster.nodes().filter(|node| !node.mode.is_draining())
-}
-
 /// Whether the topology has more than one rack.
 pub fn has_several_racks(cluster: &Cluster) -> bool {
-    let mut racks = known(cluster).map(|node| &node.identity.rack);
-    racks.next().is_some_and(|first| racks.any(|rack| rack != first))
+    cluster.summary().known.racks() > 1
 }
 
 /// Whether every live datanode supports split stripes and manifests.
 pub fn can_all_split(cluster: &Cluster) -> bool {
-    let mut live = cluster.nodes().filter(|node| node.standing().is_live()).peekable();
-    live.peek().is_some() && live.all(|node| node.load.can_split)
+    cluster.summary().live > 0 && cluster.summary().cannot_split.is_none()
 }
 
 /// Returns the datanodes that can hold replicas in the long run.
 pub fn in_service(cluster: &Cluster) -> impl Iterator<Item = &Node> {
-    cluster.nodes().filter(|node| !node.mode.is_draining() && stays(cluster, node.identity.id))
+    cluster.nodes().filter(|node| node.stays())
 }
 
 /// Whether a replica on `node` can be a home.
 pub fn stays(cluster: &Cluster, node: NodeId) -> bool {
-    let mode = cluster.mode(node);
-    !mode.is_draining() && (cluster.standing(node).is_present() || mode.is_maintenance())
+    cluster.node(node).is_some_and(Node::stays)
 }
 
 /// Returns the scheme that saves the most space on this many datanodes, if any fits.
@@ -197,10 +184,9 @@ pub fn narrower_scheme(nodes: usize) -> Option<Scheme> {
 /// Returns why the cluster cannot convert files to `scheme` now, or `None` if it can.
 pub fn obstacle(cluster: &Cluster, scheme: Scheme, ignore_topology: bool) -> Option<String> {
     let width = scheme.width();
-    let capacity = |spread| Rule::new(cluster, scheme, spread).capacity(cluster.takers());
+    let Summary { known, takers, cannot_derive, .. } = cluster.summary();
+    let capacity = |spread| Rule::new(cluster, scheme, spread).capacity(takers);
     let waiver = "or set the policy with --ignore-topology";
-    let racks: BTreeSet<&str> = known(cluster).map(|it| it.identity.rack.as_str()).collect();
-    let is_old = |node: &&Node| node.standing().is_live() && !node.load.can_derive;
     Some(match [Spread::Nodes, Spread::Hosts, Spread::Racks].map(capacity) {
         [nodes, ..] if nodes < width => format!(
             "{scheme} needs {width} live datanodes in service, but the cluster has {nodes}; add datanodes{}",
@@ -209,19 +195,19 @@ pub fn obstacle(cluster: &Cluster, scheme: Scheme, ignore_topology: bool) -> Opt
         [_, hosts, _] if hosts < width && !ignore_topology => format!(
             "{scheme} needs live datanodes on {width} hosts, but they are on {hosts}; add hosts, {waiver}"
         ),
-        [.., held] if held < width && racks.len() > 1 && !ignore_topology => format!(
+        [.., held] if held < width && known.racks() > 1 && !ignore_topology => format!(
             "{scheme} survives the loss of a rack only if none holds more than {} of a stripe's {width} blocks, but \
              the {} racks can then hold only {held}; {}add racks, {waiver}",
             scheme.parity_blocks(),
-            racks.len(),
-            if cluster.takers().count() < known(cluster).count() {
+            known.racks(),
+            if takers.nodes < known.nodes {
                 "return or forget the datanodes that are offline or in maintenance, "
             } else {
                 ""
             }
         ),
         _ => {
-            let old = cluster.nodes().find(is_old)?;
+            let old = cluster.node((*cannot_derive)?)?;
             format!("{} runs a release without erasure coding; upgrade it", old.to_address())
         }
     })

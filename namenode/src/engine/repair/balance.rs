@@ -11,6 +11,7 @@
 
 pub mod automatic;
 pub mod moves;
+mod rotation;
 
 use std::cmp::Reverse;
 

@@ -14,7 +14,7 @@ use crate::engine::cluster::topology::SharedDomain;
 use crate::engine::cluster::{Node, Uptime};
 use crate::engine::namespace::view::{self, Block};
 use crate::engine::placement::PlacementRequest;
-use crate::engine::placement::explain::{RefusalReason, judge};
+use crate::engine::placement::explain::{RefusalReason, candidates, judge};
 use crate::engine::tables::StoreError;
 
 /// The reason why a block is waiting for repair.
@@ -251,7 +251,8 @@ impl RepairPlanner {
             PlacementRequest { bytes: block.length, holders: &block.good, ..Default::default() };
         let avoided =
             assessment.crowded_domain(around.cluster).filter(|_| assessment.only_spreads());
-        let unfit = self.exclusions(block, assessment, around.cluster).pop().unwrap_or_default();
+        let eligible = candidates(around.cluster.nodes(), around.reserved, &request);
+        let fit = self.tiers(block, assessment, around.cluster, eligible).pop().unwrap_or_default();
         let reason = |node: &Node| -> Option<Cow<'static, str>> {
             let id = node.identity.id;
             if assessment.live.contains(&id) {
@@ -274,7 +275,7 @@ impl RepairPlanner {
                         _ => "is in the rack that has all replicas".into(),
                     })
                 }
-                Ok(_) if unfit.contains(&id) => {
+                Ok(_) if fit.binary_search_by_key(&id, |it| it.node).is_err() => {
                     Some("it, its host or its rack has other blocks of the stripe".into())
                 }
                 Ok(_) if self.drops.is_ordered(id, block.id) => {

@@ -10,18 +10,19 @@ use doldam_proto::wire::{CopyOrder, DropOrder, RemoveReplicaCommand, order};
 use super::assess::Assessment;
 use super::copy::budget::Resource;
 use super::copy::task::{CopyReason, CopyTask};
-use super::policy::{decommission, rack_repair};
+use super::policy::decommission;
 use super::replica_set::deletions::{Deletion, DeletionReason};
 use super::replica_set::over_replicated;
 use super::replica_set::over_replicated::Removal;
 use super::replica_set::pending_removals::PendingRemoval;
+use super::target::Target;
 use super::{
     Action, DELETIONS_PER_POLL, PlannerContext, ProposedRemoval, RepairPlanner,
     SHORT_ORDER_TIMEOUT, SuspectedFault,
 };
 use crate::engine::cluster::{Cluster, Node, Uptime};
 use crate::engine::namespace::view::{self, Block};
-use crate::engine::placement::{PlacementRequest, RackAware, SeededRng, place};
+use crate::engine::placement::SeededRng;
 use crate::engine::tables::StoreError;
 
 /// The delay before a rejected proposal is repeated.
@@ -42,13 +43,6 @@ enum Pair {
     Busy(Resource),
     /// No suitable pair exists.
     None,
-}
-
-/// The result of choosing a target for a copy.
-enum Target {
-    Free(NodeId),
-    /// This node is suitable, but it and all other suitable nodes are at their limit for incoming copies.
-    Busy(NodeId),
 }
 
 impl RepairPlanner {
@@ -233,17 +227,11 @@ impl RepairPlanner {
         around: &PlannerContext<'_>,
         rng: &mut SeededRng,
     ) -> Pair {
-        let (failed_source, failed_target) = self.failed.get(&block.id).copied().unzip();
-        let choose =
-            |unfit| self.choose_target(block, assessment, unfit, failed_target, around, rng);
-        let target =
-            self.exclusions(block, assessment, around.cluster).into_iter().find_map(choose);
-        let Some(target) = target else {
-            return Pair::None;
-        };
-        let target = match target {
-            Target::Free(target) => target,
-            Target::Busy(target) => return Pair::Busy(Resource::Receives(target)),
+        let failed_source = self.failed.get(&block.id).map(|(source, _)| *source);
+        let target = match self.choose_target(block, assessment, around, rng) {
+            Some(Target::Free(target)) => target,
+            Some(Target::Busy(target)) => return Pair::Busy(Resource::Receives(target)),
+            None => return Pair::None,
         };
         if let Some(stripe) = block.stripe.as_ref().filter(|_| assessment.is_rebuildable()) {
             let sources = self.rebuild_sources(block, stripe, around.cluster);
@@ -262,90 +250,6 @@ impl RepairPlanner {
         }
     }
 
-    /// Chooses the target of a copy. Prefers nodes without the block, and falls back to nodes whose replica is corrupt.
-    fn choose_target(
-        &self,
-        block: &Block,
-        assessment: &Assessment,
-        mut unfit: Vec<NodeId>,
-        failed: Option<NodeId>,
-        around: &PlannerContext<'_>,
-        rng: &mut SeededRng,
-    ) -> Option<Target> {
-        let coming = self.tasks.of_block(block.id).map(|task| task.target);
-        let mut holders: Vec<NodeId> = block.good.iter().copied().chain(coming).collect();
-        if assessment.reason() == CopyReason::Maintenance {
-            // The copy stands in for such a replica, so it may need to be in the same rack.
-            holders.retain(|node| !around.cluster.mode(*node).is_maintenance());
-        }
-        let avoided =
-            assessment.crowded_domain(around.cluster).filter(|_| assessment.only_spreads());
-        let dropping = |node: &&Node| {
-            let id = node.identity.id;
-            self.drops.is_ordered(id, block.id)
-                || avoided.is_some_and(|domain| domain.contains(node.identity.location()))
-        };
-        unfit.extend(around.cluster.nodes().filter(dropping).map(|node| node.identity.id));
-        let fit_without = unfit.len();
-        unfit.extend(&block.bad);
-        if let Some(target) = self.target_that_resumes(block, &holders, &unfit, around, rng) {
-            return Some(Target::Free(target));
-        }
-        for excluded in [&unfit[..], &unfit[..fit_without]] {
-            if let Some(target) =
-                self.target_outside(block, &holders, excluded, failed, around, rng)
-            {
-                return Some(target);
-            }
-        }
-        None
-    }
-
-    /// Returns the previous attempt's target if it is still eligible, because it already has part of the block.
-    fn target_that_resumes(
-        &self,
-        block: &Block,
-        holders: &[NodeId],
-        unfit: &[NodeId],
-        around: &PlannerContext<'_>,
-        rng: &mut SeededRng,
-    ) -> Option<NodeId> {
-        let target = self.resumable.get(&block.id).copied()?;
-        if unfit.contains(&target) || !self.budget.may_receive(target, block.length) {
-            return None;
-        }
-        let others = around.cluster.nodes().map(|node| node.identity.id);
-        let excluded: Vec<NodeId> = others.filter(|node| *node != target).collect();
-        place_one(block, holders, &excluded, around, rng)
-    }
-
-    fn target_outside(
-        &self,
-        block: &Block,
-        holders: &[NodeId],
-        excluded: &[NodeId],
-        failed: Option<NodeId>,
-        around: &PlannerContext<'_>,
-        rng: &mut SeededRng,
-    ) -> Option<Target> {
-        let busy = around.cluster.nodes().map(|node| node.identity.id);
-        let busy: Vec<NodeId> =
-            busy.filter(|node| !self.budget.may_receive(*node, block.length)).collect();
-        let mut choose =
-            |also: &[NodeId]| place_one(block, holders, &[excluded, also].concat(), around, rng);
-        let other_than_failed: Vec<NodeId> = busy.iter().copied().chain(failed).collect();
-        let Some(free) = choose(&other_than_failed).or_else(|| choose(&busy)) else {
-            return choose(&[]).map(Target::Busy);
-        };
-        // Waiting for a busy node is better than moving the replica afterwards.
-        let crowds = |target: NodeId| {
-            rack_repair::ends_crowded(holders, target, block.wanted, around.cluster)
-        };
-        let better = crowds(free).then(|| choose(failed.as_slice())).flatten();
-        let better = better.filter(|node| busy.contains(node) && !crowds(*node));
-        Some(better.map_or(Target::Free(free), Target::Busy))
-    }
-
     /// Makes the next attempt use the same target, which keeps the partial data for a while. This never happens twice
     /// in a row, because the target may be the cause of the failure.
     pub(super) fn note_resumable(&mut self, task: CopyTask) {
@@ -359,15 +263,25 @@ impl RepairPlanner {
         self.limits.copy_timeout + Duration::from_secs(bytes / self.limits.copy_rate_min.max(1))
     }
 
-    /// Handles a copy that failed or timed out. The block is retried after a backoff, with other nodes if possible.
+    /// Handles a copy that failed or timed out.
     pub(super) fn fail_task(
         &mut self,
         now: Uptime,
         order: u64,
         around: &PlannerContext<'_>,
     ) -> Result<(), StoreError> {
+        self.failures += u64::from(self.tasks.get(order).is_some());
+        self.retry_later(now, order, around)
+    }
+
+    /// Ends a copy that added no replica. The block is retried after a backoff, with other nodes if possible.
+    pub(super) fn retry_later(
+        &mut self,
+        now: Uptime,
+        order: u64,
+        around: &PlannerContext<'_>,
+    ) -> Result<(), StoreError> {
         let Some(task) = self.release_task(order) else { return Ok(()) };
-        self.failures += 1;
         self.move_failed(task.block);
         remember(&mut self.failed, task.block, (task.source, task.target));
         self.consider(task.block, around)?;
@@ -551,18 +465,4 @@ fn replicas_to_keep(block: &Block, node: NodeId, cluster: &Cluster) -> usize {
     let wanted = block.wanted as usize;
     let is_draining = cluster.mode(node).is_draining();
     (if is_draining { decommission::goal(wanted, &[node], cluster) } else { wanted }).max(1)
-}
-
-/// Returns the best node for one more replica, or `None` if no node outside `excluded` is eligible.
-fn place_one(
-    block: &Block,
-    holders: &[NodeId],
-    excluded: &[NodeId],
-    around: &PlannerContext<'_>,
-    rng: &mut SeededRng,
-) -> Option<NodeId> {
-    let (replicas, bytes) = (1, block.length);
-    let request = PlacementRequest { replicas, bytes, excluded, holders, ..Default::default() };
-    let chosen = place(&RackAware, around.cluster, around.reserved, &request, rng);
-    chosen.ok().and_then(|nodes| nodes.first().copied())
 }

@@ -97,7 +97,11 @@ impl RepairPlanner {
         let (block, node) = (BlockId(command.block_id), NodeId(command.node_id));
         let generation = Generation(command.generation);
         let was_denied = self.pending_additions.ended(&(node, block, generation));
-        self.after_copy(now, block, node, end);
+        if end != ProposalEnd::Refused {
+            self.after_copy(now, block, node, end);
+        } else if let Some(order) = self.tasks.find(block, node) {
+            self.retry_later(now, order, around)?;
+        }
         if end == ProposalEnd::Changed {
             self.disputes.forget(block);
             replica_probe::emit(Step::Added, (node, block, generation), around);
@@ -154,7 +158,7 @@ impl RepairPlanner {
         Ok(())
     }
 
-    /// Ends a copy after the proposal to add its replica has a result, and updates the statistics.
+    /// Ends a copy after the proposal to add its replica was accepted, and updates the statistics.
     fn after_copy(&mut self, now: Uptime, block: BlockId, node: NodeId, end: ProposalEnd) {
         let task = self.end_task(block, node);
         if let Some(task) = task.filter(|_| end == ProposalEnd::Changed) {
@@ -163,10 +167,8 @@ impl RepairPlanner {
                 self.move_arrived(task.bytes);
             }
         }
-        if end != ProposalEnd::Refused {
-            self.failed.remove(&block);
-            self.resumable.remove(&block);
-        }
+        self.failed.remove(&block);
+        self.resumable.remove(&block);
     }
 
     /// Assesses the block again. If the proposal was rejected, delays the retry by `RETRY_AFTER`.

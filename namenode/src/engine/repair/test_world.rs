@@ -112,11 +112,11 @@ impl World {
 
     /// Adds a live, confirmed node on a host that may run other nodes.
     pub(super) fn join_on(&mut self, rack: &str, host: &str) -> NodeId {
-        let number = self.sessions.len() as u8 + 1;
+        let uuid = NodeUuid((self.sessions.len() as u128 + 1).to_be_bytes());
         let neighbors = self.cluster.nodes().filter(|node| node.identity.location().host == host);
         let address = format!("{host}:{}", neighbors.count() + 1);
         let change = Change::RegisterNode(wire::RegisterNodeCommand {
-            node_uuid: vec![number; 16].into(),
+            node_uuid: uuid.0.to_vec().into(),
             address: address.clone(),
             rack: rack.to_owned(),
             ..Default::default()
@@ -125,7 +125,6 @@ impl World {
             panic!("no node")
         };
         let id = NodeId(registered.node_id);
-        let uuid = NodeUuid([number; 16]);
         let identity = NodeIdentity::new(id, uuid, address, rack.to_owned());
         self.register(identity);
         self.confirm(id);

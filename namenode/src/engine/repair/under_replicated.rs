@@ -32,6 +32,8 @@ pub struct RepairQueue {
     blocked: BTreeSet<(Resource, usize, BlockId)>,
     /// The number of blocks that wait for each resource.
     blocked_on: BTreeMap<Resource, usize>,
+    /// The resources that may have capacity for their waiting blocks.
+    watched: BTreeSet<Resource>,
     /// The ready and the blocked blocks, by their number of live replicas.
     work: BTreeMap<usize, BTreeSet<BlockId>>,
     parked: BTreeSet<(Uptime, BlockId)>,
@@ -82,6 +84,7 @@ impl RepairQueue {
             ready: BTreeSet::new(),
             blocked: BTreeSet::new(),
             blocked_on: BTreeMap::new(),
+            watched: BTreeSet::new(),
             work: BTreeMap::new(),
             parked: BTreeSet::new(),
             has_due: false,
@@ -143,6 +146,11 @@ impl RepairQueue {
         self.take(block);
     }
 
+    /// Returns the ready blocks in the order in which they will be taken.
+    pub(super) fn next_ready(&self) -> impl Iterator<Item = BlockId> {
+        self.ready.iter().map(|(_, block)| *block)
+    }
+
     /// Takes the most urgent ready block. It stays in the queue as `Running` until its state is set again.
     pub fn pop_ready(&mut self) -> Option<BlockId> {
         let (_, block) = self.ready.first().copied()?;
@@ -159,9 +167,16 @@ impl RepairQueue {
         }
     }
 
-    /// Returns the distinct resources that blocks are waiting for.
-    pub fn hands(&self) -> Vec<Resource> {
-        self.blocked_on.keys().copied().collect()
+    /// Returns the distinct resources that blocks are waiting for, except those that were set aside and not `freed`.
+    pub fn hands(&mut self, freed: impl IntoIterator<Item = Resource>) -> Vec<Resource> {
+        self.watched.extend(freed);
+        self.watched.retain(|hand| self.blocked_on.contains_key(hand));
+        self.watched.iter().copied().collect()
+    }
+
+    /// Leaves an exhausted resource out of [`hands`](Self::hands), so that a poll does not visit every busy datanode.
+    pub fn set_aside(&mut self, hand: Resource) {
+        self.watched.remove(&hand);
     }
 
     /// Marks as ready up to `count` deferred blocks whose retry time has come. All of them together could displace the
@@ -358,6 +373,7 @@ impl RepairQueue {
             Place::Blocked(hand) => {
                 self.blocked.insert((hand, live, block));
                 *self.blocked_on.entry(hand).or_default() += 1;
+                self.watched.insert(hand);
             }
             Place::Parked(until) => _ = self.parked.insert((until, block)),
             Place::Idle => _ = self.idle.insert((live, block)),

@@ -12,6 +12,7 @@ use tracing::info;
 
 use super::open_files::OpenBlocks;
 use crate::engine::cluster::node::is_in_service;
+use crate::engine::cluster::summary::Domains;
 use crate::engine::cluster::{Cluster, Mode, Node, Uptime};
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::view::{self, Decision, Stripe};
@@ -174,8 +175,9 @@ impl Context {
         remaining: &Remaining,
     ) -> Result<(), NamespaceError> {
         let (cluster, width) = (self.cluster_state.cluster(), stripe.members.len());
-        let rule = Rule::best(&cluster, stripe.scheme, width, in_service(&cluster));
-        let remaining = rule.capacity(remaining.homes.iter().filter_map(|id| cluster.node(*id)));
+        let rule = Rule::best(&cluster, stripe.scheme, width, &cluster.summary().staying);
+        let homes = remaining.homes.iter().filter_map(|id| cluster.node(*id));
+        let remaining = rule.capacity(&Domains::of(homes));
         if remaining >= width {
             return Ok(());
         }

@@ -1,11 +1,9 @@
 //! Measures how much the members of a stripe share racks, hosts and datanodes.
 
-use std::collections::BTreeSet;
-
 use doldam_proto::erasure::Scheme;
 use doldam_proto::id::NodeId;
 
-use super::{Rule, Spread, has_several_racks, in_service, known};
+use super::{Rule, Spread, has_several_racks};
 use crate::engine::cluster::Cluster;
 use crate::engine::cluster::topology::Location;
 
@@ -80,10 +78,10 @@ impl<'a> Gauge<'a> {
     /// Creates the gauge by which members are placed. It counts racks only if they can hold the `width` members: when
     /// all datanodes are back, and now at least by sharing hosts.
     pub fn for_repair(cluster: &'a Cluster, scheme: Scheme, width: usize) -> Self {
-        let racks = || in_service(cluster).map(|it| &it.identity.rack).collect::<BTreeSet<_>>();
+        let summary = cluster.summary();
         let counts_racks = has_several_racks(cluster)
-            && racks().len() * scheme.parity_blocks() >= width
-            && Rule::new(cluster, scheme, Spread::Racks).capacity(known(cluster)) >= width;
+            && summary.staying.racks() * scheme.parity_blocks() >= width
+            && Rule::new(cluster, scheme, Spread::Racks).capacity(&summary.known) >= width;
         Self { cluster, rack_max: if counts_racks { scheme.parity_blocks() } else { usize::MAX } }
     }
 

@@ -17,7 +17,8 @@ use doldam_proto::id::{BlockId, NodeId};
 use doldam_runtime::limit::Limit;
 
 use super::automatic::{self, NodePaces, Schedule};
-use super::{Balance, Fill};
+use super::rotation::{Fit, LOOK_EVERY, Rotation};
+use super::{Balance, Fill, Side};
 use crate::engine::cluster::capacity::ReservedSpace;
 use crate::engine::cluster::{Cluster, Node, Uptime};
 use crate::engine::namespace::view::{self, Block};
@@ -34,14 +35,10 @@ use crate::engine::tables::StoreError;
 
 /// The maximum number of blocks examined per source node in one poll.
 const SLICE_BLOCKS: Limit = Limit::new("namenode.balancer_scan", 128);
-/// The maximum number of source nodes examined in one poll.
-const SOURCES_PER_POLL: usize = 8;
 /// An automatic run gives up on a source node after this many batches in a row without a movable block.
 const FRUITLESS_BATCHES_MAX: usize = 8;
 /// An automatic run gives up on a pair of nodes after this many failed moves in a row.
 const FAILURES_MAX: usize = 3;
-/// The delay before the balancer looks for movable blocks again, after a search that started no move.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
 /// The longest time until a node's reported usage reflects a finished move.
 const SETTLES_WITHIN: Duration = Duration::from_secs(3);
 /// A move that is never reported as finished is forgotten this long after its copy's timeout.
@@ -91,6 +88,7 @@ pub(crate) struct Balancing {
     failures: BTreeMap<(NodeId, NodeId), usize>,
     started: Uptime,
     look_at: Uptime,
+    rotation: Option<Rotation>,
     ended: Option<(Uptime, BalanceEnd)>,
     /// The imbalance when the run finished by itself. It is saved because a run stops right at the threshold, so later
     /// usage figures could soon contradict its result.
@@ -137,7 +135,7 @@ enum Try {
     Moved,
     /// The block is too large, or no target node can take it.
     Unfit,
-    /// Another member of its stripe is being copied or removed.
+    /// Another member of its stripe is being copied or removed, or its targets are deleting it.
     Busy,
     /// The block is movable, but must wait for the copy or rate limits.
     Later,
@@ -163,6 +161,7 @@ impl RepairPlanner {
             failures: BTreeMap::new(),
             started: now,
             look_at: now,
+            rotation: None,
             ended: None,
             at_end: None,
             moved: Copied::default(),
@@ -248,10 +247,6 @@ impl RepairPlanner {
         failures.is_some_and(|count| *count >= FAILURES_MAX)
     }
 
-    pub(crate) fn moves_running(&self) -> usize {
-        self.tasks.iter().filter(|task| task.reason == CopyReason::Balance).count()
-    }
-
     /// Returns the status of the current or latest balancer run.
     pub fn balance_status(&self, now: Uptime, cluster: &Cluster) -> BalanceStatus {
         let Some(balancing) = &self.balancing else { return BalanceStatus::default() };
@@ -264,7 +259,7 @@ impl RepairPlanner {
             ended: balancing.ended.map(|(_, end)| end),
             threshold_ppm: balancing.threshold_ppm,
             bytes_per_sec: balancing.pace.bytes_per_sec(),
-            moves_running: self.moves_running(),
+            moves_running: self.tasks.moves(),
             moved: balancing.moved,
             elapsed: end.saturating_sub(balancing.started),
             balance: balancing.at_end.clone().unwrap_or_else(weigh),
@@ -277,7 +272,10 @@ impl RepairPlanner {
         now: Uptime,
         around: &PlannerContext<'_>,
     ) -> Result<(), StoreError> {
-        self.moves.retain(|_, moved| moved.until > now);
+        let rotation = self.balancing.as_ref().and_then(|it| it.rotation.as_ref());
+        if rotation.is_none_or(|it| it.until <= now) {
+            self.moves.retain(|_, moved| moved.until > now);
+        }
         self.start_if_due(now, around)?;
         let is_due = |each: &&Balancing| each.ended.is_none() && each.look_at <= now;
         let Some(balancing) = self.balancing.as_ref().filter(is_due) else { return Ok(()) };
@@ -292,8 +290,21 @@ impl RepairPlanner {
         if is_automatic && meta::counters(around.tables)?.safe_mode {
             return Ok(());
         }
-        let mut balance =
-            balance::weigh(&self.fills(around.cluster, is_automatic), balancing.threshold_ppm);
+        self.start_moves(now, around)
+    }
+
+    /// Gives the next source nodes their turn, or ends the run.
+    fn start_moves(&mut self, now: Uptime, around: &PlannerContext<'_>) -> Result<(), StoreError> {
+        let cluster = around.cluster;
+        let kept = self.balancing.as_mut().and_then(|it| it.rotation.take());
+        let kept = kept.filter(|it| now < it.until);
+        let Some(balancing) = &self.balancing else { return Ok(()) };
+        let is_automatic = balancing.is_automatic;
+        let is_fresh = kept.is_none();
+        let mut rotation = kept.unwrap_or_else(|| {
+            let fills = self.fills(cluster, is_automatic);
+            Rotation::new(now, balance::weigh(&fills, balancing.threshold_ppm), cluster.size())
+        });
         let is_given = |node| !balancing.fruitless.contains(&node);
         // Sources at their limits leave their turn to others, so that the rate grows with the cluster.
         let is_ready = |node| {
@@ -301,23 +312,25 @@ impl RepairPlanner {
                 && self.budget.room(Resource::Sends(node)) > 0
                 && self.has_pace(now, node)
         };
-        let givers: Vec<usize> = (0..balance.givers.len())
-            .filter(|giver| is_ready(balance.givers[*giver].node))
-            .take(SOURCES_PER_POLL)
-            .collect();
+        let givers = rotation.givers(now, is_ready);
         let moves_before = self.moves.len();
-        let are_all_known = around.cluster.takers().count() == around.cluster.nodes_in_service();
+        let are_all_known = cluster.summary().takers.nodes == cluster.nodes_in_service();
         let is_calm = self.moves.is_empty() && (are_all_known || is_automatic);
-        let is_done = is_calm && !balance.givers.iter().any(|giver| is_given(giver.node));
+        let is_done = is_calm
+            && is_fresh
+            && !rotation.balance.givers.iter().any(|giver| is_given(giver.node));
         for giver in givers {
-            self.move_batch_from(now, giver, &mut balance, around)?;
+            self.move_batch_from(now, giver, &mut rotation, around)?;
         }
         let Some(balancing) = self.balancing.as_mut() else { return Ok(()) };
         balancing.is_inconclusive |= !is_calm;
         if is_done {
             self.balance_schedule.run_ended(now, is_automatic && balancing.moved.copies == 0);
-            balancing.conclude(now, balance);
-        } else if self.moves.len() == moves_before {
+            balancing.conclude(now, rotation.balance);
+            return Ok(());
+        }
+        balancing.rotation = Some(rotation);
+        if self.moves.len() == moves_before {
             balancing.look_at = now + LOOK_EVERY;
         }
         Ok(())
@@ -332,10 +345,10 @@ impl RepairPlanner {
         &mut self,
         now: Uptime,
         giver: usize,
-        balance: &mut Balance,
+        rotation: &mut Rotation,
         around: &PlannerContext<'_>,
     ) -> Result<(), StoreError> {
-        let from = balance.givers[giver].node;
+        let from = rotation.balance.givers[giver].node;
         let Some(balancing) = self.balancing.as_ref() else { return Ok(()) };
         if balancing.fruitless.contains(&from) {
             return Ok(());
@@ -345,10 +358,10 @@ impl RepairPlanner {
         let (mut is_stopped, mut met_busy) = (false, false);
         let moves_before = self.moves.len();
         for id in &blocks {
-            if self.is_busy(*id, balance) {
+            if self.is_busy(*id) {
                 met_busy = true;
             } else if let Some(block) = movable(*id, self.is_run_automatic(), around)? {
-                match self.try_move(now, &block, giver, balance, around) {
+                match self.try_move(now, &block, giver, rotation, around) {
                     Try::Moved => cursor.has_moved = true,
                     Try::Busy => met_busy = true,
                     Try::Unfit => {}
@@ -378,13 +391,12 @@ impl RepairPlanner {
         Ok(())
     }
 
-    /// Returns whether a copy, removal or deletion of the block is in progress, so that it cannot be moved yet.
-    fn is_busy(&self, id: BlockId, balance: &Balance) -> bool {
+    /// Returns whether a copy or removal of the block is in progress, so that it cannot be moved yet.
+    fn is_busy(&self, id: BlockId) -> bool {
         self.tasks.of_block(id).next().is_some()
             || self.removing.contains_key(&id)
             || self.moves.contains_key(&id)
             || self.has_suspected_fault(id)
-            || balance.takers.iter().any(|taker| self.drops.is_ordered(taker.node, id))
     }
 
     fn try_move(
@@ -392,47 +404,54 @@ impl RepairPlanner {
         now: Uptime,
         block: &Block,
         giver: usize,
-        balance: &mut Balance,
+        rotation: &mut Rotation,
         around: &PlannerContext<'_>,
     ) -> Try {
-        let (from, bytes) = (balance.givers[giver].node, block.length);
-        if bytes > balance.givers[giver].bytes {
+        let Side { node: from, bytes: excess } = rotation.balance.givers[giver];
+        let bytes = block.length;
+        if bytes > excess {
             return Try::Unfit;
         }
         // The members of a stripe move one at a time, or two could choose the same target.
         let mut members = block.stripe.iter().flat_map(|stripe| &stripe.members);
-        if members.any(|member| self.is_busy(member.id, balance)) {
+        if members.any(|member| self.is_busy(member.id)) {
             return Try::Busy;
         }
         let cluster = around.cluster;
-        let unfit = self.unfit_homes(block, cluster);
-        let fits = |taker: &balance::Side| {
-            let to = taker.node;
-            let available = cluster.node(to).map_or(0, |node| node.load.available);
-            taker.bytes >= bytes
-                && available.saturating_sub(around.reserved.on(to, available)) >= bytes
+        let may_be_home = self.home_test(block, cluster);
+        let has_space = |node: &Node| {
+            let available = node.load.available;
+            available.saturating_sub(around.reserved.on(node.identity.id, available)) >= bytes
+        };
+        let found = rotation.taker(|Side { node: to, bytes: deficit }| {
+            let fits = deficit >= bytes
+                && cluster.node(to).is_some_and(|node| node.is_taker() && has_space(node))
                 && !block.good.contains(&to)
-                && !unfit.contains(&to)
+                && may_be_home(to)
                 && !self.keeps_failing(from, to)
-                && rack_repair::keeps_spread(&block.good, from, to, cluster)
-        };
-        let fitting: Vec<usize> =
-            (0..balance.takers.len()).filter(|index| fits(&balance.takers[*index])).collect();
-        let is_free = |index: &&usize| {
-            let to = balance.takers[**index].node;
-            self.budget.may_receive(to, bytes) && self.has_pace(now, to)
-        };
+                && rack_repair::keeps_spread(&block.good, from, to, cluster);
+            if !fits {
+                Fit::Never
+            } else if self.drops.is_ordered(to, block.id) {
+                Fit::Deleting
+            } else if self.budget.may_receive(to, bytes) && self.has_pace(now, to) {
+                Fit::Now
+            } else {
+                Fit::Later
+            }
+        });
         let may_start = self.balancing.as_ref().is_some_and(|each| each.pace.may_start(now))
             && self.has_pace(now, from)
             && self.budget.may_send(from, bytes);
-        let taker = match fitting.iter().find(is_free) {
-            _ if fitting.is_empty() => return Try::Unfit,
-            Some(taker) if may_start => *taker,
-            Some(_) | None => return Try::Later,
+        let taker = match found {
+            Ok(taker) if may_start => &mut rotation.balance.takers[taker],
+            Err(Fit::Never) => return Try::Unfit,
+            Err(Fit::Deleting) => return Try::Busy,
+            Ok(_) | Err(_) => return Try::Later,
         };
-        let to = balance.takers[taker].node;
-        balance.givers[giver].bytes -= bytes;
-        balance.takers[taker].bytes -= bytes;
+        let to = taker.node;
+        taker.bytes -= bytes;
+        rotation.balance.givers[giver].bytes -= bytes;
         let until = now + self.timeout_for(bytes) + FORGOTTEN_AFTER;
         self.moves.insert(block.id, Move { from, to, bytes, until });
         if let Some(balancing) = &mut self.balancing {

@@ -1,6 +1,6 @@
 //! Limits the concurrent copies per datanode, so that re-replication does not starve clients.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use doldam_proto::id::NodeId;
 
@@ -32,6 +32,7 @@ pub struct Budget {
     limits: BudgetLimits,
     outgoing: BTreeMap<NodeId, Use>,
     incoming: BTreeMap<NodeId, Use>,
+    freed: BTreeSet<Resource>,
 }
 
 #[derive(Debug, Default, Clone, Copy)]
@@ -43,7 +44,12 @@ struct Use {
 impl Budget {
     /// Creates a budget with no copies in progress.
     pub fn new(limits: BudgetLimits) -> Self {
-        Self { limits, outgoing: BTreeMap::new(), incoming: BTreeMap::new() }
+        Self {
+            limits,
+            outgoing: BTreeMap::new(),
+            incoming: BTreeMap::new(),
+            freed: BTreeSet::new(),
+        }
     }
 
     /// Whether `node` may be the source of another copy of `bytes`.
@@ -110,8 +116,15 @@ impl Budget {
         };
         for node in sources {
             give_back(&mut self.outgoing, *node);
+            self.freed.insert(Resource::Sends(*node));
         }
         give_back(&mut self.incoming, target);
+        self.freed.insert(Resource::Receives(target));
+    }
+
+    /// Returns the resources of the copies that have ended since the last call.
+    pub fn take_freed(&mut self) -> BTreeSet<Resource> {
+        std::mem::take(&mut self.freed)
     }
 
     fn has_room(&self, uses: &BTreeMap<NodeId, Use>, node: NodeId, bytes: u64) -> bool {

@@ -54,6 +54,7 @@ pub struct Tasks {
     copies: BTreeMap<u64, CopyTask>,
     by_block: BTreeMap<BlockId, BTreeSet<u64>>,
     by_until: BTreeSet<(Uptime, u64)>,
+    moves: usize,
 }
 
 impl Tasks {
@@ -61,12 +62,14 @@ impl Tasks {
     pub fn start(&mut self, order: u64, task: CopyTask) {
         self.by_block.entry(task.block).or_default().insert(order);
         self.by_until.insert((task.until, order));
+        self.moves += usize::from(task.reason == CopyReason::Balance);
         self.copies.insert(order, task);
     }
 
     /// Removes and returns a command's task, or `None` if it has already ended.
     pub fn end(&mut self, order: u64) -> Option<CopyTask> {
         let task = self.copies.remove(&order)?;
+        self.moves -= usize::from(task.reason == CopyReason::Balance);
         self.by_until.remove(&(task.until, order));
         if let Some(orders) = self.by_block.get_mut(&task.block) {
             orders.remove(&order);
@@ -127,6 +130,11 @@ impl Tasks {
     /// Returns the number of copies in progress.
     pub fn len(&self) -> usize {
         self.copies.len()
+    }
+
+    /// Returns how many of the copies are moves of the balancer.
+    pub fn moves(&self) -> usize {
+        self.moves
     }
 
     /// Returns whether no copy is in progress.

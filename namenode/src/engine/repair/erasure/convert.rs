@@ -328,7 +328,7 @@ impl RepairPlanner {
         cluster: &Cluster,
     ) {
         let (bytes, is_check) = (stripe.layout.member_bytes, kind == Kind::Check);
-        if self.conversions.jobs.len() >= jobs_max(cluster, stripe.scheme) {
+        if !has_room_for_job(cluster, stripe.scheme, self.conversions.jobs.len()) {
             self.conversions.seen_at.remove(&stripe.id); // Waiting for its turn is no failure to place it.
             return;
         }
@@ -512,12 +512,12 @@ fn positions(stripe: &Stripe, kind: Kind) -> (Range<usize>, Range<usize>) {
     }
 }
 
-/// Returns how many jobs may run at a time. A job reads from a whole stripe of datanodes, so throttling each datanode
+/// Whether a job may join the `running` ones. A job reads from a whole stripe of datanodes, so throttling each datanode
 /// is not enough: one that yields to its clients takes part in one job on average.
-pub(super) fn jobs_max(cluster: &Cluster, scheme: Scheme) -> usize {
-    let jobs =
-        cluster.takers().map(|node| if node.load.yields_to_clients { 1 } else { CONVERSIONS_MIN });
-    (jobs.sum::<usize>() / scheme.width()).clamp(1, conversions_max(cluster))
+pub(super) fn has_room_for_job(cluster: &Cluster, scheme: Scheme, running: usize) -> bool {
+    let summary = cluster.summary();
+    let parts = summary.yielding + (summary.takers.nodes - summary.yielding) * CONVERSIONS_MIN;
+    running < (parts / scheme.width()).clamp(1, conversions_max(cluster))
 }
 
 /// Whether `node` is live and not draining, and a block report has confirmed its replicas.

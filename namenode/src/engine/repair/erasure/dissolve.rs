@@ -56,14 +56,16 @@ pub(crate) fn has_space(
     }
     let percent = if replicas == 1 { KEPT_FREE_BRIEFLY } else { percent };
     let bytes = bytes_in_files(stripe);
-    let spare = cluster.takers().map(|node| {
-        let (used, available) = (node.load.used, node.load.available);
-        available.saturating_sub(used.saturating_add(available) / 100 * percent)
-    });
-    let spare: Vec<u64> = spare.collect();
-    let replicas = spare.len().min(replicas as usize).max(1);
-    spare.iter().fold(0, |sum: u64, it| sum.saturating_add(*it)) >= others + bytes * replicas as u64
-        && spare.iter().filter(|it| **it >= bytes).count() >= replicas
+    let replicas = cluster.summary().takers.nodes.min(replicas as usize).max(1);
+    let mut missing_bytes = others + bytes * replicas as u64;
+    let mut fitting = 0;
+    cluster.takers().any(|node| {
+        let capacity = node.load.used.saturating_add(node.load.available);
+        let spare = node.load.available.saturating_sub(capacity / 100 * percent);
+        missing_bytes = missing_bytes.saturating_sub(spare);
+        fitting += usize::from(spare >= bytes);
+        missing_bytes == 0 && fitting >= replicas
+    })
 }
 
 /// Returns the bytes of a stripe that files need.

@@ -9,7 +9,7 @@ use doldam_proto::wire::erasure_command::Change as Step;
 use doldam_proto::wire::{BeginStripe, BlockRecord, SetStripeRules, StripeRecord, StripeState};
 
 use super::conversions_max;
-use super::convert::{is_sure, jobs_max};
+use super::convert::{has_room_for_job, is_sure};
 use super::dissolve::{Attempt, KEPT_FREE, kept_free_to_recode};
 use super::homes::{may_be_home, rule_to_seal};
 use super::scan::BATCH;
@@ -18,7 +18,9 @@ use crate::engine::namespace::erasure::policy::{Exemption, Goal};
 use crate::engine::namespace::erasure::shape::Shape;
 use crate::engine::namespace::view;
 use crate::engine::placement::stripe::obstacle;
-use crate::engine::placement::{PlacementRequest, RackAware, SeededRng, place};
+use crate::engine::placement::{
+    PlacementPolicy, PlacementRequest, RackAware, SeededRng, explain, sample,
+};
 use crate::engine::records::{BREAK, CONTINUE, blocks, inodes, stripes};
 use crate::engine::repair::{PlannerContext, RepairPlanner};
 use crate::engine::tables::StoreError;
@@ -175,7 +177,11 @@ impl RepairPlanner {
     fn may_begin(&self, round: &Round<'_>, scheme: Scheme) -> bool {
         let beginning = self.conversions.beginning;
         round.encoding + beginning < conversions_max(round.around.cluster)
-            && self.conversions.running() + beginning < jobs_max(round.around.cluster, scheme)
+            && has_room_for_job(
+                round.around.cluster,
+                scheme,
+                self.conversions.running() + beginning,
+            )
             && round.now >= self.conversions.resume_at
             && !self.is_repairing()
     }
@@ -271,13 +277,19 @@ impl RepairPlanner {
         }
         let width = layout.data_blocks() + scheme.parity_blocks();
         let homes = rule_to_seal(cluster, scheme, width, is_strict).arrange(&replicas);
-        let nodes = cluster.nodes().map(|node| node.identity.id);
-        let excluded: Vec<NodeId> = nodes.filter(|node| !homes.admit(*node)).collect();
         let pieces = if layout.is_split { layout.length } else { 0 };
         let bytes = pieces + scheme.parity_blocks() as u64 * layout.parity_length();
-        let request =
-            PlacementRequest { replicas: 1, bytes, excluded: &excluded, ..Default::default() };
-        let chosen = place(&RackAware, cluster, reserved, &request, rng).unwrap_or_default();
+        let request = PlacementRequest { replicas: 1, bytes, ..Default::default() };
+        let suitable = |nodes: Vec<_>| {
+            let mut candidates = explain::candidates(nodes.into_iter(), reserved, &request);
+            candidates.retain(|it| homes.admit(it.node));
+            candidates
+        };
+        let candidates = sample::scattered(cluster, None, rng)
+            .map(suitable)
+            .filter(|it| it.len() >= sample::TARGETS_MIN)
+            .unwrap_or_else(|| suitable(cluster.nodes().collect()));
+        let chosen = RackAware.choose(cluster, candidates, &request, rng);
         let Some(encoder) = chosen.first() else {
             "no datanode can take the parity: each is offline, unsuitable, or has failed or full disks"
                 .clone_into(&mut self.conversions.last_failure);

@@ -8,7 +8,7 @@ use super::assess::replicas;
 use crate::engine::cluster::Cluster;
 use crate::engine::namespace::view::{Member, Stripe};
 use crate::engine::placement::stripe::crowding::{Arrangement, Crowding, Gauge, Spot};
-use crate::engine::placement::stripe::{Homes, Rule, Spread, known, stays};
+use crate::engine::placement::stripe::{Homes, Rule, Spread, stays};
 
 /// Whether a stripe may be sealed with its only replica of a member on `node`.
 pub(super) fn may_be_home(cluster: &Cluster, node: NodeId) -> bool {
@@ -25,7 +25,7 @@ pub(super) fn rule_to_seal(
     if is_strict {
         Rule::strict(cluster, scheme)
     } else {
-        Rule::best(cluster, scheme, width, cluster.takers())
+        Rule::best(cluster, scheme, width, &cluster.summary().takers)
     }
 }
 
@@ -44,7 +44,7 @@ pub(super) fn promised(cluster: &Cluster, stripe: &Stripe) -> Spread {
     if stripe.is_strict {
         return Rule::strict(cluster, stripe.scheme).spread();
     }
-    Rule::best(cluster, stripe.scheme, stripe.members.len(), known(cluster)).spread()
+    Rule::best(cluster, stripe.scheme, stripe.members.len(), &cluster.summary().known).spread()
 }
 
 /// Returns which datanode, host or rack has too many members of a sealed stripe, or `None` if none has. Members that
@@ -96,7 +96,6 @@ impl<'a> Placement<'a> {
         let staying = replicas(stripe, |node| stays(cluster, node));
         let mut gauge = Gauge::strict(cluster, stripe.scheme);
         let mut best = gauge.arrange(&staying);
-        // Only this case needs a pass over all datanodes.
         if best.crowding != Crowding::default() {
             gauge = Gauge::for_repair(cluster, stripe.scheme, staying.len());
             best = gauge.arrange(&staying);

@@ -11,7 +11,8 @@ use super::homes::{Placement, homes_to_seal, may_be_home, misplacement, promised
 use super::{live_sources, located_stripe, understands};
 use crate::engine::cluster::{Cluster, Mode, Uptime};
 use crate::engine::namespace::view::{self, Block, Stripe};
-use crate::engine::placement::stripe::crowding::{Crowding, Gauge};
+use crate::engine::placement::Candidate;
+use crate::engine::placement::stripe::crowding::{Crowding, Gauge, Spot};
 use crate::engine::placement::stripe::stays;
 use crate::engine::repair::assess::Assessment;
 use crate::engine::repair::copy::budget::Resource;
@@ -20,24 +21,31 @@ use crate::engine::repair::overflow::Origin;
 use crate::engine::repair::{Action, PlannerContext, RepairPlanner};
 use crate::engine::tables::StoreError;
 
-/// A datanode as the home of a member.
-struct Rated {
-    node: NodeId,
-    /// The crowding that the member would add, and then the members in the rack if it would share a host.
-    rank: (Crowding, usize),
+/// Rates datanodes as the home of one member.
+struct Rating<'a> {
+    gauge: Gauge<'a>,
+    /// The homes of the other members.
+    others: Vec<Spot<'a>>,
+    /// The crowding at the member's best live replica. One on a draining datanode counts only if there is no other.
+    now: Crowding,
 }
 
-/// Returns the datanodes whose release cannot rebuild `block` if it is lost, or store it if it is a piece.
-fn too_old<'a>(
-    block: &Block,
-    stripe: &'a Stripe,
-    cluster: &'a Cluster,
-) -> impl Iterator<Item = NodeId> + use<'a> {
+impl Rating<'_> {
+    /// Returns the crowding that the member would add, and then the members in the rack if it would share a host.
+    fn rank(&self, spot: Spot<'_>) -> (Crowding, usize) {
+        let crowding = self.gauge.added(spot, &self.others);
+        let in_rack = self.others.iter().filter(|it| crowding.host > 0 && it.1.rack == spot.1.rack);
+        (crowding, in_rack.count())
+    }
+}
+
+/// Whether the release of `node` cannot rebuild `block` if it is lost, or store it if it is a piece.
+fn is_too_old(node: NodeId, block: &Block, stripe: &Stripe, cluster: &Cluster) -> bool {
+    if cluster.node(node).is_some_and(|node| understands(node, stripe)) {
+        return false;
+    }
     let is_lost = !block.good.iter().any(|node| cluster.standing(*node).is_live());
-    let is_piece = stripe.layout.is_split && stripe.position(block.id) < Some(stripe.data_blocks());
-    let old =
-        cluster.nodes().filter(move |node| (is_lost || is_piece) && !understands(node, stripe));
-    old.map(|node| node.identity.id)
+    is_lost || (stripe.layout.is_split && stripe.position(block.id) < Some(stripe.data_blocks()))
 }
 
 impl RepairPlanner {
@@ -77,84 +85,77 @@ impl RepairPlanner {
         others
     }
 
-    /// Rates every datanode as the home of a member. Also returns the crowding at its best live replica. One on a
-    /// draining datanode counts only if there is no other.
-    fn rate(&self, block: &Block, stripe: &Stripe, cluster: &Cluster) -> (Vec<Rated>, Crowding) {
+    fn rating<'a>(&self, block: &Block, stripe: &Stripe, cluster: &'a Cluster) -> Rating<'a> {
         let gauge = Gauge::for_repair(cluster, stripe.scheme, stripe.members.len());
         let others = gauge.arrange(&self.others(block, stripe, |node| stays(cluster, node)));
         let others: Vec<_> = others.homes.into_iter().flatten().collect();
-        let rated = |node: NodeId| {
-            let spot = gauge.spot(node);
-            let crowding = gauge.added(spot, &others);
-            let in_rack =
-                others.iter().filter(|other| crowding.host > 0 && other.1.rack == spot.1.rack);
-            Rated { node, rank: (crowding, in_rack.count()) }
-        };
+        let added = |node: NodeId| gauge.added(gauge.spot(node), &others);
         let live = block.good.iter().filter(|node| cluster.standing(**node).is_live());
-        let best = live.map(|node| (!stays(cluster, *node), rated(*node).rank.0)).min();
+        let best = live.map(|node| (!stays(cluster, *node), added(*node))).min();
         let now = best.map(|(_, crowding)| crowding).unwrap_or_default();
-        (cluster.nodes().map(|node| rated(node.identity.id)).collect(), now)
+        Rating { gauge, others, now }
     }
 
-    /// Returns the datanodes to which the balancer must not move `block`, because its stripe would be more crowded.
-    pub(in crate::engine::repair) fn unfit_homes(
+    /// Returns a test of whether the balancer may move `block` to a datanode without making its stripe more crowded.
+    pub(in crate::engine::repair) fn home_test<'a>(
         &self,
-        block: &Block,
-        cluster: &Cluster,
-    ) -> Vec<NodeId> {
-        let Some(stripe) = block.stripe.as_ref().filter(|it| it.pieces_of(block.id).is_none())
-        else {
-            return Vec::new();
-        };
-        let (rated, now) = self.rate(block, stripe, cluster);
-        let worse = rated.iter().filter(|it| !it.rank.0.is_within(now)).map(|it| it.node);
-        worse.chain(too_old(block, stripe, cluster)).collect()
+        block: &'a Block,
+        cluster: &'a Cluster,
+    ) -> impl Fn(NodeId) -> bool + use<'a> {
+        let stripe = block.stripe.as_ref().filter(|it| it.pieces_of(block.id).is_none());
+        let rated = stripe.map(|stripe| (stripe, self.rating(block, stripe, cluster)));
+        move |node| {
+            rated.as_ref().is_none_or(|(stripe, rating)| {
+                rating.rank(rating.gauge.spot(node)).0.is_within(rating.now)
+                    && !is_too_old(node, block, stripe, cluster)
+            })
+        }
     }
 
-    /// Returns the datanodes to exclude as the target of a copy: one list for each attempt, the longest first.
+    /// Returns the `candidates` that the block's stripe allows as the target of a copy: one list for each attempt, each
+    /// including the one before. The first has those that add no crowding, and may be empty.
     ///
     /// A member that is lost or must survive maintenance goes to the least crowded datanode that can take it.
     /// Decommissioning accepts more crowding than the stripe has, or may have, only if an administrator has forced it.
-    pub(in crate::engine::repair) fn exclusions(
+    pub(in crate::engine::repair) fn tiers<'a>(
         &self,
         block: &Block,
         assessment: &Assessment,
         cluster: &Cluster,
-    ) -> Vec<Vec<NodeId>> {
-        let Some(stripe) = &block.stripe else { return vec![Vec::new()] };
+        mut candidates: Vec<Candidate<'a>>,
+    ) -> Vec<Vec<Candidate<'a>>> {
+        let Some(stripe) = &block.stripe else { return vec![candidates] };
         let reason = assessment.reason();
         let needs_home = assessment.stripe.as_ref().is_some_and(|stripe| stripe.needs_home);
         let is_bound = block.wanted == 1 || (needs_home && reason == CopyReason::Spread);
-        let mut unfit: Vec<NodeId> = too_old(block, stripe, cluster).collect();
+        candidates.retain(|it| !is_too_old(it.node, block, stripe, cluster));
         if !is_bound || stripe.pieces_of(block.id).is_some() {
-            return vec![unfit];
+            return vec![candidates];
         }
         if !stripe.is_protected() {
             let others = self.others(block, stripe, |node| may_be_home(cluster, node));
             let homes = homes_to_seal(cluster, stripe, &others);
-            unfit.extend(
-                cluster.nodes().map(|node| node.identity.id).filter(|it| !homes.admit(*it)),
-            );
-            return vec![unfit];
+            candidates.retain(|it| homes.admit(it.node));
+            return vec![candidates];
         }
         let is_forced = |it: &NodeId| cluster.mode(*it) == Mode::Draining { accept_fewer: true };
         let takes_any =
             stripe.state == StripeState::Dissolving || assessment.draining.iter().any(is_forced);
-        let (rated, now) = self.rate(block, stripe, cluster);
+        let rating = self.rating(block, stripe, cluster);
         let spread = promised(cluster, stripe);
         let is_acceptable = |crowding: Crowding| match reason {
             CopyReason::Repair | CopyReason::Maintenance => true,
-            CopyReason::Spread => crowding.is_below(now),
+            CopyReason::Spread => crowding.is_below(rating.now),
             CopyReason::Drain | CopyReason::Balance => {
-                takes_any || crowding.is_within(now) || crowding.obeys(spread)
+                takes_any || crowding.is_within(rating.now) || crowding.obeys(spread)
             }
         };
-        unfit.extend(rated.iter().filter(|it| !is_acceptable(it.rank.0)).map(|it| it.node));
-        let attempt = |rank| {
-            let worse = rated.iter().filter(|it| it.rank > rank).map(|it| it.node);
-            unfit.iter().copied().chain(worse).collect()
-        };
-        rated.iter().map(|it| it.rank).collect::<BTreeSet<_>>().into_iter().map(attempt).collect()
+        let rated = candidates.into_iter().map(|it| (rating.rank((it.node, it.location)), it));
+        let rated: Vec<_> = rated.filter(|(rank, _)| is_acceptable(rank.0)).collect();
+        let mut ranks = BTreeSet::from([(Crowding::default(), 0)]);
+        ranks.extend(rated.iter().map(|(rank, _)| *rank));
+        let tier = |worst| rated.iter().filter(|it| it.0 <= worst).map(|it| it.1).collect();
+        ranks.into_iter().map(tier).collect()
     }
 
     /// Chooses the members to rebuild `block` from, or returns the budget that they wait for.

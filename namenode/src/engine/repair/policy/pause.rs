@@ -22,8 +22,7 @@ pub struct PauseLimits {
 /// Returns whether so many nodes went offline recently that repair is paused.
 pub fn is_paused(cluster: &Cluster, limits: &PauseLimits, now: Uptime) -> bool {
     let vanished = vanished(cluster, limits, now).count();
-    let is_there = |node: &&Node| node.lost_at().is_none() && node.is_expected();
-    let there = cluster.nodes().filter(is_there).count();
+    let there = cluster.summary().as_expected;
     vanished >= limits.nodes_min && vanished * 100 > limits.share_percent * (vanished + there)
 }
 
@@ -34,7 +33,7 @@ pub fn vanished<'a>(
     now: Uptime,
 ) -> impl Iterator<Item = &'a Node> {
     let window = limits.window;
-    cluster.nodes().filter(move |node| {
+    cluster.absent().filter(move |node| {
         let lately = |lost_at| now.saturating_sub(lost_at) < window;
         node.lost_at().is_some_and(lately) && node.is_expected()
     })

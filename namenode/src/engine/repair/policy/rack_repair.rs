@@ -15,9 +15,7 @@ use crate::engine::placement::stripe::in_service;
 /// service is outside it.
 pub fn needs_spreading(holders: &[NodeId], cluster: &Cluster) -> bool {
     holders.len() > 1
-        && cluster.shared_domain(holders).is_some_and(|domain| {
-            cluster.takers().any(|node| !domain.contains(node.identity.location()))
-        })
+        && cluster.shared_domain(holders).is_some_and(|domain| cluster.has_taker_outside(domain))
 }
 
 /// Returns whether a copy to `target` would give a block its `wanted` replicas, and leave it mis-replicated. A

@@ -48,12 +48,12 @@ fn freed_budget_unblocks_the_most_urgent_waiting_blocks() {
     for (block, replicas, hand) in [(1, 2, one), (2, 1, one), (3, 1, one), (4, 1, other)] {
         queue.block_on(BlockId(block), live(replicas), hand);
     }
-    assert_eq!(queue.hands(), [one, other]);
+    assert_eq!(queue.hands([]), [one, other]);
     queue.unblock(one, 2);
     assert_eq!(drain(&mut queue), [2, 3]);
     queue.unblock(other, 2);
     assert_eq!(drain(&mut queue), [4]);
-    assert_eq!(queue.hands(), [one]);
+    assert_eq!(queue.hands([]), [one]);
 }
 
 #[test]
@@ -104,7 +104,7 @@ fn a_full_queue_evicts_a_blocked_block_for_a_more_urgent_one() {
     queue.block_on(BlockId(1), live(4), Resource::Deletions(NodeId(9)));
     queue.block_on(BlockId(2), live(2), Resource::Sends(NodeId(9)));
     queue.make_ready(BlockId(3), live(1));
-    assert_eq!(queue.hands(), [Resource::Sends(NodeId(9))]);
+    assert_eq!(queue.hands([]), [Resource::Sends(NodeId(9))]);
     queue.make_ready(BlockId(4), live(1));
     assert_eq!(drain(&mut queue), [3, 4]);
     assert_eq!((queue.waiting(), queue.overflow().tally().todo_blocks), (0, 2));
