@@ -46,6 +46,8 @@ namenodes:
   settings:
     # Longer than the replacement of a pod, which then causes no re-replication.
     dead_after: 2m
+    # A datanode with over 20 GiB gets longer, up to this time, so that its machine can reboot. 0s turns that off.
+    reboot_wait: 10m
   # The pause between two replacements, in which DNS caches drop the pod's old address.
   minReadySeconds: 30
   # 512 MiB for metadata, 352 MiB for HTTP transfers and 128 MiB during a backup, plus a margin.
