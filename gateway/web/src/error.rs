@@ -14,7 +14,7 @@ use crate::alarms::Alarm;
 /// The `Retry-After` header for temporary errors, in seconds.
 const RETRY_AFTER: HeaderValue = HeaderValue::from_static("2");
 /// The default `next_step`, for errors that have no more specific advice.
-const SEE_MANUAL: &str = "see docs/http.md for the supported requests";
+const SEE_MANUAL: &str = "see docs/reference/http.md for the supported requests";
 const WHEN_BUSY: &str = "try again later, or run another `doldam web`";
 
 /// The body of an error response.
