@@ -182,8 +182,10 @@ impl Web {
     ) -> BoxFuture<'a, Result<(), HttpError>> {
         Box::pin(async move {
             let is_login = purpose == Purpose::Session;
+            let prefers_ticket =
+                is_login || (ticket_of(request).is_some() && !is_from_browser(request));
             let has_key = claims_key(request)
-                || (!is_login && self.shared.sessions.key_of(request).is_some());
+                || (!prefers_ticket && self.shared.sessions.key_of(request).is_some());
             let Some(identity) = identity_for(request).filter(|_| !has_key) else {
                 return self.authenticate(request, None).await;
             };

@@ -185,6 +185,9 @@ async fn a_browser_uses_kerberos_only_to_start_a_session() {
 
     send(&cluster, "POST /api/logout", &[BROWSER, &first]).is(204, "");
     send(&cluster, "GET /api/server", &[BROWSER, &first]).is(401, "kinit");
+    for session in [&first, &second] {
+        send(&cluster, "GET /api/server", &[session, &negotiate("bob")]).is(200, "\"bob\"");
+    }
     send(&cluster, "GET /api/server", &[BROWSER, &second]).is(200, "\"ann\"");
 }
 
