@@ -249,7 +249,13 @@ async fn deny(session: &mut Session, client: &Client, feature: Feature) -> Comma
         Feature::Kerberos => (SecurityAction::DenyKerberos, "kerberos", "Kerberos logins"),
     };
     client.change_security(action).await.map_err(explain("deny", object))?;
-    changed(session, name, format!("denied {object}"))
+    let rest = match feature {
+        Feature::HadoopTokens => "",
+        Feature::Kerberos => {
+            "; their tokens are suspended, and `doldam admin security rotate credential-key` ends them"
+        }
+    };
+    changed(session, name, format!("denied {object}{rest}"))
 }
 
 async fn fetch(client: &Client) -> Result<SecurityStatus, CommandError> {
