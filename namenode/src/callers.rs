@@ -66,6 +66,7 @@ impl PresentedKey {
             real_user: None,
             proxy_groups: None,
             proof: Proof::Ticket,
+            signer: None,
         })
     }
 
@@ -87,6 +88,8 @@ pub(crate) struct KerberosUser {
     /// If set, the proxy rule applies only if the operating system reports one of these groups for the other user.
     pub(crate) proxy_groups: Option<Vec<String>>,
     pub(crate) proof: Proof,
+    /// The hash of the credential key under which a login key was genuine.
+    pub(crate) signer: Option<blake3::Hash>,
 }
 
 /// What a [`KerberosUser`] presented.

@@ -110,7 +110,7 @@ impl From<SecurityError> for FsError {
 pub(crate) struct Security {
     pub(crate) identity: Arc<Identity>,
     pub(crate) keyring: Keyring,
-    pub(crate) kerberos: Kerberos,
+    pub(crate) kerberos: Arc<Kerberos>,
     pub(crate) tokens: TokenSource,
     /// The runtime interfaces, with the plain network instead of TLS.
     pub(crate) seams: Seams,
@@ -153,7 +153,7 @@ impl Security {
         let security = Self {
             identity: Arc::new(identity),
             keyring: Keyring::open(seams, &config.dir)?,
-            kerberos: Kerberos::new(seams),
+            kerberos: Arc::new(Kerberos::new(seams)),
             tokens,
             seams: seams.clone(),
             config: config.clone(),

@@ -202,6 +202,7 @@ mod tests {
                 real_user: Some("hive".to_owned()),
                 proxy_groups: Some(vec![group.to_owned()]),
                 proof: Proof::Ticket,
+                signer: None,
             });
             callers.check_proxy(Some(&PresentedKey { user: user.to_owned(), ..key })).await
         };

@@ -36,6 +36,8 @@ const REPORT_LIFETIME: Duration = Duration::from_secs(10);
 const EXPIRY_BATCH: Limit = Limit::new("namenode.expired_tokens", 500);
 /// Keeps one sweep from delaying the renewal of certificates.
 const EXPIRY_BATCHES_MAX: usize = 400;
+pub(crate) const NO_KEYTAB: &str =
+    "this namenode has no keytab; ask an administrator to set `kerberos_keytab`";
 
 pub(crate) struct Kerberos {
     seams: Seams,
@@ -85,8 +87,8 @@ impl Kerberos {
     }
 
     /// Checks the ticket of the client at `peer` with `accept`.
-    pub(crate) fn accept<T>(
-        &self,
+    pub(crate) async fn accept<T>(
+        self: &Arc<Self>,
         policy: &Policy,
         peer: &str,
         accept: impl Fn(Acceptor<'_>) -> Result<T, Error>,
@@ -106,11 +108,10 @@ impl Kerberos {
         let mut result = attempt();
         // The KDC uses a new key immediately, before an administrator can send SIGHUP.
         if matches!(&result, Some(Err(error)) if error.cause() == TicketCause::KeyVersion) {
-            self.refresh_keytab();
+            self.refresh_keytab().await;
             result = attempt();
         }
-        let why = "this namenode has no keytab; ask an administrator to set `kerberos_keytab`";
-        Ok(result.ok_or_else(|| Denial::Login(Cause::Other, why.to_owned()))??)
+        Ok(result.ok_or_else(|| Denial::Login(Cause::Other, NO_KEYTAB.to_owned()))??)
     }
 
     /// Remembers a refused login of the client at `peer`.

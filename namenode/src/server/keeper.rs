@@ -15,7 +15,7 @@ use doldam_proto::wire::{EnrollRequest, Grant, SecurityRecord, SyncRequest};
 use doldam_runtime::disk::create_dir_durably;
 use doldam_runtime::security::secret_file::FileError;
 use doldam_runtime::security::{EnrollError, Enrollment, ServerDescription};
-use doldam_runtime::tasks::{inline, with_causes};
+use doldam_runtime::tasks::with_causes;
 use tokio::sync::Mutex;
 use tokio::time::sleep;
 use tracing::{info, warn};
@@ -190,9 +190,7 @@ impl Keeper {
     async fn maintain_kerberos(&self) -> Result<(), SecurityError> {
         let kerberos = &self.gate.role.security.kerberos;
         if kerberos.has_keytab() {
-            let role = Arc::clone(&self.gate.role);
-            // This fails only if the closure panicked, and the panic is already logged.
-            _ = inline::run_blocking(move || role.security.kerberos.refresh_keytab()).await;
+            kerberos.refresh_keytab().await;
         }
         let Some(serving) = self.gate.serving() else { return Ok(()) };
         Ok(kerberos.delete_expired(&serving.context.driver).await?)

@@ -230,6 +230,14 @@ async fn a_follower_with_an_old_keytab_or_none_sends_clients_to_the_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_leader_without_a_keytab_names_that_as_the_cause() {
+    let cluster = Cluster::start_as(Layout::new(0).secure()).await;
+    realm::allow(&cluster.client().await, 0, 0).await.unwrap();
+    let stranger = client(Config::new(vec![cluster.address().to_owned()], "ann"));
+    assert_refused(stranger.status("/").await, class::ACCESS_CONTROL, "`kerberos_keytab`");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_connection_is_that_of_its_ticket_and_ends_with_it() {
     let site = Site::start(Layout::new(0)).await;
     let mut ended = ticket("ann").ticket;

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use doldam_proto::FsError;
 use doldam_proto::security::derived_key::Claim;
-use doldam_proto::security::{SESSION_LIFETIME, ServerRole, short_id};
+use doldam_proto::security::{SESSION_LIFETIME, Secret, ServerRole, short_id};
 use doldam_proto::wire::security_service_server::SecurityService;
 use doldam_proto::wire::{self, AuthorityStatus, Grant, ServerRecord};
 use tonic::{Request, Response, Status};
@@ -30,6 +30,7 @@ use crate::security::authority;
 /// The maximum number of users in one response. Each user is sent with all of their groups and keys.
 const USERS_PER_PAGE: usize = 200;
 const TOKEN_LIFETIME_MAX: Duration = Duration::from_hours(366 * 24);
+const LOGIN_ENDED: &str = "the Kerberos login has ended; log in again";
 
 pub(in crate::rpc) struct SecurityApi(pub(in crate::rpc) Arc<Context>);
 
@@ -253,7 +254,20 @@ impl Context {
         secrets.filter(|it| it.credential_key.is_some()).ok_or(FsError::Unavailable { why })
     }
 
-    async fn derive_key(
+    /// Returns the credential key, to sign new credentials for the caller who presented `key`.
+    ///
+    /// A client can delay its request after the guard has checked it. That must not carry a login past a rotation.
+    fn signer_for(&self, key: &PresentedKey, secrets: &wire::Secrets) -> Result<Secret, FsError> {
+        let signer = authority::credential_key(&self.gate.role.security.keyring, secrets)?
+            .expect("the secrets include it");
+        if key.kerberos.as_ref().and_then(|it| it.signer).is_some_and(|it| it != signer.hash()) {
+            let path = format!("user {}", key.user);
+            return Err(FsError::NotAllowed { path, why: LOGIN_ENDED.to_owned() });
+        }
+        Ok(signer)
+    }
+
+    pub(in crate::rpc) async fn derive_key(
         &self,
         user: User,
         key: PresentedKey,
@@ -264,15 +278,14 @@ impl Context {
             return Err(FsError::InvalidArgument { field: "lifetime".to_owned(), why });
         }
         let secrets = self.secrets_for_tokens().await?;
-        let signer = authority::credential_key(&self.gate.role.security.keyring, &secrets)?;
+        let signer = self.signer_for(&key, &secrets)?;
         let mut expires_ms = self.seams.clock.wall_ms() + lifetime.as_millis() as u64;
         if user.key_expires_ms != 0 {
             expires_ms = expires_ms.min(user.key_expires_ms);
         }
         let hash = key.hash.as_bytes();
         let claim = Claim::new(key.user, std::array::from_fn(|index| hash[index]), expires_ms);
-        let secret =
-            claim.sign(&signer.expect("the secrets include it"), hash).secret.0.to_vec().into();
+        let secret = claim.sign(&signer, hash).secret.0.to_vec().into();
         Ok(wire::DeriveKeyResponse {
             secret,
             expires_ms,

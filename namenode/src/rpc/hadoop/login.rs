@@ -18,6 +18,7 @@ use crate::callers::{Derivation, PresentedKey};
 use crate::engine::records::security;
 use crate::rpc::Gate;
 use crate::rpc::entry::guard::{KnownKey, Refusal, kerberos};
+use crate::security::kerberos::NO_KEYTAB;
 
 const NEW_TOKEN: &str = "run `doldam admin hadoop-conf --with-token --output DIR`, and set HADOOP_CONF_DIR=DIR and \
                          HADOOP_TOKEN_FILE_LOCATION=DIR/token";
@@ -36,6 +37,12 @@ pub(super) fn no_credentials(gate: &Gate) -> Exception {
         return Exception::new(class::ACCESS_CONTROL, message);
     }
     let cause = "this Doldam cluster is secured, and the client has no token for this address";
+    if gate.role.peek(security::allows_kerberos) == Some(true)
+        && !gate.role.security.kerberos.has_keytab()
+    {
+        let message = format!("{cause}; Kerberos is allowed, but {NO_KEYTAB}");
+        return Exception::new(class::ACCESS_CONTROL, message);
+    }
     let message =
         format!("{cause}; {NEW_TOKEN}, or use swebhdfs:// with `doldam admin hadoop-token`");
     Exception::new(class::ACCESS_CONTROL, message)

@@ -16,6 +16,7 @@ use tonic::Status;
 
 use self::site::{HTTP, Site, negotiate, settings, with_key};
 use super::in_time;
+use crate::callers::User;
 
 #[track_caller]
 fn assert_refused<T: Debug>(result: Result<T, Status>, reason: &str) {
@@ -50,6 +51,43 @@ async fn a_call_that_passed_the_guard_before_a_revocation_gets_no_token() {
     // This record has the same id as the revoked one.
     site.sign_in("ann@R").await.unwrap();
     assert_refused(get().await, "has ended");
+    site.stop().await;
+}
+
+#[tokio::test]
+async fn a_call_that_passed_the_guard_before_a_rotation_gets_no_credentials() {
+    let dir = tempdir().unwrap();
+    let site = Site::create(dir.path()).await;
+    let key = site.presented(&site.sign_in("ann@R").await.unwrap().login).unwrap();
+    let user = User { caller: wire::Caller::default(), key_expires_ms: 0, has_token: false };
+    let granted = async || {
+        let context = site.context();
+        [
+            context.get_delegation_token(Some(&key), "").await.is_ok(),
+            context.derive_key(user.clone(), key.clone(), Duration::from_secs(1)).await.is_ok(),
+            context.s3_key(&user, key.clone(), &wire::S3KeyRequest::default()).await.is_ok(),
+        ]
+    };
+    assert_eq!(granted().await, [true; 3]);
+    site.manage(Change::Action(Action::RotateCredentialKey.into())).await.unwrap();
+    assert_eq!(granted().await, [false; 3]);
+    site.stop().await;
+}
+
+#[tokio::test]
+async fn logins_continue_while_the_keytab_cannot_be_opened() {
+    let dir = tempdir().unwrap();
+    let site = Site::create(dir.path()).await;
+    let keytab = dir.path().join("keytab");
+    std::fs::remove_file(&keytab).unwrap();
+    // Opening a named pipe waits for its writer.
+    assert!(std::process::Command::new("mkfifo").arg(&keytab).status().unwrap().success());
+    site.clock.manual.advance(Duration::from_secs(1));
+    let newer = site.send(negotiate(&Ticket { key_version: 2, ..site.ticket("ann@R") })).await;
+    let current = site.sign_in("ann@R").await;
+    let _writer = std::fs::File::create(&keytab).unwrap();
+    assert_refused(newer, "key version 2");
+    current.unwrap();
     site.stop().await;
 }
 

@@ -9,6 +9,8 @@ use doldam_kerberos::{HTTP_SERVICE, KEYTAB_BYTES_MAX, Keytab, Principal};
 use doldam_proto::wire::{KerberosReport, KeytabKey};
 use doldam_runtime::clock::Uptime;
 use doldam_runtime::disk::read_file_bounded;
+use doldam_runtime::tasks::inline::run_blocking;
+use tokio::time::timeout;
 use tracing::{info, warn};
 
 use super::{Kerberos, shortened};
@@ -17,6 +19,7 @@ use crate::options::NamenodeOptions;
 
 /// The shortest time between two reads that no administrator requested.
 const REFRESH_PAUSE: Duration = Duration::from_millis(100);
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
 const REPORTED_KEYS_MAX: usize = 64;
 
 /// The settings that select the keys.
@@ -63,9 +66,16 @@ impl Kerberos {
         !self.keys.read().report.keytab.is_empty()
     }
 
-    /// Reads the keytab again, unless that has just happened. Blocks on the disk.
-    pub(crate) fn refresh_keytab(&self) {
-        // A stalled disk must not block every thread that handles a login.
+    /// Reads the keytab again, unless that has just happened. It does not wait for a stalled disk.
+    pub(crate) async fn refresh_keytab(self: &Arc<Self>) {
+        let this = Arc::clone(self);
+        if timeout(REFRESH_TIMEOUT, run_blocking(move || this.refresh())).await.is_err() {
+            warn!("reading the keytab is slow; the earlier keys stay in use meanwhile");
+        }
+    }
+
+    fn refresh(&self) {
+        // A stalled disk must not take one more thread for each login.
         let Some(mut source) = self.source.try_lock_for(REFRESH_PAUSE) else { return };
         let now = self.seams.clock.now();
         if source.refreshed.is_some_and(|at| now < at + REFRESH_PAUSE) {

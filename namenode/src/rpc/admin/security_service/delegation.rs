@@ -9,7 +9,7 @@ use doldam_proto::security::derived_key::{Claim, KEY_ID_BYTES};
 use doldam_proto::wire::kerberos_command::Change;
 use doldam_proto::wire::{AddToken, TokenChange, TokenRecord};
 
-use super::{invalid, no_state};
+use super::{LOGIN_ENDED, invalid, no_state};
 use crate::callers::{KerberosUser, PresentedKey, Proof};
 use crate::engine::namespace::security::kerberos::{NOT_ALLOWED, UNKNOWN_TOKEN};
 use crate::engine::records::tokens;
@@ -22,13 +22,13 @@ fn refuse(why: impl Into<String>) -> FsError {
     FsError::NotAllowed { path: "delegation token".to_owned(), why: why.into() }
 }
 
-/// Returns the user of a Kerberos login. If a token sufficed, its holder could keep access forever.
+/// Checks that `key` is a Kerberos login. If a token sufficed, its holder could keep access forever.
 fn logged_in<'a>(
     key: Option<&'a PresentedKey>,
     done: &str,
-) -> Result<(&'a str, &'a KerberosUser), FsError> {
+) -> Result<(&'a PresentedKey, &'a KerberosUser), FsError> {
     key.filter(|key| key.is_kerberos_login())
-        .and_then(|key| Some((key.user.as_str(), key.kerberos.as_deref()?)))
+        .and_then(|key| Some((key, key.kerberos.as_deref()?)))
         .ok_or_else(|| {
             refuse(format!("a delegation token can be {done} only with a Kerberos login"))
         })
@@ -47,7 +47,8 @@ impl Context {
         key: Option<&PresentedKey>,
         renewer: &str,
     ) -> Result<(TokenRecord, AccessKey), FsError> {
-        let (owner, login) = logged_in(key, "issued")?;
+        let (key, login) = logged_in(key, "issued")?;
+        let owner = key.user.as_str();
         let policy = self.kerberos_policy().await?.ok_or_else(|| refuse(NOT_ALLOWED))?;
         let renewer = match renewer {
             "" => String::new(),
@@ -67,16 +68,16 @@ impl Context {
             salt: self.seams.random.next_u64(),
             ..TokenRecord::default()
         };
-        let issued = token_key(&self.credential_key().await?, &token);
+        let issued = token_key(&self.signer_for(key, &self.secrets_for_tokens().await?)?, &token);
         let command = AddToken { token: Some(token.clone()), authenticator: None };
         commit(&self.driver, Change::AddToken(command)).await?;
-        if let Some(key) = key.filter(|_| login.proof == Proof::LoginKey) {
+        if login.proof == Proof::LoginKey {
             // A client can delay its request after the guard has checked it, and so outlast the deletion of all of its
             // tokens. Any later deletion includes the new token.
             let current =
                 KnownKey::with_id(&self.gate, owner, &key.hash.as_bytes()[..KEY_ID_BYTES]);
             if current.map_err(|_| no_state())?.is_none_or(|it| it.presented().hash != key.hash) {
-                return Err(refuse("the Kerberos login has ended; log in again"));
+                return Err(refuse(LOGIN_ENDED));
             }
         }
         Ok((token, issued))
@@ -98,7 +99,7 @@ impl Context {
         key: Option<&PresentedKey>,
         token: &AccessKey,
     ) -> Result<u64, FsError> {
-        let (user, _) = logged_in(key, "renewed")?;
+        let user = logged_in(key, "renewed")?.0.user.as_str();
         let TokenRecord { owner, id, renewer, .. } = self.delegation_token(token).await?;
         if renewer.is_empty() {
             return Err(refuse(format!(

@@ -15,7 +15,7 @@ use doldam_proto::{FsError, wire};
 use prost::Message;
 use tonic::{Extensions, Request, Response, Status};
 
-use super::invalid;
+use super::{LOGIN_ENDED, invalid};
 use crate::callers::{PresentedKey, User};
 use crate::engine::namespace::security::kerberos::{AUTHENTICATOR, NOT_ALLOWED, is_same_sign_in};
 use crate::engine::records::{security, tokens};
@@ -124,7 +124,7 @@ impl Context {
             (true, true) => {
                 return Ok(KerberosSignInResponse { allowed: true, ..Default::default() });
             }
-            (false, true) => self.check_spnego(&policy, request)?,
+            (false, true) => self.check_spnego(&policy, request).await?,
             (true, false) => self.check_login_key(&request.key)?,
             (false, false) => return Err(invalid("key", "cannot be combined with a token").into()),
         };
@@ -173,14 +173,15 @@ impl Context {
         })
     }
 
-    fn check_spnego(
+    async fn check_spnego(
         &self,
         policy: &Policy,
         request: &KerberosSignInRequest,
     ) -> Result<Proven, Failure> {
         let kerberos = &self.gate.role.security.kerberos;
         let peer = &request.client_address;
-        let accepted = kerberos.accept(policy, peer, |acceptor| acceptor.spnego(&request.token));
+        let accepted =
+            kerberos.accept(policy, peer, |acceptor| acceptor.spnego(&request.token)).await;
         let (identity, reply) =
             accepted.inspect_err(|denial| kerberos.note(denial, peer)).map_err(Refusal::from)?;
         let now_ms = self.seams.clock.wall_ms();
@@ -253,9 +254,7 @@ impl Context {
         }
         let command = AddToken { token: Some(wanted.clone()), authenticator };
         commit(&self.driver, Change::AddToken(command)).await?;
-        self.stored_sign_in(&wanted)
-            .await?
-            .ok_or_else(|| refused("the Kerberos login has ended; log in again"))
+        self.stored_sign_in(&wanted).await?.ok_or_else(|| refused(LOGIN_ENDED))
     }
 
     async fn stored_sign_in(&self, wanted: &TokenRecord) -> Result<Option<TokenRecord>, FsError> {

@@ -42,15 +42,16 @@ impl Context {
             .expect("the secrets include it"))
     }
 
-    pub(super) async fn s3_key(
+    pub(in crate::rpc) async fn s3_key(
         &self,
         user: &User,
         key: PresentedKey,
         request: &wire::S3KeyRequest,
     ) -> Result<wire::S3KeyResponse, FsError> {
+        self.driver.require_level(Level::Object, "S3")?;
+        let signer = self.signer_for(&key, &self.secrets_for_tokens().await?)?;
         let hash = key.hash.as_bytes();
         let id = S3KeyId::new(key.user, std::array::from_fn(|index| hash[index]));
-        let signer = self.credential_key().await?;
         let response = wire::S3KeyResponse { access_key_id: id.text(), ..Default::default() };
         if *request == wire::S3KeyRequest::default() {
             return Ok(wire::S3KeyResponse {

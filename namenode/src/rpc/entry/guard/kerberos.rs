@@ -60,7 +60,7 @@ pub(in crate::rpc) fn offer(gate: &Gate) -> Offer {
 }
 
 /// Checks the ticket with which a login over Hadoop RPC begins. Returns the login and its next challenge.
-pub(in crate::rpc) fn accept_rpc(
+pub(in crate::rpc) async fn accept_rpc(
     gate: &Gate,
     token: &[u8],
     peer: &str,
@@ -68,13 +68,15 @@ pub(in crate::rpc) fn accept_rpc(
     let policy = with_policy(gate, |_, _, policy| Ok(policy)).ok_or(Refusal::NoState)??;
     let kerberos = &gate.role.security.kerberos;
     let offered = protections(&policy.settings);
-    kerberos.accept(&policy, peer, |acceptor| acceptor.sasl(token, &offered)).map_err(|denial| {
-        kerberos.note(&denial, peer);
-        match denial {
-            Denial::Login(Cause::Realm, why) => by_state(&why),
-            other => certain(&other.to_string()),
-        }
-    })
+    kerberos.accept(&policy, peer, |acceptor| acceptor.sasl(token, &offered)).await.map_err(
+        |denial| {
+            kerberos.note(&denial, peer);
+            match denial {
+                Denial::Login(Cause::Realm, why) => by_state(&why),
+                other => certain(&other.to_string()),
+            }
+        },
+    )
 }
 
 /// Returns the user as whom a client at `peer` acts, after it has proved that it is `principal`. The caller must also
@@ -99,6 +101,7 @@ pub(in crate::rpc) fn admit_ticket(
         real_user,
         proxy_groups,
         proof: Proof::Ticket,
+        signer: None,
     };
     let key = PresentedKey {
         user: user.name.clone(),

@@ -68,6 +68,7 @@ impl KnownKey {
             Some(token) if login_key(&signer, &token.record) == *key => {
                 token.login.proof =
                     if token.record.is_session { Proof::Session } else { Proof::LoginKey };
+                token.login.signer = Some(signer.hash());
                 Ok(Some(Self { derivation: None, ..known }))
             }
             _ => Ok(None),
@@ -101,6 +102,7 @@ impl KnownKey {
             real_user: Some(record.real_user.clone()).filter(|it| !it.is_empty()),
             proxy_groups: admitted.proxy_groups,
             proof: Proof::Token,
+            signer: None,
         };
         let stored = KeyRecord {
             hash: hash_of(&record).to_vec().into(),

@@ -45,7 +45,7 @@ impl Connection {
                 self.accept_token(&response, &offer).await
             }
             (Event::Kerberos(token), Some(Handshake::Offered(Offer { kerberos: Some(_), .. }))) => {
-                self.accept_ticket(&token)
+                self.accept_ticket(&token).await
             }
             (Event::Kerberos(token), Some(Handshake::Exchanging(sasl))) => {
                 let step = sasl.step(&token).map_err(|error| {
@@ -102,9 +102,9 @@ impl Connection {
         Ok(())
     }
 
-    fn accept_ticket(&mut self, token: &[u8]) -> io::Result<()> {
+    async fn accept_ticket(&mut self, token: &[u8]) -> io::Result<()> {
         let is_leader = self.gate.serving().is_some();
-        let accepted = kerberos::accept_rpc(&self.gate, token, &self.peer);
+        let accepted = kerberos::accept_rpc(&self.gate, token, &self.peer).await;
         let (sasl, reply) = accepted.map_err(|refusal| {
             let refusal = login::ticket_refused(refusal);
             if is_leader {
