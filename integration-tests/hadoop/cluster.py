@@ -136,12 +136,12 @@ class Cluster:
         """`HOST:PORT` of the first namenode's HTTP server."""
         return self.namenodes[0].http
 
-    def add_datanode(self, rack: str) -> Server:
-        """Starts another datanode."""
+    def add_datanode(self, rack: str, *options: str, address: str = "") -> Server:
+        """Starts another datanode, by default on a new address."""
         command: list[str | Path] = [self.binary, "--config", self._config, "datanode", "--rack", rack]
         directory = self.directory / f"datanode-{len(self.datanodes)}"
-        command += ["--namenode", self.addresses, *self.security_options("datanode")]
-        server = Server(command, self.reserve_address(), directory, rack)
+        command += ["--namenode", self.addresses, *self.security_options("datanode"), *options]
+        server = Server(command, address or self.reserve_address(), directory, rack)
         self.datanodes.append(server)
         server.start()
         return server

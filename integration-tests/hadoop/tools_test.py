@@ -8,6 +8,7 @@ import urllib.request
 import pytest
 from clients import TOOLS, content, write_site
 from cluster import Cluster, wait_until
+from slow_link import slow_link
 
 MAIN = {
     "dfs": "fs.FsShell",
@@ -61,6 +62,24 @@ def test_report_and_groups(hdfs, cluster):
     assert "Live datanodes (3):" in report
     assert all(f"Name: {node.address}" in report for node in cluster.datanodes)
     assert "ann : domain users 개발" in hdfs("groups", "ann")
+
+
+def test_the_report_of_slow_datanodes(hdfs, binary, tmp_path):
+    with Cluster(binary, tmp_path, racks=["/r1"] * 4) as own:
+
+        def report():
+            return hdfs("dfsadmin", "-fs", own.url, "-report", "-slownodes")
+
+        def is_noticed():
+            own.run("put", "-f", "-", "/file", stdin=bytes(200_000))
+            return any(it["slow_datanodes"] for it in own.records("admin", "report"))
+
+        assert "Slow datanodes (0):" in report()
+        address = own.reserve_address()
+        with slow_link(address, 0.2) as link:
+            own.add_datanode("/r1", "--advertise", link, address=address)
+            wait_until("the datanode is slow", is_noticed)
+            assert re.findall(r"^Name: (\S+)", report(), re.MULTILINE) == [link]
 
 
 def test_tools_find_the_active_namenode(hdfs, cluster):
