@@ -14,6 +14,7 @@ mod site;
 mod tests;
 mod walk;
 
+use std::cell::Cell;
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -24,6 +25,7 @@ use doldam_runtime::tasks::BackgroundTasks;
 use serde::Serialize;
 
 use self::cluster::{ClusterSite, Throttle};
+use self::engine::exclusions::Exclusions;
 use self::engine::snapshots::{MIRRORED, PassId};
 use self::location::{Endpoint, Location};
 use self::metrics::Metrics;
@@ -41,6 +43,9 @@ use crate::transfer::resume::LeaseWait;
 
 /// The memory for finding renames.
 const RENAME_BYTES_MAX: usize = 512 << 20;
+/// How many entries are changed concurrently by default, and how many of them may be large files.
+const PARALLEL_DEFAULT: u16 = 64;
+const STREAMS_DEFAULT: u16 = 8;
 /// The longest wait after a failed pass.
 const RETRY_AFTER: Duration = Duration::from_mins(1);
 
@@ -84,9 +89,9 @@ pub(crate) struct MirrorArgs {
     #[arg(long, value_name = "RATE", value_parser = parse_rate)]
     bwlimit: Option<u64>,
 
-    /// Copy this many files concurrently.
-    #[arg(long, value_name = "COUNT", default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..=64))]
-    parallel: u16,
+    /// Copy this many files concurrently [default: 8, or 64 of up to 64 KiB].
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=64))]
+    parallel: Option<u16>,
 
     /// Keep this many verified snapshots on the target.
     #[arg(long, value_name = "COUNT", default_value_t = 10, value_parser = clap::value_parser!(u16).range(1..=900))]
@@ -240,6 +245,7 @@ impl Runner {
             throttle: self.args.bwlimit.and_then(Throttle::new),
             lease_wait: LeaseWait::new(&session.messages, &session.seams),
             copied_bytes: self.metrics.copied_bytes.clone(),
+            under_replicated: Cell::new(0),
         };
         site.check_access().await?;
         Ok(site)
@@ -278,14 +284,16 @@ impl Runner {
         identities.sort();
         let hash = blake3::hash(identities.join(" ").as_bytes());
         let streams_max = source.throttle.as_ref().map_or(usize::MAX, |it| it.limit.streams_max());
+        let files_max = source.throttle.as_ref().map_or(usize::MAX, |it| it.files_max);
         let mirror = Mirror {
             source,
             target,
             pair: u32::from_le_bytes(std::array::from_fn(|index| hash.as_bytes()[index])),
-            excluded: (source.root.is_root() || target.root.is_root()).then_some("/.trash"),
+            excluded: &Exclusions::new([&source.root, &target.root]),
             overwrites: self.args.overwrite,
             keep: self.args.keep.into(),
-            parallel: streams_max.min(self.args.parallel.into()),
+            parallel: files_max.min(self.args.parallel.unwrap_or(PARALLEL_DEFAULT).into()),
+            streams: streams_max.min(self.args.parallel.unwrap_or(STREAMS_DEFAULT).into()),
             rename_bytes_max: RENAME_BYTES_MAX,
             warn: &|text| session.messages.warn(text),
         };
@@ -300,6 +308,15 @@ impl Runner {
             None => Box::pin(mirror.pass(now_ms)).await,
         };
         lock.release().await;
+        let files = target.under_replicated.take();
+        if files > 0 {
+            session.messages.warn(&format!(
+                "{}: stored {} with too few replicas, because too few datanodes were available; the cluster \
+                 re-replicates when it can, and --min-replication makes such a pass fail",
+                target.describe(""),
+                counted(files, "file", "files")
+            ));
+        }
         let report = result?;
         self.newest = Some(report.id);
         self.metrics.set_as_of(report.as_of_ms);

@@ -25,9 +25,33 @@ pub(super) fn for_cluster(command: &str, action: &str, path: &str, error: &Clien
         }),
     };
     specific
+        .or_else(|| for_mirror(error).filter(|_| command == "mirror"))
         .map(ToOwned::to_owned)
         .or_else(|| error.next_step())
         .unwrap_or_else(|| for_kind(error.kind()).to_owned())
+}
+
+/// Deleting files does not help a mirror: it resumes from the source's snapshot, and refuses a changed target.
+fn for_mirror(error: &ClientError) -> Option<&'static str> {
+    Some(match (error, error.refusal()) {
+        _ if error.is_out_of_space() => {
+            "add space to the target cluster, delete its `before-mirror` snapshots, or lower --keep"
+        }
+        (ClientError::InvalidPath { .. }, _) => {
+            "shorten that path on the source, and run once with --overwrite, which takes a new snapshot"
+        }
+        (ClientError::BlockUnreadable { .. }, _) => {
+            "check the file with `doldam fsck`; if it is lost, delete or restore it on the source, and run once with \
+             --overwrite, which takes a new snapshot"
+        }
+        (_, Some(FsError::NamesQuotaExceeded { .. } | FsError::SpaceQuotaExceeded { .. })) => {
+            "raise the quota on the target with `doldam quota set`, and run the same command again"
+        }
+        (_, Some(FsError::NotAllowed { why, .. })) if why.contains("are upgraded") => {
+            "upgrade that cluster's namenodes, which `doldam admin members` lists"
+        }
+        _ => return None,
+    })
 }
 
 /// Returns a next step that names one of the command's options, if one applies.

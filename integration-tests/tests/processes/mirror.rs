@@ -1,5 +1,7 @@
 //! Tests `doldam mirror` between two real clusters. The oracle reads both trees whole, with the ordinary calls.
 
+mod faults;
+
 use std::collections::BTreeMap;
 use std::process::Command;
 
@@ -9,9 +11,11 @@ use doldam_integration_tests::cluster::content::bytes;
 use doldam_integration_tests::cluster::layout::Layout;
 use doldam_integration_tests::cluster::port::ReservedPort;
 use doldam_integration_tests::cluster::process::{Server, binary, clean_environment};
+use doldam_integration_tests::hadoop_client::CreateOptions;
 use futures::TryStreamExt;
 use serde_json::Value;
 
+use crate::hadoop::hadoop_client;
 use crate::monitoring::{page, value};
 
 const STAGING: &str = "/d/.mirror.doldam-part";
@@ -212,7 +216,7 @@ async fn secured_sites_switch_over_after_a_disaster_and_back() {
     a.run(&["mv /d/tables /d/renamed", "rm /d/deleted"]);
     a.write("/d/late", 2 << 20).await;
     b.run(&["quota set /d --space 1MiB"]);
-    expect(&mut a.mirror_to(&b, &["--parallel=1"]), 2, "quota");
+    expect(&mut a.mirror_to(&b, &["--parallel=1"]), 2, "raise the quota on the target");
     assert!(b.client.stat("/d/deleted").await.is_err());
     expect(&mut b.mirror_to(&a, &["--overwrite"]), 2, "is incomplete");
     let lost = a.tree("/d").await;
@@ -258,6 +262,7 @@ async fn a_killed_mirror_resumes_within_a_file_and_an_unreadable_one_fails_the_p
     a.write("/d/unreadable", 5).await;
     a.cluster.datanodes[0].server.kill();
     expect(&mut a.mirror_to(&b, &[]), 3, "/unreadable");
+    expect(&mut a.mirror_to(&b, &[]), 3, "run once with --overwrite");
     assert_eq!(b.snapshots("mirror").await, verified);
 
     // A pass that only deletes needs no space.
@@ -311,4 +316,93 @@ async fn a_continuous_mirror_survives_failovers_and_exports_its_lag() {
     a.write("/d/next", 1).await;
     b.run(&["rm /d/own"]);
     b.wait_for("/d/next").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn hadoop_trash_and_the_name_of_the_lock_are_ignored_on_both_sides() {
+    let (a, b) = sites(|| Layout::new(1)).await;
+    let pass = || {
+        let mut command = mirror(&[]);
+        expect(
+            command.args(a.arguments("source", "/user")).args(b.arguments("target", "/user")),
+            0,
+            "",
+        )
+    };
+    for path in ["ann/.Trash/Current/old", "ann/laptop/.Trash/kept", ".mirror-lock.doldam-part/f"] {
+        a.write(&format!("/user/{path}"), 7).await;
+    }
+    pass();
+    assert!(b.client.stat("/user/ann/.Trash").await.is_err());
+    assert_eq!(b.tree("/user/ann/laptop").await, a.tree("/user/ann/laptop").await);
+    b.write("/user/ann/.Trash/own", 1).await;
+    a.run(&["mkdir /user/former", "mv /user/ann /user/former/ann"]);
+    assert!(pass().contains(r#""bytes":7,"#));
+    assert_eq!(b.tree("/user/former").await, a.tree("/user/former").await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn small_copies_need_no_status_calls_and_missing_replicas_are_reported() {
+    let port = ReservedPort::take();
+    let layout = Layout::new(1).settings(&format!("http = \"127.0.0.1:{}\"", port.number()));
+    let (a, b) = tokio::join!(Box::pin(Site::start(Layout::new(1))), Box::pin(Site::start(layout)));
+    for length in 0..40 {
+        a.write(&format!("/d/{length}"), length).await;
+    }
+    expect(&mut a.mirror_to(&b, &[]), 0, "");
+    let calls =
+        value(&page(&port), r#"doldam_namenode_requests_total{method="Stat",outcome="done"}"#);
+    assert!(calls < 20.0, "{calls}");
+    assert_eq!(b.tree("/d").await, a.tree("/d").await);
+
+    b.run(&["defaults set /d --replication 2"]);
+    a.write("/d/small", 5).await;
+    a.write("/d/large", 100_000).await;
+    expect(&mut a.mirror_to(&b, &[]), 0, "stored 2 files with too few replicas");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pass_that_cannot_finish_names_the_remedy_and_can_be_rolled_back() {
+    let (a, b) = sites(|| Layout::new(1)).await;
+    let roll_back = |warning| {
+        expect(mirror(&["--roll-back"]).args(b.arguments("target", "/d")), 0, warning);
+    };
+    a.write("/d/x/f", 5).await;
+    a.write("/d/a", 5).await;
+    b.write("/d/own", 5).await;
+    expect(&mut a.mirror_to(&b, &[]), 2, "no snapshot in common");
+    a.catch_up(&b, &["--overwrite"]).await;
+
+    b.run(&["snapshot create /d/x mine"]);
+    a.run(&["rm -r /d/x"]);
+    expect(&mut a.mirror_to(&b, &[]), 2, "/d/x: it has snapshots");
+    b.run(&["snapshot delete /d/x mine"]);
+    a.catch_up(&b, &[]).await;
+
+    // This path is too long only in a snapshot.
+    let mirrored = a.tree("/d").await;
+    a.client
+        .mkdir(format!("/d{}", format!("/{}", "n".repeat(254)).repeat(16)), true)
+        .await
+        .unwrap();
+    a.run(&["rm /d/a"]);
+    expect(&mut a.mirror_to(&b, &["--parallel=1"]), 2, "shorten");
+    roll_back("undoing");
+    assert_eq!(b.tree("/d").await, mirrored);
+
+    b.run(&["rm /d/a"]);
+    roll_back("differs from its newest verified snapshot: ./a (removed)");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pass_includes_the_hadoop_flushes_that_the_namenode_has_not_heard_of() {
+    let (a, b) = sites(|| Layout::new(1)).await;
+    let hadoop = hadoop_client(&a.cluster);
+    let options = CreateOptions { overwrite: false, replication: 1, block_bytes: 1 << 20 };
+    let mut log = hadoop.create("/d/logs/log", options).await.unwrap();
+    for _ in 0..5 {
+        log.write(b"record").await.unwrap();
+        log.flush(false).await.unwrap();
+        assert_eq!(a.catch_up(&b, &[]).await["bytes"], 6);
+    }
 }

@@ -7,19 +7,20 @@
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
 use futures::{StreamExt, TryStreamExt, stream};
+use tokio::sync::Semaphore;
 
 use super::engine::entry::{Action, Content, Edit, Node, Row};
 use super::engine::renames::RenameSearch;
 use super::site::{Change, Outcome, Site};
-use super::walk::{DIFFERENCES_MAX, Trees, describe_change, enumerate, next_row};
+use super::walk::{DIFFERENCES_MAX, Rows, Trees, describe_change, enumerate, next_row};
 use crate::error::CommandError;
+use crate::exit_code::ExitCode;
 
 /// The staging directory. Directory copies skip names of this form.
 pub(super) const STAGING: &str = "/.mirror.doldam-part";
-/// How many entries the walk collects before they are changed concurrently.
-const BATCH_ENTRIES: usize = if cfg!(test) { 3 } else { 256 };
 
 /// What a pass has done since it was last started.
 #[derive(Debug, Default)]
@@ -40,17 +41,20 @@ pub(super) struct Renames {
 
 impl Renames {
     pub(super) async fn find<S: Site>(trees: &Trees<'_, S>, bytes_max: usize) -> Outcome<Self> {
-        if trees.base.is_none() {
-            return Ok(Self::default());
-        }
+        let Some(base) = &trees.base else { return Ok(Self::default()) };
         let mut search = RenameSearch::new(bytes_max);
         while let Some([old, new]) = search.next_listing() {
             let versions = [old.is_some(), false, new.is_some(), false];
-            // A removed directory must not be mistaken for the root, which may exclude an entry.
             let path = new.or_else(|| old.clone()).unwrap_or_default();
-            let mut rows = trees.list(&path, &old.unwrap_or_default(), versions);
+            let origin = old.unwrap_or_else(|| path.clone());
+            // A roll-back must be able to remove the directories whose depth has failed a pass.
+            if !trees.source.is_addressable(&format!("{base}{origin}")) {
+                continue;
+            }
+            let mut rows = trees.list(&path, &origin, versions);
             while let Some(row) = rows.next().await? {
-                search.note(row);
+                let is_partial = trees.excluded.affects(&row.path);
+                search.note(row, is_partial);
             }
         }
         let vacated = search.found.values().cloned().collect();
@@ -66,29 +70,38 @@ pub(super) struct Update<'a, S> {
     pub(super) started: String,
     pub(super) overwrites: bool,
     pub(super) parallel: usize,
+    /// Has a permit for each large file that may be copied concurrently.
+    pub(super) streams: Semaphore,
     pub(super) counts: Counts,
 }
 
-/// The changes that the walk has deferred.
-#[derive(Default)]
-struct Batch {
-    rows: Vec<Row>,
-    /// The modification times of the directories that are complete after `rows`.
-    times: Vec<(String, u64)>,
+/// A directory whose entries are being changed. Its last holder sets its modification time.
+struct Parent {
+    path: String,
+    modified_ms: u64,
 }
 
-impl<S: Site> Update<'_, S> {
+/// Work that runs concurrently with the walk.
+struct Job {
+    /// `None` at the end of the parent's listing.
+    row: Option<Row>,
+    parent: Rc<Parent>,
+}
+
+/// The directories that the walk is in.
+type Open<'a, S> = Vec<(Rows<'a, S>, Rc<Parent>)>;
+
+impl<'a, S: Site> Update<'a, S> {
     pub(super) async fn apply(&self) -> Outcome {
         let target = self.trees.target;
         target.change(STAGING, Change::PrivateDirectory).await?;
-        // In reverse order, an entry moves before its ancestors.
-        for origin in self.renames.vacated.iter().rev() {
-            if let Some((inode, slot)) = self.slot_of(origin).await?
-                && slot != *origin
-                && target.stat(origin).await?.is_some_and(|node| node.inode == inode)
-            {
-                target.change(origin, Change::Rename(&slot)).await?;
-            }
+        let mut levels: BTreeMap<usize, Vec<&str>> = BTreeMap::new();
+        for origin in &self.renames.vacated {
+            levels.entry(origin.matches('/').count()).or_default().push(origin);
+        }
+        for level in levels.into_values().rev() {
+            let origins = stream::iter(level).map(Ok);
+            origins.try_for_each_concurrent(self.parallel, |origin| self.vacate(origin)).await?;
         }
         let root = self.trees.root().await?;
         if root.base.is_some() {
@@ -101,6 +114,17 @@ impl<S: Site> Update<'_, S> {
         target.change("", Change::Edit(Edit::Time(wanted.attributes.modified_ms))).await
     }
 
+    async fn vacate(&self, origin: &str) -> Outcome {
+        let target = self.trees.target;
+        if let Some((inode, slot)) = self.slot_of(origin).await?
+            && slot != origin
+            && target.stat(origin).await?.is_some_and(|node| node.inode == inode)
+        {
+            target.change(origin, Change::Rename(&slot)).await?;
+        }
+        Ok(())
+    }
+
     /// Returns the inode that was at `origin`, and its path in the staging directory.
     async fn slot_of(&self, origin: &str) -> Outcome<Option<(u64, String)>> {
         let node = self.trees.target.stat(&format!("{}{origin}", self.started)).await?;
@@ -108,44 +132,53 @@ impl<S: Site> Update<'_, S> {
     }
 
     async fn walk(&self, root: &Row) -> Outcome {
-        let mut batch = Batch::default();
-        let mut open = vec![(self.trees.below(root), None)];
-        while let Some((rows, time)) = open.last_mut() {
-            if batch.rows.len() + batch.times.len() >= BATCH_ENTRIES {
-                self.finish(std::mem::take(&mut batch)).await?;
-            }
-            let Some(mut row) = rows.next().await? else {
-                batch.times.extend(time.take());
-                open.pop();
-                continue;
-            };
+        let mut open = Vec::new();
+        self.enter(&mut open, root);
+        let jobs = stream::try_unfold(open, |mut open| async move {
+            Box::pin(self.next_job(&mut open)).await.map(|job| job.map(|job| (job, open)))
+        });
+        jobs.try_for_each_concurrent(self.parallel, |job| self.run(job)).await
+    }
+
+    fn enter(&self, open: &mut Open<'a, S>, row: &Row) {
+        let wanted = row.wanted.as_ref().expect("the walk enters only wanted directories");
+        let parent = Parent { path: row.path.clone(), modified_ms: wanted.attributes.modified_ms };
+        open.push((self.trees.below(row), Rc::new(parent)));
+    }
+
+    /// Continues the walk, which itself changes only the directories that it may have to enter.
+    async fn next_job(&self, open: &mut Open<'a, S>) -> Outcome<Option<Job>> {
+        while let Some((rows, parent)) = open.last_mut() {
+            let Some(mut row) = rows.next().await? else { break };
             if row.path == STAGING {
                 continue;
             }
-            self.follow_rename(&mut row).await?;
-            self.check(&row)?;
-            match (&row.wanted, &row.current) {
-                (Some(wanted), _) if row.may_differ_below() => {
-                    self.update(&row).await?;
-                    let time = (row.path.clone(), wanted.attributes.modified_ms);
-                    open.push((self.trees.below(&row), Some(time)));
-                }
-                (Some(wanted), Some(current)) if current.is_copy_of(wanted) => {}
-                _ => batch.rows.push(row),
+            if row.wanted.as_ref().is_some_and(Node::is_dir) {
+                self.follow_rename(&mut row).await?;
             }
+            if !row.may_differ_below() {
+                return Ok(Some(Job { row: Some(row), parent: Rc::clone(parent) }));
+            }
+            self.check(&row)?;
+            self.update(&row).await?;
+            self.enter(open, &row);
         }
-        self.finish(batch).await
+        Ok(open.pop().map(|directory| Job { row: None, parent: directory.1 }))
     }
 
-    async fn finish(&self, batch: Batch) -> Outcome {
-        let rows = stream::iter(&batch.rows).map(Ok);
-        rows.try_for_each_concurrent(self.parallel, |row| self.update(row)).await?;
-        let times = stream::iter(&batch.times).map(Ok);
-        times
-            .try_for_each_concurrent(self.parallel, |time| {
-                self.trees.target.change(&time.0, Change::Edit(Edit::Time(time.1)))
-            })
-            .await
+    async fn run(&self, job: Job) -> Outcome {
+        if let Some(mut row) = job.row {
+            if !row.wanted.as_ref().is_some_and(Node::is_dir) {
+                self.follow_rename(&mut row).await?;
+            }
+            self.check(&row)?;
+            match (&row.wanted, &row.current) {
+                (Some(wanted), Some(current)) if current.is_copy_of(wanted) => {}
+                _ => Box::pin(self.update(&row)).await?,
+            }
+        }
+        let Some(parent) = Rc::into_inner(job.parent) else { return Ok(()) };
+        self.trees.target.change(&parent.path, Change::Edit(Edit::Time(parent.modified_ms))).await
     }
 
     /// Puts a renamed entry at the path of `row`, and gives the row that entry's earlier versions.
@@ -195,11 +228,13 @@ impl<S: Site> Update<'_, S> {
             Content::Link(_) => format!("{STAGING}/link-{}", wanted.inode),
             Content::File { .. } => format!("{STAGING}/file-{}", wanted.inode),
         };
+        let is_streamed = wanted.is_large() || action == Action::Resize;
+        let _permit = if is_streamed { self.streams.acquire().await.ok() } else { None };
         if action == Action::Resize {
             target.change(&slot, Change::Delete).await?;
             self.take(row, &slot).await?;
         }
-        let copy = Box::pin(self.create(&slot, &row.path, wanted)).await?;
+        let copy = Box::pin(self.create(&slot, &row.path, wanted, is_streamed)).await?;
         self.set_attributes(&slot, &copy, wanted).await?;
         if action == Action::Replace {
             self.remove(row).await?;
@@ -209,19 +244,36 @@ impl<S: Site> Update<'_, S> {
 
     /// Gives `slot` the content of `wanted`, which is at `path`. Bytes that are in the slot already are kept if that
     /// results in the right digest.
-    async fn create(&self, slot: &str, path: &str, wanted: &Node) -> Outcome<Node> {
+    async fn create(
+        &self,
+        slot: &str,
+        path: &str,
+        wanted: &Node,
+        is_streamed: bool,
+    ) -> Outcome<Node> {
         let Trees { source, target, .. } = self.trees;
         let from = format!("{}{path}", self.trees.wanted);
         for _ in 0..2 {
+            let mut copy = None;
             match &wanted.content {
                 Content::Directory => target.change(slot, Change::PrivateDirectory).await?,
                 Content::Link(text) => target.change(slot, Change::Link(text)).await?,
-                Content::File { .. } => {
-                    let bytes = target.fill(slot, source, &from).await?;
+                Content::File { length, .. } => {
+                    if !is_streamed {
+                        copy = target.copy_small(slot, source, &from).await?;
+                    }
+                    let bytes = if copy.is_some() {
+                        *length
+                    } else {
+                        target.fill(slot, source, &from).await?
+                    };
                     self.counts.bytes.update(|count| count + bytes);
                 }
             }
-            let copy = target.require(slot).await?;
+            let copy = match copy {
+                Some(copy) => copy,
+                None => target.require(slot).await?,
+            };
             if copy.content == wanted.content {
                 self.counts.files.update(|count| count + u64::from(!wanted.is_dir()));
                 return Ok(copy);
@@ -246,7 +298,18 @@ impl<S: Site> Update<'_, S> {
         let Some(current) = &row.current else { return Ok(()) };
         let slot = format!("{STAGING}/removed-{}", current.inode);
         self.take(row, &slot).await?;
-        self.trees.target.change(&slot, Change::Delete).await
+        let target = self.trees.target;
+        match target.change(&slot, Change::Delete).await {
+            // A directory with snapshots cannot be deleted, and their readers need its path.
+            Err(error) if current.is_dir() && error.exit_code() == ExitCode::BadRequest => {
+                target.change(&slot, Change::Rename(&row.path)).await?;
+                Err(CommandError::request(
+                    error.one_line().replace(&slot, &row.path),
+                    error.next_step(),
+                ))
+            }
+            deleted => deleted,
+        }
     }
 
     /// Moves an entry to `slot`, unless it has another client's changes. It is checked again once it is out of that

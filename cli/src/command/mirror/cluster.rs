@@ -1,22 +1,26 @@
 //! A mirrored directory in a real cluster.
 
+use std::cell::Cell;
+use std::collections::BTreeMap;
+
+use bytes::BytesMut;
 use doldam_client::{
-    Acl, AclChange, BandwidthLimit, Client, ClientError, EntryChange, FileReader, FileStatus,
-    FileWriter, FsError, FsPath, FullEntry, Permissions, Reservation, XattrMode,
+    Acl, AclChange, BandwidthLimit, Client, ClientError, Entry, EntryChange, FileReader,
+    FileStatus, FileWriter, FsError, FsPath, FullEntry, Permissions, Reservation, WriteReport,
+    XattrMode,
 };
-use doldam_proto::limits::GROUP_BYTES;
+use doldam_proto::limits::{BLOCK_BYTES_MIN, GROUP_BYTES};
 use doldam_runtime::user::system_user;
 use futures::stream::{self, LocalBoxStream};
 use futures::{StreamExt, TryStreamExt};
 use prometheus_client::metrics::counter::Counter;
 
 use super::engine::entry::{Attributes, Content, Edit, Node};
+use super::engine::exclusions::LOCK;
 use super::site::{Change, Outcome, Page, Site};
 use crate::error::CommandError;
 use crate::transfer::resume::LeaseWait;
 
-/// The path whose lease keeps other mirrors out.
-const LOCK: &str = "/.mirror-lock.doldam-part";
 /// A copy is synced after each block, but within these limits. An interrupted copy resumes from there.
 const CHECKPOINT_BYTES_MIN: u64 = 1 << 20;
 const CHECKPOINT_BYTES_MAX: u64 = 128 << 20;
@@ -26,12 +30,15 @@ const CHECKPOINT_BYTES_MAX: u64 = 128 << 20;
 pub(super) struct Throttle {
     pub(super) limit: BandwidthLimit,
     read_bytes: u64,
+    /// How many small files may wait for the limit, without delaying a stream by more than a second.
+    pub(super) files_max: usize,
 }
 
 impl Throttle {
     pub(super) fn new(bytes_per_sec: u64) -> Option<Self> {
         let read_bytes = (bytes_per_sec / 8).clamp(1, 4 << 20).next_multiple_of(GROUP_BYTES);
-        Some(Self { limit: BandwidthLimit::new(bytes_per_sec)?, read_bytes })
+        let files_max = (bytes_per_sec / BLOCK_BYTES_MIN).max(1) as usize;
+        Some(Self { limit: BandwidthLimit::new(bytes_per_sec)?, read_bytes, files_max })
     }
 }
 
@@ -42,6 +49,8 @@ pub(super) struct ClusterSite {
     pub(super) throttle: Option<Throttle>,
     pub(super) lease_wait: LeaseWait,
     pub(super) copied_bytes: Counter,
+    /// The files that were stored with too few replicas since the last warning.
+    pub(super) under_replicated: Cell<u64>,
 }
 
 impl ClusterSite {
@@ -78,7 +87,7 @@ impl ClusterSite {
 
     /// Keeps other mirrors out until the result is dropped.
     pub(super) async fn lock(&self) -> Outcome<Reservation> {
-        let path = self.absolute(LOCK);
+        let path = self.absolute(&format!("/{LOCK}"));
         let reserved =
             self.lease_wait.retry_until_lease_expires(|| self.client.reserve(&path)).await;
         reserved.map_err(|error| match error.refusal() {
@@ -179,13 +188,17 @@ impl ClusterSite {
             .await
     }
 
+    fn note_replicas(&self, report: &WriteReport) {
+        self.under_replicated.update(|count| count + u64::from(report.under_replicated_blocks > 0));
+    }
+
     /// Under a limit, each piece is requested only when it is due. A stream would read ahead at full speed.
     fn read<'a>(
         &'a self,
         file: &'a FileReader,
         start: u64,
     ) -> LocalBoxStream<'a, Result<bytes::Bytes, ClientError>> {
-        let Some(Throttle { limit, read_bytes }) = &self.throttle else {
+        let Some(Throttle { limit, read_bytes, .. }) = &self.throttle else {
             return file.stream(start..).boxed_local();
         };
         let end = file.status().length;
@@ -202,6 +215,10 @@ impl ClusterSite {
 impl Site for ClusterSite {
     fn describe(&self, path: &str) -> String {
         format!("doldam://{}{}", self.namenodes, self.absolute(path))
+    }
+
+    fn is_addressable(&self, path: &str) -> bool {
+        FsPath::parse(&self.absolute(path)).is_ok()
     }
 
     async fn stat(&self, path: &str) -> Outcome<Option<Node>> {
@@ -262,6 +279,36 @@ impl Site for ClusterSite {
         result.map_err(self.failed(action, path))
     }
 
+    async fn copy_small(&self, path: &str, source: &Self, from: &str) -> Outcome<Option<Node>> {
+        let file =
+            source.client.open(source.absolute(from)).await.map_err(source.failed("read", from))?;
+        let content: BytesMut =
+            source.read(&file, 0).try_collect().await.map_err(source.failed("read", from))?;
+        let copy = self.client.create(self.absolute(path)).block_bytes(file.status().block_bytes);
+        let report = match copy.write(&content).await {
+            Err(error)
+                if matches!(
+                    error.refusal(),
+                    Some(FsError::AlreadyExists { .. } | FsError::LeaseHeld { .. })
+                ) =>
+            {
+                return Ok(None);
+            }
+            written => written.map_err(source.failed("store the copy of", from))?,
+        };
+        self.copied_bytes.inc_by(report.bytes);
+        self.note_replicas(&report);
+        if report.status.permissions.has_acl() {
+            return self.stat(path).await;
+        }
+        let full = FullEntry {
+            entry: Entry::new(report.status, None),
+            acl: Vec::new(),
+            xattrs: BTreeMap::new(),
+        };
+        Ok(Some(self.node(path, full)?.1))
+    }
+
     async fn fill(&self, path: &str, source: &Self, from: &str) -> Outcome<u64> {
         let unwritable = || source.failed("store the copy of", from);
         let file =
@@ -283,7 +330,7 @@ impl Site for ClusterSite {
             writer.write_chunk(&bytes).await.map_err(unwritable())?;
             self.copied_bytes.inc_by(bytes.len() as u64);
         }
-        writer.close().await.map_err(unwritable())?;
+        self.note_replicas(&writer.close().await.map_err(unwritable())?);
         Ok(file.status().length - start)
     }
 }

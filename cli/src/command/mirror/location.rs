@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use doldam_client::{Client, ClientConfig, Credentials, FsPath};
-use doldam_proto::trash::is_in_trash;
+use doldam_proto::trash::{hadoop_trash_user, is_in_trash};
 use doldam_runtime::address::strip_cluster_scheme;
 use doldam_runtime::tasks::with_causes;
 
@@ -37,7 +37,7 @@ impl Location {
             return Err("expected /PATH or doldam://HOST[:PORT][,HOST[:PORT]...]/PATH".to_owned());
         }
         let path = crate::args::cluster_path::join("", path)?;
-        if path.has_snapshot() || is_in_trash(&path) {
+        if path.has_snapshot() || is_in_trash(&path) || hadoop_trash_user(&path).is_some() {
             return Err("the directory must not be in a snapshot or in the trash".to_owned());
         }
         let namenodes =
@@ -101,9 +101,16 @@ mod tests {
         let location = Location::parse("doldam://a,b:1/x//y/").unwrap();
         assert_eq!(location.namenodes, ["a:8020", "b:1"]);
         assert_eq!(location.path.as_str(), "/x/y");
-        for text in
-            ["", "x", "doldam://a", "doldam://,a/x", "s3://a/x", "/x/.snapshot/s", "/.trash"]
-        {
+        for text in [
+            "",
+            "x",
+            "doldam://a",
+            "doldam://,a/x",
+            "s3://a/x",
+            "/x/.snapshot/s",
+            "/.trash",
+            "/user/a/.Trash",
+        ] {
             assert!(Location::parse(text).is_err(), "{text}");
         }
     }

@@ -6,7 +6,13 @@
 //! 4. Snapshot the target, verify that snapshot, and give it the name of the source's. This commits the pass.
 //! 5. Delete the snapshots that are no longer needed.
 
+use std::collections::BTreeSet;
+
+use tokio::sync::Semaphore;
+
 use super::apply::{Counts, Renames, STAGING, Update};
+use super::engine::entry::Row;
+use super::engine::exclusions::Exclusions;
 use super::engine::snapshots::{
     History, MIRRORED, PassId, SAVED, STARTED, UNVERIFIED, passes, unfinished,
 };
@@ -18,11 +24,14 @@ pub(super) struct Mirror<'a, S> {
     pub(super) source: &'a S,
     pub(super) target: &'a S,
     pub(super) pair: u32,
-    pub(super) excluded: Option<&'static str>,
+    pub(super) excluded: &'a Exclusions,
     pub(super) overwrites: bool,
     /// How many verified snapshots the target keeps.
     pub(super) keep: usize,
+    /// How many entries are changed concurrently.
     pub(super) parallel: usize,
+    /// How many of them may be large files.
+    pub(super) streams: usize,
     pub(super) rename_bytes_max: usize,
     pub(super) warn: &'a dyn Fn(&str),
 }
@@ -37,6 +46,21 @@ pub(super) struct Report {
     pub(super) is_resumed: bool,
     /// `None` if the target was up to date.
     pub(super) counts: Option<Counts>,
+}
+
+/// Whether neither side has changed. The target's marker counts even if its entries equal its base, because a power
+/// failure shortens an open file in its snapshots too.
+fn is_unchanged(root: &Row) -> bool {
+    let versions = root.was.as_ref().zip(root.wanted.as_ref());
+    !root.may_differ_below() && versions.is_some_and(|(was, is)| was.attributes == is.attributes)
+}
+
+/// Deletes all but `keep` of the verified snapshots up to `newest`.
+async fn prune(site: &impl Site, ids: &BTreeSet<PassId>, newest: PassId, keep: usize) -> Outcome {
+    for old in ids.range(..newest).rev().skip(keep - 1) {
+        site.change("", Change::DeleteSnapshot(&old.name(MIRRORED))).await?;
+    }
+    Ok(())
 }
 
 impl<'a, S: Site> Mirror<'a, S> {
@@ -65,10 +89,7 @@ impl<'a, S: Site> Mirror<'a, S> {
         if resumed.is_none() {
             let live = self.trees(base.clone(), String::new());
             let root = live.root().await?;
-            let is_unchanged =
-                root.was.as_ref().zip(root.wanted.as_ref()).is_some_and(|(was, is)| {
-                    was.is_same_below(is) && was.attributes == is.attributes
-                });
+            let seems_unchanged = is_unchanged(&root);
             let changes = live.target_changes(root, true).await?;
             overwrites = !changes.is_empty();
             if overwrites && !self.overwrites {
@@ -77,13 +98,29 @@ impl<'a, S: Site> Mirror<'a, S> {
             if !overwrites {
                 self.delete_all(&[UNVERIFIED, STARTED]).await?;
                 // A target that was the source may have a newer snapshot, which must not remain its newest.
-                if let Some(id) =
-                    history.base.filter(|id| is_unchanged && history.on_target.last() == Some(id))
+                if let Some(base) = history.base
+                    && seems_unchanged
+                    && history.on_target.last() == Some(&base)
                 {
-                    return Ok(Report { id, as_of_ms: now_ms, is_resumed: false, counts: None });
+                    // Only a snapshot makes the namenode collect the latest flushes of Hadoop clients.
+                    self.source.change("", Change::CreateSnapshot(&id.name(MIRRORED))).await?;
+                    self.source.change("", Change::DeleteSnapshot(&id.name(MIRRORED))).await?;
+                    if is_unchanged(&live.root().await?) {
+                        prune(self.target, &history.on_target, base, self.keep).await?;
+                        return Ok(Report {
+                            id: base,
+                            as_of_ms: now_ms,
+                            is_resumed: false,
+                            counts: None,
+                        });
+                    }
                 }
             }
             self.start(id, &history, &changes).await?;
+        }
+        // On a full target, a lower `keep` must take effect before the pass needs the space.
+        if let Some(base) = history.base {
+            prune(self.target, &history.on_target, base, self.keep).await?;
         }
         let name = id.name(MIRRORED);
         let trees = self.trees(base, in_snapshot(&name));
@@ -92,13 +129,8 @@ impl<'a, S: Site> Mirror<'a, S> {
         self.target.change("", Change::RenameSnapshot(&id.name(UNVERIFIED), &name)).await?;
         self.delete_all(&[STARTED]).await?;
         let history = self.history().await?;
-        for (site, ids, keep) in
-            [(self.source, history.on_source, 1), (self.target, history.on_target, self.keep)]
-        {
-            for old in ids.range(..id).rev().skip(keep - 1) {
-                site.change("", Change::DeleteSnapshot(&old.name(MIRRORED))).await?;
-            }
-        }
+        prune(self.source, &history.on_source, id, 1).await?;
+        prune(self.target, &history.on_target, id, self.keep).await?;
         Ok(Report { id, as_of_ms: id.time_ms, is_resumed: resumed.is_some(), counts: Some(counts) })
     }
 
@@ -113,7 +145,11 @@ impl<'a, S: Site> Mirror<'a, S> {
                     "{} is incomplete, because a mirror to it has not finished",
                     self.source.describe("")
                 ),
-                "let that mirror finish its pass, or undo the pass with `doldam mirror --roll-back`",
+                format!(
+                    "let that mirror finish its pass, or undo the pass with `doldam mirror --roll-back`; if there is \
+                     no such mirror, delete {}",
+                    self.source.describe(STAGING)
+                ),
             ));
         }
         for abandoned in history.on_source.iter().filter(|id| Some(**id) > history.base) {
@@ -165,6 +201,7 @@ impl<'a, S: Site> Mirror<'a, S> {
             started,
             overwrites,
             parallel: self.parallel,
+            streams: Semaphore::new(self.streams),
             counts: Counts::default(),
         };
         Box::pin(update.apply()).await?;
@@ -213,8 +250,8 @@ impl<'a, S: Site> Mirror<'a, S> {
         let mut counts = None;
         if let Some(id) = unfinished {
             self.close_staged_files().await?;
-            let saved =
-                self.save(PassId { time_ms: now_ms, ..id }, "undoing an unfinished pass").await?;
+            let reason = "undoing an unfinished pass, and all other changes since it began";
+            let saved = self.save(PassId { time_ms: now_ms, ..id }, reason).await?;
             let trees = self.trees(Some(saved.clone()), in_snapshot(&id.name(STARTED)));
             counts = Some(Box::pin(self.update(id, trees, saved, true)).await?);
         } else if self.target.stat(STAGING).await?.is_some() {
@@ -227,6 +264,15 @@ impl<'a, S: Site> Mirror<'a, S> {
             ));
         }
         self.delete_all(&[UNVERIFIED, STARTED]).await?;
+        let trees = self.trees(Some(in_snapshot(&newest.name(MIRRORED))), String::new());
+        let changes = trees.target_changes(trees.root().await?, true).await?;
+        if !changes.is_empty() {
+            (self.warn)(&format!(
+                "{} differs from its newest verified snapshot: {}",
+                self.target.describe(""),
+                enumerate(&changes)
+            ));
+        }
         Ok(Report { id: newest, as_of_ms: newest.time_ms, is_resumed: false, counts })
     }
 }

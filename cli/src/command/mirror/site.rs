@@ -32,6 +32,9 @@ pub(super) trait Site {
     /// Names `path` for a message.
     fn describe(&self, path: &str) -> String;
 
+    /// Whether `path` is within the limits on length and depth.
+    fn is_addressable(&self, path: &str) -> bool;
+
     async fn stat(&self, path: &str) -> Outcome<Option<Node>>;
 
     async fn list(&self, path: &str, after: &str) -> Outcome<Page>;
@@ -39,6 +42,9 @@ pub(super) trait Site {
     async fn snapshots(&self) -> Outcome<Vec<String>>;
 
     async fn change(&self, path: &str, change: Change<'_>) -> Outcome;
+
+    /// Creates `path` as a copy of the small file `from` of `source`. Returns `None` if the path is taken.
+    async fn copy_small(&self, path: &str, source: &Self, from: &str) -> Outcome<Option<Node>>;
 
     /// Creates, extends or truncates the file `path` to the length of the file `from` of `source`. Copies only the
     /// bytes beyond its present length, and returns their number.

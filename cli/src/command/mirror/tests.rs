@@ -3,6 +3,7 @@
 mod model;
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::pin::pin;
 use std::rc::Rc;
 
@@ -12,6 +13,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use self::model::{Data, Hook, Model, Tree, Value};
+use super::engine::exclusions::Exclusions;
 use super::pass::{Mirror, Report};
 use super::site::Outcome;
 
@@ -21,6 +23,8 @@ struct Sites {
     target: Model,
     clock: Cell<u64>,
     rename_bytes_max: usize,
+    /// Whether `/*/b` is excluded.
+    has_trash: bool,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -37,6 +41,7 @@ impl Sites {
             target: Model::new(),
             clock: Cell::new(0),
             rename_bytes_max: 1 << 20,
+            has_trash: false,
         }
     }
 
@@ -49,16 +54,23 @@ impl Sites {
         sites
     }
 
+    fn mirrored(&self, tree: &Tree) -> BTreeMap<String, Value> {
+        let mut values = tree.values();
+        values.retain(|path, _| !self.has_trash || path.split('/').nth(2) != Some("b"));
+        values
+    }
+
     fn run(&self, run: Run) -> Outcome<Report> {
         self.clock.update(|time| time + 1);
         let mirror = Mirror {
             source: if run == Run::RollBack { &self.target } else { &self.source },
             target: &self.target,
             pair: 7,
-            excluded: None,
+            excluded: &Exclusions(if self.has_trash { vec![&["*", "b"]] } else { Vec::new() }),
             overwrites: run == Run::Overwrite,
             keep: 2,
-            parallel: 2,
+            parallel: 3,
+            streams: 2,
             rename_bytes_max: self.rename_bytes_max,
             warn: &|_| {},
         };
@@ -71,7 +83,7 @@ impl Sites {
         // However a run ends, a snapshot with a final name is an exact copy.
         for (name, copy) in &*self.target.snapshots.borrow() {
             if let Some(original) = self.source.snapshots.borrow().get(name) {
-                assert_eq!(copy.values(), original.values(), "{name}");
+                assert_eq!(self.mirrored(copy), self.mirrored(original), "{name}");
             }
         }
         result
@@ -94,7 +106,7 @@ impl Sites {
         let snapshots = self.target.snapshots.borrow();
         let (name, newest) = snapshots.last_key_value().unwrap();
         assert!(name.starts_with("mirror-"), "{name}");
-        assert_eq!(newest.values(), self.source.live.borrow().values());
+        assert_eq!(self.mirrored(newest), self.mirrored(&self.source.live.borrow()));
     }
 }
 
@@ -367,4 +379,33 @@ fn a_partly_readable_or_half_mirrored_source_gives_no_snapshot() {
         sites.source = std::mem::replace(&mut sites.target, Model::new());
         assert!(sites.run(Run::Pass).unwrap_err().to_string().contains("is incomplete"));
     }
+}
+
+#[test]
+fn entries_are_renamed_into_and_out_of_excluded_paths() {
+    for mut random in seeds(120) {
+        let mut sites = Sites { has_trash: true, ..Sites::new() };
+        for _ in 0..8 {
+            mutate(&sites.source, &mut random, 15);
+            sites.target.live.get_mut().delete("/a/b");
+            sites.interrupt(Run::Pass, random.random_range(0..40));
+            sites.catch_up(Run::Pass);
+            if random.random_bool(0.3) {
+                std::mem::swap(&mut sites.source, &mut sites.target);
+            }
+        }
+    }
+}
+
+#[test]
+fn a_slow_file_does_not_hold_up_the_entries_after_it() {
+    let mut sites = Sites::new();
+    let tree = sites.source.live.get_mut();
+    tree.create("/a", Data::File(vec![0; 5000])).unwrap();
+    for index in 0..20 {
+        tree.create(&format!("/b{index}"), Data::File(vec![1])).unwrap();
+    }
+    assert!(sites.interrupt(Run::Pass, 2000));
+    let copied = sites.target.live.get_mut();
+    assert!(copied.get("/a").is_none() && copied.get("/b9").is_some());
 }

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use futures::future::try_join_all;
 
 use super::engine::entry::{Node, Row};
+use super::engine::exclusions::Exclusions;
 use super::site::{Outcome, Site};
 use crate::error::CommandError;
 
@@ -19,8 +20,7 @@ pub(super) struct Trees<'a, S> {
     pub(super) base: Option<String>,
     pub(super) wanted: String,
     pub(super) current: String,
-    /// The path that is not mirrored.
-    pub(super) excluded: Option<&'static str>,
+    pub(super) excluded: &'a Exclusions,
 }
 
 struct Cursor<'a, S> {
@@ -50,7 +50,7 @@ impl<S: Site> Cursor<'_, S> {
 pub(super) struct Rows<'a, S> {
     path: String,
     origin: String,
-    excluded: Option<&'static str>,
+    excluded: &'a Exclusions,
     cursors: [Cursor<'a, S>; 4],
 }
 
@@ -64,8 +64,8 @@ impl<S: Site> Rows<'_, S> {
                 cursor.entries.pop_front_if(|entry| entry.0 == name).map(|entry| entry.1)
             });
             let path = format!("{}/{name}", self.path);
-            if Some(path.as_str()) != self.excluded {
-                let origin = format!("{}/{name}", self.origin);
+            let origin = format!("{}/{name}", self.origin);
+            if !self.excluded.contains(&path) && !self.excluded.contains(&origin) {
                 return Ok(Some(Row { path, origin, was, base, wanted, current }));
             }
         }
@@ -148,10 +148,14 @@ impl<'a, S: Site> Trees<'a, S> {
     }
 
     pub(super) fn conflict(&self, changes: &[String]) -> CommandError {
+        let cause = match self.base {
+            Some(_) => "has changes of its own",
+            None => "has entries of its own, and no snapshot in common with the source",
+        };
         CommandError::request(
-            format!("{} has changes of its own: {}", self.target.describe(""), enumerate(changes)),
-            "check the direction of the mirror; to replace the changes and save them in a snapshot, run it once with \
-             --overwrite",
+            format!("{} {cause}: {}", self.target.describe(""), enumerate(changes)),
+            "check both paths and the direction; to save the target in a snapshot and make it equal to the source, \
+             run once with --overwrite",
         )
     }
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use doldam_proto::acl::AclEntry;
 use doldam_proto::digest::FileDigest;
+use doldam_proto::limits::BLOCK_BYTES_MIN;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Content {
@@ -80,6 +81,11 @@ impl Node {
         self.content == Content::Directory
     }
 
+    /// Whether this is a file that needs a stream, because it cannot be stored with one call.
+    pub(crate) fn is_large(&self) -> bool {
+        matches!(self.content, Content::File { length, .. } if length > BLOCK_BYTES_MIN)
+    }
+
     /// Whether no descendant differs in `other`, which must be in the same cluster.
     pub(crate) fn is_same_below(&self, other: &Self) -> bool {
         self.inode == other.inode && self.marker.is_some() && self.marker == other.marker
@@ -147,10 +153,14 @@ impl Row {
         if current == content(self.wanted.as_ref()) {
             return Action::Keep;
         }
-        let is_same_file =
-            self.was.as_ref().zip(self.wanted.as_ref()).is_some_and(|(was, wanted)| {
-                was.inode == wanted.inode && current == Some(&was.content)
-            });
+        // `was` and `base` differ if a power failure has shortened one of them.
+        let is_same_file = current == content(self.base.as_ref())
+            && matches!(current, Some(Content::File { .. }))
+            && self
+                .was
+                .as_ref()
+                .zip(self.wanted.as_ref())
+                .is_some_and(|(was, is)| was.inode == is.inode);
         if is_same_file { Action::Resize } else { Action::Replace }
     }
 

@@ -11,6 +11,10 @@ const ENTRY_BYTES: usize = 256;
 /// The paths of a directory in the old and the new snapshot, which are to be listed together.
 pub(crate) type Listing = [Option<String>; 2];
 
+fn one_side(side: usize, path: String) -> Listing {
+    if side == 0 { [Some(path), None] } else { [None, Some(path)] }
+}
+
 /// A breadth-first search. It compares the changed directories first. It then looks into added and removed ones, for as
 /// long as both snapshots have unmatched entries.
 #[derive(Debug, Default)]
@@ -56,7 +60,8 @@ impl RenameSearch {
         None
     }
 
-    pub(crate) fn note(&mut self, row: Row) {
+    /// A directory that `is_partial` is not mirrored whole, so only its entries are renamed.
+    pub(crate) fn note(&mut self, row: Row, is_partial: bool) {
         if let (Some(was), Some(wanted)) = (&row.was, &row.wanted)
             && was.inode == wanted.inode
         {
@@ -67,7 +72,11 @@ impl RenameSearch {
         }
         for (side, path, node) in [(0, row.origin, row.was), (1, row.path, row.wanted)] {
             if let Some(node) = node.filter(|node| !self.matched.contains(&node.inode)) {
-                self.match_inode(side, path, &node);
+                if !(is_partial && node.is_dir()) {
+                    self.match_inode(side, path, &node);
+                } else if self.reserve(&path, &node) {
+                    self.changed.push(one_side(side, path));
+                }
             }
         }
     }
@@ -82,11 +91,9 @@ impl RenameSearch {
             self.found.insert(new, old);
         } else if self.reserve(&path, node) {
             if node.is_dir() {
-                let mut listing = [None, None];
-                listing[side] = Some(path.clone());
                 let mut ancestors = self.ancestors.clone();
                 ancestors.push(node.inode);
-                self.one_sided.push_back((listing, ancestors));
+                self.one_sided.push_back((one_side(side, path.clone()), ancestors));
             }
             self.unmatched[side].insert(node.inode, (path, node.marker));
         }

@@ -230,6 +230,10 @@ impl Site for Model {
         path.to_owned()
     }
 
+    fn is_addressable(&self, _path: &str) -> bool {
+        true
+    }
+
     async fn stat(&self, path: &str) -> Outcome<Option<Node>> {
         round_trip().await;
         self.read(path, Tree::node)
@@ -260,6 +264,14 @@ impl Site for Model {
         round_trip().await;
         self.step()?;
         self.apply(path, change).ok_or_else(|| failure(&format!("refused {change:?} of {path}")))
+    }
+
+    async fn copy_small(&self, path: &str, source: &Self, from: &str) -> Outcome<Option<Node>> {
+        if self.stat(path).await?.is_some() {
+            return Ok(None);
+        }
+        self.fill(path, source, from).await?;
+        self.stat(path).await
     }
 
     async fn fill(&self, path: &str, source: &Self, from: &str) -> Outcome<u64> {
