@@ -35,6 +35,7 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use tokio::sync::mpsc;
+use tokio::task::unconstrained;
 use tokio::time::MissedTickBehavior;
 use tracing::{info, warn};
 
@@ -58,9 +59,9 @@ const TICK: Duration = Duration::from_millis(100);
 /// Replaces `TICK` while the repair planner has a backlog. The planner defers work to keep each loop iteration short.
 const BUSY_TICK: Duration = Duration::from_millis(1);
 /// The maximum number of datanode messages handled in one iteration of the loop.
-const MESSAGES_PER_ITERATION: Limit = Limit::new("namenode.messages_per_iteration", 256);
+const MESSAGES_PER_ITERATION: Limit = Limit::new("namenode.messages_per_iteration", 512);
 /// The maximum number of metadata changes that the loop has in flight.
-const PROPOSALS_MAX: Limit = Limit::new("namenode.proposals", 128);
+const PROPOSALS_MAX: Limit = Limit::new("namenode.proposals", 256);
 
 type Proposed = (Change, Result<Outcome, FsError>);
 type Orders = BTreeMap<NodeId, Vec<Order>>;
@@ -150,7 +151,8 @@ impl Control {
             // Whatever has woken the loop, take all that is waiting. An iteration may include a batch of a scan, so
             // handling one input at a time would slow repair to the pace of the scan.
             let question = question.or_else(|| self.questions.try_recv().ok());
-            while let Some(Some(done)) = self.proposals.next().now_or_never() {
+            // Tokio would otherwise hide all results after the first 128.
+            while let Some(Some(done)) = unconstrained(self.proposals.next()).now_or_never() {
                 self.take_proposed(done, &mut events);
             }
             if let Some(first) = message.or_else(|| self.messages.try_recv().ok()) {

@@ -5,6 +5,7 @@ mod crash_test;
 mod damage_test;
 mod directory_test;
 mod durability_test;
+mod read_ahead_test;
 mod turns_test;
 
 use std::path::Path;

@@ -65,6 +65,24 @@ pub(crate) fn scan_node(
     })
 }
 
+/// Visits the blocks of `node` in order of bucket and block id, starting after the id `after` in `bucket`.
+pub(crate) fn scan_from(
+    tables: &dyn Tables,
+    node: NodeId,
+    bucket: u32,
+    after: BlockId,
+    visit: &mut dyn FnMut(BlockId) -> Flow,
+) -> Result<(), StoreError> {
+    let from = key(node, bucket, after);
+    super::scan(
+        tables,
+        Table::Replicas,
+        &from[..NODE_BYTES],
+        Bound::Excluded(&from),
+        &mut |key, value| visit(decode_replica(split::<4>(Table::Replicas, key)?.1, value)?.block),
+    )
+}
+
 /// Visits every replica as (node, bucket, replica).
 pub(crate) fn scan_all(
     tables: &dyn Tables,

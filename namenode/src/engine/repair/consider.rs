@@ -16,6 +16,8 @@ use crate::engine::tables::StoreError;
 
 /// The maximum number of blocks that each scan examines per poll.
 const SLICE_BLOCKS: Limit = Limit::new("namenode.repair_scan", 128);
+/// The same for a survey, whose blocks share pages of the store.
+const SURVEY_BLOCKS: Limit = Limit::new("namenode.survey_batch", 512);
 
 impl RepairPlanner {
     /// Assesses the next batch of each running scan, and of the blocks whose retry time has come.
@@ -26,7 +28,7 @@ impl RepairPlanner {
     ) -> Result<(), StoreError> {
         let count = self.slice_blocks();
         self.queue.unpark_due(now, count);
-        self.survey(now, count, around)?;
+        self.survey(now, self.survey_blocks(), around)?;
         if self.queue.overflow_mut().take_misplaced() {
             self.scans.repeat_placement();
         }
@@ -62,6 +64,29 @@ impl RepairPlanner {
     /// Returns the size of a batch. The queue must be able to take one, or it would refuse work before any was tried.
     pub(super) fn slice_blocks(&self) -> usize {
         SLICE_BLOCKS.get().min(self.limits.tracked_max.div_ceil(4))
+    }
+
+    pub(super) fn survey_blocks(&self) -> usize {
+        SURVEY_BLOCKS.get().min(self.limits.tracked_max.div_ceil(4))
+    }
+
+    /// Schedules the assessment of the blocks of a datanode that became suspect or dead. If the loss will probably
+    /// overflow the queue, a survey is needed anyway, and costs far less than a scan of each datanode.
+    pub(super) fn scan_lost(
+        &mut self,
+        node: NodeId,
+        around: &PlannerContext<'_>,
+    ) -> Result<(), StoreError> {
+        let replicas = view::replica_sum(around.tables, node)?.count as usize;
+        let is_large =
+            replicas.saturating_mul(around.cluster.absent().count()) > self.limits.tracked_max;
+        if is_large {
+            self.surveys.hurry();
+        }
+        if !(is_large && self.surveys.is_reading(node)) {
+            self.scans.start_node(node);
+        }
+        Ok(())
     }
 
     fn survey(

@@ -47,13 +47,13 @@ impl RepairPlanner {
             Event::NodeSuspect(node) => {
                 self.topology_changed = true;
                 self.end_tasks_of(node, around)?;
-                self.scans.start_node(node);
+                self.scan_lost(node, around)?;
             }
             Event::NodeDead(node) => {
                 self.topology_changed = true;
                 self.drops.forget_waiting(node);
                 self.end_tasks_of(node, around)?;
-                self.scans.start_node(node);
+                self.scan_lost(node, around)?;
             }
             Event::NodeRegistered(node) => self.node_registered(now, node, around)?,
             Event::NodeConfirmed(_) | Event::RepairResumed => self.reconsider_all(),

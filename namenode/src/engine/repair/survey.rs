@@ -1,19 +1,21 @@
 //! Surveys: scans that visit each block that may be unhealthy exactly once, to count it and to refill the repair queue.
 //!
 //! A block is unhealthy only if the metadata records it as mis-replicated, or if one of its datanodes is offline. So a
-//! survey reads the blocks of each offline datanode and then the mis-replicated ones, and its cost does not depend on
-//! the healthy part of the cluster. A block that several of these sources list belongs to the first.
+//! survey reads the blocks of the offline datanodes and then the mis-replicated ones, and its cost does not depend on
+//! the healthy part of the cluster. A block that both of these sources list belongs to the first.
 //!
 //! A survey never pauses for a full queue: it must finish the count, and find the blocks that are closest to loss. The
 //! next one starts where the queue first lacked space, so that blocks whose repair keeps failing cannot starve others.
 
+mod listing;
+
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-use doldam_proto::fingerprint::bucket_of;
 use doldam_proto::id::{BlockId, NodeId};
 use doldam_runtime::planted::{Safeguard, is_off};
 
+use self::listing::Listing;
 use super::scan::Rest;
 use super::under_replicated::RepairQueue;
 use crate::engine::cluster::{Cluster, Node, Uptime};
@@ -25,11 +27,11 @@ pub const SURVEY_EVERY: Duration = Duration::from_mins(1);
 /// The shortest interval between two surveys while blocks are outside the queue, unless the queue runs out of work.
 pub const RECOUNT_EVERY: Duration = Duration::from_secs(5);
 
-/// A list of blocks in the metadata.
+/// A list of blocks in the metadata, in order of their ids.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Source {
-    /// The blocks with a good replica on this datanode.
-    Node(NodeId),
+    /// The blocks with a good replica on one of the survey's datanodes.
+    Nodes,
     /// The blocks recorded as mis-replicated.
     Misreplicated,
 }
@@ -47,6 +49,8 @@ struct Segment {
 pub struct Surveys {
     /// What the running survey has yet to read; empty if none is running.
     segments: VecDeque<Segment>,
+    /// The progress within the first segment, if that has begun and its source is `Nodes`.
+    listing: Option<Listing>,
     /// The datanodes whose blocks the latest survey reads.
     nodes: BTreeSet<NodeId>,
     /// The datanodes that have been offline since the latest survey began.
@@ -62,33 +66,12 @@ pub struct Surveys {
     repairs_before: u64,
 }
 
-impl Source {
-    fn read(
-        self,
-        tables: &dyn Tables,
-        after: Option<BlockId>,
-        count: usize,
-    ) -> Result<Vec<BlockId>, StoreError> {
-        match self {
-            Self::Node(node) => view::blocks_of_node(tables, node, after, count),
-            Self::Misreplicated => view::debts(tables, after.unwrap_or(BlockId(0)), count),
-        }
-    }
-
-    /// Returns the key by which the source sorts a block.
-    fn key(self, block: BlockId) -> (u32, BlockId) {
-        match self {
-            Self::Node(_) => (bucket_of(block), block),
-            Self::Misreplicated => (0, block),
-        }
-    }
-}
-
 impl Surveys {
     /// Creates a schedule whose first survey is due immediately.
     pub fn new(now: Uptime) -> Self {
         Self {
             segments: VecDeque::new(),
+            listing: None,
             nodes: BTreeSet::new(),
             offline: BTreeSet::new(),
             batch: None,
@@ -113,6 +96,11 @@ impl Surveys {
     /// Returns whether a survey is running or was requested.
     pub fn has_work(&self) -> bool {
         self.is_wanted || !self.segments.is_empty()
+    }
+
+    /// Returns whether a survey is running, and `node` has been offline since it began.
+    pub(super) fn is_reading(&self, node: NodeId) -> bool {
+        self.offline.contains(&node)
     }
 
     /// Returns whether the first survey has ended.
@@ -143,7 +131,7 @@ impl Surveys {
         if is_off(Safeguard::RescanAfterOverflow) {
             self.nodes.clear();
         }
-        let sources = self.nodes.iter().copied().map(Source::Node).chain([Source::Misreplicated]);
+        let sources = [Source::Nodes, Source::Misreplicated].into_iter();
         self.segments = segments(sources, self.resume.take());
         self.batch = None;
         self.is_wanted = false;
@@ -172,14 +160,26 @@ impl Surveys {
     ) -> Result<Option<(Source, Vec<BlockId>)>, StoreError> {
         while let Some(segment) = self.segments.pop_front() {
             let source = segment.source;
-            let mut blocks = source.read(tables, segment.after, count)?;
+            let after = segment.after.unwrap_or_default();
+            let (mut blocks, mut has_more) = if source == Source::Nodes {
+                let listing = self.listing.get_or_insert_with(|| Listing::new(&self.nodes, after));
+                (listing.take(&self.nodes, count, tables)?, !listing.is_done())
+            } else {
+                let blocks = view::debts(tables, after, count)?;
+                let is_full = blocks.len() == count;
+                (blocks, is_full)
+            };
             if let Some(last) = segment.last {
-                blocks.retain(|block| source.key(*block) <= source.key(last));
+                has_more &= blocks.last().is_none_or(|block| *block < last);
+                blocks.retain(|block| *block <= last);
             }
-            if blocks.len() == count {
-                self.segments.push_front(Segment { after: blocks.last().copied(), ..segment });
+            if has_more {
+                let after = blocks.last().copied().or(segment.after);
+                self.segments.push_front(Segment { after, ..segment });
+            } else {
+                self.listing = None;
             }
-            if !blocks.is_empty() || self.segments.is_empty() {
+            if has_more || !blocks.is_empty() || self.segments.is_empty() {
                 self.batch = Some(segment);
                 self.rest.add(blocks.len());
                 return Ok(Some((source, blocks)));
@@ -194,13 +194,17 @@ impl Surveys {
         count: usize,
         tables: &dyn Tables,
     ) -> Result<Vec<BlockId>, StoreError> {
-        self.segments.front().map_or(Ok(Vec::new()), |it| it.source.read(tables, it.after, count))
+        match self.segments.front() {
+            Some(it) if it.source == Source::Misreplicated => {
+                view::debts(tables, it.after.unwrap_or_default(), count)
+            }
+            _ => Ok(self.listing.as_ref().map_or_else(Vec::new, |it| it.peek(count).to_vec())),
+        }
     }
 
     /// Returns whether the survey counts `block` when it finds it in `source`.
     pub fn belongs_to(&self, block: &Block, source: Source) -> bool {
-        let first = block.good.iter().copied().filter(|node| self.nodes.contains(node)).min();
-        first.map_or(Source::Misreplicated, Source::Node) == source
+        block.good.iter().any(|node| self.nodes.contains(node)) == (source == Source::Nodes)
     }
 
     /// Ends a batch. If it was the last one, returns the offline datanodes whose blocks are now counted.

@@ -19,7 +19,7 @@ impl RepairPlanner {
     ) -> Result<Vec<BlockId>, StoreError> {
         let mut blocks: Vec<BlockId> =
             events.iter().filter_map(block_of).take(EVENT_BLOCKS_MAX).collect();
-        blocks.extend(self.surveys.upcoming(self.slice_blocks(), tables)?);
+        blocks.extend(self.surveys.upcoming(self.survey_blocks(), tables)?);
         blocks.extend(self.scans.upcoming(self.slice_blocks(), &self.queue, tables)?);
         if !self.paused && !self.is_ahead_of_journal() {
             blocks.extend(self.queue.next_ready().take(PLANNED_MAX.get()));
@@ -36,5 +36,64 @@ fn block_of(event: &Event) -> Option<BlockId> {
         }
         Event::Found(_, Finding::Missing(block, _)) => Some(*block),
         _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use doldam_proto::id::NodeId;
+
+    use super::*;
+    use crate::engine::cluster::capacity::Reserved;
+    use crate::engine::repair::test_world::{LENGTH, LIMITS, LIVENESS, World, replica};
+    use crate::engine::repair::{PlannerContext, RepairLimits};
+
+    fn scan(world: &mut World) {
+        let reserved = Reserved::default();
+        let around =
+            PlannerContext { cluster: &world.cluster, reserved: &reserved, tables: &world.tables };
+        world.planner.scan(world.now, &around).unwrap();
+    }
+
+    #[test]
+    fn the_blocks_of_events_scans_surveys_and_plans_are_predicted() {
+        let mut world = World::new(&["/a"; 4]);
+        let batch = world.planner.slice_blocks();
+        let blocks: Vec<BlockId> =
+            (0..=batch).map(|name| world.file(&format!("/{name}"), 3, &[1, 2, 3])).collect();
+        world.poll();
+        let upcoming = |world: &World, events: &[Event]| {
+            world.planner.upcoming(events, &world.tables).unwrap()
+        };
+        let found = Event::Found(NodeId(4), Finding::Unexpected(replica(blocks[0])));
+        assert_eq!(upcoming(&world, &[found]), blocks[..1]);
+
+        world.lose(1);
+        assert_eq!(upcoming(&world, &[]), blocks[..batch]);
+        scan(&mut world);
+        assert_eq!(upcoming(&world, &[]), blocks[batch..]);
+
+        world.advance_to(world.now + LIVENESS.dead_after);
+        world.planner = RepairPlanner::new(RepairLimits { tracked_max: 8, ..LIMITS }, world.now);
+        scan(&mut world);
+        assert_eq!(upcoming(&world, &[]), [&blocks[2..4], &blocks[..2]].concat());
+    }
+
+    #[test]
+    fn a_large_loss_is_read_only_by_surveys() {
+        let mut world = World::with_limits(&["/a"; 4], RepairLimits { tracked_max: 8, ..LIMITS });
+        let blocks: Vec<BlockId> =
+            (0..9).map(|name| world.file(&format!("/{name}"), 3, &[1, 2, 3])).collect();
+        world.poll();
+        world.lose(1);
+        scan(&mut world);
+        world.advance_to(world.now + LIVENESS.dead_after);
+        assert_eq!(world.planner.upcoming(&[], &world.tables).unwrap(), blocks[2..4]);
+        world.poll();
+        assert_eq!(
+            world.planner.stats().todo_bytes,
+            9 * LENGTH,
+            "also those read before the death"
+        );
     }
 }
