@@ -121,7 +121,7 @@ pub(crate) async fn measure(plan: &Plan, figures: &mut Figures) -> Outcome<()> {
     let mut site = Site::start(plan, racks, if plan.quick { 2000 } else { plan.files_max }).await?;
     figures.detail("files", site.files);
     figures.detail("datanodes", racks.datanodes());
-    figures.note("directory_bytes", machine::bytes_below(site.dir.path())? as f64);
+    figures.note("store_bytes", machine::store_bytes(&site.dir.path().join("0"))?);
     figures.note("first_start_cpu_secs", machine::whole_cpu_secs(site.leader().namenode.id())?);
     for phase in phases.iter().filter(|it| **it != Phase::Placement) {
         if let Err(cause) = Box::pin(run(*phase, plan, &mut site, figures)).await {
@@ -275,7 +275,7 @@ async fn join(plan: &Plan, site: &mut Site, figures: &mut Figures) -> Outcome<()
     let downloads = new.iter().map(|it| logged(it, "downloading a snapshot")).max().unwrap_or(0);
     figures.note("join_secs", began.elapsed().as_secs_f64());
     figures.note("join_cpu_secs", machine::whole_cpu_secs(new[0].namenode.id())?);
-    figures.note("joined_bytes", machine::bytes_below(&site.dir.path().join("1"))? as f64);
+    figures.note("joined_store_bytes", machine::store_bytes(&site.dir.path().join("1"))?);
     figures.goal("join_downloads", downloads as f64, 1.0..=1.0);
     figures.goal("join_log_multiple", written as f64 / RAFT_LOG_BYTES as f64, 10.0..);
     site.find_leader().await?;
@@ -293,6 +293,7 @@ async fn fail_over(plan: &Plan, site: &mut Site, figures: &mut Figures) -> Outco
     figures.note("failover_counted_secs", began.elapsed().as_secs_f64());
     sleep(5 * idle_period(plan)).await; // Includes a periodic survey, and checks of the balance.
     let used = machine::whole_cpu_secs(site.leader().namenode.id())? - before;
+    figures.note("failover_cpu_secs_with_heartbeats", used);
     figures.goal("failover_cpu_secs", used - idle * began.elapsed().as_secs_f64(), ..10.0);
     Ok(())
 }

@@ -1,6 +1,7 @@
 //! Reads process and machine statistics from the operating system.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::process::Command;
 
 use serde::Serialize;
@@ -85,6 +86,11 @@ pub(crate) fn bytes_below(dir: &std::path::Path) -> Outcome<u64> {
         bytes += if metadata.is_dir() { bytes_below(&entry.path())? } else { metadata.len() };
     }
     Ok(bytes)
+}
+
+/// Returns the disk space of the store in a namenode's directory. Its file is longer, because it ends in a hole.
+pub(crate) fn store_bytes(dir: &std::path::Path) -> Outcome<f64> {
+    Ok(fs::metadata(dir.join("store/tables.redb"))?.blocks() as f64 * 512.0)
 }
 
 /// The machine, date and commit of a measurement.
