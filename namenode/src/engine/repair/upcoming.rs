@@ -30,13 +30,11 @@ impl RepairPlanner {
 
 /// Returns the block of the events that come in large numbers, and long after the block was last read.
 fn block_of(event: &Event) -> Option<BlockId> {
-    match event {
-        Event::Stored(_, replica, _) | Event::Found(_, Finding::Unexpected(replica)) => {
-            Some(replica.block)
-        }
-        Event::Found(_, Finding::Missing(block, _)) => Some(*block),
-        _ => None,
+    if let Event::Stored(_, replica, _) | Event::Found(_, Finding::Unexpected(replica)) = event {
+        return Some(replica.block);
     }
+    let Event::Found(_, Finding::Missing(block, _)) = event else { return None };
+    Some(*block)
 }
 
 #[cfg(test)]
