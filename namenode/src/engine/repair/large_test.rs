@@ -76,13 +76,16 @@ fn a_rebuilt_member_finds_the_last_free_space_in_its_rack() {
     let block = world.cold_file("/f");
     world.run(OrderEnd::Done);
     let homes = world.homes(block);
-    let mut in_rack = (1..=80).filter(|node| node % 2 == homes[0] % 2 && !homes.contains(node));
-    let last = in_rack.next().unwrap();
-    in_rack.for_each(|node| world.set_room(node, 0));
-    world.lose(homes[0]);
-    world.advance_to(world.now + LIVENESS.dead_after);
-    let actions = world.run(OrderEnd::Done);
-    assert_eq!((world.homes(block)[0], copies(&actions).len()), (last, 0));
+    let in_rack = (1..=80).filter(|node| node % 2 == homes[0] % 2 && !homes.contains(node));
+    in_rack.clone().for_each(|node| world.set_room(node, 0));
+    // A sample has that datanode by chance one time in three.
+    for last in in_rack.take(4) {
+        world.set_room(last, 1 << 30);
+        world.lose(world.homes(block)[0]);
+        world.advance_to(world.now + LIVENESS.dead_after);
+        let actions = world.run(OrderEnd::Done);
+        assert_eq!((world.homes(block)[0], copies(&actions).len()), (last, 0));
+    }
 }
 
 #[test]
