@@ -46,6 +46,9 @@ pub(crate) struct ConfigFile {
     pub(crate) namenode: NamenodeConfig,
     /// The newer settings in `[namenode]`, which [`normalize`] moves here.
     pub(crate) namenode_options: NamenodeOptions,
+    /// Whether `[namenode]` has `cache_bytes`, even with the default value.
+    #[serde(skip)]
+    pub(crate) sets_cache_bytes: bool,
     /// Settings of `doldam datanode` and `doldam local`.
     pub(crate) datanode: DatanodeConfig,
     /// The newer settings in `[datanode]`, which [`normalize`] moves here.
@@ -132,7 +135,13 @@ impl ConfigFile {
             None => find_config(|name| std::env::var_os(name)),
         };
         let Some(path) = found else { return Ok(Self::default()) };
-        load_toml_with(&path, normalize::document).map_err(|error| {
+        let mut sets_cache_bytes = false;
+        let loaded = load_toml_with(&path, |root| {
+            sets_cache_bytes =
+                root.get("namenode").is_some_and(|it| it.get_ref().get("cache_bytes").is_some());
+            normalize::document(root)
+        });
+        loaded.map(|file| Self { sets_cache_bytes, ..file }).map_err(|error| {
             let is_from_variable = std::env::var_os(CONFIG_VARIABLE).is_some_and(|set| set == path);
             let origin = if is_from_variable { CONFIG_VARIABLE } else { "--config" };
             let what = match &error {

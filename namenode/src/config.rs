@@ -99,7 +99,8 @@ pub struct NamenodeConfig {
     pub default_block_bytes: ByteSize,
     /// Memory for changes that no checkpoint has written to the metadata store yet. Up to twice this is used.
     pub overlay_bytes: ByteSize,
-    /// Memory for caching pages of the metadata store.
+    /// Memory for caching pages of the metadata store. If it is unset and a cgroup allows less than 4 GiB,
+    /// `doldam namenode` uses 1/32 of that limit, and at least 32 MiB.
     pub cache_bytes: ByteSize,
     /// Size of each new journal segment, from 5 MiB to 1 GiB. Two segments are allocated at startup.
     pub journal_segment_bytes: ByteSize,

@@ -1,5 +1,5 @@
 //! Warns if a server's memory budgets exceed the limit of its cgroup. The budgets are those of the sizing table in
-//! `docs/operations.md`.
+//! `docs/operations.md`. Also fits a namenode's cache to that limit.
 
 use std::fs;
 use std::path::Path;
@@ -7,6 +7,7 @@ use std::path::Path;
 use doldam_datanode::DatanodeConfig;
 use doldam_namenode::NamenodeConfig;
 
+use crate::config::ConfigFile;
 use crate::session::Session;
 
 const MIB: u64 = 1 << 20;
@@ -21,6 +22,21 @@ pub(crate) fn of_namenode(config: &NamenodeConfig) -> u64 {
     let transfers = if config.http.is_some() { TRANSFER_BYTES } else { 0 };
     let overlays = config.overlay_bytes.0.saturating_mul(2);
     (256 * MIB + transfers).saturating_add(config.cache_bytes.0).saturating_add(overlays)
+}
+
+/// Returns a namenode's `cache_bytes` under the memory `limit`, unless `file` sets it.
+///
+/// A cache that the store overflows occupies several times its size, because the allocator keeps freed pages for the
+/// thread that loaded them. The kernel's page cache is almost as fast, and yields its memory.
+pub(crate) fn cache_bytes(file: &ConfigFile, limit: Option<u64>) -> u64 {
+    let configured = file.namenode.cache_bytes.0;
+    let limit = limit.filter(|_| !file.sets_cache_bytes);
+    limit.map_or(configured, |limit| (limit / 32).max(32 * MIB).min(configured))
+}
+
+/// Returns the memory that this process may use, if a cgroup limits it.
+pub(crate) fn own_limit() -> Option<u64> {
+    cgroup_limit(&|path| fs::read_to_string(path).ok())
 }
 
 /// Returns the budget of a datanode without replicas.
@@ -38,8 +54,7 @@ pub(crate) fn of_local(session: &Session, namenodes: usize, datanodes: usize) ->
 
 /// Warns if this process may use less than `budget` bytes. `settings` names those that lower the budget.
 pub(crate) fn check(session: &Session, budget: u64, settings: Option<&str>) {
-    let limit = cgroup_limit(&|path| fs::read_to_string(path).ok());
-    if let Some(limit) = limit.filter(|limit| *limit < budget) {
+    if let Some(limit) = own_limit().filter(|limit| *limit < budget) {
         let alternative = settings.map(|it| format!(", or lower {it}")).unwrap_or_default();
         session.messages.warn(&format!(
             "the memory budgets exceed the cgroup's limit of {} MiB, so the kernel may kill this server under load; \
@@ -122,6 +137,19 @@ mod tests {
             format!("{UNIFIED}\n2 0 0:2 /pod\\134x2d1 /memory rw - cgroup cgroup rw,memory");
         let files = [("/memory/a/memory.stat", "cache 1\nhierarchical_memory_limit 700\n")];
         assert_eq!(limit("5:cpu:/\n4:memory:/pod\\x2d1/a\n0::/", &mounts, &files), Some(700));
+    }
+
+    #[test]
+    fn a_low_limit_shrinks_the_cache_unless_it_is_set() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("config.toml");
+        for (setting, expected) in [("", [32, 48, 128, 128]), ("cache_bytes = '128MiB'", [128; 4])]
+        {
+            fs::write(&path, format!("[namenode]\n{setting}")).unwrap();
+            let file = ConfigFile::load(Some(&path)).unwrap();
+            let limits = [Some(512 * MIB), Some(1536 * MIB), Some(u64::MAX), None];
+            assert_eq!(limits.map(|limit| cache_bytes(&file, limit) / MIB), expected);
+        }
     }
 
     #[test]
