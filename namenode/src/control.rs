@@ -43,13 +43,14 @@ use self::periodic::PeriodicTasks;
 use self::repair_queries::RepairQuery;
 use self::shared_state::{ClusterState, NodeMessage};
 pub(crate) use self::start::{Inputs, start};
+use crate::config::NamenodeConfig;
 use crate::driver::{BlockChanges, Driver, Fence};
 use crate::engine::cluster::block_report::BlockReports;
 use crate::engine::cluster::{Transition, Uptime};
 use crate::engine::lease_recovery::LeaseRecoveryPlanner;
 use crate::engine::placement::SeededRng;
 use crate::engine::repair::{
-    Action, Event, OrderEnd, PlannerContext, ProposalEnd, RepairLimits, RepairPlanner, RepairStats,
+    Action, Event, OrderEnd, PlannerContext, ProposalEnd, RepairPlanner, RepairStats,
 };
 
 /// The capacity of the queue of datanode messages. When it is full, further messages wait in their streams.
@@ -85,6 +86,8 @@ pub(crate) struct Control {
     outgoing: VecDeque<(Fence, Orders)>,
     /// Events for datanode commands that could not be sent. The planners receive them in the next iteration.
     unsent: Vec<Event>,
+    /// The limit on the changes that no checkpoint has begun to write.
+    overlay_bytes: usize,
     was_paused: bool,
     last_stuck_cause: String,
     was_disputed: usize,
@@ -96,17 +99,17 @@ impl Control {
         cluster_state: Arc<ClusterState>,
         messages: mpsc::Receiver<NodeMessage>,
         questions: mpsc::Receiver<RepairQuery>,
-        limits: RepairLimits,
+        config: &NamenodeConfig,
         periodic: PeriodicTasks,
         seed: u64,
     ) -> Self {
-        let planner = RepairPlanner::new(limits, cluster_state.now());
+        let planner = RepairPlanner::new(config.repair(), cluster_state.now());
         Self {
             driver,
             cluster_state,
             planner,
             recovery: LeaseRecoveryPlanner::default(),
-            inventory: BlockReports::default(),
+            inventory: BlockReports::new(config.block_report_interval.0),
             rng: SeededRng::new(seed),
             messages,
             questions,
@@ -115,15 +118,11 @@ impl Control {
             periodic,
             outgoing: VecDeque::new(),
             unsent: Vec::new(),
+            overlay_bytes: config.overlay_bytes.0 as usize,
             was_paused: false,
             last_stuck_cause: String::new(),
             was_disputed: 0,
         }
-    }
-
-    /// Sets the longest time between two block reports of a node whose replicas differ from the metadata.
-    pub(crate) fn with_block_report_interval(self, interval: Duration) -> Self {
-        Self { inventory: BlockReports::new(interval), ..self }
     }
 
     /// Runs the control loop until the server stops.
@@ -159,6 +158,8 @@ impl Control {
                 self.take_messages(first, &mut events);
             }
             self.take_block_changes(&mut events);
+            self.planner.is_store_behind =
+                self.driver.store_load().is_nearly_full(self.overlay_bytes);
             let (upcoming, _) =
                 self.driver.peek(|tables| Ok(self.planner.upcoming(&events, tables)?));
             self.driver.read_ahead(upcoming.unwrap_or_default()).await;

@@ -64,7 +64,7 @@ use crate::engine::records::meta;
 use crate::engine::tables::Tables;
 use crate::journal::JournalWriter;
 use crate::metrics::Metrics;
-use crate::store::Store;
+use crate::store::{Store, StoreLoad};
 
 /// A handle for reading and changing the namenode's state. Clones are cheap and share one driver.
 #[derive(Debug, Clone)]
@@ -359,6 +359,10 @@ impl Driver {
     /// Whether the journal or the store has failed. If so, the process is about to stop.
     pub fn has_failed(&self) -> bool {
         self.shared.failed.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn store_load(&self) -> StoreLoad {
+        self.shared.store.read().load()
     }
 
     /// Returns the number of queued proposals.

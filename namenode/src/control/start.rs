@@ -106,16 +106,8 @@ pub(crate) async fn start(
     let periodic =
         PeriodicTasks::new(clock, Arc::clone(metrics), config).with_upload_keep(upload_keep);
     let (control_state, seed) = (Arc::clone(&cluster_state), seams.random.next_u64());
-    let control = Control::new(
-        driver.clone(),
-        control_state,
-        messages,
-        questions,
-        config.repair(),
-        periodic,
-        seed,
-    )
-    .with_block_report_interval(config.block_report_interval.0);
+    let control =
+        Control::new(driver.clone(), control_state, messages, questions, config, periodic, seed);
     tasks.spawn_critical("control", control.run(tasks.clone()));
     Ok(cluster_state)
 }

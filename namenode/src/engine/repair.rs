@@ -268,6 +268,8 @@ pub struct RepairPlanner {
     actions: Vec<Action>,
     last_order: u64,
     paused: bool,
+    /// Whether a checkpoint is late. No block is planned then, which leaves the memory for changes to clients.
+    pub(crate) is_store_behind: bool,
     pace: RateLimiter,
     progress: Progress,
     failures: u64,
@@ -336,6 +338,7 @@ impl RepairPlanner {
             actions: Vec::new(),
             last_order: 0,
             paused: false,
+            is_store_behind: false,
             pace: RateLimiter::new(limits.bytes_per_sec),
             progress: Progress::default(),
             failures: 0,
@@ -411,6 +414,7 @@ impl RepairPlanner {
     fn is_ahead_of_journal(&self) -> bool {
         self.pending_additions.under_way() + self.removing.len() + self.suspected_faults.len()
             >= UNRECORDED_MAX.get()
+            || self.is_store_behind
     }
 
     /// Returns whether the [statistics](Self::stats) may still lack unhealthy blocks that a scan will find.

@@ -31,6 +31,13 @@ pub struct StoreLoad {
     pub raises_format: bool,
 }
 
+impl StoreLoad {
+    /// Whether changes will soon have to wait for the running checkpoint, because they fill `overlay_bytes_max`.
+    pub(crate) const fn is_nearly_full(&self, overlay_bytes_max: usize) -> bool {
+        self.flush_running && self.active_bytes >= overlay_bytes_max / 4 * 3
+    }
+}
+
 /// The checkpoint action that the policy calls for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CheckpointStep {
@@ -153,6 +160,17 @@ mod tests {
     fn a_full_overlay_is_frozen_and_a_small_one_waits() {
         assert_eq!(step(99, false, 0), CheckpointStep::CarryOn);
         assert_eq!(step(100, false, 0), CheckpointStep::Freeze);
+    }
+
+    #[test]
+    fn only_a_running_checkpoint_makes_the_store_nearly_full() {
+        for (active_bytes, flush_running, expected) in
+            [(74, true, false), (75, true, true), (99, false, false)]
+        {
+            let load =
+                StoreLoad { active_bytes, unwritten: true, flush_running, raises_format: false };
+            assert_eq!(load.is_nearly_full(100), expected);
+        }
     }
 
     #[test]
