@@ -95,17 +95,24 @@ impl ProposalQueue {
         Self { wakeup: Some(wakeup), ..Self::new(count_max) }
     }
 
-    /// Takes the oldest proposals, until there are `count_max` or their total size reaches `bytes_max`.
-    pub(super) fn take_some(&self, count_max: usize, bytes_max: usize) -> Vec<Proposal> {
-        let mut inner = self.inner.lock();
-        let (mut taken, mut bytes) = (Vec::new(), 0);
-        while taken.len() < count_max && bytes < bytes_max {
-            let Some(next) = inner.waiting.pop_front() else { break };
-            bytes += next.payload.len();
-            taken.push(next);
-        }
-        self.count.store(inner.waiting.len(), Ordering::Relaxed);
-        taken
+    /// Takes the oldest proposals one at a time, until their total size reaches `bytes_max` or `is_late` holds. The
+    /// first is taken in any case.
+    pub(super) fn take_some(
+        &self,
+        bytes_max: usize,
+        is_late: impl Fn() -> bool,
+    ) -> impl Iterator<Item = Proposal> {
+        let mut bytes: Option<usize> = None;
+        std::iter::from_fn(move || {
+            if bytes.is_some_and(|bytes| bytes >= bytes_max || is_late()) {
+                return None;
+            }
+            let mut inner = self.inner.lock();
+            let next = inner.waiting.pop_front()?;
+            self.count.store(inner.waiting.len(), Ordering::Relaxed);
+            bytes = Some(bytes.unwrap_or(0) + next.payload.len());
+            Some(next)
+        })
     }
 
     pub(super) fn push(&self, proposal: Proposal) -> Result<(), Refused> {
@@ -185,6 +192,17 @@ mod tests {
             Proposal { command: Command::default(), payload: Bytes::new(), answer, checks: None },
             answered,
         )
+    }
+
+    #[test]
+    fn a_late_batch_takes_one_proposal_and_leaves_the_others_queued() {
+        let queue = ProposalQueue::new(3);
+        for _ in 0..3 {
+            queue.push(proposal().0).unwrap();
+        }
+        assert_eq!(queue.take_some(1, || true).count(), 1);
+        assert_eq!(queue.len(), 2);
+        assert_eq!(queue.take_some(1, || false).count(), 2);
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use doldam_proto::id::{ClusterId, Epoch, JournalIndex};
@@ -107,12 +108,19 @@ impl Term {
     }
 
     /// Applies a batch of waiting proposals. `record` gets the commands that must be appended to the log, in order.
+    ///
+    /// The batch ends after `time_max`. Each command can wait for the disk and for a reader of the store, and no Raft
+    /// heartbeat is sent meanwhile.
     pub(crate) fn decide(
         &mut self,
+        time_max: Duration,
         mut record: impl FnMut(Bytes, &Changes),
     ) -> Result<(), StoreError> {
         let shared = &self.driver.shared;
-        let batch = shared.queue.take_some(BATCH_COMMANDS_MAX, BATCH_BYTES).into_iter();
+        let until = shared.seams.clock.now() + time_max;
+        let count = shared.queue.len().min(BATCH_COMMANDS_MAX);
+        let batch =
+            shared.queue.take_some(BATCH_BYTES, || shared.seams.clock.now() >= until).take(count);
         decide(shared, &mut self.refusals, batch, |_, payload, changes| record(payload, changes))
     }
 
@@ -151,7 +159,7 @@ impl Drop for Term {
         let shared = &self.driver.shared;
         self.driver.end();
         shared.queue.close();
-        for proposal in shared.queue.take_some(usize::MAX, usize::MAX) {
+        for proposal in shared.queue.take_some(usize::MAX, || false) {
             _ = proposal.answer.send(Err(not_leader())); // The caller may have stopped waiting.
         }
         shared.progress.fail();

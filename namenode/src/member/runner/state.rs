@@ -12,6 +12,7 @@ use crate::directory::StartError;
 use crate::driver::Term;
 use crate::engine::records::meta;
 use crate::engine::tables::WriteSet;
+use crate::member::consensus::ELECTION_TICKS;
 use crate::member::probe::{self, Event};
 use crate::member::replay::{changes_of, command_data};
 
@@ -91,7 +92,8 @@ impl Runner {
         let Some((term, number)) = &mut self.term else { return Ok(false) };
         if is_open && term.has_batch() {
             let mut commands = Vec::new();
-            term.decide(|command, changes| commands.push(command_data(&command, changes)))?;
+            let tick = self.config.election_timeout.0 / ELECTION_TICKS;
+            term.decide(tick, |command, changes| commands.push(command_data(&command, changes)))?;
             if !commands.is_empty() {
                 let store = self.parts.store.read();
                 term.proposing(store.applied_index());
