@@ -10,6 +10,8 @@ use super::world::derive;
 
 const SPLIT: &str = "namenode.split_groups";
 const SERIES: &str = "client.series_files";
+const SAMPLE: &str = "namenode.placement_sample";
+const PASS: &str = "namenode.balancer_pass";
 
 /// Which of the [`Limit`](limit::Limit)s a run shrinks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,6 +44,8 @@ impl Limits {
             SPLIT => 2,
             // Few simulated clients write small files in quick succession.
             SERIES => 1,
+            // These apply only to a cluster with more datanodes, and a simulated one may have three.
+            SAMPLE | PASS => 1 + (derive(seed, name, 3) % 2) as usize,
             _ => 1 + (derive(seed, name, 3) % 9) as usize,
         })
     }

@@ -37,6 +37,7 @@ fn reports_are_true_in_each_outage_with_tiny_limits() {
         let run = run(directed(seed, outage));
         assert_keeps_promises(&run);
         assert!(run.limits.contains_key("namenode.repair_queue"), "{:?}", run.limits);
+        assert!(run.limits["namenode.placement_sample"] < 3, "even three datanodes are sampled");
     }
 }
 

@@ -3,25 +3,37 @@
 //! The result counts only if it is complete, shares no host and spans two racks where there are two. Otherwise the
 //! caller examines all datanodes, so sampling never refuses a block or confines it to one host or rack.
 
+use std::iter::repeat_n;
+
 use doldam_proto::id::NodeId;
+use doldam_runtime::limit::Limit;
 
 use super::stripe::stays;
 use super::{PlacementPolicy, PlacementRequest, SeededRng, explain};
 use crate::engine::cluster::capacity::ReservedSpace;
 use crate::engine::cluster::{Cluster, Node};
 
-/// A cluster of up to this many datanodes is not sampled.
-const UNSAMPLED_MAX: usize = 32;
+/// How many datanodes are drawn for a single target. A cluster of up to this many is not sampled.
+const SAMPLE: Limit = Limit::new("namenode.placement_sample", FULL_SAMPLE);
+const FULL_SAMPLE: usize = 32;
 /// How often a rack is drawn, in proportion to its datanodes.
 const RACKS: usize = 6;
 /// How many datanodes are drawn from it each time.
 const NODES_PER_RACK: usize = 4;
 /// With fewer eligible datanodes in the sample, their weights would hardly matter.
 const CANDIDATES_MIN: usize = 6;
-/// How many datanodes are drawn for a single target.
-const SCATTERED: usize = 32;
-/// The fewest suitable ones among them. A stripe may leave only one rack in three.
-pub(crate) const TARGETS_MIN: usize = 4;
+/// The same for a single target. A stripe may leave only one rack in three.
+const TARGETS_MIN: usize = 4;
+
+/// Shrinks `count` together with the sample, or a simulated cluster would reject every sample.
+fn scaled(count: usize) -> usize {
+    (count * SAMPLE.get()).div_ceil(FULL_SAMPLE)
+}
+
+/// Returns how many datanodes of a [`scattered`] sample must be suitable.
+pub(crate) fn targets_min() -> usize {
+    scaled(TARGETS_MIN)
+}
 
 /// Draws the datanodes among which a single target is sought, and adds `also`. Returns `None` in a small cluster.
 pub(crate) fn scattered<'a>(
@@ -29,12 +41,12 @@ pub(crate) fn scattered<'a>(
     also: Option<NodeId>,
     rng: &mut SeededRng,
 ) -> Option<Vec<&'a Node>> {
-    if cluster.size() <= UNSAMPLED_MAX {
+    if cluster.size() <= SAMPLE.get() {
         return None;
     }
     let index = cluster.index();
     let mut below = |end: usize| rng.below(end as u64) as usize;
-    let draws = (0..SCATTERED).map(|_| {
+    let draws = (0..SAMPLE.get()).map(|_| {
         let rack = &index.racks[index.rack_of_each[below(cluster.size())]];
         rack[below(rack.len())]
     });
@@ -52,7 +64,7 @@ pub(super) fn place(
     request: &PlacementRequest<'_>,
     rng: &mut SeededRng,
 ) -> Option<Vec<NodeId>> {
-    if cluster.size() <= UNSAMPLED_MAX {
+    if cluster.size() <= SAMPLE.get() {
         return None;
     }
     let mut sample = draw(cluster, rng);
@@ -63,7 +75,7 @@ pub(super) fn place(
     sample.dedup();
     let nodes = sample.iter().filter_map(|id| cluster.node(*id));
     let candidates = explain::candidates(nodes, reserved, request);
-    if candidates.len() < CANDIDATES_MIN.max(request.replicas) {
+    if candidates.len() < scaled(CANDIDATES_MIN).max(request.replicas) {
         return None;
     }
     let chosen = policy.choose(cluster, candidates, request, rng);
@@ -81,6 +93,6 @@ fn draw(cluster: &Cluster, rng: &mut SeededRng) -> Vec<NodeId> {
     if racks == [racks[0]; RACKS] {
         racks[0] = (racks[0] + 1 + below(index.racks.len() - 1)) % index.racks.len();
     }
-    let draws = racks.iter().flat_map(|rack| [&index.racks[*rack]; NODES_PER_RACK]);
+    let draws = racks.iter().flat_map(|rack| repeat_n(&index.racks[*rack], scaled(NODES_PER_RACK)));
     draws.map(|nodes| nodes[below(nodes.len())]).collect()
 }

@@ -110,7 +110,7 @@ impl<'a> Search<'a> {
                 && !self.block.bad.contains(&it.node)
                 && (Some(it.node) != self.failed || self.failed == self.resumable)
         });
-        if best.len() < sample::TARGETS_MIN { None } else { self.in_tier(&best, rng) }
+        if best.len() < sample::targets_min() { None } else { self.in_tier(&best, rng) }
     }
 
     /// Prefers nodes without the block, and falls back to nodes whose replica is corrupt.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use doldam_proto::id::NodeId;
+use doldam_runtime::limit::Limit;
 
 use super::{Balance, Side};
 use crate::engine::cluster::Uptime;
@@ -10,13 +11,13 @@ use crate::engine::cluster::Uptime;
 /// The delay before the balancer looks for movable blocks again, after a search that started no move.
 pub(super) const LOOK_EVERY: Duration = Duration::from_millis(20);
 /// A pass over more datanodes than this is repeated only after a [`pause`].
-const PASS_NODES: usize = 64;
+const PASS_NODES: Limit = Limit::new("namenode.balancer_pass", 64);
 /// The maximum number of source nodes examined in one poll.
-const SOURCES_PER_POLL: usize = 8;
+const SOURCES_PER_POLL: Limit = Limit::new("namenode.balancer_sources", 8);
 
 /// Returns the time between two passes over this many datanodes. It keeps their cost per second constant.
 fn pause(nodes: usize) -> Duration {
-    LOOK_EVERY * (nodes / PASS_NODES) as u32
+    LOOK_EVERY * (nodes / PASS_NODES.get()) as u32
 }
 
 /// How a target suits a block, from worst to best.
@@ -55,8 +56,9 @@ impl Rotation {
         }
         let all = &self.balance.givers;
         let ready = (self.next_giver..all.len()).filter(|at| is_ready(all[*at].node));
-        let ready: Vec<usize> = ready.take(SOURCES_PER_POLL).collect();
-        self.next_giver = ready.get(SOURCES_PER_POLL - 1).map_or(0, |last| (last + 1) % all.len());
+        let ready: Vec<usize> = ready.take(SOURCES_PER_POLL.get()).collect();
+        self.next_giver =
+            ready.get(SOURCES_PER_POLL.get() - 1).map_or(0, |last| (last + 1) % all.len());
         if self.next_giver == 0 {
             self.pass_at = now + pause(all.len());
         }
@@ -67,10 +69,10 @@ impl Rotation {
     /// only if few of them fit at all.
     pub(super) fn taker(&mut self, fit: impl Fn(Side) -> Fit) -> Result<usize, Fit> {
         let all = &self.balance.takers;
-        let first = if all.len() > PASS_NODES { self.next_taker } else { 0 };
+        let first = if all.len() > PASS_NODES.get() { self.next_taker } else { 0 };
         let mut best = Fit::Never;
         for (examined, at) in (first..all.len()).chain(0..first).enumerate() {
-            if best == Fit::Later && examined >= PASS_NODES {
+            if best == Fit::Later && examined >= PASS_NODES.get() {
                 break;
             }
             self.next_taker = at;

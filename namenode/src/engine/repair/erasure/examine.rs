@@ -287,7 +287,7 @@ impl RepairPlanner {
         };
         let candidates = sample::scattered(cluster, None, rng)
             .map(suitable)
-            .filter(|it| it.len() >= sample::TARGETS_MIN)
+            .filter(|it| it.len() >= sample::targets_min())
             .unwrap_or_else(|| suitable(cluster.nodes().collect()));
         let chosen = RackAware.choose(cluster, candidates, &request, rng);
         let Some(encoder) = chosen.first() else {
