@@ -186,9 +186,7 @@ pub(crate) async fn run(session: &mut Session, args: NamenodeArgs) -> CommandRes
         session.output.record(&formatted?)?;
         return Ok(ExitCode::Done);
     }
-    let budget = server::memory::of_namenode(&config);
-    server::memory::check(session, budget, Some("`cache_bytes` and `overlay_bytes`"));
-    config.cache_bytes.0 = server::memory::cache_bytes(&session.file, server::memory::own_limit());
+    server::memory::fit_namenode(session, &mut config);
     let web = args.names.web_of(&mut config, session);
     let has_certificate = config.https_certificate.is_some();
     let routes = Some(server::http_routes(&web, config.http_read_only));

@@ -24,18 +24,38 @@ pub(crate) fn of_namenode(config: &NamenodeConfig) -> u64 {
     (256 * MIB + transfers).saturating_add(config.cache_bytes.0).saturating_add(overlays)
 }
 
+/// Fits a namenode's cache to the memory limit, and checks its budget.
+pub(crate) fn fit_namenode(session: &Session, config: &mut NamenodeConfig) {
+    let limit = own_limit();
+    check(session, of_namenode(config), Some(settings_to_lower(&session.file, limit)));
+    let cache_bytes = cache_bytes(&session.file, limit);
+    if cache_bytes < config.cache_bytes.0 {
+        tracing::info!(cache_bytes, "reduced the default cache to fit the cgroup's memory limit");
+        config.cache_bytes.0 = cache_bytes;
+    }
+}
+
+/// Omits a cache that is already reduced, because a value below the usual default could enlarge it.
+fn settings_to_lower(file: &ConfigFile, limit: Option<u64>) -> &'static str {
+    if cache_bytes(file, limit) < file.namenode.cache_bytes.0 {
+        "`overlay_bytes`"
+    } else {
+        "`cache_bytes` and `overlay_bytes`"
+    }
+}
+
 /// Returns a namenode's `cache_bytes` under the memory `limit`, unless `file` sets it.
 ///
 /// A cache that the store overflows occupies several times its size, because the allocator keeps freed pages for the
 /// thread that loaded them. The kernel's page cache is almost as fast, and yields its memory.
-pub(crate) fn cache_bytes(file: &ConfigFile, limit: Option<u64>) -> u64 {
+fn cache_bytes(file: &ConfigFile, limit: Option<u64>) -> u64 {
     let configured = file.namenode.cache_bytes.0;
     let limit = limit.filter(|_| !file.sets_cache_bytes);
     limit.map_or(configured, |limit| (limit / 32).max(32 * MIB).min(configured))
 }
 
 /// Returns the memory that this process may use, if a cgroup limits it.
-pub(crate) fn own_limit() -> Option<u64> {
+fn own_limit() -> Option<u64> {
     cgroup_limit(&|path| fs::read_to_string(path).ok())
 }
 
@@ -149,6 +169,8 @@ mod tests {
             let file = ConfigFile::load(Some(&path)).unwrap();
             let limits = [Some(512 * MIB), Some(1536 * MIB), Some(u64::MAX), None];
             assert_eq!(limits.map(|limit| cache_bytes(&file, limit) / MIB), expected);
+            let advice = settings_to_lower(&file, Some(400 * MIB));
+            assert_eq!(advice.contains("cache_bytes"), !setting.is_empty());
         }
     }
 
