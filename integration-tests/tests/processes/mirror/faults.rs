@@ -5,6 +5,7 @@ use doldam_integration_tests::cluster::layout::Layout;
 use doldam_integration_tests::cluster::mount::Disk;
 use doldam_integration_tests::cluster::port::ReservedPort;
 use doldam_integration_tests::cluster::sandbox;
+use doldam_integration_tests::test_size;
 use doldam_runtime::random::{Random, SeededRandom, SystemRandom};
 use tempfile::TempDir;
 
@@ -105,7 +106,7 @@ fn random_changes_survive_kills_and_power_failures_in_both_directions() {
         let (mut a, mut b) = tokio::join!(Machine::start(), Machine::start());
         a.site.run(&["mkdir -p /d/a/b /d/b/a"]);
         a.site.catch_up(&b.site, &[]).await;
-        for round in 0..3 {
+        for round in 0..test_size(1, 3) {
             let before = a.site.tree("/d").await;
             for _ in 0..60 {
                 Box::pin(change(&a.site, &random)).await;
