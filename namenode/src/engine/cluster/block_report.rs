@@ -51,7 +51,8 @@ const PAUSE_FACTOR: u32 = 10;
 /// The approximate maximum number of replicas that one request covers. It bounds both the response and the namenode's
 /// memory.
 const LISTED_REPLICAS_MAX: Limit = Limit::new("namenode.block_report_page", 50_000);
-/// The same for all unanswered requests together. Beyond it, a request covers one bucket.
+/// The same for all unanswered requests together. Beyond it, a request covers one bucket. That keeps stalled datanodes
+/// from blocking the others, although each request costs a datanode a pass over all its replicas.
 const LISTED_TOTAL_MAX: Limit = Limit::new("namenode.block_report_total", 200_000);
 
 /// The state of the block report comparison with each datanode.
