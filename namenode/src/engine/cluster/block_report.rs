@@ -51,9 +51,12 @@ const PAUSE_FACTOR: u32 = 10;
 /// The approximate maximum number of replicas that one request covers. It bounds both the response and the namenode's
 /// memory.
 const LISTED_REPLICAS_MAX: Limit = Limit::new("namenode.block_report_page", 50_000);
-/// The same for all unanswered requests together. Beyond it, a request covers one bucket. That keeps stalled datanodes
-/// from blocking the others, although each request costs a datanode a pass over all its replicas.
+/// The same for all unanswered requests together. Beyond it, a request covers one bucket.
 const LISTED_TOTAL_MAX: Limit = Limit::new("namenode.block_report_total", 200_000);
+/// Each request costs a datanode a pass over all its replicas. So while the shared limit leaves less than half a
+/// request, a comparison that would need more requests than this is deferred. It still sends one per [`ANSWER_MAX`],
+/// so that stalled datanodes cannot block it.
+const SMALL_REQUESTS_MAX: Limit = Limit::new("namenode.block_report_small_requests", 16);
 
 /// The state of the block report comparison with each datanode.
 #[derive(Debug)]
@@ -118,7 +121,8 @@ enum Phase {
 
 #[derive(Debug)]
 struct Lists {
-    /// The buckets that were requested and not yet received, each with the replicas that it must contain.
+    /// The buckets that were requested and not yet received, each with the replicas that it must contain. It is empty
+    /// while the comparison is deferred.
     asked: BTreeMap<u32, BTreeMap<BlockId, (Generation, u64)>>,
     /// The approximate number of replicas that the last request covers.
     requested: u64,
@@ -191,21 +195,25 @@ impl BlockReports {
         };
         progress.root = Some((root, since));
         let stood_still = now >= since + STILL_AFTER;
-        let is_waiting = match &progress.phase {
-            Phase::Idle => false,
-            Phase::AwaitBuckets { until } => now < *until,
-            Phase::AwaitLists(lists) => now < lists.until,
+        let is_deferred = match &progress.phase {
+            Phase::AwaitLists(lists) if lists.asked.is_empty() => true,
+            Phase::AwaitBuckets { until } | Phase::AwaitLists(Lists { until, .. })
+                if now < *until =>
+            {
+                return Ok(None);
+            }
+            Phase::Idle | Phase::AwaitBuckets { .. } | Phase::AwaitLists(_) => false,
         };
-        if is_waiting {
-            return Ok(None);
-        }
-        progress.phase = Phase::Idle;
         if !progress.unknown.is_empty() && !view::ReservedIdRanges::of(tables)?.keeps_any() {
             progress.unknown.clear();
         }
         let mut ours = view::replica_sum(tables, node)?.fingerprint;
         progress.unknown.values().for_each(|sum| ours.merge(&sum.fingerprint));
         let is_same = ours == root;
+        if is_deferred && !is_same {
+            return self.request_next_buckets(now, node, tables);
+        }
+        progress.phase = Phase::Idle;
         if is_same {
             progress.compared_at = Some(now);
         }
@@ -263,7 +271,8 @@ impl BlockReports {
         }
         missing.extend(differing.into_keys());
         let (asked, waiting) = (BTreeMap::new(), missing.into_iter().collect());
-        let lists = Lists { asked, requested: 0, waiting, has_lost: false, until: now };
+        let lists =
+            Lists { asked, requested: 0, waiting, has_lost: false, until: now + ANSWER_MAX };
         progress.phase = Phase::AwaitLists(lists);
         self.request_next_buckets(now, node, tables)
     }
@@ -349,7 +358,8 @@ impl Progress {
         self.asked_at.is_none_or(|at| now >= at + pause)
     }
 
-    /// Requests further buckets until they have `room` replicas, or ends the comparison if none remain.
+    /// Requests further buckets until they have `room` replicas, or ends the comparison if none remain. Returns no step
+    /// if the comparison is deferred.
     fn request_buckets(
         &mut self,
         now: Uptime,
@@ -367,6 +377,11 @@ impl Progress {
             return Ok(is_whole.then_some(Step::Shown(asked_at)));
         }
         let per_bucket = self.replicas / u64::from(doldam_proto::limits::REPORT_BUCKETS) + 1;
+        let full_room = LISTED_REPLICAS_MAX.get().min(LISTED_TOTAL_MAX.get()) as u64;
+        let requests = (lists.waiting.len() as u64).div_ceil(room.div_ceil(per_bucket).max(1));
+        if room * 2 < full_room && requests > SMALL_REQUESTS_MAX.get() as u64 && now < lists.until {
+            return Ok(None);
+        }
         lists.requested = 0;
         let mut buckets = Vec::new();
         while let Some(bucket) = lists.waiting.pop_front() {

@@ -336,20 +336,66 @@ fn a_replica_with_an_ambiguous_id_is_kept_as_unknown_unless_its_block_exists() {
     }
 }
 
+/// Sends a heartbeat of a node with 10,000 replicas per bucket, which the metadata does not have.
+fn large_beat(inventory: &mut BlockReports, node: u32, now: Duration) -> Option<Step> {
+    inventory.heartbeat(now, NodeId(node), sum(&[1]), 1024 * 9999, false, &state(&[])).unwrap()
+}
+
+/// Starts a comparison in which `differing` buckets of such a node differ. Returns how many are requested.
+fn start_large(inventory: &mut BlockReports, node: u32, now: Duration, differing: u64) -> usize {
+    assert_eq!(large_beat(inventory, node, now), Some(Step::ReportBuckets));
+    let theirs: Vec<u64> = (1..=differing).collect();
+    match inventory.buckets(now, NodeId(node), &buckets(&theirs), &state(&[])).unwrap() {
+        Some(Step::ListBuckets(asked)) => asked.len(),
+        None => 0,
+        step => panic!("{step:?}"),
+    }
+}
+
+/// Returns a state in which the requests to nodes 1 to 4 fill the shared limit. Each has five buckets.
+fn filled() -> BlockReports {
+    let mut inventory = BlockReports::default();
+    assert_eq!([1, 2, 3, 4].map(|node| start_large(&mut inventory, node, ZERO, 5)), [5; 4]);
+    inventory
+}
+
 #[test]
 fn concurrent_block_reports_share_one_limit() {
-    let theirs: Vec<u64> = (1..=20).collect();
-    let tables = state(&[]);
-    let asked_of = |inventory: &mut BlockReports, node, now| {
-        inventory.heartbeat(now, NodeId(node), sum(&theirs), 1024 * 9999, false, &tables).unwrap();
-        let step = inventory.buckets(now, NodeId(node), &buckets(&theirs), &tables).unwrap();
-        let Some(Step::ListBuckets(asked)) = step else { panic!("{step:?}") };
-        asked.len()
-    };
-    let mut inventory = BlockReports::default();
-    assert_eq!([1, 2, 3, 4, 5].map(|node| asked_of(&mut inventory, node, ZERO)), [5, 5, 5, 5, 1]);
-    let steps = [1, 2, 3, 4, 5]
-        .map(|bucket| inventory.listing(ZERO, NODE, bucket, &[], &tables).unwrap().1);
-    assert_eq!(steps[4], Some(Step::ListBuckets(vec![6, 7, 8, 9])), "an answer frees its share");
-    assert_eq!(asked_of(&mut inventory, 6, ANSWER_MAX), 5, "so does a timeout");
+    let mut inventory = filled();
+    assert_eq!(start_large(&mut inventory, 5, ZERO, 16), 1);
+    for bucket in 1..=5 {
+        inventory.listing(ZERO, NODE, bucket, &[], &state(&[])).unwrap();
+    }
+    assert_eq!(start_large(&mut inventory, 6, ZERO, 16), 4, "an answer frees its share");
+    assert_eq!(start_large(&mut inventory, 7, ANSWER_MAX, 16), 5, "so does a timeout");
+}
+
+#[test]
+fn a_large_block_report_waits_for_its_share_instead_of_listing_single_buckets() {
+    let mut inventory = filled();
+    assert_eq!(start_large(&mut inventory, 5, ZERO, 1000), 0);
+    assert_eq!(large_beat(&mut inventory, 5, STILL_AFTER), None);
+    for bucket in 1..=5 {
+        inventory.listing(STILL_AFTER, NODE, bucket, &[], &state(&[])).unwrap();
+    }
+    let resumed = large_beat(&mut inventory, 5, STILL_AFTER);
+    assert_eq!(resumed, Some(Step::ListBuckets(vec![1, 2, 3, 4, 5])));
+}
+
+#[test]
+fn a_deferred_block_report_advances_although_others_keep_the_limit_filled() {
+    let mut inventory = filled();
+    assert_eq!(start_large(&mut inventory, 5, ZERO, 1000), 0);
+    for node in 6..=9 {
+        assert_eq!(start_large(&mut inventory, node, ANSWER_MAX, 5), 5);
+    }
+    assert_eq!(large_beat(&mut inventory, 5, ANSWER_MAX), Some(Step::ListBuckets(vec![1])));
+}
+
+#[test]
+fn a_matching_hash_ends_a_deferred_block_report() {
+    let mut inventory = filled();
+    assert_eq!(start_large(&mut inventory, 5, ZERO, 1000), 0);
+    let step = inventory.heartbeat(STILL_AFTER, NodeId(5), sum(&[]), 0, false, &state(&[]));
+    assert_eq!(step.unwrap(), Some(Step::Confirmed));
 }
