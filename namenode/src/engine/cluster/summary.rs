@@ -106,6 +106,12 @@ impl Cluster {
         self.summary().absent.iter().filter_map(|id| self.node(*id))
     }
 
+    /// Returns the number of [absent](Self::absent) datanodes that stopped responding at about the same time as `node`.
+    pub(crate) fn lost_together(&self, node: NodeId) -> usize {
+        let Some(node) = self.node(node) else { return 0 };
+        self.absent().filter(|it| it.heard_at.abs_diff(node.heard_at) < self.dead_after()).count()
+    }
+
     /// Returns whether a datanode outside `domain` can receive replicas.
     pub fn has_taker_outside(&self, domain: SharedDomain<'_>) -> bool {
         let takers = &self.summary().takers;

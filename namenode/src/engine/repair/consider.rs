@@ -19,6 +19,12 @@ const SLICE_BLOCKS: Limit = Limit::new("namenode.repair_scan", 128);
 /// The same for a survey, whose blocks share pages of the store.
 const SURVEY_BLOCKS: Limit = Limit::new("namenode.survey_batch", 512);
 
+/// Returns whether a survey of `surveyed` datanodes should replace the scans of `scanned` ones. If these are a small
+/// part, their own scans find a last replica much sooner.
+fn replaces_scans(surveyed: usize, scanned: usize) -> bool {
+    scanned * 4 > surveyed
+}
+
 impl RepairPlanner {
     /// Assesses the next batch of each running scan, and of the blocks whose retry time has come.
     pub(super) fn scan(
@@ -78,12 +84,13 @@ impl RepairPlanner {
         around: &PlannerContext<'_>,
     ) -> Result<(), StoreError> {
         let replicas = view::replica_sum(around.tables, node)?.count as usize;
-        let is_large =
-            replicas.saturating_mul(around.cluster.absent().count()) > self.limits.tracked_max;
+        let together = around.cluster.lost_together(node);
+        let is_large = replicas.saturating_mul(together) > self.limits.tracked_max;
         if is_large {
             self.surveys.hurry();
         }
-        if !(is_large && self.surveys.is_reading(node)) {
+        let is_surveyed = is_large && replaces_scans(around.cluster.absent().count(), together);
+        if !(is_surveyed && self.surveys.is_reading(node)) {
             self.scans.start_node(node);
         }
         Ok(())
@@ -95,7 +102,9 @@ impl RepairPlanner {
         count: usize,
         around: &PlannerContext<'_>,
     ) -> Result<(), StoreError> {
-        if let Some(nodes) = self.surveys.begin_if_due(now, &mut self.queue, around.cluster) {
+        if let Some(nodes) = self.surveys.begin_if_due(now, &mut self.queue, around.cluster)
+            && replaces_scans(nodes.len(), self.scans.node_count())
+        {
             for node in nodes {
                 self.scans.stop_node(*node);
             }

@@ -197,6 +197,11 @@ impl Scans {
         self.nodes.insert(node, None);
     }
 
+    /// Returns the number of nodes whose scan is running or due.
+    pub(super) fn node_count(&self) -> usize {
+        self.nodes.len()
+    }
+
     /// Cancels the scan of the blocks on `node`.
     pub fn stop_node(&mut self, node: NodeId) {
         self.nodes.remove(&node);

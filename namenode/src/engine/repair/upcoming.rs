@@ -78,6 +78,23 @@ mod tests {
     }
 
     #[test]
+    fn a_last_replica_is_found_without_reading_the_datanodes_that_were_lost_earlier() {
+        let mut world = World::with_limits(&["/a"; 14], RepairLimits { tracked_max: 8, ..LIMITS });
+        for name in 0..100 {
+            world.file(&format!("/{name}"), 3, &[1 + name % 5, 7, 8]);
+        }
+        let last = ["/x", "/y"].map(|name| world.file(name, 2, &[6, 7]));
+        world.poll();
+        (1..=5).for_each(|node| world.lose(node));
+        world.advance_to(world.now + LIVENESS.dead_after * 2);
+        world.poll();
+        world.lose(6);
+        world.planner.surveys.hurry();
+        scan(&mut world);
+        assert_eq!(world.planner.queue.tracked_after(BlockId(last[0].0 - 1), 2), last);
+    }
+
+    #[test]
     fn a_large_loss_is_read_only_by_surveys() {
         let mut world = World::with_limits(&["/a"; 4], RepairLimits { tracked_max: 8, ..LIMITS });
         let blocks: Vec<BlockId> =
