@@ -285,11 +285,13 @@ impl Runner {
         let hash = blake3::hash(identities.join(" ").as_bytes());
         let streams_max = source.throttle.as_ref().map_or(usize::MAX, |it| it.limit.streams_max());
         let files_max = source.throttle.as_ref().map_or(usize::MAX, |it| it.files_max);
+        let excluded = Exclusions::new([&source.root, &target.root]);
         let mirror = Mirror {
             source,
             target,
             pair: u32::from_le_bytes(std::array::from_fn(|index| hash.as_bytes()[index])),
-            excluded: &Exclusions::new([&source.root, &target.root]),
+            excluded: &excluded,
+            protected: &excluded.foreign_to(&target.root),
             overwrites: self.args.overwrite,
             keep: self.args.keep.into(),
             parallel: files_max.min(self.args.parallel.unwrap_or(PARALLEL_DEFAULT).into()),

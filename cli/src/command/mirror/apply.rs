@@ -13,6 +13,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use tokio::sync::Semaphore;
 
 use super::engine::entry::{Action, Content, Edit, Node, Row};
+use super::engine::exclusions::Exclusions;
 use super::engine::renames::RenameSearch;
 use super::site::{Change, Outcome, Site};
 use super::walk::{DIFFERENCES_MAX, Rows, Trees, describe_change, enumerate, next_row};
@@ -69,6 +70,8 @@ pub(super) struct Update<'a, S> {
     /// The target's snapshot from before the first attempt, which tells the inodes to rename.
     pub(super) started: String,
     pub(super) overwrites: bool,
+    /// The excluded paths that the mirror must not delete with their directory.
+    pub(super) protected: &'a Exclusions,
     pub(super) parallel: usize,
     /// Has a permit for each large file that may be copied concurrently.
     pub(super) streams: Semaphore,
@@ -296,9 +299,21 @@ impl<'a, S: Site> Update<'a, S> {
 
     async fn remove(&self, row: &Row) -> Outcome {
         let Some(current) = &row.current else { return Ok(()) };
+        let target = self.trees.target;
+        if current.is_dir()
+            && !self.overwrites
+            && let Some(path) = Box::pin(self.trees.first_match(&row.path, self.protected)).await?
+        {
+            return Err(CommandError::request(
+                format!(
+                    "{} is not mirrored, and would be deleted with its directory",
+                    target.describe(&path)
+                ),
+                "move or delete it, and run the same command again",
+            ));
+        }
         let slot = format!("{STAGING}/removed-{}", current.inode);
         self.take(row, &slot).await?;
-        let target = self.trees.target;
         match target.change(&slot, Change::Delete).await {
             // A directory with snapshots cannot be deleted, and their readers need its path.
             Err(error) if current.is_dir() && error.exit_code() == ExitCode::BadRequest => {

@@ -95,6 +95,13 @@ impl ClusterSite {
                 what: format!("{holder} is already mirroring to {}", self.describe("")),
                 next_step: "stop that mirror, or let it finish".to_owned(),
             },
+            Some(FsError::IsADirectory { .. }) => CommandError::request(
+                format!(
+                    "{} is a directory, but the mirror needs that name for its lock",
+                    self.describe(&format!("/{LOCK}"))
+                ),
+                "rename or delete it",
+            ),
             _ => self.failed("lock", "")(error),
         })
     }

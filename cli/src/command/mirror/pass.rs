@@ -25,6 +25,8 @@ pub(super) struct Mirror<'a, S> {
     pub(super) target: &'a S,
     pub(super) pair: u32,
     pub(super) excluded: &'a Exclusions,
+    /// Those of the `excluded` paths that are not a trash on the target.
+    pub(super) protected: &'a Exclusions,
     pub(super) overwrites: bool,
     /// How many verified snapshots the target keeps.
     pub(super) keep: usize,
@@ -106,6 +108,7 @@ impl<'a, S: Site> Mirror<'a, S> {
                     self.source.change("", Change::CreateSnapshot(&id.name(MIRRORED))).await?;
                     self.source.change("", Change::DeleteSnapshot(&id.name(MIRRORED))).await?;
                     if is_unchanged(&live.root().await?) {
+                        self.delete_abandoned(&history).await?;
                         prune(self.target, &history.on_target, base, self.keep).await?;
                         return Ok(Report {
                             id: base,
@@ -152,9 +155,7 @@ impl<'a, S: Site> Mirror<'a, S> {
                 ),
             ));
         }
-        for abandoned in history.on_source.iter().filter(|id| Some(**id) > history.base) {
-            self.source.change("", Change::DeleteSnapshot(&abandoned.name(MIRRORED))).await?;
-        }
+        self.delete_abandoned(history).await?;
         let started = id.name(STARTED);
         if !changes.is_empty() {
             self.save(id, &format!("overwriting {}", enumerate(changes))).await?;
@@ -166,6 +167,14 @@ impl<'a, S: Site> Mirror<'a, S> {
             }
         }
         self.target.change("", Change::CreateSnapshot(&started)).await
+    }
+
+    /// Deletes the source's snapshots of passes that will never be finished.
+    async fn delete_abandoned(&self, history: &History) -> Outcome {
+        for abandoned in history.on_source.iter().filter(|id| Some(**id) > history.base) {
+            self.source.change("", Change::DeleteSnapshot(&abandoned.name(MIRRORED))).await?;
+        }
+        Ok(())
     }
 
     /// Saves the target's present state, and returns the snapshot's path.
@@ -200,6 +209,7 @@ impl<'a, S: Site> Mirror<'a, S> {
             renames,
             started,
             overwrites,
+            protected: self.protected,
             parallel: self.parallel,
             streams: Semaphore::new(self.streams),
             counts: Counts::default(),

@@ -25,6 +25,7 @@ struct Sites {
     rename_bytes_max: usize,
     /// Whether `/*/b` is excluded.
     has_trash: bool,
+    protected: Exclusions,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -42,6 +43,7 @@ impl Sites {
             clock: Cell::new(0),
             rename_bytes_max: 1 << 20,
             has_trash: false,
+            protected: Exclusions::default(),
         }
     }
 
@@ -67,6 +69,7 @@ impl Sites {
             target: &self.target,
             pair: 7,
             excluded: &Exclusions(if self.has_trash { vec![&["*", "b"]] } else { Vec::new() }),
+            protected: &self.protected,
             overwrites: run == Run::Overwrite,
             keep: 2,
             parallel: 3,
@@ -408,4 +411,32 @@ fn a_slow_file_does_not_hold_up_the_entries_after_it() {
     assert!(sites.interrupt(Run::Pass, 2000));
     let copied = sites.target.live.get_mut();
     assert!(copied.get("/a").is_none() && copied.get("/b9").is_some());
+}
+
+#[test]
+fn an_interrupted_pass_without_changes_leaves_no_snapshot() {
+    let mut sites = Sites::new();
+    sites.source.live.get_mut().create("/a", Data::File(vec![1])).unwrap();
+    sites.catch_up(Run::Pass);
+    let mut steps = 0;
+    while sites.interrupt(Run::Pass, steps) {
+        assert!(sites.run(Run::Pass).unwrap().counts.is_none());
+        assert_eq!(sites.source.snapshots.borrow().len(), 1, "after {steps} steps");
+        steps += 1;
+    }
+    assert!(steps > 1);
+}
+
+#[test]
+fn the_targets_data_in_an_excluded_path_is_not_deleted_with_its_directory() {
+    let protected = Exclusions(vec![&["*", "b"]]);
+    let mut sites = Sites { has_trash: true, protected, ..Sites::new() };
+    sites.source.live.get_mut().create("/a", Data::Directory).unwrap();
+    sites.catch_up(Run::Pass);
+    sites.target.live.get_mut().create("/a/b", Data::File(vec![1])).unwrap();
+    sites.catch_up(Run::Pass);
+    sites.source.live.get_mut().delete("/a").unwrap();
+    assert!(sites.run(Run::Pass).unwrap_err().to_string().contains("/a/b is not mirrored"));
+    sites.target.live.get_mut().delete("/a/b").unwrap();
+    sites.catch_up(Run::Pass);
 }

@@ -147,6 +147,29 @@ impl<'a, S: Site> Trees<'a, S> {
         Ok(changes)
     }
 
+    /// Returns an entry of the target that lies below the directory `path`, and matches one of `patterns`.
+    pub(super) async fn first_match(
+        &self,
+        path: &str,
+        patterns: &Exclusions,
+    ) -> Outcome<Option<String>> {
+        let none = Exclusions::default();
+        let list = |path: &str| Rows {
+            excluded: &none,
+            ..self.list(path, path, [false, false, false, true])
+        };
+        let mut open = Vec::from_iter(patterns.affects(path).then(|| list(path)));
+        while let Some(row) = next_row(&mut open).await? {
+            if patterns.contains(&row.path) {
+                return Ok(Some(row.path));
+            }
+            if patterns.affects(&row.path) && row.current.as_ref().is_some_and(Node::is_dir) {
+                open.push(list(&row.path));
+            }
+        }
+        Ok(None)
+    }
+
     pub(super) fn conflict(&self, changes: &[String]) -> CommandError {
         let cause = match self.base {
             Some(_) => "has changes of its own",

@@ -33,6 +33,12 @@ impl Exclusions {
         Self(patterns)
     }
 
+    /// Returns those that are ordinary paths in the `target` directory, where they may hold its users' data.
+    pub(crate) fn foreign_to(&self, target: &FsPath) -> Self {
+        let own = Self::new([target; 2]);
+        Self(self.0.iter().copied().filter(|it| !own.0.contains(it)).collect())
+    }
+
     pub(crate) fn contains(&self, path: &str) -> bool {
         self.0.iter().any(|pattern| below(pattern, path).is_some_and(<[_]>::is_empty))
     }
