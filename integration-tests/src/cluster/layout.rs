@@ -70,6 +70,16 @@ impl Layout {
         self
     }
 
+    /// Lets a datanode stall for ten seconds, for tests whose work starts again whenever one becomes suspect. A killed
+    /// datanode still becomes suspect immediately.
+    pub fn tolerating_stalls(mut self) -> Self {
+        let liveness = "suspect_after = \"2s\"\ndead_after = \"4s\"";
+        assert!(self.settings.contains(liveness));
+        self.settings =
+            self.settings.replace(liveness, "suspect_after = \"10s\"\ndead_after = \"12s\"");
+        self
+    }
+
     /// Uses the servers' built-in default settings instead of the shortened test settings.
     pub fn with_default_settings(mut self) -> Self {
         "[datanode]\n[namenode]\n".clone_into(&mut self.settings);

@@ -17,8 +17,8 @@ use crate::security::add_user;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_secured_group_converts_and_rebuilds_across_a_failover() {
-    let mut cluster =
-        Cluster::start_as(layout(5).settings(STABLE_LEADER).secure().namenodes(3)).await;
+    let layout = layout(5).settings(STABLE_LEADER).tolerating_stalls();
+    let mut cluster = Cluster::start_as(layout.secure().namenodes(3)).await;
     let ((_, ann), content) = (add_user(&cluster, "ann").await, bytes(1, 40 * BLOCK));
     ann.write("/ann/f", &content).await.unwrap();
     let options = ErasureOptions::default();
@@ -30,11 +30,11 @@ async fn a_secured_group_converts_and_rebuilds_across_a_failover() {
     let report = ann.cluster_summary().await.unwrap().erasure.unwrap();
     assert_eq!(report.blocked, [], "the totals name no paths");
 
-    let leader = cluster.wait_for_leader(&[0, 1, 2]).await;
     expect(&cluster, "ec set rs-2-2 /ann --after 0 --ignore-topology", 0, &[]);
     let has_begun =
         || async { (ann.erasure_usage("/ann").await.ok()?.coded_bytes > 0).then_some(()) };
     cluster.until("a stripe is sealed", has_begun).await;
+    let leader = cluster.wait_for_leader(&[0, 1, 2]).await;
     cluster.server(leader).kill();
     let stripes = whole_stripes(&cluster, "/ann/f").await;
     assert_eq!(stripes.len(), 20);

@@ -74,22 +74,26 @@ async fn the_leader_keeps_the_log_after_a_snapshot_until_the_new_member_has_copi
     write(&client, "second").await;
     let kept = segments(&cluster);
     let is_reported = || async {
+        // A leader whose disk stalls hands over, and its successor knows no download.
+        hand_over(&cluster, 0).await;
         assert!(!read_log(after).await.is_removed);
         cluster.doldam_ok(&["admin", "members"]).contains("is downloading").then_some(())
     };
     cluster.until("the download is reported", is_reported).await;
     let mut copied_bytes = 0;
-    while let entries = read_log(after).await.entries
-        && !entries.is_empty()
-    {
-        for entry in entries {
+    while copied_bytes <= 2 * VALUES as usize * VALUE_BYTES {
+        // The leader's own log can trail what the followers have committed.
+        let next = || async { Some(read_log(after).await.entries).filter(|it| !it.is_empty()) };
+        for entry in cluster.until("the leader has more entries", next).await {
             after += 1;
             assert_eq!(entry.index, after);
             copied_bytes += entry.data.len();
         }
     }
-    assert!(copied_bytes > 2 * VALUES as usize * VALUE_BYTES);
-    let is_freed = || async { (!kept[2].exists()).then_some(()) };
+    let is_freed = || async {
+        read_log(after).await;
+        (!kept[2].exists()).then_some(())
+    };
     cluster.until("the copied log is removed", is_freed).await;
     assert!(read_log(1).await.is_removed);
 }
