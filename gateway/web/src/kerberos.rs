@@ -184,11 +184,12 @@ impl Web {
             let is_login = purpose == Purpose::Session;
             let prefers_ticket =
                 is_login || (ticket_of(request).is_some() && !is_from_browser(request));
-            let has_key = claims_key(request)
-                || (!prefers_ticket && self.shared.sessions.key_of(request).is_some());
-            let Some(identity) = identity_for(request).filter(|_| !has_key) else {
+            let Some(identity) = identity_for(request).filter(|_| !claims_key(request)) else {
                 return self.authenticate(request, None).await;
             };
+            if !prefers_ticket && self.shared.sessions.key_of(request).is_some() {
+                return self.resume_session(request, &identity).await;
+            }
             if is_from_browser(request) && !is_login {
                 let advice = "log in to the web UI: browsers can use Kerberos only there";
                 let has_ticket = ticket_of(request).is_some();
@@ -219,6 +220,22 @@ impl Web {
             request.extensions.insert(caller);
             self.admit(request)
         })
+    }
+
+    /// Authenticates a request with a session's cookie. If the session has ended, a script is asked for its ticket.
+    async fn resume_session(
+        &self,
+        request: &mut Parts,
+        identity: &Arc<Identity>,
+    ) -> Result<(), HttpError> {
+        let result = self.authenticate(request, None).await;
+        if result.as_ref().is_err_and(|it| it.status == StatusCode::UNAUTHORIZED)
+            && !is_from_browser(request)
+            && self.is_kerberos_allowed(request, identity).await == Some(true)
+        {
+            ResponseHeaders::set(request, header::WWW_AUTHENTICATE, SCHEME);
+        }
+        result
     }
 
     /// Logs in with the request's ticket or cookie. Returns `None` if it has no ticket and no valid cookie.
@@ -257,6 +274,9 @@ impl Web {
         identity: &Arc<Identity>,
     ) -> Result<Option<KerberosSignInResponse>, HttpError> {
         let Some(ticket) = ticket_of(request) else { return Ok(None) };
+        if is_session {
+            refuse_parameters(request)?;
+        }
         let token = STANDARD.decode(ticket).map_err(|_| {
             unauthorized("the Kerberos ticket is not valid Base64").with_next_step(SEND_A_TICKET)
         })?;
@@ -330,13 +350,18 @@ pub(crate) async fn credentials(request: Parts) -> Result<String, HttpError> {
         let error = "only a Kerberos ticket can be exchanged for a credentials file";
         HttpError::new(StatusCode::FORBIDDEN, error, SEND_A_TICKET)
     })?;
-    // A service that sends `doas` would otherwise pass its own credentials on to its user.
+    refuse_parameters(&request)?;
+    Ok(sign_in.credentials.expose())
+}
+
+/// A service that sends `doas` would otherwise pass its own credentials or session on to its user.
+fn refuse_parameters(request: &Parts) -> Result<(), HttpError> {
     if request.uri.query().is_some_and(|query| !query.is_empty()) {
         return Err(bad_request(
             "this request takes no parameters, and cannot act for another user",
         ));
     }
-    Ok(sign_in.credentials.expose())
+    Ok(())
 }
 
 #[cfg(test)]

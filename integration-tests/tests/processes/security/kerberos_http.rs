@@ -151,7 +151,9 @@ async fn a_ticket_is_requested_while_kerberos_is_allowed_and_works_once() {
     send(&cluster, "GET /files/", &["Authorization: Negotiate ?"]).is(401, "Base64");
     let damaged = send(&cluster, "GET /files/", &[&bearer("doldam-key-1.abc")]);
     assert_eq!(damaged.is(401, "").header("www-authenticate"), "Bearer");
-    send(&cluster, "POST /api/credentials?doas=ann", &[&negotiate("hive")]).is(400, "another user");
+    for line in ["POST /api/credentials?doas=ann", "POST /api/login?doas=ann"] {
+        send(&cluster, line, &[&negotiate("hive")]).is(400, "another user");
+    }
     send(&cluster, "GET /api/login-methods", &[BROWSER]).is(200, "true");
 
     run(&cluster, "admin security deny kerberos");
@@ -185,6 +187,8 @@ async fn a_browser_uses_kerberos_only_to_start_a_session() {
 
     send(&cluster, "POST /api/logout", &[BROWSER, &first]).is(204, "");
     send(&cluster, "GET /api/server", &[BROWSER, &first]).is(401, "kinit");
+    let ended = send(&cluster, "GET /api/server", &[&first]);
+    assert_eq!(ended.is(401, "").header("www-authenticate"), "Negotiate");
     for session in [&first, &second] {
         send(&cluster, "GET /api/server", &[session, &negotiate("bob")]).is(200, "\"bob\"");
     }
