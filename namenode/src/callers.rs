@@ -88,7 +88,7 @@ pub(crate) struct KerberosUser {
     /// If set, the proxy rule applies only if the operating system reports one of these groups for the other user.
     pub(crate) proxy_groups: Option<Vec<String>>,
     pub(crate) proof: Proof,
-    /// The hash of the credential key under which a login key was genuine.
+    /// The hash of the credential key at the time when a login key or a ticket was checked.
     pub(crate) signer: Option<blake3::Hash>,
 }
 

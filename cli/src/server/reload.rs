@@ -4,9 +4,12 @@ use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use doldam_datanode::DatanodeHandle;
 use doldam_namenode::NamenodeHandle;
+use doldam_runtime::tasks::run_blocking;
+use tokio::time::timeout;
 
 use super::keytab::KeytabArgs;
 use super::settings::{differences, expand};
@@ -14,6 +17,7 @@ use crate::config::ConfigFile;
 use crate::session::Session;
 
 const STDERR: &str = "/proc/self/fd/2";
+const KEYTAB_TIMEOUT: Duration = Duration::from_secs(10);
 /// The settings of a namenode that need no restart.
 const RELOADED: [&str; 5] =
     ["permissions", "superusers", "groups", "kerberos_keytab", "kerberos_principal"];
@@ -82,9 +86,12 @@ impl Servers {
         let of_client = Vec::from_iter((old.client != new.client).then(|| "[client]".to_owned()));
         match self {
             Self::Namenode(namenode, keytab) => {
-                reload_namenodes(std::slice::from_ref(namenode), keytab, &new).map(|()| of_namenode)
+                reload_namenodes(std::slice::from_ref(namenode), keytab, &new)
+                    .await
+                    .map(|()| of_namenode)
             }
             Self::Local(namenodes, keytab) => reload_namenodes(namenodes, keytab, &new)
+                .await
                 .map(|()| [of_namenode, of_datanode].concat()),
             Self::Datanode(datanode, Some(dirs)) => {
                 of_datanode.retain(|name| name != "dirs");
@@ -102,7 +109,7 @@ impl Servers {
 }
 
 /// Reloads the users and the keytab. A mistake in one does not hold back the other.
-fn reload_namenodes(
+async fn reload_namenodes(
     namenodes: &[NamenodeHandle],
     keytab: &KeytabArgs,
     file: &ConfigFile,
@@ -110,7 +117,13 @@ fn reload_namenodes(
     let users = namenodes.iter().try_for_each(|it| it.reload_users(&file.namenode));
     let mut options = file.namenode_options.clone();
     keytab.apply(&mut options).map_err(|error| error.one_line())?;
-    let keys = namenodes.iter().try_for_each(|it| it.reload_keytab(&options));
+    let handles = namenodes.to_vec();
+    let reading =
+        run_blocking(move || handles.iter().try_for_each(|it| it.reload_keytab(&options)));
+    let keys = timeout(KEYTAB_TIMEOUT, reading)
+        .await
+        .map_err(|_| "reading the keytab timed out; the earlier keys stay in use meanwhile")?
+        .map_err(|cause| cause.to_string())?;
     users.and(keys).map_err(|bad| bad.to_string())
 }
 

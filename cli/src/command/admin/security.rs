@@ -108,7 +108,7 @@ pub(crate) enum KeyChoice {
     ClusterKey,
     /// Issues the servers' certificates. The old CA stays trusted until `retire-ca`.
     Ca,
-    /// Signs the tokens of Hadoop clients. All existing tokens stop working.
+    /// Signs the tokens of Hadoop clients and S3 secrets. All existing ones stop working.
     CredentialKey,
 }
 
@@ -252,7 +252,7 @@ async fn deny(session: &mut Session, client: &Client, feature: Feature) -> Comma
     let rest = match feature {
         Feature::HadoopTokens => "",
         Feature::Kerberos => {
-            "; their tokens are suspended, and `doldam admin security rotate credential-key` ends them"
+            "; their tokens are only suspended; `doldam admin key revoke USER --all` deletes a user's tokens and keys"
         }
     };
     changed(session, name, format!("denied {object}{rest}"))

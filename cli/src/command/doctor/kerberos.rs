@@ -25,8 +25,9 @@ pub(super) fn of_status(status: &KerberosStatus) -> Vec<Alarm> {
          `doldam admin security allow kerberos --protection privacy`",
     ));
     let http_keys = newest_http_keys(&status.namenodes);
+    let serves_rpc = status.namenodes.iter().any(|it| it.principal.is_some());
     for namenode in &status.namenodes {
-        found.extend(of_keytab(namenode, &http_keys));
+        found.extend(of_keytab(namenode, &http_keys, serves_rpc));
         let refusals = namenode.refusals.iter();
         let recent = refusals.filter(|it| it.last_seen_ms + RECENT_MS > namenode.time_ms);
         found.extend(recent.map(|refusal| of_refusal(&namenode.address, refusal)));
@@ -46,7 +47,12 @@ fn newest_http_keys(namenodes: &[KerberosNamenode]) -> BTreeMap<&str, u32> {
 }
 
 /// Checks a namenode's keytab. It needs all `http_keys`, because the leader checks the tickets for every HTTP server.
-fn of_keytab(namenode: &KerberosNamenode, http_keys: &BTreeMap<&str, u32>) -> Option<Alarm> {
+/// It needs its own principal if the cluster `serves_rpc`.
+fn of_keytab(
+    namenode: &KerberosNamenode,
+    http_keys: &BTreeMap<&str, u32>,
+    serves_rpc: bool,
+) -> Option<Alarm> {
     let KerberosNamenode { address, keys, .. } = namenode;
     if let Some(problem) = &namenode.problem {
         return Some(warning(
@@ -58,6 +64,12 @@ fn of_keytab(namenode: &KerberosNamenode, http_keys: &BTreeMap<&str, u32>) -> Op
         return Some(warning(
             format!("the namenode at {address} has no Kerberos keytab"),
             "set `kerberos_keytab`, and send SIGHUP to the namenode",
+        ));
+    }
+    if serves_rpc && namenode.principal.is_none() {
+        return Some(warning(
+            format!("the namenode at {address} has no Kerberos principal for hdfs://"),
+            "add a principal such as `nn/HOST` to its keytab, and send SIGHUP to the namenode",
         ));
     }
     if keys.len() >= KEYS_MAX {
@@ -158,6 +170,13 @@ mod tests {
         assert_eq!(found.len(), 2, "{found:?}");
         assert!(found[0].contains("nn3 lacks") && found[0].ends_with("HTTP/a@R (version 2)"));
         assert!(found[1].contains("nn4 has no Kerberos keytab"));
+    }
+
+    #[test]
+    fn every_namenode_needs_a_principal_if_one_has_it() {
+        let named = wire::KerberosReport { principal: "nn/a@R".to_owned(), ..report(&[1]) };
+        let found = findings(vec![named, report(&[1])]);
+        assert_eq!(found, ["the namenode at nn2 has no Kerberos principal for hdfs://"]);
     }
 
     #[test]

@@ -255,6 +255,21 @@ async fn a_connection_is_that_of_its_ticket_and_ends_with_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_rotation_of_the_credential_key_ends_the_connection_of_a_ticket() {
+    let site = Site::start(Layout::new(0)).await;
+    let mut connection = connect(site.cluster.address()).await;
+    login::with_ticket(&mut connection, &ticket("ann").ticket, Protection::Privacy).await.unwrap();
+    let context = encode::context_of(User { effective: None, real: None });
+    let call = encode::call(&CallId::default(), "msync", &[]);
+    connection.send(&[context, call].concat()).await.unwrap();
+    assert_eq!(connection.response().await.unwrap().0.exception_message(), "");
+
+    site.run("admin security rotate credential-key");
+    connection.until_closed().await.unwrap();
+    site.user("ann").status("/").await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_proxy_user_acts_only_for_the_users_of_its_current_rule() {
     let site = Site::start(Layout::new(1)).await;
     let refused =

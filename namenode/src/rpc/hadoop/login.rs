@@ -22,6 +22,8 @@ use crate::security::kerberos::NO_KEYTAB;
 
 const NEW_TOKEN: &str = "run `doldam admin hadoop-conf --with-token --output DIR`, and set HADOOP_CONF_DIR=DIR and \
                          HADOOP_TOKEN_FILE_LOCATION=DIR/token";
+const NO_PRINCIPAL: &str = "this namenode's keytab has no usable principal for hdfs://; use swebhdfs://, or ask an \
+                            administrator to check `doldam admin security status`";
 const UNKNOWN: &str = "the token was revoked, was altered, or is of another cluster";
 /// It has the words by which administrators know this failure from HDFS.
 pub(super) const NOT_STORED: &str = "the token can't be found in cache: it was cancelled, has expired, was altered, or \
@@ -37,10 +39,9 @@ pub(super) fn no_credentials(gate: &Gate) -> Exception {
         return Exception::new(class::ACCESS_CONTROL, message);
     }
     let cause = "this Doldam cluster is secured, and the client has no token for this address";
-    if gate.role.peek(security::allows_kerberos) == Some(true)
-        && !gate.role.security.kerberos.has_keytab()
-    {
-        let message = format!("{cause}; Kerberos is allowed, but {NO_KEYTAB}");
+    if gate.role.peek(security::allows_kerberos) == Some(true) {
+        let lack = if gate.role.security.kerberos.has_keytab() { NO_PRINCIPAL } else { NO_KEYTAB };
+        let message = format!("{cause}; Kerberos is allowed, but {lack}");
         return Exception::new(class::ACCESS_CONTROL, message);
     }
     let message =
@@ -73,12 +74,13 @@ pub(super) fn quality(protection: Protection) -> Quality {
     }
 }
 
-/// Returns the logins that a secured namenode offers. A follower fails without metadata or a needed keytab, because a
-/// client that misses its method or its protection in the offer does not try another namenode.
+/// Returns the logins that a secured namenode offers. A follower fails without metadata or a needed principal, because
+/// a client that misses its method or its protection in the offer does not try another namenode.
 pub(super) fn offer(gate: &Gate) -> Result<Offer, Exception> {
     let record = gate.role.peek(security::get).flatten();
-    let is_ready =
-        record.is_some_and(|it| it.kerberos.is_empty() || gate.role.security.kerberos.has_keytab());
+    let is_ready = record.is_some_and(|it| {
+        it.kerberos.is_empty() || gate.role.security.kerberos.service().is_some()
+    });
     let may_lag = gate.serving().is_none();
     if !is_ready && may_lag {
         return Err(starting());
@@ -184,8 +186,15 @@ pub(super) struct Login {
     /// The effective user at the time of the login.
     pub(super) caller: Caller,
     credential: Credential,
+    /// The credential key at the time of a login with a ticket. The thief of a keytab can choose a ticket's expiry, so
+    /// a rotation must end the connection too.
+    signer: Option<blake3::Hash>,
     quality: Quality,
     peer: Arc<str>,
+}
+
+fn signer_of(key: &PresentedKey) -> Option<blake3::Hash> {
+    key.kerberos.as_ref()?.signer
 }
 
 impl Login {
@@ -195,12 +204,8 @@ impl Login {
         quality: Quality,
         peer: &Arc<str>,
     ) -> Result<Self, Exception> {
-        Ok(Self {
-            caller: credential.check(gate, peer)?.0,
-            credential,
-            quality,
-            peer: Arc::clone(peer),
-        })
+        let (caller, key) = credential.check(gate, peer)?;
+        Ok(Self { caller, credential, signer: signer_of(&key), quality, peer: Arc::clone(peer) })
     }
 
     /// Logs in the client with `identity`, who has named `do_as` in the connection context.
@@ -237,6 +242,9 @@ impl Login {
         let (caller, key) = checked.map_err(|it| Exception::new(class::RETRIABLE, it.message))?;
         if caller.user != self.caller.user {
             return Err(Exception::new(class::RETRIABLE, "the principal now maps to another user"));
+        }
+        if signer_of(&key) != self.signer {
+            return Err(Exception::new(class::RETRIABLE, "the credential key was rotated"));
         }
         let is_own = |offered| quality(offered) == self.quality;
         if self.quality != Quality::Privacy

@@ -55,6 +55,18 @@ async fn a_call_that_passed_the_guard_before_a_revocation_gets_no_token() {
 }
 
 #[tokio::test]
+async fn the_tokens_of_a_user_without_a_record_can_be_revoked_while_kerberos_is_denied() {
+    let dir = tempdir().unwrap();
+    let site = Site::create(dir.path()).await;
+    let login = site.sign_in("ann@R").await.unwrap().login;
+    site.manage(Change::Action(Action::DenyKerberos.into())).await.unwrap();
+    assert_refused(site.manage(revoke_all("bob")).await, "no such user");
+    site.manage(revoke_all("ann")).await.unwrap();
+    assert!(site.presented(&login).is_none());
+    site.stop().await;
+}
+
+#[tokio::test]
 async fn a_call_that_passed_the_guard_before_a_rotation_gets_no_credentials() {
     let dir = tempdir().unwrap();
     let site = Site::create(dir.path()).await;
@@ -85,7 +97,9 @@ async fn logins_continue_while_the_keytab_cannot_be_opened() {
     site.clock.manual.advance(Duration::from_secs(1));
     let newer = site.send(negotiate(&Ticket { key_version: 2, ..site.ticket("ann@R") })).await;
     let current = site.sign_in("ann@R").await;
+    let report = site.status().await.members.remove(0).report;
     let _writer = std::fs::File::create(&keytab).unwrap();
+    assert!(report.unwrap().problem.contains("is slow"));
     assert_refused(newer, "key version 2");
     current.unwrap();
     site.stop().await;

@@ -70,7 +70,9 @@ impl Kerberos {
     pub(crate) async fn refresh_keytab(self: &Arc<Self>) {
         let this = Arc::clone(self);
         if timeout(REFRESH_TIMEOUT, run_blocking(move || this.refresh())).await.is_err() {
-            warn!("reading the keytab is slow; the earlier keys stay in use meanwhile");
+            let problem = "reading the keytab is slow; the earlier keys stay in use meanwhile";
+            warn!("{problem}");
+            problem.clone_into(&mut self.keys.write().report.problem);
         }
     }
 

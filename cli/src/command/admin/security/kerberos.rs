@@ -141,7 +141,7 @@ pub(super) async fn allow(
     }
     for namenode in status.namenodes.iter().filter(|it| it.keytab.is_none()) {
         session.messages.warn(&format!(
-            "the namenode at {} has no keytab; restart it with --kerberos-keytab",
+            "the namenode at {} has no keytab; set `kerberos_keytab`, and send SIGHUP to it",
             namenode.address
         ));
     }

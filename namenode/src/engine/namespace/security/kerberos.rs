@@ -17,7 +17,7 @@ use crate::engine::namespace::transaction::Transaction;
 use crate::engine::records::{authenticators, security, tokens};
 use crate::engine::tables::{StoreError, Tables};
 
-/// One command deletes all tokens of a user, so this also limits its size.
+/// One command deletes all tokens of a user, so this and the next limit bound its size.
 const TOKENS_PER_USER_MAX: u64 = 20_000;
 /// A proxy user may be able to name any number of owners.
 const TOKENS_PER_PROXY_MAX: u64 = 100_000;
@@ -103,17 +103,17 @@ fn add_token(txn: &mut Transaction<'_>, command: &AddToken) -> Result<(), Namesp
         return Err(refuse(object, "another token has the same id; log in again"));
     }
     let of_proxy = proxy.map_or(Ok(0), |name| tokens::proxy_count(&txn.set, name))?;
-    for (count, max, scope) in [
-        (tokens::count(&txn.set, &token.owner)?, TOKENS_PER_USER_MAX, "user"),
-        (of_proxy, TOKENS_PER_PROXY_MAX, "proxy user"),
-        (tokens::count(&txn.set, tokens::ALL)?, TOKENS_MAX, "cluster"),
+    for (name, count, max, scope) in [
+        (&token.owner, tokens::count(&txn.set, &token.owner)?, TOKENS_PER_USER_MAX, "user"),
+        (&token.real_user, of_proxy, TOKENS_PER_PROXY_MAX, "proxy user"),
+        (&token.owner, tokens::count(&txn.set, tokens::ALL)?, TOKENS_MAX, "cluster"),
     ] {
         if count >= max {
             let why = format!(
                 "a {scope} can have at most {max} delegation tokens and sign-ins; cancel some, or wait until they \
                  expire"
             );
-            return Err(refuse(object, why));
+            return Err(refuse(format!("user {name}"), why));
         }
     }
     Ok(tokens::insert(&mut txn.set, token)?)

@@ -37,7 +37,12 @@ pub(super) fn find(
             "this user was deleted; to give the name and its files to a new user, run `doldam admin user create` \
              with --reuse-name",
         )),
-        None if create || security::allows_kerberos(&txn.set)? => {
+        // Tokens outlast `deny kerberos`, and must stay revocable.
+        None if create
+            || security::allows_kerberos(&txn.set)?
+            || tokens::count(&txn.set, name)? > 0
+            || tokens::proxy_count(&txn.set, name)? > 0 =>
+        {
             Ok(UserRecord { name: name.to_owned(), ..UserRecord::default() })
         }
         None => Err(refuse(format!("user {name}"), "no such user; see `doldam admin user ls`")),

@@ -22,7 +22,10 @@ pub(super) fn check_change(request: &Request<wire::ManageRequest>) -> Result<(),
         Some(key) if key.kerberos.is_some() || (key.is_session && !is_revocation) => {
             Err(FsError::NotAllowed {
                 path: format!("user {}", key.user),
-                why: "a session cannot make this change; use an access key".to_owned(),
+                why: format!(
+                    "a {} cannot make this change; use an access key",
+                    if key.kerberos.is_some() { "Kerberos sign-in" } else { "session" }
+                ),
             })
         }
         _ => Ok(()),

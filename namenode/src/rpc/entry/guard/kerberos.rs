@@ -13,6 +13,7 @@ use crate::engine::namespace::security::kerberos::NOT_ALLOWED;
 use crate::engine::records::security;
 use crate::engine::tables::Tables;
 use crate::rpc::Gate;
+use crate::security::authority;
 use crate::security::kerberos::policy::{Admitted, Denial, Policy, protections};
 
 /// What a namenode offers to a Hadoop client that wants to log in.
@@ -91,17 +92,18 @@ pub(in crate::rpc) fn admit_ticket(
         let admitted = policy.admit(tables, principal, do_as, Some(peer))?;
         let derivation =
             Derivation::of_kerberos(record, &admitted.user.name, admitted.real_user.as_deref());
-        Ok((admitted, derivation))
+        Ok((admitted, derivation, record.secrets.clone().unwrap_or_default()))
     });
-    let (Admitted { user, real_user, proxy_groups }, derivation) = decided
+    let (Admitted { user, real_user, proxy_groups }, derivation, secrets) = decided
         .ok_or(Refusal::NoState)?
         .inspect_err(|denial| gate.role.security.kerberos.note(denial, peer))?;
+    let signer = authority::credential_key(&gate.role.security.keyring, &secrets);
     let kerberos = KerberosUser {
         principal: principal.to_owned(),
         real_user,
         proxy_groups,
         proof: Proof::Ticket,
-        signer: None,
+        signer: signer.map_err(|_| Refusal::NoState)?.map(|it| it.hash()),
     };
     let key = PresentedKey {
         user: user.name.clone(),
