@@ -400,9 +400,14 @@ async fn a_pass_includes_the_hadoop_flushes_that_the_namenode_has_not_heard_of()
     let hadoop = hadoop_client(&a.cluster);
     let options = CreateOptions { overwrite: false, replication: 1, block_bytes: 1 << 20 };
     let mut log = hadoop.create("/d/logs/log", options).await.unwrap();
-    for _ in 0..5 {
+    for records in 1..=5 {
         log.write(b"record").await.unwrap();
         log.flush(false).await.unwrap();
-        assert_eq!(a.catch_up(&b, &[]).await["bytes"], 6);
+        let printed = expect(&mut a.mirror_to(&b, &[]), 0, "");
+        assert_eq!(serde_json::from_str::<Value>(&printed).unwrap()["bytes"], 6);
+        assert_eq!(b.client.read("/d/logs/log").await.unwrap(), b"record".repeat(records));
+        // The datanode's own report of that flush can still change the open file's modification time.
+        let snapshot = a.snapshots("mirror-").await.pop().unwrap();
+        assert_eq!(b.tree(&snapshot).await, a.tree(&snapshot).await);
     }
 }
