@@ -300,18 +300,6 @@ impl<'a, S: Site> Update<'a, S> {
     async fn remove(&self, row: &Row) -> Outcome {
         let Some(current) = &row.current else { return Ok(()) };
         let target = self.trees.target;
-        if current.is_dir()
-            && !self.overwrites
-            && let Some(path) = Box::pin(self.trees.first_match(&row.path, self.protected)).await?
-        {
-            return Err(CommandError::request(
-                format!(
-                    "{} is not mirrored, and would be deleted with its directory",
-                    target.describe(&path)
-                ),
-                "move or delete it, and run the same command again",
-            ));
-        }
         let slot = format!("{STAGING}/removed-{}", current.inode);
         self.take(row, &slot).await?;
         match target.change(&slot, Change::Delete).await {
@@ -331,16 +319,42 @@ impl<'a, S: Site> Update<'a, S> {
     /// client's reach.
     async fn take(&self, row: &Row, slot: &str) -> Outcome {
         let target = self.trees.target;
+        if let Some(refusal) = self.protected_at(row, &row.path).await? {
+            return Err(refusal);
+        }
         let changes = self.changes_at(row, &row.path).await?;
         if !changes.is_empty() {
             return Err(self.trees.conflict(&changes));
         }
         target.change(&row.path, Change::Rename(slot)).await?;
-        if self.changes_at(row, slot).await?.is_empty() {
-            return Ok(());
-        }
+        let refusal = match self.protected_at(row, slot).await? {
+            Some(refusal) => refusal,
+            None if self.changes_at(row, slot).await?.is_empty() => return Ok(()),
+            None => self.trees.conflict(&[describe_change(row)]),
+        };
         target.change(slot, Change::Rename(&row.path)).await?;
-        Err(self.trees.conflict(&[describe_change(row)]))
+        Err(refusal)
+    }
+
+    /// Returns an error that names a protected path in the entry of `row`, which is now at `path`.
+    async fn protected_at(&self, row: &Row, path: &str) -> Outcome<Option<CommandError>> {
+        if !row.current.as_ref().is_some_and(Node::is_dir) {
+            return Ok(None);
+        }
+        let target = self.trees.target;
+        let found = Box::pin(self.trees.first_match(path, &row.path, self.protected)).await?;
+        Ok(found.map(|path| {
+            CommandError::request(
+                format!(
+                    "{} is not mirrored, and would be deleted with its directory",
+                    target.describe(&path)
+                ),
+                format!(
+                    "move it out of {} or delete it, and run the same command again",
+                    target.describe("")
+                ),
+            )
+        }))
     }
 
     /// Returns the changes that would be lost with the entry of `row`, which is now at `path`.

@@ -427,16 +427,46 @@ fn an_interrupted_pass_without_changes_leaves_no_snapshot() {
     assert!(steps > 1);
 }
 
-#[test]
-fn the_targets_data_in_an_excluded_path_is_not_deleted_with_its_directory() {
+/// Returns sites on which `/a/b` is protected, and whose next pass deletes `/a`.
+fn before_a_protected_deletion() -> Sites {
     let protected = Exclusions(vec![&["*", "b"]]);
     let mut sites = Sites { has_trash: true, protected, ..Sites::new() };
     sites.source.live.get_mut().create("/a", Data::Directory).unwrap();
     sites.catch_up(Run::Pass);
-    sites.target.live.get_mut().create("/a/b", Data::File(vec![1])).unwrap();
-    sites.catch_up(Run::Pass);
     sites.source.live.get_mut().delete("/a").unwrap();
-    assert!(sites.run(Run::Pass).unwrap_err().to_string().contains("/a/b is not mirrored"));
+    sites
+}
+
+#[test]
+fn the_targets_data_in_an_excluded_path_is_not_deleted_with_its_directory() {
+    let mut sites = before_a_protected_deletion();
+    sites.target.live.get_mut().create("/a/b", Data::File(vec![1])).unwrap();
+    for run in [Run::Pass, Run::Overwrite, Run::Overwrite] {
+        assert!(sites.run(run).unwrap_err().to_string().contains("/a/b is not mirrored"));
+    }
     sites.target.live.get_mut().delete("/a/b").unwrap();
-    sites.catch_up(Run::Pass);
+    sites.catch_up(Run::Overwrite);
+}
+
+#[test]
+fn data_written_to_an_excluded_path_at_any_step_is_kept() {
+    for steps in 0.. {
+        let mut sites = before_a_protected_deletion();
+        let is_written = Rc::new(Cell::new(false));
+        let written = Rc::clone(&is_written);
+        let done = Cell::new(0);
+        sites.target.hook = Some(Rc::new(move |model| {
+            if done.replace(done.get() + 1) == steps {
+                written.set(model.live.borrow_mut().create("/a/b", Data::File(vec![1])).is_some());
+            }
+            true
+        }));
+        let result = sites.run(Run::Pass);
+        if !is_written.get() {
+            assert!(result.is_ok() && steps > 1);
+            break;
+        }
+        assert!(sites.target.live.get_mut().get("/a/b").is_some(), "at step {steps}");
+        assert!(result.unwrap_err().to_string().contains("/a/b is not mirrored"));
+    }
 }

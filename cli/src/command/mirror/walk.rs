@@ -147,24 +147,26 @@ impl<'a, S: Site> Trees<'a, S> {
         Ok(changes)
     }
 
-    /// Returns an entry of the target that lies below the directory `path`, and matches one of `patterns`.
+    /// Returns a path of the target that lies below the directory `origin`, and matches one of `patterns`. That
+    /// directory is now at `path`.
     pub(super) async fn first_match(
         &self,
         path: &str,
+        origin: &str,
         patterns: &Exclusions,
     ) -> Outcome<Option<String>> {
         let none = Exclusions::default();
-        let list = |path: &str| Rows {
+        let list = |path: &str, origin: &str| Rows {
             excluded: &none,
-            ..self.list(path, path, [false, false, false, true])
+            ..self.list(path, origin, [false, false, false, true])
         };
-        let mut open = Vec::from_iter(patterns.affects(path).then(|| list(path)));
+        let mut open = Vec::from_iter(patterns.affects(origin).then(|| list(path, origin)));
         while let Some(row) = next_row(&mut open).await? {
-            if patterns.contains(&row.path) {
-                return Ok(Some(row.path));
+            if patterns.contains(&row.origin) {
+                return Ok(Some(row.origin));
             }
-            if patterns.affects(&row.path) && row.current.as_ref().is_some_and(Node::is_dir) {
-                open.push(list(&row.path));
+            if patterns.affects(&row.origin) && row.current.as_ref().is_some_and(Node::is_dir) {
+                open.push(list(&row.path, &row.origin));
             }
         }
         Ok(None)
