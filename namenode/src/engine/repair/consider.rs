@@ -19,12 +19,6 @@ const SLICE_BLOCKS: Limit = Limit::new("namenode.repair_scan", 128);
 /// The same for a survey, whose blocks share pages of the store.
 const SURVEY_BLOCKS: Limit = Limit::new("namenode.survey_batch", 512);
 
-/// Returns whether a survey of `surveyed` datanodes should replace the scans of `scanned` ones. If these are a small
-/// part, their own scans find a last replica much sooner.
-fn replaces_scans(surveyed: usize, scanned: usize) -> bool {
-    scanned * 4 > surveyed
-}
-
 impl RepairPlanner {
     /// Assesses the next batch of each running scan, and of the blocks whose retry time has come.
     pub(super) fn scan(
@@ -89,8 +83,7 @@ impl RepairPlanner {
         if is_large {
             self.surveys.hurry();
         }
-        let is_surveyed = is_large && replaces_scans(around.cluster.absent().count(), together);
-        if !(is_surveyed && self.surveys.is_reading(node)) {
+        if !(is_large && self.surveys.is_reading(node) && self.surveys.replaces_scans(together)) {
             self.scans.start_node(node);
         }
         Ok(())
@@ -102,14 +95,14 @@ impl RepairPlanner {
         count: usize,
         around: &PlannerContext<'_>,
     ) -> Result<(), StoreError> {
-        if let Some(nodes) = self.surveys.begin_if_due(now, &mut self.queue, around.cluster)
-            && replaces_scans(nodes.len(), self.scans.node_count())
-        {
-            for node in nodes {
-                self.scans.stop_node(*node);
-            }
+        let PlannerContext { cluster, tables, .. } = *around;
+        if self.surveys.begin_if_due(now, &mut self.queue, cluster, tables)? {
+            let surveys = &self.surveys;
+            self.scans.stop_nodes(|node| {
+                surveys.covers(node) && surveys.replaces_scans(cluster.lost_together(node))
+            });
         }
-        let Some((source, blocks)) = self.surveys.next_batch(count, around.tables)? else {
+        let Some((source, blocks)) = self.surveys.next_batch(count, tables)? else {
             return Ok(());
         };
         for id in blocks {

@@ -197,9 +197,9 @@ impl Scans {
         self.nodes.insert(node, None);
     }
 
-    /// Returns the number of nodes whose scan is running or due.
-    pub(super) fn node_count(&self) -> usize {
-        self.nodes.len()
+    /// Cancels the scans of the nodes that match `is_replaced`.
+    pub(super) fn stop_nodes(&mut self, is_replaced: impl Fn(NodeId) -> bool) {
+        self.nodes.retain(|node, _| !is_replaced(*node));
     }
 
     /// Cancels the scan of the blocks on `node`.

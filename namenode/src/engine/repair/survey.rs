@@ -53,6 +53,8 @@ pub struct Surveys {
     listing: Option<Listing>,
     /// The datanodes whose blocks the latest survey reads.
     nodes: BTreeSet<NodeId>,
+    /// How many of them had replicas when it began.
+    nodes_with_replicas: usize,
     /// The datanodes that have been offline since the latest survey began.
     offline: BTreeSet<NodeId>,
     /// Where the latest batch began.
@@ -73,6 +75,7 @@ impl Surveys {
             segments: VecDeque::new(),
             listing: None,
             nodes: BTreeSet::new(),
+            nodes_with_replicas: 0,
             offline: BTreeSet::new(),
             batch: None,
             resume: None,
@@ -103,20 +106,35 @@ impl Surveys {
         self.offline.contains(&node)
     }
 
+    /// Returns whether the latest survey reads the blocks of `node`.
+    pub(super) fn covers(&self, node: NodeId) -> bool {
+        self.nodes.contains(&node)
+    }
+
+    /// Returns whether the latest survey should replace the scans of datanodes that were lost `together`. If these are
+    /// a small part of it, their own scans find a last replica much sooner.
+    pub(super) fn replaces_scans(&self, together: usize) -> bool {
+        together * 4 > self.nodes_with_replicas
+    }
+
     /// Returns whether the first survey has ended.
     pub fn has_completed(&self) -> bool {
         self.has_completed
     }
 
-    /// Starts a survey if one is due. Returns the datanodes whose blocks it will read.
+    /// Starts a survey if one is due, and returns whether it did.
+    ///
+    /// # Errors
+    /// If the store fails.
     pub fn begin_if_due(
         &mut self,
         now: Uptime,
         queue: &mut RepairQueue,
         cluster: &Cluster,
-    ) -> Option<&BTreeSet<NodeId>> {
+        tables: &dyn Tables,
+    ) -> Result<bool, StoreError> {
         if !self.segments.is_empty() || !self.is_due(now, queue) {
-            return None;
+            return Ok(false);
         }
         let ids = |is_wanted: &dyn Fn(&Node) -> bool| {
             let nodes = cluster.with_forgotten();
@@ -131,6 +149,10 @@ impl Surveys {
         if is_off(Safeguard::RescanAfterOverflow) {
             self.nodes.clear();
         }
+        self.nodes_with_replicas = 0;
+        for node in &self.nodes {
+            self.nodes_with_replicas += usize::from(view::replica_sum(tables, *node)?.count > 0);
+        }
         let sources = [Source::Nodes, Source::Misreplicated].into_iter();
         self.segments = segments(sources, self.resume.take());
         self.batch = None;
@@ -138,7 +160,7 @@ impl Surveys {
         self.repairs_before = queue.repairs_started();
         self.rest.begin();
         queue.overflow_mut().begin_survey();
-        Some(&self.nodes)
+        Ok(true)
     }
 
     fn is_due(&self, now: Uptime, queue: &RepairQueue) -> bool {

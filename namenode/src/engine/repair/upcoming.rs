@@ -89,6 +89,9 @@ mod tests {
         world.advance_to(world.now + LIVENESS.dead_after * 2);
         world.poll();
         world.lose(6);
+        // The survey replaces the scans of a later and larger loss, but not this one.
+        world.advance_to(world.now + LIVENESS.dead_after * 2);
+        (9..=10).for_each(|node| world.lose(node));
         world.planner.surveys.hurry();
         scan(&mut world);
         assert_eq!(world.planner.queue.tracked_after(BlockId(last[0].0 - 1), 2), last);
@@ -96,9 +99,12 @@ mod tests {
 
     #[test]
     fn a_large_loss_is_read_only_by_surveys() {
-        let mut world = World::with_limits(&["/a"; 4], RepairLimits { tracked_max: 8, ..LIMITS });
+        let mut world = World::with_limits(&["/a"; 7], RepairLimits { tracked_max: 8, ..LIMITS });
         let blocks: Vec<BlockId> =
             (0..9).map(|name| world.file(&format!("/{name}"), 3, &[1, 2, 3])).collect();
+        // Retired datanodes have no replicas, so they do not enlarge the survey.
+        (5..=7).for_each(|node| world.lose(node));
+        world.advance_to(world.now + LIVENESS.dead_after * 2);
         world.poll();
         world.lose(1);
         scan(&mut world);
