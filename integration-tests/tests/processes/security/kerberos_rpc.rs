@@ -6,6 +6,7 @@ mod tokens;
 
 use std::fmt::Debug;
 use std::fs;
+use std::process::Command;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -22,10 +23,11 @@ use doldam_integration_tests::hadoop_client::realm::{self, PROTECTIONS};
 use doldam_integration_tests::hadoop_client::{
     Client, Config, CreateOptions, Error, Event, encode,
 };
-use doldam_kerberos::Protection;
+use doldam_kerberos::{Protection, testing};
 use doldam_runtime::Seams;
 use doldam_runtime::net::RealNet;
 use doldam_runtime::random::SystemRandom;
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -220,13 +222,32 @@ async fn a_follower_with_an_old_keytab_or_none_sends_clients_to_the_leader() {
     assert_refused(result, class::STANDBY, "key version 2");
     assert_refused(site.with(newer).status("/").await, class::ACCESS_CONTROL, "key version 2");
 
+    let only_http = testing::keytab(&[("HTTP/localhost@EXAMPLE.TEST", 1)]);
     let settings = site.cluster.folder().join("config.toml");
     let text = fs::read_to_string(&settings).unwrap();
-    fs::write(settings, text.replace("kerberos_keytab", "# kerberos_keytab")).unwrap();
-    assert!(site.cluster.server(follower).stop());
-    site.cluster.server(follower).restart();
-    site.cluster.wait_for_leader(&[0, 1, 2]).await;
-    assert!(login::negotiate(&mut connect(&address).await).await.unwrap_err().is(class::STANDBY));
+    let no_keytab = text.replace("kerberos_keytab", "# kerberos_keytab").into_bytes();
+    for (file, content) in [(site.files.path().join("keytab"), only_http), (settings, no_keytab)] {
+        fs::write(file, content).unwrap();
+        assert!(site.cluster.server(follower).stop());
+        site.cluster.server(follower).restart();
+        site.cluster.wait_for_leader(&[0, 1, 2]).await;
+        let offer = login::negotiate(&mut connect(&address).await).await;
+        assert!(offer.unwrap_err().is(class::STANDBY));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reload_gives_up_on_a_stalled_keytab_and_keeps_the_keys() {
+    let site = Site::start(Layout::new(0)).await;
+    let keytab = site.files.path().join("keytab");
+    fs::remove_file(&keytab).unwrap();
+    // Opening a named pipe waits for its writer.
+    assert!(Command::new("mkfifo").arg(&keytab).status().unwrap().success());
+    let namenode = &site.cluster.namenode;
+    kill_process(Pid::from_raw(namenode.id().cast_signed()).unwrap(), Signal::HUP).unwrap();
+    let gave_up = || async { namenode.log().find("reading the keytab timed out") };
+    site.cluster.until("the reload ends", gave_up).await;
+    site.user("ann").status("/").await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
