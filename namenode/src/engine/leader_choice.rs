@@ -27,6 +27,8 @@ const CLIENT_WAIT_MIN: Duration = Duration::from_secs(1);
 const CLIENT_WAIT_MAX: Duration = Duration::from_secs(16);
 /// A handover no longer lengthens that wait after this time.
 const CLIENT_BACKOFF_KEPT: Duration = Duration::from_mins(3);
+/// A cluster tolerates a second of a follower's advantage for each this many datanodes.
+const DATANODES_PER_SECOND: usize = 200;
 
 /// The members that callers have reported as unreachable.
 #[derive(Debug, Default)]
@@ -107,6 +109,12 @@ pub(crate) fn advantage(
     }
 }
 
+/// Returns how long any advantage must last. A large cluster's leader can be silent for a second under load, and a
+/// failover there interrupts the repair for minutes.
+pub(crate) fn stall_allowance(datanodes: usize) -> Duration {
+    Duration::from_secs((datanodes.min(CALLERS_MAX) / DATANODES_PER_SECOND) as u64)
+}
+
 /// Slows down repeated handovers for clients. On overloaded machines a client gives up on every leader in turn, and
 /// would otherwise keep the leadership moving without ever being served.
 #[derive(Debug, Default)]
@@ -178,6 +186,12 @@ mod tests {
         }
         assert_eq!(waits, [1, 2, 4, 8, 16, 16]);
         assert_eq!(backoff.wait(secs(381)), secs(1));
+    }
+
+    #[test]
+    fn only_a_large_cluster_tolerates_a_stall_and_not_for_long() {
+        let allowed = [3, 199, 200, 1000, 50_000].map(|it| stall_allowance(it).as_secs());
+        assert_eq!(allowed, [0, 0, 1, 5, 5]);
     }
 
     #[test]

@@ -9,7 +9,9 @@ use doldam_runtime::planted::{Safeguard, is_off};
 use tracing::warn;
 
 use super::Runner;
-use crate::engine::leader_choice::{Advantage, ClientBackoff, HOST_REPORT_KEPT, advantage};
+use crate::engine::leader_choice::{
+    Advantage, ClientBackoff, HOST_REPORT_KEPT, advantage, stall_allowance,
+};
 use crate::engine::member_health::Evidence;
 
 /// The minimum time between two automatic handovers by one member.
@@ -54,6 +56,7 @@ impl Runner {
         let why = match outplaced {
             _ if own.is_disk_stalled || is_behind => "the disk of the leader has stalled",
             _ if own.is_disk_full => "the disk of the leader is full",
+            Some(_) if self.datanodes().is_some_and(|it| lasted < stall_allowance(it)) => return,
             Some(Advantage::MostDatanodes) if lasted >= self.election_timeout() / 2 => {
                 "most datanodes reach a follower, but not the leader"
             }
@@ -78,17 +81,20 @@ impl Runner {
         }
     }
 
+    /// Returns the number of datanodes that are not dead, if this member leads.
+    fn datanodes(&self) -> Option<usize> {
+        let leading = self.role.leading()?;
+        let cluster = leading.cluster_state.cluster();
+        Some(cluster.count(NodeState::Live) + cluster.count(NodeState::Suspect))
+    }
+
     fn advantage_of(&self, follower: &Evidence<'_>) -> Option<Advantage> {
         let gained = follower.condition?.cut_off.as_ref().filter(|it| it.member == self.id)?;
         if gained.datanodes.len() + gained.hosts.len() == 0 || is_off(Safeguard::HandOverWhenCutOff)
         {
             return None;
         }
-        let datanodes = {
-            let leading = self.role.leading()?;
-            let cluster = leading.cluster_state.cluster();
-            cluster.count(NodeState::Live) + cluster.count(NodeState::Suspect)
-        };
+        let datanodes = self.datanodes()?;
         let (reach, ago) = (&self.role.reach, |time| self.now.saturating_sub(time));
         let lost = reach.reports().cut_off_from(follower.record.id, ago(HOST_REPORT_KEPT));
         advantage(gained, &lost, &reach.served_since(ago(SERVED_FOR)), datanodes)
