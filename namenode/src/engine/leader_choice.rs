@@ -27,7 +27,7 @@ const CLIENT_WAIT_MIN: Duration = Duration::from_secs(1);
 const CLIENT_WAIT_MAX: Duration = Duration::from_secs(16);
 /// A handover no longer lengthens that wait after this time.
 const CLIENT_BACKOFF_KEPT: Duration = Duration::from_mins(3);
-/// A cluster tolerates a second of a follower's advantage for each this many datanodes.
+/// The number of datanodes that add one second to the [`stall_allowance`].
 const DATANODES_PER_SECOND: usize = 200;
 
 /// The members that callers have reported as unreachable.
