@@ -1,4 +1,5 @@
-//! Restarts streaming calls that a failover interrupts. The client library retries all other calls by itself.
+//! Restarts the streaming calls that the client library cannot resume after a failover: backups, and `fsck` with older
+//! namenodes.
 
 use std::time::Duration;
 

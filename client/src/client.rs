@@ -493,7 +493,7 @@ impl Client {
     }
 
     /// Streams the health of every file at or under `path` or, with `only_findings`, of only the files with problems.
-    /// Errors are returned as items.
+    /// The walk resumes after a failover. Errors are returned as items.
     pub fn fsck(&self, path: impl AsRef<str>, only_findings: bool) -> FsckStream {
         match parse(path.as_ref()) {
             Ok(path) => FsckStream::new(Arc::clone(&self.inner.metadata), path, only_findings),

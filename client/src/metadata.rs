@@ -20,6 +20,7 @@ mod endpoints;
 mod entry_calls;
 mod erasure_calls;
 mod failover;
+mod fsck;
 mod hadoop_call;
 mod lease;
 mod member_calls;

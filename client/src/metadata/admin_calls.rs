@@ -4,13 +4,12 @@ use std::pin::pin;
 
 use doldam_proto::FsError;
 use doldam_proto::limits::GRPC_MESSAGE_BYTES_MAX;
-use doldam_proto::path::FsPath;
 use doldam_proto::wire::backup_service_client::BackupServiceClient;
 use doldam_proto::wire::{self, admin_service_client::AdminServiceClient};
 use doldam_runtime::grpc::Channel;
-use futures::future::{BoxFuture, ready};
+use futures::future::BoxFuture;
 use futures::stream::BoxStream;
-use futures::{FutureExt, StreamExt, TryStreamExt};
+use futures::{FutureExt, StreamExt};
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
@@ -20,10 +19,10 @@ use super::{Endpoint, Metadata, bad_answer, within_deadline};
 use crate::admin::{BalanceReport, ClusterReport, ClusterStatus, DatanodeReport, RepairReport};
 use crate::error::{ClientError, NamenodeFailure};
 
-type Messages<A> = BoxStream<'static, Result<A, ClientError>>;
+pub(super) type Messages<A> = BoxStream<'static, Result<A, ClientError>>;
 type StreamCall<A> = BoxFuture<'static, Result<Response<tonic::Streaming<A>>, Status>>;
 
-fn service(endpoint: &Endpoint) -> AdminServiceClient<Channel> {
+pub(super) fn service(endpoint: &Endpoint) -> AdminServiceClient<Channel> {
     AdminServiceClient::new(endpoint.channel())
         .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
         .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX)
@@ -166,22 +165,6 @@ impl Metadata {
         self.call(&mut retry, &self.new_trace(), method, request).await
     }
 
-    /// Starts an `fsck` walk. Each file's result or sign of progress must arrive within `operation_timeout`.
-    pub(crate) async fn fsck(
-        &self,
-        path: &FsPath,
-        options: wire::FsckRequest,
-    ) -> Result<Messages<wire::FsckFile>, ClientError> {
-        let request =
-            wire::FsckRequest { path: path.to_string(), report_progress: true, ..options };
-        let call = |endpoint: &Endpoint, request| {
-            let mut service = service(endpoint);
-            async move { service.fsck(request).await }.boxed()
-        };
-        let messages = self.stream("fsck", request, call).await?;
-        Ok(messages.try_filter(|file| ready(!file.path.is_empty())).boxed())
-    }
-
     pub(crate) fn backup(&self) -> BoxFuture<'_, Result<Messages<wire::BackupPart>, ClientError>> {
         let call = |endpoint: &Endpoint, request| {
             let mut service = BackupServiceClient::new(endpoint.channel());
@@ -190,9 +173,8 @@ impl Metadata {
         Box::pin(self.stream("backup", wire::BackupRequest {}, call))
     }
 
-    /// Starts a streaming call. Its timeout applies to each message. An interrupted stream is not resumed, because the
-    /// caller has seen a part of it.
-    async fn stream<Q: Clone, A: Send + 'static>(
+    /// Starts a streaming call. Its timeout applies to each message. An interrupted stream ends with an error.
+    pub(super) async fn stream<Q: Clone, A: Send + 'static>(
         &self,
         operation: &'static str,
         question: Q,

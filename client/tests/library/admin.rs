@@ -62,6 +62,34 @@ async fn a_walk_hands_out_files_as_they_are_found_and_ends_with_its_error() {
 }
 
 #[tokio::test]
+async fn an_interrupted_walk_resumes_only_where_the_namenode_confirms_it() {
+    let cluster = FakeCluster::start(0).await;
+    let client = cluster.client().await;
+    let at =
+        |position: &str| Ok(wire::FsckFile { position: position.into(), ..Default::default() });
+    let found = |path| Ok(file(path, wire::BlockHealth::Missing));
+    let lost = || Err(FsError::AnswerLost);
+    let outcome = async |later: Vec<_>| {
+        let walks = &cluster.namenode.admin.walks;
+        *walks.lock() = later.into();
+        walks.lock().push_front(("", vec![at("."), found("/a"), lost()]));
+        let results: Vec<_> = client.fsck("/", true).collect().await;
+        assert!(walks.lock().is_empty());
+        let name = |result: Result<_, ClientError>| match result {
+            Ok(doldam_client::FsckFile { path, .. }) => path,
+            Err(error) => format!("{:?}", error.refusal().unwrap()),
+        };
+        results.into_iter().map(name).collect::<Vec<_>>()
+    };
+    let twice = vec![("/a", vec![at("/a"), at("/c"), lost()]), ("/c", vec![at("/c"), found("/d")])];
+    assert_eq!(outcome(twice).await, ["/a", "/d"]);
+    let older_leader = vec![("/a", vec![at(""), found("/a")])];
+    assert_eq!(outcome(older_leader).await, ["/a", "AnswerLost"]);
+    let without_progress = vec![("/a", vec![at("/a"), lost()]); 5];
+    assert_eq!(outcome(without_progress).await, ["/a", "AnswerLost"]);
+}
+
+#[tokio::test]
 async fn decommission_maintenance_and_recommission_requests_reach_the_namenode() {
     let cluster = FakeCluster::start(0).await;
     let client = cluster.client().await;

@@ -143,6 +143,14 @@ impl Cluster {
             Liveness::Dead => true,
         })
     }
+
+    /// Counts the datanodes that may be running, and have not confirmed their replicas to this namenode yet. Those
+    /// that the last leader had lost count only at first, because that leader may have been cut off.
+    pub(crate) fn block_reports_awaited(&self, now: Uptime) -> usize {
+        let is_early = now < self.started.saturating_add(self.limits.suspect_after);
+        let may_run = |node: &Node| is_early || node.state() != NodeState::Dead;
+        self.nodes().filter(|node| !node.confirmed && !node.written_off && may_run(node)).count()
+    }
 }
 
 /// Lets tests measure how many datanodes an operation examines.

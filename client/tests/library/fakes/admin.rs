@@ -1,5 +1,6 @@
 //! The administration service of the fake namenode.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use doldam_proto::FsError;
@@ -10,11 +11,15 @@ use tonic::{Request, Response, Status};
 
 use super::CLUSTER;
 
+type Walk = Vec<Result<wire::FsckFile, FsError>>;
+
 /// Scripted responses to administration calls. `findings` are the results of `fsck`, and an error among them ends the
 /// walk. A sign of progress precedes each.
 #[derive(Clone, Default)]
 pub(crate) struct FakeAdmin {
-    pub(crate) findings: Arc<Mutex<Vec<Result<wire::FsckFile, FsError>>>>,
+    pub(crate) findings: Arc<Mutex<Walk>>,
+    /// Whole responses to `fsck`, which are used first. Each follows the `resume_after` that its call must have.
+    pub(crate) walks: Arc<Mutex<VecDeque<(&'static str, Walk)>>>,
     pub(crate) report: Arc<Mutex<wire::ReportResponse>>,
     pub(crate) repair: Arc<Mutex<wire::RepairResponse>>,
     /// The `SetNodeMode` requests received so far.
@@ -169,6 +174,10 @@ impl AdminService for FakeAdmin {
         request: Request<wire::FsckRequest>,
     ) -> Result<Response<Self::FsckStream>, Status> {
         assert!(request.get_ref().report_progress, "a long walk would time out");
+        if let Some((resume_after, walk)) = self.walks.lock().pop_front() {
+            assert_eq!(request.get_ref().resume_after, resume_after);
+            return Ok(Response::new(stream::iter(walk).map(|it| Ok(it?)).boxed()));
+        }
         let findings = self.findings.lock().clone().into_iter();
         let findings = findings.flat_map(|finding| [Ok(wire::FsckFile::default()), finding]);
         let findings = findings.map(|finding| finding.map_err(Status::from));

@@ -4,7 +4,7 @@
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 
-use doldam_client::{Client, FsError, GetOptions};
+use doldam_client::{BlockHealth, Client, FsError, GetOptions};
 use doldam_integration_tests::cluster::Cluster;
 use doldam_integration_tests::cluster::content::{b3sum, bytes, write_file};
 use doldam_integration_tests::cluster::midway::{Midway, put_options};
@@ -12,6 +12,7 @@ use doldam_proto::error::ErrorKind;
 use doldam_proto::wire::StatRequest;
 use doldam_proto::wire::client_service_client::ClientServiceClient;
 use futures::future::join_all;
+use futures::{StreamExt, TryStreamExt, stream};
 use tonic::transport::Channel;
 
 use super::{ALL, Files, Writers, assert_contains, expect, http, layout, members, others};
@@ -116,6 +117,32 @@ async fn transfers_continue_when_the_leader_is_killed_frozen_or_terminated() {
     }
     cluster.wait_for_group(&ALL).await;
     cluster.wait_until_healed("/").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn fsck_reports_each_file_once_across_a_handover_and_a_killed_leader() {
+    let mut cluster = Cluster::start_as(layout(3).tolerating_stalls()).await;
+    let client = cluster.client().await;
+    // Each third of the results exceeds what a stream can buffer.
+    let deep = format!("/{}", "d".repeat(250)).repeat(15);
+    client.mkdir(&deep, true).await.unwrap();
+    let paths: Vec<String> = (0..1800).map(|number| format!("{deep}/{number:04}")).collect();
+    let write = async |number: usize| {
+        let contents = vec![7; usize::from(number.is_multiple_of(20))];
+        client.write(&paths[number], &contents).await.unwrap();
+    };
+    stream::iter(0..paths.len()).for_each_concurrent(16, write).await;
+    cluster.wait_until_healed("/").await;
+
+    let mut walk = client.fsck("/", false);
+    let mut files = vec![walk.try_next().await.unwrap().unwrap()];
+    let next = others(cluster.wait_for_group(&ALL).await)[0];
+    super::hand_over(&cluster, next).await;
+    files.extend(walk.by_ref().take(900).map(Result::unwrap).collect::<Vec<_>>().await);
+    cluster.server(next).kill();
+    files.extend(walk.map(Result::unwrap).collect::<Vec<_>>().await);
+    assert!(files.iter().map(|file| &file.path).eq(&paths), "{} files", files.len());
+    assert!(files.iter().all(|file| file.health == BlockHealth::Healthy));
 }
 
 /// Sends one `Stat` to one namenode, without retries.

@@ -9,11 +9,12 @@ use doldam_proto::id::NodeId;
 use doldam_proto::path::FsPath;
 use doldam_proto::wire::BlockHealth;
 use doldam_proto::{FsError, wire};
+use doldam_runtime::clock::Uptime;
 use doldam_runtime::limit::Limit;
 use futures::future::BoxFuture;
-use futures::{FutureExt, Stream, stream};
+use futures::{FutureExt, Stream, StreamExt, stream};
 use tokio::task::yield_now;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::file_survey::FileSurvey;
 use crate::engine::cluster::Cluster;
@@ -34,6 +35,10 @@ const BLOCKS_LISTED_MAX: usize = 10_000;
 const DENIALS_MAX: usize = 8;
 /// The time between signs of progress while the caller's permissions are checked.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
+/// How long a resumed walk waits for the next block report. Without them, healthy files look under-replicated.
+const REPORTS_WAIT_MAX: Duration = Duration::from_mins(1);
+/// The position before the first file.
+const START: &str = ".";
 
 /// The state of a running fsck traversal.
 struct Walk {
@@ -48,6 +53,10 @@ struct Walk {
     request: wire::FsckRequest,
     ahead: VecDeque<FileStatus>,
     next: Next,
+    /// The last file that was checked, or [`START`].
+    position: String,
+    /// While a resumed walk waits: the fewest block reports that were outstanding, and since when.
+    awaited: Option<(usize, Uptime)>,
 }
 
 enum Next {
@@ -59,8 +68,8 @@ enum Next {
 /// Streams the fsck result for every file under `path`, or only for files with problems if `only_findings` is set.
 ///
 /// A walk without findings can outlast a client's timeout. With `report_progress`, an empty result therefore follows
-/// each batch of directory entries and each large file that is left out. It is also sent during a long permission
-/// check.
+/// each batch of directory entries and each large file that is left out. It is also sent first, and during a long
+/// wait. It has the position at which another call can resume the walk.
 pub(in crate::rpc) fn files(
     context: Arc<Context>,
     caller: Option<wire::Caller>,
@@ -73,7 +82,10 @@ pub(in crate::rpc) fn files(
         let path = path.clone();
         async move { context.summarize(&caller, &path).await.map(drop) }.boxed()
     });
+    let is_resumed = !request.resume_after.is_empty();
     let walk = Walk {
+        position: if is_resumed { request.resume_after.clone() } else { START.to_owned() },
+        awaited: is_resumed.then_some((usize::MAX, Uptime::ZERO)),
         context,
         caller,
         tree_check,
@@ -83,26 +95,48 @@ pub(in crate::rpc) fn files(
         ahead: VecDeque::new(),
         next: Next::Start,
     };
-    stream::try_unfold(walk, |mut walk| async {
+    let first = walk.request.report_progress.then(|| Ok(walk.progress()));
+    stream::iter(first).chain(stream::try_unfold(walk, |mut walk| async {
         let file = walk.next_file().await?;
         Ok(file.map(|file| (file, walk)))
-    })
+    }))
 }
 
 impl Walk {
+    fn progress(&self) -> wire::FsckFile {
+        wire::FsckFile { position: self.position.clone(), ..wire::FsckFile::default() }
+    }
+
+    fn awaits_block_reports(&mut self) -> bool {
+        let Some((fewest, since)) = self.awaited else { return false };
+        let now = self.context.cluster_state.now();
+        let count = self.context.cluster_state.cluster().block_reports_awaited(now);
+        let since = if count < fewest { now } else { since };
+        let waits = count > 0 && now < since + REPORTS_WAIT_MAX && !self.context.driver.has_ended();
+        self.awaited = waits.then_some((count.min(fewest), since));
+        waits
+    }
+
     async fn next_file(&mut self) -> Result<Option<wire::FsckFile>, FsError> {
         while let Some(check) = &mut self.tree_check {
             if let Ok(checked) = timeout(PROGRESS_INTERVAL, check).await {
                 checked?;
                 self.tree_check = None;
             } else if self.request.report_progress {
-                return Ok(Some(wire::FsckFile::default()));
+                return Ok(Some(self.progress()));
+            }
+        }
+        while self.awaits_block_reports() {
+            sleep(PROGRESS_INTERVAL).await;
+            if self.request.report_progress {
+                return Ok(Some(self.progress()));
             }
         }
         loop {
             while let Some(status) = self.ahead.pop_front() {
                 self.check_listing(&status.path).await?;
                 let file = self.check(status).await?;
+                self.position.clone_from(&file.path);
                 let has_finding = file.health() != BlockHealth::Healthy || file.misreplicated > 0;
                 if !self.request.only_findings || has_finding {
                     return Ok(Some(file));
@@ -110,7 +144,7 @@ impl Walk {
                 if self.request.report_progress
                     && file.block_count as usize >= BLOCKS_PER_LOCK.get()
                 {
-                    return Ok(Some(wire::FsckFile::default()));
+                    return Ok(Some(self.progress()));
                 }
             }
             let cursor = match std::mem::replace(&mut self.next, Next::End) {
@@ -118,11 +152,13 @@ impl Walk {
                 Next::From(cursor) => Some(cursor),
                 Next::End => return Ok(None),
             };
-            let path = &self.path;
-            let walk = self
-                .context
-                .driver
-                .read(|tables| view::walk(tables, path, cursor, ENTRIES_PER_LOCK.get()));
+            let walk = self.context.driver.read(|tables| {
+                if cursor.is_none() && self.position != START {
+                    view::walk_after(tables, &self.path, &self.position, ENTRIES_PER_LOCK.get())
+                } else {
+                    view::walk(tables, &self.path, cursor, ENTRIES_PER_LOCK.get())
+                }
+            });
             let slice = walk.await?;
             self.ahead.extend(slice.files);
             if let Some(cursor) = slice.next {
@@ -131,7 +167,7 @@ impl Walk {
             // Reads rarely wait, so the walk would otherwise keep its connection from answering keepalive pings.
             yield_now().await;
             if self.request.report_progress {
-                return Ok(Some(wire::FsckFile::default()));
+                return Ok(Some(self.progress()));
             }
         }
     }
@@ -171,6 +207,7 @@ impl Walk {
             block_count: 0,
             misreplicated: 0,
             erasure: None,
+            position: String::new(),
             denials: Vec::new(),
         };
         let survey = self

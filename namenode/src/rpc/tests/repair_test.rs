@@ -188,7 +188,45 @@ async fn an_fsck_without_findings_shows_its_progress_only_to_clients_that_ask() 
     };
     let results = server.admin().fsck(request).await.unwrap().into_inner();
     let results: Vec<_> = results.try_collect().await.unwrap();
-    assert_eq!(results, vec![wire::FsckFile::default(); 2], "one for each batch of 128 entries");
+    let progress = wire::FsckFile { position: ".".to_owned(), ..Default::default() };
+    assert_eq!(results, vec![progress; 3], "one at first, and one for each batch of 128 entries");
     assert_eq!(server.fsck(true).await, []);
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn a_resumed_fsck_waits_for_block_reports_but_not_forever() {
+    let server = Server::start().await;
+    let mut node = FakeDatanode::join(&server, 1).await;
+    let mut blocks = Vec::new();
+    for path in ["/a", "/b"] {
+        blocks.push(single_replica_file(&server, path, &mut node).await);
+    }
+    drop(node);
+    let mut server = server;
+    for does_return in [true, false] {
+        server = server.restart().await;
+        let request = wire::FsckRequest {
+            path: "/".to_owned(),
+            report_progress: true,
+            resume_after: "/a".to_owned(),
+            ..Default::default()
+        };
+        let mut results = server.admin().fsck(request).await.unwrap().into_inner();
+        for _ in 0..3 {
+            assert_eq!(results.message().await.unwrap().unwrap().position, "/a");
+        }
+        let _node = if does_return {
+            Some(FakeDatanode::join_with(&server, 1, &blocks).await)
+        } else {
+            server.clock.advance(Duration::from_mins(1));
+            None
+        };
+        let mut files: Vec<wire::FsckFile> = results.try_collect().await.unwrap();
+        files.retain(|file| !file.path.is_empty());
+        let [file] = &files[..] else { panic!("{files:?}") };
+        let wire::FsckBlock { live, unconfirmed, .. } = file.blocks[0];
+        assert_eq!((&file.path[..], live, unconfirmed), ("/b", does_return.into(), 0));
+    }
     server.stop().await;
 }

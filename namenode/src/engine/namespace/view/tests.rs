@@ -140,6 +140,23 @@ fn a_walk_visits_every_file_once_whatever_the_size_of_its_slices() {
 }
 
 #[test]
+fn a_new_walk_continues_after_a_path_that_need_not_exist() {
+    let world = tree();
+    let after = |top: &str, last: &str| view::walk_after(&world.tables, &path(top), last, 100);
+    let all = ["/a/a", "/a/b/1", "/a/b/2", "/a/c", "/a.b", "/z"];
+    let gone = [("/a/b/10", 2), ("/a/bb/x/y", 3), ("/a/c/x", 4), ("/0", 0)];
+    for (last, skipped) in all.into_iter().zip(1..).chain(gone) {
+        let files = after("/", last).unwrap().files;
+        assert_eq!(files.iter().map(|it| &it.path).collect::<Vec<_>>(), all[skipped..], "{last}");
+    }
+    assert_eq!(after("/a", "/a/b/2").unwrap().files.len(), 1);
+    assert_eq!(after("/z", "/z").unwrap().files, []);
+    for last in ["/a.b", "/z", "…/a/c", "/a/x\0/y", &format!("/a/{}", "n".repeat(256))] {
+        assert!(matches!(refusal(after("/a", last)), FsError::InvalidArgument { .. }), "{last}");
+    }
+}
+
+#[test]
 fn a_walk_resumes_after_the_namespace_changes() {
     let mut world = tree();
     let first = view::walk(&world.tables, &path("/"), None, 3).unwrap();

@@ -9,14 +9,14 @@ use std::collections::VecDeque;
 use doldam_proto::FsError;
 use doldam_proto::file::FileStatus;
 use doldam_proto::id::InodeId;
-use doldam_proto::limits::PATH_BYTES_MAX;
+use doldam_proto::limits::{NAME_BYTES_MAX, PATH_BYTES_MAX};
 use doldam_proto::path::FsPath;
 
 use super::place::{self, Place};
 use super::{child_names, status_of};
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::resolve::lookup;
-use crate::engine::records::inodes;
+use crate::engine::records::{children, inodes};
 use crate::engine::tables::Tables;
 
 /// The number of directory entries read per scan.
@@ -70,39 +70,82 @@ pub fn walk(
     cursor: Option<WalkCursor>,
     max: usize,
 ) -> Result<WalkSlice, NamespaceError> {
+    walk_at(tables, path, cursor.map_or(Start::After(""), Start::At), max)
+}
+
+/// Starts a [`walk`] that leaves out all files up to `last`, which an earlier walk of `path` visited. That file and its
+/// directories need not exist any more.
+///
+/// # Errors
+/// As for [`walk`], and `InvalidArgument` if `last` is not at or below `path`.
+pub fn walk_after(
+    tables: &dyn Tables,
+    path: &FsPath,
+    last: &str,
+    max: usize,
+) -> Result<WalkSlice, NamespaceError> {
+    let is_name = |name: &str| name.len() <= NAME_BYTES_MAX && !name.contains('\0');
+    let fits = last.len() <= PATH_BYTES_MAX && last.split('/').all(is_name);
+    match last.strip_prefix(prefix_of(path)).filter(|_| fits) {
+        Some("") => Ok(WalkSlice { files: Vec::new(), next: None }),
+        Some(rest) if rest.starts_with('/') => walk_at(tables, path, Start::After(&rest[1..]), max),
+        Some(_) | None => {
+            let why = format!("it is not a path below {path}");
+            Err(FsError::InvalidArgument { field: "resume_after".to_owned(), why }.into())
+        }
+    }
+}
+
+enum Start<'a> {
+    At(WalkCursor),
+    /// After this relative path. It is empty for the whole tree.
+    After(&'a str),
+}
+
+/// Returns what precedes `/NAME` in the paths of the entries of the directory `path`.
+fn prefix_of(path: &FsPath) -> &str {
+    if path.is_root() { "" } else { path.as_str() }
+}
+
+fn walk_at(
+    tables: &dyn Tables,
+    path: &FsPath,
+    start: Start<'_>,
+    max: usize,
+) -> Result<WalkSlice, NamespaceError> {
     if path.has_snapshot() {
         return match place::find(tables, path)? {
-            Place::Then(past, inode) => walk_from(&past, path, || Ok(inode), cursor, max),
-            Place::Now(inode) => walk_from(tables, path, || Ok(inode), cursor, max),
+            Place::Then(past, inode) => walk_from(&past, path, || Ok(inode), start, max),
+            Place::Now(inode) => walk_from(tables, path, || Ok(inode), start, max),
             Place::Snapshots(_) => {
                 let why = "specify the snapshot to traverse".to_owned();
                 Err(FsError::NotAllowed { path: path.as_str().to_owned(), why }.into())
             }
         };
     }
-    walk_from(tables, path, || lookup(tables, path), cursor, max)
+    walk_from(tables, path, || lookup(tables, path), start, max)
 }
 
-/// Walks `tables`, which are the current state or a snapshot view. `start` resolves `path` when there is no cursor.
+/// Walks `tables`, which are the current state or a snapshot view. `top` resolves `path` when there is no cursor.
 fn walk_from(
     tables: &dyn Tables,
     path: &FsPath,
-    start: impl FnOnce() -> Result<InodeId, NamespaceError>,
-    cursor: Option<WalkCursor>,
+    top: impl FnOnce() -> Result<InodeId, NamespaceError>,
+    start: Start<'_>,
     max: usize,
 ) -> Result<WalkSlice, NamespaceError> {
     let mut files = Vec::new();
-    let mut at = if let Some(cursor) = cursor {
-        cursor
-    } else {
-        let inode = start()?;
-        let record = inodes::require(tables, inode)?;
-        if record.file.is_some() {
-            files.push(status_of(path.as_str().to_owned(), inode, &record)?);
-            return Ok(WalkSlice { files, next: None });
+    let mut at = match start {
+        Start::At(cursor) => cursor,
+        Start::After(last) => {
+            let inode = top()?;
+            let record = inodes::require(tables, inode)?;
+            if record.file.is_some() {
+                files.push(status_of(path.as_str().to_owned(), inode, &record)?);
+                return Ok(WalkSlice { files, next: None });
+            }
+            WalkCursor::after(tables, inode, prefix_of(path), last)?
         }
-        let below = if path.is_root() { "" } else { path.as_str() };
-        WalkCursor { levels: vec![Level::new(inode, below.len())], path: below.to_owned() }
     };
     for _ in 0..max.max(1) {
         let Some((directory, name, inode)) = at.next_entry(tables)? else {
@@ -127,6 +170,28 @@ impl WalkCursor {
     /// Starts a walk below a directory that need not have a valid path. The files get paths relative to it.
     pub(crate) fn below(directory: InodeId) -> Self {
         Self { levels: vec![Level::new(directory, 0)], path: String::new() }
+    }
+
+    /// Starts a walk of the directory `top` at `path`, after the relative path `last`.
+    fn after(
+        tables: &dyn Tables,
+        top: InodeId,
+        path: &str,
+        last: &str,
+    ) -> Result<Self, NamespaceError> {
+        let mut cursor = Self { levels: Vec::new(), path: path.to_owned() };
+        let mut names = last.split('/').peekable();
+        let mut entered = Some(top);
+        while let (Some(directory), Some(name)) = (entered.take(), names.next()) {
+            let level = Level::new(directory, cursor.path.len());
+            cursor.levels.push(Level { after: name.to_owned(), ..level });
+            if names.peek().is_some() {
+                entered = children::get(tables, directory, name)?;
+                cursor.path.push('/');
+                cursor.path.push_str(name);
+            }
+        }
+        Ok(cursor)
     }
 
     /// Returns the next entry in depth-first order, and pops directories that have no more entries.
