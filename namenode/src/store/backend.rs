@@ -7,13 +7,19 @@
 
 use std::io::{self, ErrorKind};
 use std::path::Path;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
+use doldam_runtime::limit::Limit;
 use parking_lot::Mutex;
 use redb::StorageBackend;
 
 use super::checksums::{self, Checksums};
 use super::file::{CHECKSUMS_NAME, PAGE_BYTES, StoreFile};
 use super::header::{self, COPY_BYTES, Chosen, Header, Location, REDB_HEADER_BYTES};
+
+/// The most pages that are written between two syncs. A large checkpoint would otherwise fill the page cache with dirty
+/// pages, and its one long sync would delay those of the journal.
+const DIRTY_PAGES_MAX: Limit = Limit::new("namenode.store.dirty_pages", 8192).at_least(16);
 
 /// A redb storage backend that checksums every page and keeps two copies of the header.
 #[derive(Debug)]
@@ -24,6 +30,8 @@ pub(super) struct CheckedBackend {
     source: Location,
     other_is_damaged: bool,
     state: Mutex<State>,
+    /// The pages written since the last sync.
+    dirty_pages: AtomicUsize,
 }
 
 #[derive(Debug)]
@@ -50,7 +58,8 @@ impl CheckedBackend {
             return Err(tables.damaged(length, &why));
         }
         let state = Mutex::new(State { header, pending: None, durable_length: length_min });
-        Ok(Self { tables, checksums, source, other_is_damaged, state })
+        let dirty_pages = AtomicUsize::new(0);
+        Ok(Self { tables, checksums, source, other_is_damaged, state, dirty_pages })
     }
 
     /// Returns the file whose copy of the header failed its checksum, if any.
@@ -151,6 +160,7 @@ impl StorageBackend for CheckedBackend {
             self.tables.sync_data()?;
         }
         state.durable_length = length;
+        self.dirty_pages.store(0, Ordering::Relaxed);
         Ok(())
     }
 
@@ -160,7 +170,12 @@ impl StorageBackend for CheckedBackend {
             return Ok(());
         }
         let first = first_page(offset, data.len())?;
+        if self.dirty_pages.load(Ordering::Relaxed) >= DIRTY_PAGES_MAX.get() {
+            self.tables.sync_data()?;
+            self.dirty_pages.store(0, Ordering::Relaxed);
+        }
         self.tables.write(offset, data)?;
+        self.dirty_pages.fetch_add(data.len() / PAGE_BYTES, Ordering::Relaxed);
         let mut pages = data.as_chunks::<PAGE_BYTES>().0.iter().zip(first..);
         pages.try_for_each(|(page, number)| self.checksums.record(number, page))
     }

@@ -5,10 +5,15 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use doldam_runtime::disk::OpenMode;
 use doldam_runtime::random::SeededRandom;
 use doldam_test_support::disk::SimDisk;
+use redb::StorageBackend;
 
 use super::Store;
+use super::backend::CheckedBackend;
+use super::checksums::Checksums;
+use super::file::{Monitor, StoreFile};
 use super::test_store::{
     DIR, LAST, checkpoint, checksums_path, command, compare, filled, model, open, open_with_cache,
     scrub, shared, tables_path,
@@ -100,4 +105,18 @@ fn a_crash_while_the_file_shrinks_does_not_look_like_truncation() {
         }
     }
     panic!("the file never shrank");
+}
+
+#[test]
+fn a_large_checkpoint_is_synced_in_steps_of_32_mib() {
+    let disk = filled();
+    let monitor = Monitor::new(Path::new(DIR));
+    let file = |path| StoreFile::open(disk.as_ref(), path, OpenMode::Write, &monitor).unwrap();
+    let checksums = Checksums::new(file(checksums_path()), 1 << 20);
+    let backend = CheckedBackend::open(file(tables_path()), checksums).unwrap();
+    let before = disk.syncs();
+    for written_mib in 0..70 {
+        backend.write(4096, &vec![0; 1 << 20]).unwrap();
+        assert_eq!(disk.syncs() - before, written_mib / 32);
+    }
 }
