@@ -80,7 +80,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: The leader changed more than six times in 15 minutes. Each change pauses clients.
-          action: Check the namenodes' logs, disks and network. On a slow network, raise `election_timeout`.
+          action: Check the namenodes' logs, disks and network. Set `stall_allowance`, and on a slow network also raise `election_timeout`.
       - alert: DoldamMemberRebuilt
         # A rebuild at startup is counted before the first scrape.
         expr: >-

@@ -59,7 +59,7 @@ pub struct NamenodeConfig {
     /// the same list, which includes themselves, the first creates the cluster once all are running and empty.
     pub join: Vec<String>,
     /// Time without a leader after which a member starts an election, from 100ms to 1m. Each member waits up to twice
-    /// as long, at random. Use the same value on all members.
+    /// as long, at random. Use the same value on all members. See also `stall_allowance`.
     pub election_timeout: HumanDuration,
     /// Most disk space that a member uses for old log entries that another member still lacks. A member that is further
     /// behind catches up from a snapshot. Until it has, the log may also use half of the remaining free space.

@@ -223,6 +223,7 @@ async fn start(
 ) -> Result<NamenodeHandle, NamenodeError> {
     config.check()?;
     let automation = options.automation(&config)?;
+    let stall_allowance = options.fixed_stall_allowance(&config)?;
     let callers = Arc::new(callers(&config, &options, &seams).await?);
     member::correct_flipped_bit(seams.disk.as_ref(), &config.dir)?;
     let (listener, local_addr) = listen(&seams, &listen_address(&config, &seams)).await?;
@@ -253,6 +254,7 @@ async fn start(
     let setup = Setup {
         config,
         hadoop_trash,
+        stall_allowance,
         options,
         seams,
         local_addr: local_addr.clone(),

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::config::{BadSetting, NamenodeConfig};
 use crate::engine::cluster::Automation;
+use crate::engine::leader_choice::STALL_ALLOWANCE_MAX;
 use crate::engine::repair::balance::WHOLE_PPM;
 use crate::engine::repair::erasure::CONVERSIONS_MIN;
 
@@ -59,6 +60,9 @@ pub struct NamenodeOptions {
     pub auto_balance_bytes_per_sec: Option<ByteSize>,
     /// Most stripes that are converted at a time, at least 16. Above 16, each needs four datanodes.
     pub erasure_conversions_max: usize,
+    /// How long a silent leader keeps its role while its connections are open, up to 1m; 0 leaves that to
+    /// `election_timeout`. Default: 1 s per 200 datanodes and at most 5 s, or 0 if `election_timeout` is set.
+    pub stall_allowance: Option<HumanDuration>,
     /// Whether a namenode without a `join_token` waits for one in `join_token_file`, which it otherwise ignores. A
     /// namenode that is in its own `join` list always does.
     #[serde(skip)]
@@ -80,6 +84,7 @@ impl NamenodeOptions {
         "placement_weight_cap",
         "reboot_wait",
         "reboot_wait_bytes",
+        "stall_allowance",
         "system_groups",
         "system_groups_cache",
         "upload_keep",
@@ -110,6 +115,19 @@ impl NamenodeOptions {
             conversions_max: self.erasure_conversions_max,
         })
     }
+
+    /// Validates `stall_allowance`, and returns `None` if it follows the number of datanodes.
+    pub(crate) fn fixed_stall_allowance(
+        &self,
+        config: &NamenodeConfig,
+    ) -> Result<Option<Duration>, BadSetting> {
+        if let Some(long) = self.stall_allowance.filter(|it| it.0 > STALL_ALLOWANCE_MAX) {
+            let why = format!("{long} is longer than 1m");
+            return Err(BadSetting { setting: "stall_allowance", why });
+        }
+        let is_tuned = config.election_timeout != NamenodeConfig::default().election_timeout;
+        Ok(self.stall_allowance.map(|it| it.0).or(is_tuned.then_some(Duration::ZERO)))
+    }
 }
 
 impl Default for NamenodeOptions {
@@ -127,6 +145,7 @@ impl Default for NamenodeOptions {
             auto_balance_bytes_per_node: ByteSize(64 << 20),
             auto_balance_bytes_per_sec: None,
             erasure_conversions_max: 256,
+            stall_allowance: None,
             wait_for_join_token: false,
             system_groups_cache: HumanDuration(Duration::from_mins(5)),
             upload_keep: HumanDuration(Duration::from_hours(7 * 24)),
@@ -158,5 +177,19 @@ mod tests {
         assert_eq!(options.automation(&config).unwrap_err().setting, "erasure_conversions_max");
         options.auto_balance_threshold = 100;
         assert_eq!(options.automation(&config).unwrap_err().setting, "auto_balance_threshold");
+    }
+
+    #[test]
+    fn a_tuned_election_timeout_turns_the_stall_allowance_off_unless_that_is_set() {
+        let secs = Duration::from_secs;
+        let mut options = NamenodeOptions::default();
+        let mut config = NamenodeConfig::default();
+        assert_eq!(options.fixed_stall_allowance(&config).unwrap(), None);
+        config.election_timeout = HumanDuration(secs(2));
+        assert_eq!(options.fixed_stall_allowance(&config).unwrap(), Some(secs(0)));
+        options.stall_allowance = Some(HumanDuration(secs(60)));
+        assert_eq!(options.fixed_stall_allowance(&config).unwrap(), Some(secs(60)));
+        options.stall_allowance = Some(HumanDuration(secs(61)));
+        assert_eq!(options.fixed_stall_allowance(&config).unwrap_err().setting, "stall_allowance");
     }
 }

@@ -70,10 +70,15 @@ fn keep_older_meanings(root: &mut DeTable<'_>) {
     let Some(DeValue::Table(section)) = root.get_mut("namenode").map(Spanned::get_mut) else {
         return;
     };
-    let wait =
-        section.get("dead_after").map(|it| Spanned::new(it.span(), DeValue::String("0s".into())));
-    let rate = section.get("balance_bytes_per_sec").cloned();
-    for (key, value) in [("reboot_wait", wait), ("auto_balance_bytes_per_sec", rate)] {
+    let zero_if_set = |key: &str| {
+        section.get(key).map(|it| Spanned::new(it.span(), DeValue::String("0s".into())))
+    };
+    let derived = [
+        ("reboot_wait", zero_if_set("dead_after")),
+        ("stall_allowance", zero_if_set("election_timeout")),
+        ("auto_balance_bytes_per_sec", section.get("balance_bytes_per_sec").cloned()),
+    ];
+    for (key, value) in derived {
         if let Some(value) = value {
             section.entry(Spanned::new(value.span(), key.into())).or_insert(value);
         }
@@ -298,6 +303,7 @@ mod tests {
         let load = |text: &str| load(&format!("[namenode]\n{text}")).unwrap();
         assert_eq!(load("dead_after = '30s'"), load("reboot_wait = '0s'"));
         assert_eq!(load("dead_after = '30s'\nreboot_wait = '5m'"), load("reboot_wait = '5m'"));
+        assert_eq!(load("election_timeout = '600ms'"), load("stall_allowance = '0s'"));
         assert_eq!(
             load("balance_bytes_per_sec = '64MiB'"),
             load("auto_balance_bytes_per_sec = '64MiB'")

@@ -52,7 +52,7 @@ namenodes:
   minReadySeconds: 30
   # 512 MiB for metadata, 352 MiB for HTTP transfers and 128 MiB during a backup, plus a margin.
   # Raise the limit with `cache_bytes` and `overlay_bytes`.
-  # If starved members keep changing leaders, raise the CPU request or `election_timeout`.
+  # If starved members keep changing leaders, raise the CPU request or set `stall_allowance`.
   resources:
     requests: { cpu: 200m, memory: 512Mi }
     limits: { memory: 1536Mi }

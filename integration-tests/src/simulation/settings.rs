@@ -253,6 +253,10 @@ pub(super) fn namenode_options(settings: &Settings) -> NamenodeOptions {
         options.reboot_wait = Some(HumanDuration(REBOOT_WAIT));
         options.reboot_wait_bytes = ByteSize(1 << 20);
     }
+    if settings.group.is_some_and(|group| group.members == NAMENODES_MAX && group.pattern.is_none())
+    {
+        options.stall_allowance = Some(secs(2));
+    }
     options
 }
 

@@ -9,6 +9,7 @@ mod health;
 mod mistakes;
 mod operations;
 mod recovery;
+mod stalls;
 mod superseded;
 
 use std::collections::BTreeMap;

@@ -29,6 +29,8 @@ const CLIENT_WAIT_MAX: Duration = Duration::from_secs(16);
 const CLIENT_BACKOFF_KEPT: Duration = Duration::from_mins(3);
 /// The number of datanodes that add one second to the [`stall_allowance`].
 const DATANODES_PER_SECOND: usize = 200;
+/// The highest value of the setting `stall_allowance`.
+pub(crate) const STALL_ALLOWANCE_MAX: Duration = Duration::from_mins(1);
 
 /// The members that callers have reported as unreachable.
 #[derive(Debug, Default)]
@@ -109,7 +111,7 @@ pub(crate) fn advantage(
     }
 }
 
-/// Returns how long any advantage must last. A large cluster's leader can be silent for a second under load, and a
+/// Returns the default of `stall_allowance`. A large cluster's leader can be silent for a second under load, and a
 /// failover there interrupts the repair for minutes.
 pub(crate) fn stall_allowance(datanodes: usize) -> Duration {
     Duration::from_secs((datanodes.min(CALLERS_MAX) / DATANODES_PER_SECOND) as u64)

@@ -188,6 +188,14 @@ impl Consensus {
         !self.node.raft.has_pending_conf() && self.log().durable_record() >= self.membership_record
     }
 
+    /// Keeps the next tick from starting an election, or from checking the leader's quorum. A handover still times out.
+    pub(super) fn postpone_timeout(&mut self) {
+        let raft = &mut self.node.raft;
+        if raft.lead_transferee.is_none() {
+            raft.election_elapsed = raft.election_elapsed.min(ELECTION_TICKS as usize - 2);
+        }
+    }
+
     /// Advances Raft's clock by one tick. `is_behind` means that this member lags in applying entries. It then uses a
     /// long election timeout, so that other members start an election first.
     pub(super) fn tick(&mut self, random: &dyn Random, is_behind: bool) {

@@ -1,5 +1,7 @@
 //! The ordered stream from this member to one peer. Messages that cannot be sent are dropped: Raft repeats them.
 
+use std::error::Error as _;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +17,7 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::DropGuard;
-use tonic::Status;
+use tonic::{Code, Status};
 use tracing::debug;
 
 use super::{Input, Member};
@@ -58,11 +60,13 @@ struct Outgoing {
     status: PeerStatus,
     /// Whether the last attempt reached another namenode than the peer.
     finds_other_namenode: bool,
+    /// How many streams and attempts have ended for another reason than the peer's silence.
+    breaks: u64,
 }
 
 impl Linker {
     pub(super) fn open(&self, address: String, status: PeerStatus) -> Link {
-        let outgoing = Outgoing { stream: None, status, finds_other_namenode: false };
+        let outgoing = Outgoing { stream: None, status, finds_other_namenode: false, breaks: 0 };
         let outgoing = Arc::new(Mutex::new(outgoing));
         let stop = self.tasks.stopping().child_token();
         let linker = self.clone();
@@ -79,6 +83,7 @@ impl Linker {
         loop {
             let ended = self.exchange(address, outgoing).await;
             outgoing.lock().stream = None;
+            outgoing.lock().breaks += u64::from(!ended.as_ref().is_err_and(is_timeout));
             match ended {
                 Ok(Verdict::Unspecified | Verdict::Stranger) => {
                     debug!(address, "the peer is not ready");
@@ -113,7 +118,18 @@ impl Linker {
     }
 }
 
+fn is_timeout(status: &Status) -> bool {
+    let causes = std::iter::successors(status.source(), |cause| (*cause).source());
+    let mut failures = causes.filter_map(|cause| cause.downcast_ref::<io::Error>());
+    status.code() == Code::DeadlineExceeded
+        || failures.any(|failure| failure.kind() == io::ErrorKind::TimedOut)
+}
+
 impl Link {
+    pub(super) fn breaks(&self) -> u64 {
+        self.outgoing.lock().breaks
+    }
+
     pub(super) fn finds_other_namenode(&self) -> bool {
         self.outgoing.lock().finds_other_namenode
     }

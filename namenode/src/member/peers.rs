@@ -31,10 +31,19 @@ pub(super) struct Peer {
     /// When the peer last responded to a heartbeat or append that this member sent as the leader. This shows that the
     /// connection works in both directions.
     pub(super) responded_at: Option<Uptime>,
+    /// When the peer last sent a heartbeat or append as a leader, and the [`Link::breaks`] until then.
+    led: Option<(Uptime, u64)>,
     /// The incarnation (which identifies one run of the peer) and the sequence number of the last message batch from
     /// the peer.
     last_batch: (u64, u64),
     pub(super) link: Link,
+}
+
+impl Peer {
+    /// Returns when the peer last acted as a leader, unless it has closed or refused a connection since.
+    pub(super) fn led_at(&self) -> Option<Uptime> {
+        self.led.filter(|(_, breaks)| *breaks == self.link.breaks()).map(|(at, _)| at)
+    }
 }
 
 pub(super) struct Peers {
@@ -92,6 +101,7 @@ impl Peers {
             doubled_at: None,
             earlier_incarnation: None,
             responded_at: None,
+            led: None,
             last_batch: (0, 0),
             link,
         };
@@ -134,12 +144,12 @@ impl Peers {
             return Vec::new();
         }
         peer.last_batch = (incarnation, batch.sequence);
-        if batch
-            .messages
-            .iter()
-            .any(|it| matches!(it.kind(), Kind::HeartbeatResponse | Kind::AppendResponse))
-        {
+        let has = |kinds: [Kind; 2]| batch.messages.iter().any(|it| kinds.contains(&it.kind()));
+        if has([Kind::HeartbeatResponse, Kind::AppendResponse]) {
             peer.responded_at = Some(now);
+        }
+        if has([Kind::Heartbeat, Kind::Append]) {
+            peer.led = Some((now, peer.link.breaks()));
         }
         batch.messages
     }

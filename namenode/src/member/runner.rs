@@ -7,6 +7,7 @@ mod admin;
 mod checkpoints;
 mod downloads;
 mod health;
+mod stalls;
 mod start;
 mod state;
 mod view;
@@ -27,6 +28,7 @@ use tracing::info;
 use self::admin::Requests;
 use self::checkpoints::Checkpoints;
 use self::health::Health;
+use self::stalls::Stalls;
 pub(super) use self::start::{Running, start};
 use self::yielding::Yielding;
 use super::consensus::{Consensus, ELECTION_TICKS, Finding, HEARTBEAT_TICKS};
@@ -74,6 +76,7 @@ struct Runner {
     requests: Requests,
     health: Health,
     yielding: Yielding,
+    stalls: Stalls,
     /// While this member serves as the leader: the state of that leadership, and its Raft term number.
     term: Option<(Term, u64)>,
     leading: watch::Sender<Option<Driver>>,
@@ -163,6 +166,9 @@ impl Runner {
         self.tick_at = self.now + self.election_timeout() / ELECTION_TICKS;
         self.ticks = self.ticks.wrapping_add(1);
         let is_behind = self.applied() + admin::CAUGHT_UP_ENTRIES < self.consensus.committed();
+        if self.is_within_stall_allowance() {
+            self.consensus.postpone_timeout();
+        }
         self.consensus.tick(self.parts.seams.random.as_ref(), is_behind);
         if self.ticks.is_multiple_of(2 * HEARTBEAT_TICKS) {
             self.announce();

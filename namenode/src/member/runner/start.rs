@@ -13,6 +13,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use super::admin::Requests;
 use super::checkpoints::Checkpoints;
 use super::health::Health;
+use super::stalls::Stalls;
 use super::yielding::Yielding;
 use super::{Ending, Runner};
 use crate::directory::StartError;
@@ -166,6 +167,7 @@ impl Runner {
             requests: Requests::default(),
             health: Health::new(now, consensus.committed()),
             yielding: Yielding::default(),
+            stalls: Stalls::new(setup.stall_allowance),
             term: None,
             leading: watch::Sender::new(None),
             is_fetching: Arc::default(),

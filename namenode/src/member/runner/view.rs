@@ -40,7 +40,10 @@ impl Runner {
         let needed = if self.consensus.is_leader() { self.needed_index() } else { 0 };
         let has_certificate = self.role.security.identity.cluster().is_some();
         let condition = Some(self.condition());
+        self.update_stall_allowance();
+        let stall_allowance_ms = self.stalls.allowance.as_millis() as u64;
         self.peers.announce(|status| {
+            status.stall_allowance_ms = stall_allowance_ms;
             (status.has_certificate, status.condition) = (has_certificate, condition);
             (status.applied_index, status.needed_index) = (applied, needed);
             (status.dead_datanodes, status.cluster) = (lost.unwrap_or_default(), cluster);

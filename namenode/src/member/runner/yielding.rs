@@ -9,9 +9,7 @@ use doldam_runtime::planted::{Safeguard, is_off};
 use tracing::warn;
 
 use super::Runner;
-use crate::engine::leader_choice::{
-    Advantage, ClientBackoff, HOST_REPORT_KEPT, advantage, stall_allowance,
-};
+use crate::engine::leader_choice::{Advantage, ClientBackoff, HOST_REPORT_KEPT, advantage};
 use crate::engine::member_health::Evidence;
 
 /// The minimum time between two automatic handovers by one member.
@@ -56,7 +54,7 @@ impl Runner {
         let why = match outplaced {
             _ if own.is_disk_stalled || is_behind => "the disk of the leader has stalled",
             _ if own.is_disk_full => "the disk of the leader is full",
-            Some(_) if self.datanodes().is_some_and(|it| lasted < stall_allowance(it)) => return,
+            Some(_) if lasted < self.stalls.allowance.min(HANDOVER_GAP) => return,
             Some(Advantage::MostDatanodes) if lasted >= self.election_timeout() / 2 => {
                 "most datanodes reach a follower, but not the leader"
             }
@@ -82,7 +80,7 @@ impl Runner {
     }
 
     /// Returns the number of datanodes that are not dead, if this member leads.
-    fn datanodes(&self) -> Option<usize> {
+    pub(super) fn datanodes(&self) -> Option<usize> {
         let leading = self.role.leading()?;
         let cluster = leading.cluster_state.cluster();
         Some(cluster.count(NodeState::Live) + cluster.count(NodeState::Suspect))
