@@ -12,6 +12,7 @@ pub(crate) mod census;
 pub(crate) mod findings;
 pub(crate) mod leases;
 pub(crate) mod links;
+mod own_stalls;
 pub(crate) mod periodic;
 pub(crate) mod recovery;
 pub(crate) mod repair_queries;
@@ -36,9 +37,10 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use tokio::sync::mpsc;
 use tokio::task::unconstrained;
-use tokio::time::MissedTickBehavior;
+use tokio::time::{Instant, MissedTickBehavior};
 use tracing::{info, warn};
 
+use self::own_stalls::OwnStalls;
 use self::periodic::PeriodicTasks;
 use self::repair_queries::RepairQuery;
 use self::shared_state::{ClusterState, NodeMessage};
@@ -81,6 +83,7 @@ pub(crate) struct Control {
     wanted: VecDeque<Change>,
     proposals: FuturesUnordered<BoxFuture<'static, Proposed>>,
     periodic: PeriodicTasks,
+    own_stalls: OwnStalls,
     /// Batches of datanode commands that wait to be sent. A batch waits until the metadata that it was planned from is
     /// durable, which its `Fence` tracks.
     outgoing: VecDeque<(Fence, Orders)>,
@@ -104,6 +107,8 @@ impl Control {
         seed: u64,
     ) -> Self {
         let planner = RepairPlanner::new(config.repair(), cluster_state.now());
+        // The minimum keeps ordinary ticks from counting as stalls.
+        let own_stalls = OwnStalls::new(config.suspect_after.0.max(6 * TICK), Instant::now());
         Self {
             driver,
             cluster_state,
@@ -116,6 +121,7 @@ impl Control {
             wanted: VecDeque::new(),
             proposals: FuturesUnordered::new(),
             periodic,
+            own_stalls,
             outgoing: VecDeque::new(),
             unsent: Vec::new(),
             overlay_bytes: config.overlay_bytes.0 as usize,
@@ -293,7 +299,8 @@ impl Control {
 
     fn tick(&mut self) {
         let now = self.cluster_state.now();
-        self.cluster_state.tick(now);
+        let unread = self.own_stalls.tick(Instant::now());
+        self.cluster_state.tick(now, now.saturating_sub(unread));
         self.cluster_state.set_unknown_replicas(self.inventory.unknown_replicas());
         self.wanted.extend(self.periodic.tick(now, &self.driver, &self.cluster_state));
     }
@@ -377,8 +384,14 @@ fn event_of(transition: Transition, inventory: &mut BlockReports) -> Option<Even
             Some(Event::NodeRegistered(node))
         }
         Transition::Live(node) => Some(Event::NodeLive(node)),
-        Transition::Suspect(node) => Some(Event::NodeSuspect(node)),
-        Transition::Dead(node) => Some(Event::NodeDead(node)),
+        Transition::Suspect(node) => {
+            info!(%node, "a datanode is suspect");
+            Some(Event::NodeSuspect(node))
+        }
+        Transition::Dead(node) => {
+            info!(%node, "a datanode is dead");
+            Some(Event::NodeDead(node))
+        }
         Transition::ModeChanged(node) | Transition::MaintenanceOver(node, _) => {
             Some(Event::ModeChanged(node))
         }

@@ -268,10 +268,10 @@ impl ClusterState {
         is_current && cluster.confirm(node)
     }
 
-    /// Applies the datanode timeouts that are due at `now`.
-    pub(crate) fn tick(&self, now: Uptime) {
+    /// Applies the datanode timeouts that are due at `now`. Silence counts up to `read_until`.
+    pub(crate) fn tick(&self, now: Uptime, read_until: Uptime) {
         let mut cluster = self.cluster.write();
-        let transitions = cluster.tick(now);
+        let transitions = cluster.tick_having_read(now, read_until);
         self.note(transitions);
     }
 

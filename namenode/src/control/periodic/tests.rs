@@ -222,7 +222,7 @@ async fn the_dead_node_metric_excludes_decommissioned_and_maintenance_datanodes(
     let until = Duration::from_hours(1);
     world.cluster_state.set_mode(NodeId(3), Mode::Maintenance { until, until_ms: 0 });
     world.clock.monotonic.advance(Duration::from_mins(1));
-    world.cluster_state.tick(world.clock.now());
+    world.cluster_state.tick(world.clock.now(), world.clock.now());
     assert_eq!(world.cluster_state.cluster().count(NodeState::Dead), 3);
     world.tick();
     assert_eq!(world.periodic.metrics.gauges.nodes_dead.get(), 1);

@@ -164,10 +164,15 @@ impl Cluster {
 
     /// Applies the timeouts that are due at `now`: heartbeats, maintenance periods and remembered refusals.
     pub fn tick(&mut self, now: Uptime) -> Vec<Transition> {
+        self.tick_having_read(now, now)
+    }
+
+    /// Like [`tick`](Self::tick), but heartbeats that arrived after `read_until` may still be unread.
+    pub(crate) fn tick_having_read(&mut self, now: Uptime, read_until: Uptime) -> Vec<Transition> {
         let limits = self.limits;
         let mut transitions = Vec::new();
         for node in self.nodes.values_mut() {
-            let silent = now.saturating_sub(node.heard_at);
+            let silent = read_until.saturating_sub(node.heard_at);
             if silent >= limits.dead_after {
                 node.die(now, &mut transitions);
             } else if silent >= limits.suspect_after && node.standing != Liveness::Awaited {

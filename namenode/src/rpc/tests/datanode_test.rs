@@ -95,6 +95,26 @@ async fn missed_heartbeats_make_a_node_suspect_and_then_dead() {
 }
 
 #[tokio::test]
+async fn a_silent_node_becomes_suspect_only_some_time_after_a_stall_of_the_namenode() {
+    let server = Server::start().await;
+    let node = FakeDatanode::join(&server, 1).await;
+    let state =
+        |report: &wire::ReportResponse| report_of(report, node.id).node.as_ref().unwrap().state();
+    // A blocking task keeps tokio from advancing its paused clock.
+    let (release, held) = std::sync::mpsc::channel::<()>();
+    tokio::task::spawn_blocking(move || held.recv());
+    tokio::time::pause();
+    let stall = std::time::Duration::from_secs(3);
+    server.clock.advance(stall);
+    tokio::time::advance(stall).await;
+    assert_eq!(state(&server.report().await), wire::NodeState::Live);
+    tokio::time::resume();
+    drop(release);
+    server.until("the node is suspect", |it| state(it) == wire::NodeState::Suspect).await;
+    server.stop().await;
+}
+
+#[tokio::test]
 async fn a_stream_without_a_registration_in_this_run_is_refused() {
     let server = Server::start().await;
     let registered = register(&server, registration(1)).await.unwrap();
