@@ -23,6 +23,8 @@ const LOSSES_KNOWN_AFTER: Duration = Duration::from_secs(2);
 pub(super) struct Yielding {
     /// Since when some follower has been better placed without interruption.
     outplaced_since: Option<Uptime>,
+    /// Since when this member's disk has stalled.
+    stalled_since: Option<Uptime>,
     handed_over_at: Option<Uptime>,
     clients: ClientBackoff,
 }
@@ -51,10 +53,15 @@ impl Runner {
         let lasted = since.map_or(Duration::ZERO, |since| self.now.saturating_sub(since));
         let has_waited =
             self.now >= self.health.leader_since + self.yielding.clients.wait(self.now);
+        let allowance = self.stalls.allowance.min(HANDOVER_GAP);
+        let stalled_since = (own.is_disk_stalled || is_behind)
+            .then(|| self.yielding.stalled_since.unwrap_or(self.now));
+        self.yielding.stalled_since = stalled_since;
+        let has_stalled = stalled_since.is_some_and(|since| self.now >= since + allowance);
         let why = match outplaced {
-            _ if own.is_disk_stalled || is_behind => "the disk of the leader has stalled",
+            _ if has_stalled => "the disk of the leader has stalled",
             _ if own.is_disk_full => "the disk of the leader is full",
-            Some(_) if lasted < self.stalls.allowance.min(HANDOVER_GAP) => return,
+            Some(_) if lasted < allowance => return,
             Some(Advantage::MostDatanodes) if lasted >= self.election_timeout() / 2 => {
                 "most datanodes reach a follower, but not the leader"
             }
@@ -71,6 +78,7 @@ impl Runner {
         if let Some((.., to)) = best.filter(|_| is_allowed) {
             warn!("{why}");
             self.yielding.outplaced_since = None;
+            self.yielding.stalled_since = None;
             self.yielding.handed_over_at = Some(self.now);
             if outplaced == Some(Advantage::Clients) {
                 self.yielding.clients.note_handover(self.now);
