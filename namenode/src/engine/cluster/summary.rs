@@ -107,9 +107,11 @@ impl Cluster {
     }
 
     /// Returns the number of [absent](Self::absent) datanodes that stopped responding at about the same time as `node`.
+    /// Those that had no replicas when this namenode took over do not count, because they may have retired long ago.
     pub(crate) fn lost_together(&self, node: NodeId) -> usize {
         let Some(node) = self.node(node) else { return 0 };
-        self.absent().filter(|it| it.heard_at.abs_diff(node.heard_at) < self.dead_after()).count()
+        let lost = self.absent().filter(|it| it.listed_replicas != Some(0));
+        lost.filter(|it| it.heard_at.abs_diff(node.heard_at) < self.dead_after()).count()
     }
 
     /// Returns whether a datanode outside `domain` can receive replicas.

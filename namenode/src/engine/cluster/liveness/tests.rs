@@ -113,6 +113,16 @@ fn after_startup_a_known_node_is_awaited_and_not_suspect_until_the_dead_timeout(
 }
 
 #[test]
+fn a_node_without_replicas_is_not_lost_together_with_another() {
+    let retired = NodeIdentity::new(NodeId(8), NodeUuid([8; 16]), "h:2".into(), "/r".into());
+    let mut cluster = Cluster::new(LIMITS, [identity(), retired], Duration::ZERO);
+    cluster.tick(LIMITS.dead_after);
+    assert_eq!(cluster.lost_together(NODE), 2);
+    cluster.set_listed_replicas(NodeId(8), 0);
+    assert_eq!(cluster.lost_together(NODE), 1);
+}
+
+#[test]
 fn each_registration_makes_the_replicas_of_a_node_unconfirmed() {
     let (mut cluster, _) = live();
     assert!(cluster.confirm(NODE) && !cluster.confirm(NODE));
