@@ -55,7 +55,7 @@ impl Runner {
             self.now >= self.health.leader_since + self.yielding.clients.wait(self.now);
         let allowance = self.stalls.allowance.min(HANDOVER_GAP);
         let stalled_since = (own.is_disk_stalled || is_behind)
-            .then(|| self.yielding.stalled_since.unwrap_or(self.now));
+            .then(|| self.yielding.stalled_since.unwrap_or(self.now).max(self.health.leader_since));
         self.yielding.stalled_since = stalled_since;
         let has_stalled = stalled_since.is_some_and(|since| self.now >= since + allowance);
         let why = match outplaced {
