@@ -116,7 +116,8 @@ fn open(
 ) -> BoxFuture<'_, Result<FileWriter, ClientError>> {
     Box::pin(async move {
         let (mut write, appended) = take_lease(inner, path.clone(), settings).await?;
-        // Bytes that are released may be on stable storage, whatever the file's durability.
+        // A truncation or a copy of the last block releases bytes. They may be on stable storage, whatever the file's
+        // durability.
         let releases_bytes = appended.length < appended.status.length;
         if releases_bytes || settings.durable {
             write.durability = Durability::All;
@@ -147,8 +148,8 @@ fn open(
                 return Err(error);
             }
             if settings.truncate_to.is_none() {
-                // The first flush releases the old block, whose bytes must still survive a power failure.
-                writer.sync().await?;
+                // This reports a failed copy. A flush would too, but an abort would then no longer restore the file.
+                writer.release_memory().await?;
             }
         }
         if !settings.durable {

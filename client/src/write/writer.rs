@@ -301,8 +301,9 @@ impl FileWriter {
         }
     }
 
-    /// Aborts the write without making any more data visible. Flushed and pre-existing data remains. If the future is
-    /// dropped, the abort continues in the background.
+    /// Aborts the write. Before the first flush, this changes nothing. After it, the file keeps the flushed data, and
+    /// lease recovery may keep some that was written later. If the future is dropped, the abort continues in the
+    /// background.
     ///
     /// # Errors
     /// Fails if the write had already failed, or was already completed by `shutdown`.

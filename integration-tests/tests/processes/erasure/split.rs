@@ -154,6 +154,29 @@ async fn an_append_to_a_split_file_needs_no_more_than_any_other_and_reports_only
     assert_reads(&admin, "/f", &[&content[..], b"more"].concat()).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn an_append_to_a_split_file_changes_nothing_before_its_first_flush() {
+    let cluster = Cluster::start_as(layout(5)).await;
+    let content = cold_file(&cluster, "rs-3-2", LENGTH).await;
+    let client = cluster.client().await;
+    let before = client.stat("/cold/f").await.unwrap();
+    let mut writer = client.append("/cold/f").open().await.unwrap();
+    writer.write_all(&bytes(2, BLOCK)).await.unwrap();
+    // The datanodes then have the bytes, so a lease recovery would keep them.
+    writer.release_memory().await.unwrap();
+    writer.abandon().await.unwrap();
+    assert_eq!(client.stat("/cold/f").await.unwrap(), before);
+    assert_reads(&client, "/cold/f", &content).await;
+
+    let mut writer = client.append("/cold/f").open().await.unwrap();
+    writer.flush().await.unwrap();
+    assert_reads(&client, "/cold/f", &content).await;
+    writer.write_all(b"more").await.unwrap();
+    writer.flush().await.unwrap();
+    assert_reads(&client, "/cold/f", &[&content[..], b"more"].concat()).await;
+    writer.close().await.unwrap();
+}
+
 /// The files of the fixture, each with the seed and the length of its content. Each ends in a split stripe.
 const STORED: [(&str, u64, usize); 3] = [
     ("/cold/.snapshot/s/gone", 1, LENGTH),
