@@ -207,7 +207,7 @@ async fn rewrite_tail(
         if writer.write_all(&bytes).await.is_err()
             || (settings.low_memory && writer.release_memory().await.is_err())
         {
-            break; // The error is returned later, when the file is closed.
+            break; // The writer's next call returns the error.
         }
     }
     Ok(())

@@ -301,8 +301,8 @@ impl FileWriter {
         }
     }
 
-    /// Aborts the write. Before the first flush, this changes nothing. After it, the file keeps the flushed data, and
-    /// lease recovery may keep some that was written later. If the future is dropped, the abort continues in the
+    /// Aborts the write. Before the first flush, the file stays unchanged. After it, the file keeps the flushed data,
+    /// and lease recovery may keep some that was written later. If the future is dropped, the abort continues in the
     /// background.
     ///
     /// # Errors

@@ -6,6 +6,7 @@ mod batch_test;
 mod client_test;
 mod datanode_test;
 mod fake_datanode;
+mod fsck_test;
 mod identity_test;
 mod inherited_stripes_test;
 mod kerberos_test;

@@ -9,8 +9,9 @@ use doldam_integration_tests::cluster::Cluster;
 use doldam_integration_tests::cluster::content::{b3sum, bytes, write_file};
 use doldam_integration_tests::cluster::midway::{Midway, put_options};
 use doldam_proto::error::ErrorKind;
-use doldam_proto::wire::StatRequest;
+use doldam_proto::wire::admin_service_client::AdminServiceClient;
 use doldam_proto::wire::client_service_client::ClientServiceClient;
+use doldam_proto::wire::{self, FsckRequest, StatRequest};
 use futures::future::join_all;
 use futures::{StreamExt, TryStreamExt, stream};
 use tonic::transport::Channel;
@@ -142,7 +143,31 @@ async fn fsck_reports_each_file_once_across_a_handover_and_a_killed_leader() {
     cluster.server(next).kill();
     files.extend(walk.map(Result::unwrap).collect::<Vec<_>>().await);
     assert!(files.iter().map(|file| &file.path).eq(&paths), "{} files", files.len());
-    assert!(files.iter().all(|file| file.health == BlockHealth::Healthy));
+    assert_eq!(files.iter().find(|file| file.health != BlockHealth::Healthy), None);
+
+    assert_no_findings_without_quorum(&mut cluster, others(next)).await;
+}
+
+/// A leader without a quorum cannot tell a failed datanode from one that has moved to a new leader.
+async fn assert_no_findings_without_quorum(cluster: &mut Cluster, members: [usize; 2]) {
+    let start = async |member: usize| {
+        let mut service = AdminServiceClient::new(cluster.namenodes[member].channel().await?);
+        let request = FsckRequest { path: "/".to_owned(), ..FsckRequest::default() };
+        Some(service.fsck(request).await.ok()?.into_inner())
+    };
+    let start_on_leader = || async {
+        let [first, second] = members;
+        match start(first).await {
+            Some(walk) => Some((walk, second)),
+            None => Some((start(second).await?, first)),
+        }
+    };
+    let (mut walk, follower) = cluster.until("a leader starts fsck", start_on_leader).await;
+    cluster.server(follower).freeze();
+    cluster.datanodes[0].server.kill();
+    while let Ok(Some(file)) = walk.message().await {
+        assert_eq!(file.health(), wire::BlockHealth::Healthy);
+    }
 }
 
 /// Sends one `Stat` to one namenode, without retries.

@@ -23,6 +23,7 @@ use crate::engine::lease_recovery::StuckFile;
 use crate::engine::namespace::access::{self, Operation, Protocol};
 use crate::engine::namespace::view::{self, Block, WalkCursor};
 use crate::engine::repair::assess::Assessment;
+use crate::metrics::Method;
 use crate::rpc::Context;
 
 /// The number of directory entries visited per acquisition of the namespace lock.
@@ -39,6 +40,8 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 const REPORTS_WAIT_MAX: Duration = Duration::from_mins(1);
 /// The position before the first file.
 const START: &str = ".";
+
+type Batch = Vec<Result<wire::FsckFile, FsError>>;
 
 /// The state of a running fsck traversal.
 struct Walk {
@@ -86,7 +89,7 @@ pub(in crate::rpc) fn files(
     let walk = Walk {
         position: if is_resumed { request.resume_after.clone() } else { START.to_owned() },
         awaited: is_resumed.then_some((usize::MAX, Uptime::ZERO)),
-        context,
+        context: Arc::clone(&context),
         caller,
         tree_check,
         listed: "-".to_owned(),
@@ -96,10 +99,34 @@ pub(in crate::rpc) fn files(
         next: Next::Start,
     };
     let first = walk.request.report_progress.then(|| Ok(walk.progress()));
-    stream::iter(first).chain(stream::try_unfold(walk, |mut walk| async {
+    let results = stream::try_unfold(walk, |mut walk| async {
         let file = walk.next_file().await?;
         Ok(file.map(|file| (file, walk)))
-    }))
+    });
+    // One confirmation covers a batch of directory entries and its sign of progress.
+    let batches = results.ready_chunks(ENTRIES_PER_LOCK.get() + 1);
+    let confirmed = batches.then(move |batch| confirm_findings(Arc::clone(&context), batch));
+    stream::iter(first).chain(confirmed.flat_map(stream::iter))
+}
+
+/// Returns `batch`, or an error instead if it has findings and this namenode is stopping or no longer leads. In both
+/// cases its datanodes may have disconnected, and their replicas then look lost.
+async fn confirm_findings(context: Arc<Context>, batch: Batch) -> Batch {
+    let is_blocked = |file: &wire::FsckFile| file.erasure.as_ref().is_some_and(|it| it.is_blocked);
+    if !batch.iter().flatten().any(|file| has_finding(file) || is_blocked(file)) {
+        return batch;
+    }
+    if context.stopping.is_cancelled() {
+        return vec![Err(FsError::Unavailable { why: "the namenode is stopping".to_owned() })];
+    }
+    match context.confirmed(Method::Fsck, context.driver.ticket(), Ok(())).await {
+        Ok(()) => batch,
+        Err(error) => vec![Err(error)],
+    }
+}
+
+fn has_finding(file: &wire::FsckFile) -> bool {
+    file.health() > BlockHealth::Healthy || file.misreplicated > 0
 }
 
 impl Walk {
@@ -137,8 +164,7 @@ impl Walk {
                 self.check_listing(&status.path).await?;
                 let file = self.check(status).await?;
                 self.position.clone_from(&file.path);
-                let has_finding = file.health() != BlockHealth::Healthy || file.misreplicated > 0;
-                if !self.request.only_findings || has_finding {
+                if !self.request.only_findings || has_finding(&file) {
                     return Ok(Some(file));
                 }
                 if self.request.report_progress

@@ -297,6 +297,11 @@ impl FakeDatanode {
         self.send(message).await;
     }
 
+    /// Waits until the namenode has ended the heartbeat stream.
+    pub(super) async fn disconnected(&mut self) {
+        while let Ok(Some(_)) = in_time("the stream ends", self.inbound.message()).await {}
+    }
+
     /// Waits for the heartbeat stream to fail, and returns its error.
     pub(super) async fn refusal(&mut self) -> FsError {
         loop {
