@@ -367,7 +367,7 @@ async fn flushed_bytes_are_readable_on_every_datanode_during_the_write() {
     let lengths = [1, 1023, 1025, GROUP - 1, GROUP, GROUP + 1, 3 * GROUP - 5, 3 * GROUP + 5];
     let mut before = 0;
     for (length, index) in lengths.into_iter().zip(0..) {
-        let sync = index % 2 == 1;
+        let sync = index % 2 == 0;
         stream.send(&flush_frame(&block[..length], before, sync)).await;
         let synced = if sync { length as u64 } else { 0 };
         stream.until_acknowledged(length as u64, synced).await;
@@ -382,7 +382,7 @@ async fn flushed_bytes_are_readable_on_every_datanode_during_the_write() {
         }
         before = length;
     }
-    // A sync request without new data.
+    // A sync request without new data. It is acknowledged because the last flush did not sync.
     stream.send(&FrameHeader::sync(0, 0).encode()).await;
     stream.until_acknowledged(before as u64, before as u64).await;
     for frame in frames_after(0, &block, before as u64, GROUP) {
