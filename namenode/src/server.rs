@@ -249,6 +249,12 @@ impl Server {
 }
 
 impl lifecycle::Services for Server {
+    async fn admitted(&self, address: &str, leader: &str) {
+        if let Some(keeper) = self.keeper.get() {
+            keeper.report_admission(address, leader).await;
+        }
+    }
+
     fn enter(&self, member: Arc<Member>) {
         self.gate.enter(member);
     }

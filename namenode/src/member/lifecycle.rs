@@ -33,6 +33,9 @@ pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// The services that a namenode offers to its callers, which depend on the state of its member.
 pub(crate) trait Services {
+    /// Reports that `leader` has admitted this namenode under `address`, before the snapshot is downloaded.
+    async fn admitted(&self, address: &str, leader: &str);
+
     /// Makes `member` respond to its peers.
     fn enter(&self, member: Arc<Member>);
 
@@ -74,7 +77,7 @@ pub(crate) async fn run(setup: &Setup, server: &impl Services) -> Result<(), Nam
     };
     loop {
         let stepped = match identity.state {
-            State::Joining => join(setup, &mut identity).await,
+            State::Joining => join(setup, server, &mut identity).await,
             State::Installing => install(setup, &mut identity).await,
             State::Member | State::Recovering => participate(setup, server, &mut identity).await,
         };
@@ -158,7 +161,11 @@ async fn replace_lost_identity(setup: &Setup) -> Result<MemberIdentity, Namenode
 }
 
 /// Joins the group as a learner, and downloads the first snapshot.
-async fn join(setup: &Setup, identity: &mut MemberIdentity) -> Result<(), NamenodeError> {
+async fn join(
+    setup: &Setup,
+    server: &impl Services,
+    identity: &mut MemberIdentity,
+) -> Result<(), NamenodeError> {
     let (disk, dir) = (Arc::clone(&setup.seams.disk), setup.config.dir.clone());
     let joined = unless_stopped(setup, Box::pin(Search::new(setup).join(identity, 0))).await;
     if matches!(joined, Err(GroupError::Refused(_))) && identity.group == GroupId([0; 16]) {
@@ -176,6 +183,8 @@ async fn join(setup: &Setup, identity: &mut MemberIdentity) -> Result<(), Nameno
     identity.group = group;
     write(setup, identity).await?;
     info!(%group, address = identity.address, "admitted to the group as a learner");
+    let admitted = Box::pin(server.admitted(&identity.address, &leader));
+    setup.tasks.stopping().run_until_cancelled(admitted).await;
     blocking(move || {
         [STORE_DIR, LOG_DIR].into_iter().try_for_each(|name| remove_tree(disk.as_ref(), &dir, name))
     })

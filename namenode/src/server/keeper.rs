@@ -148,6 +148,26 @@ impl Keeper {
         Ok(())
     }
 
+    /// Reports this namenode's details before it downloads a snapshot. The leader revokes a removed member only if it
+    /// has reported them.
+    pub(crate) async fn report_admission(&self, address: &str, leader: &str) {
+        let this = &self.gate.role.security;
+        if this.identity.certificate().is_none() {
+            return;
+        }
+        let mut enrollment = self.enrollment.lock().await;
+        enrollment.set_address(address.to_owned());
+        enrollment.learn(vec![leader.to_owned()]);
+        let request = enrollment.sync_request(this.keyring.ids());
+        // Once this member runs, the periodic round repeats the report and adopts the response.
+        if let Err(cause) = enrollment.sync_with(request).await {
+            warn!(
+                cause = with_causes(&cause),
+                "cannot report this namenode's details to the leader"
+            );
+        }
+    }
+
     /// Performs the leader's security setup on a lone namenode, before it serves requests.
     pub(crate) async fn start_alone(&self, driver: &Driver) -> Result<(), SecurityError> {
         self.lead(&mut *self.enrollment.lock().await, driver, true).await

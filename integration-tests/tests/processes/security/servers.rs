@@ -143,17 +143,36 @@ async fn a_namenode_that_leaves_the_group_is_revoked() {
     let (admin, address) = (cluster.client().await, cluster.namenodes[2].address.clone());
     admin.remove_member(&address).await.unwrap();
     cluster.server(2).wait_for_exit().await;
-    let revoked = || async {
-        let servers = admin.security_status().await.ok()?.servers.into_iter();
-        Some(servers.filter(|it| it.revoked).map(|it| it.address).collect::<Vec<_>>())
-            .filter(|it| !it.is_empty())
-    };
-    assert_eq!(cluster.until("a server is revoked", revoked).await, [address]);
+    assert_eq!(wait_for_revocation(&cluster).await, [address]);
 
     let conf = cluster.doldam_ok(&["admin", "hadoop-conf", "--http-port", "9871"]);
     for part in ["swebhdfs://doldam", "dfs.namenode.https-address.doldam.nn1", "127.0.0.1:9871"] {
         assert_contains(&conf, part);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_learner_that_dies_right_after_joining_is_revoked_when_it_is_removed() {
+    let mut cluster = Cluster::start_as(Layout::new(0).namenodes(1).secure()).await;
+    let learner = cluster.add_namenode();
+    let log = cluster.folder().join(format!("namenode-{learner}.log"));
+    let downloads = || async { fs::read_to_string(&log).ok()?.find("downloading a snapshot") };
+    cluster.until("the learner is admitted", downloads).await;
+    cluster.server(learner).kill();
+    let address = cluster.namenodes[learner].address.clone();
+    cluster.client().await.remove_member(&address).await.unwrap();
+    assert_eq!(wait_for_revocation(&cluster).await, [address]);
+}
+
+/// Returns the addresses of the revoked servers, once there is one.
+async fn wait_for_revocation(cluster: &Cluster) -> Vec<String> {
+    let admin = cluster.client().await;
+    let revoked = || async {
+        let servers = admin.security_status().await.ok()?.servers.into_iter();
+        Some(servers.filter(|it| it.revoked).map(|it| it.address).collect::<Vec<_>>())
+            .filter(|it| !it.is_empty())
+    };
+    cluster.until("a server is revoked", revoked).await
 }
 
 /// Keeps an HTTP/2 connection alive until the server closes it.
