@@ -60,8 +60,7 @@ pub fn main() -> std::process::ExitCode {
         && std::io::IsTerminal::is_terminal(&std::io::stderr());
     let progress = Progress::new(draw);
     let messages = Messages::new(command.name(), &global, progress.clone());
-    let started =
-        run_as::drop_root(command.is_server()).and_then(|()| init_logging(&global, &command));
+    let started = restart_if_needed(&command).and_then(|()| init_logging(&global, &command));
     let result = started.and_then(|tracing| {
         if let Err(cause) = descriptors::raise_limit() {
             messages.warn(&format!("cannot raise the limit on open files: {cause}"));
@@ -75,6 +74,15 @@ pub fn main() -> std::process::ExitCode {
     });
     progress.finish();
     exit(&messages, result).into()
+}
+
+/// Replaces this process if `command` needs another user or other settings of the allocator.
+fn restart_if_needed(command: &Command) -> Result<(), CommandError> {
+    run_as::drop_root(command.is_server())?;
+    if matches!(command, Command::Mount(_)) {
+        command::mount::allocator::use_one_arena()?;
+    }
+    Ok(())
 }
 
 /// Starts logging: warnings for client commands, informational messages for servers, and more with -v. Also starts

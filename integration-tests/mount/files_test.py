@@ -279,8 +279,8 @@ def test_memory_stays_within_the_budget_with_1000_open_files(cluster, new_mount)
         return int(re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{mount.process.pid}/status").read_text())[1]) >> 10
 
     program.save("warm-up", b"text")
-    # The budget covers buffers. An open file also has some state, and the allocator keeps freed memory.
-    limit = peak_mib() + budget_mib + 64
+    # Writers cannot use the eighth of the budget that is kept for reads. That leaves room for the state of open files.
+    limit = peak_mib() + budget_mib
     files = [program.begin(str(number), DATA[number : number + piece]) for number in range(1000)]
     for number, file in enumerate(files):
         program.write(file, DATA[number + piece : number + 2 * piece])
