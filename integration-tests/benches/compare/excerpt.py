@@ -33,6 +33,7 @@ HIDDEN_COLUMNS = {
 
 COMMON_CONDITIONS = [
     ", 24 GiB, ext4 without a journal, Linux 7.3.0-fc-v793",
+    ", 24 GiB, ext4 without a journal, Linux 6.18.44-fc-v5939",
     "Figures are medians of 3 runs.",
     "The benchmark made 3 runs.",
     "The large file has 1,024 MiB.",
