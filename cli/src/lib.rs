@@ -18,6 +18,7 @@ mod run_as;
 mod server;
 mod session;
 mod signals;
+mod this_program;
 mod traces;
 mod transfer;
 mod tree;

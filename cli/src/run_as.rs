@@ -7,9 +7,10 @@ use std::ffi::OsStr;
 use std::os::unix::fs::{MetadataExt, lchown};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::{env, fs, io, process};
+use std::{env, fs, io};
 
 use crate::error::CommandError;
+use crate::this_program;
 
 const RUN_AS: &str = "DOLDAM_RUN_AS";
 const CHOWN_DIR: &str = "DOLDAM_CHOWN_DIR";
@@ -121,14 +122,8 @@ fn chown(path: &Path, owner: Owner) -> io::Result<bool> {
 
 /// Replaces this process with the same command as `owner`, without supplementary groups.
 fn exec_as(owner: Owner) -> io::Error {
-    let binary = match env::current_exe() {
-        Ok(binary) => binary,
-        Err(cause) => return cause,
-    };
-    let mut arguments = env::args_os();
-    let mut command = process::Command::new(binary);
-    if let Some(name) = arguments.next() {
-        command.arg0(name);
+    match this_program::command() {
+        Ok(mut command) => command.uid(owner.uid).gid(owner.gid).exec(),
+        Err(cause) => cause,
     }
-    command.args(arguments).uid(owner.uid).gid(owner.gid).exec()
 }

@@ -6,7 +6,8 @@
 
 use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::Command;
+
+use crate::this_program;
 
 /// Variables that hold a comma-separated list.
 const LISTS: [&str; 5] = [
@@ -35,9 +36,7 @@ pub(crate) fn normalize() -> Result<(), String> {
     let Some((first, _)) = changes.first() else { return Ok(()) };
     let failed =
         |cause| format!("{first} is empty or padded, and restarting without that failed: {cause}");
-    let mut command = Command::new(std::env::current_exe().map_err(failed)?);
-    let mut arguments = std::env::args_os();
-    command.arg0(arguments.next().unwrap_or_default()).args(arguments);
+    let mut command = this_program::command().map_err(failed)?;
     for (name, value) in &changes {
         match value {
             Some(value) => command.env(name, value),

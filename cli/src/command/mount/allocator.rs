@@ -7,10 +7,10 @@
 use std::env;
 use std::io;
 use std::os::unix::process::CommandExt;
-use std::process::Command;
 
 use crate::error::CommandError;
 use crate::server::not_started;
+use crate::this_program;
 
 const ARENAS_VARIABLE: &str = "MALLOC_ARENA_MAX";
 /// Prevents a loop, because glibc may remove its own variables from the environment of a privileged program.
@@ -25,8 +25,6 @@ pub(crate) fn use_one_arena() -> Result<(), CommandError> {
         return Ok(());
     }
     let failed = |cause: io::Error| not_started("the mount", cause);
-    let mut command = Command::new(env::current_exe().map_err(failed)?);
-    let mut arguments = env::args_os();
-    command.arg0(arguments.next().unwrap_or_default()).args(arguments);
+    let mut command = this_program::command().map_err(failed)?;
     Err(failed(command.env(ARENAS_VARIABLE, "1").env(RESTARTED_VARIABLE, "1").exec()))
 }

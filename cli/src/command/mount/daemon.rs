@@ -9,7 +9,7 @@ use std::io::{self, BufRead, BufReader};
 use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use rustix::fs::FileType;
 use tracing::warn;
@@ -18,6 +18,7 @@ use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
 use crate::server::not_started;
 use crate::session::Session;
+use crate::this_program;
 
 /// Marks the child. It is not a setting.
 const CHILD_VARIABLE: &str = "_MOUNT_IS_DETACHED";
@@ -29,8 +30,8 @@ pub(super) fn is_child() -> bool {
 /// Starts the child, and blocks until it has mounted. If it reports an error instead, exits with its code.
 pub(super) fn start(session: &mut Session) -> CommandResult {
     let failed = |cause: io::Error| not_started("the mount", cause);
-    let mut command = Command::new(env::current_exe().map_err(failed)?);
-    command.args(env::args_os().skip(1)).env(CHILD_VARIABLE, "1");
+    let mut command = this_program::command().map_err(failed)?;
+    command.env(CHILD_VARIABLE, "1");
     let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().map_err(failed)?;
     let mut ready = Vec::new();
     if let Some(output) = child.stdout.take() {
