@@ -168,7 +168,7 @@ async fn write(
     path: &str,
     mode: Mode,
     start: Vec<u8>,
-    rest: Upload<'_>,
+    mut rest: Upload<'_>,
 ) -> Result<(), Error> {
     let mut file = match mode {
         Mode::Create(options) => {
@@ -176,7 +176,7 @@ async fn write(
         }
         Mode::Append => client.append(path).open().await.map_err(not_written)?,
     };
-    if let Err(error) = fill(&mut file, start, rest).await {
+    if let Err(error) = fill(&mut file, start, &mut rest).await {
         // Abort the write, so that its lease is released before the client sees the response. Ignore a failure to
         // abort, and report the original error.
         let _ = file.abandon().await;
@@ -186,7 +186,7 @@ async fn write(
     Ok(())
 }
 
-async fn fill(file: &mut FileWriter, start: Vec<u8>, rest: Upload<'_>) -> Result<(), Error> {
+async fn fill(file: &mut FileWriter, start: Vec<u8>, rest: &mut Upload<'_>) -> Result<(), Error> {
     file.write_chunk(&start).await?;
     let has_ended = start.len() <= SMALL_BYTES_MAX;
     drop(start);

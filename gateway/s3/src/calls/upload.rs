@@ -110,7 +110,8 @@ impl Call<'_> {
         attributes: Option<ObjectAttributes>,
     ) -> Result<(ContentTag, u64), S3Error> {
         let verdict = expected.decode(body, &self.gateway.hashing_threads);
-        match verdict.after(self.receive(body).write_to(&mut writer.file, |_| {}).await) {
+        let mut upload = self.receive(body);
+        match verdict.after(upload.write_to(&mut writer.file, |_| {}).await) {
             Ok(tag) => {
                 let report = writer
                     .close(ObjectEnd {

@@ -73,7 +73,7 @@ pub(super) async fn answer(target: &Target<'_>, body: &mut Body) -> Result<Respo
         ..WriteOptions::default()
     };
     let client = target.client().await?;
-    let upload = Upload::new(target.web, target.parts, body, TIMEOUT);
+    let mut upload = Upload::new(target.web, target.parts, body, TIMEOUT);
     let created = client.create(&target.path).options(options).open().await;
     let mut file = created.map_err(refused)?;
     let filled = upload.write_to(&mut file, |bytes| digests.update(bytes)).await;

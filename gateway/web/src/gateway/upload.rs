@@ -1,5 +1,5 @@
-//! Receives the body of an upload and writes it to a file. It enforces a minimum transfer rate, and holds large buffers
-//! only while data arrives.
+//! Receives the body of an upload and writes it to a file. It enforces a minimum transfer rate, and holds no large
+//! buffers while it waits for its client.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -10,6 +10,7 @@ use axum::http::StatusCode;
 use axum::http::request::Parts;
 use bytes::Bytes;
 use doldam_client::{ClientError, FileWriter};
+use doldam_runtime::shares::Share;
 use tokio::time::timeout;
 
 use super::Transfer;
@@ -33,6 +34,8 @@ pub struct Upload<'a> {
     /// The number of bytes received so far.
     received: usize,
     transfer: Transfer,
+    /// The share of the large buffers, which accounts for the bytes that the writer retains.
+    buffers: Option<Share>,
 }
 
 impl<'a> Upload<'a> {
@@ -44,34 +47,37 @@ impl<'a> Upload<'a> {
             pace: UploadTimeout::new(timeout),
             received: 0,
             transfer: web.start_transfer(request),
+            buffers: None,
         }
     }
 
     /// Writes the rest of the body to `file`, and passes each chunk to `inspect`. If the connection breaks, this future
     /// fails or is dropped.
     ///
+    /// Keep this upload until `file` is closed, because the file holds its large buffers until then.
+    ///
     /// # Errors
     ///
     /// Fails like [`receive`](Self::receive), or if the file cannot be written.
     pub async fn write_to<E: From<HttpError> + From<ClientError>>(
-        mut self,
+        &mut self,
         file: &mut FileWriter,
         mut inspect: impl FnMut(&[u8]),
     ) -> Result<(), E> {
-        let (mut buffers, mut held) = (None, self.received);
+        let mut held = self.received;
         loop {
-            if buffers.is_none() && held > SMALL_BYTES_MAX {
-                buffers =
+            if self.buffers.is_none() && held > SMALL_BYTES_MAX {
+                self.buffers =
                     self.web.shared.limits.buffers.try_take(&self.transfer.holder, UPLOAD_MIB);
             }
-            let received = match buffers {
+            let received = match self.buffers {
                 Some(_) => timeout(PAUSE, self.receive()).await.ok(),
                 None if held > SMALL_BYTES_MAX => None,
                 None => Some(self.receive().await),
             };
             let Some(received) = received else {
                 file.release_memory().await?;
-                (buffers, held) = (None, 0);
+                (self.buffers, held) = (None, 0);
                 continue;
             };
             let Some(bytes) = received? else { return Ok(()) };
