@@ -3,6 +3,7 @@
 //! Dependencies run one way. The [`parser`] depends on the [`command`]s, the commands depend on the other modules, and
 //! those depend on neither. Results go to standard output and all other messages to standard error ([`output`]).
 
+mod allocator;
 mod args;
 mod command;
 mod config;
@@ -61,7 +62,8 @@ pub fn main() -> std::process::ExitCode {
         && std::io::IsTerminal::is_terminal(&std::io::stderr());
     let progress = Progress::new(draw);
     let messages = Messages::new(command.name(), &global, progress.clone());
-    let started = restart_if_needed(&command).and_then(|()| init_logging(&global, &command));
+    let started =
+        restart_if_needed(&command, &messages).and_then(|()| init_logging(&global, &command));
     let result = started.and_then(|tracing| {
         if let Err(cause) = descriptors::raise_limit() {
             messages.warn(&format!("cannot raise the limit on open files: {cause}"));
@@ -78,10 +80,22 @@ pub fn main() -> std::process::ExitCode {
 }
 
 /// Replaces this process if `command` needs another user or other settings of the allocator.
-fn restart_if_needed(command: &Command) -> Result<(), CommandError> {
+fn restart_if_needed(command: &Command, messages: &Messages) -> Result<(), CommandError> {
     run_as::drop_root(command.is_server())?;
-    if matches!(command, Command::Mount(_)) {
-        command::mount::allocator::use_one_arena()?;
+    let settings = match command {
+        Command::Mount(_) => allocator::ONE_ARENA,
+        Command::Namenode(_) | Command::Web(_) | Command::S3(_) if command.is_server() => {
+            allocator::MAPPED_FRAMES
+        }
+        _ => return Ok(()),
+    };
+    if let Err(cause) = allocator::configure(settings) {
+        let variables: Vec<String> =
+            settings.iter().map(|(name, value)| format!("{name}={value}")).collect();
+        messages.warn(&format!(
+            "this process may exceed its memory budget, because it cannot restart itself: {cause}; set {}",
+            variables.join(" ")
+        ));
     }
     Ok(())
 }

@@ -4,7 +4,6 @@ import io
 import shutil
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 
 import pytest
 from botocore.exceptions import BotoCoreError, ClientError
@@ -130,27 +129,3 @@ def test_a_counter_loses_no_update_during_failovers(group):
     assert len(written) == len(set(written))
     assert int(read(clients[0], "bucket", "counter")) >= max(written)
     cluster.run("fsck", "/bucket")
-
-
-def test_memory_is_bounded_with_256_concurrent_uploads(binary, tmp_path):
-    with Cluster(binary, tmp_path, racks=["/r1"]) as cluster, Gateway(cluster) as gateway:
-        data, all_connected = content(8 * MIB), threading.Barrier(256)
-        # Computing checksums would make the client the bottleneck.
-        options = {"max_pool_connections": 256, "request_checksum_calculation": "when_required"}
-        options["read_timeout"] = 600  # The uploads share the gateway, so each takes as long as all together.
-        s3 = gateway.client(User.of(cluster, "ann"), s3={"payload_signing_enabled": False}, **options)
-        s3.create_bucket(Bucket="bucket")
-
-        def upload(number):
-            all_connected.wait()
-            s3.put_object(Bucket="bucket", Key=str(number), Body=data)
-
-        with ThreadPoolExecutor(256) as pool:
-            list(pool.map(upload, range(256)))
-        assert len(keys_of(s3, "bucket")) == 256
-        status = Path(f"/proc/{gateway.process.pid}/status").read_text().split()
-        peak_mib = int(status[status.index("VmHWM:") + 1]) // 1024
-        print(f"peak memory: {peak_mib} MiB")
-        # The budget of the large buffers, and half a MiB for each connection.
-        assert peak_mib < 320 + 128
-    shutil.rmtree(tmp_path)

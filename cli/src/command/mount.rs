@@ -1,6 +1,5 @@
 //! `mount`: makes a directory of the cluster available to local programs.
 
-pub(crate) mod allocator;
 mod daemon;
 pub(crate) mod helper;
 
