@@ -21,9 +21,9 @@ pub(crate) const MAPPED_FRAMES: Settings = &[
     ("MALLOC_TRIM_THRESHOLD_", 2 * doldam_proto::limits::FRAME_PAYLOAD_BYTES),
 ];
 
-/// Keeps the name that `ps` shows, which differs from the binary's if it was started through a symbolic link. It also
-/// prevents a loop, because glibc may remove its own variables from the environment of a privileged program.
-const NAME_VARIABLE: &str = "_NAME_BEFORE_RESTART";
+/// Prevents a second restart, because glibc may remove its own variables from the environment of a privileged program.
+/// Its value is the name that `ps` showed, which is not the binary's after a start through a symbolic link.
+const RESTARTED_VARIABLE: &str = "_DOLDAM_RESTARTED_AS";
 const NAME_FILE: &str = "/proc/thread-self/comm";
 
 /// Restarts this program with those `settings` that the user has not chosen. Call it on the main thread.
@@ -31,9 +31,13 @@ const NAME_FILE: &str = "/proc/thread-self/comm";
 /// # Errors
 /// Fails if the program cannot be restarted. The process is then unchanged, and can continue.
 pub(crate) fn configure(settings: Settings) -> io::Result<()> {
-    let mut variables: BTreeMap<OsString, OsString> = env::vars_os().collect();
+    let mut variables = BTreeMap::new();
+    for (name, value) in env::vars_os() {
+        // Like `getenv`, take the first of duplicates.
+        variables.entry(name).or_insert(value);
+    }
     if !cfg!(all(target_os = "linux", target_env = "gnu")) || !add(settings, &mut variables) {
-        if let Some(name) = env::var_os(NAME_VARIABLE) {
+        if let Some(name) = env::var_os(RESTARTED_VARIABLE) {
             // The name is cosmetic, so a read-only `/proc` is no error.
             _ = fs::write(NAME_FILE, name.into_vec());
         }
@@ -46,7 +50,7 @@ pub(crate) fn configure(settings: Settings) -> io::Result<()> {
     }
     let mut name = fs::read(NAME_FILE)?;
     name.pop_if(|last| *last == b'\n');
-    variables.insert(NAME_VARIABLE.into(), OsString::from_vec(name));
+    variables.insert(RESTARTED_VARIABLE.into(), OsString::from_vec(name));
     exec(variables)
 }
 
@@ -59,18 +63,21 @@ fn add(settings: Settings, variables: &mut BTreeMap<OsString, OsString>) -> bool
             (*current, is_changed) = (value.to_string().into(), true);
         }
     }
-    is_changed && !variables.contains_key(&OsString::from(NAME_VARIABLE))
+    is_changed && !variables.contains_key(&OsString::from(RESTARTED_VARIABLE))
 }
 
 /// Replaces this process. A failure of `CommandExt::exec` would leave SIGPIPE fatal.
 fn exec(variables: BTreeMap<OsString, OsString>) -> io::Result<()> {
-    let binary = CString::new(env::current_exe()?.into_os_string().into_vec())?;
+    let binary = env::current_exe()?;
+    let path = CString::new(binary.clone().into_os_string().into_vec())?;
     let arguments = env::args_os().map(|argument| CString::new(argument.into_vec()));
     let arguments = arguments.collect::<Result<Vec<_>, _>>()?;
     let variables = variables
         .into_iter()
         .map(|(name, value)| CString::new([name.into_vec(), value.into_vec()].join(&b'=')));
-    match nix::unistd::execve(&binary, &arguments, &variables.collect::<Result<Vec<_>, _>>()?)? {}
+    let variables = variables.collect::<Result<Vec<_>, _>>()?;
+    let Err(cause) = nix::unistd::execve(&path, &arguments, &variables);
+    Err(io::Error::other(format!("{}: {}", binary.display(), cause.desc())))
 }
 
 #[cfg(test)]
@@ -90,6 +97,9 @@ mod tests {
     #[test]
     fn a_program_that_has_lost_its_settings_does_not_restart_again() {
         assert!(add(MAPPED_FRAMES, &mut BTreeMap::new()));
-        assert!(!add(MAPPED_FRAMES, &mut BTreeMap::from([(NAME_VARIABLE.into(), "a".into())])));
+        assert!(!add(
+            MAPPED_FRAMES,
+            &mut BTreeMap::from([(RESTARTED_VARIABLE.into(), "a".into())])
+        ));
     }
 }

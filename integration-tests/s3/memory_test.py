@@ -1,10 +1,11 @@
 """The gateways stay within their memory budgets."""
 
+import select
 import shutil
 import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager
+from contextlib import contextmanager, suppress
 from http.client import HTTPConnection
 from pathlib import Path
 
@@ -32,44 +33,52 @@ def peak_mib(process):
 
 @contextmanager
 def uploader(cluster, protocol, threads=2):
-    """Yields a gateway's process, and a function that uploads through it and returns the HTTP status."""
+    """Yields a gateway's process, and a function that sends an upload and returns its connection."""
     cluster.run("mkdir", "/bucket")
     cluster.run("chmod", "777", "/bucket")
     (name, target), address = UPLOADS[protocol], cluster.reserve_address()
+    connections = []
 
-    def upload(number, data):
-        with closing(HTTPConnection(address, timeout=600)) as connection:
-            connection.request("PUT", target.format(number), data, {"Content-Type": "application/octet-stream"})
-            return connection.getresponse().status
+    def send(number, data):
+        connection = HTTPConnection(address, timeout=600)
+        connections.append(connection)
+        connection.request("PUT", target.format(number), data, {"Content-Type": "application/octet-stream"})
+        return connection
 
     command = [cluster.binary, name, "--namenode", cluster.addresses, "--listen", address]
     with subprocess.Popen(command, stdout=subprocess.PIPE, env={"TOKIO_WORKER_THREADS": str(threads)}) as process:
         try:
             assert b" ready at " in process.stdout.readline()
-            yield process, upload
+            yield process, send
         finally:
             process.kill()
+            for connection in connections:
+                connection.close()
 
 
 def test_threads_reuse_the_buffers_of_other_threads(binary, tmp_path):
     data = content(24 * MIB)
-    with Cluster(binary, tmp_path, racks=["/r1"]) as cluster, uploader(cluster, "WebHDFS", 32) as (gateway, upload):
+    with Cluster(binary, tmp_path, racks=["/r1"]) as cluster, uploader(cluster, "WebHDFS", 32) as (gateway, send):
         for _ in range(8):
             with ThreadPoolExecutor(24) as pool:
-                assert set(pool.map(upload, range(24), [data] * 24)) == {201}
+                assert {it.getresponse().status for it in pool.map(send, range(24), [data] * 24)} == {201}
         assert peak_mib(gateway) < BUDGET_MIB
     shutil.rmtree(tmp_path)
 
 
 @pytest.mark.parametrize("protocol", UPLOADS)
 def test_uploads_that_wait_to_be_closed_count_towards_the_budget(binary, tmp_path, protocol):
-    data, count = content(12 * MIB), 64
-    with Cluster(binary, tmp_path, racks=["/r1"]) as cluster, uploader(cluster, protocol) as (gateway, upload):
+    data = content(15 * MIB)
+    with Cluster(binary, tmp_path, racks=["/r1"]) as cluster, uploader(cluster, protocol) as (gateway, send):
         cluster.datanodes[0].freeze()
-        with ThreadPoolExecutor(count) as pool:
-            results = [pool.submit(upload, number, data) for number in range(count)]
-        # WebHDFS reports an I/O error as 403.
-        assert all(isinstance(it.exception(), ConnectionError) or it.result() in (403, 503) for it in results)
+        first = send(0, data)
+        # Each upload would get any share that an earlier one released too soon. Otherwise, one stalls until they fail.
+        with suppress(ConnectionError):
+            for number in range(1, 26):
+                if select.select([first.sock], [], [], 0)[0]:
+                    break
+                send(number, data)
+        assert first.getresponse().status == (403 if protocol == "WebHDFS" else 503)
         assert peak_mib(gateway) < BUDGET_MIB
 
 

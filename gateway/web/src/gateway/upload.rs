@@ -80,7 +80,14 @@ impl<'a> Upload<'a> {
                 (self.buffers, held) = (None, 0);
                 continue;
             };
-            let Some(bytes) = received? else { return Ok(()) };
+            let Some(bytes) = received? else {
+                if let Some(buffers) = &mut self.buffers {
+                    // A short body needs less. The first and the last buffer may be partly filled.
+                    let is_resized = buffers.try_resize(UPLOAD_MIB.min((held >> 20) + 2));
+                    assert!(is_resized, "a share can always shrink");
+                }
+                return Ok(());
+            };
             inspect(&bytes);
             held = held.saturating_add(bytes.len());
             file.write_chunk(&bytes).await?;
