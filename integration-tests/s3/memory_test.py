@@ -16,6 +16,7 @@ from quick_test import MIB, keys_of
 from s3_gateway import Gateway, User
 
 # One user's three quarters of the large buffers, and the 64 MiB that the sizing table allows for the rest.
+# It also allows half a MiB for each transfer.
 BUDGET_MIB = 240 + 64
 UPLOADS = {
     "s3": ("s3", "/bucket/{}"),
@@ -62,7 +63,7 @@ def test_threads_reuse_the_buffers_of_other_threads(binary, tmp_path):
         for _ in range(8):
             with ThreadPoolExecutor(24) as pool:
                 assert {it.getresponse().status for it in pool.map(send, range(24), [data] * 24)} == {201}
-        assert peak_mib(gateway) < BUDGET_MIB
+        assert peak_mib(gateway) < BUDGET_MIB + 24 // 2
     shutil.rmtree(tmp_path)
 
 
@@ -79,7 +80,7 @@ def test_uploads_that_wait_to_be_closed_count_towards_the_budget(binary, tmp_pat
                     break
                 send(number, data)
         assert first.getresponse().status == (403 if protocol == "WebHDFS" else 503)
-        assert peak_mib(gateway) < BUDGET_MIB
+        assert peak_mib(gateway) < BUDGET_MIB + 26 // 2
 
 
 def test_memory_is_bounded_with_256_concurrent_uploads(binary, tmp_path):
