@@ -59,6 +59,10 @@ impl<'a> Upload<'a> {
     /// # Errors
     ///
     /// Fails like [`receive`](Self::receive), or if the file cannot be written.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the share of the large buffers cannot shrink, which would be a bug.
     pub async fn write_to<E: From<HttpError> + From<ClientError>>(
         &mut self,
         file: &mut FileWriter,
