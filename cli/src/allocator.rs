@@ -38,7 +38,7 @@ pub(crate) fn configure(settings: Settings) -> io::Result<()> {
     }
     if !cfg!(all(target_os = "linux", target_env = "gnu")) || !add(settings, &mut variables) {
         if let Some(name) = env::var_os(RESTARTED_VARIABLE) {
-            // The name is cosmetic, so a read-only `/proc` is no error.
+            // The name is cosmetic, so a failure to restore it is ignored.
             _ = fs::write(NAME_FILE, name.into_vec());
         }
         return Ok(());
