@@ -20,7 +20,7 @@ spec:
       volumeMounts:
         - { name: shared, mountPath: /mnt/doldam }
     - name: mount
-      image: doldam:0.1.2
+      image: doldam:0.2.0
       # Makes this a sidecar, which starts before the application and stops after it.
       restartPolicy: Always
       command: [/doldam]

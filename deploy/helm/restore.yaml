@@ -41,7 +41,7 @@ spec:
         - { name: admin, mountPath: /secrets, readOnly: true }
         - { name: tmp, mountPath: /tmp }
     - name: restore
-      image: doldam:0.1.2
+      image: doldam:0.2.0
       command: [/doldam, admin, restore, /backups/doldam/NAME.backup, --dir=/data/namenode]
       securityContext: *restricted
       volumeMounts: *mounts
