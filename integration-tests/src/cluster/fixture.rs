@@ -19,8 +19,7 @@ pub struct Fixture {
 }
 
 impl Fixture {
-    /// Returns the fixture of `release` in `state`, which is `clean`, `killed`, `group`, `secured`, `hadoop` or
-    /// `packed`.
+    /// Returns the fixture of `release` in `state`, such as `clean`, `killed` or `group`.
     pub fn new(release: &str, state: &str) -> Self {
         let stem = directory().join(release).join(state);
         Self { archive: stem.with_extension("tar.gz"), expectations: stem.with_extension("json") }
@@ -49,6 +48,12 @@ impl Fixture {
     /// Writes the archive from the directories of a stopped cluster, which are in `source`.
     pub fn pack(&self, source: &Path) {
         fs::create_dir_all(self.archive.parent().unwrap()).unwrap();
+        // The random bytes of `SPARE` have no meaning, and would be most of the archive.
+        for spare in datanodes_in(source).map(|name| source.join(name).join("SPARE")) {
+            if let Ok(metadata) = spare.metadata() {
+                fs::File::create(spare).unwrap().set_len(metadata.len()).unwrap();
+            }
+        }
         let mut tar = Command::new("tar");
         tar.args(["--sparse", "--sort=name", "--owner=0", "--group=0", "--numeric-owner", "-czf"]);
         tar.arg(&self.archive).arg("-C").arg(source);
@@ -76,6 +81,6 @@ fn datanodes_in(directory: &Path) -> impl Iterator<Item = String> {
 }
 
 /// Returns the fixtures directory, which has a subdirectory for each release.
-pub fn directory() -> PathBuf {
+fn directory() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures")
 }

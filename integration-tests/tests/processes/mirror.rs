@@ -1,6 +1,7 @@
 //! Tests `doldam mirror` between two real clusters. The oracle reads both trees whole, with the ordinary calls.
 
 mod faults;
+mod fixtures;
 
 use std::collections::BTreeMap;
 use std::process::Command;

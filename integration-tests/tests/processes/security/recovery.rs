@@ -97,8 +97,10 @@ async fn secured_clusters_of_all_releases_open() {
         assert!(ann.read("/ann/before").await.unwrap() == bytes(1, 3000));
         assert!(ann.read("/ann/after").await.unwrap() == bytes(2, 3000));
         let is = |name| fixture.archive.parent().unwrap().ends_with(name);
-        let has_tokens = is("tokens") || is("bce9827e");
-        if is("acls") || has_tokens {
+        let has_quotas = !is("a0d672ed") && !is("secured");
+        let has_acls = has_quotas && !is("user-quotas");
+        let has_tokens = has_acls && !is("acls");
+        if has_acls {
             assert_acls_and_safe_mode(&cluster, &ann).await;
         }
         if has_tokens {
@@ -115,7 +117,7 @@ async fn secured_clusters_of_all_releases_open() {
                     == bytes(2, 3000)
             );
         }
-        if !is("a0d672ed") && !is("secured") {
+        if has_quotas {
             let quota = ann.user_quota("ann").await.unwrap();
             assert_eq!((quota.names_quota, quota.space_quota), (Some(100), Some(1 << 30)));
             assert_eq!((quota.names, quota.space), (3, 18_000));

@@ -81,7 +81,7 @@ fn first_token(file: PathBuf) -> Token {
     delegation::decode(&rest[1 + usize::from(rest[0])..]).unwrap()
 }
 
-/// `.ci/full released` names the binary of bce9827e in `DOLDAM_EARLIER_BIN`. By default, the current one stands in.
+/// `.ci/full released` names the binary of a8eef2e7 in `DOLDAM_EARLIER_BIN`. By default, the current one stands in.
 #[tokio::test(flavor = "multi_thread")]
 async fn earlier_keys_and_tokens_work_after_an_upgrade_and_beside_kerberos() {
     let earlier =
