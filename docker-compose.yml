@@ -1,5 +1,5 @@
 # Three namenodes, four datanodes on two racks, an S3 gateway and a client: a cluster for trying Doldam and its
-# failures. See docs/demos.md.
+# failures. See docs/demos.md. It is insecure: every account on this machine can read and delete its files.
 #
 #   docker compose up                                         builds the image from source
 #   DOLDAM_DOCKERFILE=Dockerfile.local docker compose up      uses the binary built on this machine
@@ -47,7 +47,8 @@ services:
     <<: *server
     hostname: namenode
     command: >
-      namenode --dir=/data --listen=0.0.0.0:8020 --http=0.0.0.0:8021 --dead-after=${DOLDAM_DEAD_AFTER:-10s}
+      namenode --insecure --dir=/data --listen=0.0.0.0:8020 --http=0.0.0.0:8021
+      --dead-after=${DOLDAM_DEAD_AFTER:-10s}
       --advertise=namenode:8020 --advertise-external=127.0.0.1:${DOLDAM_PORT_PREFIX:-8}020
     environment:
       <<: *environment
@@ -62,7 +63,8 @@ services:
     hostname: namenode2
     depends_on: [namenode]
     command: >
-      namenode --dir=/data --listen=0.0.0.0:8020 --http=0.0.0.0:8021 --dead-after=${DOLDAM_DEAD_AFTER:-10s}
+      namenode --insecure --dir=/data --listen=0.0.0.0:8020 --http=0.0.0.0:8021
+      --dead-after=${DOLDAM_DEAD_AFTER:-10s}
       --advertise=namenode2:8020 --advertise-external=127.0.0.1:${DOLDAM_PORT_PREFIX:-8}050
       --join=namenode:8020,namenode3:8020
     volumes: ["namenode2:/data"]
@@ -74,7 +76,8 @@ services:
     hostname: namenode3
     depends_on: [namenode]
     command: >
-      namenode --dir=/data --listen=0.0.0.0:8020 --http=0.0.0.0:8021 --dead-after=${DOLDAM_DEAD_AFTER:-10s}
+      namenode --insecure --dir=/data --listen=0.0.0.0:8020 --http=0.0.0.0:8021
+      --dead-after=${DOLDAM_DEAD_AFTER:-10s}
       --advertise=namenode3:8020 --advertise-external=127.0.0.1:${DOLDAM_PORT_PREFIX:-8}060
       --join=namenode:8020,namenode2:8020
     volumes: ["namenode3:/data"]
@@ -85,7 +88,7 @@ services:
     <<: *datanode
     hostname: datanode1
     command: >
-      datanode --dir=/data --listen=0.0.0.0:8030 --http=0.0.0.0:8021 --rack=/r1
+      datanode --insecure --dir=/data --listen=0.0.0.0:8030 --http=0.0.0.0:8021 --rack=/r1
       --advertise=datanode1:8030 --advertise-external=127.0.0.1:${DOLDAM_PORT_PREFIX:-8}041
     volumes: ["datanode1:/data"]
     ports: ["127.0.0.1:${DOLDAM_PORT_PREFIX:-8}041:8030"]
@@ -95,7 +98,7 @@ services:
     <<: *datanode
     hostname: datanode2
     command: >
-      datanode --dir=/data --listen=0.0.0.0:8030 --http=0.0.0.0:8021 --rack=/r1
+      datanode --insecure --dir=/data --listen=0.0.0.0:8030 --http=0.0.0.0:8021 --rack=/r1
       --advertise=datanode2:8030 --advertise-external=127.0.0.1:${DOLDAM_PORT_PREFIX:-8}042
     volumes: ["datanode2:/data"]
     ports: ["127.0.0.1:${DOLDAM_PORT_PREFIX:-8}042:8030"]
@@ -105,7 +108,7 @@ services:
     <<: *datanode
     hostname: datanode3
     command: >
-      datanode --dir=/data --listen=0.0.0.0:8030 --http=0.0.0.0:8021 --rack=/r2
+      datanode --insecure --dir=/data --listen=0.0.0.0:8030 --http=0.0.0.0:8021 --rack=/r2
       --advertise=datanode3:8030 --advertise-external=127.0.0.1:${DOLDAM_PORT_PREFIX:-8}043
     volumes: ["datanode3:/data"]
     ports: ["127.0.0.1:${DOLDAM_PORT_PREFIX:-8}043:8030"]
@@ -115,7 +118,7 @@ services:
     <<: *datanode
     hostname: datanode4
     command: >
-      datanode --dir=/data --listen=0.0.0.0:8030 --http=0.0.0.0:8021 --rack=/r2
+      datanode --insecure --dir=/data --listen=0.0.0.0:8030 --http=0.0.0.0:8021 --rack=/r2
       --advertise=datanode4:8030 --advertise-external=127.0.0.1:${DOLDAM_PORT_PREFIX:-8}044
     volumes: ["datanode4:/data"]
     ports: ["127.0.0.1:${DOLDAM_PORT_PREFIX:-8}044:8030"]
@@ -125,7 +128,7 @@ services:
     <<: *server
     hostname: s3
     depends_on: [namenode]
-    command: s3 --listen=0.0.0.0:8022 --metrics-listen=0.0.0.0:8021
+    command: s3 --insecure --listen=0.0.0.0:8022 --metrics-listen=0.0.0.0:8021
     # Only a secured cluster stores something here.
     volumes: ["s3:/data"]
     ports: ["127.0.0.1:${DOLDAM_PORT_PREFIX:-8}022:8022"]

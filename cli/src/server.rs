@@ -15,8 +15,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::ValueEnum;
+use clap::builder::FalseyValueParser;
 use doldam_namenode::{GroupError, NamenodeConfig, NamenodeError};
 use doldam_proto::security::is_host_name;
+use doldam_runtime::access::AccessError;
 use doldam_runtime::http::Router;
 use doldam_runtime::tasks::{BackgroundTasks, TaskFailure, with_causes};
 use doldam_web::Web;
@@ -35,6 +37,10 @@ pub(crate) const STOP_GRACE: Duration = Duration::from_secs(10);
 /// The maximum number of configured host names in a certificate. It leaves space for the names that a server adds
 /// itself.
 const CERTIFICATE_NAMES_MAX: usize = 24;
+/// The advice for a server that would be open to others.
+const CHOOSE_ACCESS: &str = "secure the cluster as in docs/security.md: pass --secure to its first namenode, and a \
+                             join token to the other servers. Or pass --insecure to admit everyone who reaches this \
+                             address";
 /// The advice that is printed after an unclean stop.
 const RECOVERS: &str = "start it again; it recovers automatically, as after a crash";
 
@@ -44,6 +50,18 @@ pub(crate) struct ServerArgs {
     /// Choose the format of the log, which goes to standard error.
     #[arg(long, value_name = "FORMAT", default_value = "text", env = "DOLDAM_LOG_FORMAT")]
     pub(crate) log_format: LogFormatChoice,
+}
+
+/// Who may connect to a server of an open cluster.
+#[derive(Debug, Clone, Copy, clap::Args)]
+pub(crate) struct AccessArgs {
+    /// Listen on any address, and admit everyone who reaches it without credentials.
+    ///
+    /// On an open cluster, they can then read and delete every file. Without this option, a server of an open cluster
+    /// listens only on loopback, and admits only its own account and root. It has no effect on a cluster that requires
+    /// credentials.
+    #[arg(long, env = "DOLDAM_INSECURE", value_parser = FalseyValueParser::new())]
+    pub(crate) insecure: bool,
 }
 
 /// The host names and the certificate of an HTTP address.
@@ -241,6 +259,7 @@ pub(crate) async fn stop(
 /// Returns the error for a server that failed to start, with a next step that depends on the I/O error.
 pub(crate) fn not_started<E: Error + Send + Sync + 'static>(name: &str, error: E) -> CommandError {
     let next_step = match io_kind(&error) {
+        _ if is_access_error(&error) => CHOOSE_ACCESS,
         Some(io::ErrorKind::AddrInUse) => {
             "stop the process that uses this port, or choose another port (--listen, --http or --metrics-listen)"
         }
@@ -297,16 +316,21 @@ pub(crate) fn is_removal(failure: &TaskFailure) -> bool {
     })
 }
 
+/// Returns the first I/O error in the chain of causes.
+fn io_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a io::Error> {
+    std::iter::successors(Some(error), |error| (*error).source()).find_map(|it| it.downcast_ref())
+}
+
 /// Returns the kind of the first I/O error in the chain of causes.
 pub(crate) fn io_kind(error: &(dyn Error + 'static)) -> Option<io::ErrorKind> {
-    let mut next = Some(error);
-    while let Some(error) = next {
-        if let Some(error) = error.downcast_ref::<io::Error>() {
-            return Some(error.kind());
-        }
-        next = error.source();
-    }
-    None
+    io_error(error).map(io::Error::kind)
+}
+
+/// Whether a server refused to start because it would be open to others.
+fn is_access_error(error: &(dyn Error + 'static)) -> bool {
+    io_error(error)
+        .and_then(io::Error::get_ref)
+        .is_some_and(|cause| cause.downcast_ref::<AccessError>().is_some())
 }
 
 #[cfg(test)]

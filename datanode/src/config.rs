@@ -107,6 +107,9 @@ pub struct DatanodeConfig {
     pub sync_timeout: HumanDuration,
     /// Close a connection after this long without a request.
     pub idle_timeout: HumanDuration,
+    /// Whether everyone who reaches this datanode is admitted without credentials. Otherwise, a server of an open
+    /// cluster listens only on loopback, and admits only its own account and root.
+    pub insecure: bool,
     /// File with the join token for a secured cluster. It is needed only until this datanode has its certificate.
     pub join_token_file: Option<PathBuf>,
     /// The join token itself. `doldam` reads it from `join_token_file` or the environment.
@@ -120,6 +123,7 @@ impl Default for DatanodeConfig {
         Self {
             dirs: Vec::new(),
             auto_format: true,
+            insecure: false,
             join_token_file: None,
             join_token: None,
             listen: LISTEN_DEFAULT.to_owned(),

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
 use doldam_proto::id::{ClusterId, NodeId, NodeUuid};
+use doldam_runtime::access::Access;
 use doldam_runtime::descriptors::{self, Budget};
 use doldam_runtime::net::{BoxFuture, Listener};
 use doldam_runtime::planted::{Bug, is_planted};
@@ -223,8 +224,11 @@ async fn start(
     config.log_adjustments();
     // Bind the port first, so that a second process for the same datanode fails before it touches the data directories.
     let (listener, local_addr) = bind(&seams, &config.listen).await?;
-    let (http, http_addr) = bind_if(&seams, config.http.as_deref()).await?;
-    let (monitoring, metrics_addr) = bind_if(&seams, config.metrics_listen.as_deref()).await?;
+    let access = access::before_start(&config, &seams);
+    access.check(listener.as_ref()).map_err(cannot_listen(&config.listen))?;
+    let (http, http_addr) = bind_http(&seams, config.http.as_deref(), &access).await?;
+    let (monitoring, metrics_addr) =
+        bind_http(&seams, config.metrics_listen.as_deref(), &access).await?;
     let (metrics, registry) = Metrics::new();
     let address = config.advertise.clone().unwrap_or_else(|| reachable(&local_addr));
     let started = Started::default();
@@ -270,6 +274,8 @@ async fn start(
         security,
         stopping: tasks.stopping(),
     });
+    let listener =
+        access::guard_blocks(&node, listener).map_err(cannot_listen(&node.config.listen))?;
     let failure = Arc::new(OnceLock::new());
     let handle = DatanodeHandle {
         node: Arc::clone(&node),
@@ -307,19 +313,25 @@ fn start_tasks(
     tasks.spawn_critical("disk drainer", disk_manager::drain_volumes(Arc::clone(node)));
 }
 
-async fn bind_if(
+async fn bind_http(
     seams: &Seams,
     address: Option<&str>,
+    access: &Access,
 ) -> Result<(Option<Box<dyn Listener>>, Option<String>), DatanodeError> {
     let Some(address) = address else { return Ok((None, None)) };
-    Ok(Some(bind(seams, address).await?).unzip())
+    let (listener, local) = bind(seams, address).await?;
+    let listener = access.guard(listener, http::HttpPort::Text).map_err(cannot_listen(address))?;
+    Ok((Some(listener), Some(local)))
 }
 
 async fn bind(seams: &Seams, address: &str) -> Result<(Box<dyn Listener>, String), DatanodeError> {
-    let failed = |source| DatanodeError::Listen { address: address.to_owned(), source };
-    let listener = seams.net.bind(address).await.map_err(failed)?;
-    let local = listener.local_addr().map_err(failed)?;
+    let listener = seams.net.bind(address).await.map_err(cannot_listen(address))?;
+    let local = listener.local_addr().map_err(cannot_listen(address))?;
     Ok((listener, local))
+}
+
+fn cannot_listen(address: &str) -> impl FnOnce(io::Error) -> DatanodeError {
+    move |source| DatanodeError::Listen { address: address.to_owned(), source }
 }
 
 /// Returns `local`, with this machine's host name in place of a wildcard address.
@@ -474,6 +486,7 @@ fn settle_duplicate(store: &Arc<BlockStore>, key: ReplicaKey, mut second: Replic
     }
 }
 
+mod access;
 pub(crate) mod identify;
 pub(crate) mod listener;
 pub(crate) mod pages;

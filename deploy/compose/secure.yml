@@ -1,4 +1,5 @@
 # Secures the cluster of docker-compose.yml. Use it through deploy/compose/secure, which distributes the join tokens.
+# The option --insecure in that file has no effect on a secured cluster.
 x-joiner: &joiner
   environment:
     # A server that has its certificate starts without this file.

@@ -80,7 +80,7 @@ class Cluster:
 
     There is one datanode for each entry of `racks`. `namenode_settings` and `datanode_settings` are lines of TOML for
     those sections of the configuration file. Each namenode has an HTTP address and an audit log. With `secure`, the
-    cluster is secured and `run` acts as its first administrator.
+    cluster is secured and `run` acts as its first administrator. With `insecure`, other accounts can use it.
     """
 
     def __init__(
@@ -93,11 +93,13 @@ class Cluster:
         namenode_settings: str = "",
         datanode_settings: str = "",
         secure: bool = False,
+        insecure: bool = False,
     ) -> None:
         self.binary, self.directory, self.secure = binary, directory, secure
         self.namenodes: list[Server] = []
         self.datanodes: list[Server] = []
-        self._settings = f"[datanode]\n{datanode_settings}\n[namenode]\n{namenode_settings}\n"
+        access = "insecure = true\n" if insecure else ""
+        self._settings = f"[datanode]\n{access}{datanode_settings}\n[namenode]\n{access}{namenode_settings}\n"
         self._reserved: list[socket.socket] = []
         directory.mkdir(parents=True, exist_ok=True)
         self._config = directory / "config.toml"

@@ -104,8 +104,8 @@ def installed(request: pytest.FixtureRequest, work: Path) -> Iterator[Path]:
 
 @pytest.fixture(scope="session")
 def open_cluster(binary: Path, work: Path) -> Iterator[Cluster]:
-    """A shared cluster with default settings."""
-    with Cluster(binary, work / "open") as running:
+    """A shared cluster with default settings, except that it admits the accounts of the mounts."""
+    with Cluster(binary, work / "open", insecure=True) as running:
         yield running
 
 
@@ -128,7 +128,8 @@ def new_cluster(binary: Path, work: Path) -> Iterator[Callable[..., Cluster]]:
     with ExitStack() as stack:
 
         def start(**options: Any) -> Cluster:
-            return stack.enter_context(Cluster(binary, Path(tempfile.mkdtemp(prefix="cluster-", dir=work)), **options))
+            directory = Path(tempfile.mkdtemp(prefix="cluster-", dir=work))
+            return stack.enter_context(Cluster(binary, directory, insecure=True, **options))
 
         yield start
 

@@ -336,7 +336,7 @@ fn server_command(network: Option<&Network>, host: Host, kind: &str, settings: &
         Some(network) => network.command(host, process::binary()),
         None => Command::new(process::binary()),
     };
-    command.arg("--config").arg(settings).arg(kind);
+    command.arg("--config").arg(settings).arg(kind).args(network.map(|_| "--insecure"));
     process::clean_environment(&mut command);
     command
 }

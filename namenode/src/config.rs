@@ -65,8 +65,8 @@ pub struct NamenodeConfig {
     /// behind catches up from a snapshot. Until it has, the log may also use half of the remaining free space.
     pub raft_log_bytes: ByteSize,
     /// `HOST:PORT` of the web UI, HTTP file access, metrics and health checks; disabled by default. On an open
-    /// cluster every caller acts as the namenode's user, who is a superuser: allow only administrators to reach it,
-    /// and see `http_read_only` and `metrics_listen`.
+    /// cluster every caller acts as the namenode's user, who is a superuser. With `insecure`, allow only
+    /// administrators to reach it, and see `http_read_only` and `metrics_listen`.
     pub http: Option<String>,
     /// Whether `doldam namenode` and `doldam local` reject every change through the web UI and the HTTP file API.
     pub http_read_only: bool,
@@ -161,6 +161,9 @@ pub struct NamenodeConfig {
     /// without this setting. It then ignores `permissions`, `superusers`, `superuser_group` and `groups`, which are
     /// imported once.
     pub secure: Option<SecureMode>,
+    /// Whether everyone who reaches this namenode is admitted without credentials. Otherwise, a server of an open
+    /// cluster listens only on loopback, and admits only its own account and root.
+    pub insecure: bool,
     /// File with the join token for a secured cluster. It is needed only until this namenode has its certificate.
     pub join_token_file: Option<PathBuf>,
     /// Lifetime of server certificates, at least 10s. They are renewed after a third of it.
@@ -245,6 +248,7 @@ impl Default for NamenodeConfig {
             superuser_group: "supergroup".to_owned(),
             groups: BTreeMap::new(),
             secure: None,
+            insecure: false,
             join_token_file: None,
             certificate_lifetime: HumanDuration(Duration::from_hours(90 * 24)),
             block_token_lifetime: HumanDuration(Duration::from_mins(10)),

@@ -34,7 +34,7 @@ use doldam_proto::id::ClusterId;
 use doldam_proto::wire::GroupView;
 use doldam_runtime::Seams;
 use doldam_runtime::http::{Listeners, Router};
-use doldam_runtime::net::{BoxFuture, Listener};
+use doldam_runtime::net::BoxFuture;
 use doldam_runtime::security::Identity;
 use doldam_runtime::tasks::BackgroundTasks;
 use doldam_runtime::user::system_user;
@@ -59,6 +59,7 @@ use self::rpc::{CallerContext, Gate};
 pub use self::rpc::{DataMover, Forwarded};
 use self::security::Security;
 pub use self::security::{ADMIN_CREDENTIALS, SecurityError};
+use self::server::listeners::Ports;
 use self::server::port::{self, PeerNet};
 use self::server::{Server, jmx};
 use self::setup::Setup;
@@ -226,7 +227,6 @@ async fn start(
     let stall_allowance = options.fixed_stall_allowance(&config)?;
     let callers = Arc::new(callers(&config, &options, &seams).await?);
     member::correct_flipped_bit(seams.disk.as_ref(), &config.dir)?;
-    let (listener, local_addr) = listen(&seams, &listen_address(&config, &seams)).await?;
     let mut registry = Registry::default();
     let metrics = Arc::new(Metrics::register(&mut registry));
     let backup_metrics = BackupMetrics::register(&mut registry);
@@ -237,13 +237,14 @@ async fn start(
     security.kerberos.load_keytab(&config, &options)?;
     let role = Arc::new(Role::new(group_metrics.clone(), security, rpc.stopping()));
     let gate = Arc::new(Gate::new(Arc::clone(&role)));
+    let ports = Ports::bind(&role, &listen_address(&config, &seams)).await?;
+    let (listener, local_addr) = ports.rpc;
+    let (http, http_addr) = ports.http.unzip();
+    let (probes, metrics_addr) = ports.metrics.unzip();
     let seams = Seams { net: Arc::new(PeerNet::new(Arc::clone(&role))), ..seams };
-    let (http, http_addr) = listen_if(&seams, config.http.as_deref()).await?;
-    let (monitoring, metrics_addr) = listen_if(&seams, config.metrics_listen.as_deref()).await?;
     let registry = Arc::new(registry);
     let endpoints = health::endpoints(Arc::clone(&registry), &role, tasks);
-    let listeners =
-        Listeners { http, metrics: monitoring, https: Some(port::https(&role, tasks)?) };
+    let listeners = Listeners { http, metrics: probes, https: Some(port::https(&role, tasks)?) };
     endpoints.serve(listeners, routes.map(|routes| jmx::add_to(routes, &gate)));
     let NamenodeOptions { upload_keep, lifecycle_interval, hadoop_trash, .. } = options;
     let options = driver_options(&config, &callers, scrub_metrics);
@@ -337,22 +338,4 @@ fn listen_address(config: &NamenodeConfig, seams: &Seams) -> String {
             Some(format!("{host}:{}", config::address::port_of(&identity.address)?))
         });
     reused.unwrap_or_else(|| config.listen.clone())
-}
-
-async fn listen_if(
-    seams: &Seams,
-    address: Option<&str>,
-) -> Result<(Option<Box<dyn Listener>>, Option<String>), NamenodeError> {
-    let Some(address) = address else { return Ok((None, None)) };
-    Ok(Some(listen(seams, address).await?).unzip())
-}
-
-async fn listen(
-    seams: &Seams,
-    address: &str,
-) -> Result<(Box<dyn Listener>, String), NamenodeError> {
-    let failed = |source| NamenodeError::Listen { address: address.to_owned(), source };
-    let listener = seams.net.bind(address).await.map_err(failed)?;
-    let local_addr = listener.local_addr().map_err(failed)?;
-    Ok((listener, local_addr))
 }

@@ -25,6 +25,7 @@ use doldam_proto::group::MEMBERS_MAX;
 use doldam_proto::security::block_token::MasterKey;
 use doldam_proto::wire::{ExposedKey, PlainCaller, SecurityRecord};
 use doldam_runtime::Seams;
+use doldam_runtime::access::Mode;
 use doldam_runtime::security::secret_file::FileError;
 use doldam_runtime::security::{EnrollError, Identity, TokenSource};
 use doldam_runtime::tasks::with_causes;
@@ -192,6 +193,15 @@ impl Security {
     /// Whether the cluster is secured, in either mode.
     pub(crate) fn is_secured(&self) -> bool {
         self.is_secured.load(Ordering::Acquire)
+    }
+
+    /// Which requests must authenticate.
+    pub(crate) fn mode(&self) -> Mode {
+        match (self.is_required(), self.is_secured()) {
+            (true, _) => Mode::Required,
+            (false, true) => Mode::Permissive,
+            (false, false) => Mode::Open,
+        }
     }
 
     /// Whether plain connections are refused.

@@ -6,6 +6,7 @@ mod expiry;
 mod formation;
 pub(crate) mod jmx;
 mod keeper;
+pub(crate) mod listeners;
 pub(crate) mod port;
 mod rivals;
 

@@ -10,7 +10,7 @@ use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
 use crate::server::ready::ReadyRecord;
 use crate::server::security::JoinTokenArgs;
-use crate::server::{self, ServerArgs, settings};
+use crate::server::{self, AccessArgs, ServerArgs, settings};
 use crate::session::Session;
 use crate::signals::Signals;
 
@@ -24,9 +24,9 @@ const CORRECT_SETTING: &str =
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  doldam datanode --dir /disk1 --dir /disk2 --listen 10.0.0.7:8030 --namenode 10.0.0.1:8020
+  doldam datanode --dir /disk1 --dir /disk2 --listen 10.0.0.7:8030 --namenode 10.0.0.1:8020 --join-token-file token
   doldam datanode --dir dn1 --listen 127.0.0.1:0 --namenode 127.0.0.1:8020 --rack /r1
-  doldam datanode --dir /data --listen 10.0.0.7:8030 --advertise-external nat.example:9007
+  doldam datanode --dir /data --listen 10.0.0.7:8030 --advertise-external nat.example:9007 --insecure
   doldam datanode --prepare-dir /disk2")]
 pub(crate) struct DatanodeArgs {
     /// Store replicas in this data directory. Repeat the option for each disk.
@@ -75,6 +75,9 @@ pub(crate) struct DatanodeArgs {
     #[arg(long, env = "DOLDAM_DATANODE_METRICS_LISTEN", value_name = "HOST:PORT")]
     #[arg(value_parser = parse_address)]
     metrics_listen: Option<String>,
+
+    #[command(flatten)]
+    access: AccessArgs,
 
     #[command(flatten)]
     join_token: JoinTokenArgs,
@@ -179,6 +182,7 @@ fn configured(session: &Session, args: &DatanodeArgs) -> Result<DatanodeConfig, 
     config.advertise_external = args.advertise_external.clone().or(config.advertise_external);
     config.http = args.http.clone().or(config.http);
     config.metrics_listen = args.metrics_listen.clone().or(config.metrics_listen);
+    config.insecure |= args.access.insecure;
     config.join_token =
         args.join_token.resolve(&mut config.join_token_file, &config.dirs, false)?;
     match config.check() {

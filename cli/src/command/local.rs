@@ -14,6 +14,7 @@ use clap::builder::FalseyValueParser;
 use doldam_client::NodeState;
 use doldam_namenode::{ADMIN_CREDENTIALS, SecureMode};
 use doldam_proto::group::MEMBERS_MAX;
+use doldam_runtime::access::Access;
 use doldam_runtime::tasks::BackgroundTasks;
 use serde::Serialize;
 
@@ -22,7 +23,7 @@ use crate::config::NAMENODE_DEFAULT;
 use crate::error::{CommandError, CommandResult};
 use crate::server::keytab::KeytabArgs;
 use crate::server::security::{has_identity, operator_client};
-use crate::server::{self, HttpArgs, ServerArgs, memory, settings};
+use crate::server::{self, AccessArgs, HttpArgs, ServerArgs, memory, settings};
 use crate::session::Session;
 use crate::signals::Signals;
 use cluster::{Cluster, Counts};
@@ -38,7 +39,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Run a whole cluster, with its namenodes and datanodes, in one process on this machine.
 ///
 /// Prints the cluster's addresses and runs until Ctrl-C or SIGTERM. Files are stored in --dir. The next start with the
-/// same directory serves the same files at the same addresses.
+/// same directory serves the same files at the same addresses. Without --secure or --insecure, only your account and
+/// root can connect.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -91,6 +93,9 @@ pub(crate) struct LocalArgs {
     /// DIR/namenode/admin.credentials.
     #[arg(long, env = "DOLDAM_LOCAL_SECURE", value_parser = FalseyValueParser::new())]
     secure: bool,
+
+    #[command(flatten)]
+    access: AccessArgs,
 
     #[command(flatten)]
     names: HttpArgs,
@@ -303,6 +308,7 @@ async fn start(
         }
         namenode.secure = Some(SecureMode::Required);
     }
+    namenode.insecure |= args.access.insecure;
     namenode.http_read_only |= args.http_read_only;
     if let Some(dead_after) = args.dead_after {
         namenode.dead_after = doldam_runtime::config::HumanDuration(dead_after);
@@ -312,15 +318,17 @@ async fn start(
     let is_free =
         |address: &&str| namenode.http.as_deref().or(known.http.as_deref()) != Some(*address);
     let usual = (namenode.listen == NAMENODE_DEFAULT).then_some(server::S3_DEFAULT);
-    let (listener, s3) =
-        s3::listen(session, args.s3.as_deref(), known.s3.as_deref().or(usual).filter(is_free))
-            .await?;
+    let usual = known.s3.as_deref().or(usual).filter(is_free);
+    let is_secured = namenode.secure.is_some() || has_identity(&folder.namenode(0));
+    let access = Access::fixed(namenode.insecure, is_secured);
+    let (listener, s3) = s3::listen(session, args.s3.as_deref(), usual, &access).await?;
     known.s3 = Some(s3.clone());
     let cluster =
         Cluster::start(session, folder, known, namenode.clone(), counts, &web, tasks).await?;
     s3::serve(
         session,
         listener,
+        is_secured,
         &namenode,
         Arc::clone(&cluster.identity),
         cluster.namenodes.clone(),

@@ -20,7 +20,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use doldam_runtime::http::{Listeners, Pages, serve_on};
+use clap::builder::FalseyValueParser;
+use doldam_runtime::access::Access;
+use doldam_runtime::http::{HttpPort, Listeners, Pages, serve_on};
 use doldam_runtime::tasks::BackgroundTasks;
 use serde::Serialize;
 
@@ -100,6 +102,10 @@ pub(crate) struct MirrorArgs {
     /// Serve /metrics on this address [default: disabled].
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_address)]
     metrics_listen: Option<String>,
+
+    /// Serve --metrics-listen on any address and to every account, although the cluster is not secured.
+    #[arg(long, env = "DOLDAM_INSECURE", value_parser = FalseyValueParser::new())]
+    insecure: bool,
 
     /// Replace the target's own changes, after saving them in a snapshot. Also abandons an unfinished pass.
     #[arg(long, conflicts_with = "interval")]
@@ -190,7 +196,10 @@ pub(crate) async fn run(session: &mut Session, args: MirrorArgs) -> CommandResul
     let metrics = Metrics::default();
     let tasks = BackgroundTasks::default();
     if let Some(address) = &args.metrics_listen {
-        let (listener, bound) = gateway::bind(session, address, "--metrics-listen").await?;
+        let is_secured = endpoints.iter().any(Endpoint::has_credentials);
+        let access = Access::fixed(args.insecure, is_secured);
+        let (listener, bound) =
+            gateway::bind(session, address, "--metrics-listen", &access, HttpPort::Text).await?;
         let pages = Pages { registry: Arc::new(metrics.registry()), ..gateway::pages() };
         serve_on(
             Listeners { metrics: Some(listener), ..Listeners::default() },

@@ -11,6 +11,7 @@ use doldam_client::Client;
 use doldam_mount::fuse::{Mount, MountError, MountOptions, MountPoint, check_requirements};
 use doldam_mount::{FileSystem, Settings};
 use doldam_proto::limits::REPLICATION_MAX;
+use doldam_runtime::access::Access;
 use doldam_runtime::http::{Listeners, Pages, serve_on};
 use doldam_runtime::tasks::{BackgroundTasks, run_blocking};
 
@@ -94,6 +95,10 @@ pub(crate) struct MountArgs {
     #[arg(value_parser = parse_address)]
     metrics_listen: Option<String>,
 
+    /// Serve --metrics-listen on any address and to every account, although the cluster is not secured.
+    #[arg(long, env = "DOLDAM_INSECURE", value_parser = FalseyValueParser::new())]
+    insecure: bool,
+
     /// Return once the directory is mounted, and serve it in the background. Unless it goes to a file or to systemd's
     /// journal, the log continues in ~/.local/state/doldam/mount.log, or for root in /var/log/doldam-mount.log.
     #[arg(long)]
@@ -174,10 +179,9 @@ pub(crate) async fn run(session: &mut Session, args: MountArgs) -> CommandResult
         given => given.clone(),
     };
     let log = log_file.as_deref().map(daemon::open_log).transpose()?;
-    let (listener, metrics) = match &args.metrics_listen {
-        Some(address) => Some(gateway::bind(session, address, "--metrics-listen").await?).unzip(),
-        None => (None, None),
-    };
+    let access = Access::fixed(args.insecure, session.credentials.is_some());
+    let (listener, metrics) =
+        gateway::bind_metrics(session, args.metrics_listen.as_deref(), &access).await?;
     let client = session.connect().await?;
     let files = Box::pin(FileSystem::new(client.clone(), settings)).await;
     let files = files.map_err(CommandError::cluster("mount", &args.remote))?;

@@ -21,7 +21,7 @@ use crate::exit_code::ExitCode;
 use crate::server::keytab::KeytabArgs;
 use crate::server::ready::ReadyRecord;
 use crate::server::security::JoinTokenArgs;
-use crate::server::{self, HttpArgs, LogFormatChoice, ServerArgs, settings};
+use crate::server::{self, AccessArgs, HttpArgs, LogFormatChoice, ServerArgs, settings};
 use crate::session::Session;
 use crate::signals::Signals;
 
@@ -38,11 +38,10 @@ use crate::signals::Signals;
 #[command(after_help = "\
 Examples:
   doldam namenode --dir /srv/doldam/namenode --format
-  doldam namenode --dir /srv/doldam/namenode --listen 0.0.0.0:8020
-  doldam namenode --dir nn --listen 10.0.0.2:8020 --join 10.0.0.1,10.0.0.2,10.0.0.3
+  doldam namenode --dir nn --listen 10.0.0.2:8020 --join 10.0.0.1,10.0.0.2,10.0.0.3 --insecure
   doldam namenode --dir /srv/doldam/namenode --listen 0.0.0.0:8020 --secure
   doldam namenode --dir nn --listen 127.0.0.1:8020 --http 127.0.0.1:8021
-  doldam namenode --dir nn --http 10.0.0.1:8021 --http-read-only --metrics-listen 10.0.0.1:8024")]
+  doldam namenode --dir nn --http 127.0.0.1:8021 --http-read-only --metrics-listen 127.0.0.1:8024")]
 pub(crate) struct NamenodeArgs {
     #[command(subcommand)]
     command: Option<NamenodeCommand>,
@@ -79,7 +78,7 @@ pub(crate) struct NamenodeArgs {
 
     /// Serve the web UI, HTTP file access, metrics and health checks on this address [default: disabled].
     ///
-    /// On an open cluster, anyone who can reach this address can delete files, unless you pass --http-read-only.
+    /// With --insecure, anyone who can reach this address can delete files, unless you pass --http-read-only.
     #[arg(long, env = "DOLDAM_NAMENODE_HTTP", value_name = "HOST:PORT")]
     #[arg(value_parser = parse_address)]
     http: Option<String>,
@@ -99,11 +98,14 @@ pub(crate) struct NamenodeArgs {
 
     /// Secure the cluster with TLS and access keys. The first start writes DIR/admin.credentials.
     ///
-    /// A cluster stays secured permanently. Use --secure=permissive to convert a running cluster: it also accepts
-    /// connections without credentials, until `doldam admin security require`.
+    /// A cluster stays secured permanently. Use --secure=permissive to convert a running cluster: it also accepts the
+    /// connections without credentials that it accepted before, until `doldam admin security require`.
     #[arg(long, env = "DOLDAM_NAMENODE_SECURE", value_name = "MODE")]
     #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "required")]
     secure: Option<SecureChoice>,
+
+    #[command(flatten)]
+    access: AccessArgs,
 
     #[command(flatten)]
     join_token: JoinTokenArgs,
@@ -138,7 +140,7 @@ enum SecureChoice {
     /// Refuse connections without credentials.
     #[value(alias = "true", alias = "1")]
     Required,
-    /// Accept connections without credentials while the cluster is converted. This protects nothing.
+    /// Keep accepting connections without credentials while the cluster is converted.
     Permissive,
 }
 
@@ -325,6 +327,7 @@ fn configured(
         Some(SecureChoice::Permissive) => Some(SecureMode::Permissive),
         None => config.secure,
     };
+    config.insecure |= args.access.insecure;
     config.reset_security = args.reset_security;
     let is_listed = config.join_position().is_some();
     config.join_token = args.join_token.resolve(

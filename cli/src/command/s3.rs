@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use clap::builder::FalseyValueParser;
 use doldam_client::FsPath;
+use doldam_runtime::http::HttpPort;
 use doldam_runtime::tasks::BackgroundTasks;
 use doldam_s3::{IDLE_TIMEOUT, Options, S3};
 
@@ -12,7 +13,7 @@ use crate::config::gateways::parse_domain;
 use crate::error::{CommandError, CommandResult};
 use crate::server::gateway::{CLEANUP_TIMEOUT, Gateway, configure, configure_dir, configure_https};
 use crate::server::security::JoinTokenArgs;
-use crate::server::{self, HttpArgs, ServerArgs};
+use crate::server::{self, AccessArgs, HttpArgs, ServerArgs};
 use crate::session::Session;
 use crate::signals::Signals;
 
@@ -26,14 +27,14 @@ use crate::signals::Signals;
 /// On a secured cluster, pass --dir and a join token for the role `gateway`. The gateway then accepts only HTTPS, with
 /// the keys that `doldam admin key s3` prints.
 ///
-/// On an open cluster there is no authentication, so expose the address only to a trusted network. The access key ID is
-/// the user's name, and any secret works. With --user, only that name is accepted.
+/// On an open cluster, the gateway admits only its own account and root, unless you pass --insecure. The access key ID
+/// is the user's name, and any secret works. With --user, only that name is accepted.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  doldam s3 --listen 10.0.0.5:8022 --namenode 10.0.0.1:8020
-  aws --endpoint-url http://10.0.0.5:8022 s3 cp report.pdf s3://docs/
-  doldam s3 --listen 10.0.0.5:8022 --root /buckets --metrics-listen 10.0.0.5:8023
+  doldam s3 --listen 127.0.0.1:8022
+  aws --endpoint-url http://127.0.0.1:8022 s3 cp report.pdf s3://docs/
+  doldam s3 --root /buckets --metrics-listen 127.0.0.1:8023
   doldam s3 --listen 10.0.0.5:8022 --dir /srv/doldam/s3 --join-token-file gateway.token")]
 pub(crate) struct S3Args {
     /// Listen for S3 requests on this address; port 0 picks a free port.
@@ -70,6 +71,9 @@ pub(crate) struct S3Args {
     dir: Option<PathBuf>,
 
     #[command(flatten)]
+    access: AccessArgs,
+
+    #[command(flatten)]
     join_token: JoinTokenArgs,
 
     #[command(flatten)]
@@ -88,6 +92,7 @@ impl S3Args {
         configure(session, "copy_parts", &mut self.copy_parts, file.copy_parts);
         configure(session, "listen", &mut self.listen, file.listen);
         configure(session, "read_only", &mut self.read_only, file.read_only);
+        configure(session, "insecure", &mut self.access.insecure, file.insecure);
         self.metrics_listen = self.metrics_listen.take().or(file.metrics_listen);
         configure_dir(session, &mut self.dir, file.dir)?;
         configure_https(&mut self.names, file.http_names, file.https_certificate, file.https_key)?;
@@ -108,6 +113,8 @@ pub(crate) async fn run(session: &mut Session, mut args: S3Args) -> CommandResul
     let gateway = Gateway {
         name: "s3",
         listen: &args.listen,
+        protocol: HttpPort::S3,
+        is_insecure: args.access.insecure,
         metrics_listen: args.metrics_listen.as_deref(),
         dir: args.dir.as_ref(),
         join_token: &args.join_token,

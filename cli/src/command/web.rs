@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::builder::FalseyValueParser;
+use doldam_runtime::http::HttpPort;
 use doldam_runtime::tasks::BackgroundTasks;
 use doldam_web::Web;
 
@@ -10,7 +11,7 @@ use crate::args::parse_address;
 use crate::error::{CommandError, CommandResult};
 use crate::server::gateway::{CLEANUP_TIMEOUT, Gateway, configure, configure_dir, configure_https};
 use crate::server::security::JoinTokenArgs;
-use crate::server::{self, HttpArgs, ServerArgs};
+use crate::server::{self, AccessArgs, HttpArgs, ServerArgs};
 use crate::session::Session;
 use crate::signals::Signals;
 
@@ -23,15 +24,15 @@ use crate::signals::Signals;
 /// On a secured cluster, pass --dir and a join token for the role `gateway`. The server then accepts only HTTPS, and
 /// each request runs as the user of its access key or Kerberos ticket.
 ///
-/// On an open cluster there is no authentication, so expose the address only to a trusted network. Requests run as
+/// On an open cluster, the server admits only its own account and root, unless you pass --insecure. Requests run as
 /// this server's user, except that a WebHDFS request can name any user unless you pass --user.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  doldam web --listen 10.0.0.5:8080 --namenode 10.0.0.1:8020
-  curl -T report.pdf http://10.0.0.5:8080/files/report.pdf
-  curl http://10.0.0.5:8080/files/report.pdf --output copy.pdf
-  doldam web --listen 10.0.0.5:8080 --read-only --metrics-listen 10.0.0.5:8082
+  doldam web --listen 127.0.0.1:8080
+  curl -T report.pdf http://127.0.0.1:8080/files/report.pdf
+  curl http://127.0.0.1:8080/files/report.pdf --output copy.pdf
+  doldam web --read-only --metrics-listen 127.0.0.1:8082
   doldam web --listen 10.0.0.5:8080 --dir /srv/doldam/web --join-token-file gateway.token")]
 pub(crate) struct WebArgs {
     /// Listen for HTTP requests on this address; port 0 picks a free port.
@@ -58,6 +59,9 @@ pub(crate) struct WebArgs {
     dir: Option<PathBuf>,
 
     #[command(flatten)]
+    access: AccessArgs,
+
+    #[command(flatten)]
     join_token: JoinTokenArgs,
 
     #[command(flatten)]
@@ -73,6 +77,7 @@ impl WebArgs {
         let mut file = session.file.web.clone();
         configure(session, "listen", &mut self.listen, file.listen);
         configure(session, "read_only", &mut self.read_only, file.read_only);
+        configure(session, "insecure", &mut self.access.insecure, file.insecure);
         self.metrics_listen = self.metrics_listen.take().or(file.metrics_listen);
         configure_dir(session, &mut self.dir, file.dir)?;
         configure_https(&mut self.names, file.http_names, file.https_certificate, file.https_key)?;
@@ -93,6 +98,8 @@ pub(crate) async fn run(session: &mut Session, mut args: WebArgs) -> CommandResu
     let gateway = Gateway {
         name: "web",
         listen: &args.listen,
+        protocol: HttpPort::Text,
+        is_insecure: args.access.insecure,
         metrics_listen: args.metrics_listen.as_deref(),
         dir: args.dir.as_ref(),
         join_token: &args.join_token,

@@ -28,6 +28,9 @@ pub(crate) struct S3Section {
     pub(crate) read_only: Option<bool>,
     /// `HOST:PORT` of a listener that serves only `/metrics` and the health checks; disabled by default.
     pub(crate) metrics_listen: Option<String>,
+    /// Whether everyone who reaches this gateway is admitted without credentials. Otherwise, a server of an open
+    /// cluster listens only on loopback, and admits only its own account and root. Default: `false`.
+    pub(crate) insecure: Option<bool>,
     /// Directory for the certificate. Set it only on a secured cluster.
     pub(crate) dir: Option<PathBuf>,
     /// File with the join token for a secured cluster. It is needed only until this gateway has its certificate.
@@ -62,6 +65,9 @@ pub(crate) struct WebSection {
     pub(crate) read_only: Option<bool>,
     /// `HOST:PORT` of a listener that serves only `/metrics` and the health checks; disabled by default.
     pub(crate) metrics_listen: Option<String>,
+    /// Whether everyone who reaches this gateway is admitted without credentials. Otherwise, a server of an open
+    /// cluster listens only on loopback, and admits only its own account and root. Default: `false`.
+    pub(crate) insecure: Option<bool>,
     /// Directory for the certificate. Set it only on a secured cluster.
     pub(crate) dir: Option<PathBuf>,
     /// File with the join token for a secured cluster. It is needed only until this gateway has its certificate.

@@ -9,8 +9,11 @@ use std::time::Duration;
 
 use doldam_client::Client;
 use doldam_client::security::ServerRole;
+use doldam_runtime::access::Access;
 use doldam_runtime::disk::create_dir_durably;
-use doldam_runtime::http::{Endpoints, Health, Https, Listeners, Mode, OperatorCertificate, Pages};
+use doldam_runtime::http::{
+    Endpoints, Health, HttpPort, Https, Listeners, Mode, OperatorCertificate, Pages,
+};
 use doldam_runtime::net::Listener;
 use doldam_runtime::security::{EnrollError, Enrollment, Identity, ServerDescription, TokenSource};
 use doldam_runtime::tasks::{BackgroundTasks, with_causes};
@@ -19,7 +22,7 @@ use tracing::warn;
 use super::ready::ReadyRecord;
 use super::security::JoinTokenArgs;
 use super::settings::{expand, warn_if_relative};
-use super::{HttpArgs, not_started};
+use super::{CHOOSE_ACCESS, HttpArgs, is_access_error, not_started};
 use crate::error::CommandError;
 use crate::session::Session;
 
@@ -33,6 +36,8 @@ pub(crate) struct Gateway<'a> {
     /// The subcommand.
     pub(crate) name: &'static str,
     pub(crate) listen: &'a str,
+    pub(crate) protocol: HttpPort,
+    pub(crate) is_insecure: bool,
     pub(crate) metrics_listen: Option<&'a str>,
     pub(crate) dir: Option<&'a PathBuf>,
     pub(crate) join_token: &'a JoinTokenArgs,
@@ -105,11 +110,19 @@ impl Gateway<'_> {
         session: &Session,
         tasks: &BackgroundTasks,
     ) -> Result<(Endpoints, Listeners, ReadyRecord), CommandError> {
-        let (listener, address) = bind(session, self.listen, "--listen").await?;
-        let (monitoring, metrics) = match self.metrics_listen {
-            Some(address) => Some(bind(session, address, "--metrics-listen").await?).unzip(),
-            None => (None, None),
-        };
+        // With a directory, the gateway serves nothing until it has a certificate.
+        let access = Access::fixed(self.is_insecure, self.dir.is_some());
+        let mut file = self.join_token_file.map(Path::to_owned);
+        let token = self.join_token.resolve(&mut file, self.dir.cloned().as_slice(), false)?;
+        let tokens = TokenSource::new(&session.seams.disk, token.as_ref(), file.as_deref());
+        if self.dir.is_none() && tokens.is_given() {
+            let what = "a join token was given, but no directory for the certificate";
+            let next_step = format!("pass --dir, or set `dir` in [{}]", self.name);
+            return Err(CommandError::request(what, next_step));
+        }
+        let (listener, address) =
+            bind(session, self.listen, "--listen", &access, self.protocol).await?;
+        let (monitoring, metrics) = bind_metrics(session, self.metrics_listen, &access).await?;
         let progress = Arc::new(Progress::default());
         let endpoints = progress.endpoints(tasks);
         if let Some(listener) = monitoring {
@@ -119,23 +132,12 @@ impl Gateway<'_> {
             self.names.https_certificate.as_ref().zip(self.names.https_key.as_ref()),
             tasks,
         )?;
-        let mut file = self.join_token_file.map(Path::to_owned);
-        let token = self.join_token.resolve(&mut file, self.dir.cloned().as_slice(), false)?;
-        let tokens = TokenSource::new(&session.seams.disk, token.as_ref(), file.as_deref());
-        let identity = match self.dir {
-            Some(dir) => {
-                let names = self.names.certificate_names();
-                Some(enroll(session, dir, tokens, &address, &names, &progress, tasks).await?)
-            }
-            None if tokens.is_given() => {
-                let what = "a join token was given, but no directory for the certificate";
-                let next_step = format!("pass --dir, or set `dir` in [{}]", self.name);
-                return Err(CommandError::request(what, next_step));
-            }
-            None => {
-                reach_open_cluster(session, Arc::clone(&progress), tasks);
-                None
-            }
+        let identity = if let Some(dir) = self.dir {
+            let names = self.names.certificate_names();
+            Some(enroll(session, dir, tokens, &address, &names, &progress, tasks).await?)
+        } else {
+            reach_open_cluster(session, Arc::clone(&progress), tasks);
+            None
         };
         let ready = ReadyRecord {
             ready: self.name,
@@ -233,10 +235,14 @@ pub(crate) async fn bind(
     session: &Session,
     address: &str,
     flag: &str,
+    access: &Access,
+    protocol: HttpPort,
 ) -> Result<(Box<dyn Listener>, String), CommandError> {
     let failed = |source: io::Error| CommandError::Server {
         what: format!("cannot listen on {address}"),
-        next_step: if source.kind() == io::ErrorKind::AddrInUse {
+        next_step: if is_access_error(&source) {
+            CHOOSE_ACCESS.to_owned()
+        } else if source.kind() == io::ErrorKind::AddrInUse {
             format!("stop the process that uses this port, or choose another port with {flag}")
         } else {
             format!("pass {flag} an address of this machine and a port that this user may bind")
@@ -245,7 +251,17 @@ pub(crate) async fn bind(
     };
     let listener = session.seams.net.bind(address).await.map_err(failed)?;
     let bound = listener.local_addr().map_err(failed)?;
-    Ok((listener, bound))
+    Ok((access.guard(listener, protocol).map_err(failed)?, bound))
+}
+
+/// Binds the `address` of `--metrics-listen`, if there is one.
+pub(crate) async fn bind_metrics(
+    session: &Session,
+    address: Option<&str>,
+    access: &Access,
+) -> Result<(Option<Box<dyn Listener>>, Option<String>), CommandError> {
+    let Some(address) = address else { return Ok((None, None)) };
+    Ok(Some(bind(session, address, "--metrics-listen", access, HttpPort::Text).await?).unzip())
 }
 
 /// Loads the gateway's identity from `dir`, and enrolls with a join token if necessary. If there is no certificate

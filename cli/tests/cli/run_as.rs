@@ -9,7 +9,7 @@ use crate::support::{Home, finish};
 const USER: u32 = 65532;
 
 /// Returns a home with a copy of the binary that every user can run, or `None` unless the tests run as root.
-fn shared_home() -> Option<Home> {
+pub(crate) fn shared_home() -> Option<Home> {
     if !rustix::process::geteuid().is_root() {
         let is_required = std::env::var("DOLDAM_TEST_SANDBOX").is_ok_and(|it| it == "required");
         assert!(!is_required, "this test needs root");
@@ -24,7 +24,7 @@ fn shared_home() -> Option<Home> {
     Some(home)
 }
 
-fn command(home: &Home, run_as: &str) -> Command {
+pub(crate) fn command(home: &Home, run_as: &str) -> Command {
     let mut command = Command::new(home.path("doldam"));
     command.env_clear().env("HOME", home.path("")).current_dir(home.path(""));
     command.env("DOLDAM_RUN_AS", run_as);

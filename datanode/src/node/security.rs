@@ -14,6 +14,7 @@ use doldam_proto::id::{BlockId, NodeId};
 use doldam_proto::security::ServerRole;
 use doldam_proto::wire::{self, BlockKey, LoginRevocation, order};
 use doldam_runtime::Seams;
+use doldam_runtime::access::Mode;
 use doldam_runtime::clock::Uptime;
 use doldam_runtime::limit::Limit;
 use doldam_runtime::net::Net;
@@ -93,6 +94,15 @@ impl Security {
             key_wanted: Notify::new(),
             copy_tokens: Mutex::default(),
         })
+    }
+
+    /// Which requests must authenticate.
+    pub(crate) fn mode(&self) -> Mode {
+        match (self.identity.is_required(), self.is_secured) {
+            (true, _) => Mode::Required,
+            (false, true) => Mode::Permissive,
+            (false, false) => Mode::Open,
+        }
     }
 
     /// Waits until this datanode can talk to a namenode. Cancel-safe.

@@ -42,6 +42,8 @@ class Cluster:
         open(config, "w").close()
         self.env = {name: value for name, value in os.environ.items() if not name.startswith("DOLDAM_")}
         self.env["DOLDAM_CONFIG"] = config
+        # For servers in a private network. A baseline binary ignores the variable, and would refuse the option.
+        self.env["DOLDAM_INSECURE"] = "true"
 
     def start(self, hosts: Sequence[Host], datanodes: Host = LOOPBACK, datanode_options: Sequence[str] = ()) -> None:
         """Starts a namenode on each host and three datanodes, and waits until all are in service."""

@@ -411,6 +411,10 @@ struct SimListener {
 }
 
 impl Listener for SimListener {
+    fn is_simulated(&self) -> bool {
+        true
+    }
+
     fn local_addr(&self) -> io::Result<String> {
         Ok(self.address.clone())
     }

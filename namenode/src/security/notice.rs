@@ -7,16 +7,20 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use doldam_proto::wire::GroupHistory;
 use doldam_runtime::net::{BoxFuture, BoxStream, Listener, Net};
 use prost::Message;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
+use tokio::time::timeout;
 
 /// Its first byte starts no other protocol on a namenode's port.
 pub(crate) const MAGIC: [u8; 4] = *b"\x01DLG";
 /// A notice with two addresses of the greatest length is smaller than this.
 const NOTICE_BYTES_MAX: u16 = 1024;
+/// How long the sender waits for the peer to read a notice and disconnect.
+const READ_TIMEOUT: Duration = Duration::from_millis(500);
 
 fn encode(history: &GroupHistory) -> Vec<u8> {
     let message = history.encode_to_vec();
@@ -47,7 +51,9 @@ impl Notifying {
         history.addresses.push(address.to_owned());
         let mut stream = self.plain.connect(address).await?;
         stream.write_all(&encode(&history)).await?;
-        stream.shutdown().await
+        stream.shutdown().await?;
+        // The peer cannot tell which account owns a closed socket, and would refuse the notice.
+        timeout(READ_TIMEOUT, stream.read(&mut [0])).await?.map(drop)
     }
 }
 

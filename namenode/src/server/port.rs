@@ -9,7 +9,7 @@ use std::time::Duration;
 use crate::security::SecurityError;
 use doldam_runtime::admission::{Admitted, ConnectionLimit};
 use doldam_runtime::grpc::{Guarded, PortGuard};
-use doldam_runtime::http::{Https, Mode, OperatorCertificate};
+use doldam_runtime::http::{Https, OperatorCertificate};
 use doldam_runtime::net::{BoxFuture, BoxStream, Listener, Net};
 use doldam_runtime::security::{Session, TLS_FIRST_BYTE};
 use doldam_runtime::tasks::BackgroundTasks;
@@ -198,10 +198,6 @@ pub(crate) fn https(role: &Arc<Role>, tasks: &BackgroundTasks) -> Result<Https, 
     Ok(Https {
         identity: Some(Arc::clone(&role.security.identity)),
         operator: operator.transpose().map_err(SecurityError::Https)?,
-        mode: Box::new(move || match &role.security {
-            security if security.is_required() => Mode::Required,
-            security if security.is_secured() => Mode::Permissive,
-            _ => Mode::Open,
-        }),
+        mode: Box::new(move || role.security.mode()),
     })
 }

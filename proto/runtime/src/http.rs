@@ -7,6 +7,7 @@ mod connection;
 mod https;
 mod permit;
 mod process;
+mod refusal;
 mod write_timeout;
 
 use std::sync::Arc;
@@ -25,9 +26,11 @@ use tracing::warn;
 
 pub use self::connection::{Hangup, RemoteAddress};
 use self::connection::{IDLE_TIMEOUT, Policy, listen};
-pub use self::https::{Https, Mode, OperatorCertificate, Transport};
+pub use self::https::{Https, OperatorCertificate, Transport};
 pub use self::permit::{hold_until_sent, keep_place};
+pub use self::refusal::HttpPort;
 pub use self::write_timeout::SendTimeout;
+pub use crate::access::Mode;
 use crate::descriptors::{Budget, HTTP_CONNECTIONS_MAX};
 use crate::net::Listener;
 use crate::tasks::{BackgroundTasks, Drain};

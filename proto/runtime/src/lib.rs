@@ -13,6 +13,7 @@
 //!   both.
 //! - [`grpc`], [`http`]: the servers' other two protocols, which run over the same [`net`] interface.
 //! - [`security`]: credentials, TLS and the identity of a server.
+//! - `access`: who may connect to a server of a cluster without credentials.
 //! - [`address`]: default ports and cluster URIs.
 //! - [`external_address`]: reaching datanodes from outside their network.
 //! - `admission`, `shares`: the connection limit of a server, and each user's share of a resource.
@@ -32,6 +33,8 @@
 //! - `local_acl`: the POSIX ACLs of local files.
 //! - `replacement`: giving a new local file the access rights of the file that it replaces.
 
+#[cfg(feature = "server")]
+pub mod access;
 pub mod address;
 #[cfg(feature = "server")]
 pub mod admission;

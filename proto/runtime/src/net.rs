@@ -124,12 +124,31 @@ pub trait Listener: Send + Sync + 'static {
     /// Waits for the next connection. Cancel-safe. An error affects only one connection, and the listener remains
     /// usable.
     fn accept(&self) -> BoxFuture<'_, io::Result<Box<dyn Incoming>>>;
+
+    /// Returns whether this listener exists only within the process, so that no other program can connect.
+    fn is_simulated(&self) -> bool {
+        false
+    }
+}
+
+/// The two addresses of a TCP connection.
+#[derive(Debug, Clone, Copy)]
+pub struct Ends {
+    /// The address of this process.
+    pub local: SocketAddr,
+    /// The address of its peer.
+    pub peer: SocketAddr,
 }
 
 /// A connection that was accepted and can still move to another runtime.
 pub trait Incoming: Send {
     /// Returns the peer's address as `HOST:PORT`.
     fn peer(&self) -> String;
+
+    /// Returns the addresses of a real connection, unless it has been reset.
+    fn ends(&self) -> Option<Ends> {
+        None
+    }
 
     /// Waits for the peer's first byte without consuming it, so that protocols can share a port. Returns `None` if the
     /// connection has ended or this network cannot tell. Cancel-safe.
@@ -275,6 +294,10 @@ struct RealIncoming {
 impl Incoming for RealIncoming {
     fn peer(&self) -> String {
         self.peer.clone()
+    }
+
+    fn ends(&self) -> Option<Ends> {
+        Some(Ends { local: self.stream.local_addr().ok()?, peer: self.stream.peer_addr().ok()? })
     }
 
     fn first_byte(&mut self) -> BoxFuture<'_, Option<u8>> {

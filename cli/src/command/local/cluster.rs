@@ -67,6 +67,7 @@ impl Cluster {
         }
         // With fewer datanodes than replicas, every file would stay under-replicated forever.
         namenode.default_replication = namenode.default_replication.min(count as u32);
+        let insecure = namenode.insecure;
         let launcher = Launcher { session, folder: &folder, first: namenode, web, tasks };
         let namenodes = launcher.start(counts.namenodes, &mut known).await?;
         let addresses: Vec<String> =
@@ -84,6 +85,7 @@ impl Cluster {
                 namenodes: addresses.clone(),
                 data_threads: data_threads(session.file.datanode.data_threads, count),
                 auto_format: true,
+                insecure,
                 join_token: join_token.clone(),
                 advertise: None,
                 advertise_external: None,

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use doldam_namenode::NamenodeConfig;
-use doldam_runtime::http::{Https, Listeners, Mode, serve_gateway};
+use doldam_runtime::access::Access;
+use doldam_runtime::http::{HttpPort, Https, Listeners, Mode, serve_gateway};
 use doldam_runtime::net::Listener;
 use doldam_runtime::security::Identity;
 use doldam_runtime::tasks::BackgroundTasks;
@@ -19,9 +20,11 @@ pub(super) async fn listen(
     session: &Session,
     typed: Option<&str>,
     usual: Option<&str>,
+    access: &Access,
 ) -> Result<(Box<dyn Listener>, String), CommandError> {
-    match bind(session, typed.or(usual).unwrap_or(ANY_PORT), "--s3").await {
-        Err(_taken) if typed.is_none() => bind(session, ANY_PORT, "--s3").await,
+    let bind = |address| bind(session, address, "--s3", access, HttpPort::S3);
+    match bind(typed.or(usual).unwrap_or(ANY_PORT)).await {
+        Err(_taken) if typed.is_none() => bind(ANY_PORT).await,
         bound => bound,
     }
 }
@@ -30,6 +33,7 @@ pub(super) async fn listen(
 pub(super) fn serve(
     session: &Session,
     listener: Box<dyn Listener>,
+    is_secured: bool,
     namenode: &NamenodeConfig,
     identity: Arc<Identity>,
     namenodes: Vec<String>,
@@ -45,7 +49,7 @@ pub(super) fn serve(
         namenode.https_certificate.as_ref().zip(namenode.https_key.as_ref()),
         tasks,
     )?;
-    let mode = if identity.cluster().is_some() { Mode::Required } else { Mode::Open };
+    let mode = if is_secured || identity.cluster().is_some() { Mode::Required } else { Mode::Open };
     let https = Https { identity: Some(identity), operator, mode: Box::new(move || mode) };
     let listeners = Listeners { http: Some(listener), metrics: None, https: Some(https) };
     serve_gateway(listeners, pages(), s3.router(), IDLE_TIMEOUT, tasks);

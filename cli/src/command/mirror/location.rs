@@ -84,6 +84,10 @@ impl Location {
 }
 
 impl Endpoint {
+    pub(super) fn has_credentials(&self) -> bool {
+        self.config.credentials.is_some()
+    }
+
     pub(super) async fn connect(&self) -> Outcome<Client> {
         let builder =
             Client::builder().namenodes(self.namenodes.iter().cloned()).config(self.config.clone());

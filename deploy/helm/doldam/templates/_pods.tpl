@@ -99,6 +99,8 @@ readinessProbe:
 {{- if (first .).Values.secure }}
 - --join-token-file=/secrets/join/token
 - --wait-for-join-token
+{{- else }}
+- --insecure
 {{- end }}
 {{- if (last .).httpsSecret }}
 - --https-certificate=/secrets/https/tls.crt

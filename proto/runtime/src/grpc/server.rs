@@ -1,6 +1,7 @@
 //! A gRPC server over [`Net`](crate::net::Net).
 
 use std::convert::Infallible;
+use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
 use std::sync::Arc;
@@ -153,6 +154,23 @@ pub async fn serve_shared(
             }
         });
     }
+}
+
+/// Responds to every call on `stream` with `status`, until the peer disconnects. The caller must apply a timeout.
+///
+/// # Errors
+/// Fails if the connection breaks, or does not carry HTTP/2.
+pub fn refuse(stream: BoxStream, status: tonic::Status) -> BoxFuture<'static, io::Result<()>> {
+    let refusing = async move {
+        let mut builder = h2::server::Builder::new();
+        builder.max_header_list_size(HEADERS_BYTES_MAX);
+        let mut connection = builder.handshake::<_, bytes::Bytes>(stream).await?;
+        while let Some((_request, mut respond)) = connection.accept().await.transpose()? {
+            respond.send_response(status.clone().into_http(), true)?;
+        }
+        Ok::<_, h2::Error>(())
+    };
+    Box::pin(async move { refusing.await.map_err(io::Error::other) })
 }
 
 fn connections_max() -> usize {

@@ -17,6 +17,7 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 
 use super::process::show;
+use crate::access::Mode;
 use crate::net::{BoxStream, Incoming};
 use crate::security::{HANDSHAKE_TIMEOUT, HttpsCertificate, Identity, TLS_FIRST_BYTE};
 use crate::tasks::{BackgroundTasks, run_blocking};
@@ -33,18 +34,6 @@ pub struct Https {
     pub operator: Option<Arc<OperatorCertificate>>,
     /// Returns the current security mode. It is called for each request and must be quick.
     pub mode: Box<dyn Fn() -> Mode + Send + Sync>,
-}
-
-/// Which requests must authenticate.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Mode {
-    /// No request needs authentication.
-    #[default]
-    Open,
-    /// Only HTTPS requests need authentication.
-    Permissive,
-    /// All requests need authentication, and credentials are accepted only over HTTPS.
-    Required,
 }
 
 /// A request extension that describes the security of the request's connection.

@@ -61,6 +61,10 @@ struct MemoryListener {
 }
 
 impl Listener for MemoryListener {
+    fn is_simulated(&self) -> bool {
+        true
+    }
+
     fn local_addr(&self) -> io::Result<String> {
         Ok(self.address.clone())
     }
