@@ -28,7 +28,7 @@ x-server: &server
   cap_drop: [ALL]
   cap_add: [CHOWN, DAC_OVERRIDE, SETGID, SETUID]
   restart: on-failure
-  stop_grace_period: 40s
+  stop_grace_period: 90s
   # Do not make one namenode wait for another to be healthy: none is until two are running.
   healthcheck:
     test: ["CMD", "/doldam", "admin", "health", "127.0.0.1:8021"]

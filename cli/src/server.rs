@@ -19,6 +19,7 @@ use clap::builder::FalseyValueParser;
 use doldam_namenode::{GroupError, NamenodeConfig, NamenodeError};
 use doldam_proto::security::is_host_name;
 use doldam_runtime::access::AccessError;
+use doldam_runtime::backups::STOP_LIMIT;
 use doldam_runtime::http::Router;
 use doldam_runtime::tasks::{BackgroundTasks, TaskFailure, with_causes};
 use doldam_web::Web;
@@ -166,7 +167,8 @@ pub(crate) async fn serve(
     stop_after_failure(name, tasks, signals).await
 }
 
-/// Stops `tasks` because a signal has arrived. HTTP requests finish first, unless another signal arrives.
+/// Stops `tasks` because a signal has arrived. HTTP requests and the last backup finish first, unless another signal
+/// arrives.
 ///
 /// # Errors
 /// Fails if a task failed, or the tasks did not stop in time.
@@ -189,6 +191,14 @@ pub(crate) async fn stop_after_signal(
             tasks.abort_requests(gateway::CLEANUP_TIMEOUT).await;
             web.settle(gateway::CLEANUP_TIMEOUT).await;
         }
+    }
+    let is_backed_up = tokio::select! {
+        biased;
+        is_backed_up = tasks.prepare_stop(STOP_LIMIT) => is_backed_up,
+        _ = signals.next() => false,
+    };
+    if !is_backed_up {
+        session.messages.warn("stopping before the metadata is backed up to the datanodes");
     }
     let stopped = stop(tasks, signals).await;
     outcome(name, true, tasks.first_failure(), stopped)

@@ -25,6 +25,7 @@ use futures::stream::{self, BoxStream};
 use futures::{Stream, StreamExt, TryStreamExt};
 use serde::Serialize;
 
+pub use self::backup::BackupReport;
 pub use self::disks::{DiskReport, DiskState};
 pub use self::explain::{ExplainedBlock, ExplainedFile};
 pub use self::group::{

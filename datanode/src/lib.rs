@@ -23,10 +23,12 @@
 //! - `node`: the state that all later modules share.
 //! - `erasure`: encodes, checks and rebuilds the blocks of stripes.
 //! - `stream`, `hadoop`: Doldam's and Hadoop's protocols for transferring blocks.
+//! - `backups`: keeps the namenode's metadata backups.
 //! - `workers`: background tasks.
 //! - `driver`, `namenode_link`: datanode commands, registration and heartbeats.
 //! - `server`: starts all of them, and dispatches connections.
 
+mod backups;
 mod blocks;
 mod buffers;
 mod config;

@@ -60,6 +60,8 @@ pub(crate) struct Node {
     pub(crate) membership: Membership,
     /// The datanode's certificate and block token keys.
     pub(crate) security: Security,
+    /// Held while the metadata backups in the data directories are listed or changed.
+    pub(crate) backup_lock: Arc<tokio::sync::Mutex<()>>,
     /// Cancelled when the datanode must stop.
     pub(crate) stopping: CancellationToken,
 }

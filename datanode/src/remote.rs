@@ -83,7 +83,7 @@ impl RemoteRead<'_> {
             trace: relay.trace.as_str().to_owned(),
             operation: Some(wire::block_request::Operation::Read(read)),
             token: relay.token.clone(),
-            identify: false,
+            ..wire::BlockRequest::default()
         };
         let pool = node.pool_to(replica.id, relay)?;
         let sent = pool.request::<wire::BlockResponse>(&replica.address, &request).await;

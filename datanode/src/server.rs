@@ -270,6 +270,7 @@ async fn start(
         peer_delays: parking_lot::Mutex::default(),
         repairs: Repairs::default(),
         clients_until_ms: 0.into(),
+        backup_lock: Arc::default(),
         membership,
         security,
         stopping: tasks.stopping(),
@@ -311,6 +312,7 @@ fn start_tasks(
     tasks.spawn_critical("compactor", compact_packs(Arc::clone(node)));
     tasks.spawn_critical("scrubber", scrub_volumes(Arc::clone(node)));
     tasks.spawn_critical("disk drainer", disk_manager::drain_volumes(Arc::clone(node)));
+    tasks.spawn_before_stop("last backup", Box::pin(crate::backups::before_stop(Arc::clone(node))));
 }
 
 async fn bind_http(

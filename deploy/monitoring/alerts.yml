@@ -238,6 +238,13 @@ groups:
         annotations:
           summary: The last two scheduled metadata backups did not succeed.
           action: "The namenode's log gives the cause. Check that `backup_dir` is writable and has free space."
+      - alert: DoldamDatanodeBackupsFailing
+        expr: doldam_namenode_datanode_backups_failing > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: The metadata cannot be backed up to the datanodes.
+          action: "`doldam doctor` gives the cause. Check that the namenode can connect to the datanodes."
       - alert: DoldamLogLinesDropped
         expr: increase(doldam_log_dropped_lines_total[10m]) > 0
         labels: { severity: warning }

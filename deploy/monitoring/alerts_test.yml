@@ -121,6 +121,7 @@ tests:
       - { series: 'doldam_namenode_nodes_live{instance="namenode"}', values: "3+0x60" }
       - { series: 'doldam_namenode_store_scrub_errors{instance="namenode"}', values: "0x20 1+0x40" }
       - { series: 'doldam_namenode_disputed_blocks{instance="namenode"}', values: "0x20 1+0x40" }
+      - { series: 'doldam_namenode_datanode_backups_failing{instance="namenode"}', values: "0x20 1+0x40" }
       - { series: 'doldam_namenode_backup_interval_seconds{instance="namenode"}', values: "600+0x60" }
       - { series: 'doldam_namenode_backup_last_success_timestamp_seconds{instance="namenode"}', values: "0+0x60" }
     promql_expr_test:
@@ -132,6 +133,7 @@ tests:
         exp_samples:
           - { labels: '{alertname="DoldamBackupOld"}', value: 1 }
           - { labels: '{alertname="DoldamBlocksDisputed"}', value: 1 }
+          - { labels: '{alertname="DoldamDatanodeBackupsFailing"}', value: 1 }
           - { labels: '{alertname="DoldamMetadataDamaged"}', value: 1 }
 
   - name: backups are not scheduled

@@ -22,6 +22,7 @@
 //! - [`trace`], [`log`]: record the events of a run.
 
 pub mod audit;
+mod backups;
 mod change;
 pub mod clock;
 pub mod convergence;

@@ -14,9 +14,11 @@ mod tests;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use doldam_runtime::security::secret_file::FileError;
+
 pub(crate) use self::export::BackupStream;
 pub use self::format::{BackupInfo, BackupReader};
-pub use self::restore::{restore, verify_file};
+pub use self::restore::{DOWNLOAD_NAME, KeyState, Restored, prepare_target, restore, verify_file};
 use crate::directory::StartError;
 
 /// Why a backup cannot be written, read or restored.
@@ -64,6 +66,15 @@ pub enum BackupError {
         dir: PathBuf,
         /// The name of one entry in the directory.
         found: String,
+    },
+    /// A file of cluster keys cannot be read or written.
+    #[error(transparent)]
+    KeyFile(#[from] FileError),
+    /// The saved cluster key is not the one that the backup needs.
+    #[error("{} is not the cluster key of this backup", path.display())]
+    WrongKey {
+        /// The path of the saved key.
+        path: PathBuf,
     },
     /// The namenode directory cannot be created or opened.
     #[error(transparent)]

@@ -15,6 +15,7 @@ use doldam_proto::limits::{
 };
 use doldam_proto::security::{JoinToken, check_host_names};
 use doldam_runtime::address::namenode_address;
+use doldam_runtime::backups::KEEP_MAX;
 use doldam_runtime::config::{ByteSize, HumanDuration};
 use doldam_runtime::limit::Limit;
 use serde::{Deserialize, Serialize};
@@ -45,8 +46,8 @@ pub struct NamenodeConfig {
     /// Directory for the journal and the metadata store. It is created if missing, and only one namenode can use it at
     /// a time.
     pub dir: PathBuf,
-    /// Whether an empty `dir` is formatted as a new cluster. Turn it off in production, so that a disk that failed to
-    /// mount stops the namenode; `doldam namenode --format` then creates the cluster.
+    /// Whether an empty `dir` is formatted as a new cluster, which serves no files until a datanode has joined. If
+    /// false, a disk that failed to mount stops the namenode, and `doldam namenode --format` creates the cluster.
     pub auto_format: bool,
     /// `HOST:PORT` to listen on for clients and datanodes.
     pub listen: String,
@@ -112,10 +113,12 @@ pub struct NamenodeConfig {
     pub scrub_bytes_per_sec: ByteSize,
     /// Directory for scheduled backups of the metadata; off unless given. Put it on another disk than `dir`.
     pub backup_dir: Option<PathBuf>,
-    /// Time between scheduled backups.
+    /// Time between the backups in `backup_dir`, and the longest time until a change is backed up to the datanodes.
     pub backup_interval: HumanDuration,
-    /// Number of scheduled backups to keep.
+    /// Number of backups to keep in `backup_dir`.
     pub backup_keep: usize,
+    /// Number of backups to keep on the datanodes, at most 16; 0 turns these backups off.
+    pub datanode_backups: u32,
     /// Maximum number of concurrent re-replication transfers per datanode, in each direction.
     pub repair_copies_per_node: usize,
     /// Maximum total size of the concurrent re-replication transfers per datanode, in each direction.
@@ -182,6 +185,10 @@ pub struct NamenodeConfig {
     /// Whether a lone namenode without its cluster key replaces the CA and revokes all credentials.
     #[serde(skip)]
     pub reset_security: bool,
+    /// Whether an operator has asked for a new cluster. An empty `dir` is then formatted whatever `auto_format` says,
+    /// and the cluster serves before a datanode has joined.
+    #[serde(skip)]
+    pub is_new_cluster: bool,
 }
 
 /// Whether a secured cluster still accepts plain connections.
@@ -227,6 +234,7 @@ impl Default for NamenodeConfig {
             backup_dir: None,
             backup_interval: HumanDuration(Duration::from_hours(1)),
             backup_keep: 48,
+            datanode_backups: 3,
             repair_copies_per_node: 8,
             repair_bytes_per_node: ByteSize(512 << 20),
             repair_copy_timeout: HumanDuration(Duration::from_secs(30)),
@@ -257,6 +265,7 @@ impl Default for NamenodeConfig {
             https_key: None,
             join_token: None,
             reset_security: false,
+            is_new_cluster: false,
         }
     }
 }
@@ -407,10 +416,13 @@ impl NamenodeConfig {
     fn check_backups(&self) -> Result<(), BadSetting> {
         let refuse = |setting, why: &str| Err(BadSetting { setting, why: why.to_owned() });
         if self.backup_interval.0.is_zero() {
-            return refuse("backup_interval", "must not be 0; omit backup_dir to turn backups off");
+            return refuse("backup_interval", "must not be 0");
         }
         if self.backup_keep == 0 {
             return refuse("backup_keep", "must not be 0");
+        }
+        if self.datanode_backups > KEEP_MAX {
+            return refuse("datanode_backups", &format!("must be at most {KEEP_MAX}"));
         }
         if self.backup_dir.as_ref().is_some_and(|backups| backups.starts_with(&self.dir)) {
             return refuse("backup_dir", "must be outside dir, or one failure would destroy both");
@@ -497,6 +509,7 @@ mod tests {
         assert_eq!(refused(|config| config.default_replication = 17), "default_replication");
         assert_eq!(refused(|config| config.min_replication = 4), "min_replication");
         assert_eq!(refused(|config| config.backup_keep = 0), "backup_keep");
+        assert_eq!(refused(|config| config.datanode_backups = 17), "datanode_backups");
         assert_eq!(refused(|config| config.election_timeout = secs(0)), "election_timeout");
         assert_eq!(refused(|config| config.advertise = Some("0.0.0.0:1".into())), "advertise");
         assert_eq!(refused(|config| config.join = vec!["a:0".into()]), "join");

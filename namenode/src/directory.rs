@@ -15,6 +15,8 @@ pub use self::error::StartError;
 pub(crate) const JOURNAL_DIR: &str = "journal";
 /// The subdirectory for the metadata store.
 pub(crate) const STORE_DIR: &str = "store";
+/// The file of cluster keys, in the subdirectory for security files.
+pub(crate) const CLUSTER_KEY_FILE: &str = "cluster.key";
 /// The lock file of a namenode directory.
 pub(crate) const LOCK_FILE: &str = "LOCK";
 /// The name of a marker file. It exists from the time a group's metadata is recovered or restored until a namenode

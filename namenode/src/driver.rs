@@ -31,7 +31,7 @@ mod turns;
 mod writer;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use doldam_proto::FsError;
@@ -91,6 +91,9 @@ struct Shared {
     /// Only the thread that applies commands locks it.
     turns: Mutex<turns::Turns>,
     failed: AtomicBool,
+    /// The index of this driver's last command that changed more than bookkeeping; 0 if there is none.
+    last_change: AtomicU64,
+    refuses_changes: AtomicBool,
     tasks: BackgroundTasks,
     metrics: Arc<Metrics>,
 }
@@ -208,6 +211,9 @@ impl Driver {
             let why = format!("{} bytes exceed the limit of {COMMAND_BYTES_MAX}", payload.len());
             return Err(FsError::InvalidArgument { field: "request".to_owned(), why });
         }
+        if self.shared.refuses_changes.load(Ordering::Relaxed) {
+            return Err(unavailable("the namenode is stopping"));
+        }
         let (answer, answered) = oneshot::channel();
         let proposal = Proposal { command, payload, answer, checks };
         self.shared.queue.push(proposal).map_err(|refused| match refused {
@@ -269,6 +275,16 @@ impl Driver {
         let pinned = self.judge(pinned.map_err(NamespaceError::Store))?;
         self.durable(pinned.applied_index()).await?;
         Ok(pinned)
+    }
+
+    /// Returns the index of this driver's last command that changed more than bookkeeping, or 0 if there is none.
+    pub(crate) fn last_change(&self) -> JournalIndex {
+        JournalIndex(self.shared.last_change.load(Ordering::Relaxed))
+    }
+
+    /// Refuses all further proposals, so that the last backup before a stop is complete.
+    pub(crate) fn refuse_changes(&self) {
+        self.shared.refuses_changes.store(true, Ordering::Relaxed);
     }
 
     /// Fails if this driver has been replaced. Call it with the store locked. That avoids a race, because the next

@@ -8,6 +8,7 @@
 #![cfg_attr(not(test), deny(clippy::wildcard_enum_match_arm))]
 
 pub(crate) mod activity;
+pub(crate) mod backup_plan;
 pub mod cluster;
 pub mod deferred_flush;
 pub(crate) mod fan_out;

@@ -9,6 +9,7 @@ pub mod backup;
 mod callers;
 pub mod config;
 mod control;
+pub mod datanode_backups;
 pub mod directory;
 mod disk_monitor;
 pub mod driver;
@@ -303,7 +304,8 @@ fn driver_options(
         cache_bytes: config.cache_bytes.0 as usize,
         checkpoint_interval: config.checkpoint_interval.0,
         journal: config.journal(),
-        allow_format: config.auto_format,
+        allow_format: config.auto_format || config.is_new_cluster,
+        is_format_automatic: !config.is_new_cluster,
         scrub: config.scrub(),
         scrub_metrics,
         ..DriverOptions::new(&config.dir)

@@ -166,6 +166,8 @@ pub struct Gauges {
     pub repairs_running: Gauge,
     pub repairs_waiting: Gauge,
     pub repair_paused: Gauge,
+    /// 1 while the backups to the datanodes fail.
+    pub datanode_backups_failing: Gauge,
     pub drops_waiting: Gauge,
     pub recoveries_running: Gauge,
     pub recoveries_waiting: Gauge,
@@ -338,6 +340,11 @@ impl Gauges {
 
     fn of_datanodes(&self) -> Vec<(&'static str, &'static str, &Gauge)> {
         vec![
+            (
+                "datanode_backups_failing",
+                "1 while the metadata cannot be backed up to the datanodes",
+                &self.datanode_backups_failing,
+            ),
             ("nodes_live", "Datanodes with a recent heartbeat", &self.nodes_live),
             (
                 "nodes_suspect",

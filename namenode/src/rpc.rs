@@ -8,6 +8,7 @@ mod admin;
 mod client;
 mod datanode;
 mod entry;
+mod first_datanode;
 mod hadoop;
 mod peer_service;
 mod service;
@@ -35,10 +36,12 @@ pub(crate) use self::entry::fairness::UserConnection;
 pub(crate) use self::entry::gate::{Gate, Serving};
 pub(crate) use self::entry::guard::Entry;
 pub(crate) use self::entry::services::Services;
+use self::first_datanode::FirstDatanode;
 use crate::audit::AuditLog;
 use crate::callers::{Callers, own_client_id};
 use crate::config::NamenodeConfig;
 use crate::control::shared_state::ClusterState;
+use crate::datanode_backups::Backups;
 use crate::driver::{Driver, RequestContext, Ticket};
 use crate::engine::namespace::view;
 use crate::engine::placement::SeededRng;
@@ -72,6 +75,8 @@ pub(crate) struct Context {
     disk_orders: disks::DiskOrders,
     tail_rewrites: tail_rewrites::TailRewrites,
     inherited_stripes: InheritedStripes,
+    first_datanode: FirstDatanode,
+    pub(crate) backups: Arc<Backups>,
     /// The first block id that this run of the namenode allocates.
     pub(crate) first_block: BlockId,
 }
@@ -99,6 +104,8 @@ impl Context {
         Self {
             hadoop_trash: setup.hadoop_trash,
             inherited_stripes: InheritedStripes::new(&driver, first_block),
+            first_datanode: FirstDatanode::new(&driver, &setup.config.dir),
+            backups: Backups::start(setup, &driver, &cluster_state, tasks),
             driver,
             cluster_state,
             metrics: Arc::clone(&setup.metrics),

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use doldam_proto::id::ClusterId;
 use doldam_proto::wire::{self, GroupView, MemberHealth, MemberRole, Membership};
+use doldam_runtime::backups::request_before_stop;
 use doldam_runtime::grpc;
 use doldam_runtime::net::Listener;
 use doldam_runtime::tasks::{BackgroundTasks, run_blocking, with_causes};
@@ -26,7 +27,7 @@ use tracing::error;
 
 use self::formation::Listed;
 use self::keeper::Keeper;
-use self::port::Port;
+use self::port::{PeerNet, Port};
 use crate::backup::schedule::{BackupMetrics, Schedule};
 use crate::config::address;
 use crate::directory::{StartError, identity};
@@ -83,6 +84,8 @@ impl Server {
             grpc::serve_shared(services, hadoop, port, listener, STOP_GRACE, &connections).await;
             Ok::<_, Infallible>(())
         });
+        let last_backup = Box::pin(back_up_before_stop(Arc::clone(&self.gate)));
+        self.setup.tasks.spawn_before_stop("last backup", last_backup);
         let ended = match &listed {
             Some(listed) => Box::pin(formation::run(&self, listed)).await,
             None => Box::pin(self.run_directory()).await,
@@ -246,6 +249,22 @@ impl Server {
         };
         let (cluster_id, retired_groups) = (cluster.to_bytes(), retired_after(former));
         GroupView { cluster_id, members: vec![own], retired_groups, ..GroupView::default() }
+    }
+}
+
+/// Backs up the latest changes to the datanodes before a clean stop. A follower asks its leader, because the group may
+/// have no quorum afterwards.
+async fn back_up_before_stop(gate: Arc<Gate>) {
+    if let Some(serving) = gate.serving() {
+        let is_alone = gate.role.membership_version() == 0;
+        return serving.context.backups.before_own_stop(is_alone).await;
+    }
+    let members = gate.role.view().members;
+    let leader = members.iter().find(|member| member.role() == MemberRole::Leader);
+    let net = Arc::new(PeerNet::new(Arc::clone(&gate.role)));
+    if let Some(Ok(channel)) = leader.map(|leader| grpc::channel(net, &leader.address, STOP_GRACE))
+    {
+        request_before_stop(channel, 0).await;
     }
 }
 

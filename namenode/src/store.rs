@@ -58,8 +58,7 @@ use self::lookup_cache::LookupCache;
 use self::overlay::{Entry, Overlay};
 pub use self::pinned::PinnedState;
 pub use self::scrub::{ScrubStep, Scrubber};
-use crate::engine::records::meta::LINKS;
-use crate::engine::records::stripes::UPGRADED;
+use crate::engine::records::format;
 use crate::engine::tables::{Change, Changes, StoreError, Table, Tables, Visit};
 
 /// The default size of the database's page cache.
@@ -194,15 +193,13 @@ impl Store {
 
     /// Returns the inputs for a [`CheckpointPolicy`] decision.
     pub fn load(&self) -> StoreLoad {
-        let has_stripes = |from| self.active.range(Table::Stripes, from).next().is_some();
-        let from_links = self.active.range(Table::Meta, Bound::Included(LINKS)).next();
+        let from_format = self.active.range(Table::Meta, Bound::Included(format::KEY)).next();
         StoreLoad {
             active_bytes: self.active.bytes(),
             unwritten: self.applied_index() > self.checkpointed_index(),
             flush_running: self.frozen.is_some(),
-            raises_format: (!self.snapshot.has(Table::Stripes) && has_stripes(Bound::Unbounded))
-                || has_stripes(Bound::Included(UPGRADED))
-                || from_links.is_some_and(|(key, _)| key[..] == *LINKS),
+            raises_format: self.snapshot.version < u64::from(format::BASELINE)
+                || from_format.is_some_and(|(key, _)| key[..] == *format::KEY),
         }
     }
 

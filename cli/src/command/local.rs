@@ -94,6 +94,10 @@ pub(crate) struct LocalArgs {
     #[arg(long, env = "DOLDAM_LOCAL_SECURE", value_parser = FalseyValueParser::new())]
     secure: bool,
 
+    /// Replace the CA and revoke all credentials if the namenode has lost its cluster key. Files and users stay.
+    #[arg(long)]
+    reset_security: bool,
+
     #[command(flatten)]
     access: AccessArgs,
 
@@ -272,6 +276,7 @@ async fn start(
     tasks: &BackgroundTasks,
 ) -> Result<(Cluster, String), CommandError> {
     let folder = Folder::open(&args.dir, &session.seams)?;
+    folder.check_metadata()?;
     let mut known = folder.addresses()?;
     let listen = match (&args.listen, &known.namenode) {
         (Some(typed), _) => typed.clone(),
@@ -294,6 +299,7 @@ async fn start(
     warn_of_overrides(session, datanodes);
     memory::check(session, memory::of_local(session, counts.namenodes, datanodes), None);
     namenode.listen = listen;
+    namenode.reset_security = args.reset_security;
     namenode.join_token_file = None;
     namenode.http = args.http.clone().or(namenode.http);
     if args.secure {

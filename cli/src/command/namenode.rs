@@ -92,7 +92,10 @@ pub(crate) struct NamenodeArgs {
     #[arg(value_parser = parse_address)]
     metrics_listen: Option<String>,
 
-    /// Create a new cluster in the empty directory, and exit. Needed only if the setting `auto_format` is off.
+    /// Create a new cluster in the empty directory, and exit.
+    ///
+    /// Without this, the namenode formats an empty directory itself, unless the setting `auto_format` is off. It then
+    /// serves no files until a datanode has joined, because its disk may merely not be mounted.
     #[arg(long)]
     format: bool,
 
@@ -270,6 +273,7 @@ async fn format(
     let listen = "127.0.0.1:0".to_owned();
     let config = NamenodeConfig {
         auto_format: true,
+        is_new_cluster: true,
         join: Vec::new(),
         listen,
         advertise,

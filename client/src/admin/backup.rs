@@ -16,6 +16,34 @@ pub struct BackupPart {
     pub estimated_bytes: u64,
 }
 
+/// The state of the metadata's automatic backups.
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
+#[non_exhaustive]
+pub struct BackupReport {
+    /// Whether the leader backs up to the datanodes.
+    pub on_datanodes: bool,
+    /// Whether the leader backs up to its `backup_dir`.
+    pub in_directory: bool,
+    /// When the newest backup on the datanodes was taken, in milliseconds since the Unix epoch; `None` if none is known.
+    pub created_ms: Option<u64>,
+    /// The number of datanodes that hold that backup.
+    pub copies: u32,
+    /// Why the backups to the datanodes fail; `None` if they succeed.
+    pub failure: Option<String>,
+}
+
+impl From<doldam_proto::wire::BackupReport> for BackupReport {
+    fn from(report: doldam_proto::wire::BackupReport) -> Self {
+        Self {
+            on_datanodes: report.on_datanodes,
+            in_directory: report.in_directory,
+            created_ms: Some(report.created_ms).filter(|created_ms| *created_ms > 0),
+            copies: report.copies,
+            failure: Some(report.failure).filter(|why| !why.is_empty()),
+        }
+    }
+}
+
 impl Client {
     /// Starts a consistent backup of the metadata. It contains every change that was acknowledged before this call.
     ///

@@ -5,7 +5,7 @@ use doldam_proto::node::NodeAddress;
 use doldam_proto::wire;
 use serde::Serialize;
 
-use super::{BlockingFile, ClusterReport, DiskReport, Group, OpenFiles};
+use super::{BackupReport, BlockingFile, ClusterReport, DiskReport, Group, OpenFiles};
 use crate::client::Client;
 use crate::erasure::report::ErasureReport;
 use crate::error::ClientError;
@@ -46,6 +46,8 @@ pub struct ClusterStatus {
     pub slow_datanodes: Vec<SlowDatanode>,
     /// Whether the balancer starts by itself.
     pub auto_balance: bool,
+    /// The backups of the metadata; `None` if the namenode does not report them.
+    pub backups: Option<BackupReport>,
 }
 
 /// A datanode that delays writes much more than the others do.
@@ -239,6 +241,7 @@ impl From<ClusterReport> for ClusterStatus {
             datanode_names: Vec::new(),
             slow_datanodes: Vec::new(),
             auto_balance: false,
+            backups: None,
         }
     }
 }
@@ -264,6 +267,7 @@ impl TryFrom<wire::ReportResponse> for ClusterStatus {
             datanode_names: report.datanodes.iter().filter_map(DatanodeName::of).collect(),
             slow_datanodes: report.datanodes.iter().filter_map(SlowDatanode::of).collect(),
             auto_balance: report.auto_balance,
+            backups: report.backups.take().map(Into::into),
             report: report.try_into()?,
             refused_datanodes: refused.collect::<Result<_, _>>()?,
             replaced_datanodes: replaced.collect(),

@@ -14,6 +14,7 @@ use doldam_runtime::telemetry::{TraceId, request_span};
 use tokio::time::{Instant, sleep_until};
 use tracing::{Instrument, debug};
 
+use crate::backups;
 use crate::failure::{Code, Failure};
 use crate::metrics::Operation;
 use crate::node::Node;
@@ -116,6 +117,7 @@ fn what(request: &wire::BlockRequest) -> &'static str {
         Some(wire::block_request::Operation::Write(_)) => "write block",
         Some(wire::block_request::Operation::Read(_)) => "read block",
         Some(wire::block_request::Operation::Compose(_)) => "compose block",
+        None if request.backup.is_some() => "backup",
         None => "unknown",
     }
 }
@@ -138,6 +140,9 @@ async fn serve_request(
     mut request: wire::BlockRequest,
     trace: TraceId,
 ) -> After {
+    if let Some(operation) = request.backup.take() {
+        return Box::pin(backups::serve(node, connection, peer.session.as_ref(), *operation)).await;
+    }
     if let Err(failure) = peer.session.as_ref().map_or_else(|| node.check_plain(), |_| Ok(())) {
         node.metrics.request(Operation::Unknown, Some(failure.code));
         return refuse(node, connection, &failure).await;

@@ -91,6 +91,7 @@ impl TestNode {
         membership.join(CLUSTER, &seams.net, &security.secure_net, config.forwarding_deadlines());
         membership.register(NodeId(id));
         let node = Arc::new(Node {
+            backup_lock: Arc::default(),
             limits: DescriptorLimits::new(&config, Budget::of_server()),
             streams: StreamSlots::new(&config),
             user_connections: Shares::new(config.connections_max),

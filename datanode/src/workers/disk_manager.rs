@@ -8,8 +8,9 @@ use std::time::Duration;
 use doldam_runtime::limit::Limit;
 use doldam_runtime::tasks::{run_blocking, with_causes};
 use tokio::time::sleep;
-use tracing::info;
+use tracing::{info, warn};
 
+use crate::backups;
 pub(crate) use crate::blocks::disks::Origin;
 use crate::blocks::format::version_file::DirectoryIdentity;
 use crate::blocks::volume::Volume;
@@ -142,15 +143,23 @@ async fn pass(node: &Arc<Node>, volume: &Arc<Volume>) -> Result<Obstacle, String
         return Ok(Obstacle { why: "blocks are being written".to_owned(), blocks: open });
     }
     if is_empty() {
-        store_identity(node).await?;
-        let volume = Arc::clone(volume);
-        change(node, move |node| {
+        release(node, volume).await?;
+    }
+    Ok(Obstacle::default())
+}
+
+/// Deletes the key and the backups in an emptied directory, and stops using it.
+async fn release(node: &Arc<Node>, volume: &Arc<Volume>) -> Result<(), String> {
+    store_identity(node).await?;
+    let volume = Arc::clone(volume);
+    change(node, move |node| {
+            if let Err(cause) = backups::remove_all(node, &volume) {
+                warn!(directory = %volume.layout().root().display(), %cause, "cannot delete the metadata backups");
+            }
             if node.store.release(&volume) {
                 info!(directory = %volume.layout().root().display(), "drained a data directory; it is no longer used");
             }
             Ok(())
         })
-        .await?;
-    }
-    Ok(Obstacle::default())
+        .await
 }

@@ -107,6 +107,7 @@ fn write_request() -> BlockRequest {
         token: bytes::Bytes::new(),
         trace: "4bf92f35".into(),
         identify: false,
+        backup: None,
         operation: Some(block_request::Operation::Write(write)),
     }
 }
@@ -135,6 +136,7 @@ pub(super) fn stream_message_seeds() -> Vec<Vec<u8>> {
         token: bytes::Bytes::new(),
         trace: "4bf92f35".into(),
         identify: false,
+        backup: None,
         operation: Some(block_request::Operation::Read(read)),
     };
     let failure = BlockFailure {

@@ -94,7 +94,7 @@ fn state(deleted: bool) -> MemoryTables {
         let applied = apply(&tables, &command).expect("a sound state");
         tables.apply_changes(applied.changes);
     };
-    run(Order::Format(FormatCommand { cluster_id: vec![7; 16].into() }), None);
+    run(Order::Format(FormatCommand { cluster_id: vec![7; 16].into(), is_automatic: false }), None);
     for node in 1..=2_u8 {
         run(Order::RegisterNode(registration(node)), None);
     }

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::mixed::erasure;
 use super::workload::Actor;
 use super::world::{World, home};
-use super::{Violation, audit, hadoop, held_files, mixed, outage};
+use super::{Violation, audit, backups, hadoop, held_files, mixed, outage};
 use crate::invariant::reports_are_true::Conditions;
 use crate::invariant::{self, deposed_leaders_are_fenced, replicas_converge};
 use crate::simulation::oracle::content::ContentId;
@@ -99,6 +99,10 @@ pub async fn check(world: &Rc<World>) -> Result<(), Violation> {
     }
     if world.settings.is_mixed {
         Box::pin(mixed::expiry::check(world, &actors[0].1)).await?;
+    }
+    // The datanodes of a secured run have no certificates.
+    if !world.settings.is_secured {
+        Box::pin(backups::check(world, &actors[0].1)).await?;
     }
     check_reports(world, &actors[0].1).await?;
     invariant::check(world)

@@ -18,18 +18,18 @@ use doldam_proto::wire::BlockRecord;
 use doldam_runtime::disk::{Disk, RealDisk};
 use prost::Message;
 
-fn text(path: &Path) -> &str {
+pub(crate) fn text(path: &Path) -> &str {
     path.to_str().unwrap()
 }
 
 /// Runs a command, and returns its exit code and everything that it printed.
-fn run(cluster: &Cluster, arguments: &[&str]) -> (Option<i32>, String) {
+pub(crate) fn run(cluster: &Cluster, arguments: &[&str]) -> (Option<i32>, String) {
     let output = cluster.doldam(arguments);
     (output.status.code(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
 }
 
 #[track_caller]
-fn expect(cluster: &Cluster, arguments: &[&str], code: i32, words: &str) {
+pub(crate) fn expect(cluster: &Cluster, arguments: &[&str], code: i32, words: &str) {
     let (found, printed) = run(cluster, arguments);
     assert!(found == Some(code) && printed.contains(words), "{arguments:?}: {found:?}: {printed}");
 }

@@ -11,6 +11,7 @@ mod clock_jumps;
 mod cluster;
 mod compatibility;
 mod crash;
+mod datanode_backups;
 mod direct_io;
 mod disks;
 mod drain;

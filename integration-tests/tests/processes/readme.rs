@@ -73,6 +73,7 @@ fn ci_runs_the_test_command_of_the_readme() {
         assert!(words.any(|word| word == package), "{package} is never tested");
     }
     for mark in [
+        "<!-- build and start -->",
         "<!-- quick start: install -->",
         "<!-- quick start: first terminal -->",
         "<!-- quick start: second terminal -->",
@@ -455,29 +456,17 @@ fn add_names(names: &mut BTreeSet<String>, value: &Value) {
 async fn the_commands_that_restore_a_backup_bring_back_the_namespace() {
     let mut stage = Stage { cluster: Cluster::start(3).await };
     stage.prepare("", true);
-    let (is_saved, said) = stage.run("doldam admin backup metadata.backup");
-    assert!(is_saved, "{said}");
-    let (is_moved, said) = stage.run("doldam mv /a.csv /later");
-    assert!(is_moved, "{said}");
+    assert!(stage.cluster.namenode.stop());
+    let dir = stage.cluster.namenodes[0].dir.clone();
+    fs::remove_dir_all(&dir).unwrap();
+    // The systemd test follows the steps for a secured cluster.
     let blocks = code(&document("docs/backup.md"), "sh");
-    let block = blocks.iter().find(|block| block.starts_with("systemctl stop")).unwrap();
-    // Skip the security steps, because this cluster is not secured. The systemd test restores a secured one.
-    for line in block.lines().filter(|line| !line.contains("/security")) {
-        match line {
-            "systemctl stop doldam-namenode" => assert!(stage.cluster.namenode.stop()),
-            "systemctl start doldam-namenode" => {
-                stage.cluster.namenode.restart();
-                stage.cluster.wait_until_healed("/").await;
-            }
-            line => {
-                // Adapt the documented command to this test cluster's directory and user.
-                let line = line.replace("/var/lib/", "../").replace("-o doldam -g doldam ", "");
-                let line = line.replace("runuser -u doldam -- ", "");
-                let (is_done, said) = stage.run(&line.replace("doldam-namenode", "namenode"));
-                assert!(is_done, "{line}: {said}");
-            }
-        }
-    }
+    let line = blocks.iter().find(|block| block.starts_with("doldam admin restore")).unwrap();
+    let line = line.trim().replace("10.0.0.2", &stage.cluster.datanodes[1].address);
+    let (is_done, said) = stage.run(&line.replace("/srv/doldam/namenode", dir.to_str().unwrap()));
+    assert!(is_done, "{line}: {said}");
+    stage.cluster.namenode.restart();
+    stage.cluster.wait_until_healed("/").await;
     let (is_back, said) = stage.run("doldam test -f /a.csv");
     assert!(is_back, "{said}");
 }

@@ -6,11 +6,12 @@ use super::{assert_none, files, has_word, without_tests};
 
 /// The top-level modules of the namenode. Each may use only those before it.
 const NAMENODE: &str = "engine journal store metrics disk_monitor directory driver config options callers audit backup \
-                        control security error role setup health member succession verify rpc server lib";
+                        control security error role setup health member succession datanode_backups verify rpc server \
+                        lib";
 /// The same for the datanode.
 const DATANODE: &str = "engine config metrics incremental_block_report blocks inspect descriptor_limits membership \
                         failure buffers slots relay stripe degraded_reads node namenode_calls remote erasure stream \
-                        hadoop workers driver namenode_link server lib";
+                        hadoop backups workers driver namenode_link server lib";
 
 /// Returns the first name of a path, or of each path in a group such as `{a::b, c}`.
 fn first_names(paths: &str) -> Vec<&str> {

@@ -7,8 +7,9 @@ use doldam_proto::FsError;
 use doldam_proto::id::ClusterId;
 use doldam_runtime::tasks::run_blocking;
 
-use super::format::{BackupInfo, CHUNK_BYTES, Encoder, put_record, version_for};
+use super::format::{BackupInfo, CHUNK_BYTES, Encoder, put_record};
 use crate::driver::Driver;
+use crate::engine::records::format;
 use crate::engine::tables::{StoreError, Table, Tables};
 use crate::store::PinnedState;
 
@@ -39,7 +40,7 @@ impl Exporter {
         let part = match std::mem::replace(&mut self.next, Next::Nothing) {
             Next::Header(info) => {
                 self.next = Next::Records(0, None);
-                self.encoder.header(info, version_for(tables)?)
+                self.encoder.header(info, format::version(tables)?)
             }
             Next::Records(position, after) => {
                 let payload = self.fill(tables, position, after)?;

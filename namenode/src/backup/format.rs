@@ -18,17 +18,11 @@ use doldam_proto::id::{ClusterId, JournalIndex};
 use doldam_runtime::disk::{Disk, DiskFile, OpenMode};
 
 use super::BackupError;
-use crate::engine::records::{meta, stripes};
-use crate::engine::tables::{StoreError, Table, Tables};
+use crate::engine::records::format;
+use crate::engine::tables::Table;
 
-/// The newest format that this release reads. It adds symbolic links.
-pub const VERSION: u32 = 4;
-/// The format that adds split stripes.
-const SPLIT_VERSION: u32 = 3;
-/// The format of a backup with the table of stripes as version 0.1.1 knows it.
-const STRIPES_VERSION: u32 = 2;
-/// The format of a backup without that table, which older releases can restore.
-const PLAIN_VERSION: u32 = 1;
+/// The newest format that this release reads. A backup has the format version of its metadata.
+pub const VERSION: u32 = format::NEWEST;
 const MAGIC: &[u8; 4] = b"DLDB";
 const HEADER_BYTES: usize = 40;
 const CHECKSUM_BYTES: usize = 16;
@@ -57,19 +51,6 @@ pub type BackupRecord = (Table, Bytes, Bytes);
 #[derive(Debug, Default)]
 pub(super) struct Encoder {
     hasher: blake3::Hasher,
-}
-
-/// Returns the oldest format that can hold `tables`.
-pub(super) fn version_for(tables: &dyn Tables) -> Result<u32, StoreError> {
-    Ok(if meta::has_links(tables)? {
-        VERSION
-    } else if stripes::is_upgraded(tables)? {
-        SPLIT_VERSION
-    } else if stripes::is_empty(tables)? {
-        PLAIN_VERSION
-    } else {
-        STRIPES_VERSION
-    })
 }
 
 impl Encoder {
@@ -144,7 +125,7 @@ impl BackupReader {
             return Err(BackupError::NotABackup { path: source.path });
         }
         let found = source.peek(8)?.slice(4..).get_u32_le();
-        if !(PLAIN_VERSION..=VERSION).contains(&found) {
+        if !(1..=VERSION).contains(&found) {
             return Err(BackupError::UnknownVersion { path: source.path, found });
         }
         let mut header = source.take(HEADER_BYTES)?.slice(8..);

@@ -7,19 +7,20 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use doldam_runtime::disk::{Disk, create_dir_durably};
+use doldam_proto::wire::KeyringRecord;
+use doldam_runtime::disk::{Disk, create_dir_durably, make_private};
 use doldam_runtime::security::secret_file;
 use tracing::warn;
 
 use super::format::BackupRecord;
 use super::{BackupError, BackupInfo, BackupReader};
 use crate::directory::{
-    JOURNAL_DIR, LOCK_FILE, RECOVERED_FILE, STORE_DIR, StartError, history_file, identity,
-    mark_recovered,
+    CLUSTER_KEY_FILE, JOURNAL_DIR, LOCK_FILE, RECOVERED_FILE, STORE_DIR, StartError, history_file,
+    identity, mark_recovered,
 };
-use crate::engine::records::meta;
+use crate::engine::records::{meta, security};
 use crate::journal::{self, JournalOptions};
-use crate::store::StoreBuilder;
+use crate::store::{Store, StoreBuilder};
 
 /// Verifies every checksum of the backup at `path`, in bounded memory. `progress` receives the size of each part read.
 ///
@@ -35,36 +36,105 @@ pub fn verify_file(
     Ok(reader.info())
 }
 
+/// The name under which a backup may be downloaded into the directory that it is restored to.
+pub const DOWNLOAD_NAME: &str = "download.backup";
+
+/// The result of a restore.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Restored {
+    /// The backup that was restored.
+    pub info: BackupInfo,
+    /// Whether the directory has the cluster key.
+    pub key: KeyState,
+}
+
+/// Whether a restored directory has the cluster key that its metadata needs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum KeyState {
+    /// The cluster is open.
+    NotNeeded,
+    /// The directory has the key.
+    Present,
+    /// The namenode starts only with the key, or by revoking all credentials.
+    Missing,
+}
+
 /// Creates the namenode directory `dir` from the backup at `path`, in bounded memory. `dir` must be empty or missing.
+/// `cluster_key` is a saved key file to install.
 ///
 /// # Errors
-/// If the backup is damaged, `dir` is not empty or in use, or the disk fails. `dir` is then left without metadata.
+/// If the backup is damaged, the key does not fit it, `dir` is not empty or in use, or the disk fails. `dir` is then
+/// left without metadata.
 pub fn restore(
     disk: &Arc<dyn Disk>,
     path: &Path,
     dir: &Path,
+    cluster_key: Option<&Path>,
     progress: &dyn Fn(u64),
-) -> Result<BackupInfo, BackupError> {
+) -> Result<Restored, BackupError> {
     let mut reader = BackupReader::open(disk.as_ref(), path)?;
-    create_dir_durably(disk.as_ref(), dir).map_err(BackupError::io("create", dir))?;
-    require_empty(disk.as_ref(), dir)?;
+    let keys = cluster_key
+        .map(|path| {
+            secret_file::read_existing(disk.as_ref(), path).map(|record| SavedKeys { path, record })
+        })
+        .transpose()?;
+    prepare_target(disk.as_ref(), dir)?;
     let _lock = disk.lock_dir(dir).map_err(|cause| match cause.kind() {
         io::ErrorKind::WouldBlock => StartError::InUse { dir: dir.to_owned() }.into(),
         _ => BackupError::io("lock", dir)(cause),
     })?;
     // Check again, because another process may have used the directory before it was locked.
     require_empty(disk.as_ref(), dir)?;
-    let restored = fill(disk, &mut reader, dir, progress);
-    if restored.is_err() {
-        undo(disk.as_ref(), dir);
+    let key =
+        fill(disk, &mut reader, dir, keys, progress).inspect_err(|_| undo(disk.as_ref(), dir))?;
+    Ok(Restored { info: reader.info(), key })
+}
+
+/// Creates the private directory `dir` for a restore.
+///
+/// # Errors
+/// If it exists and is not empty, or the disk fails.
+pub fn prepare_target(disk: &dyn Disk, dir: &Path) -> Result<(), BackupError> {
+    create_dir_durably(disk, dir).map_err(BackupError::io("create", dir))?;
+    require_empty(disk, dir)?;
+    make_private(disk, dir);
+    Ok(())
+}
+
+/// A copy of a namenode's file of cluster keys.
+struct SavedKeys<'a> {
+    path: &'a Path,
+    record: KeyringRecord,
+}
+
+/// Installs `saved` in `dir` if it has the key `needed`. Without `saved`, checks a file that is already there.
+fn install_key(
+    disk: &dyn Disk,
+    dir: &Path,
+    saved: Option<SavedKeys<'_>>,
+    needed: Option<u64>,
+) -> Result<KeyState, BackupError> {
+    let target = dir.join(secret_file::DIRECTORY).join(CLUSTER_KEY_FILE);
+    let fits = |record: &KeyringRecord| record.keys.iter().any(|key| Some(key.id) == needed);
+    match saved {
+        Some(SavedKeys { record, .. }) if fits(&record) => {
+            secret_file::write(disk, &target, &record)?;
+        }
+        Some(SavedKeys { path, .. }) => {
+            return Err(BackupError::WrongKey { path: path.to_owned() });
+        }
+        None if needed.is_none() => return Ok(KeyState::NotNeeded),
+        None if secret_file::read(disk, &target)?.as_ref().is_some_and(fits) => {}
+        None => return Ok(KeyState::Missing),
     }
-    restored.map(|()| reader.info())
+    Ok(KeyState::Present)
 }
 
 fn require_empty(disk: &dyn Disk, dir: &Path) -> Result<(), BackupError> {
     let entries = disk.list(dir).map_err(BackupError::io("list", dir))?;
     match entries.into_iter().find(|entry| {
-        ![LOCK_FILE, "lost+found", secret_file::DIRECTORY].contains(&entry.name.as_str())
+        ![LOCK_FILE, DOWNLOAD_NAME, "lost+found", secret_file::DIRECTORY]
+            .contains(&entry.name.as_str())
     }) {
         Some(entry) => Err(BackupError::NotEmpty { dir: dir.to_owned(), found: entry.name }),
         None => Ok(()),
@@ -75,14 +145,20 @@ fn fill(
     disk: &Arc<dyn Disk>,
     reader: &mut BackupReader,
     dir: &Path,
+    keys: Option<SavedKeys<'_>>,
     progress: &dyn Fn(u64),
-) -> Result<(), BackupError> {
+) -> Result<KeyState, BackupError> {
     let [store_dir, journal_dir] = [STORE_DIR, JOURNAL_DIR].map(|name| dir.join(name));
     for path in [&store_dir, &journal_dir] {
         create_dir_durably(disk.as_ref(), path).map_err(BackupError::io("create", path))?;
     }
-    let from_group = build_store(disk, reader, &store_dir, progress)?;
-    if from_group {
+    let store = build_store(disk, reader, &store_dir, progress)?;
+    let membership = meta::membership(&store).map_err(StartError::from)?;
+    let secrets =
+        security::get(&store).map_err(StartError::from)?.and_then(|record| record.secrets);
+    drop(store);
+    let key = install_key(disk.as_ref(), dir, keys, secrets.map(|secrets| secrets.cluster_key))?;
+    if membership.is_some() {
         mark_recovered(disk.as_ref(), dir)?;
     }
     history_file::mark_restored(disk.as_ref(), dir)?;
@@ -90,22 +166,21 @@ fn fill(
     journal::create_after(disk.as_ref(), &journal_dir, last, JournalOptions::default())
         .map_err(StartError::from)?;
     let written = identity::write(disk.as_ref(), dir, reader.info().cluster);
-    Ok(written.map_err(|source| StartError::Identity { dir: dir.to_owned(), source })?)
+    written.map_err(|source| StartError::Identity { dir: dir.to_owned(), source })?;
+    Ok(key)
 }
 
-/// Builds a store from the remaining chunks in the empty directory `dir`. Returns whether the backup came from a group
-/// of namenodes.
+/// Builds a store from the remaining chunks in the empty directory `dir`.
 fn build_store(
     disk: &Arc<dyn Disk>,
     reader: &mut BackupReader,
     dir: &Path,
     progress: &dyn Fn(u64),
-) -> Result<bool, BackupError> {
+) -> Result<Store, BackupError> {
     let builder = StoreBuilder::create(disk, dir, reader.info().index);
     let mut builder = builder.map_err(StartError::from)?;
     read_all(reader, progress, |records| Ok(builder.add(records).map_err(StartError::from)?))?;
-    let membership = builder.finish().and_then(|store| meta::membership(&store));
-    Ok(membership.map_err(StartError::from)?.is_some())
+    Ok(builder.finish().map_err(StartError::from)?)
 }
 
 /// Removes the files of a failed restore. `VERSION` goes first, so that the rest is never mistaken for a namenode

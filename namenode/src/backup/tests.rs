@@ -81,7 +81,7 @@ fn a_restore_has_the_pinned_state_whatever_happens_to_the_store_meanwhile() {
     assert!(parts.len() > 3, "the records span several chunks");
     let (file, target) = (dir.path().join("backup"), dir.path().join("restored"));
     std::fs::write(&file, parts.concat()).unwrap();
-    assert_eq!(restore(&disk(), &file, &target, &|_| ()).unwrap(), INFO);
+    assert_eq!(restore(&disk(), &file, &target, None, &|_| ()).unwrap().info, INFO);
     let restored = open(&target.join("store"));
     assert!(dump(&restored) == expected);
     let journal = Replay::open(disk(), &target.join("journal"), restored.applied_index().next());
@@ -117,12 +117,12 @@ fn a_failed_restore_leaves_nothing_and_a_used_directory_is_not_touched() {
     let (good, file) = (small_backup(dir.path(), INFO), dir.path().join("backup"));
     let target = dir.path().join("restored");
     std::fs::write(&file, &good[..good.len() - 1]).unwrap();
-    let refused = restore(&disk(), &file, &target, &|_| ());
+    let refused = restore(&disk(), &file, &target, None, &|_| ());
     assert!(matches!(refused, Err(BackupError::Damaged { .. })), "{refused:?}");
 
     std::fs::write(&file, good).unwrap();
-    restore(&disk(), &file, &target, &|_| ()).unwrap();
-    let refused = restore(&disk(), &file, &target, &|_| ());
+    restore(&disk(), &file, &target, None, &|_| ()).unwrap();
+    let refused = restore(&disk(), &file, &target, None, &|_| ());
     assert!(matches!(refused, Err(BackupError::NotEmpty { .. })), "{refused:?}");
     assert_eq!(dump(&open(&target.join("store"))).len(), 6);
 }
@@ -148,14 +148,14 @@ fn retention_keeps_the_newest_by_sequence_and_never_deletes_for_a_bad_backup_or_
 }
 
 #[test]
-fn the_first_link_raises_the_formats_of_the_store_and_its_backups() {
+fn a_new_kind_of_record_raises_the_formats_of_the_store_and_its_backups() {
     let dir = tempfile::tempdir().unwrap();
     let mut store = open(dir.path());
-    for (key, version) in [("term", 1_u8), ("links", 4)] {
+    for (key, version) in [("term", 4_u8), ("format", 5)] {
         let mut changes = Changes::new();
-        changes.insert(Table::Meta, Bytes::from(key), Change::Put(Bytes::new()));
+        changes.insert(Table::Meta, Bytes::from(key), Change::Put(vec![0, 0, 0, 5].into()));
         store.commit(changes, store.applied_index().next());
-        assert_eq!(store.load().raises_format, version == 4);
+        assert_eq!(store.load().raises_format, version == 5);
         assert_eq!(export(&store, INFO)[0][4], version);
     }
     store.checkpoint(store.applied_index()).unwrap();

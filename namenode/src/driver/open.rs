@@ -5,7 +5,7 @@ use std::error::Error;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use doldam_proto::FsError;
@@ -58,6 +58,8 @@ pub struct DriverOptions {
     pub founder: Option<Caller>,
     /// Whether a directory without a namespace is formatted as a new cluster. Otherwise the start fails.
     pub allow_format: bool,
+    /// Whether the metadata records that no operator asked for that format.
+    pub is_format_automatic: bool,
     /// Settings of the background scrub of the store.
     pub scrub: ScrubOptions,
     /// The metrics that the scrub updates. The default instance is not in any registry.
@@ -76,6 +78,7 @@ impl DriverOptions {
             journal: JournalOptions::default(),
             founder: None,
             allow_format: true,
+            is_format_automatic: false,
             scrub: ScrubOptions::default(),
             scrub_metrics: ScrubMetrics::default(),
         }
@@ -105,7 +108,10 @@ pub(super) async fn start(
         Some(state) if state == folder => {}
         Some(state) => return Err(StartError::MixedUp { folder, state }),
         None => {
-            let change = Change::Format(FormatCommand { cluster_id: folder.to_bytes() });
+            let change = Change::Format(FormatCommand {
+                cluster_id: folder.to_bytes(),
+                is_automatic: options.is_format_automatic,
+            });
             let formatted = driver.submit(None, options.founder.clone(), change).await;
             formatted.map_err(StartError::Format)?;
             info!(cluster = %folder, "formatted a new namenode");
@@ -271,6 +277,8 @@ fn start_threads(
         reservations: Mutex::default(),
         turns: Mutex::default(),
         failed: AtomicBool::new(false),
+        last_change: AtomicU64::new(0),
+        refuses_changes: AtomicBool::new(false),
         tasks: tasks.clone(),
         metrics,
         seams,

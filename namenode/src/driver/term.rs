@@ -85,6 +85,8 @@ impl Term {
             reservations: Mutex::default(),
             turns: Mutex::default(),
             failed: AtomicBool::new(false),
+            last_change: AtomicU64::new(0),
+            refuses_changes: AtomicBool::new(false),
             tasks: parts.tasks,
             metrics: parts.metrics,
         };

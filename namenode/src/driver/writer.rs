@@ -1,6 +1,7 @@
 //! The driver thread, which applies all commands and passes them to the journal.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,6 +17,7 @@ use super::queue::{Proposal, Taken};
 use super::{BlockChanges, Shared};
 use crate::directory::StartError;
 use crate::engine::namespace::Watermarks;
+use crate::engine::records::meta;
 use crate::engine::tables::{Changes, StoreError, Table};
 use crate::journal::{JournalError, Record};
 
@@ -106,6 +108,9 @@ pub(super) fn decide(
             let mut store = shared.store.write();
             let index = store.applied_index().next();
             record(index, payload, &applied.changes);
+            if !is_bookkeeping(&applied.changes) {
+                shared.last_change.store(index.0, Ordering::Relaxed);
+            }
             let now = shared.seams.clock.now();
             shared.reservations.lock().follow(now, &command, &applied.changes, &*store)?;
             store.commit(applied.changes, index);
@@ -120,6 +125,13 @@ pub(super) fn decide(
         shared.add_block_changes(&mut block_changes);
     }
     Ok(())
+}
+
+/// Returns whether `changes` only advance clocks and expire retry cache entries, which needs no new backup.
+fn is_bookkeeping(changes: &Changes) -> bool {
+    changes.iter().all(|(table, key, _)| {
+        table == Table::Requests || (table == Table::Meta && meta::is_bookkeeping(key))
+    })
 }
 
 fn append(shared: &Arc<Shared>, records: Vec<Record>) -> Result<(), JournalError> {

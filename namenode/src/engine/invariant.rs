@@ -15,6 +15,7 @@
 //! | Stored tokens are indexed and counted, and their owners can log in | [`tokens`] |
 //! | The next ids are above all ids in use, and the global counters match the records | [`totals`] |
 //! | Every extended attribute is counted by its inode, and permission bits are valid | [`attributes`] |
+//! | The format version is high enough for every record | [`format`](mod@format) |
 //!
 //! Each check recomputes derived data from the primary records, and compares it with the values that the commands
 //! maintain. The checks read the whole state, so they are meant for tests and for an administrator who suspects a
@@ -24,6 +25,7 @@ mod attributes;
 mod blocks;
 mod crowded;
 mod directories;
+mod format;
 mod owners;
 mod replicas;
 mod snapshots;
@@ -87,6 +89,7 @@ fn check_all(tables: &dyn Tables, found: &mut Findings) -> Result<(), StoreError
     snapshots::check(&state, tables, found)?;
     owners::check(&state, tables, found)?;
     tokens::check(tables, found)?;
+    format::check(tables, found)?;
     totals::check(&state, tables, found)
 }
 

@@ -35,6 +35,7 @@ pub(crate) mod blocks;
 pub(crate) mod children;
 pub(crate) mod crowded;
 pub(crate) mod fingerprints;
+pub(crate) mod format;
 pub(crate) mod garbage;
 pub(crate) mod history;
 pub(crate) mod holds;

@@ -76,6 +76,7 @@ impl Server {
             net: Arc::new(RealNet),
         };
         let config = NamenodeConfig {
+            is_new_cluster: true,
             dir: dir.path().join("namenode"),
             listen: "127.0.0.1:0".to_owned(),
             http: Some("127.0.0.1:0".to_owned()),

@@ -12,6 +12,7 @@ use doldam_proto::id::{ClusterId, NodeId};
 use doldam_proto::security::block_token::MasterKey;
 use doldam_proto::security::{Secret, ServerRole, datanode_name, role_name};
 use doldam_proto::wire::{AuthorityRecord, Certificate, MasterKeyRecord, Secrets, ServerRecord};
+use doldam_runtime::security::Tls;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData, SerialNumber, SignatureAlgorithm,
@@ -24,6 +25,7 @@ use super::keyring::Keyring;
 /// Maximum number of CAs kept across rotations. Credentials that trust the oldest of them still work.
 const AUTHORITIES_MAX: usize = 5;
 const AUTHORITY_LIFETIME: Duration = Duration::from_hours(20 * 365 * 24);
+const TEMPORARY_LIFETIME: Duration = Duration::from_hours(24);
 const CA_KEY: &str = "CA key";
 const BLOCK_KEY: &str = "block key";
 const CREDENTIAL_KEY: &str = "credential key";
@@ -229,6 +231,21 @@ impl Authority<'_> {
             expires_ms,
             host_names: host_names.to_vec(),
         })
+    }
+
+    /// Returns the TLS configuration of a namenode that exists only in memory, with which a restore reads the backups.
+    pub(crate) fn temporary_namenode(&self, secrets: &Secrets) -> Result<Tls, SecurityError> {
+        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(failed)?;
+        let server = ServerRecord {
+            public_key: key.public_key_raw().to_vec().into(),
+            role: ServerRole::Namenode.into(),
+            ..ServerRecord::default()
+        };
+        let certificate = self.issue(secrets, &server, &[], TEMPORARY_LIFETIME)?;
+        let tls = Tls::default();
+        tls.install(self.cluster, &roots(secrets), &certificate.chain, &key.serialize_der())
+            .map_err(failed)?;
+        Ok(tls)
     }
 
     fn issuer(&self, secrets: &Secrets) -> Result<Issuer<'static, KeyPair>, SecurityError> {

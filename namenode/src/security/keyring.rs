@@ -14,8 +14,8 @@ use parking_lot::Mutex;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 
 use super::SecurityError;
+use crate::directory::CLUSTER_KEY_FILE;
 
-const FILE_NAME: &str = "cluster.key";
 /// Maximum number of cluster keys. Further rotations are refused, because a discarded key could be the only one that
 /// decrypts a backup.
 pub(crate) const KEYS_MAX: usize = 1000;
@@ -30,7 +30,7 @@ pub(crate) struct Keyring {
 
 impl Keyring {
     pub(super) fn open(seams: &Seams, dir: &Path) -> Result<Self, FileError> {
-        let path = dir.join(secret_file::DIRECTORY).join(FILE_NAME);
+        let path = dir.join(secret_file::DIRECTORY).join(CLUSTER_KEY_FILE);
         // Ignore an unusable directory here; it is reported later during startup.
         let exists = matches!(seams.disk.file_bytes(&path), Ok(Some(_)));
         let record = if exists {
@@ -40,6 +40,18 @@ impl Keyring {
         };
         let keys = record.unwrap_or_default().keys.into();
         Ok(Self { path, seams: seams.clone(), keys, storing: tokio::sync::Mutex::default() })
+    }
+
+    /// Reads the keys in a saved copy of the key file. Blocks on the disk.
+    pub(crate) fn read(seams: &Seams, path: &Path) -> Result<Self, FileError> {
+        let keys =
+            secret_file::read_existing::<KeyringRecord>(seams.disk.as_ref(), path)?.keys.into();
+        Ok(Self {
+            path: path.to_owned(),
+            seams: seams.clone(),
+            keys,
+            storing: tokio::sync::Mutex::default(),
+        })
     }
 
     pub(crate) fn ids(&self) -> Vec<u64> {
@@ -86,7 +98,7 @@ impl Keyring {
     }
 
     /// Encrypts `secret` with AES-256-GCM and a random nonce, which comes first. `purpose` is authenticated with it.
-    pub(super) fn seal(
+    pub(crate) fn seal(
         &self,
         id: u64,
         purpose: &str,
@@ -103,7 +115,7 @@ impl Keyring {
         Ok([&nonce[..], &sealed].concat().into())
     }
 
-    pub(super) fn unseal(
+    pub(crate) fn unseal(
         &self,
         id: u64,
         purpose: &str,

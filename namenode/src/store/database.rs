@@ -16,7 +16,7 @@ use doldam_runtime::disk::{Disk, OpenMode};
 use parking_lot::{Mutex, MutexGuard};
 use redb::{
     ReadOnlyTable, ReadableDatabase, ReadableTableMetadata, StorageBackend, TableDefinition,
-    TableError, TableHandle,
+    TableError,
 };
 use tracing::{error, warn};
 
@@ -26,8 +26,7 @@ use super::file::{self, CHECKSUMS_NAME, Monitor, StoreFile, TABLES_NAME};
 use super::overlay::Overlay;
 use super::view::View;
 use super::{StoreOptions, migration};
-use crate::engine::records::meta::LINKS;
-use crate::engine::records::stripes::UPGRADED;
+use crate::engine::records::format;
 use crate::engine::tables::{Change, StoreError, Table, Visit};
 
 /// The temporary name of the database file while it is being created.
@@ -35,15 +34,6 @@ const UNFINISHED_NAME: &str = "tables.redb.new";
 /// The size of the checksum cache is the page cache's size divided by this. It then holds the checksums of 64 times as
 /// many pages as the page cache holds.
 const CHECKSUM_CACHE_DIVISOR: usize = 16;
-/// Version of the layout; see `docs/development/formats.md`.
-const FORMAT_VERSION: u64 = 1;
-/// The version from the first write of [`Table::Stripes`] on. An older release would ignore that table, and take parity
-/// for garbage.
-const STRIPES_FORMAT_VERSION: u64 = 2;
-/// The version once that table has the key [`UPGRADED`]. An older release would take split blocks for lost ones.
-const SPLIT_FORMAT_VERSION: u64 = 3;
-/// The version once [`Table::Meta`] has the key [`LINKS`]. An older release would take symbolic links for files.
-const LINKS_FORMAT_VERSION: u64 = 4;
 
 const OPENING: &str = "opening the database";
 
@@ -213,8 +203,9 @@ impl Database {
             value.ok_or_else(|| monitor.damaged(&format!("the bookkeeping table has no {key}")))
         };
         let found = number(KEY_FORMAT_VERSION)?;
-        if !(FORMAT_VERSION..=LINKS_FORMAT_VERSION).contains(&found) {
-            return Err(StoreError::UnknownVersion { found, known: LINKS_FORMAT_VERSION });
+        let known = format::NEWEST.into();
+        if !(1..=known).contains(&found) {
+            return Err(StoreError::UnknownVersion { found, known });
         }
         let mut tables = Vec::with_capacity(Table::COUNT);
         for table in Table::ALL {
@@ -227,6 +218,7 @@ impl Database {
         Ok(Snapshot {
             tables: tables.into(),
             monitor: Arc::clone(monitor),
+            version: found,
             checkpointed: JournalIndex(number(KEY_APPLIED_INDEX)?),
             previous: JournalIndex(number(KEY_PREVIOUS_INDEX)?),
         })
@@ -326,21 +318,10 @@ fn set_numbers(
     applied: JournalIndex,
     previous: JournalIndex,
 ) -> Result<(), redb::Error> {
-    let stripes = definition(Table::Stripes);
-    let has_stripes = transaction.list_tables()?.any(|table| table.name() == stripes.name());
-    let meta = definition(Table::Meta);
-    let has_meta = transaction.list_tables()?.any(|table| table.name() == meta.name());
-    let has_links =
-        has_meta && redb::ReadableTable::get(&transaction.open_table(meta)?, LINKS)?.is_some();
-    let version = if has_links {
-        LINKS_FORMAT_VERSION
-    } else if !has_stripes {
-        FORMAT_VERSION
-    } else if redb::ReadableTable::get(&transaction.open_table(stripes)?, UPGRADED)?.is_some() {
-        SPLIT_FORMAT_VERSION
-    } else {
-        STRIPES_FORMAT_VERSION
-    };
+    let meta = transaction.open_table(definition(Table::Meta))?;
+    let stored = redb::ReadableTable::get(&meta, format::KEY)?;
+    let version = format::decode(stored.as_ref().map(redb::AccessGuard::value));
+    let version = version.map_err(|damage| redb::Error::Corrupted(damage.to_string()))?.into();
     let mut numbers = transaction.open_table(BOOKKEEPING)?;
     for (key, value) in [
         (KEY_FORMAT_VERSION, version),
@@ -387,6 +368,8 @@ pub(super) struct Snapshot {
     /// The tables in the order of [`Table::ALL`]; `None` for a table that was never written.
     tables: Arc<[Option<OpenTable>]>,
     monitor: Arc<Monitor>,
+    /// The format version of this checkpoint.
+    pub(super) version: u64,
     /// The index of the last command in this checkpoint.
     pub(super) checkpointed: JournalIndex,
     /// The index of the last command in the previous checkpoint.
@@ -408,11 +391,6 @@ impl Snapshot {
         let count =
             |table: &ReadOnlyTable<_, _>| self.monitor.run("counting records", || table.len());
         self.tables.iter().flatten().map(count).sum()
-    }
-
-    /// Whether `table` was ever written.
-    pub(super) fn has(&self, table: Table) -> bool {
-        self.tables[table.index()].is_some()
     }
 
     pub(super) fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
@@ -453,16 +431,18 @@ mod tests {
     use crate::store::Store;
 
     #[test]
-    fn a_store_with_links_has_a_version_that_older_releases_refuse() {
+    fn a_checkpoint_has_the_version_of_its_records_and_a_newer_one_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
         let store = Store::open(&disk, dir.path(), StoreOptions::default()).unwrap();
-        for (key, version) in [("term", 1), ("links", 4)] {
-            let record = (Table::Meta, Bytes::from(key), Bytes::new());
+        assert_eq!(store.snapshot.version, 4);
+        let raise = |version: u32| {
+            let record = (Table::Meta, format::KEY.into(), version.to_be_bytes().to_vec().into());
             store.database.import(&[record], JournalIndex(1)).unwrap();
-            let transaction = store.database.engine().begin_read().unwrap();
-            let numbers = transaction.open_table(BOOKKEEPING).unwrap();
-            assert_eq!(numbers.get(KEY_FORMAT_VERSION).unwrap().unwrap().value(), version);
-        }
+            store.database.snapshot()
+        };
+        assert_eq!(raise(5).unwrap().version, 5);
+        let newer = raise(format::NEWEST + 1).unwrap_err();
+        assert!(matches!(newer, StoreError::UnknownVersion { .. }), "{newer}");
     }
 }

@@ -38,6 +38,8 @@ pub mod access;
 pub mod address;
 #[cfg(feature = "server")]
 pub mod admission;
+#[cfg(feature = "server")]
+pub mod backups;
 pub mod clock;
 #[cfg(feature = "server")]
 pub mod config;

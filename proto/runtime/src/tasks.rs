@@ -63,6 +63,9 @@ pub(crate) struct Drain {
     pub(crate) aborted: CancellationToken,
     /// The listeners and connections that the phase waits for.
     pub(crate) open: TaskTracker,
+    /// Cancelled when the requests have ended, and the [last tasks](BackgroundTasks::spawn_before_stop) may run.
+    ended: CancellationToken,
+    last_tasks: TaskTracker,
 }
 
 impl Shared {
@@ -149,6 +152,28 @@ impl BackgroundTasks {
     pub async fn abort_requests(&self, limit: Duration) {
         self.shared.drain.aborted.cancel();
         self.drain(limit).await;
+    }
+
+    /// Spawns a task that runs only during [`prepare_stop`](Self::prepare_stop), while all others still do.
+    pub fn spawn_before_stop(&self, name: &'static str, task: BoxFuture<'static, ()>) {
+        let Drain { ended, last_tasks, .. } = self.drain_phase();
+        let stopping = self.stopping();
+        let last = async move {
+            ended.cancelled().await;
+            task.await;
+        };
+        self.spawn(
+            name,
+            last_tasks.track_future(async move { _ = stopping.run_until_cancelled(last).await }),
+        );
+    }
+
+    /// Runs the work that precedes a clean stop, and waits up to `limit` for it. Returns whether it has finished.
+    pub async fn prepare_stop(&self, limit: Duration) -> bool {
+        let Drain { ended, last_tasks, .. } = &self.shared.drain;
+        ended.cancel();
+        last_tasks.close();
+        tokio::time::timeout(limit, last_tasks.wait()).await.is_ok()
     }
 
     /// Signals all tasks to stop, and waits for them without a timeout.

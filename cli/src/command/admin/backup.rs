@@ -181,7 +181,7 @@ pub(crate) async fn in_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send
 }
 
 /// Converts an error from reading a backup into a command error with a suitable next step.
-pub(super) fn backup_error(error: BackupError) -> CommandError {
+pub(in crate::command::admin) fn backup_error(error: BackupError) -> CommandError {
     let next_step = match error {
         BackupError::Io { action, path, source } => {
             return CommandError::Local { action, path, source };
@@ -193,6 +193,9 @@ pub(super) fn backup_error(error: BackupError) -> CommandError {
             "use the release of Doldam that wrote it, or a newer one"
         }
         BackupError::Damaged { .. } => "use another copy, or an older backup",
+        BackupError::KeyFile(_) | BackupError::WrongKey { .. } => {
+            "pass the newest copy of this cluster's security/cluster.key; an open cluster has none"
+        }
         BackupError::NotEmpty { .. } => {
             "specify an empty or new directory; move a damaged one aside and keep it"
         }

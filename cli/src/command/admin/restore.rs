@@ -1,33 +1,48 @@
 //! `admin restore`: creates a namenode directory from a backup.
 
+mod datanodes;
+
 use std::fmt;
 use std::path::PathBuf;
 
-use doldam_namenode::backup::restore;
+use doldam_namenode::backup::{KeyState, Restored, restore};
 use serde::Serialize;
 
+use self::datanodes::DatanodeArgs;
 use super::backup::{backup_error, in_thread};
 use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
 use crate::output::time::utc;
 use crate::session::Session;
 
-/// Create a namenode directory from a backup.
+/// Create a namenode directory from a backup: a file, or the one that the datanodes keep.
 ///
-/// Needs no running cluster. Run it as the user that runs the namenode, then start the namenode on DIR. Changes made
-/// after the backup are lost. Datanodes keep the replicas of newer files until `doldam admin discard-unknown`.
+/// Needs no namenode. Run it as the user that runs the namenode, then start the namenode on DIR. Changes made after the
+/// backup are lost. Datanodes keep the replicas of newer files until `doldam admin discard-unknown`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
+  doldam admin restore --from 10.0.0.2 --dir /srv/doldam/namenode
+  doldam admin restore --from 10.0.0.2 --cluster-key cluster.key --dir /srv/doldam/namenode
+  doldam admin restore --from doldam-data --dir doldam-data/namenode     for `doldam local`
+  doldam admin restore --from 10.0.0.2 --list
   doldam admin restore metadata.backup --dir /srv/doldam/namenode")]
 pub(crate) struct RestoreArgs {
     /// The backup file to restore.
-    #[arg(value_name = "FILE")]
-    file: PathBuf,
+    #[arg(value_name = "FILE", required_unless_present = "from")]
+    #[arg(conflicts_with_all = ["from", "list", "number"])]
+    file: Option<PathBuf>,
 
     /// The directory to create. If it exists, it must be empty.
-    #[arg(long, value_name = "DIR")]
-    dir: PathBuf,
+    #[arg(long, value_name = "DIR", required_unless_present = "list")]
+    dir: Option<PathBuf>,
+
+    /// Use this saved copy of a secured cluster's `security/cluster.key`, and install it in DIR.
+    #[arg(long, value_name = "FILE")]
+    cluster_key: Option<PathBuf>,
+
+    #[command(flatten)]
+    datanodes: DatanodeArgs,
 }
 
 /// A namenode directory that was restored.
@@ -56,9 +71,19 @@ impl fmt::Display for RestoredDirectoryRecord {
 /// Runs `admin restore`.
 ///
 /// # Errors
-/// Fails if the backup is damaged, or if the directory is not empty or cannot be written.
+/// Fails if no intact backup is found, or if the directory is not empty or cannot be written.
 pub(crate) async fn run(session: &mut Session, args: RestoreArgs) -> CommandResult {
-    let RestoreArgs { file, dir } = args;
+    let RestoreArgs { file, dir, cluster_key, datanodes } = args;
+    let Some(dir) = dir.filter(|_| !datanodes.list) else {
+        return datanodes::list(session, &datanodes, cluster_key).await;
+    };
+    let download;
+    let file = if let Some(file) = file {
+        file
+    } else {
+        download = datanodes::download(session, &datanodes, cluster_key.clone(), &dir).await?;
+        download.to_path_buf()
+    };
     let bytes = file.metadata().map_err(CommandError::local("read", &file))?.len();
     session.progress.start("restore");
     session.progress.expect_file(bytes);
@@ -66,10 +91,18 @@ pub(crate) async fn run(session: &mut Session, args: RestoreArgs) -> CommandResu
     let disk = session.seams.disk.clone();
     let advance = progress.advance();
     let target = dir.clone();
-    let info =
-        in_thread(move || restore(&disk, &file, &target, &*advance)).await.map_err(backup_error)?;
+    let restored =
+        in_thread(move || restore(&disk, &file, &target, cluster_key.as_deref(), &*advance));
+    let Restored { info, key } = restored.await.map_err(backup_error)?;
     progress.done();
     session.progress.finish();
+    if key == KeyState::Missing {
+        session.messages.warn(&format!(
+            "the cluster is secured: copy its cluster.key to {}, or start the namenode once with --reset-security, \
+             which revokes all credentials",
+            dir.join("security").display()
+        ));
+    }
     session.output.record(&RestoredDirectoryRecord {
         dir: dir.display().to_string(),
         cluster_id: info.cluster.to_string(),

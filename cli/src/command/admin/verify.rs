@@ -147,7 +147,7 @@ fn check_backup(
     if invariants {
         let scratch = tempfile::tempdir()
             .map_err(CommandError::local("create a directory in", std::env::temp_dir()))?;
-        restore(disk, path, scratch.path(), &|_bytes| ()).map_err(backup_error)?;
+        restore(disk, path, scratch.path(), None, &|_bytes| ()).map_err(backup_error)?;
         record = check_directory(disk, scratch.path(), true)?;
     }
     (record.cluster_id, record.journal_index) =

@@ -4,6 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use doldam_namenode::directory::identity;
+use doldam_proto::group::MEMBERS_MAX;
 use doldam_runtime::Seams;
 use doldam_runtime::config::load_toml;
 use doldam_runtime::disk::{DirLock, write_file_durably};
@@ -81,6 +82,27 @@ impl Folder {
             }),
             Err(cause) => Err(error(cause)),
         }
+    }
+
+    /// Refuses to create a new cluster beside the datanodes of one whose metadata is gone.
+    ///
+    /// # Errors
+    /// Fails if the directory has a datanode, but no namenode.
+    pub(crate) fn check_metadata(&self) -> Result<(), CommandError> {
+        let has_store =
+            |index| self.has_namenode(index) || self.namenode(index).join("store").exists();
+        if !self.datanode(0).join(identity::FILE_NAME).exists() || (0..MEMBERS_MAX).any(has_store) {
+            return Ok(());
+        }
+        let path = self.path.display();
+        Err(CommandError::Server {
+            what: format!("{path} has the datanodes of a cluster, but not its namenode"),
+            next_step: format!(
+                "run `doldam admin restore --from {path} --dir {}`",
+                self.namenode(0).display()
+            ),
+            source: None,
+        })
     }
 
     /// Reads the addresses saved by the previous run.

@@ -115,6 +115,7 @@ const RECORDS: &[(&str, &str, &str)] = &[
     ("admin backup", ONE, "BackupRecord"),
     ("admin verify", ONE, "VerifiedRecord"),
     ("admin restore", ONE, "RestoredDirectoryRecord"),
+    ("admin restore --list", LINES, "DatanodeBackupRecord"),
     ("local", ONE, "ClusterRecord"),
     ("setup init, setup invite, setup join", LINES, "MachineRecord"),
     ("namenode, datanode, web, s3, mount", ONE, "ReadyRecord"),

@@ -10,6 +10,7 @@
 //! DIR/LOCK                                 held by the process that uses the directory
 //! DIR/SCRUB                                the block scanner's position
 //! DIR/CHECK                                written periodically to check that the disk still works
+//! DIR/backups/                             the namenode's metadata backups
 //! DIR/LOG.0, LOG.1                         the small-block log of layout version 1, until start-up has packed it
 //! DIR/packs/<number>_<salt>.pack           small replicas; .index lists them, and .marks has their states
 //! DIR/SPARE                                space that compaction can use when the disk is full

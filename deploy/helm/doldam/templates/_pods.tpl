@@ -58,8 +58,8 @@ tolerations: {{ toJson . }}
 {{/* Takes (list ROOT ROLE). */}}
 {{- define "doldam.serverPod" -}}
 {{ include "doldam.pod" (first .) }}
-{{- /* 5 s of preStop, 25 s for running requests, and the server's own shutdown. */}}
-terminationGracePeriodSeconds: 45
+{{- /* 5 s of preStop, 25 s for running requests, 45 s for the last backup, and the server's own shutdown. */}}
+terminationGracePeriodSeconds: 90
 {{- if not (first .).Values.singleNode }}
 {{- $selector := dict "matchLabels" (include "doldam.selector" . | fromYaml) }}
 {{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $selector }}

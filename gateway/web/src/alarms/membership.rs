@@ -48,6 +48,7 @@ impl Alarm {
             next_step:
                 "check that the log's directory exists, is writable and has free space".to_owned(),
         }));
+        found.extend(backups(status));
         let are_refused = !status.refused_datanodes.is_empty();
         // The general alarm about stuck files does not know the cause.
         let mut repair = repair.clone();
@@ -71,6 +72,23 @@ impl Alarm {
         found.sort_by_key(|alarm| alarm.severity);
         found
     }
+}
+
+fn backups(status: &ClusterStatus) -> Option<Alarm> {
+    let backups = status.backups.as_ref()?;
+    let (what, next_step) = match &backups.failure {
+        Some(why) => (
+            format!("the namenode cannot back up the metadata to the datanodes: {why}"),
+            "check that the namenode can connect to the datanodes, and that they have free space",
+        ),
+        None if backups.on_datanodes || backups.in_directory => return None,
+        None => (
+            "no backups of the metadata are taken, so losing the namenodes' disks loses every file"
+                .to_owned(),
+            "remove `datanode_backups = 0` from the configuration, or set `backup_dir`",
+        ),
+    };
+    Some(Alarm { severity: Severity::Warning, what, next_step: next_step.to_owned() })
 }
 
 fn slow(status: &ClusterStatus) -> Option<Alarm> {

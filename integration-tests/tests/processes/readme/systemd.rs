@@ -111,16 +111,15 @@ fn setup_replaces_no_data_and_its_cluster_can_be_restored() {
         wait_until(is_readable);
 
         let blocks = code(&document("docs/backup.md"), "sh");
-        let restore = blocks.iter().find(|block| block.starts_with("systemctl stop")).unwrap();
+        let restore = blocks.iter().find(|block| block.starts_with("mv /var/lib")).unwrap();
         let (restore, checks) = restore.split_at(restore.find("doldam admin report").unwrap());
         as_admin(
-            "doldam admin backup metadata.backup\n\
-             chown doldam metadata.backup\n\
-             doldam mv /unit /later\n\
+            "doldam mv /unit /later\n\
+             systemctl stop doldam-namenode\n\
              cp /var/lib/doldam-namenode/security/cluster.key .",
         );
         as_admin(restore);
-        wait_until(is_readable);
+        wait_until(&is_readable.replace("/unit", "/later"));
         // With one datanode, `fsck` exits with 1 for under-replicated blocks.
         as_admin(&checks.replace("fsck /", "fsck / || test $? = 1"));
     });

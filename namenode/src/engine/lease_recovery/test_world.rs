@@ -136,7 +136,13 @@ impl World {
             sessions: BTreeMap::new(),
             sequence: 0,
         };
-        world.apply(Change::Format(wire::FormatCommand { cluster_id: vec![9; 16].into() }), false);
+        world.apply(
+            Change::Format(wire::FormatCommand {
+                cluster_id: vec![9; 16].into(),
+                is_automatic: false,
+            }),
+            false,
+        );
         for length in written {
             let node = world.join();
             world.bytes.insert(node, world.stream[..*length as usize].to_vec());

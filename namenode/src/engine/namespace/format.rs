@@ -28,6 +28,9 @@ pub(super) fn format(
     }
     let mut set = WriteSet::new(tables);
     meta::put_cluster_id(&mut set, cluster);
+    if format.is_automatic {
+        meta::put_self_formatted(&mut set)?;
+    }
     let counters = CountersRecord {
         next_inode: ROOT_INODE.0 + 1,
         next_block: 1,

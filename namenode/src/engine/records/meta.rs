@@ -12,7 +12,8 @@
 //! - `upload_ms`: the clock by which multipart uploads age, u64. Absent until one starts to age.
 //! - `upload/` and an inode id (8 bytes): the value of `upload_ms` when that multipart upload began.
 //! - `lifecycle/` and an inode id (8 bytes): no value. It indexes the directories that have lifecycle rules.
-//! - `links`: no value. The first symbolic link sets it, which raises the format version of the store and its backups.
+//! - `links`: no value. The first symbolic link sets it.
+//! - `self_formatted`: no value. Present if the namenode created this cluster because it found its directory empty.
 
 use std::ops::Bound;
 
@@ -20,7 +21,7 @@ use bytes::Bytes;
 use doldam_proto::id::{ClusterId, InodeId};
 use doldam_proto::wire::{CountersRecord, Membership, SkippedBlocks};
 
-use super::{Flow, damaged, decode, encode, exactly};
+use super::{Flow, damaged, decode, encode, exactly, format};
 use crate::engine::tables::{StoreError, Table, Tables, WriteSet};
 
 const CLUSTER_ID: &[u8] = b"cluster_id";
@@ -34,7 +35,8 @@ const SNAPSHOTTABLE: &[u8] = b"snapshottable/";
 const LIFECYCLE: &[u8] = b"lifecycle/";
 const UPLOAD_MS: &[u8] = b"upload_ms";
 const UPLOAD: &[u8] = b"upload/";
-pub(crate) const LINKS: &[u8] = b"links";
+const LINKS: &[u8] = b"links";
+const SELF_FORMATTED: &[u8] = b"self_formatted";
 
 /// Returns the cluster id, or `None` if the namespace is not formatted yet.
 pub(crate) fn cluster_id(tables: &dyn Tables) -> Result<Option<ClusterId>, StoreError> {
@@ -207,4 +209,20 @@ pub(crate) fn has_links(tables: &dyn Tables) -> Result<bool, StoreError> {
 /// Records that the first symbolic link was created.
 pub(crate) fn put_links(set: &mut WriteSet<'_>) {
     set.put(Table::Meta, LINKS, Bytes::new());
+}
+
+/// Returns whether the namenode created this cluster because it found its directory empty.
+pub(crate) fn is_self_formatted(tables: &dyn Tables) -> Result<bool, StoreError> {
+    Ok(tables.get(Table::Meta, SELF_FORMATTED)?.is_some())
+}
+
+/// Records that the namenode created this cluster because it found its directory empty.
+pub(crate) fn put_self_formatted(set: &mut WriteSet<'_>) -> Result<(), StoreError> {
+    set.put(Table::Meta, SELF_FORMATTED, Bytes::new());
+    format::raise(set, format::SELF_FORMATTED)
+}
+
+/// Returns whether `key` names a record that changes in an idle cluster too: a clock, a position or the counters.
+pub(crate) fn is_bookkeeping(key: &[u8]) -> bool {
+    [COUNTERS, FORGOTTEN_TO, TRASH_MS, UPLOAD_MS].contains(&key)
 }

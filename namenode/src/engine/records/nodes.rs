@@ -31,3 +31,13 @@ pub(crate) fn scan_all(
         visit(node, decode(Table::Nodes, bytes::Bytes::copy_from_slice(value))?)
     })
 }
+
+/// Returns whether no datanode has ever joined.
+pub(crate) fn is_empty(tables: &dyn Tables) -> Result<bool, StoreError> {
+    let mut is_empty = true;
+    scan_all(tables, &mut |_, _| {
+        is_empty = false;
+        super::BREAK
+    })?;
+    Ok(is_empty)
+}

@@ -19,8 +19,8 @@ use crate::engine::tables::{StoreError, Table, Tables, WriteSet};
 const STRIPE: u8 = 0;
 const CHANGING: u8 = 1;
 const POLICY: u8 = 2;
-/// The key whose presence raises the format version of the store and of backups.
-pub(crate) const UPGRADED: &[u8] = &[3];
+/// The key that marks the first use of feature level 11.
+const UPGRADED: &[u8] = &[3];
 
 /// Whether the records and rules of feature level 11 are in use.
 pub(crate) fn is_upgraded(tables: &dyn Tables) -> Result<bool, StoreError> {

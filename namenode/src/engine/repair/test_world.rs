@@ -93,7 +93,7 @@ impl World {
             sequence: 0,
         };
         let cluster_id = vec![9; 16].into();
-        world.apply(Change::Format(wire::FormatCommand { cluster_id }));
+        world.apply(Change::Format(wire::FormatCommand { cluster_id, is_automatic: false }));
         for rack in racks {
             world.join(rack);
         }

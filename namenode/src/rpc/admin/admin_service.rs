@@ -294,6 +294,7 @@ impl Context {
                 .as_ref()
                 .and_then(|audit| audit.failure())
                 .unwrap_or_default(),
+            backups: Some(self.backups.report()),
             datanodes,
         })
     }

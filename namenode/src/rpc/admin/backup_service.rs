@@ -1,4 +1,4 @@
-//! Streams a backup of the metadata to an administrator.
+//! Streams a backup of the metadata to an administrator, and backs it up to the datanodes before a server stops.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use doldam_proto::FsError;
 use doldam_proto::wire::backup_service_server::BackupService;
-use doldam_proto::wire::{BackupPart, BackupRequest};
+use doldam_proto::wire::{
+    BackUpBeforeStopRequest, BackUpBeforeStopResponse, BackupPart, BackupRequest,
+};
 use doldam_runtime::tasks::BackgroundTasks;
 use futures::Stream;
 use tokio::sync::{Semaphore, mpsc};
@@ -83,6 +85,14 @@ service!(
 
         async fn backup(&self, request: Request<BackupRequest>) -> Result<Response<Parts>, Status> {
             self.context.answer(Method::Backup, self.start(request)).await
+        }
+
+        async fn back_up_before_stop(
+            &self,
+            request: Request<BackUpBeforeStopRequest>,
+        ) -> Result<Response<BackUpBeforeStopResponse>, Status> {
+            let round = self.context.backups.poll_before_stop(request.into_inner()).await;
+            Ok(Response::new(BackUpBeforeStopResponse { round }))
         }
     }
 );

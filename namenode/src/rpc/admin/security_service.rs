@@ -186,7 +186,7 @@ service!(
                 // Every user may call this, so it names no datanodes, users or paths.
                 let mut report = self.0.report().await?;
                 (report.datanodes, report.refused, report.replaced) = Default::default();
-                (report.blocking_files, report.audit_failure) = Default::default();
+                (report.blocking_files, report.audit_failure, report.backups) = Default::default();
                 if let Some(erasure) = &mut report.erasure {
                     (erasure.blocked, erasure.last_failure) = Default::default();
                 }

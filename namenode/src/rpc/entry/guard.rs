@@ -73,6 +73,8 @@ pub(in crate::rpc) enum Rule {
     Server(ServerRole),
     /// A gateway, or a namenode, which may include one.
     Gateway,
+    /// A datanode or a namenode.
+    DatanodeOrNamenode,
     /// A server with an enrolled key, even if its certificate has expired.
     EnrolledKey,
     /// The holder of a join token.
@@ -113,6 +115,7 @@ pub(super) fn rule_of(service: &str, method: &str) -> Option<(Rule, bool)> {
         ("AdminService", "ChangeDisk") => administrative("add or drain disks"),
         ("AdminService", "RecoverLease") => administrative("take a lease from its writer"),
         ("BackupService", "Backup") => administrative("back up the metadata"),
+        ("BackupService", "BackUpBeforeStop") => (Rule::DatanodeOrNamenode, false),
         ("MemberService", "Handover") => administrative("hand the leadership over"),
         ("MemberService", "RemoveMember") => administrative("remove members"),
         ("SecurityService", "SecurityStatus") => (Rule::Superuser("see the servers' keys"), false),
@@ -188,10 +191,13 @@ impl Guard<'_> {
             Rule::KeyOwner(what) => drop(self.key_owner(&session, what)?),
             Rule::Superuser(what) => self.superuser(&session, what)?,
             Rule::Server(role) => self.server(&session, Some(role))?,
-            Rule::Gateway if session.role() == Some(ServerRole::Namenode) => {
+            Rule::Gateway | Rule::DatanodeOrNamenode
+                if session.role() == Some(ServerRole::Namenode) =>
+            {
                 self.enrolled(&session)?;
             }
             Rule::Gateway => self.server(&session, Some(ServerRole::Gateway))?,
+            Rule::DatanodeOrNamenode => self.server(&session, Some(ServerRole::Datanode))?,
             Rule::EnrolledKey => self.enrolled(&session)?,
             Rule::JoinToken => self.invited()?,
         }

@@ -95,12 +95,17 @@ impl Serving {
     }
 
     fn route(&self, request: Request<Body>) -> Answer {
-        let Context { gate, driver, .. } = &*self.context;
+        let Context { gate, driver, first_datanode, .. } = &*self.context;
         if let Some(epoch) = request.headers().get(EPOCH_KEY)
             && epoch.to_str().ok().and_then(|text| text.parse().ok()) != Some(driver.epoch().0)
             && !request.uri().path().ends_with("/Hello")
         {
             return refuse(FsError::NotLeader { leader: gate.role.own_address() }.into());
+        }
+        if let Err(refusal) = first_datanode.check()
+            && shows_namespace(request.uri())
+        {
+            return refuse(refusal.into());
         }
         let version = gate.role.membership_version();
         if version == 0 {
@@ -201,6 +206,15 @@ impl Service<Request<Incoming>> for Services {
                 answer.await
             })
         })
+    }
+}
+
+/// Returns whether a call reads or changes files. Hadoop's calls are judged when they are dispatched.
+fn shows_namespace(uri: &Uri) -> bool {
+    match method_of(uri) {
+        (CLIENT, method) => method != "Hello",
+        (ADMIN, "Fsck" | "Explain" | "ListManaged") | (BACKUP, "Backup") => true,
+        _ => false,
     }
 }
 

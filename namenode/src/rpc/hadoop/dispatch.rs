@@ -191,6 +191,9 @@ impl Context {
             Ok(None) => return Ok(Err(self.unknown_method(name))),
             Err(cause) => return Ok(Err(Exception::from(&invalid("request", cause.to_string())))),
         };
+        if !matches!(method, Method::Hello | Method::Report) {
+            self.first_datanode.check()?;
+        }
         let paths = paths.or((proxied.is_err() || changes_cluster(method, origin)).then(Vec::new));
         let audit = self.audit.as_ref().zip(paths);
         let audit =

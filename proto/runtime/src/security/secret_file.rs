@@ -59,6 +59,14 @@ pub fn read<M: Message + Default>(disk: &dyn Disk, path: &Path) -> Result<Option
     message.map(Some).ok_or_else(|| FileError::of("read", path)(damaged))
 }
 
+/// Like [`read`], for a file that must exist.
+///
+/// # Errors
+/// Fails if the file is missing, cannot be read or is damaged.
+pub fn read_existing<M: Message + Default>(disk: &dyn Disk, path: &Path) -> Result<M, FileError> {
+    read(disk, path)?.ok_or_else(|| FileError::of("read", path)(io::ErrorKind::NotFound.into()))
+}
+
 /// Atomically replaces a key file, and creates its directory if necessary.
 ///
 /// # Errors

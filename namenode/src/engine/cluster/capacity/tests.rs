@@ -27,7 +27,13 @@ impl World {
     fn new() -> Self {
         let (tables, reservations) = (MemoryTables::new(), Reservations::default());
         let mut world = Self { tables, reservations, sequence: 0 };
-        world.apply(None, Change::Format(wire::FormatCommand { cluster_id: vec![9; 16].into() }));
+        world.apply(
+            None,
+            Change::Format(wire::FormatCommand {
+                cluster_id: vec![9; 16].into(),
+                is_automatic: false,
+            }),
+        );
         let node_uuid = vec![1; 16].into();
         let address = "h:1".to_owned();
         let rack = "/r".to_owned();

@@ -114,7 +114,8 @@ fn legacy_entries_without_an_owner_are_writable_by_all_users() {
 fn the_root_of_a_new_cluster_is_world_writable_and_sticky() {
     let [ann, bob, _] = users();
     let mut tables = MemoryTables::new();
-    let format = Change::Format(FormatCommand { cluster_id: vec![7; 16].into() });
+    let format =
+        Change::Format(FormatCommand { cluster_id: vec![7; 16].into(), is_automatic: false });
     let founder = Some(caller("daemon", &["supergroup"]));
     let command = Command { caller: founder, change: Some(format), ..Command::default() };
     tables.apply_changes(apply(&tables, &command).unwrap().changes);

@@ -63,7 +63,8 @@ impl World {
             time_ms: 1000,
             sequences: BTreeMap::new(),
         };
-        let format = FormatCommand { cluster_id: Bytes::from_static(&[7; 16]) };
+        let format =
+            FormatCommand { cluster_id: Bytes::from_static(&[7; 16]), is_automatic: false };
         world.own(Change::Format(format)).unwrap();
         for node in 1..=NODES {
             let outcome = world.own(register(node)).unwrap();

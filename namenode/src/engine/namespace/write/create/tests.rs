@@ -223,10 +223,16 @@ fn an_invalid_path_is_refused_and_shortened_in_the_error_if_long() {
 #[test]
 fn a_namespace_is_formatted_once_and_a_command_must_change_something() {
     let mut world = World::new();
-    let refusal = world.own(Change::Format(FormatCommand { cluster_id: Bytes::from(vec![1; 16]) }));
+    let refusal = world.own(Change::Format(FormatCommand {
+        cluster_id: Bytes::from(vec![1; 16]),
+        is_automatic: false,
+    }));
     let taken = FsError::NotAllowed { path: "/".into(), why: String::new() };
     assert_eq!(without_why(refusal.unwrap_err()), taken);
-    let refusal = world.own(Change::Format(FormatCommand { cluster_id: Bytes::from(vec![1; 15]) }));
+    let refusal = world.own(Change::Format(FormatCommand {
+        cluster_id: Bytes::from(vec![1; 15]),
+        is_automatic: false,
+    }));
     let field = "cluster_id".to_owned();
     let wrong = FsError::InvalidArgument { field, why: String::new() };
     assert_eq!(without_why(refusal.unwrap_err()), wrong);

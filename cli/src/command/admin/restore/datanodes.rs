@@ -1,0 +1,179 @@
+//! `admin restore --from`: lists and downloads the backups on the datanodes.
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+
+use doldam_namenode::backup::{DOWNLOAD_NAME, prepare_target};
+use doldam_namenode::datanode_backups::{Catalog, CatalogError, FoundBackup, Source};
+use doldam_runtime::backups::Shelf;
+use doldam_runtime::tasks::with_causes;
+use serde::Serialize;
+use tempfile::TempPath;
+
+use crate::args::parse_address_or_host;
+use crate::command::admin::backup::backup_error;
+use crate::error::{CommandError, CommandResult};
+use crate::exit_code::ExitCode;
+use crate::output::size::human_bytes;
+use crate::output::time::utc;
+use crate::session::Session;
+
+const DATANODE_PORT: u16 = 8030;
+const SOURCES_STEP: &str = "name running datanodes of the cluster, or their data directories";
+
+/// Which backup on the datanodes to use.
+#[derive(Debug, clap::Args)]
+pub(super) struct DatanodeArgs {
+    /// Restore the newest backup on the datanodes. Name any of them as HOST[:PORT], or by a data directory or its parent.
+    /// Repeat the option, or separate several with commas.
+    ///
+    /// Every datanode knows which others hold the backups. On a secured cluster, a running datanode needs --cluster-key.
+    #[arg(long, value_name = "DATANODE", value_delimiter = ',')]
+    from: Vec<String>,
+
+    /// List the backups on the datanodes, and restore nothing.
+    #[arg(long, requires = "from", conflicts_with = "number")]
+    pub(super) list: bool,
+
+    /// Restore the backup with this number instead of the newest.
+    #[arg(long, value_name = "NUMBER", requires = "from")]
+    number: Option<u64>,
+}
+
+/// A backup on the datanodes.
+#[derive(Debug, Serialize)]
+struct DatanodeBackupRecord {
+    /// The backup's number. The newest backup has the highest.
+    number: u64,
+    /// When it was taken, in milliseconds since the Unix epoch.
+    created_ms: u64,
+    /// The last journal record that it contains.
+    journal_index: u64,
+    /// Size of the backup in bytes.
+    bytes: u64,
+    /// The datanodes and directories in which it was found.
+    copies: Vec<String>,
+}
+
+impl fmt::Display for DatanodeBackupRecord {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let copies = if self.copies.is_empty() {
+            "no copy found".to_owned()
+        } else {
+            self.copies.join(", ")
+        };
+        let size = human_bytes(self.bytes);
+        write!(formatter, "{:>6}  {}  {size:>10}  {copies}", self.number, utc(self.created_ms))
+    }
+}
+
+/// Prints the backups, the newest first.
+pub(super) async fn list(
+    session: &mut Session,
+    args: &DatanodeArgs,
+    cluster_key: Option<PathBuf>,
+) -> CommandResult {
+    for backup in search(session, args, cluster_key).await?.backups() {
+        let descriptor = backup.descriptor();
+        session.output.record(&DatanodeBackupRecord {
+            number: descriptor.number,
+            created_ms: descriptor.created_ms,
+            journal_index: descriptor.index,
+            bytes: descriptor.bytes,
+            copies: backup.copies(),
+        })?;
+    }
+    Ok(ExitCode::Done)
+}
+
+/// Downloads the chosen backup into the empty directory `dir`. The file is deleted when the result is dropped.
+pub(super) async fn download(
+    session: &Session,
+    args: &DatanodeArgs,
+    cluster_key: Option<PathBuf>,
+    dir: &Path,
+) -> Result<TempPath, CommandError> {
+    let catalog = search(session, args, cluster_key).await?;
+    let is_wanted = |backup: &&FoundBackup| {
+        args.number.is_none_or(|number| number == backup.descriptor().number)
+    };
+    let backup = catalog.backups().find(is_wanted).ok_or_else(|| {
+        CommandError::request("the datanodes have no backup with that number", "see --list")
+    })?;
+    prepare_target(session.seams.disk.as_ref(), dir).map_err(backup_error)?;
+    let path = dir.join(DOWNLOAD_NAME);
+    let download = TempPath::try_from_path(&path).map_err(CommandError::local("create", &path))?;
+    let descriptor = backup.descriptor();
+    session.progress.start("download");
+    session.progress.expect_file(descriptor.bytes);
+    let progress = session.progress.start_file("backup", Some(descriptor.bytes));
+    let advance = progress.advance();
+    if let Err(failures) = catalog.download(backup, &download, &*advance).await {
+        let holders: Vec<&str> = descriptor.holders.iter().map(|holder| &*holder.address).collect();
+        let next_step = format!(
+            "start the datanodes {}, or name their data directories; --list and --number select an older backup",
+            holders.join(", ")
+        );
+        let what = format!("no intact copy of backup {} was found", descriptor.number);
+        return Err(failure(&what, &failures, &next_step));
+    }
+    progress.done();
+    session.progress.finish();
+    Ok(download)
+}
+
+/// Returns a catalog with at least one backup.
+async fn search(
+    session: &Session,
+    args: &DatanodeArgs,
+    cluster_key: Option<PathBuf>,
+) -> Result<Catalog, CommandError> {
+    let mut sources = Vec::new();
+    for text in &args.from {
+        sources.extend(sources_of(session, text)?);
+    }
+    let catalog = Catalog::search(session.seams.clone(), sources, cluster_key).await;
+    let catalog =
+        catalog.map_err(|error| failure("cannot search the datanodes", &[error], SOURCES_STEP))?;
+    if catalog.backups().next().is_none() {
+        return Err(failure("no backup was found", catalog.failures(), SOURCES_STEP));
+    }
+    for skipped in catalog.failures() {
+        session.messages.warn(&format!("skipped a datanode: {}", with_causes(skipped)));
+    }
+    Ok(catalog)
+}
+
+/// Interprets one value of `--from`. An existing directory wins over a host of the same name.
+fn sources_of(session: &Session, text: &str) -> Result<Vec<Source>, CommandError> {
+    let path = Path::new(text);
+    if !path.is_dir() && !text.contains('/') {
+        let address = parse_address_or_host(text, DATANODE_PORT);
+        let address =
+            address.map_err(|why| CommandError::request(format!("--from: {why}"), SOURCES_STEP))?;
+        return Ok(vec![Source::Datanode(address)]);
+    }
+    let disk = &session.seams.disk;
+    let entries = disk.list(path).map_err(CommandError::local("list", path))?;
+    let children = entries.into_iter().map(|entry| path.join(entry.name));
+    let children = children.filter(|child| Shelf::new(disk.clone(), child).dir().is_dir());
+    Ok(children.chain([path.to_owned()]).map(Source::Directory).collect())
+}
+
+/// Returns the error `what` with its `causes`. A problem with the cluster key has its own next step.
+fn failure(what: &str, causes: &[CatalogError], next_step: &str) -> CommandError {
+    let of_key = causes.iter().find_map(|cause| match cause {
+        CatalogError::NeedsKey(_) => Some(
+            "pass --cluster-key; if the key is lost, run this on a datanode's machine, with its data directories in \
+             --from",
+        ),
+        CatalogError::WrongKey(_) | CatalogError::KeyFile(_) => {
+            Some("pass the newest copy of this cluster's security/cluster.key; an open cluster has none")
+        }
+        _ => None,
+    });
+    let causes: Vec<String> = causes.iter().map(|cause| with_causes(cause)).collect();
+    let what =
+        if causes.is_empty() { what.to_owned() } else { format!("{what}: {}", causes.join("; ")) };
+    CommandError::request(what, of_key.unwrap_or(next_step))
+}

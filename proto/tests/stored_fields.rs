@@ -1,0 +1,54 @@
+//! Fails if a stored message gains a field that release 0.1.2 would ignore or drop, without a decision about it.
+//!
+//! Such a field usually needs a new format version (`namenode/src/engine/records/format.rs`).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The type, number and target type of every field and enum value.
+const FIELDS: &str = include_str!(concat!(env!("OUT_DIR"), "/fields.txt"));
+/// The stored types of release 0.1.2, each with its numbers. Do not edit it.
+const BASELINE: &str = include_str!("stored_fields.txt");
+/// The stored messages that are neither named `...Record` nor part of another.
+const ROOTS: &str = "Command ErasurePolicy FailureDomains FileHold KerberosSettings Lifecycle Membership ProxyRule \
+                     SkippedBlocks UserUsage";
+
+/// The later fields. Each has the format version that its first use raises, or the reason why it needs none.
+const ADDED: &[(&str, u32, &str)] = &[("FormatCommand", 2, "format 5")];
+
+fn stored_fields() -> BTreeSet<(&'static str, u32)> {
+    let mut types = BTreeMap::<&str, Vec<(u32, &str)>>::new();
+    for line in FIELDS.lines() {
+        let [name, number, target] = line.split(' ').collect::<Vec<_>>()[..] else {
+            panic!("{line}")
+        };
+        types.entry(name).or_default().push((number.parse().expect("a number"), target));
+    }
+    let mut pending: Vec<&str> = ROOTS.split(' ').collect();
+    assert!(pending.iter().all(|root| types.contains_key(root)), "a stored message was renamed");
+    pending.extend(types.keys().filter(|name| name.ends_with("Record")));
+    let mut stored = BTreeSet::new();
+    while let Some(name) = pending.pop() {
+        for (number, target) in types.remove(name).unwrap_or_default() {
+            stored.insert((name, number));
+            pending.push(target);
+        }
+    }
+    stored
+}
+
+#[test]
+fn every_new_stored_field_has_a_format_version_or_a_reason() {
+    let mut known: BTreeSet<_> = ADDED.iter().map(|(name, number, _)| (*name, *number)).collect();
+    for line in BASELINE.lines() {
+        let (name, numbers) = line.split_once(' ').unwrap();
+        known.extend(numbers.split(' ').map(|number| (name, number.parse().unwrap())));
+    }
+    let stored = stored_fields();
+    let new: Vec<_> = stored.difference(&known).collect();
+    assert!(
+        new.is_empty(),
+        "raise the format version with their first use, and list them in ADDED: {new:?}"
+    );
+    let lost: Vec<_> = known.difference(&stored).collect();
+    assert!(lost.is_empty(), "stored data has these fields: {lost:?}");
+}
