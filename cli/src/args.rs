@@ -8,6 +8,7 @@ pub(crate) mod environment;
 pub(crate) mod hedge;
 pub(crate) mod local_path;
 pub(crate) mod permission_change;
+pub(crate) mod wait;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -102,9 +103,9 @@ pub(crate) struct GlobalArgs {
     #[arg(long, global = true, value_name = "WHEN", default_value = "auto", env = "DOLDAM_COLOR")]
     pub(crate) color: ColorChoice,
 
-    /// Wait at most this long for each server response, such as 10s.
+    /// Wait at most this long for each server response, such as 10s. A plain number means seconds.
     #[arg(long, global = true, env = "DOLDAM_TIMEOUT", value_name = "DURATION")]
-    #[arg(value_parser = parse_duration)]
+    #[arg(value_parser = wait::parse_wait)]
     pub(crate) timeout: Option<Duration>,
 
     /// Read from a second replica if the first has not responded after a delay. The delay adapts to recent read

@@ -21,13 +21,12 @@ use std::time::Duration;
 use doldam_client::Durability;
 use doldam_datanode::{DatanodeConfig, DatanodeOptions};
 use doldam_namenode::{NamenodeConfig, NamenodeOptions};
-use doldam_runtime::config::{
-    ByteSize, CONFIG_VARIABLE, ConfigError, HumanDuration, find_config, load_toml_with,
-};
+use doldam_runtime::config::{ByteSize, CONFIG_VARIABLE, ConfigError, find_config, load_toml_with};
 use serde::Deserialize;
 
 use self::gateways::{S3Section, WebSection};
 use crate::args::hedge::HedgeChoice;
+use crate::args::wait::Wait;
 use crate::args::{GlobalArgs, ParallelArgs, WriteArgs, parse_umask};
 use crate::error::CommandError;
 
@@ -71,8 +70,8 @@ pub(crate) struct ClientSection {
     pub(crate) user: Option<String>,
     /// Permission bits to clear on new files and directories, as an octal string. Default: `"022"`.
     pub(crate) umask: Option<String>,
-    /// Maximum wait for each server response.
-    pub(crate) timeout: Option<HumanDuration>,
+    /// Maximum wait for each server response. A plain number means seconds.
+    pub(crate) timeout: Option<Wait>,
     /// Replication factor of new files. Default: the directory's or the cluster's setting.
     pub(crate) replication: Option<u32>,
     /// Minimum number of replicas that each written block must reach. Default: the cluster's minimum.

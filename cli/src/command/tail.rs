@@ -9,7 +9,8 @@ use bytes::Bytes;
 use doldam_client::{Client, FileReader};
 use doldam_proto::limits::STAT_BATCH_MAX;
 
-use crate::args::{parse_bytes, parse_duration, parse_remote};
+use crate::args::wait::parse_wait;
+use crate::args::{parse_bytes, parse_remote};
 use crate::command::head::title;
 use crate::error::{CommandError, CommandResult};
 use crate::output::sink::Sink;
@@ -51,9 +52,9 @@ pub(crate) struct TailArgs {
     #[arg(long, short = 'f', visible_short_alias = 'F')]
     follow: bool,
 
-    /// With -f, wait this long between checks for new data.
+    /// With -f, wait this long between checks for new data. A plain number means seconds.
     #[arg(long, short = 's', default_value = "1s", value_name = "DURATION")]
-    #[arg(value_parser = parse_duration)]
+    #[arg(value_parser = parse_wait)]
     sleep_interval: Duration,
 }
 

@@ -17,7 +17,8 @@ use doldam_runtime::address::strip_cluster_scheme;
 use futures::StreamExt;
 
 use crate::args::cluster_path::{ClusterPath, home_directory, is_marked};
-use crate::args::{parse_duration, parse_namenode};
+use crate::args::parse_namenode;
+use crate::args::wait::parse_wait;
 use crate::config::{ClientSection, ConfigFile, NAMENODE_DEFAULT};
 use crate::parser::help;
 
@@ -190,7 +191,7 @@ fn cluster_paths(current: &str) -> Vec<String> {
 
 /// Parses the timeout from the environment. An invalid value is ignored.
 fn parse_timeout(set: Option<&str>) -> Duration {
-    set.and_then(|text| parse_duration(text).ok()).unwrap_or(TIMEOUT)
+    set.and_then(|text| parse_wait(text).ok()).unwrap_or(TIMEOUT)
 }
 
 /// Splits `current` into its directory, as typed, and the start of a name. Returns `None` for an option, or for a URI

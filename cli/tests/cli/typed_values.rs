@@ -13,6 +13,7 @@ fn offline(home: &Home, variables: &[(&str, &str)], arguments: &[&str]) -> Finis
 fn flags_accept_common_spellings() {
     let home = Home::new();
     for flag in [
+        "--timeout=5",
         "--timeout=5 s",
         "--timeout=5sec",
         "--timeout=1.5S",
@@ -25,6 +26,34 @@ fn flags_accept_common_spellings() {
     }
     offline(&home, &[], &["--timeout=1M"]).expect(2).says(&["minutes or months"]);
     offline(&home, &[], &["--namenode=8020"]).expect(2).says(&["the host is missing"]);
+}
+
+#[test]
+fn an_age_or_a_lifetime_needs_a_unit() {
+    let home = Home::new();
+    for line in [
+        "trash empty --older-than 7",
+        "uploads abort /bucket --older-than 7",
+        "lifecycle set /bucket --expire-after 30",
+        "ec set rs-3-2 /cold --after 1.5",
+        "admin key create ann --expires-in 90",
+        "admin maintenance --for 30 1",
+    ] {
+        let refused = finish(home.command().args(line.split(' ')), b"");
+        refused.expect(2).says(&["the unit is missing"]);
+    }
+    let load = |settings: &str| {
+        let file = home.write("ages.toml", settings);
+        offline(&home, &[], &["--config", file.to_str().unwrap()])
+    };
+    for value in ["3", "3.5", "'3'"] {
+        let refused = load(&format!("[namenode]\ntrash_keep = {value}"));
+        refused.expect(2).says(&["trash_keep", "the unit is missing"]);
+        load(&format!("[client]\ntimeout = {value}")).ok();
+    }
+    for value in ["0", "'0'", "'3d'"] {
+        load(&format!("[namenode]\ntrash_keep = {value}")).ok();
+    }
 }
 
 #[test]

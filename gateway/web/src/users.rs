@@ -104,7 +104,7 @@ pub(crate) async fn create_key(
         Some(Ok(HumanDuration(lifetime))) if !lifetime.is_zero() => Some(lifetime),
         Some(_) => {
             let error = bad_request("invalid lifetime of the key");
-            return Err(error.with_next_step("give a duration such as 12h or 90d"));
+            return Err(error.with_next_step("give a duration with a unit, such as 12h or 90d"));
         }
     };
     let create = async {

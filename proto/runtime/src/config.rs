@@ -248,7 +248,7 @@ mod tests {
     fn settings_missing_from_the_file_keep_their_defaults() {
         let path = Path::new("x");
         assert_eq!(parse_toml::<Settings>(path, "").unwrap(), Settings::default());
-        let text = "block_bytes = \"128MiB\"\ntimeout = 10\n";
+        let text = "block_bytes = \"128MiB\"\ntimeout = \"10s\"\n";
         let found: Settings = parse_toml(path, text).unwrap();
         assert_eq!(found.block_bytes, ByteSize(128 << 20));
         assert_eq!(found.timeout.0.as_secs(), 10);

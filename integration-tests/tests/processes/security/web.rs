@@ -221,6 +221,7 @@ async fn a_superuser_creates_and_revokes_keys_and_both_are_audited() {
     let send = |method: &str, route: &str| send_from(&server, &server, method, route);
     assert_eq!(send("POST", "keys?user=an").0, 404);
     assert_eq!(send("POST", "keys?user=ann&expires_in=soon").0, 400);
+    assert_eq!(send("POST", "keys?user=ann&expires_in=90").0, 400);
     assert_eq!(send("DELETE", "keys?user=ann&id=").0, 400);
 
     let create = "keys?user=ann&expires_in=1h";

@@ -10,7 +10,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use super::BadQuantity;
 use super::decimal::{multiply, split_number};
 
-/// A duration such as `500ms`, `1.5s`, `5 sec` or `1h30m`. A number without a unit is in seconds.
+/// A duration such as `500ms`, `1.5s`, `5 sec` or `1h30m`. Every number but 0 needs a unit, because an age of
+/// `7` that was meant as days would otherwise delete data after seconds.
 ///
 /// The units are `ms`, `s`, `m`, `h`, `d` and `w`, or their English names, in any letter case. A lone `M` is refused,
 /// because it may mean months. The resolution is one millisecond.
@@ -20,7 +21,8 @@ pub struct HumanDuration(pub Duration);
 /// The units that are printed, in milliseconds, largest first.
 const UNITS: [(&str, u64); 5] =
     [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
-const ADVICE: &str = "write a number of seconds, or a duration such as 500ms, 1.5s, 5m or 1h30m";
+const ADVICE: &str = "write a number with a unit, such as 500ms, 1.5s, 1h30m or 7d";
+const UNIT_ADVICE: &str = "the unit is missing; add ms, s, m, h, d or w, as in 30s or 7d";
 const MONTH_ADVICE: &str = "`M` could mean minutes or months; use `m` for minutes or `d` for days";
 
 impl FromStr for HumanDuration {
@@ -28,19 +30,19 @@ impl FromStr for HumanDuration {
 
     fn from_str(text: &str) -> Result<Self, BadQuantity> {
         let invalid = |advice| BadQuantity { text: text.to_owned(), kind: "duration", advice };
-        // Reading a month as a minute would make `trash empty --older-than 1M` delete nearly everything.
-        if split_number(text.trim()).1.trim_start() == "M" {
-            return Err(invalid(MONTH_ADVICE));
-        }
-        let millis = parse_millis(text.trim()).ok_or_else(|| invalid(ADVICE))?;
+        let (number, unit) = split_number(text.trim());
+        let millis = match unit.trim_start() {
+            "" if multiply(number, 1) == Some(0) => 0,
+            "" if !number.is_empty() => return Err(invalid(UNIT_ADVICE)),
+            // Reading a month as a minute would make `trash empty --older-than 1M` delete nearly everything.
+            "M" => return Err(invalid(MONTH_ADVICE)),
+            _ => parse_millis(text.trim()).ok_or_else(|| invalid(ADVICE))?,
+        };
         Ok(Self(Duration::from_millis(millis)))
     }
 }
 
 fn parse_millis(text: &str) -> Option<u64> {
-    if let Some(millis) = multiply(text, 1000) {
-        return Some(millis);
-    }
     let mut rest = text;
     let mut total = 0_u64;
     let mut previous_unit = u64::MAX;
@@ -103,24 +105,23 @@ impl Visitor<'_> for HumanDurationVisitor {
     type Value = HumanDuration;
 
     fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str("a duration such as \"10s\", or a number of seconds")
+        formatter.write_str("a duration with a unit, such as \"10s\"")
     }
 
     fn visit_str<E: de::Error>(self, text: &str) -> Result<HumanDuration, E> {
         text.parse().map_err(E::custom)
     }
 
-    fn visit_u64<E: de::Error>(self, secs: u64) -> Result<HumanDuration, E> {
-        Ok(HumanDuration(Duration::from_secs(secs)))
+    fn visit_u64<E: de::Error>(self, number: u64) -> Result<HumanDuration, E> {
+        self.visit_str(&number.to_string())
     }
 
-    fn visit_f64<E: de::Error>(self, secs: f64) -> Result<HumanDuration, E> {
-        self.visit_str(&secs.to_string())
+    fn visit_f64<E: de::Error>(self, number: f64) -> Result<HumanDuration, E> {
+        self.visit_str(&number.to_string())
     }
 
-    fn visit_i64<E: de::Error>(self, secs: i64) -> Result<HumanDuration, E> {
-        let refused = |_| E::invalid_value(de::Unexpected::Signed(secs), &self);
-        u64::try_from(secs).map(Duration::from_secs).map(HumanDuration).map_err(refused)
+    fn visit_i64<E: de::Error>(self, number: i64) -> Result<HumanDuration, E> {
+        self.visit_str(&number.to_string())
     }
 }
 
@@ -134,7 +135,7 @@ mod tests {
     fn durations_are_read_as_people_write_them() {
         for (text, millis) in [
             ("0", 0),
-            ("10", 10_000),
+            (" 0.0 ", 0),
             ("500ms", 500),
             ("10s", 10_000),
             ("1h30m", 5_400_000),
@@ -142,7 +143,7 @@ mod tests {
             ("5 s", 5_000),
             ("5sec", 5_000),
             ("1.5s", 1_500),
-            ("0.25", 250),
+            ("0.25s", 250),
             ("500MS", 500),
             ("1H30M", 5_400_000),
             (" 1 hour 30 Minutes ", 5_400_000),
@@ -159,6 +160,15 @@ mod tests {
         for text in refused.into_iter().chain(["1M", "1 month", "1,5s", "0.5ms", "1 5s", "1.s"]) {
             assert!(text.parse::<HumanDuration>().is_err(), "{text}");
         }
+    }
+
+    #[test]
+    fn a_number_other_than_zero_needs_a_unit() {
+        for text in ["7", " 90 ", "0.25", "007", "1.0"] {
+            let refused = text.parse::<HumanDuration>().unwrap_err().to_string();
+            assert!(refused.contains("the unit is missing"), "{text}: {refused}");
+        }
+        assert!("+7".parse::<HumanDuration>().is_err());
     }
 
     proptest! {
