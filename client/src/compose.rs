@@ -246,6 +246,12 @@ async fn make_block(write: &OpenWrite, plan: Plan) -> Result<(BlockCommit, u32),
                 is_near = false; // Retry without preferring the source's datanodes. Others can fetch the data.
                 continue;
             }
+            Err(ClientError::Refused(refusal @ FsError::NoDatanodes { shortage: Some(_), .. }))
+                if !tried.is_empty() =>
+            {
+                tried.push(NodeFailure { node: None, cause: refusal.to_string(), bad_data: false });
+                break;
+            }
             Err(ClientError::Refused(FsError::NoDatanodes { .. })) if !tried.is_empty() => break,
             allocated => allocated?,
         };
@@ -254,10 +260,14 @@ async fn make_block(write: &OpenWrite, plan: Plan) -> Result<(BlockCommit, u32),
             (pieces, is_shared) = (split_to_force_verification(&pieces[0]), false);
         }
         let made = compose_on_all_targets(write, &block, &pieces, &mut tried).await;
+        // A replica that is hard-linked to the source block is not read or verified, so it may be corrupt. A single
+        // such replica is therefore not enough. Nor is any other if a further attempt may reach the minimum replication.
+        let is_one_enough =
+            !is_shared && (block.targets.len() == 1 || attempts + 1 == attempts_max);
         let nodes = match made {
-            // A replica that is hard-linked to the source block is not read or verified, so it may be corrupt. A single
-            // such replica is therefore not enough.
-            Some(commit) if !is_shared || commit.nodes.len() > 1 => return Ok((commit, attempts)),
+            Some(commit) if is_one_enough || commit.nodes.len() > 1 => {
+                return Ok((commit, attempts));
+            }
             Some(commit) => commit.nodes,
             None => Vec::new(),
         };

@@ -176,6 +176,30 @@ def test_a_writer_survives_the_death_of_each_pipeline_position(start, hadoop, ra
         wait_for_replicas(cluster, path)
 
 
+@pytest.mark.parametrize("position", [0, 1])
+def test_a_writer_keeps_two_replicas_or_fails(start, hadoop, position):
+    cluster, java = start(hadoop, racks=THREE_NODES)
+    # At this factor, the client replaces no datanode.
+    java("create", "/log", 2, MIB)
+    java.write("/log", 100_001)
+    java("hsync", "/log")
+    nodes = pipeline(cluster, java, "/log")
+    nodes.pop(position).kill()
+    java.write("/log", 200_003)
+    java("hflush", "/log")
+    java.write("/log", 300_000)
+    java("close", "/log")
+
+    java("create", "/refused", 2, MIB)
+    java.write("/refused", 1000)
+    java("hsync", "/refused")
+    nodes[0].kill()
+    java.check(cluster, "/log", 300_000)
+    with pytest.raises(JavaError):
+        java.write("/refused", 2000)
+        java("hflush", "/refused")
+
+
 def test_an_idle_writer_outlasts_the_timeouts_of_the_datanodes(start, tmp_path):
     timeouts = "\n".join(f'{name}_timeout = "3s"' for name in ("client", "downstream", "idle"))
     cluster, java = start(HADOOP_35, datanode_settings=timeouts)

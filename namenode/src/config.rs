@@ -93,9 +93,10 @@ pub struct NamenodeConfig {
     pub lease_hard: HumanDuration,
     /// Replication factor of new files, unless the writer or a directory default sets one.
     pub default_replication: u32,
-    /// Fewest replicas that a block must reach. A write that reaches fewer fails, and so does a request for a lower
-    /// replication factor.
-    pub min_replication: u32,
+    /// Fewest replicas that a block must reach. A write that reaches fewer fails. If it is set, so does a request for a
+    /// lower replication factor. Default: 2, or the file's factor or the number of registered datanodes if that is
+    /// lower.
+    pub min_replication: Option<u32>,
     /// Block size of new files, unless the writer or a directory default sets one.
     pub default_block_bytes: ByteSize,
     /// Memory for changes that no checkpoint has written to the metadata store yet. Up to twice this is used.
@@ -223,7 +224,7 @@ impl Default for NamenodeConfig {
             lease_soft: HumanDuration(LEASE_SOFT),
             lease_hard: HumanDuration(LEASE_HARD),
             default_replication: REPLICATION_DEFAULT,
-            min_replication: 1,
+            min_replication: None,
             default_block_bytes: ByteSize(BLOCK_BYTES_DEFAULT),
             overlay_bytes: ByteSize(64 << 20),
             cache_bytes: ByteSize(128 << 20),
@@ -318,8 +319,8 @@ impl NamenodeConfig {
                 format!("{} is not between 1 and {REPLICATION_MAX}", self.default_replication);
             return refuse("default_replication", why);
         }
-        if !(1..=self.default_replication).contains(&self.min_replication) {
-            let (min, default) = (self.min_replication, self.default_replication);
+        let default = self.default_replication;
+        if let Some(min) = self.min_replication.filter(|min| !(1..=default).contains(min)) {
             let why = format!("{min} is not between 1 and default_replication, {default}");
             return refuse("min_replication", why);
         }
@@ -507,7 +508,7 @@ mod tests {
         assert_eq!(refused(|config| config.lease_hard = config.lease_soft), "lease_hard");
         assert_eq!(refused(|config| config.default_replication = 0), "default_replication");
         assert_eq!(refused(|config| config.default_replication = 17), "default_replication");
-        assert_eq!(refused(|config| config.min_replication = 4), "min_replication");
+        assert_eq!(refused(|config| config.min_replication = Some(4)), "min_replication");
         assert_eq!(refused(|config| config.backup_keep = 0), "backup_keep");
         assert_eq!(refused(|config| config.datanode_backups = 17), "datanode_backups");
         assert_eq!(refused(|config| config.election_timeout = secs(0)), "election_timeout");

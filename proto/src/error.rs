@@ -43,6 +43,15 @@ pub struct PlacementRejection {
     pub reason: String,
 }
 
+/// By how much a block falls short of the minimum replication.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Shortage {
+    /// The minimum replication of the block.
+    pub needed: u32,
+    /// The number of datanodes that the block can reach.
+    pub available: u32,
+}
+
 /// An error returned by the namenode.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[serde(tag = "reason", rename_all = "SCREAMING_SNAKE_CASE", rename_all_fields = "snake_case")]
@@ -164,13 +173,16 @@ pub enum FsError {
         /// The path as given in the request.
         path: String,
     },
-    /// No datanode can accept a block.
-    #[error("no datanode can accept a block of {path}: {}", list(refusals))]
+    /// No datanode can accept a block, or too few for the minimum replication.
+    #[error("{}", no_datanodes(path, refusals, *shortage))]
     NoDatanodes {
         /// The path of the file being written.
         path: String,
         /// The reason why each datanode was rejected. Empty if no datanode has ever registered.
         refusals: Vec<PlacementRejection>,
+        /// Set if some datanodes are available, but too few.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        shortage: Option<Shortage>,
     },
     /// This namenode is not the leader (active namenode). The caller should retry at `leader`.
     #[error("{}", not_leader(leader))]
@@ -331,11 +343,21 @@ fn not_leader(leader: &str) -> String {
     format!("not the leader; use the namenode at {leader}")
 }
 
-fn list(refusals: &[PlacementRejection]) -> String {
-    if refusals.is_empty() {
-        return "none has registered".to_owned();
-    }
+fn no_datanodes(path: &str, refusals: &[PlacementRejection], shortage: Option<Shortage>) -> String {
     let each: Vec<String> =
         refusals.iter().map(|refusal| format!("{} ({})", refusal.node, refusal.reason)).collect();
-    each.join(", ")
+    let reasons = each.join(", ");
+    let Some(Shortage { needed, available }) = shortage else {
+        let reasons = if each.is_empty() { "none has registered" } else { &reasons };
+        return format!("no datanode can accept a block of {path}: {reasons}");
+    };
+    let missing = match needed.saturating_sub(available) {
+        1 => "1 datanode is".to_owned(),
+        count => format!("{count} datanodes are"),
+    };
+    let separator = if each.is_empty() { "" } else { ": " };
+    format!(
+        "{missing} missing for a block of {path}, which can reach only {available} while min_replication is \
+         {needed}{separator}{reasons}"
+    )
 }

@@ -53,6 +53,8 @@ pub(crate) struct Outgoing {
     /// Signals that the pipeline should be closed once all sent data is acknowledged. The send then ends as if the
     /// application had stopped supplying data.
     pub(crate) leave: Arc<Notify>,
+    /// Whether a slow datanode stays in the pipeline, because the write cannot continue without it.
+    pub(crate) keeps_slow: bool,
 }
 
 impl Outgoing {

@@ -462,7 +462,8 @@ mod tests {
             let read = Retry::new(&metadata, "stat", timeouts);
             assert_eq!(end(read, &[lost.clone(), refuse(&busy)]).refusal(), Some(&busy));
             // After a `NoDatanodes` response, the outcome of the lost attempt no longer counts as unknown.
-            let nobody = FsError::NoDatanodes { path: "/a".into(), refusals: Vec::new() };
+            let nobody =
+                FsError::NoDatanodes { path: "/a".into(), refusals: Vec::new(), shortage: None };
             let settled = end(change(), &[lost, refuse(&nobody), refuse(&busy)]);
             assert_eq!(settled.refusal(), Some(&busy));
         }

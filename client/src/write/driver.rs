@@ -132,6 +132,8 @@ pub(crate) struct WriteDriver {
     reached: Arc<Notify>,
     /// The in-flight namenode request.
     request: Option<Answer>,
+    /// Whether the namenode has found too few datanodes without those that this write excluded.
+    lacks_spares: bool,
     progress: Option<Progress>,
 }
 
@@ -168,6 +170,7 @@ impl WriteDriver {
             reached: Arc::default(),
             fatal: mpsc::channel(1),
             request: None,
+            lacks_spares: false,
             progress,
         }
     }
@@ -241,6 +244,7 @@ impl WriteDriver {
             answer = request => {
                 self.request = None;
                 let event = answer?;
+                self.lacks_spares |= matches!(event, WriteEvent::NoneLeft);
                 if let WriteEvent::Flushed { length, sync, .. } = event {
                     self.supply.flushed(length, sync);
                 }
@@ -352,6 +356,7 @@ impl WriteDriver {
         };
         let leave = Arc::new(Notify::new());
         let outgoing = Outgoing {
+            keeps_slow: self.lacks_spares && block.targets.len() == 2,
             block,
             resume,
             block_bytes: self.write.block_bytes,

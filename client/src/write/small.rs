@@ -206,6 +206,7 @@ impl Spare {
             durability: file.options.durability,
             trace: trace.as_str().to_owned(),
             leave: Arc::default(),
+            keeps_slow: false,
         };
         let mut sent = SentBlock { tree: BlockTree::new(0), acknowledged: 0 };
         let commit = match send_block(&inner.streams, &outgoing, &source, &mut sent, &Unwatched)

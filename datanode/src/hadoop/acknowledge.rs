@@ -28,6 +28,8 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(15);
 pub(super) struct SharedWrite {
     token: BlockToken,
     pub(super) pipeline: Vec<NodeId>,
+    /// The length of the pipeline that the client named. It expects as many replies in each acknowledgement.
+    replies: usize,
     /// Whether the block has other datanodes than `pipeline`, which receive it from the client.
     pub(super) is_fan_out: bool,
     ledger: Mutex<PacketLedger>,
@@ -39,7 +41,16 @@ impl SharedWrite {
     pub(super) fn new(token: BlockToken, pipeline: Vec<NodeId>, ledger: PacketLedger) -> Self {
         let token = BlockToken { pipeline: Vec::new(), ..token };
         let (ledger, owes_heartbeat) = (Mutex::new(ledger), AtomicBool::new(false));
-        Self { token, pipeline, is_fan_out: false, ledger, owes_heartbeat, changed: Notify::new() }
+        let replies = pipeline.len();
+        Self {
+            token,
+            pipeline,
+            replies,
+            is_fan_out: false,
+            ledger,
+            owes_heartbeat,
+            changed: Notify::new(),
+        }
     }
 
     pub(super) fn read<T>(&self, read: impl FnOnce(&PacketLedger) -> T) -> T {
@@ -149,14 +160,13 @@ impl SharedWrite {
 
     /// Acknowledges packets, up to and including the last one. Cancel-safe.
     pub(super) async fn acknowledge(&self, output: &mut Output) -> Result<(), Failure> {
-        let nodes = self.pipeline.len();
         loop {
             let queueing = self.until(|ledger| {
                 if self.owes_heartbeat.swap(false, Ordering::Relaxed) {
-                    transfer::put_ack(HEARTBEAT, nodes, &mut output.bytes);
+                    transfer::put_ack(HEARTBEAT, self.replies, &mut output.bytes);
                 }
                 while let Some(sequence) = ledger.next_ack() {
-                    transfer::put_ack(sequence, nodes, &mut output.bytes);
+                    transfer::put_ack(sequence, self.replies, &mut output.bytes);
                 }
                 (!output.bytes.is_empty()).then(|| ledger.has_ended() && !ledger.has_waiting())
             });

@@ -1,6 +1,7 @@
 //! Receives a block from a Hadoop writer. This datanode is the first of the pipeline, and the others see an ordinary
 //! block stream. The client sees the whole pipeline and drives its recovery, so a failure is reported with the position
-//! of the failed datanode.
+//! of the failed datanode. The exception is a datanode that the namenode adds to keep the minimum replication: the
+//! client does not know it, and takes its failure for one of this datanode.
 //!
 //! A fan-out writer uses no pipeline. Each datanode then acts as a pipeline of one, and the namenode compares their
 //! reports.
@@ -191,14 +192,16 @@ async fn set_up(
             pipeline: None,
         });
     }
-    if !start.pipeline.iter().map(|it| it.node_id).eq(nodes.iter().map(|node| node.0)) {
+    let targets: Vec<NodeId> = start.pipeline.iter().map(|node| NodeId(node.node_id)).collect();
+    let has_additions = request.stage() != Stage::Create && targets.starts_with(&nodes);
+    if targets != nodes && !has_additions {
         return Err(
             ProtocolError::Invalid("the pipeline is not the one that the namenode chose").into()
         );
     }
     // Request a sync if there are bytes or replacement datanodes to report. A replacement is reported to the namenode
     // only after it has synced the old bytes, which proves that it has them.
-    if start.length > start.visible || (start.length > 0 && start.holders.len() < nodes.len()) {
+    if start.length > start.visible || (start.length > 0 && start.holders.len() < targets.len()) {
         ledger.request_sync();
     }
     let key =
@@ -229,6 +232,7 @@ async fn set_up(
         user: relay.user,
     });
     let mut shared = SharedWrite::new(token, nodes, ledger);
+    shared.pipeline = targets;
     shared.is_fan_out = route == Route::FanOut;
     Ok(Setup { shared, packets, pipeline })
 }

@@ -194,7 +194,10 @@ mod tests {
         assert_eq!(status(full), 507);
         let full = FsError::SpaceQuotaExceeded { path: path(), quota: 3, used: 3, asked: 1 };
         assert_eq!(status(full), 507);
-        assert_eq!(status(FsError::NoDatanodes { path: path(), refusals: Vec::new() }), 503);
+        assert_eq!(
+            status(FsError::NoDatanodes { path: path(), refusals: Vec::new(), shortage: None }),
+            503
+        );
         assert_eq!(status(FsError::Internal { what: path() }), 500);
     }
 

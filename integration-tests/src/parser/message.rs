@@ -31,7 +31,7 @@ pub(super) fn error_status_seeds() -> Vec<Vec<u8>> {
         FsError::NotFound { path: "/ü".into() },
         FsError::LeaseHeld { path: "/a".into(), holder: "host:1".into(), ends_in_secs: 42 },
         FsError::LeaseLost { inode: 7 },
-        FsError::NoDatanodes { path: "/a".into(), refusals },
+        FsError::NoDatanodes { path: "/a".into(), refusals, shortage: None },
         FsError::WrongVersion { expected: 1, found: 2 },
     ]
     .map(|error| Status::from(error).details().to_vec())

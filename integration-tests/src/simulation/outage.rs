@@ -5,6 +5,7 @@
 //! every file that survives is read.
 
 mod cold_file;
+mod last_datanode;
 mod leaving;
 mod packs;
 mod unattended;
@@ -16,6 +17,7 @@ use doldam_client::{Client, FileWriter, WriteReport};
 use doldam_runtime::random::{Random, SeededRandom};
 use tokio::time::{Instant, sleep};
 
+pub use self::last_datanode::MINIMUM;
 pub use self::packs::ACKNOWLEDGED;
 use super::convergence::{HEALING_MAX, retry, until_healthy};
 use super::disk::{Faults, Journal};
@@ -62,11 +64,14 @@ pub enum Outage {
     Reboot,
     /// Other data fills the disks of a datanode.
     Imbalance,
+    /// All datanodes but one stop while clients write.
+    AllButOne,
 }
 
 impl Outage {
     /// The outages that the namenode must handle in a certain way. They need five hosts, and run only on request.
-    pub const UNATTENDED: [Self; 3] = [Self::SlowLink, Self::Reboot, Self::Imbalance];
+    pub const UNATTENDED: [Self; 4] =
+        [Self::SlowLink, Self::Reboot, Self::Imbalance, Self::AllButOne];
 
     /// All outages that a seed may select.
     pub const ALL: [Self; 7] = [
@@ -151,6 +156,7 @@ impl Trial<'_> {
             Outage::SlowLink => Box::pin(self.slow_down()).await?,
             Outage::Reboot => Box::pin(self.reboot(victim)).await?,
             Outage::Imbalance => Box::pin(self.unbalance(victim)).await?,
+            Outage::AllButOne => Box::pin(self.leave_one()).await?,
         }
         self.end().await
     }

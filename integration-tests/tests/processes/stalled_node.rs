@@ -54,11 +54,9 @@ async fn reads_continue_when_two_of_three_datanodes_freeze_in_mid_file() {
     }
 }
 
-/// One datanode receives its data over a bandwidth-limited link. The writer is not told so, and must detect it from the
-/// timings that the pipeline's datanodes report.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_datanode_far_slower_than_the_others_of_its_pipeline_is_left_out_of_a_write() {
-    let mut cluster = Cluster::start(2).await;
+/// Starts `fast` datanodes, and one that receives its data over a bandwidth-limited link.
+async fn start_with_slow_datanode(fast: usize) -> (Cluster, Relay) {
+    let mut cluster = Cluster::start(fast).await;
     let namenode = cluster.address().to_owned();
     let mut wire = None;
     // The relay makes this datanode appear on another host. The first replica goes to the writer's own host, so the
@@ -66,7 +64,26 @@ async fn a_datanode_far_slower_than_the_others_of_its_pipeline_is_left_out_of_a_
     let mut advertise =
         |listen: &str| wire.insert(Relay::start_throttled(listen, 1 << 20)).address().to_owned();
     cluster.add_datanode_with("/r1", &namenode, Some(&mut advertise));
-    cluster.wait_until_live(3).await;
+    cluster.wait_until_live(fast + 1).await;
+    (cluster, wire.unwrap())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_write_keeps_a_slow_datanode_that_its_minimum_replication_needs() {
+    let (cluster, _relay) = start_with_slow_datanode(1).await;
+    let source = cluster.folder().join("source");
+    write_file(&source, 1, 32 << 20);
+    let put =
+        cluster.doldam(&["-vv", "put", "--block-size", "64MiB", source.to_str().unwrap(), "/file"]);
+    let said = String::from_utf8_lossy(&put.stderr);
+    assert!(put.status.success() && said.matches("cause=is slow").count() == 1, "{said}");
+    assert_eq!(cluster.fsck("/file").await.unwrap()[0].blocks[0].replicas.len(), 2);
+}
+
+/// The writer is not told of the slow link, and must detect it from the timings that the pipeline's datanodes report.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_datanode_far_slower_than_the_others_of_its_pipeline_is_left_out_of_a_write() {
+    let (cluster, _relay) = start_with_slow_datanode(2).await;
     let report = cluster.until("the namenode reports", || cluster.report()).await;
     let slow = report.datanodes.iter().find(|it| it.node.address == cluster.datanodes[2].address);
     let slow = slow.unwrap().node.id;

@@ -8,7 +8,7 @@ use doldam_integration_tests::invariant::reports_are_true::{COUNTS, FSCK, SAFE_T
 use doldam_integration_tests::invariant::survival::{Stored, StoredBlock, StoredStripe};
 use doldam_integration_tests::simulation::held_files::KEPT;
 use doldam_integration_tests::simulation::limits::Limits;
-use doldam_integration_tests::simulation::outage::{Outage, Outages};
+use doldam_integration_tests::simulation::outage::{MINIMUM, Outage, Outages};
 use doldam_integration_tests::simulation::topology::{Datanodes, Domain, Topology};
 use doldam_integration_tests::simulation::{Options, run};
 use doldam_runtime::planted::Safeguard;
@@ -54,6 +54,14 @@ fn a_reboot_copies_only_last_replicas() {
 #[test]
 fn a_full_datanode_is_relieved_without_a_command() {
     assert_needs_no_operator(Outage::Imbalance);
+}
+
+#[test]
+fn one_datanode_alone_acknowledges_no_write() {
+    for seed in 1..4 {
+        assert_keeps_promises(&run(directed(seed, Outage::AllButOne).plain()));
+    }
+    assert_missed(Safeguard::MinReplication, Outage::AllButOne, &[MINIMUM]);
 }
 
 fn assert_needs_no_operator(outage: Outage) {

@@ -60,7 +60,7 @@ pub fn place(
     }
     let candidates = explain::candidates(cluster.nodes(), reserved, request);
     if candidates.is_empty() {
-        return Err(explain::refusals(cluster, reserved, request));
+        return Err(explain::refusals(cluster, reserved, request, &[]));
     }
     Ok(policy.choose(cluster, candidates, request, rng))
 }

@@ -129,8 +129,9 @@ pub fn message_of(error: &FsError) -> String {
             format!("Failed to open {path} for writing because this file lease is currently owned by {holder}: {error}")
         }
         FsError::LeaseLost { inode } => format!("No lease on inode {inode}: {error}"),
-        FsError::NoDatanodes { path, .. } => {
-            format!("File {path} could only be written to 0 of the 1 minReplication nodes: {error}")
+        FsError::NoDatanodes { path, shortage, .. } => {
+            let (available, needed) = shortage.map_or((0, 1), |shortage| (shortage.available, shortage.needed));
+            format!("File {path} could only be written to {available} of the {needed} minReplication nodes: {error}")
         }
         FsError::AccessDenied { user, wanted: Access::Change, path, .. } => {
             format!("Permission denied. user={user} is not the owner of inode={path}")

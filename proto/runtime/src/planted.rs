@@ -110,6 +110,8 @@ pub enum Safeguard {
     ShortenSnapshots,
     /// The first listed namenode creates a cluster only after the others have reported twice that they are empty.
     ConfirmEmptiness,
+    /// By default, a write needs two datanodes.
+    MinReplication,
 }
 
 impl Safeguard {
@@ -141,6 +143,7 @@ impl Safeguard {
         Self::RecoverDeletedFiles,
         Self::ShortenSnapshots,
         Self::ConfirmEmptiness,
+        Self::MinReplication,
     ];
 }
 

@@ -147,13 +147,13 @@ struct ErrorInfo {
 /// Truncates the placement rejections in a `NoDatanodes` error so that it fits in a status. They are only
 /// informational.
 fn bounded(error: FsError) -> FsError {
-    let FsError::NoDatanodes { path, mut refusals } = error else { return error };
+    let FsError::NoDatanodes { path, mut refusals, shortage } = error else { return error };
     refusals.truncate(REFUSALS_MAX);
     for refusal in &mut refusals {
         shorten(&mut refusal.node, REFUSAL_TEXT_BYTES_MAX);
         shorten(&mut refusal.reason, REFUSAL_TEXT_BYTES_MAX);
     }
-    FsError::NoDatanodes { path, refusals }
+    FsError::NoDatanodes { path, refusals, shortage }
 }
 
 /// Truncates `text` to at most `bytes_max` bytes, at a character boundary.

@@ -64,7 +64,7 @@ fn every_error(path: &str, text: &str) -> Vec<(Code, ErrorKind, FsError)> {
         (
             Code::ResourceExhausted,
             ErrorKind::Unavailable,
-            FsError::NoDatanodes { path: path(), refusals: refusals(2, "suspect") },
+            FsError::NoDatanodes { path: path(), refusals: refusals(2, "suspect"), shortage: None },
         ),
         (Code::Unavailable, ErrorKind::Unavailable, FsError::NotLeader { leader: "a:8020".into() }),
         (Code::Unavailable, ErrorKind::Unavailable, FsError::Unavailable { why: text() }),
@@ -147,10 +147,15 @@ fn the_longest_path_survives_within_the_headers_a_peer_accepts() {
 #[test]
 fn a_long_list_of_refusals_is_truncated_to_fit_the_status() {
     let path = "ü".repeat(PATH_BYTES_MAX / 2);
-    let many = FsError::NoDatanodes { path: path.clone(), refusals: refusals(5000, &path) };
+    let many = FsError::NoDatanodes {
+        path: path.clone(),
+        refusals: refusals(5000, &path),
+        shortage: None,
+    };
     let status = Status::from(many);
     assert!(header_bytes(&status) < HEADERS_BYTES_MAX, "{}", header_bytes(&status));
-    let Some(FsError::NoDatanodes { path: found, refusals }) = FsError::from_status(&status) else {
+    let Some(FsError::NoDatanodes { path: found, refusals, .. }) = FsError::from_status(&status)
+    else {
         panic!("lost: {status}");
     };
     assert_eq!((found, refusals.len()), (path, 16));
@@ -181,9 +186,10 @@ fn a_status_with_an_unknown_reason_or_invalid_fields_is_not_decoded() {
 
 #[test]
 fn the_no_datanodes_error_lists_refusals_or_states_that_none_has_registered() {
-    let error = FsError::NoDatanodes { path: "/a".into(), refusals: Vec::new() };
+    let error = FsError::NoDatanodes { path: "/a".into(), refusals: Vec::new(), shortage: None };
     assert_eq!(error.to_string(), "no datanode can accept a block of /a: none has registered");
-    let error = FsError::NoDatanodes { path: "/a".into(), refusals: refusals(1, "full") };
+    let error =
+        FsError::NoDatanodes { path: "/a".into(), refusals: refusals(1, "full"), shortage: None };
     assert_eq!(error.to_string(), "no datanode can accept a block of /a: full (full)");
 }
 

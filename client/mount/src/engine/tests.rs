@@ -115,7 +115,11 @@ fn the_mounts_user_takes_the_local_users_id() {
 fn only_full_datanodes_mean_no_space() {
     for (reason, expected) in [("full", Errno::NOSPC), ("dead", Errno::IO)] {
         let refusals = vec![PlacementRejection { node: "a".to_owned(), reason: reason.to_owned() }];
-        let error = ClientError::from(FsError::NoDatanodes { path: "/f".to_owned(), refusals });
+        let error = ClientError::from(FsError::NoDatanodes {
+            path: "/f".to_owned(),
+            refusals,
+            shortage: None,
+        });
         assert_eq!(errno::of(&ClientError::Earlier(error.into())), expected);
     }
 }

@@ -51,6 +51,7 @@ pub(super) async fn receive_done(
                 let found = find_slow(&mut slow, began.elapsed(), outgoing, &progress.timings);
                 if let Some(found) = found
                     && !window.is_all_sent()
+                    && !outgoing.keeps_slow
                 {
                     return Err(pipeline(slow_failure(&found)).into());
                 }

@@ -339,7 +339,11 @@ fn allocate(
     let pending = tables.pending.get_mut(&inode).ok_or(FsError::LeaseLost { inode })?;
     let targets: Vec<_> = nodes.take(pending.replication as usize).collect();
     if targets.is_empty() {
-        return Err(FsError::NoDatanodes { path: pending.path.clone(), refusals: vec![] });
+        return Err(FsError::NoDatanodes {
+            path: pending.path.clone(),
+            refusals: vec![],
+            shortage: None,
+        });
     }
     let block = AllocatedBlock { id, generation: Generation(1), index, targets };
     pending.blocks.insert(index, (block.clone(), None));

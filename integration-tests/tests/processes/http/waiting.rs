@@ -50,10 +50,10 @@ async fn paused_transfers_close_their_block_streams_and_then_continue() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_writer_that_released_its_memory_survives_the_loss_of_a_datanode() {
-    let mut cluster = Cluster::start(2).await;
+    let mut cluster = Cluster::start(3).await;
     let (client, content) = (cluster.client().await, bytes(3, 3 * MIB));
     let mut writer =
-        client.create("/f").replication(2).block_bytes(2 * MIB as u64).open().await.unwrap();
+        client.create("/f").replication(3).block_bytes(2 * MIB as u64).open().await.unwrap();
     let ends = [0, 1, 65_536, 100_000, MIB + 7, 2 * MIB, 2 * MIB + 70_000, 3 * MIB];
     for (start, end) in ends.into_iter().zip(&ends[1..]) {
         writer.write_chunk(&content[start..*end]).await.unwrap();

@@ -307,3 +307,12 @@ async fn hadoop_conf_writes_a_private_token_and_replaces_only_a_token() {
     assert_eq!(conf(&[]).0, 2);
     assert_eq!(fs::read(&token).unwrap(), b"mine");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_token_of_a_recovered_pipeline_covers_the_datanode_that_the_namenode_added() {
+    let mut cluster = Cluster::start_as(Layout::new(3).secure()).await;
+    allow(&cluster);
+    let hadoop = client_with(&cluster, token_of(&cluster, "ann").await);
+    crate::min_replication::assert_dropped_datanode_is_replaced(&mut cluster, &hadoop, "/ann/log")
+        .await;
+}

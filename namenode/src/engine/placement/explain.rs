@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use doldam_proto::error::PlacementRejection;
+use doldam_proto::id::NodeId;
 
 use super::{Candidate, PlacementRequest};
 use crate::engine::cluster::capacity::ReservedSpace;
@@ -143,14 +144,16 @@ pub(crate) fn candidates<'a>(
     nodes.filter_map(candidate).collect()
 }
 
-/// Returns each ineligible node with its reason. If there are more than `REFUSALS_MAX`, the last entry counts the
-/// remaining nodes by reason.
-pub(super) fn refusals(
+/// Returns each ineligible node with its reason, except those that were `chosen`. If there are more than
+/// `REFUSALS_MAX`, the last entry counts the remaining nodes by reason.
+pub(crate) fn refusals(
     cluster: &Cluster,
     reserved: &dyn ReservedSpace,
     request: &PlacementRequest<'_>,
+    chosen: &[NodeId],
 ) -> Vec<PlacementRejection> {
-    let judged = cluster.nodes().map(|node| (node, judge(node, reserved, request)));
+    let others = cluster.nodes().filter(|node| !chosen.contains(&node.identity.id));
+    let judged = others.map(|node| (node, judge(node, reserved, request)));
     let refused: Vec<(&Node, RefusalReason)> =
         judged.filter_map(|(node, judgement)| Some((node, judgement.err()?))).collect();
     let all = refused.len();

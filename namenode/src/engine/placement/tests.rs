@@ -162,7 +162,7 @@ fn a_placement_error_lists_the_first_rejected_nodes_and_summarizes_the_rest() {
     let PlacementRejection { node, reason } = &refusals[15];
     assert_eq!((refusals.len(), node.as_str()), (16, "25 more"));
     assert_eq!(reason, "23 full, 2 excluded by the writer");
-    let error = FsError::NoDatanodes { path: "/f".to_owned(), refusals };
+    let error = FsError::NoDatanodes { path: "/f".to_owned(), refusals, shortage: None };
     assert_eq!(FsError::from_status(&error.clone().into()), Some(error), "nothing is cut off");
 }
 

@@ -183,7 +183,7 @@ impl Context {
         let user = token_user(&caller);
         let (asked, client) = request_of(caller, request.request.clone())?;
         check_placement_fields(&request.client_host, &request.excluded_nodes)?;
-        self.check_commits(client, request.inode_id, &request.commits).await?;
+        self.check_commits(client, request.inode_id, &request.commits)?;
         let inode = InodeId(request.inode_id);
         let write = self.driver.read(|tables| view::unfinished_write(tables, inode)).await?;
         let write =
@@ -237,7 +237,7 @@ impl Context {
     ) -> Result<wire::CommitBlocksResponse, FsError> {
         let (asked, client) = request_of(caller, request.request)?;
         self.cluster_state.leases().renew(client, self.cluster_state.now());
-        self.check_commits(client, request.inode_id, &request.commits).await?;
+        self.check_commits(client, request.inode_id, &request.commits)?;
         let (inode_id, commits) = (request.inode_id, request.commits.clone());
         let command = wire::CommitBlocksCommand { inode_id, commits };
         self.driver.propose(Some(asked), Change::CommitBlocks(command)).await?;
@@ -252,7 +252,7 @@ impl Context {
     ) -> Result<wire::CompleteResponse, FsError> {
         let (asked, client) = request_of(caller, request.request)?;
         let wire::CompleteRequest { inode_id, length, commits, object, .. } = request;
-        self.check_commits(client, inode_id, &commits).await?;
+        self.check_commits(client, inode_id, &commits)?;
         let command = wire::CompleteCommand {
             inode_id,
             length,
@@ -278,7 +278,7 @@ impl Context {
         let (asked, client) = request_of(caller, request.request)?;
         self.cluster_state.leases().renew(client, self.cluster_state.now());
         let wire::FlushRequest { inode_id, length, commits, open, synced, .. } = request;
-        self.check_commits(client, inode_id, commits.iter().chain(&open)).await?;
+        self.check_commits(client, inode_id, commits.iter().chain(&open))?;
         let asked_about = open.as_ref().filter(|_| request.ask_for_nodes);
         let holders = asked_about.map(|open| open.node_ids.clone());
         let told = commits.clone();

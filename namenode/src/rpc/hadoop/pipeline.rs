@@ -158,7 +158,7 @@ impl Invocation<'_> {
             holders: &holders,
         };
         self.context.await_returning(&wish).await;
-        let targets = self.context.extend_pipeline(wanted, &wish);
+        let targets = self.context.extend_pipeline(&write.path, wanted, &wish)?;
         let mut block = self
             .writable(
                 &position,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use doldam_proto::FsError;
-use doldam_proto::id::{BlockId, ClientId, InodeId};
+use doldam_proto::id::{BlockId, ClientId, InodeId, NodeId};
 use doldam_proto::wire::command::Change;
 use doldam_proto::wire::hadoop_command::Change as HadoopChange;
 use doldam_proto::wire::hadoop_service_server::HadoopService;
@@ -17,6 +17,7 @@ use crate::callers::own_client_id;
 use crate::engine::fan_out::{Report, Stage};
 use crate::engine::namespace::view;
 use crate::metrics::Method;
+use crate::rpc::client::write::placement::BlockToPlace;
 use crate::rpc::entry::guard::Server;
 use crate::rpc::service::service;
 use crate::rpc::{Context, wrong_outcome};
@@ -167,7 +168,7 @@ impl Context {
             });
         }
         self.end_deferral(&token).await?;
-        let command = wire::RecoverBlockCommand {
+        let mut command = wire::RecoverBlockCommand {
             inode_id: inode.0,
             block_id: block.0,
             generation: token.generation,
@@ -180,6 +181,7 @@ impl Context {
         // data yet.
         let client = client_id("resume:", &prost::Message::encode_to_vec(&command));
         let once = RequestId { client_id: client.to_bytes(), sequence: 1, answered_below: 0 };
+        command.targets = self.reach_minimum(inode, block, command.targets).await?;
         let outcome =
             self.propose_hadoop(Some(once), None, Some(holder), HadoopChange::ResumeBlock(command));
         let Some(outcome::Kind::RecoverBlock(resumed)) = outcome.await?.kind else {
@@ -195,6 +197,49 @@ impl Context {
             visible: seen.map_or(0, |seen| seen.length),
             ..Default::default()
         })
+    }
+
+    /// Adds datanodes to the `survivors` of a pipeline if they are fewer than the minimum replication. Hadoop clients
+    /// often continue without a replacement, for example at a replication factor of 2. They never learn of these.
+    async fn reach_minimum(
+        &self,
+        inode: InodeId,
+        block: BlockId,
+        survivors: Vec<u32>,
+    ) -> Result<Vec<u32>, FsError> {
+        if self.shortage(u32::MAX, survivors.len()).is_none() {
+            return Ok(survivors);
+        }
+        let found = self.driver.read(|tables| {
+            Ok(view::unfinished_write(tables, inode)?
+                .zip(view::writing_block(tables, inode, block)?))
+        });
+        let Some((write, writing)) = found.await? else { return Ok(survivors) };
+        let Some(shortage) = self.shortage(write.replication, survivors.len()) else {
+            return Ok(survivors);
+        };
+        let holders: Vec<NodeId> = survivors.iter().copied().map(NodeId).collect();
+        let dropped: Vec<u32> = writing
+            .targets
+            .iter()
+            .map(|node| node.0)
+            .filter(|node| !survivors.contains(node))
+            .collect();
+        let wish = BlockToPlace {
+            writer: write.writer(),
+            replicas: shortage.needed as usize,
+            block_bytes: write.block_bytes,
+            may_be_small: false,
+            client_host: "",
+            excluded: &dropped,
+            holders: &holders,
+        };
+        self.await_returning(&wish).await;
+        let extend = |excluded| {
+            self.extend_pipeline(&write.path, shortage.needed, &BlockToPlace { excluded, ..wish })
+        };
+        // A dropped datanode may be back, or may be one that was added here before.
+        extend(&dropped).or_else(|_| extend(&[]))
     }
 
     async fn report_block(
@@ -247,7 +292,7 @@ impl Context {
         defer: bool,
     ) -> Result<(), FsError> {
         let defer = defer && self.may_defer(&block.node_ids)?;
-        self.check_commits(holder, token.inode_id, [&block]).await?;
+        self.check_commits(holder, token.inode_id, [&block])?;
         let length = token.file_offset.saturating_add(block.length);
         let (commits, open) =
             if stage == Stage::Finalized { (vec![block], None) } else { (Vec::new(), Some(block)) };

@@ -223,7 +223,10 @@ async fn a_missing_parent_is_reported_even_when_there_are_no_datanodes() {
     let missing = answer(server.client().create(server.create_request(1, "/no/f")).await);
     assert!(matches!(missing, Err(FsError::NotFound { .. })), "{missing:?}");
     let nobody = answer(server.client().create(server.create_request(1, "/f")).await);
-    assert_eq!(nobody, Err(FsError::NoDatanodes { path: "/f".to_owned(), refusals: Vec::new() }));
+    assert_eq!(
+        nobody,
+        Err(FsError::NoDatanodes { path: "/f".to_owned(), refusals: Vec::new(), shortage: None })
+    );
     server.stop().await;
 }
 

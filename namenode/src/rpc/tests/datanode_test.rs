@@ -57,8 +57,8 @@ async fn a_node_is_live_from_its_first_heartbeat_and_suspect_when_its_stream_end
     let server = Server::start().await;
     register(&server, registration(2)).await.unwrap();
     let node = FakeDatanode::join(&server, 1).await;
-    let created = server.create("/f").await;
-    let targets = created.first.unwrap().targets;
+    let request = wire::CreateRequest { replication: 1, ..server.create_request(1, "/f") };
+    let targets = answer(server.client().create(request).await).unwrap().first.unwrap().targets;
     assert_eq!(targets.iter().map(|node| node.node_id).collect::<Vec<_>>(), [node.id]);
 
     drop(node); // No time passes on the server's clock.
@@ -68,7 +68,7 @@ async fn a_node_is_live_from_its_first_heartbeat_and_suspect_when_its_stream_end
     };
     server.until("the node is suspect", is_suspect).await;
     let refused = answer(server.client().create(server.create_request(1, "/g")).await);
-    let Err(FsError::NoDatanodes { path, refusals }) = refused else { panic!("{refused:?}") };
+    let Err(FsError::NoDatanodes { path, refusals, .. }) = refused else { panic!("{refused:?}") };
     assert_eq!((path.as_str(), refusals.len()), ("/g", 2));
     assert!(refusals[0].reason.contains("no heartbeat"), "{refusals:?}");
     assert!(refusals[1].reason.contains("suspect"), "{refusals:?}");
@@ -200,6 +200,8 @@ async fn an_invalid_message_closes_only_its_own_stream() {
         assert!(matches!(node.refusal().await, FsError::InvalidArgument { .. }));
     }
     good.beat().await;
-    assert_eq!(server.create("/f").await.first.unwrap().targets[0].node_id, good.id);
+    let request = wire::CreateRequest { replication: 1, ..server.create_request(1, "/f") };
+    let created = answer(server.client().create(request).await).unwrap();
+    assert_eq!(created.first.unwrap().targets[0].node_id, good.id);
     server.stop().await;
 }

@@ -182,16 +182,38 @@ async fn a_flush_reports_on_request_whether_a_node_can_be_added_to_the_pipeline(
 }
 
 #[tokio::test]
+async fn a_block_that_only_one_of_its_datanodes_stored_is_refused() {
+    let server = Server::start().await;
+    let first = FakeDatanode::join(&server, 1).await;
+    let _second = FakeDatanode::join(&server, 2).await;
+    let created = server.create("/f").await;
+    let request = wire::CompleteRequest {
+        request: server.create_request(1, "/f").request,
+        inode_id: created.inode_id,
+        length: LENGTH,
+        commits: vec![commit(created.first.as_ref().unwrap(), &[first.id])],
+        ..wire::CompleteRequest::default()
+    };
+    let refused = answer(server.client().complete(request).await).unwrap_err().to_string();
+    assert!(refused.starts_with("1 datanode is missing for a block of /f"), "{refused}");
+    assert!(refused.ends_with("h2:9000 (did not store the block)"), "{refused}");
+    server.stop().await;
+}
+
+#[tokio::test]
 async fn a_block_that_lost_its_whole_pipeline_resumes_from_the_flushed_length() {
     let server = Server::start().await;
     let first = FakeDatanode::join(&server, 1).await;
     let second = FakeDatanode::join(&server, 2).await;
     let created = server.create("/f").await;
     server.flush(&created, &[first.id, second.id]).await;
+    let alone = server.recover_block(&created, 1, &[], 0, &[second.id]).await;
+    assert!(matches!(alone, Err(FsError::NoDatanodes { shortage: Some(_), .. })), "{alone:?}");
+    let _third = FakeDatanode::join(&server, 3).await;
     let back = server.recover_block(&created, 1, &[], 0, &[second.id]).await.unwrap();
     assert_eq!((back.length, back.holders), (LENGTH, vec![first.id]));
     let nobody = server.recover_block(&created, 1, &[], 0, &[first.id, second.id]).await;
-    let Err(FsError::NoDatanodes { path, refusals }) = nobody else { panic!("{nobody:?}") };
+    let Err(FsError::NoDatanodes { path, refusals, .. }) = nobody else { panic!("{nobody:?}") };
     assert_eq!((path.as_str(), refusals.len()), ("/f", 2));
     let unheard = server.recover_block(&created, 9, &[first.id], 2000, &[]).await;
     assert!(matches!(unheard, Err(FsError::BlockMismatch { .. })));

@@ -168,7 +168,7 @@ fn open_tail(
     let (targets, holders) = (&command.tail_targets, &command.tail_holders);
     if targets.is_empty() || holders.is_empty() {
         let path = path.as_str().to_owned();
-        return Err(FsError::NoDatanodes { path, refusals: Vec::new() }.into());
+        return Err(FsError::NoDatanodes { path, refusals: Vec::new(), shortage: None }.into());
     }
     check_targets(txn, "tail_targets", targets)?;
     let are_first = targets.starts_with(holders);

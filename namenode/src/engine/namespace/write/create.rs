@@ -160,7 +160,7 @@ fn check_existing(
 }
 
 fn no_datanodes(path: &FsPath) -> FsError {
-    FsError::NoDatanodes { path: path.as_str().to_owned(), refusals: Vec::new() }
+    FsError::NoDatanodes { path: path.as_str().to_owned(), refusals: Vec::new(), shortage: None }
 }
 
 /// Validates the arguments that do not depend on the state.

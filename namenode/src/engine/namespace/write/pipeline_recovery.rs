@@ -88,7 +88,7 @@ fn check(
     }
     if command.targets.is_empty() {
         let path = ascend(&txn.set, write.id, &write.inode)?.display_path();
-        return Err(FsError::NoDatanodes { path, refusals: Vec::new() }.into());
+        return Err(FsError::NoDatanodes { path, refusals: Vec::new(), shortage: None }.into());
     }
     check_targets(txn, "targets", &command.targets)?;
     if !command.targets.starts_with(&command.holders) {

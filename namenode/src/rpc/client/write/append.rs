@@ -118,7 +118,7 @@ impl Context {
             let wish = BlockToPlace { holders: &holders, ..wish };
             command.tail_block_id = block.id.0;
             command.tail_generation = block.generation.0;
-            command.tail_targets = self.extend_pipeline(tail.replication, &wish);
+            command.tail_targets = self.extend_pipeline(path.as_str(), tail.replication, &wish)?;
             command.tail_holders = holders.iter().map(|node| node.0).collect();
         }
         Ok(command)

@@ -14,7 +14,7 @@ impl Context {
     ) -> Result<wire::ConcatResponse, FsError> {
         let (asked, client) = request_of(caller, request.request)?;
         let wire::ConcatRequest { inode_id, target, sources, length, commits, .. } = request;
-        self.check_commits(client, inode_id, &commits).await?;
+        self.check_commits(client, inode_id, &commits)?;
         let told = commits.clone();
         let command = wire::ConcatCommand { inode_id, target, sources, length, commits: told };
         let outcome = match self.driver.propose(Some(asked), Change::Concat(command)).await {

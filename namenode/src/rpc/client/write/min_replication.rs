@@ -1,56 +1,96 @@
-//! Enforces `min_replication` on requested replication factors, on new pipelines and on committed blocks.
+//! Enforces the minimum replication on requested replication factors, on pipelines and on committed blocks.
+//!
+//! Every pipeline is checked when it is set up, also for an append and after a failure. Lease recovery sets up none, so
+//! it can close a file that has one replica left.
 
 use doldam_proto::FsError;
-use doldam_proto::error::PlacementRejection;
-use doldam_proto::id::{ClientId, InodeId};
+use doldam_proto::error::{PlacementRejection, Shortage};
+use doldam_proto::id::{BlockId, ClientId, InodeId};
 use doldam_proto::wire::BlockCommit;
+use doldam_runtime::planted::{Safeguard, is_off};
 
 use crate::engine::namespace::view;
 use crate::rpc::Context;
+
+/// The minimum replication unless it is configured. With it, the loss of one disk loses no acknowledged bytes.
+const MIN_REPLICATION_DEFAULT: u32 = 2;
 
 impl Context {
     /// Rejects a replication factor below `min_replication`, which no write could satisfy. Zero selects the default and
     /// is accepted.
     pub(in crate::rpc) fn check_replication(&self, replication: u32) -> Result<(), FsError> {
-        let min = self.config.min_replication;
-        if replication == 0 || replication >= min {
+        let Some(min) = self.config.min_replication.filter(|min| (1..*min).contains(&replication))
+        else {
             return Ok(());
-        }
+        };
         let why = format!("{replication} is less than the cluster's min_replication, {min}");
         Err(FsError::InvalidArgument { field: "replication".to_owned(), why })
     }
 
-    /// Rejects a pipeline with fewer than `min_replication` datanodes.
-    pub(super) fn check_pipeline(&self, path: &str, nodes: usize) -> Result<(), FsError> {
-        let min = self.config.min_replication;
-        // An empty pipeline passes this check. It is rejected elsewhere, with an error that says why each datanode was
-        // unusable.
-        if nodes == 0 || nodes >= min as usize {
-            return Ok(());
-        }
-        let refusal = PlacementRejection {
-            node: format!("replica {}", nodes + 1),
-            reason: format!("min_replication is {min}, but the block can reach only {nodes}"),
+    /// Returns how far `nodes` datanodes fall short of the minimum for a file with this `replication` factor.
+    ///
+    /// Offline datanodes count as registered, because the minimum would otherwise vanish in the very outage that it is
+    /// for. Having none at all is no shortage: that is rejected elsewhere.
+    pub(in crate::rpc) fn shortage(&self, replication: u32, nodes: usize) -> Option<Shortage> {
+        let available = nodes as u32;
+        let needed = match self.config.min_replication {
+            Some(min) => min,
+            None if available >= MIN_REPLICATION_DEFAULT || is_off(Safeguard::MinReplication) => {
+                return None;
+            }
+            None => {
+                let registered = self.cluster_state.cluster().summary().known.nodes;
+                MIN_REPLICATION_DEFAULT.min(replication).min(registered as u32)
+            }
         };
-        Err(FsError::NoDatanodes { path: path.to_owned(), refusals: vec![refusal] })
+        (1..needed).contains(&available).then_some(Shortage { needed, available })
     }
 
     /// Rejects blocks that were written to too few datanodes, before they become part of the file.
-    pub(in crate::rpc) async fn check_commits<'a>(
+    pub(in crate::rpc) fn check_commits<'a>(
         &self,
         client: ClientId,
         inode: u64,
         commits: impl IntoIterator<Item = &'a BlockCommit>,
     ) -> Result<(), FsError> {
-        let fewest = commits.into_iter().map(|commit| commit.node_ids.len()).min().unwrap_or(0);
-        if self.check_pipeline("", fewest).is_ok() {
+        commits.into_iter().try_for_each(|commit| self.check_commit(client, InodeId(inode), commit))
+    }
+
+    fn check_commit(
+        &self,
+        client: ClientId,
+        inode: InodeId,
+        commit: &BlockCommit,
+    ) -> Result<(), FsError> {
+        let nodes = &commit.node_ids;
+        if self.shortage(u32::MAX, nodes.len()).is_none() {
             return Ok(());
         }
-        let write =
-            self.driver.read(|tables| view::unfinished_write(tables, InodeId(inode))).await?;
+        let (found, _) = self.driver.peek(|tables| {
+            let block = view::writing_block(tables, inode, BlockId(commit.block_id))?;
+            let mut failed = block.map(|block| block.targets).unwrap_or_default();
+            failed.retain(|node| !nodes.contains(&node.0));
+            // A whole pipeline met the default when it was set up. A datanode that has joined since must not fail it.
+            if failed.is_empty() && self.config.min_replication.is_none() {
+                return Ok(None);
+            }
+            Ok(view::unfinished_write(tables, inode)?.zip(Some(failed)))
+        });
         // Without the lease, the command either is a retry that gets its stored outcome, or fails anyway.
-        write
-            .filter(|it| it.client == client)
-            .map_or(Ok(()), |write| self.check_pipeline(&write.path, fewest))
+        let Some((write, failed)) = found?.filter(|(write, _)| write.client == client) else {
+            return Ok(());
+        };
+        let Some(shortage) = self.shortage(write.replication, nodes.len()) else { return Ok(()) };
+        let cluster = self.cluster_state.cluster();
+        let refusals =
+            failed.into_iter().filter_map(|id| cluster.node(id)).map(|node| PlacementRejection {
+                node: node.identity.label().to_owned(),
+                reason: "did not store the block".to_owned(),
+            });
+        Err(FsError::NoDatanodes {
+            path: write.path,
+            refusals: refusals.collect(),
+            shortage: Some(shortage),
+        })
     }
 }

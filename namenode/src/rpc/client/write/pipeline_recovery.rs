@@ -88,7 +88,7 @@ impl Context {
         let targets = if holders.is_empty() {
             self.place(&write.path, &wish)?
         } else {
-            self.extend_pipeline(write.replication, &wish)
+            self.extend_pipeline(&write.path, write.replication, &wish)?
         };
         Ok(wire::RecoverBlockCommand {
             inode_id: request.inode_id,

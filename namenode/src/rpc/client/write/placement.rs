@@ -10,7 +10,9 @@ use tokio::time::timeout;
 use crate::engine::cluster::capacity::Writer;
 use crate::engine::namespace::view;
 use crate::engine::placement::rejoin::time_to_wait;
-use crate::engine::placement::{PlacementPolicy, PlacementRequest, RackAware, add_small, place};
+use crate::engine::placement::{
+    PlacementPolicy, PlacementRequest, RackAware, add_small, explain, place,
+};
 use crate::rpc::{Context, check_text};
 
 /// The maximum number of datanodes that a writer may exclude.
@@ -114,14 +116,37 @@ impl Context {
         }
         match placed {
             Ok(nodes) => {
-                // If the block already has replicas, `min_replication` is checked when the block is committed.
+                let targets: Vec<u32> = nodes.into_iter().map(|node| node.0).collect();
+                // If the block already has replicas, `extend_pipeline` checks the whole pipeline.
                 if wish.holders.is_empty() {
-                    self.check_pipeline(path, nodes.len())?;
+                    self.check_pipeline(path, wish.replicas as u32, &targets, wish)?;
                 }
-                Ok(nodes.into_iter().map(|node| node.0).collect())
+                Ok(targets)
             }
-            Err(refusals) => Err(FsError::NoDatanodes { path: path.to_owned(), refusals }),
+            Err(refusals) => {
+                Err(FsError::NoDatanodes { path: path.to_owned(), refusals, shortage: None })
+            }
         }
+    }
+
+    /// Rejects a pipeline of `targets` that is below the minimum replication, and says why no other datanode can join.
+    fn check_pipeline(
+        &self,
+        path: &str,
+        replication: u32,
+        targets: &[u32],
+        wish: &BlockToPlace<'_>,
+    ) -> Result<(), FsError> {
+        let Some(shortage) = self.shortage(replication, targets.len()) else { return Ok(()) };
+        let excluded: Vec<NodeId> = wish.excluded.iter().copied().map(NodeId).collect();
+        let chosen: Vec<NodeId> = targets.iter().copied().map(NodeId).collect();
+        let refusals = explain::refusals(
+            &self.cluster_state.cluster(),
+            &self.driver.reservations().for_writer(wish.writer),
+            &wish.request(&excluded),
+            &chosen,
+        );
+        Err(FsError::NoDatanodes { path: path.to_owned(), refusals, shortage: Some(shortage) })
     }
 
     /// Chooses datanodes for a block that is built from the block `near`. Those with a replica of it come first,
@@ -152,24 +177,26 @@ impl Context {
         usable.truncate(wish.replicas);
         drop(cluster);
         let replicas = if is_off(Safeguard::ComposeElsewhere) { 0 } else { wish.replicas as u32 };
-        Ok(self.extend_pipeline(replicas, &BlockToPlace { holders: &usable, ..*wish }))
+        self.extend_pipeline(path, replicas, &BlockToPlace { holders: &usable, ..*wish })
     }
 
     /// Returns the datanodes that already have the block (`wish.holders`), followed by new ones up to a total of
-    /// `replication`, as far as they are available.
+    /// `replication`, as far as they are available. Fails if they are fewer than the minimum replication.
     pub(in crate::rpc) fn extend_pipeline(
         &self,
+        path: &str,
         replication: u32,
         wish: &BlockToPlace<'_>,
-    ) -> Vec<u32> {
+    ) -> Result<Vec<u32>, FsError> {
         let mut targets: Vec<u32> = wish.holders.iter().map(|node| node.0).collect();
         let missing = (replication as usize).saturating_sub(targets.len());
         if missing > 0
-            && let Ok(more) = self.place("", &BlockToPlace { replicas: missing, ..*wish })
+            && let Ok(more) = self.place(path, &BlockToPlace { replicas: missing, ..*wish })
         {
             targets.extend(more);
         }
-        targets
+        self.check_pipeline(path, replication, &targets, wish)?;
+        Ok(targets)
     }
 
     /// Returns whether an open block of `file` on `holders` is under-replicated and another datanode could join its
@@ -220,7 +247,7 @@ impl Context {
             doldam_proto::error::PlacementRejection { node: node_text, reason: reason.to_owned() }
         };
         let refusals = holders.iter().chain(bad).map(refusal).collect();
-        FsError::NoDatanodes { path: path.to_owned(), refusals }
+        FsError::NoDatanodes { path: path.to_owned(), refusals, shortage: None }
     }
 }
 

@@ -149,13 +149,13 @@ fn a_block_needs_targets_and_an_index_within_the_limit() {
             ..AllocateBlockCommand::default()
         })
     };
-    let refusal = FsError::NoDatanodes { path: "/d/f".into(), refusals: vec![] };
+    let refusal = FsError::NoDatanodes { path: "/d/f".into(), refusals: vec![], shortage: None };
     assert_eq!(world.request(1, change(1, vec![])), Err(refusal));
     let refusal = without_why(world.request(1, change(1 << 24, vec![1])).unwrap_err());
     assert_eq!(refusal, FsError::InvalidArgument { field: "index".into(), why: String::new() });
     let refusal = without_why(world.request(1, change(1, vec![9])).unwrap_err());
     assert_eq!(refusal, FsError::InvalidArgument { field: "targets".into(), why: String::new() });
     world.request(1, delete("/d", true)).unwrap();
-    let refusal = FsError::NoDatanodes { path: "…/d/f".into(), refusals: vec![] };
+    let refusal = FsError::NoDatanodes { path: "…/d/f".into(), refusals: vec![], shortage: None };
     assert_eq!(world.request(1, change(1, vec![])), Err(refusal));
 }

@@ -200,7 +200,7 @@ fn every_argument_of_create_is_validated() {
     let refusal = world.own(Change::Create(good.clone())).unwrap_err();
     assert_eq!(without_why(refusal), wrong("request"));
     let nowhere = CreateCommand { first_targets: vec![], ..good.clone() };
-    let refusal = FsError::NoDatanodes { path: "/f".into(), refusals: vec![] };
+    let refusal = FsError::NoDatanodes { path: "/f".into(), refusals: vec![], shortage: None };
     assert_eq!(world.request(1, Change::Create(nowhere)), Err(refusal));
     for allowed in [
         CreateCommand { replication: 16, durability: 3, ..good.clone() },

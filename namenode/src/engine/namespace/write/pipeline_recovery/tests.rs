@@ -85,7 +85,7 @@ fn pipeline_recovery_must_resume_from_an_existing_replica_and_keep_flushed_bytes
     assert_eq!(refused(recover(inode, 1, 1, 400, 1, &[1, 9])), wrong("targets"));
     assert_eq!(refused(recover(inode, 1, 2, 400, 1, &[1])), mismatch(1, 1));
     assert_eq!(refused(recover(inode, 7, 1, 400, 1, &[1])), mismatch(7, 1));
-    let nobody = FsError::NoDatanodes { path: "/f".to_owned(), refusals: vec![] };
+    let nobody = FsError::NoDatanodes { path: "/f".to_owned(), refusals: vec![], shortage: None };
     assert_eq!(refused(recover(inode, 1, 1, 400, 0, &[])), nobody);
     let again = Change::AllocateBlock(AllocateBlockCommand {
         inode_id: inode,
