@@ -13,6 +13,12 @@ class Fixtures(abstract.AbstractFixtures):
     def fs_path(self, root):
         return root
 
+    @pytest.fixture(autouse=True)
+    def brackets_alone_are_no_pattern(self, request):
+        path = request.getfixturevalue("path") if "path" in request.fixturenames else ""
+        if any("[" in name and "*" not in name and "?" not in name for name in path.split("/")):
+            request.applymarker(pytest.mark.xfail(raises=FileNotFoundError, strict=True))
+
 
 # A class for each, because two of them have a test with the same name.
 SUITES = {f"Test{name}": suite for name, suite in vars(abstract).items() if name.endswith("Tests")}

@@ -5,8 +5,10 @@ import errno
 import io
 import os
 import random
+import stat
 from concurrent.futures import ThreadPoolExecutor
 
+import fsspec
 import pytest
 from clients import content
 from support import MIB, command, fails, record
@@ -35,7 +37,7 @@ def test_every_method_accepts_urls(fs, url, root, tmp_path):
     file = f"{url}/file"
     fs.put(tmp_path / "other", file)
     fs.rm_file(f"{url}/a")
-    fs.rm([f"{url}/b", f"{url}/[ef]"])
+    fs.rm([f"{url}/b", f"{url}/[e]*", *fs.glob(f"{url}/[f]")])
     fs.touch(file, truncate=False)
     fs.chmod(file, 0o640)
     assert fs.ls(url, detail=False) == fs.find(url) == fs.glob(f"{url}/*") == fs.expand_path(file) == [f"{root}/file"]
@@ -128,6 +130,43 @@ def test_an_unusual_name_means_only_itself(fs, url, root, name):
     assert fs.find(url) == [f"{root}/a1"]
 
 
+def test_brackets_alone_do_not_make_a_pattern(fs, url, root, tmp_path):
+    files = {f"{root}/a1": b"other", f"{root}/run1/a": b"other"}
+    fs.pipe(files)
+    (tmp_path / "a1").touch()
+    calls = [fs.cat, fs.rm, lambda it: fs.expand_path(it, recursive=True), lambda it: fs.get(it, f"{tmp_path}/")]
+    calls += [lambda it: fs.copy(it, f"{root}/to/"), lambda it: fs.mv(it, f"{root}/to/")]
+    for call in calls:
+        for name in ("a[1]", "run[1]/*", "r*/[a]"):
+            with fails(errno.ENOENT, "brackets alone .* glob"):
+                call(f"{root}/{name}")
+    with fails(errno.ENOENT, "brackets alone .* glob"):
+        fs.put(tmp_path / "a[1]", f"{root}/to/")
+    assert fsspec.get_mapper(url).get("a[1]") is None
+    assert (
+        [file.path for file in fsspec.open_files([f"{url}/a[1]"])] == fs.expand_path(f"{url}/a[1]") == [f"{root}/a[1]"]
+    )
+    assert fs.glob(f"{url}/a[1]") == fs.expand_path(f"{url}/[a]?") == [f"{root}/a1"]
+    assert fs.cat(root, recursive=True) == files
+
+
+def test_the_keys_of_a_mapper_are_never_patterns(fs, root):
+    mapper = fs.get_mapper(root)
+    mapper["a1"] = b"other"
+    for call in (mapper.__getitem__, mapper.__delitem__, lambda key: mapper.getitems([key])):
+        with pytest.raises(KeyError):
+            call("a*")
+    with fails(errno.ENOENT):
+        mapper.delitems(["a*"])
+    assert mapper.getitems(["a1", "a?"], on_error="omit") == dict(mapper) == {"a1": b"other"}
+    fs.chmod(root, 0o700)
+    command("snapshot", "create", root, "old")
+    with pytest.raises(OSError, match="read-only"):
+        fs.get_mapper(f"{root}/.snapshot/old").clear()
+    mapper.clear()
+    assert not mapper and fs.info(root)["mode"] & 0o777 == 0o700
+
+
 def test_a_pattern_stays_in_a_directory_with_an_unusual_name(fs, root):
     fs.pipe({f"{root}/run[1]/a": b"unusual", f"{root}/run1/a": b"other"})
     fs.copy(f"{root}/run[1]/*", f"{root}/copy/")
@@ -202,7 +241,7 @@ def test_a_link_is_neither_followed_nor_read_as_an_empty_file(fs, root, tmp_path
     link = f"{root}/tree/link"
     fs.pipe({f"{root}/target/file": b"kept", f"{root}/tree/file": b""})
     command("ln", "-s", f"{root}/target", link)
-    assert fs.info(link)["type"] == "link"
+    assert fs.isfile(link) and stat.S_ISLNK(fs.info(link)["mode"])
     assert fs.find(f"{root}/tree") == [f"{root}/tree/file", link]
     for read in (fs.open, fs.cat, lambda it: fs.cat([it])):
         with fails(errno.ELOOP, "symbolic link"):
@@ -211,3 +250,25 @@ def test_a_link_is_neither_followed_nor_read_as_an_empty_file(fs, root, tmp_path
         fs.get(f"{root}/tree", tmp_path, recursive=True)
     fs.rm(f"{root}/tree", recursive=True)
     assert fs.cat(root, recursive=True) == {f"{root}/target/file": b"kept"}
+
+
+def test_no_search_silently_stops_at_a_link_to_a_directory(fs, root, tmp_path):
+    fs.pipe({f"{root}/shared/sub/b.csv": b"", f"{root}/table/1/a.csv": b""})
+    command("ln", "-s", "1", f"{root}/table/latest")
+    command("ln", "-s", "1/a.csv", f"{root}/table/notes")
+    assert fs.glob(f"{root}/table/*/*.csv") == fs.glob(f"{root}/table/**/*.csv") == [f"{root}/table/1/a.csv"]
+    command("ln", "-s", "../shared", f"{root}/table/2")
+    assert fs.glob(f"{root}/table/1*/*.csv") == [f"{root}/table/1/a.csv"]
+    for pattern in ("*/*.csv", "**/*.csv", "*/", "2/*", "2/sub/*"):
+        for search in (fs.glob, fs.cat, lambda it: fs.get(it, f"{tmp_path}/"), lambda it: fs.copy(it, f"{root}/to/")):
+            with fails(errno.ELOOP, "symbolic link to ../shared"):
+                search(f"{root}/table/{pattern}")
+    mapper = fs.get_mapper()
+    for call in (fs.exists, fs.find, fs.du, fs.open, mapper.get, lambda it: mapper.getitems([it], on_error="omit")):
+        with fails(errno.ELOOP, "symbolic link to ../shared"):
+            call(f"{root}/table/2/sub")
+    (tmp_path / "from/1").mkdir(parents=True)
+    (tmp_path / "from/1/a.csv").touch()
+    (tmp_path / "from/2").symlink_to(tmp_path)
+    with fails(errno.ELOOP, "symbolic link"):
+        fs.put(f"{tmp_path}/from/*/*.csv", f"{root}/to/")

@@ -10,6 +10,7 @@ import pyarrow.dataset
 import pyarrow.parquet as pq
 import pytest
 import webdataset
+from support import command, python
 
 COLUMNS = {"id": list(range(5000)), "name": [f"돌 {number}" for number in range(5000)]}
 FRAME = pd.DataFrame(COLUMNS)
@@ -35,6 +36,13 @@ def test_a_failure_in_pandas_keeps_the_old_file(fs, url, name):
     with pytest.raises(ZeroDivisionError):
         getattr(pd.DataFrame([*range(50_000), Broken()]), f"to_{name.split('.')[0]}")(f"{url}/table.{name}")
     assert fs.cat_file(f"{url}/table.{name}") == b"old"
+
+
+def test_pandas_does_not_skip_a_link(url, root):
+    FRAME.to_parquet(f"{url}/table/a.parquet")
+    command("ln", "-s", "a.parquet", f"{root}/table/b.parquet")
+    with pytest.raises(OSError, match="symbolic link"):
+        pd.read_parquet(f"{url}/table")
 
 
 @pytest.mark.parametrize("scheduler", ["threads", "processes"])
@@ -91,6 +99,18 @@ def test_a_failure_around_a_parquet_writer_keeps_the_old_file(fs, url):
         raise ZeroDivisionError
     del writer
     assert fs.cat_file(f"{url}/table") == b"old"
+
+
+@pytest.mark.parametrize("status", [0, 3])
+def test_the_destructor_of_an_arrow_stream_saves_only_a_successful_program(fs, root, status):
+    code = f"""
+        from pyarrow.fs import FSSpecHandler, PyFileSystem
+        stream = PyFileSystem(FSSpecHandler(fs)).open_output_stream("{root}/file", buffer_size=100)
+        stream.write(b"data")
+        sys.exit({status})
+    """
+    python(code, status)
+    assert fs.cat(root, recursive=True) == ({} if status else {f"{root}/file": b"data"})
 
 
 @pytest.mark.parametrize("kind", ["parquet", "csv"])

@@ -23,6 +23,10 @@ OPENERS = {
     "closing": lambda fs, path: closing(fs.open(path, "wb")),
     "fsspec": lambda fs, path: fsspec.open(f"doldam://{path}", "wb"),
     "fsspec-gzip-text": lambda fs, path: fsspec.open(f"doldam://{path}", "wt", compression="gzip"),
+    "simplecache": lambda fs, path: fsspec.open(f"simplecache::doldam://{path}", "wb"),
+    "filecache-gzip-text": lambda fs, path: fsspec.open(f"filecache::doldam://{path}", "wt", compression="gzip"),
+    "blockcache": lambda fs, path: fsspec.open(f"blockcache::doldam://{path}", "wb"),
+    "simplecache-dir": lambda fs, path: fsspec.open(f"simplecache::dir://{path[1:]}::doldam:///", "wb"),
 }
 
 
@@ -52,37 +56,71 @@ def test_an_exception_keeps_the_old_file(fs, path, how):
     for kind in (ZeroDivisionError, KeyboardInterrupt, SystemExit):
         with pytest.raises(kind), OPENERS[how](fs, path) as file:
             write(file)
-            raise kind
+            raise kind(3)
         del file
         assert fs.cat_file(path) == OLD
 
 
-# Python 3.13 cannot finalize a GzipFile in a cycle, whatever file it wraps.
-@pytest.mark.filterwarnings("ignore:Exception ignored in. <gzip")
-@pytest.mark.parametrize("in_cycle", [False, True], ids=["dropped", "cycle"])
-@pytest.mark.parametrize("how", OPENERS)
-def test_garbage_collection_keeps_the_old_file_and_warns(fs, path, how, in_cycle):
-    with pytest.warns(ResourceWarning, match=path):
-        owner = [OPENERS[how](fs, path)]
-        write(owner[0].__enter__())
-        if in_cycle:
-            owner.append(owner)
-        del owner
-        gc.collect()
+@pytest.mark.parametrize("cache", ["simplecache", "filecache"])
+@pytest.mark.parametrize("opener", [fsspec.open, lambda url, mode: fsspec.open_files([url], mode)])
+def test_a_cache_keeps_no_fragment_and_can_seek(fs, path, cache, opener):
+    url = f"{cache}::doldam://{path}"
+    with pytest.raises(ZeroDivisionError), opener(url, "wb") as opened:
+        write(opened[0] if isinstance(opened, list) else opened)
+        raise ZeroDivisionError
+    with fsspec.open(url) as file:
+        assert file.read() == fs.cat_file(path) == OLD
+    with opener(url, "wb") as opened:
+        file = opened[0] if isinstance(opened, list) else opened
+        file.write(b"few")
+        file.seek(0)
+        file.write(b"n")
+    assert fs.cat_file(path) == b"new"
+
+
+@pytest.mark.parametrize(
+    "wrap", [io.TextIOWrapper, io.BufferedWriter, lambda it: io.TextIOWrapper(io.BufferedWriter(it))]
+)
+def test_closing_a_file_before_its_wrapper_saves_the_buffered_bytes(fs, path, wrap):
+    gc.collect()
+    with fs.open(path, "wb") as file:
+        wrapper = wrap(file)
+        wrapper.write("new" if isinstance(wrapper, io.TextIOBase) else b"new")
+    assert fs.cat_file(path) == b"new"
+
+
+def test_the_transaction_of_a_cache_saves_only_closed_files(fs, path):
+    cache = fsspec.filesystem("simplecache", fs=fs, skip_instance_cache=True)
+    with pytest.raises(ValueError, match="not closed"), cache.transaction:
+        cache.open(path, "wb").write(b"new")
     assert fs.cat_file(path) == OLD
+    with cache.transaction:
+        cache.pipe_file(path, b"new")
+        assert fs.cat_file(path) == OLD
+    assert fs.cat_file(path) == b"new"
+
+
+def test_a_dropped_wrapper_leaves_the_decision_to_the_owner_of_the_file(fs, path):
+    with fs.open(path, "wb") as file:
+        io.TextIOWrapper(file).write("new")
+        assert fs.cat_file(path) == OLD
+    assert fs.cat_file(path) == b"new"
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("mode", ["wb", "w"])
 def test_an_exit_keeps_the_old_file_and_frees_the_reserved_space(new_cluster, mode):
     new_cluster(racks=["/r1"]).run("put", "-", "/file", stdin=OLD)
-    python(f"""
+    python(
+        f"""
         from cluster import wait_until
         from support import record
         file = fs.open("/file", {mode!r})
         file.write({b"x" if mode == "wb" else "x"!r} * {4 * MIB})
         wait_until("space is reserved", lambda: record("admin", "report")["open_files"]["reserved"])
-    """)
+    """,
+        1,
+    )
     assert command("cat", "/file") == OLD
     assert record("admin", "report")["open_files"]["reserved"] == 0
 
@@ -95,7 +133,7 @@ def test_kill_9_keeps_the_old_file_and_does_not_block_the_next_save(fs, path):
     assert fs.cat_file(path) == NEW
 
 
-@pytest.mark.parametrize("how", ["binary", "text", "fsspec"])
+@pytest.mark.parametrize("how", ["binary", "text", "fsspec", "simplecache"])
 def test_an_exception_handler_can_save(fs, path, how):
     try:
         raise KeyboardInterrupt

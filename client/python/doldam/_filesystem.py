@@ -1,5 +1,6 @@
 """The fsspec file system."""
 
+import contextlib
 import errno
 import io
 import os
@@ -15,9 +16,12 @@ from fsspec.callbacks import DEFAULT_CALLBACK, Callback  # type: ignore[import-u
 from fsspec.core import compr, get_compression  # type: ignore[import-untyped]
 from fsspec.transaction import Transaction  # type: ignore[import-untyped]
 
+from . import _native
 from ._connection import VARIABLES, Connection, Path, connections, number_variable, resolve, split_url
+from ._ending import report_if_ignored
 from ._reader import DoldamReader
-from ._tree import Info, LocalFiles, Paths, Step, StrictFileSystem, as_list, plan
+from ._transaction import DoldamTransaction
+from ._tree import Info, LocalFiles, Paths, Step, StrictFileSystem, as_list, explain_brackets, is_link, link_error, plan
 from ._writer import CompressedWriter, DoldamWriter
 
 if TYPE_CHECKING:
@@ -37,36 +41,16 @@ def _choice(option: str, value: str, *allowed: str) -> str:
     return value
 
 
+def _report_if_ignored(path: str, error: OSError) -> None:
+    if not isinstance(error, FileExistsError):  # The caller has asked for that result.
+        report_if_ignored(path, error)
+
+
 class _Environment:
     """A class attribute with the current variables, so that fsspec reuses no file system after they change."""
 
     def __get__(self, instance: object, owner: type) -> list[str | None]:
         return [os.environ.get(name) for name in VARIABLES]
-
-
-class _Transaction(Transaction):  # type: ignore[misc]
-    """Completes its files one after another, and none unless all were closed successfully."""
-
-    pid: int | None = None
-
-    def start(self) -> None:
-        if self.files and self.fs._is_deferring():  # fsspec would forget these files.
-            raise RuntimeError("a transaction is already in progress, and transactions cannot be nested")
-        self.pid = os.getpid()
-        super().start()
-
-    def complete(self, commit: bool = True) -> None:
-        try:
-            if commit:
-                for file in self.files:
-                    file._check_intact()
-                    if not file.closed:
-                        raise ValueError(f"{file.path} is still open; close it before the transaction ends")
-                for file in self.files:
-                    file.commit()
-        finally:
-            if self.fs is not None:
-                super().complete(commit=False)
 
 
 class DoldamFileSystem(StrictFileSystem):
@@ -86,7 +70,7 @@ class DoldamFileSystem(StrictFileSystem):
 
     protocol = "doldam"
     root_marker = "/"
-    transaction_type = _Transaction
+    transaction_type = DoldamTransaction
     _environment = _Environment()
     _extra_tokenize_attributes = ("_environment",)
 
@@ -164,7 +148,20 @@ class DoldamFileSystem(StrictFileSystem):
     def info(self, path: Path, **kwargs: Any) -> Info:
         """Return name, size, type, mtime, created, mode, owner, group, ino, replication and digest."""
         path = self._path(path)
-        return self._client().stat(path)
+        try:
+            return self._client().stat(path)
+        except NotADirectoryError as error:
+            raise self._explain(error) from None
+
+    def _read_link(self, path: str) -> str:
+        return self._client().read_link(path)
+
+    def _explain(self, error: NotADirectoryError) -> OSError:
+        """A path through a symbolic link must not count as missing."""
+        with contextlib.suppress(FileNotFoundError):
+            if is_link(self._client().stat(error.filename)):
+                return link_error(error.filename, self._read_link(error.filename))
+        return error
 
     def ls(self, path: Path, detail: bool = True, **kwargs: Any) -> list[Any]:
         path = self._path(path)
@@ -192,7 +189,7 @@ class DoldamFileSystem(StrictFileSystem):
     def ukey(self, path: Path) -> str:
         """Return a file's BLAKE3 digest as `b3sum` prints it. Other entries get a hash of their status."""
         info = self.info(path)
-        if info["type"] != "file":
+        if info["type"] != "file" or is_link(info):
             return str(super().ukey(path))
         if info["digest"] is None:
             raise PermissionError(errno.EACCES, "the digest needs permission to read the file", info["name"])
@@ -233,14 +230,18 @@ class DoldamFileSystem(StrictFileSystem):
     def rm(self, path: Paths, recursive: bool = False, maxdepth: int | None = None) -> None:
         """Permanently delete each path, atomically unless `maxdepth` is set. An error does not stop the others."""
         paths = self._matches(path) if maxdepth is None else self.expand_path(path, recursive, maxdepth)
+        self._delete(paths, bool(recursive) and maxdepth is None)
+
+    def _delete(self, paths: list[str], recursive: bool) -> None:
         client = self._client()
         errors = []
         for name in sorted(paths, reverse=True):
             try:
-                client.delete(name, bool(recursive) and maxdepth is None)
+                client.delete(name, recursive)
             except ConnectionError:
                 raise
             except OSError as error:
+                explain_brackets(error)
                 errors.append(error)
         if errors:
             # Callers often ignore a missing file, so that error must not hide another.
@@ -339,7 +340,12 @@ class DoldamFileSystem(StrictFileSystem):
     ) -> DoldamReader | DoldamWriter:
         if _choice("mode", mode, "rb", "wb", "xb", "ab") == "rb":
             return DoldamReader(self, self._path(path))
-        return DoldamWriter(self, self._path(path), mode, autocommit, self._replicas(kwargs))
+        path = self._path(path)
+        try:
+            return DoldamWriter(self, path, mode, autocommit, self._replicas(kwargs), kwargs.get("_origin"))
+        except OSError as error:
+            _report_if_ignored(path, error)
+            raise
 
     def cat_file(self, path: Path, start: int | None = None, end: int | None = None, **kwargs: Any) -> bytes:
         """Return `content[start:end]`, with one namenode call."""
@@ -359,11 +365,22 @@ class DoldamFileSystem(StrictFileSystem):
         if recursive:
             depth = kwargs.get("maxdepth")
             paths = [file for name in paths for file in (self.find(name, depth) if self.isdir(name) else [name])]
-        if isinstance(path, str | os.PathLike) and paths == [self._path(path)]:
-            return self.cat_file(path, **kwargs)
-        requests = [(name, kwargs.get("start"), kwargs.get("end")) for name in paths]
-        results = zip(paths, self._client().read_many(requests, on_error == "raise"), strict=True)
+        try:
+            if isinstance(path, str | os.PathLike) and paths == [self._path(path)]:
+                return self.cat_file(path, **kwargs)
+            requests = [(name, kwargs.get("start"), kwargs.get("end")) for name in paths]
+            results = zip(paths, self._read_many(requests, on_error), strict=True)
+        except FileNotFoundError as error:
+            explain_brackets(error)
+            raise
         return {name: result for name, result in results if on_error != "omit" or isinstance(result, bytes)}
+
+    def _read_many(self, requests: list[tuple[str, int | None, int | None]], on_error: str) -> list[Any]:
+        try:
+            results = self._client().read_many(requests, on_error == "raise")
+        except NotADirectoryError as error:
+            raise self._explain(error) from None
+        return [self._explain(result) if type(result) is NotADirectoryError else result for result in results]
 
     def cat_ranges(
         self,
@@ -383,7 +400,7 @@ class DoldamFileSystem(StrictFileSystem):
         if not len(paths) == len(starts) == len(ends):
             raise ValueError(f"there are {len(paths)} paths, but {len(starts)} starts and {len(ends)} ends")
         requests = list(zip(map(self._path, paths), starts, ends, strict=True))
-        return self._client().read_many(requests, on_error == "raise")
+        return self._read_many(requests, on_error)
 
     def pipe_file(self, path: Path, value: "ReadableBuffer", mode: str = "overwrite", **kwargs: Any) -> None:
         overwrite = _choice("mode", mode, "overwrite", "create") == "overwrite"
@@ -393,9 +410,36 @@ class DoldamFileSystem(StrictFileSystem):
                 file.write(value)
         else:
             data = value if isinstance(value, bytes) else view.tobytes()
-            self._client().write(self._path(path), data, overwrite, self._replicas(kwargs))
+            try:
+                self._client().write(self._path(path), data, overwrite, self._replicas(kwargs))
+            except OSError as error:
+                _report_if_ignored(self._path(path), error)
+                raise
 
     # Transfers
+
+    def _copy_directory(self, target: Path, mode: int, group: str | None = None) -> None:
+        """Create a directory that is no more open than its source. As with `cp`, an existing one keeps its mode."""
+        target = self._path(target)
+        client = self._client()
+        try:
+            created = client.create_dir(target, mode | stat.S_IRWXU)
+        except FileNotFoundError:
+            client.mkdir(posixpath.dirname(target), True)
+            created = client.create_dir(target, mode | stat.S_IRWXU)
+        except (OSError, ValueError):
+            if self.isdir(target):
+                return
+            raise
+        # The group's bits apply to other users in another group. The directory is still empty.
+        if group not in (None, created["group"]):
+            common = mode & mode >> 3 & stat.S_IRWXO
+            if excess := created["mode"] & 0o077 & ~(common * 0o011):
+                self.chmod(target, created["mode"] & ~excess)
+
+    def _get_directory(self, source: Path, target: Path) -> None:
+        mode, _ = self._client().access_of_copy(self._path(source))
+        os.makedirs(target, mode | stat.S_IRWXU, exist_ok=True)
 
     def cp_file(self, path1: Path, path2: Path, **kwargs: Any) -> None:
         """Copy a file on the datanodes. A transaction does not defer it: a write would not keep the copy private."""
@@ -404,7 +448,7 @@ class DoldamFileSystem(StrictFileSystem):
         except IsADirectoryError:
             if not self.isdir(path1):
                 raise
-            self.makedirs(path2, exist_ok=True)
+            self._copy_directory(path2, *self._client().access_of_copy(self._path(path1)))
 
     def copy(
         self,
@@ -420,7 +464,7 @@ class DoldamFileSystem(StrictFileSystem):
         for step in self._plan(path1, path2, recursive, maxdepth, moving=False):
             try:
                 if step.is_directory:
-                    self.makedirs(step.target, exist_ok=True)
+                    self._copy_directory(step.target, *self._client().access_of_copy(step.source))
                 else:
                     self.cp_file(step.source, step.target, **kwargs)
             except FileNotFoundError:
@@ -433,7 +477,7 @@ class DoldamFileSystem(StrictFileSystem):
         overwrite = _choice("mode", mode, "overwrite", "create") == "overwrite"
         rpath = self._path(rpath)
         if os.path.isdir(lpath):
-            self.makedirs(rpath, exist_ok=True)
+            self._copy_directory(rpath, _native.local_mode_of_copy(os.fspath(lpath)))
             return
         status = os.stat(lpath)
         if not stat.S_ISREG(status.st_mode):  # Opening a named pipe would wait for a writer.
@@ -444,7 +488,11 @@ class DoldamFileSystem(StrictFileSystem):
                 while data := source.read(self.blocksize):
                     callback.relative_update(target.write(data))
         else:
-            self._client().put(os.fspath(lpath), rpath, overwrite, self._replicas(kwargs), callback.relative_update)
+            try:
+                self._client().put(os.fspath(lpath), rpath, overwrite, self._replicas(kwargs), callback.relative_update)
+            except OSError as error:
+                _report_if_ignored(rpath, error)
+                raise
 
     def put(
         self,
@@ -479,7 +527,7 @@ class DoldamFileSystem(StrictFileSystem):
             raise ValueError("get cannot decompress to a path; pass an open file to get_file")
         info = self.info(rpath)
         if info["type"] == "directory":
-            os.makedirs(lpath, exist_ok=True)
+            self._get_directory(rpath, lpath)
             return
         os.makedirs(os.path.dirname(lpath) or ".", exist_ok=True)
         callback.set_size(info["size"])
@@ -498,7 +546,10 @@ class DoldamFileSystem(StrictFileSystem):
         callback.set_size(len(steps))
         for step in callback.wrap(steps):
             with callback.branched(step.source, step.target) as child:
-                self.get_file(step.source, step.target, callback=child, **kwargs)
+                if step.is_directory:
+                    self._get_directory(step.source, step.target)
+                else:
+                    self.get_file(step.source, step.target, callback=child, **kwargs)
 
 
 def _as_text(file: Any, options: dict[str, Any]) -> io.TextIOWrapper:

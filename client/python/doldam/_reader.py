@@ -31,7 +31,10 @@ class DoldamReader(io.RawIOBase):
     def __init__(self, fs: DoldamFileSystem, path: str) -> None:
         self.fs = fs
         self.path = path
-        self._reader = fs._client().open(path, None)
+        try:
+            self._reader = fs._client().open(path, None)
+        except NotADirectoryError as error:
+            raise fs._explain(error) from None
         self.details = self._reader.info
         self.size: int = self.details["size"]
         self._truncations = self._reader.truncations

@@ -7,12 +7,16 @@ import errno
 import glob
 import os
 import posixpath
+import re
+import stat
+import sys
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, NamedTuple
 
 from fsspec import AbstractFileSystem  # type: ignore[import-untyped]
+from fsspec.core import expand_paths_if_needed  # type: ignore[import-untyped]
 from fsspec.implementations.local import LocalFileSystem  # type: ignore[import-untyped]
-from fsspec.utils import other_paths  # type: ignore[import-untyped]
+from fsspec.utils import glob_translate, other_paths  # type: ignore[import-untyped]
 
 from ._connection import Path
 
@@ -26,6 +30,24 @@ def as_list(paths: Paths) -> list[str]:
     return [os.fspath(paths)] if isinstance(paths, str | os.PathLike) else [os.fspath(path) for path in paths]
 
 
+def is_link(info: Info) -> bool:
+    return stat.S_ISLNK(info.get("mode", 0))
+
+
+def link_error(link: str, target: str) -> OSError:
+    return OSError(errno.ELOOP, f"is a symbolic link to {target}, which is not followed; use the target's path", link)
+
+
+def explain_brackets(error: OSError) -> None:
+    names = str(error.filename).split("/")
+    if error.errno == errno.ENOENT and any(re.fullmatch(r"[^*?]*\[[^*?]+][^*?]*", name) for name in names):
+        error.strerror = f"{error.strerror} (brackets alone do not make a pattern; for one, pass the result of glob)"
+
+
+def _has_wildcard(text: str) -> bool:
+    return "*" in text or "?" in text
+
+
 def _raise_unless_absent(error: OSError) -> None:
     if not isinstance(error, _ABSENT):
         raise error
@@ -33,6 +55,9 @@ def _raise_unless_absent(error: OSError) -> None:
 
 class StrictFileSystem(AbstractFileSystem):  # type: ignore[misc]
     """A file system whose searches raise every error except that a path does not exist."""
+
+    def _read_link(self, path: str) -> str:
+        raise NotImplementedError
 
     def _kind(self, path: Path) -> str | None:
         try:
@@ -62,9 +87,45 @@ class StrictFileSystem(AbstractFileSystem):  # type: ignore[misc]
         on_error = kwargs.setdefault("_on_error", on_error)
         yield from super().walk(path, maxdepth, topdown, on_error, **kwargs)
 
+    def find(
+        self, path: Path, maxdepth: int | None = None, withdirs: bool = False, detail: bool = False, **kwargs: Any
+    ) -> Any:
+        links = kwargs.pop("_links", None)
+        found = super().find(path, maxdepth, withdirs, detail, **kwargs)
+        if links is not None:
+            is_link_mode = stat.S_ISLNK  # Calling `is_link` would slow down `glob`.
+            links += [name for name, info in found.items() if info and is_link_mode(info["mode"])]
+        return found
+
+    def glob(self, path: Path, maxdepth: int | None = None, **kwargs: Any) -> Any:
+        """Find the matches of a pattern. A symbolic link that could hide further matches raises an error."""
+        path = os.fspath(path)
+        if sys._getframe(1).f_code is expand_paths_if_needed.__code__ and not self._is_pattern(path):
+            return [self._strip_protocol(path)]  # `fsspec.open_files` takes every name with a bracket for a pattern.
+        links: list[str] = []
+        found = super().glob(path, maxdepth, _links=links, **kwargs)
+        if links and (unmatched := set(links).difference(found)):
+            self._check_links(sorted(unmatched), self._strip_protocol(path) + ("/" if path.endswith("/") else ""))
+        return found
+
+    def _check_links(self, links: list[str], pattern: str) -> None:
+        """Accept a link where the pattern has a directory only if it leads to a file, or to a searched directory."""
+        slashes = [index for index, character in enumerate(pattern) if character == "/" and index]
+        directories = [re.compile(glob_translate(pattern[:index])) for index in slashes]
+        for link in links:
+            if not (matching := [directory for directory in directories if directory.match(link)]):
+                continue
+            text = self._read_link(link)
+            target = posixpath.normpath(posixpath.join(posixpath.dirname(link), text))
+            kind = self._kind(target)
+            is_file = kind == "file" and not is_link(self.info(target))
+            is_searched = kind is not None and all(directory.match(target) for directory in matching)
+            if not (is_file or is_searched):
+                raise link_error(link, text)
+
     def _is_pattern(self, path: str) -> bool:
-        """An existing name is never a pattern. Otherwise, deleting `a[1]` would delete `a1`."""
-        return glob.has_magic(path) and not self.exists(path)
+        """Brackets alone make no pattern, and neither does an existing name. Deleting `a[1]` must not delete `a1`."""
+        return _has_wildcard(path) and not self.exists(path)
 
     def _split_pattern(self, pattern: str) -> tuple[str, str]:
         """Return the leading directories that are not a pattern, with a final slash, and the rest."""
@@ -75,9 +136,10 @@ class StrictFileSystem(AbstractFileSystem):  # type: ignore[misc]
         return base, pattern.removeprefix(base)
 
     def _expand(self, url: str, maxdepth: int | None = None) -> dict[str, Info]:
-        """Like `glob`, but `run[1]/*` means the entries of `run[1]` if that exists."""
+        """Like `glob`, but `run[1]/*` means the entries of `run[1]`."""
         base, rest = self._split_pattern(self._strip_protocol(url))
-        pattern = glob.escape(base) + rest + ("/" if url.endswith("/") else "")
+        names = [name if _has_wildcard(name) else glob.escape(name) for name in rest.split("/")]
+        pattern = glob.escape(base) + "/".join(names) + ("/" if url.endswith("/") else "")
         return dict(self.glob(pattern, maxdepth=maxdepth, detail=True))
 
     def _matches(self, paths: Paths) -> list[str]:
@@ -95,10 +157,16 @@ class StrictFileSystem(AbstractFileSystem):  # type: ignore[misc]
         if is_pattern:
             found = self._expand(path, maxdepth)
             if not found:
-                raise FileNotFoundError(errno.ENOENT, "no file or directory matches", path)
+                missing = FileNotFoundError(errno.ENOENT, "no file or directory matches", path)
+                explain_brackets(missing)
+                raise missing
             maxdepth = None if maxdepth is None else maxdepth - 1
         else:
-            found = {self._strip_protocol(path): self.info(path)}
+            try:
+                found = {self._strip_protocol(path): self.info(path)}
+            except FileNotFoundError as error:
+                explain_brackets(error)
+                raise
         if recursive and maxdepth != 0:
             for name in [name for name, info in found.items() if info["type"] == "directory"]:
                 found |= self.find(name, maxdepth=maxdepth, withdirs=True, detail=True)
@@ -118,11 +186,23 @@ class StrictFileSystem(AbstractFileSystem):  # type: ignore[misc]
 class LocalFiles(StrictFileSystem, LocalFileSystem):  # type: ignore[misc]
     """The local side of `put` and `get`."""
 
+    def _read_link(self, path: str) -> str:
+        return os.readlink(path)
+
 
 class Step(NamedTuple):
     source: str
     target: str
     is_directory: bool
+
+
+def _add_parents(steps: dict[str, Step], step: Step, limit: str) -> None:
+    """Add the directories below `limit` that a pattern or `maxdepth` left out, so that they get their modes."""
+    target = posixpath.dirname(step.target)
+    if len(target) > len(limit) and target not in steps:
+        parent = Step(posixpath.dirname(step.source), target, True)
+        _add_parents(steps, parent, limit)
+        steps[target] = parent
 
 
 def plan(
@@ -158,6 +238,7 @@ def plan(
         directories = {item for item, info in found.items() if info["type"] == "directory"}
         if not (paths := sorted(found if has_directories else found.keys() - directories)):
             continue
+        limit = root
         if rest in ("*", "**", "**/*"):
             # fsspec would drop the name of a subdirectory that is the only entry.
             mapped = [root.rstrip("/") + item[len(base) - 1 :] for item in paths]
@@ -168,8 +249,11 @@ def plan(
             is_contents = name.endswith("/") and path in directories and not moving
             base = posixpath.dirname(path) if into and not is_contents else path
             mapped = [root.rstrip("/") + item[len(base.rstrip("/")) :] for item in paths]
+            limit = posixpath.dirname(root.rstrip("/") + path[len(base.rstrip("/")) :])
         for source, target in zip(paths, mapped, strict=True):
             step = Step(source, target or "/", source in directories)
+            if not moving:
+                _add_parents(steps, step, limit)
             other = steps.setdefault(step.target, step)
             if other != step and (moving or not (other.is_directory and step.is_directory)):
                 raise ValueError(f"both {other.source} and {source} would become {target}; name a target for each")

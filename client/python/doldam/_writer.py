@@ -1,25 +1,23 @@
 """Files that are open for writing.
 
 Wrappers such as `TextIOWrapper` and `fsspec.open` also call `close()` after an exception, and when they are garbage
-collected. So `close()` checks why it was called before it completes a file.
+collected. So `close()` checks why it was called before it completes a file. `_ending` handles files that stay open.
 """
 
 from __future__ import annotations
 
-import atexit
-import contextlib
 import errno
 import io
-import logging
 import os
 import sys
 import threading
-import warnings
-import weakref
-from types import FrameType, TracebackType
+from types import TracebackType
 from typing import TYPE_CHECKING, BinaryIO, NoReturn
 
 from . import _native
+from ._ending import Origin, Outcome, report_loss
+from ._finalizers import callers, is_collected_early, is_exiting, is_in_finalizer
+from ._wrappers import Buffers
 
 if TYPE_CHECKING:
     from _typeshed import ReadableBuffer
@@ -29,51 +27,49 @@ if TYPE_CHECKING:
 # Another thread can change any buffer but `bytes` once the GIL is released, so those are copied in such pieces.
 _PIECE_BYTES = 2 << 20
 
-_log = logging.getLogger("doldam")
-_writers: weakref.WeakValueDictionary[int, DoldamWriter] = weakref.WeakValueDictionary()
-
-
-def _is_in_finalizer() -> bool:
-    """Return whether the caller was reached from `__del__`, or from the `close()` that finalizes an `io` object."""
-    frame: FrameType | None = sys._getframe(2)
-    while frame is not None:
-        name = frame.f_code.co_name
-        owner = frame.f_locals.get("self") if name == "close" else None
-        if name == "__del__" or (isinstance(owner, io.IOBase) and getattr(owner, "_finalizing", False)):
-            return True
-        frame = frame.f_back
-    return False
-
 
 class DoldamWriter(io.RawIOBase):
     """A file that appears, and replaces the old one, when `close()` succeeds. Writes are never short.
 
-    An exception, garbage collection and the end of the process all discard what was not published.
+    An exception discards what was not published. A file that is never closed is saved only if it replaces nothing.
+    Otherwise the process exits with status 1.
     """
 
     # None once the write has ended. It has succeeded unless `_failure` gives a reason.
     _writer: _native.Writer | None = None
     _failure: str | None = None
+    _buffers: Buffers | None = None
+    _is_complete = False
     _is_discarded = False
+    _is_finalized = False
     _is_wrapper_finalizing = False
 
-    def __init__(self, fs: DoldamFileSystem, path: str, mode: str, autocommit: bool, replication: int | None) -> None:
+    def __init__(
+        self,
+        fs: DoldamFileSystem,
+        path: str,
+        mode: str,
+        autocommit: bool,
+        replication: int | None,
+        origin: Origin | None = None,
+    ) -> None:
         self.fs = fs
         self.path = path
         self.mode = mode
         self.autocommit = autocommit
-        self._pid = os.getpid()
+        self._origin = origin or Origin()
         self._lock = threading.RLock()
-        # An exception handler or a finalizer may save a file of its own.
-        self._earlier_exception = sys.exception()
-        self._is_from_finalizer = _is_in_finalizer()
+        self._earlier_exception = sys.exception() if id(sys.exception()) == self._origin.exception_id else None
         client = fs._client()
         self._writer = (
             client.append(path, replication) if mode == "ab" else client.create(path, mode == "wb", replication)
         )
+        self._outcome = Outcome(self, path, self._writer, self._origin)
+        self._on_drop = _native.OnDrop(self._outcome.file_dropped)
         self._length = self._writer.initial_length
         self._is_writing = False
-        _writers[id(self)] = self
+        if not autocommit:
+            self._outcome.doubt = "it was never committed"
 
     def __repr__(self) -> str:
         return f"<DoldamWriter {self.path!r}>"
@@ -81,10 +77,13 @@ class DoldamWriter(io.RawIOBase):
     def __reduce__(self) -> NoReturn:
         raise TypeError(f"cannot pickle {self.path}, which is open for writing; pass its URL instead")
 
+    def _is_own(self) -> bool:
+        return self._origin.pid == os.getpid()
+
     def _check_intact(self) -> None:
         if self._failure is not None:
             raise OSError(errno.ECANCELED, f"the write has ended because {self._failure}; write it again", self.path)
-        if self._writer is not None and self._pid != os.getpid():
+        if self._writer is not None and self._origin.pid != os.getpid():
             raise OSError(
                 errno.EBADF, "opened for writing before the fork; only the parent process can use it", self.path
             )
@@ -101,31 +100,33 @@ class DoldamWriter(io.RawIOBase):
         if self._is_writing:
             raise RuntimeError(f"{self.path}: reentrant call during write()")
 
-    def _abort(self, reason: str, wait: bool = True) -> None:
+    def _new_exception(self) -> BaseException | None:
+        """Return the exception that is being handled, if it was raised after `open`."""
+        error = sys.exception()
+        return None if error is self._earlier_exception else error
+
+    def _abort(self, reason: str) -> None:
         """End the write. The file stays open, because wrappers would skip the `close()` that reports the failure."""
         if (writer := self._writer) is not None:
-            self._failure = reason
+            self._failure = self._outcome.doubt = reason
             self._writer = self._earlier_exception = None
-            if wait and self._pid == os.getpid():
+            if self._is_own():
                 writer.abort()
 
-    def _abandon(self, reason: str) -> None:
-        """End a write that has no caller to raise an exception to."""
-        is_lost = self._writer is not None and self._pid == os.getpid()
-        self._abort(reason, wait=False)
-        if is_lost:
-            message = f"{self.path}: the write was discarded because {reason}; only close() saves a file"
-            _log.warning("%s", message)  # Python hides a ResourceWarning by default.
-            warnings.warn(message, ResourceWarning, stacklevel=3)
+    def _fail(self, error: BaseException) -> None:
+        """End the write because of an exception that the caller passes on."""
+        try:
+            self._abort(f"{error!r} was raised while the file was open")
+        finally:
+            self._outcome.interrupted(error)
 
-    def _interrupt(self, error: BaseException) -> None:
-        reason = f"{type(error).__name__} was raised while the file was open"
-        is_silent = isinstance(error, SystemExit | GeneratorExit | StopIteration)
-        if is_silent and self._writer is not None and self._pid == os.getpid():
-            _log.warning("%s: the write was discarded because %s", self.path, reason)
-        self._abort(reason)
+    def _check_wrapper(self, wrapper: object) -> None:
+        if is_collected_early(wrapper):
+            self._outcome.doubt = "it was never closed, and its wrapper was collected in a reference cycle; use `with`"
 
     def writable(self) -> bool:
+        self._buffers = self._buffers or Buffers()
+        self._buffers.add_newest()
         return True
 
     def readinto(self, buffer: object, /) -> int:
@@ -136,9 +137,18 @@ class DoldamWriter(io.RawIOBase):
 
     def write(self, data: ReadableBuffer, /) -> int:
         with memoryview(data) as view:
-            if self._is_wrapper_finalizing or (self._failure is not None and self._is_collected()):
+            if self._is_finalized:
+                for frame in callers(sys._getframe(1)):
+                    if frame.f_code.co_name == "close":
+                        self._check_wrapper(frame.f_locals.get("self"))
+            if (self._failure is not None or self._is_wrapper_finalizing) and self._ignores_writes():
                 return view.nbytes
-            writer = self._opened()
+            try:
+                writer = self._opened()
+            except ValueError:
+                if self._is_complete and view.nbytes:
+                    self._report_late_write()
+                raise
             with self._lock:
                 self._check_idle()
                 try:
@@ -157,6 +167,16 @@ class DoldamWriter(io.RawIOBase):
                 finally:
                     self._is_writing = False
             return view.nbytes
+
+    def _report_late_write(self) -> None:
+        if self._is_own() and (is_in_finalizer() or is_exiting()):
+            self._is_complete = False
+            report_loss(f"the end of {self.path}", "the file was closed before its wrapper; close the wrapper first")
+
+    def _ignores_writes(self) -> bool:
+        """A finalizer need not report a failure again, or write the bytes that belong to the parent process."""
+        is_over = self._failure is not None or not self._is_own()
+        return is_over and (self._is_wrapper_finalizing or self._is_collected())
 
     def flush(self) -> None:
         """Do nothing. Libraries flush unfinished files, which must not replace the old ones. See `publish()`."""
@@ -183,19 +203,21 @@ class DoldamWriter(io.RawIOBase):
         """
         if self._is_discarded or (self.closed and self._failure is None):
             return
-        error = sys.exception()
+        if self._is_wrapper_finalizing or self._is_collected():
+            # Other wrappers may still write. The outcome is decided when this object is deallocated.
+            self._is_wrapper_finalizing = False
+            return
+        error = self._new_exception()
         try:
-            if self._is_wrapper_finalizing or self._is_collected():
-                self._is_wrapper_finalizing = False
-                self._abandon("its wrapper was garbage collected")
-            elif error is not None and error is not self._earlier_exception:
+            if error is not None:
                 if self._writer is not None:
                     error.add_note(f"{self.path} was not saved, because it was closed during this exception")
-                self._interrupt(error)
+                self._fail(error)
                 # Returning would report success, and another exception would hide this one from its handlers.
                 raise error
-            else:
-                self._finish(self.autocommit)
+            if self._outcome.has_crashed():
+                self._abort("the program failed before it closed the file")
+            self._finish(self.autocommit)
         finally:
             del error
             super().close()
@@ -210,22 +232,28 @@ class DoldamWriter(io.RawIOBase):
         try:
             self._abort("it was discarded")
         finally:
+            self._outcome.settle()
             super().close()
 
     def _finish(self, complete: bool) -> None:
         try:
             self._check_intact()
-            if self._pid == os.getpid():
+            if self._is_own():
+                if self._buffers is not None and not self.closed:
+                    self._buffers.flush_into(self)
                 with self._lock:
                     self._check_intact()
                     self._check_idle()
                     if self._writer is not None and complete:
                         self._writer.complete()
                         self._writer = self._earlier_exception = None
+                        self._is_complete = True
+                        self._outcome.settle()
                     elif self._writer is not None:
                         self._writer.release_memory()
         except BaseException as error:
             self._abort(f"close() failed with {error!r}")
+            self._fail(error)
             raise
         finally:
             super().close()
@@ -234,25 +262,25 @@ class DoldamWriter(io.RawIOBase):
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         if error is not None:
-            self._interrupt(error)
+            self._fail(error)
             self.discard()
         elif not self._is_discarded:
             self._finish(self.autocommit)
 
     def _is_collected(self) -> bool:
-        return not self._is_from_finalizer and _is_in_finalizer()
+        return self._outcome.is_left_to_exit or (not self._origin.is_finalizer and is_in_finalizer())
 
     def _dealloc_warn(self, wrapper: object) -> None:
         """CPython's text and buffered wrappers call this when they are finalized, before they flush and close."""
         self._is_wrapper_finalizing = True
+        self._check_wrapper(wrapper)
 
     def __del__(self) -> None:
-        if self._writer is not None:
-            self._abandon("the file was garbage collected")
+        self._is_finalized = True
 
 
 class CompressedWriter(io.BufferedIOBase):
-    """Closes the file after its compressor. Most compressors leave it open, which would discard it."""
+    """Closes the file after its compressor. Most compressors leave it open."""
 
     def __init__(self, compressor: BinaryIO, file: DoldamWriter) -> None:
         self._compressor = compressor
@@ -271,7 +299,7 @@ class CompressedWriter(io.BufferedIOBase):
         try:
             self._compressor.write(data)
         except BaseException as error:
-            self._file._interrupt(error)
+            self._file._abort(f"write() failed with {error!r}")
             raise
         return count
 
@@ -282,7 +310,7 @@ class CompressedWriter(io.BufferedIOBase):
         except BaseException as error:
             # Otherwise the file reports its first failure.
             if self._file._failure is None:
-                self._file._interrupt(error)
+                self._file._fail(error)
                 raise
         finally:
             super().close()
@@ -302,12 +330,3 @@ class CompressedWriter(io.BufferedIOBase):
     def _dealloc_warn(self, wrapper: object) -> None:
         self._finalizing = True
         self._file._dealloc_warn(wrapper)
-
-
-# Registered after the handler of `_connection`, so it runs first, and that one waits for these aborts.
-@atexit.register
-def _abandon_all() -> None:
-    for reference in _writers.valuerefs():
-        if (writer := reference()) is not None:
-            with contextlib.suppress(ResourceWarning):  # A filter may turn it into an exception.
-                writer._abandon("the program exited")

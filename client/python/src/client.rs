@@ -1,5 +1,6 @@
 //! A connection to a cluster, and its operations on paths.
 
+use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,6 +10,7 @@ use doldam_client::{
     ClientConfig, ClientError, CopyOptions, Credentials, GetOptions, InodeId, Permissions,
     PinnedPath, Progress, PutOptions, WriteOptions,
 };
+use doldam_runtime::local_acl::LocalAcl;
 use futures::TryStreamExt;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
@@ -48,6 +50,12 @@ pub(crate) fn read_credentials(py: Python<'_>, path: PathBuf) -> PyResult<String
 #[pyfunction]
 pub(crate) fn namenodes_of(credentials: &str) -> PyResult<Vec<String>> {
     Ok(credentials.parse::<Credentials>().map_err(error::of_credentials)?.namenodes)
+}
+
+/// Returns the mode for a copy of a local file or directory that does not get its ACL.
+#[pyfunction]
+pub(crate) fn local_mode_of_copy(path: PathBuf) -> PyResult<u32> {
+    Ok(LocalAcl::read(&path)?.limit_mode(path.metadata()?.mode() & 0o777))
 }
 
 #[pyclass(frozen, module = "doldam._native")]
@@ -98,6 +106,27 @@ impl Client {
         wait(py, self.0.get()?.mkdir(path, parents))
     }
 
+    /// Creates one directory with `mode` minus the umask.
+    fn create_dir(&self, py: Python<'_>, path: &str, mode: u32) -> PyResult<Info> {
+        let client = self.0.get()?;
+        let permissions = permissions(mode)?.with_umask(client.config().umask);
+        Ok(Info::new(path.to_owned(), wait(py, client.create_dir(path, permissions))?.status))
+    }
+
+    /// Returns the mode for a copy of `path` that does not get its ACL, and the group of `path`.
+    fn access_of_copy(&self, py: Python<'_>, path: &str) -> PyResult<(u32, String)> {
+        let client = self.0.get()?;
+        wait(py, async {
+            let status = client.stat(path).await?;
+            let acl = client.acl_of(path, &status).await?;
+            Ok((acl.limit_mode(status.permissions.bits() & 0o777), status.group))
+        })
+    }
+
+    fn read_link(&self, py: Python<'_>, path: &str) -> PyResult<String> {
+        wait(py, self.0.get()?.read_link(path))
+    }
+
     fn rename(&self, py: Python<'_>, source: &str, target: &str) -> PyResult<()> {
         wait(py, self.0.get()?.rename(source, target, true))
     }
@@ -119,10 +148,7 @@ impl Client {
     }
 
     fn chmod(&self, py: Python<'_>, path: &str, mode: u32) -> PyResult<()> {
-        let permissions = Permissions::new(mode).ok_or_else(|| {
-            PyValueError::new_err(format!("invalid mode {mode:#o}: expected at most 0o1777"))
-        })?;
-        wait(py, self.0.get()?.set_permissions(path, permissions))
+        wait(py, self.0.get()?.set_permissions(path, permissions(mode)?))
     }
 
     fn open(&self, py: Python<'_>, path: &str, inode: Option<u64>) -> PyResult<Reader> {
@@ -151,8 +177,9 @@ impl Client {
         overwrite: bool,
         replication: Option<u32>,
     ) -> PyResult<Writer> {
-        let file = self.0.get()?.create(path).options(new_file(overwrite, replication));
-        Writer::new(py, wait(py, file.open())?)
+        let client = self.0.get()?;
+        let file = client.create(path).options(new_file(overwrite, replication));
+        Writer::new(py, client, wait(py, file.open())?)
     }
 
     /// Creates the file if it is missing.
@@ -171,7 +198,7 @@ impl Client {
                 opened => opened,
             }
         };
-        Writer::new(py, wait(py, open)?)
+        Writer::new(py, client, wait(py, open)?)
     }
 
     fn write(
@@ -229,6 +256,12 @@ impl Client {
             client.get_file(source, &target, options)
         })
     }
+}
+
+fn permissions(mode: u32) -> PyResult<Permissions> {
+    Permissions::new(mode).ok_or_else(|| {
+        PyValueError::new_err(format!("invalid mode {mode:#o}: expected at most 0o1777"))
+    })
 }
 
 /// Writes are shared, so that a restarted job need not wait for the lease of its killed predecessor.

@@ -9,10 +9,13 @@
 mod batch;
 mod client;
 mod error;
+mod exit;
 mod gate;
+mod on_drop;
 mod process;
 mod reader;
 mod status;
+mod write;
 mod writer;
 
 use pyo3::prelude::*;
@@ -22,11 +25,16 @@ use pyo3::prelude::*;
 fn native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add("VERSION", env!("CARGO_PKG_VERSION"))?;
     module.add_class::<client::Client>()?;
+    module.add_class::<on_drop::OnDrop>()?;
     module.add_class::<reader::Reader>()?;
     module.add_class::<writer::Writer>()?;
+    module.add_function(wrap_pyfunction!(client::local_mode_of_copy, module)?)?;
     module.add_function(wrap_pyfunction!(client::namenode_address, module)?)?;
     module.add_function(wrap_pyfunction!(client::namenodes_of, module)?)?;
     module.add_function(wrap_pyfunction!(client::read_credentials, module)?)?;
+    module.add_function(wrap_pyfunction!(exit::end_writes, module)?)?;
+    module.add_function(wrap_pyfunction!(exit::exit_handlers, module)?)?;
+    module.add_function(wrap_pyfunction!(exit::record_loss, module)?)?;
     module.add_function(wrap_pyfunction!(process::pause, module)?)?;
     module.add_function(wrap_pyfunction!(process::resume, module)?)
 }

@@ -81,6 +81,12 @@ impl Process {
         Ok(self.runtime.get_or_init(|| runtime))
     }
 
+    /// Runs `work` after the interpreter has ended, on a new thread: this one has lost its thread-local variables.
+    pub(crate) fn run_at_exit<T: Send>(&self, work: impl Future<Output = T> + Send) -> Option<T> {
+        let run = || Some(self.runtime(1).ok()?.block_on(work));
+        thread::scope(|scope| thread::Builder::new().spawn_scoped(scope, run).ok()?.join().ok()?)
+    }
+
     /// Polls `work` until it is ready, or signals are due.
     fn advance<T>(
         &self,
@@ -141,7 +147,7 @@ pub(crate) fn wait_and_report<T: Send>(
     let process = local.process;
     let threads = process.limits(py)?.threads;
     loop {
-        let work = local.get_mut()?.as_mut();
+        let work = local.own_mut().ok_or_else(inherited)?.as_mut();
         if let Poll::Ready(result) = py.detach(|| process.advance(threads, work))? {
             return result.map_err(|error| error::of_client(&error));
         }
@@ -202,9 +208,9 @@ impl<T> Local<T> {
         self.value.as_ref().filter(|_| !self.is_inherited()).ok_or_else(inherited)
     }
 
-    fn get_mut(&mut self) -> PyResult<&mut T> {
-        self.get()?;
-        self.value.as_mut().ok_or_else(inherited)
+    /// Returns `None` if the value is inherited.
+    pub(crate) fn own_mut(&mut self) -> Option<&mut T> {
+        if self.is_inherited() { None } else { self.value.as_mut() }
     }
 }
 

@@ -25,7 +25,7 @@ impl Info {
         let (kind, file_type) = if status.is_dir() {
             ("directory", 0o040_000)
         } else if status.is_link() {
-            ("link", 0o120_000)
+            ("file", 0o120_000) // Libraries silently skip entries of any other type.
         } else {
             ("file", 0o100_000)
         };

@@ -1,132 +1,83 @@
-//! A file that is being written, within the memory limit of all writers of the process.
-//!
-//! A writer that finds the limit exceeded releases its own memory. It never waits for another writer, which may belong
-//! to the same thread.
+//! Python's handle of a write.
 
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::sync::Arc;
 
-use doldam_client::{ClientError, FileWriter};
-use doldam_proto::limits::FRAME_PAYLOAD_BYTES;
+use doldam_client::{Client, FileWriter};
 use pyo3::prelude::*;
-use tokio::sync::Mutex;
 
+use crate::exit::Ledger;
 use crate::process::{Local, Process, wait, wait_if_needed};
+use crate::write::{Share, Write};
 
 /// The largest write that is copied with the GIL.
 const SMALL_BYTES_MAX: usize = 64 << 10;
-/// How long an abort may delay the exception that caused it. It then continues in the background.
-const ABORT_WAIT: Duration = Duration::from_secs(2);
-const ENDED: ClientError = ClientError::Stopped { operation: "write" };
 
-/// Dropping it aborts the write in the background.
+/// The write stays in the [`Ledger`] until it is completed or settled.
 #[pyclass(frozen, module = "doldam._native")]
 pub(crate) struct Writer {
-    open: Local<Mutex<Option<Box<Open>>>>,
+    write: Local<Arc<Write>>,
+    id: u64,
     #[pyo3(get)]
     initial_length: u64,
 }
 
 impl Writer {
-    pub(crate) fn new(py: Python<'_>, file: FileWriter) -> PyResult<Self> {
+    pub(crate) fn new(py: Python<'_>, client: &Client, file: FileWriter) -> PyResult<Self> {
         let process = Process::current();
-        let limit = process.limits(py)?.retained_bytes;
-        let share = Share { bytes: 0, total: &process.retained_bytes, limit };
+        let share = Share::new(&process.retained_bytes, process.limits(py)?.retained_bytes);
         let initial_length = file.length();
-        let open = Local::new(Mutex::new(Some(Box::new(Open { file, share }))));
-        Ok(Self { open, initial_length })
+        let write = Arc::new(Write::new(client.clone(), file, share));
+        let id = Ledger::with(|ledger| ledger.add(Arc::clone(&write)));
+        Ok(Self { write: Local::new(write), id, initial_length })
     }
 }
 
 #[pymethods]
 impl Writer {
     fn write(&self, py: Python<'_>, bytes: &[u8]) -> PyResult<()> {
-        let slot = self.open.get()?;
-        let write = async {
-            let mut slot = slot.lock().await;
-            // An interruption drops the file, so it cannot be completed with only some of these bytes.
-            let mut open = slot.take().ok_or(ENDED)?;
-            open.write(bytes).await?;
-            *slot = Some(open);
-            Ok(())
-        };
+        let write = self.write.get()?.write(bytes);
         if bytes.len() <= SMALL_BYTES_MAX { wait_if_needed(py, write) } else { wait(py, write) }
     }
 
     fn publish(&self, py: Python<'_>, sync: bool) -> PyResult<()> {
-        let slot = self.open.get()?;
-        wait(py, async {
-            let mut slot = slot.lock().await;
-            let file = &mut slot.as_mut().ok_or(ENDED)?.file;
-            if sync { file.sync().await } else { file.flush().await }
-        })
+        wait(py, self.write.get()?.publish(sync))
     }
 
     fn release_memory(&self, py: Python<'_>) -> PyResult<()> {
-        let slot = self.open.get()?;
-        wait(py, async { slot.lock().await.as_mut().ok_or(ENDED)?.release_memory().await })
+        wait(py, self.write.get()?.release_memory())
     }
 
     fn complete(&self, py: Python<'_>) -> PyResult<()> {
-        let slot = self.open.get()?;
-        wait(py, async {
-            let open = slot.lock().await.take().ok_or(ENDED)?;
-            open.file.close().await.map(drop)
-        })
+        wait(py, self.write.get()?.complete())?;
+        self.settle();
+        Ok(())
+    }
+
+    /// Returns why the file was not saved, if it was not.
+    fn complete_unclosed(&self, py: Python<'_>) -> PyResult<Option<String>> {
+        let write = self.write.get()?;
+        wait(py, async { Ok(write.complete_unclosed().await.err()) })
     }
 
     fn abort(&self, py: Python<'_>) -> PyResult<()> {
-        let slot = self.open.get()?;
-        let abort = async { slot.lock().await.take().ok_or(ENDED)?.file.abandon().await };
+        let write = self.write.get()?;
         wait(py, async {
-            _ = tokio::time::timeout(ABORT_WAIT, abort).await; // At worst, the write ends with its lease.
+            write.abort().await;
             Ok(())
         })
     }
-}
 
-struct Open {
-    file: FileWriter,
-    share: Share,
-}
-
-impl Open {
-    async fn write(&mut self, bytes: &[u8]) -> Result<(), ClientError> {
-        for frame in bytes.chunks(FRAME_PAYLOAD_BYTES) {
-            self.file.write_chunk(frame).await?;
-            let share = &mut self.share;
-            let added = (frame.len() as u64).min(self.file.retained_bytes_max() - share.bytes);
-            share.bytes += added;
-            let total = share.total.fetch_add(added, Ordering::Relaxed) + added;
-            if total > share.limit && share.bytes >= FRAME_PAYLOAD_BYTES as u64 {
-                self.release_memory().await?;
-            }
+    /// Allows a successful exit to complete the file, because no wrapper has any more of its bytes.
+    fn complete_at_exit(&self) {
+        if !self.write.is_inherited() {
+            Ledger::with(|ledger| ledger.mark_whole(self.id));
         }
-        Ok(())
     }
 
-    async fn release_memory(&mut self) -> Result<(), ClientError> {
-        self.file.release_memory().await?;
-        self.share.clear();
-        Ok(())
-    }
-}
-
-/// One writer's part of the `total` that all writers may be retaining.
-struct Share {
-    bytes: u64,
-    total: &'static AtomicU64,
-    limit: u64,
-}
-
-impl Share {
-    fn clear(&mut self) {
-        self.total.fetch_sub(std::mem::take(&mut self.bytes), Ordering::Relaxed);
-    }
-}
-
-impl Drop for Share {
-    fn drop(&mut self) {
-        self.clear();
+    /// Records that the outcome has been reported, so the exit need not look after this write.
+    fn settle(&self) {
+        if !self.write.is_inherited() {
+            Ledger::with(|ledger| ledger.remove(self.id));
+        }
     }
 }
