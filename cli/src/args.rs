@@ -74,11 +74,15 @@ pub(crate) struct GlobalArgs {
 
     /// Treat `*`, `?`, `[` and `{` in paths as ordinary characters, never as a pattern.
     ///
-    /// Use this in scripts that handle arbitrary file names. Without it, a path that does not exist is expanded as a
-    /// pattern. It does not affect `find -name` or `sync --exclude`.
+    /// Use this in scripts that handle arbitrary file names. Without it, a path with `*`, `?` or `{a,b}` that does not
+    /// exist is expanded as a pattern. It does not affect `find -name` or `sync --exclude`.
     #[arg(long, global = true, env = "DOLDAM_LITERAL")]
     #[arg(value_parser = clap::builder::FalseyValueParser::new())]
     pub(crate) literal: bool,
+
+    /// Also expand a name that has only brackets, such as `part-[0-9]`, as a pattern. This overrides --literal.
+    #[arg(long, global = true)]
+    pub(crate) glob: bool,
 
     /// Print results and errors as JSON, one object per line.
     #[arg(long, global = true, env = "DOLDAM_JSON")]

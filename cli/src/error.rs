@@ -10,6 +10,7 @@ use doldam_client::{ClientError, ErrorKind, FsError};
 use serde::Serialize;
 
 use crate::exit_code::ExitCode;
+use crate::tree::glob::hint_for_brackets;
 
 /// The exit code of a command that ran, or the error that stopped it.
 pub(crate) type CommandResult = Result<ExitCode, CommandError>;
@@ -45,7 +46,7 @@ pub(crate) enum CommandError {
         /// The suggested next step.
         next_step: String,
     },
-    /// A pattern matches nothing in the cluster.
+    /// A pattern, or a name that looks like one, matches nothing in the cluster.
     #[error("{pattern}: nothing in the cluster matches")]
     NoMatch {
         /// The pattern, as an absolute path.
@@ -188,9 +189,9 @@ impl CommandError {
             Self::Local { action, source, .. } => {
                 hints::for_local(command, action, source).to_owned()
             }
-            Self::NoMatch { .. } => {
-                "list the directory with `doldam ls`, and check the pattern".to_owned()
-            }
+            Self::NoMatch { pattern } => hint_for_brackets(pattern)
+                .unwrap_or("list the directory with `doldam ls`, and check the pattern")
+                .to_owned(),
             Self::Request { next_step, .. }
             | Self::Server { next_step, .. }
             | Self::Unmet { next_step, .. } => next_step.clone(),

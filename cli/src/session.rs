@@ -18,7 +18,7 @@ use crate::output::messages::{Messages, no_color};
 use crate::output::progress::Progress;
 use crate::output::{Format, Output};
 use crate::transfer::shortfalls::Shortfalls;
-use crate::tree::glob;
+use crate::tree::glob::PathSyntax;
 
 /// How long an interrupted command may take to abort its writes.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -43,6 +43,8 @@ pub(crate) struct Session {
     pub(crate) seams: Seams,
     /// The user's credentials, if any. Set by [`authenticate`](Self::authenticate).
     pub(crate) credentials: Option<Credentials>,
+    /// Whether copies disregard the permissions of their sources, as in Hadoop's shell.
+    pub(crate) ignore_source_permissions: bool,
     client: OnceLock<Client>,
     /// The cluster that earlier paths in this session referred to.
     selected: Option<Cluster>,
@@ -68,8 +70,10 @@ impl Session {
         progress: &Progress,
     ) -> Result<Self, CommandError> {
         let file = ConfigFile::load(global.config.as_deref())?;
-        if global.literal {
-            glob::disable_in_paths();
+        if global.glob {
+            PathSyntax::Glob.select();
+        } else if global.literal {
+            PathSyntax::Literal.select();
         }
         let format = if global.json { Format::Json } else { Format::Text };
         Ok(Self {
@@ -82,6 +86,7 @@ impl Session {
             seams: Seams::system(),
             shortfalls: Shortfalls::default(),
             credentials: None,
+            ignore_source_permissions: false,
             client: OnceLock::new(),
             selected: None,
         })
@@ -228,6 +233,7 @@ impl Session {
         }
         config.user.clone_from(&self.settings.user);
         config.credentials.clone_from(&self.credentials);
+        config.ignore_source_permissions = self.ignore_source_permissions;
         config.umask = self.settings.umask.unwrap_or(config.umask);
         config.min_replication = self.settings.min_replication.unwrap_or(config.min_replication);
         config.client_host.clone_from(&self.settings.host);

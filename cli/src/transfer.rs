@@ -6,6 +6,7 @@
 pub(crate) mod destination;
 pub(crate) mod growth;
 pub(crate) mod links;
+pub(crate) mod new_directory;
 pub(crate) mod preserve;
 pub(crate) mod resume;
 pub(crate) mod shortfalls;

@@ -14,7 +14,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let client = Client::connect(namenodes).await?;
 
     let mut file = client.create(path).parents(true).overwrite(true).open().await?;
-    // `copy` flushes whenever standard input has no data ready, so readers see the lines received so far.
+    // `copy` flushes whenever standard input has no data ready, so readers of a new file see the lines received so far.
+    // An existing file is replaced only by `close`.
     tokio::io::copy(&mut tokio::io::stdin(), &mut file).await?;
     let report = file.close().await?;
     println!("{} bytes are stored", report.bytes);

@@ -222,6 +222,20 @@ impl Client {
         self.inner.metadata.mkdir(&parse(path.as_ref())?, parents).await
     }
 
+    /// Like [`mkdir`](Self::mkdir), but each new directory gets `permissions` minus the umask.
+    ///
+    /// # Errors
+    /// As [`mkdir`](Self::mkdir).
+    pub async fn mkdir_with(
+        &self,
+        path: impl AsRef<str>,
+        parents: bool,
+        permissions: Permissions,
+    ) -> Result<bool, ClientError> {
+        let permissions = permissions.mode().with_umask(self.inner.config.umask);
+        self.inner.metadata.mkdir_with(&parse(path.as_ref())?, parents, permissions).await
+    }
+
     /// Atomically renames a file or directory. With `replace`, a file or empty directory at `to` is replaced.
     ///
     /// If the future is dropped, the rename may or may not have happened. If it has, repeating the call fails because
@@ -382,7 +396,8 @@ impl Client {
         Ok(FileReader::new(OpenFile::open_held(&self.inner, path).await?))
     }
 
-    /// Uploads the local file `source` to `target`. The target appears completely or not at all.
+    /// Uploads the local file `source` to `target`. The target appears completely or not at all, and is
+    /// [no more open](crate::WriteOptions::source_permissions) than the source.
     ///
     /// With [`resume`](PutOptions::resume), an interrupted upload is resumed. If that upload may still be running, the
     /// call fails with [`FsError::LeaseHeld`](crate::FsError::LeaseHeld), which states the maximum time until its lease
@@ -447,6 +462,9 @@ impl Client {
     /// The datanodes join the files, so no data passes through this client. Of the existing blocks of `target`, only
     /// the last is rewritten.
     ///
+    /// Just before the final step, the group and others lose their rights on `target` if they cannot read every source.
+    /// The call fails if that is necessary and the user may not change its permissions.
+    ///
     /// If the future is dropped before the final step, nothing changes. If it is dropped during that step, the outcome
     /// is unknown.
     ///
@@ -465,6 +483,9 @@ impl Client {
 
     /// Downloads `source` to the local file `target`. The target appears completely or not at all, because the data
     /// goes to a temporary file next to it. Local links are followed, unless `doldam get` or `sync` created them.
+    ///
+    /// The target is no more open than the source. A replaced file keeps its permissions, except for the group or
+    /// others if they cannot read the source.
     ///
     /// If the future is dropped, the temporary file is removed, unless [`resume`](GetOptions::resume) keeps it.
     ///

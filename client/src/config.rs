@@ -66,6 +66,9 @@ pub struct ClientConfig {
     /// The permission bits to clear from 0666 for new files, and from 0777 for new directories. A default ACL
     /// overrides it. Default 022.
     pub umask: u32,
+    /// Whether uploads, downloads and concatenations disregard the permissions of their sources, as Hadoop does.
+    /// Default false: a copy is never more open than its source.
+    pub ignore_source_permissions: bool,
     /// The lease holder's name, shown to other writers. Defaults to the host name and the process id.
     pub holder: Option<String>,
     /// Whether to read from a second replica when the first is slow. Default true.
@@ -112,6 +115,7 @@ impl Default for ClientConfig {
             user: None,
             credentials: None,
             umask: 0o022,
+            ignore_source_permissions: false,
             holder: None,
             hedged_reads: true,
             hedge_delay_min: Duration::from_millis(50),

@@ -46,7 +46,11 @@ impl ClientMover {
     ) -> Self {
         Self {
             namenode: namenode.to_owned(),
-            config: ClientConfig { retained_bytes_max: RETAINED_BYTES_MAX, ..config },
+            config: ClientConfig {
+                retained_bytes_max: RETAINED_BYTES_MAX,
+                ignore_source_permissions: true,
+                ..config
+            },
             seams,
             identity,
             plain: OnceCell::new(),

@@ -178,8 +178,7 @@ impl Driver {
         let (level, feature) = features::required_level(&change);
         self.require_level(level, feature)?;
         let time_ms = self.shared.seams.clock.wall_ms();
-        let level =
-            if self.supports(Level::Applications)? { Level::Applications as u32 } else { 0 };
+        let level = self.level_of_rules()?;
         // Older members may repeat the check, and must then count the same entries.
         let checks = turns::checks_for(caller.as_ref().filter(|_| level != 0));
         let mut command = Command { time_ms, request, caller, level, change: Some(change) };
@@ -333,6 +332,16 @@ impl Driver {
     /// Whether the command `index` is durable.
     pub fn is_durable(&self, index: JournalIndex) -> bool {
         self.shared.progress.durable() >= index
+    }
+
+    /// Returns the level whose rules a new command follows.
+    fn level_of_rules(&self) -> Result<u32, FsError> {
+        for level in [Level::SafeDefaults, Level::Applications] {
+            if self.supports(level)? {
+                return Ok(level as u32);
+            }
+        }
+        Ok(0)
     }
 
     /// Whether every namenode that applies this driver's changes supports the feature `level`.

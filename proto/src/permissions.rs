@@ -95,6 +95,14 @@ impl Permissions {
         self.mode().with_umask(if self.has_acl() { 0o070 & !(self.0 << 3) } else { 0 })
     }
 
+    /// Returns these permissions for a file that receives the content of a file with the mode `source`. The group and
+    /// others each lose all rights if they could read this file, but not the source.
+    #[must_use]
+    pub const fn for_content_of(self, source: u32) -> Self {
+        let new_readers = self.0 & !source & 0o044;
+        Self(self.0 & !(new_readers | new_readers >> 1 | new_readers >> 2))
+    }
+
     /// Returns whether the class `who` has the permission `bit`: 4 for read, 2 for write or 1 for execute.
     pub const fn allow(self, who: PermissionClass, bit: u32) -> bool {
         let shift = match who {

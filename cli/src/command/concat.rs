@@ -20,7 +20,9 @@ use crate::tree::sources::must_be_file;
 /// Append files to another file and delete them, atomically.
 ///
 /// Readers see all files unchanged until TARGET is extended and the sources are deleted. The datanodes join the files,
-/// so no file data passes through this machine. If the operation fails, nothing changes.
+/// so no file data passes through this machine. If the operation fails, no content changes.
+///
+/// The group and others first lose their rights on TARGET if they cannot read every source.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:

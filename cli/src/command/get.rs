@@ -34,6 +34,9 @@ use tree::{GetJob, GetTree};
 /// Every byte is verified against the namenode's checksums before it is written, and each local file appears
 /// atomically. As with `cp`, if LOCAL is an existing directory, the sources are copied into it.
 ///
+/// A new file or directory gets the permissions of its source, minus the umask. A replaced file keeps its own, except
+/// for the group or others if they cannot read the source.
+///
 /// Symbolic links are recreated after the files. No later download writes through them.
 #[derive(Debug, clap::Args)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag of its own")]
@@ -53,7 +56,7 @@ pub(crate) struct GetArgs {
     #[arg(long, short = 'f')]
     pub(crate) overwrite: bool,
 
-    /// Preserve the permissions and modification times of files and directories.
+    /// Preserve the exact permissions and the modification times of files and directories.
     ///
     /// Owners, groups and access times are not preserved.
     #[arg(long)]

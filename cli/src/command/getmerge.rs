@@ -18,6 +18,7 @@ use crate::output::sink::Sink;
 use crate::output::size::{counted, human_bytes};
 use crate::session::Session;
 use crate::transfer::links::refuse_downloaded;
+use crate::transfer::preserve::PreservedAttributes;
 use crate::tree::expansion::expand_files;
 use crate::tree::remote_tree::{RemoteEntry, joined};
 use crate::tree::sources::Outcomes;
@@ -25,7 +26,7 @@ use crate::tree::sources::Outcomes;
 /// Download several files and merge them into one.
 ///
 /// For a directory, the files directly in it are merged in name order; subdirectories are skipped. The local file
-/// appears atomically.
+/// appears atomically, and is no more open than any of its sources.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -103,25 +104,26 @@ pub(crate) async fn run(session: &mut Session, args: GetmergeArgs) -> CommandRes
     let folder = target.parent().filter(|folder| !folder.as_os_str().is_empty());
     let replaced =
         ReplacedFile::read(&target).map_err(CommandError::local("read the ACL of", &target))?;
-    let part = tempfile::Builder::new()
-        // If this temporary file is left behind, `put` and `sync` recognize it by its name and skip it.
-        .prefix(".")
-        .suffix(".doldam-part")
-        // The umask is applied to this mode, as for any new file.
-        .permissions(Permissions::from_mode(if replaced.is_some() { 0o600 } else { 0o666 }))
-        .tempfile_in(folder.unwrap_or(Path::new(".")))
-        .map_err(failed())?;
+    let folder = folder.unwrap_or(Path::new("."));
+    // The permissions of the sources are known only at the end.
+    let part = temporary_file(folder, 0o600).map_err(failed())?;
     let mut sink = Sink::to(part.reopen().map_err(failed())?);
     let mut merge = Merge::new(session, &client, &args, &mut sink);
     merge.all().await?;
     let (files, bytes) = (merge.files, merge.bytes);
+    let mode = merge.mode;
     sink.finish().await.map_err(|error| match error {
         CommandError::Output(source) => failed()(source),
         other => other,
     })?;
-    if let Some(replaced) = &replaced {
-        replaced.apply_to(part.as_file(), 0).map_err(failed())?;
-    }
+    let permitted = match replaced {
+        Some(replaced) => replaced.for_content_of(mode).apply_to(part.as_file(), 0),
+        // An empty file shows what the umask or a default ACL leaves of the mode.
+        None => temporary_file(folder, mode | 0o600).and_then(|model| {
+            part.as_file().set_permissions(model.as_file().metadata()?.permissions())
+        }),
+    };
+    permitted.map_err(failed())?;
     let named =
         if args.overwrite { part.persist(&target) } else { part.persist_noclobber(&target) };
     named.map_err(|error| failed()(error.error))?;
@@ -131,6 +133,16 @@ pub(crate) async fn run(session: &mut Session, args: GetmergeArgs) -> CommandRes
         session.output.line(&MergedRecord { target, files, bytes })?;
     }
     Ok(ExitCode::Done)
+}
+
+/// Creates a file with `mode` minus the umask. If it is left behind, `put` and `sync` skip it because of its name.
+fn temporary_file(folder: &Path, mode: u32) -> std::io::Result<tempfile::NamedTempFile> {
+    let permissions = Permissions::from_mode(mode);
+    tempfile::Builder::new()
+        .prefix(".")
+        .suffix(".doldam-part")
+        .permissions(permissions)
+        .tempfile_in(folder)
 }
 
 /// Resolves the path of the file to write. As with `get`, the user's own links are followed, and only a regular file
@@ -158,6 +170,8 @@ struct Merge<'a> {
     sink: &'a mut Sink,
     files: u64,
     bytes: u64,
+    /// The bits of 0666 that all sources so far have.
+    mode: u32,
 }
 
 impl<'a> Merge<'a> {
@@ -167,7 +181,7 @@ impl<'a> Merge<'a> {
         args: &'a GetmergeArgs,
         sink: &'a mut Sink,
     ) -> Self {
-        Self { session, client, args, sink, files: 0, bytes: 0 }
+        Self { session, client, args, sink, files: 0, bytes: 0, mode: 0o666 }
     }
 
     /// Writes all sources. Stops early if the sink stops accepting data; [`Sink::finish`] then reports any error.
@@ -181,6 +195,7 @@ impl<'a> Merge<'a> {
                 self.one(&entry).await?;
                 continue;
             }
+            self.limit_mode(&entry).await?;
             let mut found = self.client.list(&entry.path);
             while self.sink.is_open()
                 && let Some(status) = found.next().await
@@ -196,7 +211,19 @@ impl<'a> Merge<'a> {
         Ok(())
     }
 
+    async fn limit_mode(&mut self, source: &RemoteEntry) -> Result<(), CommandError> {
+        // Skip the request for an ACL if it cannot matter.
+        let matters = self.mode & 0o066 != 0 && self.args.target.as_os_str() != "-";
+        if matters && !self.client.config().ignore_source_permissions {
+            let kept = PreservedAttributes::for_download(self.client, &source.path, &source.status)
+                .await?;
+            self.mode &= kept.permissions.bits();
+        }
+        Ok(())
+    }
+
     async fn one(&mut self, entry: &RemoteEntry) -> Result<(), CommandError> {
+        self.limit_mode(entry).await?;
         let failed = || CommandError::cluster("read", &entry.path);
         let length = entry.status.length;
         self.session.progress.expect_file(length);

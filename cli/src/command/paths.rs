@@ -4,23 +4,18 @@
 
 use std::iter::once;
 
-use futures::StreamExt;
-
 use crate::args::cluster_path::is_marked;
 use crate::command::Command;
 use crate::command::bench::BenchCommand;
 use crate::command::defaults::DefaultsCommand;
 use crate::command::ec::EcCommand;
-use crate::command::put::PutArgs;
 use crate::command::quota::QuotaCommand;
 use crate::command::snapshot::SnapshotCommand;
 use crate::command::sync::{SyncArgs, is_hdfs_source};
 use crate::command::trash::TrashCommand;
 use crate::error::CommandError;
 use crate::session::Session;
-use crate::tree::glob::has_bracketed_name;
-use crate::tree::local_tree;
-use crate::tree::resolution::{self, PathArgument, Role, warn_if_name_is_pattern};
+use crate::tree::resolution::{self, PathArgument, Role};
 
 /// Resolves the cluster paths of `command`. Returns the home directory if any path is relative to it.
 ///
@@ -30,21 +25,18 @@ pub(super) async fn resolve(
     session: &mut Session,
     command: &mut Command,
 ) -> Result<Option<String>, CommandError> {
-    match command {
-        Command::Sync(args) => return resolve_sync(session, args).await,
-        Command::Put(args) if args.overwrite => warn_about_local_names(session, args).await,
-        _ => {}
+    if let Command::Sync(args) = command {
+        return resolve_sync(session, args).await;
     }
     resolution::resolve(session, arguments(command)).await
 }
 
 fn arguments(command: &mut Command) -> Vec<PathArgument<'_>> {
-    use Role::{Change, Destination, Read, Remove, Write};
-    let source = |overwrites| Role::Source { overwrites };
+    use Role::{Destination, Read, Remove, Source, Write};
     match command {
         Command::Put(args) => one(Destination, &mut args.target),
         Command::Append(args) => one(Write, &mut args.target),
-        Command::Get(args) => all(source(args.overwrite), &mut args.operands.sources),
+        Command::Get(args) => all(Source, &mut args.operands.sources),
         Command::Getmerge(args) => all(Read, &mut args.sources),
         Command::Ls(args) => all(Read, &mut args.paths),
         Command::Cat(args) => all(Read, &mut args.paths),
@@ -60,7 +52,7 @@ fn arguments(command: &mut Command) -> Vec<PathArgument<'_>> {
         Command::Fsck(args) => one(Read, &mut args.path),
         Command::Explain(args) => one(Read, &mut args.path),
         Command::Getfacl(args) => all(Read, &mut args.tree.paths),
-        Command::Setfacl(args) => all(Change, &mut args.tree.paths),
+        Command::Setfacl(args) => all(Write, &mut args.tree.paths),
         Command::Getfattr(args) => all(Read, &mut args.tree.paths),
         Command::Checksum(args) => all(Read, args.paths.iter_mut().chain(&mut args.base)),
         Command::Mount(args) => one(Write, args.path()),
@@ -72,27 +64,25 @@ fn arguments(command: &mut Command) -> Vec<PathArgument<'_>> {
             transfer(all(Remove, &mut args.sources), Destination, &mut args.target)
         }
         Command::Cp(args) => {
-            transfer(all(source(args.overwrite), &mut args.sources), Destination, &mut args.target)
+            transfer(all(Source, &mut args.sources), Destination, &mut args.target)
         }
         Command::Concat(args) => transfer(all(Remove, &mut args.sources), Write, &mut args.target),
-        Command::Touch(args) => all(Change, &mut args.paths),
-        Command::Truncate(args) => all(Change, &mut args.paths),
-        Command::Setrep(args) => all(Change, &mut args.paths),
-        Command::Chmod(args) => all(Change, &mut args.tree.paths),
-        Command::Chown(args) => all(Change, &mut args.tree.paths),
-        Command::Chgrp(args) => all(Change, &mut args.tree.paths),
-        Command::Setfattr(args) => all(Change, &mut args.tree.paths),
-        // The patterns of `trash restore` match deleted paths, which cannot be checked here. That command itself warns
-        // if it treats a name as a pattern.
+        Command::Touch(args) => all(Write, &mut args.paths),
+        Command::Truncate(args) => all(Write, &mut args.paths),
+        Command::Setrep(args) => all(Write, &mut args.paths),
+        Command::Chmod(args) => all(Write, &mut args.tree.paths),
+        Command::Chown(args) => all(Write, &mut args.tree.paths),
+        Command::Chgrp(args) => all(Write, &mut args.tree.paths),
+        Command::Setfattr(args) => all(Write, &mut args.tree.paths),
         Command::Trash(TrashCommand::Restore(args)) => all(Write, &mut args.paths),
-        Command::Quota(QuotaCommand::Set(args)) => all(Change, &mut args.paths),
-        Command::Quota(QuotaCommand::Clear(args)) => all(Change, &mut args.paths),
+        Command::Quota(QuotaCommand::Set(args)) => all(Write, &mut args.paths),
+        Command::Quota(QuotaCommand::Clear(args)) => all(Write, &mut args.paths),
         Command::Quota(QuotaCommand::Ls(args)) => all(Read, &mut args.paths),
-        Command::Defaults(DefaultsCommand::Set(args)) => all(Change, &mut args.directories.paths),
-        Command::Defaults(DefaultsCommand::Clear(args)) => all(Change, &mut args.paths),
+        Command::Defaults(DefaultsCommand::Set(args)) => all(Write, &mut args.directories.paths),
+        Command::Defaults(DefaultsCommand::Clear(args)) => all(Write, &mut args.paths),
         Command::Defaults(DefaultsCommand::Ls(args)) => all(Read, &mut args.paths),
-        Command::Ec(EcCommand::Set(args)) => all(Change, &mut args.change.paths),
-        Command::Ec(EcCommand::Unset(args)) => all(Change, &mut args.paths),
+        Command::Ec(EcCommand::Set(args)) => all(Write, &mut args.change.paths),
+        Command::Ec(EcCommand::Unset(args)) => all(Write, &mut args.paths),
         Command::Ec(EcCommand::Get(args) | EcCommand::Status(args)) => all(Read, &mut args.paths),
         Command::Snapshot(command) => of_snapshot(command),
         Command::Admin(super::admin::AdminCommand::RecoverLease(args)) => {
@@ -107,11 +97,11 @@ fn arguments(command: &mut Command) -> Vec<PathArgument<'_>> {
 }
 
 fn of_snapshot(command: &mut SnapshotCommand) -> Vec<PathArgument<'_>> {
-    use Role::{Change, Read, Write};
+    use Role::{Read, Write};
     match command {
         SnapshotCommand::Create(args) => one(Write, &mut args.directory.path),
-        SnapshotCommand::Delete(args) => one(Change, &mut args.directory.path),
-        SnapshotCommand::Rename(args) => one(Change, &mut args.snapshot.directory.path),
+        SnapshotCommand::Delete(args) => one(Write, &mut args.directory.path),
+        SnapshotCommand::Rename(args) => one(Write, &mut args.snapshot.directory.path),
         SnapshotCommand::Restore(args) => {
             let full =
                 args.paths.iter_mut().filter(|path| path.starts_with('/') || is_marked(path));
@@ -177,16 +167,4 @@ async fn resolve_sync(
     let home = resolution::resolve(session, one(role, path)).await?;
     path.insert(0, ':');
     Ok(home)
-}
-
-/// Warns if `put -f` treats a local name with brackets, such as `a[1]`, as a pattern. The upload could then overwrite a
-/// file that the user did not name.
-async fn warn_about_local_names(session: &Session, args: &PutArgs) {
-    for source in &args.sources {
-        if let Some(typed) = source.to_str().filter(|typed| has_bracketed_name(typed))
-            && let Some(Ok(first)) = local_tree::expand(vec![source.clone()]).next().await
-        {
-            warn_if_name_is_pattern(session, typed, &first.to_string_lossy());
-        }
-    }
 }

@@ -1,5 +1,6 @@
 //! `put`: uploads local files, directories and standard input.
 
+mod ahead;
 pub(crate) mod tree;
 
 use std::fmt;
@@ -36,6 +37,9 @@ use tree::{PutJob, PutTree};
 /// Each file appears atomically, even when it replaces another. As with `cp`, if REMOTE is an existing directory, the
 /// sources are copied into it. Symbolic links are followed, unless you pass --links or a download created them.
 ///
+/// A new file or directory gets the permissions of its source, minus the umask. A replaced file keeps its own, except
+/// for the group or others if they cannot read the source.
+///
 /// If a file grows during the upload, the bytes that existed at the start are stored, with a warning.
 #[derive(Debug, clap::Args)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag of its own")]
@@ -65,7 +69,7 @@ pub(crate) struct PutArgs {
     #[arg(long, short = 'p')]
     parents: bool,
 
-    /// Preserve the permissions and modification times of files and directories.
+    /// Preserve the exact permissions and the modification times of files and directories.
     ///
     /// Owners, groups and access times are not preserved.
     #[arg(long)]

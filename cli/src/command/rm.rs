@@ -35,7 +35,7 @@ Examples:
   doldam rm -r --skip-trash /scratch    delete permanently and free the space
   doldam rm -r --dry-run '/logs/2025*'  show what the pattern matches
   doldam rm -f '/tmp/*.part'            succeed even if nothing matches
-  doldam rm -f --literal '/x[1].txt'    exactly this name, never /x1.txt")]
+  doldam rm -f --literal '/why?.txt'    exactly this name, never /whys.txt")]
 #[expect(clippy::struct_excessive_bools, reason = "independent flags")]
 pub(crate) struct RmArgs {
     /// Files, directories or patterns in the cluster.

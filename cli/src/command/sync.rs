@@ -3,6 +3,7 @@
 mod change;
 mod copier;
 mod directories;
+mod empty_source;
 mod endpoints;
 mod filter;
 mod hdfs;
@@ -47,7 +48,8 @@ use route::Connected;
 /// Files with the same size and modification time are assumed to be identical. If only the times differ, the digests
 /// are compared, and the file is copied only if they differ. Copies get the modification time of their source, and
 /// interrupted copies are resumed. Symbolic links in the cluster are copied as links. Local links are followed in
-/// SOURCE unless you pass --links or a download created them, and never in TARGET.
+/// SOURCE unless you pass --links or a download created them, and never in TARGET. As with `put` and `get`, a copy is
+/// no more open than its source.
 ///
 /// If SOURCE is an `hdfs://` URI and TARGET is a cluster path, SOURCE is read through Hadoop's protocols, as
 /// `HADOOP_USER_NAME` and with the nameservices in `HADOOP_CONF_DIR`. Owners, groups, permissions and times are then
@@ -78,11 +80,15 @@ pub(crate) struct SyncArgs {
     checksum: bool,
 
     /// Delete entries that exist only in TARGET, or that have another type (file, directory or link) there. Deletion
-    /// stops as soon as any part of SOURCE cannot be read.
+    /// stops as soon as any part of SOURCE cannot be read. A SOURCE without files is refused.
     ///
     /// Entries deleted in the cluster move to the trash, as with `doldam rm`.
     #[arg(long)]
     pub(crate) delete: bool,
+
+    /// With --delete, proceed even if SOURCE has no files to copy, which deletes those in TARGET.
+    #[arg(long, requires = "delete")]
+    allow_empty_source: bool,
 
     /// With --delete, delete at most this many files and directories. If there are more, keep them and exit with 4.
     #[arg(long, value_name = "COUNT", allow_negative_numbers = true)]
@@ -92,7 +98,7 @@ pub(crate) struct SyncArgs {
     #[arg(long, alias = "skipTrash", requires = "delete")]
     skip_trash: bool,
 
-    /// Preserve the permissions of files and directories, and the modification times of directories.
+    /// Preserve the exact permissions of files and directories, and the modification times of directories.
     ///
     /// Permissions are also updated on files whose content is up to date. Owners, groups and access times are
     /// preserved only from HDFS.
@@ -226,9 +232,11 @@ pub(crate) async fn run(session: &mut Session, mut args: SyncArgs) -> CommandRes
     let Connected { route, source, target } =
         route::connect(session, &settings, &args, &filter).await?;
     let (route, existing) = (Rc::new(route), target.side().await?);
-    // For an HDFS source, the importer creates the target directory itself, with private permissions.
-    if existing.is_none() && !args.dry_run && !args.has_hdfs_source() {
-        target.make_directory("").await?;
+    if existing.is_some() && args.delete && !args.allow_empty_source {
+        Box::pin(empty_source::refuse(&route, &target, &filter, &args)).await?;
+    }
+    if existing.is_none() && !args.dry_run {
+        route.create_directory("", None).await?;
     }
     let merge = Merge::new(source, existing.unwrap_or(Side::Nothing), Rc::clone(&filter));
     let counts = Arc::new(Counts::default());

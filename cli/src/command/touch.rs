@@ -21,14 +21,14 @@ use crate::tree::tree_change::change_all;
 
 /// Create empty files, or update the modification time of existing ones.
 ///
-/// A pattern matches only existing entries. To create a file with `*`, `?`, `[` or `{` in its name, use --literal or
+/// A pattern matches only existing entries. To create a file with `*`, `?` or `{a,b}` in its name, use --literal or
 /// escape these characters with a backslash.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   doldam touch /jobs/done
   doldam touch '/logs/*.log'            all existing matches
-  doldam touch --literal '/done [1]'    a name that looks like a pattern
+  doldam touch --literal '/done?'       a name that looks like a pattern
   doldam touch -c /logs/app.log         do not create it if it is missing
   doldam touch -t '2026-03-01 12:00:00' /reports/march")]
 pub(crate) struct TouchArgs {

@@ -63,7 +63,7 @@ pub(crate) fn skip_reported_errors(
 
 /// Whether `typed` is a pattern that could match entries that the command creates under `target`.
 fn may_match_in_target(typed: &str, target: &FsPath, is_alone: bool) -> bool {
-    let Ok(steps) = glob::parse(typed) else { return false };
+    let Ok(steps) = glob::parse_path(typed) else { return false };
     let names = steps.iter().take_while(|step| matches!(step, Step::Name(_))).count();
     // A single pattern is safe if its part before the first wildcard already leads below the target, because copying
     // its matches cannot change the directory that it searches. With several arguments, another source could be copied
@@ -105,7 +105,8 @@ async fn look_up(
     takes_partial: bool,
 ) -> Result<Found, CommandError> {
     let path = remote_path(&typed)?;
-    let status = if glob::is_pattern(&typed) {
+    let is_pattern = glob::is_pattern(&typed);
+    let status = if is_pattern || glob::hint_for_brackets(&typed).is_some() {
         client.try_stat(&path).await
     } else {
         client.stat(&path).await.map(Some)
@@ -113,7 +114,8 @@ async fn look_up(
     let status = status.map_err(CommandError::cluster(action, &path))?;
     match status {
         Some(status) => Ok(stream::iter([Ok(RemoteEntry { path, status })]).boxed_local()),
-        None => Ok(Search::new(client, action, path, takes_partial)?.into_stream()),
+        None if is_pattern => Ok(Search::new(client, action, path, takes_partial)?.into_stream()),
+        None => Err(CommandError::NoMatch { pattern: path.to_string() }),
     }
 }
 
@@ -149,7 +151,7 @@ impl Search {
         pattern: FsPath,
         takes_partial: bool,
     ) -> Result<Self, CommandError> {
-        let steps = glob::parse(pattern.as_str())?;
+        let steps = glob::parse_path(pattern.as_str())?;
         let next = Some(Directory { path: FsPath::root(), steps: vec![0] });
         let takes_partial = takes_partial || pattern.name().is_some_and(is_partial);
         let (open, has_answered) = (Vec::new(), false);

@@ -1,21 +1,45 @@
 //! Glob patterns: `*`, `?`, `[a-z]` and `{a,b}` within a name, and `**` for any number of directory levels.
 //!
 //! Callers first look for an entry with exactly the given path, and expand the pattern only if there is none. Names
-//! that start with a dot are matched like any other.
+//! that start with a dot are matched like any other. In a path, brackets alone do not make a name a pattern: otherwise
+//! `a[1].csv` would stand for `a1.csv` as soon as its own file is gone.
 
 pub(crate) mod name_pattern;
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicU8, Ordering};
 
 use name_pattern::NamePattern;
 
 use crate::error::CommandError;
 
-/// The characters that make a name a pattern.
+/// The characters that can make a name a pattern.
 const SPECIAL: [char; 4] = ['*', '?', '[', '{'];
 
-/// Set by `--literal`. It is process-wide, so that no command can expand a path without honouring it.
-static IS_DISABLED_IN_PATHS: AtomicBool = AtomicBool::new(false);
+/// The [`PathSyntax`]. It is process-wide, so that no command can expand a path without honouring it.
+static PATH_SYNTAX: AtomicU8 = AtomicU8::new(PathSyntax::Wildcards as u8);
+
+/// Which names in a path argument are patterns. Explicit patterns, such as filters, are not affected.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum PathSyntax {
+    /// None, for `--literal`.
+    Literal,
+    /// All with a special character, except those that only have brackets.
+    Wildcards,
+    /// All with a special character, for `--glob` and `dfs`.
+    Glob,
+}
+
+impl PathSyntax {
+    /// Makes this the syntax of all paths.
+    pub(crate) fn select(self) {
+        PATH_SYNTAX.store(self as u8, Ordering::Relaxed);
+    }
+
+    /// Whether this is the syntax of paths.
+    pub(crate) fn is_selected(self) -> bool {
+        PATH_SYNTAX.load(Ordering::Relaxed) == self as u8
+    }
+}
 
 /// One component of a pattern.
 #[derive(Debug, Clone)]
@@ -28,30 +52,40 @@ pub(crate) enum Step {
     AnyDepth,
 }
 
-/// Makes [`is_pattern`] false for every path. Explicit patterns, such as filters, are not affected.
-pub(crate) fn disable_in_paths() {
-    IS_DISABLED_IN_PATHS.store(true, Ordering::Relaxed);
-}
-
 /// Whether the path argument `path` is expanded as a pattern if it does not exist.
 pub(crate) fn is_pattern(path: &str) -> bool {
-    path.contains(SPECIAL) && !is_disabled_in_paths()
+    !PathSyntax::Literal.is_selected()
+        && path.split('/').any(|name| {
+            name.contains(SPECIAL) && (PathSyntax::Glob.is_selected() || !has_only_brackets(name))
+        })
 }
 
-/// Whether `--literal` is in effect.
-pub(crate) fn is_disabled_in_paths() -> bool {
-    IS_DISABLED_IN_PATHS.load(Ordering::Relaxed)
-}
-
-/// Whether `path` is a pattern with a component that looks like an ordinary name, such as `x[1].txt` or `{id}`.
-///
-/// A `*`, or a comma between braces, shows that a component is meant as a pattern.
+/// Whether `path` has a component such as `x[1].txt` or `{id}`, which may or may not be meant as a pattern.
 pub(crate) fn has_bracketed_name(path: &str) -> bool {
-    let is_bracketed = |name: &str| {
-        let has = |wanted| characters(name).any(|found| found == (wanted, false));
-        !has('*') && (has('[') || (has('{') && !has(',')))
-    };
-    is_pattern(path) && path.split('/').any(is_bracketed)
+    path.split('/').any(has_only_brackets)
+}
+
+/// Returns the next step for a `path` that was not found, if it may have been meant as a pattern.
+pub(crate) fn hint_for_brackets(path: &str) -> Option<&'static str> {
+    (PathSyntax::Wildcards.is_selected() && has_bracketed_name(path))
+        .then_some("check the name; brackets alone do not make a pattern, unless you add --glob")
+}
+
+/// Whether `name` has brackets or braces, but no `*`, `?` or list such as `{a,b}`.
+fn has_only_brackets(name: &str) -> bool {
+    let mut has_brackets = false;
+    let mut open_braces = 0_usize;
+    for (char, _) in characters(name).filter(|(_, is_escaped)| !is_escaped) {
+        match char {
+            '*' | '?' => return false,
+            ',' if open_braces > 0 => return false,
+            '{' => open_braces += 1,
+            '}' => open_braces = open_braces.saturating_sub(1),
+            _ => {}
+        }
+        has_brackets |= matches!(char, '[' | '{');
+    }
+    has_brackets
 }
 
 /// Removes the escapes from `path`. Returns `None` if it has an unescaped special character.
@@ -76,11 +110,32 @@ fn characters(name: &str) -> impl Iterator<Item = (char, bool)> {
     })
 }
 
-/// Splits `pattern` into one step per path component.
+/// Splits the filter `pattern` into one step per path component. A name with only brackets also matches itself.
 ///
 /// # Errors
 /// Fails if a component is malformed, for example with an unclosed bracket.
 pub(crate) fn parse(pattern: &str) -> Result<Vec<Step>, CommandError> {
+    split(pattern, |name| {
+        if !name.contains(SPECIAL) {
+            return Ok(None);
+        }
+        let matcher = matcher(name, pattern)?;
+        Ok(Some(if has_only_brackets(name) { matcher.or_name(name) } else { matcher }))
+    })
+}
+
+/// Like [`parse`], for a path argument. The [`PathSyntax`] decides which of its names are patterns.
+///
+/// # Errors
+/// Fails if a component is malformed.
+pub(crate) fn parse_path(path: &str) -> Result<Vec<Step>, CommandError> {
+    split(path, |name| is_pattern(name).then(|| matcher(name, path)).transpose())
+}
+
+fn split(
+    pattern: &str,
+    matcher_of: impl Fn(&str) -> Result<Option<NamePattern>, CommandError>,
+) -> Result<Vec<Step>, CommandError> {
     let mut steps: Vec<Step> = Vec::new();
     for name in pattern.split('/').filter(|name| !name.is_empty()) {
         if name == "**" {
@@ -88,8 +143,8 @@ pub(crate) fn parse(pattern: &str) -> Result<Vec<Step>, CommandError> {
             if !matches!(steps.last(), Some(Step::AnyDepth)) {
                 steps.push(Step::AnyDepth);
             }
-        } else if name.contains(SPECIAL) {
-            steps.push(Step::Pattern(matcher(name, pattern)?));
+        } else if let Some(matcher) = matcher_of(name)? {
+            steps.push(Step::Pattern(matcher));
         } else {
             steps.push(Step::Name(name.to_owned()));
         }
@@ -192,9 +247,23 @@ mod tests {
             ("/*/{x,y}", "/q/y", true),
             ("/*/{x,y}", "/q/z", false),
             ("/a/b", "/a/b", true),
+            ("/a[1]", "/a1", true),
+            ("/a[1]", "/a[1]", true),
             ("/*", "/.hidden", true),
         ] {
             assert_eq!(matches(pattern, path), expected, "{pattern} {path}");
+        }
+    }
+
+    #[test]
+    fn brackets_alone_do_not_make_a_path_a_pattern() {
+        for name in
+            ["a[1].csv", "[a-z]", "a[", "{id}", "Kim, Ann {2}", "{1}, {2}", "a[1,2]", r"[1]\*"]
+        {
+            assert!(!is_pattern(name), "{name}");
+        }
+        for pattern in ["a[1]*", "a[1]?", "{a,b}", "{a,{b}}", r"a\[1\]", "/run[1]/*"] {
+            assert!(is_pattern(pattern), "{pattern}");
         }
     }
 

@@ -1,31 +1,22 @@
 //! Turns a command's path arguments into absolute paths in one cluster, before the command runs.
 
-use std::slice;
-
-use futures::StreamExt;
-
 use crate::args::cluster_path::{ClusterPath, home_directory};
 use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
 use crate::session::Session;
 use crate::transfer::destination::remote_path;
-use crate::tree::expansion::expand;
-use crate::tree::glob::has_bracketed_name;
 
-/// How a command uses a path. The role determines which likely mistakes cause an error or a warning.
+/// How a command uses a path. The role determines which likely mistakes cause an error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Role {
     /// The command only reads the path.
     Read,
-    /// The command creates or adds to the path, without destroying anything that a pattern matches.
+    /// The command creates or modifies the path.
     Write,
     /// The path is the destination of a copy or move.
     Destination,
-    /// The command copies the entries that the path matches. `overwrites` is whether the copies may replace existing
-    /// files.
-    Source { overwrites: bool },
-    /// The command modifies the entries that the path matches.
-    Change,
+    /// The command copies the entries that the path matches.
+    Source,
     /// The command deletes or moves the entries that the path matches.
     Remove,
     /// The path is the target of `sync --delete`, which deletes the entries in it that the source lacks.
@@ -69,18 +60,6 @@ pub(crate) async fn resolve(
     for directory in directories {
         require_directory(session, &directory).await?;
     }
-    for (role, text) in &arguments {
-        let destroys =
-            matches!(role, Role::Change | Role::Remove | Role::Source { overwrites: true });
-        if destroys && has_bracketed_name(text) {
-            let client = session.connect().await?;
-            // The command itself reports any error.
-            if let Some(Ok(first)) = expand(&client, "stat", slice::from_ref(&**text)).next().await
-            {
-                warn_if_name_is_pattern(session, text, first.path.as_str());
-            }
-        }
-    }
     Ok(home)
 }
 
@@ -93,7 +72,7 @@ fn refuse_unsafe(
     absolute: &str,
 ) -> Result<(), CommandError> {
     // `DIR/.` is ambiguous: Unix `cp` copies only the directory's contents, but Hadoop copies the directory itself.
-    if matches!(role, Role::Source { .. }) && typed.trim_end_matches('/').ends_with("/.") {
+    if role == Role::Source && typed.trim_end_matches('/').ends_with("/.") {
         return Err(CommandError::request(
             format!("{typed:?} could mean the directory or its contents"),
             "remove the `/.` to copy the directory, or replace it with `/*` to copy its contents",
@@ -125,17 +104,6 @@ async fn require_directory(session: &Session, directory: &str) -> Result<(), Com
             format!("the destination directory {path} does not exist"),
             format!("create it with `doldam mkdir -p {path}`"),
         )),
-    }
-}
-
-/// Warns if `typed` looks like an ordinary name such as `x[1].txt`, but was expanded as a pattern and matched a
-/// different path, `found`.
-pub(crate) fn warn_if_name_is_pattern(session: &Session, typed: &str, found: &str) {
-    if has_bracketed_name(typed) && typed.trim_end_matches('/') != found.trim_end_matches('/') {
-        session.messages.warn(&format!(
-            "{typed:?} does not exist, so it is treated as a pattern, and matches {found:?}; use --literal or \
-             DOLDAM_LITERAL=1 to turn patterns off"
-        ));
     }
 }
 

@@ -31,7 +31,10 @@ fn a_local_name_cannot_control_the_terminal_or_forge_a_line() {
     let cluster = Cluster::start();
     cluster.run(&["mkdir", "/empty"]).ok();
     cluster.home().write("d/x\u{1b}[2J\ny", "");
-    let shown = on_terminal(&cluster, &["sync", "--delete", "--dry-run", ":/empty", "d"]);
+    let shown = on_terminal(
+        &cluster,
+        &["sync", "--delete", "--allow-empty-source", "--dry-run", ":/empty", "d"],
+    );
     assert!(shown.contains(r"delete  x\u{1b}[2J\ny"), "{shown:?}");
     cluster.run(&["put", "no\n  such\u{1b}", "/x"]).expect(2).says(&[r"no\n  such\u{1b}"]);
     cluster.run(&["cat", NAME]).expect(2).says(&[ESCAPED]);

@@ -1,4 +1,4 @@
-//! Names that look like patterns: `--literal`, and the warning without it.
+//! Names that look like patterns: brackets, `--glob` and `--literal`.
 
 use crate::support::{Cluster, finish};
 
@@ -25,58 +25,76 @@ fn with_literal_a_name_never_matches_another_file() {
 }
 
 #[test]
-fn destructive_commands_warn_when_a_bracketed_name_matches_another_entry() {
-    let cluster = Cluster::start();
-    cluster.store("/all", "");
+fn a_missing_name_with_brackets_never_stands_for_another_entry() {
+    let cluster = Cluster::with_datanodes(1);
+    for path in ["/all", "/x1", "/gone1", "/run1/f"] {
+        cluster.store(path, "x");
+    }
     cluster.home().write("l1", "");
-    cluster.run(&["mkdir", "/d1", "/to"]).ok();
-    cluster.run(&["snapshot", "create", "/d1", "s"]).ok();
+    for line in ["mkdir /d1 /to", "snapshot create /d1 s", "rm /gone1"] {
+        cluster.line(line).ok();
+    }
+    let state = || cluster.line("--json ls -R /").ok().json();
+    let before = state();
     for line in [
-        "rm -f /x[1]",
-        "trash restore -f /x[1]",
+        "rm /x[1]",
         "rm /x{1}",
+        "rm /run[1]/*",
+        "cat /x[1]",
+        "ls /x[1]",
+        "trash restore -f /gone[1]",
         "mv /x[1] /to",
         "cp -f /x[1] /to",
         "get -f /x[1]",
+        "getmerge /x[1] -",
         "put -f l[1] /to",
         "concat /all /x[1]",
         "truncate 0 /x[1]",
-        "touch /x[1]",
-        "setrep 1 /x[1]",
+        "setrep 2 /x[1]",
         "chmod 600 /x[1]",
         "chown ann /x[1]",
-        "chgrp staff /x[1]",
         "setfattr -n user.a -v 1 /x[1]",
         "quota set /d[1] --names 9",
-        "quota clear /d[1]",
         "defaults set /d[1] --replication 1",
-        "defaults clear /d[1]",
         "snapshot delete /d[1] s",
         "rmdir /d[1]",
     ] {
-        cluster.store("/x1", "x");
-        let finished = cluster.run(&line.split(' ').collect::<Vec<_>>()).ok();
-        assert!(finished.stderr.contains("treated as a pattern"), "{line}: {}", finished.stderr);
+        let finished = cluster.line(line);
+        assert!(
+            finished.code == Some(2) && finished.stderr.contains("--glob"),
+            "{line}: {}",
+            finished.stderr
+        );
     }
+    cluster.line("rm -f /x[1]").ok();
+    cluster.line("test -e /x[1]").expect(1);
+    assert_eq!(state(), before);
 }
 
 #[test]
-fn existing_names_and_deliberate_patterns_get_no_warning() {
-    let cluster = Cluster::start();
-    for path in ["/x1", "/y[1]"] {
-        cluster.store(path, "");
+fn brackets_match_beside_a_wildcard_and_on_request() {
+    let cluster = Cluster::with_datanodes(1);
+    for path in ["/x1", "/y[1]", "/run[1]/f", "/run1/f"] {
+        cluster.store(path, path);
     }
-    for path in ["/y[1]", r"/y\[1\]", "/x[1]*", "/x{1,2}", "/x?"] {
-        assert_eq!(cluster.run(&["chmod", "600", path]).ok().stderr, "", "{path}");
+    for (line, expected) in [
+        ("cat /y[1]", "/y[1]"),
+        (r"cat /y\[1\]", "/y[1]"),
+        ("cat /run[1]/*", "/run[1]/f"),
+        ("cat /x[1]*", "/x1"),
+        ("cat /x{1,2}", "/x1"),
+        ("cat --glob /x[0-9]", "/x1"),
+        ("cat --glob /y[1]", "/y[1]"),
+        ("dfs -cat /x[0-9]", "/x1"),
+    ] {
+        assert_eq!(cluster.line(line).ok().text(), expected, "{line}");
     }
-    assert_eq!(cluster.run(&["cat", "/x[1]"]).ok().stderr, "");
-    assert_eq!(cluster.run(&["rm", "-f", "/z[1]"]).ok().stderr, "");
 }
 
 #[test]
 fn touch_creates_a_name_whose_brackets_are_escaped() {
     let cluster = Cluster::start();
-    cluster.run(&["touch", "/done [1]"]).expect(2).says(&["--literal"]);
+    cluster.run(&["touch", "/done?"]).expect(2).says(&["--literal"]);
     for _ in 0..2 {
         cluster.run(&["touch", r"/done \[1\]", r"/a\b"]).ok();
     }

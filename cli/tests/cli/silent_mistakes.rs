@@ -69,7 +69,7 @@ fn a_time_before_1970_does_not_make_a_changed_file_up_to_date() {
 fn sync_says_when_it_skips_deletions() {
     let cluster = Cluster::start();
     cluster.store("/tree/old", "old");
-    fs::create_dir(cluster.home().path("tree")).unwrap();
+    cluster.home().write("tree/new", "new");
     symlink("nowhere", cluster.home().path("tree/.lock")).unwrap();
     cluster
         .run(&["sync", "--delete", "tree", ":/tree"])

@@ -15,7 +15,7 @@ fn found(cluster: &Cluster) -> String {
 #[test]
 fn patterns_from_other_systems_still_protect_files() {
     let cluster = with_files("t/a.env t/d/b.key t/d/old.key t/extra");
-    cluster.line("mkdir /s").ok();
+    cluster.store("/s/new", "");
     cluster.home().write("rules", "\u{feff}# keys\r\n+ old.*\r\n- *.key \r\n");
     cluster.line("sync --delete --exclude-from absent :/s t").expect(2);
     cluster.line("sync --delete --exclude a\nb :/s t").expect(2).says(&["several lines"]);

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
+use doldam_proto::file::FileStatus;
 use doldam_proto::limits::CONCAT_SOURCES_MAX;
 use doldam_proto::path::FsPath;
 use doldam_runtime::telemetry::request_span;
@@ -12,10 +13,10 @@ use tokio::sync::Mutex;
 use tracing::Instrument;
 
 use crate::Progress;
-use crate::client::Inner;
+use crate::client::{Inner, parse};
 use crate::compose::{ComposedBlocks, Planner, make_blocks};
 use crate::error::ClientError;
-use crate::metadata::FirstBlock;
+use crate::metadata::{Attributes, FirstBlock};
 use crate::read::open_file::OpenFile;
 use crate::write::create::WriteOptions;
 use crate::write::driver::OpenWrite;
@@ -102,6 +103,9 @@ async fn join(
     let ComposedBlocks { commits, rewritten, .. } = made;
     let planner = planner.lock().await;
     let length = planner.length();
+    if !write.inner.config.ignore_source_permissions {
+        restrict(&write.inner, file, planner.opened()).await?;
+    }
     let (status, under_replicated_blocks) =
         write.concat(&file.status, planner.opened(), length, commits).await?;
     Ok(WriteReport {
@@ -111,4 +115,34 @@ async fn join(
         rewritten_blocks: rewritten,
         recovered_blocks: 0,
     })
+}
+
+/// Removes the rights of the group or others from `target` if they cannot read all `sources`.
+async fn restrict(
+    inner: &Inner,
+    target: &OpenFile,
+    sources: &[FileStatus],
+) -> Result<(), ClientError> {
+    let before = target.status.permissions.mode();
+    let target_acl = inner.metadata.acl_of(target.path(), &target.status).await?;
+    let mut after = before;
+    for source in sources {
+        let acl = inner.metadata.acl_of(&parse(&source.path)?, source).await?;
+        let mut mode = source.permissions.bits();
+        if source.group != target.status.group || !acl.extension().eq(target_acl.extension()) {
+            // The same bits mean other users there, so only a source that all users can read is safe.
+            mode = if acl.limit_mode(mode) & 0o044 == 0o044 { mode } else { 0 };
+        }
+        after = after.for_content_of(mode);
+    }
+    if after != before {
+        // A `chmod` since the start stays in effect.
+        let now = inner.metadata.stat(target.path(), None).await?.permissions.mode();
+        let attributes = Attributes {
+            permissions: Some(now.for_content_of(after.bits())),
+            ..Attributes::default()
+        };
+        inner.metadata.set_attributes(target.path(), attributes).await?;
+    }
+    Ok(())
 }

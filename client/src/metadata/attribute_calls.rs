@@ -58,6 +58,19 @@ impl Metadata {
         Ok(())
     }
 
+    /// Returns the ACL of `path`, without a call if its `status` shows that it has none.
+    pub(crate) async fn acl_of(
+        &self,
+        path: &FsPath,
+        status: &FileStatus,
+    ) -> Result<Acl, ClientError> {
+        if status.permissions.has_acl() {
+            self.acl(path).await
+        } else {
+            Ok(Acl::from_parts(status.permissions, []))
+        }
+    }
+
     pub(crate) async fn acl(&self, path: &FsPath) -> Result<Acl, ClientError> {
         let (request, trace) = (wire::GetAclRequest { path: path.to_string() }, self.new_trace());
         let answer = call!(self.GET_ACL("get ACL", self.timeouts(), &trace, request)).await?;

@@ -129,8 +129,8 @@ impl Metadata {
         trace: &TraceId,
     ) -> Result<Created, ClientError> {
         let NewFile { options, replaced_name, object, .. } = file;
-        let permissions =
-            options.permissions.unwrap_or(Permissions::OLD_FILE.with_umask(self.config.umask));
+        let unmasked = options.source_permissions.map_or(Permissions::OLD_FILE, Permissions::mode);
+        let permissions = options.permissions.unwrap_or(unmasked.with_umask(self.config.umask));
         let guard = self.requests.begin();
         let request = wire::CreateRequest {
             request: guard.id(),

@@ -91,6 +91,7 @@ impl Metadata {
         &self,
         inode: InodeId,
         flush: Flush,
+        keeps_existing: bool,
         trace: &TraceId,
     ) -> Result<bool, ClientError> {
         let guard = self.requests.begin();
@@ -103,6 +104,7 @@ impl Metadata {
             open: flush.open.map(Into::into),
             synced: flush.sync,
             ask_for_nodes: flush.ask_for_nodes,
+            keeps_existing,
         };
         let answer = change!(self.FLUSH("flush", self.timeouts(), trace, request)).await?;
         let status = status(answer.status)?;

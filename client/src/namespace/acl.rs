@@ -25,11 +25,7 @@ impl Client {
         path: impl AsRef<str>,
         status: &FileStatus,
     ) -> Result<Acl, ClientError> {
-        if status.permissions.has_acl() {
-            self.acl(path).await
-        } else {
-            Ok(Acl::from_parts(status.permissions, []))
-        }
+        self.metadata().acl_of(&parse(path.as_ref())?, status).await
     }
 
     /// Changes the ACL of a file or directory, and with it the permission bits. Only the owner or a superuser may.

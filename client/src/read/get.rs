@@ -52,7 +52,7 @@ pub struct GetOptions {
     /// `cp`.
     pub sync: bool,
     /// Whether to copy the permissions and modification time to the local file. An ACL is not copied, and the
-    /// permissions grant no more than it does. Default false.
+    /// permissions grant no more than it does. Default false: a new file gets the source's permissions minus the umask.
     pub preserve: bool,
     /// Whether the download may leave a partial file next to the target, and resume from one. Default `Never`.
     pub resume: Resume,
@@ -112,15 +112,12 @@ pub(crate) fn get_file<'a>(
         let compares = options.resume == Resume::Now && !is_link;
         let target = resolve_target(target, options.overwrite || compares, is_link)?;
         let file = OpenFile::open(inner, source.clone()).await?;
-        let mut preserved_mode = file.status.permissions.bits() & 0o777;
-        if options.preserve && file.status.permissions.has_acl() {
-            preserved_mode = inner.metadata.acl(&source).await?.limit_mode(preserved_mode);
-        }
+        let source_mode = source_mode(&file, options.preserve).await?;
         if compares && target.is_file() {
             let local = Arc::new(LocalFile::open(target.clone())?);
             if has_same_content(&file, &local).await? {
                 if options.preserve {
-                    preserve(&target, &file.status, preserved_mode)?;
+                    preserve(&target, &file.status, source_mode)?;
                 }
                 return Ok(report(&file, &options, file.status.length));
             }
@@ -136,10 +133,11 @@ pub(crate) fn get_file<'a>(
             path: target.clone(),
             source,
         })?;
-        let mode = if options.preserve || replaced.is_some() { 0o600 } else { 0o666 };
+        let replaced = replaced.map(|replaced| replaced.for_content_of(source_mode));
+        let mode = if options.preserve || replaced.is_some() { 0o600 } else { source_mode | 0o600 };
         let part = Arc::new(PartFile::open(inner, &target, file.status.length, resume, mode)?);
         if options.preserve {
-            part.protect(preserved_mode)?;
+            part.protect(source_mode)?;
         }
         // The owner keeps read and write access during the download, so that a later transfer can resume the partial
         // file.
@@ -151,12 +149,21 @@ pub(crate) fn get_file<'a>(
         let values = fetch_blocks(&file, &part, kept, &options).await?;
         check_digest(&file, &values)?;
         if options.preserve {
-            preserve(&part.path, &file.status, preserved_mode)?;
+            preserve(&part.path, &file.status, source_mode)?;
         }
         part.inherit(replaced.as_ref(), 0)?;
         part.publish(&target, &options).await?;
         Ok(ReadReport { verification: file.verification(), ..fetched })
     })
+}
+
+/// Returns the most that a local copy of `file` may grant. The copy does not get its ACL.
+async fn source_mode(file: &OpenFile, preserve: bool) -> Result<u32, ClientError> {
+    if file.inner.config.ignore_source_permissions && !preserve {
+        return Ok(0o666);
+    }
+    let acl = file.inner.metadata.acl_of(file.path(), &file.status).await?;
+    Ok(acl.limit_mode(file.status.permissions.bits() & 0o777))
 }
 
 /// Builds the report for a download that reuses `kept_bytes` of local data, and reports those bytes as progress.

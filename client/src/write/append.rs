@@ -19,7 +19,7 @@ use crate::metadata::Appended;
 use crate::read::open_file::OpenFile;
 use crate::read::reader::FileReader;
 use crate::write::driver::OpenWrite;
-use crate::write::writer::{FileWriter, WriteReport};
+use crate::write::writer::{FileWriter, FlushGuard, WriteReport};
 pub(crate) use tail::Tail;
 use tail::read_tail;
 
@@ -139,6 +139,9 @@ fn open(
         let mut writer = FileWriter::append(write, appended.length, tail, bound);
         if releases_bytes {
             writer.truncate_here();
+        }
+        if settings.truncate_to.is_some_and(|length| length < appended.status.length) {
+            writer.guard(FlushGuard::Closed);
         }
         if appended.again > 0 {
             let copied = rewrite_tail(inner, path, &mut writer, &appended, settings).await;

@@ -36,6 +36,8 @@ struct State {
     /// length and whether the bytes are synced.
     wanted: Option<(u64, bool)>,
     flushed: Option<(u64, bool)>,
+    /// Whether the wanted flush must fail instead of replacing a file.
+    keeps_existing: bool,
     waiting: Option<Waker>,
     /// The application, while it waits to release the memory.
     releasing: Option<Waker>,
@@ -53,6 +55,7 @@ impl WriteBuffer {
             length: None,
             wanted: None,
             flushed: visible.map(|length| (length, true)),
+            keeps_existing: false,
             waiting: None,
             releasing: None,
             abandoned: false,
@@ -108,8 +111,9 @@ impl WriteBuffer {
     }
 
     /// Requests a flush of the first `length` bytes, which are all that have been written so far.
-    pub(crate) fn want_flush(&self, length: u64, sync: bool) {
+    pub(crate) fn want_flush(&self, length: u64, sync: bool, keeps_existing: bool) {
         let mut state = self.state.lock();
+        state.keeps_existing = keeps_existing;
         if state.wanted != Some((length, sync)) {
             state.wanted = Some((length, sync));
             drop(state);
@@ -215,6 +219,10 @@ impl BlockProvider for WriteBuffer {
         }
         events.extend(state.length.map(|length| WriteEvent::Ended { length }));
         Ok(events)
+    }
+
+    fn keeps_existing(&self) -> bool {
+        self.state.lock().keeps_existing
     }
 
     fn changed(&self) -> BoxFuture<'_, ()> {

@@ -17,7 +17,7 @@ use crate::metadata::FirstBlock;
 use crate::write::driver::OpenWrite;
 use crate::write::small::{self, Begun};
 use crate::write::source::{BlockSource, RetainedBlock, Then};
-use crate::write::writer::{FileWriter, WriteReport};
+use crate::write::writer::{FileWriter, FlushGuard, WriteReport};
 
 /// The settings of a new file.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -30,11 +30,15 @@ pub struct WriteOptions {
     pub durability: Durability,
     /// Whether to replace an existing file, atomically when the new one is complete. Default false.
     pub overwrite: bool,
-    /// Whether to create missing parent directories. Default false.
+    /// Whether to create missing parent directories, with 0777 minus the client's umask. Default false.
     pub parents: bool,
     /// The permission bits. `None` means 0666 minus the client's [`umask`](crate::ClientConfig::umask). If a file is
     /// replaced, `None` keeps its owner, group, permissions and ACL.
     pub permissions: Option<Permissions>,
+    /// The permission bits of the file that is being copied, which matter only without `permissions`. A new file gets
+    /// them instead of 0666. In a replaced file, the group and others lose their rights if they cannot read the source.
+    /// [`Client::put_file`] fills this in. Default none.
+    pub source_permissions: Option<Permissions>,
     /// Whether other clients may write the same path concurrently, in which case the last one to close wins. Default
     /// false: a second writer is refused.
     pub shared: bool,
@@ -80,9 +84,15 @@ impl<'a> NewFile<'a> {
     /// Returns the facts from which the namenode decides the file's permissions.
     pub(crate) fn access(&self, umask: u32) -> NewAccess {
         let named = self.options.permissions.filter(|_| self.source.is_none());
+        let source_mode = self.options.source_permissions.map(Permissions::bits);
+        // A namenode below feature level 14 ignores `source_mode`, so the mode or the umask also limits a new file.
+        let new_mode = source_mode.filter(|_| !self.options.overwrite);
+        let withheld = source_mode.map_or(0, |mode| 0o666 & !mode);
         NewAccess {
-            mode: named.map(|it| it.bits() | it.masked_bits()),
-            umask: named.map_or(umask, Permissions::masked_bits),
+            mode: named.map(|it| it.bits() | it.masked_bits()).or(new_mode),
+            umask: named.map_or(umask | withheld, Permissions::masked_bits),
+            source_mode,
+            parent_umask: self.object.is_none().then_some(umask),
             canned: self.canned.into(),
             source: self.source.cloned().map(Box::new),
             ..NewAccess::default()
@@ -181,7 +191,9 @@ impl CreateOptions {
         check_options(&self.options)?;
         let inner = self.client.inner();
         let (write, first) = OpenWrite::create(inner, path, &self.options, FirstBlock::Now).await?;
-        Ok(FileWriter::create(write, first, inner.config.retained_bytes_max))
+        let mut writer = FileWriter::create(write, first, inner.config.retained_bytes_max);
+        writer.guard(FlushGuard::for_new_file(&self.client, &self.options));
+        Ok(writer)
     }
 
     /// Writes `content` as the whole file, and closes it. For many files of up to 64 KiB, this needs half as many

@@ -59,6 +59,10 @@ pub(crate) trait BlockProvider: Send + Sync {
     fn release(&self, index: u32);
     /// Called when the file's first `length` bytes are visible and, with `sync`, on stable storage.
     fn flushed(&self, _length: u64, _sync: bool) {}
+    /// Returns whether a flush must fail instead of replacing a file.
+    fn keeps_existing(&self) -> bool {
+        false
+    }
     /// Validates the source one last time before the file is completed.
     fn check(&self) -> Result<(), ClientError>;
 }
@@ -329,8 +333,9 @@ impl WriteDriver {
         let (inner, inode) = (Arc::clone(&self.write.inner), self.write.inode);
         let trace = self.write.trace.clone();
         let (length, sync) = (flush.length, flush.sync);
+        let keeps_existing = self.supply.keeps_existing();
         self.request = Some(Box::pin(async move {
-            let more_nodes = inner.metadata.flush(inode, flush, &trace).await?;
+            let more_nodes = inner.metadata.flush(inode, flush, keeps_existing, &trace).await?;
             Ok(WriteEvent::Flushed { length, sync, more_nodes })
         }));
     }

@@ -56,6 +56,15 @@ impl PutOptions {
         check_parallel(self.parallel)?;
         check_options(&self.create)
     }
+
+    /// Limits the permissions of the upload to those of its source `file`, unless the caller has decided them.
+    fn for_source(mut self, inner: &Inner, file: &LocalFile) -> Result<Self, ClientError> {
+        let is_decided = self.create.permissions.or(self.create.source_permissions).is_some();
+        if !is_decided && !inner.config.ignore_source_permissions {
+            self.create.source_permissions = Some(file.permissions_of_copy()?);
+        }
+        Ok(self)
+    }
 }
 
 impl fmt::Debug for PutOptions {
@@ -85,7 +94,9 @@ pub(crate) async fn put_file(
     options: PutOptions,
 ) -> Result<WriteReport, ClientError> {
     options.check()?;
-    put_opened(inner, Arc::new(LocalFile::open(source.to_owned())?), target, options).await
+    let file = Arc::new(LocalFile::open(source.to_owned())?);
+    let options = options.for_source(inner, &file)?;
+    put_opened(inner, file, target, options).await
 }
 
 fn put_opened(

@@ -5,7 +5,7 @@ mod retained;
 
 use std::fs::{File, Metadata};
 use std::io;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,6 +13,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use doldam_proto::digest::FileDigest;
 use doldam_proto::limits::GROUP_BYTES;
+use doldam_proto::permissions::Permissions;
+use doldam_runtime::local_acl::LocalAcl;
 
 use crate::error::ClientError;
 pub(crate) use retained::{Buffers, RetainedBlock, Then};
@@ -130,6 +132,7 @@ pub(crate) struct LocalFile {
     path: PathBuf,
     file: File,
     bytes: u64,
+    mode: u32,
     modified: Option<std::time::SystemTime>,
     growth: Growth,
     /// Whether [`verify`](Self::verify) has been called.
@@ -165,7 +168,26 @@ impl LocalFile {
             let why = "it has content but a size of 0, so it can only be read as a stream";
             return Err(failed(io::Error::new(io::ErrorKind::InvalidInput, why)));
         }
-        Ok(Self { path, file, bytes, modified, growth: Growth::Refused, is_verified: false.into() })
+        Ok(Self {
+            path,
+            file,
+            bytes,
+            mode: metadata.mode(),
+            modified,
+            growth: Growth::Refused,
+            is_verified: false.into(),
+        })
+    }
+
+    /// Returns the permissions for a copy. It does not get the ACL, and its owner can read and replace it.
+    pub(crate) fn permissions_of_copy(&self) -> Result<Permissions, ClientError> {
+        let acl = LocalAcl::read(&self.path).map_err(|source| ClientError::Local {
+            action: "read the ACL of",
+            path: self.path.clone(),
+            source,
+        })?;
+        let mode = acl.limit_mode(self.mode & 0o777) | 0o600;
+        Ok(Permissions::new(mode).unwrap_or(Permissions::PRIVATE))
     }
 
     pub(crate) fn with_growth(self, growth: Growth) -> Self {

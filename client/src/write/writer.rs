@@ -1,6 +1,7 @@
 //! `FileWriter`, and the report of a finished write.
 
 mod filling;
+mod flush_guard;
 
 use std::fmt;
 use std::future::poll_fn;
@@ -29,6 +30,7 @@ use crate::write::buffer::WriteBuffer;
 use crate::write::driver::{OpenWrite, WriteDriver};
 use filling::Filling;
 pub(crate) use filling::TailEnd;
+pub(crate) use flush_guard::FlushGuard;
 
 /// A file open for writing. Its data becomes visible only through [`close`](Self::close) or [`flush`](Self::flush).
 ///
@@ -38,8 +40,10 @@ pub(crate) use filling::TailEnd;
 ///
 /// - `write` is cancel-safe. `write_all` is not: some of its bytes may have been written. If a write fails, the file is
 ///   aborted, and every later call returns that error.
-/// - `AsyncWrite::poll_flush` is [`flush`](Self::flush), which costs a namenode round trip if anything was written
-///   since the last flush. [`tokio::io::copy`] flushes whenever its source has no data ready.
+/// - `AsyncWrite::poll_flush`, which [`tokio::io::copy`] and wrappers like `BufWriter` call, never replaces data. For
+///   a new file or an append, it is [`flush`](Self::flush). If the write would replace a file or truncate one, or is
+///   [shared](crate::WriteOptions::shared) and may overwrite, it makes nothing visible until this type's own `flush` or
+///   `sync` has been called. If a file appears at the path just as it runs, the write fails and that file stays.
 /// - `shutdown` is equivalent to `close`. Get its result from [`report`](Self::report) or from a later `close`.
 /// - Dropping the writer without either aborts the write in the background. A new file that was never flushed never
 ///   becomes visible. Flushed and pre-existing data remains, and the cluster closes the file at that length or a little
@@ -55,6 +59,7 @@ pub struct FileWriter {
     length: u64,
     /// The offset from which this write replaces existing bytes, until its first flush.
     truncated_at: Option<u64>,
+    guard: FlushGuard,
     state: State,
 }
 
@@ -64,6 +69,16 @@ enum State {
     Closing(JoinHandle<Result<WriteReport, ClientError>>),
     Closed(Box<WriteReport>),
     Failed(Arc<ClientError>),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Flush {
+    /// `AsyncWrite::poll_flush`.
+    KeepingExisting,
+    /// [`FileWriter::flush`].
+    Visible,
+    /// [`FileWriter::sync`].
+    Durable,
 }
 
 impl FileWriter {
@@ -91,6 +106,11 @@ impl FileWriter {
     /// Has [`sync`](Self::sync) obey the durability of the file, which may be lower than that of this write.
     pub(crate) fn limit_durability(&mut self, durability: Durability) {
         self.durability = durability;
+    }
+
+    /// Sets whether `AsyncWrite::poll_flush` may make this write visible.
+    pub(crate) fn guard(&mut self, guard: FlushGuard) {
+        self.guard = guard;
     }
 
     fn start(
@@ -131,6 +151,7 @@ impl FileWriter {
             filling,
             length,
             truncated_at: None,
+            guard: FlushGuard::Open,
             state,
         }
     }
@@ -183,7 +204,9 @@ impl FileWriter {
     /// Fails if any error has occurred since the writer was opened. The write is then aborted, but data from earlier
     /// flushes remains visible.
     pub async fn flush(&mut self) -> Result<(), ClientError> {
-        poll_fn(|context| self.poll_flush_to(context, false)).await.map_err(ClientError::Earlier)
+        poll_fn(|context| self.poll_flush_to(context, Flush::Visible))
+            .await
+            .map_err(ClientError::Earlier)
     }
 
     /// Makes all bytes written so far durable and then visible, like `hsync` in HDFS.
@@ -203,7 +226,9 @@ impl FileWriter {
             );
             return Err(ClientError::InvalidOption { option: "durability", why });
         }
-        poll_fn(|context| self.poll_flush_to(context, true)).await.map_err(ClientError::Earlier)
+        poll_fn(|context| self.poll_flush_to(context, Flush::Durable))
+            .await
+            .map_err(ClientError::Earlier)
     }
 
     /// Sends all bytes written so far, and frees their memory once the datanodes have them. The writer then holds about
@@ -235,7 +260,7 @@ impl FileWriter {
     fn poll_flush_to(
         &mut self,
         context: &mut Context<'_>,
-        sync: bool,
+        flush: Flush,
     ) -> Poll<Result<(), Arc<ClientError>>> {
         match &self.state {
             State::Open(_) if self.feed.is_closed() => self.poll_closed_early(context),
@@ -247,15 +272,16 @@ impl FileWriter {
                 Poll::Ready(Err(Arc::new(ClientError::InvalidOption { option: "flush", why })))
             }
             State::Open(_) => {
+                self.guard = FlushGuard::Open;
                 let length = self.length;
                 // This flush releases the old bytes, so a power failure must not lose the new ones.
-                let sync = sync || self.truncated_at.is_some();
+                let sync = flush == Flush::Durable || self.truncated_at.is_some();
                 if self.feed.is_flushed(length, sync) {
                     self.truncated_at = None;
                     return Poll::Ready(Ok(()));
                 }
                 self.filling.flush(sync);
-                self.feed.want_flush(length, sync);
+                self.feed.want_flush(length, sync, flush == Flush::KeepingExisting);
                 ready!(self.feed.poll_flushed(context, length, sync));
                 if self.feed.is_flushed(length, sync) {
                     self.truncated_at = None;
@@ -435,7 +461,12 @@ impl AsyncWrite for FileWriter {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.poll_flush_to(context, false).map_err(io_error)
+        let writer = &mut *self;
+        let is_running = matches!(writer.state, State::Open(_)) && !writer.feed.is_closed();
+        if is_running && !ready!(writer.guard.poll_is_open(context, &writer.path))? {
+            return Poll::Ready(Ok(()));
+        }
+        writer.poll_flush_to(context, Flush::KeepingExisting).map_err(io_error)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {

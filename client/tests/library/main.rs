@@ -18,5 +18,6 @@ mod resume;
 mod write;
 mod write_failures;
 mod write_flush;
+mod write_implicit_flush;
 mod write_random;
 mod write_recovery;

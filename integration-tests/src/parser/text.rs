@@ -65,6 +65,7 @@ pub fn name_pattern(bytes: &[u8]) {
     if !pattern.contains(['*', '?', '[', '{', '\\']) {
         assert_eq!(matches, pattern == name, "{pattern}");
     }
+    assert!(parsed.or_name(name).matches(name), "{pattern}");
 }
 
 pub(super) fn name_pattern_seeds() -> Vec<Vec<u8>> {

@@ -48,10 +48,12 @@ pub(crate) enum Level {
     Applications = 12,
     /// The Kerberos settings, listed principals, proxy rules and stored tokens.
     Kerberos = 13,
+    /// The modes of uploaded copies and their parents, and flushes that replace no file.
+    SafeDefaults = 14,
 }
 
 /// The number of the highest level that this release supports.
-pub(crate) const FEATURE_LEVEL: u32 = Level::Kerberos as u32;
+pub(crate) const FEATURE_LEVEL: u32 = Level::SafeDefaults as u32;
 
 /// Returns whether the metadata is that of a lone namenode, or of a group that has reached `level`.
 pub(crate) fn is_reached(tables: &dyn Tables, level: Level) -> Result<bool, StoreError> {

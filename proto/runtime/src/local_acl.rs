@@ -16,6 +16,8 @@ const ENTRY_BYTES: usize = 8;
 const TAG_NAMED_USER: u8 = 2;
 const TAG_GROUP: u8 = 4;
 const TAG_NAMED_GROUP: u8 = 8;
+const TAG_MASK: u8 = 16;
+const TAG_OTHER: u8 = 32;
 
 /// The access ACL of a local file or directory. It is empty if the permission bits alone decide.
 #[derive(Debug, Default)]
@@ -47,6 +49,18 @@ impl LocalAcl {
         Acl::from_parts(permissions, extension).limit_mode(mode)
     }
 
+    /// Gives the mask and others their rights in `mode`, as `chmod` does.
+    pub(crate) fn set_mode(&mut self, mode: u32) {
+        let entries = self.0.get_mut(HEADER_BYTES..).unwrap_or_default();
+        for entry in entries.as_chunks_mut::<ENTRY_BYTES>().0 {
+            match entry[0] {
+                TAG_MASK => entry[2] = (mode >> 3 & 7) as u8,
+                TAG_OTHER => entry[2] = (mode & 7) as u8,
+                _ => {}
+            }
+        }
+    }
+
     /// Replaces the ACL of `file` with this one.
     pub(crate) fn write(&self, file: &File) -> io::Result<()> {
         write_attribute(file, &self.0)
@@ -58,9 +72,14 @@ fn read_attribute(path: &Path) -> io::Result<Vec<u8>> {
     use rustix::fs::getxattr;
     use rustix::io::Errno;
 
-    let mut value = vec![0_u8; 64 << 10]; // The longest value that Linux allows.
-    match getxattr(path, ATTRIBUTE, value.as_mut_slice()) {
-        Ok(length) => Ok(value[..length].to_vec()),
+    // Most files have no ACL, and asking for its length finds that out without a buffer.
+    let read = getxattr(path, ATTRIBUTE, [0_u8; 0].as_mut_slice()).and_then(|_| {
+        let mut value = vec![0_u8; 64 << 10]; // The longest value that Linux allows.
+        let length = getxattr(path, ATTRIBUTE, value.as_mut_slice())?;
+        Ok(value[..length].to_vec())
+    });
+    match read {
+        Ok(value) => Ok(value),
         Err(Errno::NODATA | Errno::NOTSUP | Errno::NOSYS) => Ok(Vec::new()),
         Err(error) => Err(error.into()),
     }

@@ -11,6 +11,7 @@ use crate::local_acl::LocalAcl;
 #[derive(Debug)]
 pub struct ReplacedFile {
     metadata: Metadata,
+    mode: u32,
     acl: LocalAcl,
 }
 
@@ -21,7 +22,16 @@ impl ReplacedFile {
     /// Fails if the file's ACL cannot be read.
     pub fn read(path: &Path) -> io::Result<Option<Self>> {
         let Ok(metadata) = path.metadata() else { return Ok(None) };
-        Ok(Some(Self { metadata, acl: LocalAcl::read(path)? }))
+        Ok(Some(Self { mode: metadata.mode() & 0o777, metadata, acl: LocalAcl::read(path)? }))
+    }
+
+    /// Removes the rights of the group or others if they cannot read a source with `source_mode`.
+    #[must_use]
+    pub fn for_content_of(mut self, source_mode: u32) -> Self {
+        let permissions = doldam_proto::permissions::Permissions::new(self.mode);
+        self.mode = permissions.map_or(0o600, |old| old.for_content_of(source_mode).bits());
+        self.acl.set_mode(self.mode);
+        self
     }
 
     /// Like [`inherit_access`], but `file` also gets the ACL if it can have the same group. Otherwise its mode grants
@@ -30,7 +40,7 @@ impl ReplacedFile {
     /// # Errors
     /// Fails if the file's metadata cannot be read, or its permissions cannot be set.
     pub fn apply_to(&self, file: &File, extra_bits: u32) -> io::Result<()> {
-        inherit(file, &self.metadata, Some(&self.acl), extra_bits)
+        inherit(file, &self.metadata, self.mode, Some(&self.acl), extra_bits)
     }
 }
 
@@ -41,12 +51,13 @@ impl ReplacedFile {
 /// # Errors
 /// Fails if the file's metadata cannot be read, or its permissions cannot be set.
 pub fn inherit_access(file: &File, replaced: &Metadata, extra_bits: u32) -> io::Result<()> {
-    inherit(file, replaced, None, extra_bits)
+    inherit(file, replaced, replaced.mode() & 0o777, None, extra_bits)
 }
 
 fn inherit(
     file: &File,
     replaced: &Metadata,
+    mut bits: u32,
     acl: Option<&LocalAcl>,
     extra_bits: u32,
 ) -> io::Result<()> {
@@ -54,7 +65,6 @@ fn inherit(
     // resulting group is checked below.
     _ = fchown(file, Some(replaced.uid()), Some(replaced.gid()))
         .or_else(|_| fchown(file, None, Some(replaced.gid())));
-    let mut bits = replaced.mode() & 0o777;
     let has_group = file.metadata()?.gid() == replaced.gid();
     if let Some(acl) = acl
         && (!has_group || acl.write(file).is_err())

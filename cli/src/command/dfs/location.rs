@@ -6,7 +6,7 @@ use doldam_proto::path::FsPath;
 
 use super::failure::{Failure, Outcome};
 use crate::args::parse_address;
-use crate::tree::glob::{is_disabled_in_paths, is_pattern};
+use crate::tree::glob::{PathSyntax, is_pattern};
 
 /// The namenode's port if a URI has none.
 pub(super) const DEFAULT_PORT: u16 = 8020;
@@ -64,7 +64,7 @@ impl Location {
 
     /// Returns the argument as a single path, or `None` if it has wildcards.
     pub(super) fn literal(&self) -> Option<Outcome<FsPath>> {
-        if is_disabled_in_paths() {
+        if PathSyntax::Literal.is_selected() {
             return Some(FsPath::parse(&self.path).map_err(|why| Failure::at(&self.typed, why)));
         }
         let has_wildcard = unescaped(&self.path).any(|(_, letter)| "*?[{".contains(letter));

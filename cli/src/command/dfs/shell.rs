@@ -21,7 +21,7 @@ use crate::exit_code::ExitCode;
 use crate::output::messages::Messages;
 use crate::session::Session;
 use crate::tree::expansion::{expand, expand_files, for_target};
-use crate::tree::glob::has_bracketed_name;
+use crate::tree::glob::{PathSyntax, has_bracketed_name};
 use crate::tree::remote_tree::{RemoteEntry, RemoteWalk};
 
 /// Maximum number of paths per call of a native command, if the work can be split across several calls.
@@ -174,7 +174,8 @@ pub(super) struct Shell<'a> {
 }
 
 impl<'a> Shell<'a> {
-    /// Prepares `session` for `verb`. Native commands print no summaries from now on.
+    /// Prepares `session` for `verb`. From now on, native commands print no summaries, and treat patterns and
+    /// permissions as Hadoop does.
     pub(super) fn new(
         session: &'a mut Session,
         verb: &'static str,
@@ -182,6 +183,10 @@ impl<'a> Shell<'a> {
         syntax: fn() -> clap::Command,
     ) -> Self {
         session.global.quiet = true;
+        session.ignore_source_permissions = true;
+        if !PathSyntax::Literal.is_selected() {
+            PathSyntax::Glob.select();
+        }
         session.messages = Messages::new(verb, &session.global, session.progress.clone());
         let default_namenodes = session.settings.namenodes.clone();
         let cluster = None;
@@ -202,7 +207,10 @@ impl<'a> Shell<'a> {
         let locations: Vec<Location> = locations.collect::<Outcome<_>>()?;
         let mut client = None;
         for location in &locations {
-            if DESTRUCTIVE_VERBS.contains(&self.verb) && has_bracketed_name(&location.typed) {
+            if DESTRUCTIVE_VERBS.contains(&self.verb)
+                && PathSyntax::Glob.is_selected()
+                && has_bracketed_name(&location.typed)
+            {
                 let (verb, typed) = (self.verb, &location.typed);
                 self.say(&format!(
                     "{verb}: warning: `{typed}' is a pattern unless it exists; --literal turns patterns off"

@@ -5,13 +5,13 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use doldam_client::Client;
-use tokio::fs::{self, DirBuilder};
+use tokio::fs;
 
 use crate::error::CommandError;
 use crate::transfer::destination::Placement;
 use crate::transfer::preserve::{DirectoryGuard, DirectoryStack, PreservedAttributes};
 use crate::transfer::traversal::{Position, Tree, Walk, walk_cluster};
-use crate::transfer::{Job, links};
+use crate::transfer::{Job, links, new_directory};
 use crate::tree::remote_tree::RemoteEntry;
 
 /// One file to download.
@@ -74,18 +74,22 @@ impl Tree for GetTree {
     async fn create_directory(&mut self, at: &Position, job: GetJob) -> Result<(), CommandError> {
         let GetJob { entry, target, .. } = &job;
         links::refuse_downloaded(target)?;
-        let Some(way) = &mut self.way else { return make_directory(target, 0o777).await };
+        let Some(way) = &mut self.way else {
+            let permissions =
+                new_directory::for_download(&self.client, &entry.path, &entry.status).await?;
+            return new_directory::on_this_machine(target, permissions).await;
+        };
         let kept =
             PreservedAttributes::for_download(&self.client, &entry.path, &entry.status).await?;
-        // A private directory is private from the start, but its owner must be able to fill it.
-        let mode = kept.permissions.bits() | 0o700;
-        make_directory(target, mode).await?;
+        let fillable = new_directory::fillable(kept.permissions);
+        new_directory::on_this_machine(target, fillable).await?;
         // A directory that only receives the contents of the source is not a copy of it.
         let is_copy = self.placement == Placement::As || *target != self.target;
         if is_copy {
-            if mode != kept.permissions.bits() {
+            if fillable != kept.permissions {
                 // An existing directory from an earlier copy gets the same restriction.
-                let opened = fs::set_permissions(target, Permissions::from_mode(mode)).await;
+                let opened =
+                    fs::set_permissions(target, Permissions::from_mode(fillable.bits())).await;
                 opened.map_err(CommandError::local("set the permissions of", target))?;
             }
             way.enter(&at.relative, (target.clone(), kept));
@@ -102,14 +106,6 @@ fn root_of(target: &Path, placement: &Placement, name: Option<&str>) -> PathBuf 
     }
 }
 
-/// Creates a directory with `mode` minus the umask. An existing directory is accepted.
-async fn make_directory(path: &Path, mode: u32) -> Result<(), CommandError> {
-    match DirBuilder::new().mode(mode).create(path).await {
-        Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists && path.is_dir() => Ok(()),
-        made => made.map_err(CommandError::local("create the directory", path)),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -120,17 +116,5 @@ mod tests {
         assert_eq!(root_of(target, &Placement::Into, Some("a")), Path::new("here/a"));
         assert_eq!(root_of(target, &Placement::Into, None), target);
         assert_eq!(root_of(target, &Placement::As, Some("a")), target);
-    }
-
-    #[tokio::test]
-    async fn creating_a_directory_accepts_an_existing_directory_but_not_a_file() {
-        let folder = tempfile::tempdir().unwrap();
-        let (new, file) = (folder.path().join("new"), folder.path().join("file"));
-        std::fs::write(&file, "x").unwrap();
-        make_directory(&new, 0o777).await.unwrap();
-        make_directory(&new, 0o777).await.unwrap();
-        assert!(make_directory(&file, 0o777).await.is_err());
-        let deep = folder.path().join("a/b");
-        assert!(make_directory(&deep, 0o777).await.is_err(), "no parents unasked");
     }
 }

@@ -6,18 +6,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use doldam_client::Client;
 use doldam_proto::path::FsPath;
-use doldam_runtime::tasks::spawn_detached;
 use futures::stream::{self, StreamExt, TryStreamExt};
-use tokio_util::task::AbortOnDropHandle;
 
+use super::ahead::Ahead;
 use super::{existing, is_stdin};
 use crate::error::CommandError;
-use crate::transfer::Job;
 use crate::transfer::destination::{Claim, Existing, Placement, Source, below};
-use crate::transfer::preserve::{
-    DirectoryGuard, DirectoryStack, PreservedAttributes, keep_private, reopen,
-};
+use crate::transfer::preserve::{DirectoryGuard, DirectoryStack, PreservedAttributes, reopen};
 use crate::transfer::traversal::{Position, Tree, Walk};
+use crate::transfer::{Job, new_directory};
 use crate::tree::local_tree::{self, LocalEntry, LocalKind};
 
 /// How many entries ahead of the uploads the directories are created.
@@ -64,7 +61,7 @@ pub(super) struct PutTree {
     /// With `--preserve`, queues directories to have their attributes set.
     pub(super) way: Option<DirectoryStack<(FsPath, PreservedAttributes)>>,
     /// Whether the current source's subdirectories may be created concurrently, with their parents. That needs its own
-    /// directory to exist. With `--preserve`, a directory must be made private before it gets any entry.
+    /// directory to exist. With `--preserve`, the traversal must enter each directory.
     pub(super) creates_ahead: Arc<AtomicBool>,
     /// Whether tiny files may exceed the number of slots.
     pub(super) shares_slots: bool,
@@ -78,25 +75,17 @@ impl PutTree {
         root: FsPath,
         walk: Walk<(PathBuf, LocalKind)>,
     ) -> Walk<(PathBuf, LocalKind)> {
-        let (client, is_allowed) = (self.client.clone(), Arc::clone(&self.creates_ahead));
-        is_allowed.store(false, Ordering::Relaxed);
+        self.creates_ahead.store(false, Ordering::Relaxed);
+        let mut ahead = Ahead::new(self.client.clone(), Arc::clone(&self.creates_ahead));
         let create = move |found: Result<(Position, (PathBuf, LocalKind)), CommandError>| {
-            let directory = found
-                .as_ref()
-                .ok()
-                .filter(|(at, _)| at.is_dir && is_allowed.load(Ordering::Relaxed));
-            let target =
-                directory.and_then(|(at, (source, _))| target_of(&root, &at.relative, source).ok());
-            // A task, because the walk is not polled while all slots are taken.
-            let creating = target.map(|target| {
-                let client = client.clone();
-                AbortOnDropHandle::new(spawn_detached("create directory", async move {
-                    client.mkdir(&target, true).await.is_ok()
-                }))
+            let directory =
+                found.as_ref().ok().filter(|(at, _)| at.is_dir && !at.relative.is_empty());
+            let creating = directory.map(|(at, (source, _))| {
+                ahead.create(source, target_of(&root, &at.relative, source).ok())
             });
             async move {
                 let Some(creating) = creating else { return Some(found) };
-                (!creating.await.unwrap_or(false)).then_some(found)
+                (!creating.await).then_some(found)
             }
         };
         walk.map(create).buffered(LOOK_AHEAD).filter_map(std::future::ready).boxed()
@@ -155,16 +144,22 @@ impl Tree for PutTree {
         let checked = at.relative.is_empty() && self.placement == Placement::As && !self.parents;
         // It exists if an earlier attempt is being resumed.
         let exists = checked && existing(client, target).await? == Existing::Directory;
-        let is_new = client.mkdir(target, !checked || exists).await.map_err(failed())?;
+        if self.parents && at.relative.is_empty() {
+            new_directory::parents_in_cluster(client, target).await.map_err(failed())?;
+        }
+        let kept =
+            self.way.is_some().then(|| PreservedAttributes::for_upload(&job.source)).transpose()?;
+        let permissions = match kept {
+            Some(kept) => new_directory::fillable(kept.permissions),
+            None => new_directory::for_upload(client, &job.source)?,
+        };
+        let is_new =
+            client.mkdir_with(target, !checked || exists, permissions).await.map_err(failed())?;
         self.creates_ahead.store(self.way.is_none(), Ordering::Relaxed);
         // A directory that only receives the contents of the source is not a copy of it.
         let is_copy = self.placement == Placement::As || *target != self.target;
-        if let Some(way) = self.way.as_mut().filter(|_| is_copy) {
-            let kept = PreservedAttributes::for_upload(&job.source)?;
-            if is_new {
-                let umask = client.config().umask;
-                keep_private(client, kept.permissions, target, umask).await.map_err(failed())?;
-            } else {
+        if let Some((way, kept)) = self.way.as_mut().zip(kept).filter(|_| is_copy) {
+            if !is_new {
                 reopen(client, kept.permissions, target).await.map_err(failed())?;
             }
             way.enter(&at.relative, (target.clone(), kept));

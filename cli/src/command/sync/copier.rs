@@ -12,7 +12,7 @@ use doldam_client::{
 
 use super::SyncArgs;
 use super::change::{Action, ChangeRecord, Entry, Kind};
-use super::endpoints::{TargetSide, cluster_path};
+use super::endpoints::{Root, TargetSide, cluster_path};
 use super::local_side::{below, refuse_links};
 use crate::command::put::write_options;
 use crate::config::Settings;
@@ -37,6 +37,20 @@ pub(super) struct Roots {
 }
 
 impl Roots {
+    pub(super) fn source(&self) -> Root {
+        match self.towards {
+            TargetSide::Cluster => Root::ThisMachine(self.local.clone()),
+            TargetSide::ThisMachine => Root::Cluster(self.remote.clone()),
+        }
+    }
+
+    pub(super) fn target(&self) -> Root {
+        match self.towards {
+            TargetSide::Cluster => Root::Cluster(self.remote.clone()),
+            TargetSide::ThisMachine => Root::ThisMachine(self.local.clone()),
+        }
+    }
+
     pub(super) fn local_path(&self, relative: &str) -> PathBuf {
         below(&self.local, relative)
     }
@@ -68,8 +82,7 @@ impl Copier {
         args: &SyncArgs,
     ) -> Self {
         let SyncArgs { checksum, dry_run, preserve, .. } = *args;
-        // Create missing parents: an excluded directory is created only when the first included file in it is copied.
-        let create = WriteOptions { overwrite: true, parents: true, ..write_options(settings) };
+        let create = WriteOptions { overwrite: true, ..write_options(settings) };
         let mut put = PutOptions { create, ..PutOptions::default() };
         let mut get = GetOptions { overwrite: true, preserve, ..GetOptions::default() };
         if let Some(parallel) = args.bandwidth().map(|_| 1).or(settings.parallel) {
@@ -160,7 +173,7 @@ impl Copier {
             _ if self.dry_run => {}
             TargetSide::Cluster => {
                 let text = links::read_local(&local)?;
-                let created = links::create_with_parents(client, &text, &remote, exists).await;
+                let created = links::create_in_cluster(client, &text, &remote, exists).await;
                 created.map_err(CommandError::cluster("store", &remote))?;
             }
             TargetSide::ThisMachine => {
@@ -168,9 +181,6 @@ impl Copier {
                 // Nothing is awaited from here on, so no other job can create a link after the check.
                 let parent = relative.rsplit_once('/').map_or("", |(parent, _)| parent);
                 refuse_links(&self.roots.local, parent)?;
-                let parent = self.roots.local_path(parent);
-                fs::create_dir_all(&parent)
-                    .map_err(CommandError::local("create the directory", &parent))?;
                 links::create_local(&text, &local, exists)?;
             }
         }
@@ -292,10 +302,6 @@ impl Copier {
         let local = self.roots.local_path(&source.relative);
         let remote = self.roots.remote_path(&source.relative)?;
         refuse_links(&self.roots.local, &source.relative)?;
-        if let Some(directory) = local.parent() {
-            let made = tokio::fs::create_dir_all(directory).await;
-            made.map_err(CommandError::local("create the directory", directory))?;
-        }
         let report = self.roots.client.get_file(&remote, &local, options).await;
         let report = report.map_err(CommandError::cluster("get", &remote))?;
         if !self.preserve {

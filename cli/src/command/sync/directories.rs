@@ -1,19 +1,19 @@
-//! Implements `sync --preserve` for directories.
+//! Creates the directories of a sync's target, and implements `sync --preserve` for them.
 //!
-//! When the walk enters a directory, the target directory gets the source's permissions plus full access for its owner.
+//! With `--preserve`, a directory gets the source's permissions plus full access for its owner when the walk enters it.
 //! It gets the exact permissions and the modification time once all its contents are done.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::rc::Rc;
 
-use doldam_client::Permissions;
-
+use super::change::Entry;
 use super::copier::Roots;
 use super::endpoints::TargetSide;
 use super::local_side::refuse_links;
 use super::route::{Pending, Route};
 use crate::error::CommandError;
+use crate::transfer::new_directory::{self, fillable};
 use crate::transfer::preserve::{DirectoryGuard, DirectoryStack, PreservedAttributes};
 
 /// The stack of directories that the walk has entered and not yet left.
@@ -32,11 +32,8 @@ impl Directories {
     pub(super) async fn enter(&mut self, relative: &str) -> Result<(), CommandError> {
         self.stack.go_to(&format!("{relative}/"));
         let entered = self.stack.innermost().map(str::len);
-        let ends = relative.match_indices('/').map(|(end, _)| end);
-        let last = Some(relative.len()).filter(|end| *end > 0);
-        for end in std::iter::once(0).chain(ends).chain(last) {
-            if entered.is_none_or(|entered| end > entered) {
-                let directory = &relative[..end];
+        for directory in std::iter::once("").chain(descent(relative)) {
+            if entered.is_none_or(|entered| directory.len() > entered) {
                 let pending = self.route.open_directory(directory).await?;
                 self.stack.enter(directory, pending);
             }
@@ -50,6 +47,50 @@ impl Directories {
     }
 }
 
+/// Returns the directories that lead from the root to `relative`, including that one.
+pub(super) fn descent(relative: &str) -> impl Iterator<Item = &str> {
+    let ancestors = relative.match_indices('/').map(|(end, _)| &relative[..end]);
+    ancestors.chain(Some(relative).filter(|last| !last.is_empty()))
+}
+
+/// Creates the target directory at `relative` unless it exists. `listed` is its source, if the walk has returned that.
+pub(super) async fn create(
+    roots: &Roots,
+    relative: &str,
+    listed: Option<&Entry>,
+) -> Result<(), CommandError> {
+    let client = &roots.client;
+    let local = roots.local_path(relative);
+    let remote = roots.remote_path(relative)?;
+    match roots.towards {
+        TargetSide::Cluster => {
+            let failed = || CommandError::cluster("create the directory", &remote);
+            if relative.is_empty() {
+                new_directory::parents_in_cluster(client, &remote).await.map_err(failed())?;
+            }
+            let permissions = new_directory::for_upload(client, &local)?;
+            client.mkdir_with(&remote, true, permissions).await.map(drop).map_err(failed())
+        }
+        TargetSide::ThisMachine => {
+            let permissions = if let Some(source) = listed.filter(|source| !source.has_acl) {
+                fillable(source.permissions)
+            } else {
+                let status =
+                    client.stat(&remote).await.map_err(CommandError::cluster("stat", &remote))?;
+                new_directory::for_download(client, &remote, &status).await?
+            };
+            refuse_links(&roots.local, relative)?;
+            // Without a final `.`, which would make the directory its own parent.
+            let local: std::path::PathBuf = local.components().collect();
+            if let Some(parent) = local.parent().filter(|_| relative.is_empty()) {
+                fs::create_dir_all(parent)
+                    .map_err(CommandError::local("create the directory", parent))?;
+            }
+            new_directory::on_this_machine(&local, permissions).await
+        }
+    }
+}
+
 /// Creates the target directory if necessary, and gives its owner full access so that it can be filled. Returns the
 /// attributes of the source directory.
 pub(super) async fn open(
@@ -59,9 +100,7 @@ pub(super) async fn open(
     let client = &roots.client;
     let local = roots.local_path(relative);
     let remote = roots.remote_path(relative)?;
-    let opened = |kept: PreservedAttributes| {
-        Permissions::new(kept.permissions.bits() | 0o700).unwrap_or(kept.permissions)
-    };
+    let opened = |kept: PreservedAttributes| fillable(kept.permissions);
     match roots.towards {
         TargetSide::Cluster => {
             let kept = PreservedAttributes::for_upload(&local)?;

@@ -8,7 +8,7 @@ use doldam_client::{Client, FsError, FsPath};
 use doldam_proto::trash::is_in_trash;
 
 use super::change::{Entry, Kind};
-use super::local_side::{Links, LocalSide, below, refuse_links};
+use super::local_side::{Links, LocalSide, below};
 use super::merge::Side;
 use crate::config::Settings;
 use crate::error::CommandError;
@@ -136,23 +136,6 @@ impl Target {
             })?;
         }
         None
-    }
-
-    /// Creates a directory in the target, including missing parents.
-    pub(super) async fn make_directory(&self, relative: &str) -> Result<(), CommandError> {
-        match &self.root {
-            Root::Cluster(root) => {
-                let path = cluster_path(root, relative)?;
-                let made = self.client.mkdir(&path, true).await;
-                made.map(drop).map_err(CommandError::cluster("create the directory", &path))
-            }
-            Root::ThisMachine(root) => {
-                let path = below(root, relative);
-                refuse_links(root, relative)?;
-                let made = tokio::fs::create_dir_all(&path).await;
-                made.map_err(CommandError::local("create the directory", &path))
-            }
-        }
     }
 
     /// Deletes an entry of the target recursively.

@@ -103,6 +103,11 @@ impl Filter {
         self.exclude.is_empty() && self.rules.is_empty() && self.selection.is_none()
     }
 
+    /// Whether `--delete` applies to the entry at `relative`, which the filter includes.
+    pub(super) fn may_delete(&self, relative: &str) -> bool {
+        self.selection.as_ref().is_none_or(|selection| selection.has_siblings_of(relative))
+    }
+
     /// Decides whether to sync, skip or only search the entry at `relative`.
     pub(super) fn judge(&self, relative: &str, is_dir: bool) -> Verdict {
         let any = |patterns: &[Pattern]| {

@@ -106,7 +106,7 @@ impl Side {
     }
 
     /// Skips the contents of the directory that was just returned.
-    fn skip(&mut self) {
+    pub(super) fn skip(&mut self) {
         match self {
             Self::ThisMachine(side) => side.skip(),
             Self::Hdfs(side) => side.skip(),
@@ -117,7 +117,7 @@ impl Side {
 
     /// Returns the next entry that the filter includes, and the path of the first entry that was skipped before it.
     /// A failure has a path only if the entry is unreadable, and excluded unless it is a directory.
-    async fn next_taken(
+    pub(super) async fn next_taken(
         &mut self,
         filter: &Filter,
         is_source: bool,
@@ -175,7 +175,7 @@ impl Merge {
 
     /// Whether `--delete` applies to the entry at `relative`.
     pub(super) fn may_delete(&self, relative: &str) -> bool {
-        self.filter.selection.as_ref().is_none_or(|selection| selection.has_siblings_of(relative))
+        self.filter.may_delete(relative)
     }
 
     /// Whether the filter includes the entry at `relative`.

@@ -1,6 +1,7 @@
 //! Decides how a sync handles each difference between the source and the target. The planner creates directories and
 //! deletes entries itself during the walk, and emits a job for each file to copy.
 
+use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -8,7 +9,7 @@ use std::sync::atomic::Ordering;
 use futures::stream::{self, Stream};
 
 use super::change::{Change, Entry, Kind, Step};
-use super::directories::Directories;
+use super::directories::{Directories, descent};
 use super::endpoints::Target;
 use super::merge::{Merge, Place, ReadFailure};
 use super::route::Route;
@@ -32,6 +33,8 @@ pub(super) struct Plan {
     preserve: bool,
     /// The directories whose attributes are preserved. `None` without `--preserve`, and in a dry run.
     directories: Option<Directories>,
+    /// Without `--preserve`: the directory that the walk was last in. It exists in the target.
+    present: String,
     counts: Arc<Counts>,
     /// The directories on the current path that are to be deleted once they are empty, outermost first.
     doomed: Vec<PendingDeletion>,
@@ -71,6 +74,7 @@ impl Plan {
             dry_run: args.dry_run,
             preserve: args.preserve,
             directories,
+            present: String::new(),
             counts: Arc::clone(counts),
             doomed: Vec::new(),
             waiting: Vec::new(),
@@ -179,6 +183,7 @@ impl Plan {
                 self.remove(target).await
             }
             Place::Both { source, target } if source.kind == target.kind => {
+                directory_of(&source).clone_into(&mut self.present);
                 if let Err(error) = self.enter(&source).await {
                     if source.is_dir() {
                         self.merge.skip_source();
@@ -204,12 +209,21 @@ impl Plan {
         }
     }
 
-    /// With `--preserve`, creates the target directory that `source` needs and makes it writable. That is the copy of
-    /// `source` if `source` is a directory, and otherwise the copy of its parent.
+    /// Creates the target directory that `source` needs, and with `--preserve` makes it writable. Its ancestors may be
+    /// missing too: one that the filter excludes is created only for the first included entry in it.
     async fn enter(&mut self, source: &Entry) -> Result<(), CommandError> {
-        let Some(directories) = &mut self.directories else { return Ok(()) };
-        let parent = source.relative.rsplit_once('/').map_or("", |(parent, _)| parent);
-        directories.enter(if source.is_dir() { &source.relative } else { parent }).await
+        let needed = directory_of(source);
+        if let Some(directories) = &mut self.directories {
+            return directories.enter(needed).await;
+        }
+        for directory in descent(needed) {
+            if !self.dry_run && !Path::new(&self.present).starts_with(directory) {
+                let listed = (directory == source.relative).then_some(source);
+                self.route.create_directory(directory, listed).await?;
+                directory.clone_into(&mut self.present);
+            }
+        }
+        Ok(())
     }
 
     async fn add(&mut self, source: Entry) -> Next {
@@ -219,15 +233,7 @@ impl Plan {
             }
             return Some(Err(error));
         }
-        if !source.is_dir() {
-            return Some(Ok(Change::Copy { source, target: None }));
-        }
-        if self.dry_run || self.preserve {
-            return None;
-        }
-        let error = self.target.make_directory(&source.relative).await.err()?;
-        self.merge.skip_source();
-        Some(Err(error))
+        (!source.is_dir()).then_some(Ok(Change::Copy { source, target: None }))
     }
 
     async fn remove(&mut self, target: Entry) -> Next {
@@ -333,6 +339,14 @@ impl Plan {
         }
         next
     }
+}
+
+/// Returns the path of `entry` if it is a directory, and otherwise that of its parent.
+fn directory_of(entry: &Entry) -> &str {
+    if entry.is_dir() {
+        return &entry.relative;
+    }
+    entry.relative.rsplit_once('/').map_or("", |(parent, _)| parent)
 }
 
 /// Whether `relative` is a descendant of `directory`.

@@ -80,12 +80,10 @@ pub(super) async fn connect(
     if towards == TargetSide::ThisMachine {
         refuse_downloaded(&local)?;
     }
-    let (here, there) = (Root::ThisMachine(local.clone()), Root::Cluster(remote.clone()));
-    let (source, target) =
-        if towards == TargetSide::Cluster { (here, there) } else { (there, here) };
-    let source = source.source_side(&client, args.links).await?;
-    let target = Target::new(settings, client.clone(), target);
-    let copier = Copier::new(session, settings, Roots { client, local, remote, towards }, args);
+    let roots = Roots { client, local, remote, towards };
+    let source = roots.source().source_side(&roots.client, args.links).await?;
+    let target = Target::new(settings, roots.client.clone(), roots.target());
+    let copier = Copier::new(session, settings, roots, args);
     Ok(Connected { route: Route::Local(Box::new(copier)), source, target })
 }
 
@@ -113,6 +111,30 @@ impl Route {
             (Self::Hdfs(importer), Change::Copy { source, target }) => {
                 importer.apply(&source, target.as_ref()).await
             }
+        }
+    }
+
+    /// Starts another walk of the source.
+    pub(super) async fn source_again(&self, keeps_links: bool) -> Result<Side, CommandError> {
+        match self {
+            Self::Local(copier) => {
+                let roots = copier.roots();
+                roots.source().source_side(&roots.client, keeps_links).await
+            }
+            Self::Hdfs(importer) => Ok(Side::Hdfs(importer.walk())),
+        }
+    }
+
+    /// Creates the target directory at `relative` if necessary. `listed` is its source, if the walk returned it.
+    pub(super) async fn create_directory(
+        &self,
+        relative: &str,
+        listed: Option<&Entry>,
+    ) -> Result<(), CommandError> {
+        match self {
+            Self::Local(copier) => directories::create(copier.roots(), relative, listed).await,
+            // The importer creates each directory when it opens it, with private permissions.
+            Self::Hdfs(_) => Ok(()),
         }
     }
 

@@ -17,7 +17,6 @@ use crate::session::Session;
 use crate::transfer::destination::remote_path;
 use crate::transfer::preserve::finish_restore;
 use crate::tree::glob::{self, Step};
-use crate::tree::resolution::warn_if_name_is_pattern;
 use crate::tree::sources::Outcomes;
 use crate::tree::tree_change::CHANGES_MAX;
 
@@ -76,9 +75,6 @@ pub(crate) async fn run(session: &mut Session, args: RestoreArgs) -> CommandResu
                 continue;
             }
         };
-        if let Some((_, first)) = found.first().filter(|_| args.overwrite) {
-            warn_if_name_is_pattern(session, typed, first.as_str());
-        }
         let restores_max = if are_apart(&found) { CHANGES_MAX } else { 1 };
         let restorer = Restorer::new(&client);
         let parents = RefCell::new(RecreatedParents::default());
@@ -151,7 +147,7 @@ async fn restore(
 fn not_there(path: &FsPath) -> CommandError {
     CommandError::request(
         format!("{path} is not in your trash"),
-        "list the trash with `doldam trash ls`",
+        glob::hint_for_brackets(path.as_str()).unwrap_or("list the trash with `doldam trash ls`"),
     )
 }
 
@@ -161,7 +157,7 @@ async fn newest_matches(
     client: &Client,
     pattern: &FsPath,
 ) -> Result<Vec<(FsPath, FsPath)>, CommandError> {
-    let steps = glob::parse(pattern.as_str())?;
+    let steps = glob::parse_path(pattern.as_str())?;
     let mut entries = client.list_trash();
     let mut newest: BTreeMap<FsPath, (u64, FsPath)> = BTreeMap::new();
     while let Some(entry) = entries.next().await {

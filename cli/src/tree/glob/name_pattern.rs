@@ -65,6 +65,12 @@ impl NamePattern {
         Ok(Self { alternatives: reader.alternatives(0)? })
     }
 
+    /// Makes the pattern also match exactly `name`.
+    pub(crate) fn or_name(mut self, name: &str) -> Self {
+        self.alternatives.push(name.chars().map(Token::Literal).collect());
+        self
+    }
+
     /// Whether the whole of `name` matches.
     pub(crate) fn matches(&self, name: &str) -> bool {
         let name: Vec<char> = name.chars().collect();

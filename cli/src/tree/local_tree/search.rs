@@ -44,8 +44,13 @@ fn look_up(typed: PathBuf, found: &Sender) -> bool {
         return found.blocking_send(Ok(typed)).is_ok();
     };
     let steps = match typed.to_str().filter(|text| glob::is_pattern(text)) {
-        Some(pattern) => glob::parse(pattern),
-        None => Err(CommandError::local("read", &typed)(missing)),
+        Some(pattern) => glob::parse_path(pattern),
+        None => Err(match typed.to_str().and_then(glob::hint_for_brackets) {
+            Some(hint) if missing.kind() == ErrorKind::NotFound => {
+                CommandError::request(format!("cannot read {}: {missing}", typed.display()), hint)
+            }
+            _ => CommandError::local("read", &typed)(missing),
+        }),
     };
     match steps {
         Ok(steps) => Search::new(steps, &typed, found).run(),

@@ -246,8 +246,14 @@ fn lock(path: &Path, mode: u32) -> io::Result<Option<File>> {
         }
         // The previous lock holder may have renamed the file to its target before unlocking it.
         let identity = |metadata: fs::Metadata| (metadata.dev(), metadata.ino());
-        let locked = identity(file.metadata()?);
+        let metadata = file.metadata()?;
+        let granted = metadata.mode() & 0o777;
+        let locked = identity(metadata);
         if fs::symlink_metadata(path).is_ok_and(|found| identity(found) == locked) {
+            // An earlier transfer created the file, and the source has become more private since.
+            if granted & !mode & 0o044 != 0 {
+                file.set_permissions(Permissions::from_mode(granted & mode))?;
+            }
             return Ok(Some(file));
         }
     }
@@ -273,5 +279,14 @@ mod tests {
         let file = lock(&path, 0o600).unwrap().unwrap();
         assert_eq!(file.metadata().unwrap().mode() & 0o777, 0o600);
         assert!(lock(&path, 0o600).unwrap().is_none(), "it is another's");
+    }
+
+    #[test]
+    fn the_part_file_of_an_earlier_transfer_is_restricted() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("part");
+        File::create(&path).unwrap().set_permissions(Permissions::from_mode(0o644)).unwrap();
+        let file = lock(&path, 0o640).unwrap().unwrap();
+        assert_eq!(file.metadata().unwrap().mode() & 0o777, 0o640);
     }
 }

@@ -55,6 +55,7 @@ impl Client {
         let target = parse(target.as_ref())?;
         options.check()?;
         let file = Arc::new(LocalFile::open(source.to_owned())?.with_growth(Growth::Allowed));
+        let options = options.for_source(self.inner(), &file)?;
         let furthest = Arc::new(AtomicU64::new(0));
         let progress = || options.progress.as_ref().map(|told| attempt_progress(told, &furthest));
         let first = PutOptions { progress: progress(), ..options.clone() };

@@ -11,6 +11,7 @@ use doldam_proto::FsError;
 use doldam_proto::file::FileStatus;
 use doldam_proto::limits::BLOCK_BYTES_MIN;
 use doldam_proto::path::FsPath;
+use doldam_proto::permissions::Permissions;
 use futures::StreamExt;
 
 use super::{FileBlockProvider, PutOptions, ResumeProgress, put_directly, send};
@@ -162,9 +163,10 @@ async fn put_partial_file(
         };
         return send_remainder(write, WriteStart::New { first }, 0, file, options).await.map(Some);
     };
-    if let Some(wanted) =
-        options.create.permissions.filter(|wanted| wanted.mode() != status.permissions.mode())
-    {
+    // The source may have become more private since the earlier upload.
+    let limited = |source: Permissions| status.permissions.for_content_of(source.bits());
+    let wanted = options.create.permissions.or(options.create.source_permissions.map(limited));
+    if let Some(wanted) = wanted.filter(|wanted| wanted.mode() != status.permissions.mode()) {
         let attributes = Attributes { permissions: Some(wanted), ..Attributes::default() };
         inner.metadata.set_attributes(partial, attributes).await?;
         status.permissions = wanted;

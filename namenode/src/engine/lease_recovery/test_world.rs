@@ -202,8 +202,15 @@ impl World {
     fn flush(&mut self, generation: u64, length: u64, nodes: &[u32], synced: bool) {
         let open = Some(self.part(generation, length, nodes));
         let inode_id = self.inode.0;
-        let flush =
-            wire::FlushCommand { inode_id, length, commits: vec![], open, synced, defer: false };
+        let flush = wire::FlushCommand {
+            inode_id,
+            length,
+            commits: vec![],
+            open,
+            synced,
+            defer: false,
+            keeps_existing: false,
+        };
         self.apply(Change::Flush(flush), true);
     }
 

@@ -282,8 +282,15 @@ impl Context {
         let asked_about = open.as_ref().filter(|_| request.ask_for_nodes);
         let holders = asked_about.map(|open| open.node_ids.clone());
         let told = commits.clone();
-        let command =
-            wire::FlushCommand { inode_id, length, commits: told, open, synced, defer: false };
+        let command = wire::FlushCommand {
+            inode_id,
+            length,
+            commits: told,
+            open,
+            synced,
+            defer: false,
+            keeps_existing: request.keeps_existing,
+        };
         let outcome = self.driver.propose(Some(asked), Change::Flush(command)).await?;
         let Some(outcome::Kind::Flush(flushed)) = outcome.kind else {
             return Err(wrong_outcome());

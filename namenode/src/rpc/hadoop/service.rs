@@ -297,8 +297,15 @@ impl Context {
         let (commits, open) =
             if stage == Stage::Finalized { (vec![block], None) } else { (Vec::new(), Some(block)) };
         let (inode_id, synced) = (token.inode_id, stage == Stage::Synced);
-        let command =
-            wire::FlushCommand { inode_id, length, commits: commits.clone(), open, synced, defer };
+        let command = wire::FlushCommand {
+            inode_id,
+            length,
+            commits: commits.clone(),
+            open,
+            synced,
+            defer,
+            keeps_existing: false,
+        };
         self.propose_hadoop(None, None, Some(holder), common(Change::Flush(command))).await?;
         self.cluster_state.leases().renew_known(holder, self.cluster_state.now());
         self.note_commits(&commits);

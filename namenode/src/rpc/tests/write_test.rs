@@ -37,6 +37,7 @@ impl Server {
             open: Some(open),
             synced: false,
             ask_for_nodes,
+            keeps_existing: false,
         };
         answer(self.client().flush(request).await).unwrap()
     }

@@ -61,7 +61,12 @@ impl Importer {
     /// Starts a walk of the source, and reports any metadata of its root that will not be copied.
     pub(in crate::command::sync) async fn side(&self) -> Result<HdfsSide, CommandError> {
         self.admit(&self.inspector.directory("").await?)?;
-        Ok(HdfsSide::new(Rc::clone(&self.inspector)))
+        Ok(self.walk())
+    }
+
+    /// Starts a walk of the source.
+    pub(in crate::command::sync) fn walk(&self) -> HdfsSide {
+        HdfsSide::new(Rc::clone(&self.inspector))
     }
 
     /// Checks that an entry that passed the filter can be copied. Also reports any of its metadata that cannot be

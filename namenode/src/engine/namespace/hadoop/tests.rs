@@ -65,6 +65,7 @@ fn report(
         open,
         synced: false,
         defer: false,
+        keeps_existing: false,
     };
     let common = Command { change: Some(Change::Flush(flush)), ..Command::default() };
     run(world, 1, HadoopChange::Common(Box::new(common)))

@@ -387,13 +387,22 @@ pub(crate) fn flush(inode_id: u64, length: u64, open: Option<BlockCommit>) -> Ch
         open,
         synced: false,
         defer: false,
+        keeps_existing: false,
     })
 }
 
 /// Builds a flush that reports the open block as synced to disk.
 pub(crate) fn sync(inode_id: u64, length: u64, open: BlockCommit) -> Change {
     let (open, synced) = (Some(open), true);
-    Change::Flush(FlushCommand { inode_id, length, commits: vec![], open, synced, defer: false })
+    Change::Flush(FlushCommand {
+        inode_id,
+        length,
+        commits: vec![],
+        open,
+        synced,
+        defer: false,
+        keeps_existing: false,
+    })
 }
 
 /// Builds a pipeline recovery onto `targets`, of which the first `holders` already have `length` bytes.

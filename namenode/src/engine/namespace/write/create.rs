@@ -58,7 +58,7 @@ pub(crate) fn create(
     let object =
         command.object.as_ref().map(|start| object::start(txn, start, &path)).transpose()?;
     let conditions = object.as_ref().and_then(|object| object.conditions.as_ref());
-    let place = place_of_new_file(txn, &path, command.parents)?;
+    let place = place_of_new_file(txn, &path, command)?;
     if object.is_some() {
         object::directory::mark_new(txn)?;
     }
@@ -212,16 +212,16 @@ pub(crate) fn check_block_bytes(block_bytes: u64) -> Result<(), FsError> {
 fn place_of_new_file<'p>(
     txn: &mut Transaction<'_>,
     path: &'p FsPath,
-    parents: bool,
+    command: &CreateCommand,
 ) -> Result<Place<'p>, NamespaceError> {
     let is_root = || FsError::IsADirectory { path: path.as_str().to_owned() };
-    if !parents {
+    if !command.parents {
         return place(&txn.set, path)?.ok_or_else(|| is_root().into());
     }
     let mut names = path.components();
     let name = names.next_back().ok_or_else(is_root)?;
-    let (parent, created) =
-        make_missing(txn, path, names, Permissions::OLD_DIRECTORY.with_umask(0o022))?;
+    let permissions = permissions::of_parents(txn, command);
+    let (parent, created) = make_missing(txn, path, names, permissions)?;
     if !created && inodes::require(&txn.set, parent)?.file.is_some() {
         return Err(not_a_directory(path, path.components().count() - 1).into());
     }

@@ -15,11 +15,12 @@ use super::complete::{check_length, cuts_with, link, path_of_write};
 use super::content::{Content, Purpose, settle};
 use super::lease::{Write, find_write, require_write};
 use super::open_block::{deferred, drop_written, in_progress, newest};
+use crate::engine::features::Level;
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::object;
 use crate::engine::namespace::transaction::Transaction;
 use crate::engine::namespace::view::status_of;
-use crate::engine::records::{blocks, inodes};
+use crate::engine::records::{blocks, children, inodes};
 
 /// Commits finished blocks, records the length of the open block, and makes `length` bytes of the file visible. The
 /// first flush of a new file adds its directory entry, replacing an existing file if the writer asked to overwrite.
@@ -41,6 +42,12 @@ pub(crate) fn flush(
     let content = settle(txn, &write, length, Purpose::Flush)?;
     let path = path_of_write(txn, &write)?;
     if !write.pending.visible {
+        if command.keeps_existing
+            && txn.follows(Level::SafeDefaults)
+            && children::get(&txn.set, InodeId(write.inode.parent_id), &write.inode.name)?.is_some()
+        {
+            return Err(FsError::AlreadyExists { path }.into());
+        }
         link(txn, &mut write, &path)?;
     }
     let status = status_of(path, write.id, &show(txn, write, length, &content))?;

@@ -296,8 +296,15 @@ impl History {
                 let open = open.zip(*so_far).map(|(open, length)| part(&open, length));
                 let length = before + open.as_ref().map_or(0, |open| open.length);
                 let synced = *is_synced;
-                let command =
-                    FlushCommand { inode_id, length, commits: vec![], open, synced, defer: false };
+                let command = FlushCommand {
+                    inode_id,
+                    length,
+                    commits: vec![],
+                    open,
+                    synced,
+                    defer: false,
+                    keeps_existing: false,
+                };
                 if self.world.request(client, Change::Flush(command)).is_ok() {
                     return May::Show(inode, length);
                 }

@@ -7,6 +7,8 @@
 //! 3. A copy then loses each entry that could let a user read it who cannot read its source. What a default ACL or
 //!    the request grants stays. A replacement that loses an entry passes to its writer, unless its owner can read the
 //!    source and its writer can still read it.
+//! 4. Of a local source, only the mode is known. In a replacement, the group and others lose their rights if that mode
+//!    does not let them read. The file passes to its writer if the writer could then not read it.
 
 use doldam_proto::FsError;
 use doldam_proto::acl::{Acl, AclChange, AclEntry, AclKind, AclScope};
@@ -57,6 +59,8 @@ pub(crate) fn requested(
         None => return Ok(None),
     };
     access.keeps_replaced = keeps_replaced;
+    access.source_mode = source_mode(txn, &access);
+    access.parent_umask = None;
     let readers = access.source.take().map(|source| readers_at(&txn.set, &source));
     access.readers = readers.transpose()?.map(Box::new);
     if let Some(upload) = upload {
@@ -64,6 +68,18 @@ pub(crate) fn requested(
         access.readers = upload.readers.map(Box::new);
     }
     Ok(Some(access))
+}
+
+/// Returns the mode of the local file that a write copies.
+pub(crate) fn source_mode(txn: &Transaction<'_>, access: &NewAccess) -> Option<u32> {
+    access.source_mode.filter(|_| txn.follows(Level::SafeDefaults)).map(|mode| mode & 0o777)
+}
+
+/// Returns the permissions of the missing parents that `command` creates. Their owner can always fill them.
+pub(crate) fn of_parents(txn: &Transaction<'_>, command: &CreateCommand) -> Permissions {
+    let umask = command.access.as_ref().and_then(|access| access.parent_umask);
+    let umask = umask.filter(|_| txn.follows(Level::SafeDefaults)).unwrap_or(0o022);
+    Permissions::OLD_DIRECTORY.with_umask(umask & 0o077)
 }
 
 /// Returns the record with which a write begins. It grants no more than the file that it is to replace.
@@ -132,7 +148,10 @@ pub(crate) fn decide(
                 }
                 copy
             }
-            None => old,
+            None => match access.source_mode {
+                Some(mode) => limited_to_mode(txn, old, mode, &record.owner),
+                None => old,
+            },
         }
     } else if let Some(readers) = readers {
         let removed = readers.mode & (access.umask | !readers.plain_mode);
@@ -140,7 +159,8 @@ pub(crate) fn decide(
         let has_defaults = inodes::require(&txn.set, parent)?.acl.iter().any(|it| it.is_default);
         if has_defaults { copy } else { restricted(txn, copy, &readers)? }
     } else {
-        fresh(Permissions::OLD_FILE.with_umask(access.umask))?
+        let mode = access.source_mode.and_then(Permissions::new).unwrap_or(Permissions::OLD_FILE);
+        fresh(mode.with_umask(access.umask))?
     };
     // A file from before there were owners gets one.
     if !model.owner.is_empty() {
@@ -150,6 +170,24 @@ pub(crate) fn decide(
     record.permissions = model.permissions;
     record.acl = model.acl;
     Ok(())
+}
+
+/// Returns the record of the file `old` after `writer` has replaced it with a local file that has `source_mode`.
+fn limited_to_mode(
+    txn: &Transaction<'_>,
+    mut old: InodeRecord,
+    source_mode: u32,
+    writer: &str,
+) -> InodeRecord {
+    let before = old.permissions.and_then(Permissions::new).unwrap_or(Permissions::OLD_FILE);
+    let after = before.for_content_of(source_mode);
+    if after != before {
+        old.permissions = Some(after.bits());
+        if !may_read(txn.caller(), &old) {
+            writer.clone_into(&mut old.owner);
+        }
+    }
+    old
 }
 
 /// Adds the rights of a canned ACL to a private file or directory. Other users lose any further rights.

@@ -321,8 +321,15 @@ impl Pair {
             self.commit(end / block, &record, part)
         });
         let (inode_id, length) = (self.inode, self.bytes.len() as u64);
-        let command =
-            FlushCommand { inode_id, length, commits, open, synced: is_synced, defer: false };
+        let command = FlushCommand {
+            inode_id,
+            length,
+            commits,
+            open,
+            synced: is_synced,
+            defer: false,
+            keeps_existing: false,
+        };
         self.world.request(1, Change::Flush(command)).unwrap();
         self.shown = Some(self.bytes.clone());
         let kept = self.behind.take().map_or(self.durable, |_| self.durable.min(self.kept));

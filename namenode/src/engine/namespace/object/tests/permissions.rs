@@ -7,7 +7,7 @@ use doldam_proto::wire::{
 };
 
 use super::*;
-use crate::engine::features::FEATURE_LEVEL;
+use crate::engine::features::{FEATURE_LEVEL, Level};
 use crate::engine::namespace::access::tests::chown;
 
 fn setfacl(at: &str, entries: &str) -> Change {
@@ -65,6 +65,7 @@ fn a_file_gets_its_permissions_when_it_becomes_visible() {
     let copy = || NewAccess { source: Some(Box::new(original.clone())), ..plain() };
     let canned = |acl: CannedAcl| NewAccess { canned: acl.into(), ..plain() };
     let defaults = || setfacl("/b", "d:g:web:rw,d:o:-");
+    let upload = |mode| NewAccess { source_mode: Some(mode), ..plain() };
     let source = |mode| chmod("/b/source", mode);
     let table = vec![
         ("new", plain(), vec![], "bob:staff 644"),
@@ -79,6 +80,11 @@ fn a_file_gets_its_permissions_when_it_becomes_visible() {
         ("old", plain(), vec![delete("/b/old", false)], "bob:staff 644"),
         ("old", NewAccess { mode: Some(0o600), ..plain() }, vec![], "bob:staff 600"),
         ("old", canned(CannedAcl::Read), vec![], "bob:staff 644"),
+        ("new", upload(0o770), vec![], "bob:staff 750"),
+        ("new", upload(0o600), vec![defaults()], "bob:staff 600 group:web:rw-"),
+        ("old", upload(0o644), vec![], "ann:team 664"),
+        ("old", upload(0o640), vec![], "ann:team 660"),
+        ("old", upload(0o600), vec![], "bob:team 600"),
         ("new", copy(), vec![], "bob:staff 644"),
         ("new", copy(), vec![source(0o640)], "bob:staff 640"),
         ("new", copy(), vec![source(0o640), chown("/b/source", "", "team")], "bob:staff 600"),
@@ -98,6 +104,14 @@ fn a_replacement_from_an_old_journal_keeps_its_old_effect() {
     let mut world = team();
     world.level = 0;
     assert_eq!(written(world, "old", plain(), vec![chmod("/b/old", 0o660)]), "bob:team 644");
+}
+
+#[test]
+fn the_mode_of_a_local_source_is_ignored_until_all_members_know_it() {
+    let mut world = team();
+    world.level = Level::Kerberos as u32;
+    let upload = NewAccess { source_mode: Some(0o600), ..plain() };
+    assert_eq!(written(world, "old", upload, vec![]), "ann:team 664");
 }
 
 #[test]

@@ -39,6 +39,7 @@ fn a_flush_makes_the_file_visible_and_keeps_it_open() {
         commits: vec![commit(1, 0, BLOCK, &[1, 2])],
         open: Some(commit(2, 1, 7, &[2])),
         synced: false,
+        keeps_existing: false,
     });
     assert!(matches!(world.request(1, more.clone()), Err(FsError::BlockMismatch { block: 2, .. })));
     world.allocate(1, write.inode_id, 1);
@@ -68,6 +69,30 @@ fn a_flush_replaces_an_existing_file_only_if_overwrite_was_requested() {
     world.request(1, rename("/h", "/g", false)).unwrap();
     let refused = world.request(1, flush(write.inode_id, 9, Some(commit(3, 0, 9, &[1]))));
     assert_eq!(refused.unwrap_err(), FsError::AlreadyExists { path: "/g".to_owned() });
+}
+
+#[test]
+fn a_flush_that_keeps_existing_files_refuses_one_that_has_appeared() {
+    let mut world = World::new();
+    let command = CreateCommand { overwrite: true, ..create_command("/f") };
+    let write = created(world.request(1, Change::Create(command)).unwrap());
+    let other = world.write_file("/other", &[5]).inode_id;
+    world.request(1, rename("/other", "/f", false)).unwrap();
+    let Change::Flush(command) = flush(write.inode_id, 9, Some(commit(1, 0, 9, &[1]))) else {
+        unreachable!()
+    };
+    let keeping = Change::Flush(FlushCommand { keeps_existing: true, ..command });
+    assert_eq!(
+        world.request(1, keeping.clone()),
+        Err(FsError::AlreadyExists { path: "/f".to_owned() })
+    );
+    assert_eq!(world.stat("/f").inode.0, other);
+
+    world.request(1, delete("/f", false)).unwrap();
+    for _ in 0..2 {
+        world.request(1, keeping.clone()).unwrap();
+    }
+    assert_eq!(world.stat("/f").inode.0, write.inode_id);
 }
 
 #[test]
