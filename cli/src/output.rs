@@ -17,9 +17,10 @@ pub(crate) mod table;
 pub(crate) mod time;
 
 use std::fmt;
-use std::fs::File;
+use std::fs::{File, Permissions};
 use std::io::{self, BufWriter, IsTerminal, Write};
 use std::os::fd::AsFd;
+use std::os::unix::fs::PermissionsExt;
 
 use doldam_runtime::printable::{escape, escape_except, escape_json};
 use serde::Serialize;
@@ -179,6 +180,25 @@ fn escape_colored(text: &str) -> String {
         plain.collect::<Vec<_>>().join(NO_COLOR)
     };
     text.split(DIRECTORY_COLOR).map(escape_part).collect::<Vec<_>>().join(DIRECTORY_COLOR)
+}
+
+/// Prepares for printing a secret. If the shell has redirected standard output to a file, makes that file private.
+///
+/// # Errors
+/// Fails if other accounts could still read the file.
+pub(crate) fn expect_secret() -> Result<(), CommandError> {
+    let output = raw_stdout().map_err(CommandError::Output)?;
+    let found = output.metadata().map_err(CommandError::Output)?;
+    if !found.is_file() || found.permissions().mode() & 0o044 == 0 {
+        return Ok(());
+    }
+    let private = Permissions::from_mode(found.permissions().mode() & 0o700);
+    output.set_permissions(private).map_err(|cause| {
+        CommandError::request(
+            format!("other accounts can read the file of standard output, and its mode cannot be changed: {cause}"),
+            "run `umask 077`, and redirect the output to a new file",
+        )
+    })
 }
 
 /// Returns standard output without the standard library's line buffering.

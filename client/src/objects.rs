@@ -213,14 +213,14 @@ impl Client {
         })
     }
 
-    /// Creates the directory of a bucket. Without `permissions`, the client's umask applies.
+    /// Creates the directory of a bucket. Without `permissions`, it is private to its owner, unless its parent has a
+    /// default ACL.
     pub fn create_bucket<'a>(
         &'a self,
         path: &'a str,
         permissions: Option<Permissions>,
     ) -> Call<'a, ()> {
-        let permissions =
-            permissions.unwrap_or(Permissions::OLD_DIRECTORY.with_umask(self.config().umask));
+        let permissions = permissions.unwrap_or(Permissions::OLD_DIRECTORY.with_umask(0o077));
         Box::pin(async move {
             self.metadata().mkdir_with(&parse(path)?, false, permissions).await.map(drop)
         })

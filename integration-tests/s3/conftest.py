@@ -76,8 +76,9 @@ def s3(gateway: Gateway, ann: User) -> Any:
 
 
 @pytest.fixture
-def bucket(s3: Any) -> str:
-    """The name of a new bucket of Ann's."""
+def bucket(s3: Any, cluster: Cluster) -> str:
+    """The name of a new bucket of Ann's. Other users may enter it, so that its objects' own permissions count."""
     name = f"b-{uuid.uuid4().hex[:12]}"
     s3.create_bucket(Bucket=name)
+    cluster.run("chmod", "755", f"/{name}")
     return name

@@ -219,6 +219,11 @@ pub fn check_host_names(names: &[String]) -> Result<(), String> {
     }
 }
 
+/// Returns whether `text` seems to contain an access key or a join token, so that no message or log may repeat it.
+pub fn has_secret(text: &str) -> bool {
+    ["doldam-key-", "doldam-join-"].iter().any(|prefix| text.contains(prefix))
+}
+
 /// Returns whether `name` is an IP address, or a host name that a certificate may contain.
 pub fn is_host_name(name: &str) -> bool {
     let is_label = |label: &str| {

@@ -1,6 +1,7 @@
 //! `doctor`: checks the connection to every server and the cluster's health, and lists problems with suggested fixes,
 //! the most urgent first.
 
+mod buckets;
 mod findings;
 mod identities;
 mod kerberos;
@@ -15,7 +16,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use doldam_client::{
-    Client, ClientError, ClusterStatus, FsError, Group, MemberHealth, NodeMode, NodeState,
+    Client, ClientError, ClusterStatus, FsError, FsPath, Group, MemberHealth, NodeMode, NodeState,
     OpenFiles, Probe, RepairReport, VolumeReport,
 };
 use doldam_proto::limits::PROTOCOL_VERSION;
@@ -48,7 +49,8 @@ const TOKEN_BYTES_MAX: u64 = 4096;
 ///
 /// Resolves, connects to and queries every namenode and every datanode. Compares their clocks and versions, and checks
 /// that all namenodes belong to one cluster. Checks their quorum and health, free and reserved space, failed and slow
-/// disks, racks, refused datanodes, re-replication, and the expiry of certificates and access keys. Changes nothing.
+/// disks, racks, refused datanodes, re-replication, and the expiry of certificates and access keys. On a secured
+/// cluster, lists the buckets in the `root` of the section `[s3]` that every user can read. Changes nothing.
 /// Problems are listed last, in order of urgency.
 ///
 /// The exit code is 0 if nothing needs attention, 1 if something does, and 3 if no namenode responds or the namenodes
@@ -85,9 +87,10 @@ struct Examination {
 /// Runs `doctor`.
 ///
 /// # Errors
-/// Fails if standard output cannot be written.
+/// Fails if the setting `root` is invalid, or standard output cannot be written.
 pub(crate) async fn run(session: &mut Session, _args: DoctorArgs) -> CommandResult {
     let within = session.settings.timeout.unwrap_or(STEP_TIMEOUT);
+    let buckets = session.file.s3.root_path()?;
     let namenodes = session.settings.namenodes.clone();
     let probes = namenodes.iter().map(|address| members::probe_namenode(session, address, within));
     let mut examined = Examination {
@@ -111,7 +114,7 @@ pub(crate) async fn run(session: &mut Session, _args: DoctorArgs) -> CommandResu
                     findings.push(findings::alarm(Severity::Notice, what, uploads::NEXT_STEP));
                 }
                 if session.credentials.is_some()
-                    && let Err(error) = check_security(&client, &mut findings).await
+                    && let Err(error) = check_security(&client, &buckets, &mut findings).await
                 {
                     let error = CommandError::cluster("query", "the cluster's security")(error);
                     findings.extend(findings::without_report(&error, None));
@@ -155,8 +158,13 @@ pub(crate) async fn run(session: &mut Session, _args: DoctorArgs) -> CommandResu
     Ok(code)
 }
 
-/// Adds the findings about a secured cluster's servers and access keys.
-async fn check_security(client: &Client, findings: &mut Vec<Alarm>) -> Result<(), ClientError> {
+/// Adds the findings about a secured cluster's servers and access keys, and the buckets in `root`.
+async fn check_security(
+    client: &Client,
+    root: &FsPath,
+    findings: &mut Vec<Alarm>,
+) -> Result<(), ClientError> {
+    findings.extend(buckets::check(client, root).await?);
     if client.who_am_i().await?.principal.is_some() {
         let what = "certificates, keys and Kerberos were not checked, because the credentials come from a ticket";
         let next_step = "run this with a superuser's access key";

@@ -4,7 +4,7 @@ use std::fmt;
 use std::iter::successors;
 
 use clap::Subcommand;
-use doldam_client::{Client, FsPath};
+use doldam_client::{Client, FileStatus, FsPath};
 use doldam_proto::wire::BucketSettings;
 use serde::Serialize;
 
@@ -19,7 +19,8 @@ use crate::transfer::destination::remote_path;
 pub(crate) enum PublicCommand {
     /// Let S3 clients without credentials read and list the objects that all users may read. Requires a superuser.
     ///
-    /// That includes every file with the default mode 0644, but no snapshots.
+    /// That includes every file with the default mode 0644, but no snapshots. A new bucket is private, so also run
+    /// `doldam chmod o+rx` on it.
     #[command(after_help = "Examples:\n  doldam public allow /downloads")]
     Allow(BucketArgs),
     /// Require credentials again. The bucket's owner may do this too.
@@ -78,6 +79,11 @@ pub(super) async fn bucket_path(client: &Client, typed: &str) -> Result<FsPath, 
     Ok(path)
 }
 
+/// Whether the mode of `directory` lets all users list and enter it.
+pub(super) fn is_readable_by_all(directory: &FileStatus) -> bool {
+    directory.permissions.bits() & 0o005 == 0o005
+}
+
 /// Runs `public`.
 ///
 /// # Errors
@@ -113,6 +119,13 @@ pub(crate) async fn run(session: &mut Session, mut command: PublicCommand) -> Co
             )
             .await;
         changed.map_err(CommandError::cluster("change the public reads of", &path))?;
+        let status = client.stat(&path).await.map_err(CommandError::cluster("inspect", &path))?;
+        // Changing the mode here would leave the bucket open to all users after `public deny`.
+        if public && !is_readable_by_all(&status) {
+            session.messages.warn(&format!(
+                "the mode of {path} still keeps anonymous clients out; run `doldam chmod o+rx` on it"
+            ));
+        }
         session.changed(&PublicRecord { path, public })?;
     }
     if session.credentials.is_none() {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use clap::builder::FalseyValueParser;
 use doldam_client::security::JoinToken;
 use doldam_client::{Client, ClientError};
-use doldam_proto::security::NAMENODE_USER;
+use doldam_proto::security::{NAMENODE_USER, has_secret};
 use doldam_runtime::Seams;
 use doldam_runtime::security::{Identity, secret_file};
 
@@ -105,7 +105,7 @@ impl JoinTokenArgs {
 
 /// Refuses a token in place of its path, which messages would show.
 fn check_path(path: &Path) -> Result<(), CommandError> {
-    if path.to_string_lossy().contains("doldam-join-") && !path.exists() {
+    if has_secret(&path.to_string_lossy()) && !path.exists() {
         return Err(CommandError::request(
             "expected the path of a file with the join token, but got the token itself",
             format!(

@@ -50,6 +50,7 @@ mod rm;
 mod run_as;
 mod safe_mode;
 mod scale;
+mod secrets;
 mod silent_mistakes;
 mod snapshot;
 mod stat;

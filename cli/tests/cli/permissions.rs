@@ -143,3 +143,24 @@ fn stat_marks_an_acl() {
     cluster.line("setfacl -m user:ann:rw- /d").ok();
     assert!(cluster.line("stat /d").ok().text().contains("+ ("));
 }
+
+#[test]
+fn a_recursive_delete_needs_the_permissions_for_the_whole_tree() {
+    let cluster = Cluster::start();
+    cluster.store("/shared/tree/deep/bob/thesis", "");
+    for line in ["chmod -R 777 /shared", "chown -R bob /shared/tree/deep/bob"] {
+        cluster.line(line).ok();
+    }
+    for mode in ["700", "755", "1777"] {
+        cluster.line(&format!("chmod {mode} /shared/tree/deep/bob")).ok();
+        for command in ["rm -r", "rm -r --skip-trash", "dfs -rm -r", "dfs -rm -r -skipTrash"] {
+            let refused = cluster.line(&format!("--user ann {command} /shared/tree"));
+            assert_ne!(refused.code, Some(0), "{mode}: {command}");
+            cluster.line("test -e /shared/tree/deep/bob/thesis").ok();
+        }
+    }
+    // As in HDFS, an empty directory needs no permissions of its own.
+    cluster.line("--user bob rm --skip-trash /shared/tree/deep/bob/thesis").ok();
+    cluster.line("chmod 700 /shared/tree/deep/bob").ok();
+    cluster.line("--user ann rm -r /shared/tree").ok();
+}

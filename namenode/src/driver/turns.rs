@@ -20,7 +20,7 @@ pub(super) type SharedChecks = Arc<Mutex<TreeChecks>>;
 
 /// Returns new checks for a command of `caller`, unless no tree is ever checked for that caller.
 pub(super) fn checks_for(caller: Option<&Caller>) -> Option<SharedChecks> {
-    let is_checked = caller.is_some_and(|it| it.authenticated && !it.superuser);
+    let is_checked = caller.is_some_and(|it| !it.superuser);
     is_checked.then(|| Arc::new(Mutex::new(TreeChecks::new(TURN_ENTRIES.get()))))
 }
 

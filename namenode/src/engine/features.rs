@@ -48,7 +48,8 @@ pub(crate) enum Level {
     Applications = 12,
     /// The Kerberos settings, listed principals, proxy rules and stored tokens.
     Kerberos = 13,
-    /// The modes of uploaded copies and their parents, and flushes that replace no file.
+    /// The modes of uploaded copies and their parents, and flushes that replace no file. Scaling down deletes the keys
+    /// of the datanodes that it forgets, and the Kerberos settings outlast a denial.
     SafeDefaults = 14,
 }
 
@@ -106,6 +107,9 @@ pub(crate) fn required_level(change: &Change) -> Requirement {
         | Change::SkipBlocks(_)
         | Change::DiscardUnknown(_) => NONE,
         Change::RegisterNode(it) => when(!it.name.is_empty() || !it.host.is_empty(), NODE_NAMES),
+        Change::SetNodeMode(command) if command.deletes_key => {
+            (Level::SafeDefaults, "forgetting the datanodes of a scaled set")
+        }
         Change::SetNodeMode(command) => when(command.scaled_down, NODE_NAMES),
         Change::CreateWhole(_) => (Level::Applications, "writes in one call"),
         Change::Entry(_) => (Level::Applications, "symbolic links and writable mounts"),

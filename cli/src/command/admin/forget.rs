@@ -14,7 +14,8 @@ use crate::tree::sources::Outcomes;
 /// Remove offline datanodes from reports, metrics and alarms.
 ///
 /// Use it for a datanode that was decommissioned and stopped, or whose disk was lost or replaced. No data is deleted.
-/// If the datanode starts again, it rejoins in service with its id and its replicas.
+/// If the datanode starts again, it rejoins in service with its id and its replicas. On a secured cluster, its key is
+/// revoked, so it then needs a new join token.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:

@@ -11,6 +11,7 @@ use super::security::explain;
 use crate::args::parse_duration;
 use crate::error::CommandResult;
 use crate::exit_code::ExitCode;
+use crate::output::expect_secret;
 use crate::session::Session;
 
 /// Print a token with which servers join a secured cluster.
@@ -76,6 +77,7 @@ pub(crate) async fn run(session: &mut Session, args: JoinTokenArgs) -> CommandRe
         RoleChoice::Namenode => ServerRole::Namenode,
         RoleChoice::Gateway => ServerRole::Gateway,
     };
+    expect_secret()?;
     let token = session.connect().await?.create_join_token(role, expires_in, uses).await;
     let token = token.map_err(explain("create", "a join token"))?.expose();
     let expires_in_secs = expires_in.as_secs();

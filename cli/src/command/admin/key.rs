@@ -16,6 +16,7 @@ use super::user::Users;
 use crate::args::{parse_account, parse_duration};
 use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
+use crate::output::expect_secret;
 use crate::output::table::table;
 use crate::output::time::utc;
 use crate::session::Session;
@@ -149,6 +150,9 @@ pub(crate) async fn create(
     options: NewKeyArgs,
 ) -> CommandResult {
     let NewKeyArgs { expires_in, output } = options;
+    if output.is_none() {
+        expect_secret()?;
+    }
     let credentials = create_and_save(session, client, user, expires_in, output.as_deref()).await?;
     session.output.record(&CredentialsRecord {
         user: user.to_owned(),

@@ -86,6 +86,20 @@ impl Answer {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_new_bucket_is_private_unless_a_default_acl_shares_it() {
+    let cluster = Cluster::start(0).await;
+    let gateway = gateway(&cluster).await;
+    let may_list =
+        |user: &str, path: &str| cluster.doldam(&["--user", user, "ls", path]).status.success();
+    gateway.ok("PUT /private", "", b"").await;
+    assert!(may_list("admin", "/private") && !may_list("ann", "/private"));
+
+    cluster.doldam_ok(&["setfacl", "-m", "default:user:ann:r-x,default:other::---", "/"]);
+    gateway.ok("PUT /shared", "", b"").await;
+    assert!(may_list("ann", "/shared") && !may_list("bob", "/shared"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn exactly_one_conditional_writer_wins_through_two_gateways() {
     let cluster = Cluster::start(3).await;
     let gateways = [gateway(&cluster).await, gateway(&cluster).await];

@@ -278,6 +278,33 @@ async fn a_watched_token_readmits_a_forgotten_key_but_not_a_revoked_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_scaled_down_datanode_loses_its_key_and_returns_with_a_watched_token() {
+    let cluster = start(1, "").await;
+    mount(&cluster, "datanode", &cluster.join_token("datanode"));
+    let mut pod = server(&cluster, "datanode", "pod", &format!("{WAIT} --name dn-0"));
+    let scale_down = |pod: &mut Server| {
+        cluster.doldam_ok(&["admin", "scale", "--wait", "--force", "dn=0"]);
+        pod.kill();
+        cluster.doldam_ok(&["admin", "scale", "--wait", "--forget", "dn=0"]);
+    };
+    cluster.wait_until_live(2).await;
+    scale_down(&mut pod);
+    cluster.doldam_ok(&["admin", "security", "revoke-join-tokens"]);
+    pod.restart();
+    wait_for_log(&cluster, &pod, "join token has expired or was revoked").await;
+    assert_eq!(cluster.client().await.report().await.unwrap().datanodes.len(), 1);
+
+    mount(&cluster, "datanode", &cluster.join_token("datanode"));
+    cluster.wait_until_live(2).await;
+
+    // Scaling down must not lift a revocation.
+    cluster.doldam_ok(&["admin", "security", "revoke", "dn-0"]);
+    scale_down(&mut pod);
+    pod.restart();
+    wait_for_log(&cluster, &pod, "this server was revoked").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_refused_request_does_not_cost_a_datanode_its_key() {
     let mut cluster = start(1, "").await;
     cluster.datanodes[0].server.kill();

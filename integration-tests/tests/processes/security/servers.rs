@@ -117,6 +117,29 @@ async fn a_revoked_datanode_is_replaced_and_returns_with_a_new_token() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_forgotten_datanode_returns_only_with_a_new_token() {
+    let mut cluster = start(2, "").await;
+    let client = cluster.client().await;
+    let address = cluster.datanodes[0].address.clone();
+    cluster.datanodes[0].server.kill();
+    let forget = || async { client.forget_datanode(&address, false).await.ok() };
+    cluster.until("the datanode is forgotten", forget).await;
+    let servers = client.security_status().await.unwrap().servers;
+    assert!(servers.iter().all(|server| server.revoked == (server.address == address)));
+
+    cluster.datanodes[0].server.restart();
+    wait_for_log(&cluster, &cluster.datanodes[0].server, "revoked").await;
+    assert_eq!(client.report().await.unwrap().datanodes.len(), 1);
+
+    let token = cluster.join_token("datanode");
+    let server = &mut cluster.datanodes[0].server;
+    server.kill();
+    server.command().env("DOLDAM_JOIN_TOKEN", token);
+    server.restart();
+    cluster.wait_until_live(2).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_datanode_at_a_reused_address_follows_a_rotation_and_is_revoked_by_name() {
     let mut cluster = start(1, "").await;
     let admin = cluster.client().await;

@@ -5,12 +5,8 @@
 //! permissions are reported here, and other errors are left to the command's handler: a path that does not exist is
 //! checked as far as it resolves.
 //!
-//! Two rules differ from POSIX:
-//!
-//! - Overwriting a file needs write permission on both the file and its directory, because a new inode takes over the
-//!   name.
-//! - Without authentication, a user who may empty a directory may delete it recursively, whatever the permissions
-//!   further down.
+//! Unlike in POSIX, overwriting a file needs write permission on both the file and its directory, because a new inode
+//! takes over the name.
 
 mod entry;
 mod needs;

@@ -8,6 +8,7 @@
 use std::ops::Bound;
 
 use bytes::Bytes;
+use doldam_proto::id::NodeId;
 use doldam_proto::wire::{
     KerberosSettings, ProxyRule, SecurityRecord, ServerRecord, ServerRole, UserRecord,
 };
@@ -133,9 +134,24 @@ pub(crate) fn allows_kerberos(tables: &dyn Tables) -> Result<bool, StoreError> {
     Ok(get(tables)?.is_some_and(|record| !record.kerberos.is_empty()))
 }
 
+/// Returns the ids of the keys of the datanode `node` that are not revoked.
+pub(crate) fn keys_of_datanode(
+    tables: &dyn Tables,
+    node: NodeId,
+) -> Result<Vec<Bytes>, StoreError> {
+    let mut found = servers(tables)?;
+    found.retain(|it| it.role() == ServerRole::Datanode && it.node_id == node.0 && !it.revoked);
+    Ok(found.into_iter().map(|server| server.key_id).collect())
+}
+
+/// Returns the latest Kerberos settings, even if Kerberos has been denied since.
+pub(crate) fn last_kerberos(tables: &dyn Tables) -> Result<Option<KerberosSettings>, StoreError> {
+    read(tables, KERBEROS)
+}
+
 /// Returns the settings of a cluster that allows Kerberos.
 pub(crate) fn kerberos(tables: &dyn Tables) -> Result<KerberosSettings, StoreError> {
-    read(tables, KERBEROS)?.ok_or_else(|| damaged(Table::Meta, "the Kerberos settings are missing"))
+    last_kerberos(tables)?.ok_or_else(|| damaged(Table::Meta, "the Kerberos settings are missing"))
 }
 
 pub(crate) fn settings_hash(settings: &KerberosSettings) -> Bytes {

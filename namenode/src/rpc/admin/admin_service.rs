@@ -10,6 +10,7 @@ use futures::{Stream, StreamExt};
 use tonic::{Request, Response, Status};
 
 use super::fsck;
+use super::retirement::KeyRemoval;
 use crate::audit::streamed::StreamedCall;
 use crate::callers::User;
 use crate::engine::namespace::access::{self, Operation, Protocol};
@@ -146,7 +147,7 @@ service!(
         ) -> Result<Response<wire::ForgetNodeResponse>, Status> {
             let answer = async {
                 self.0.callers.check_superuser(&request, "forget datanodes").await?;
-                self.0.forget_node(request.into_inner()).await
+                self.0.forget_node(request.into_inner(), KeyRemoval::Revoke).await
             };
             self.0.answer(Method::ForgetNode, answer).await
         }

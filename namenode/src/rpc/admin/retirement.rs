@@ -3,20 +3,32 @@
 
 use doldam_proto::FsError;
 use doldam_proto::id::NodeId;
+use doldam_proto::wire::security_command::Change as SecurityChange;
 use doldam_proto::wire::{self, SetNodeModeCommand, command::Change};
 use tracing::info;
 
 use super::node_mode::{find, has_name};
 use crate::engine::cluster::{Cluster, Node};
 use crate::engine::namespace::view;
+use crate::engine::records::security;
 use crate::engine::repair::Event;
 use crate::rpc::{Context, check_text};
+
+/// How a forgotten datanode loses its key. Either way, it needs a valid join token to return to a secured cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::rpc) enum KeyRemoval {
+    /// Only an operator's token readmits it.
+    Revoke,
+    /// A watched token also readmits it, so that its set can grow again.
+    Delete,
+}
 
 impl Context {
     /// Removes an offline datanode from the cluster until it registers again.
     pub(in crate::rpc) async fn forget_node(
         &self,
         request: wire::ForgetNodeRequest,
+        removal: KeyRemoval,
     ) -> Result<wire::ForgetNodeResponse, FsError> {
         check_text("node", &request.node)?;
         let _deciding = self.deciding.lock().await;
@@ -35,7 +47,18 @@ impl Context {
                  repair`), start the datanode again, or use --force if it will not return"
             )));
         }
-        let command = SetNodeModeCommand { node_id: id.0, forget: true, ..Default::default() };
+        let mut command = SetNodeModeCommand { node_id: id.0, forget: true, ..Default::default() };
+        // The key goes first, so that an interrupted call leaves the datanode listed.
+        for key_id in self.driver.read(|tables| Ok(security::keys_of_datanode(tables, id)?)).await?
+        {
+            match removal {
+                KeyRemoval::Revoke => {
+                    let revoke = SecurityChange::RevokeServer(key_id);
+                    self.gate.role.security.commit(&self.driver, None, revoke).await?;
+                }
+                KeyRemoval::Delete => command.deletes_key = true,
+            }
+        }
         self.driver.propose(None, Change::SetNodeMode(command)).await?;
         self.cluster_state.forget(id);
         info!(node = %id, replicas, "an administrator removed a datanode from the cluster");

@@ -9,6 +9,7 @@ use doldam_proto::id::NodeId;
 use doldam_proto::wire::{self, NodeMode, SetNodeModeCommand};
 
 use super::node_mode::{BLOCKS_CHECKED_MAX, Remaining};
+use super::retirement::KeyRemoval;
 use crate::engine::cluster::scaling::{Counts, Fate};
 use crate::engine::cluster::{Mode, Node};
 use crate::engine::namespace::view::{self, Decision};
@@ -184,9 +185,10 @@ impl Context {
         let mut forgotten = Vec::new();
         for id in surplus.difference(&returning) {
             let request = wire::ForgetNodeRequest { node: id.0.to_string(), force: false };
-            match self.forget_node(request).await {
+            match self.forget_node(request, KeyRemoval::Delete).await {
                 Ok(response) => forgotten.extend(response.node),
-                Err(FsError::NotAllowed { .. }) => {} // It is connected, or has replicas.
+                // It is connected or has replicas, or the group's upgrade is unfinished.
+                Err(FsError::NotAllowed { .. }) => {}
                 Err(error) => return Err(error),
             }
         }

@@ -124,18 +124,6 @@ impl Context {
         Ok(wire::StatBatchResponse { entries: found.into_iter().map(entry).collect() })
     }
 
-    pub(in crate::rpc) async fn list_page(
-        &self,
-        caller: &Caller,
-        request: wire::ListRequest,
-    ) -> Result<view::ListPage, FsError> {
-        let path = view::parse_path(&request.path)?;
-        let page = self.read_current(IfUnknown::UseRecorded, |tables, open| {
-            read_page(tables, open, caller, &path, &request)
-        });
-        page.await
-    }
-
     async fn list(
         &self,
         caller: Caller,

@@ -1,12 +1,11 @@
-//! Checks the permissions on a whole tree, for a content summary or for a recursive delete by a Hadoop client.
+//! Checks the permissions on a whole tree, for a content summary.
 //!
 //! The tree may be large, so it is read page by page. Changes made in between may not be seen.
 
 use doldam_proto::FsError;
 use doldam_proto::file::{DirectoryTotals, FileStatus};
 use doldam_proto::path::FsPath;
-use doldam_proto::permissions::Access;
-use doldam_proto::wire::{Caller, ListRequest};
+use doldam_proto::wire::Caller;
 
 use crate::engine::namespace::access::{self, Operation, Protocol};
 use crate::engine::namespace::view;
@@ -108,52 +107,5 @@ impl Context {
             tokio::task::yield_now().await;
         }
         Ok(totals.unwrap_or_default())
-    }
-
-    /// Fails with `AccessDenied` unless `caller` has read, write and execute permission on every non-empty directory
-    /// under `path`, as HDFS requires. Succeeds if the path does not exist. For an authenticated caller, the delete
-    /// command checks this itself.
-    pub(in crate::rpc) async fn check_subtree(
-        &self,
-        caller: &Caller,
-        path: &FsPath,
-    ) -> Result<(), FsError> {
-        if caller.superuser || caller.authenticated {
-            return Ok(());
-        }
-        match self.check_directory(caller, path).await {
-            Err(FsError::NotFound { .. } | FsError::NotADirectory { .. }) => Ok(()),
-            checked => checked,
-        }
-    }
-
-    async fn check_directory(&self, caller: &Caller, path: &FsPath) -> Result<(), FsError> {
-        let has_entries = |status: &FileStatus| status.below.is_some_and(|below| below.names() > 0);
-        let status = self.driver.read(|tables| {
-            let status = view::stat(tables, path)?;
-            if has_entries(&status) {
-                access::check_access(
-                    tables,
-                    caller,
-                    path,
-                    &[Access::Read, Access::Write, Access::Enter],
-                )?;
-            }
-            Ok(status)
-        });
-        let has_directories = status.await?.below.is_some_and(|below| below.directories > 0);
-        let mut next = has_directories.then(String::new);
-        while let Some(start_after) = next {
-            tokio::task::yield_now().await;
-            let request =
-                ListRequest { path: path.to_string(), start_after, ..ListRequest::default() };
-            let page = self.list_page(caller, request).await?;
-            for entry in page.entries.iter().filter(|entry| has_entries(entry)) {
-                let child = view::parse_path(&format!("{path}/{}", entry.path))?;
-                Box::pin(self.check_subtree(caller, &child)).await?;
-            }
-            next = page.entries.last().filter(|_| page.more).map(|last| last.path.clone());
-        }
-        Ok(())
     }
 }

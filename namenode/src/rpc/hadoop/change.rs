@@ -47,14 +47,6 @@ impl Invocation<'_> {
         Ok(hadoop_trash_user(path) == Some(&self.caller.user) && self.has_acl_level()?)
     }
 
-    /// Checks the permissions to delete a tree, unless this call is the retry of one that succeeded.
-    async fn check_tree(&self, path: &FsPath) -> Result<(), FsError> {
-        match self.context.check_subtree(&self.caller, path).await {
-            Err(denied) if !self.was_applied().await? => Err(denied),
-            _ => Ok(()),
-        }
-    }
-
     pub(super) async fn mkdirs(&self, request: wire::MkdirsRequest) -> Reply<wire::BoolResponse> {
         let wire::MkdirsRequest { path, permission, parents, unmasked } = request;
         let is_in_trash = self.is_in_own_trash(&parse_path(&path)?)?;
@@ -101,7 +93,6 @@ impl Invocation<'_> {
             to: request.to,
         };
         let change = if self.is_in_own_trash(&to)? && hadoop_trash_user(&from).is_none() {
-            self.check_tree(&from).await?;
             HadoopChange::MoveToTrash(command)
         } else {
             common(Change::Rename(command))
@@ -132,9 +123,7 @@ impl Invocation<'_> {
     pub(super) async fn delete(&self, request: wire::DeleteRequest) -> Reply<wire::BoolResponse> {
         let wire::DeleteRequest { path, recursive } = request;
         let parsed = parse_path(&path)?;
-        if recursive {
-            self.check_tree(&parsed).await?;
-        } else if parsed.is_root() {
+        if !recursive && parsed.is_root() {
             let first =
                 self.context.driver.read(|tables| view::entries_after(tables, &parsed, "", 1));
             if first.await? > 0 {

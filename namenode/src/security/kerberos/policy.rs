@@ -68,6 +68,23 @@ pub(crate) struct Policy {
     mappings: RwLock<BTreeMap<String, String>>,
 }
 
+/// Takes what `settings` omit from those that applied `before` Kerberos was denied.
+pub(crate) fn resume(settings: KerberosSettings, before: KerberosSettings) -> KerberosSettings {
+    fn or<T: Default + PartialEq>(given: T, before: T) -> T {
+        if given == T::default() { before } else { given }
+    }
+    KerberosSettings {
+        realms: settings.realms,
+        rules: or(settings.rules, before.rules),
+        protections: or(settings.protections, before.protections),
+        token_renew_interval_ms: or(
+            settings.token_renew_interval_ms,
+            before.token_renew_interval_ms,
+        ),
+        token_max_lifetime_ms: or(settings.token_max_lifetime_ms, before.token_max_lifetime_ms),
+    }
+}
+
 /// Validates an administrator's settings, and fills in the defaults.
 pub(crate) fn complete(mut settings: KerberosSettings) -> Result<KerberosSettings, FsError> {
     let invalid = |field: &str, why| FsError::InvalidArgument { field: field.to_owned(), why };

@@ -12,7 +12,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use doldam_proto::id::ClusterId;
-use doldam_proto::security::AccessKey;
+use doldam_proto::security::{AccessKey, has_secret};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
@@ -62,8 +62,10 @@ impl Credentials {
     pub fn read(path: impl AsRef<Path>) -> Result<Self, CredentialsError> {
         let (path, mut bytes) = (path.as_ref(), Vec::new());
         let name = path.to_string_lossy();
-        if name.contains("doldam-key-") {
-            return Err(invalid("expected the path of a credentials file, but got an access key"));
+        if has_secret(&name) {
+            return Err(invalid(
+                "expected the path of a credentials file, but got an access key or a token",
+            ));
         }
         std::fs::File::open(path)
             .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))

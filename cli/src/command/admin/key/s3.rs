@@ -12,6 +12,7 @@ use crate::args::parse_duration;
 use crate::command::admin::security::explain;
 use crate::error::{CommandError, CommandResult};
 use crate::exit_code::ExitCode;
+use crate::output::expect_secret;
 use crate::session::Session;
 
 const LIFETIME_DEFAULT: Duration = Duration::from_hours(1);
@@ -71,6 +72,7 @@ impl fmt::Display for S3KeyRecord {
 
 pub(crate) async fn run(session: &mut Session, client: &Client, args: S3KeyArgs) -> CommandResult {
     let S3KeyArgs { prefix, read_only, expires_in } = args;
+    expect_secret()?;
     let is_temporary = prefix.is_some() || read_only || expires_in.is_some();
     let mut request = S3KeyRequest::default();
     if is_temporary {

@@ -9,6 +9,7 @@ use std::time::Duration;
 use clap::ValueEnum;
 use doldam_client::Client;
 use doldam_client::security::{KerberosSettings, KerberosStatus, RpcProtection};
+use doldam_proto::security::has_secret;
 use doldam_runtime::config::decode_text;
 use serde::Serialize;
 
@@ -103,9 +104,10 @@ fn read_rules(path: &Path) -> Result<String, CommandError> {
         .and_then(|file| file.take(RULES_FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
         .map_err(CommandError::local("read", path))?;
     let text = decode_text(&bytes).filter(|_| bytes.len() as u64 <= RULES_FILE_BYTES_MAX);
-    text.filter(|text| !text.trim_start().starts_with('<')).ok_or_else(|| {
+    // The audit log would record the rules, even if they are refused.
+    text.filter(|text| !text.trim_start().starts_with('<') && !has_secret(text)).ok_or_else(|| {
         CommandError::request(
-            format!("{} is too large, or is not a plain text file", path.display()),
+            format!("{} is too large, contains a key, or is not a plain text file", path.display()),
             "save the output of `hdfs getconf -confKey hadoop.security.auth_to_local`, and pass that file",
         )
     })
@@ -128,7 +130,8 @@ pub(super) async fn allow(
     let levels = &settings.protections;
     let lacks_privacy = !levels.is_empty() && !levels.contains(&RpcProtection::Privacy);
     client.allow_kerberos(settings).await.map_err(explain("allow", "these logins"))?;
-    if has_no_rules {
+    // After `deny kerberos`, the cluster fills in its earlier rules.
+    if has_no_rules && fetch(client).await?.settings.is_some_and(|it| it.rules == "DEFAULT") {
         session
             .messages
             .note("the rule DEFAULT admits the whole first realm; restrict that with --rule");

@@ -152,3 +152,16 @@ fn a_journal_replays_changes_that_only_an_earlier_release_allowed() {
     );
     apply_again(&world.tables, &command).unwrap().outcome.unwrap();
 }
+
+#[test]
+fn a_journal_replays_a_recursive_delete_whose_tree_was_not_checked() {
+    let (mut world, ann, _) = world();
+    ask(&mut world, &ann, mkdir("/team/a/private/inner", false)).unwrap();
+    let bob = Some(caller("bob", &["team"]));
+    for change in [delete("/team/a", true), trash("/team/a", true)] {
+        let command = Command { caller: bob.clone(), ..world.command(1, change) };
+        let refusal = denied(apply(&world.tables, &command).unwrap().outcome);
+        assert_eq!(refusal, is(Access::Read, "/team/a/private"));
+        apply_again(&world.tables, &command).unwrap().outcome.unwrap();
+    }
+}

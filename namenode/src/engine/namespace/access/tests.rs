@@ -336,6 +336,18 @@ impl Rules<'_> {
         self.lack(parent, Access::Write).or_else(|| sticky.then(|| is(Access::Remove, path)))
     }
 
+    /// Checks that the caller could delete everything below `path`, one entry at a time.
+    fn empty(&self, path: &str) -> Refusal {
+        let is_child = |other: &&String| *other != "/" && Self::parent(other) == path;
+        let children: Vec<&String> = self.tree.keys().filter(is_child).collect();
+        children.first()?;
+        [Access::Read, Access::Enter, Access::Write]
+            .into_iter()
+            .find_map(|wanted| self.lack(path, wanted))
+            .or_else(|| children.iter().find_map(|child| self.unlink(child)))
+            .or_else(|| children.iter().rev().find_map(|child| self.empty(child)))
+    }
+
     fn refusal(&self, op: &Op) -> Refusal {
         match op {
             Op::Write(path) if self.tree.contains_key(path) => self
@@ -351,6 +363,7 @@ impl Rules<'_> {
                 self.way(path)
                     .or_else(|| self.unlink(path))
                     .or_else(|| empties.then(|| self.lack(path, Access::Write)).flatten())
+                    .or_else(|| empties.then(|| self.empty(path)).flatten())
             }
             Op::Rename(from, to, _) => {
                 let replaced = || self.tree.contains_key(to).then(|| self.unlink(to)).flatten();

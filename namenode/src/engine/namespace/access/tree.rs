@@ -167,7 +167,8 @@ impl Tree {
         let directory = Entry { id, record };
         let is_own = directory.is_owned_by(caller);
         let is_empty = is_empty(tables, id)?;
-        if !(is_own && is_empty) {
+        // On a secured cluster, the result must not reveal whether a private directory is empty. HDFS does.
+        if !is_empty || (caller.authenticated && !is_own) {
             target.browse(&directory, || target.path_of(&directory))?;
         }
         if is_empty {

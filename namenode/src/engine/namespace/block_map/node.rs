@@ -12,7 +12,7 @@ use doldam_proto::wire::{
 
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::transaction::Transaction;
-use crate::engine::records::{damaged, node_uuids, nodes};
+use crate::engine::records::{damaged, node_uuids, nodes, security};
 use crate::engine::tables::Table;
 
 /// Registers a new datanode, or updates the address, rack, name and host of a known one.
@@ -112,6 +112,11 @@ pub(crate) fn set_mode(
     };
     if before != after {
         nodes::put(&mut txn.set, node, &after);
+    }
+    if command.deletes_key {
+        for server in security::keys_of_datanode(&txn.set, node)? {
+            security::delete_server(&mut txn.set, &server);
+        }
     }
     Ok(Kind::Done(Done {}))
 }

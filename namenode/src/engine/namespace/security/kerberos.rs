@@ -12,6 +12,7 @@ use doldam_proto::wire::{
 };
 
 use super::{invalid, refuse, users};
+use crate::engine::features::Level;
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::transaction::Transaction;
 use crate::engine::records::{authenticators, security, tokens};
@@ -47,7 +48,7 @@ pub(super) fn apply(
             }
             security::set_kerberos(&mut txn.set, record, Some(settings));
         }
-        Change::Deny(_) => security::set_kerberos(&mut txn.set, record, None),
+        Change::Deny(_) => deny(txn, record),
         Change::SetProxy(rule) => set_proxy(txn, rule)?,
         Change::DeleteProxy(user) => {
             if !security::delete_proxy(&mut txn.set, user)? {
@@ -71,6 +72,15 @@ pub(super) fn apply(
         Change::Expire(max) => expire(txn, *max as usize)?,
     }
     Ok(())
+}
+
+/// Keeps the settings, so that allowing Kerberos again does not admit more principals than before.
+pub(super) fn deny(txn: &mut Transaction<'_>, record: &mut SecurityRecord) {
+    if txn.follows(Level::SafeDefaults) {
+        record.kerberos.clear();
+    } else {
+        security::set_kerberos(&mut txn.set, record, None);
+    }
 }
 
 fn set_proxy(txn: &mut Transaction<'_>, rule: &ProxyRule) -> Result<(), NamespaceError> {

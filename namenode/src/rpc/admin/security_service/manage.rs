@@ -16,6 +16,7 @@ use tokio::time::sleep;
 
 use super::kerberos::check_principals;
 use crate::engine::namespace::view::was_applied;
+use crate::engine::records;
 use crate::rpc::admin::node_mode::has_name;
 use crate::rpc::{Context, check_text, request_of};
 use crate::security::authority::{self, Authority};
@@ -108,7 +109,8 @@ impl Context {
                     Command::RevokeServer(self.find_server(&name).await?)
                 }
                 Some(Change::AllowKerberos(it)) => {
-                    security_change(KerberosChange::Allow(policy::complete(it)?))
+                    let settings = policy::resume(it, self.denied_kerberos().await?);
+                    security_change(KerberosChange::Allow(policy::complete(settings)?))
                 }
                 Some(Change::SetProxy(it)) => {
                     proxy::check(&it)?;
@@ -135,6 +137,15 @@ impl Context {
         let pin =
             roots.last().and_then(|root| pin_of(root)).map(Vec::from).unwrap_or_default().into();
         Ok(wire::ManageResponse { roots, pin, namenodes: self.gate.role.namenodes() })
+    }
+
+    /// Returns the settings that applied before Kerberos was denied. They are empty while it is allowed.
+    async fn denied_kerberos(&self) -> Result<wire::KerberosSettings, FsError> {
+        let read = self.driver.read(|tables| {
+            let is_allowed = records::security::allows_kerberos(tables)?;
+            Ok(records::security::last_kerberos(tables)?.filter(|_| !is_allowed))
+        });
+        Ok(read.await?.unwrap_or_default())
     }
 
     async fn prepare(&self, action: Action) -> Result<Command, FsError> {

@@ -8,6 +8,7 @@ use doldam_proto::wire::{
 };
 
 use super::*;
+use crate::engine::features::Level;
 use crate::engine::invariant;
 use crate::engine::namespace::security::logins::{proxy_id, user_id};
 use crate::engine::namespace::security::tests::{assert_refused, change, secured};
@@ -89,6 +90,16 @@ fn kerberos_needs_hadoop_tokens_and_tokens_need_kerberos() {
     assert_eq!(revoked(&world), [[0_u8; 0]]);
     assert_refused(at(&mut world, 0, add("ann", 1)), "allow kerberos");
     change(&mut world, secrets(2, false)).unwrap();
+}
+
+#[test]
+fn a_denial_keeps_the_settings_except_in_an_older_journal() {
+    for (level, keeps) in [(Level::Applications, false), (Level::SafeDefaults, true)] {
+        let mut world = kerberized();
+        world.run(wire::Command { level: level as u32, ..command(Change::Deny(true)) }).unwrap();
+        assert!(!security::allows_kerberos(&world.tables).unwrap());
+        assert_eq!(security::last_kerberos(&world.tables).unwrap().is_some(), keeps);
+    }
 }
 
 #[test]
