@@ -13,7 +13,13 @@ const ROOTS: &str = "Command ErasurePolicy FailureDomains FileHold KerberosSetti
                      SkippedBlocks UserUsage";
 
 /// The later fields. Each has the format version that its first use raises, or the reason why it needs none.
-const ADDED: &[(&str, u32, &str)] = &[("FormatCommand", 2, "format 5")];
+const ADDED: &[(&str, u32, &str)] = &[
+    ("FormatCommand", 2, "format 5"),
+    ("NewAccess", 7, "format 5"),
+    ("NewAccess", 8, "format 5"),
+    ("SetNodeModeCommand", 9, "format 5"),
+    ("FlushCommand", 7, "it only refuses a command, and the journal has no refused ones"),
+];
 
 fn stored_fields() -> BTreeSet<(&'static str, u32)> {
     let mut types = BTreeMap::<&str, Vec<(u32, &str)>>::new();

@@ -258,7 +258,7 @@ async fn a_namenode_that_formatted_itself_serves_nothing_until_a_datanode_has_jo
         cluster.namenode.kill();
     }
     cluster.namenode.restart();
-    cluster.add_datanode("/");
+    cluster.add_datanode("/r1");
     cluster.wait_until_live(1).await;
     cluster.doldam_ok(&["ls", "/"]);
 }

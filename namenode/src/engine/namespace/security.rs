@@ -80,7 +80,7 @@ fn enable(
     record.required |= command.required;
     record.secrets.clone_from(&command.secrets);
     record.join_tokens.clear();
-    kerberos::deny(txn, record);
+    kerberos::deny(txn, record)?;
     command.users.iter().try_for_each(|user| users::set(txn, user))?;
     command.first_key.iter().try_for_each(|key| users::add_key(txn, key))
 }

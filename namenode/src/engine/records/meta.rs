@@ -219,7 +219,7 @@ pub(crate) fn is_self_formatted(tables: &dyn Tables) -> Result<bool, StoreError>
 /// Records that the namenode created this cluster because it found its directory empty.
 pub(crate) fn put_self_formatted(set: &mut WriteSet<'_>) -> Result<(), StoreError> {
     set.put(Table::Meta, SELF_FORMATTED, Bytes::new());
-    format::raise(set, format::SELF_FORMATTED)
+    format::raise(set, format::SAFE_DEFAULTS)
 }
 
 /// Returns whether `key` names a record that changes in an idle cluster too: a clock, a position or the counters.

@@ -12,7 +12,7 @@ use doldam_proto::wire::{
 
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::transaction::Transaction;
-use crate::engine::records::{damaged, node_uuids, nodes, security};
+use crate::engine::records::{damaged, format, node_uuids, nodes, security};
 use crate::engine::tables::Table;
 
 /// Registers a new datanode, or updates the address, rack, name and host of a known one.
@@ -114,6 +114,7 @@ pub(crate) fn set_mode(
         nodes::put(&mut txn.set, node, &after);
     }
     if command.deletes_key {
+        format::raise(&mut txn.set, format::SAFE_DEFAULTS)?;
         for server in security::keys_of_datanode(&txn.set, node)? {
             security::delete_server(&mut txn.set, &server);
         }

@@ -15,7 +15,7 @@ use super::{invalid, refuse, users};
 use crate::engine::features::Level;
 use crate::engine::namespace::NamespaceError;
 use crate::engine::namespace::transaction::Transaction;
-use crate::engine::records::{authenticators, security, tokens};
+use crate::engine::records::{authenticators, format, security, tokens};
 use crate::engine::tables::{StoreError, Tables};
 
 /// One command deletes all tokens of a user, so this and the next limit bound its size.
@@ -48,7 +48,7 @@ pub(super) fn apply(
             }
             security::set_kerberos(&mut txn.set, record, Some(settings));
         }
-        Change::Deny(_) => deny(txn, record),
+        Change::Deny(_) => deny(txn, record)?,
         Change::SetProxy(rule) => set_proxy(txn, rule)?,
         Change::DeleteProxy(user) => {
             if !security::delete_proxy(&mut txn.set, user)? {
@@ -75,12 +75,17 @@ pub(super) fn apply(
 }
 
 /// Keeps the settings, so that allowing Kerberos again does not admit more principals than before.
-pub(super) fn deny(txn: &mut Transaction<'_>, record: &mut SecurityRecord) {
-    if txn.follows(Level::SafeDefaults) {
-        record.kerberos.clear();
-    } else {
+pub(super) fn deny(
+    txn: &mut Transaction<'_>,
+    record: &mut SecurityRecord,
+) -> Result<(), NamespaceError> {
+    if !txn.follows(Level::SafeDefaults) {
         security::set_kerberos(&mut txn.set, record, None);
+    } else if !record.kerberos.is_empty() {
+        format::raise(&mut txn.set, format::SAFE_DEFAULTS)?;
+        record.kerberos.clear();
     }
+    Ok(())
 }
 
 fn set_proxy(txn: &mut Transaction<'_>, rule: &ProxyRule) -> Result<(), NamespaceError> {

@@ -61,7 +61,7 @@ pub(crate) fn rename(
         let access = NewAccess {
             mode: access.mode,
             umask: access.umask,
-            source_mode: permissions::source_mode(txn, access),
+            source_mode: permissions::source_mode(txn, access)?,
             keeps_replaced: true,
             ..NewAccess::default()
         };

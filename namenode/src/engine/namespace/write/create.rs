@@ -220,7 +220,7 @@ fn place_of_new_file<'p>(
     }
     let mut names = path.components();
     let name = names.next_back().ok_or_else(is_root)?;
-    let permissions = permissions::of_parents(txn, command);
+    let permissions = permissions::of_parents(txn, command)?;
     let (parent, created) = make_missing(txn, path, names, permissions)?;
     if !created && inodes::require(&txn.set, parent)?.file.is_some() {
         return Err(not_a_directory(path, path.components().count() - 1).into());

@@ -28,16 +28,19 @@ use crate::engine::namespace::resolve::parse;
 use crate::engine::namespace::transaction::Transaction;
 use crate::engine::namespace::tree::link;
 use crate::engine::namespace::view::place::{self, Place};
-use crate::engine::records::{children, inodes};
+use crate::engine::records::{children, format, inodes};
 use crate::engine::tables::{StoreError, Tables};
 
+/// With these two values, a reader of format 4 that ignores them gives the same permissions.
+const USUAL_SOURCE_MODE: u32 = 0o644;
+const USUAL_UMASK: u32 = 0o022;
 const READ: u32 = 4;
 const READ_WRITE: u32 = 6;
 
 /// Returns what the write of the file `name` must remember for [`decide`]. Without that, it keeps its [`initial`]
 /// permissions.
 pub(crate) fn requested(
-    txn: &Transaction<'_>,
+    txn: &mut Transaction<'_>,
     command: &CreateCommand,
     name: &str,
     object: Option<&NewObject>,
@@ -59,7 +62,7 @@ pub(crate) fn requested(
         None => return Ok(None),
     };
     access.keeps_replaced = keeps_replaced;
-    access.source_mode = source_mode(txn, &access);
+    access.source_mode = source_mode(txn, &access)?;
     access.parent_umask = None;
     let readers = access.source.take().map(|source| readers_at(&txn.set, &source));
     access.readers = readers.transpose()?.map(Box::new);
@@ -71,15 +74,29 @@ pub(crate) fn requested(
 }
 
 /// Returns the mode of the local file that a write copies.
-pub(crate) fn source_mode(txn: &Transaction<'_>, access: &NewAccess) -> Option<u32> {
-    access.source_mode.filter(|_| txn.follows(Level::SafeDefaults)).map(|mode| mode & 0o777)
+pub(crate) fn source_mode(
+    txn: &mut Transaction<'_>,
+    access: &NewAccess,
+) -> Result<Option<u32>, StoreError> {
+    let mode = access.source_mode.filter(|_| txn.follows(Level::SafeDefaults));
+    let mode = mode.map(|mode| mode & 0o777);
+    if mode.is_some_and(|mode| mode != USUAL_SOURCE_MODE) {
+        format::raise(&mut txn.set, format::SAFE_DEFAULTS)?;
+    }
+    Ok(mode)
 }
 
 /// Returns the permissions of the missing parents that `command` creates. Their owner can always fill them.
-pub(crate) fn of_parents(txn: &Transaction<'_>, command: &CreateCommand) -> Permissions {
+pub(crate) fn of_parents(
+    txn: &mut Transaction<'_>,
+    command: &CreateCommand,
+) -> Result<Permissions, StoreError> {
     let umask = command.access.as_ref().and_then(|access| access.parent_umask);
-    let umask = umask.filter(|_| txn.follows(Level::SafeDefaults)).unwrap_or(0o022);
-    Permissions::OLD_DIRECTORY.with_umask(umask & 0o077)
+    let umask = umask.filter(|_| txn.follows(Level::SafeDefaults)).unwrap_or(USUAL_UMASK) & 0o077;
+    if umask != USUAL_UMASK {
+        format::raise(&mut txn.set, format::SAFE_DEFAULTS)?;
+    }
+    Ok(Permissions::OLD_DIRECTORY.with_umask(umask))
 }
 
 /// Returns the record with which a write begins. It grants no more than the file that it is to replace.

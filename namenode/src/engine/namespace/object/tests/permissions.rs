@@ -9,6 +9,7 @@ use doldam_proto::wire::{
 use super::*;
 use crate::engine::features::{FEATURE_LEVEL, Level};
 use crate::engine::namespace::access::tests::chown;
+use crate::engine::records::format;
 
 fn setfacl(at: &str, entries: &str) -> Change {
     let change = AclChange::Modify(AclEntry::parse_list(entries, true).unwrap());
@@ -154,5 +155,20 @@ fn a_sticky_parent_does_not_narrow_the_default_acl_of_hadoops_directories() {
         };
         world.request(1, Change::Hadoop(Box::new(hadoop))).unwrap();
         assert_eq!(world.stat("/b/d").permissions.bits(), expected, "{level} {has_defaults}");
+    }
+}
+
+#[test]
+fn a_mode_that_an_older_release_would_ignore_raises_the_format() {
+    for (source_mode, parent_umask, expected) in
+        [(0o644, 0o022, 4), (0o600, 0o022, 5), (0o644, 0o077, 5)]
+    {
+        let mut world = team();
+        let Change::Create(mut create) = start("new", None, &Bytes::new()) else { unreachable!() };
+        let (source_mode, parent_umask) = (Some(source_mode), Some(parent_umask));
+        create.access = Some(Box::new(NewAccess { source_mode, parent_umask, ..plain() }));
+        create.parents = true;
+        world.request(1, Change::Create(create)).unwrap();
+        assert_eq!(format::version(&world.tables).unwrap(), expected);
     }
 }

@@ -8,7 +8,6 @@ use doldam_proto::wire::{
 };
 
 use super::*;
-use crate::engine::features::Level;
 use crate::engine::invariant;
 use crate::engine::namespace::security::logins::{proxy_id, user_id};
 use crate::engine::namespace::security::tests::{assert_refused, change, secured};
@@ -99,6 +98,7 @@ fn a_denial_keeps_the_settings_except_in_an_older_journal() {
         world.run(wire::Command { level: level as u32, ..command(Change::Deny(true)) }).unwrap();
         assert!(!security::allows_kerberos(&world.tables).unwrap());
         assert_eq!(security::last_kerberos(&world.tables).unwrap().is_some(), keeps);
+        assert_eq!(format::version(&world.tables).unwrap(), if keeps { 5 } else { 4 });
     }
 }
 
