@@ -150,6 +150,15 @@ def test_brackets_alone_do_not_make_a_pattern(fs, url, root, tmp_path):
     assert fs.cat(root, recursive=True) == files
 
 
+@pytest.mark.parametrize("form", ["{url}/{name}", "simplecache::{url}/{name}", "dir://{name}::{url}"])
+def test_open_files_stays_in_a_directory_with_brackets(fs, url, form):
+    fs.pipe({f"{url}/run[1]/a": b"unusual", f"{url}/run1/a": b"other"})
+    pattern, name = (form.format(url=url, name=name) for name in ("run[1]/*", "run[1]/a"))
+    for urls in (pattern, [pattern], [name]):
+        with fsspec.open_files(urls) as files:
+            assert [file.read() for file in files] == [b"unusual"]
+
+
 def test_the_keys_of_a_mapper_are_never_patterns(fs, root):
     mapper = fs.get_mapper(root)
     mapper["a1"] = b"other"

@@ -11,14 +11,17 @@ import re
 import stat
 import sys
 from collections.abc import Callable, Iterator, Sequence
+from types import FrameType
 from typing import Any, NamedTuple
 
 from fsspec import AbstractFileSystem  # type: ignore[import-untyped]
-from fsspec.core import expand_paths_if_needed  # type: ignore[import-untyped]
+from fsspec.core import expand_paths_if_needed, get_fs_token_paths  # type: ignore[import-untyped]
+from fsspec.implementations.dirfs import DirFileSystem  # type: ignore[import-untyped]
 from fsspec.implementations.local import LocalFileSystem  # type: ignore[import-untyped]
 from fsspec.utils import glob_translate, other_paths  # type: ignore[import-untyped]
 
 from ._connection import Path
+from ._finalizers import callers
 
 Info = dict[str, Any]
 Paths = Path | Sequence[Path]
@@ -46,6 +49,12 @@ def explain_brackets(error: OSError) -> None:
 
 def _has_wildcard(text: str) -> bool:
     return "*" in text or "?" in text
+
+
+def _is_open_files(caller: FrameType | None) -> bool:
+    """Return whether `fsspec.open_files` is calling `glob`. It takes every bracket for a part of a pattern."""
+    codes = (frame.f_code for frame in callers(caller) if frame.f_code is not DirFileSystem.glob.__code__)
+    return next(codes, None) in (expand_paths_if_needed.__code__, get_fs_token_paths.__code__)
 
 
 def _raise_unless_absent(error: OSError) -> None:
@@ -100,8 +109,8 @@ class StrictFileSystem(AbstractFileSystem):  # type: ignore[misc]
     def glob(self, path: Path, maxdepth: int | None = None, **kwargs: Any) -> Any:
         """Find the matches of a pattern. A symbolic link that could hide further matches raises an error."""
         path = os.fspath(path)
-        if sys._getframe(1).f_code is expand_paths_if_needed.__code__ and not self._is_pattern(path):
-            return [self._strip_protocol(path)]  # `fsspec.open_files` takes every name with a bracket for a pattern.
+        if _is_open_files(sys._getframe().f_back):
+            return list(self._expand(path)) if self._is_pattern(path) else [self._strip_protocol(path)]
         links: list[str] = []
         found = super().glob(path, maxdepth, _links=links, **kwargs)
         if links and (unmatched := set(links).difference(found)):
